@@ -101,6 +101,10 @@ def test_machines_share_a_token_cache_through_a_store(
         s3.put(f"tokens/{made.name}", wrong)
         assert not on(f"c{number}")["found"]
         assert on(f"d{number}")["found"], "who had to make it has mended the store"
+    s3.put(f"tokens/{made.name}", bytes(damaged))
+    on("e", "launch --gpu local:1xcpu --dry-run")
+    on("e")
+    assert on("f")["found"], "what the check of a launch found is mended by its islands"
     assert not list(tmp_path.glob("*/downloads/files/*"))
 
 

@@ -74,10 +74,11 @@ class Builder {
     progress_.waiting = true;
     YETO_ASSIGN(const BuildLock lock, folder_.lock(key_, [this] { return check_in(); }));
     progress_.waiting = false;
-    if (store_ && !find(out)) {
+    if (!find(out) && store_) {
       YETO_TRY(store_->fetch());
+      find(out);
     }
-    if (!find(out)) {  // else another process or machine has made it
+    if (!out.found) {  // else another process or machine has made it
       YETO_TRY(make(out.path, recipe_json));
       YETO_ASSIGN(out.cache, TokenCache::open(out.path));
       out.rules = std::move(rules_);

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/data/build/cache_store.h"
 
+#include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
 #include "yeto/data/tokens/cache_reader.h"
@@ -24,6 +25,7 @@ CacheStore::CacheStore(const std::string& url, const CacheFolder& folder, const 
     : folder_(folder),
       key_(key),
       url_((fs::path(url) / folder.path_of(key).filename()).string()),
+      damage_mark_(folder.dir() / "downloads" / (hex(sha256(as_bytes_view(url_))) + ".damaged")),
       remote_(folder.dir() / "downloads") {}
 
 Status CacheStore::fetch() {
@@ -34,7 +36,9 @@ Status CacheStore::fetch() {
   }
   const Status adopted = adopt(*file);
   folder_.remove(*file);
-  damaged_ = !adopted && adopted.error().code == ErrorCode::kDamaged;
+  if (!adopted && adopted.error().code == ErrorCode::kDamaged) {
+    YETO_TRY(write_file_atomic(damage_mark_, url_));
+  }
   return adopted ? adopted : tolerate(adopted.error());
 }
 
@@ -55,8 +59,13 @@ Status CacheStore::publish() {
   if (away_) {
     return Unit{};
   }
-  const Status put = remote_.put_object(url_, folder_.path_of(key_), damaged_);
-  return put ? put : tolerate(put.error());
+  std::error_code problem;
+  const bool replace = fs::exists(damage_mark_, problem);
+  if (const Status put = remote_.put_object(url_, folder_.path_of(key_), replace); !put) {
+    return tolerate(put.error());
+  }
+  fs::remove(damage_mark_, problem);
+  return Unit{};
 }
 
 }  // namespace yeto::data

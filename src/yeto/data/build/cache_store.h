@@ -31,9 +31,11 @@ class CacheStore {
   const CacheFolder folder_;
   const Sha256 key_;
   const std::string url_;  // of the object
+  // There while the object is of no use. A file, because the check of a launch finds that out and
+  // an island publishes.
+  const std::filesystem::path damage_mark_;
   Remote remote_;
-  bool away_ = false;     // it has not answered, and is not waited for again
-  bool damaged_ = false;  // its object is of no use
+  bool away_ = false;  // it has not answered, and is not waited for again
 };
 
 }  // namespace yeto::data
