@@ -48,7 +48,9 @@ fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv) {
 }
 
 std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& line) {
-  if (!line.help && !line.values.on("schema") && !line.values.on("print-config")) {
+  // shape explains once it has planned.
+  const bool explains = verb != fleet::kShape && line.values.has("explain");
+  if (!line.help && !explains && !line.values.on("schema") && !line.values.on("print-config")) {
     return std::nullopt;
   }
   if (!line.help && !line.errors.empty()) {
@@ -56,6 +58,7 @@ std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& li
   }
   const std::string text = line.help                  ? fleet::help_text(verb)
                            : line.values.on("schema") ? fleet::config_schema(verb)
+                           : explains                 ? fleet::explain_flags(verb, line.values)
                                                       : fleet::print_config(verb, line.values);
   std::fputs(text.c_str(), stdout);
   return 0;

@@ -23,8 +23,8 @@ std::vector<fleet::FlagError> check_places(fleet::FlagValues& values,
 
 // The part of it about rows: --data, --val-data and --template-arg.
 void check_sources(fleet::FlagValues& values, std::vector<fleet::FlagError>& errors);
-// After the learner's check: data sets of the Hub are named by the commit that it has read, so that
-// an island that is started again reads the same.
+// After the learner's check: model and data of the Hub are named by the commit that it has read, so
+// that an island that is started again reads the same.
 void pin_sources(fleet::FlagValues& values, const std::string& check_json);
 
 // What a run begins from, if not from its model alone.
@@ -90,6 +90,8 @@ std::optional<std::int64_t> planned_local_steps(const fleet::FlagValues& flags,
                                                 const std::string& check_json);
 // The commit of each source in the order of the line; empty for those that are not of the Hub.
 std::vector<std::string> check_commits(const std::string& check_json);
+// The same of the model.
+std::string check_model_commit(const std::string& check_json);
 // Notices of the check (rows left out, doubtful settings).
 std::vector<std::string> check_warnings(const std::string& check_json);
 

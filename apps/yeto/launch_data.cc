@@ -114,6 +114,12 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
 }
 
 void pin_sources(FlagValues& values, const std::string& check_json) {
+  if (const std::string commit = check_model_commit(check_json); !commit.empty()) {
+    const fleet::Setting* const asked = values.find("model-revision");
+    values.set("model-revision", asked == nullptr
+                                     ? fleet::Setting{commit, "", "rule"}
+                                     : fleet::Setting{commit, asked->given, asked->origin});
+  }
   const std::vector<std::string> commits = check_commits(check_json);
   std::size_t source = 0;
   for (const SourceFlag& flag : kSourceFlags) {

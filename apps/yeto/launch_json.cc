@@ -116,6 +116,11 @@ std::string check_cache(const std::string& check_json) {
   return check.is_object() && check.contains("cache") ? text_of(check["cache"]) : "";
 }
 
+std::string check_model_commit(const std::string& check_json) {
+  const Json check = Json::parse(check_json, nullptr, false);
+  return check.is_object() ? text_of(check.value("model_revision", Json())) : "";
+}
+
 std::string check_recipe(const std::string& check_json) {
   const Json check = Json::parse(check_json, nullptr, false);
   return check.is_object() ? check.value("recipe", Json()).dump() : "null";

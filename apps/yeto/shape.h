@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Parts of `yeto shape`.
+// Parts of `yeto shape`, and the plan of `yeto launch`.
 #pragma once
 
 #include <string>
@@ -11,17 +11,46 @@
 
 namespace yeto::apps {
 
+// Something to rent, with region, zone, type and kind; or machines of one's own as written, at 0.
+struct PricedSlot {
+  fleet::Slot slot;
+  double usd_h = 0;  // of all its nodes
+};
+
+struct ChosenFleet {
+  std::vector<fleet::Slot> slots;
+  std::vector<std::vector<PricedSlot>> offers;  // for each seat, in the order to try
+  std::string table;  // to be shown before money is spent; empty if nothing is rented
+  std::vector<std::string> notes;
+  std::vector<fleet::FlagError> errors;
+};
+
+// What is wrong with the flags of a plan, but for what parse_fleet says. Asks no network.
+std::vector<fleet::FlagError> plan_conflicts(const fleet::FlagValues& flags);
+
+// The plan of flags without conflicts, which gain --gpu and the place of --syncer-region. Asks
+// nobody where nothing is rented.
+ChosenFleet choose_fleet(fleet::FlagValues& flags);
+
+// They say what fleet to look for, and so do not go with --gpu.
+inline constexpr const char* kSearchFlags[] = {"flops",     "objective",   "clouds",    "regions",
+                                               "gpus",      "max-islands", "max-nodes", "risk",
+                                               "min-score", "top"};
+
+fleet::FlagError plan_error(ErrorCode code, std::string what, std::string why, std::string hint);
+bool is_rented(const std::string& cloud);
+
 // A model's sizes and where they are from.
 struct SizedModel {
   std::string name;
   fleet::ModelShape shape;
-  std::string source;  // "config.json", "weights" or "table"
+  std::string source;  // "config.json", "weights", "table" or "--weights-gb"
 };
 
 // By an alias, a folder or a Hub id. Of the Hub only config.json is fetched; where it cannot be
-// had, or `offline` forbids it, the table of models may still know how large the model is. kModel
+// had, or --offline forbids it, the table of models may still know how large the model is. kModel
 // for one that cannot be trained as it is stored.
-Result<SizedModel> size_model(const std::string& model, bool offline);
+Result<SizedModel> size_model(const fleet::FlagValues& flags);
 
 // What the flags ask for, without the model. Refusals name flag and value.
 fleet::PlanRequest plan_request(const fleet::FlagValues& flags,
@@ -33,8 +62,14 @@ struct ShapeAnswer {
   SizedModel model;
   fleet::PlanRequest request;
   fleet::Plan plan;
-  std::vector<std::string> notes;
+  ChosenFleet chosen;          // its errors are why a launch would be refused
+  bool reaches_tokens = true;  // within --max-hours and --max-cost
+  fleet::FlagValues launch;    // the flags that start this very fleet; none if there are errors
 };
+// The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
+Result<ShapeAnswer> make_plan(fleet::FlagValues& flags);
+
+std::string offer_table(const ShapeAnswer& answer);
 std::string shape_text(const ShapeAnswer& answer);
 std::string shape_json(const ShapeAnswer& answer);
 

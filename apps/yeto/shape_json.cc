@@ -2,6 +2,7 @@
 #include <nlohmann/json.hpp>
 
 #include "shape.h"
+#include "yeto/fleet/spec/config.h"
 
 namespace yeto::apps {
 namespace {
@@ -30,6 +31,7 @@ Json memory_json(const Island& island) {
           {"per_gpu_gb", memory.total_bytes() / kGb},
           {"card_gb", or_null(island.memory_gb)},
           {"margin", memory.margin},
+          {"kappa", memory.kappa},
           {"terms", std::move(terms)},
           {"micro_batch_size", train.micro_batch},
           {"gradient_checkpointing", train.checkpointing},
@@ -42,6 +44,8 @@ Json price_json(const Island& island) {
   return {{"usd_h", or_null(island.usd_h)},
           {"source", or_null(offer.source)},
           {"as_of", or_null(offer.as_of)},
+          {"age_s", or_null(offer.age_s)},
+          {"stale", island.offer == nullptr ? Json(nullptr) : Json(offer.stale)},
           {"doubt", or_null(offer.doubt)}};
 }
 
@@ -67,9 +71,13 @@ Json island_json(const Island& island, const fleet::Share* share) {
           {"zone", or_null(rented ? island.offer->zone : island.slot.zone)},
           {"instance_type", rented ? Json(island.offer->instance_type) : Json(nullptr)},
           {"nodes", island.slot.nodes},
-          {"gpu", card_json(*fleet::catalogue().card(island.slot.gpu), island.slot.cloud)},
+          {"gpu", island.slot.gpu.empty()
+                      ? Json(nullptr)
+                      : card_json(*fleet::catalogue().card(island.slot.gpu), island.slot.cloud)},
           {"gpus_per_node", island.slot.count},
           {"spot", rented ? Json(island.offer->spot) : Json(nullptr)},
+          {"score", or_null(island.capacity.score)},
+          {"vcpus_free", or_null(island.capacity.vcpus_free)},
           {"price", price_json(island)},
           {"on_demand_usd_h", or_null(island.usd_h_on_demand)},
           {"memory", memory_json(island)},
@@ -98,6 +106,53 @@ Json priors_json(const fleet::Priors& priors) {
   return out;
 }
 
+template <class List, class Make>
+Json list_of(const List& list, Make make) {
+  Json out = Json::array();
+  for (const auto& one : list) {
+    out.push_back(make(one));
+  }
+  return out;
+}
+
+Json offer_json(const PricedSlot& offer) {
+  return {{"slot", offer.slot.text()}, {"usd_h", offer.usd_h}};
+}
+
+Json rejection_json(const fleet::Rejection& one) {
+  return {{"key", one.offer}, {"reason", one.reason}};
+}
+
+Json refusal_json(const fleet::FlagError& one) {
+  return {{"code", error_name(one.code)}, {"what", one.what}};
+}
+
+Json next_json(const fleet::Plan& plan) {
+  return {{"slots", list_of(plan.islands, [](const Island& one) { return one.slot.text(); })},
+          {"total_eff_tflops", or_null(plan.figures.tflops)},
+          {"est_cost_per_hour", or_null(plan.figures.usd_h)},
+          {"hours", or_null(plan.figures.hours)},
+          {"cost_total", or_null(plan.figures.usd)}};
+}
+
+Json argv_json(const fleet::FlagValues& flags) {
+  std::vector<std::string> words = fleet::launch_arguments(flags);
+  words.insert(words.begin(), {"yeto", "launch"});
+  return flags.has("gpu") ? Json(words) : Json(nullptr);
+}
+
+// A file for --config.
+Json config_json(const fleet::FlagValues& flags) {
+  Json out;
+  for (const auto& [name, setting] : flags.all()) {
+    const fleet::FlagSpec* const spec = fleet::find_flag(fleet::kLaunch, name);
+    if (spec != nullptr && is_config_key(*spec) && setting.origin != "default") {
+      out[name] = spec->repeats ? Json(flags.list(name)) : Json(setting.text);
+    }
+  }
+  return out;
+}
+
 }  // namespace
 
 std::string shape_json(const ShapeAnswer& answer) {
@@ -108,6 +163,7 @@ std::string shape_json(const ShapeAnswer& answer) {
   for (std::size_t i = 0; i < plan.islands.size(); ++i) {
     islands.push_back(
         island_json(plan.islands[i], figures.together ? &figures.together->shares[i] : nullptr));
+    islands.back()["offers"] = list_of(answer.chosen.offers[i], offer_json);
   }
   const auto together = [&](double fleet::Together::* part) {
     return figures.together ? Json((*figures.together).*part) : Json(nullptr);
@@ -134,11 +190,15 @@ std::string shape_json(const ShapeAnswer& answer) {
               {"quorum", figures.quorum},
               {"p_quorum", figures.quorum_live},
               {"offers", plan.offers},
-              {"rejections", plan.rejected},
+              {"rejections", list_of(plan.rejected, rejection_json)},
               {"proved", plan.proved},
               {"gap", plan.gap},
               {"ways_out", plan.ways_out},
-              {"warnings", answer.notes},
+              {"next_best", list_of(plan.next_best, next_json)},
+              {"refusals", list_of(answer.chosen.errors, refusal_json)},
+              {"warnings", answer.chosen.notes},
+              {"launch_argv", argv_json(answer.launch)},
+              {"launch_config", config_json(answer.launch)},
               {"constants", priors_json(request.job.priors)}};
   return out.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
 }

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <cstdlib>
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
@@ -9,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/lineage/lineage.h"
 #include "yeto/weights/model_folder.h"
 
 namespace yeto::apps {
@@ -21,12 +21,21 @@ constexpr Nanos kTimeout = 60 * kSecond;
 constexpr std::size_t kConfigBytesMax = std::size_t{16} << 20;
 
 // The path of config.json in the Hub's cache.
-Result<fs::path> fetch_config(const std::string& id, bool offline) {
-  if (offline) {
-    ::setenv("HF_HUB_OFFLINE", "1", 1);  // the bridge's process inherits it
+Result<fs::path> fetch_config(const std::string& id, const fleet::FlagValues& flags) {
+  const std::string revision = flags.text("model-revision", "main");
+  if (flags.on("offline")) {
+    const fs::path folder = lineage::hub_folder(id);
+    const std::string commit = read_text_file(folder / "refs" / revision).value_or(revision);
+    const fs::path config = folder / "snapshots" / commit / "config.json";
+    if (std::error_code problem; !fs::exists(config, problem)) {
+      return fail(ErrorCode::kUnreachable, "config.json is not in the Hub's cache", id,
+                  "leave --offline out, or tell the model's size by --weights-gb");
+    }
+    return config;
   }
   bridge::Bridge hub({"hub", {}});
-  YETO_ASSIGN(const std::string text, hub.call("model_config", Json{{"id", id}}.dump(), kTimeout));
+  YETO_ASSIGN(const std::string text,
+              hub.call("model_config", Json{{"id", id}, {"revision", revision}}.dump(), kTimeout));
   const Json answer = Json::parse(text, nullptr, false);
   const Json path = answer.is_object() ? answer.value("path", Json()) : Json();
   if (!path.is_string()) {
@@ -39,7 +48,7 @@ Result<fs::path> fetch_config(const std::string& id, bool offline) {
 Result<SizedModel> count_weights(const fs::path& folder, const Error& why) {
   const Result<weights::ModelFolder> files = weights::ModelFolder::open(folder);
   if (!files) {
-    return fail(why);
+    return fail(why.code, why.what, folder.string(), "tell its size by --weights-gb");
   }
   SizedModel out;
   out.source = "weights";
@@ -73,7 +82,12 @@ Result<SizedModel> read_sizes(const fs::path& config) {
 
 }  // namespace
 
-Result<SizedModel> size_model(const std::string& model, bool offline) {
+Result<SizedModel> size_model(const fleet::FlagValues& flags) {
+  const std::string model = flags.text("model");
+  if (flags.has("weights-gb")) {
+    const double parameters = flags.number("weights-gb") * 1e9 / 2;
+    return SizedModel{model, {.parameters = parameters, .active = parameters}, "--weights-gb"};
+  }
   std::error_code problem;
   if (fs::is_directory(model, problem)) {
     YETO_ASSIGN(SizedModel out, read_sizes(fs::path(model) / "config.json"));
@@ -86,7 +100,7 @@ Result<SizedModel> size_model(const std::string& model, bool offline) {
     return fail(ErrorCode::kModel, strf("there is no model {}", model), "--model",
                 "name a folder, a Hub id OWNER/NAME, or a short name such as llama31-8b");
   }
-  const Result<fs::path> config = fetch_config(id, offline);
+  const Result<fs::path> config = fetch_config(id, flags);
   Result<SizedModel> out = config.and_then([](const fs::path& path) { return read_sizes(path); });
   if (!out && known != nullptr && known->parameters) {
     out = SizedModel{};

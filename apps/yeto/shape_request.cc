@@ -38,6 +38,7 @@ fleet::TrainShape train_shape(const FlagValues& flags) {
   out.micro_batch = flags.number("micro-batch-size", 1);
   out.checkpointing = flags.text("gradient-checkpointing") == "on";
   out.sharded = flags.text("shard") == "fsdp";
+  out.loss_chunk_bytes = flags.number("loss-chunk");
   out.moment_bytes = optimizer == "adamw" ? 8 : optimizer == "sgd" ? 4 : 2;
   return out;
 }
@@ -91,39 +92,63 @@ void read_filters(const FlagValues& flags, fleet::PlanRequest& request,
       [&](const std::string& word) -> std::optional<std::string> {
         const fleet::Card* const card = tables.card(word);
         const bool offered =
-            card != nullptr && std::any_of(tables.offers.begin(), tables.offers.end(),
-                                           [&](const auto& one) { return one.card == card->name; });
+            card != nullptr &&
+            std::any_of(tables.clouds.begin(), tables.clouds.end(),
+                        [&](const auto& one) { return !card->rented_as.of(one.name).empty(); });
         return offered ? std::optional(card->name) : std::nullopt;
       },
       errors);
   request.spot = !flags.on("on-demand");
   request.on_demand = !flags.on("spot");
-  request.doubtful = flags.on("accept-price");
+  request.job.doubtful = flags.on("accept-price");
+  request.score_min = flags.number("min-score");
+  request.needs_score = flags.on("strict-capacity-check");
 }
 
+// The cloud stays empty for auto.
 void read_syncer_place(const FlagValues& flags, fleet::Job& job, std::vector<FlagError>& errors) {
   const std::string text = flags.text("syncer-region");
-  const std::size_t slash = std::min(text.find('/'), text.size());
-  job.syncer_cloud = text.substr(0, slash);
-  job.syncer_region = text.substr(std::min(slash + 1, text.size()));
-  if (fleet::catalogue().cloud(job.syncer_cloud) == nullptr || job.syncer_region.empty()) {
-    FlagError error;
-    error.code = ErrorCode::kCloudUnknown;
-    error.flag = "--syncer-region";
-    error.value = text;
-    error.length = text.size();
-    error.what = strf("--syncer-region: \"{}\" is no region of a cloud", text);
-    error.why = "it decides how far islands are from the syncer";
-    error.hints = {"write CLOUD/REGION, such as aws/us-west-2"};
-    errors.push_back(std::move(error));
+  job.syncer_cloud.clear();
+  job.syncer_region.clear();
+  if (text == "auto") {
+    return;
   }
+  if (text == "local" || (text.starts_with("ssh:") && text != "ssh:")) {
+    job.syncer_cloud = text.substr(0, text.find(':'));
+    return;
+  }
+  std::vector<std::string> parts = fleet::split(text, '/');
+  if (parts.size() == 1 && fleet::split(text, '-').size() >= 3) {  // as us-west-2 is
+    parts = {"aws", text};
+  }
+  const fleet::Cloud* const cloud = fleet::catalogue().cloud(parts.front());
+  const bool known = parts.size() == 2 && cloud != nullptr && cloud->is_rented();
+  if (known && cloud->head) {
+    job.syncer_cloud = parts[0];
+    job.syncer_region = parts[1];
+    return;
+  }
+  FlagError error =
+      plan_error(known ? ErrorCode::kCloudRule : ErrorCode::kCloudUnknown,
+                 strf("--syncer-region: \"{}\" {}", text,
+                      known ? "cannot host a syncer" : "is no region of a cloud"),
+                 "the syncer needs a machine that stays and that all islands can reach",
+                 "write CLOUD/REGION, such as aws/us-west-2; or ssh:HOST, or local");
+  error.flag = "--syncer-region";
+  error.value = text;
+  error.length = text.size();
+  errors.push_back(std::move(error));
 }
 
 fleet::Goal goal_of(const FlagValues& flags) {
-  if (flags.has("tokens")) {
-    return flags.text("objective") == "time" ? fleet::Goal::kSoonest : fleet::Goal::kLeastCost;
+  const std::string objective = flags.text("objective");
+  if (objective == "tflops" ||
+      (objective == "auto" && flags.has("budget") && !flags.has("flops"))) {
+    return fleet::Goal::kFastest;
   }
-  return flags.has("flops") ? fleet::Goal::kCheapest : fleet::Goal::kFastest;
+  return objective == "time"   ? fleet::Goal::kSoonest
+         : flags.has("tokens") ? fleet::Goal::kLeastCost
+                               : fleet::Goal::kCheapest;
 }
 
 double host_gb() {
@@ -138,17 +163,23 @@ fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>&
   fleet::Job& job = out.job;
   job.train = train_shape(flags);
   const bool any_batch = flags.text("micro-batch-size") == "auto";
-  job.freedom.shard = flags.text("shard") == "auto" && !job.train.nf4;
+  job.freedom.shard = flags.text("shard") == "auto" && !job.train.nf4 && !flags.on("eval-worker") &&
+                      flags.text("kernel-backend") != "liger";
   job.freedom.checkpointing = flags.text("gradient-checkpointing") == "auto";
   job.freedom.rows = any_batch ? static_cast<int>(flags.integer("grad-accum")) : 0;
   job.dtype = flags.text("dtype");
   job.rows = flags.number("grad-accum") * job.train.micro_batch;
+  job.step_tokens = number(flags, "batch-tokens");
+  job.kernels = flags.text("kernel-backend");
   job.host_gb = host_gb();
   fleet::Exchange& exchange = job.exchange;
   exchange.interval_steps = flags.number("sync-interval-steps");
   exchange.fragments = flags.number("fragments");
   exchange.pipeline = flags.number("pipeline");
   exchange.max_lag = flags.number("max-lag");
+  exchange.quorum = static_cast<int>(flags.integer("quorum"));
+  exchange.everybody =
+      flags.text("quorum") == "all" || flags.on("lockstep") || flags.text("roster") == "fixed";
   read_syncer_place(flags, job, errors);
   job.up_bit_s = number(flags, "uplink");
   job.down_bit_s = number(flags, "downlink");
@@ -167,6 +198,7 @@ fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>&
   out.usd_max = number(flags, "max-cost");
   out.islands_max = static_cast<int>(flags.integer("max-islands"));
   out.nodes_max = static_cast<int>(flags.integer("max-nodes"));
+  out.top = static_cast<int>(flags.integer("top", 1));
   out.margin = flags.number("price-margin");
   out.head_usd_h = flags.number("head-cost");
   out.risk = flags.number("risk");

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
+#include <map>
 
 #include "shape.h"
 #include "yeto/base/format.h"
@@ -61,14 +62,17 @@ std::string islands_text(const std::vector<Island>& islands) {
     again = again || island.fitted.train.checkpointing;
     shared = shared || island.fitted.train.sharded;
   }
-  std::string out = strf("\n{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>9}\n", "island", "machine",
-                         width, "memory of a card", "rows", "$/h", "on demand", "tokens/s");
+  std::string out =
+      strf("\n{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>5} {:>9}\n", "island", "machine", width,
+           "memory of a card", "rows", "$/h", "on demand", "score", "tokens/s");
   for (std::size_t seat = 0; seat < islands.size(); ++seat) {
     const Island& island = islands[seat];
     const double speed = island.pace.tokens_per_s;
-    out += strf("{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>9}\n", seat, island.slot.text(), width,
-                memory_text(island), rows_text(island.fitted.train), usd_text(island.usd_h),
-                usd_text(island.usd_h_on_demand), speed > 0 ? strf("{:.0f}", speed) : "-");
+    out += strf("{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>5} {:>9}\n", seat, island.slot.text(),
+                width, memory_text(island), rows_text(island.fitted.train), usd_text(island.usd_h),
+                usd_text(island.usd_h_on_demand),
+                island.capacity.score ? strf("{:g}", *island.capacity.score) : "-",
+                speed > 0 ? strf("{:.0f}", speed) : "-");
   }
   out += again ? "* blocks are computed again in the backward pass\n" : "";
   out += shared ? "/ each card has a share of the model\n" : "";
@@ -102,6 +106,9 @@ std::string together_text(const ShapeAnswer& answer) {
     out += strf("price      {:.2f} $/h, the syncer's machine {:.2f}, traffic {}\n", *figures.usd_h,
                 answer.request.head_usd_h, usd_text(figures.egress_usd_h));
   }
+  const fleet::Job& job = answer.request.job;
+  out += strf("syncer     {}{}{}\n", job.syncer_cloud, job.syncer_region.empty() ? "" : "/",
+              job.syncer_region);
   out += strf("quorum     {} of {} are there {:.1f} % of the time\n", figures.quorum,
               answer.plan.islands.size(), 100 * figures.quorum_live);
   if (figures.hours) {
@@ -117,8 +124,12 @@ std::string search_text(const fleet::Plan& plan) {
     return "";
   }
   std::string out = strf("offers     {} looked at", plan.offers);
-  for (const auto& [reason, offers] : plan.rejected) {
-    out += strf("; {}: {}", offers, reason);
+  std::map<std::string, int> reasons;
+  for (const fleet::Rejection& rejection : plan.rejected) {
+    ++reasons[rejection.reason];
+  }
+  for (const auto& [reason, offers] : reasons) {
+    out += strf("\n           {}: {}", offers, reason);
   }
   out += "\n";
   if (!plan.proved) {
@@ -128,29 +139,66 @@ std::string search_text(const fleet::Plan& plan) {
   return out;
 }
 
+// Where each price is from, and what else may be rented.
+std::string sources_text(const ShapeAnswer& answer) {
+  std::string out;
+  for (std::size_t seat = 0; seat < answer.plan.islands.size(); ++seat) {
+    if (const fleet::Offer* const offer = answer.plan.islands[seat].offer) {
+      const std::string age = offer->age_s ? strf("fetched {} ago", human_seconds(*offer->age_s))
+                              : offer->as_of.empty() ? "no date"
+                                                     : offer->as_of;
+      out += strf("island {:<3} {}{} in {}: {}, {}{}\n", seat, offer->spot ? "spot " : "",
+                  offer->instance_type, offer->region.empty() ? offer->cloud : offer->region,
+                  offer->source, age, offer->stale ? ", stale" : "");
+    }
+    if (const std::vector<PricedSlot>& offers = answer.chosen.offers[seat]; offers.size() > 1) {
+      const auto dearest =
+          std::ranges::max_element(offers.begin() + 1, offers.end(), {}, &PricedSlot::usd_h);
+      out += strf("           {} more to try for island {}, up to {:.2f} $/h\n", offers.size() - 1,
+                  seat, dearest->usd_h);
+    }
+  }
+  return out;
+}
+
+std::string gpu_text(const fleet::Plan& plan) {
+  fleet::FleetSpec spec;
+  for (const Island& island : plan.islands) {
+    spec.slots.push_back(island.slot);
+  }
+  return strf("--gpu '{}'", spec.text());
+}
+
 }  // namespace
+
+std::string offer_table(const ShapeAnswer& answer) {
+  const fleet::Plan& plan = answer.plan;
+  return model_text(answer) + islands_text(plan.islands) + terms_text(plan.islands) + "\n" +
+         sources_text(answer) + together_text(answer) + search_text(plan);
+}
 
 std::string shape_text(const ShapeAnswer& answer) {
   const fleet::Plan& plan = answer.plan;
-  std::string out = model_text(answer);
-  if (plan.islands.empty()) {
-    out += "\nno fleet does what was asked\n" + search_text(plan);
-    for (const std::string& way : plan.ways_out) {
-      out += strf("  this would do: {}\n", way);
-    }
-    return out;
+  std::string out =
+      plan.islands.empty() ? model_text(answer) + search_text(plan) : offer_table(answer);
+  if (plan.offers > 0 && !plan.islands.empty()) {
+    out += strf("fleet      {}\n", gpu_text(plan));
   }
-  out += islands_text(plan.islands) + terms_text(plan.islands) + "\n" + together_text(answer) +
-         search_text(plan);
-  std::string fleet;
-  for (const Island& island : plan.islands) {
-    fleet += (fleet.empty() ? "" : ",") + island.slot.text();
+  for (const fleet::Plan& next : plan.next_best) {
+    out += strf("next best  {:.0f} TFLOPs for {:.2f} $/h: {}\n", *next.figures.tflops,
+                *next.figures.usd_h, gpu_text(next));
   }
-  out += plan.offers > 0 ? strf("fleet      --gpu '{}'\n", fleet) : "";
-  for (const std::string& note : answer.notes) {
+  for (const std::string& note : answer.chosen.notes) {
     out += strf("note       {}\n", note);
   }
-  return out;
+  for (const fleet::FlagError& error : answer.chosen.errors) {
+    out += strf("\n{}\n", error.what);
+    for (const std::string& hint : error.hints) {
+      out += strf("  {}\n", hint);
+    }
+  }
+  return answer.chosen.errors.empty() ? out + "to launch  the same line with --data and --apply\n"
+                                      : out;
 }
 
 }  // namespace yeto::apps

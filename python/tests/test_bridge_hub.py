@@ -102,7 +102,7 @@ def test_a_broken_download_is_continued_and_then_needs_no_network(hub: Hub, tmp_
 
 def test_a_models_config_comes_alone(hub: Hub, tmp_path: Path) -> None:
     hub.add("org/model", {"config.json": b'{"a": 1}', "model.safetensors": b"x"})
-    found = ask(hub.environment(tmp_path), "model_config", id="org/model")
+    found = ask(hub.environment(tmp_path), "model_config", id="org/model", revision="main")
     assert Path(found["path"]).read_text() == '{"a": 1}'
     assert not [request for request in hub.requests if "safetensors" in request]
 

@@ -160,6 +160,14 @@ def test_an_island_finds_its_micro_batch(lab: Lab) -> None:
     assert [row["micro_batch"] for row in steps] == [4, 4], "a power of two, of five rows"
 
 
+def test_estimate_and_peak_of_memory_are_told(
+    llama_folder: Path, rows_file: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(flags(llama_folder, rows_file, tmp_path, "--local-steps", "1")) == 0
+    out = capsys.readouterr().out
+    assert "GB of tensors (weights " in out and "memory peak: " in out
+
+
 def test_deterministic_takes_the_librarys_slower_ways(lab: Lab) -> None:
     for name in ("CUDA", "ASCEND"):  # what it sets is put back afterwards
         lab.patch.setenv(f"{name}_LAUNCH_BLOCKING", "")

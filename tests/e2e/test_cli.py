@@ -75,6 +75,7 @@ def test_golden_help(yeto: Yeto, verb: str) -> None:
 
 
 def test_bare_yeto_is_help(yeto: Yeto) -> None:
+    # C-2
     assert yeto().stdout == yeto("--help").stdout == (GOLDEN / "help_yeto.txt").read_text()
     assert yeto("--version").stdout.startswith("yeto ")
 
@@ -90,6 +91,7 @@ def test_a_program_named_after_a_verb_is_that_verb(yeto: Yeto) -> None:
 
 
 def test_a_missing_verb_shows_the_corrected_line(yeto: Yeto) -> None:
+    # C-2
     done = yeto("--model", "m", "--gpu", "local:1xcpu")
     assert done.returncode == 64
     assert "yeto launch --model m --gpu local:1xcpu" in done.stderr
@@ -127,7 +129,7 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--gpu", "local:0xcpu"], "E_GPU_COUNT", "  --gpu local:0xcpu\n              ^\n"),
         (["--seq-len", "zwölf"], "E_TYPE", "  --seq-len zwölf\n            ^^^^^\n"),
         (["--lora-r", "0"], "E_RANGE", "[1,4096]"),
-        (["--objective", "rl"], "E_NOT_IN_BUILD", "--objective is not in this build"),
+        (["--training-mode", "rl"], "E_NOT_IN_BUILD", "--training-mode is not in this build"),
         (["--total-step", "3"], "E_FLAG_UNKNOWN", "nearest: --total-steps, "),
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),
         (["--cluster-prefix", "No"], "E_TYPE", "a small letter"),
@@ -153,7 +155,7 @@ def test_refused_launch_flags(yeto: Yeto, flags: list[str], code: str, shown: st
 def test_all_refusals_come_together(yeto: Yeto) -> None:
     done = yeto(
         "launch", "--gpu", "local:0xcpu", "--model", "./none", "--data", "none.jsonl",
-        "--lora-r", "x", "--objective", "rl",
+        "--lora-r", "x", "--training-mode", "rl",
     )  # fmt: skip
     assert done.returncode == 64
     for code in ("E_GPU_COUNT", "E_MODEL", "E_DATA", "E_TYPE", "E_NOT_IN_BUILD"):
@@ -161,6 +163,7 @@ def test_all_refusals_come_together(yeto: Yeto) -> None:
 
 
 def test_refusals_as_json(yeto: Yeto) -> None:
+    # C-5
     done = yeto(*LAUNCH[:1], "--gpu=local:8cpu", "--model=model", "--data=rows.jsonl", "-o", "json")
     assert done.returncode == 64
     value = json.loads(done.stdout)
@@ -200,6 +203,7 @@ def test_a_python_without_yeto(yeto: Yeto) -> None:
 
 
 def test_dry_run_creates_nothing_and_forwards_every_flag(yeto: Yeto) -> None:
+    # C-1, C-6
     (yeto.folder / "template.jinja").write_text("x")
     learner = {
         "val-data": "rows.jsonl", "max-rows": "9", "max-dropped": "7",
@@ -595,6 +599,7 @@ def test_logs_are_chosen_by_island_stream_and_tail(yeto: Yeto) -> None:
 
 
 def test_ctrl_c_in_logs_only_detaches(yeto: Yeto) -> None:
+    # C-10
     run = Run(yeto).reach("RUNNING", "TRAINING")
     follow = yeto.start("logs", "demo", "-f")
     assert follow.stdout is not None

@@ -171,9 +171,10 @@ def model(id: str, revision: str) -> dict[str, Any]:
     return {"path": path, "commit": Path(path).name}
 
 
-def model_config(id: str) -> dict[str, Any]:
+def model_config(id: str, revision: str) -> dict[str, Any]:
     """The path of a model's config.json in the Hub's cache, downloaded if missing."""
-    return {"path": _guarded(id, lambda: hf_hub_download(id, "config.json"), "model")}
+    path = _guarded(id, lambda: hf_hub_download(id, "config.json", revision=revision), "model")
+    return {"path": path}
 
 
 def repository(id: str, commit: str, folder: str) -> dict[str, Any]:

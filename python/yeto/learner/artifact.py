@@ -34,6 +34,7 @@ SHARD_BYTES = "5GB"
 _NOT_RECIPE = frozenset(
     {
         "model",
+        "model_revision",
         "recipe",
         "data",
         "val_data",

@@ -81,26 +81,34 @@ class MicroBatches:
                 self._halve(error)
             _set_generator_state(generator)
 
-    def find_size(self, optimizer: Optimizer, fullest: Sequence[Any]) -> int:
-        """The largest power of two at which the `fullest` rows of a step, longest first, fit into
-        memory. Parameters, gradients and random numbers are afterwards as before."""
+    def find_size(
+        self,
+        optimizer: Optimizer,
+        fullest: Sequence[Any],
+        may_fit: Callable[[int], bool] = lambda _: True,
+    ) -> int:
+        """The largest divisor of a step at which its `fullest` rows, longest first, fit into
+        memory; only those that `may_fit` are tried. Parameters, gradients and random numbers are
+        afterwards as before, and the device's peak is that of the size."""
         if optimizer.device.type == "cpu":
             length = fullest[0].tokens
             return _power(max(1, min(len(fullest), _HOST_POSITIONS // length)))
-        size, fits = 1, 0
-        while size <= len(fullest):
-            problem = self._try(optimizer, fullest[:size])
-            if problem is None:
-                fits, size = size, 2 * size
-            elif fits:
-                break
-            elif not self._lighten():
-                raise _too_small(problem)
-        return fits
+        if not may_fit(1):
+            self._lighten()
+        while True:
+            for size in range(len(fullest), 0, -1):
+                if size == 1 or (len(fullest) % size == 0 and may_fit(size)):
+                    problem = self._try(optimizer, fullest[:size])
+                    if problem is None:
+                        return size
+            if not self._lighten():
+                raise _too_small(str(problem))
 
     def _try(self, optimizer: Optimizer, rows: Sequence[Any]) -> str | None:
         """Real passes, with room for the moments that the first update will make."""
         generator = _generator_state()
+        if torch.cuda.is_available():
+            torch.cuda.reset_peak_memory_stats()
         try:
             room = optimizer.missing_moments()
             for _ in range(_TRIES):

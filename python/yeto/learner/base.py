@@ -60,12 +60,20 @@ class BaseFolder:
         return tree_digest(self.path, [*small, *self.weight_files])
 
 
-def open_base(model: str, *, fetch_weights: bool, code: bool = False) -> BaseFolder:
+def open_base(
+    model: str, *, fetch_weights: bool, code: bool = False, revision: str | None = None
+) -> BaseFolder:
     """Finds `model` (a folder or a hub id) and checks its files. Raises YetoError (E_MODEL).
-    `code`: the model's own Python files are wanted too and may run."""
-    source, revision = "local", None
+    `code`: the model's own Python files are wanted too and may run. `revision`: on the hub."""
+    source = "local"
     path = Path(os.path.expanduser(model))
     weights_fetched = True
+    if path.is_dir() and revision is not None:
+        raise YetoError(
+            "E_CONFLICT",
+            "--model-revision and a folder as --model exclude each other",
+            hint="only a model of the Hub has revisions",
+        )
     if not path.is_dir():
         if model.startswith(("/", "./", "../", "~")) or model.count("/") != 1 or path.exists():
             raise YetoError(
@@ -74,7 +82,7 @@ def open_base(model: str, *, fetch_weights: bool, code: bool = False) -> BaseFol
                 "--model",
                 "give a local folder, or a hub id of the form org/name",
             )
-        path = _fetch(model, fetch_weights, code)
+        path = _fetch(model, revision, fetch_weights, code)
         source, revision = "hub", path.name
         weights_fetched = fetch_weights or any(path.glob("*.safetensors"))
     config = _read_json(path / "config.json")
@@ -92,19 +100,19 @@ def open_base(model: str, *, fetch_weights: bool, code: bool = False) -> BaseFol
     return BaseFolder(path, source, model, revision, config, files, tensors, code)
 
 
-def _fetch(model: str, weights: bool, code: bool) -> Path:
+def _fetch(model: str, revision: str | None, weights: bool, code: bool) -> Path:
     from huggingface_hub import snapshot_download
 
     patterns = _SMALL_PATTERNS + ["*.safetensors"] * weights + ["*.py"] * code
     try:
-        return Path(snapshot_download(model, allow_patterns=patterns))
+        return Path(snapshot_download(model, revision=revision, allow_patterns=patterns))
     except Exception as error:  # the hub client raises many kinds, all meaning: not to be had
         reason = str(error).strip().splitlines()[0] if str(error).strip() else type(error).__name__
         raise YetoError(
             "E_MODEL",
             f"the model {model} is not in the local cache and cannot be fetched",
             reason,
-            "check the id and the network, or give a local folder; HF_HUB_OFFLINE=1 uses "
+            "check id, revision and network, or give a local folder; HF_HUB_OFFLINE=1 uses "
             "only what is cached",
         ) from error
 

@@ -15,11 +15,16 @@ LISTED = 20
 def run_check(options: Options) -> str:
     """The findings as one JSON object. Raises YetoError where a run would be refused. The token
     cache that it makes is the one that the islands will train from."""
-    base = open_base(options.model, fetch_weights=False, code=options.trust_remote_code)
+    base = open_base(
+        options.model,
+        fetch_weights=False,
+        code=options.trust_remote_code,
+        revision=options.model_revision,
+    )
     config = load_config(base)
     check_suffixes(options.lora_targets, base.tensors)
     load_tokenizer(base, options.trains_vocabulary)
-    data = open_dataset(options)
+    data = open_dataset(options, base.path)
     trained = plan(options, data, options.packing != "off")
     lengths = trained.lengths
     check_share(options, lengths["samples"])
@@ -47,6 +52,7 @@ def run_check(options: Options) -> str:
         "sources": data.sources(),
         "mixture": data.summary["mixture"],
         "model_type": config.model_type,
+        "model_revision": base.revision,
         "model_parameters": base.parameters,
         "vocabulary": base.vocabulary,
         "max_length": base.config.get("max_position_embeddings"),

@@ -100,13 +100,14 @@ def _place(source: dict[str, Any]) -> str:
     return place if "://" in place else Path(place).name
 
 
-def open_dataset(options: Options) -> Dataset:
+def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:
     """Makes the token cache if it is not there yet; its progress goes to stderr. Raises DataError
-    or YetoError."""
+    or YetoError. `model_folder` has the tokenizer of the very commit that is trained."""
     from yeto._core import data
 
     os.environ.setdefault("YETO_PYTHON", sys.executable)  # for the processes that tokenise
-    summary = json.loads(data.summary(options.recipe, publish=not options.check))
+    recipe = options.recipe | {"model": str(model_folder or options.model)}
+    summary = json.loads(data.summary(recipe, publish=not options.check))
     cache = data.TokenCache(summary["cache"])
     return Dataset(cache, summary, json.loads(cache.meta))
 

@@ -31,6 +31,7 @@ from yeto.learner.exchange import Alone, Boundary, Exchange, connect, contract
 from yeto.learner.judge import Judge, Score
 from yeto.learner.loop import End, Loop, Tools
 from yeto.learner.loss import TargetLoss, probe_of
+from yeto.learner.memory import Memory
 from yeto.learner.metrics import NAME, Metrics, Progress, log_interval, read_metrics
 from yeto.learner.model import Adapted, describe, load_adapted, memory_needed
 from yeto.learner.optimize import Optimizer
@@ -126,11 +127,16 @@ def load_parts(options: Options, pool: ThreadPoolExecutor, ranks: Ranks) -> Part
         from transformers.trainer_utils import enable_full_determinism
 
         enable_full_determinism(options.seed)
-    base = open_base(options.model, fetch_weights=True, code=options.trust_remote_code)
+    base = open_base(
+        options.model,
+        fetch_weights=True,
+        code=options.trust_remote_code,
+        revision=options.model_revision,
+    )
     load_config(base)
     base_digest = pool.submit(base.digest)
     tokenizer = load_tokenizer(base, options.trains_vocabulary)
-    data = open_dataset(options)
+    data = open_dataset(options, base.path)
     if template := options.recipe.get("chat_template"):  # the result is asked as it was trained
         tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
     adapted = load_adapted(options, base, ranks)
@@ -222,6 +228,7 @@ class Island:
         optimizer = Optimizer(adapted, parts.loss, options, process.ranks)
         self._schedule = Schedule(options, self._budget())
         together = adapted.shards is not None
+        self._memory = Memory(options, parts.base.config, adapted)
         self._may_lighten = options.gradient_checkpointing == "auto"
         if together and adapted.device.type != "cpu":
             self._lighten()  # a pass of theirs in which memory ends cannot be repeated
@@ -234,6 +241,7 @@ class Island:
         self._loop = Loop(options, tools, process.stop)
         if options.micro_batch_size is None:
             passes.size = self._find_size(passes, optimizer)
+        print(self._memory.estimate_text(passes.size))
         seed_generators(options.seed, options.seat or 0, process.ranks.rank)
         state = keeper.find()
         if state is not None:
@@ -250,7 +258,11 @@ class Island:
         if adapted.shards is not None and adapted.device.type != "cpu":
             print("--micro-batch-size 1: ranks that share a model cannot try out where memory ends")
             return 1
-        size = passes.find_size(optimizer, self._parts.fullest[: options.grad_accum])
+        fullest = self._parts.fullest[: options.grad_accum]
+        size = passes.find_size(optimizer, fullest, self._memory.fits)
+        positions = self._parts.collate(fullest[:size]).ids.numel()
+        if self._ranks.rank == 0 and (event := self._memory.calibrate(size, positions)):
+            self._metrics.emit(event)
         return int(min(self._ranks.gather(size)))
 
     def _lighten(self) -> bool:
@@ -259,6 +271,7 @@ class Island:
             return False
         self._may_lighten = False
         self._parts.adapted.set_checkpointing(True)
+        self._memory.train.checkpointing = True
         print("blocks are computed again in the backward pass, to save memory")
         return True
 
@@ -358,6 +371,7 @@ class Island:
             if self._judge is not None:
                 self._judge.close()
         self._loop.keep()
+        print(self._memory.peak_text())
         print(
             f"steps end by {end.reason} after {end.steps} steps, {end.tokens:,} tokens, "
             f"{end.seconds:.1f} s",

@@ -365,8 +365,8 @@ def describe(adapted: Adapted, base: BaseFolder) -> str:
     )
 
 
-# A gradient, and what the optimizer keeps of each trained value.
-_STEP_BYTES = {"adamw": 4 + 8, "adamw-8bit": 4 + 2, "sgd": 4 + 4}
+# What the optimizer keeps of each trained value.
+MOMENT_BYTES = {"adamw": 8, "adamw-8bit": 2, "sgd": 4}
 
 
 def memory_needed(adapted: Adapted, optimizer: str) -> tuple[int, int]:
@@ -374,5 +374,5 @@ def memory_needed(adapted: Adapted, optimizer: str) -> tuple[int, int]:
     kept = [*adapted.model.parameters(), *adapted.model.buffers()]
     own = (one.to_local() if hasattr(one, "to_local") else one for one in kept)
     trained = sum(tensor.numel() for tensor in adapted.tensors)
-    step = _STEP_BYTES[optimizer]
+    step = 4 + MOMENT_BYTES[optimizer]  # with its gradient
     return sum(one.nbytes for one in own) + step * trained, 4 + step

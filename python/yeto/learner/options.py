@@ -39,6 +39,7 @@ class Options:
     """Effective flags. None means: not given."""
 
     model: str
+    model_revision: str | None
     recipe: dict[str, Any]  # flags that decide the token cache, as they were given
     seq_len: int
     overlong: str
@@ -367,6 +368,7 @@ def _length_flags(g: Any) -> None:
 
 
 def _model_flags(g: Any) -> None:
+    g.add_argument("--model-revision", metavar="REV", help="branch, tag or commit of a hub model")
     g.add_argument(
         "--tuning",
         choices=("lora", "full"),

@@ -196,24 +196,6 @@ Link run_link(const Manifest& manifest, const Places& places) {
                             : Link{"run", Verdict::kOk, text + " in " + places.run.string()};
 }
 
-// Where the Hub's own tools keep a model at one commit.
-fs::path hub_snapshot(const artifact::BasePart& base) {
-  const auto variable = [](const char* name) {
-    const char* value = std::getenv(name);
-    return fs::path(value == nullptr ? "" : value);
-  };
-  fs::path cache = variable("HF_HUB_CACHE");
-  if (cache.empty()) {
-    const fs::path home = variable("HF_HOME");
-    cache = (home.empty() ? variable("HOME") / ".cache" / "huggingface" : home) / "hub";
-  }
-  std::string id = base.id.value_or("");
-  for (std::size_t at = id.find('/'); at != id.npos; at = id.find('/', at)) {
-    id.replace(at, 1, "--");
-  }
-  return cache / ("models--" + id) / "snapshots" / base.revision.value_or("");
-}
-
 Link base_link(const Manifest& manifest, const Places& places) {
   const artifact::BasePart& base = manifest.base;
   const std::string label = base.id.value_or("unknown");
@@ -223,7 +205,7 @@ Link base_link(const Manifest& manifest, const Places& places) {
   std::error_code problem;
   fs::path folder = places.base.value_or("");
   if (!places.base && base.source == "hub") {
-    folder = hub_snapshot(base);
+    folder = hub_folder(base.id.value_or("")) / "snapshots" / base.revision.value_or("");
   }
   if (!places.base && !fs::is_directory(folder, problem)) {
     return {"base", Verdict::kUnknown, label + ": not at hand, give --base"};
@@ -333,6 +315,22 @@ Result<std::vector<Link>> trace(const fs::path& folder, const Places& places) {
   add_data(manifest, places, links);
   links.push_back(code_link(manifest, places));
   return links;
+}
+
+fs::path hub_folder(std::string id) {
+  const auto variable = [](const char* name) {
+    const char* value = std::getenv(name);
+    return fs::path(value == nullptr ? "" : value);
+  };
+  fs::path cache = variable("HF_HUB_CACHE");
+  if (cache.empty()) {
+    const fs::path home = variable("HF_HOME");
+    cache = (home.empty() ? variable("HOME") / ".cache" / "huggingface" : home) / "hub";
+  }
+  for (std::size_t at = id.find('/'); at != id.npos; at = id.find('/', at)) {
+    id.replace(at, 1, "--");
+  }
+  return cache / ("models--" + id);
 }
 
 }  // namespace yeto::lineage

@@ -40,4 +40,7 @@ struct Places {
 // be read.
 Result<std::vector<Link>> trace(const std::filesystem::path& artifact, const Places& places);
 
+// Where the Hub's own tools keep a model on this machine, with its refs/ and snapshots/.
+std::filesystem::path hub_folder(std::string id);
+
 }  // namespace yeto::lineage

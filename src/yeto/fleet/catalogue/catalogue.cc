@@ -84,6 +84,9 @@ Cloud read_cloud(Row& row, const Catalogue& known) {
   out.stock = row.number("stock");
   out.image = row.yes("image");
   out.region_factor = row.number("region_factor").value_or(1);
+  out.head = row.yes("head");
+  out.dead_man = row.yes("dead_man");
+  out.notice_s = row.number("notice_s");
   row.name("source");
   row.name("checked_on");
   return out;

@@ -43,6 +43,9 @@ struct Cloud {
   std::optional<double> stock;           // 0 to 10 where it is always the same; else it is asked
   bool image = false;                    // a container image may be named
   double region_factor = 1;  // a named region costs this times the price for anywhere, at most
+  bool head = false;      // controller and syncer can be there: a machine stays and can be reached
+  bool dead_man = false;  // what nobody looks after any more is ended there
+  std::optional<double> notice_s;  // before a machine is taken back; nothing where not checked
 
   bool is_rented() const { return name != "local" && name != "ssh"; }
   // Cards are rented by the piece, else whole machines.
@@ -74,8 +77,10 @@ struct Offer {
   bool spot = false;
   double usd_h = 0;
   std::string source;
-  std::string as_of;  // "2026-09-23"; empty if the source says no date
-  std::string doubt;  // why the price is not believed; empty if it is
+  std::string as_of;            // "2026-09-23"; empty if the source says no date
+  std::string doubt;            // why the price is not believed; empty if it is
+  std::optional<double> age_s;  // since it was fetched here; nothing for those of the tables
+  bool stale = true;            // old, or without a date
 };
 
 // How far a transfer goes.

@@ -25,6 +25,7 @@ TEST(Catalogue, ThisBuildsTablesFitTogether) {
   }
 }
 
+// G-5
 TEST(Catalogue, CardsHaveSynonyms) {
   const Catalogue& tables = catalogue();
   EXPECT_EQ(tables.card("H100_SXM"), tables.card("h100"));
@@ -32,6 +33,7 @@ TEST(Catalogue, CardsHaveSynonyms) {
   EXPECT_EQ(tables.card("h101"), nullptr);
 }
 
+// G-5, FB-18
 TEST(Catalogue, ACloudsOwnNameIsNeverGuessed) {
   const Catalogue& tables = catalogue();
   EXPECT_EQ(tables.card("h100")->rented_as.of("runpod"), "H100-SXM");
@@ -49,6 +51,7 @@ TEST(Catalogue, ModelsAreFoundByBothNames) {
   EXPECT_EQ(tables.model(""), nullptr);
 }
 
+// M-4
 TEST(Catalogue, AShortNameIsAModelThatCanBeTrained) {
   const auto id = [](const char* name) { return trainable_id(catalogue(), name); };
   EXPECT_EQ(id("llama31-8b").value(), "meta-llama/Llama-3.1-8B");
@@ -62,8 +65,9 @@ constexpr const char* kCards =
     "min_driver,bf16,nf4,rented_as,confidence,notes\n"
     "fast,quick,cuda,100,80,2000,nvlink,8,9.0,525,yes,yes,FAST,datasheet,\n";
 constexpr const char* kClouds =
-    "cloud,several_nodes,fast_network,spot,stock,image,region_factor,source,checked_on\n"
-    "sky,yes,no,yes,,yes,1,a page,2026-01-01\n";
+    "cloud,several_nodes,fast_network,spot,stock,image,region_factor,head,dead_man,notice_s,"
+    "source,checked_on\n"
+    "sky,yes,no,yes,,yes,1,yes,yes,,a page,2026-01-01\n";
 constexpr const char* kModels =
     "alias,hf_id,kind,params_b,active_params_b,stored,trainable_copy,notes\n"
     "small,a/b,causal-lm,8,,,,\n";
@@ -103,6 +107,7 @@ std::string doubt_of(const std::string& rows, std::size_t offer) {
   return read_catalogue(texts_with(text)).value().offers.at(offer).doubt;
 }
 
+// H-5, FB-08
 TEST(Catalogue, PricesThatCannotBeRightSayWhy) {
   const auto row = [](const char* type, double on_demand, const char* spot) {
     return strf("sky,r,,{},fast,8,64,512,{},{},,a page,\n", type, on_demand, spot);

@@ -2,6 +2,7 @@
 #include "yeto/fleet/plan/islands.h"
 
 #include <algorithm>
+#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -14,8 +15,7 @@ constexpr double kGb = 1e9;
 constexpr double kTera = 1e12;
 constexpr double kHour = 3600;
 constexpr double kMib = 1048576;
-// Of the memory that a card says it has, of a host's, and of a Mac's, which the screen uses too.
-constexpr double kCardShare = 0.95;
+// Of a host's memory, and of a Mac's, which the screen uses too.
 constexpr double kHostShare = 0.85;
 constexpr double kMacShare = 0.75;
 
@@ -33,7 +33,7 @@ std::optional<Reach> reach_of(const Job& job, const Slot& slot, const Offer* off
     return Reach::kInternet;
   }
   const std::string& region = offer == nullptr ? slot.region : offer->region;
-  return region == job.syncer_region ? Reach::kRegion : Reach::kCloud;
+  return !region.empty() && region == job.syncer_region ? Reach::kRegion : Reach::kCloud;
 }
 
 Link link_of(const Job& job, std::optional<Reach> reach) {
@@ -65,9 +65,11 @@ TrainShape train_on(const Job& job, const Slot& slot, const Card& card) {
   TrainShape out = job.train;
   out.cards = slot.nodes * (cores ? 1 : slot.count);
   out.value_bytes = job.dtype == "fp32" || (job.dtype == "auto" && cores) ? 4 : 2;
-  out.loss_chunk_bytes = (cores ? 64 : 256) * kMib;
+  if (out.loss_chunk_bytes == 0) {
+    out.loss_chunk_bytes = (cores ? 64 : 256) * kMib;
+  }
   out.micro_batch = option(slot, "micro-batch", out.micro_batch);
-  return out;
+  return job.calibration.applied(job.model, out, {card.name, job.kernels});
 }
 
 double share_of_peak(const Priors& priors, const Slot& slot, const Card& card) {
@@ -87,24 +89,28 @@ double live_share(const Job& job, bool reclaimed) {
   return 1 / (1 + (reclaimed ? p.reclaims_spot : p.reclaims_on_demand) * away_s / kHour);
 }
 
-struct Priced {
-  const Offer* offer = nullptr;
-  double usd_h = 0;
-};
-
-Priced cheapest(const Slot& slot, bool spot) {
-  Priced best;
-  for (const Offer& offer : catalogue().offers) {
-    const std::optional<double> usd_h = offer.spot == spot ? price_of(slot, offer) : std::nullopt;
-    if (usd_h && (best.offer == nullptr || std::pair(!offer.doubt.empty(), *usd_h) <
-                                               std::pair(!best.offer->doubt.empty(), best.usd_h))) {
-      best = {&offer, *usd_h};
+// Those that the slot allows, the cheapest first.
+std::vector<const Offer*> offers_for(const Job& job, const Slot& slot, bool spot) {
+  std::vector<const Offer*> out;
+  for (const Offer& offer : job.market->offers) {
+    if (offer.spot == spot && (job.doubtful || offer.doubt.empty()) && price_of(slot, offer)) {
+      out.push_back(&offer);
     }
   }
-  return best;
+  const auto rank = [&](const Offer* one) {
+    return std::pair(price_of(slot, *one), std::tie(one->region, one->zone, one->instance_type));
+  };
+  std::sort(out.begin(), out.end(),
+            [&](const Offer* a, const Offer* b) { return rank(a) < rank(b); });
+  return out;
 }
 
 }  // namespace
+
+std::shared_ptr<const Market> market_of_tables() {
+  static const auto market = std::make_shared<const Market>();
+  return market;
+}
 
 std::optional<double> price_of(const Slot& slot, const Offer& offer) {
   const Cloud& cloud = *catalogue().cloud(slot.cloud);
@@ -127,7 +133,8 @@ std::optional<double> price_of(const Slot& slot, const Offer& offer) {
 }
 
 Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
-  const Card& card = *catalogue().card(slot.gpu);
+  static const Card unknown;  // of hosts that are not asked yet
+  const Card& card = slot.gpu.empty() ? unknown : *catalogue().card(slot.gpu);
   const Cloud& cloud = *catalogue().cloud(slot.cloud);
   const std::optional<Reach> reach = reach_of(job, slot, offer);
   Island out;
@@ -150,8 +157,12 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
       fit(job.model, train_on(job, slot, card), freedom, share * kGb * out.memory_gb.value_or(0));
   out.pace.link = link_of(job, reach);
   out.egress_usd = egress_usd(job, slot, reach);
-  const double goodput =
-      cloud.stock ? std::min(0.98, 0.5 + 0.05 * *cloud.stock) : job.priors.goodput_unknown;
+  out.capacity.score = cloud.stock;
+  if (offer != nullptr && job.market->capacity.contains({pool_of(*offer), slot.nodes})) {
+    out.capacity = job.market->capacity.at({pool_of(*offer), slot.nodes});
+  }
+  const std::optional<double> score = out.capacity.score;
+  const double goodput = score ? std::min(0.98, 0.5 + 0.05 * *score) : job.priors.goodput_unknown;
   const TrainShape& train = out.fitted.train;
   const double peak = train.cards * card.tflops.value_or(0) *
                       share_of_peak(job.priors, slot, card) *
@@ -160,37 +171,72 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
   if (peak > 0) {
     const double tokens_per_s = peak * kTera / flops_per_token(job.model, train);
     out.pace.tokens_per_s = tokens_per_s * goodput;
-    out.pace.step_s = train.cards * job.rows * train.seq_len / tokens_per_s;
+    out.pace.step_s =
+        job.step_tokens.value_or(train.cards * job.rows * train.seq_len) / tokens_per_s;
   }
   return out;
 }
 
-std::optional<double> on_demand_usd_h(const Slot& slot) {
+std::optional<double> on_demand_usd_h(const Job& job, const Slot& slot) {
   Slot any = slot;
   any.options.erase("spot");
   any.options.erase("max");
-  const Priced priced = cheapest(any, false);
-  return priced.offer == nullptr ? std::nullopt : std::optional(priced.usd_h);
+  const std::vector<const Offer*> offers = offers_for(job, any, false);
+  return offers.empty() ? std::nullopt : price_of(any, *offers.front());
+}
+
+Slot pinned_to(const Offer& offer, Slot slot) {
+  const Cloud& cloud = *catalogue().cloud(offer.cloud);
+  slot.cloud = offer.cloud;
+  slot.gpu = offer.card;
+  if (!offer.region.empty()) {
+    slot.region = offer.region;
+    slot.zone = offer.zone;
+  }
+  if (cloud.spot == "yes") {
+    slot.options[offer.spot ? "spot" : "on-demand"] = {};
+  }
+  if (!cloud.sells_cards()) {
+    slot.options["type"] = {offer.instance_type, {}};
+  }
+  return slot;
+}
+
+std::vector<Slot> choices_of(const Slot& slot) {
+  std::vector<Slot> out = {slot};
+  out.front().others.clear();
+  out.insert(out.end(), slot.others.begin(), slot.others.end());
+  return out;
+}
+
+std::vector<Island> ways_to_rent(const Job& job, const Slot& slot, std::size_t most) {
+  const std::size_t each = std::max<std::size_t>(1, most / (1 + slot.others.size()));
+  std::vector<Island> out;
+  for (const Slot& choice : choices_of(slot)) {
+    if (!catalogue().cloud(choice.cloud)->is_rented()) {
+      out.push_back(make_island(job, choice, nullptr));
+      continue;
+    }
+    std::vector<const Offer*> offers = offers_for(job, choice, true);
+    if (offers.empty()) {
+      offers = offers_for(job, choice, false);
+    }
+    for (std::size_t i = 0; i < std::min(each, offers.size()); ++i) {
+      out.push_back(make_island(job, choice, offers[i]));
+    }
+  }
+  return out;
 }
 
 Island rent_island(const Job& job, const Slot& slot) {
-  std::vector<Slot> choices = {slot};
-  choices.insert(choices.end(), slot.others.begin(), slot.others.end());
-  const Slot* taken = &choices.front();
-  Priced spot;
-  Priced on_demand;
-  for (Slot& choice : choices) {
-    choice.others.clear();
-    spot = cheapest(choice, true);
-    on_demand = cheapest(choice, false);
-    if (spot.offer != nullptr || on_demand.offer != nullptr ||
-        !catalogue().cloud(choice.cloud)->is_rented()) {
-      taken = &choice;
-      break;
-    }
+  std::vector<Island> ways = ways_to_rent(job, slot, 1);
+  if (ways.empty()) {
+    Job credulous = job;
+    credulous.doubtful = true;
+    ways = ways_to_rent(credulous, slot, 1);
   }
-  Island out = make_island(job, *taken, spot.offer != nullptr ? spot.offer : on_demand.offer);
-  out.usd_h_on_demand = on_demand_usd_h(out.slot);
+  Island out = ways.empty() ? make_island(job, choices_of(slot).front(), nullptr) : ways.front();
+  out.usd_h_on_demand = on_demand_usd_h(job, out.slot);
   return out;
 }
 

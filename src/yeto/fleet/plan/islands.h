@@ -3,23 +3,32 @@
 // functions.
 #pragma once
 
+#include <memory>
 #include <optional>
 #include <string>
 
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/plan/calibration.h"
+#include "yeto/fleet/plan/market.h"
 #include "yeto/fleet/plan/memory.h"
 #include "yeto/fleet/plan/speed.h"
 #include "yeto/fleet/spec/gpu.h"
 
 namespace yeto::fleet {
 
+// Lives as long as the program.
+std::shared_ptr<const Market> market_of_tables();
+
 // What is to be trained, and how.
 struct Job {
   ModelShape model;
   TrainShape train;  // cards, value and chunk sizes follow from the island
   Freedom freedom;
-  std::string dtype = "auto";  // auto, fp32, bf16 or fp16
-  double rows = 4;             // that each card trains in one optimizer step
+  std::string dtype = "auto";         // auto, fp32, bf16 or fp16
+  double rows = 4;                    // that each card trains in one optimizer step
+  std::optional<double> step_tokens;  // of an island, in place of `rows`
+  std::string kernels = "native";
+  Calibration calibration;
   Exchange exchange;
   std::string syncer_cloud = "aws";
   std::string syncer_region = "us-west-2";
@@ -29,14 +38,17 @@ struct Job {
   std::optional<double> round_trip_s;
   double host_gb = 0;  // memory of this machine for each island on it
   Priors priors;
+  std::shared_ptr<const Market> market = market_of_tables();  // islands point into it
+  bool doubtful = false;  // prices that are not believed count too
 };
 
 struct Island {
   Slot slot;
-  const Offer* offer = nullptr;           // of the catalogue; null if nobody rents the machines out
+  const Offer* offer = nullptr;           // of the market; null if nobody rents the machines out
   std::optional<double> usd_h;            // of all its machines; nothing if no price is known
   std::optional<double> usd_h_on_demand;  // to compare with
   std::optional<double> memory_gb;        // of a card; nothing if only its host knows it
+  Capacity capacity;
   Fitted fitted;
   double tflops = 0;  // that training gets of its cards; 0: their peak is not known
   Pace pace;
@@ -47,15 +59,24 @@ struct Island {
 // Dollars an hour for the slot's machines; nothing if it does not allow the offer.
 std::optional<double> price_of(const Slot& slot, const Offer& offer);
 
-// The slot on machines of that offer, or on machines that are not rented. It names a card.
+// The slot on machines of that offer, or on machines that are not rented.
 Island make_island(const Job& job, const Slot& slot, const Offer* offer);
 
 // What the same machines cost that are never taken back; nothing if no price is known.
-std::optional<double> on_demand_usd_h(const Slot& slot);
+std::optional<double> on_demand_usd_h(const Job& job, const Slot& slot);
 
-// An island with the cheapest offer that the slot allows: spot where there is one, unless it says
-// on-demand; a price in doubt only where there is no other. Of alternatives the first that is
-// offered.
+// The slot so that it names the offer exactly; its other options stay.
+Slot pinned_to(const Offer& offer, Slot slot);
+
+// The slot and its alternatives, each by itself.
+std::vector<Slot> choices_of(const Slot& slot);
+
+// The islands that a slot can become, in the order to try: by alternative, then by price. Spot
+// where there is any, unless it says on-demand. About `most`, of which each alternative has a
+// share.
+std::vector<Island> ways_to_rent(const Job& job, const Slot& slot, std::size_t most);
+
+// The first of them; else one at a price in doubt; else one without a price.
 Island rent_island(const Job& job, const Slot& slot);
 
 }  // namespace yeto::fleet

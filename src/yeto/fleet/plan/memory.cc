@@ -73,7 +73,7 @@ double MemoryEstimate::total_bytes() const {
   for (const MemoryTerm& term : terms) {
     sum += term.bytes;
   }
-  return margin * sum + runtime_bytes;
+  return margin * kappa * sum + runtime_bytes;
 }
 
 double trained_values(const ModelShape& model, const TrainShape& train) {
@@ -108,6 +108,7 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
       {"backward pass", t.value_bytes * tokens * (2 * width + m.hidden)},
       {"logits", kLogitBytes * std::min(tokens, chunk) * m.vocabulary},
   };
+  out.kappa = t.kappa[t.checkpointing ? 1 : 0];
   out.runtime_bytes = kContextBytes + (t.cards > 1 ? kNetworkBytes : 0);
   return out;
 }

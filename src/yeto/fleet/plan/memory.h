@@ -3,12 +3,16 @@
 // functions.
 #pragma once
 
+#include <array>
 #include <string_view>
 #include <vector>
 
 #include "yeto/fleet/plan/model_shape.h"
 
 namespace yeto::fleet {
+
+// Of the memory that a card says it has, so much may be used.
+inline constexpr double kCardShare = 0.95;
 
 struct TrainShape {
   bool full = false;  // every parameter is trained, else an adapter
@@ -18,11 +22,12 @@ struct TrainShape {
   double seq_len = 2048;
   double micro_batch = 1;
   bool checkpointing = false;
-  bool sharded = false;         // each card has a share of the model
-  double cards = 1;             // of the island
-  double value_bytes = 2;       // of what the model computes in
-  double moment_bytes = 8;      // of the optimizer, for each trained value
-  double loss_chunk_bytes = 0;  // f32 logits that exist at once; 0: all of them
+  bool sharded = false;                  // each card has a share of the model
+  double cards = 1;                      // of the island
+  double value_bytes = 2;                // of what the model computes in
+  double moment_bytes = 8;               // of the optimizer, for each trained value
+  double loss_chunk_bytes = 0;           // f32 logits that exist at once; 0: all of them
+  std::array<double, 2> kappa = {1, 1};  // measured / estimated, without and with checkpointing
 };
 
 struct MemoryTerm {
@@ -34,6 +39,7 @@ struct MemoryEstimate {
   std::vector<MemoryTerm> terms;
   double runtime_bytes = 0;  // the device's context and buffers of the network
   double margin = 1.06;      // on the terms, for what lies between them
+  double kappa = 1;          // on them too, for what was measured
   double total_bytes() const;
 };
 

@@ -8,6 +8,7 @@
 #include <string>
 
 #include "yeto/base/format.h"
+#include "yeto/fleet/plan/calibration.h"
 
 namespace yeto::fleet {
 namespace {
@@ -59,9 +60,11 @@ TEST(ModelShape, WhatCannotBeReadSaysWhy) {
             "the weights are stored quantised");
 }
 
+// M-5
 TEST(Memory, OfAnAdapterAndOfFullTuning) {
   TrainShape train;
   EXPECT_NEAR(trained_values(k8b, train) / 1e6, 41.94, 0.01);
+  EXPECT_EQ(estimate_memory(k8b, train).terms.at(3).bytes, 2048.0 * 32 * 184'448);
   EXPECT_NEAR(gb(k8b, train), 34.9, 0.05);
   train.checkpointing = true;
   EXPECT_NEAR(gb(k8b, train), 23.1, 0.05);
@@ -79,6 +82,7 @@ TEST(Memory, OfAnAdapterAndOfFullTuning) {
   EXPECT_NEAR(gb(k8b, train), 25.0, 0.05);
 }
 
+// M-4
 TEST(Memory, OnlyAParameterCountGivesACoarseRule) {
   ModelShape model;
   model.parameters = model.active = 8e9;
@@ -86,6 +90,7 @@ TEST(Memory, OnlyAParameterCountGivesACoarseRule) {
   EXPECT_NEAR(gb(model, {}), 24 * 0.95 / 0.92, 0.01);
 }
 
+// M-1, M-3
 TEST(Memory, WhatMakesItFitIsFoundInOrder) {
   const TrainShape train;
   const Freedom any{true, true, 4};
@@ -101,6 +106,26 @@ TEST(Memory, WhatMakesItFitIsFoundInOrder) {
   EXPECT_TRUE(large.fits && large.train.checkpointing && large.train.sharded);
   EXPECT_FALSE(fit(k70b, train, any, kCard).fits);
   EXPECT_FALSE(fit(k8b, train, {}, 0.4 * kCard).fits) << "nothing may be chosen";
+}
+
+TEST(Memory, M2KappaIsTheLargestOfTheLastTwentyWithinBounds) {
+  const std::string key = calibration_key(k8b, {}, {"NVIDIA H100 80GB HBM3", "native"});
+  std::string lines = "torn {\n[]\n{\"key\": 1}\n";
+  const auto kappa_after = [&](int times, int measured) {
+    for (int i = 0; i < times; ++i) {
+      lines += strf(R"({{"key": "{}", "estimate": 100, "measured": {}}})", key, measured) + "\n";
+    }
+    return estimate_memory(k8b, Calibration(lines).applied(k8b, {}, {"h100", "native"})).kappa;
+  };
+  EXPECT_EQ(kappa_after(0, 0), 1);
+  EXPECT_EQ(kappa_after(1, 10), 0.8);
+  EXPECT_EQ(kappa_after(1, 300), 1.5);
+  EXPECT_EQ(kappa_after(19, 110), 1.5);
+  EXPECT_EQ(kappa_after(1, 90), 1.1);
+  TrainShape train = Calibration(lines).applied(k8b, {}, {"h100", "native"});
+  EXPECT_NEAR(gb(k8b, train), 34.0 * 1.1 + 0.9, 0.06);
+  train.checkpointing = true;
+  EXPECT_NEAR(gb(k8b, train), 23.1, 0.05) << "that was not measured";
 }
 
 }  // namespace

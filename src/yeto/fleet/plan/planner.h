@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // From what training needs and what it may cost to the islands that do it best, by the offers of
-// the catalogue. Pure functions; equal requests give equal plans.
+// a market. Pure functions; equal requests give equal plans.
 #pragma once
 
-#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -26,7 +25,10 @@ struct PlanRequest {
   std::vector<std::string> cards;    // none: all
   bool spot = true;
   bool on_demand = true;
-  bool doubtful = false;  // prices that are not believed count too
+  double score_min = 7;      // a known score must be above it; 0: any
+  bool needs_score = false;  // and an unknown one is refused
+  bool asked_only = false;   // of a cloud that tells its capacity, no more than it was asked about
+  int top = 1;               // fleets to find
   int islands_max = 16;
   int nodes_max = 8;
   double margin = 0.15;     // added to prices for what they may rise
@@ -46,17 +48,31 @@ struct Figures {
   std::optional<double> usd;    // the same, with margin, syncer and egress
 };
 
+struct Rejection {
+  std::string offer;  // as a slot
+  std::string reason;
+  auto operator<=>(const Rejection&) const = default;
+};
+
 struct Plan {
   std::vector<Island> islands;  // none: nothing does what was asked, and `ways_out` says what would
   Figures figures;
   int offers = 0;
-  std::map<std::string, int> rejected;  // reason → offers
+  std::vector<Rejection> rejected;
+  std::vector<Island> candidates;  // all that the fleet was chosen from, the cheapest first
+  std::vector<Plan> next_best;     // islands and figures alone
   bool proved = true;
   double gap = 0;
   std::vector<std::string> ways_out;
 };
 
-Figures figures_of(const PlanRequest& request, const std::vector<const Island*>& islands);
+// What these islands, at least one, do together.
+Plan plan_of(const PlanRequest& request, std::vector<Island> islands);
+
+// What is worth asking before a plan, those with most speed for their price first.
+std::vector<Ask> asks_before(const PlanRequest& request);
+// What the islands count on: each by itself, and all of a pool together.
+std::vector<Ask> asks_of(const std::vector<Island>& islands);
 
 Plan plan_fleet(const PlanRequest& request);
 

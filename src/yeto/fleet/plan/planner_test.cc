@@ -84,6 +84,12 @@ Problem random_problem(Rng& rng) {
                          10.0 + static_cast<double>(rng.below(400)),
                          static_cast<int>(1 + rng.below(5))});
   }
+  for (std::size_t bucket = 0; bucket < 2; ++bucket) {
+    out.buckets.push_back(static_cast<double>(rng.below(12)));
+    for (Item& item : out.items) {
+      item.uses.push_back({bucket, static_cast<double>(rng.below(2) * rng.below(5))});
+    }
+  }
   out.goal = static_cast<Goal>(rng.below(4));
   out.count_max = static_cast<int>(1 + rng.below(5));
   out.usd_h_fixed = 0.4;
@@ -137,7 +143,13 @@ struct Everything {
     }
   }
   void look(const Outcome& o) {
-    if (o.allowed && o.speed >= problem.speed_min) {
+    std::vector<double> left = problem.buckets;
+    for (const std::size_t index : chosen) {
+      for (const Use& use : problem.items[index].uses) {
+        left[use.bucket] -= use.amount;
+      }
+    }
+    if (std::ranges::min(left) >= 0 && o.allowed && o.speed >= problem.speed_min) {
       const std::pair<double, double> rank = rank_of(o);
       best = best ? std::min(*best, rank) : rank;
     }
@@ -150,6 +162,7 @@ struct Everything {
   }
 };
 
+// P-4
 TEST(Solver, FindsWhatTryingEverythingFinds) {
   const std::uint64_t seed = 7;
   SCOPED_TRACE(seed);
@@ -229,6 +242,7 @@ PlanRequest request_8b() {
   return out;
 }
 
+// H-6
 TEST(Planner, ANamedFleetIsPricedByTheCheapestOffer) {
   const Island island = rent_island(job_8b(), slot("aws:8xh100@us-east-1"));
   ASSERT_NE(island.offer, nullptr);
@@ -272,6 +286,7 @@ TEST(Planner, TokensByCostOrByTime) {
   EXPECT_LT(*soon.figures.hours, *cheap.figures.hours);
 }
 
+// P-2
 TEST(Planner, WhatStandsInTheWayIsNamed) {
   PlanRequest request = request_8b();
   request.usd_h_max = 0.5;
@@ -295,11 +310,30 @@ TEST(Planner, FiltersLeaveOnlyWhatTheyName) {
     EXPECT_TRUE(island.slot.cloud == "lambda" || island.slot.cloud == "gcp");
     EXPECT_TRUE(island.slot.gpu == "h100" && !island.offer->spot);
   }
-  int left = plan.offers;
-  for (const auto& [reason, offers] : plan.rejected) {
-    left -= offers;
-  }
+  const int left = plan.offers - static_cast<int>(plan.rejected.size());
   EXPECT_GE(left, static_cast<int>(plan.islands.size()));
+}
+
+TEST(Planner, H1AMacGivesThreeQuartersOfItsMemory) {
+  Job job = job_8b();
+  job.freedom = {};
+  const auto fitted = [&] { return make_island(job, slot("local:1xm2-max"), nullptr).fitted; };
+  job.host_gb = fitted().memory.total_bytes() / 1e9 / 0.749;
+  EXPECT_TRUE(fitted().fits);
+  job.host_gb *= 0.99;
+  EXPECT_FALSE(fitted().fits);
+}
+
+TEST(Planner, TheOrderOfOffersDoesNotMatter) {
+  PlanRequest request = request_8b();
+  request.usd_h_max = 20;
+  const Plan before = plan_fleet(request);
+  const auto market = std::make_shared<Market>();
+  std::reverse(market->offers.begin(), market->offers.end());
+  request.job.market = market;
+  const Plan after = plan_fleet(request);
+  EXPECT_TRUE(std::ranges::equal(before.islands, after.islands, {}, &Island::slot, &Island::slot));
+  EXPECT_EQ(before.rejected, after.rejected);
 }
 
 }  // namespace

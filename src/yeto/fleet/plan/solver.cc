@@ -42,7 +42,8 @@ Rank rank_of(Goal goal, const Outcome& outcome) {
 // Searches all choices of exactly `count_` copies, items in falling speed for their price.
 class Search {
  public:
-  explicit Search(const Problem& problem) : problem_(problem), order_(problem.items.size()) {
+  explicit Search(const Problem& problem)
+      : problem_(problem), order_(problem.items.size()), left_(problem.buckets) {
     std::iota(order_.begin(), order_.end(), std::size_t{0});
     std::sort(order_.begin(), order_.end(), [&](std::size_t a, std::size_t b) {
       const Item& x = problem.items[a];
@@ -100,6 +101,16 @@ class Search {
     factor_ = problem_.factor(count);
   }
 
+  // False if a bucket has not so much.
+  bool take(const Item& one, int copies) {
+    bool enough = true;
+    for (const Use& use : one.uses) {
+      left_[use.bucket] -= copies * use.amount;
+      enough = enough && left_[use.bucket] >= 0;
+    }
+    return enough;
+  }
+
   // `usd_h` and `speed` are those of what is chosen. Items before `from` are decided.
   void descend(std::size_t from, double usd_h, double speed) {
     if (static_cast<int>(chosen_.size()) == count_) {
@@ -116,7 +127,10 @@ class Search {
         continue;
       }
       chosen_.push_back(order_[at]);
-      descend(at, usd_h + next.usd_h, speed + next.speed);
+      if (take(next, 1)) {
+        descend(at, usd_h + next.usd_h, speed + next.speed);
+      }
+      take(next, -1);
       chosen_.pop_back();
     }
   }
@@ -184,6 +198,7 @@ class Search {
 
   const Problem& problem_;
   std::vector<std::size_t> order_;
+  std::vector<double> left_;      // of each bucket
   std::vector<double> fastest_;   // of the items from there on
   std::vector<double> cheapest_;  // the same
   int count_ = 0;

@@ -17,11 +17,18 @@ enum class Goal {
   kSoonest,    // fewest hours for it, then least dollars
 };
 
+// What each copy of an item takes of something that several share.
+struct Use {
+  std::size_t bucket = 0;
+  double amount = 0;
+};
+
 struct Item {
   std::string name;  // decides between equal solutions
   double usd_h = 0;  // above 0
   double speed = 0;  // above 0; work an hour, as if nothing slowed it down
   int copies_max = 1;
+  std::vector<Use> uses = {};
 };
 
 // What a choice comes to. Hours and dollars of the work are only looked at where there is any.
@@ -36,6 +43,7 @@ struct Outcome {
 struct Problem {
   Goal goal = Goal::kFastest;
   std::vector<Item> items;
+  std::vector<double> buckets;                                 // how much there is of each
   int count_max = 16;                                          // copies of all items together
   double usd_h_max = std::numeric_limits<double>::infinity();  // of the items
   double speed_min = 0;

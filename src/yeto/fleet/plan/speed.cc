@@ -37,7 +37,7 @@ double merge_interval_s(std::span<const Pace> islands, const Exchange& exchange,
     steps.push_back(pace.step_s);
     rounds.push_back(round_s(exchange, pace.link, merge_s));
   }
-  const int quorum = quorum_for(islands.size());
+  const int quorum = quorum_for(islands.size(), exchange);
   return std::max(
       {exchange.interval_steps * kth_smallest(std::move(steps), quorum),
        exchange.fragments * kth_smallest(std::move(rounds), quorum) / exchange.pipeline,
@@ -64,7 +64,11 @@ double transfer_s(const Exchange& exchange, const Link& link, const Priors& prio
          priors.link_used;
 }
 
-int quorum_for(std::size_t islands) {
+int quorum_for(std::size_t islands, const Exchange& exchange) {
+  if (exchange.everybody || exchange.quorum > 0) {
+    const int all = static_cast<int>(islands);
+    return exchange.everybody ? all : std::min(all, exchange.quorum);
+  }
   const auto learners = static_cast<std::uint32_t>(islands);
   sync::RoundOptions options;
   options.learners = learners;

@@ -22,8 +22,10 @@ struct Exchange {
   double bytes_down = 4;
   double interval_steps = 24;  // between merges of one fragment
   double fragments = 8;
-  double pipeline = 2;  // rounds in flight
-  double max_lag = 2;   // merges by which a push may be late
+  double pipeline = 2;     // rounds in flight
+  double max_lag = 2;      // merges by which a push may be late
+  int quorum = 0;          // 0: by the number of islands
+  bool everybody = false;  // in its place: all of them
   double bytes_both() const { return values * (bytes_up + bytes_down); }
 };
 
@@ -59,7 +61,7 @@ double flops_per_token(const ModelShape& model, const TrainShape& train);
 double transfer_s(const Exchange& exchange, const Link& link, const Priors& priors);
 
 // Pushes that a merge of so many islands waits for.
-int quorum_for(std::size_t islands);
+int quorum_for(std::size_t islands, const Exchange& exchange);
 
 // Share of the tokens that counts with so many islands.
 double islands_factor(int islands, const Priors& priors);

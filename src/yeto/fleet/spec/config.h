@@ -29,4 +29,10 @@ std::string config_schema(Verb verb);
 // False for flags that say what to do with a run, not what the run is.
 bool is_config_key(const FlagSpec& spec);
 
+// The part of a run that is no default, as the arguments of `yeto launch` that give it again.
+std::vector<std::string> launch_arguments(const FlagValues& values);
+
+// What --explain asks for: each value, or one, with its origin, meaning and the way to change it.
+std::string explain_flags(Verb verb, const FlagValues& values);
+
 }  // namespace yeto::fleet

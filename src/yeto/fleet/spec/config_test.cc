@@ -119,5 +119,17 @@ TEST(Config, C4WhatIsPrintedIsReadBackAsTheSameRun) {
   }
 }
 
+TEST(Config, P1TheArgumentsOfAPlanGiveTheSameRun) {
+  Rng rng(2);
+  for (int turn = 0; turn < 200; ++turn) {
+    const ParsedLine shape = parse_line(kShape, random_line(rng));
+    Words words = launch_arguments(shape.values);
+    words.emplace_back("--print-config");
+    const ParsedLine launch = parse_line(kLaunch, words);
+    ASSERT_TRUE(shape.errors.empty() && launch.errors.empty()) << turn;
+    ASSERT_EQ(print_config(kLaunch, launch.values), print_config(kShape, shape.values));
+  }
+}
+
 }  // namespace
 }  // namespace yeto::fleet

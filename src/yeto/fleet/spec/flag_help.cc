@@ -101,10 +101,10 @@ constexpr VerbText kVerbs[] = {
     {kShape, "say what a fleet could train, how fast and at what price, or find the best one",
      "yeto shape --model MODEL --gpu FLEET [flags]\n"
      "       yeto shape --model MODEL --budget USD | --flops N | --tokens N [flags]",
-     "Looks only, and asks no cloud: prices are those of this version's tables, with source and "
-     "date.\n"
-     "MODEL needs no weights. --grad-accum counts for each card of an island. Exit 1 if an island\n"
-     "does not fit, or if no fleet does what was asked.\n",
+     "Takes every flag of yeto launch, and only looks: --data is required with --apply alone.\n"
+     "Clouds that have credentials are asked for prices and free machines; else the prices are\n"
+     "this version's. MODEL needs no weights. --grad-accum counts for each card of an island.\n"
+     "Exit 1 if an island does not fit, or if no fleet does what was asked.\n",
      "  yeto shape --model llama31-8b --gpu 'aws:8xh100,2*modal:8xh200'\n"
      "  yeto shape --model llama31-8b --tokens 1B --max-hours 12\n"
      "  yeto shape --model ./SmolLM2-135M-Instruct --gpu local:1xcpu,local:1xcpu\n"},

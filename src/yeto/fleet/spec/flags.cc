@@ -12,8 +12,14 @@
 namespace yeto::fleet {
 namespace {
 
+// A plan is made of the flags of its launch, so that none can be lost between them.
+constexpr FlagSpec also_on_shape(FlagSpec spec) {
+  spec.verbs |= (spec.verbs & kLaunch) != 0 ? kShape : 0U;
+  return spec;
+}
+
 constexpr FlagSpec kTable[] = {
-#define YETO_FLAG(...) FlagSpec{__VA_ARGS__},
+#define YETO_FLAG(...) also_on_shape({__VA_ARGS__}),
 #include "yeto/fleet/spec/flags.def"
 #undef YETO_FLAG
 };
@@ -134,6 +140,10 @@ class LineReader {
       store(spec, shown, number ? args_[++at_] : "2");
       return;
     }
+    if (spec.name == "explain" && (at_end || args_[at_ + 1].starts_with("-"))) {
+      store(spec, shown, "all");
+      return;
+    }
     if (at_end || args_[at_ + 1].starts_with("--")) {
       refuse(ErrorCode::kUsage, shown, strf("{} needs a value", shown)).hints = {
           strf("write {} {}", shown, spec.value_name.empty() ? spec.choices : spec.value_name),
@@ -172,7 +182,7 @@ class LineReader {
 
   void unknown(const std::string& shown, const std::string& name) {
     const std::string bare = name.starts_with("no-") ? name.substr(3) : name;
-    if ((verb_ == kLaunch || verb_ == kSyncer) &&
+    if ((verb_ == kLaunch || verb_ == kShape || verb_ == kSyncer) &&
         (later_names().contains(name) || later_names().contains(bare))) {
       FlagError& error =
           refuse(ErrorCode::kNotInBuild, shown, strf("{} is not in this build", shown));
@@ -204,7 +214,7 @@ class LineReader {
   // it is not reported as a stray word too.
   void skip_value() {
     if (args_[at_].find('=') == std::string::npos && at_ + 1 < args_.size() &&
-        !args_[at_ + 1].starts_with("-") && verb_ == kLaunch) {
+        !args_[at_ + 1].starts_with("-") && (verb_ == kLaunch || verb_ == kShape)) {
       ++at_;
     }
   }
@@ -234,8 +244,10 @@ class LineReader {
 
   void finish(bool configs_read) {
     out_.help = out_.values.on("help");
-    const bool only_prints =
-        out_.help || out_.values.on("schema") || out_.values.on("print-config");
+    const bool only_prints = out_.help || out_.values.on("schema") ||
+                             out_.values.on("print-config") ||
+                             (verb_ == kLaunch && out_.values.has("explain"));
+    const bool only_plans = verb_ == kShape && !out_.values.on("apply");
     // What is required may stand in a file that was refused, and does in the record of a run.
     const bool elsewhere = !configs_read || out_.values.has("resume-run");
     if (out_.values.on("print-config") && out_.values.text("o") == "json") {
@@ -247,14 +259,27 @@ class LineReader {
       }
       if (!spec.preset.empty()) {
         out_.values.set(spec.name, Setting{check_value(spec, spec.preset).value(), "", "default"});
-      } else if (spec.required && !only_prints && !elsewhere) {
+      } else if (spec.required && !only_prints && !elsewhere &&
+                 !(only_plans && spec.name == "data")) {
         FlagError& error =
             refuse(ErrorCode::kUsage, dashed(spec.name), strf("{} is missing", dashed(spec.name)));
         error.why = std::string(spec.help);
         error.hints = {strf("add {} {}", dashed(spec.name), spec.value_name)};
       }
     }
+    check_explain();
     check_words();
+  }
+
+  void check_explain() {
+    const std::string name = out_.values.text("explain", "all");
+    if (name != "all" && find_flag(verb_, name) == nullptr) {
+      refuse(ErrorCode::kFlagUnknown, "--explain", strf("--explain: there is no flag {}", name))
+          .hints = {"write its name without dashes in front: --explain lora-r"};
+    }
+    if (out_.values.has("explain") && out_.values.text("o") == "json") {
+      refuse(ErrorCode::kConflict, "-o", "--explain prints text").hints = {"leave -o out"};
+    }
   }
 
   void check_words() {

@@ -132,9 +132,10 @@ TEST(Flags, LaterNamesAreNoFlagsOfThisBuild) {
   }
 }
 
+// C-1
 TEST(Flags, EveryLaunchFlagHasAReceiverOrActsAtOnce) {
   const std::set<std::string_view> at_once = {
-      "config", "print-config", "schema", "dry-run", "yes", "o", "help", "resume-run"};
+      "config", "print-config", "schema", "dry-run", "yes", "o", "help", "resume-run", "explain"};
   for (const FlagSpec& spec : flag_table()) {
     if ((spec.verbs & kLaunch) != 0) {
       EXPECT_EQ(spec.to == 0, at_once.contains(spec.name)) << spec.name;
@@ -146,6 +147,7 @@ TEST(Flags, EveryLaunchFlagHasAReceiverOrActsAtOnce) {
   }
 }
 
+// C-2
 TEST(Flags, BothWaysToGiveAValueAreEqual) {
   EXPECT_EQ(launch(plus({"--lora-r", "8"})).values.integer("lora-r"), 8);
   EXPECT_EQ(launch(plus({"--lora-r=8"})).values.integer("lora-r"), 8);
@@ -153,12 +155,14 @@ TEST(Flags, BothWaysToGiveAValueAreEqual) {
   EXPECT_EQ(launch(kGood).values.find("lora-r")->origin, "default");
 }
 
+// C-2
 TEST(Flags, NamesMatchWholeOnly) {
   const ParsedLine line = launch(plus({"--lora", "8"}));
   EXPECT_EQ(codes(line), "E_FLAG_UNKNOWN--lora");
   EXPECT_NE(line.errors[0].text().find("--lora-r"), std::string::npos) << line.errors[0].text();
 }
 
+// C-2
 TEST(Flags, UnknownFlagNamesThreeNearest) {
   const ParsedLine line = launch(plus({"--total-step", "8"}));
   ASSERT_EQ(line.errors.size(), 1u);
@@ -166,11 +170,13 @@ TEST(Flags, UnknownFlagNamesThreeNearest) {
       << line.errors[0].text();
 }
 
+// C-2
 TEST(Flags, ARepeatedFlagIsRefused) {
   EXPECT_EQ(codes(launch(plus({"--seed=1", "--seed", "1"}))), "E_USAGE--seed");
   EXPECT_EQ(codes(launch(plus({"--lockstep", "--no-lockstep"}))), "E_USAGE--no-lockstep");
 }
 
+// C-2
 TEST(Flags, BooleansHaveANoForm) {
   EXPECT_TRUE(launch(kGood).values.on("island-relaunch"));
   EXPECT_FALSE(launch(plus({"--no-island-relaunch"})).values.on("island-relaunch"));
@@ -234,6 +240,18 @@ TEST(Flags, BytesMayHaveAUnit) {
   for (const char* bad : {"", "lots", "64Mb", "64 MiB", "MiB", "1.0000001KiB", "64mib", "-1"}) {
     EXPECT_NE(size(bad).find("--max-buffer"), std::string::npos) << bad;
   }
+}
+
+TEST(Flags, StreamsHaveTwoNames) {
+  EXPECT_EQ(launch(plus({"--wan-streams=7"})).values.integer("streams"), 7);
+}
+
+TEST(Flags, P1ShapeHasEveryRowOfLaunch) {
+  for (const FlagSpec& spec : flag_table()) {
+    EXPECT_TRUE((spec.verbs & kLaunch) == 0 || find_flag(kShape, spec.name) == &spec) << spec.name;
+  }
+  EXPECT_EQ(codes(parse_line(kShape, Args{"--model=m"})), "");
+  EXPECT_EQ(codes(parse_line(kShape, Args{"--model=m", "--apply"})), "E_USAGE--data");
 }
 
 TEST(Flags, ACorrectionHasTwoNames) {
@@ -313,6 +331,7 @@ TEST(Flags, OneEpochWithoutALimit) {
   EXPECT_FALSE(limited.has("epochs"));
 }
 
+// C-1
 TEST(Flags, ReceiversGetTheirFlagsAndNoOther) {
   const FlagValues values =
       launch(plus({"--total-steps=4", "--lockstep", "--seed=7", "--stall-timeout=9"})).values;

@@ -25,6 +25,7 @@ TEST(Gpu, CanonicalPrintNamesNodes) {
   EXPECT_EQ(parse_fleet("local:1xcpu,local:4xcpu").fleet.text(), "local:1x1xcpu,local:1x4xcpu");
 }
 
+// G-2
 TEST(Gpu, CopiesAreExpandedInSeatOrder) {
   const FleetParse parse = parse_fleet("2*local:2xcpu,local:1xcpu");
   ASSERT_TRUE(parse.errors.empty());
@@ -33,6 +34,7 @@ TEST(Gpu, CopiesAreExpandedInSeatOrder) {
   EXPECT_EQ(parse.fleet.slots[2].count, 1);
 }
 
+// G-1
 TEST(Gpu, BlanksAndCaseDoNotMatter) {
   const FleetParse parse = parse_fleet("  LOCAL:1xCPU ,\tlocal:1X2XCpu ");
   ASSERT_TRUE(parse.errors.empty());
@@ -71,6 +73,7 @@ Slot random_slot(Rng& rng) {
   return out;
 }
 
+// G-1
 TEST(Gpu, ParseOfPrintIsIdentity) {
   const std::uint64_t seed = 20260;
   SCOPED_TRACE(seed);
@@ -89,6 +92,7 @@ TEST(Gpu, ParseOfPrintIsIdentity) {
   }
 }
 
+// G-1, G-3
 TEST(Gpu, CanonicalText) {
   const std::pair<const char*, const char*> rows[] = {
       {"aws:8xH100-SXM", "aws:1x8xh100"},
@@ -130,6 +134,7 @@ void expect_refusal(const Refusal& expected, const FlagError& error) {
 
 class GpuRefusal : public ::testing::TestWithParam<Refusal> {};
 
+// G-2, G-3, G-4
 TEST_P(GpuRefusal, NamesCodeAndBytes) { expect_refusal(GetParam(), only_error(GetParam().value)); }
 
 INSTANTIATE_TEST_SUITE_P(

@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+// What the clouds say to a plan: credentials, prices, free machines. By the bridges, and kept for a
+// while in the cache folder. Nothing fails: what cannot be had stays unknown, with a note. One
+// thread.
+#pragma once
+
+#include <map>
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "yeto/bridge/bridge.h"
+#include "yeto/fleet/plan/market.h"
+#include "yeto/fleet/spec/flags.h"
+
+namespace yeto::apps {
+
+class Clouds {
+ public:
+  // Both outlive it.
+  Clouds(const fleet::FlagValues& flags, std::vector<std::string>& notes);
+
+  // It has taken the credentials. Never with --offline.
+  bool is_enabled(const std::string& cloud);
+  // With the live prices of those of these clouds that are enabled. Called once.
+  std::shared_ptr<fleet::Market> open_market(const std::vector<std::string>& clouds);
+  // Adds to that market what it lacks of `asks`, until it has `most` of a cloud. False if it lacked
+  // nothing that could be asked.
+  bool ask(const std::vector<fleet::Ask>& asks, int most);
+
+ private:
+  struct Question {
+    std::string cloud;
+    std::string method;
+    std::string params;
+  };
+  struct Told {
+    std::string text;
+    double age_s = 0;
+  };
+  std::optional<Told> recall(const Question& question) const;
+  // From the cache if it is no older than `age_s_max`.
+  Result<Told> call(const Question& question, double age_s_max);
+  std::vector<fleet::Offer> live_offers(const std::string& cloud);
+  void ask_cloud(const std::string& cloud, const std::vector<fleet::Ask>& asks);
+
+  const fleet::FlagValues& flags_;
+  std::vector<std::string>& notes_;
+  bridge::Bridge sky_{{"sky", {}}};
+  bridge::Bridge modal_{{"modal", {}}};
+  std::map<std::string, bool> enabled_;
+  std::map<std::string, int> asked_;
+  std::shared_ptr<fleet::Market> market_ = std::make_shared<fleet::Market>();
+};
+
+}  // namespace yeto::apps

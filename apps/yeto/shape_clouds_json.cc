@@ -1,0 +1,242 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <algorithm>
+#include <cmath>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "shape_clouds.h"
+#include "yeto/base/digest.h"
+#include "yeto/base/format.h"
+#include "yeto/data/build/cache_folder.h"
+#include "yeto/fleet/catalogue/doubts.h"
+#include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/plan/islands.h"
+
+namespace yeto::apps {
+namespace {
+
+namespace fs = std::filesystem;
+using Json = nlohmann::json;
+using fleet::catalogue;
+using fleet::Offer;
+
+constexpr Nanos kTimeout = 120 * kSecond;
+constexpr double kAccountFreshS = 300;  // credentials, quotas and scores
+constexpr double kPricesFreshS = 7 * 3600;
+constexpr double kStaleS = 24 * 3600;
+
+Json member(const Json& json, const char* key) {
+  return json.is_object() ? json.value(key, Json()) : Json();
+}
+
+std::string text_in(const Json& json, const char* key) {
+  const Json value = member(json, key);
+  return value.is_string() ? value.get<std::string>() : "";
+}
+
+std::optional<double> number_in(const Json& json, const char* key) {
+  const Json value = member(json, key);
+  return value.is_number() ? std::optional(value.get<double>()) : std::nullopt;
+}
+
+Json list_in(const std::string& text, const char* key) {
+  const Json list = member(Json::parse(text, nullptr, false), key);
+  return list.is_array() ? list : Json::array();
+}
+
+std::string digest_of(std::string_view text) { return hex(sha256(as_bytes_view(text))); }
+
+// At most 256 files for a method of a cloud; a question takes the place of another.
+fs::path cache_file(const auto& question) {
+  return data::CacheFolder::default_dir() / "clouds" /
+         strf("{}-{}-{}.json", question.cloud, question.method,
+              digest_of(question.params).substr(0, 2));
+}
+
+// Where a cloud has one name for several cards, only a machine of the tables tells which it is.
+const fleet::Card* card_of(const Offer& offer, const std::string& name) {
+  std::vector<const fleet::Card*> named;
+  for (const fleet::Card& card : catalogue().cards) {
+    if (!name.empty() && card.rented_as.of(offer.cloud) == name) {
+      named.push_back(&card);
+    }
+  }
+  if (named.size() > 1) {
+    std::erase_if(named, [&](const fleet::Card* card) {
+      return std::ranges::none_of(catalogue().offers, [&](const Offer& known) {
+        return known.cloud == offer.cloud && known.instance_type == offer.instance_type &&
+               known.card == card->name;
+      });
+    });
+  }
+  return named.size() == 1 ? named.front() : nullptr;
+}
+
+// A row is up to two offers like `offer`. False if its card is not known.
+bool add_offers(const Json& row, Offer offer, std::vector<Offer>& out) {
+  offer.region = text_in(row, "region");
+  offer.zone = text_in(row, "zone");
+  offer.instance_type = text_in(row, "instance_type");
+  offer.vcpus = number_in(row, "vcpus");
+  offer.host_gib = number_in(row, "memory_gib");
+  const fleet::Card* const card = card_of(offer, text_in(row, "accelerator"));
+  const double count = number_in(row, "count").value_or(0);
+  if (card == nullptr || count < 1 || count > card->per_node_max_at(offer.cloud) ||
+      count != std::floor(count)) {
+    return card != nullptr;
+  }
+  offer.card = card->name;
+  offer.cards = static_cast<int>(count);
+  // What no slot can name cannot be rented: a card without a machine, for one.
+  const bool whole =
+      fleet::parse_fleet(pinned_to(offer, {.count = offer.cards}).text()).errors.empty();
+  for (const bool spot : {false, true}) {
+    const std::optional<double> usd_h = number_in(row, spot ? "spot_usd_h" : "on_demand_usd_h");
+    if (whole && usd_h && (!spot || catalogue().cloud(offer.cloud)->spot == "yes")) {
+      offer.spot = spot;
+      offer.usd_h = *usd_h;
+      out.push_back(offer);
+    }
+  }
+  return true;
+}
+
+}  // namespace
+
+Clouds::Clouds(const fleet::FlagValues& flags, std::vector<std::string>& notes)
+    : flags_(flags), notes_(notes) {}
+
+// The age is the one written with the bytes: other programs may touch a file.
+std::optional<Clouds::Told> Clouds::recall(const Question& question) const {
+  if (!flags_.on("cache")) {
+    return std::nullopt;
+  }
+  const Json kept = Json::parse(read_text_file(cache_file(question)).value_or(""), nullptr, false);
+  const Told told{text_in(kept, "answer"), wall_now() - number_in(kept, "fetched_at").value_or(0)};
+  const bool whole = text_in(kept, "sha256") == digest_of(question.params + told.text);
+  return whole && told.age_s >= 0 ? std::optional(told) : std::nullopt;
+}
+
+Result<Clouds::Told> Clouds::call(const Question& question, double age_s_max) {
+  if (const std::optional<Told> kept = recall(question); kept && kept->age_s <= age_s_max) {
+    return *kept;
+  }
+  bridge::Bridge& bridge = question.cloud == "modal" ? modal_ : sky_;
+  YETO_ASSIGN(const std::string text, bridge.call(question.method, question.params, kTimeout));
+  if (flags_.on("cache") && !flags_.on("dry-run")) {
+    const fs::path file = cache_file(question);
+    const Json kept{{"fetched_at", wall_now()},
+                    {"sha256", digest_of(question.params + text)},
+                    {"answer", text}};
+    std::error_code problem;
+    fs::create_directories(file.parent_path(), problem);
+    if (!write_file_atomic(file, kept.dump())) {
+      notes_.push_back(strf("answers cannot be kept in {}", file.parent_path().string()));
+    }
+  }
+  return Told{text, 0};
+}
+
+bool Clouds::is_enabled(const std::string& cloud) {
+  const auto [known, fresh] = enabled_.emplace(cloud, false);
+  if (fresh && !flags_.on("offline")) {
+    const Result<Told> told = call({cloud, "check", Json{{"cloud", cloud}}.dump()}, kAccountFreshS);
+    known->second = told.has_value();
+    if (!told && told.error().code != ErrorCode::kPermission &&
+        told.error().code != ErrorCode::kSetup) {
+      notes_.push_back(strf("{} cannot be asked: {}", cloud, told.error().what));
+    }
+  }
+  return known->second;
+}
+
+std::vector<Offer> Clouds::live_offers(const std::string& cloud) {
+  const Question question{cloud, "offers", Json{{"cloud", cloud}}.dump()};
+  Result<Told> told = call(question, kPricesFreshS);
+  if (!told) {
+    notes_.push_back(strf("the prices of {} cannot be fetched: {}", cloud, told.error().what));
+    told = recall(question).value_or(Told{});
+  }
+  Offer common;
+  common.cloud = cloud;
+  common.source = "SkyPilot's catalogue";
+  common.age_s = told->age_s;
+  common.stale = told->age_s > kStaleS;
+  std::vector<Offer> out;
+  std::set<std::string> unknown;
+  for (const Json& row : list_in(told->text, "offers")) {
+    if (!add_offers(row, common, out)) {
+      unknown.insert(text_in(row, "accelerator"));
+    }
+  }
+  if (!unknown.empty() && !flags_.has("gpu")) {
+    notes_.push_back(strf("machines of {} whose card is unknown are left out: {}", cloud,
+                          fleet::joined({unknown.begin(), unknown.end()})));
+  }
+  return out;
+}
+
+std::shared_ptr<fleet::Market> Clouds::open_market(const std::vector<std::string>& clouds) {
+  fleet::Catalogue tables = catalogue();
+  const std::string oldest = utc_text(wall_now() - (flags_.on("offline") ? 2 : 1) * kStaleS);
+  for (Offer& offer : tables.offers) {
+    offer.stale = offer.as_of < oldest;
+  }
+  for (const std::string& cloud : clouds) {
+    // Modal has no catalogue to ask.
+    const auto live =
+        cloud != "modal" && is_enabled(cloud) ? live_offers(cloud) : std::vector<Offer>{};
+    std::erase_if(tables.offers,
+                  [&](const Offer& one) { return !live.empty() && one.cloud == cloud; });
+    tables.offers.insert(tables.offers.end(), live.begin(), live.end());
+  }
+  mark_doubts(tables);
+  market_->offers = std::move(tables.offers);
+  return market_;
+}
+
+void Clouds::ask_cloud(const std::string& cloud, const std::vector<fleet::Ask>& asks) {
+  Json params{{"cloud", cloud}};
+  for (const auto& [pool, nodes] : asks) {
+    params["asks"].push_back({{"region", pool.region},
+                              {"instance_type", pool.instance_type},
+                              {"spot", pool.spot},
+                              {"nodes", nodes}});
+  }
+  const Result<Told> told = call({cloud, "capacity", params.dump()}, kAccountFreshS);
+  const Json answers = list_in(told ? told->text : "", "answers");
+  if (answers.size() != asks.size()) {
+    notes_.push_back(strf("{} does not say what is free: {}", cloud,
+                          told ? "its answer does not fit the question" : told.error().what));
+    return;
+  }
+  for (std::size_t i = 0; i < asks.size(); ++i) {
+    market_->capacity[asks[i]] = {number_in(answers[i], "score"),
+                                  number_in(answers[i], "vcpus_free"),
+                                  text_in(answers[i], "quota")};
+  }
+}
+
+bool Clouds::ask(const std::vector<fleet::Ask>& asks, int most) {
+  std::map<std::string, std::vector<fleet::Ask>> by_cloud;
+  bool lacked = false;
+  for (const fleet::Ask& one : asks) {
+    const std::string& cloud = one.pool.cloud;
+    if (flags_.on("skip-capacity-check") || catalogue().cloud(cloud)->stock ||
+        market_->capacity.contains(one) || !is_enabled(cloud)) {
+      continue;
+    }
+    lacked = true;
+    if (asked_[cloud] < most) {
+      ++asked_[cloud];
+      market_->capacity[one] = {};
+      by_cloud[cloud].push_back(one);
+    }
+  }
+  for (const auto& [cloud, some] : by_cloud) {
+    ask_cloud(cloud, some);
+  }
+  return lacked;
+}
+
+}  // namespace yeto::apps

@@ -1,0 +1,119 @@
+// SPDX-License-Identifier: Apache-2.0
+// Flags of a plan that do not go together.
+#include <algorithm>
+#include <filesystem>
+
+#include "shape.h"
+#include "yeto/base/format.h"
+
+namespace yeto::apps {
+namespace {
+
+using fleet::FlagError;
+using fleet::FlagValues;
+using fleet::Slot;
+
+constexpr const char* kTargets[] = {"gpu", "budget", "flops", "tokens"};
+
+FlagError conflict(std::string what, std::string why, std::string hint) {
+  return plan_error(ErrorCode::kConflict, std::move(what), std::move(why), std::move(hint));
+}
+
+std::vector<FlagError> conflicts(const FlagValues& flags) {
+  std::vector<FlagError> out;
+  if (std::none_of(std::begin(kTargets), std::end(kTargets),
+                   [&](const char* flag) { return flags.has(flag); })) {
+    out.push_back(conflict("neither a fleet nor a target is given",
+                           "--gpu names a fleet; --budget, --flops and --tokens ask for one",
+                           "add for example --gpu aws:8xh100, or --budget 50"));
+  }
+  for (const char* flag : kSearchFlags) {
+    if (flags.given("gpu") && flags.given(flag)) {
+      out.push_back(conflict(strf("--gpu and --{} exclude each other", flag),
+                             "one names the fleet, the other is for looking for one",
+                             "leave it out; clouds, cards and regions stand in the slots"));
+    }
+  }
+  const std::string objective = flags.text("objective");
+  const std::string needed = objective == "tflops" ? "budget" : "tokens";
+  if (!flags.has("gpu") && !flags.has(needed) &&
+      (objective == "tflops" || objective == "time" ||
+       (objective == "cost" && !flags.has("flops")))) {
+    out.push_back(conflict(strf("--objective {} needs --{}", objective, needed),
+                           "without it no fleet is the best", "add it, or leave --objective out"));
+  }
+  for (const char* flag : {"skip-capacity-check", "offline"}) {
+    if (flags.on(flag) && flags.on("strict-capacity-check")) {
+      out.push_back(conflict(strf("--{} and --strict-capacity-check exclude each other", flag),
+                             "one asks for no scores, the other needs them",
+                             "leave one of them out"));
+    }
+  }
+  if (flags.has("flops") && flags.has("tokens")) {
+    out.push_back(conflict("--flops and --tokens exclude each other", "each asks for a fleet",
+                           "leave one of them out; --max-hours limits the time"));
+  }
+  if (flags.on("spot") && flags.on("on-demand")) {
+    out.push_back(conflict("--spot and --on-demand exclude each other", "each leaves out the other",
+                           "leave both out to compare them"));
+  }
+  if (flags.text("tuning") == "full" && flags.text("base-quantization") == "nf4") {
+    out.push_back(conflict("--tuning full and --base-quantization nf4 exclude each other",
+                           "4-bit values cannot be trained", "leave one of them out"));
+  }
+  if (flags.text("shard") == "fsdp" && flags.text("base-quantization") == "nf4") {
+    out.push_back(conflict("--shard fsdp and --base-quantization nf4 exclude each other",
+                           "4-bit values are not shared out", "leave one of them out"));
+  }
+  return out;
+}
+
+// Cards without bf16, where the flags ask for it.
+void check_dtype(const FlagValues& flags, const Slot& slot, std::vector<FlagError>& errors) {
+  const fleet::Card* const card = fleet::catalogue().card(slot.gpu);
+  if (flags.text("dtype") != "bf16" || card == nullptr || card->bf16) {
+    return;
+  }
+  std::string others;
+  for (const fleet::Card& other : fleet::catalogue().cards) {
+    if (other.bf16 && other.device == card->device && !other.rented_as.of(slot.cloud).empty()) {
+      others += " " + other.name;
+    }
+  }
+  FlagError error = conflict(strf("--gpu: {} has no bf16", card->name), "--dtype bf16 asks for it",
+                             others.empty() ? "take --dtype fp16" : "cards that have it:" + others);
+  error.flag = "--gpu";
+  error.value = flags.text("gpu");
+  error.offset = slot.at_gpu.offset;
+  error.length = slot.at_gpu.length;
+  errors.push_back(std::move(error));
+}
+
+}  // namespace
+
+FlagError plan_error(ErrorCode code, std::string what, std::string why, std::string hint) {
+  FlagError error;
+  error.code = code;
+  error.what = std::move(what);
+  error.why = std::move(why);
+  error.hints = {std::move(hint)};
+  return error;
+}
+
+std::vector<FlagError> plan_conflicts(const FlagValues& flags) {
+  std::vector<FlagError> out = conflicts(flags);
+  if (std::error_code problem;
+      flags.has("model-revision") && std::filesystem::is_directory(flags.text("model"), problem)) {
+    out.push_back(conflict("--model-revision and a folder as --model exclude each other",
+                           "only a model of the Hub has revisions", "leave --model-revision out"));
+  }
+  for (const Slot& slot : fleet::parse_fleet(flags.text("gpu")).fleet.slots) {
+    for (const Slot& choice : choices_of(slot)) {
+      check_dtype(flags, choice, out);
+    }
+  }
+  plan_request(flags, out);
+  return out;
+}
+
+}  // namespace yeto::apps

@@ -1,0 +1,373 @@
+// SPDX-License-Identifier: Apache-2.0
+// From flags to a fleet and its offers, for `yeto shape` and `yeto launch` alike.
+#include <algorithm>
+
+#include "shape.h"
+#include "shape_clouds.h"
+#include "yeto/base/format.h"
+#include "yeto/data/build/cache_folder.h"
+#include "yeto/fleet/catalogue/words.h"
+
+namespace yeto::apps {
+namespace {
+
+using fleet::catalogue;
+using fleet::FlagError;
+using fleet::FlagValues;
+using fleet::Island;
+using fleet::Slot;
+using Names = std::vector<std::string>;
+
+constexpr std::size_t kOffersMax = 12;  // of a seat
+// Of each cloud, before the first fleet is found and in all: AWS answers 50 a day.
+constexpr int kAsksFirst = 16;
+constexpr int kAsksMax = 24;
+constexpr int kRoundsMax = 3;
+
+// Those of --gpu, with --spot or --on-demand where they leave the kind open.
+std::vector<Slot> named_slots(const FlagValues& flags) {
+  const auto add_kind = [&](Slot& choice) {
+    for (const char* kind : {"spot", "on-demand"}) {
+      if (flags.on(kind) && catalogue().cloud(choice.cloud)->spot == "yes" && !choice.has("spot") &&
+          !choice.has("on-demand")) {
+        choice.options[kind] = {};
+      }
+    }
+  };
+  std::vector<Slot> out = fleet::parse_fleet(flags.text("gpu")).fleet.slots;
+  for (Slot& slot : out) {
+    add_kind(slot);
+    std::ranges::for_each(slot.others, add_kind);
+  }
+  return out;
+}
+
+Names rented_clouds(const std::vector<Slot>& slots) {
+  Names out;
+  for (const Slot& slot : slots) {
+    for (const Slot& choice : choices_of(slot)) {
+      if (is_rented(choice.cloud) && std::ranges::count(out, choice.cloud) == 0) {
+        out.push_back(choice.cloud);
+      }
+    }
+  }
+  return out;
+}
+
+Names all_rented_clouds() {
+  Names out;
+  for (const fleet::Cloud& cloud : catalogue().clouds) {
+    if (cloud.is_rented()) {
+      out.push_back(cloud.name);
+    }
+  }
+  return out;
+}
+
+// Gives the job its market, and returns the clouds that the fleet may be on: those that are named,
+// else those with credentials, else all.
+Names open_market(const FlagValues& flags, Clouds& clouds, ShapeAnswer& answer) {
+  const bool any = !flags.has("gpu") && !flags.has("clouds");
+  Names wanted = any                ? all_rented_clouds()
+                 : flags.has("gpu") ? rented_clouds(answer.chosen.slots)
+                                    : answer.request.clouds;
+  const std::shared_ptr<fleet::Market> market = clouds.open_market(wanted);
+  answer.request.job.market = market;
+  Names closed = wanted;
+  std::erase_if(closed, [&](const std::string& cloud) { return clouds.is_enabled(cloud); });
+  if (any && closed != wanted) {
+    market->closed.insert(closed.begin(), closed.end());
+    std::erase_if(wanted, [&](const std::string& cloud) { return market->closed.contains(cloud); });
+  } else if (!closed.empty() && !flags.on("offline")) {
+    answer.chosen.notes.push_back(
+        strf("no credentials or no SDK for {}: see yeto doctor", fleet::joined(closed)));
+  }
+  return wanted;
+}
+
+// aws if it is enabled; else the first that can host a head, of the fleet or with credentials.
+std::string head_cloud(const Names& of_fleet, Clouds& clouds) {
+  for (const std::string& cloud : of_fleet) {
+    if (catalogue().cloud(cloud)->head) {
+      return clouds.is_enabled("aws") ? "aws" : cloud;
+    }
+  }
+  for (const std::string& cloud : all_rented_clouds()) {
+    if (catalogue().cloud(cloud)->head && clouds.is_enabled(cloud)) {
+      return cloud;
+    }
+  }
+  return "aws";
+}
+
+void place_syncer(FlagValues& flags, const Names& of_fleet, Clouds& clouds, ShapeAnswer& answer) {
+  fleet::Job& job = answer.request.job;
+  const bool has_head = !of_fleet.empty() && flags.text("controller") != "local";
+  fleet::Setting setting = *flags.find("syncer-region");
+  if (job.syncer_cloud.empty()) {
+    setting.origin = "rule";
+    job.syncer_cloud = has_head ? head_cloud(of_fleet, clouds) : "local";
+    const std::vector<Slot>& slots = answer.chosen.slots;
+    const auto near = std::ranges::find(slots, job.syncer_cloud, &Slot::cloud);
+    job.syncer_region = job.syncer_cloud == "aws" ? "us-west-2"
+                        : near != slots.end()     ? near->region
+                                                  : "";
+  }
+  if (!is_rented(job.syncer_cloud) && !flags.given("head-cost")) {
+    answer.request.head_usd_h = 0;
+  }
+  if (is_rented(job.syncer_cloud) && has_head) {
+    setting.text = strf("{}/{}", job.syncer_cloud, job.syncer_region);
+    flags.set("syncer-region", std::move(setting));
+  }
+}
+
+// A score for one island says little of several: what a fleet counts on is asked, and it is looked
+// for again.
+fleet::Plan verified_plan(fleet::PlanRequest request, Clouds& clouds) {
+  clouds.ask(asks_before(request), kAsksFirst);
+  for (int round = 0; round < kRoundsMax; ++round) {
+    fleet::Plan plan = plan_fleet(request);
+    if (!clouds.ask(asks_of(plan.islands), kAsksMax)) {
+      return plan;
+    }
+  }
+  request.asked_only = true;
+  return plan_fleet(request);
+}
+
+PricedSlot priced(const Island& island) {
+  return {island.offer == nullptr ? island.slot : pinned_to(*island.offer, island.slot),
+          island.usd_h.value_or(0)};
+}
+
+void search_fleet(Clouds& clouds, ShapeAnswer& answer) {
+  const fleet::Plan& plan = answer.plan = verified_plan(answer.request, clouds);
+  ChosenFleet& out = answer.chosen;
+  if (plan.islands.empty()) {
+    out.errors.push_back(
+        plan_error(ErrorCode::kNoPlan, "no fleet does what was asked",
+                   strf("{} of {} offers were left out", plan.rejected.size(), plan.offers),
+                   "yeto shape --explain with the same flags says why"));
+    for (const std::string& way : plan.ways_out) {
+      out.errors.back().hints.push_back(strf("this would do: {}", way));
+    }
+  }
+  for (const Island& island : plan.islands) {
+    out.slots.push_back(island.slot);
+  }
+  const Names used = rented_clouds(out.slots);
+  for (const Island& island : plan.islands) {
+    std::vector<PricedSlot>& offers = out.offers.emplace_back(1, priced(island));
+    for (const Island& other : plan.candidates) {
+      if (offers.size() < kOffersMax && other.slot != island.slot &&
+          std::ranges::count(used, other.slot.cloud) > 0) {
+        offers.push_back(priced(other));
+      }
+    }
+  }
+}
+
+// Why a named slot, which becomes `first` or another of `ways`, cannot be launched.
+std::optional<FlagError> refuse_slot(const fleet::PlanRequest& request, const Island& first,
+                                     const std::vector<Island>& ways) {
+  const std::string name = first.slot.text();
+  if (ways.empty() && first.offer != nullptr) {
+    return plan_error(ErrorCode::kPrice,
+                      strf("the price of {} is in doubt: {}", name, first.offer->doubt),
+                      "it has no other offer", "add --accept-price, or name other machines");
+  }
+  if (ways.empty()) {
+    return plan_error(ErrorCode::kPrice, strf("no price of {} is known", name),
+                      "no offer has these cards, this place and these options",
+                      "leave place or options out, or name another count");
+  }
+  for (const Island& way : ways) {
+    if (way.memory_gb && !way.fitted.fits) {
+      return plan_error(ErrorCode::kNoPlan, strf("the model does not fit {}", way.slot.text()),
+                        strf("a card needs {:.1f} GB and has {:.0f}",
+                             way.fitted.memory.total_bytes() / 1e9, *way.memory_gb),
+                        "take more or larger cards, a lower --seq-len, or --base-quantization nf4");
+    }
+  }
+  if (request.needs_score && !first.capacity.score) {
+    return plan_error(ErrorCode::kNoPlan, strf("no score of {} is known", name),
+                      "--strict-capacity-check needs one", "leave the flag out");
+  }
+  return std::nullopt;
+}
+
+void check_limits(ShapeAnswer& answer) {
+  const fleet::PlanRequest& request = answer.request;
+  const fleet::Figures& figures = answer.plan.figures;
+  const double usd_h = figures.usd_h.value_or(0) * (1 + request.margin) + request.head_usd_h;
+  if (request.usd_h_max && usd_h > *request.usd_h_max) {
+    answer.chosen.errors.push_back(
+        plan_error(ErrorCode::kNoPlan,
+                   strf("the fleet is above --budget {:g}: {:.2f}", *request.usd_h_max, usd_h),
+                   "--price-margin and the syncer's machine count too",
+                   "raise --budget, or name fewer islands"));
+  }
+  const auto compare = [&](const char* flag, std::optional<double> value,
+                           std::optional<double> limit) {
+    if (value && limit && *value > *limit) {
+      answer.reaches_tokens = false;
+      answer.chosen.notes.push_back(
+          strf("--tokens are above --{} {:g}: {:.2f}", flag, *limit, *value));
+    }
+  };
+  compare("max-hours", figures.hours, request.hours_max);
+  compare("max-cost", figures.usd, request.usd_max);
+}
+
+void price_fleet(Clouds& clouds, ShapeAnswer& answer) {
+  fleet::Job& job = answer.request.job;
+  ChosenFleet& out = answer.chosen;
+  // Islands on this machine share its memory.
+  job.host_gb /= std::max(
+      1.0, static_cast<double>(std::ranges::count(out.slots, std::string("local"), &Slot::cloud)));
+  const auto rent = [&] {
+    std::vector<Island> islands;
+    for (const Slot& slot : out.slots) {
+      islands.push_back(rent_island(job, slot));
+    }
+    return islands;
+  };
+  clouds.ask(asks_of(rent()), kAsksMax);
+  answer.plan = plan_of(answer.request, rent());
+  for (std::size_t seat = 0; seat < out.slots.size(); ++seat) {
+    const std::vector<Island> ways = ways_to_rent(job, out.slots[seat], kOffersMax);
+    std::ranges::transform(ways, std::back_inserter(out.offers.emplace_back()), priced);
+    const auto error = refuse_slot(answer.request, answer.plan.islands[seat], ways);
+    if (error && (out.errors.empty() || out.errors.back().what != error->what)) {
+      out.errors.push_back(*error);
+    }
+  }
+  check_limits(answer);
+}
+
+void note_island(const Island& island, Names& notes) {
+  const std::string& cloud = island.slot.cloud;
+  if (!island.egress_usd && island.pace.tokens_per_s > 0) {
+    notes.push_back(strf("what the traffic of islands on {} costs is not known", cloud));
+  }
+  if (island.offer == nullptr) {
+    return;
+  }
+  const fleet::Offer& offer = *island.offer;
+  if (!offer.doubt.empty()) {
+    notes.push_back(strf("the price of {} is in doubt: {}", island.slot.text(), offer.doubt));
+  }
+  if (!offer.age_s) {
+    notes.push_back(strf("prices are those of this version's tables for {}", cloud));
+  }
+  if (!island.capacity.score) {
+    notes.push_back(strf("whether machines of {} are free is not known", cloud));
+  }
+  if (const auto left = island.capacity.vcpus_free;
+      left && *left < island.slot.nodes * offer.vcpus.value_or(0)) {
+    notes.push_back(strf("{} needs more than the {:g} vCPUs that are left of the quota {}",
+                         island.slot.text(), *left, island.capacity.quota));
+  }
+}
+
+void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
+  Names& notes = answer.chosen.notes;
+  if (!answer.model.shape.is_known()) {
+    notes.emplace_back("only the number of parameters is known: memory follows a coarse rule");
+  }
+  if (const std::string targets = flags.text("lora-targets");
+      targets != "auto" && targets != "all-linear" && targets != "attention") {
+    notes.emplace_back("--lora-targets are counted as all-linear");
+  }
+  for (const char* flag : {"train-modules", "dora", "eval-worker"}) {
+    if (flags.text(flag, "false") != "false") {
+      notes.push_back(strf("the memory that --{} takes is not counted", flag));
+    }
+  }
+  for (const Island& island : answer.plan.islands) {
+    note_island(island, notes);
+  }
+  std::sort(notes.begin(), notes.end());
+  notes.erase(std::unique(notes.begin(), notes.end()), notes.end());
+}
+
+// A fleet that was found is named: substitutes as alternatives, none dearer than by the margin.
+FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
+  if (flags.given("gpu")) {
+    return flags;
+  }
+  std::string text;
+  for (const std::vector<PricedSlot>& offers : answer.chosen.offers) {
+    const char* before = text.empty() ? "" : ",";
+    for (PricedSlot offer : offers) {
+      offer.slot.options["max"].value =
+          strf("{:.2f}", offer.usd_h * (1 + answer.request.margin) + 0.01);
+      text += strf("{}{}", before, offer.slot.text());
+      before = "|";
+    }
+  }
+  flags.set("gpu", {text, "", "rule"});
+  for (const char* flag : kSearchFlags) {
+    flags.forget(flag);
+  }
+  return flags;
+}
+
+}  // namespace
+
+bool is_rented(const std::string& cloud) { return catalogue().cloud(cloud)->is_rented(); }
+
+Result<ShapeAnswer> make_plan(FlagValues& flags) {
+  ShapeAnswer out;
+  out.request = plan_request(flags, out.chosen.errors);
+  YETO_ASSIGN(out.model, size_model(flags));
+  if (out.request.needs_score && !out.model.shape.is_known()) {
+    return fail(ErrorCode::kModel, "only the number of the model's parameters is known",
+                "--strict-capacity-check", "leave the flag out to plan by a coarse rule");
+  }
+  add_model(flags, out.model.shape, out.request.job);
+  out.request.job.calibration = fleet::Calibration(
+      read_text_file(data::CacheFolder::default_dir().parent_path() / "calibration.jsonl")
+          .value_or(""));
+  out.chosen.slots = named_slots(flags);
+  Clouds clouds(flags, out.chosen.notes);
+  place_syncer(flags, open_market(flags, clouds, out), clouds, out);
+  if (flags.has("gpu")) {
+    price_fleet(clouds, out);
+  } else {
+    search_fleet(clouds, out);
+  }
+  add_notes(flags, out);
+  if (out.chosen.errors.empty()) {
+    if (!flags.has("gpu")) {
+      flags.set("gpu", {fleet::FleetSpec{out.chosen.slots}.text(), "", "rule"});
+    }
+    out.launch = launch_flags(flags, out);
+  }
+  return out;
+}
+
+ChosenFleet choose_fleet(FlagValues& flags) {
+  ChosenFleet out;
+  out.slots = named_slots(flags);
+  if (flags.has("gpu") && rented_clouds(out.slots).empty()) {
+    for (const Slot& slot : out.slots) {
+      std::vector<PricedSlot>& offers = out.offers.emplace_back();
+      for (const Slot& choice : choices_of(slot)) {
+        offers.push_back({choice, 0});
+      }
+    }
+    return out;
+  }
+  const Result<ShapeAnswer> answer = make_plan(flags);
+  if (!answer) {
+    out.errors = {fleet::flag_error_of(answer.error())};
+    return out;
+  }
+  out = answer->chosen;
+  out.table = out.errors.empty() ? offer_table(*answer) : "";
+  return out;
+}
+
+}  // namespace yeto::apps

@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+// The planner's memory model as Python sees it.
+#include <nanobind/nanobind.h>
+#include <nanobind/stl/optional.h>
+#include <nanobind/stl/string.h>
+
+#include "bindings.h"
+#include "yeto/fleet/plan/calibration.h"
+
+namespace nb = nanobind;
+
+namespace yeto::python {
+namespace {
+
+using fleet::ModelShape;
+using fleet::TrainShape;
+
+std::optional<ModelShape> model_shape(const std::string& config_json) {
+  const Result<ModelShape> shape = fleet::read_model_shape(config_json);
+  return shape ? std::optional(*shape) : std::nullopt;
+}
+
+nb::dict estimate(const ModelShape& model, const TrainShape& train, const std::string& card,
+                  const std::string& kernels, const std::string& calibration) {
+  const fleet::Device device{card, kernels};
+  const fleet::MemoryEstimate memory =
+      estimate_memory(model, fleet::Calibration(calibration).applied(model, train, device));
+  nb::dict terms;
+  for (const fleet::MemoryTerm& term : memory.terms) {
+    terms[nb::str(term.name.data(), term.name.size())] = term.bytes;
+  }
+  nb::dict out;
+  out["key"] = calibration_key(model, train, device);
+  out["terms"] = terms;
+  out["kappa"] = memory.kappa;
+  out["total"] = memory.total_bytes();
+  return out;
+}
+
+}  // namespace
+
+void bind_mem(nb::module_& parent) {
+  nb::module_ module = parent.def_submodule("mem", "How much memory training takes.");
+  module.attr("CARD_SHARE") = fleet::kCardShare;
+  nb::class_<ModelShape>(module, "ModelShape").def_ro("experts", &ModelShape::experts);
+  nb::class_<TrainShape>(module, "TrainShape")
+      .def(nb::init<>())
+      .def_rw("full", &TrainShape::full)
+      .def_rw("nf4", &TrainShape::nf4)
+      .def_rw("lora_r", &TrainShape::lora_r)
+      .def_rw("attention_only", &TrainShape::attention_only)
+      .def_rw("seq_len", &TrainShape::seq_len)
+      .def_rw("micro_batch", &TrainShape::micro_batch)
+      .def_rw("checkpointing", &TrainShape::checkpointing)
+      .def_rw("sharded", &TrainShape::sharded)
+      .def_rw("cards", &TrainShape::cards)
+      .def_rw("value_bytes", &TrainShape::value_bytes)
+      .def_rw("moment_bytes", &TrainShape::moment_bytes)
+      .def_rw("loss_chunk_bytes", &TrainShape::loss_chunk_bytes);
+  module.def("model_shape", &model_shape, nb::arg("config_json"));
+  module.def("estimate", &estimate, nb::arg("model"), nb::arg("train"), nb::arg("card"),
+             nb::arg("kernels"), nb::arg("calibration"));
+}
+
+}  // namespace yeto::python

@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How much memory training takes: the planner's model (src/yeto/fleet/plan/memory.h)."""
+
+from typing import Any
+
+CARD_SHARE: float  # of a card's memory that `total` may reach
+
+class ModelShape:
+    @property
+    def experts(self) -> float: ...
+
+class TrainShape:
+    full: bool
+    nf4: bool
+    lora_r: float
+    attention_only: bool
+    seq_len: float
+    micro_batch: float
+    checkpointing: bool
+    sharded: bool
+    cards: float
+    value_bytes: float
+    moment_bytes: float
+    loss_chunk_bytes: float
+
+def model_shape(config_json: str) -> ModelShape | None:
+    """None for an architecture whose sizes are not known."""
+
+def estimate(
+    model: ModelShape, train: TrainShape, card: str, kernels: str, calibration: str
+) -> dict[str, Any]:
+    """Of one card: `terms` (bytes by name), `total` (with margin, kappa and runtime), and `kappa`
+    by the lines of `calibration` that have this `key`."""

@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: Apache-2.0
+"""This rank's memory by the planner's model, and what was really taken, for later estimates."""
+
+import json
+import os
+import resource
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from yeto._core import mem
+from yeto.learner.model import MOMENT_BYTES, Adapted
+from yeto.learner.options import Options
+
+_EXPECTED = 0.85, 1.15  # of measured / estimated
+
+
+class Memory:
+    """`train.checkpointing` must follow the model's. Of an architecture whose sizes are not known
+    nothing is estimated."""
+
+    def __init__(self, options: Options, config: dict[str, Any], adapted: Adapted) -> None:
+        self._options = options
+        self._model = mem.model_shape(json.dumps(config))
+        on_card = adapted.device.type == "cuda"
+        self._card = torch.cuda.get_device_properties(adapted.device) if on_card else None
+        home = os.environ.get("YETO_HOME") or os.path.expanduser("~/.yeto")
+        self._file = Path(home) / "calibration.jsonl"
+        self._lines = ""
+        with suppress(OSError):
+            self._lines = self._file.read_text(encoding="utf-8", errors="replace")
+        experts = self._model is not None and self._model.experts > 0
+        targets = options.lora_targets
+        train = self.train = mem.TrainShape()
+        train.full = options.tuning == "full"
+        train.nf4 = options.base_quantization == "nf4"
+        train.lora_r = options.lora_r
+        train.attention_only = targets == "attention" or (targets == "auto" and experts)
+        train.checkpointing = options.gradient_checkpointing == "on"
+        train.sharded = adapted.shards is not None
+        train.cards = options.ranks
+        train.value_bytes = adapted.dtype.itemsize
+        train.moment_bytes = MOMENT_BYTES[options.optimizer]
+        train.loss_chunk_bytes = options.loss_chunk or (256 if on_card else 64) << 20
+
+    def estimate(self, rows: int, length: float | None = None) -> dict[str, Any] | None:
+        """As `mem.estimate`, for a pass of so many rows of `length`, or of --seq-len."""
+        if self._model is None:
+            return None
+        self.train.micro_batch, self.train.seq_len = rows, length or self._options.seq_len
+        card = self._card.name if self._card else "cpu"
+        return mem.estimate(
+            self._model, self.train, card, self._options.kernel_backend, self._lines
+        )
+
+    def fits(self, rows: int) -> bool:
+        """False only where the estimate speaks against it."""
+        found = self.estimate(rows)
+        return not (
+            found and self._card and found["total"] > mem.CARD_SHARE * self._card.total_memory
+        )
+
+    def calibrate(self, rows: int, positions: int) -> dict[str, Any] | None:
+        """Keeps the peak of the pass that was just tried on a card; an event if it is far off."""
+        found = self.estimate(rows, positions / rows)
+        if found is None or self._card is None:
+            return None
+        estimate, measured = round(sum(found["terms"].values())), torch.cuda.max_memory_allocated()
+        line = {"key": found["key"], "estimate": estimate, "measured": measured}
+        try:
+            self._file.parent.mkdir(parents=True, exist_ok=True)
+            with self._file.open("a", encoding="utf-8") as file:
+                file.write(json.dumps(line) + "\n")
+        except OSError as error:
+            sys.stderr.write(f"warning: {self._file} cannot be written: {error.strerror}\n")
+        low, high = _EXPECTED
+        return None if low <= measured / estimate <= high else {"event": "memory", **line}
+
+    def estimate_text(self, rows: int) -> str:
+        found = self.estimate(rows)
+        if found is None:
+            return "memory estimate: unknown for this architecture"
+        terms = found["terms"]
+        parts = ", ".join(f"{name} {size / 1e9:.2f}" for name, size in terms.items() if size)
+        return (
+            f"memory estimate: {sum(terms.values()) / 1e9:.2f} GB of tensors ({parts}); "
+            f"{found['total'] / 1e9:.2f} with margin, runtime and kappa {found['kappa']:.2f}"
+        )
+
+    def peak_text(self) -> str:
+        if self._card is not None:
+            return f"memory peak: {torch.cuda.max_memory_allocated() / 1e9:.2f} GB of tensors"
+        unit = 1 if sys.platform == "darwin" else 1024
+        peak = unit * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return f"memory peak: {peak / 1e9:.2f} GB of the whole process"

@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/spec/config.h"
+
+#include "yeto/base/format.h"
+#include "yeto/fleet/catalogue/words.h"
+
+namespace yeto::fleet {
+namespace {
+
+std::string_view origin_text(const Setting* setting) {
+  return setting == nullptr            ? "give it on the command line or in --config"
+         : setting->origin == "argv"   ? "argv: the command line wins over all else"
+         : setting->origin == "config" ? "config: the command line or a later file changes it"
+         : setting->origin == "rule"   ? "rule: follows from other flags, unless it is given"
+                                       : "default: the command line or --config changes it";
+}
+
+}  // namespace
+
+std::vector<std::string> launch_arguments(const FlagValues& values) {
+  std::vector<std::string> out;
+  for (const auto& [name, setting] : values.all()) {
+    const FlagSpec* const spec = find_flag(kLaunch, name);
+    if (spec == nullptr || !is_config_key(*spec) || setting.origin == "default") {
+      continue;
+    }
+    for (const std::string& text : spec->repeats ? values.list(name) : std::vector{setting.text}) {
+      out.push_back(spec->type == FlagType::kBool
+                        ? strf("--{}{}", text == "true" ? "" : "no-", name)
+                        : strf("--{}={}", name, text));
+    }
+  }
+  return out;
+}
+
+std::string explain_flags(Verb verb, const FlagValues& values) {
+  const std::string asked = values.text("explain");
+  std::string out;
+  for (const FlagSpec& spec : flag_table()) {
+    const Setting* const setting = values.find(spec.name);
+    const bool effective = (spec.verbs & verb) != 0 && is_config_key(spec) && setting != nullptr;
+    if (asked == "all" ? effective : &spec == find_flag(verb, asked)) {
+      out += strf("--{} {}  ({})\n    {}{}\n", spec.name,
+                  setting == nullptr ? "has no value" : joined(values.list(spec.name)),
+                  origin_text(setting), spec.preset == "true" ? "if false: " : "", spec.help);
+    }
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet
