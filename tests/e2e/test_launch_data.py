@@ -19,7 +19,10 @@ from pyarrow import parquet
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
+from hub_server import Hub, hub  # noqa: E402
 from test_islands import Islands, RunOf, talk, write_rows  # noqa: E402
+
+__all__ = ["hub"]  # a fixture
 
 FLAGS = [
     "--seq-len", "128", "--lora-r", "4", "--fragments", "2", "--micro-batch-size", "auto",
@@ -72,3 +75,18 @@ def test_a_check_refuses_what_the_rows_do_not_allow(islands: Islands) -> None:
     done = islands(*launch(islands, "rows.parquet", "folder"), "--epoch-rows", "9", "--dry-run")
     assert done.returncode == 64
     assert "--epoch-rows needs sources with weights" in done.stderr
+
+
+def test_a_model_of_the_hub_is_pinned(islands: Islands, hub: Hub) -> None:
+    files = {path.name: path.read_bytes() for path in (islands.folder / "model").iterdir()}
+    commit = hub.add("org/tiny", files)
+    env = {k: v for k, v in hub.environment(islands.folder / "hf").items() if k.startswith("HF_")}
+    islands.env.update(env, HF_HUB_OFFLINE="0")
+    line = ["launch", "--gpu=local:1xcpu", "--model=org/tiny", "--data=folder", "--dry-run"]
+    done = islands(*line)
+    assert done.returncode == 0, done.stderr
+    assert f"--model-revision={commit}" in json.loads(done.stdout)["islands"][0]["argv"]
+    hub.requests.clear()
+    assert islands(*line, f"--model-revision={commit}").returncode == 0
+    assert "/main" not in str(hub.requests), "nor is the tokenizer that of the newest commit"
+    assert "error[E_MODEL]" in islands(*line, "--model-revision=none").stderr

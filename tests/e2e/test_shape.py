@@ -1,52 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """`yeto shape` from the command line: named fleets, plans, refusals, and where a model's sizes come
-from. The figures themselves are tested in src/yeto/fleet/plan.
+from. The figures themselves are tested in src/yeto/fleet/plan. YETO_UPDATE_GOLDEN=1 writes the
+golden files again.
 """
 
 import json
 import os
-import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
+from cli_fakes import Yeto
 from hub_server import Hub, hub
+from shape_fixtures import CONFIG, answer, model, shape, yeto
 
-__all__ = ["hub"]  # a fixture
+__all__ = ["hub", "model"]  # fixtures
 
-CONFIG = {
-    "model_type": "llama",
-    "num_hidden_layers": 32,
-    "hidden_size": 4096,
-    "num_attention_heads": 32,
-    "num_key_value_heads": 8,
-    "intermediate_size": 14336,
-    "vocab_size": 128256,
-    "tie_word_embeddings": False,
-}
-
-
-@pytest.fixture
-def model(tmp_path: Path) -> str:
-    folder = tmp_path / "Large-8B"
-    folder.mkdir()
-    (folder / "config.json").write_text(json.dumps(CONFIG))
-    return str(folder)
-
-
-def shape(*args: str, env: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    program = os.environ.get("YETO_BIN")
-    assert program, "YETO_BIN must name the yeto executable (a build has it in apps/yeto/)"
-    return subprocess.run(
-        [program, "shape", *args], capture_output=True, text=True, timeout=300, check=False, env=env
-    )
-
-
-def answer(*args: str, env: dict[str, str] | None = None, code: int = 0) -> dict[str, Any]:
-    done = shape(*args, "-o", "json", env=env)
-    assert done.returncode == code, done.stderr + done.stdout
-    return json.loads(done.stdout)
+GOLDEN = Path(__file__).resolve().parent.parent / "golden"
 
 
 def test_a_named_fleet_says_whether_it_fits_and_what_it_costs(model: str) -> None:
@@ -87,12 +57,12 @@ def test_a_plan_keeps_its_budget_and_says_the_same_twice(model: str) -> None:
     assert first.returncode == 0 and first.stdout == shape(*line).stdout
     assert plan["islands"] and plan["est_cost_per_hour"] * 1.15 + 0.4 <= 40
     fleet = ",".join(island["slot"] for island in plan["islands"])
-    named = answer("--model", model, "--gpu", fleet)
+    named = answer("--model", model, "--gpu", fleet, "--syncer-region=us-west-2")
     assert named["est_cost_per_hour"] == pytest.approx(plan["est_cost_per_hour"])
     assert named["tokens_per_s"] == pytest.approx(plan["tokens_per_s"])
 
 
-def test_no_plan_says_what_would_do(model: str) -> None:
+def test_p2_no_plan_says_what_would_do(model: str) -> None:
     found = answer("--model", model, "--budget", "0.5", code=1)
     assert found["islands"] == [] and found["ways_out"][0].startswith("--budget ")
     assert "this would do: --budget" in shape("--model", model, "--budget", "0.5").stdout
@@ -101,17 +71,19 @@ def test_no_plan_says_what_would_do(model: str) -> None:
 def test_config_json_comes_from_the_hub_or_its_cache(hub: Hub, tmp_path: Path) -> None:
     hub.add("org/large", {"config.json": json.dumps(CONFIG).encode(), "model.safetensors": b"x"})
     env = hub.environment(tmp_path) | {"YETO_PYTHON": sys.executable}
-    line = ["--model", "org/large", "--gpu", "aws:8xh100"]
-    assert answer(*line, env=env)["model"]["parameters"] == pytest.approx(8.03e9, rel=1e-3)
+    line = ["--model", "org/large", "--gpu", "ssh:8xh100"]
+    assert answer(*line, "--no-offline", env=env)["model"]["parameters"] == pytest.approx(
+        8.03e9, rel=1e-3
+    )
     assert not [request for request in hub.requests if "safetensors" in request]
     before = len(hub.requests)
-    assert answer(*line, "--offline", env=env)["model"]["source"] == "config.json"
+    assert answer(*line, env=env)["model"]["source"] == "config.json"
     assert len(hub.requests) == before
 
 
-def test_a_known_model_needs_no_hub(tmp_path: Path) -> None:
+def test_m4_a_known_model_needs_no_hub(tmp_path: Path) -> None:
     env = dict(os.environ, HF_HOME=str(tmp_path), YETO_PYTHON=sys.executable)
-    found = answer("--model", "llama31-8b", "--gpu", "aws:8xh100", "--offline", env=env)
+    found = answer("--model", "llama31-8b", "--gpu", "aws:8xh100", env=env)
     assert found["model"]["source"] == "table" and found["model"]["parameters"] > 8e9
     assert any("coarse rule" in warning for warning in found["warnings"])
 
@@ -126,7 +98,12 @@ def test_a_known_model_needs_no_hub(tmp_path: Path) -> None:
         ([], "E_CONFLICT", "neither a fleet nor a target"),
         (["--budget", "9", "--clouds", "aws,awz"], "E_CLOUD_UNKNOWN", "  --clouds aws,awz\n"),
         (["--budget", "9", "--gpus", "910b"], "E_GPU_UNKNOWN", '"910b" cannot be rented'),
-        (["--budget", "9", "--max-hours", "2"], "E_CONFLICT", "--max-hours needs --tokens"),
+        (["--budget", "9", "--objective=time"], "E_CONFLICT", "--objective time needs --tokens"),
+        (["--flops", "9", "--objective=tflops"], "E_CONFLICT", "needs --budget"),
+        (["--budget", "9", "--syncer-region=verda/FIN-01"], "E_CLOUD_RULE", "cannot host"),
+        (["--budget", "9", "--model-revision=v1"], "E_CONFLICT", "a folder as --model"),
+        (["--budget", "9", "--explain", "nope"], "E_FLAG_UNKNOWN", "there is no flag nope"),
+        (["--budget", "9", "--strict-capacity-check"], "E_CONFLICT", "--offline and --strict"),
         (["--budget", "9", "--syncer-region", "moon"], "E_CLOUD_UNKNOWN", "aws/us-west-2"),
     ],
 )
@@ -148,3 +125,79 @@ def test_models_that_cannot_be_trained(name: str, code: str, expected: str) -> N
     done = shape("--model", name, "--gpu", "aws:8xh100")
     assert done.returncode != 0 and f"error[{code}]" in done.stderr
     assert expected in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "words"),
+    [
+        ("shape.txt", ["--budget=12", "--top=2"]),
+        ("shape.json", ["--gpu=lambda:8xh100,ssh:1xl40s@box", "--tokens=1B", "--json"]),
+    ],
+)
+def test_golden_answers(model: str, name: str, words: list[str]) -> None:
+    text = shape("--model", model, *words).stdout.replace(model, "MODEL")
+    if name.endswith("json"):  # last digits differ between maths libraries
+        rounded = json.loads(text, parse_float=lambda number: float(f"{float(number):.9g}"))
+        text = json.dumps(rounded, indent=1) + "\n"
+    if os.environ.get("YETO_UPDATE_GOLDEN"):
+        (GOLDEN / name).write_text(text)
+    assert text == (GOLDEN / name).read_text()
+
+
+def test_p1_the_launch_of_a_plan_is_that_plan(model: str, tmp_path: Path) -> None:
+    flags = ["--data=a", "--data=b c", "--no-island-relaunch", "--max-hours=3", "--on-demand"]
+    plan = answer("--model", model, "--budget=30", "--clouds=gcp,lambda,modal", *flags)
+    words = plan["launch_argv"][2:]
+    assert set(flags) <= set(words)
+    (tmp_path / "run.json").write_text(json.dumps(plan["launch_config"]))
+    by_file = yeto("launch", f"--config={tmp_path}/run.json", "--print-config")
+    assert by_file.returncode == 0
+    assert by_file.stdout == yeto("launch", *words, "--print-config").stdout
+    again = json.loads(yeto("shape", *words, "--json").stdout)
+    assert again["refusals"] == [] and again["tokens_per_s"] == plan["tokens_per_s"]
+    clouds = {island["cloud"] for island in plan["islands"]}
+    for found, named in zip(plan["islands"], again["islands"], strict=True):
+        prices = [offer["usd_h"] for offer in found["offers"]]
+        assert prices == [offer["usd_h"] for offer in named["offers"]]
+        assert 1 < len(prices) <= 12 and prices[1:] == sorted(prices[1:]), "K-4"
+        assert {offer["slot"].partition(":")[0] for offer in found["offers"]} <= clouds
+
+
+def test_p1_apply_is_a_launch_with_the_same_flags(model: str, tmp_path: Path) -> None:
+    program = Yeto(os.environ["YETO_BIN"], tmp_path)
+    (tmp_path / "rows.jsonl").write_text("{}\n")
+    line = ["--model", model, "--gpu=local:1xcpu", "--data=rows.jsonl", "--seed=5", "--dry-run"]
+    applied = program("shape", *line, "--apply")
+    assert applied.returncode == 0 and applied.stdout == program("launch", *line).stdout
+
+
+def test_h6_the_kind_of_the_line_is_the_default_of_slots(model: str) -> None:
+    fleet = "aws:8xh100[disk=900]|ssh:box,aws:8xh100[spot]"
+    first, second = answer("--model", model, "--gpu", fleet, "--on-demand")["islands"]
+    assert not first["spot"] and second["spot"]
+    assert first["offers"][0]["slot"].endswith("[disk=900,on-demand,type=p5.48xlarge]")
+    assert first["offers"][-1] == {"slot": "ssh:box", "usd_h": 0}
+
+
+def test_a_named_fleet_above_the_budget_has_no_launch(model: str) -> None:
+    found = answer("--model", model, "--gpu=aws:8xh100", "--budget=1", code=1)
+    assert "above --budget" in found["refusals"][0]["what"] and found["launch_argv"] is None
+
+
+def test_a_fleet_is_as_large_as_its_quorum(model: str) -> None:
+    found = answer("--model", model, "--flops=1", "--quorum=3")
+    assert found["quorum"] == len(found["islands"]) == 3
+
+
+def test_a_size_that_is_told_needs_no_files() -> None:
+    found = answer("--model=org/unknown", "--weights-gb=14", "--gpu=aws:8xh100")
+    assert found["model"]["parameters"] == 7e9
+
+
+def test_c9_values_and_rejections_are_explained(model: str) -> None:
+    text = shape("--model", model, "--budget=9", "--explain").stdout
+    for part in ("--budget 9  (argv", "--lora-r 16  (default", "aws/us-west-2  (rule"):
+        assert part in text
+    assert text.count("\nleft out ") == len(answer("--model", model, "--budget=9")["rejections"])
+    one = yeto("launch", "--seed=4", "--explain", "seed").stdout
+    assert one.startswith("--seed 4  (argv") and one.count("\n") == 2

@@ -9,15 +9,20 @@ import json
 import os
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import torch
+from shape_fixtures import CONFIG, answer, model
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from yeto.learner.base import open_base
+from yeto.learner.memory import Memory
 from yeto.learner.model import load_adapted
 from yeto.learner.options import parse
+
+__all__ = ["model"]  # a fixture
 
 TOKENS = 512
 SIZES: dict[str, Any] = dict(
@@ -96,8 +101,31 @@ def saved_bytes(model: Path, *flags: str) -> int:
     [*((family, "all-linear") for family in FAMILIES), ("llama", "attention")],
 )
 def test_kept_activations(tmp_path: Path, family: str, targets: str) -> None:
+    # M-6
     torch.manual_seed(0)
     config = AutoConfig.for_model(family, **FAMILIES[family])
     AutoModelForCausalLM.from_config(config, dtype=torch.bfloat16).save_pretrained(tmp_path)
     flags = ["--lora-targets", targets, "--gradient-checkpointing", "off"]
     assert predicted(tmp_path, *flags) == pytest.approx(saved_bytes(tmp_path, *flags), rel=0.1)
+
+
+@pytest.mark.parametrize("flags", [[], ["--base-quantization=nf4", "--lora-targets=attention"]])
+def test_m2_what_a_learner_measured_counts_for_planner_and_next_learner(
+    model: str, monkeypatch: pytest.MonkeyPatch, flags: list[str]
+) -> None:
+    """The card and its peak are made up."""
+    card = SimpleNamespace(name="NVIDIA H100 80GB HBM3", total_memory=80e9)
+    adapted: Any = SimpleNamespace(device=torch.device("cuda"), dtype=torch.bfloat16, shards=None)
+    monkeypatch.setattr(torch.cuda, "get_device_properties", lambda _: card)
+    options = parse(["--model", model, "--data=d", "--out-dir=o", *flags])
+    for kappa in (1, 1.3):
+        memory = Memory(options, CONFIG, adapted)
+        planned = answer("--model", model, "--gpu=ssh:1xh100", *flags)["islands"][0]["memory"]
+        rows = max(filter(memory.fits, (1, 2, 4)))
+        found = memory.estimate(rows)
+        assert found and rows == planned["micro_batch_size"]
+        assert found["total"] / 1e9 == planned["per_gpu_gb"]
+        assert planned["kappa"] == pytest.approx(kappa)
+        peak = 1.3 * sum(found["terms"].values())
+        monkeypatch.setattr(torch.cuda, "max_memory_allocated", lambda peak=peak: peak)
+        assert memory.calibrate(rows, rows * 2048), "so far off is an event"

@@ -1,0 +1,155 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Goal: a plan follows what the clouds say, and says what it could not ask.
+
+Method: the bridge is a script that answers from a file and writes down each call.
+"""
+
+import json
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cli_fakes import write_program
+from shape_fixtures import answer, model
+
+__all__ = ["model"]  # a fixture
+
+BRIDGE = """
+import json, sys
+world = json.load(open(sys.argv[0] + ".json"))
+for line in sys.stdin:
+    call = json.loads(line)
+    method, params = call["method"], call["params"]
+    print(line, end="", file=open(sys.argv[0] + ".calls", "a"), flush=True)
+    answers = [
+        {"score": world["score"] if ask["nodes"] <= world["stock"] else 1,
+         "vcpus_free": world["vcpus_free"], "quota": "P"} for ask in params.get("asks", [])
+    ]
+    reply = {"result": {"offers": world["offers"], "answers": answers}}
+    if params["cloud"] != world["enabled"] or method == world["broken"]:
+        reply = {"error": {"code": -32000, "message": "no", "data": {"error": "E_CREDENTIALS"}}}
+    print(json.dumps({"jsonrpc": "2.0", "id": call["id"], **reply}), flush=True)
+"""
+
+
+def row(zone: str, spot: float | None, on_demand: float | None = None, **more: Any) -> Any:
+    machine = {"instance_type": "big", "accelerator": "H100", "count": 8, "vcpus": 100}
+    prices = {"spot_usd_h": spot, "on_demand_usd_h": on_demand}
+    return {"region": "us-east-1", "zone": zone} | machine | prices | more
+
+
+class Sky:
+    def __init__(self, folder: Path, model: str) -> None:
+        self.folder, self.model = folder, model
+        self.world: dict[str, Any] = dict(
+            enabled="aws", broken="", score=9, stock=99, vcpus_free=None
+        )
+        self.world["offers"] = [row("a", 20), row("b", 21)]
+        self.calls: list[Any] = []
+
+    def plan(self, *flags: str, code: int = 0, **changes: Any) -> dict[str, Any]:
+        program = write_program(self.folder / "bridge", f"#!{sys.executable}{BRIDGE}")
+        program.with_suffix(".json").write_text(json.dumps(self.world | changes))
+        calls = program.with_suffix(".calls")
+        calls.write_text("")
+        env = dict(os.environ, YETO_PYTHON=str(program))
+        found = answer("--model", self.model, "--no-offline", *flags, env=env, code=code)
+        self.calls = [json.loads(line) for line in calls.read_text().splitlines()]
+        return found
+
+    def price(self, *flags: str, **changes: Any) -> Any:
+        return self.plan("--gpu=aws:8xh100", *flags, **changes)["islands"][0]["price"]
+
+
+@pytest.fixture
+def sky(tmp_path: Path, model: str) -> Sky:
+    return Sky(tmp_path, model)
+
+
+def test_h4_a_price_is_as_old_as_its_fetch(sky: Sky) -> None:
+    assert sky.price("--dry-run")["usd_h"] == 20 and not (sky.folder / "home").exists(), "C-6"
+    assert sky.price()["age_s"] == 0
+    assert not sky.price()["stale"] and sky.calls == []
+    assert sky.price("--no-cache", offers=[row("a", 22)])["usd_h"] == 22
+    (file,) = sky.folder.glob("home/cache/clouds/aws-offers-*")
+    kept = json.loads(file.read_text())
+    file.write_text(json.dumps(kept | {"fetched_at": kept["fetched_at"] - 25 * 3600}))
+    old = sky.price(broken="offers")
+    assert old["usd_h"] == 20 and old["stale"] and old["age_s"] > 25 * 3600
+    file.write_text(json.dumps(kept | {"answer": kept["answer"].replace("20", "19")}))
+    assert sky.price()["usd_h"] == 20, "other bytes than were fetched are not believed"
+
+
+@pytest.mark.parametrize(
+    ("world", "why"), [({"enabled": ""}, "no credentials"), ({"broken": "offers"}, "be fetched")]
+)
+def test_h4_the_snapshot_answers_where_no_cloud_does(sky: Sky, world: Any, why: str) -> None:
+    found = sky.plan("--budget=10", **world)
+    assert why in str(found["warnings"]) and "this version's tables" in str(found["warnings"])
+
+
+@pytest.mark.parametrize(
+    ("flags", "world", "islands"),
+    [
+        ([], {}, 8),
+        ([], {"score": None}, 2),
+        ([], {"broken": "capacity"}, 2),
+        (["--skip-capacity-check"], {"score": 1}, 2),
+        (["--strict-capacity-check"], {}, 8),
+        (["--strict-capacity-check"], {"score": None}, 0),
+        ([], {"score": 7}, 0),
+        (["--min-score=5"], {"score": 6}, 4),
+        (["--min-score=0"], {"score": 3}, 1),
+        ([], {"stock": 2}, 2),
+        ([], {"stock": 1}, 1),
+        ([], {"vcpus_free": 0}, 0),
+        ([], {"vcpus_free": 350, "offers": [row("a", 20), row("a", 21, instance_type="b")]}, 3),
+    ],
+)
+def test_h3_scores_and_quotas_limit_a_fleet(
+    sky: Sky, flags: list[str], world: Any, islands: int
+) -> None:
+    found = sky.plan("--budget=200", *flags, code=0 if islands else 1, **world)
+    assert [island["cloud"] for island in found["islands"]] == ["aws"] * islands
+
+
+def test_p2_a_lower_score_is_a_way_out(sky: Sky) -> None:
+    assert sky.plan("--budget=50", score=6, code=1)["ways_out"] == ["--min-score 5"]
+
+
+def test_h3_a_cloud_is_asked_24_times_and_not_counted_on_beyond(sky: Sky) -> None:
+    offers = [row("a", 20 + i / 10, instance_type=f"t{i}") for i in range(60)]
+    sky.plan("--budget=110", offers=offers, vcpus_free=0, code=1)
+    assert sum(len(call["params"].get("asks", [])) for call in sky.calls) == 24
+
+
+def test_fb08_h5_offers_are_ordered_by_what_is_paid_without_suspects(sky: Sky) -> None:
+    good = [row("a", 25, 50), row("b", 20, 60), row("c", None, 40), row("d", 26)]
+    sky.world["offers"] = [*good, row("d", 18), row("e", 0.01), row("f", 15, instance_type=""), 7]
+    offers = sky.plan("--gpu=aws:2x8xh100")["islands"][0]["offers"]
+    assert [offer["usd_h"] for offer in offers] == [40, 50, 52]
+    assert offers[0]["slot"] == "aws:2x8xh100@us-east-1/b[spot,type=big]"
+    assert sky.plan("--gpu=aws:8xh100@us-east-1/e", code=1)["refusals"][0]["code"] == "E_PRICE"
+    assert sky.price("--accept-price")["usd_h"] == 0.01
+
+
+def test_g5_a_card_is_never_guessed(sky: Sky) -> None:
+    known = row("", None, 3, instance_type="gpu_1x_h100_pcie", count=1)
+    offers = [known, row("", None, 20), row("", None, 20, accelerator="Z9")]
+    found = sky.plan("--budget=99", enabled="lambda", offers=offers, score=None)
+    assert [island["gpu"]["name"] for island in found["islands"]] == ["h100-pcie"]
+    assert "left out: H100 Z9" in str(found["warnings"])
+
+
+@pytest.mark.parametrize(
+    ("enabled", "fleet", "place"),
+    [
+        ("aws", "gcp:8xh100", "aws/us-west-2"),
+        ("", "modal:8xh100,lambda:8xh100@us-east-1", "lambda/us-east-1"),
+        ("nebius", "modal:8xh100", "nebius/"),
+    ],
+)
+def test_the_syncer_is_where_a_head_can_be(sky: Sky, enabled: str, fleet: str, place: str) -> None:
+    assert sky.plan("--gpu", fleet, enabled=enabled)["launch_config"]["syncer-region"] == place
