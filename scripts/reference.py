@@ -21,7 +21,8 @@ ROOT = Path(__file__).resolve().parent.parent
 PAGES = ROOT / "docs"
 # In the order in which a user meets them; `syncer` and `learner` are started by launch.
 VERBS = [
-    *("launch", "status", "logs", "stop-run", "down", "syncer", "learner", "sim"),
+    *("launch", "status", "logs", "stop-run", "down", "join", "sweep", "doctor"),
+    *("syncer", "learner", "sim"),
     *("data check", "data stats", "data preview", "data build", "data ls", "data gc"),
     *("merge", "sign", "verify", "plot", "shape", "export", "codex-traces"),
 ]

@@ -57,6 +57,10 @@ APT_TEST = [
     ("libgtest-dev", "C++ tests", None),
     ("procps", "process tests", "ps"),
     ("openssl", "certificates of tests", "openssl"),
+    ("openssh-server", "hosts of tests", "sshd"),
+    ("rsync", "files for them", "rsync"),
+    ("iproute2", "their network", "ip"),
+    ("curl", "notices of spot machines", "curl"),
 ]
 APT_CHECK_ALL = [
     ("clang-19|clang-20|clang", "second compiler", None),

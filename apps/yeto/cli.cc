@@ -14,6 +14,9 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
+#include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/spec/config.h"
 
@@ -80,6 +83,46 @@ VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv) {
   return out;
 }
 
+Result<bool> confirm(const fleet::FlagValues& flags, const std::string& text) {
+  std::fputs(text.c_str(), stderr);
+  if (flags.on("yes")) {
+    return true;
+  }
+  if (::isatty(STDIN_FILENO) == 0) {
+    return fail(ErrorCode::kConfirm, "there is no terminal to ask at", "", "add --yes");
+  }
+  std::fputs("Proceed? [y/N] ", stderr);
+  std::array<char, 64> answer{};
+  const std::string word = fleet::plain_name(
+      std::fgets(answer.data(), answer.size(), stdin) != nullptr ? answer.data() : "");
+  return word == "y\n" || word == "yes\n";
+}
+
+Result<std::vector<std::string>> named_clouds(const fleet::FlagValues& flags) {
+  std::vector<std::string> all;
+  std::ranges::transform(fleet::catalogue().clouds, std::back_inserter(all), &fleet::Cloud::name);
+  std::vector<std::string> out =
+      flags.has("clouds") ? fleet::split(fleet::plain_name(flags.text("clouds")), ',') : all;
+  for (const std::string& name : out) {
+    if (fleet::catalogue().cloud(name) == nullptr) {
+      return fail(ErrorCode::kCloudUnknown, strf("--clouds: \"{}\" is not known", name), "",
+                  "there are " + fleet::joined(all));
+    }
+  }
+  return out;
+}
+
+Result<std::vector<fleet::KnownHost>> known_hosts() {
+  const std::filesystem::path file = fleet::yeto_home() / "hosts.yaml";
+  const Result<std::string> text = read_text_file(file, kConfigBytesMax);
+  if (!text && text.error().code != ErrorCode::kNotFound) {
+    return fail(text.error());
+  }
+  return fleet::parse_hosts(text.value_or(""), file.string());
+}
+
+bool is_far(const fleet::RunPaths& paths) { return ::access(paths.heard().c_str(), F_OK) == 0; }
+
 fleet::Registry open_registry() { return fleet::Registry(fleet::Registry::default_dir()); }
 
 RunLook look_at(const fleet::RunPaths& paths) {
@@ -96,7 +139,11 @@ RunLook look_at(const fleet::RunPaths& paths) {
     out.run_id = state->run_id;
     out.state = std::move(*state);
   }
-  if (const Result<fleet::Handle> controller = fleet::read_controller(paths)) {
+  out.far = is_far(paths);
+  if (out.far) {
+    out.controller_alive =
+        !out.is_over() && wall_now() - fleet::last_heard(paths) < fleet::kLeaseLapseS;
+  } else if (const Result<fleet::Handle> controller = fleet::read_controller(paths)) {
     out.controller = *controller;
     out.controller_alive = fleet::is_alive(*controller);
   }
@@ -150,12 +197,14 @@ std::string last_lines(const std::filesystem::path& path, std::size_t count) {
   return from == std::string::npos || from == 0 ? text : text.substr(from + 1);
 }
 
-void catch_interrupt() {
+void catch_interrupt(std::initializer_list<int> signals) {
   struct sigaction action{};
   action.sa_handler = on_interrupt;
   ::sigemptyset(&action.sa_mask);
   // No SA_RESTART: a wait ends when Ctrl-C comes.
-  ::sigaction(SIGINT, &action, nullptr);
+  for (const int signal : signals) {
+    ::sigaction(signal, &action, nullptr);
+  }
 }
 
 bool interrupted() { return interrupt_seen != 0; }

@@ -2,6 +2,7 @@
 // What several verbs share: reports of refusals, looking a run up, Ctrl-C, waiting.
 #pragma once
 
+#include <csignal>
 #include <optional>
 #include <string>
 #include <vector>
@@ -10,6 +11,7 @@
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/spec/flags.h"
+#include "yeto/fleet/spec/hosts.h"
 
 namespace yeto::apps {
 
@@ -32,7 +34,22 @@ struct VerbLine {
 };
 VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv);
 
+// Shows the text and asks, unless --yes has answered. kConfirm without a terminal.
+Result<bool> confirm(const fleet::FlagValues& flags, const std::string& text);
+// Those of --clouds, else all. kCloudUnknown.
+Result<std::vector<std::string>> named_clouds(const fleet::FlagValues& flags);
+// Of hosts.yaml; none without that file.
+Result<std::vector<fleet::KnownHost>> known_hosts();
+
 fleet::Registry open_registry();
+// --control-store, else $YETO_CONTROL_STORE, else empty.
+std::string control_store_of(const fleet::FlagValues& flags);
+// The run that a line names: of this machine, or of the control store.
+Result<fleet::RunPaths> find_run(const VerbLine& line);
+// Whether its controller is on another machine.
+bool is_far(const fleet::RunPaths& paths);
+// Brings the folder of such a run up to date, or warns.
+void keep_up(const fleet::RunPaths& paths, bool with_logs = false);
 
 // A run as a reader finds it.
 struct RunLook {
@@ -42,8 +59,9 @@ struct RunLook {
   std::optional<fleet::RunRecord> record;
   std::optional<fleet::StoredState> state;
   std::optional<fleet::Handle> controller;
-  bool controller_alive = false;
-  bool launching = false;  // the launch that made the folder is still at work
+  bool far = false;
+  bool controller_alive = false;  // far away: its lease has not lapsed
+  bool launching = false;         // the launch that made the folder is still at work
 
   bool is_over() const { return state && fleet::is_terminal(state->state); }
   // State and phase as shown: CONTROL_LOST where the run is not over and its controller is gone.
@@ -52,6 +70,10 @@ struct RunLook {
   double age_s() const;
 };
 RunLook look_at(const fleet::RunPaths& paths);
+
+// Ends all that a run has, as `yeto down` does. kTeardown with what is left; kDelivery if that
+// would lose its result and may not.
+Status take_down(const fleet::RunPaths& paths, double timeout_s, bool discard_artifact);
 
 // Becomes another program, so that signals arrive there. Returns, with the exit code, only if it
 // cannot be started.
@@ -62,7 +84,7 @@ std::string last_lines(const std::filesystem::path& path, std::size_t count);
 
 // Ctrl-C sets a flag instead of ending the program; a verb then ends with this code.
 inline constexpr int kInterrupted = 130;
-void catch_interrupt();
+void catch_interrupt(std::initializer_list<int> signals = {SIGINT});
 bool interrupted();
 // Waits; returns at once after Ctrl-C.
 void wait_seconds(double duration);

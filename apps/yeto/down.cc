@@ -1,10 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto down`: ends every process of a run, in any state, any number of times. The controller does
-// it if it lives; else this command takes the run's lock and does it from the journal. The run
-// folder is kept.
-#include <fcntl.h>
+// `yeto down`: ends every process and machine of a run, in any state, any number of times. The
+// controller does it if it lives; else this command takes the run's lock and does it from the
+// journal. The run folder is kept.
 #include <signal.h>
-#include <sys/file.h>
 
 #include <algorithm>
 #include <cstdio>
@@ -14,6 +12,9 @@
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/run_machines.h"
+#include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/journal.h"
@@ -36,11 +37,17 @@ class Teardown {
   Teardown(RunLook look, double timeout_s)
       : look_(std::move(look)), end_(monotonic_now() + from_seconds(timeout_s)) {}
 
-  // Names of processes that still live at the end of the time.
-  Result<std::vector<std::string>> run() {
+  // What still lives at the end of the time.
+  Result<std::vector<std::string>> run(bool discard_artifact) {
     end_controller();
-    YETO_ASSIGN(const FileHandle lock, take_lock());
-    std::vector<Target> targets = find_targets();
+    YETO_ASSIGN(const FileHandle lock, fleet::lock_run(look_.paths, time_left()));
+    if (const Status asked = ask_head();
+        !asked && asked.error().code == ErrorCode::kDelivery && !discard_artifact) {
+      return fail(asked.error());
+    }
+    const bool by_hand = look_.record && !look_at(look_.paths).is_over();
+    const std::unique_ptr<fleet::ControlStore> store = by_hand ? fence() : nullptr;
+    std::vector<Target> targets = look_.far ? std::vector<Target>() : find_targets();
     end_targets(targets, fleet::Force::kAsk,
                 std::min(end_, monotonic_now() + from_seconds(kGraceS)));
     // At least a moment for KILL, also where TERM used the time up.
@@ -49,11 +56,72 @@ class Teardown {
     for (const Target& target : targets) {
       left.push_back(strf("pid {} ({})", target.handle.pid, target.label));
     }
+    if (by_hand && !look_.record->offers.empty()) {
+      YETO_TRY(end_machines(left));
+    }
     YETO_TRY(write_end(left));
+    if (store) {
+      YETO_TRY(store->push(fleet::ControlStore::Depth::kState));
+    }
     return left;
   }
 
  private:
+  Nanos time_left() const { return std::max(end_ - monotonic_now(), 5 * kSecond); }
+
+  // A head that answers ends its islands itself, and is ended when its result is here.
+  Status ask_head() const {
+    if (!look_.far || !look_.record) {
+      return Unit{};
+    }
+    fleet::Follower follower(look_.paths, *look_.record);
+    const Nanos limit = monotonic_now() + time_left() / 2;
+    do {
+      wait_seconds(0.5);
+      YETO_TRY(follower.follow(fleet::ControlStore::Depth::kState));
+    } while (monotonic_now() < limit && follower.ask_down());
+    return Unit{};
+  }
+
+  // So that no controller anywhere replaces what is ended. A store that is away keeps no machine.
+  std::unique_ptr<fleet::ControlStore> fence() const {
+    auto store = fleet::ControlStore::of(look_.paths, *look_.record);
+    const Status taken = !store ? fail(store.error()) : *store ? (*store)->take() : Status(Unit{});
+    if (!taken) {
+      std::fprintf(stderr, "warning: control store: %s\n", taken.error().what.c_str());
+      return nullptr;
+    }
+    return std::move(*store);
+  }
+
+  bool never_had_head() const {
+    const auto entries = fleet::read_journal(look_.paths.far().journal());
+    return entries && !entries->empty() &&
+           std::ranges::count(*entries, "rented", &fleet::JournalEntry::kind) == 0;
+  }
+
+  // The head first: it might rent again. What is known here of a far journal may not be all of it.
+  Status end_machines(std::vector<std::string>& left) {
+    const fleet::RunRecord& record = *look_.record;
+    fleet::RentConfig config = fleet::rent_config(record);
+    if (record.has_head()) {
+      YETO_ASSIGN(left, fleet::Follower(look_.paths, record).end_head(time_left() / 2));
+      config.offers[fleet::kHeadSeat] = {fleet::head_offer(record)};
+    }
+    const auto entries = fleet::read_journal(look_.paths.journal());
+    const auto journal =
+        entries ? look_.paths.journal() : look_.paths.root / "journal-of-down.jsonl";
+    config.search = !entries || (look_.far && !never_had_head());
+    config.teardown = time_left();
+    YETO_ASSIGN(const auto more, fleet::give_back(look_.paths, record, config, journal));
+    left.insert(left.end(), more.begin(), more.end());
+    YETO_ASSIGN(auto all, fleet::read_journal(journal));
+    YETO_ASSIGN(const auto of_head, fleet::read_journal(look_.paths.far().journal()));
+    all.insert(all.end(), of_head.begin(), of_head.end());
+    ledger_.emplace(all);
+    return Unit{};
+  }
+
   // TERM lets it end the others in order; what does not end is killed, its children are found
   // below.
   void end_controller() {
@@ -70,22 +138,6 @@ class Teardown {
     }
   }
 
-  Result<FileHandle> take_lock() {
-    const std::string path = look_.paths.lock().string();
-    FileHandle lock(::open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
-    while (lock && ::flock(lock.get(), LOCK_EX | LOCK_NB) != 0) {
-      if (monotonic_now() > end_) {
-        return fail(ErrorCode::kTeardown, "another process holds the run", path,
-                    "another yeto down may be at work; try again");
-      }
-      wait_seconds(0.05);
-    }
-    if (!lock) {
-      return fail(io_error("cannot open the run's lock", path, errno));
-    }
-    return lock;
-  }
-
   std::vector<Target> find_targets() {
     std::map<std::pair<std::int64_t, std::uint64_t>, Target> found;
     const auto add = [&](const std::string& label, const Handle& handle) {
@@ -98,7 +150,7 @@ class Teardown {
       for (const fleet::Recorded& one : fleet::recorded_processes(*entries)) {
         add(one.token, one.handle);
         if (one.handle.pid == 0) {
-          provider_.find(one.token, [&](Result<std::vector<Handle>> list) {
+          spawner_.find(one.token, [&](Result<std::vector<Handle>> list) {
             for (const Handle& handle : list.value_or(std::vector<Handle>{})) {
               add(one.token, handle);
             }
@@ -124,7 +176,7 @@ class Teardown {
   void drop_gone(std::vector<Target>& targets) {
     std::erase_if(targets, [&](const Target& target) {
       bool gone = false;
-      provider_.verify_gone(target.handle, [&](Result<fleet::GoneVerdict> verdict) {
+      spawner_.verify_gone(target.handle, [&](Result<fleet::GoneVerdict> verdict) {
         gone = verdict && *verdict == fleet::GoneVerdict::kGone;
       });
       return gone;
@@ -133,7 +185,7 @@ class Teardown {
 
   void end_targets(std::vector<Target>& targets, fleet::Force force, Nanos limit) {
     for (const Target& target : targets) {
-      provider_.terminate(target.handle, force, [](const Result<Unit>&) {});
+      spawner_.terminate(target.handle, force, [](const Result<Unit>&) {});
     }
     while (!targets.empty() && monotonic_now() < limit) {
       wait_seconds(0.05);
@@ -149,9 +201,11 @@ class Teardown {
       state.state = left.empty() ? fleet::RunState::kDown : fleet::RunState::kTeardownIncomplete;
       state.phase = left.empty() ? "" : fleet::run_phase_name(fleet::RunPhase::kTeardown);
       state.exit = left.empty() ? std::optional<int>() : 5;
-      state.error = left.empty()
-                        ? ""
-                        : strf("{} processes are still alive, first {}", left.size(), left.front());
+      state.error = fleet::left_text(left);
+      if (ledger_) {
+        state.usd_h = ledger_->usd_h();
+        state.spent_usd = std::max(state.spent_usd, ledger_->spent_usd(from_seconds(wall_now())));
+      }
       if (left.empty()) {
         for (fleet::StoredIsland& island : state.islands) {
           island.handle.reset();
@@ -170,35 +224,36 @@ class Teardown {
 
   const RunLook look_;
   const Nanos end_;
-  fleet::LocalProvider provider_;
+  fleet::LocalSpawner spawner_;
+  std::optional<fleet::Ledger> ledger_;
 };
 
 }  // namespace
+
+Status take_down(const fleet::RunPaths& paths, double timeout_s, bool discard_artifact) {
+  const RunLook look = look_at(paths);
+  YETO_ASSIGN(const std::vector<std::string> left, Teardown(look, timeout_s).run(discard_artifact));
+  if (!left.empty()) {
+    return fail(ErrorCode::kTeardown, fleet::left_text(left), paths.root.string(),
+                strf("run it again: yeto down {}", look.name));
+  }
+  return Unit{};
+}
 
 int run_down(int argc, char** argv) {
   const VerbLine line = read_verb_line(fleet::kDown, argc, argv);
   if (line.exit) {
     return *line.exit;
   }
-  const Result<fleet::RunPaths> paths = open_registry().find(line.name);
+  const Result<fleet::RunPaths> paths = find_run(line);
   if (!paths) {
     return report(paths.error(), line.json);
   }
   const RunLook before = look_at(*paths);
-  const Result<std::vector<std::string>> left =
-      Teardown(before, line.values.number("timeout")).run();
-  if (!left) {
-    return report(left.error(), line.json);
-  }
-  if (!left->empty()) {
-    std::string names;
-    for (const std::string& one : *left) {
-      names += (names.empty() ? "" : ", ") + one;
-    }
-    return report(
-        Error{ErrorCode::kTeardown, strf("{} processes are still alive: {}", left->size(), names),
-              paths->root.string(), strf("run it again: yeto down {}", before.name)},
-        line.json);
+  if (const Status down =
+          take_down(*paths, line.values.number("timeout"), line.values.on("discard-artifact"));
+      !down) {
+    return report(down.error(), line.json);
   }
   const std::string state = look_at(*paths).state_text();
   if (line.json) {

@@ -11,10 +11,15 @@
 #include <thread>
 
 #include "cli.h"
+#include "shape.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
+#include "yeto/fleet/control/boot.h"
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/ulid.h"
@@ -24,7 +29,7 @@ namespace {
 
 using fleet::FlagError;
 
-constexpr double kControllerTimeoutS = 10;
+constexpr double kControllerTimeoutS = 120;  // it may have to ask the control store first
 
 struct Launch {
   fleet::RunRecord record;
@@ -32,6 +37,7 @@ struct Launch {
   std::vector<std::string> warnings;
   bool json = false;
   std::optional<Begin> begin = {};
+  std::string table = {};  // of what is rented
 };
 
 // All refusals that need neither model nor network, together.
@@ -48,15 +54,15 @@ std::vector<FlagError> read_line(fleet::ParsedLine line, Launch& launch) {
     errors.insert(errors.end(), fleet.errors.begin(), fleet.errors.end());
   }
   const std::size_t islands = fleet.errors.empty() ? fleet.fleet.slots.size() : 0;
-  for (const auto& more : {fleet::launch_conflicts(line.values, islands),
-                           check_places(line.values, launch.registry)}) {
+  for (const auto& more :
+       {fleet::launch_conflicts(line.values, islands), plan_conflicts(line.values),
+        machine_conflicts(line.values), check_places(line.values, launch.registry)}) {
     errors.insert(errors.end(), more.begin(), more.end());
   }
   if (fleet::apply_limit_rule(line.values)) {
     launch.warnings.emplace_back("no limit was given: --epochs 1");
   }
   launch.record.flags = std::move(line.values);
-  launch.record.islands = std::move(fleet.fleet.slots);
   return errors;
 }
 
@@ -83,21 +89,17 @@ void lower_sync_interval(Launch& launch) {
 
 Status fill_record(Launch& launch) {
   fleet::RunRecord& record = launch.record;
-  YETO_ASSIGN(const std::string python, find_python());
-  const std::string self = own_program();
+  YETO_ASSIGN(record.programs, fleet::own_programs());
   record.name = record.flags.text("cluster-prefix");
   record.version = YETO_VERSION;
-  record.programs = {{self, "syncer"},
-                     {python, "-m", "yeto.learner"},
-                     {self, "_finish"},
-                     {python, "-m", "yeto.learner.plot"},
-                     {self, "_send"}};
   record.output = record.flags.text("output");
   int cores = 0;
   int fewest = std::numeric_limits<int>::max();
   for (const fleet::Slot& slot : record.islands) {
-    cores += slot.count;
-    fewest = std::min(fewest, slot.count);
+    if (slot.gpu == "cpu") {
+      cores += slot.cloud == "local" ? slot.nodes * slot.count : 0;
+      fewest = std::min(fewest, slot.nodes * slot.count);
+    }
   }
   const int here = static_cast<int>(std::thread::hardware_concurrency());
   if (here > 0 && cores > here) {
@@ -108,11 +110,31 @@ Status fill_record(Launch& launch) {
     launch.warnings.push_back(strf("--ranks {}: an island has {} core{}, which its processes share",
                                    ranks, fewest, fewest == 1 ? "" : "s"));
   }
-  if (record.islands.size() == 1) {
+  if (record.seats() == 1) {
     launch.warnings.emplace_back("one island: there is nobody to merge with");
   }
   YETO_ASSIGN(launch.begin, find_begin(record.flags, record.islands.size()));
   return Unit{};
+}
+
+Status fill_folder(Launch& launch, const fleet::RunPaths& paths) {
+  fleet::RunRecord& record = launch.record;
+  YETO_TRY(fleet::write_secrets(paths, static_cast<int>(record.islands.size())));
+  if (launch.begin) {
+    YETO_TRY(keep_parent(*launch.begin, paths, record.flags));
+  }
+  const bool stored = record.flags.has("control-store");
+  if (stored && !record.flags.has("checkpoint-copy")) {
+    record.flags.set("checkpoint-copy", {fleet::checkpoint_url(record), "", "rule"});
+  }
+  YETO_TRY(fleet::write_run_record(paths, record));
+  if (record.has_nodes()) {
+    YETO_TRY(fleet::write_credentials(paths, record));
+    YETO_TRY(fleet::stage_inputs(paths, record));
+  }
+  YETO_TRY(record.offers.empty() ? Unit{} : fleet::make_wheels(paths));
+  YETO_TRY(stored ? fleet::claim_name(record) : Unit{});
+  return launch.registry.link_newest(record.name, paths);
 }
 
 // Claims the name and writes the folder. On an error nothing of it stays.
@@ -132,17 +154,7 @@ Result<fleet::RunPaths> write_run(Launch& launch) {
   YETO_TRY(
       registry.claim(record.name, {record.run_id, folder, fleet::own_handle(), record.created_at}));
   Result<fleet::RunPaths> paths = registry.create(record.name, record.run_id);
-  Status written = paths ? fleet::write_secrets(*paths, static_cast<int>(record.islands.size()))
-                         : Status(fail(paths.error()));
-  if (written && launch.begin) {
-    written = keep_parent(*launch.begin, *paths, record.flags);
-  }
-  if (written) {
-    written = fleet::write_run_record(*paths, record);
-  }
-  if (written) {
-    written = registry.link_newest(record.name, *paths);
-  }
+  Status written = paths ? fill_folder(launch, *paths) : Status(fail(paths.error()));
   if (!written) {
     if (paths) {
       std::error_code problem;
@@ -160,9 +172,60 @@ std::uint64_t states_written(const fleet::RunPaths& paths) {
   return state ? state->seq : 0;
 }
 
+Status start_head(const fleet::RunRecord& record, const fleet::RunPaths& paths) {
+  catch_interrupt();
+  YETO_ASSIGN(const FileHandle lock, fleet::lock_run(paths, 60 * kSecond));
+  YETO_TRY(fleet::Follower(paths, record).start_head([] { return !interrupted(); }));
+  YETO_TRY(fleet::spawn_detached({own_program(), "_follow", paths.root.string()},
+                                 paths.far().root / "follow.log"));
+  return Unit{};
+}
+
+// After Ctrl-C the user decides; without a terminal nothing is ended.
+bool keeps_head(const fleet::RunRecord& record) {
+  const fleet::PricedSlot head = fleet::head_offer(record);
+  return interrupted() && !confirm({}, strf("\nthe head {} ({:.2f} $/h) may be there; yeto down {} "
+                                            "ends it, or this does now\n",
+                                            head.slot.text(), head.usd_h, record.name))
+                               .value_or(false);
+}
+
+// From here on things are made.
+int submit(Launch& launch) {
+  if (costs_money(launch.record)) {
+    std::string text = launch.table;
+    if (launch.record.has_head()) {
+      const fleet::PricedSlot head = fleet::head_offer(launch.record);
+      text += strf("head       {}, counted as {:.2f} $/h\n", head.slot.text(), head.usd_h);
+    }
+    for (const std::string& warning : launch.warnings) {
+      text += strf("note       {}\n", warning);
+    }
+    if (const Result<bool> agreed = confirm(launch.record.flags, text); !agreed || !*agreed) {
+      return agreed ? 0 : report(agreed.error(), launch.json);
+    }
+  }
+  const Result<fleet::RunPaths> paths = write_run(launch);
+  if (!paths) {
+    return report(paths.error(), launch.json);
+  }
+  if (const Status taken = hand_over(launch.record, *paths); !taken) {
+    return interrupted() ? kInterrupted : report(taken.error(), launch.json);
+  }
+  if (launch.json) {
+    std::fputs(launched_json(launch.record, *paths, launch.warnings).c_str(), stdout);
+  } else {
+    print_started(launch.record, *paths, launch.warnings, "is started");
+  }
+  return 0;
+}
+
 }  // namespace
 
-Status start_controller(const fleet::RunPaths& paths) {
+Status start_controller(const fleet::RunRecord& record, const fleet::RunPaths& paths) {
+  if (record.has_head()) {
+    return start_head(record, paths);
+  }
   const std::uint64_t before = states_written(paths);
   YETO_ASSIGN(const fleet::Handle controller,
               fleet::spawn_detached({own_program(), "_controller", paths.root.string()},
@@ -177,28 +240,29 @@ Status start_controller(const fleet::RunPaths& paths) {
   if (states_written(paths) > before) {
     return Unit{};
   }
-  fleet::LocalProvider provider;
-  provider.terminate(controller, fleet::Force::kKill, [](const Result<Unit>&) {});
+  fleet::LocalSpawner spawner;
+  spawner.terminate(controller, fleet::Force::kKill, [](const Result<Unit>&) {});
   return fail(ErrorCode::kUnreachable, "the controller did not take the run",
               paths.controller_log().string(),
               "its last lines: " + last_lines(paths.controller_log(), 5));
 }
 
 Status hand_over(const fleet::RunRecord& record, const fleet::RunPaths& paths) {
-  Status taken = start_controller(paths);
-  if (taken) {
+  Status taken = start_controller(record, paths);
+  if (taken || keeps_head(record)) {
     return taken;
   }
-  fleet::StoredState state;
-  state.name = record.name;
-  state.run_id = record.run_id;
+  if (const Status down = take_down(paths, 300, false); !down) {
+    report(down.error(), false);
+    return taken;
+  }
+  fleet::StoredState state = fleet::read_state(paths).value_or(fleet::StoredState{});
   state.state = fleet::RunState::kFailed;
-  state.exit = error_exit_code(ErrorCode::kUnreachable);
+  state.exit = error_exit_code(taken.error().code);
   state.error = "the controller did not start";
   state.updated_at = wall_now();
   state.seq = states_written(paths) + 1;
   YETO_TRY(fleet::write_state(paths, state));
-  YETO_TRY(fleet::Registry(paths.root.parent_path()).release(record.name, record.run_id));
   return taken;
 }
 
@@ -213,9 +277,9 @@ int report(const LearnerCheck& check, bool json) {
 
 void print_started(const fleet::RunRecord& record, const fleet::RunPaths& paths,
                    const std::vector<std::string>& warnings, std::string_view how) {
-  std::string out =
-      strf("run {} ({}) {}: {} island{} on this machine\n", record.name, record.run_id, how,
-           record.islands.size(), record.islands.size() == 1 ? "" : "s");
+  std::string out = strf("run {} ({}) {}: {} island{}{}\n", record.name, record.run_id, how,
+                         record.islands.size(), record.islands.size() == 1 ? "" : "s",
+                         record.offers.empty() ? " on this machine" : "");
   out += strf("  folder    {}\n", paths.root.string());
   out += check_lines(record.check_json);
   out +=
@@ -242,7 +306,10 @@ int run_launch(int argc, char** argv) {
     return resume_run(std::move(line));
   }
   Launch launch{{}, open_registry(), {}, false};
-  const std::vector<FlagError> errors = read_line(std::move(line), launch);
+  std::vector<FlagError> errors = read_line(std::move(line), launch);
+  if (errors.empty()) {
+    errors = settle_fleet(launch.record, launch.table, launch.warnings);
+  }
   if (!errors.empty()) {
     return report(errors, launch.json);
   }
@@ -273,19 +340,7 @@ int run_launch(int argc, char** argv) {
     std::fputs(plan_json(launch.record, paths, launch.warnings).c_str(), stdout);
     return 0;
   }
-  const Result<fleet::RunPaths> paths = write_run(launch);
-  if (!paths) {
-    return report(paths.error(), launch.json);
-  }
-  if (const Status taken = hand_over(launch.record, *paths); !taken) {
-    return report(taken.error(), launch.json);
-  }
-  if (launch.json) {
-    std::fputs(launched_json(launch.record, *paths, launch.warnings).c_str(), stdout);
-  } else {
-    print_started(launch.record, *paths, launch.warnings, "is started");
-  }
-  return 0;
+  return submit(launch);
 }
 
 }  // namespace yeto::apps

@@ -27,6 +27,14 @@ void check_sources(fleet::FlagValues& values, std::vector<fleet::FlagError>& err
 // that an island that is started again reads the same.
 void pin_sources(fleet::FlagValues& values, const std::string& check_json);
 
+// What is wrong with the flags about machines. Asks no network.
+std::vector<fleet::FlagError> machine_conflicts(fleet::FlagValues& flags);
+// Gives the record its islands, their offers and the controller's place, and checks that clouds and
+// hosts let us in. `table`: the offers, for people. Creates nothing.
+std::vector<fleet::FlagError> settle_fleet(fleet::RunRecord& record, std::string& table,
+                                           std::vector<std::string>& notes);
+bool costs_money(const fleet::RunRecord& record);
+
 // What a run begins from, if not from its model alone.
 struct Begin {
   std::string mode;  // "resume" or "branch"
@@ -48,9 +56,9 @@ Status keep_parent(const Begin& begin, const fleet::RunPaths& paths, fleet::Flag
 // Goes on with the run that --resume-run names.
 int resume_run(fleet::ParsedLine line);
 
-// Starts the controller and waits until it has the run. kUnreachable, with the controller's last
-// words, if it does not take it.
-Status start_controller(const fleet::RunPaths& paths);
+// Starts the controller, here or on a new head, and waits until it has the run. kUnreachable, with
+// the controller's last words, if it does not take it.
+Status start_controller(const fleet::RunRecord& record, const fleet::RunPaths& paths);
 // The same for a run that is nobody's yet: if there is no controller, it ends as failed.
 Status hand_over(const fleet::RunRecord& record, const fleet::RunPaths& paths);
 

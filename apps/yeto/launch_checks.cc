@@ -7,12 +7,12 @@
 #include <cstring>
 #include <filesystem>
 
-#include "capture.h"
 #include "cli.h"
 #include "launch.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/send.h"
 #include "yeto/artifact/signature.h"
+#include "yeto/base/capture.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/data/build/report.h"
@@ -199,7 +199,7 @@ std::optional<FlagError> busy_name(const fleet::Registry& registry, const std::s
     return std::nullopt;
   }
   // A launch that died before it started a controller left nothing that runs.
-  if (!look.state && !look.controller && !launch_alive) {
+  if (!look.state && !look.controller && !look.far && !launch_alive) {
     return std::nullopt;
   }
   FlagError error;
@@ -245,7 +245,7 @@ LearnerCheck check_with_learner(const fleet::RunRecord& record) {
   for (std::string& flag : fleet::forward_argv(record.flags, fleet::kToLearner)) {
     argv.push_back(std::move(flag));
   }
-  argv.push_back(strf("--seats={}", record.islands.size()));
+  argv.push_back(strf("--seats={}", record.seats()));
   ProgressLines progress;
   const Result<Captured> ran =
       run_captured(argv, [&](std::string_view piece) { progress.take(piece); });

@@ -7,7 +7,7 @@
 #include "launch.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
-#include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/run/commands.h"
 
 namespace yeto::apps {
@@ -57,12 +57,23 @@ std::string plan_json(const fleet::RunRecord& record, const fleet::RunPaths& pat
                       const std::vector<std::string>& warnings) {
   const Json stored = Json::parse(fleet::run_record_json(record));
   Json islands = stored["islands"];
-  Json secrets = Json::array({"security/run.token"});
+  Json secrets = Json::array({record.has_nodes() ? "security/ca.pem" : "security/run.token"});
   for (std::size_t i = 0; i < islands.size(); ++i) {
     const int seat = static_cast<int>(i);
-    islands[i]["argv"] = fleet::island_argv(record, paths, seat);
-    islands[i]["env"] = fleet::island_env(record, seat);
-    secrets.push_back(strf("security/seat-{}.key", seat));
+    const bool far = record.offers.contains(seat);
+    const fleet::Slot& slot = far ? record.offers.at(seat).front().slot : record.islands[i];
+    islands[i][far ? "flags" : "argv"] =
+        far ? fleet::node_spec(record, seat, slot).flags : fleet::island_argv(record, paths, seat);
+    islands[i]["env"] = fleet::island_env(record, slot);
+    if (!record.has_nodes()) {
+      secrets.push_back(strf("security/seat-{}.key", seat));
+    }
+  }
+  if (!record.offers.empty()) {
+    for (const std::string& one : fleet::secrets_for(
+             record.has_head() ? fleet::Holder::kHead : fleet::Holder::kNode, record.flags)) {
+      secrets.push_back(one.substr(0, one.find('=')));
+    }
   }
   return dump({{"schema", "yeto.plan/1"},
                {"name", record.name},

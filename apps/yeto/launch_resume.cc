@@ -50,7 +50,8 @@ bool any_limit(const FlagValues& given) {
 
 // Everything else stands in the run's record.
 std::vector<FlagError> flags_that_are_recorded(const FlagValues& given) {
-  static constexpr std::string_view kAllowed[] = {"resume-run", "output", "dry-run", "yes", "o"};
+  static constexpr std::string_view kAllowed[] = {"resume-run", "output",   "dry-run",  "yes",
+                                                  "o",          "max-cost", "max-hours"};
   std::vector<FlagError> out;
   for (const auto& [name, setting] : given.all()) {
     const bool allowed = is_limit(name) || std::find(std::begin(kAllowed), std::end(kAllowed),
@@ -126,6 +127,11 @@ std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reach
   refuse_low("tokens", reached.tokens);
   refuse_low("epochs", reached.epochs);
   refuse_low("local-steps", *std::max_element(reached.steps.begin(), reached.steps.end()));
+  for (const char* flag : {"max-cost", "max-hours"}) {
+    if (given.given(flag)) {
+      flags.set(flag, *given.find(flag));
+    }
+  }
   if (any_limit(given)) {
     for (const fleet::FlagSpec& spec : fleet::flag_table()) {
       if ((spec.verbs & fleet::kLaunch) != 0 && spec.section == "limits") {
@@ -253,7 +259,8 @@ int show(const fleet::RunRecord& record, const fleet::RunPaths& paths,
 
 // Its processes may still train; a new controller finds them by the journal.
 int take_over(const RunLook& run, const FlagValues& given, bool json) {
-  if (any_limit(given) || given.given("output")) {
+  if (any_limit(given) || given.given("output") || given.given("max-cost") ||
+      given.given("max-hours")) {
     return report({refusal(ErrorCode::kConflict, kFlag,
                            strf("run {} is not over, so nothing of it can change", run.name),
                            "its controller is gone; syncer and islands may still train",
@@ -266,10 +273,30 @@ int take_over(const RunLook& run, const FlagValues& given, bool json) {
     std::fputs(plan_json(*run.record, run.paths, notes).c_str(), stdout);
     return 0;
   }
-  if (const Status taken = start_controller(run.paths); !taken) {
+  if (const Status taken = start_controller(*run.record, run.paths); !taken) {
     return report(taken.error(), json);
   }
   return show(*run.record, run.paths, notes, json);
+}
+
+// Of runs on other machines, those that cannot go on from here.
+Status check_resumable(const RunLook& run) {
+  if (std::error_code problem; run.far && !fs::exists(run.paths.run_token(), problem)) {
+    return fail(ErrorCode::kPermission, "the keys of the run are not on this machine",
+                run.paths.security().string(),
+                "resume it where it was launched, or copy its folder from there");
+  }
+  if (run.far && run.is_over()) {
+    return fail(ErrorCode::kNotInBuild,
+                "a run that has ended on a head does not go on in this build", "",
+                "begin from its result: --resume-from ADAPTER --allow-weights-only");
+  }
+  if (run.far && !run.controller_alive && !run.record->flags.has("control-store")) {
+    return fail(ErrorCode::kConflict,
+                "the run has no --control-store, so its checkpoint is on its head alone", "",
+                strf("bring the head back, or: yeto down {}", run.name));
+  }
+  return Unit{};
 }
 
 int refuse_live(const RunLook& run, bool json) {
@@ -300,6 +327,45 @@ std::vector<FlagError> prepare(const RunLook& run, const FlagValues& given, cons
   return errors;
 }
 
+// With a run that is over.
+int go_on(const RunLook& run, const FlagValues& given, bool json) {
+  const Result<Reached> reached = find_reached(run);
+  if (!reached) {
+    return report(reached.error(), json);
+  }
+  fleet::RunRecord record = *run.record;
+  const std::vector<FlagError> errors = prepare(run, given, *reached, record);
+  if (!errors.empty()) {
+    return report(errors, json);
+  }
+  std::fputs("checking model and data\n", stderr);
+  LearnerCheck check = check_with_learner(record);
+  if (!check.errors.empty()) {
+    return report(check, json);
+  }
+  if (const auto other = refuse_other_rows(record.check_json, check.json)) {
+    return report({*other}, json);
+  }
+  record.check_json = std::move(check.json);
+  const std::vector<std::string> notes = notes_of(*reached);
+  if (given.on("dry-run")) {
+    std::fputs(plan_json(record, run.paths, notes).c_str(), stdout);
+    return 0;
+  }
+  if (costs_money(record)) {
+    const Result<bool> agreed =
+        confirm(given, strf("this rents {} again\n", record.flags.text("gpu")));
+    if (!agreed || !*agreed) {
+      return agreed ? 0 : report(agreed.error(), json);
+    }
+  }
+  Status going = reopen(open_registry(), run, record);
+  if (going) {
+    going = hand_over(record, run.paths);
+  }
+  return going ? show(record, run.paths, notes, json) : report(going.error(), json);
+}
+
 }  // namespace
 
 int resume_run(fleet::ParsedLine line) {
@@ -317,42 +383,19 @@ int resume_run(fleet::ParsedLine line) {
   if (!paths) {
     return report(paths.error(), json);
   }
+  keep_up(*paths, true);
   const RunLook run = look_at(*paths);
   if (!run.record) {
     return report(fleet::read_run_record(*paths).error(), json);
+  }
+  if (const Status can = check_resumable(run); !can) {
+    return report(can.error(), json);
   }
   if (!run.is_over()) {
     return run.phase_text() == "CONTROL_LOST" ? take_over(run, given, json)
                                               : refuse_live(run, json);
   }
-  const Result<Reached> reached = find_reached(run);
-  if (!reached) {
-    return report(reached.error(), json);
-  }
-  fleet::RunRecord record = *run.record;
-  errors = prepare(run, given, *reached, record);
-  if (!errors.empty()) {
-    return report(errors, json);
-  }
-  std::fputs("checking model and data\n", stderr);
-  LearnerCheck check = check_with_learner(record);
-  if (!check.errors.empty()) {
-    return report(check, json);
-  }
-  if (const auto other = refuse_other_rows(record.check_json, check.json)) {
-    return report({*other}, json);
-  }
-  record.check_json = std::move(check.json);
-  const std::vector<std::string> notes = notes_of(*reached);
-  if (given.on("dry-run")) {
-    std::fputs(plan_json(record, *paths, notes).c_str(), stdout);
-    return 0;
-  }
-  Status going = reopen(registry, run, record);
-  if (going) {
-    going = hand_over(record, *paths);
-  }
-  return going ? show(record, *paths, notes, json) : report(going.error(), json);
+  return go_on(run, given, json);
 }
 
 }  // namespace yeto::apps

@@ -32,14 +32,16 @@ struct Choice {
   bool controller = true;
   bool syncer = true;
   bool learner = true;
-  std::optional<std::int64_t> island;
+  bool provision = true;
+  std::optional<std::int64_t> island, attempt, node;
   std::optional<std::size_t> tail;
 };
 
-// "<seat>-a<attempt>.log"
+// "<seat>-a<attempt>.log", of a node "<seat>-a<attempt>-n<rank>.log"
 struct LearnerFile {
   int seat = 0;
   int attempt = 0;
+  int node = 0;
   fs::path path;
 };
 
@@ -49,13 +51,13 @@ std::vector<LearnerFile> learner_files(const fs::path& folder) {
   for (const fs::directory_entry& entry : fs::directory_iterator(folder, problem)) {
     LearnerFile file;
     file.path = entry.path();
-    if (std::sscanf(entry.path().filename().c_str(), "%d-a%d.log", &file.seat, &file.attempt) ==
-        2) {
+    if (std::sscanf(entry.path().filename().c_str(), "%d-a%d-n%d", &file.seat, &file.attempt,
+                    &file.node) >= 2) {
       out.push_back(file);
     }
   }
   std::sort(out.begin(), out.end(), [](const LearnerFile& a, const LearnerFile& b) {
-    return std::pair(a.seat, a.attempt) < std::pair(b.seat, b.attempt);
+    return std::tie(a.seat, a.attempt, a.node) < std::tie(b.seat, b.attempt, b.node);
   });
   return out;
 }
@@ -72,12 +74,11 @@ class Printer {
     if (choice_.syncer) {
       print(paths_.syncer_log(), "syncer");
     }
+    if (choice_.provision) {
+      print_islands("provision", " provision");
+    }
     if (choice_.learner) {
-      for (const LearnerFile& file : learner_files(paths_.logs() / "learner")) {
-        if (!choice_.island || *choice_.island == file.seat) {
-          print(file.path, strf("island {} a{}", file.seat, file.attempt));
-        }
-      }
+      print_islands("learner", "");
     }
     first_ = false;
     std::fflush(stdout);
@@ -95,6 +96,16 @@ class Printer {
   bool printed_nothing() const { return lines_ == 0; }
 
  private:
+  void print_islands(const char* folder, const char* mark) {
+    for (const LearnerFile& file : learner_files(paths_.logs() / folder)) {
+      if (choice_.island.value_or(file.seat) == file.seat &&
+          choice_.attempt.value_or(file.attempt) == file.attempt &&
+          choice_.node.value_or(file.node) == file.node) {
+        print(file.path, strf("{} a{}{}{}", file.seat < 0 ? "head" : strf("island {}", file.seat),
+                              file.attempt, file.node > 0 ? strf(" n{}", file.node) : "", mark));
+      }
+    }
+  }
   void print(const fs::path& path, const std::string& label) {
     FileHandle file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
     if (!file) {
@@ -157,19 +168,24 @@ Result<Choice> read_choice(const VerbLine& line, const fleet::RunPaths& paths) {
   const std::string stream = line.values.text("stream");
   if (line.values.has("island")) {
     out.island = line.values.integer("island");
-    if (stream != "all" && stream != "learner") {
+    if (stream == "controller" || stream == "syncer") {
       return fail(ErrorCode::kConflict, strf("--island and --stream {} exclude each other", stream),
                   "", "leave one of them out");
     }
     const RunLook look = look_at(paths);
-    const std::size_t islands = look.record ? look.record->islands.size() : 0;
-    if (islands > 0 && static_cast<std::size_t>(*out.island) >= islands) {
+    const int islands = look.record ? look.record->seats() : 0;
+    if (islands > 0 && *out.island >= islands) {
       return fail(ErrorCode::kRange, strf("the run has no island {}", *out.island),
                   paths.root.string(), strf("its islands are 0 to {}", islands - 1));
     }
   }
-  out.controller = !out.island && (stream == "all" || stream == "controller");
-  out.syncer = !out.island && (stream == "all" || stream == "syncer");
+  for (const auto& [flag, value] : {std::pair("attempt", &out.attempt), {"node", &out.node}}) {
+    *value = line.values.has(flag) ? std::optional(line.values.integer(flag)) : std::nullopt;
+  }
+  const bool all = stream == "all" && !out.island && !out.attempt && !out.node;
+  out.controller = all || stream == "controller";
+  out.syncer = all || stream == "syncer";
+  out.provision = stream == "all" || stream == "provision";
   out.learner = stream == "all" || stream == "learner";
   if (line.values.has("tail")) {
     out.tail = static_cast<std::size_t>(line.values.integer("tail"));
@@ -184,7 +200,7 @@ int run_logs(int argc, char** argv) {
   if (line.exit) {
     return *line.exit;
   }
-  const Result<fleet::RunPaths> paths = open_registry().find(line.name);
+  const Result<fleet::RunPaths> paths = find_run(line);
   if (!paths) {
     return report(paths.error(), false);
   }
@@ -194,6 +210,7 @@ int run_logs(int argc, char** argv) {
   }
   Printer printer(*paths, *choice);
   if (!line.values.on("follow")) {
+    keep_up(*paths, true);
     printer.pass();
     printer.finish();
     if (printer.printed_nothing()) {
@@ -203,6 +220,7 @@ int run_logs(int argc, char** argv) {
   }
   catch_interrupt();
   while (!interrupted()) {
+    keep_up(*paths, true);
     // Looked at before the pass, so that lines written just before the end are printed by it.
     const RunLook look = look_at(*paths);
     const bool over = look.is_over();
@@ -212,7 +230,7 @@ int run_logs(int argc, char** argv) {
       std::fprintf(stderr, "the run is over: %s\n", look.state_text().c_str());
       return 0;
     }
-    wait_seconds(kPollS);
+    wait_seconds(look.far ? 10 * kPollS : kPollS);
   }
   std::fputs("detached; the run goes on\n", stderr);
   return 0;

@@ -50,9 +50,12 @@ constexpr VerbRow kVerbs[] = {
     {"export", run_export, true},       {"codex-traces", run_codex_traces, true},
     {"_complete", run_complete, false}, {"_controller", run_controller, false},
     {"_finish", run_finish, false},     {"_send", run_send, false},
+    {"_node", run_node, false},         {"_follow", run_follow, false},
+    {"join", run_join, true},           {"sweep", run_sweep, true},
+    {"doctor", run_doctor, true},
 };
 
-constexpr std::string_view kLaterVerbs[] = {"join", "sweep", "doctor", "diffusion"};
+constexpr std::string_view kLaterVerbs[] = {"diffusion"};
 
 const VerbRow* find_verb(std::string_view name) {
   const auto* found = std::find_if(std::begin(kVerbs), std::end(kVerbs),

@@ -9,9 +9,9 @@
 #include <cstdio>
 #include <thread>
 
-#include "capture.h"
 #include "cli.h"
 #include "verbs.h"
+#include "yeto/base/capture.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"

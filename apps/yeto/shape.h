@@ -7,15 +7,12 @@
 
 #include "yeto/base/result.h"
 #include "yeto/fleet/plan/planner.h"
+#include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/spec/flags.h"
 
 namespace yeto::apps {
 
-// Something to rent, with region, zone, type and kind; or machines of one's own as written, at 0.
-struct PricedSlot {
-  fleet::Slot slot;
-  double usd_h = 0;  // of all its nodes
-};
+using fleet::PricedSlot;
 
 struct ChosenFleet {
   std::vector<fleet::Slot> slots;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto status`: from the files of the run folder alone.
+// `yeto status`: from the files of the run folder.
 #include "status.h"
 
 #include <unistd.h>
@@ -8,9 +8,11 @@
 #include <array>
 #include <cstdio>
 
+#include "table.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
+#include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::apps {
@@ -21,10 +23,17 @@ void fill_from_state(const RunLook& look, StatusView& out) {
     out.exit = look.state->exit;
     out.error = look.state->error;
     out.artifact = look.state->artifact;
+    out.usd_h = look.state->usd_h;
+    out.spent_usd =
+        look.state->spent_usd +
+        fleet::usd_of(look.state->usd_h, from_seconds(out.checked_at - look.state->updated_at));
     for (const fleet::StoredIsland& island : look.state->islands) {
       IslandLine line;
       line.id = island.id;
       line.state = island.state;
+      line.offer = island.offer;
+      line.attempt = island.attempt >= 0 ? std::optional(island.attempt) : std::nullopt;
+      line.present = !out.over && (island.state == "RUNNING" || island.state == "SUSPECT");
       if (island.handle) {
         line.pid = island.handle->pid;
       }
@@ -33,12 +42,14 @@ void fill_from_state(const RunLook& look, StatusView& out) {
   }
   // Before the controller wrote a state, and after a `down` that found none, the slots are known
   // all the same.
-  const std::size_t slots = look.record ? look.record->islands.size() : 0;
-  for (std::size_t seat = out.islands.size(); seat < slots; ++seat) {
-    IslandLine line;
-    line.id = static_cast<int>(seat);
-    line.state = std::string(fleet::island_state_name(fleet::IslandState::kPlanned));
-    out.islands.push_back(line);
+  for (int seat = 0; look.record && seat < look.record->seats(); ++seat) {
+    const auto index = static_cast<std::size_t>(seat);
+    const bool slot = index < look.record->islands.size();
+    if (index == out.islands.size()) {
+      out.islands.emplace_back().id = seat;
+      out.islands.back().state = slot ? "PLANNED" : "OPEN";
+    }
+    out.islands[index].name = slot ? look.record->islands[index].option("name") : "";
   }
 }
 
@@ -57,13 +68,15 @@ void fill_from_syncer(const RunLook& look, StatusView& out) {
       }
       line.tokens = seat.tokens;
       line.participation = seat.participation;
+      if (line.state == "OPEN") {  // who has joined is known to the syncer only
+        line.present = !out.over && seat.state == "live";
+        line.state = line.present ? "RUNNING" : seat.state == "joining" ? "SETUP" : "LEFT";
+      }
       // Of a process that has ended or has not joined, the syncer only knows what was before.
-      const bool joined =
-          line.pid && line.state != fleet::island_state_name(fleet::IslandState::kSetup);
-      if (joined) {
+      if (line.present) {
         line.version_lag = seat.version_lag;
       }
-      if (joined && seat.heartbeat_age_s) {
+      if (line.present && seat.heartbeat_age_s) {
         line.heartbeat_age_s = *seat.heartbeat_age_s + stale_s;
       }
     }
@@ -82,7 +95,7 @@ void fill_from_metrics(const RunLook& look, StatusView& out) {
       weighted += *metrics.loss * targets;
       weight += targets;
     }
-    if (!out.over && metrics.tokens_per_s && line.pid) {
+    if (metrics.tokens_per_s && line.present) {
       out.tokens_per_s = out.tokens_per_s.value_or(0) + *metrics.tokens_per_s;
     }
   }
@@ -98,27 +111,6 @@ std::string shown(const std::optional<double>& value, int digits) {
   return value ? strf("{:.{}f}", *value, digits) : "-";
 }
 
-using Row = std::vector<std::string>;
-
-std::string table(const std::vector<Row>& rows, const std::string& indent) {
-  std::vector<std::size_t> widths;
-  for (const Row& row : rows) {
-    widths.resize(std::max(widths.size(), row.size()));
-    for (std::size_t i = 0; i < row.size(); ++i) {
-      widths[i] = std::max(widths[i], row[i].size());
-    }
-  }
-  std::string out;
-  for (const Row& row : rows) {
-    std::string line = indent;
-    for (std::size_t i = 0; i < row.size(); ++i) {
-      line += i + 1 == row.size() ? row[i] : strf("{:<{}}  ", row[i], widths[i]);
-    }
-    out += line.substr(0, line.find_last_not_of(' ') + 1) + "\n";
-  }
-  return out;
-}
-
 Row run_row(const StatusView& run) {
   const auto live = std::count_if(run.islands.begin(), run.islands.end(),
                                   [](const IslandLine& line) { return line.state == "RUNNING"; });
@@ -129,27 +121,30 @@ Row run_row(const StatusView& run) {
           strf("{}/{}", live, run.islands.size()),
           strf("{}/{}", shown(run.global_step), shown(run.total_steps)),
           shown(run.loss, 4),
-          shown(run.tokens_per_s, 0)};
+          shown(run.tokens_per_s, 0),
+          shown(run.usd_h, 2),
+          shown(run.spent_usd, 2)};
 }
 
 std::string runs_table(const std::vector<StatusView>& runs) {
   std::vector<Row> rows = {
-      {"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS", "TOKENS/S"}};
+      {"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS", "TOKENS/S", "$/H", "SPENT"}};
   for (const StatusView& run : runs) {
     rows.push_back(run_row(run));
   }
-  return table(rows, "");
+  return table_text(rows);
 }
 
 std::string details(const StatusView& run) {
   std::vector<Row> rows = {
-      {"ISLAND", "STATE", "PID", "LAG", "PARTICIPATION", "TOKENS", "HEARTBEAT"}};
+      {"ISLAND", "STATE", "PID", "LAG", "PARTICIPATION", "TOKENS", "HEARTBEAT", "MACHINE"}};
   for (const IslandLine& line : run.islands) {
-    rows.push_back({strf("{}", line.id), line.state, shown(line.pid), shown(line.version_lag),
-                    shown(line.participation, 2), shown(line.tokens),
-                    line.heartbeat_age_s ? strf("{:.1f} s ago", *line.heartbeat_age_s) : "-"});
+    rows.push_back({strf("{} {}", line.id, line.name), line.state, shown(line.pid),
+                    shown(line.version_lag), shown(line.participation, 2), shown(line.tokens),
+                    line.heartbeat_age_s ? strf("{:.1f} s ago", *line.heartbeat_age_s) : "-",
+                    line.offer.empty() ? "-" : line.offer});
   }
-  std::string out = table(rows, "  ") + strf("  run {}  folder {}\n", run.run_id, run.folder);
+  std::string out = table_text(rows, "  ") + strf("  run {}  folder {}\n", run.run_id, run.folder);
   if (run.exit) {
     out += strf("  exit {}\n", *run.exit);
   }
@@ -168,11 +163,52 @@ std::string details(const StatusView& run) {
   return out;
 }
 
-int show_all(const fleet::Registry& registry, bool json) {
-  std::vector<StatusView> runs;
-  for (const fleet::RunPaths& paths : registry.list()) {
-    runs.push_back(status_view(paths));
+// Every machine that the run has had, also those that never trained.
+int show_costs(const fleet::RunPaths& paths, bool json) {
+  Table rows = {{"MACHINE", "OFFER", "USD_PER_H", "USD", "WORKING_USD", "LOST_USD"}};
+  const Nanos now = from_seconds(wall_now());
+  for (const auto& file : {paths.far().journal(), paths.journal()}) {
+    const auto entries = fleet::read_journal(file);
+    if (!entries) {
+      return report(entries.error(), json);
+    }
+    const fleet::Ledger ledger(*entries);
+    for (const fleet::Rental& one : ledger.rentals()) {
+      const double working = one.seat < 0 ? one.usd(now) : one.working_usd(now);
+      rows.push_back({one.token, one.offer, shown(one.usd_h, 2), shown(one.usd(now), 2),
+                      shown(working, 2), shown(one.usd(now) - working, 2)});
+    }
+    if (ledger.traffic_usd() > 0) {
+      rows.push_back({"traffic", "-", "-", shown(ledger.traffic_usd(), 2), "-", "-"});
+    }
   }
+  print_table(rows, {}, json ? "yeto.costs/1" : "");
+  return 0;
+}
+
+// The newest, and every older one that is not over.
+std::vector<StatusView> all_runs(const fleet::Registry& registry, const fleet::FlagValues& flags) {
+  const std::vector<fleet::RunPaths> all = registry.list();
+  std::int64_t older = flags.on("all") ? 0 : std::ssize(all) - flags.integer("limit");
+  std::vector<StatusView> out;
+  for (const fleet::RunPaths& paths : all) {
+    if (older-- <= 0 ||
+        !fleet::is_terminal(fleet::read_state(paths).value_or(fleet::StoredState{}).state)) {
+      if (flags.on("refresh")) {
+        keep_up(paths);
+      }
+      out.push_back(status_view(paths));
+    }
+  }
+  if (out.size() < all.size()) {
+    std::fprintf(stderr, "%zu older runs are left out; --all shows them\n",
+                 all.size() - out.size());
+  }
+  return out;
+}
+
+int show_all(const fleet::Registry& registry, const fleet::FlagValues& flags, bool json) {
+  const std::vector<StatusView> runs = all_runs(registry, flags);
   if (json) {
     std::fputs(status_json(runs, false).c_str(), stdout);
   } else if (runs.empty()) {
@@ -190,17 +226,15 @@ int watch(const fleet::Registry& registry, const VerbLine& line) {
     bool over = false;
     std::string text;
     if (line.name.empty()) {
-      std::vector<StatusView> runs;
-      for (const fleet::RunPaths& paths : registry.list()) {
-        runs.push_back(status_view(paths));
-      }
+      const std::vector<StatusView> runs = all_runs(registry, line.values);
       over = std::all_of(runs.begin(), runs.end(), [](const StatusView& run) { return run.over; });
       text = runs_table(runs);
     } else {
-      const Result<fleet::RunPaths> paths = registry.find(line.name);
+      const Result<fleet::RunPaths> paths = find_run(line);
       if (!paths) {
         return report(paths.error(), false);
       }
+      keep_up(*paths);
       const StatusView run = status_view(*paths);
       over = run.over;
       text = runs_table({run}) + details(run);
@@ -243,6 +277,11 @@ int run_status(int argc, char** argv) {
     return *line.exit;
   }
   const fleet::Registry registry = open_registry();
+  if (line.values.on("costs") && (line.name.empty() || line.values.has("watch"))) {
+    return report(
+        Error{ErrorCode::kConflict, "--costs shows one run, once", "", "yeto status NAME --costs"},
+        line.json);
+  }
   if (line.values.has("watch")) {
     if (line.json) {
       return report(Error{ErrorCode::kConflict, "--watch and -o json exclude each other", "",
@@ -252,11 +291,15 @@ int run_status(int argc, char** argv) {
     return watch(registry, line);
   }
   if (line.name.empty()) {
-    return show_all(registry, line.json);
+    return show_all(registry, line.values, line.json);
   }
-  const Result<fleet::RunPaths> paths = registry.find(line.name);
+  const Result<fleet::RunPaths> paths = find_run(line);
   if (!paths) {
     return report(paths.error(), line.json);
+  }
+  keep_up(*paths);
+  if (line.values.on("costs")) {
+    return show_costs(*paths, line.json);
   }
   const StatusView run = status_view(*paths);
   std::fputs((line.json ? status_json({run}, true) : runs_table({run}) + details(run)).c_str(),

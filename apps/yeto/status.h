@@ -14,7 +14,9 @@ namespace yeto::apps {
 struct IslandLine {
   int id = 0;
   std::string state;  // PLANNED, RUNNING, …
-  std::optional<std::int64_t> pid, version_lag, tokens;
+  std::string offer, name;
+  bool present = false;  // has joined, and has not ended
+  std::optional<std::int64_t> attempt, pid, version_lag, tokens;
   std::optional<double> participation, heartbeat_age_s;
 };
 
@@ -22,7 +24,7 @@ struct StatusView {
   std::string name, run_id, state, phase;
   std::optional<int> exit;
   std::optional<std::int64_t> global_step, total_steps;
-  std::optional<double> loss, tokens_per_s;
+  std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
   std::vector<IslandLine> islands;
   double checked_at = 0;
   // Of the table only.

@@ -21,6 +21,9 @@ Json run_json(const StatusView& run) {
   for (const IslandLine& island : run.islands) {
     islands.push_back({{"id", island.id},
                        {"state", island.state},
+                       {"name", text_or_null(island.name)},
+                       {"attempt", or_null(island.attempt)},
+                       {"offer", text_or_null(island.offer)},
                        {"pid", or_null(island.pid)},
                        {"version_lag", or_null(island.version_lag)},
                        {"participation", or_null(island.participation)},
@@ -37,6 +40,8 @@ Json run_json(const StatusView& run) {
           {"total_steps", or_null(run.total_steps)},
           {"loss", or_null(run.loss)},
           {"tokens_per_s", or_null(run.tokens_per_s)},
+          {"usd_per_h", or_null(run.usd_h)},
+          {"spent_usd", or_null(run.spent_usd)},
           {"checked_at", utc_text(run.checked_at)},
           {"islands", islands}};
 }

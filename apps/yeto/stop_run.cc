@@ -49,10 +49,11 @@ int run_stop_run(int argc, char** argv) {
   if (line.exit) {
     return *line.exit;
   }
-  const Result<fleet::RunPaths> paths = open_registry().find(line.name);
+  const Result<fleet::RunPaths> paths = find_run(line);
   if (!paths) {
     return report(paths.error(), line.json);
   }
+  keep_up(*paths);
   const RunLook before = look_at(*paths);
   if (before.is_over()) {
     return answer(before, line.json,
@@ -60,8 +61,7 @@ int run_stop_run(int argc, char** argv) {
   }
   fleet::StopRequest request;
   request.id = fleet::make_ulid();
-  request.mode =
-      line.values.text("mode") == "now" ? fleet::StopMode::kNow : fleet::StopMode::kFinish;
+  request.mode = fleet::stop_mode_of(line.values.text("mode"));
   request.by = user();
   request.reason = "yeto stop-run";
   if (const Status written = fleet::write_stop(*paths, request); !written) {
@@ -69,10 +69,13 @@ int run_stop_run(int argc, char** argv) {
   }
   const Nanos end = monotonic_now() + from_seconds(line.values.number("timeout"));
   while (true) {
+    keep_up(*paths);
     if (acknowledged(*paths, request.id)) {
       return answer(
           look_at(*paths), line.json,
-          strf("run {} is stopping; follow it: yeto status {} --watch", before.name, before.name));
+          strf("run {0} {1}; follow it: yeto status {0} --watch", before.name,
+               request.mode == fleet::StopMode::kNoRelaunch ? "replaces no island any more"
+                                                            : "is stopping"));
     }
     const RunLook now = look_at(*paths);
     if (now.is_over()) {
@@ -93,7 +96,7 @@ int run_stop_run(int argc, char** argv) {
                   : strf("it acts when it can; look with: yeto status {}", now.name)},
           line.json);
     }
-    wait_seconds(0.1);
+    wait_seconds(now.far ? 1 : 0.1);
   }
 }
 

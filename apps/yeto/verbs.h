@@ -10,6 +10,9 @@ int run_status(int argc, char** argv);
 int run_logs(int argc, char** argv);
 int run_stop_run(int argc, char** argv);
 int run_down(int argc, char** argv);
+int run_join(int argc, char** argv);
+int run_sweep(int argc, char** argv);
+int run_doctor(int argc, char** argv);
 int run_syncer(int argc, char** argv);
 int run_learner(int argc, char** argv);
 int run_sim(int argc, char** argv);
@@ -24,6 +27,8 @@ int run_codex_traces(int argc, char** argv);
 
 // Started by other verbs, not shown in the overview.
 int run_controller(int argc, char** argv);
+int run_node(int argc, char** argv);
+int run_follow(int argc, char** argv);
 int run_finish(int argc, char** argv);
 int run_send(int argc, char** argv);
 

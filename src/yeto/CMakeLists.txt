@@ -3,7 +3,8 @@
 foreach(room base tensor bridge wire net store codec merge weights artifact
     data/rows data/tokens data/plan data/build data/traces
     lineage sync/session sync/round sync/broadcast sync/core sync/jobs sync/client sync/link sync/server
-    sync/boundary sync/sim adapter export fleet/catalogue fleet/spec fleet/plan fleet/run fleet/providers)
+    sync/boundary sync/sim adapter export fleet/catalogue fleet/spec fleet/plan fleet/run
+    fleet/rent fleet/relay fleet/providers fleet/node fleet/control)
   add_subdirectory(${room})
 endforeach()
 yeto_write_arrows()

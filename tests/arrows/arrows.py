@@ -50,7 +50,11 @@ FLOORS: dict[str, int] = {
     "export": 6,
     "fleet/plan": 6,
     "fleet/run": 6,
-    "fleet/providers": 7,
+    "fleet/rent": 7,
+    "fleet/relay": 7,
+    "fleet/providers": 8,
+    "fleet/node": 9,
+    "fleet/control": 10,
 }
 # Rooms whose decisions must replay: time is an argument, bytes are arguments.
 PURE_ROOMS = ("sync/core", "sync/round", "sync/session", "merge", "wire", "codec")

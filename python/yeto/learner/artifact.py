@@ -196,7 +196,9 @@ def _is_saved_as_trained(adapted: Adapted) -> bool:
 
 def _write_adapter(folder: Path, adapted: Adapted, base: BaseFolder) -> None:
     config = adapted.model.peft_config[ADAPTER]
-    config.base_model_name_or_path = base.id if base.source == "hub" else str(base.path.resolve())
+    # A node has a copy of the folder; the adapter is used where the run was launched.
+    place = Path(os.environ.get("YETO_BASE_FOLDER") or base.path.resolve())
+    config.base_model_name_or_path = base.id if base.source == "hub" else str(place)
     # PEFT made a set of it, whose order is another one in each process.
     config.target_modules = adapted.targets
     # Trained copies of embedding and head are saved as such; those of the base stay out.

@@ -6,7 +6,7 @@ else()
   set(own_program_source own_program_linux.cc)
 endif()
 yeto_room(base
-  SOURCES bytes.cc clock.cc digest.cc files.cc format.cc log.cc process.cc
+  SOURCES bytes.cc capture.cc clock.cc digest.cc files.cc format.cc log.cc process.cc
     result.cc rng.cc ${own_program_source}
   LIBS yeto::dep::expected yeto::dep::fmt yeto::dep::threads
   PRIVATE_LIBS yeto::dep::spdlog yeto::dep::ssl yeto::dep::xxhash

@@ -14,6 +14,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/net/openssl_impl.h"
 #include "yeto/net/tls_engine.h"
 
 namespace yeto::net {
@@ -25,15 +26,6 @@ constexpr std::size_t kMaxFileBytes = std::size_t{1} << 20;
 // AES-128 first: it is the fastest where the processor has AES, and no weaker in practice.
 constexpr const char* kSuites =
     "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256";
-
-struct Free {
-  void operator()(BIO* bio) const { BIO_free(bio); }
-  void operator()(X509* certificate) const { X509_free(certificate); }
-  void operator()(EVP_PKEY* key) const { EVP_PKEY_free(key); }
-  void operator()(X509_STORE_CTX* check) const { X509_STORE_CTX_free(check); }
-};
-using Certificate = std::unique_ptr<X509, Free>;
-using Key = std::unique_ptr<EVP_PKEY, Free>;
 
 tl::unexpected<Error> wrong(const fs::path& path, std::string what, std::string hint) {
   return fail(ErrorCode::kConfig, std::move(what), path.string(), std::move(hint));
@@ -60,10 +52,6 @@ Result<std::string> read_pem(const fs::path& path, const char* flag) {
 int no_passphrase(char*, int, int, void* asked) {
   *static_cast<bool*>(asked) = true;
   return -1;
-}
-
-std::unique_ptr<BIO, Free> memory(const std::string& text) {
-  return std::unique_ptr<BIO, Free>(BIO_new_mem_buf(text.data(), static_cast<int>(text.size())));
 }
 
 Result<std::vector<Certificate>> certificates_of(const fs::path& path, const char* flag) {
@@ -107,11 +95,7 @@ Result<Key> key_of(const fs::path& path) {
 }
 
 std::string time_text(const ASN1_TIME* time) {
-  const std::unique_ptr<BIO, Free> bio(BIO_new(BIO_s_mem()));
-  ASN1_TIME_print(bio.get(), time);
-  char* data = nullptr;
-  const long size = BIO_get_mem_data(bio.get(), &data);
-  return {data, static_cast<std::size_t>(size)};
+  return written([&](BIO* bio) { ASN1_TIME_print(bio, time); });
 }
 
 Status check_dates(X509* certificate, const fs::path& path, const char* flag) {

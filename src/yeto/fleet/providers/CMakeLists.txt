@@ -6,6 +6,7 @@ else()
   set(system_source process_linux.cc)
 endif()
 yeto_room(fleet/providers
-  SOURCES local.cc ${system_source}
-  DEPS fleet/run fleet/spec
+  SOURCES clouds_json.cc hosts.cc local.cc ${system_source}
+  DEPS bridge fleet/catalogue fleet/rent fleet/run fleet/spec
+  PRIVATE_LIBS yeto::dep::json
   TESTS local_test.cc controller_test.cc)

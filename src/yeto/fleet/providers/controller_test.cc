@@ -26,6 +26,20 @@ namespace {
 
 namespace fs = std::filesystem;
 
+struct NoMachines : Machines {
+  Status take_run() override { return Unit{}; }
+  Result<event::Restored> open(Journal&, std::span<const JournalEntry>) override {
+    return event::Restored{};
+  }
+  void start(int, int) override { ADD_FAILURE(); }
+  void stop(int) override { ADD_FAILURE(); }
+  void step(const Feed&) override {}
+  void describe(StoredState&) const override {}
+  bool fenced() const override { return false; }
+  bool close() override { return true; }
+  std::vector<std::string> left() const override { return {}; }
+};
+
 // Each script finds its run folder from its arguments. `status` writes status.json with the given
 // phase; its time stamp only has to grow.
 constexpr const char* kSyncer = R"sh(
@@ -83,11 +97,11 @@ while [ -e "$dir/hold" ]; do sleep 0.05; done
 cp -r "$1" "$dir/far"
 )sh";
 
-// A controller on a thread of its own, with a provider of its own, as a process would have it.
+// A controller on a thread of its own, with a spawner of its own, as a process would have it.
 class Running {
  public:
   Running(const RunPaths& paths, const RunRecord& record)
-      : controller_(paths, record, provider_, hooks()) {
+      : controller_(paths, record, spawner_, machines_, hooks()) {
     thread_ = JoiningThread([this] {
       const Result<int> code = controller_.run();
       code_ = code ? *code : -1;
@@ -110,7 +124,8 @@ class Running {
   }
   std::atomic<bool> down_ = false;
   std::atomic<int> code_ = -2;
-  LocalProvider provider_;
+  LocalSpawner spawner_;
+  NoMachines machines_;
   Controller controller_;
   JoiningThread thread_;
 };
@@ -365,7 +380,7 @@ TEST_F(ControllerTest, AResumedRunGoesOnAndDeliversAnew) {
 // The journal of a controller that died: its processes live, one intent has no outcome. The test
 // makes them itself, because a thread cannot die as a process does.
 TEST_F(ControllerTest, ANewControllerAdoptsByPidAndStartTime) {
-  LocalProvider first;
+  LocalSpawner first;
   Result<Journal> journal = Journal::open(paths_.journal());
   ASSERT_TRUE(journal);
   const auto launch = [&](int who, std::vector<std::string> argv, bool record_outcome) {
@@ -409,8 +424,8 @@ TEST_F(ControllerTest, ANewControllerAdoptsByPidAndStartTime) {
   ASSERT_TRUE(until([&] {
     bool all = true;
     for (const Handle& handle : {syncer, orphan}) {
-      first.observe(handle, [&](Result<NodeReport> report) {
-        all = all && report->state == NodeState::kGone;
+      first.observe(handle, [&](Result<SpawnReport> report) {
+        all = all && report->state == SpawnState::kGone;
       });
     }
     return all;

@@ -74,7 +74,7 @@ Result<Handle> handle_of(std::int64_t pid) {
 
 }  // namespace
 
-void LocalProvider::create(Intent intent, Done<Handle> done) {
+void LocalSpawner::create(Intent intent, Done<Handle> done) {
   YETO_CHECK(!intent.argv.empty(), "an intent names a program");
   if (const auto found = children_.find(intent.token); found != children_.end()) {
     reap(found->second);
@@ -95,7 +95,7 @@ void LocalProvider::create(Intent intent, Done<Handle> done) {
   done(std::move(made));
 }
 
-void LocalProvider::find(std::string token, Done<std::vector<Handle>> done) {
+void LocalSpawner::find(std::string token, Done<std::vector<Handle>> done) {
   std::vector<Handle> out;
   for (const std::int64_t pid : processes_with_environment(strf("{}={}", kTokenVariable, token))) {
     if (const Result<Handle> handle = handle_of(pid)) {
@@ -109,7 +109,7 @@ void LocalProvider::find(std::string token, Done<std::vector<Handle>> done) {
   done(std::move(out));
 }
 
-LocalProvider::Child* LocalProvider::child_of(const Handle& handle) {
+LocalSpawner::Child* LocalSpawner::child_of(const Handle& handle) {
   for (auto& [token, child] : children_) {
     if (child.handle == handle) {
       return &child;
@@ -118,13 +118,13 @@ LocalProvider::Child* LocalProvider::child_of(const Handle& handle) {
   return nullptr;
 }
 
-void LocalProvider::reap(Child& child) {
+void LocalSpawner::reap(Child& child) {
   int status = 0;
   if (child.ended || ::waitpid(static_cast<pid_t>(child.handle.pid), &status, WNOHANG) <= 0) {
     return;
   }
   child.ended = true;
-  child.report.state = NodeState::kGone;
+  child.report.state = SpawnState::kGone;
   if (WIFEXITED(status)) {
     child.report.exit = WEXITSTATUS(status);
   } else if (WIFSIGNALED(status)) {
@@ -132,16 +132,16 @@ void LocalProvider::reap(Child& child) {
   }
 }
 
-void LocalProvider::observe(Handle handle, Done<NodeReport> done) {
+void LocalSpawner::observe(Handle handle, Done<SpawnReport> done) {
   if (Child* child = child_of(handle)) {
     reap(*child);
     done(child->report);
     return;
   }
-  done(NodeReport{.state = is_alive(handle) ? NodeState::kUp : NodeState::kGone});
+  done(SpawnReport{.state = is_alive(handle) ? SpawnState::kUp : SpawnState::kGone});
 }
 
-void LocalProvider::terminate(Handle handle, Force force, Done<Unit> done) {
+void LocalSpawner::terminate(Handle handle, Force force, Done<Unit> done) {
   if (Child* child = child_of(handle)) {
     reap(*child);
   }
@@ -162,7 +162,7 @@ void LocalProvider::terminate(Handle handle, Force force, Done<Unit> done) {
   done(Unit{});
 }
 
-void LocalProvider::verify_gone(Handle handle, Done<GoneVerdict> done) {
+void LocalSpawner::verify_gone(Handle handle, Done<GoneVerdict> done) {
   if (Child* child = child_of(handle)) {
     reap(*child);
   }

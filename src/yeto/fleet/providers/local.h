@@ -1,23 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
-// LocalProvider: processes of this machine. Callbacks come within the call. Not thread-safe.
+// LocalSpawner: processes of this machine. Callbacks come within the call. Not thread-safe.
 #pragma once
 
 #include <map>
 #include <string>
 #include <vector>
 
-#include "yeto/fleet/run/provider.h"
+#include "yeto/fleet/run/spawner.h"
 
 namespace yeto::fleet {
 
 // The environment variable by which a process carries its token.
 inline constexpr const char* kTokenVariable = "YETO_PROCESS";
 
-class LocalProvider : public Provider {
+class LocalSpawner : public Spawner {
  public:
   void create(Intent intent, Done<Handle> done) override;
   void find(std::string token, Done<std::vector<Handle>> done) override;
-  void observe(Handle handle, Done<NodeReport> done) override;
+  void observe(Handle handle, Done<SpawnReport> done) override;
   void terminate(Handle handle, Force force, Done<Unit> done) override;
   void verify_gone(Handle handle, Done<GoneVerdict> done) override;
 
@@ -25,7 +25,7 @@ class LocalProvider : public Provider {
   struct Child {
     Handle handle;
     bool ended = false;
-    NodeReport report;
+    SpawnReport report;
   };
   void reap(Child& child);
   Child* child_of(const Handle& handle);

@@ -7,7 +7,7 @@
 #include <string>
 #include <vector>
 
-#include "yeto/fleet/run/provider.h"
+#include "yeto/fleet/run/spawner.h"
 
 namespace yeto::fleet {
 

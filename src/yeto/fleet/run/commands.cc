@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/run/commands.h"
 
+#include <algorithm>
 #include <system_error>
 
 #include "yeto/fleet/run/ulid.h"
@@ -18,17 +19,49 @@ bool leases_rows(const FlagValues& flags) {
   return how == "lease" || (how == "auto" && !flags.on("lockstep"));
 }
 
+// By a certificate where other machines take part, else by a key.
+std::vector<std::string> proof_of(const RunRecord& record, const RunPaths& paths,
+                                  const std::string& who, const std::filesystem::path& key) {
+  if (!record.has_nodes()) {
+    return {"--token-file=" + key.string()};
+  }
+  return {"--tls-cert=" + paths.certificate(who).string(),
+          "--tls-key=" + paths.private_key(who).string(),
+          "--tls-ca=" + paths.certificate("ca").string()};
+}
+
+std::string threads_of(const Slot& slot) {
+  return slot.option("threads", std::to_string(slot.count));
+}
+
 }  // namespace
+
+net::Address listen_address(const RunRecord& record) {
+  if (const auto named = net::parse_address(record.flags.text("syncer-public-addr"))) {
+    const bool v6 = named->host.find(':') != std::string::npos;
+    return {net::is_loopback(*named) ? named->host : v6 ? "::" : "0.0.0.0", named->port};
+  }
+  if (record.has_head()) {
+    return {"0.0.0.0", 29400};
+  }
+  bool far = record.flags.integer("external-learners") > 0;
+  for (const auto& [seat, offers] : record.offers) {
+    far = far || std::ranges::any_of(
+                     offers, [](const PricedSlot& one) { return one.slot.cloud != "local"; });
+  }
+  return {far ? "0.0.0.0" : "127.0.0.1", 0};
+}
 
 std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& paths, bool resume) {
   std::vector<std::string> out = record.programs.syncer;
-  append(
-      out,
-      {"--bind=127.0.0.1:0", "--run-id=" + record.run_id,
-       strf("--learners={}", record.islands.size()), "--token-file=" + paths.run_token().string(),
-       "--checkpoint=" + paths.checkpoint().string(),
-       "--endpoint=" + paths.endpoint_json().string(), "--status=" + paths.status_json().string(),
-       "--tape=" + paths.tape().string(), "--description=" + paths.description().string()});
+  const auto awaited =
+      std::ranges::count_if(record.islands, [](const Slot& slot) { return !slot.has("optional"); });
+  append(out, proof_of(record, paths, "syncer", paths.run_token()));
+  append(out, {"--bind=" + listen_address(record).text(), "--run-id=" + record.run_id,
+               strf("--learners={}", awaited), "--checkpoint=" + paths.checkpoint().string(),
+               "--endpoint=" + paths.endpoint_json().string(),
+               "--status=" + paths.status_json().string(), "--tape=" + paths.tape().string(),
+               "--description=" + paths.description().string()});
   append(out, forward_argv(record.flags, kToSyncer));
   // A fixed roster waits for a lost island as long as the controller tries to bring it back.
   if (record.flags.text("roster") == "fixed") {
@@ -52,26 +85,61 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
 
 std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& paths, int seat) {
   std::vector<std::string> out = record.programs.learner;
-  append(out, forward_argv(record.flags, kToLearner));
-  append(out, {"--syncer=@" + paths.endpoint_json().string(), "--run-id=" + record.run_id,
-               strf("--seat={}", seat), strf("--seats={}", record.islands.size()),
-               "--token-file=" + paths.seat_key(seat).string(), "--run-dir=" + paths.root.string(),
-               "--out-dir=" + paths.island(seat).string(),
-               strf("--threads={}", record.islands[static_cast<std::size_t>(seat)].count)});
+  append(out, island_flags(record, paths, seat, record.islands[static_cast<std::size_t>(seat)]));
   return out;
 }
 
-std::vector<std::string> island_env(const RunRecord& record, int seat) {
-  return {strf("OMP_NUM_THREADS={}", record.islands[static_cast<std::size_t>(seat)].count),
-          "PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false"};
+int ranks_per_node(const FlagValues& flags, const Slot& slot) {
+  return slot.gpu != "cpu"      ? slot.count
+         : flags.given("ranks") ? static_cast<int>(flags.integer("ranks"))
+                                : 1;
+}
+
+std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& paths, int seat,
+                                      const Slot& slot) {
+  FlagValues flags = record.flags;
+  const auto set = [&](const char* flag, std::string text) {
+    flags.set(flag, {std::move(text), "", "rule"});
+  };
+  if (slot.nodes > 1 || slot.gpu != "cpu") {
+    set("ranks", std::to_string(slot.nodes * ranks_per_node(flags, slot)));
+    set("device", slot.gpu == "cpu" ? "cpu" : "cuda");
+  }
+  if (slot.has("micro-batch")) {
+    set("micro-batch-size", slot.option("micro-batch"));
+  }
+  std::vector<std::string> out = forward_argv(flags, kToLearner);
+  append(out, {"--syncer=@" + paths.endpoint_json().string(), "--run-id=" + record.run_id,
+               strf("--seat={}", seat), strf("--seats={}", record.seats())});
+  append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));
+  append(out, {"--run-dir=" + paths.root.string(), "--out-dir=" + paths.island(seat).string()});
+  if (slot.gpu == "cpu") {
+    out.push_back(strf("--threads={}", slot.nodes * std::stoll(threads_of(slot))));
+  }
+  return out;
+}
+
+std::vector<std::string> island_env(const RunRecord& record, const Slot& slot) {
+  std::vector<std::string> out = record.flags.list("env");
+  if (slot.gpu == "cpu") {
+    out.push_back("OMP_NUM_THREADS=" + threads_of(slot));
+  }
+  append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false"});
+  return out;
+}
+
+std::vector<std::string> export_argv(const RunRecord& record, const RunPaths& paths) {
+  std::vector<std::string> out = record.programs.exporter;
+  append(out, {"--checkpoint=" + paths.root.string(), "--out=" + paths.exported().string()});
+  return out;
 }
 
 std::vector<std::string> finish_argv(const RunRecord& record, const RunPaths& paths,
                                      StopMode mode) {
   std::vector<std::string> out = record.programs.finish;
   append(out, {"--endpoint=" + paths.endpoint_json().string(),
-               "--token-file=" + paths.run_token().string(),
                strf("--mode={}", stop_mode_name(mode)), "--reason=stop-run"});
+  append(out, proof_of(record, paths, "controller", paths.run_token()));
   return out;
 }
 
@@ -79,9 +147,9 @@ std::vector<std::string> plot_argv(const RunRecord& record, const RunPaths& path
                                    const std::filesystem::path& out_dir) {
   std::vector<std::string> out = record.programs.plot;
   append(out, {"--tape", paths.tape().string(), "--metrics"});
-  for (std::size_t seat = 0; seat < record.islands.size(); ++seat) {
+  for (int seat = 0; seat < record.seats(); ++seat) {
     std::error_code problem;
-    const std::filesystem::path metrics = paths.metrics(static_cast<int>(seat));
+    const std::filesystem::path metrics = paths.metrics(seat);
     if (std::filesystem::exists(metrics, problem)) {
       out.push_back(metrics.string());
     }

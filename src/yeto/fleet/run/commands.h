@@ -6,13 +6,24 @@
 #include <vector>
 
 #include "yeto/fleet/run/run_record.h"
+#include "yeto/net/address.h"
 
 namespace yeto::fleet {
 
 std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& paths, bool resume);
+// Of an island on the controller's machine.
 std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& paths, int seat);
+// The learner's flags alone, for the seat on machines like `slot`.
+std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& paths, int seat,
+                                      const Slot& slot);
 // Variables set for an island besides those inherited.
-std::vector<std::string> island_env(const RunRecord& record, int seat);
+std::vector<std::string> island_env(const RunRecord& record, const Slot& slot);
+// Processes on each node: one for each card; on cores as many as --ranks says.
+int ranks_per_node(const FlagValues& flags, const Slot& slot);
+// Where the syncer listens; the relay takes the next port. Port 0: any, for both.
+net::Address listen_address(const RunRecord& record);
+// Makes exported/ of the checkpoint.
+std::vector<std::string> export_argv(const RunRecord& record, const RunPaths& paths);
 std::vector<std::string> finish_argv(const RunRecord& record, const RunPaths& paths, StopMode mode);
 std::vector<std::string> plot_argv(const RunRecord& record, const RunPaths& paths,
                                    const std::filesystem::path& out);

@@ -1,11 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/run/controller.h"
 
-#include <fcntl.h>
-#include <sys/file.h>
-
 #include <algorithm>
-#include <cerrno>
 #include <system_error>
 #include <utility>
 
@@ -47,10 +43,12 @@ void say(LogLevel level, fmt::format_string<Args...> text, Args&&... args) {
 
 }  // namespace
 
-Controller::Controller(RunPaths paths, RunRecord record, Provider& provider, ControllerHooks hooks)
+Controller::Controller(RunPaths paths, RunRecord record, Spawner& spawner, Machines& machines,
+                       ControllerHooks hooks)
     : paths_(std::move(paths)),
       record_(std::move(record)),
-      provider_(provider),
+      spawner_(spawner),
+      machines_(machines),
       hooks_(std::move(hooks)),
       core_(core_config(record_)) {}
 
@@ -60,9 +58,6 @@ Result<int> Controller::run() {
     say(LogLevel::kInfo, "the run is over: {}", run_state_name(before->state));
     return before->exit.value_or(0);
   }
-  if (before) {
-    seq_ = before->seq;
-  }
   Status taken = take_run();
   if (!taken) {
     if (taken.error().code == ErrorCode::kNameTaken) {
@@ -71,25 +66,28 @@ Result<int> Controller::run() {
     }
     return fail(std::move(taken).error());
   }
+  // The control store may have had a newer state.
+  const StoredState state = read_state(paths_).value_or(StoredState{});
+  if (is_terminal(state.state)) {
+    return state.exit.value_or(0);
+  }
+  seq_ = state.seq;
   YETO_TRY(begin_or_restore());
   save_state();
-  while (!core_.over()) {
-    step();
-    if (!core_.over()) {
-      hooks_.wait(kPoll);
+  for (step(); !core_.over() || !machines_.close(); step()) {
+    if (machines_.fenced()) {
+      say(LogLevel::kError, "a newer controller has the run");
+      survivors();
+      return kExitFenced;
     }
+    hooks_.wait(kPoll);
   }
   return close_run();
 }
 
 Status Controller::take_run() {
-  lock_ = FileHandle(::open(paths_.lock().c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
-  if (!lock_) {
-    return fail(io_error("cannot open the run's lock", paths_.lock().string(), errno));
-  }
-  if (::flock(lock_.get(), LOCK_EX | LOCK_NB) != 0) {
-    return fail(ErrorCode::kNameTaken, "another controller has this run", paths_.lock().string());
-  }
+  YETO_ASSIGN(lock_, lock_run(paths_, 0));
+  YETO_TRY(machines_.take_run());
   YETO_ASSIGN(Journal journal, Journal::open(paths_.journal()));
   journal_ = std::move(journal);
   YETO_TRY(write_controller(paths_, hooks_.self));
@@ -127,7 +125,7 @@ Status Controller::begin_or_restore() {
       : before.empty() ? "beginning"
                        : "going on with",
       record_.name, record_.run_id, record_.islands.size());
-  event::Restored restored;
+  YETO_ASSIGN(event::Restored restored, machines_.open(*journal_, entries));
   for (const auto& [who, one] : before) {
     if (!newest.contains(who)) {
       restored.processes.push_back({who, one.attempt, 0, true});
@@ -154,7 +152,7 @@ void Controller::adopt(const std::map<int, Recorded>& newest) {
     if (live.handle.pid == 0) {
       // The outcome of this create was never recorded: the process is found by its token, or there
       // is none.
-      provider_.find(one.token, [&](Result<std::vector<Handle>> found) {
+      spawner_.find(one.token, [&](Result<std::vector<Handle>> found) {
         if (found && !found->empty()) {
           live.handle = found->front();
         }
@@ -168,18 +166,18 @@ void Controller::adopt(const std::map<int, Recorded>& newest) {
       }
     }
     live_[who] = live;
-    if (live.handle.pid != 0 && observe(live.handle).state == NodeState::kUp) {
+    if (live.handle.pid != 0 && observe(live.handle).state == SpawnState::kUp) {
       say(LogLevel::kInfo, "adopted {} attempt {}, pid {}", who_text(who), one.attempt,
           live.handle.pid);
       feed(event::ProcessUp{who, one.attempt});
     } else {
-      process_gone(who, NodeReport{.state = NodeState::kGone});
+      process_gone(who, SpawnReport{.state = SpawnState::kGone});
     }
   }
 }
 
 void Controller::step() {
-  provider_.poll();
+  spawner_.poll();
   for (std::size_t i = pending_starts_.size(); i-- > 0;) {
     if (monotonic_now() >= pending_starts_[i].next) {
       const action::Start start = pending_starts_[i].start;
@@ -188,6 +186,7 @@ void Controller::step() {
     }
   }
   watch_processes();
+  watch_export();
   watch_helpers();
   watch_status();
   watch_stop();
@@ -195,6 +194,7 @@ void Controller::step() {
     feed(event::Down{});
   }
   feed(event::Tick{});
+  machines_.step([this](const Event& event) { feed(event); });
   save_state();
 }
 
@@ -249,7 +249,7 @@ Intent Controller::intent_of(const action::Start& start) const {
     intent.log_file = paths_.syncer_log();
   } else {
     intent.argv = island_argv(record_, paths_, start.who);
-    intent.env = island_env(record_, start.who);
+    intent.env = island_env(record_, record_.islands[static_cast<std::size_t>(start.who)]);
     intent.log_file = paths_.learner_log(start.who, start.attempt);
   }
   return intent;
@@ -264,7 +264,7 @@ Status Controller::start_process(const action::Start& start) {
   JournalEntry entry{
       .kind = "intent", .who = start.who, .attempt = start.attempt, .token = intent.token};
   YETO_TRY(journal_->append(entry));
-  provider_.create(std::move(intent), [&](Result<Handle> made) {
+  spawner_.create(std::move(intent), [&](Result<Handle> made) {
     if (!made) {
       entry.kind = "spawn_failed";
       entry.reason = made.error().what;
@@ -283,6 +283,10 @@ Status Controller::start_process(const action::Start& start) {
 }
 
 void Controller::apply_start(const action::Start& start) {
+  if (record_.offers.contains(start.who)) {
+    machines_.start(start.who, start.attempt);
+    return;
+  }
   const Status recorded = start_process(start);
   if (!recorded) {
     say(LogLevel::kError, "{} is not started yet: {}", who_text(start.who), recorded.error().what);
@@ -291,21 +295,25 @@ void Controller::apply_start(const action::Start& start) {
 }
 
 void Controller::apply_terminate(const action::Terminate& order) {
+  if (record_.offers.contains(order.who)) {
+    machines_.stop(order.who);
+    return;
+  }
   const auto found = live_.find(order.who);
   if (found == live_.end()) {
     return;
   }
-  provider_.terminate(found->second.handle, order.force ? Force::kKill : Force::kAsk,
-                      [&](Result<Unit> done) {
-                        if (!done) {
-                          say(LogLevel::kWarn, "{}: {}", who_text(order.who), done.error().what);
-                        }
-                      });
+  spawner_.terminate(found->second.handle, order.force ? Force::kKill : Force::kAsk,
+                     [&](Result<Unit> done) {
+                       if (!done) {
+                         say(LogLevel::kWarn, "{}: {}", who_text(order.who), done.error().what);
+                       }
+                     });
 }
 
-NodeReport Controller::observe(const Handle& handle) {
-  NodeReport out;
-  provider_.observe(handle, [&](Result<NodeReport> report) {
+SpawnReport Controller::observe(const Handle& handle) {
+  SpawnReport out;
+  spawner_.observe(handle, [&](Result<SpawnReport> report) {
     if (report) {
       out = *report;
     }
@@ -322,19 +330,19 @@ bool Controller::has_artifact(int seat) const {
 void Controller::watch_processes() {
   const std::map<int, Live> now_live = live_;
   for (const auto& [who, live] : now_live) {
-    const NodeReport report = observe(live.handle);
-    if (report.state == NodeState::kGone) {
+    const SpawnReport report = observe(live.handle);
+    if (report.state == SpawnState::kGone) {
       process_gone(who, report);
     }
   }
 }
 
-void Controller::process_gone(int who, const NodeReport& report) {
+void Controller::process_gone(int who, const SpawnReport& report) {
   const Live live = live_[who];
   live_.erase(who);
   // What is left of its group (workers of a killed learner) would train on against nobody.
   if (live.handle.pid != 0) {
-    provider_.terminate(live.handle, Force::kKill, [](const Result<Unit>&) {});
+    spawner_.terminate(live.handle, Force::kKill, [](const Result<Unit>&) {});
   }
   event::Exited exited{who, live.attempt, report.exit, report.signal, has_artifact(who)};
   if (who == kSyncerSeat) {
@@ -358,7 +366,7 @@ std::optional<Handle> Controller::spawn_helper(const std::string& name,
   intent.log_file = paths_.controller_log();
   const JournalEntry entry{.kind = "intent", .token = intent.token};
   note(entry);
-  provider_.create(std::move(intent), [&](Result<Handle> made) {
+  spawner_.create(std::move(intent), [&](Result<Handle> made) {
     JournalEntry outcome = entry;
     outcome.kind = made ? "spawned" : "spawn_failed";
     if (made) {
@@ -384,29 +392,29 @@ void Controller::apply_finish(StopMode mode) {
 void Controller::watch_helpers() {
   const Nanos now = monotonic_now();
   if (finish_) {
-    const NodeReport report = observe(*finish_);
-    if (report.state == NodeState::kGone) {
+    const SpawnReport report = observe(*finish_);
+    if (report.state == SpawnState::kGone) {
       finish_.reset();
       feed(event::FinishSent{report.exit == 0});
     } else if (now >= finish_deadline_) {
-      provider_.terminate(*finish_, Force::kKill, [](const Result<Unit>&) {});
+      spawner_.terminate(*finish_, Force::kKill, [](const Result<Unit>&) {});
     }
   }
   if (plot_) {
-    const NodeReport report = observe(*plot_);
-    if (report.state == NodeState::kGone) {
+    const SpawnReport report = observe(*plot_);
+    if (report.state == SpawnState::kGone) {
       if (report.exit != 0) {
         say(LogLevel::kWarn, "the plot was not made: see the lines above");
       }
       plot_.reset();
       finish_delivery();
     } else if (now >= plot_deadline_) {
-      provider_.terminate(*plot_, Force::kKill, [](const Result<Unit>&) {});
+      spawner_.terminate(*plot_, Force::kKill, [](const Result<Unit>&) {});
     }
   }
   if (send_) {
-    const NodeReport report = observe(*send_);
-    if (report.state == NodeState::kGone) {
+    const SpawnReport report = observe(*send_);
+    if (report.state == SpawnState::kGone) {
       send_.reset();
       if (report.exit == 0) {
         end_delivery(record_.output);
@@ -416,7 +424,7 @@ void Controller::watch_helpers() {
                         paths_.controller_log().string(), paths_.artifacts().string())});
       }
     } else if (hooks_.down_requested()) {
-      provider_.terminate(*send_, Force::kKill, [](const Result<Unit>&) {});
+      spawner_.terminate(*send_, Force::kKill, [](const Result<Unit>&) {});
     }
   }
 }
@@ -440,19 +448,47 @@ void Controller::watch_stop() {
   feed(event::Stop{stop->mode});
 }
 
-// --- delivery: copy, plot (a process of its own), summary, publish, send (another one)
+// --- delivery: export, copy, plot, summary, publish, send. What takes long is a process of its
+// own.
 
 void Controller::apply_deliver(const std::vector<int>& seats) {
+  std::vector<std::filesystem::path> results;
+  for (const int seat : seats) {
+    if (has_artifact(seat) || !record_.has_nodes()) {  // nodes keep whole models to themselves
+      results.push_back(paths_.result(seat));
+    }
+  }
+  if (results.empty()) {
+    std::error_code problem;
+    std::filesystem::remove_all(paths_.exported(), problem);
+    export_ = spawn_helper("export", export_argv(record_, paths_));
+  }
+  if (!export_) {
+    stage(results);
+  }
+}
+
+void Controller::watch_export() {
+  if (export_ && observe(*export_).state == SpawnState::kGone) {
+    export_.reset();
+    stage({paths_.exported()});
+    std::error_code problem;
+    std::filesystem::remove_all(paths_.exported(), problem);
+  }
+}
+
+void Controller::stage(const std::vector<std::filesystem::path>& results) {
   std::string problem = "no island has saved what it trained";
   staged_.clear();
-  for (const int seat : seats) {
-    Result<std::filesystem::path> staged = stage_artifact(paths_, seat);
+  for (const std::filesystem::path& result : results) {
+    const std::string name = result.lexically_relative(paths_.root).string();
+    Result<std::filesystem::path> staged = stage_artifact(paths_, result);
     if (staged) {
       staged_ = *staged;
-      say(LogLevel::kInfo, "delivering what island {} has trained", seat);
+      say(LogLevel::kInfo, "delivering {}", name);
       break;
     }
-    problem = strf("island {}: {}", seat, staged.error().what);
+    problem = strf("{}: {}", name, staged.error().what);
     say(LogLevel::kWarn, "{}", problem);
   }
   if (staged_.empty()) {
@@ -513,7 +549,12 @@ void Controller::end_delivery(const std::string& place) {
 // --- state.json and the end
 
 void Controller::save_state() {
-  const RunView view = core_.view();
+  RunView view = core_.view();
+  if (core_.over() && !closed_) {
+    view.state = RunState::kRunning;
+    view.phase = RunPhase::kTeardown;
+    view.exit.reset();
+  }
   StoredState state;
   state.name = record_.name;
   state.run_id = record_.run_id;
@@ -538,6 +579,8 @@ void Controller::save_state() {
   }
   state.syncer = {handle_of(kSyncerSeat), view.syncer_restarts};
   digest += strf(" {} {}", state.syncer.handle.value_or(Handle{}).pid, state.syncer.restarts);
+  machines_.describe(state);
+  digest += strf(" {} {:.2f}", state.usd_h, state.spent_usd);
   if (digest == saved_) {
     return;
   }
@@ -562,10 +605,10 @@ std::vector<std::string> Controller::survivors() {
     if (one.handle.pid == 0) {
       continue;
     }
-    provider_.verify_gone(one.handle, [&](Result<GoneVerdict> verdict) {
+    spawner_.verify_gone(one.handle, [&](Result<GoneVerdict> verdict) {
       if (!verdict || *verdict == GoneVerdict::kPresent) {
         out.push_back(strf("pid {} ({})", one.handle.pid, one.token));
-        provider_.terminate(one.handle, Force::kKill, [](const Result<Unit>&) {});
+        spawner_.terminate(one.handle, Force::kKill, [](const Result<Unit>&) {});
       }
     });
   }
@@ -578,6 +621,9 @@ int Controller::close_run() {
     hooks_.wait(kSecond / 2);
     left = survivors();
   }
+  for (std::string& machine : machines_.left()) {
+    left.push_back(std::move(machine));
+  }
   if (!left.empty()) {
     say(LogLevel::kError, "still alive: {}", left.front());
     StoredState state = read_state(paths_).value_or(StoredState{});
@@ -586,7 +632,7 @@ int Controller::close_run() {
     state.state = RunState::kTeardownIncomplete;
     state.phase = run_phase_name(RunPhase::kTeardown);
     state.exit = 5;
-    state.error = strf("{} processes are still alive, first {}", left.size(), left.front());
+    state.error = left_text(left);
     state.updated_at = wall_now();
     state.seq = ++seq_;
     if (const Status written = write_state(paths_, state); !written) {
@@ -594,6 +640,7 @@ int Controller::close_run() {
     }
     return 5;
   }
+  closed_ = true;
   const RunView view = core_.view();
   note({.kind = "state", .what = std::string(run_state_name(view.state)), .reason = view.error});
   // A terminal state that is not on disk would leave the run "lost" for ever.

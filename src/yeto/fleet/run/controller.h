@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Controller: FleetCore with real files, a provider and a clock. One thread; one controller for
+// Controller: FleetCore with real files, a spawner and a clock. One thread; one controller for
 // each run, kept so by a lock on the run's folder. A controller that dies leaves syncer and islands
 // running; the next one reads the journal and takes them over by pid and start time.
 #pragma once
@@ -15,10 +15,11 @@
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/core.h"
 #include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/run/machines.h"
 #include "yeto/fleet/run/observed.h"
-#include "yeto/fleet/run/provider.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/run_record.h"
+#include "yeto/fleet/run/spawner.h"
 
 namespace yeto::fleet {
 
@@ -33,7 +34,8 @@ struct ControllerHooks {
 
 class Controller {
  public:
-  Controller(RunPaths paths, RunRecord record, Provider& provider, ControllerHooks hooks);
+  Controller(RunPaths paths, RunRecord record, Spawner& spawner, Machines& machines,
+             ControllerHooks hooks);
   // Runs until the run is over; the run's exit code, or the error that kept the controller from
   // starting.
   Result<int> run();
@@ -62,10 +64,12 @@ class Controller {
   void apply_terminate(const action::Terminate& order);
   void apply_finish(StopMode mode);
   void apply_deliver(const std::vector<int>& seats);
+  void stage(const std::vector<std::filesystem::path>& results);
+  void watch_export();
   void finish_delivery();
   void end_delivery(const std::string& place);
   void watch_processes();
-  void process_gone(int who, const NodeReport& report);
+  void process_gone(int who, const SpawnReport& report);
   void watch_helpers();
   void watch_status();
   void watch_stop();
@@ -73,13 +77,14 @@ class Controller {
   int close_run();
   std::vector<std::string> survivors();
   void note(JournalEntry entry);
-  NodeReport observe(const Handle& handle);
+  SpawnReport observe(const Handle& handle);
   std::optional<Handle> spawn_helper(const std::string& name, std::vector<std::string> argv);
   bool has_artifact(int seat) const;
 
   const RunPaths paths_;
   const RunRecord record_;
-  Provider& provider_;
+  Spawner& spawner_;
+  Machines& machines_;
   const ControllerHooks hooks_;
   FleetCore core_;
   FileHandle lock_;
@@ -91,7 +96,9 @@ class Controller {
   Nanos finish_deadline_ = 0;
   std::optional<Handle> plot_;
   Nanos plot_deadline_ = 0;
+  std::optional<Handle> export_;
   std::optional<Handle> send_;
+  bool closed_ = false;           // nothing of the run is left
   std::filesystem::path staged_;  // delivery under way
   double status_seen_ = 0;
   std::string stop_seen_;

@@ -37,6 +37,11 @@ Nanos pause(int failures, Nanos first) {
   return std::min(first << std::min(failures, 8), 30 * kSecond);
 }
 
+bool lacks_machine(IslandState state) {
+  return state == IslandState::kWaiting || state == IslandState::kRequesting ||
+         state == IslandState::kBooting;
+}
+
 std::string ended_text(const event::Exited& e) {
   if (e.signal != 0) {
     return strf("ended by signal {}", e.signal);
@@ -100,7 +105,7 @@ void FleetCore::terminate(int who, Nanos now, std::string why) {
 }
 
 void FleetCore::escalate(int who, Process& p, Nanos now) {
-  if (p.up && p.ending && now >= p.kill_at) {
+  if (p.up && p.ending && !p.rented && now >= p.kill_at) {
     p.kill_at = now + config_.kill_grace;
     decide(who, "kill", "it did not end after TERM");
     actions_.emplace_back(action::Terminate{who, true});
@@ -150,6 +155,26 @@ void FleetCore::handle(const event::ProcessUp& e, Nanos now) {
   if (stage_ != Stage::kRunning) {
     terminate(e.who, now, "the run is ending");
   }
+}
+
+void FleetCore::handle(const event::Renting& e, Nanos now) {
+  Island& island = islands_[static_cast<std::size_t>(e.who)];
+  island.rented = true;
+  island.attempt = e.attempt;
+  if (!island.ending) {
+    island.state = e.state;
+  }
+  handle(event::ProcessUp{e.who, e.attempt}, now);
+  if (stop_ || no_relaunch_) {
+    start_no_more(now, "the run is ending");
+  }
+}
+
+void FleetCore::handle(const event::NoMachine& e, Nanos) {
+  Process& p = process(e.who);
+  p.up = p.starting = p.ending = false;
+  p.exit = e.exit;
+  give_up(e.who, IslandState::kFailed, e.why);
 }
 
 void FleetCore::handle(const event::SpawnFailed& e, Nanos now) {
@@ -224,7 +249,7 @@ void FleetCore::island_exited(int seat, const event::Exited& e, Nanos now) {
     give_up(seat, IslandState::kFailed, strf("exit {} is not worth another start", *e.exit));
     return;
   }
-  if (stage_ != Stage::kRunning || stop_) {
+  if (stage_ != Stage::kRunning || stop_ || no_relaunch_) {
     give_up(seat, IslandState::kAbandoned, "not replaced: the run is ending");
     return;
   }
@@ -282,7 +307,7 @@ void FleetCore::give_up(int seat, IslandState state, const std::string& why) {
 
 void FleetCore::handle(const event::Report& e, Nanos now) {
   const bool changed = e.phase != syncer_phase_ || e.global_step != global_step_;
-  if (changed && stop_ && finish_accepted_) {
+  if (changed && stop_ == StopMode::kFinish && finish_accepted_) {
     finish_deadline_ = std::max(finish_deadline_, now + config_.stall_timeout);
   }
   syncer_phase_ = e.phase;
@@ -307,7 +332,7 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
 void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(report.seat)];
   const bool of_dead = !report.incarnation.empty() && report.incarnation == island.dead_incarnation;
-  if (!island.up || of_dead || !report.joined) {
+  if (!island.up || lacks_machine(island.state) || of_dead || !report.joined) {
     return;
   }
   island.incarnation = report.incarnation;
@@ -342,16 +367,29 @@ void FleetCore::handle(const event::Stop& e, Nanos now) {
   if (stop_ == e.mode || stop_ == StopMode::kNow || stage_ != Stage::kRunning) {
     return;
   }
+  if (e.mode == StopMode::kNoRelaunch) {
+    no_relaunch_ = true;
+    decide(kWholeRun, "no_relaunch", "asked by stop-run");
+    start_no_more(now, "stop-run --mode no-relaunch");
+    return;
+  }
   stop_ = e.mode;
+  limit_ = e.limit;
   error_.clear();
   finish_accepted_ = false;
   finish_next_ = now;
   finish_deadline_ =
       now + (e.mode == StopMode::kNow ? config_.stop_now_timeout : config_.stall_timeout);
-  decide(kWholeRun, e.mode == StopMode::kNow ? "stop_now" : "finish", "asked by stop-run");
+  decide(kWholeRun, e.mode == StopMode::kNow ? "stop_now" : "finish",
+         limit_.empty() ? "asked by stop-run" : limit_);
+  start_no_more(now, "the run is ending");
+}
+
+void FleetCore::start_no_more(Nanos now, const std::string& why) {
   for (int seat = 0; seat < config_.islands; ++seat) {
-    if (islands_[static_cast<std::size_t>(seat)].waiting) {
-      give_up(seat, IslandState::kAbandoned, "not replaced: the run is ending");
+    if (lacks_machine(islands_[static_cast<std::size_t>(seat)].state)) {
+      terminate(seat, now, why);
+      give_up(seat, IslandState::kAbandoned, "not replaced: " + why);
     }
   }
 }
@@ -413,6 +451,9 @@ void FleetCore::advance_running(Nanos now) {
   if (stage_ == Stage::kRunning) {
     check_settled(now);
   }
+  if (stage_ == Stage::kRunning && !stop_) {
+    check_enough(now);
+  }
   if (stage_ == Stage::kRunning && syncer_.waiting && now >= syncer_.next_start) {
     start(kSyncerSeat);
   }
@@ -420,7 +461,7 @@ void FleetCore::advance_running(Nanos now) {
 
 void FleetCore::advance_island(int seat, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(seat)];
-  if (settled(island)) {
+  if (settled(island) || island.state == IslandState::kAbandoned) {
     return;
   }
   if (island.recovering && recovery_time(island, now) > config_.recover_timeout) {
@@ -433,7 +474,7 @@ void FleetCore::advance_island(int seat, Nanos now) {
     start(seat);
     return;
   }
-  if (!island.up || island.ending) {
+  if (!island.up || island.ending || lacks_machine(island.state)) {
     return;
   }
   if (!island.joined && now - island.up_since > config_.setup_timeout) {
@@ -491,10 +532,26 @@ void FleetCore::check_settled(Nanos now) {
   }
 }
 
-// The exit code of a run whose islands all failed: what they agree on, else "quorum lost".
+// Machines are not paid for a run that cannot begin, or is smaller than its user wants it.
+void FleetCore::check_enough(Nanos now) {
+  const bool waits = !training_seen_ && syncer_phase_ == "waiting" && global_step_ == 0;
+  const int wanted = std::max(config_.islands_min, waits ? config_.start_quorum : 1);
+  const auto left = std::count_if(islands_.begin(), islands_.end(), [&](const Island& island) {
+    return !settled(island) || island.state == IslandState::kDone;
+  });
+  if (left < wanted) {
+    failure_ = training_seen_ ? 4 : failure_exit();
+    stop_all(now, strf("{} islands are left, {} are needed", left, wanted));
+  }
+}
+
+// The exit code of a run whose islands failed: what they agree on, else "quorum lost".
 int FleetCore::failure_exit() const {
   std::optional<int> common;
   for (const Island& island : islands_) {
+    if (!settled(island)) {
+      continue;
+    }
     const int code = island.state == IslandState::kSetupFailed             ? 11
                      : island.state == IslandState::kFailed && island.exit ? *island.exit
                                                                            : 4;
@@ -551,7 +608,8 @@ void FleetCore::deliver(Nanos now) {
       seats.push_back(seat);
     }
   }
-  if (down_ || seats.empty() || delivery_tries_ >= config_.delivery_tries) {
+  const bool anything = !seats.empty() || (config_.exports && global_step_ > 0);
+  if (down_ || !anything || delivery_tries_ >= config_.delivery_tries) {
     if (!delivery_in_flight_) {
       end_run();
     }
@@ -598,10 +656,10 @@ void FleetCore::conclude() {
   if (stop_) {
     final_state_ = RunState::kStopped;
     const bool lost_work = !delivered && global_step_ > 0 && *stop_ == StopMode::kFinish;
-    final_exit_ = lost_work || !delivery_error_.empty() ? 2 : 0;
+    final_exit_ = lost_work || !delivery_error_.empty() ? 2 : limit_.empty() ? 0 : kExitLimit;
     error_ = !delivery_error_.empty() ? delivery_error_
              : lost_work              ? "no island saved an adapter"
-                                      : "";
+                                      : limit_;
     return;
   }
   if (!delivered) {

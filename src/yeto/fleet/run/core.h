@@ -23,10 +23,15 @@ namespace yeto::fleet {
 inline constexpr int kSyncerSeat = -1;
 inline constexpr int kWholeRun = -2;  // in decisions only
 
-enum class StopMode { kFinish, kNow };
+enum class StopMode { kFinish, kNow, kNoRelaunch };
+
+inline constexpr int kExitLimit = 8;  // stopped by --max-cost, --max-hours or --budget
 
 struct CoreConfig {
   int islands = 1;
+  int islands_min = 1;   // with fewer left the run fails
+  int start_quorum = 1;  // the same before training has begun
+  bool exports = false;  // the result can be made of the syncer's checkpoint, without any island
   bool relaunch = true;
   int max_recoveries = 10;  // of one island in an hour
   Nanos recover_timeout =
@@ -57,6 +62,19 @@ struct ProcessUp {
   int who = 0;
   int attempt = 0;
 };
+// Of an island on other machines, in the place of ProcessUp: how far it is. Each offer that is
+// tried is another attempt.
+struct Renting {
+  int who = 0;
+  int attempt = 0;
+  IslandState state = IslandState::kWaiting;
+};
+// In the place of its Exited: it will get no machine any more.
+struct NoMachine {
+  int who = 0;
+  int exit = 0;  // of a run that fails for it
+  std::string why = {};
+};
 struct SpawnFailed {
   int who = 0;
   int attempt = 0;
@@ -76,6 +94,7 @@ struct Report {
 };
 struct Stop {
   StopMode mode = StopMode::kFinish;
+  std::string limit = {};  // the one that is reached; empty: somebody has asked
 };
 struct FinishSent {
   bool accepted = false;
@@ -99,9 +118,10 @@ struct Restored {
   std::vector<Process> processes = {};
 };
 }  // namespace event
-using Event = std::variant<event::Begin, event::ProcessUp, event::SpawnFailed, event::Exited,
-                           event::Report, event::Stop, event::FinishSent, event::Delivered,
-                           event::Down, event::Tick, event::Restored>;
+using Event =
+    std::variant<event::Begin, event::ProcessUp, event::SpawnFailed, event::Exited, event::Report,
+                 event::Stop, event::FinishSent, event::Delivered, event::Down, event::Tick,
+                 event::Restored, event::Renting, event::NoMachine>;
 
 namespace action {
 struct Start {
@@ -116,7 +136,7 @@ struct SendFinish {
   StopMode mode = StopMode::kFinish;
 };
 struct Deliver {
-  std::vector<int> seats = {};  // finished ones, lowest first
+  std::vector<int> seats = {};  // finished ones, lowest first; none: from the checkpoint
 };
 // A decision with its reason; nothing follows from it but a journal line.
 struct Decide {
@@ -164,7 +184,8 @@ class FleetCore {
     Nanos up_since = 0;
     bool waiting = false;  // to be started at next_start
     Nanos next_start = 0;
-    int failures = 0;  // in a row, for the pause
+    int failures = 0;     // in a row, for the pause
+    bool rented = false;  // its machines end it if it does not end
     bool ending = false;
     Nanos kill_at = 0;
     std::string ending_why = {};
@@ -189,6 +210,8 @@ class FleetCore {
 
   void handle(const event::Begin&, Nanos now);
   void handle(const event::ProcessUp& e, Nanos now);
+  void handle(const event::Renting& e, Nanos now);
+  void handle(const event::NoMachine& e, Nanos now);
   void handle(const event::SpawnFailed& e, Nanos now);
   void handle(const event::Exited& e, Nanos now);
   void handle(const event::Report& e, Nanos now);
@@ -204,6 +227,8 @@ class FleetCore {
   void advance_island(int seat, Nanos now);
   void advance_finish(Nanos now);
   void check_settled(Nanos now);
+  void check_enough(Nanos now);
+  void start_no_more(Nanos now, const std::string& why);
   void escalate(int who, Process& process, Nanos now);
 
   Process& process(int who);
@@ -237,6 +262,8 @@ class FleetCore {
   Nanos last_report_ = 0;
   std::optional<int> syncer_exit_;  // 0 or 4: the syncer reported the end
   std::optional<StopMode> stop_;
+  bool no_relaunch_ = false;
+  std::string limit_;
   bool finish_accepted_ = false;
   bool finish_in_flight_ = false;
   Nanos finish_next_ = 0;

@@ -99,13 +99,13 @@ Status verify_artifact(const fs::path& folder) {
   return artifact::check_files(folder, manifest, artifact::Depth::kBytes);
 }
 
-Result<fs::path> stage_artifact(const RunPaths& paths, int seat) {
+Result<fs::path> stage_artifact(const RunPaths& paths, const fs::path& result) {
   // A controller that took over finds the work of the one before it.
   if (verify_artifact(paths.artifacts())) {
     return paths.artifacts();
   }
   YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(paths.artifacts(), {.replace = true}));
-  YETO_TRY(artifact::copy_files(paths.result(seat), draft.folder()));
+  YETO_TRY(artifact::copy_files(result, draft.folder()));
   YETO_TRY(verify_artifact(draft.folder()));
   draft.keep();
   return draft.folder();

@@ -18,9 +18,10 @@ namespace yeto::fleet {
 // first file that differs.
 Status verify_artifact(const std::filesystem::path& folder);
 
-// Copies what the seat has made to a working folder beside artifacts/ and verifies the copy.
-// Returns the folder.
-Result<std::filesystem::path> stage_artifact(const RunPaths& paths, int seat);
+// Copies what an island or the export has made to a working folder beside artifacts/ and verifies
+// the copy. Returns the folder.
+Result<std::filesystem::path> stage_artifact(const RunPaths& paths,
+                                             const std::filesystem::path& result);
 
 // Makes the working folder artifacts/, its manifest with what has come to it since, signed if there
 // is a key, and copies that to `output` (if not empty), in the place of an earlier delivery of this

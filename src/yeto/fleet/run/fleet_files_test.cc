@@ -346,7 +346,7 @@ TEST_F(FleetFiles, DeliveryIsWholeAndVerified) {
   const RunPaths paths{dir_ / "run"};
   put_adapter(paths.adapter(0), "weights");
   const fs::path out = dir_ / "deep" / "out";
-  const Result<fs::path> staged = stage_artifact(paths, 0);
+  const Result<fs::path> staged = stage_artifact(paths, paths.result(0));
   ASSERT_TRUE(staged) << staged.error().text();
   put(*staged / "summary.json", "{}");
   const Result<fs::path> place = publish_artifact(paths, *staged, out);
@@ -356,7 +356,7 @@ TEST_F(FleetFiles, DeliveryIsWholeAndVerified) {
   EXPECT_TRUE(verify_artifact(paths.artifacts()));
   EXPECT_TRUE(fs::exists(out / "summary.json"));
   // A second controller repeats it without harm.
-  const Result<fs::path> again = stage_artifact(paths, 0);
+  const Result<fs::path> again = stage_artifact(paths, paths.result(0));
   ASSERT_TRUE(again);
   EXPECT_EQ(*again, paths.artifacts());
   EXPECT_TRUE(publish_artifact(paths, *again, out));
@@ -367,7 +367,8 @@ TEST_F(FleetFiles, WhatIsDeliveredIsSigned) {
   put_adapter(paths.adapter(0), "weights");
   const auto key = artifact::SigningKey::read(testing::make_key(dir_ / "run.key"));
   ASSERT_TRUE(key) << key.error().text();
-  ASSERT_TRUE(publish_artifact(paths, *stage_artifact(paths, 0), dir_ / "out", &*key));
+  ASSERT_TRUE(
+      publish_artifact(paths, *stage_artifact(paths, paths.result(0)), dir_ / "out", &*key));
   EXPECT_EQ(*artifact::signer_of(paths.artifacts()), key->public_key());
   EXPECT_EQ(*artifact::signer_of(dir_ / "out"), key->public_key());
 }
@@ -375,7 +376,7 @@ TEST_F(FleetFiles, WhatIsDeliveredIsSigned) {
 TEST_F(FleetFiles, AWholeModelIsDeliveredLikeAnAdapter) {
   const RunPaths paths{dir_ / "run"};
   put_adapter(paths.model(0), "weights");
-  const Result<fs::path> staged = stage_artifact(paths, 0);
+  const Result<fs::path> staged = stage_artifact(paths, paths.result(0));
   ASSERT_TRUE(staged) << staged.error().text();
   EXPECT_TRUE(verify_artifact(*staged));
 }
@@ -384,26 +385,26 @@ TEST_F(FleetFiles, ADamagedAdapterIsNotDelivered) {
   const RunPaths paths{dir_ / "run"};
   put_adapter(paths.adapter(0), "weights");
   put(paths.adapter(0) / "adapter_model.safetensors", "wexghts");
-  EXPECT_EQ(stage_artifact(paths, 0).error().code, ErrorCode::kDamaged);
+  EXPECT_EQ(stage_artifact(paths, paths.result(0)).error().code, ErrorCode::kDamaged);
   put(paths.adapter(0) / "yeto_manifest.json",
       R"({"schema": "yeto.manifest/1", "files": {"../../x": {"bytes": 1, "sha256": ""}}})");
-  EXPECT_EQ(stage_artifact(paths, 0).error().code, ErrorCode::kDamaged);
+  EXPECT_EQ(stage_artifact(paths, paths.result(0)).error().code, ErrorCode::kDamaged);
   fs::remove(paths.adapter(0) / "yeto_manifest.json");
-  EXPECT_FALSE(stage_artifact(paths, 0));
+  EXPECT_FALSE(stage_artifact(paths, paths.result(0)));
 }
 
 TEST_F(FleetFiles, ALinkInTheAdapterIsRefused) {
   const RunPaths paths{dir_ / "run"};
   put_adapter(paths.adapter(0), "weights");
   fs::create_symlink("/etc/hostname", paths.adapter(0) / "link");
-  EXPECT_EQ(stage_artifact(paths, 0).error().code, ErrorCode::kDamaged);
+  EXPECT_EQ(stage_artifact(paths, paths.result(0)).error().code, ErrorCode::kDamaged);
 }
 
 TEST_F(FleetFiles, AnOutputInUseIsKept) {
   const RunPaths paths{dir_ / "run"};
   put_adapter(paths.adapter(0), "weights");
   put(dir_ / "out" / "mine.txt", "keep");
-  const Result<fs::path> staged = stage_artifact(paths, 0);
+  const Result<fs::path> staged = stage_artifact(paths, paths.result(0));
   ASSERT_TRUE(staged);
   EXPECT_EQ(publish_artifact(paths, *staged, dir_ / "out").error().code, ErrorCode::kDelivery);
   EXPECT_EQ(read_text_file(dir_ / "out" / "mine.txt").value_or(""), "keep");
@@ -415,7 +416,7 @@ TEST_F(FleetFiles, AResumedRunDeliversInThePlaceOfItsEarlierResult) {
   const fs::path out = dir_ / "out";
   const auto deliver = [&](const std::string& weights) {
     put_adapter(paths.adapter(0), weights);
-    const Result<fs::path> staged = stage_artifact(paths, 0);
+    const Result<fs::path> staged = stage_artifact(paths, paths.result(0));
     return staged ? publish_artifact(paths, *staged, out) : staged;
   };
   ASSERT_TRUE(deliver("first"));

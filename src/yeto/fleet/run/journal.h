@@ -15,20 +15,20 @@
 #include "yeto/base/files.h"
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/core.h"
-#include "yeto/fleet/run/provider.h"
+#include "yeto/fleet/run/spawner.h"
 
 namespace yeto::fleet {
 
 struct JournalEntry {
-  std::string kind =
-      {};  // controller, resumed, intent, spawned, spawn_failed, decision, stop, delivered, state
-  int who = kWholeRun;  // seat, kSyncerSeat or kWholeRun
+  std::string kind = {};  // all of them: docs/formats/run_folder.md
+  int who = kWholeRun;    // seat, kSyncerSeat or kWholeRun
   int attempt = -1;
   std::string token = {};  // of intent and spawned
   Handle handle = {};      // of spawned, controller
   // Of a decision; the stop request's id; the state's name; how often the run was resumed.
   std::string what = {};
   std::string reason = {};
+  double usd = 0;         // a machine's price for an hour; what traffic has cost so far
   std::uint64_t seq = 0;  // set by the journal
   double ts = 0;          // wall seconds, set by the journal
 };

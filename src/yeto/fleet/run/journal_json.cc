@@ -36,6 +36,9 @@ std::string to_line(const JournalEntry& entry) {
   if (!entry.reason.empty()) {
     json["reason"] = entry.reason;
   }
+  if (entry.usd != 0) {
+    json["usd"] = entry.usd;
+  }
   const std::string body = json.dump(-1, ' ', false, Json::error_handler_t::replace);
   return body + strf(" {:08x}\n", crc32c(as_bytes_view(std::string_view(body))));
 }
@@ -64,6 +67,7 @@ std::optional<JournalEntry> from_line(std::string_view line) {
     out.handle.start_time = json.value("start_time", std::uint64_t{0});
     out.what = json.value("what", "");
     out.reason = json.value("reason", "");
+    out.usd = json.value("usd", 0.0);
     return out;
   } catch (const nlohmann::json::exception&) {
     return std::nullopt;

@@ -9,12 +9,16 @@
 #include <string>
 #include <vector>
 
+#include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/result.h"
-#include "yeto/fleet/run/provider.h"
 #include "yeto/fleet/run/run_paths.h"
+#include "yeto/fleet/run/spawner.h"
 
 namespace yeto::fleet {
+
+// $YETO_HOME, else ~/.yeto.
+std::filesystem::path yeto_home();
 
 struct Claim {
   std::string run_id = {};
@@ -51,6 +55,9 @@ class Registry {
  private:
   std::filesystem::path dir_;
 };
+
+// Of the one who may write into a run's folder. kNameTaken if another has it after `patience`.
+Result<FileHandle> lock_run(const RunPaths& paths, Nanos patience);
 
 // The run's secret (64 hex digits, mode 0600) and one key for each seat: HKDF-SHA256(secret,
 // "yeto-seat-<n>").

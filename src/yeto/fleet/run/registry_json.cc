@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <fcntl.h>
+#include <poll.h>
 #include <sys/file.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -49,10 +50,13 @@ fs::path Registry::default_dir() {
   if (const std::string runs = environment("YETO_RUNS_DIR"); !runs.empty()) {
     return fs::absolute(runs).lexically_normal();
   }
-  if (const std::string home = environment("YETO_HOME"); !home.empty()) {
-    return fs::absolute(home).lexically_normal() / "runs";
-  }
-  return fs::path(environment("HOME")) / ".yeto" / "runs";
+  return yeto_home() / "runs";
+}
+
+fs::path yeto_home() {
+  const std::string home = environment("YETO_HOME");
+  return home.empty() ? fs::path(environment("HOME")) / ".yeto"
+                      : fs::absolute(home).lexically_normal();
 }
 
 Result<FileHandle> Registry::lock_claims() const {
@@ -182,6 +186,21 @@ std::vector<RunPaths> Registry::list() const {
     out.push_back(std::move(paths));
   }
   return out;
+}
+
+Result<FileHandle> lock_run(const RunPaths& paths, Nanos patience) {
+  FileHandle lock(::open(paths.lock().c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
+  if (!lock) {
+    return fail(io_error("cannot open the run's lock", paths.lock().string(), errno));
+  }
+  for (const Nanos end = monotonic_now() + patience; ::flock(lock.get(), LOCK_EX | LOCK_NB) != 0;
+       ::poll(nullptr, 0, 20)) {
+    if (monotonic_now() >= end) {
+      return fail(ErrorCode::kNameTaken, "another controller or command has this run",
+                  paths.lock().string(), "try again");
+    }
+  }
+  return lock;
 }
 
 Status write_secrets(const RunPaths& paths, int seats) {

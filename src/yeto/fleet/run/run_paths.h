@@ -23,6 +23,26 @@ struct RunPaths {
   std::filesystem::path security() const { return root / "security"; }
   std::filesystem::path run_token() const { return security() / "run.token"; }
   std::filesystem::path seat_key(int seat) const { return security() / strf("seat-{}.key", seat); }
+  // PEM files of "ca", "syncer", "controller" or "seat-<n>".
+  std::filesystem::path certificate(const std::string& who) const {
+    return security() / (who + ".crt");
+  }
+  std::filesystem::path private_key(const std::string& who) const {
+    return security() / (who + ".pem");
+  }
+  std::filesystem::path known_hosts() const { return security() / "known_hosts"; }
+  std::filesystem::path tickets() const { return root / "tickets"; }  // those that are used
+  std::filesystem::path used_ticket(const std::string& name) const { return tickets() / name; }
+  std::filesystem::path incoming() const { return root / "incoming"; }  // from other machines
+  // What nodes get: links to files of the submitter's machine, their digests, and this program.
+  std::filesystem::path inputs() const { return root / "inputs"; }
+  std::filesystem::path input_list() const { return root / "inputs.txt"; }
+  std::filesystem::path wheels() const { return root / "wheels"; }
+  std::filesystem::path relay_address() const { return root / "relay"; }
+  // Only where the controller is on another machine: its state as it has written it, when it was
+  // last heard of, and at the submitter the journal of the head itself.
+  RunPaths far() const { return {root / "far"}; }
+  std::filesystem::path heard() const { return root / "far" / "heard"; }
   std::filesystem::path endpoint_json() const { return root / "endpoint.json"; }
   std::filesystem::path status_json() const { return root / "status.json"; }
   std::filesystem::path tape() const { return root / "events" / "syncer.jsonl"; }
@@ -34,6 +54,13 @@ struct RunPaths {
   std::filesystem::path learner_log(int seat, int attempt) const {
     return logs() / "learner" / strf("{}-a{}.log", seat, attempt);
   }
+  std::filesystem::path node_log(int seat, int attempt, int rank) const {
+    return logs() / "learner" / strf("{}-a{}-n{}.log", seat, attempt, rank);
+  }
+  std::filesystem::path provision_log(int seat, int attempt) const {
+    return logs() / "provision" / strf("{}-a{}.log", seat, attempt);
+  }
+  std::filesystem::path exported() const { return root / "exported"; }  // on its way to artifacts/
   std::filesystem::path island(int seat) const { return root / "islands" / strf("{}", seat); }
   std::filesystem::path metrics(int seat) const { return island(seat) / "metrics.jsonl"; }
   std::filesystem::path adapter(int seat) const { return island(seat) / "adapter"; }

@@ -13,8 +13,8 @@
 
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/core.h"
-#include "yeto/fleet/run/provider.h"
 #include "yeto/fleet/run/run_paths.h"
+#include "yeto/fleet/run/spawner.h"
 #include "yeto/fleet/spec/flags.h"
 
 namespace yeto::fleet {
@@ -22,11 +22,20 @@ namespace yeto::fleet {
 // Program and first arguments of each kind of process. They stand in run.json, so that a controller
 // that takes a run over starts the same programs.
 struct Programs {
-  std::vector<std::string> syncer = {};   // yeto syncer
-  std::vector<std::string> learner = {};  // python -m yeto.learner
-  std::vector<std::string> finish = {};   // yeto _finish
-  std::vector<std::string> plot = {};     // python -m yeto.learner.plot
-  std::vector<std::string> send = {};     // yeto _send
+  std::vector<std::string> syncer = {};    // yeto syncer
+  std::vector<std::string> learner = {};   // python -m yeto.learner
+  std::vector<std::string> finish = {};    // yeto _finish
+  std::vector<std::string> plot = {};      // python -m yeto.learner.plot
+  std::vector<std::string> send = {};      // yeto _send
+  std::vector<std::string> exporter = {};  // yeto export
+};
+// Those of this installation. kSetup without a Python.
+Result<Programs> own_programs();
+
+// Machines that an island can be on: a slot without alternatives.
+struct PricedSlot {
+  Slot slot;
+  double usd_h = 0;  // of all its nodes
 };
 
 struct RunRecord {
@@ -36,12 +45,22 @@ struct RunRecord {
   double created_at = 0;     // wall seconds
   FlagValues flags;          // effective, with origin
   std::vector<Slot> islands = {};
+  // By seat, in the order to try them. Seats without any are processes of the controller's machine.
+  std::map<int, std::vector<PricedSlot>> offers = {};
   Programs programs;
   std::string output = {};  // an absolute path, a place that artifact::is_remote, or empty
   std::string check_json =
       {};           // what the learner said about model and data; one JSON object or empty
   int resumed = 0;  // how often the run was resumed after its end
   std::uint64_t ended_term = 0;  // the syncer's, in which it had ended; 0: that end still holds
+
+  // Slots, then those for `yeto join`.
+  int seats() const {
+    return static_cast<int>(std::ssize(islands) + flags.integer("external-learners"));
+  }
+  // Some islands are behind a node daemon: there is a relay, and all speak TLS.
+  bool has_nodes() const { return !offers.empty() || flags.integer("external-learners") > 0; }
+  bool has_head() const { return flags.text("controller") == "head"; }
 };
 
 std::string run_record_json(const RunRecord& record);
@@ -66,6 +85,7 @@ struct StoredIsland {
   std::optional<Handle> handle = {};
   std::optional<int> exit = {};
   int restarts = 0;
+  std::string offer = {};  // of its newest machines
 };
 struct StoredState {
   std::string name = {};
@@ -77,6 +97,8 @@ struct StoredState {
   std::vector<StoredIsland> islands = {};
   ProcessState syncer = {};
   std::string artifact = {};
+  double usd_h = 0;  // of the machines that it has now
+  double spent_usd = 0;
   double updated_at = 0;
   std::uint64_t seq = 0;
 };
@@ -95,6 +117,7 @@ struct StopRequest {
   std::string reason = {};
 };
 std::string_view stop_mode_name(StopMode mode);
+StopMode stop_mode_of(std::string_view name);
 Status write_stop(const RunPaths& paths, const StopRequest& request);
 Result<StopRequest> read_stop(const RunPaths& paths);
 

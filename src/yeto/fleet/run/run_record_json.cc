@@ -6,6 +6,7 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/process.h"
 #include "yeto/fleet/run/run_record.h"
 
 namespace yeto::fleet {
@@ -120,6 +121,10 @@ void fill_record(const Json& json, RunRecord& out) {
                   Setting{entry.at("text").get<std::string>(), "", entry.value("origin", "")});
   }
   for (const Json& island : json.at("islands")) {
+    for (const Json& offer : island.value("offers", Json::array())) {
+      out.offers[static_cast<int>(out.islands.size())].push_back(
+          {slot_from(offer), offer.at("usd_h").get<double>()});
+    }
     out.islands.push_back(slot_from(island));
   }
   const Json& programs = json.at("programs");
@@ -128,6 +133,7 @@ void fill_record(const Json& json, RunRecord& out) {
   programs.at("finish").get_to(out.programs.finish);
   programs.at("plot").get_to(out.programs.plot);
   out.programs.send = programs.value("send", out.programs.send);
+  out.programs.exporter = programs.value("export", out.programs.exporter);
   out.output = text_of(json, "output");
   if (json.contains("check") && json["check"].is_object()) {
     out.check_json = json["check"].dump();
@@ -138,12 +144,26 @@ void fill_record(const Json& json, RunRecord& out) {
 
 }  // namespace
 
+Result<Programs> own_programs() {
+  YETO_ASSIGN(const std::string python, find_python());
+  const std::string self = own_program();
+  return Programs{{self, "syncer"},  {python, "-m", "yeto.learner"},
+                  {self, "_finish"}, {python, "-m", "yeto.learner.plot"},
+                  {self, "_send"},   {self, "export"}};
+}
+
 std::string run_record_json(const RunRecord& record) {
   Json islands = Json::array();
   for (std::size_t seat = 0; seat < record.islands.size(); ++seat) {
     islands.push_back({{"seat", seat},
                        {"slot", record.islands[seat].text()},
                        {"threads", record.islands[seat].count}});
+  }
+  for (const auto& [seat, offers] : record.offers) {
+    for (const PricedSlot& offer : offers) {
+      islands[static_cast<std::size_t>(seat)]["offers"].push_back(
+          {{"slot", offer.slot.text()}, {"usd_h", offer.usd_h}});
+    }
   }
   const Json check =
       record.check_json.empty() ? Json() : Json::parse(record.check_json, nullptr, false);
@@ -160,7 +180,8 @@ std::string run_record_json(const RunRecord& record) {
                 {"learner", record.programs.learner},
                 {"finish", record.programs.finish},
                 {"plot", record.programs.plot},
-                {"send", record.programs.send}}},
+                {"send", record.programs.send},
+                {"export", record.programs.exporter}}},
               {"output", text_or_null(record.output)},
               {"check", check.is_object() ? check : Json(nullptr)}};
   if (record.resumed > 0) {
@@ -194,6 +215,10 @@ CoreConfig core_config(const RunRecord& record) {
   CoreConfig out;
   const FlagValues& flags = record.flags;
   out.islands = static_cast<int>(record.islands.size());
+  const auto external = flags.integer("external-learners");
+  out.islands_min = static_cast<int>(flags.integer("min-islands", 1));
+  out.start_quorum = static_cast<int>(flags.integer("start-quorum", 1) - external);
+  out.exports = record.has_nodes();
   out.relaunch = flags.text("island-relaunch", "true") == "true";
   out.max_recoveries = static_cast<int>(flags.integer("max-recoveries", out.max_recoveries));
   out.recover_timeout = from_seconds(flags.number("recover-timeout", seconds(out.recover_timeout)));
@@ -223,6 +248,7 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
     handle_into(one, island.handle);
     one["exit"] = or_null(island.exit);
     one["restarts"] = island.restarts;
+    one["offer"] = text_or_null(island.offer);
     islands.push_back(std::move(one));
   }
   Json syncer = Json::object();
@@ -238,6 +264,8 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                                                      {"islands", islands},
                                                      {"syncer", syncer},
                                                      {"artifact", text_or_null(state.artifact)},
+                                                     {"usd_per_h", state.usd_h},
+                                                     {"spent_usd", state.spent_usd},
                                                      {"updated_at", state.updated_at},
                                                      {"seq", state.seq}}));
 }
@@ -265,10 +293,13 @@ Result<StoredState> read_state(const RunPaths& paths) {
         island.exit = one["exit"].get<int>();
       }
       island.restarts = one.value("restarts", 0);
+      island.offer = text_of(one, "offer");
       out.islands.push_back(std::move(island));
     }
     out.syncer.handle = handle_from(json.at("syncer"));
     out.syncer.restarts = json.at("syncer").value("restarts", 0);
+    out.usd_h = json.value("usd_per_h", 0.0);
+    out.spent_usd = json.value("spent_usd", 0.0);
     out.updated_at = json.value("updated_at", 0.0);
     out.seq = json.value("seq", std::uint64_t{0});
   }));
@@ -296,7 +327,15 @@ Result<Handle> read_controller(const RunPaths& paths) {
   return out;
 }
 
-std::string_view stop_mode_name(StopMode mode) { return mode == StopMode::kNow ? "now" : "finish"; }
+std::string_view stop_mode_name(StopMode mode) {
+  return mode == StopMode::kNow ? "now" : mode == StopMode::kFinish ? "finish" : "no-relaunch";
+}
+
+StopMode stop_mode_of(std::string_view name) {
+  return name == "now"           ? StopMode::kNow
+         : name == "no-relaunch" ? StopMode::kNoRelaunch
+                                 : StopMode::kFinish;
+}
 
 Status write_stop(const RunPaths& paths, const StopRequest& request) {
   return write_file_atomic(paths.stop(), dump({{"schema", "yeto.stop/1"},
@@ -310,7 +349,7 @@ Result<StopRequest> read_stop(const RunPaths& paths) {
   StopRequest out;
   YETO_TRY(read_object(paths.stop(), "stop", [&](const Json& json) {
     out.id = json.at("id").get<std::string>();
-    out.mode = json.at("mode").get<std::string>() == "now" ? StopMode::kNow : StopMode::kFinish;
+    out.mode = stop_mode_of(json.at("mode").get<std::string>());
     out.by = text_of(json, "by");
     out.reason = text_of(json, "reason");
   }));

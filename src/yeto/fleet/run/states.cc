@@ -11,9 +11,9 @@ constexpr std::array<std::string_view, 7> kRunStates = {
     "PENDING", "RUNNING", "SUCCEEDED", "STOPPED", "FAILED", "DOWN", "TEARDOWN_INCOMPLETE"};
 constexpr std::array<std::string_view, 7> kRunPhases = {
     "SUBMITTED", "PROVISIONING", "TRAINING", "DEGRADED", "FINISHING", "DELIVERING", "TEARDOWN"};
-constexpr std::array<std::string_view, 10> kIslandStates = {
-    "PLANNED", "SETUP",     "RUNNING",      "SUSPECT", "RECOVERING",
-    "WAITING", "ABANDONED", "SETUP_FAILED", "FAILED",  "DONE"};
+constexpr std::array<std::string_view, 12> kIslandStates = {
+    "PLANNED",    "REQUESTING", "BOOTING",   "SETUP",        "RUNNING", "SUSPECT",
+    "RECOVERING", "WAITING",    "ABANDONED", "SETUP_FAILED", "FAILED",  "DONE"};
 
 }  // namespace
 
@@ -34,6 +34,14 @@ std::optional<RunState> run_state_of(std::string_view name) {
     }
   }
   return std::nullopt;
+}
+
+std::string left_text(const std::vector<std::string>& left) {
+  std::string out;
+  for (const std::string& one : left) {
+    out += (out.empty() ? "still alive, or not seen to be gone: " : ", ") + one;
+  }
+  return out;
 }
 
 bool is_terminal(RunState state) {

@@ -4,7 +4,9 @@
 #pragma once
 
 #include <optional>
+#include <string>
 #include <string_view>
+#include <vector>
 
 namespace yeto::fleet {
 
@@ -31,11 +33,13 @@ enum class RunPhase {
 
 enum class IslandState {
   kPlanned,
+  kRequesting,   // a provider is asked for its machines
+  kBooting,      // they are there and have not enrolled
   kSetup,        // the process runs and has not joined
   kRunning,      // joined, lease valid
   kSuspect,      // the process runs, the syncer does not hear it
   kRecovering,   // it is being ended, to be started again
-  kWaiting,      // it will be started again after a pause
+  kWaiting,      // it will be started again after a pause, or waits for an offer
   kAbandoned,    // recovery budget spent, or not replaced any more
   kSetupFailed,  // it cannot start
   kFailed,       // it ended with a code after which it is not started again
@@ -49,5 +53,7 @@ std::optional<RunState> run_state_of(std::string_view name);
 
 // SUCCEEDED, STOPPED, FAILED and DOWN: nothing of the run is alive and its name is free.
 bool is_terminal(RunState state);
+// The error of TEARDOWN_INCOMPLETE.
+std::string left_text(const std::vector<std::string>& left);
 
 }  // namespace yeto::fleet

@@ -18,7 +18,7 @@ struct VerbText {
 };
 
 constexpr VerbText kVerbs[] = {
-    {kLaunch, "start a run: islands that train and a syncer that merges, on this machine",
+    {kLaunch, "start a run: islands that train and a syncer that merges",
      "yeto launch --gpu FLEET --model MODEL --data SRC [flags] | yeto launch --resume-run NAME",
      "Everything is checked before anything is created: flags, model, data, output folder, name.\n"
      "The run goes on by itself when this command has returned. Without a limit (--total-steps,\n"
@@ -27,7 +27,7 @@ constexpr VerbText kVerbs[] = {
      "      --data rows.jsonl --val-data heldout.jsonl --output ./adapter --total-steps 32\n"
      "  yeto status yeto --watch\n"},
     {kStatus, "show one run, or all runs", "yeto status [NAME] [flags]",
-     "NAME is the run's name, or its folder NAME.RUN6. Reads files only. What is not known is "
+     "NAME is the run's name, or its folder NAME.RUN6. What is not known is "
      "shown\n"
      "as \"-\" (null in JSON).\n",
      "  yeto status yeto\n"
@@ -39,11 +39,24 @@ constexpr VerbText kVerbs[] = {
      "The request is stored in the run folder and the command waits for the controller's answer;\n"
      "exit 75 if there is none in time (the request stays stored).\n",
      "  yeto stop-run yeto\n"},
-    {kDown, "end all processes of a run, in any state", "yeto down NAME [flags]",
+    {kDown, "end all processes and machines of a run, in any state", "yeto down NAME [flags]",
      "May be repeated. The run folder with logs, tape and checkpoint is kept. To keep the result "
      "of\n"
-     "training, use stop-run instead. Exit 5 names processes that would not end.\n",
+     "training, use stop-run instead. Exit 5 names what is not seen to be gone.\n",
      "  yeto down yeto\n"},
+    {kJoin, "let this machine take part in a run, or make a ticket for one",
+     "yeto join @FILE | - | TICKET [flags]\n       yeto join NAME --issue [flags]",
+     "The run needs --external-learners. The machine gets flags, model and rows from it, needs no\n"
+     "open port, and leaves with Ctrl-C. Join only runs whose owner you trust with your account.\n",
+     "  yeto join yeto --issue > ticket\n"
+     "  yeto join @ticket\n"},
+    {kSweep, "find machines that no run needs any more", "yeto sweep [flags]",
+     "Asks the clouds, and the hosts of hosts.yaml and of all runs. live: its run is not over;\n"
+     "orphan: it is; unknown: the run is not in this machine's registry.\n",
+     "  yeto sweep --clouds aws,ssh --terminate\n"},
+    {kDoctor, "say what is missing for a launch, and what to type", "yeto doctor [flags]",
+     "Exit 1 if training here, or something that a flag names, would fail.\n",
+     "  yeto doctor --gpu ssh:box1+box2,aws:8xh100 --store s3://bucket/runs\n"},
     {kSyncer, "the process that merges what islands learn (started by yeto launch)",
      "yeto syncer --run-id ID --learners N --token-file FILE --checkpoint DIR [flags]",
      "On an address that others can reach, --tls-cert, --tls-key and --tls-ca take the place of\n"

@@ -52,9 +52,9 @@ std::vector<std::string> names_on(Verb verb) {
 std::string verbs_text(unsigned verbs) {
   std::vector<std::string> words;
   for (const Verb verb :
-       {kLaunch,    kStatus,    kLogs,        kStopRun,   kDown,   kSyncer,     kSim,
-        kDataCheck, kDataStats, kDataPreview, kDataBuild, kDataLs, kDataGc,     kMerge,
-        kVerify,    kPlot,      kShape,       kSign,      kExport, kCodexTraces}) {
+       {kLaunch,    kStatus,      kLogs,      kStopRun,     kDown,   kSyncer, kSim,    kDataCheck,
+        kDataStats, kDataPreview, kDataBuild, kDataLs,      kDataGc, kMerge,  kVerify, kPlot,
+        kShape,     kSign,        kExport,    kCodexTraces, kJoin,   kSweep,  kDoctor}) {
     if ((verbs & verb) != 0) {
       words.push_back("yeto " + std::string(verb_name(verb)));
     }
@@ -290,6 +290,14 @@ class LineReader {
       }
       return;
     }
+    if (verb_ == kJoin) {  // a ticket is never repeated in a refusal
+      if (out_.positionals.size() != 1 && !out_.help) {
+        refuse(ErrorCode::kUsage, "",
+               "yeto join needs one ticket, or with --issue the name of a run")
+            .hints = {"yeto join @FILE"};
+      }
+      return;
+    }
     const bool needs_run = verb_ == kLogs || verb_ == kStopRun || verb_ == kDown || verb_ == kPlot;
     const bool folder = verb_ == kVerify || verb_ == kSign;
     const std::size_t most = needs_run || verb_ == kStatus || verb_ == kExport || folder ? 1 : 0;
@@ -319,6 +327,14 @@ class LineReader {
   std::size_t at_ = 0;
   ParsedLine out_;
 };
+
+// Of the islands that --gpu names.
+bool has_single_process(const FlagValues& values) {
+  return values.integer("ranks", 1) == 1 &&
+         std::ranges::any_of(parse_fleet(values.text("gpu")).fleet.slots, [](const Slot& slot) {
+           return slot.nodes == 1 && (slot.gpu == "cpu" || (!slot.gpu.empty() && slot.count == 1));
+         });
+}
 
 FlagError conflict(ErrorCode code, const FlagValues& values, std::string_view flag,
                    std::string what) {
@@ -391,6 +407,12 @@ std::string_view verb_name(Verb verb) {
       return "export";
     case kCodexTraces:
       return "codex-traces";
+    case kJoin:
+      return "join";
+    case kSweep:
+      return "sweep";
+    case kDoctor:
+      return "doctor";
   }
   return "";
 }
@@ -419,7 +441,7 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
     error.hints.push_back(std::move(hint));
     out.push_back(std::move(error));
   };
-  for (const char* flag : {"quorum", "start-quorum"}) {
+  for (const char* flag : {"quorum", "start-quorum", "min-islands"}) {
     if (islands > 0 && values.integer(flag) > static_cast<std::int64_t>(islands)) {
       refuse(flag, strf("--{} {} is above the number of islands", flag, values.text(flag)),
              strf("--gpu names {} island{}", islands, islands == 1 ? "" : "s"),
@@ -432,7 +454,7 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
     refuse("recover-timeout", "--recover-timeout and --no-island-relaunch exclude each other",
            "one asks for restarts, the other forbids them", "leave one of them out");
   }
-  if (values.text("shard") == "fsdp" && values.integer("ranks", 1) == 1) {
+  if (values.text("shard") == "fsdp" && has_single_process(values)) {
     refuse("shard", "--shard fsdp needs --ranks",
            "it shares the model out to the processes of an island, and there is only one",
            "add --ranks 2 or more, or leave --shard out");

@@ -60,6 +60,9 @@ enum Verb : unsigned {
   kSign = 524288,
   kExport = 1048576,
   kCodexTraces = 2097152,
+  kJoin = 4194304,
+  kSweep = 8388608,
+  kDoctor = 16777216,
 };
 // The verbs of `yeto data` that read rows, and all of them.
 inline constexpr unsigned kDataRows = kDataCheck | kDataStats | kDataPreview | kDataBuild;

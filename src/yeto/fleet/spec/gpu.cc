@@ -479,37 +479,31 @@ FleetParse parse_fleet(std::string_view value) {
 
 std::vector<FlagError> launch_refusals(const FleetSpec& fleet, std::string_view value) {
   std::vector<FlagError> out;
-  for (const Slot& slot : fleet.slots) {
-    Complaint complaint{.code = ErrorCode::kNotInBuild,
-                        .why = "this build runs islands on the cores of this machine"};
-    if (slot.cloud != "local") {
-      complaint.at = slot.at_cloud;
-      complaint.what = strf("cloud {} is not in this build", slot.cloud);
-      complaint.hint = "use local:CORESxcpu; yeto shape says what other machines could do";
-    } else if (slot.nodes > 1) {
-      complaint.at = slot.at_nodes;
-      complaint.what = "islands of more than one node are not in this build";
-      complaint.hint =
-          strf("write {}*local:{}x{} for {} islands", slot.nodes, slot.count, slot.gpu, slot.nodes);
-    } else if (slot.gpu != "cpu") {
-      complaint.at = slot.at_gpu;
-      complaint.what = strf("card {} is not in this build", slot.gpu);
-      complaint.hint = "write local:1xcpu";
-    } else if (!slot.options.empty()) {
-      complaint.at = slot.at_options;
-      complaint.what = "options in brackets are not in this build";
-      complaint.hint = "end the slot before \"[\"";
-    } else if (!slot.others.empty()) {
-      complaint.at = {slot.others.front().at_cloud.offset - 1, 1};
-      complaint.what = "alternatives (|) are not in this build";
-      complaint.hint = "end the slot before \"|\"";
-    } else {
-      continue;
-    }
+  const auto refuse = [&](Span at, const std::string& what, const char* hint) {
     // Copies of one slot are one mistake.
-    if (out.empty() || out.back().offset != complaint.at.offset) {
-      out.push_back(flag_error_of(complaint, value));
+    if (std::ranges::count(out, at.offset, &FlagError::offset) == 0) {
+      out.push_back(flag_error_of({ErrorCode::kNotInBuild, at, what + " is not in this build",
+                                   "yeto shape plans it all the same", hint},
+                                  value));
     }
+  };
+  const auto check = [&](const Slot& slot) {
+    const Card* card = catalogue().card(slot.gpu);
+    if (card != nullptr && card->device != "cpu" && card->device != "cuda") {
+      refuse(slot.at_gpu, "card " + slot.gpu, "take cpu, or a card of NVIDIA");
+    } else if (slot.nodes > 1 &&
+               (slot.cloud == "modal" || (slot.cloud == "local" && slot.gpu != "cpu"))) {
+      refuse(slot.at_nodes, "an island of several nodes there",
+             "write k* before the slot for several islands");
+    } else if (slot.option("backend", "torch") != "torch") {
+      refuse(slot.options.at("backend").at, "that backend", "leave the option out");
+    } else if (slot.cloud == "ssh" && slot.has("image")) {
+      refuse(slot.options.at("image").at, "a container on a host", "leave the option out");
+    }
+  };
+  for (const Slot& slot : fleet.slots) {
+    check(slot);
+    std::ranges::for_each(slot.others, check);
   }
   return out;
 }

@@ -59,6 +59,10 @@ struct Slot {
 
   bool operator==(const Slot&) const = default;
   bool has(std::string_view option) const { return options.contains(std::string(option)); }
+  bool is_rented() const { return cloud != "local" && cloud != "ssh"; }
+  std::string option(const std::string& name, const std::string& fallback = "") const {
+    return has(name) ? options.at(name).value : fallback;
+  }
   // Canonical: "aws:1x8xh100@us-east-1[spot]", always with the number of nodes.
   std::string text() const;
 };
@@ -78,8 +82,7 @@ struct FleetParse {
 
 FleetParse parse_fleet(std::string_view value);
 
-// What `yeto launch` of this build cannot start, one refusal for each slot of `value`: it runs
-// islands on the cores of this machine.
+// What `yeto launch` of this build cannot start, one refusal for each slot of `value`.
 std::vector<FlagError> launch_refusals(const FleetSpec& fleet, std::string_view value);
 
 }  // namespace yeto::fleet

@@ -7,6 +7,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
+#include "yeto/fleet/spec/hosts.h"
 
 namespace yeto::fleet {
 namespace {
@@ -194,7 +195,7 @@ INSTANTIATE_TEST_SUITE_P(
 
 class GpuLaunch : public ::testing::TestWithParam<Refusal> {};
 
-TEST_P(GpuLaunch, ThisBuildStartsCoresOfThisMachine) {
+TEST_P(GpuLaunch, WhatThisBuildLacksIsRefusedByName) {
   const FleetParse parse = parse_fleet(GetParam().value);
   ASSERT_TRUE(parse.errors.empty()) << parse.errors.front().text();
   const std::vector<FlagError> errors = launch_refusals(parse.fleet, GetParam().value);
@@ -202,15 +203,26 @@ TEST_P(GpuLaunch, ThisBuildStartsCoresOfThisMachine) {
   expect_refusal(GetParam(), errors.front());
 }
 
-INSTANTIATE_TEST_SUITE_P(
-    Rows, GpuLaunch,
-    ::testing::Values(
-        Refusal{"local:2x4xcpu", ErrorCode::kNotInBuild, 6, 1, "2*local:4xcpu"},
-        Refusal{"3*aws:8xh100", ErrorCode::kNotInBuild, 2, 3, "not in this build"},
-        Refusal{"local:1xcpu, ssh:host", ErrorCode::kNotInBuild, 13, 3, "not in this build"},
-        Refusal{"local:8xh100", ErrorCode::kNotInBuild, 8, 4, "not in this build"},
-        Refusal{"local:1xcpu|local:2xcpu", ErrorCode::kNotInBuild, 11, 1, "alternatives"},
-        Refusal{"local:1xcpu[threads=2]", ErrorCode::kNotInBuild, 11, 11, "options"}));
+INSTANTIATE_TEST_SUITE_P(Rows, GpuLaunch,
+                         ::testing::Values(Refusal{"3*modal:2x8xh100", ErrorCode::kNotInBuild, 8, 1,
+                                                   "several nodes"},
+                                           Refusal{"aws:8xh100|ssh:8x910b4", ErrorCode::kNotInBuild,
+                                                   17, 5, "card 910b4"}));
+
+TEST(Gpu, G3SlotsWithoutHostsTakeThoseThatFit) {
+  const auto hosts = parse_hosts(
+      "- {host: a, gpu: 8xh100, pool: lab}\n- {host: me@b:22, gpu: 4xh100}\n- {host: c, gpu: "
+      "2xcpu, pool: lab}\n",
+      "hosts.yaml");
+  const auto taken = [&](const char* slot) {
+    return FleetSpec{on_hosts(parse_fleet(slot).fleet.slots.at(0), hosts.value())}.text();
+  };
+  EXPECT_EQ(taken("ssh:8xh100"), "ssh:1x8xh100@a");
+  EXPECT_EQ(taken("ssh:2x4xh100"), "ssh:2x4xh100@a+me@b:22");
+  EXPECT_EQ(taken("ssh:pool/lab"), "ssh:1x8xh100@a,ssh:1x2xcpu@c");
+  EXPECT_EQ(taken("ssh:2x8xh100"), "");
+  EXPECT_EQ(parse_hosts("\n- {host: a, gpus: 8xh100}", "hosts.yaml").error().where, "hosts.yaml:2");
+}
 
 TEST(Gpu, TooManySlotsAreRefusedAsOne) {
   const FlagError error =

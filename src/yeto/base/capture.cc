@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "capture.h"
+#include "yeto/base/capture.h"
 
 #include <fcntl.h>
 #include <poll.h>
+#include <signal.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -16,7 +17,7 @@
 
 extern char** environ;
 
-namespace yeto::apps {
+namespace yeto {
 namespace {
 
 struct Pipe {
@@ -35,39 +36,38 @@ Result<Pipe> make_pipe() {
   return Pipe{FileHandle(ends[0]), FileHandle(ends[1])};
 }
 
-// Reads both until both are at their end; neither can fill up and stop the program.
-void drain(Pipe& out, Pipe& err, Captured& into,
-           const std::function<void(std::string_view)>& on_err) {
-  std::array<pollfd, 2> files = {pollfd{out.read_end.get(), POLLIN, 0},
-                                 pollfd{err.read_end.get(), POLLIN, 0}};
-  std::array<std::string*, 2> texts = {&into.out, &into.err};
-  while (files[0].fd >= 0 || files[1].fd >= 0) {
-    if (::poll(files.data(), files.size(), -1) < 0 && errno != EINTR) {
-      return;
+// What comes on either within a moment, so that neither can fill up and stop the program. False if
+// nothing came.
+bool read_some(std::array<pollfd, 2>& files, Captured& into,
+               const std::function<void(std::string_view)>& on_err) {
+  const bool open = files[0].fd >= 0 || files[1].fd >= 0;
+  if (::poll(files.data(), files.size(), open ? 100 : 1) <= 0) {
+    return false;
+  }
+  for (std::size_t i = 0; i < files.size(); ++i) {
+    if (files[i].fd < 0 || files[i].revents == 0) {
+      continue;
     }
-    for (std::size_t i = 0; i < files.size(); ++i) {
-      if (files[i].fd < 0 || files[i].revents == 0) {
-        continue;
+    std::array<char, 1 << 14> piece{};
+    const ssize_t count = ::read(files[i].fd, piece.data(), piece.size());
+    if (count > 0) {
+      const std::string_view text(piece.data(), static_cast<std::size_t>(count));
+      (i == 0 ? into.out : into.err).append(text);
+      if (on_err && i == 1) {
+        on_err(text);
       }
-      std::array<char, 1 << 14> piece{};
-      const ssize_t count = ::read(files[i].fd, piece.data(), piece.size());
-      if (count > 0) {
-        const std::string_view text(piece.data(), static_cast<std::size_t>(count));
-        texts[i]->append(text);
-        if (on_err && i == 1) {
-          on_err(text);
-        }
-      } else if (count == 0 || errno != EINTR) {
-        files[i].fd = -1;
-      }
+    } else if (count == 0 || errno != EINTR) {
+      files[i].fd = -1;
     }
   }
+  return true;
 }
 
 }  // namespace
 
 Result<Captured> run_captured(std::vector<std::string> argv,
-                              const std::function<void(std::string_view)>& on_err) {
+                              const std::function<void(std::string_view)>& on_err,
+                              const std::function<bool()>& go_on) {
   YETO_ASSIGN(Pipe out, make_pipe());
   YETO_ASSIGN(Pipe err, make_pipe());
   SpawnSetup setup;
@@ -84,12 +84,20 @@ Result<Captured> run_captured(std::vector<std::string> argv,
   out.write_end.reset();
   err.write_end.reset();
   Captured captured;
-  drain(out, err, captured, on_err);
+  std::array<pollfd, 2> files = {pollfd{out.read_end.get(), POLLIN, 0},
+                                 pollfd{err.read_end.get(), POLLIN, 0}};
+  // Its end counts, not that of the pipes: what it has started may keep them open.
   int status = 0;
-  while (::waitpid(pid, &status, 0) < 0 && errno == EINTR) {
+  while (::waitpid(pid, &status, WNOHANG) == 0) {
+    read_some(files, captured, on_err);
+    if (go_on && !go_on()) {
+      ::kill(pid, SIGKILL);
+    }
+  }
+  while (read_some(files, captured, on_err)) {
   }
   captured.exit = WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
   return captured;
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto

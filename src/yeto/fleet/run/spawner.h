@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// The provider port: how the controller gets, watches and ends what it runs. Owned by this room,
-// implemented in fleet/providers. All calls come from the controller's thread. Done callbacks come
-// on that thread too, within the call or from a later call of poll(). No call blocks for longer
-// than a spawn.
+// The spawner port: how the controller starts, watches and ends processes of its own machine. Owned
+// by this room, implemented in fleet/providers. All calls come from the controller's thread. Done
+// callbacks come on that thread too, within the call or from a later call of poll(). No call blocks
+// for longer than a spawn.
 #pragma once
 
 #include <cstdint>
@@ -32,10 +32,10 @@ struct Intent {
   std::filesystem::path log_file = {};  // stdout and stderr, appended
 };
 
-enum class NodeState { kUp, kGone };
-struct NodeReport {
-  NodeState state = NodeState::kUp;
-  std::optional<int> exit = {};  // known only for processes this provider object created
+enum class SpawnState { kUp, kGone };
+struct SpawnReport {
+  SpawnState state = SpawnState::kUp;
+  std::optional<int> exit = {};  // known only for processes this spawner object created
   int signal = 0;                // that ended it; 0 if none or not known
 };
 
@@ -45,19 +45,19 @@ enum class Force { kAsk, kKill };
 template <class T>
 using Done = std::function<void(Result<T>)>;
 
-class Provider {
+class Spawner {
  public:
-  virtual ~Provider() = default;
+  virtual ~Spawner() = default;
   // Idempotent on the token while the process it made runs.
   virtual void create(Intent intent, Done<Handle> done) = 0;
   // Live processes that carry the token, oldest first.
   virtual void find(std::string token, Done<std::vector<Handle>> done) = 0;
-  virtual void observe(Handle handle, Done<NodeReport> done) = 0;
+  virtual void observe(Handle handle, Done<SpawnReport> done) = 0;
   // Signals the whole process group. A process that is gone is success.
   virtual void terminate(Handle handle, Force force, Done<Unit> done) = 0;
   // Own query: the process and everything left of its group.
   virtual void verify_gone(Handle handle, Done<GoneVerdict> done) = 0;
-  // Gives the provider time for outstanding work.
+  // Gives the spawner time for outstanding work.
   virtual void poll() {}
 };
 

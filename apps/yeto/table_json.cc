@@ -1,0 +1,53 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <cstdio>
+#include <nlohmann/json.hpp>
+
+#include "table.h"
+#include "yeto/base/format.h"
+
+namespace yeto::apps {
+
+std::string table_text(const Table& rows, const std::string& indent) {
+  std::vector<std::size_t> widths;
+  for (const Row& row : rows) {
+    widths.resize(std::max(widths.size(), row.size()));
+    for (std::size_t i = 0; i < row.size(); ++i) {
+      widths[i] = std::max(widths[i], row[i].size());
+    }
+  }
+  std::string out;
+  for (const Row& row : rows) {
+    std::string line = indent;
+    for (std::size_t i = 0; i < row.size(); ++i) {
+      line += i + 1 == row.size() ? row[i] : strf("{:<{}}  ", row[i], widths[i]);
+    }
+    out += line.substr(0, line.find_last_not_of(' ') + 1) + "\n";
+  }
+  return out;
+}
+
+void print_table(const Table& rows, const std::vector<std::string>& warnings,
+                 const std::string& schema) {
+  if (schema.empty()) {
+    std::fputs(table_text(rows).c_str(), stdout);
+    for (const std::string& warning : warnings) {
+      std::fprintf(stderr, "warning: %s\n", warning.c_str());
+    }
+    return;
+  }
+  using Json = nlohmann::ordered_json;
+  Json out = {{"schema", schema}, {"rows", Json::array()}, {"warnings", warnings}};
+  for (std::size_t column = 0; column < rows.front().size(); ++column) {
+    std::string key = rows.front()[column];
+    std::ranges::transform(key, key.begin(),
+                           [](unsigned char c) { return static_cast<char>(std::tolower(c)); });
+    for (std::size_t row = 1; row < rows.size(); ++row) {
+      const std::string& text = rows[row][column];
+      const Json number = Json::parse(text, nullptr, false);
+      out["rows"][row - 1][key] = number.is_number() ? number : text == "-" ? Json() : Json(text);
+    }
+  }
+  std::puts(out.dump(2, ' ', false, Json::error_handler_t::replace).c_str());
+}
+
+}  // namespace yeto::apps

@@ -1,0 +1,162 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/control/boot.h"
+
+#include <cstdlib>
+
+#include "yeto/base/digest.h"
+#include "yeto/base/process.h"
+#include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/providers/hosts.h"
+#include "yeto/fleet/relay/credentials.h"
+#include "yeto/fleet/relay/files.h"
+
+namespace yeto::fleet {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr long kTicketS = 1800;
+
+// A machine that has this version keeps it. Else it gets an environment named after the wheels,
+// which later runs find again.
+constexpr const char* kInstall = R"sh(
+install=
+if [ "$(yeto --version 2>/dev/null)" != "yeto $version" ]; then
+  install=--install
+  venv=${YETO_HOME:-$HOME/.yeto}/envs/$digest
+  python=$(cat wheels/python)
+  if [ ! -e "$venv/ready" ]; then
+    "python$python" -m venv --clear "$venv" || {
+      rm -rf "$venv"
+      PATH=$PATH:$HOME/.local/bin uv venv --seed --python "$python" "$venv"
+    } || { echo "yeto needs Python $python with venv here, or uv"; exit 11; }
+    "$venv/bin/python" -m pip install --no-index --find-links wheels "yeto==$version"
+    "$venv/bin/yeto" --version
+    touch "$venv/ready"
+  fi
+  PATH=$venv/bin:$PATH
+  unset YETO_PYTHON
+fi
+)sh";
+constexpr const char* kNode = R"sh(
+mv "ticket-$1" ticket
+rm -f ticket-*
+exec yeto _node $install
+)sh";
+// A controller that is killed is started again, and takes the run over from its journal.
+constexpr const char* kHead = R"sh(
+[ -z "$install" ] || python -m pip install --progress-bar=off "yeto[$extras]==$version" $sdks
+. ./secrets
+[ ! -d home ] || cp -R home/. "$HOME"
+rm -rf secrets home
+mkdir -p run/logs/learner run/events run/syncer
+chmod 700 run/security
+for life in $(seq 100); do
+  yeto _controller run >>run/logs/controller.log 2>&1 && break
+  [ $? -gt 128 ] || break
+  sleep 1
+done
+tail -n 20 run/logs/controller.log
+)sh";
+
+// Linked where they can be: a model is large.
+Status add_files(const fs::path& root, const fs::path& place, const fs::path& to) {
+  for (const FileEntry& file : files_in(root, place)) {
+    std::error_code problem;
+    const fs::path source = fs::canonical(root / file.name, problem);
+    fs::create_directories((to / file.name).parent_path(), problem);
+    fs::create_hard_link(source, to / file.name, problem);
+    if (problem && !fs::copy_file(source, to / file.name, problem)) {
+      return fail(io_error("cannot copy", source.string(), problem.value()));
+    }
+  }
+  return Unit{};
+}
+
+Status add_program(const RunPaths& paths, const RunRecord& record, const std::string& then,
+                   const fs::path& folder) {
+  Sha256Stream all;
+  for (const FileEntry& file : files_in(paths.root, paths.wheels())) {
+    YETO_ASSIGN(const Sha256 digest, sha256_file(paths.root / file.name));
+    all.update(digest);
+  }
+  YETO_TRY(add_files(paths.root, paths.wheels(), folder));
+  return put_file(folder / "boot.sh",
+                  strf("set -e\nversion={} digest={:.16}{}{}", shell_word(record.version),
+                       hex(all.finish()), kInstall, then));
+}
+
+}  // namespace
+
+Status make_wheels(const RunPaths& paths) {
+  YETO_ASSIGN(const std::string python, find_python());
+  YETO_ASSIGN(const Captured ran,
+              run_captured({python, "-m", "yeto.wheel", paths.wheels().string()}));
+  if (ran.exit != 0) {
+    return fail(ErrorCode::kSetup, "yeto cannot be packed for other machines: " + ran.err, python,
+                "install it from its clone: pip install .");
+  }
+  return Unit{};
+}
+
+Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Machine& machine,
+                       const fs::path& folder) {
+  const MachineName name = MachineName::parse(machine.name).value();
+  for (int rank = 0; rank < machine.slot.nodes; ++rank) {
+    YETO_ASSIGN(const Ticket ticket,
+                issue_ticket(paths, record.run_id, {name.seat, name.attempt, rank}, kTicketS));
+    YETO_TRY(put_file(folder / strf("ticket-{}", rank), encode(ticket), 0600));
+  }
+  YETO_TRY(add_files(paths.root, paths.relay_address(), folder));
+  return add_program(paths, record, kNode, folder);
+}
+
+Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machine& machine,
+                     const fs::path& folder, CloudProvider& clouds) {
+  std::vector<fs::path> places = {paths.run_json(), paths.resumed_json(), paths.lineage_json(),
+                                  paths.parent(),   paths.inputs(),       paths.input_list(),
+                                  paths.wheels(),   paths.checkpoint(),   paths.known_hosts()};
+  for (const char* who : {"ca", "syncer", "controller"}) {
+    places.insert(places.end(), {paths.certificate(who), paths.private_key(who)});
+  }
+  for (const FileEntry& file : shown_files(paths)) {
+    places.push_back(paths.root / file.name);
+  }
+  for (const fs::path& place : places) {
+    YETO_TRY(add_files(paths.root, place, folder / "run"));
+  }
+  std::vector<std::string> variables = secrets_for(Holder::kHead, record.flags);
+  variables.push_back("YETO_OWNER=" + owner_tag());
+  std::string extras = "plot,data,object-store";
+  std::string sdks;
+  for (const std::string& cloud : clouds_of(record)) {
+    extras += cloud == "modal" ? ",modal" : ",launcher";
+    sdks += cloud == "modal" ? "" : strf(" skypilot[{}]", cloud);
+    YETO_ASSIGN(const CloudCredentials credentials, clouds.credentials(cloud));
+    const char* home = std::getenv("HOME");
+    // Nothing is put into the home of a host that stays.
+    for (const std::string& file : machine.slot.is_rented() && home != nullptr
+                                       ? credentials.files
+                                       : std::vector<std::string>()) {
+      YETO_TRY(add_files(home, fs::path(home) / file, folder / "home"));
+    }
+    for (const std::string& name : credentials.variables) {
+      if (const char* value = std::getenv(name.c_str())) {
+        variables.push_back(strf("{}={}", name, value));
+      }
+    }
+  }
+  if (machine.slot.is_rented()) {
+    variables.push_back("YETO_HEAD_ADDRESS=" + machine.address);
+  }
+  std::string secrets;
+  for (const std::string& one : variables) {
+    secrets += strf("export {}\n", shell_word(one));
+  }
+  YETO_TRY(put_file(folder / "secrets", secrets, 0600));
+  return add_program(paths, record, strf("extras={} sdks={}{}", extras, shell_word(sdks), kHead),
+                     folder);
+}
+
+}  // namespace yeto::fleet

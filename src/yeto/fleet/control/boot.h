@@ -1,0 +1,21 @@
+// SPDX-License-Identifier: Apache-2.0
+// The folder that a machine boots from: boot.sh, this program as wheels, and what lets it into the
+// run. Thread-safe.
+#pragma once
+
+#include "yeto/fleet/providers/clouds.h"
+#include "yeto/fleet/run/run_record.h"
+
+namespace yeto::fleet {
+
+// Packs the installed package into the run's wheels/, with those of $YETO_WHEELS. kSetup.
+Status make_wheels(const RunPaths& paths);
+
+// With a ticket for each node, good for as long as it may take to boot.
+Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Machine& machine,
+                       const std::filesystem::path& folder);
+// With the run's folder, and the credentials of its stores and clouds.
+Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machine& machine,
+                     const std::filesystem::path& folder, CloudProvider& clouds);
+
+}  // namespace yeto::fleet

@@ -1,0 +1,235 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/control/control_store.h"
+
+#include <cstdlib>
+
+#include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/run/ulid.h"
+#include "yeto/store/remote_store.h"
+
+namespace yeto::fleet {
+namespace {
+
+using store::ObjectStore;
+using store::PutMode;
+
+constexpr std::uint64_t kFileBytesMax = std::uint64_t{64} << 30;
+constexpr std::uint64_t kSmallBytes = std::uint64_t{1} << 20;
+
+std::string folder_of(const RunRecord& record) {
+  return strf("{}.{}", record.name, run6(record.run_id));
+}
+
+Result<std::shared_ptr<ObjectStore>> open(const std::string& place, const std::string& folder) {
+  return store::open_checkpoint_store((std::filesystem::path(place) / folder).string());
+}
+
+Result<std::string> text_of(const ObjectStore& store, const std::string& key) {
+  YETO_ASSIGN(const Bytes bytes, store.get(key, kFileBytesMax));
+  return std::string(bytes.begin(), bytes.end());
+}
+
+std::string replaced(std::string text, std::string_view from, std::string_view to) {
+  for (std::size_t at = text.find(from); at != text.npos; at = text.find(from, at + to.size())) {
+    text.replace(at, from.size(), to);
+  }
+  return text;
+}
+
+// Keys sort by their numbers.
+std::string numbered(std::string_view word, std::uint64_t number) {
+  return strf("{}{:08}", word, number);
+}
+
+struct Listing {
+  std::uint64_t epoch = 0;
+  std::map<std::string, std::string> keys;  // by file
+};
+Result<Listing> list(const ObjectStore& store) {
+  YETO_ASSIGN(const std::vector<std::string> keys, store.list());
+  Listing out;
+  for (const std::string& key : keys) {
+    const std::string name = replaced(key.substr(key.find('.') + 1), "__", "/");
+    if (key.starts_with("epoch-")) {
+      out.epoch = std::strtoull(key.c_str() + key.find('-') + 1, nullptr, 10);
+    } else if (key.starts_with("e0") && is_plain_name(name) && !name.starts_with("security")) {
+      out.keys[name] = key;
+    }
+  }
+  return out;
+}
+
+ControlStore::Depth depth_of(const std::string& name) {
+  return name.starts_with("artifacts/") ? ControlStore::Depth::kResult
+         : name.find('/') != name.npos  ? ControlStore::Depth::kLogs
+                                        : ControlStore::Depth::kState;
+}
+
+struct Claims {
+  std::size_t count = 0;
+  std::string newest = {};  // a folder
+};
+Result<Claims> claims_of(const std::string& place, const std::string& name) {
+  if (std::error_code problem;
+      !store::is_store_url(place) && !std::filesystem::exists(place + "/" + name, problem)) {
+    return Claims{};  // opening would make it
+  }
+  YETO_ASSIGN(const auto store, open(place, name));
+  YETO_ASSIGN(const std::vector<std::string> keys, store->list());
+  Claims out{static_cast<std::size_t>(std::ranges::count_if(
+      keys, [](const std::string& key) { return key.starts_with("claim-"); }))};
+  if (out.count > 0) {
+    YETO_ASSIGN(out.newest, text_of(*store, numbered("claim-", out.count)));
+  }
+  return out;
+}
+
+Status check_free(const std::string& place, const std::string& name, const Claims& claims) {
+  if (claims.count == 0) {
+    return Unit{};
+  }
+  YETO_ASSIGN(const auto run, open(place, claims.newest));
+  YETO_ASSIGN(Listing listing, list(*run));
+  // A lease says when it was renewed, and the run's state then.
+  const std::string state =
+      split(text_of(*run, listing.keys["lease"]).value_or("unknown"), ' ').back();
+  if (is_terminal(run_state_of(state).value_or(RunState::kPending))) {
+    return Unit{};
+  }
+  return fail(
+      ErrorCode::kNameTaken,
+      strf("the name {} is in use by run {}, which is {}", name, claims.newest, state), place,
+      strf("yeto down {} --control-store {}; or take another --cluster-prefix", name, place));
+}
+
+}  // namespace
+
+Result<std::unique_ptr<ControlStore>> ControlStore::of(const RunPaths& paths,
+                                                       const RunRecord& record) {
+  if (!record.flags.has("control-store")) {
+    return nullptr;
+  }
+  YETO_ASSIGN(auto store, open(record.flags.text("control-store"), folder_of(record)));
+  return std::make_unique<ControlStore>(std::move(store), paths, record.resumed);
+}
+
+Status ControlStore::take() {
+  YETO_ASSIGN(const Listing before, list(*store_));
+  YETO_ASSIGN(const bool won, store_->put(numbered("epoch-", before.epoch + 1),
+                                          utc_text(wall_now()), PutMode::kCreate));
+  if (!won) {
+    return fail(ErrorCode::kFenced, "another controller has just taken the run", store_->place());
+  }
+  epoch_ = before.epoch + 1;
+  // Read only now: for what the one before writes from here on, it creates nothing.
+  YETO_ASSIGN(const Listing listing, list(*store_));
+  if (const auto key = listing.keys.find(paths_.journal().filename()); key != listing.keys.end()) {
+    YETO_ASSIGN(const std::string journal, text_of(*store_, key->second));
+    if (journal.size() > size_of(paths_.journal())) {
+      YETO_TRY(pull(Depth::kLogs, paths_.state_json()));
+    }
+  }
+  return push(Depth::kState);
+}
+
+Status ControlStore::push(Depth depth, bool last) {
+  const MutexLock lock(mutex_);
+  const auto put = [&](const std::string& name, const std::string& text) {
+    return store_->put(numbered("e", epoch_) + "." + replaced(name, "/", "__"), text,
+                       PutMode::kReplace);
+  };
+  // Read first and written last: who finds a state finds all that it speaks of.
+  const RunState now = read_state(paths_).value_or(StoredState{}).state;
+  const Result<std::string> state = read_text_file(paths_.state_json());
+  std::vector<FileEntry> files = shown_files(paths_);
+  for (const auto& place : {paths_.resumed_json(), paths_.artifacts()}) {
+    std::ranges::move(files_in(paths_.root, place), std::back_inserter(files));
+  }
+  for (const FileEntry& file : files) {
+    // Objects cannot be appended to, so a large log is sent each time it has grown by a tenth.
+    const std::uint64_t before = pushed_[file.name];
+    const bool waits = !last && depth_of(file.name) == Depth::kLogs && before > kSmallBytes &&
+                       file.bytes < before + before / 10;
+    const bool changed = file.bytes != before || paths_.root / file.name == paths_.status_json();
+    if (changed && !waits && depth_of(file.name) <= depth &&
+        paths_.root / file.name != paths_.state_json()) {
+      YETO_ASSIGN(const std::string text, read_text_file(paths_.root / file.name, kFileBytesMax));
+      YETO_TRY(put(file.name, text));
+      pushed_[file.name] = text.size();
+    }
+  }
+  if (state) {
+    YETO_TRY(put(paths_.state_json().filename(), *state));
+  }
+  YETO_TRY(put("lease", strf("{:.0f} {}", wall_now(), run_state_name(now))));
+  YETO_ASSIGN(const Listing listing, list(*store_));
+  fenced_ = listing.epoch > epoch_;
+  return fenced_ ? fail(ErrorCode::kFenced, "a newer controller has the run", store_->place())
+                 : Status(Unit{});
+}
+
+Result<double> ControlStore::pull(Depth depth, const std::filesystem::path& state_to) const {
+  YETO_ASSIGN(const Listing listing, list(*store_));
+  double renewed = 0;
+  for (const auto& [name, key] : listing.keys) {
+    const std::filesystem::path file = paths_.root / name;
+    // A record names programs, which whoever has the run's keys would start.
+    if (depth_of(name) > depth || file == paths_.run_json() ||
+        (file == paths_.resumed_json() && size_of(paths_.run_token()) > 0)) {
+      continue;
+    }
+    YETO_ASSIGN(const std::string text, text_of(*store_, key));
+    if (name == "lease") {
+      renewed = number_of(split(text, ' ').front()).value_or(0);
+    } else {
+      YETO_TRY(put_file(file == paths_.state_json() ? state_to : file, text));
+    }
+  }
+  return renewed;
+}
+
+Status ControlStore::put_stop(const std::string& request) {
+  YETO_TRY(store_->put(stop_key_, request, PutMode::kReplace));
+  return Unit{};
+}
+
+Result<std::string> ControlStore::get_stop() const { return text_of(*store_, stop_key_); }
+
+std::string checkpoint_url(const RunRecord& record) {
+  const std::filesystem::path place = record.flags.text("control-store");
+  return (place.is_absolute() ? "file://" : "") + (place / folder_of(record) / "syncer").string();
+}
+
+Status check_name(const std::string& place, const std::string& name) {
+  YETO_ASSIGN(const Claims claims, claims_of(place, name));
+  return check_free(place, name, claims);
+}
+
+Status claim_name(const RunRecord& record) {
+  const std::string place = record.flags.text("control-store");
+  YETO_ASSIGN(const Claims claims, claims_of(place, record.name));
+  YETO_TRY(check_free(place, record.name, claims));
+  YETO_ASSIGN(const auto run, open(place, folder_of(record)));
+  YETO_TRY(run->put("run.json", run_record_json(record), PutMode::kCreate));
+  YETO_ASSIGN(const auto names, open(place, record.name));
+  YETO_ASSIGN(const bool won, names->put(numbered("claim-", claims.count + 1), folder_of(record),
+                                         PutMode::kCreate));
+  return won ? Status(Unit{})
+             : fail(ErrorCode::kNameTaken,
+                    strf("another launch has just taken the name {}", record.name), place,
+                    "take another --cluster-prefix");
+}
+
+Result<std::pair<std::string, std::string>> find_in_store(const std::string& place,
+                                                          const std::string& name) {
+  YETO_ASSIGN(const Claims claims, claims_of(place, name));
+  if (!claims.newest.starts_with(name + ".") || claims.newest.find('/') != std::string::npos) {
+    return fail(ErrorCode::kNotFound, strf("there is no run \"{}\"", name), place);
+  }
+  YETO_ASSIGN(const auto run, open(place, claims.newest));
+  YETO_ASSIGN(std::string record, text_of(*run, "run.json"));
+  return std::pair(claims.newest, std::move(record));
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,219 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/control/follower.h"
+
+#include <poll.h>
+
+#include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/control/boot.h"
+#include "yeto/fleet/control/run_machines.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/run/registry.h"
+
+namespace yeto::fleet {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr Nanos kHeadTeardown = 300 * kSecond;
+
+void discard(const fs::path& path) {
+  std::error_code problem;
+  fs::remove_all(path, problem);
+}
+
+}  // namespace
+
+double last_heard(const RunPaths& paths) {
+  return number_of(read_text_file(paths.heard()).value_or("")).value_or(0);
+}
+
+Status Follower::start_head(const std::function<bool()>& go_on) {
+  YETO_TRY(put_file(paths_.heard(), "0"));
+  YETO_TRY(end_head(kHeadTeardown));
+  discard(paths_.far().state_json());
+  YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(paths_.far().journal()));
+  YETO_ASSIGN(Journal journal, Journal::open(paths_.far().journal()));
+  Providers providers(paths_.known_hosts(), cloud_options(record_));
+  const auto fill = [&](const Machine& machine, const fs::path& folder) {
+    return fill_for_head(paths_, record_, machine, folder, providers.clouds);
+  };
+  Renter renter(paths_, Rentals(head_config(record_), entries, steady_wall_now()), journal,
+                providers, {.fill = fill});
+  renter.rentals().start(kHeadSeat, 0);
+  Status going = Unit{};
+  const Feed feed = [&](const Event& event) {
+    if (const auto* none = std::get_if<event::NoMachine>(&event)) {
+      going = fail(ErrorCode::kNoCapacity, "the head has " + none->why, "",
+                   "name another place with --syncer-region");
+    } else if (std::holds_alternative<event::Exited>(event)) {
+      going = fail(ErrorCode::kSetup, "the head did not start", "",
+                   strf("yeto logs {} --stream provision", record_.name));
+    }
+  };
+  while (going && !(from_head() && read_state(paths_.far()))) {
+    if (!go_on()) {
+      return fail(ErrorCode::kClosed, "the launch was interrupted");
+    }
+    ::poll(nullptr, 0, 200);
+    renter.step(feed);
+  }
+  return going;
+}
+
+Result<std::vector<std::string>> Follower::end_head(Nanos limit) const {
+  RentConfig config = head_config(record_);
+  config.teardown = limit;
+  return give_back(paths_, record_, config, paths_.far().journal());
+}
+
+Result<net::Address> Follower::relay_address() const {
+  YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(paths_.far().journal()));
+  const Ledger ledger(entries);
+  const Rental* head = ledger.newest(kHeadSeat);
+  if (head == nullptr || !head->id || head->ending) {
+    return fail(ErrorCode::kNotFound, "no head of the run is known here", paths_.root.string());
+  }
+  const auto named = net::parse_address(record_.flags.text("syncer-public-addr"));
+  return net::Address{named ? named->host : head->address,
+                      static_cast<std::uint16_t>(listen_address(record_).port + 1)};
+}
+
+Result<Reply> Follower::call(const Request& request) {
+  YETO_ASSIGN(const net::Address address, relay_address());
+  if (!client_ || client_->address() != address) {
+    YETO_ASSIGN(auto tls, load_tls(paths_, "controller"));
+    client_.emplace(address, std::move(tls), record_.run_id);
+  }
+  return client_->call(request);
+}
+
+Status Follower::ask_down() {
+  YETO_TRY(call({"down"}));
+  return Unit{};
+}
+
+Status Follower::follow(ControlStore::Depth depth) {
+  const auto has_ended = [](const Result<StoredState>& state) {
+    return state && (is_terminal(state->state) || state->state == RunState::kTeardownIncomplete);
+  };
+  const bool submitter = size_of(paths_.far().journal()) > 0;
+  if (submitter && has_ended(read_state(paths_))) {
+    return Unit{};
+  }
+  Status heard = from_head();
+  if (!heard && record_.flags.has("control-store")) {
+    heard = from_store(depth);
+  }
+  Result<StoredState> state = read_state(paths_.far());
+  if (!state) {
+    return heard;
+  }
+  if (submitter && has_ended(state)) {
+    if (const Status fetched = fetch_result(*state); !fetched) {
+      return fail(ErrorCode::kDelivery,
+                  "the result of the run is not here: " + fetched.error().what,
+                  fetched.error().where,
+                  strf("yeto status {0} tries again; yeto down {0} --discard-artifact gives it up",
+                       record_.name));
+    }
+    YETO_ASSIGN(const std::vector<std::string> left, end_head(kHeadTeardown));
+    const Nanos waited = from_seconds(last_heard(paths_) - state->updated_at);
+    state->spent_usd += usd_of(head_offer(record_).usd_h, waited);
+    if (!left.empty()) {
+      state->state = RunState::kTeardownIncomplete;
+      state->exit = error_exit_code(ErrorCode::kTeardown);
+      state->error = left_text(left);
+    }
+  }
+  YETO_TRY(write_state(paths_, *state));
+  return is_terminal(state->state)
+             ? Registry(paths_.root.parent_path()).release(record_.name, record_.run_id)
+             : heard;
+}
+
+Status Follower::from_head() {
+  if (const Result<std::string> stop = read_text_file(paths_.stop())) {
+    YETO_TRY(call({.method = "stop", .bytes = *stop}));
+    discard(paths_.stop());
+  }
+  YETO_ASSIGN(const Reply state, call({"get", paths_.state_json().filename()}));
+  YETO_ASSIGN(const Reply listed, call({"list"}));
+  for (const FileEntry& file : listed.files) {
+    const fs::path here = paths_.root / file.name;
+    if (!is_plain_name(file.name) || here == paths_.state_json() ||
+        (size_of(here) == file.bytes && here != paths_.status_json())) {
+      continue;
+    }
+    const bool grown = file.name.find('/') != std::string::npos && size_of(here) < file.bytes;
+    YETO_TRY(grown ? client_->download(file.name, here) : fetch_whole(file.name, here));
+  }
+  YETO_TRY(put_file(paths_.far().state_json(), state.bytes));
+  return put_file(paths_.heard(), strf("{:.0f}", wall_now()));
+}
+
+Status Follower::from_store(ControlStore::Depth depth) {
+  if (!store_) {
+    YETO_ASSIGN(store_, ControlStore::of(paths_, record_));
+  }
+  if (const Result<std::string> stop = read_text_file(paths_.stop())) {
+    YETO_TRY(store_->put_stop(*stop));
+    discard(paths_.stop());
+  }
+  YETO_ASSIGN(const double renewed, store_->pull(depth, paths_.far().state_json()));
+  return put_file(paths_.heard(), strf("{:.0f}", renewed));
+}
+
+Status Follower::fetch_whole(const std::string& name, const fs::path& to) {
+  const fs::path part = paths_.incoming() / "part";
+  discard(part);
+  YETO_TRY(client_->download(name, part));
+  return move_file(part, to);
+}
+
+Status Follower::fetch_folder(const fs::path& folder) {
+  YETO_ASSIGN(const Reply listed, call({"list", folder.lexically_relative(paths_.root)}));
+  for (const FileEntry& file : listed.files) {
+    if (is_plain_name(file.name)) {
+      YETO_TRY(fetch_whole(file.name, paths_.root / file.name));
+    }
+  }
+  return Unit{};
+}
+
+// All that would be lost with the head: the artifact, the best version, and what a run goes on
+// from.
+Status Follower::fetch_result(StoredState& state) {
+  const bool stored = record_.flags.has("control-store");
+  const bool sent = !state.artifact.empty() && !state.artifact.starts_with('/');
+  if (call({"list"})) {
+    std::vector<fs::path> folders(stored ? 0 : 1, paths_.checkpoint());
+    for (int seat = 0; seat < record_.seats(); ++seat) {
+      folders.push_back(paths_.island(seat) / "best");
+    }
+    if (!sent && !verify_artifact(paths_.artifacts())) {
+      folders.push_back(paths_.artifacts());
+    }
+    for (const fs::path& folder : folders) {
+      YETO_TRY(fetch_folder(folder));
+    }
+  } else if (stored) {
+    YETO_TRY(from_store(ControlStore::Depth::kResult));
+  }
+  if (sent || state.artifact.empty()) {
+    return Unit{};
+  }
+  YETO_TRY(verify_artifact(paths_.artifacts()));
+  const Result<fs::path> place = publish_artifact(paths_, paths_.artifacts(), record_.output);
+  state.artifact = place.value_or(paths_.artifacts()).string();
+  if (!place) {  // it is safe in the run's folder, so the head may go
+    state.error = place.error().what;
+    state.exit = error_exit_code(ErrorCode::kDelivery);
+    state.state = state.state == RunState::kSucceeded ? RunState::kFailed : state.state;
+  }
+  return Unit{};
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,47 @@
+// SPDX-License-Identifier: Apache-2.0
+// Follower: a run whose controller is on another machine, seen from this one. It keeps the run's
+// folder here like the one there, by the head's relay or else by the control store, so that verbs
+// read and write files as ever. At the submitter it also starts the head, fetches the result, and
+// ends the head. The caller holds the run's lock during each call. Not thread-safe.
+#pragma once
+
+#include "yeto/fleet/control/control_store.h"
+#include "yeto/fleet/relay/relay.h"
+
+namespace yeto::fleet {
+
+// Wall seconds of the last sign of life of that controller; 0: none.
+double last_heard(const RunPaths& paths);
+
+class Follower {
+ public:
+  Follower(RunPaths paths, RunRecord record)
+      : paths_(std::move(paths)), record_(std::move(record)) {}
+
+  // Returns when a new head has the run. After an error, kClosed when `go_on` has said no, a
+  // machine may be there: end_head() finds it.
+  Status start_head(const std::function<bool()>& go_on);
+  // Passes a STOP on, and takes what is new. kDelivery if the run has ended and its result is not
+  // here; other errors mean that nobody answers.
+  Status follow(ControlStore::Depth depth);
+  Status ask_down();
+  // What is left of it.
+  Result<std::vector<std::string>> end_head(Nanos limit) const;
+  // kNotFound where this machine has started no head that is still there.
+  Result<net::Address> relay_address() const;
+
+ private:
+  Result<Reply> call(const Request& request);
+  Status from_head();
+  Status from_store(ControlStore::Depth depth);
+  Status fetch_whole(const std::string& name, const std::filesystem::path& to);
+  Status fetch_folder(const std::filesystem::path& folder);
+  Status fetch_result(StoredState& state);
+
+  const RunPaths paths_;
+  const RunRecord record_;
+  std::optional<RelayClient> client_;
+  std::unique_ptr<ControlStore> store_;
+};
+
+}  // namespace yeto::fleet

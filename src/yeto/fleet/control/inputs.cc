@@ -1,0 +1,185 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/control/inputs.h"
+
+#include <cstdlib>
+#include <set>
+
+#include "yeto/base/files.h"
+#include "yeto/data/rows/sources.h"
+#include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/run/commands.h"
+
+namespace yeto::fleet {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr std::size_t kDigestDigits = 64;
+
+std::string variable(const std::string& name, const std::string& fallback = "") {
+  const char* value = std::getenv(name.c_str());
+  return value != nullptr ? value : fallback;
+}
+
+bool is_model_file(const fs::path& file) {
+  static const std::set<fs::path> suffixes = {".safetensors", ".json",     ".txt", ".model",
+                                              ".jinja",       ".tiktoken", ".py"};
+  return suffixes.contains(file.extension()) && !file.filename().string().starts_with('.');
+}
+
+Status add_rows(const std::string& text, std::set<fs::path>& out) {
+  data::Source source;
+  YETO_ASSIGN(source.word, data::parse_source(text));
+  YETO_TRY(data::find_here(source));
+  for (const data::SourceFile& file : source.files) {
+    out.insert(file.path.lexically_normal());
+  }
+  const fs::path place = source.word.place;
+  for (const FileEntry& file : source.kind == data::SourceKind::kSaved ? files_in(place, place)
+                                                                       : std::vector<FileEntry>()) {
+    if (file.name.ends_with(".json")) {  // they say which files are which split
+      out.insert((place / file.name).lexically_normal());
+    }
+  }
+  return Unit{};
+}
+
+// Where the Hub's own client looks.
+std::string hub_token() {
+  const std::string home = variable(
+      "HF_HOME", variable("XDG_CACHE_HOME", variable("HOME") + "/.cache") + "/huggingface");
+  const std::string text =
+      variable("HF_TOKEN", read_text_file(variable("HF_TOKEN_PATH", home + "/token")).value_or(""));
+  return text.substr(0, text.find_first_of("\r\n"));
+}
+
+// Of the places that the holder reads or writes: "s3", "hf" …
+std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
+  std::vector<const char*> names = {"model", "data", "val-data", "snapshot-store", "cache-store"};
+  if (holder == Holder::kHead) {
+    names.insert(names.end(), {"output", "control-store", "checkpoint-copy"});
+  }
+  std::set<std::string> out;
+  for (const char* name : names) {
+    for (const std::string& place : flags.list(name)) {
+      if (const std::size_t end = place.find("://"); !place.starts_with('/')) {
+        out.insert(end == place.npos ? "hf" : place.substr(0, end));
+      }
+    }
+  }
+  return out;
+}
+
+}  // namespace
+
+Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
+  std::set<fs::path> out;
+  std::error_code problem;
+  for (const fs::directory_entry& entry : fs::directory_iterator(flags.text("model"), problem)) {
+    if (entry.is_regular_file(problem) && is_model_file(entry.path())) {
+      out.insert(entry.path());
+    }
+  }
+  if (flags.has("chat-template")) {
+    out.insert(flags.text("chat-template"));
+  }
+  for (const char* flag : {"data", "val-data"}) {
+    for (const std::string& text : flags.list(flag)) {
+      YETO_TRY(add_rows(text, out));
+    }
+  }
+  return std::vector<fs::path>(out.begin(), out.end());
+}
+
+Status stage_inputs(const RunPaths& paths, const RunRecord& record) {
+  YETO_ASSIGN(const std::vector<fs::path> files, input_files(record.flags));
+  for (const fs::path& file : files) {
+    const fs::path link = paths.inputs() / file.relative_path();
+    std::error_code problem;
+    fs::create_directories(link.parent_path(), problem);
+    fs::create_symlink(file, link, problem);
+    if (problem) {
+      return fail(io_error("cannot link an input", link.string(), problem.value()));
+    }
+  }
+  std::string list;  // as sha256sum writes it
+  for (const fs::path& place :
+       {paths.run_json(), paths.lineage_json(), paths.parent(), paths.inputs()}) {
+    for (const FileEntry& file : files_in(paths.root, place)) {
+      YETO_ASSIGN(const Sha256 digest, sha256_file(paths.root / file.name));
+      list += strf("{}  {}\n", hex(digest), file.name);
+    }
+  }
+  return write_file_atomic(paths.input_list(), list);
+}
+
+Result<std::vector<FileEntry>> read_inputs(const RunPaths& paths) {
+  YETO_ASSIGN(const std::string list, read_text_file(paths.input_list()));
+  std::vector<FileEntry> out;
+  for (const std::string& line : split(list, '\n')) {
+    if (line.size() > kDigestDigits + 2) {
+      const std::string name = line.substr(kDigestDigits + 2);
+      out.push_back({name, size_of(paths.root / name), line.substr(0, kDigestDigits)});
+    }
+  }
+  return out;
+}
+
+std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
+  static constexpr std::pair<const char*, const char*> kByScheme[] = {
+      {"s3 s3a r2 oss",
+       "AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN AWS_REGION AWS_DEFAULT_REGION "
+       "AWS_ENDPOINT_URL AWS_ENDPOINT_URL_S3"},
+      {"gs", "GOOGLE_SERVICE_ACCOUNT_KEY"},
+      {"az abfs abfss",
+       "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_SAS_KEY"},
+      {"hf", "HF_TOKEN HF_ENDPOINT"}};
+  const std::set<std::string> used = schemes_for(holder, flags);
+  std::vector<std::string> out;
+  for (const auto& [schemes, names] : kByScheme) {
+    const bool needed = std::ranges::any_of(
+        split(schemes, ' '), [&](const std::string& one) { return used.contains(one); });
+    for (const std::string& name : needed ? split(names, ' ') : std::vector<std::string>()) {
+      if (const std::string value = name == "HF_TOKEN" ? hub_token() : variable(name);
+          !value.empty()) {
+        out.push_back(strf("{}={}", name, value));
+      }
+    }
+  }
+  return out;
+}
+
+NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
+  const RunPaths there{"."};
+  RunRecord copy = record;
+  FlagValues& flags = copy.flags;
+  for (const char* flag : {"model", "chat-template", "data", "val-data"}) {
+    std::string text;
+    for (const std::string& place : flags.list(flag)) {
+      text += strf("{}{}{}", text.empty() ? "" : "\n",
+                   place.starts_with('/') ? there.inputs().string() : "", place);
+    }
+    if (!text.empty()) {
+      flags.set(flag, {text, "", "rule"});
+    }
+  }
+  if (flags.has("resume-from")) {
+    flags.set("resume-from", {there.parent().string(), "", "rule"});
+  }
+  flags.set("cache-dir", {"./cache", "", "rule"});  // no rows stay on a host
+  NodeSpec out{.seat = seat,
+               .ranks = ranks_per_node(flags, slot),
+               .slot = slot.text(),
+               .version = record.version};
+  out.extras = strf("train,data,object-store{}{}", slot.gpu != "cpu" ? ",qlora" : "",
+                    flags.text("kernel-backend") == "liger" ? ",a100-liger" : "");
+  out.flags = island_flags(copy, there, seat, slot);
+  out.env = island_env(record, slot);
+  out.env.push_back("YETO_BASE_FOLDER=" + record.flags.text("model"));
+  out.secrets = secrets_for(Holder::kNode, record.flags);
+  out.orphan_s = flags.number("orphan-timeout", out.orphan_s);
+  return out;
+}
+
+}  // namespace yeto::fleet

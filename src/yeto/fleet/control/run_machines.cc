@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/control/run_machines.h"
+
+#include <poll.h>
+
+#include <cstdlib>
+
+#include "yeto/base/log.h"
+#include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/control/boot.h"
+#include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/run/observed.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr const char* kWho = "controller";
+constexpr Nanos kFarewell = 30 * kSecond;  // for those who have joined to hear of the end
+constexpr Nanos kTrafficTick = 60 * kSecond;
+
+}  // namespace
+
+RunMachines::RunMachines(RunPaths paths, RunRecord record)
+    : paths_(std::move(paths)),
+      record_(std::move(record)),
+      providers_(paths_.known_hosts(), cloud_options(record_)),
+      desk_(paths_, record_, [this](int seat, const Slot& slot) {
+        NodeSpec spec = node_spec(record_, seat, slot);
+        spec.inputs = inputs_;
+        return spec;
+      }) {}
+
+RunMachines::~RunMachines() { ended_ = true; }
+
+Status RunMachines::take_run() {
+  YETO_ASSIGN(auto store, ControlStore::of(paths_, record_));
+  if (store) {
+    YETO_TRY(store->take());
+    store_ = std::move(store);
+    store_thread_ = JoiningThread([this] { keep_store(); });
+  }
+  return Unit{};
+}
+
+Result<event::Restored> RunMachines::open(Journal& journal, std::span<const JournalEntry> entries) {
+  RentConfig config = rent_config(record_);
+  if (const JournalParts parts = split_where_resumed(entries); !parts.before.empty()) {
+    config.began = from_seconds(parts.before.back().ts);
+  }
+  const RentHooks hooks{
+      [this] { return store_ ? store_->push(ControlStore::Depth::kState) : Unit{}; },
+      [this](const Machine& machine, const std::filesystem::path& folder) {
+        return fill_for_island(paths_, record_, machine, folder);
+      }};
+  renter_.emplace(paths_, Rentals(std::move(config), entries, steady_wall_now()), journal,
+                  providers_, hooks);
+  post_board();  // before any node can ask
+  YETO_TRY(listen());
+  return renter_->rentals().restored();
+}
+
+Status RunMachines::listen() {
+  if (relay_ || !record_.has_nodes()) {
+    return Unit{};
+  }
+  YETO_ASSIGN(inputs_, read_inputs(paths_));
+  YETO_ASSIGN(const auto tls, load_tls(paths_, "syncer"));
+  const net::Address syncer = listen_address(record_);
+  // Where any port will do, that of the controller before is the one that nodes know.
+  const std::string before = read_text_file(paths_.relay_address()).value_or(":0");
+  const int port =
+      syncer.port != 0 ? syncer.port + 1 : std::atoi(before.c_str() + (before.rfind(':') + 1));
+  auto relay = Relay::open({syncer.host, static_cast<std::uint16_t>(port)}, tls, desk_);
+  YETO_ASSIGN(relay_,
+              relay || syncer.port != 0 ? std::move(relay) : Relay::open(syncer, tls, desk_));
+  const char* head = std::getenv("YETO_HEAD_ADDRESS");
+  const auto named = net::parse_address(record_.flags.text("syncer-public-addr"));
+  const net::Address address{named ? named->host : head != nullptr ? head : "", relay_->port()};
+  log(LogLevel::kInfo, kWho, "relay at {}; timeouts: {}", address.text(), timeouts_text(record_));
+  return put_file(paths_.relay_address(), address.text());
+}
+
+void RunMachines::step(const Feed& feed) {
+  if (fenced()) {
+    return;
+  }
+  for (const auto& [node, beat] : desk_.take_beats()) {
+    renter_->rentals().hear({node.seat, node.attempt, node.rank,
+                             beat.exit < 0 ? std::nullopt : std::optional(beat.exit), beat.unfit});
+  }
+  if (monotonic_now() >= next_traffic_) {
+    count_traffic();
+  }
+  renter_->step(feed);
+  post_board();
+}
+
+void RunMachines::post_board() {
+  Board board{{}, store_ ? store_->epoch() : 0, closing_since_.has_value()};
+  for (const auto& [seat, holder] : renter_->rentals().holders()) {
+    board.seats[seat] = {holder.attempt, holder.slot, holder.drain};
+  }
+  desk_.post(std::move(board));
+}
+
+// Both ends pay for what they send. Where the tables know no price, the plan has said so.
+void RunMachines::count_traffic() {
+  const bool first = std::exchange(next_traffic_, monotonic_now() + kTrafficTick) == 0;
+  const Slot here = record_.has_head() ? head_offer(record_).slot : Slot{};
+  double usd = 0;
+  for (const SeatStatus& seat :
+       read_syncer_status(paths_.status_json()).value_or(SyncerStatus{}).seats) {
+    const Rental* rental = renter_->rentals().ledger().newest(seat.seat);
+    const Slot there = rental != nullptr ? parse_fleet(rental->offer).fleet.slots.at(0) : Slot{};
+    const Reach reach = there.cloud != here.cloud     ? Reach::kInternet
+                        : there.region != here.region ? Reach::kCloud
+                                                      : Reach::kRegion;
+    const auto add = [&](const Slot& sender, double& counted, std::optional<std::int64_t> total) {
+      const double before = std::exchange(counted, static_cast<double>(total.value_or(0)));
+      const double bytes =
+          counted >= before ? counted - before : counted;  // a new syncer counts anew
+      usd += bytes / 1e9 * catalogue().egress_usd_gb(sender.cloud, reach).value_or(0);
+    };
+    add(there, counted_[seat.seat].first, seat.bytes_pushed);
+    add(here, counted_[seat.seat].second, seat.bytes_received);
+  }
+  if (usd > 0 && !first) {  // the controller before has counted what is there at first
+    renter_->rentals().add_traffic(usd);
+  }
+}
+
+void RunMachines::describe(StoredState& state) const {
+  const Rentals& rentals = renter_->rentals();
+  state.usd_h = is_terminal(state.state) ? 0 : rentals.usd_h();
+  state.spent_usd = rentals.spent_usd();
+  for (StoredIsland& island : state.islands) {
+    if (const Rental* rental = rentals.ledger().newest(island.id)) {
+      island.offer = rental->offer;
+    }
+  }
+}
+
+bool RunMachines::close() {
+  if (!closing_since_) {
+    closing_since_ = monotonic_now();
+    count_traffic();
+  }
+  renter_->rentals().close();
+  return renter_->rentals().closed() &&
+         (desk_.joined().empty() || monotonic_now() - *closing_since_ > kFarewell);
+}
+
+// A head whose result has nowhere else to go parks it.
+ControlStore::Depth RunMachines::store_depth() const {
+  return record_.has_head() && record_.output.empty() ? ControlStore::Depth::kResult
+                                                      : ControlStore::Depth::kLogs;
+}
+
+// A store that is away stops nothing that runs; only new machines wait for it.
+void RunMachines::keep_store() {
+  const Nanos period = std::min(from_seconds(kLeaseRenewS), rent_config(record_).poll);
+  std::string stop;
+  for (Nanos due = monotonic_now() + kSecond; !ended_ && !fenced(); ::poll(nullptr, 0, 100)) {
+    if (monotonic_now() < due) {
+      continue;
+    }
+    due = monotonic_now() + period;
+    if (const Status pushed = store_->push(store_depth()); !pushed) {
+      log(LogLevel::kWarn, kWho, "control store: {}", pushed.error().what);
+    } else if (const std::string now = store_->get_stop().value_or(stop);
+               now != stop && put_file(paths_.stop(), now)) {
+      stop = now;
+      due = monotonic_now() + kSecond;  // with the acknowledgement
+    }
+  }
+}
+
+bool RunMachines::store_end() { return store_ && !fenced() && store_->push(store_depth(), true); }
+
+Result<std::vector<std::string>> give_back(const RunPaths& paths, const RunRecord& record,
+                                           const RentConfig& config,
+                                           const std::filesystem::path& journal_file) {
+  YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(journal_file));
+  YETO_ASSIGN(Journal journal, Journal::open(journal_file));
+  Providers providers(paths.known_hosts(), cloud_options(record));
+  Renter renter(paths, Rentals(config, entries, steady_wall_now()), journal, providers);
+  for (renter.rentals().close(); !renter.rentals().closed(); ::poll(nullptr, 0, 50)) {
+    renter.step([](const Event&) {});
+  }
+  return renter.rentals().left();
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+// RunMachines: the controller's port to other machines, made of rentals, providers, the relay and
+// the control store. A run that needs none of them gets only its limits from it.
+#pragma once
+
+#include "yeto/fleet/control/control_store.h"
+#include "yeto/fleet/providers/providers.h"
+#include "yeto/fleet/relay/relay.h"
+#include "yeto/fleet/rent/renter.h"
+
+namespace yeto::fleet {
+
+class RunMachines : public Machines {
+ public:
+  RunMachines(RunPaths paths, RunRecord record);
+  ~RunMachines() override;
+
+  Status take_run() override;
+  Result<event::Restored> open(Journal& journal, std::span<const JournalEntry> entries) override;
+  void start(int seat, int attempt) override { renter_->rentals().start(seat, attempt); }
+  void stop(int seat) override { renter_->rentals().stop(seat); }
+  void step(const Feed& feed) override;
+  void describe(StoredState& state) const override;
+  bool fenced() const override { return store_ && store_->fenced(); }
+  bool close() override;
+  std::vector<std::string> left() const override { return renter_->rentals().left(); }
+
+  // Opens the relay, if the run needs one and it is not open.
+  Status listen();
+  bool down_requested() const { return desk_.down_requested(); }
+  // After the controller's end. Whether the control store has it all.
+  bool store_end();
+
+ private:
+  void keep_store();
+  ControlStore::Depth store_depth() const;
+  void post_board();
+  void count_traffic();
+
+  const RunPaths paths_;
+  const RunRecord record_;
+  std::vector<FileEntry> inputs_;
+  std::unique_ptr<ControlStore> store_;
+  Providers providers_;
+  Desk desk_;
+  std::unique_ptr<Relay> relay_;
+  std::optional<Renter> renter_;
+  std::optional<Nanos> closing_since_;
+  Nanos next_traffic_ = 0;
+  std::map<int, std::pair<double, double>> counted_;  // by seat: bytes pushed and received
+  std::atomic<bool> ended_ = false;
+  JoiningThread store_thread_;
+};
+
+// Ends all machines of a journal, and verifies it. What is left after config.teardown, in words.
+// The caller holds the run's lock.
+Result<std::vector<std::string>> give_back(const RunPaths& paths, const RunRecord& record,
+                                           const RentConfig& config,
+                                           const std::filesystem::path& journal_file);
+
+}  // namespace yeto::fleet

@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/control/settings.h"
+
+#include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/run/ulid.h"
+
+namespace yeto::fleet {
+namespace {
+
+std::optional<double> limit(const FlagValues& flags, const char* name) {
+  return flags.has(name) ? std::optional(flags.number(name)) : std::nullopt;
+}
+
+RentConfig common_config(const RunRecord& record) {
+  RentConfig out;
+  out.run = strf("{}-{}", record.name, run6(record.run_id));
+  out.poll = from_seconds(record.flags.number("controller-poll", seconds(out.poll)));
+  out.second_look = std::min(out.second_look, out.poll / 2);
+  out.patience = record.flags.on("retry-until-up")
+                     ? std::nullopt
+                     : std::optional(core_config(record).recover_timeout);
+  return out;
+}
+
+}  // namespace
+
+RentConfig rent_config(const RunRecord& record) {
+  RentConfig out = common_config(record);
+  out.offers = record.offers;
+  out.usd_h_max = limit(record.flags, "budget");
+  out.usd_max = limit(record.flags, "max-cost");
+  if (const auto hours = limit(record.flags, "max-hours")) {
+    out.time_max = from_seconds(3600 * *hours);
+  }
+  out.began = from_seconds(record.created_at);
+  out.head_usd_h = record.has_head() ? head_offer(record).usd_h : 0;
+  out.islands_min = core_config(record).islands_min;
+  out.life_max["modal"] = cloud_options(record).life_s * kSecond;
+  return out;
+}
+
+RentConfig head_config(const RunRecord& record) {
+  RentConfig out = common_config(record);
+  out.offers[kHeadSeat] = {head_offer(record)};
+  if (!head_offer(record).slot.is_rented() && out.patience) {
+    out.patience = 0;  // somebody waits at a terminal, and can mend it
+  }
+  return out;
+}
+
+PricedSlot head_offer(const RunRecord& record) {
+  const std::string place = record.flags.text("syncer-region");
+  if (place.starts_with("ssh:")) {
+    return {{.cloud = "ssh", .hosts = {place.substr(4)}}};
+  }
+  const std::vector<std::string> parts = split(place, '/');
+  Slot slot{.cloud = parts.size() > 1 ? parts.front() : "aws", .region = parts.back()};
+  slot.options["mem"].value = record.flags.text("syncer-memory");
+  slot.options["disk"].value = record.flags.text("disk-size");
+  return {slot, record.flags.number("head-cost")};
+}
+
+CloudOptions cloud_options(const RunRecord& record) {
+  CloudOptions out{record.run_id};
+  if (const auto hours = limit(record.flags, "max-hours")) {
+    out.expires_at = wall_now() + 3600 * *hours;
+  }
+  // The SDKs answer only when the machine has booted.
+  out.create_limit = from_seconds(record.flags.number("offer-timeout")) + RentConfig{}.boot;
+  out.life_s = record.flags.integer("modal-timeout-s", out.life_s);
+  const int port = listen_address(record).port;
+  out.head_ports = {port, port + 1};
+  return out;
+}
+
+std::set<std::string> clouds_of(const RunRecord& record) {
+  std::set<std::string> out;
+  for (const auto& [seat, offers] : record.offers) {
+    for (const PricedSlot& offer : offers) {
+      if (offer.slot.is_rented()) {
+        out.insert(offer.slot.cloud);
+      }
+    }
+  }
+  return out;
+}
+
+std::string timeouts_text(const RunRecord& record) {
+  const RentConfig rent = rent_config(record);
+  const CoreConfig core = core_config(record);
+  const std::pair<const char*, Nanos> rows[] = {
+      {"suspect", rent.suspect},
+      {"dead", rent.dead},
+      {"poll", rent.poll},
+      {"create", cloud_options(record).create_limit},
+      {"boot", rent.boot},
+      {"setup", core.setup_timeout},
+      {"drain", rent.drain},
+      {"recovery", core.recover_timeout},
+      {"stall", core.stall_timeout},
+      {"teardown", rent.teardown},
+      {"orphan", from_seconds(record.flags.number("orphan-timeout"))}};
+  std::string out;
+  for (const auto& [name, time] : rows) {
+    out += strf("{}{} {:g} s", out.empty() ? "" : ", ", name, seconds(time));
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet

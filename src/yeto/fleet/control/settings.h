@@ -1,0 +1,23 @@
+// SPDX-License-Identifier: Apache-2.0
+// What a run's record means for its machines. Pure functions.
+#pragma once
+
+#include <set>
+
+#include "yeto/fleet/providers/clouds.h"
+#include "yeto/fleet/rent/rentals.h"
+
+namespace yeto::fleet {
+
+// For its islands.
+RentConfig rent_config(const RunRecord& record);
+// For its head alone, which the submitter rents.
+RentConfig head_config(const RunRecord& record);
+PricedSlot head_offer(const RunRecord& record);
+CloudOptions cloud_options(const RunRecord& record);
+// Those that its islands may be rented from.
+std::set<std::string> clouds_of(const RunRecord& record);
+// "suspect 20 s, dead 60 s, …"
+std::string timeouts_text(const RunRecord& record);
+
+}  // namespace yeto::fleet

@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/node/hardware.h"
+
+#include <algorithm>
+#include <cmath>
+#include <span>
+
+#include "yeto/base/format.h"
+#include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/catalogue/words.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr double kSkewMaxS = 30;
+constexpr double kSpareBytes = 2e8;
+
+// The card all of whose words are in the name, with the most of them. Error correction takes up to
+// a tenth of the memory that a card is sold with.
+std::string card_of(std::string name, double memory_gib) {
+  std::ranges::replace(name, ' ', '-');
+  const std::vector<std::string> said = split(plain_name(name), '-');
+  std::string out;
+  for (const Card& card : catalogue().cards) {
+    const bool named = std::ranges::all_of(split(card.name, '-'), [&](const std::string& word) {
+      return std::ranges::count(said, word) > 0;
+    });
+    if (named && std::abs(card.memory_gb.value_or(0) - memory_gib) < 0.11 * memory_gib &&
+        card.name.size() > out.size()) {
+      out = card.name;
+    }
+  }
+  return out;
+}
+
+std::string described(const Hardware::Gpu& gpu) {
+  return strf("{} with {:.0f} GiB ({})", gpu.name, gpu.memory_gib,
+              gpu.card.empty() ? "unknown" : gpu.card);
+}
+
+double major_of(const std::string& version) {
+  return number_of(split(version, '.').front()).value_or(0);
+}
+
+Status check_cards(const Hardware& hardware, const Slot& slot) {
+  if (std::ssize(hardware.gpus) < slot.count) {
+    return fail(
+        ErrorCode::kNodeUnfit,
+        strf("nvidia-smi shows {} cards, the island needs {}", hardware.gpus.size(), slot.count),
+        "", "nvidia-smi");
+  }
+  const Card& card = *catalogue().card(slot.gpu);
+  for (const Hardware::Gpu& gpu :
+       std::span(hardware.gpus).first(static_cast<std::size_t>(slot.count))) {
+    const bool upgraded = slot.cloud == "modal" && !slot.has("exact") &&
+                          gpu.memory_gib >= 0.9 * card.memory_gb.value_or(0);
+    if (gpu.card != card.name && !upgraded) {
+      return fail(ErrorCode::kNodeUnfit, strf("the card is {}, not {}", described(gpu), card.name),
+                  "", "name that card in --gpu");
+    }
+    if (major_of(gpu.driver) < major_of(card.min_driver)) {
+      return fail(ErrorCode::kNodeUnfit,
+                  strf("the driver is {}, {} needs {}", gpu.driver, card.name, card.min_driver), "",
+                  "install a newer driver");
+    }
+  }
+  return Unit{};
+}
+
+}  // namespace
+
+Result<Hardware> parse_hardware(const std::string& text) {
+  const std::vector<std::string> lines = split(text, '\n');
+  if (lines.size() < 3 || !number_of(lines[0]) || !number_of(lines[1]) || !number_of(lines[2])) {
+    return fail(ErrorCode::kNodeUnfit, "date, getconf or df do not answer as expected: " + text);
+  }
+  Hardware out{*number_of(lines[0]),
+               static_cast<int>(std::clamp(*number_of(lines[1]), 1.0, 1e6)),
+               1024 * *number_of(lines[2]),
+               {}};
+  for (const std::string& line : std::span(lines).subspan(3)) {
+    if (std::vector<std::string> parts = split(line, ','); parts.size() == 3) {  // else a complaint
+      std::erase(parts[1], ' ');
+      std::erase(parts[2], ' ');
+      const double memory_gib = number_of(parts[1]).value_or(0) / 1024;
+      out.gpus.push_back({parts[0], memory_gib, parts[2], card_of(parts[0], memory_gib)});
+    }
+  }
+  return out;
+}
+
+Result<Slot> slot_of(const Hardware& hardware) {
+  for (const Hardware::Gpu& gpu : hardware.gpus) {
+    if (gpu.card.empty() || gpu.card != hardware.gpus.front().card) {
+      return fail(ErrorCode::kGpuUnknown, strf("the machine has {}", described(gpu)), "",
+                  "say in --gpu what of it is to train");
+    }
+  }
+  Slot out;
+  out.gpu = hardware.gpus.empty() ? "cpu" : hardware.gpus.front().card;
+  out.count =
+      std::min(hardware.gpus.empty() ? hardware.cores : static_cast<int>(hardware.gpus.size()),
+               catalogue().card(out.gpu)->per_node_max_at(out.cloud));
+  return out;
+}
+
+Status preflight(const Hardware& hardware, const Slot& slot, double input_bytes, double ahead_s) {
+  if (std::abs(ahead_s) > kSkewMaxS) {
+    return fail(ErrorCode::kNodeUnfit, strf("its clock is off by {:.0f} s", ahead_s), "",
+                "timedatectl set-ntp true");
+  }
+  if (hardware.disk_free_bytes < input_bytes + kSpareBytes) {
+    return fail(ErrorCode::kNodeUnfit,
+                strf("its disk has {} free, {} are needed", human_bytes(hardware.disk_free_bytes),
+                     human_bytes(input_bytes + kSpareBytes)),
+                "", "make room, or raise --disk-size");
+  }
+  return slot.gpu == "cpu" ? Unit{} : check_cards(hardware, slot);
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,39 @@
+// SPDX-License-Identifier: Apache-2.0
+// What a machine has, and whether an island can be on it. Pure functions.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "yeto/fleet/spec/gpu.h"
+
+namespace yeto::fleet {
+
+// For sh, on this machine or another; parse_hardware reads what it prints.
+inline constexpr const char* kProbeScript =
+    "date +%s; getconf _NPROCESSORS_ONLN; df -Pk . | awk 'NR == 2 { print $4 }'; "
+    "nvidia-smi --query-gpu=name,memory.total,driver_version --format=csv,noheader,nounits "
+    "2>/dev/null; true";
+
+struct Hardware {
+  struct Gpu {
+    std::string name;  // as the driver says it
+    double memory_gib = 0;
+    std::string driver;
+    std::string card;  // of the catalogue; empty if none has that name and memory
+  };
+  double time = 0;  // wall seconds
+  int cores = 0;
+  double disk_free_bytes = 0;
+  std::vector<Gpu> gpus;
+};
+// kNodeUnfit for a text of something else.
+Result<Hardware> parse_hardware(const std::string& text);
+
+// All its cards, or else its cores. kGpuUnknown for a card that is not known, or several kinds.
+Result<Slot> slot_of(const Hardware& hardware);
+
+// kNodeUnfit with what was measured. `ahead_s`: by which its clock is ahead of the controller's.
+Status preflight(const Hardware& hardware, const Slot& slot, double input_bytes, double ahead_s);
+
+}  // namespace yeto::fleet

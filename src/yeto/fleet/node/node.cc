@@ -1,0 +1,396 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/node/node.h"
+
+#include <poll.h>
+
+#include <cstdio>
+#include <set>
+
+#include "yeto/base/capture.h"
+#include "yeto/base/digest.h"
+#include "yeto/base/files.h"
+#include "yeto/base/process.h"
+#include "yeto/fleet/node/hardware.h"
+#include "yeto/fleet/node/neighbours.h"
+#include "yeto/fleet/node/secrets.h"
+#include "yeto/fleet/providers/local.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/relay/relay.h"
+#include "yeto/net/authority.h"
+
+namespace yeto::fleet {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr Nanos kBeat = kSecond;
+constexpr Nanos kNoticePoll = 5 * kSecond;
+constexpr Nanos kDrain = 100 * kSecond;  // within the controller's own limit
+constexpr Nanos kJoinPatience = 15 * kSecond;
+constexpr int kPreempted = 81;
+
+bool is_for_good(const Error& error) {
+  return error.code == ErrorCode::kTicket || error.code == ErrorCode::kRefused ||
+         error.code == ErrorCode::kNotFound;
+}
+
+void nap() { ::poll(nullptr, 0, 100); }
+
+class Node {
+ public:
+  explicit Node(const NodeOptions& options) : options_(options) {}
+
+  Result<NodeSpec> look() {
+    YETO_TRY(show_ticket());
+    YETO_TRY(learn_spec());
+    return spec_;
+  }
+
+  Result<int> run() {
+    YETO_TRY(show_ticket());
+    YETO_TRY(enrol());
+    Result<int> exit = work();
+    if (!exit) {
+      say(exit.error().text());
+      beat_.unfit = exit.error().code == ErrorCode::kNodeUnfit ? exit.error().what : "";
+    }
+    report_end(exit ? *exit : leaving_ ? kPreempted : error_exit_code(exit.error().code));
+    return leaving_ ? 0 : exit;
+  }
+
+ private:
+  Result<int> work() {
+    YETO_TRY(learn_spec());
+    for (const FileEntry& input : spec_.inputs) {
+      YETO_TRY(fetch(input));
+    }
+    YETO_ASSIGN(const std::string python, find_python());
+    if (options_.install) {
+      YETO_ASSIGN(const int exit, supervise({python, "-m", "pip", "install", "--progress-bar=off",
+                                             strf("yeto[{}]=={}", spec_.extras, spec_.version)}));
+      if (exit != 0) {
+        return fail(ErrorCode::kSetup, strf("pip ended with {}", exit));
+      }
+    }
+    YETO_ASSIGN(std::vector<std::string> argv, learner_argv(python));
+    return supervise(std::move(argv));
+  }
+
+  // --- getting in
+
+  Status show_ticket() {
+    const Ticket& ticket = options_.ticket;
+    YETO_TRY(put_file(paths_.certificate("ca"), ticket.ca));
+    YETO_TRY(write_identity(paths_, "ticket", ticket.certificate, ticket.private_key));
+    const auto tls = load_tls(paths_, "ticket");
+    if (!tls) {
+      const std::string& what = tls.error().what;
+      return fail(ErrorCode::kTicket,
+                  "the ticket is of no use" + what.substr(std::min(what.find(':'), what.size())),
+                  "", "ask for another, and check this machine's clock");
+    }
+    tls_ = *tls;
+    return Unit{};
+  }
+
+  Status enrol() {
+    const net::KeyPair key = net::make_key_pair();
+    YETO_ASSIGN(const Reply reply, insist({.method = "enrol", .bytes = key.public_key}));
+    YETO_TRY(write_identity(paths_, "node", reply.bytes, key.private_key));
+    YETO_ASSIGN(tls_, load_tls(paths_, "node"));
+    client_.reset();
+    const int seat =
+        place_of(tls_->own_uris(), options_.ticket.run_id, "node").value_or(NodePlace{}).seat;
+    return write_identity(paths_, strf("seat-{}", seat), reply.bytes, key.private_key);
+  }
+
+  Status learn_spec() {
+    YETO_ASSIGN(Reply reply, insist({"spec", options_.offered ? options_.offered->text() : ""}));
+    const double ahead_s = wall_now() - reply.orders.time;
+    spec_ = std::move(reply.spec);
+    const FleetParse parsed = parse_fleet(spec_.slot);
+    if (spec_.version != options_.version || !parsed.errors.empty()) {
+      return fail(ErrorCode::kNodeUnfit,
+                  strf("the run is of yeto {}, this is {}", spec_.version, options_.version), "",
+                  "install the run's version");
+    }
+    slot_ = parsed.fleet.slots.front();
+    double bytes = 0;
+    for (const FileEntry& input : spec_.inputs) {
+      bytes += static_cast<double>(input.bytes);
+    }
+    const Nanos end = monotonic_now() + 50 * kSecond;  // a broken driver makes nvidia-smi hang
+    YETO_ASSIGN(const Captured probed, run_captured({"sh", "-c", kProbeScript}, {},
+                                                    [&] { return monotonic_now() < end; }));
+    YETO_ASSIGN(const Hardware hardware, parse_hardware(probed.out));
+    say(strf("seat {}, node {} of {}; {} of inputs", spec_.seat, spec_.rank, spec_.slot,
+             human_bytes(bytes)));
+    return preflight(hardware, slot_, bytes, ahead_s);
+  }
+
+  Status fetch(const FileEntry& input) {
+    if (!is_plain_name(input.name)) {
+      return fail(ErrorCode::kProtocol, "an input lies outside the run's folder", input.name);
+    }
+    Sha256Stream digest;
+    for (bool more = true; more;) {
+      if (!pulse()) {
+        return fail(ErrorCode::kClosed, "the download was broken off");
+      }
+      YETO_ASSIGN(const Reply reply,
+                  insist({"get", input.name, size_of(paths_.root / input.name)}));
+      YETO_TRY(append_to(paths_.root / input.name, reply.bytes));
+      digest.update(as_bytes_view(reply.bytes));
+      more = reply.bytes.size() == kChunkBytes;
+    }
+    if (hex(digest.finish()) != input.sha256) {
+      return fail(ErrorCode::kDamaged, "the file is not what it was at the launch", input.name,
+                  "bring it back, or begin a new run");
+    }
+    return Unit{};
+  }
+
+  // --- the learner
+
+  Result<std::vector<std::string>> learner_argv(const std::string& python) {
+    const bool several = slot_.nodes > 1;
+    if (several && spec_.rank == 0) {
+      YETO_ASSIGN(const net::Address master, free_port(own_host_));
+      beat_.master = master.text();
+    }
+    while (pulse() && (orders_.syncer_port == 0 || (several && orders_.master.empty()))) {
+      nap();
+    }
+    std::vector<std::string> out = {python};
+    if (several) {
+      YETO_ASSIGN(const net::Address master, net::parse_address(orders_.master));
+      out.insert(out.end(),
+                 {"-m", "torch.distributed.run", strf("--nnodes={}", slot_.nodes),
+                  strf("--node-rank={}", spec_.rank), strf("--nproc-per-node={}", spec_.ranks),
+                  "--master-addr=" + master.host, strf("--master-port={}", master.port)});
+      // Else gloo takes what the host's name resolves to, which is often loopback. --env comes
+      // first.
+      spec_.env.push_back("GLOO_SOCKET_IFNAME=" + interface_of(own_host_));
+    }
+    out.insert(out.end(), {"-m", "yeto.learner"});
+    out.insert(out.end(), spec_.flags.begin(), spec_.flags.end());
+    return out;
+  }
+
+  // Runs a program to its end, with heartbeats meanwhile.
+  Result<int> supervise(std::vector<std::string> argv) {
+    if (leaving_) {
+      return kPreempted;
+    }
+    say("starting " + argv.at(2));
+    Intent intent{argv.at(2), std::move(argv), spec_.env, log_};
+    intent.env.insert(intent.env.end(), spec_.secrets.begin(), spec_.secrets.end());
+    Result<Handle> child = Handle{};
+    spawner_.create(std::move(intent), [&](Result<Handle> made) { child = std::move(made); });
+    YETO_ASSIGN(const Handle handle, std::move(child));
+    const auto signal = [&](Force force) {
+      spawner_.terminate(handle, force, [](const Status&) {});
+    };
+    SpawnReport report;
+    for (std::optional<Nanos> asked; report.state == SpawnState::kUp; nap()) {
+      if (!pulse() && !asked) {
+        asked = monotonic_now();
+        signal(Force::kAsk);
+      } else if (asked && monotonic_now() > *asked + kDrain) {
+        signal(Force::kKill);
+      }
+      spawner_.observe(handle, [&](const Result<SpawnReport>& now) { report = now.value(); });
+    }
+    signal(Force::kKill);
+    return leaving_ && report.exit != 0 ? kPreempted : report.exit.value_or(128 + report.signal);
+  }
+
+  // --- the relay
+
+  // Does what is due. False once the node is to leave; it still beats then.
+  bool pulse() {
+    const Nanos now = monotonic_now();
+    if (options_.must_leave()) {
+      leave("it was asked to");
+    }
+    if (slot_.cloud == "aws" && slot_.has("spot") && now >= next_notice_ && !leaving_) {
+      next_notice_ = now + kNoticePoll;
+      if (aws_gives_notice()) {
+        leave("the cloud takes the machine back");
+      }
+    }
+    // A learner that steps has heard the syncer lately: alone it pauses.
+    if (const std::uint64_t size = size_of(paths_.metrics(spec_.seat));
+        std::exchange(metrics_bytes_, size) != size) {
+      heard_ = now;
+    }
+    if (now - heard_ > from_seconds(spec_.orphan_s)) {
+      leave("it hears neither relay nor syncer (--orphan-timeout)");
+    }
+    // The syncer needs the description for its checkpoint, however short the run is.
+    if (now >= next_beat_ ||
+        (reached_ && !whole_.contains("description") && size_of(paths_.description()) > 0)) {
+      reached_ = beat() && ship(false);
+      next_beat_ = monotonic_now() + kBeat;
+    }
+    return !leaving_;
+  }
+
+  Status beat() {
+    beat_.finish = size_of(paths_.stop()) > 0;
+    const Result<Reply> reply = call({.method = "beat", .beat = beat_});
+    if (!reply) {
+      if (is_for_good(reply.error())) {
+        leave(reply.error().what);
+      }
+      return fail(reply.error());
+    }
+    if (reply->orders.epoch < orders_.epoch) {
+      return fail(ErrorCode::kFenced, "that controller has been replaced");
+    }
+    orders_ = reply->orders;
+    if (orders_.drain) {
+      leave("the controller says so");
+    }
+    const std::string endpoint =
+        endpoint_json(options_.ticket.run_id, client_->address().host, orders_.syncer_port);
+    const bool known =
+        orders_.syncer_port == 0 || read_text_file(paths_.endpoint_json()) == endpoint;
+    return known ? Unit{} : write_file_atomic(paths_.endpoint_json(), endpoint);
+  }
+
+  Status ship(bool last) {
+    YETO_TRY(send_whole("description", paths_.description()));
+    YETO_TRY(send_lines("metrics", paths_.metrics(spec_.seat), false));
+    YETO_TRY(send_lines("log", log_, last));
+    return last ? ship_results() : Unit{};
+  }
+
+  // A whole model is made of the syncer's checkpoint instead, where that can describe it.
+  Status ship_results() {
+    const fs::path island = paths_.island(spec_.seat);
+    const bool described = size_of(paths_.description()) > 0;
+    for (const fs::path& folder :
+         {described ? paths_.adapter(spec_.seat) : paths_.result(spec_.seat), island / "best"}) {
+      for (const FileEntry& file : files_in(island, folder)) {
+        YETO_TRY(send_whole(file.name, island / file.name));
+      }
+    }
+    return Unit{};
+  }
+
+  // Whole lines only, so that no secret is cut in two.
+  Status send_lines(const std::string& name, const fs::path& file, bool last) {
+    std::uint64_t& sent = sent_[name];
+    std::string text = read_chunk(file, sent).value_or("");
+    const std::size_t whole = text.rfind('\n') + 1;
+    if (text.size() == kChunkBytes ? whole > 0 : !last) {
+      text.resize(whole);
+    }
+    if (text.empty()) {
+      return Unit{};
+    }
+    mask_secrets(text, spec_.secrets);
+    YETO_ASSIGN(const Reply reply,
+                call({.method = "put", .name = name, .offset = sent, .bytes = text}));
+    sent = reply.size;
+    if (options_.offered && name == "log") {
+      std::fputs(text.c_str(), stderr);
+    }
+    return last ? send_lines(name, file, last) : Unit{};
+  }
+
+  Status send_whole(const std::string& name, const fs::path& file) {
+    const std::uint64_t size = size_of(file);
+    for (std::uint64_t& sent = sent_[name]; size > 0 && !whole_.contains(name);) {
+      YETO_ASSIGN(std::string bytes, read_chunk(file, sent));
+      const bool last = sent + bytes.size() >= size;
+      YETO_ASSIGN(const Reply reply, call({"put", name, sent, last, {}, std::move(bytes)}));
+      sent = reply.size;
+      if (sent >= size) {
+        whole_.insert(name);
+      }
+      YETO_TRY(beat());
+    }
+    return Unit{};
+  }
+
+  // The exit comes last: the machine is given back as soon as it is heard.
+  void report_end(int exit) {
+    const std::string unfit = std::exchange(beat_.unfit, "");
+    for (Status shipped = ship(true); !shipped && is_patient(shipped.error());
+         shipped = ship(true)) {
+    }
+    static_cast<void>(insist({.method = "beat", .beat = {.exit = exit, .unfit = unfit}}));
+  }
+
+  // A controller that has moved leaves its new address in the folder.
+  Result<Reply> call(const Request& request) {
+    const std::string named =
+        read_text_file(paths_.relay_address()).value_or(options_.ticket.relay);
+    YETO_ASSIGN(const net::Address address, net::parse_address(named));
+    if (!client_ || client_->address() != address) {
+      client_.emplace(address, tls_, options_.ticket.run_id);
+    }
+    YETO_ASSIGN(Reply reply, client_->call(request));
+    heard_ = monotonic_now();
+    own_host_ = client_->own_host();
+    return reply;
+  }
+
+  Result<Reply> insist(const Request& request) {
+    Result<Reply> reply = call(request);
+    while (!reply && is_patient(reply.error())) {
+      reply = call(request);
+    }
+    return reply;
+  }
+
+  // Whether to try again; it has waited a moment then.
+  bool is_patient(const Error& error) {
+    const Nanos patience = options_.offered ? kJoinPatience : from_seconds(spec_.orphan_s);
+    if (is_for_good(error) || options_.must_leave() || monotonic_now() - heard_ > patience) {
+      return false;
+    }
+    if (std::exchange(trouble_, error.what) != error.what) {
+      std::fprintf(stderr, "waiting for the relay at %s: %s\n", error.where.c_str(),
+                   error.what.c_str());
+    }
+    ::poll(nullptr, 0, 1000);
+    return true;
+  }
+
+  void leave(const std::string& why) {
+    if (!std::exchange(leaving_, true)) {
+      say("leaving: " + why);
+    }
+  }
+  void say(const std::string& text) const {
+    static_cast<void>(append_to(
+        log_, strf("{} node: {}{}", utc_text(wall_now()), text, text.ends_with('\n') ? "" : "\n")));
+  }
+
+  const NodeOptions& options_;
+  const RunPaths paths_{"."};
+  const fs::path log_ = "./node.log";
+  std::shared_ptr<const net::Tls> tls_;
+  std::optional<RelayClient> client_;
+  LocalSpawner spawner_;
+  NodeSpec spec_;
+  Slot slot_;
+  Beat beat_;
+  Orders orders_;
+  std::string own_host_, trouble_;
+  std::map<std::string, std::uint64_t> sent_;
+  std::set<std::string> whole_;
+  std::uint64_t metrics_bytes_ = 0;
+  Nanos heard_ = monotonic_now(), next_beat_ = 0, next_notice_ = 0;
+  bool reached_ = false, leaving_ = false;
+};
+
+}  // namespace
+
+Result<int> run_node(const NodeOptions& options) { return Node(options).run(); }
+Result<NodeSpec> look_at_run(const NodeOptions& options) { return Node(options).look(); }
+
+}  // namespace yeto::fleet

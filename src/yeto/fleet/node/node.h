@@ -1,0 +1,31 @@
+// SPDX-License-Identifier: Apache-2.0
+// The node daemon: all that happens on one machine of an island, from its ticket to the learner's
+// end. One thread. It works in the current folder, of which it makes a part of the run's.
+#pragma once
+
+#include <functional>
+#include <optional>
+
+#include "yeto/fleet/relay/messages.h"
+#include "yeto/fleet/spec/gpu.h"
+
+namespace yeto::fleet {
+
+struct NodeOptions {
+  Ticket ticket;
+  std::string version;  // of this program
+  // Of a machine that joins by itself: what it offers. Its log is then printed too, and it does not
+  // wait long for a relay that is not there.
+  std::optional<Slot> offered = {};
+  bool install = false;  // the Python is ours, and gets what the learner needs
+  std::function<bool()> must_leave;
+};
+
+// The learner's exit code; 0 if it was told to leave. kTicket, kUnreachable, kNodeUnfit, kDamaged
+// (an input), kSetup.
+Result<int> run_node(const NodeOptions& options);
+
+// What the run would ask of a machine that joins, after its preflight. The ticket stays good.
+Result<NodeSpec> look_at_run(const NodeOptions& options);
+
+}  // namespace yeto::fleet

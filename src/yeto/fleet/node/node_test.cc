@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+// Goal: what a node makes of its machine, and of secrets. Method: texts as the tools print them.
+#include <gtest/gtest.h>
+
+#include "yeto/fleet/node/hardware.h"
+#include "yeto/fleet/node/secrets.h"
+
+namespace yeto::fleet {
+namespace {
+
+Hardware with(const std::string& cards) {
+  return parse_hardware("1000\n8\n1000000\n" + cards).value();
+}
+
+std::string unfit(const std::string& cards, const char* slot, double bytes = 0,
+                  double ahead_s = 0) {
+  const Status fit = preflight(with(cards), parse_fleet(slot).fleet.slots.at(0), bytes, ahead_s);
+  return fit ? "" : fit.error().what;
+}
+
+TEST(Hardware, FB18CardsAreKnownByNameAndMemoryOrNotAtAll) {
+  const std::pair<std::string, const char*> rows[] = {
+      {"NVIDIA H100 80GB HBM3, 81559", "h100"},
+      {"NVIDIA H100 PCIe, 81559", "h100-pcie"},
+      {"NVIDIA H100 NVL, 95830", "h100-nvl"},
+      {"NVIDIA A100-SXM4-40GB, 40960", "a100"},
+      {"NVIDIA A100-SXM4-80GB, 81920", "a100-80gb"},
+      {"NVIDIA A100 80GB PCIe, 81920", "a100-80gb-pcie"},
+      {"Tesla T4, 15360", "t4"},
+      {"NVIDIA L40S, 46068", "l40s"},
+      {"NVIDIA A10G, 23028", "a10g"},
+      {"NVIDIA GeForce RTX 4090, 24564", "rtx-4090"},
+      {"NVIDIA GeForce RTX 4090 Laptop GPU, 16376", ""},
+      {"NVIDIA H800, 81559", ""}};
+  for (const auto& [said, card] : rows) {
+    EXPECT_EQ(with(said + ", 570.1\n").gpus.at(0).card, card) << said;
+  }
+  EXPECT_EQ(slot_of(with("NVIDIA H800, 81559, 570")).error().what,
+            "the machine has NVIDIA H800 with 80 GiB (unknown)");
+  EXPECT_EQ(slot_of(with("NVIDIA-SMI has failed\n")).value().text(), "local:1x8xcpu");
+}
+
+TEST(Hardware, FB17H2PreflightSaysWhatItHasMeasured) {
+  const std::string h200 = "NVIDIA H200, 143771, 570.86.10\n";
+  EXPECT_EQ(unfit(h200 + h200, "aws:2xh200"), "");
+  EXPECT_EQ(unfit(h200, "aws:2xh200"), "nvidia-smi shows 1 cards, the island needs 2");
+  EXPECT_EQ(unfit(h200, "modal:1xh100"), "");
+  EXPECT_EQ(unfit(h200, "modal:1xh100[exact]"),
+            "the card is NVIDIA H200 with 140 GiB (h200), not h100");
+  EXPECT_EQ(unfit("Tesla T4, 15360, 470.82", "aws:1xt4"), "the driver is 470.82, t4 needs 525");
+  EXPECT_EQ(unfit("", "local:1xcpu", 0, -31), "its clock is off by -31 s");
+  EXPECT_TRUE(unfit("", "local:1xcpu", 1e9).starts_with("its disk has"));
+}
+
+TEST(Secrets, S3ValuesAndShapesAreMaskedInPlace) {
+  std::string text = "a opensesame hf_" + std::string(20, 'x') + " hf_hub_download us";
+  mask_secrets(text, std::vector<std::string>{"A=opensesame", "B=us", "C="});
+  EXPECT_EQ(text, "a ********** hf_" + std::string(20, '*') + " hf_hub_download us");
+  EXPECT_TRUE(looks_secret("WANDB_API_KEY=1") && looks_secret("PROXY=http://me:pw@host/"));
+  EXPECT_FALSE(looks_secret("TOKENIZERS_PARALLELISM=false") ||
+               looks_secret("PROXY=http://host/a@b"));
+}
+
+}  // namespace
+}  // namespace yeto::fleet

@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+// CloudProvider: rented machines, by the bridges to SkyPilot and Modal. Thread-safe; each call
+// under way has a bridge of its own.
+#pragma once
+
+#include <list>
+
+#include "yeto/bridge/bridge.h"
+#include "yeto/fleet/rent/provider.h"
+
+namespace yeto::fleet {
+
+struct CloudOptions {
+  std::string run_id = {};
+  std::optional<double> expires_at = {};  // wall seconds; for the tag
+  Nanos create_limit = 1200 * kSecond;
+  std::int64_t life_s = 86400;  // after which Modal ends a container
+  std::vector<int> head_ports = {};
+};
+
+// What a head needs to act on a cloud.
+struct CloudCredentials {
+  std::vector<std::string> files;      // below $HOME
+  std::vector<std::string> variables;  // names
+};
+
+// This user, as the tag yeto-owner can hold it.
+std::string owner_tag();
+
+class CloudProvider : public Provider {
+ public:
+  explicit CloudProvider(CloudOptions options) : options_(std::move(options)) {}
+
+  Status check(const Slot& slot) override;
+  Result<Machine> create(const Machine& wanted) override;
+  Result<std::vector<Machine>> find(const Slot& slot, const std::string& prefix) override;
+  Status start(const Machine& machine, const std::filesystem::path& folder) override;
+  Result<Presence> observe(const Machine& machine) override;
+  Status terminate(const Machine& machine) override;
+  Result<std::string> log(const Machine& machine) override;
+  void cancel() override;
+  Result<CloudCredentials> credentials(const std::string& cloud);
+
+ private:
+  struct Line {
+    explicit Line(const std::string& name) : part(name), bridge({name, {}}) {}
+    std::string part;
+    bridge::Bridge bridge;
+    bool busy = false;
+  };
+  Result<std::string> call(const std::string& cloud, std::string_view method,
+                           const std::string& params, Nanos limit);
+
+  const CloudOptions options_;
+  Mutex mutex_;
+  std::list<Line> lines_ YETO_GUARDED_BY(mutex_);
+  bool cancelled_ YETO_GUARDED_BY(mutex_) = false;
+};
+
+}  // namespace yeto::fleet

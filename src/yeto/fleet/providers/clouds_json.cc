@@ -1,0 +1,179 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <unistd.h>
+
+#include <algorithm>
+#include <cstdlib>
+#include <nlohmann/json.hpp>
+
+#include "yeto/base/format.h"
+#include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/providers/clouds.h"
+
+namespace yeto::fleet {
+namespace {
+
+using Json = nlohmann::json;
+
+constexpr Nanos kAskLimit = 120 * kSecond;  // the SDK may have to start its server first
+constexpr Nanos kEndLimit = 600 * kSecond;
+constexpr Nanos kCopyLimit = 7200 * kSecond;
+
+Json about(const Machine& machine) {
+  return {{"cloud", machine.slot.cloud}, {"name", machine.name}, {"id", machine.id}};
+}
+
+Json offer_json(const Slot& slot) {
+  const bool cards = slot.gpu != "cpu";
+  const auto whole = [&](const char* option) { return std::stoi(slot.option(option, "0")); };
+  return {{"cloud", slot.cloud},
+          {"region", slot.region},
+          {"zone", slot.zone},
+          {"instance_type", slot.option("type")},
+          {"accelerator", cards ? catalogue().card(slot.gpu)->rented_as.of(slot.cloud) : ""},
+          {"count", cards ? slot.count : 0},
+          {"nodes", slot.nodes},
+          {"spot", slot.has("spot")},
+          {"image", slot.option("image")},
+          {"disk_gb", whole("disk")},
+          {"cpus", whole("cpus")},
+          {"memory_gb", whole("mem")},
+          {"exact", slot.has("exact")}};
+}
+
+Machine machine_of(const Json& json, const std::string& name, const Slot& slot) {
+  const auto number = [&](const char* key) {
+    return json.value(key, Json()).is_number() ? std::optional(json[key].get<double>())
+                                               : std::nullopt;
+  };
+  return {name,
+          slot,
+          json.at("id").get<std::string>(),
+          json.value("address", ""),
+          number("usd_h"),
+          number("created_at"),
+          json.value("tags", Json::object()).value("yeto-owner", "")};
+}
+
+template <class Read>
+auto read(const Result<std::string>& answer, Read fields) -> Result<decltype(fields(Json()))> {
+  if (!answer) {
+    return fail(answer.error());
+  }
+  try {
+    return fields(Json::parse(*answer));
+  } catch (const Json::exception& problem) {
+    return fail(ErrorCode::kProtocol, strf("the bridge's answer: {}", problem.what()));
+  }
+}
+
+Unit nothing(const Json&) { return {}; }
+
+}  // namespace
+
+std::string owner_tag() {
+  const char* name = std::getenv("YETO_OWNER");  // a head acts for its submitter
+  name = name != nullptr ? name : std::getenv("USER");
+  std::string out = plain_name(name != nullptr ? name : strf("uid-{}", ::getuid()));
+  std::erase_if(out, [](unsigned char c) { return std::isalnum(c) == 0 && c != '-'; });
+  return out;
+}
+
+Result<std::string> CloudProvider::call(const std::string& cloud, std::string_view method,
+                                        const std::string& params, Nanos limit) {
+  const std::string part = cloud == "modal" ? "modal" : "sky";
+  Line* line = nullptr;
+  {
+    const MutexLock lock(mutex_);
+    if (cancelled_) {
+      return fail(ErrorCode::kClosed, "the call was cancelled");
+    }
+    const auto idle = std::ranges::find_if(
+        lines_, [&](const Line& one) { return !one.busy && one.part == part; });
+    line = idle != lines_.end() ? &*idle : &lines_.emplace_back(part);
+    line->busy = true;
+  }
+  Result<std::string> out = line->bridge.call(method, params, limit);
+  const MutexLock lock(mutex_);
+  line->busy = false;
+  return out;
+}
+
+void CloudProvider::cancel() {
+  const MutexLock lock(mutex_);
+  cancelled_ = true;
+  for (Line& line : lines_) {
+    if (line.busy) {
+      line.bridge.stop();
+    }
+  }
+}
+
+Status CloudProvider::check(const Slot& slot) {
+  return read(call(slot.cloud, "check", Json{{"cloud", slot.cloud}}.dump(), kAskLimit), nothing);
+}
+
+Result<CloudCredentials> CloudProvider::credentials(const std::string& cloud) {
+  return read(call(cloud, "credentials", Json{{"cloud", cloud}}.dump(), kAskLimit),
+              [](const Json& json) {
+                return CloudCredentials{json.at("files").get<std::vector<std::string>>(),
+                                        json.at("env").get<std::vector<std::string>>()};
+              });
+}
+
+Result<Machine> CloudProvider::create(const Machine& wanted) {
+  const MachineName name = MachineName::parse(wanted.name).value();
+  const bool head = name.seat == kHeadSeat;
+  const Json tags = {
+      {"yeto-run", plain_name(options_.run_id)},
+      {"yeto-seat", head ? "head" : std::to_string(name.seat)},
+      {"yeto-attempt", std::to_string(name.attempt)},
+      {"yeto-owner", owner_tag()},
+      {"yeto-expires", options_.expires_at ? strf("{:.0f}", *options_.expires_at) : "never"}};
+  const Json params = {{"name", wanted.name},
+                       {"offer", offer_json(wanted.slot)},
+                       {"tags", tags},
+                       {"ports", head ? options_.head_ports : std::vector<int>()},
+                       {"life_s", options_.life_s},
+                       {"dry_run", false}};
+  return read(call(wanted.slot.cloud, "create", params.dump(), options_.create_limit),
+              [&](const Json& json) { return machine_of(json, wanted.name, wanted.slot); });
+}
+
+Result<std::vector<Machine>> CloudProvider::find(const Slot& slot, const std::string& prefix) {
+  return read(
+      call(slot.cloud, "find", Json{{"cloud", slot.cloud}, {"prefix", prefix}}.dump(), kAskLimit),
+      [&](const Json& json) {
+        std::vector<Machine> out;
+        for (const Json& one : json.at("machines")) {
+          out.push_back(machine_of(one, one.at("name").get<std::string>(), slot));
+        }
+        return out;
+      });
+}
+
+Status CloudProvider::start(const Machine& machine, const std::filesystem::path& folder) {
+  Json params = about(machine);
+  params["folder"] = folder.string();
+  return read(call(machine.slot.cloud, "start", params.dump(), kCopyLimit), nothing);
+}
+
+Result<Presence> CloudProvider::observe(const Machine& machine) {
+  return read(call(machine.slot.cloud, "observe", about(machine).dump(), kAskLimit),
+              [](const Json& json) {
+                return json.at("state") == "up"     ? Presence::kUp
+                       : json.at("state") == "gone" ? Presence::kGone
+                                                    : Presence::kUnknown;
+              });
+}
+
+Status CloudProvider::terminate(const Machine& machine) {
+  return read(call(machine.slot.cloud, "terminate", about(machine).dump(), kEndLimit), nothing);
+}
+
+Result<std::string> CloudProvider::log(const Machine& machine) {
+  return read(call(machine.slot.cloud, "log", about(machine).dump(), 30 * kSecond),
+              [](const Json& json) { return json.value("text", ""); });
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,47 @@
+// SPDX-License-Identifier: Apache-2.0
+// HostProvider: Linux machines of one's own, by OpenSSH and rsync; or this machine, for the nodes
+// of a `local` island. A host is never ended: it is leased by a link in its ~/.yeto, and cleaned.
+// $YETO_HOME/ssh_config, if there is one, takes the place of ~/.ssh/config. Thread-safe.
+#pragma once
+
+#include <atomic>
+
+#include "yeto/base/capture.h"
+#include "yeto/fleet/rent/provider.h"
+
+namespace yeto::fleet {
+
+// One word for sh.
+std::string shell_word(std::string_view text);
+
+class HostProvider : public Provider {
+ public:
+  // Keys of hosts that ~/.ssh/known_hosts lacks are pinned in `known_hosts` at first sight.
+  explicit HostProvider(std::filesystem::path known_hosts) : known_hosts_(std::move(known_hosts)) {}
+
+  Status check(const Slot& slot) override;
+  Result<Machine> create(const Machine& wanted) override;
+  Result<std::vector<Machine>> find(const Slot& slot, const std::string& prefix) override;
+  Status start(const Machine& machine, const std::filesystem::path& folder) override;
+  Result<Presence> observe(const Machine& machine) override;
+  Status terminate(const Machine& machine) override;
+  Result<std::string> log(const Machine& machine) override;
+  void cancel() override { cancelled_ = true; }
+
+  // What a script prints on one node, without the last line's end. kUnreachable if ssh fails,
+  // kPermission if a key is refused or has changed, kSetup if the script fails.
+  Result<std::string> run(const Machine& machine, int rank, std::string_view script) const;
+
+ private:
+  std::vector<std::string> ssh(const std::string& host) const;
+  Result<std::string> execute(std::vector<std::string> argv, const std::string& host,
+                              Nanos limit) const;
+  Status lease(const Machine& machine, int rank) const;
+  Status copy(const Machine& machine, int rank, const std::filesystem::path& folder) const;
+  std::string address_of(const std::string& host) const;
+
+  const std::filesystem::path known_hosts_;
+  std::atomic<bool> cancelled_ = false;
+};
+
+}  // namespace yeto::fleet

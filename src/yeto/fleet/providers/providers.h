@@ -1,0 +1,41 @@
+// SPDX-License-Identifier: Apache-2.0
+// All providers as one: each call goes to that of the slot's cloud. Thread-safe.
+#pragma once
+
+#include "yeto/fleet/providers/clouds.h"
+#include "yeto/fleet/providers/hosts.h"
+
+namespace yeto::fleet {
+
+class Providers : public Provider {
+ public:
+  // Without arguments: for a look that belongs to no run, and pins no key.
+  explicit Providers(std::filesystem::path known_hosts = "/dev/null", CloudOptions options = {})
+      : hosts(std::move(known_hosts)), clouds(std::move(options)) {}
+
+  Status check(const Slot& slot) override { return of(slot).check(slot); }
+  Result<Machine> create(const Machine& m) override { return of(m.slot).create(m); }
+  Result<std::vector<Machine>> find(const Slot& slot, const std::string& prefix) override {
+    return of(slot).find(slot, prefix);
+  }
+  Status start(const Machine& m, const std::filesystem::path& folder) override {
+    return of(m.slot).start(m, folder);
+  }
+  Result<Presence> observe(const Machine& m) override { return of(m.slot).observe(m); }
+  Status terminate(const Machine& m) override { return of(m.slot).terminate(m); }
+  Result<std::string> log(const Machine& m) override { return of(m.slot).log(m); }
+  void cancel() override {
+    hosts.cancel();
+    clouds.cancel();
+  }
+
+  HostProvider hosts;
+  CloudProvider clouds;
+
+ private:
+  Provider& of(const Slot& slot) {
+    return slot.is_rented() ? static_cast<Provider&>(clouds) : hosts;
+  }
+};
+
+}  // namespace yeto::fleet

@@ -1,0 +1,244 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/relay/desk.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "yeto/base/digest.h"
+#include "yeto/base/files.h"
+#include "yeto/base/log.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/wire/identity.h"
+
+namespace yeto::fleet {
+namespace {
+
+namespace fs = std::filesystem;
+
+constexpr Nanos kSeatLapse = 60 * kSecond;
+constexpr std::uint64_t kLogBytesMax = std::uint64_t{512}
+                                       << 20;  // of one node; the rest is dropped
+
+tl::unexpected<Error> not_allowed(const Request& request) {
+  return fail(ErrorCode::kRefused, strf("this certificate may not ask for {:.20} {:.200}",
+                                        request.method, request.name));
+}
+
+bool is_there(const fs::path& file) {
+  std::error_code problem;
+  return fs::exists(file, problem);
+}
+
+}  // namespace
+
+Desk::Desk(RunPaths paths, const RunRecord& record, SpecOf spec_of)
+    : paths_(std::move(paths)),
+      run_id_(record.run_id),
+      slots_(static_cast<int>(record.islands.size())),
+      seats_(record.seats()),
+      spec_of_(std::move(spec_of)) {}
+
+Result<Reply> Desk::answer(std::span<const std::string> uris, const Request& request) {
+  if (std::ranges::count(uris, wire::identity_of(run_id_, wire::Role::kController, wire::kNoSeat)) >
+      0) {
+    return answer_owner(request);
+  }
+  const MutexLock lock(mutex_);
+  if (const auto node = place_of(uris, run_id_, "node")) {
+    return answer_node(*node, request);
+  }
+  const auto ticket = place_of(uris, run_id_, "ticket");
+  if (ticket && request.method == "enrol") {
+    return enrol(*ticket, request.bytes);
+  }
+  if (ticket && ticket->seat == kAnySeat && request.method == "spec" &&
+      !is_there(paths_.used_ticket(ticket->text()))) {
+    YETO_ASSIGN(const NodePlace place, free_seat());
+    return spec(place, request.name);
+  }
+  return not_allowed(request);
+}
+
+Result<Reply> Desk::answer_owner(const Request& request) {
+  const bool open = is_plain_name(request.name) && !request.name.starts_with("security");
+  if (request.method == "list" && (open || request.name.empty())) {
+    return Reply{.files = open ? files_in(paths_.root, paths_.root / request.name)
+                               : shown_files(paths_)};
+  }
+  if (request.method == "get" && open) {
+    return get(request);
+  }
+  if (request.method == "stop") {
+    YETO_TRY(write_file_atomic(paths_.stop(), request.bytes));
+  } else if (request.method == "down") {
+    down_ = true;
+  } else {
+    return not_allowed(request);
+  }
+  return Reply{};
+}
+
+Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
+  if (!holds_seat(node)) {
+    return fail(ErrorCode::kRefused,
+                strf("attempt {} of seat {} is over", node.attempt, node.seat));
+  }
+  if (request.method == "beat") {
+    return beat(node, request.beat);
+  }
+  if (request.method == "spec") {
+    return spec(node, request.name);
+  }
+  if (request.method == "put") {
+    return put(node, request);
+  }
+  const std::string& name = request.name;
+  const bool input = name.starts_with("inputs/") || name.starts_with("parent/") ||
+                     name == "run.json" || name == "lineage.json";
+  return request.method == "get" && input && is_plain_name(name) ? get(request)
+                                                                 : not_allowed(request);
+}
+
+// A ticket is bound to its first key, so that who has lost the answer can ask again.
+Result<Reply> Desk::enrol(NodePlace ticket, const std::string& public_key) {
+  const std::string digest = hex(sha256(as_bytes_view(public_key))) + "\n";
+  if (const Result<std::string> used = read_text_file(paths_.used_ticket(ticket.text()))) {
+    if (used->starts_with(digest)) {
+      return Reply{.bytes = used->substr(digest.size())};
+    }
+    log(LogLevel::kWarn, "relay", "ticket {} was shown a second time, by somebody else",
+        ticket.text());
+    return fail(ErrorCode::kTicket, "the ticket has been used", "",
+                "ask for another: yeto join RUN --issue");
+  }
+  NodePlace node = ticket;
+  if (ticket.seat == kAnySeat) {
+    YETO_ASSIGN(node, free_seat());
+  } else if (!holds_seat(node)) {
+    return fail(ErrorCode::kTicket, "the ticket is for an attempt that is over");
+  }
+  YETO_ASSIGN(std::string certificate, issue_node(paths_, run_id_, node, public_key));
+  YETO_TRY(put_file(paths_.used_ticket(ticket.text()), digest + certificate));
+  YETO_TRY(append_to(paths_.node_log(node.seat, node.attempt, node.rank), ""));
+  taken_until_[node.seat] = monotonic_now() + kSeatLapse;
+  log(LogLevel::kInfo, "relay", "node {} has enrolled", node.text());
+  return Reply{.bytes = std::move(certificate)};
+}
+
+// Of a seat of `yeto join`: each who has had it has left a log. -1 if nobody has.
+int Desk::newest_attempt(int seat) const {
+  int out = -1;
+  while (is_there(paths_.node_log(seat, out + 1, 0))) {
+    ++out;
+  }
+  return out;
+}
+
+bool Desk::is_taken(int seat) const {
+  return taken_until_.contains(seat) && monotonic_now() < taken_until_.at(seat);
+}
+
+Result<NodePlace> Desk::free_seat() const {
+  for (int seat = slots_; seat < seats_ && !board_.over; ++seat) {
+    if (!is_taken(seat)) {
+      return NodePlace{seat, newest_attempt(seat) + 1, 0};
+    }
+  }
+  return fail(ErrorCode::kTicket, "the run has no free seat", "",
+              "the ticket stays good; try again when somebody has left");
+}
+
+bool Desk::holds_seat(NodePlace node) const {
+  return node.seat >= slots_ ? node.attempt >= newest_attempt(node.seat)
+                             : board_.seats.contains(node.seat) &&
+                                   board_.seats.at(node.seat).attempt == node.attempt;
+}
+
+Result<Reply> Desk::spec(NodePlace node, const std::string& offered) const {
+  Reply out;
+  if (node.seat < slots_) {
+    out.spec = spec_of_(node.seat, board_.seats.at(node.seat).slot);
+  } else if (const FleetParse own = parse_fleet(offered); own.errors.empty()) {
+    out.spec = spec_of_(node.seat, own.fleet.slots.front());
+    out.spec.secrets.clear();  // who joins has his own
+  } else {
+    return fail(ErrorCode::kRefused, own.errors.front().what);
+  }
+  out.spec.rank = node.rank;
+  out.orders.time = wall_now();
+  return out;
+}
+
+Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
+  beats_[node] = beat;
+  masters_[node] = beat.master;
+  taken_until_[node.seat] = beat.exit < 0 ? monotonic_now() + kSeatLapse : 0;
+  if (beat.finish) {
+    const Result<StopRequest> before = read_stop(paths_);
+    if (!before || before->mode == StopMode::kNoRelaunch) {
+      YETO_TRY(write_stop(
+          paths_, {"early-stop", StopMode::kFinish, strf("island {}", node.seat), "--early-stop"}));
+    }
+  }
+  return Reply{.orders = {node.seat < slots_ ? board_.seats.at(node.seat).drain : board_.over,
+                          board_.epoch, wall_now(),
+                          endpoint_port(read_text_file(paths_.endpoint_json()).value_or("")),
+                          masters_[{node.seat, node.attempt, 0}]}};
+}
+
+// Bytes count only at the file's end; the answer says where that is.
+Result<Reply> Desk::put(NodePlace node, const Request& request) const {
+  const std::string& name = request.name;
+  const bool result =
+      (name.starts_with("best/") || name.starts_with("adapter/") || name.starts_with("model/")) &&
+      is_plain_name(name);
+  if (name != "log" && name != "metrics" && name != "description" && !result) {
+    return not_allowed(request);
+  }
+  const fs::path file = name == "log" ? paths_.node_log(node.seat, node.attempt, node.rank)
+                                      : paths_.incoming() / node.text() / name;
+  const Reply taken{.size = request.offset + request.bytes.size()};
+  if (name == "log" && size_of(file) >= kLogBytesMax) {
+    return taken;
+  }
+  if (request.offset != size_of(file)) {
+    return Reply{.size = size_of(file)};
+  }
+  YETO_TRY(append_to(file, request.bytes));
+  if (name == "metrics") {
+    YETO_TRY(append_to(paths_.metrics(node.seat), request.bytes));
+  } else if (request.last && result) {
+    YETO_TRY(move_file(file, paths_.island(node.seat) / name));
+  } else if (request.last && name == "description" && !is_there(paths_.description())) {
+    YETO_TRY(move_file(file, paths_.description()));
+  }
+  return taken;
+}
+
+Result<Reply> Desk::get(const Request& request) const {
+  YETO_ASSIGN(std::string bytes, read_chunk(paths_.root / request.name, request.offset));
+  return Reply{.bytes = std::move(bytes)};
+}
+
+void Desk::post(Board board) {
+  const MutexLock lock(mutex_);
+  board_ = std::move(board);
+}
+
+std::map<NodePlace, Beat> Desk::take_beats() {
+  const MutexLock lock(mutex_);
+  return std::exchange(beats_, {});
+}
+
+std::vector<int> Desk::joined() const {
+  const MutexLock lock(mutex_);
+  std::vector<int> out;
+  for (int seat = slots_; seat < seats_; ++seat) {
+    if (is_taken(seat)) {
+      out.push_back(seat);
+    }
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,66 @@
+// SPDX-License-Identifier: Apache-2.0
+// Desk: who may ask what of the relay, and the answers. The controller posts which nodes hold the
+// seats and takes their heartbeats. Thread-safe.
+#pragma once
+
+#include <atomic>
+#include <functional>
+#include <map>
+
+#include "yeto/base/thread.h"
+#include "yeto/fleet/relay/credentials.h"
+
+namespace yeto::fleet {
+
+struct Board {
+  struct Seat {
+    int attempt = 0;
+    Slot slot = {};
+    bool drain = false;
+  };
+  std::map<int, Seat> seats;
+  std::uint64_t epoch = 0;
+  bool over = false;  // who has joined is to leave
+};
+
+class Desk {
+ public:
+  using SpecOf = std::function<NodeSpec(int seat, const Slot& slot)>;
+  Desk(RunPaths paths, const RunRecord& record, SpecOf spec_of);
+
+  // `uris`: those of the peer's certificate. kRefused and kTicket are for good.
+  Result<Reply> answer(std::span<const std::string> uris, const Request& request);
+
+  void post(Board board);
+  // The newest of each node since the last call.
+  std::map<NodePlace, Beat> take_beats();
+  // Seats of `yeto join` whose nodes are there.
+  std::vector<int> joined() const;
+  bool down_requested() const { return down_; }
+
+ private:
+  Result<Reply> answer_owner(const Request& request);
+  Result<Reply> answer_node(NodePlace node, const Request& request) YETO_REQUIRES(mutex_);
+  Result<Reply> enrol(NodePlace ticket, const std::string& public_key) YETO_REQUIRES(mutex_);
+  Result<NodePlace> free_seat() const YETO_REQUIRES(mutex_);
+  bool holds_seat(NodePlace node) const YETO_REQUIRES(mutex_);
+  bool is_taken(int seat) const YETO_REQUIRES(mutex_);
+  Result<Reply> spec(NodePlace node, const std::string& offered) const YETO_REQUIRES(mutex_);
+  Result<Reply> beat(NodePlace node, const Beat& beat) YETO_REQUIRES(mutex_);
+  Result<Reply> put(NodePlace node, const Request& request) const;
+  Result<Reply> get(const Request& request) const;
+  int newest_attempt(int seat) const;
+
+  const RunPaths paths_;
+  const std::string run_id_;
+  const int slots_, seats_;
+  const SpecOf spec_of_;
+  std::atomic<bool> down_ = false;
+  mutable Mutex mutex_;
+  Board board_ YETO_GUARDED_BY(mutex_);
+  std::map<NodePlace, Beat> beats_ YETO_GUARDED_BY(mutex_);
+  std::map<NodePlace, std::string> masters_ YETO_GUARDED_BY(mutex_);
+  std::map<int, Nanos> taken_until_ YETO_GUARDED_BY(mutex_);  // seats of `yeto join`
+};
+
+}  // namespace yeto::fleet

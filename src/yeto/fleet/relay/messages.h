@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+// What is said at the relay, and tickets: docs/internals/relay.md. Pure, thread-safe.
+#pragma once
+
+#include <cstdint>
+#include <string>
+#include <vector>
+
+#include "yeto/base/result.h"
+
+namespace yeto::fleet {
+
+inline constexpr std::size_t kChunkBytes = std::size_t{4} << 20;  // of a file in one message
+inline constexpr std::size_t kMessageBytesMax = 4 * kChunkBytes;
+
+struct FileEntry {
+  std::string name;  // below the run's folder
+  std::uint64_t bytes = 0;
+  std::string sha256 = {};  // hex; empty for files that still change
+};
+
+struct Beat {
+  int exit = -1;            // of the node's work, once it has ended
+  std::string unfit = {};   // what preflight has found
+  std::string master = {};  // of rank 0: HOST:PORT, where the island's processes meet
+  bool finish = false;      // its learner asks for the end of the run
+};
+
+struct Orders {
+  bool drain = false;
+  std::uint64_t epoch = 0;  // of the controller
+  double time = 0;          // its wall clock, seconds
+  int syncer_port = 0;      // at the relay's host; 0: not known yet
+  std::string master = {};
+};
+
+struct NodeSpec {
+  int seat = 0;
+  int rank = 0;
+  int ranks = 1;  // processes on this node
+  std::string slot = {};
+  std::string version = {};
+  std::string extras = {};                // of the wheel that the learner needs: "train,data"
+  std::vector<std::string> flags = {};    // of the learner, in the node's copy of the run folder
+  std::vector<std::string> env = {};      // NAME=VALUE
+  std::vector<std::string> secrets = {};  // the same, but never shown
+  std::vector<FileEntry> inputs = {};
+  double orphan_s = 3600;
+};
+
+struct Request {
+  std::string method;
+  std::string name = {};  // a file; for spec the slot that the machine could be
+  std::uint64_t offset = 0;
+  bool last = false;  // with these bytes the file is whole
+  Beat beat = {};
+  std::string bytes = {};
+};
+
+struct Reply {
+  NodeSpec spec = {};
+  Orders orders = {};
+  std::vector<FileEntry> files = {};
+  std::uint64_t size = 0;  // of a file that is put, so far
+  std::string bytes = {};
+};
+
+// Lets one machine enrol, once. It is a secret until then.
+struct Ticket {
+  std::string relay;  // HOST:PORT
+  std::string run_id;
+  std::string ca, certificate, private_key;  // PEM
+};
+
+std::string encode(const Request& request);
+std::string encode(const Result<Reply>& reply);
+std::string encode(const Ticket& ticket);  // one word
+// kProtocol; a reply that is an error gives that.
+Result<Request> decode_request(std::string_view message);
+Result<Reply> decode_reply(std::string_view message);
+Result<Ticket> decode_ticket(std::string_view text);  // kTicket
+
+// endpoint.json as a learner reads it, and the port in one; 0 if there is none.
+std::string endpoint_json(const std::string& run_id, const std::string& host, int port);
+int endpoint_port(std::string_view json);
+
+}  // namespace yeto::fleet

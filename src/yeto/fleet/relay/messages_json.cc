@@ -1,0 +1,115 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <nlohmann/json.hpp>
+
+#include "yeto/base/bytes.h"
+#include "yeto/fleet/relay/messages.h"
+
+namespace yeto::fleet {
+
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(FileEntry, name, bytes, sha256)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Beat, exit, unfit, master, finish)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Orders, drain, epoch, time, syncer_port, master)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env,
+                                   secrets, inputs, orphan_s)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Request, method, name, offset, last, beat)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Reply, spec, orders, files, size)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Ticket, relay, run_id, ca, certificate, private_key)
+
+namespace {
+
+using Json = nlohmann::json;
+
+constexpr std::string_view kTicketMark = "yeto1.";
+
+std::string line_of(const Json& json) {
+  return json.dump(-1, ' ', false, Json::error_handler_t::replace) + "\n";
+}
+
+// Leaves out fractions where whole numbers belong: the library would cast them, whatever their
+// size.
+Json parse(std::string_view text) {
+  bool seconds = false;
+  const auto keep = [&](int, Json::parse_event_t event, const Json& value) {
+    if (event == Json::parse_event_t::key) {
+      seconds = value == "time" || value == "orphan_s";
+    }
+    return seconds || !value.is_number_float();
+  };
+  return Json::parse(text, keep);
+}
+
+ErrorCode code_of(const std::string& name) {
+  for (const ErrorCode code :
+       {ErrorCode::kTicket, ErrorCode::kRefused, ErrorCode::kNotFound, ErrorCode::kIo}) {
+    if (name == error_name(code)) {
+      return code;
+    }
+  }
+  return ErrorCode::kProtocol;
+}
+
+template <class Message>
+Result<Message> decode(std::string_view message) {
+  const std::size_t end = std::min(message.find('\n'), message.size());
+  try {
+    const Json json = parse(message.substr(0, end));
+    if (json.contains("error")) {
+      return fail(code_of(json.value("error", "")), json.value("what", ""), "the relay",
+                  json.value("hint", ""));
+    }
+    auto out = json.get<Message>();
+    out.bytes = message.substr(std::min(end + 1, message.size()));
+    return out;
+  } catch (const Json::exception&) {
+    return fail(ErrorCode::kProtocol, "that is no message of the relay", "",
+                "use one version of yeto on all machines");
+  }
+}
+
+}  // namespace
+
+std::string encode(const Request& request) { return line_of(request) + request.bytes; }
+
+std::string encode(const Result<Reply>& reply) {
+  return reply ? line_of(*reply) + reply->bytes
+               : line_of({{"error", error_name(reply.error().code)},
+                          {"what", reply.error().what},
+                          {"hint", reply.error().hint}});
+}
+
+std::string encode(const Ticket& ticket) {
+  return std::string(kTicketMark) + hex(as_bytes_view(line_of(ticket)));
+}
+
+Result<Request> decode_request(std::string_view message) { return decode<Request>(message); }
+Result<Reply> decode_reply(std::string_view message) { return decode<Reply>(message); }
+
+Result<Ticket> decode_ticket(std::string_view text) {
+  text = text.substr(0, text.find_last_not_of(" \r\n") + 1);
+  const auto bytes = from_hex(text.starts_with(kTicketMark) ? text.substr(kTicketMark.size()) : "");
+  try {
+    return Json::parse(bytes.value_or(Bytes())).get<Ticket>();
+  } catch (const Json::exception&) {
+    return fail(ErrorCode::kTicket, "that is no ticket, or not all of one", "",
+                "yeto join RUN --issue > FILE makes one, yeto join @FILE uses it");
+  }
+}
+
+std::string endpoint_json(const std::string& run_id, const std::string& host, int port) {
+  return line_of({{"schema", "yeto.endpoint/1"},
+                  {"host", host},
+                  {"port", port},
+                  {"run_id", run_id},
+                  {"term", 0},
+                  {"pid", 0}});
+}
+
+int endpoint_port(std::string_view json) {
+  try {
+    return parse(json).value("port", 0);
+  } catch (const Json::exception&) {
+    return 0;
+  }
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+// Goal: who may do what at the relay. Method: a real one on loopback, with a run's own
+// certificates.
+#include "yeto/fleet/relay/relay.h"
+
+#include <gtest/gtest.h>
+
+#include "yeto/base/files.h"
+#include "yeto/base/folder_testing.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/net/authority.h"
+
+namespace yeto::fleet {
+namespace {
+
+ErrorCode code_of(const Result<Reply>& reply) {
+  return reply ? ErrorCode::kInternal : reply.error().code;
+}
+
+// One slot, whose attempt 0 holds it, and one seat for `yeto join`.
+struct Served {
+  explicit Served(const std::string& as = "syncer") {
+    record.run_id = "RUN";
+    record.islands = {Slot{}};
+    record.flags.set("external-learners", {"1", "1", "argv"});
+    std::filesystem::create_directories(paths.security());
+    write_credentials(paths, record).value();
+    desk.emplace(paths, record,
+                 [](int seat, const Slot&) { return NodeSpec{.seat = seat, .secrets = {"A=b"}}; });
+    desk->post({{{0, {}}}});
+    relay = Relay::open({"127.0.0.1", 0}, load_tls(paths, as).value(), *desk).value();
+  }
+  RelayClient client(const std::string& who) const {
+    return {{"127.0.0.1", relay->port()}, load_tls(paths, who).value(), "RUN"};
+  }
+  RelayClient guest(NodePlace place) const {
+    const Ticket ticket =
+        decode_ticket(encode(issue_ticket(paths, "RUN", place, 600).value()) + "\r\n").value();
+    write_identity(paths, "guest", ticket.certificate, ticket.private_key).value();
+    return client("guest");
+  }
+  RelayClient node(NodePlace place) const {
+    const net::KeyPair key = net::make_key_pair();
+    const Reply reply = guest(place).call({.method = "enrol", .bytes = key.public_key}).value();
+    write_identity(paths, "node", reply.bytes, key.private_key).value();
+    return client("node");
+  }
+
+  testing::TemporaryFolder folder;
+  RunPaths paths{folder.path()};
+  RunRecord record;
+  std::optional<Desk> desk;
+  std::unique_ptr<Relay> relay;
+};
+
+Request enrolment() { return {.method = "enrol", .bytes = net::make_key_pair().public_key}; }
+
+TEST(Relay, S4ATicketEnrolsOneKeyAndCanDoNothingElse) {
+  const Served run;
+  RelayClient guest = run.guest({});
+  for (const char* method : {"beat", "spec", "get", "put", "list", "stop", "down"}) {
+    EXPECT_EQ(code_of(guest.call({method, "run.json"})), ErrorCode::kRefused) << method;
+  }
+  EXPECT_FALSE(guest.call({.method = "enrol", .bytes = "no key"}));
+  const Request first = enrolment();
+  EXPECT_EQ(guest.call(first).value().bytes, guest.call(first).value().bytes);
+  EXPECT_EQ(code_of(guest.call(enrolment())), ErrorCode::kTicket);
+  EXPECT_EQ(code_of(run.guest({0, 1, 0}).call(enrolment())), ErrorCode::kTicket);
+}
+
+TEST(Relay, K15S1NeitherEndSpeaksWithAnotherRunOrWithANodeThatPosesAsRelay) {
+  const Served run, other, posing("seat-0");
+  RelayClient stranger({"127.0.0.1", run.relay->port()},
+                       load_tls(other.paths, "controller").value(), "RUN");
+  EXPECT_EQ(code_of(stranger.call({"down"})), ErrorCode::kPermission);
+  EXPECT_FALSE(run.desk->down_requested());
+  EXPECT_EQ(code_of(posing.client("controller").call({"list"})), ErrorCode::kPermission);
+}
+
+TEST(Relay, ANodeReadsOnlyInputsAndNobodyReadsKeys) {
+  const Served run;
+  const std::string bytes(kChunkBytes + 3, 'x');
+  put_file(run.paths.inputs() / "rows", bytes).value();
+  RelayClient node = run.node({});
+  ASSERT_TRUE(node.download("inputs/rows", run.folder / "copy"));
+  EXPECT_TRUE(read_text_file(run.folder / "copy").value() == bytes);
+  for (const char* name : {"security/ca.pem", "./security/ca.pem", "inputs/../security/ca.pem",
+                           "best/../../x", "/etc/passwd"}) {
+    EXPECT_EQ(code_of(node.call({"get", name})), ErrorCode::kRefused) << name;
+    EXPECT_EQ(code_of(node.call({"put", name})), ErrorCode::kRefused) << name;
+    EXPECT_EQ(code_of(run.client("controller").call({"get", name})), ErrorCode::kRefused) << name;
+  }
+  EXPECT_EQ(code_of(node.call({"down"})), ErrorCode::kRefused);
+}
+
+TEST(Relay, LinesThatAreSentTwiceAreKeptOnceAndAnOldAttemptIsRefused) {
+  Served run;
+  RelayClient node = run.node({});
+  for (const std::uint64_t offset : {0U, 0U, 9U}) {
+    EXPECT_EQ(node.call({.method = "put", .name = "metrics", .offset = offset, .bytes = "a\n"})
+                  .value()
+                  .size,
+              2U);
+  }
+  run.desk->post({{{0, {1}}}});
+  EXPECT_EQ(code_of(node.call({"beat"})), ErrorCode::kRefused);
+  ASSERT_TRUE(run.node({0, 1, 0}).call({.method = "put", .name = "metrics", .bytes = "b\n"}));
+  EXPECT_EQ(read_text_file(run.paths.metrics(0)).value(), "a\nb\n");
+}
+
+TEST(Relay, S5WhoJoinsGetsAFreeSeatAndNoSecrets) {
+  const Served run;
+  RelayClient first = run.node({kAnySeat, 71, 0});
+  const NodeSpec spec = first.call({"spec", "local:1xcpu"}).value().spec;
+  EXPECT_EQ(spec.seat, 1);
+  EXPECT_TRUE(spec.secrets.empty());
+  EXPECT_EQ(code_of(run.guest({kAnySeat, 72, 0}).call(enrolment())), ErrorCode::kTicket);
+  ASSERT_TRUE(first.call({.method = "beat", .beat = {.exit = 81}}));
+  EXPECT_TRUE(run.node({kAnySeat, 72, 0}).call({"beat"}));
+  EXPECT_EQ(code_of(first.call({"beat"})), ErrorCode::kRefused);
+}
+
+TEST(Relay, AnEarlyStopOfANodeBecomesTheRuns) {
+  const Served run;
+  ASSERT_TRUE(run.node({}).call({.method = "beat", .beat = {.finish = true}}));
+  EXPECT_EQ(read_stop(run.paths).value().by, "island 0");
+}
+
+}  // namespace
+}  // namespace yeto::fleet

@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/rent/ledger.h"
+
+#include <algorithm>
+
+namespace yeto::fleet {
+
+double Rental::usd(Nanos now) const { return usd_of(usd_h, gone.value_or(now) - asked); }
+
+double Rental::working_usd(Nanos now) const {
+  return enrolled ? usd_of(usd_h, ending.value_or(now) - *enrolled) : 0;
+}
+
+Ledger::Ledger(std::span<const JournalEntry> entries) {
+  for (const JournalEntry& entry : entries) {
+    add(entry);
+  }
+}
+
+void Ledger::add(const JournalEntry& entry) {
+  const Nanos at = from_seconds(entry.ts);
+  if (entry.kind == "traffic") {
+    traffic_usd_ = entry.usd;
+  } else if (entry.kind == "rent") {
+    rentals_.push_back({entry.token, entry.who, entry.attempt, entry.what, entry.usd, at});
+  } else if (entry.kind == "stray") {
+    rentals_.push_back({entry.token, entry.who, entry.attempt, entry.what, entry.usd,
+                        stray_since(entry), entry.reason});
+    rentals_.back().ending = at;
+  }
+  const auto rental = std::find_if(rentals_.rbegin(), rentals_.rend(),
+                                   [&](const Rental& one) { return one.token == entry.token; });
+  if (rental == rentals_.rend()) {
+    return;
+  }
+  if (entry.kind == "rented") {
+    rental->id = entry.what;
+    rental->address = entry.reason;
+    rental->usd_h = entry.usd;
+  } else if (entry.kind == "refused") {
+    rental->ending = rental->gone = rental->asked;
+  } else if (entry.kind == "enrolled") {
+    rental->enrolled = at;
+  } else if (entry.kind == "ending") {
+    rental->ending = at;
+  } else if (entry.kind == "gone") {
+    rental->gone = at;
+  }
+}
+
+// A double has been billed since its name was asked for; one that was taken for gone, since then.
+Nanos Ledger::stray_since(const JournalEntry& entry) const {
+  Nanos out = from_seconds(entry.ts);
+  for (const Rental& one : rentals_) {
+    if (one.seat == entry.who && one.attempt == entry.attempt) {
+      out = one.gone && one.id == entry.reason ? *one.gone
+            : one.token == one.name()          ? one.asked
+                                               : out;
+    }
+  }
+  return out;
+}
+
+const Rental* Ledger::newest(int seat) const {
+  const auto found = std::find_if(rentals_.rbegin(), rentals_.rend(), [&](const Rental& one) {
+    return one.seat == seat && one.token == one.name();
+  });
+  return found == rentals_.rend() ? nullptr : &*found;
+}
+
+double Ledger::usd_h() const {
+  double out = 0;
+  for (const Rental& one : rentals_) {
+    out += one.gone ? 0 : one.usd_h;
+  }
+  return out;
+}
+
+double Ledger::spent_usd(Nanos now) const {
+  double out = traffic_usd_;
+  for (const Rental& one : rentals_) {
+    out += one.usd(now);
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+// Ledger: the machines and dollars that a journal tells of. A living controller and one that reads
+// the journal afterwards add the same lines, so they cannot differ. Times are wall nanoseconds. Not
+// thread-safe.
+#pragma once
+
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "yeto/fleet/run/journal.h"
+
+namespace yeto::fleet {
+
+struct Rental {
+  std::string token;  // the machine's name; of a stray with "#" and a number after it
+  int seat = 0;
+  int attempt = 0;
+  std::string offer;  // a slot's text
+  double usd_h = 0;
+  Nanos asked = 0;
+  std::optional<std::string> id = {};  // once it is known to exist
+  std::string address = {};
+  std::optional<Nanos> enrolled = {};
+  std::optional<Nanos> ending = {};
+  std::optional<Nanos> gone = {};
+
+  std::string name() const { return token.substr(0, token.find('#')); }
+  // From the request to the verdict: no provider bills more.
+  double usd(Nanos now) const;
+  // The part of it from enrolment until the machine was given up.
+  double working_usd(Nanos now) const;
+};
+
+class Ledger {
+ public:
+  explicit Ledger(std::span<const JournalEntry> entries = {});
+  // Takes rent, stray, rented, refused, enrolled, ending, gone and traffic; passes over the rest.
+  void add(const JournalEntry& entry);
+
+  const std::vector<Rental>& rentals() const { return rentals_; }  // oldest first
+  // Null if the seat has had none. Strays do not count.
+  const Rental* newest(int seat) const;
+  double usd_h() const;  // of all that are not gone
+  double traffic_usd() const { return traffic_usd_; }
+  double spent_usd(Nanos now) const;
+
+ private:
+  Nanos stray_since(const JournalEntry& entry) const;
+
+  std::vector<Rental> rentals_;
+  double traffic_usd_ = 0;
+};
+
+constexpr double usd_of(double usd_h, Nanos time) {
+  return time > 0 ? usd_h * seconds(time) / 3600 : 0;
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,516 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/rent/rentals.h"
+
+#include <algorithm>
+#include <array>
+#include <utility>
+
+#include "yeto/base/format.h"
+#include "yeto/base/rng.h"
+
+namespace yeto::fleet {
+namespace {
+
+using Kind = Call::Kind;
+
+constexpr std::array<Nanos, 3> kCoolDowns = {300 * kSecond, 900 * kSecond, 3600 * kSecond};
+constexpr Nanos kHostCoolDown = 30 * kSecond;  // asking a host of one's own costs nothing
+constexpr Nanos kHostPoll = 5 * kSecond;
+constexpr Nanos kHandOver = 1800 * kSecond;  // before a cloud ends the machine by itself
+constexpr int kStartTries = 5;
+constexpr int kFindTries = 2;
+
+// 1 to 60 s, and not the same for all who were refused together.
+Nanos back_off(int tries, std::uint64_t who) {
+  const Nanos half = std::min(kSecond << std::min(tries, 5), 30 * kSecond);
+  return half + static_cast<Nanos>(mix64(who + 1) % static_cast<std::uint64_t>(half));
+}
+
+Error fault(ErrorCode code, std::string what) { return {code, std::move(what), "", ""}; }
+
+}  // namespace
+
+Rentals::Rentals(RentConfig config, std::span<const JournalEntry> journal, Nanos now)
+    : config_(std::move(config)), ledger_(journal), now_(now) {
+  for (const auto& [seat, offers] : config_.offers) {
+    seats_[seat] = {};
+    for (const PricedSlot& offer : offers) {
+      if (config_.search) {
+        add_audit(offer.slot);
+      }
+    }
+  }
+  for (std::size_t index = 0; index < ledger_.rentals().size(); ++index) {
+    restore(index);
+  }
+}
+
+void Rentals::restore(std::size_t index) {
+  const Rental& one = ledger_.rentals()[index];
+  const PricedSlot* offer = nullptr;
+  for (const auto& [seat, offers] : config_.offers) {
+    for (const PricedSlot& candidate : offers) {
+      offer = candidate.slot.text() == one.offer ? &candidate : offer;
+    }
+  }
+  if (offer == nullptr || !seats_.contains(one.seat)) {
+    return;  // nobody here can ask for it; left() names it
+  }
+  if (offer->slot.is_rented() && one.gone != one.asked) {
+    add_audit(offer->slot);
+  }
+  if (one.id && one.token == one.name()) {
+    standings_[one.offer].billed = one.usd_h;
+  }
+  if (one.gone) {
+    return;
+  }
+  Held& held = held_[index] = Held{index, offer->slot};
+  held.heard.assign(static_cast<std::size_t>(held.slot.nodes), one.enrolled ? now_ : 0);
+  held.readdress = one.enrolled.has_value();
+  enter(held, one.ending     ? Phase::kEnding
+              : one.enrolled ? Phase::kUp
+              : one.id       ? Phase::kStarting
+                             : Phase::kFinding);
+  if (!one.ending) {
+    seats_[one.seat] = {true, one.attempt, now_, now_, 1, index, ""};
+    tell(one.seat, one.enrolled ? IslandState::kSetup : IslandState::kBooting);
+  }
+}
+
+event::Restored Rentals::restored() const {
+  event::Restored out;
+  for (const auto& [number, seat] : seats_) {
+    if (const Rental* newest = ledger_.newest(number)) {
+      const auto restarts = std::ranges::count_if(ledger_.rentals(), [&](const Rental& one) {
+        return one.seat == newest->seat && one.enrolled && one.ending;
+      });
+      out.processes.push_back({number, newest->attempt, static_cast<int>(restarts), !seat.wanted});
+    }
+  }
+  return out;
+}
+
+// --- what FleetCore and the nodes say
+
+void Rentals::start(int number, int attempt) {
+  Seat& seat = seats_.at(number);
+  seat = {true, attempt, now_, now_, 0, std::nullopt, seat.lost_on};
+  tell(number, IslandState::kWaiting);
+}
+
+void Rentals::stop(int number) {
+  Seat& seat = seats_.at(number);
+  if (!seat.held) {
+    if (std::exchange(seat.wanted, false)) {
+      out_.emplace_back(event::Exited{number, seat.attempt});
+    }
+  } else if (Held& held = held_.at(*seat.held); held.phase != Phase::kUp) {
+    lose(held, std::nullopt, "it is not needed any more");
+  } else if (!held.drain_until) {
+    held.drain_until = now_ + config_.drain;
+  }
+}
+
+void Rentals::close() {
+  closing_since_ = closing_since_.value_or(now_);
+  for (auto& [number, seat] : seats_) {
+    seat.wanted = false;
+    if (seat.held) {
+      end(held_.at(*seat.held), "the run is over");
+    }
+  }
+}
+
+void Rentals::hear(const Heartbeat& beat) {
+  const auto seat = seats_.find(beat.seat);
+  if (seat == seats_.end() || !seat->second.held || seat->second.attempt != beat.attempt) {
+    return;
+  }
+  Held& held = held_.at(*seat->second.held);
+  if (beat.rank < 0 || beat.rank >= held.slot.nodes) {
+    return;
+  }
+  held.heard[static_cast<std::size_t>(beat.rank)] = now_;
+  if (!beat.unfit.empty()) {
+    try_next(held, fault(ErrorCode::kNodeUnfit, beat.unfit));
+  } else if (beat.exit && (*beat.exit != 0 || beat.rank == 0)) {
+    lose(held, beat.exit, strf("node {} ended with {}", beat.rank, *beat.exit));
+  } else if (held.phase != Phase::kUp && std::ranges::count(held.heard, 0) == 0) {
+    record(held, {.kind = "enrolled"});
+    standings_[rental(held).offer].failures = 0;
+    enter(held, Phase::kUp);
+    tell(beat.seat, IslandState::kSetup);
+  }
+}
+
+// --- time
+
+void Rentals::set_time(Nanos now) {
+  if (now - now_ > config_.suspect) {  // this process stood still: nobody could be heard
+    for (auto& [index, held] : held_) {
+      std::ranges::replace_if(held.heard, [](Nanos at) { return at != 0; }, now);
+    }
+  }
+  now_ = now;
+}
+
+void Rentals::advance() {
+  check_budget();
+  check_limits(0);
+  for (auto& [number, seat] : seats_) {
+    if (seat.wanted && !seat.held && !limit_ && now_ >= seat.due) {
+      advance_seat(number, seat);
+    }
+  }
+  for (auto& [index, held] : held_) {
+    advance_held(held);
+  }
+  advance_audits();
+}
+
+void Rentals::advance_seat(int number, Seat& seat) {
+  seat.due = now_ + kSecond;
+  const std::vector<PricedSlot>& offers = config_.offers.at(number);
+  const bool hopeless = std::ranges::all_of(
+      offers, [&](const PricedSlot& offer) { return standings_[offer.slot.text()].hopeless; });
+  const bool tired = config_.patience && now_ - seat.since > *config_.patience;
+  const PricedSlot* offer = choose(number);
+  if (hopeless || (tired && (offer == nullptr || seat.tries >= std::ssize(offers)))) {
+    give_up(number);
+  } else if (offer != nullptr) {
+    check_limits(price(*offer));
+    if (!limit_) {
+      rent(number, *offer);
+    }
+  }
+}
+
+double Rentals::price(const PricedSlot& offer) {
+  return standings_[offer.slot.text()].billed.value_or(offer.usd_h);
+}
+
+// The first that may be tried now; the one that the seat was lost on comes last.
+const PricedSlot* Rentals::choose(int number) {
+  const PricedSlot* out = nullptr;
+  for (const PricedSlot& offer : config_.offers.at(number)) {
+    const std::string text = offer.slot.text();
+    const Standing& standing = standings_[text];
+    // A host that has vanished cannot be verified, costs nothing, and stands in the way of no
+    // other.
+    const bool in_the_way = std::ranges::any_of(held_, [&](const auto& entry) {
+      const Rental& one = rental(entry.second);
+      return one.seat == number ? entry.second.slot.is_rented() || one.offer == text
+                                : offer.slot.cloud == "ssh" && one.offer == text;
+    });
+    const bool dear = config_.usd_h_max && usd_h() + price(offer) > *config_.usd_h_max;
+    if (in_the_way || dear || standing.hopeless || now_ < standing.cool_until) {
+      continue;
+    }
+    out = &offer;
+    if (text != seats_.at(number).lost_on) {
+      break;
+    }
+  }
+  return out;
+}
+
+void Rentals::rent(int number, const PricedSlot& offer) {
+  Seat& seat = seats_.at(number);
+  if (const Rental* before = ledger_.newest(number)) {
+    seat.attempt = std::max(seat.attempt, before->attempt + 1);
+  }
+  seat.tries += 1;
+  seat.held = ledger_.rentals().size();
+  record({.kind = "rent",
+          .who = number,
+          .attempt = seat.attempt,
+          .token = MachineName{config_.run, number, seat.attempt}.text(),
+          .what = offer.slot.text(),
+          .usd = price(offer)});
+  Held& held = held_[*seat.held] = Held{*seat.held, offer.slot};
+  held.heard.resize(static_cast<std::size_t>(offer.slot.nodes));
+  call(held, Kind::kCreate);
+  tell(number, IslandState::kRequesting);
+}
+
+// With the reason of each offer, and the exit code that they agree on.
+void Rentals::give_up(int number) {
+  std::optional<ErrorCode> common;
+  std::string why = "no machine";
+  for (const PricedSlot& offer : config_.offers.at(number)) {
+    const Error error = standings_[offer.slot.text()].error.value_or(
+        fault(ErrorCode::kNoCapacity, "above --budget, or an earlier machine is still there"));
+    common = !common || common == error.code ? error.code : ErrorCode::kNoCapacity;
+    why += strf("; {}: {}: {}", offer.slot.text(), error_name(error.code), error.what);
+  }
+  seats_.at(number).wanted = false;
+  out_.emplace_back(
+      event::NoMachine{number, error_exit_code(common.value_or(ErrorCode::kNoCapacity)), why});
+}
+
+void Rentals::advance_held(Held& held) {
+  if (held.phase == Phase::kUp) {
+    watch(held);
+  } else if (held.phase == Phase::kBooting && now_ - held.since > config_.boot) {
+    try_next(held, fault(ErrorCode::kNoCapacity,
+                         strf("its nodes did not enrol within {} s", config_.boot / kSecond)));
+  }
+  if (held.busy || now_ < held.due) {
+    return;
+  }
+  if (held.phase == Phase::kFinding) {
+    call(held, Kind::kFind);
+  } else if (held.phase == Phase::kEnding) {
+    call(held, Kind::kTerminate);
+  } else if (held.phase == Phase::kStarting ||
+             (held.phase == Phase::kUp && held.suspect && held.readdress)) {
+    call(held, Kind::kStart);
+  } else if (held.phase != Phase::kUp || held.suspect) {
+    call(held, Kind::kObserve);
+  }
+}
+
+void Rentals::watch(Held& held) {
+  const auto quietest = std::ranges::min_element(held.heard);
+  const Nanos silence = now_ - *quietest;
+  const auto silent = [&] {
+    return strf("node {} is silent for {} s", quietest - held.heard.begin(), silence / kSecond);
+  };
+  held.readdress = held.readdress && *quietest == held.since;
+  if (!std::exchange(held.suspect, silence >= config_.suspect) && held.suspect) {
+    decide(rental(held).seat, "suspect", silent());
+    held.due = now_;
+  }
+  const auto life = config_.life_max.find(held.slot.cloud);
+  if (held.drain_until ? held.suspect : silence >= config_.dead && !held.readdress) {
+    lose(held, std::nullopt, silent());
+  } else if (held.drain_until && now_ >= *held.drain_until) {
+    lose(held, std::nullopt, "it did not end in time");
+  } else if (!held.drain_until && life != config_.life_max.end() &&
+             now_ - rental(held).asked >= life->second - std::min(kHandOver, life->second / 10)) {
+    decide(rental(held).seat, "hand_over", "its cloud would end it soon");
+    held.drain_until = now_ + config_.drain;
+  }
+}
+
+// --- answers of providers
+
+void Rentals::answer(const Call& call, const Answer& answer) {
+  if (call.kind == Kind::kAudit) {
+    audited(audits_.at(call.index), answer);
+    return;
+  }
+  Held& held = held_.at(call.index);
+  held.busy = false;
+  held.trouble = answer.error ? answer.error->what : held.trouble;
+  if (call.kind == Kind::kCreate) {
+    created(held, answer);
+  } else if (call.kind == Kind::kFind) {
+    const auto found = std::ranges::find(answer.machines, call.machine.name, &Machine::name);
+    if (found != answer.machines.end()) {
+      adopt(held, *found);
+    } else if (held.phase == Phase::kFinding && ++held.tries >= kFindTries) {
+      try_next(held,
+               fault(ErrorCode::kNoCapacity, "the request has made no machine: " + held.trouble));
+    } else {
+      held.due = now_ + config_.second_look;
+    }
+  } else if (call.kind == Kind::kTerminate) {
+    held.phase = Phase::kVerifying;
+  } else if (held.phase == Phase::kVerifying) {
+    verified(held, answer.presence);
+  } else if (call.kind == Kind::kObserve) {
+    observed(held, answer.presence);
+  } else if (held.phase != Phase::kStarting) {
+    if (std::exchange(held.readdress, false) && !answer.error) {
+      std::ranges::fill(held.heard, now_);
+    }
+  } else if (!answer.error) {
+    enter(held, Phase::kBooting, kHostPoll);
+  } else if (++held.tries >= kStartTries) {
+    try_next(held, *answer.error);
+  } else {
+    held.due = now_ + back_off(held.tries, held.index);
+  }
+}
+
+void Rentals::created(Held& held, const Answer& answer) {
+  const bool nothing = answer.error && made_nothing(answer.error->code);
+  if (held.slot.is_rented() && !nothing) {
+    add_audit(held.slot);
+  }
+  if (!answer.error) {
+    adopt(held, answer.machines.at(0));
+    return;
+  }
+  if (!nothing) {
+    enter(held, held.phase == Phase::kCreating ? Phase::kFinding : held.phase, config_.second_look);
+    return;
+  }
+  record(held, {.kind = "refused",
+                .what = std::string(error_name(answer.error->code)),
+                .reason = answer.error->what});
+  const int number = rental(held).seat;
+  Seat& seat = seats_.at(number);
+  if (answer.error->code == ErrorCode::kRateLimited) {
+    seat.due = now_ + back_off(seat.tries, held.index);
+  } else {
+    cool(rental(held), *answer.error);
+  }
+  if (seat.held == held.index) {
+    seat.held.reset();
+    tell(number, IslandState::kWaiting);
+  }
+  held_.erase(held_.find(held.index));
+}
+
+void Rentals::adopt(Held& held, const Machine& machine) {
+  const double quoted = rental(held).usd_h;
+  const double billed = machine.usd_h.value_or(quoted);
+  record(held, {.kind = "rented", .what = machine.id, .reason = machine.address, .usd = billed});
+  standings_[rental(held).offer].billed = billed;
+  if (std::abs(billed - quoted) > 0.1 * quoted) {
+    decide(rental(held).seat, "price",
+           strf("{:.2f} $/h are billed, {:.2f} were quoted", billed, quoted));
+  }
+  if (held.phase == Phase::kCreating || held.phase == Phase::kFinding) {
+    enter(held, Phase::kStarting);
+    tell(rental(held).seat, IslandState::kBooting);
+  }
+}
+
+void Rentals::observed(Held& held, Presence presence) {
+  if (held.phase == Phase::kEnding) {
+    return;
+  }
+  held.due = now_ + (held.slot.is_rented() ? config_.poll : std::min(config_.poll, kHostPoll));
+  if (presence != Presence::kGone && presence != Presence::kIdle) {
+    return;
+  }
+  if (held.phase == Phase::kUp) {
+    if (held.suspect) {  // else its heartbeats know better
+      lose(held, std::nullopt,
+           presence == Presence::kGone ? "it was taken back" : "a node daemon has died");
+    }
+  } else if (presence == Presence::kGone) {
+    try_next(held, fault(ErrorCode::kNoCapacity, "it was taken back while it booted"));
+  } else {
+    lose(held, error_exit_code(ErrorCode::kSetup),
+         "its boot script has failed: yeto logs --stream provision");
+  }
+}
+
+void Rentals::verified(Held& held, Presence presence) {
+  const bool again = std::exchange(held.seen_gone, presence == Presence::kGone);
+  if (!held.seen_gone) {
+    held.phase = Phase::kEnding;
+    held.due = now_ + back_off(++held.tries, held.index) / 2;
+  } else if (!again && held.slot.is_rented()) {
+    held.due = now_ + config_.second_look;
+  } else {
+    record(held, {.kind = "gone"});
+    held_.erase(held_.find(held.index));
+  }
+}
+
+// --- three ends of a machine
+
+// It never worked, which is the offer's fault: the seat goes on to another.
+void Rentals::try_next(Held& held, const Error& why) {
+  cool(rental(held), why);
+  end(held, why.what);
+  tell(rental(held).seat, IslandState::kWaiting);
+}
+
+// The island has ended: FleetCore decides what follows.
+void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why) {
+  Seat& seat = seats_.at(rental(held).seat);
+  seat.wanted = false;
+  seat.lost_on = held.drain_until ? "" : rental(held).offer;
+  end(held, why);
+  out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, exit});
+}
+
+void Rentals::end(Held& held, const std::string& why) {
+  record(held, {.kind = "ending", .reason = why});
+  seats_.at(rental(held).seat).held.reset();
+  enter(held, Phase::kEnding);
+}
+
+void Rentals::cool(const Rental& one, const Error& why) {
+  Standing& standing = standings_[one.offer];
+  const bool paid = one.usd_h > 0;
+  standing.error = why;
+  standing.hopeless = why.code == ErrorCode::kPermission || why.code == ErrorCode::kCloudRule ||
+                      why.code == ErrorCode::kSetup || (why.code == ErrorCode::kNodeUnfit && !paid);
+  if (standing.hopeless ||
+      now_ < standing.cool_until) {  // seats that fail together are one failure
+    return;
+  }
+  const Nanos pause =
+      paid ? kCoolDowns[static_cast<std::size_t>(std::min(standing.failures, 2))] : kHostCoolDown;
+  standing.failures += 1;
+  standing.cool_until = now_ + pause;
+  decide(one.seat, "cool_down",
+         strf("{}: failure {}, next try in {} s", one.offer, standing.failures, pause / kSecond));
+}
+
+// --- output
+
+void Rentals::enter(Held& held, Phase phase, Nanos wait) const {
+  held.phase = phase;
+  held.since = now_;
+  held.due = now_ + wait;
+  held.tries = 0;
+}
+
+void Rentals::call(Held& held, Call::Kind kind) {
+  const Rental& one = rental(held);
+  held.busy = true;
+  out_.emplace_back(
+      Call{kind, held.index, {one.name(), held.slot, one.id.value_or(""), one.address}});
+}
+
+void Rentals::tell(int seat, IslandState state) {
+  out_.emplace_back(event::Renting{seat, seats_.at(seat).attempt, state});
+}
+
+void Rentals::record(const Held& held, JournalEntry entry) {
+  entry.who = rental(held).seat;
+  entry.attempt = rental(held).attempt;
+  entry.token = rental(held).token;
+  record(std::move(entry));
+}
+
+void Rentals::record(JournalEntry entry) {
+  entry.ts = seconds(now_);
+  ledger_.add(entry);
+  out_.emplace_back(std::move(entry));
+}
+
+void Rentals::decide(int who, std::string what, std::string reason) {
+  record({.kind = "decision", .who = who, .what = std::move(what), .reason = std::move(reason)});
+}
+
+std::optional<RentOutput> Rentals::next() {
+  if (out_.empty()) {
+    return std::nullopt;
+  }
+  std::optional<RentOutput> first(std::move(out_.front()));
+  out_.pop_front();
+  return first;
+}
+
+std::map<int, Rentals::Holder> Rentals::holders() const {
+  std::map<int, Holder> out;
+  for (const auto& [number, seat] : seats_) {
+    if (seat.held) {
+      const Held& held = held_.at(*seat.held);
+      out[number] = {seat.attempt, held.slot, held.drain_until.has_value()};
+    }
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet

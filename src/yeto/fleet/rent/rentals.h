@@ -1,0 +1,190 @@
+// SPDX-License-Identifier: Apache-2.0
+// Rentals: which offer a seat tries, when a machine is lost, how it is given back, and what the run
+// may still spend. FleetCore says that an island is to start or end; this gets and returns its
+// machines. Sans-I/O and not thread-safe.
+//
+// A machine: create (in doubt: find) → start → its nodes enrol → drain → terminate → observe until
+// gone. Beside that each cloud's list is read now and then, for what the answers have not told.
+#pragma once
+
+#include <deque>
+#include <map>
+#include <optional>
+#include <string>
+#include <variant>
+#include <vector>
+
+#include "yeto/fleet/rent/ledger.h"
+#include "yeto/fleet/rent/provider.h"
+#include "yeto/fleet/run/run_record.h"
+
+namespace yeto::fleet {
+
+struct RentConfig {
+  std::string run;  // "<name>-<run6>"
+  std::map<int, std::vector<PricedSlot>> offers;
+  std::optional<double> usd_h_max, usd_max;
+  std::optional<Nanos> time_max;
+  Nanos began = 0;        // from then on time_max and the head count
+  double head_usd_h = 0;  // of the machine that the controller is on
+  int islands_min = 1;
+  // The journal may lack machines: at the end all clouds and hosts of the offers are searched.
+  bool search = false;
+  std::map<std::string, Nanos> life_max;  // by cloud: it ends machines by itself after so long
+  std::optional<Nanos> patience = 1200 * kSecond;  // of a seat without a machine; none: no end
+  Nanos poll = 30 * kSecond;
+  Nanos suspect = 20 * kSecond;  // silence of any node
+  Nanos dead = 60 * kSecond;
+  Nanos boot = 900 * kSecond;
+  Nanos drain = 120 * kSecond;
+  Nanos teardown = 900 * kSecond;
+  // Kept back of usd_max and time_max: half for the last merge, half for delivery and teardown.
+  Nanos reserve = 600 * kSecond;
+  // What a cloud says it must say again so much later: status and lists lag.
+  Nanos second_look = 15 * kSecond;
+};
+
+struct Call {
+  enum class Kind { kCreate, kFind, kStart, kObserve, kTerminate, kAudit };
+  Kind kind = Kind::kCreate;
+  std::size_t index = 0;  // of the rental or the audit
+  Machine machine = {};   // for an audit the name is a prefix
+};
+struct Answer {
+  std::optional<Error> error = {};
+  std::vector<Machine> machines = {};  // made or found
+  Presence presence = Presence::kUnknown;
+};
+struct Heartbeat {
+  int seat = 0;
+  int attempt = 0;
+  int rank = 0;
+  std::optional<int> exit = {};  // of its learner
+  std::string unfit = {};        // what preflight has found
+};
+// To be done in this order. No create may be made unless the lines before it are durable.
+using RentOutput = std::variant<JournalEntry, Call, Event>;
+
+class Rentals {
+ public:
+  // `now`, here and below: wall nanoseconds at first, and from then on never jumping.
+  Rentals(RentConfig config, std::span<const JournalEntry> journal, Nanos now);
+  // For FleetCore, before anything of next().
+  event::Restored restored() const;
+
+  void start(int seat, int attempt);
+  void stop(int seat);
+  void close();  // of all seats, without draining; may be repeated
+  void answer(const Call& call, const Answer& answer);
+  void hear(const Heartbeat& beat);
+  void add_traffic(double usd);
+  // The calls above happen at the time of the last set_time.
+  void set_time(Nanos now);
+  void advance();
+  std::optional<RentOutput> next();
+
+  // The machine whose nodes may speak for a seat.
+  struct Holder {
+    int attempt = 0;
+    Slot slot;
+    bool drain = false;
+  };
+  std::map<int, Holder> holders() const;
+  const Ledger& ledger() const { return ledger_; }
+  double usd_h() const { return ledger_.usd_h() + config_.head_usd_h; }
+  double spent_usd() const;
+  // After close(): all is verified gone, or the time for it is over.
+  bool closed() const;
+  std::vector<std::string> left() const;
+
+ private:
+  enum class Phase { kCreating, kFinding, kStarting, kBooting, kUp, kEnding, kVerifying };
+  // A rental that is not gone.
+  struct Held {
+    std::size_t index = 0;  // in the ledger
+    Slot slot = {};
+    Phase phase = Phase::kCreating;
+    Nanos since = 0;                // in this phase
+    Nanos due = 0;                  // of the next call
+    bool busy = false;              // a call is under way
+    int tries = 0;                  // that failed in a row
+    std::vector<Nanos> heard = {};  // by rank; 0: never
+    bool suspect = false;
+    bool readdress = false;  // its nodes must be told where the relay is now
+    bool seen_gone = false;
+    std::optional<Nanos> drain_until = {};
+    std::string trouble = {};
+  };
+  struct Seat {
+    bool wanted = false;
+    int attempt = 0;  // the one that FleetCore knows
+    Nanos since = 0;
+    Nanos due = 0;
+    int tries = 0;
+    std::optional<std::size_t> held;
+    std::string lost_on;  // an offer
+  };
+  // What is known of an offer, for all seats that have it.
+  struct Standing {
+    int failures = 0;
+    Nanos cool_until = 0;
+    bool hopeless = false;
+    std::optional<Error> error;
+    std::optional<double> billed;
+  };
+  struct Audit {
+    Slot slot;
+    Nanos due = 0;
+    Nanos asked = 0;
+    bool busy = false;
+    int clean = 0;  // empty lists in a row since all is given back
+    std::string trouble = {};
+  };
+
+  void restore(std::size_t index);
+  void advance_seat(int number, Seat& seat);
+  const PricedSlot* choose(int number);
+  void rent(int number, const PricedSlot& offer);
+  void give_up(int number);
+  void advance_held(Held& held);
+  void watch(Held& held);
+  void created(Held& held, const Answer& answer);
+  void adopt(Held& held, const Machine& machine);
+  void observed(Held& held, Presence presence);
+  void verified(Held& held, Presence presence);
+  void try_next(Held& held, const Error& why);
+  void lose(Held& held, std::optional<int> exit, const std::string& why);
+  void end(Held& held, const std::string& why);
+  void cool(const Rental& rental, const Error& why);
+  void enter(Held& held, Phase phase, Nanos wait = 0) const;
+  void call(Held& held, Call::Kind kind);
+  void tell(int seat, IslandState state);
+  void record(const Held& held, JournalEntry entry);
+  void record(JournalEntry entry);
+  void decide(int who, std::string what, std::string reason);
+  const Rental& rental(const Held& held) const { return ledger_.rentals()[held.index]; }
+  double price(const PricedSlot& offer);
+
+  // rentals_audit.cc
+  void check_budget();
+  void check_limits(double more_usd_h);
+  void reach_limit(StopMode mode, const std::string& which);
+  void add_audit(const Slot& slot);
+  void advance_audits();
+  void audited(Audit& audit, const Answer& answer);
+  bool is_stray(const Audit& audit, const Machine& machine, const Answer& answer) const;
+  static bool is_clean(const Audit& audit);
+
+  const RentConfig config_;
+  Ledger ledger_;
+  Nanos now_;
+  std::map<int, Seat> seats_;
+  std::map<std::size_t, Held> held_;
+  std::map<std::string, Standing> standings_;
+  std::vector<Audit> audits_;
+  std::optional<StopMode> limit_;
+  std::optional<Nanos> closing_since_;
+  std::deque<RentOutput> out_;
+};
+
+}  // namespace yeto::fleet

@@ -1,0 +1,173 @@
+// SPDX-License-Identifier: Apache-2.0
+// The part of Rentals that looks at the run as a whole: its limits, and machines that no answer has
+// told of.
+#include <algorithm>
+
+#include "yeto/base/format.h"
+#include "yeto/fleet/rent/rentals.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr int kPollsPerAudit = 4;
+
+}  // namespace
+
+double Rentals::spent_usd() const {
+  return ledger_.spent_usd(now_) + usd_of(config_.head_usd_h, now_ - config_.began);
+}
+
+void Rentals::add_traffic(double usd) {
+  record({.kind = "traffic", .usd = ledger_.traffic_usd() + usd});
+}
+
+// Only prices above their quotes can break it.
+void Rentals::check_budget() {
+  double kept = config_.head_usd_h;
+  int islands = 0;
+  Held* dearest = nullptr;
+  for (const auto& [number, seat] : seats_) {
+    if (seat.held) {
+      Held& held = held_.at(*seat.held);
+      kept += rental(held).usd_h;
+      islands += 1;
+      dearest = dearest == nullptr || rental(held).usd_h > rental(*dearest).usd_h ? &held : dearest;
+    }
+  }
+  if (dearest == nullptr || limit_ || kept <= config_.usd_h_max.value_or(kept) + 1e-9) {
+    return;
+  }
+  const std::string why =
+      strf("{:.2f} $/h are billed, --budget is {:.2f}", kept, *config_.usd_h_max);
+  if (islands > config_.islands_min) {
+    lose(*dearest, std::nullopt, why);
+  } else {
+    reach_limit(StopMode::kFinish, why);
+  }
+}
+
+void Rentals::check_limits(double more_usd_h) {
+  for (const StopMode mode : {StopMode::kFinish, StopMode::kNow}) {
+    const int part = mode == StopMode::kNow ? 2 : 1;
+    if (config_.usd_max &&
+        spent_usd() + usd_of(usd_h() + more_usd_h, config_.reserve / part) >= *config_.usd_max) {
+      reach_limit(mode, strf("--max-cost {:g} is reached", *config_.usd_max));
+    }
+    if (config_.time_max &&
+        now_ - config_.began + std::min(config_.reserve, *config_.time_max / 4) / part >=
+            *config_.time_max) {
+      reach_limit(mode, strf("--max-hours {:g} is reached", seconds(*config_.time_max) / 3600));
+    }
+  }
+}
+
+void Rentals::reach_limit(StopMode mode, const std::string& which) {
+  if (limit_ == mode || limit_ == StopMode::kNow) {
+    return;
+  }
+  limit_ = mode;
+  out_.emplace_back(event::Stop{mode, which});
+  for (const auto& [number, seat] : seats_) {
+    if (mode == StopMode::kNow) {  // also where the run is ending already, but slowly
+      stop(number);
+    }
+  }
+}
+
+void Rentals::add_audit(const Slot& slot) {
+  if (std::ranges::none_of(audits_, [&](const Audit& audit) {
+        return audit.slot.cloud == slot.cloud && audit.slot.hosts == slot.hosts;
+      })) {
+    audits_.push_back({slot, now_ + (config_.search ? 0 : config_.poll)});
+  }
+}
+
+bool Rentals::is_clean(const Audit& audit) {
+  return audit.clean >= (audit.slot.is_rented() ? 2 : 1);
+}
+
+void Rentals::advance_audits() {
+  for (std::size_t index = 0; index < audits_.size(); ++index) {
+    Audit& audit = audits_[index];
+    const Nanos soon = audit.asked + (audit.slot.is_rented() ? config_.second_look : kSecond);
+    if (!audit.busy && !is_clean(audit) && now_ >= (closing_since_ ? soon : audit.due)) {
+      audit.busy = true;
+      audit.asked = now_;
+      out_.emplace_back(Call{Call::Kind::kAudit, index, {config_.run + "-", audit.slot}});
+    }
+  }
+}
+
+void Rentals::audited(Audit& audit, const Answer& answer) {
+  audit.busy = false;
+  audit.due = now_ + (answer.error ? 1 : kPollsPerAudit) * config_.poll;
+  audit.trouble = answer.error ? answer.error->what : "";
+  bool empty = !answer.error;
+  for (const Machine& machine : answer.machines) {
+    const std::optional<MachineName> name = MachineName::parse(machine.name);
+    if (!name || name->run != config_.run || !seats_.contains(name->seat)) {
+      continue;
+    }
+    empty = false;
+    if (!is_stray(audit, machine, answer)) {
+      continue;
+    }
+    const auto namesake = std::ranges::find(ledger_.rentals(), machine.name, &Rental::token);
+    const std::size_t index = ledger_.rentals().size();
+    record(
+        {.kind = "stray",
+         .who = name->seat,
+         .attempt = name->attempt,
+         .token = strf("{}#{}", machine.name, index),
+         .what = audit.slot.text(),
+         .reason = machine.id,
+         .usd = machine.usd_h.value_or(namesake == ledger_.rentals().end() ? 0 : namesake->usd_h)});
+    held_[index] = Held{index, audit.slot, Phase::kEnding};
+  }
+  const bool in_use = std::ranges::any_of(held_, [&](const auto& entry) {
+    return entry.second.slot.cloud == audit.slot.cloud &&
+           entry.second.slot.hosts == audit.slot.hosts;
+  });
+  audit.clean = empty && closing_since_ && !in_use ? audit.clean + 1 : 0;
+}
+
+bool Rentals::is_stray(const Audit& audit, const Machine& machine, const Answer& answer) const {
+  return std::ranges::none_of(ledger_.rentals(), [&](const Rental& one) {
+    if (one.name() != machine.name || one.gone.value_or(audit.asked) < audit.asked) {
+      return false;
+    }
+    // Ids of a list need not be written as those of a create: it is a double only beside ours.
+    return one.id == machine.id || std::ranges::none_of(answer.machines, [&](const Machine& other) {
+             return other.id == one.id;
+           });
+  });
+}
+
+bool Rentals::closed() const {
+  return closing_since_ && out_.empty() &&
+         (now_ - *closing_since_ >= config_.teardown ||
+          (held_.empty() && std::ranges::all_of(audits_, is_clean)));
+}
+
+std::vector<std::string> Rentals::left() const {
+  const auto because = [](const std::string& trouble) {
+    return trouble.empty() ? "" : strf(" ({})", trouble);
+  };
+  std::vector<std::string> out;
+  for (std::size_t index = 0; index < ledger_.rentals().size(); ++index) {
+    if (const Rental& one = ledger_.rentals()[index]; !one.gone) {
+      out.push_back(strf("{} on {}, id {}{}", one.name(), one.offer, one.id.value_or("unknown"),
+                         because(held_.contains(index) ? held_.at(index).trouble : "")));
+    }
+  }
+  for (const Audit& audit : audits_) {
+    if (!is_clean(audit)) {
+      out.push_back(strf("anything called {}-* on {}{}", config_.run,
+                         audit.slot.is_rented() ? audit.slot.cloud : audit.slot.text(),
+                         because(audit.trouble)));
+    }
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet

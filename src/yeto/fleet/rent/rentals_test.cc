@@ -1,0 +1,350 @@
+// SPDX-License-Identifier: Apache-2.0
+// Goal: no machine and no dollar is lost, whatever clouds do and whenever the controller dies.
+// Method: FleetWorld; first one failure at a time, then all of them by chance.
+#include <cstdlib>
+
+#include "yeto/base/sanitizers_testing.h"
+#include "yeto/fleet/rent/world_testing.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr std::int64_t kEndless = 1'000'000'000;
+constexpr IslandState kRunning = IslandState::kRunning;
+
+TEST(Rentals, V2NamesSayRunSeatAndAttempt) {
+  EXPECT_EQ(MachineName::parse("my-a-run-abcdef-l12-a3")->seat, 12);
+  EXPECT_EQ(MachineName::parse("x-abcdef-head-a0")->seat, kHeadSeat);
+  for (const char* foreign : {"", "-a", "--a1", "web-app", "x-l1-a", "x-l01-a1", "x-db-a1"}) {
+    EXPECT_FALSE(MachineName::parse(foreign)) << foreign;
+  }
+}
+
+TEST(Rentals, FB10DollarsAreThoseBilledWithinAMinuteOfEachMachine) {
+  FleetWorld w(3);
+  w.config.head_usd_h = 0.4;
+  w.step();
+  w.rentals->add_traffic(2);
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.cloud.machines.size(), 3U);
+  const double truth = w.cloud.billed_usd(w.now) + usd_of(0.4, w.now - w.kBegin) + 2;
+  EXPECT_NEAR(w.rentals->spent_usd(), truth, usd_of(30, 60 * kSecond));
+  const Rental& first = w.rentals->ledger().rentals().front();
+  EXPECT_GT(first.working_usd(w.now), first.usd(w.now) / 2);
+  EXPECT_LT(first.working_usd(w.now), first.usd(w.now));
+}
+
+TEST(Rentals, FB01FB02K1OneSilentNodeRecoversTheWholeIsland) {
+  FleetWorld w(2, 1, 3);
+  ASSERT_TRUE(w.reach(0, kRunning) && w.reach(1, kRunning));
+  w.machine(0).dead_nodes = {1};
+  EXPECT_TRUE(w.until([&] { return w.lines("suspect") == 1; }, 25 * kSecond));
+  EXPECT_TRUE(w.until([&] { return w.lines("relaunch") == 1; }, 40 * kSecond));
+  EXPECT_EQ(w.state(1), kRunning);
+  EXPECT_TRUE(w.reach(0, kRunning));
+  EXPECT_EQ(w.finish(), 0);
+}
+
+TEST(Rentals, FB03K2PreemptedInSetupIsNoSetupFailure) {
+  FleetWorld w(1);
+  for (const char* cloud : {"aws", "gcp", "aws"}) {
+    ASSERT_TRUE(w.reach(0, IslandState::kBooting) && w.reach(0, IslandState::kSetup));
+    EXPECT_EQ(w.machine(0).machine.slot.cloud, cloud);
+    w.machine(0).ended = w.now;
+  }
+  EXPECT_EQ(w.finish(), 0);
+}
+
+TEST(Rentals, FB04K2SetupThatFailsOnTwoMachinesEndsTheRun) {
+  FleetWorld w(1);
+  w.setup_exit = 1;
+  EXPECT_EQ(w.finish(), 11);
+  EXPECT_EQ(w.cloud.machines.size(), 2U);
+}
+
+TEST(Rentals, FB05V1ACreateThatTimesOutIsFoundAndAdopted) {
+  FleetWorld w(1);
+  w.cloud.faults = {.fails_after = 1, .list_lag = 25 * kSecond};
+  w.until([&] { return w.cloud.alive() == 1; });
+  w.cloud.faults.fails_after = 0;
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.cloud.machines.size(), 1U);
+}
+
+TEST(Rentals, V3ADoubleIsEndedAndPaidWhileTheIslandGoesOn) {
+  FleetWorld w(1);
+  w.cloud.faults.doubles = 1;
+  w.pass(200 * kSecond);
+  EXPECT_EQ(w.cloud.alive(), 1);
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.lines("rent"), 1);
+  EXPECT_GE(w.rentals->spent_usd(), w.cloud.billed_usd(w.now));
+}
+
+TEST(Rentals, FB07V5SoldOutOffersCoolDownAndTheRunEndsWithTheirReasons) {
+  FleetWorld w(1);
+  w.cloud.faults.empty = {"aws", "gcp"};
+  EXPECT_EQ(w.finish(), 10);
+  EXPECT_EQ(w.lines("rent"), 4) << "each at once and after five minutes";
+  EXPECT_NE(w.core->view().error.find("gcp:1x8xh100: E_NO_CAPACITY"), std::string::npos);
+  EXPECT_EQ(w.rentals->spent_usd(), 0);
+}
+
+TEST(Rentals, FB07RetryUntilUpOutlastsIt) {
+  FleetWorld w(1);
+  w.config.patience.reset();
+  w.cloud.faults.empty = {"aws", "gcp"};
+  w.pass(20'000 * kSecond);
+  w.cloud.faults.empty = {"aws"};
+  EXPECT_EQ(w.finish(), 0);
+}
+
+TEST(Rentals, FB07FB17MachinesThatNeverBootOrAreUnfitAreGivenBack) {
+  for (const auto& [faults, exit] :
+       {std::pair(CloudFaults{.never_boots = 1}, 10), {{.unfit = 1}, 11}}) {
+    FleetWorld w(1);
+    w.cloud.faults = faults;
+    EXPECT_EQ(w.finish(), exit);
+  }
+}
+
+TEST(Rentals, K3OneFailedSlotEndsARunOnlyBelowTheStartQuorum) {
+  for (const int quorum : {2, 3}) {
+    FleetWorld w(3);
+    w.core_config.start_quorum = quorum;
+    w.config.offers[2].pop_back();
+    w.cloud.faults.empty = {"aws"};
+    EXPECT_EQ(w.finish(), quorum == 2 ? 0 : 10);
+  }
+}
+
+TEST(Rentals, K6K11TooFewIslandsFailARunAndWhatIsTrainedIsDelivered) {
+  FleetWorld w(2);
+  w.core_config.islands_min = 2;
+  w.steps_wanted = kEndless;
+  ASSERT_TRUE(w.reach(0, kRunning));
+  w.cloud.faults.empty = {"aws", "gcp"};
+  w.machine(0).ended = w.now;
+  EXPECT_EQ(w.finish(), 4);
+  EXPECT_EQ(w.core->view().artifact, "out");
+}
+
+TEST(Rentals, K4NoSubstituteIsTakenAboveTheBudget) {
+  FleetWorld w(2);
+  w.config.usd_h_max = 21;
+  w.cloud.faults.empty = {"aws"};
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.cloud.machines.size(), 1U);
+}
+
+TEST(Rentals, FB09BilledPricesAboveTheBudgetCostAnIslandOrTheRun) {
+  for (const int islands_min : {1, 2}) {
+    FleetWorld w(2);
+    w.config.usd_h_max = 21;
+    w.config.islands_min = islands_min;
+    w.cloud.faults.price_factor = 1.5;
+    w.pass(60 * kSecond);
+    EXPECT_EQ(w.lines("price"), 2);
+    EXPECT_LE(w.rentals->usd_h(), 21);
+    EXPECT_EQ(w.finish(), islands_min == 1 ? 0 : kExitLimit);
+  }
+}
+
+TEST(Rentals, K8LimitsEndARunWithItsResultBeforeTheyAreReached) {
+  for (const bool by_cost : {true, false}) {
+    FleetWorld w(2);
+    w.steps_wanted = kEndless;
+    w.config.usd_max = by_cost ? 40 : 1000;
+    w.config.time_max = (by_cost ? 20'000 : 7200) * kSecond;
+    w.pass(3000 * kSecond);
+    w.kill_controller();  // FB-14: the next counts on
+    EXPECT_EQ(w.finish(), kExitLimit);
+    EXPECT_EQ(w.core->view().artifact, "out");
+    EXPECT_NEAR(w.cloud.billed_usd(w.now), 38, 2);
+    EXPECT_LE(w.now - w.kBegin, 7200 * kSecond);
+  }
+}
+
+TEST(Rentals, K10AfterNoRelaunchIslandsGoOnAndNoneIsReplaced) {
+  FleetWorld w(2);
+  ASSERT_TRUE(w.reach(0, kRunning) && w.reach(1, kRunning));
+  w.request = event::Stop{StopMode::kNoRelaunch};
+  w.machine(0).ended = w.now;
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.core->view().state, RunState::kSucceeded);
+  EXPECT_EQ(w.cloud.machines.size(), 2U);
+}
+
+TEST(Rentals, FB11AControllerThatWasDeadOrStoodStillKeepsItsIslands) {
+  FleetWorld w(2);
+  w.steps_wanted = 1000;
+  ASSERT_TRUE(w.reach(0, kRunning) && w.reach(1, kRunning));
+  w.rentals->set_time(w.now += 600 * kSecond);
+  w.rentals->advance();
+  w.step();
+  w.kill_controller();
+  w.away_until = w.now + 600 * kSecond;
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.cloud.machines.size(), 2U);
+}
+
+TEST(Rentals, FB15AnIslandMovesBeforeItsCloudEndsIt) {
+  FleetWorld w(1);
+  w.config.life_max["aws"] = 1000 * kSecond;
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_GE(w.lines("hand_over"), 1);
+  EXPECT_EQ(w.cloud.machines[0].exit, 81);
+  EXPECT_LT(*w.cloud.machines[0].ended - w.cloud.machines[0].made, 1000 * kSecond);
+}
+
+TEST(Rentals, FB20FB24V4WhatCannotBeEndedIsNamedAndEndedLater) {
+  for (const CloudFaults& faults :
+       {CloudFaults{.ignores_terminate = 1}, CloudFaults{.locked_out = true}}) {
+    FleetWorld w(1);
+    ASSERT_TRUE(w.reach(0, kRunning));
+    w.cloud.faults = faults;
+    ASSERT_EQ(w.finish(), 5);
+    EXPECT_EQ(w.core->view().artifact, "out");
+    EXPECT_NE(w.rentals->left().front().find("id i-0"), std::string::npos);
+    w.cloud.faults = {};
+    w.kill_controller();
+    EXPECT_EQ(w.finish(), 0);
+  }
+}
+
+TEST(Rentals, FB21WithoutAJournalMachinesAreFoundByTheirNames) {
+  FleetWorld w(2);
+  ASSERT_TRUE(w.reach(0, kRunning));
+  w.kill_controller();
+  w.journal.clear();
+  w.config.search = true;
+  w.request = event::Down{};
+  EXPECT_TRUE(w.until([&] { return w.over(); }));
+  EXPECT_EQ(w.cloud.alive(), 0);
+}
+
+// A short run with a sold-out cloud and a lost machine. `each` is called before every step.
+int eventful_run(FleetWorld& w, const std::function<void()>& each) {
+  w.steps_wanted = 100;
+  w.cloud.faults.empty = {"aws"};
+  bool lost = false;
+  w.until([&] {
+    each();
+    if (w.steps > 10 && !std::exchange(lost, true) && !w.machine(0).ended) {
+      w.machine(0).ended = w.now;
+    }
+    return w.over();
+  });
+  return w.finish();
+}
+
+TEST(FleetSim, ControllerKilledAtEveryActionComesToTheSameEnd) {
+  FleetWorld whole(2);
+  ASSERT_EQ(eventful_run(whole, [] {}), 0);
+  for (int action = 0; action < whole.actions; ++action) {
+    SCOPED_TRACE(action);
+    FleetWorld w(2);
+    w.kill_at_action = action;
+    EXPECT_EQ(eventful_run(w, [] {}), 0);
+    EXPECT_EQ(w.lives, 1);
+  }
+}
+
+TEST(FleetSim, FB06K10K12StopAndDownWorkAtEveryMoment) {
+  for (const Event& request :
+       {Event(event::Down{}), Event(event::Stop{}), Event(event::Stop{StopMode::kNow})}) {
+    for (Nanos at = 0; at < 500 * kSecond; at += FleetWorld::kStep) {
+      SCOPED_TRACE(at);
+      FleetWorld w(2);
+      std::optional<std::ptrdiff_t> rented;
+      const int exit = eventful_run(w, [&] {
+        if (w.now == w.kBegin + at) {
+          w.request = request;
+          rented = w.lines("rent");
+        }
+      });
+      EXPECT_TRUE(exit == 0 || exit == -1) << exit;
+      EXPECT_EQ(w.lines("rent"), rented.value_or(w.lines("rent")));
+      EXPECT_LE(w.now - w.kBegin, at + 150 * kSecond);
+    }
+  }
+}
+
+void mishaps(FleetWorld& w, Rng& rng, double rate) {
+  for (FakeMachine& one : w.cloud.machines) {
+    if (one.ended || rng.uniform() >= rate) {
+      continue;
+    }
+    if (const std::uint64_t kind = rng.below(4); kind == 0) {
+      one.ended = w.now;
+    } else if (kind == 1) {
+      one.dead_nodes.insert(one.machine.slot.nodes - 1);
+    } else {
+      one.exit = kind == 2 ? 81 : 1;
+    }
+  }
+  if (rng.uniform() < rate) {
+    w.kill_at_action = w.actions + static_cast<int>(rng.below(5));
+    w.away_until = w.now + static_cast<Nanos>(rng.below(60)) * kSecond;
+  }
+  if (!w.request && rng.uniform() < rate / 8) {
+    w.request =
+        rng.below(4) == 0 ? Event(event::Down{}) : event::Stop{static_cast<StopMode>(rng.below(3))};
+  }
+  if (rng.uniform() < rate / 16) {
+    w.cloud.faults.locked_out = !w.cloud.faults.locked_out;
+  }
+}
+
+int random_world(std::uint64_t seed, bool print) {
+  SCOPED_TRACE(strf("YETO_FLEET_SEED={}", seed));
+  Rng rng(seed);
+  const auto some = [&](double most) { return rng.below(2) == 0 ? 0 : most * rng.uniform(); };
+  const int islands = 1 + static_cast<int>(rng.below(5));
+  FleetWorld w(islands, seed, 1 + static_cast<int>(rng.below(3)));
+  w.cloud.faults = {some(0.2),
+                    some(0.2),
+                    some(0.2),
+                    some(0.5),
+                    some(0.3),
+                    some(0.2),
+                    some(0.2),
+                    some(0.4),
+                    some(0.3),
+                    1 + some(0.5),
+                    from_seconds(some(30))};
+  w.slow_calls = some(0.6);
+  w.config.usd_h_max = 10 * islands + 30 * rng.uniform();
+  w.config.usd_max = 5 + 60 * rng.uniform();
+  const double rate = some(0.01);
+  w.until([&] {
+    mishaps(w, rng, rate);
+    return w.over();
+  });
+  const int exit = w.finish();
+  for (const JournalEntry& e : print ? w.journal : std::vector<JournalEntry>()) {
+    std::puts(
+        strf("{:.0f} {} {} {} {} {}", e.ts, e.who, e.kind, e.token, e.what, e.reason).c_str());
+  }
+  return exit;
+}
+
+TEST(FleetSim, RandomWorldsLoseNoMachineAndNoDollar) {
+  if (const char* seed = std::getenv("YETO_FLEET_SEED")) {
+    random_world(std::strtoull(seed, nullptr, 10), true);
+    return;
+  }
+  std::map<int, int> ends;
+  const int seeds = kSanitized ? 500 : 10'000;
+  for (int seed = 1; seed <= seeds && !HasFailure(); ++seed) {
+    ends[random_world(static_cast<std::uint64_t>(seed), false)] += 1;
+  }
+  EXPECT_GT(ends[0], seeds / 2);
+  EXPECT_LT(ends[5], seeds / 10);
+  for (const int exit : {-1, 4, 5, 8}) {
+    EXPECT_GT(ends[exit], 0) << "no world ends with " << exit;
+  }
+}
+
+}  // namespace
+}  // namespace yeto::fleet

@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: Apache-2.0
+// The controller's port to all that is beyond its own machine: islands on nodes, what they cost,
+// and the control store. Implemented in fleet/control. All calls come from the controller's thread;
+// only take_run waits for a network.
+#pragma once
+
+#include <functional>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "yeto/fleet/run/core.h"
+#include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/run/run_record.h"
+
+namespace yeto::fleet {
+
+using Feed = std::function<void(const Event&)>;
+
+class Machines {
+ public:
+  virtual ~Machines() = default;
+  // Fences controllers on other machines, and brings what they wrote into the run's folder.
+  virtual Status take_run() = 0;
+  // Goes on from what the journal has so far. The journal outlives all later calls.
+  virtual Result<event::Restored> open(Journal& journal, std::span<const JournalEntry> entries) = 0;
+  virtual void start(int seat, int attempt) = 0;
+  virtual void stop(int seat) = 0;
+  // Does what is due. `feed` may call start and stop.
+  virtual void step(const Feed& feed) = 0;
+  // Adds offers and dollars.
+  virtual void describe(StoredState& state) const = 0;
+  virtual bool fenced() const = 0;
+  // Gives everything back. True once that is verified, or has been tried for long enough.
+  virtual bool close() = 0;
+  // What is not verified to be gone, in words.
+  virtual std::vector<std::string> left() const = 0;
+};
+
+}  // namespace yeto::fleet

@@ -1,0 +1,23 @@
+// SPDX-License-Identifier: Apache-2.0
+// hosts.yaml: machines of one's own, for ssh slots that name none. Pure functions.
+//   - {host: me@box1, gpu: 8xh100, pool: lab}
+#pragma once
+
+#include "yeto/fleet/spec/gpu.h"
+
+namespace yeto::fleet {
+
+struct KnownHost {
+  Slot slot;  // of one node
+  std::string pool;
+};
+
+// kConfig with the line.
+Result<std::vector<KnownHost>> parse_hosts(const std::string& text, const std::string& file);
+
+// Whether the slot leaves its hosts to that file.
+bool takes_any_host(const Slot& slot);
+// The slot on each group of hosts that fits it, in their order; no host is in two.
+std::vector<Slot> on_hosts(const Slot& slot, const std::vector<KnownHost>& hosts);
+
+}  // namespace yeto::fleet

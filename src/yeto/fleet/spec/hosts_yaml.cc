@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <yaml-cpp/yaml.h>
+
+#include <utility>
+
+#include "yeto/base/format.h"
+#include "yeto/fleet/spec/hosts.h"
+
+namespace yeto::fleet {
+
+Result<std::vector<KnownHost>> parse_hosts(const std::string& text, const std::string& file) {
+  const auto wrong = [&](const std::string& what, const YAML::Mark& at) {
+    return fail(ErrorCode::kConfig, what, strf("{}:{}", file, at.line + 1),
+                "write lines like: - {host: me@box1, gpu: 8xh100, pool: lab}");
+  };
+  std::vector<KnownHost> out;
+  try {
+    const YAML::Node all = YAML::Load(text);
+    if (!all.IsSequence() && !all.IsNull()) {
+      return wrong("a list of hosts is expected", all.Mark());
+    }
+    for (const YAML::Node& one : all) {
+      if (!one.IsMap() || !one["host"] || !one["gpu"] || one.size() != (one["pool"] ? 3 : 2)) {
+        return wrong("a host has host, gpu and perhaps pool", one.Mark());
+      }
+      const FleetParse parsed =
+          parse_fleet(strf("ssh:1x{}@{}", one["gpu"].Scalar(), one["host"].Scalar()));
+      if (!parsed.errors.empty()) {
+        return wrong(parsed.errors.front().what, one.Mark());
+      }
+      out.push_back({parsed.fleet.slots.front(), one["pool"] ? one["pool"].Scalar() : ""});
+    }
+  } catch (const YAML::Exception& problem) {
+    return wrong(problem.msg, problem.mark);
+  }
+  return out;
+}
+
+bool takes_any_host(const Slot& slot) {
+  return slot.cloud == "ssh" && (slot.hosts.empty() || slot.hosts.front().starts_with("pool/"));
+}
+
+std::vector<Slot> on_hosts(const Slot& slot, const std::vector<KnownHost>& hosts) {
+  std::vector<Slot> out;
+  std::vector<std::string> group;
+  for (const KnownHost& host : hosts) {
+    const bool fits =
+        slot.gpu.empty() || (host.slot.gpu == slot.gpu && host.slot.count >= slot.count);
+    if (fits && (slot.hosts.empty() || slot.hosts.front() == "pool/" + host.pool)) {
+      group.push_back(host.slot.hosts.front());
+    }
+    if (std::ssize(group) == slot.nodes) {
+      out.push_back(slot.gpu.empty() ? host.slot : slot);
+      out.back().options = slot.options;
+      out.back().hosts = std::exchange(group, {});
+    }
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet
