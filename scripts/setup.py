@@ -243,6 +243,21 @@ def python_packages(stamp: str, requirements: list[str], say: Reporter) -> None:
     write_stamp(stamp, digest)
 
 
+def launcher_packages(say: Reporter) -> None:
+    """SkyPilot, which does not fit beside the training packages, where the bridge looks for it."""
+    home, requirements = VENV / "launcher", extras(["launcher"])
+    digest = digest_of([*requirements, str(ROOT)])
+    if stamp_fits("launcher", digest):
+        say.ready("Python packages (launcher)")
+        return
+    say.doing(f"installing Python packages (launcher): {' '.join(requirements)}")
+    run([sys.executable, "-m", "venv", str(home)], "making the launcher's environment")
+    run([str(home / "bin" / "python"), *PIP[1:], "install", *requirements], "pip install")
+    (packages,) = home.glob("lib/python*/site-packages")
+    (packages / "yeto.pth").write_text(f"{ROOT / 'python'}\n")
+    write_stamp("launcher", digest)
+
+
 # --- yeto itself --------------------------------------------------------------------------------
 
 
@@ -321,7 +336,8 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
     if profile == "lint":
         python_packages("lint", extras(["dev"]), say)
     elif profile in ("test", "check-all"):
-        python_packages("test", extras(["object-store", "test", "dev"]), say)
+        python_packages("test", extras(["object-store", "modal", "test", "dev"]), say)
+        launcher_packages(say)
     if profile != "lint" and build_yeto:
         install_yeto(profile != "run", say)
 

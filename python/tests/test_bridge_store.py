@@ -14,53 +14,15 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
+from bridge_fixtures import SOURCES, Bridge
 from s3_server import S3, clean_environment, s3
 
 from yeto.bridge import rpc
 from yeto.errors import YetoError
 
 __all__ = ["s3"]  # a fixture
-
-SOURCES = Path(__file__).resolve().parent.parent
-
-
-class Bridge:
-    """A child process as the native program starts it."""
-
-    def __init__(self, environment: dict[str, str]) -> None:
-        self.child = subprocess.Popen(
-            [sys.executable, "-m", "yeto.bridge", "store"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            env=environment,
-            cwd=SOURCES,
-        )
-        self.number = 0
-
-    def raw(self, line: bytes) -> dict[str, Any]:
-        assert self.child.stdin and self.child.stdout
-        self.child.stdin.write(line + b"\n")
-        self.child.stdin.flush()
-        return json.loads(self.child.stdout.readline())
-
-    def call(self, method: str, **params: Any) -> dict[str, Any]:
-        self.number += 1
-        request = {"jsonrpc": "2.0", "id": self.number, "method": method, "params": params}
-        reply = self.raw(json.dumps(request).encode())
-        assert reply["id"] == self.number
-        if "error" in reply:
-            data = reply["error"]["data"]
-            raise YetoError(data["error"], reply["error"]["message"], data["where"], data["hint"])
-        return reply["result"]
-
-    def close(self) -> None:
-        assert self.child.stdin and self.child.stdout
-        self.child.stdin.close()
-        assert self.child.wait(timeout=30) == 0
-        self.child.stdout.close()
 
 
 @pytest.fixture(params=["s3", "file", "memory"])

@@ -2,12 +2,23 @@
 """`python -m yeto.bridge NAME`: serves one kind of SDK on stdin and stdout until stdin ends."""
 
 import importlib
+import os
 import sys
+from pathlib import Path
 
 from yeto.bridge.rpc import serve
 
 # Imported only when asked for: each needs SDKs that the others do not.
-PARTS = {"chat": "yeto.bridge.chat", "hub": "yeto.bridge.hub", "store": "yeto.bridge.store"}
+PARTS = {
+    "chat": "yeto.bridge.chat",
+    "hub": "yeto.bridge.hub",
+    "modal": "yeto.bridge.modal",
+    "sky": "yeto.bridge.sky.methods",
+    "store": "yeto.bridge.store",
+}
+# SkyPilot and the training packages need different versions of click. So it may have an environment
+# of its own inside this one.
+LAUNCHER = Path(sys.prefix, "launcher", "bin", "python")
 
 
 def main(arguments: list[str]) -> int:
@@ -15,6 +26,8 @@ def main(arguments: list[str]) -> int:
         names = ", ".join(sorted(PARTS))
         sys.stderr.write(f"usage: python -m yeto.bridge NAME, one of: {names}\n")
         return 64
+    if arguments == ["sky"] and LAUNCHER.exists():
+        os.execv(LAUNCHER, [str(LAUNCHER), "-P", "-m", "yeto.bridge", "sky"])
     serve(lambda: importlib.import_module(PARTS[arguments[0]]).METHODS)
     return 0
 

@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A home with a small catalogue of SkyPilot, and an AWS on loopback; nothing else is reachable."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from moto.server import DomainDispatcherApplication, create_backend_app
+from werkzeug import Request, Response
+
+from yeto.bridge.__main__ import LAUNCHER
+
+PYTHON = str(LAUNCHER) if LAUNCHER.exists() else sys.executable
+SOURCES = Path(__file__).resolve().parent.parent
+SECRET = "seeded-secret-5d1c"
+# Region, zone, instance type and card; each costs 2 $/h, or 1 as spot.
+ROWS = {
+    "aws": ("us-east-1", "use1-az6", "g5.xlarge", "A10G"),
+    "gcp": ("us-central1", "us-central1-a", "a2-highgpu-1g", "A100"),
+    "azure": ("eastus", "", "Standard_NC4as_T4_v3", "T4"),
+    "lambda": ("us-east-1", "", "gpu_1x_a10", "A10"),
+    "nebius": ("eu-north1", "", "gpu-h100-sxm_1gpu-16vcpu-200gb", "H100"),
+    "runpod": ("US", "US-CA-1", "1x_L4_SECURE", "L4"),
+    "verda": ("FIN-03", "", "1H100.80S.30V", "H100"),
+}
+IMAGES = {
+    "aws": ("ami-12c6146b", ["gpu-ubuntu-cuda13", "cpu-ubuntu"]),
+    "gcp": ("projects/p/global/images/i", ["gpu-ubuntu-2204-cuda13"]),
+    "azure": ("/CommunityGalleries/g/Images/i", ["gpu-ubuntu-v2"]),
+}
+
+
+def catalogue() -> dict[str, list[str]]:
+    """Files that have no checksum beside them are never fetched again."""
+    files = {
+        "common/accelerators.csv": ["AcceleratorName,Clouds", "A10G,['AWS']"],
+        "common/metadata.csv": ["GPU,MemoryGB,Manufacturer", "A10G,24,NVIDIA"],
+        "aws/instance_quota_mapping.csv": [
+            "InstanceType,OnDemandInstanceCode,SpotInstanceCode",
+            "g5.xlarge,L-DEMAND,L-SPOT",
+        ],
+    }
+    head = "InstanceType,AcceleratorName,AcceleratorCount,GpuInfo,vCPUs,MemoryGiB,Price,SpotPrice"
+    for cloud, (region, zone, kind, card) in ROWS.items():
+        rows = [f"{kind},{card},1,{card},4,16,2,1"]
+        if cloud == "gcp":
+            rows = [f"{kind},,,,12,85,0.5,0.25", f",{card},1,{card},,,1.5,0.75"]
+        if cloud == "aws":
+            rows.append("m6i.large,,,,2,8,0.1,")
+        files[f"{cloud}/vms.csv"] = [
+            f"{head},Generation,Arch,Region" + (zone and ",AvailabilityZone"),
+            *(f"{row},V2,x86_64,{region}" + (zone and f",{zone}") for row in rows),
+        ]
+    for cloud, (image, tags) in IMAGES.items():
+        rows = [f"skypilot:custom-{tag},{ROWS[cloud][0]},{image}" for tag in tags]
+        files[f"{cloud}/images.csv"] = ["Tag,Region,ImageId", *rows]
+    return files
+
+
+def make_home(home: Path, aws_url: str) -> dict[str, str]:
+    """Fills the folder and gives the environment of a process that lives there."""
+    files = {f".yeto/sky/.sky/catalogs/v8/{name}": rows for name, rows in catalogue().items()}
+    files[".aws/credentials"] = [
+        "[default]", "aws_access_key_id=key", f"aws_secret_access_key={SECRET}",
+    ]  # fmt: skip
+    files[".lambda_cloud/lambda_keys"] = [f"api_key = {SECRET}"]
+    files[".runpod/config.toml"] = ["[default]", f'api_key = "{SECRET}"']
+    nebius = {"region_configs": {"eu-north1": {"project_id": "project-1"}}}
+    aws = {"ssh_proxy_command": "false"}  # the addresses that moto makes up belong to somebody
+    config = {"allowed_clouds": list(ROWS), "nebius": nebius, "aws": aws}
+    files[".sky/config.yaml"] = [json.dumps(config)]
+    for name, lines in files.items():
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
+        (home / name).write_text("\n".join(lines) + "\n")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    return {
+        "HOME": str(home),
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(SOURCES),
+        "YETO_SKY_PORT": str(port),
+        "AWS_ENDPOINT_URL": aws_url,
+        "AWS_DEFAULT_REGION": "us-east-1",
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "VERDA_BASE_URL": f"{aws_url}/verda",
+        "VERDA_CLIENT_ID": "client",
+        "VERDA_CLIENT_SECRET": SECRET,
+        "https_proxy": "http://127.0.0.1:1",
+    }
+
+
+def with_sdk(environment: dict[str, str], code: str) -> Any:
+    """Runs code where SkyPilot is installed; gives what it has put into `result`."""
+    text = f"import json, yeto.bridge.sky, sky\nresult = None\n{code}\nprint(json.dumps(result))"
+    output = subprocess.check_output([PYTHON, "-c", text], env=environment, timeout=120)
+    return json.loads(output.splitlines()[-1])
+
+
+class Clouds:
+    """moto, and before it what moto lacks: quotas of EC2, scores, refusals, and a list of Verda."""
+
+    def __init__(self) -> None:
+        self.moto = DomainDispatcherApplication(create_backend_app)
+        self.refusals: dict[str, str] = {}  # by action
+        self.verda: list[dict[str, str]] = []
+
+    def _answer(self, request: Request, body: bytes) -> Any:
+        action = request.form.get("Action", "")
+        if request.path == "/verda/oauth2/token":
+            token = dict.fromkeys(["access_token", "refresh_token", "scope", "token_type"], "t")
+            return Response(json.dumps(token | {"expires_in": 3600}))
+        if request.path == "/verda/instances":
+            if request.method == "PUT":
+                self.verda = [one for one in self.verda if one["id"] not in json.loads(body)["id"]]
+            return Response(json.dumps(self.verda))
+        if action in self.refusals:
+            error = f"<Error><Code>{self.refusals[action]}</Code><Message>no</Message></Error>"
+            return Response(f"<Response><Errors>{error}</Errors></Response>", 400)
+        if request.headers.get("X-Amz-Target", "").endswith(".GetServiceQuota"):
+            return Response(json.dumps({"Quota": {"Value": 64}}))
+        if action == "GetSpotPlacementScores":
+            scores = "<item><score>3</score></item><item><score>7</score></item>"
+            return Response(f"<R><spotPlacementScoreSet>{scores}</spotPlacementScoreSet></R>")
+        return self.moto
+
+    def __call__(self, environ: Any, respond: Any) -> Any:
+        request = Request(environ)
+        body = request.get_data()
+        environ["wsgi.input"] = io.BytesIO(body)
+        return self._answer(request, body)(environ, respond)

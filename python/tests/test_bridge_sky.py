@@ -1,0 +1,331 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The sky part of the bridge against the real SkyPilot, its API server, and moto.
+
+Goal: requests that SkyPilot accepts, no secret on a node that does not need it, and machines that
+are found and ended from anywhere. No node ever answers ssh here, so no launch comes to its end.
+"""
+
+from __future__ import annotations
+
+import csv
+import json
+import os
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import boto3
+import pytest
+from bridge_fixtures import SOURCES, Bridge
+from moto import settings
+from sky_fixtures import ROWS, SECRET, Clouds, make_home, with_sdk
+from werkzeug.serving import make_server
+
+from yeto.errors import YetoError
+
+TAGS = {"yeto-run": "abc123", "yeto-owner": "Some.One@host", "yeto-expires": "1800000000"}
+# Starts the server, tells its process id, and enables the clouds without asking them.
+PREPARE = f"""
+import hashlib, pathlib, psutil, time
+from sky import global_user_state as state
+from sky.catalog.common import get_catalog_path
+user = hashlib.md5(sky.AWS.get_active_user_identity()[0].encode()).hexdigest()[:8]
+zones = "AvailabilityZoneName,AvailabilityZone\\nus-east-1a,use1-az6\\n"
+pathlib.Path(get_catalog_path(f"aws/az_mappings-{{user}}.csv")).write_text(zones)
+# The wheel of itself that SkyPilot would build, with a registry, for the nodes.
+wheel = pathlib.Path.home() / f".sky/wheels/yeto-test/skypilot-{{sky.__version__}}-py3-none-any.whl"
+wheel.parent.mkdir(parents=True)
+wheel.touch()
+config = pathlib.Path.home() / ".sky/config.yaml"
+whole = config.read_text()
+config.write_text("allowed_clouds: [verda]")  # so that the server's first check is short
+sky.api_start()
+(result,) = [one.pid for one in psutil.Process().children()]
+while any(one.name == "sky.check" for one in sky.api_status()):  # its own, at every start
+    time.sleep(0.2)
+config.write_text(whole)
+state.set_enabled_clouds({list(ROWS)}, sky.clouds.CloudCapability.COMPUTE, "default")
+state.set_allowed_clouds({list(ROWS)}, "default")
+"""
+CLOUDS = Clouds()
+
+
+@pytest.fixture(scope="module")
+def url() -> Iterator[str]:
+    server = make_server("127.0.0.1", 0, CLOUDS, threaded=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(settings, "INITIAL_NO_AUTH_ACTION_COUNT", float("inf"))
+        yield f"http://127.0.0.1:{server.port}"
+    server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def ec2(url: str) -> Any:
+    session = boto3.Session("key", "secret", region_name="us-east-1")
+    iam = session.client("iam", endpoint_url=url)  # SkyPilot would make these, and then sleep
+    iam.create_role(RoleName="skypilot-v1", AssumeRolePolicyDocument="{}")
+    iam.create_instance_profile(InstanceProfileName="skypilot-v1")
+    iam.add_role_to_instance_profile(InstanceProfileName="skypilot-v1", RoleName="skypilot-v1")
+    client = session.client("ec2", endpoint_url=url)
+    table = client.describe_route_tables()["RouteTables"][0]["RouteTableId"]
+    gate = client.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
+    client.create_route(RouteTableId=table, DestinationCidrBlock="0.0.0.0/0", GatewayId=gate)
+    return client
+
+
+@pytest.fixture(scope="module")
+def environment(url: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    return make_home(tmp_path_factory.mktemp("home"), url)
+
+
+@pytest.fixture(scope="module")
+def bridge(environment: dict[str, str], ec2: Any) -> Iterator[Bridge]:
+    server = with_sdk(environment, PREPARE)
+    child = Bridge(environment, "sky")
+    yield child
+    os.killpg(server, signal.SIGKILL)
+    child.close()
+
+
+@pytest.fixture(scope="module")
+def elsewhere(url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bridge]:
+    """Another machine: the same account, no state, no server, no key of lambda."""
+    home = tmp_path_factory.mktemp("elsewhere")
+    child = Bridge(make_home(home, url), "sky")
+    (home / ".lambda_cloud/lambda_keys").unlink()
+    yield child
+    child.close()
+
+
+def request(cloud: str, name: str, dry_run: bool = True, **changes: Any) -> dict[str, Any]:
+    offer = dict(zip(("region", "zone", "instance_type", "accelerator"), ROWS[cloud], strict=True))
+    offer |= {"cloud": cloud, "count": 1, "nodes": 1, **changes}
+    return dict(name=name, offer=offer, tags=TAGS, ports=[], life_s=0, dry_run=dry_run)
+
+
+def refused(bridge: Bridge, method: str, **params: Any) -> YetoError:
+    with pytest.raises(YetoError) as caught:
+        bridge.call(method, **params)
+    return caught.value
+
+
+def eventually(condition: Callable[[], Any]) -> None:
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.3)
+
+
+def rent_by_hand(ec2: Any, name: str) -> list[str]:
+    labels = TAGS | {"yeto-name": name, "ray-cluster-name": f"{name}-0a1b2c3d"}
+    tags = [{"Key": key, "Value": value} for key, value in labels.items()]
+    made = ec2.run_instances(
+        ImageId="ami-12c6146b", InstanceType="g5.xlarge", MinCount=2, MaxCount=2,
+        TagSpecifications=[{"ResourceType": "instance", "Tags": tags}],
+    )  # fmt: skip
+    return [one["InstanceId"] for one in made["Instances"]]
+
+
+@pytest.mark.parametrize("cloud", ROWS)
+def test_dry_run_has_a_price_and_no_foreign_key(
+    bridge: Bridge, environment: dict[str, str], cloud: str
+) -> None:
+    """S-2, V-2: in the file from which SkyPilot would provision."""
+    name = f"{cloud}-abc123-l0-a1"
+    assert bridge.call("create", **request(cloud, name)) == {"id": "", "address": "", "usd_h": 2}
+    (path,) = Path(environment["HOME"]).rglob(f"{name}.yml*")
+    text = path.read_text()
+    assert SECRET not in text and f"{environment['HOME']}/.aws" not in text
+    assert ("lambda_keys" in text) == (cloud == "lambda")
+    assert (".runpod/config.toml" in text) == (cloud == "runpod")
+    assert ("yeto-expires" in text) == (cloud in ("aws", "gcp", "azure"))
+
+
+def test_spot_nodes_and_a_head_are_priced(bridge: Bridge) -> None:
+    """H-6."""
+    island = request("aws", "y-abc123-l1-a1", spot=True, nodes=3)
+    assert bridge.call("create", **island)["usd_h"] == 3
+    head = island | {"offer": {"cloud": "aws", "cpus": 2}, "ports": [29400]}
+    assert bridge.call("create", **head)["usd_h"] == 0.1
+
+
+def test_bad_requests_are_no_lack_of_stock(bridge: Bridge) -> None:
+    name = "y-abc123-head-a0"
+    for bad in (
+        request("lambda", name, spot=True),
+        request("runpod", name, nodes=2),
+        request("verda", name) | {"ports": [29400]},
+        request("aws", name, zone="use1-az99"),
+        request("aws", name, instance_type="", count=8),
+        request("aws", "$(name)"),
+    ):
+        assert refused(bridge, "create", **bad).code == "E_CLOUD_RULE", bad
+
+
+def test_a_refusal_of_the_cloud_keeps_its_meaning(
+    bridge: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = "quota-abc123-l0-a1"
+    monkeypatch.setitem(CLOUDS.refusals, "RunInstances", "VcpuLimitExceeded")
+    assert refused(bridge, "create", **request("aws", name, False)).code == "E_QUOTA"
+    assert "VcpuLimitExceeded" in bridge.call("log", cloud="aws", name=name, id="")["text"]
+
+
+def test_a_launch_whose_bridge_died_is_found_and_ended(
+    bridge: Bridge, elsewhere: Bridge, environment: dict[str, str]
+) -> None:
+    """V-1, V-4, FB-05: SkyPilot makes the instances in moto and then waits for ssh."""
+    name = "half-abc123-l0-a1"
+    call = {"jsonrpc": "2.0", "id": 1, "method": "create", "params": request("aws", name, False)}
+    with Bridge(environment, "sky").child as child:
+        try:
+            assert child.stdin
+            child.stdin.write(json.dumps(call).encode() + b"\n")
+            child.stdin.flush()
+            eventually(lambda: elsewhere.call("find", cloud="aws", prefix="half")["machines"])
+        finally:
+            child.kill()
+    (found,) = bridge.call("find", cloud="aws", prefix="half")["machines"]
+    assert (found["name"], found["tags"], found["usd_h"]) == (name, TAGS, 2)
+    machine = {"cloud": "aws", "name": name, "id": found["id"]}
+    assert elsewhere.call("observe", **machine)["state"] == "up"
+    no_nodes_yet = machine | {"id": found["id"].replace(name, "other")}
+    assert bridge.call("observe", **no_nodes_yet)["reason"] == "it is still being made"
+    bridge.call("terminate", **machine)
+    assert bridge.call("observe", **machine)["state"] == "gone"
+    assert bridge.call("find", cloud="aws", prefix="half") == {"machines": []}
+
+
+def test_a_machine_of_a_lost_head_is_adopted_and_ended(
+    bridge: Bridge, elsewhere: Bridge, ec2: Any
+) -> None:
+    """V-3, V-4, FB-21."""
+    name = "lost-abc123-l0-a1"
+    first, second = rent_by_hand(ec2, name)
+    (found,) = elsewhere.call("find", cloud="aws", prefix="lost")["machines"]
+    assert found["tags"] == TAGS and found["created_at"]
+    assert bridge.call("create", **request("aws", name, False))["id"] == found["id"]
+    machine = {"cloud": "aws", "name": name, "id": found["id"]}
+    ec2.terminate_instances(InstanceIds=[first])
+    assert elsewhere.call("observe", **machine)["state"] == "up"
+    ec2.stop_instances(InstanceIds=[second])
+    assert elsewhere.call("observe", **machine) == {"state": "unknown", "reason": "nodes: stopped"}
+    for id in ("", found["id"]):
+        elsewhere.call("terminate", **machine | {"id": id})
+        assert elsewhere.call("observe", **machine)["state"] == "gone"
+    other_account = machine | {"id": found["id"].replace("123456789012", "1")}
+    assert elsewhere.call("observe", **other_account)["state"] == "unknown"
+
+
+def test_without_labels_the_name_finds_it(elsewhere: Bridge) -> None:
+    """V-2, V-4."""
+    hosts = ["y-abc123-head-a0-0a1b2c3d-head", "y-abc123-l0-a1-0a1b2c3d-head", "mine-0a1b2c3d-head"]
+    CLOUDS.verda = [{"id": host, "hostname": host, "status": "offline"} for host in hosts]
+    found = elsewhere.call("find", cloud="verda", prefix="")["machines"]
+    assert [one["name"] for one in found] == ["y-abc123-head-a0", "y-abc123-l0-a1"]
+    elsewhere.call("terminate", cloud="verda", name="y-abc123-head-a0", id="")
+    assert [one["id"] for one in CLOUDS.verda] == hosts[1:]
+
+
+def test_a_silent_cloud_is_not_an_empty_one(bridge: Bridge) -> None:
+    """V-4."""
+    machine = {"cloud": "lambda", "name": "y-abc123-head-a0", "id": ""}
+    assert bridge.call("observe", **machine)["state"] == "unknown"
+    assert refused(bridge, "terminate", **machine).code == "E_UNREACHABLE"
+    assert refused(bridge, "find", cloud="lambda", prefix="").code == "E_UNREACHABLE"
+
+
+def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -> None:
+    """S-2, FB-19."""
+    assert elsewhere.call("check", cloud="verda") == {}
+    error = refused(elsewhere, "check", cloud="lambda")
+    assert error.code == "E_CREDENTIALS" and "lambda_keys" in error.hint
+    for cloud in ("gcp", "azure", "nebius", "runpod"):
+        error = refused(elsewhere, "check", cloud=cloud)
+        assert error.code == "E_SETUP" and f"skypilot[{cloud}]" in error.hint, error.text()
+    assert elsewhere.call("credentials", cloud="aws") == {"files": [".aws/credentials"], "env": []}
+
+
+@pytest.mark.parametrize("cloud", ROWS)
+def test_offers_have_the_price_of_the_whole_node(elsewhere: Bridge, cloud: str) -> None:
+    """H-3, H-5, H-6."""
+    (one,) = elsewhere.call("offers", cloud=cloud)["offers"]
+    assert (one["on_demand_usd_h"], one["spot_usd_h"], one["count"]) == (2, 1, 1)
+    assert one["zone"] == ("" if cloud == "gcp" else ROWS[cloud][1])
+
+
+def test_capacity_is_quota_less_use(
+    elsewhere: Bridge, ec2: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """H-3, H-6."""
+    made = rent_by_hand(ec2, "used-abc123-l0-a1")
+    ask = {"region": "us-east-1", "instance_type": "g5.xlarge", "spot": True, "nodes": 2}
+    assert elsewhere.call("capacity", cloud="aws", asks=[ask, ask | {"spot": False}]) == {
+        "answers": [
+            {"score": 7, "vcpus_free": 64, "quota": "us-east-1/L-SPOT"},
+            {"score": None, "vcpus_free": 56, "quota": "us-east-1/L-DEMAND"},
+        ]
+    }
+    ec2.terminate_instances(InstanceIds=made)
+    monkeypatch.setitem(CLOUDS.refusals, "GetSpotPlacementScores", "MaxConfigLimitExceeded")
+    for cloud in ("aws", "gcp"):
+        assert elsewhere.call("capacity", cloud=cloud, asks=[ask])["answers"][0]["score"] is None
+
+
+START = """
+import os
+from types import SimpleNamespace as Is
+from unittest.mock import create_autospec
+from yeto.bridge.sky import methods
+jobs, sent = [], []
+handle = Is(launched_nodes=2, launched_resources=Is(accelerators={"A10G": 1}))
+sky.global_user_state.get_handle_from_cluster_name = lambda name: handle
+methods.sdk.get = lambda answer: answer
+methods.sdk.queue = lambda name: jobs
+methods.sdk.autostop = create_autospec(methods.sdk.autostop)
+methods.sdk.exec = lambda task, name: sent.append(task)
+for _ in range(2):
+    methods.start("aws", "y-abc123-l0-a1", "", os.environ["FOLDER"])
+    jobs.append(Is(job_id=1, job_name=sent[0].name))
+sent[0].validate()
+result = [task.to_yaml_config() for task in sent]
+"""
+
+
+def test_start_sends_one_task_without_the_ticket(
+    environment: dict[str, str], tmp_path: Path
+) -> None:
+    """S-2, S-4: the task is recorded, and its script run here as on the second node."""
+    folder = tmp_path / "folder"
+    folder.mkdir()
+    (folder / "boot.sh").write_text('echo "$1 $2 $(stat -c %a ticket) ${PWD#"$HOME"}"')
+    (folder / "ticket").write_text(SECRET)
+    (folder / "ticket").chmod(0o600)
+    (task,) = with_sdk(environment | {"FOLDER": str(folder)}, START)
+    assert SECRET not in json.dumps(task) and task["num_nodes"] == 2
+    node = {"HOME": str(tmp_path), "SKYPILOT_NODE_RANK": "1", "SKYPILOT_NODE_IPS": "one\ntwo"}
+    for expected in (b"1 one 600 /.yeto/nodes/y-abc123-l0-a1\n", b""):
+        command = ["bash", "-c", task["run"]]
+        assert subprocess.check_output(command, cwd=folder, env=environment | node) == expected
+
+
+DECLARED = f"""
+from yeto.bridge.sky.tasks import Feature, supports
+result = {{c: [one.name for one in Feature if supports(c, one)] for c in {list(ROWS)}}}
+"""
+
+
+def test_our_table_of_clouds_is_what_the_sdk_declares(environment: dict[str, str]) -> None:
+    """V-6."""
+    with open(SOURCES.parent / "src/yeto/fleet/catalogue/clouds.csv") as file:
+        table = {row["cloud"]: row for row in csv.DictReader(file)}
+    for cloud, has in with_sdk(environment, DECLARED).items():
+        ours = [table[cloud][column] == "yes" for column in ("several_nodes", "spot", "image")]
+        image = "IMAGE_ID" in has and "DOCKER_IMAGE" in has
+        assert ours == ["MULTI_NODE" in has, "SPOT_INSTANCE" in has, image], cloud
+        assert ("AUTODOWN" in has) == ("OPEN_PORTS" in has) == (cloud != "verda")

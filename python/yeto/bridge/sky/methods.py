@@ -1,0 +1,272 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The calls of the part sky. One machine is one cluster; an empty id means: look for the name."""
+
+from __future__ import annotations
+
+import importlib
+import io
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import sky
+from sky import exceptions, global_user_state
+from sky.client import sdk
+from sky.clouds.cloud import CloudCapability
+from sky.skylet.autostop_lib import AutostopWaitFor
+from sky.utils.dag_utils import convert_entrypoint_to_dag
+from sky.utils.registry import CLOUD_REGISTRY
+
+from yeto.bridge import provider
+from yeto.bridge.sky import STATE, keys, market, nodes, tasks
+from yeto.errors import YetoError
+
+IDLE_MINUTES = 5  # from the end of boot.sh to the end of the machine
+PACKAGES = {"gcp": "googleapiclient", "azure": "azure.mgmt", "nebius": "nebius", "runpod": "runpod"}
+BAD_REQUEST = ValueError | exceptions.NotSupportedError | exceptions.ResourcesUnavailableError
+
+
+def _refused(cloud: str, where: str, text: str, otherwise: str) -> YetoError:
+    code, line = provider.refusal(text, otherwise)
+    hints = {
+        "E_CREDENTIALS": keys.LOGIN[cloud],
+        "E_SETUP": f"{shutil.which('pip')} install 'skypilot[{cloud}]=={sky.__version__}'",
+        "E_QUOTA": "ask the cloud for a higher quota, or choose another region",
+    }
+    return YetoError(code, f"{cloud} reports: {line}", where, hints.get(code, ""))
+
+
+@contextmanager
+def _guarded(cloud: str, name: str | None = None) -> Iterator[None]:
+    if cloud not in keys.LOGIN:
+        raise YetoError("E_CLOUD_RULE", "no such cloud is rented", cloud, ", ".join(keys.LOGIN))
+    if name is not None:
+        provider.check_name(name)
+    try:
+        yield
+    except YetoError:
+        raise
+    except Exception as error:  # seven SDKs with no class in common
+        otherwise = "E_CLOUD_RULE" if isinstance(error, BAD_REQUEST) else "E_UNREACHABLE"
+        text = f"{type(error).__name__}: {error}"
+        raise _refused(cloud, name or cloud, text, otherwise) from error
+
+
+def _place(cloud: str, handle: Any) -> nodes.Place:
+    settings = global_user_state.get_cluster_yaml_dict(handle.cluster_yaml)["provider"]
+    where = {key: settings[key] for key in nodes.WHERE if key in settings}
+    if cloud == "aws":
+        where["account"] = nodes.aws_account()
+    return nodes.Place(handle.cluster_name_on_cloud, where)
+
+
+def _places(cloud: str, name: str, id: str) -> list[nodes.Place]:
+    if id:
+        return [nodes.Place(**json.loads(id))]
+    return list({n.place.id(): n.place for n in nodes.listed(cloud) if n.name == name}.values())
+
+
+def _launches(name: str) -> list[str]:
+    """Those under way: the server goes on with a launch whose bridge was ended."""
+    return [one.request_id for one in sdk.api_status(cluster_name=name) if one.name == "sky.launch"]
+
+
+def _usd_h(resources: Any, count: int) -> float | None:
+    with suppress(ValueError, OSError):  # a price that is missing must not hide a machine
+        price = float(resources.get_cost(3600)) * count
+        return price if price > 0 else None
+    return None
+
+
+def _log_path(name: str) -> Path:
+    return STATE / f"{name}.log"
+
+
+def _launched(cloud: str, name: str, request: str) -> Any:
+    try:
+        with open(_log_path(name), "w", buffering=1) as stream:
+            sdk.stream_and_get(request, output_stream=stream)
+    except exceptions.ResourcesUnavailableError as error:
+        # It stands for every failure to provision; the cloud's own words are in the log.
+        causes = "\n".join(f"{type(one).__name__}: {one}" for one in error.failover_history)
+        text = f"{causes or error}\n{_log_path(name).read_text()}"
+        raise _refused(cloud, name, text, "E_NO_CAPACITY") from error
+    return global_user_state.get_handle_from_cluster_name(name)
+
+
+def _planned(cloud: str, task: Any) -> Any:
+    """The optimizer's choice, so that what no catalogue has is not taken for a lack of stock."""
+    if cloud not in [one.lower() for one in sdk.get(sdk.enabled_clouds())]:
+        check(cloud)
+        sdk.get(sdk.check((cloud,), verbose=False))
+    task.validate()
+    dag = sky.Optimizer.optimize(convert_entrypoint_to_dag(task), quiet=True)
+    return dag.tasks[0].best_resources
+
+
+def _boot_jobs(name: str) -> list[int]:
+    return [one.job_id for one in sdk.get(sdk.queue(name)) if one.job_name == tasks.BOOT_JOB]
+
+
+def check(cloud: str) -> dict[str, Any]:
+    """The cloud's packages are there and it takes the credentials."""
+    with _guarded(cloud):
+        importlib.import_module(PACKAGES.get(cloud, "sky"))
+        good, reason = CLOUD_REGISTRY.from_str(cloud).check_credentials(CloudCapability.COMPUTE)
+    if not good:
+        # Its further lines are advice, which names packages whatever is wrong.
+        raise _refused(cloud, cloud, str(reason).strip().partition("\n")[0], "E_CREDENTIALS")
+    if not (shutil.which("ssh") and shutil.which("rsync")):
+        hint = "sudo apt-get install openssh-client rsync"
+        raise YetoError("E_SETUP", "SkyPilot needs ssh and rsync", cloud, hint)
+    return {}
+
+
+def credentials(cloud: str) -> dict[str, Any]:
+    with _guarded(cloud):
+        return provider.present(keys.FILES[cloud], keys.VARIABLES.get(cloud, []))
+
+
+def create(
+    name: str,
+    offer: dict[str, Any],
+    tags: dict[str, str],
+    ports: list[int],
+    life_s: int,
+    dry_run: bool,
+) -> dict[str, Any]:
+    """Rents once, or gives the machine of that name. The price is the catalogue's for all nodes."""
+    wanted = provider.Offer(**offer)
+    cloud = os.environ[keys.CLOUD_VARIABLE] = wanted.cloud
+    with _guarded(cloud, name):
+        task = tasks.rent(name, wanted, tags, ports)
+        planned = _planned(cloud, task)
+        if dry_run:
+            sdk.get(sdk.launch(task, name, dryrun=True))
+            return {"id": "", "address": "", "usd_h": _usd_h(planned, task.num_nodes)}
+        launches, record = _launches(name), global_user_state.get_cluster_from_name(name)
+        if launches:
+            handle = _launched(cloud, name, launches[0])
+        elif record and record["status"] == sky.ClusterStatus.UP:
+            handle = record["handle"]
+        elif not record and (
+            made := [node for node in nodes.listed(cloud, wanted.region) if node.name == name]
+        ):
+            first = max(made, key=lambda node: node.address)
+            return {"id": first.place.id(), "address": first.address, "usd_h": None}
+        else:
+            handle = _launched(cloud, name, sdk.launch(task, name, retry_until_up=False))
+        usd_h = _usd_h(handle.launched_resources, handle.launched_nodes)
+        return {"id": _place(cloud, handle).id(), "address": handle.head_ip or "", "usd_h": usd_h}
+
+
+def start(cloud: str, name: str, id: str, folder: str) -> dict[str, Any]:
+    """Runs boot.sh on every node, once. Only where the machine was made: the ssh key is there."""
+    with _guarded(cloud, name):
+        path = provider.boot_folder(folder)
+        handle = global_user_state.get_handle_from_cluster_name(name)
+        if handle is None:
+            hint = "end it and rent another"
+            raise YetoError("E_CLOUD_RULE", "the machine was not made from here", name, hint)
+        if not _boot_jobs(name):
+            cards = handle.launched_resources.accelerators
+            sdk.get(sdk.exec(tasks.boot(name, path, handle.launched_nodes, cards), name))
+        if tasks.supports(cloud, tasks.Feature.AUTODOWN):
+            sdk.get(sdk.autostop(name, IDLE_MINUTES, AutostopWaitFor.JOBS, down=True))
+    return {}
+
+
+def find(cloud: str, prefix: str) -> dict[str, Any]:
+    """What the cloud lists, and what is half-made here. An error rather than a part of the list."""
+    with _guarded(cloud):
+        found = {node.place.cluster: node for node in nodes.listed(cloud)}
+        prices = {}
+        for record in global_user_state.get_clusters():
+            handle = record["handle"]
+            cluster, rented = handle.cluster_name_on_cloud, handle.launched_resources
+            half_made = record["status"] == sky.ClusterStatus.INIT
+            if str(rented.cloud).lower() == cloud and (half_made or cluster in found):
+                place, tags = _place(cloud, handle), nodes.our_tags(rented.labels or {})
+                found[cluster] = nodes.Node(record["name"], place, record["launched_at"], tags)
+                prices[cluster] = _usd_h(rented, handle.launched_nodes)
+    machines = [
+        {
+            "name": node.name,
+            "id": node.place.id(),
+            "created_at": node.created_at,
+            "tags": node.tags,
+            "usd_h": prices.get(cluster),
+        }
+        for cluster, node in sorted(found.items())
+        if provider.is_ours(node.name, prefix)
+    ]
+    return {"machines": machines}
+
+
+def observe(cloud: str, name: str, id: str) -> dict[str, Any]:
+    """Gone only if the cloud answers and has no node, stopped ones included."""
+    try:
+        with _guarded(cloud, name):
+            launching = _launches(name)
+            places = _places(cloud, name, id)
+            states = [one for place in places for one in nodes.states(cloud, place).values()]
+    except YetoError as error:
+        return {"state": "unknown", "reason": f"{error.code}: {error.what}"}
+    if states:
+        state = "up" if any(one in nodes.ALIVE for one in states) else "unknown"
+        return {"state": state, "reason": f"nodes: {', '.join(sorted(states))}"}
+    if launching:
+        return {"state": "unknown", "reason": "it is still being made"}
+    return {"state": "gone", "reason": "the cloud lists no node"}
+
+
+def terminate(cloud: str, name: str, id: str) -> dict[str, Any]:
+    """By SkyPilot if it knows the cluster, which also frees its ports; then at the cloud itself."""
+    with _guarded(cloud, name):
+        try:
+            handle = global_user_state.get_handle_from_cluster_name(name)
+            namesake = handle and id and json.loads(id)["cluster"] != handle.cluster_name_on_cloud
+            if not namesake and (launches := _launches(name)):
+                sdk.get(sdk.api_cancel(launches, silent=True))
+            if not namesake and handle:
+                sdk.get(sdk.down(name))
+        except Exception as error:  # a broken server or state must not keep a machine alive
+            print(f"SkyPilot did not end {name}: {error}", flush=True)
+        for place in _places(cloud, name, id):
+            nodes.end(cloud, place)
+    return {}
+
+
+def log(cloud: str, name: str, id: str) -> dict[str, Any]:
+    """Of provisioning and, while the machine answers, of boot.sh. Empty if made elsewhere."""
+    text = io.StringIO()
+    with _guarded(cloud, name), suppress(FileNotFoundError):
+        text.write(_log_path(name).read_text())
+    try:
+        with _guarded(cloud, name):
+            up = global_user_state.get_status_from_cluster_name(name) == sky.ClusterStatus.UP
+            if up and (jobs := _boot_jobs(name)):
+                sdk.tail_logs(name, min(jobs), False, provider.LOG_LINES, text)
+    except YetoError as error:
+        text.write(f"\nno output of boot.sh: {error.what}")
+    return {"text": provider.last_lines(text.getvalue())}
+
+
+def offers(cloud: str) -> dict[str, Any]:
+    with _guarded(cloud):
+        return {"offers": list(market.offers(cloud))}
+
+
+def capacity(cloud: str, asks: list[dict[str, Any]]) -> dict[str, Any]:
+    with _guarded(cloud):
+        return {"answers": [market.capacity(cloud, ask) for ask in asks]}
+
+
+METHODS = {
+    one.__name__: one
+    for one in (check, credentials, create, start, find, observe, terminate, log, offers, capacity)
+}

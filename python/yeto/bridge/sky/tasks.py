@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The two tasks of a cluster: one that only rents it, one that runs boot.sh on it."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+import sky
+from sky.clouds import CloudImplementationFeatures as Feature
+from sky.utils.registry import CLOUD_REGISTRY
+
+from yeto.bridge.provider import NAME_TAG, START_WAIT_S, Offer
+from yeto.bridge.sky import market
+from yeto.errors import YetoError
+
+LABELLED = ("aws", "gcp", "azure")
+LAMBDA_NAME_MAX = 48  # SkyPilot shortens longer ones, and no label there holds the whole
+BOOT_JOB = "yeto-boot"
+# Begins in SkyPilot's copy of the folder. SkyPilot has put uv into ~/.local/bin.
+BOOT = """set -e
+home="$HOME/.yeto/nodes/{name}"
+[ ! -e "$home" ] || exit 0
+mkdir -p -m 700 "$home"
+find . -mindepth 1 -maxdepth 1 -exec mv -t "$home" {{}} +
+cd "$home"
+export PATH="$PATH:$HOME/.local/bin"
+sh boot.sh "$SKYPILOT_NODE_RANK" "$(echo "$SKYPILOT_NODE_IPS" | head -n 1)"
+"""
+
+
+def supports(cloud: str, feature: Any) -> bool:
+    try:
+        sdk = CLOUD_REGISTRY.from_str(cloud)
+        sdk.check_features_are_supported(sky.Resources(infra=cloud), {feature})
+    except sky.exceptions.NotSupportedError:
+        return False
+    return True
+
+
+def _labels(cloud: str, tags: dict[str, str]) -> dict[str, str] | None:
+    if cloud == "gcp":
+        return {key: re.sub(r"[^a-z0-9_-]", "_", text.lower())[:63] for key, text in tags.items()}
+    return tags if cloud in LABELLED else None
+
+
+def rent(name: str, offer: Offer, tags: dict[str, str], ports: list[int]) -> Any:
+    cloud = offer.cloud
+    for broken, what in (
+        (offer.nodes > 1 and not supports(cloud, Feature.MULTI_NODE), "islands of several nodes"),
+        (offer.spot and not supports(cloud, Feature.SPOT_INSTANCE), "spot machines"),
+        (ports and not supports(cloud, Feature.OPEN_PORTS), "ports to open"),
+        (cloud == "lambda" and len(name) > LAMBDA_NAME_MAX, "names so long"),
+    ):
+        if broken:
+            raise YetoError("E_CLOUD_RULE", f"{cloud} has no {what}", name)
+    zone = market.aws_zone(offer.region, offer.zone) if cloud == "aws" else offer.zone
+    autodown = {"idle_minutes": START_WAIT_S // 60, "down": True, "wait_for": "jobs"}
+    resources = sky.Resources(
+        infra=f"{cloud}/{offer.region or '*'}/{zone or '*'}",
+        instance_type=offer.instance_type or None,
+        accelerators={offer.accelerator: offer.count or 1} if offer.accelerator else None,
+        cpus=f"{offer.cpus:g}+" if offer.cpus else None,
+        memory=f"{offer.memory_gb:g}+" if offer.memory_gb else None,
+        use_spot=offer.spot,
+        image_id=offer.image or None,
+        disk_size=int(offer.disk_gb) or None,
+        ports=[str(port) for port in ports] or None,
+        labels=_labels(cloud, tags | {NAME_TAG: name}),
+        autostop=autodown if supports(cloud, Feature.AUTODOWN) else None,
+    )
+    return sky.Task(name, num_nodes=offer.nodes or 1).set_resources(resources)
+
+
+def boot(name: str, folder: Path, nodes: int, cards: dict[str, int] | None) -> Any:
+    """A job sees only the cards that it asks for. While it runs the cluster is not idle."""
+    task = sky.Task(BOOT_JOB, run=BOOT.format(name=name), workdir=str(folder), num_nodes=nodes)
+    return task.set_resources(sky.Resources(accelerators=cards))
