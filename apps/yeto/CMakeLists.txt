@@ -25,7 +25,8 @@ add_custom_target(yeto_commit
 add_dependencies(yeto yeto_commit)
 target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_BINARY_DIR}")
 if(YETO_STATIC_RUNTIME AND CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
-  target_link_options(yeto PRIVATE -static-libstdc++ -static-libgcc)
+  # Unused parts of libstdc++ would need glibc 2.36, and the usual images of clouds have 2.35.
+  target_link_options(yeto PRIVATE -static-libstdc++ -static-libgcc LINKER:--gc-sections)
 endif()
 # A wheel puts the program where pip puts scripts; a plain install puts it into bin/.
 if(SKBUILD)

@@ -52,6 +52,7 @@ Finding check_node(fleet::Providers& providers, const fleet::Slot& slot, int ran
 }
 
 Finding check_cloud(fleet::Providers& providers, const fleet::Cloud& cloud) {
+  YETO_TRY(check_extra("train,data", "yeto"));
   YETO_TRY(providers.check({.cloud = cloud.name}));
   const auto word = [](bool yes) { return yes ? "yes" : "no"; };
   return strf("spot {}, notice {}, several nodes {}, head {}, own timer {}", cloud.spot,

@@ -55,12 +55,15 @@ class Islands:
             timeout=300,
         )
 
-    def launch(self, name: str, islands: int, *flags: str, output: str | None = None) -> "RunOf":
-        """`output`: a place far away."""
+    def launch(
+        self, name: str, islands: int | str, *flags: str, output: str | None = None
+    ) -> "RunOf":
+        """`islands`: so many on this machine, or a fleet. `output`: a place far away."""
+        fleet = islands if isinstance(islands, str) else f"{islands}*local:1xcpu"
         self.launched += 1
         folder = self.folder / f"out-{self.launched}"
         done = self(
-            "launch", "--gpu", f"{islands}*local:1xcpu", "--cluster-prefix", name,
+            "launch", "--gpu", fleet, "--cluster-prefix", name,
             "--model", str(self.model), "--data", str(self.rows), "--val-data", str(self.heldout),
             "--output", output or str(folder), "--seq-len", "128",
             "--micro-batch-size", "2", "--grad-accum", "1", "--lora-r", "4", "--fragments", "4",
@@ -104,6 +107,10 @@ class RunOf:
     def wait_for_end(self) -> dict[str, Any]:
         ended = ("SUCCEEDED", "STOPPED", "FAILED", "DOWN")
         return self.until(lambda: (s := self.status())["state"] in ended and s, "the end")
+
+    def expect_end(self, state: str) -> None:
+        end = self.wait_for_end()
+        assert (end["state"], end["exit"]) == (state, 0), self.islands("logs", self.name).stdout
 
     def until(self, condition: Any, what: str) -> Any:
         try:

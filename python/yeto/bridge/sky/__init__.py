@@ -19,7 +19,7 @@ if importlib.util.find_spec("sky") is None:
         "E_SETUP",
         "this cloud needs the package skypilot",
         "python -m yeto.bridge sky",
-        f"python3 -m venv {_own} && {_own}/bin/pip install 'yeto[launcher]'",
+        f"in the clone: python3 -m venv {_own} && {_own}/bin/pip install '.[launcher]'",
     )
 
 STATE = Path(os.environ.get("YETO_HOME") or Path.home() / ".yeto").resolve() / "sky"

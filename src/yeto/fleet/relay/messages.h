@@ -52,8 +52,8 @@ struct Request {
   std::string method;
   std::string name = {};  // a file; for spec the slot that the machine could be
   std::uint64_t offset = 0;
-  bool last = false;  // with these bytes the file is whole
-  Beat beat = {};
+  bool last = false;   // with these bytes the file is whole
+  Beat beat = Beat();  // with braces g++ 12 takes its texts for uninitialised
   std::string bytes = {};
 };
 

@@ -337,7 +337,8 @@ void Rentals::answer(const Call& call, const Answer& answer) {
 
 void Rentals::created(Held& held, const Answer& answer) {
   const bool nothing = answer.error && made_nothing(answer.error->code);
-  if (held.slot.is_rented() && !nothing) {
+  // An SDK that finds no capacity may have got some of the nodes, and have failed to return them.
+  if (held.slot.is_rented() && (!nothing || answer.error->code == ErrorCode::kNoCapacity)) {
     add_audit(held.slot);
   }
   if (!answer.error) {

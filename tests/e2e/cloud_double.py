@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""In the place of `python -m yeto.bridge sky`: a cloud whose machines are folders below $CLOUD.
+
+They really boot. `cloud_double.py metadata` is their instance metadata service, which gives notice
+once the file $CLOUD/notice is there. us-east-2 is sold out.
+"""
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+from yeto.bridge.provider import Offer
+from yeto.bridge.rpc import serve
+from yeto.errors import YetoError
+
+CLOUD = Path(os.environ["CLOUD"])
+Answer = dict[str, Any]
+
+
+def check(cloud: str) -> Answer:
+    if not (Path.home() / ".aws/credentials").exists():
+        raise YetoError("E_CREDENTIALS", f"{cloud} has no credentials", hint="aws configure")
+    return {}
+
+
+def create(
+    name: str, offer: Answer, tags: Answer, ports: list[int], life_s: int, dry_run: bool
+) -> Answer:
+    check(offer["cloud"])
+    if Offer(**offer).region == "us-east-2":
+        raise YetoError("E_NO_CAPACITY", "sold out")
+    (CLOUD / name).mkdir()
+    (CLOUD / f"{name}.json").write_text(json.dumps(offer | {"tags": tags, "ports": ports}))
+    return {"id": name, "address": "10.7.0.1", "usd_h": None}
+
+
+def start(cloud: str, name: str, id: str, folder: str) -> Answer:
+    place = shutil.copytree(folder, CLOUD / name / "boot")
+    own = {"HOME": str(CLOUD / name), "YETO_NODE": str(CLOUD / name)}
+    command = "exec sh boot.sh 0 127.0.0.1 >boot.log 2>&1 </dev/null"
+    subprocess.Popen(command, shell=True, cwd=place, env=os.environ | own, start_new_session=True)
+    return {}
+
+
+def terminate(cloud: str, name: str, id: str) -> Answer:
+    for file in Path("/proc").glob("[0-9]*/environ"):
+        with contextlib.suppress(OSError):
+            if f"YETO_NODE={CLOUD / name}\0".encode() in file.read_bytes():
+                os.kill(int(file.parent.name), signal.SIGKILL)
+    shutil.rmtree(CLOUD / name, ignore_errors=True)
+    return {}
+
+
+def find(cloud: str, prefix: str) -> Answer:
+    names = [one.name for one in CLOUD.glob(f"{prefix}*") if one.is_dir()]
+    return {"machines": [{"name": name, "id": name} for name in names]}
+
+
+class Metadata(BaseHTTPRequestHandler):
+    def do_PUT(self) -> None:
+        self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\nsession")
+
+    def do_GET(self) -> None:
+        due = self.headers["X-aws-ec2-metadata-token"] == "session" and (CLOUD / "notice").exists()
+        if due:
+            (CLOUD / "notice").unlink()
+        self.wfile.write(b"HTTP/1.0 %d -\r\n\r\n" % (200 if due else 404))
+
+
+METHODS: Answer = {one.__name__: one for one in (check, create, start, terminate, find)} | {
+    "credentials": lambda cloud: {"files": [".aws/credentials"], "env": []},
+    "observe": lambda cloud, name, id: {"state": "up" if (CLOUD / name).exists() else "gone"},
+    "log": lambda cloud, name, id: {"text": (CLOUD / name / "boot/boot.log").read_text()},
+}
+
+if __name__ == "__main__":
+    if sys.argv[1:] == ["metadata"]:
+        HTTPServer(("127.0.0.1", 8169), Metadata).serve_forever()  # in a namespace of its own
+    serve(lambda: METHODS)

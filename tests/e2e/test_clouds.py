@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Goal: a rented fleet from the question "Proceed?" to zero machines.
+
+Method: all is real but the cloud (cloud_double.py) and the card: nvidia-smi is a script, and the
+learner takes the CPU. The real SDKs are in python/tests/test_bridge_{sky,modal}.py.
+"""
+
+import json
+import os
+import pty
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from cli_fakes import write_program
+from lab import ENDLESS, Lab, kill_all, lab
+
+assert lab  # a fixture
+
+DOUBLE = str(Path(__file__).with_name("cloud_double.py"))
+PYTHON = f"""#!/bin/bash
+[ "$3" = sky ] && exec {sys.executable} {DOUBLE}
+exec {sys.executable} "${{@/--device=cuda/--device=cpu}}"
+"""
+LAUNCH = ("launch", "--model", "model", "--data", "rows.jsonl", "--seq-len", "128", "--offline")
+
+
+@pytest.fixture
+def cloud(lab: Lab) -> Path:
+    for name in ("cloud", "bin", ".aws"):
+        (lab.folder / name).mkdir()
+    (lab.folder / ".aws/credentials").touch()
+    write_program(lab.folder / "bin/nvidia-smi", "#!/bin/sh\necho 'NVIDIA L4, 23034, 580.65'\n")
+    lab.env |= {
+        "CLOUD": str(lab.folder / "cloud"),
+        "HOME": str(lab.folder),
+        "PATH": f"{lab.folder}/bin:{Path(lab.native).parent}:{lab.env['PATH']}",
+        "YETO_PYTHON": str(write_program(lab.folder / "python", PYTHON)),
+        "AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://127.0.0.1:8169",
+    }
+    return lab.folder / "cloud"
+
+
+def machines(cloud: Path) -> list[Path]:
+    return sorted(one for one in cloud.iterdir() if one.is_dir())
+
+
+def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> None:
+    """C-6, C-7, S-2."""
+    plan = json.loads(lab(*LAUNCH, "--budget", "1", "--clouds", "aws", "--dry-run").stdout)
+    assert len(plan["islands"][0]["offers"]) > 1 and plan["flags"]["controller"]["text"] == "head"
+    line = (*LAUNCH, "--gpu", "aws:1xl4")
+    assert "E_CONFIRM" in lab(*line).stderr
+    keyboard, terminal = pty.openpty()
+    os.write(keyboard, b"n\n")
+    asked = subprocess.run(
+        [lab.program, *line], stdin=terminal, env=lab.env, cwd=lab.folder, capture_output=True
+    )
+    assert asked.returncode == 0 and b"Proceed?" in asked.stderr and b"$/h" in asked.stderr
+    assert "E_CLOUD_RULE" in lab(*line, "--controller", "local").stderr
+    unsafe = lab(*line, "--env", "MY_TOKEN=opensesame").stderr
+    assert "E_UNSAFE" in unsafe and "opensesame" not in unsafe
+    (lab.folder / ".aws/credentials").unlink()
+    assert lab(*line, "-y").returncode == 77
+    assert not any(cloud.iterdir()) and not (lab.home / "runs").exists()
+
+
+def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: Path) -> None:
+    """V-2, V-5, K-11 (a whole model comes from the checkpoint), K-12, FB-10."""
+    lab.spawn("hub", sys.executable, DOUBLE, "metadata")
+    run = lab.launch(
+        "paid", "aws:1xl4@us-east-2|aws:1xl4", *ENDLESS, "--offline", "-y", "--tuning", "full"
+    )
+    run.wait_for_step(2)
+    head, island = machines(cloud)
+    assert json.loads(head.with_suffix(".json").read_text())["ports"] == [29400, 29401]
+    asked = json.loads(island.with_suffix(".json").read_text())
+    assert (asked["accelerator"], asked["spot"], asked["disk_gb"]) == ("L4", True, 150)
+    assert asked["tags"]["yeto-attempt"] == "1" and not (island / ".aws").exists()
+    assert run.status()["usd_per_h"] > 0.4
+
+    (cloud / "notice").touch()
+    run.until(lambda: (one := run.island(0))["attempt"] == 2 and one["state"] == "RUNNING", "back")
+    assert "the cloud takes the machine back" in lab("logs", "paid", "--attempt", "1").stdout
+    assert lab("stop-run", "paid").returncode == 0
+    run.expect_end("STOPPED")
+    assert not machines(cloud) and run.status()["spent_usd"] > 0
+    assert lab("verify", str(run.output), "--deep").returncode == 0
+    assert lab("export", "paid", "--out", "again").returncode == 0
+    costs = json.loads(lab("status", "paid", "--costs", "--json").stdout)["rows"]
+    assert [row["machine"][12:] for row in costs[:4]] == ["head-a0", "l0-a0", "l0-a1", "l0-a2"]
+
+
+@pytest.mark.parametrize("head_lives", [True, False])
+def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
+    """FB-21, FB-23."""
+    run = lab.launch("paid", "aws:1xl4", *ENDLESS, "--offline", "-y")
+    run.until(lambda: any(cloud.glob("*-l0-*/boot/node.log")), "an island")
+    if not head_lives:
+        kill_all(f"YETO_NODE={machines(cloud)[0]}")
+    assert lab(*LAUNCH, "--gpu=local:1xcpu", "--cluster-prefix=paid").returncode == 73
+    done = lab("down", "paid")
+    assert done.returncode == 0, done.stderr
+    assert not machines(cloud) and run.status()["state"] == "DOWN"
