@@ -90,12 +90,15 @@ void wait_for_submitter(const fleet::RunPaths& paths, const fleet::RunRecord& re
   const bool sent = !artifact.empty() && !artifact.starts_with('/');
   const bool untrained = !std::filesystem::exists(paths.description(), problem) &&
                          !std::filesystem::exists(paths.artifacts(), problem);
-  const bool leaves =
-      (machines.store_end() || sent || untrained) && fleet::head_offer(record).slot.is_rented();
+  bool stored = machines.store_end();
+  const auto leaves = [&] {
+    return (stored || sent || untrained) && fleet::head_offer(record).slot.is_rented();
+  };
   const Nanos end = monotonic_now() + 300 * kSecond;
-  while (down_seen == 0 && !machines.fenced() && !(leaves && monotonic_now() > end) &&
+  while (down_seen == 0 && !machines.fenced() && !(leaves() && monotonic_now() > end) &&
          machines.listen()) {
-    wait_on(wake, kSecond);
+    wait_on(wake, 5 * kSecond);
+    stored = stored || machines.store_end();
   }
 }
 

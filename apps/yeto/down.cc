@@ -46,7 +46,15 @@ class Teardown {
       return fail(asked.error());
     }
     const bool by_hand = look_.record && !look_at(look_.paths).is_over();
-    const std::unique_ptr<fleet::ControlStore> store = by_hand ? fence() : nullptr;
+    if (by_hand && only_head_has_result() && !discard_artifact) {
+      return fail(ErrorCode::kDelivery,
+                  "what the run has trained is on its head alone, and could not be fetched",
+                  look_.paths.root.string(),
+                  strf("machines are still paid for: try again, or give it up by yeto down {} "
+                       "--discard-artifact",
+                       look_.name));
+    }
+    const std::unique_ptr<fleet::ControlStore> store = look_.record ? fence() : nullptr;
     std::vector<Target> targets = look_.far ? std::vector<Target>() : find_targets();
     end_targets(targets, fleet::Force::kAsk,
                 std::min(end_, monotonic_now() + from_seconds(kGraceS)));
@@ -92,6 +100,12 @@ class Teardown {
       return nullptr;
     }
     return std::move(*store);
+  }
+
+  bool only_head_has_result() const {
+    return look_.far && !look_.record->flags.has("control-store") &&
+           fleet::last_heard(look_.paths) > 0 &&
+           fleet::Follower(look_.paths, *look_.record).relay_address();
   }
 
   bool never_had_head() const {

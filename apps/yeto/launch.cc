@@ -44,6 +44,9 @@ struct Launch {
 std::vector<FlagError> read_line(fleet::ParsedLine line, Launch& launch) {
   launch.json = line.values.text("o") == "json";
   std::vector<FlagError> errors = std::move(line.errors);
+  if (!errors.empty() && line.values.has("config") && !line.values.has("gpu")) {
+    return errors;  // the fleet may stand in a file that was refused
+  }
   fleet::FleetParse fleet;
   if (line.values.has("gpu")) {
     const std::string text = line.values.text("gpu");

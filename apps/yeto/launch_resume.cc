@@ -12,6 +12,7 @@
 #include "yeto/artifact/send.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
+#include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/store/object_store.h"
@@ -274,6 +275,8 @@ int take_over(const RunLook& run, const FlagValues& given, bool json) {
     return 0;
   }
   if (const Status taken = start_controller(*run.record, run.paths); !taken) {
+    std::fprintf(stderr, "machines of the run may be there: try again, or yeto down %s\n",
+                 run.name.c_str());
     return report(taken.error(), json);
   }
   return show(*run.record, run.paths, notes, json);
@@ -295,6 +298,9 @@ Status check_resumable(const RunLook& run) {
     return fail(ErrorCode::kConflict,
                 "the run has no --control-store, so its checkpoint is on its head alone", "",
                 strf("bring the head back, or: yeto down {}", run.name));
+  }
+  if (run.far && !run.controller_alive) {  // not being able to ask is no lapsed lease
+    YETO_TRY(fleet::find_in_store(run.record->flags.text("control-store"), run.name));
   }
   return Unit{};
 }

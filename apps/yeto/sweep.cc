@@ -77,7 +77,9 @@ class Sweep {
     YETO_ASSIGN(std::vector<fleet::KnownHost> hosts, known_hosts());
     for (const fleet::RunPaths& paths : open_registry().list()) {
       const RunLook run = look_at(paths);
-      if (run.record) {
+      // The copy of a run that was launched elsewhere may be old.
+      if (std::error_code problem;
+          run.record && std::filesystem::exists(paths.run_token(), problem)) {
         fleet::RentConfig config = fleet::rent_config(*run.record);
         over_[config.run] = run.is_over() ||
                             (run.state && run.state->state == fleet::RunState::kTeardownIncomplete);

@@ -40,6 +40,9 @@ def pack(folder: Path) -> None:
             entry.external_attr = (0o100755 if "/scripts/" in name else 0o100644) << 16
             wheel.writestr(entry, data, zipfile.ZIP_DEFLATED, compresslevel=1)
     (folder / "python").write_text(f"{sys.version_info.major}.{sys.version_info.minor}\n")
+    # The digest of a run's rows covers these versions, so all islands must have the same.
+    pins = (f"{name}=={metadata.version(name)}\n" for name in ("tokenizers", "transformers"))
+    (folder / "constraints.txt").write_text("".join(pins))
     if others := os.environ.get("YETO_WHEELS"):
         for other in Path(others).glob(f"{stem}-*.whl"):
             shutil.copy(other, folder)

@@ -101,5 +101,8 @@ def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
         kill_all(f"YETO_NODE={machines(cloud)[0]}")
     assert lab(*LAUNCH, "--gpu=local:1xcpu", "--cluster-prefix=paid").returncode == 73
     done = lab("down", "paid")
+    if not head_lives:
+        assert done.returncode == 2 and len(machines(cloud)) == 2, "it may only be out of reach"
+        done = lab("down", "paid", "--discard-artifact")
     assert done.returncode == 0, done.stderr
     assert not machines(cloud) and run.status()["state"] == "DOWN"

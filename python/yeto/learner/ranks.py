@@ -139,7 +139,7 @@ def follows() -> bool:
 def start(ranks: int, arguments: Sequence[str], seat: int = 0) -> Ranks:
     """This process's place among `ranks`. `arguments` are those of this process, for the others.
     Islands that share a machine take its cards in the order of their seats."""
-    first_card = seat * ranks
+    first_card = int(os.environ.get("YETO_FIRST_CARD", seat * ranks))  # a node shares none
     if _STORE in os.environ:
         return _join_parent(ranks, first_card)
     if int(os.environ.get("WORLD_SIZE", "1")) > 1:  # torchrun has started us

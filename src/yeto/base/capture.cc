@@ -38,7 +38,7 @@ Result<Pipe> make_pipe() {
 
 // What comes on either within a moment, so that neither can fill up and stop the program. False if
 // nothing came.
-bool read_some(std::array<pollfd, 2>& files, Captured& into,
+bool read_some(std::vector<pollfd>& files, Captured& into,
                const std::function<void(std::string_view)>& on_err) {
   const bool open = files[0].fd >= 0 || files[1].fd >= 0;
   if (::poll(files.data(), files.size(), open ? 100 : 1) <= 0) {
@@ -84,8 +84,8 @@ Result<Captured> run_captured(std::vector<std::string> argv,
   out.write_end.reset();
   err.write_end.reset();
   Captured captured;
-  std::array<pollfd, 2> files = {pollfd{out.read_end.get(), POLLIN, 0},
-                                 pollfd{err.read_end.get(), POLLIN, 0}};
+  std::vector<pollfd> files = {pollfd{out.read_end.get(), POLLIN, 0},
+                               pollfd{err.read_end.get(), POLLIN, 0}};
   // Its end counts, not that of the pipes: what it has started may keep them open.
   int status = 0;
   while (::waitpid(pid, &status, WNOHANG) == 0) {

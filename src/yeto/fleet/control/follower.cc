@@ -188,7 +188,8 @@ Status Follower::fetch_folder(const fs::path& folder) {
 Status Follower::fetch_result(StoredState& state) {
   const bool stored = record_.flags.has("control-store");
   const bool sent = !state.artifact.empty() && !state.artifact.starts_with('/');
-  if (call({"list"})) {
+  const Result<Reply> there = call({"list"});
+  if (there) {
     std::vector<fs::path> folders(stored ? 0 : 1, paths_.checkpoint());
     for (int seat = 0; seat < record_.seats(); ++seat) {
       folders.push_back(paths_.island(seat) / "best");
@@ -201,6 +202,8 @@ Status Follower::fetch_result(StoredState& state) {
     }
   } else if (stored) {
     YETO_TRY(from_store(ControlStore::Depth::kResult));
+  } else if (!sent && relay_address()) {
+    return fail(there.error());
   }
   if (sent || state.artifact.empty()) {
     return Unit{};

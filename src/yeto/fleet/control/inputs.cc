@@ -177,6 +177,7 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   out.flags = island_flags(copy, there, seat, slot);
   out.env = island_env(record, slot);
   out.env.push_back("YETO_BASE_FOLDER=" + record.flags.text("model"));
+  out.env.emplace_back("YETO_FIRST_CARD=0");
   out.secrets = secrets_for(Holder::kNode, record.flags);
   out.orphan_s = flags.number("orphan-timeout", out.orphan_s);
   return out;

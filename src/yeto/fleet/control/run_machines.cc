@@ -155,8 +155,11 @@ bool RunMachines::close() {
 
 // A head whose result has nowhere else to go parks it.
 ControlStore::Depth RunMachines::store_depth() const {
-  return record_.has_head() && record_.output.empty() ? ControlStore::Depth::kResult
-                                                      : ControlStore::Depth::kLogs;
+  return record_.has_head() &&
+                 (record_.output.empty() || read_state(paths_).value_or(StoredState{}).exit ==
+                                                error_exit_code(ErrorCode::kDelivery))
+             ? ControlStore::Depth::kResult
+             : ControlStore::Depth::kLogs;
 }
 
 // A store that is away stops nothing that runs; only new machines wait for it.
@@ -178,7 +181,12 @@ void RunMachines::keep_store() {
   }
 }
 
-bool RunMachines::store_end() { return store_ && !fenced() && store_->push(store_depth(), true); }
+bool RunMachines::store_end() {
+  if (!store_ && record_.has_head() && !take_run()) {  // started again after the end
+    return false;
+  }
+  return store_ && !fenced() && store_->push(store_depth(), true);
+}
 
 Result<std::vector<std::string>> give_back(const RunPaths& paths, const RunRecord& record,
                                            const RentConfig& config,

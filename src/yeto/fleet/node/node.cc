@@ -67,6 +67,7 @@ class Node {
     YETO_ASSIGN(const std::string python, find_python());
     if (options_.install) {
       YETO_ASSIGN(const int exit, supervise({python, "-m", "pip", "install", "--progress-bar=off",
+                                             "--constraint=wheels/constraints.txt",
                                              strf("yeto[{}]=={}", spec_.extras, spec_.version)}));
       if (exit != 0) {
         return fail(ErrorCode::kSetup, strf("pip ended with {}", exit));

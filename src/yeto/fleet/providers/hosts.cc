@@ -108,6 +108,9 @@ std::vector<std::string> HostProvider::ssh(const std::string& host) const {
     out.push_back("-F" + (yeto_home() / "ssh_config").string());
   }
   Login login = login_of(host);
+  if (login.target.find('[') == std::string::npos) {
+    out.emplace_back("-4");  // nodes dial back by the same family, and the relay listens on IPv4
+  }
   if (!login.port.empty()) {
     out.push_back("-p" + login.port);
   }

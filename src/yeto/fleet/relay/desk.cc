@@ -173,7 +173,7 @@ Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
   beats_[node] = beat;
   masters_[node] = beat.master;
   taken_until_[node.seat] = beat.exit < 0 ? monotonic_now() + kSeatLapse : 0;
-  if (beat.finish) {
+  if (beat.finish && node.seat < slots_) {
     const Result<StopRequest> before = read_stop(paths_);
     if (!before || before->mode == StopMode::kNoRelaunch) {
       YETO_TRY(write_stop(
@@ -198,7 +198,11 @@ Result<Reply> Desk::put(NodePlace node, const Request& request) const {
   const fs::path file = name == "log" ? paths_.node_log(node.seat, node.attempt, node.rank)
                                       : paths_.incoming() / node.text() / name;
   const Reply taken{.size = request.offset + request.bytes.size()};
-  if (name == "log" && size_of(file) >= kLogBytesMax) {
+  const bool lines = name == "log" || name == "metrics";
+  const bool again = request.last && request.offset > 0 && !is_there(file) &&
+                     size_of(paths_.island(node.seat) / name) == taken.size;
+  // Who has joined has no say in what is delivered.
+  if (lines ? size_of(file) >= kLogBytesMax : again || node.seat >= slots_) {
     return taken;
   }
   if (request.offset != size_of(file)) {

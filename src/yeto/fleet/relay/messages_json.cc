@@ -19,6 +19,7 @@ namespace {
 
 using Json = nlohmann::json;
 
+constexpr std::size_t kRequestLineMax = 16384;
 constexpr std::string_view kTicketMark = "yeto1.";
 
 std::string line_of(const Json& json) {
@@ -81,7 +82,10 @@ std::string encode(const Ticket& ticket) {
   return std::string(kTicketMark) + hex(as_bytes_view(line_of(ticket)));
 }
 
-Result<Request> decode_request(std::string_view message) { return decode<Request>(message); }
+Result<Request> decode_request(std::string_view message) {
+  // Any peer may send one, and some JSON takes quadratic time.
+  return decode<Request>(message.find('\n') <= kRequestLineMax ? message : "");
+}
 Result<Reply> decode_reply(std::string_view message) { return decode<Reply>(message); }
 
 Result<Ticket> decode_ticket(std::string_view text) {

@@ -114,6 +114,9 @@ TEST(Relay, S5WhoJoinsGetsAFreeSeatAndNoSecrets) {
   const NodeSpec spec = first.call({"spec", "local:1xcpu"}).value().spec;
   EXPECT_EQ(spec.seat, 1);
   EXPECT_TRUE(spec.secrets.empty());
+  ASSERT_TRUE(first.call({.method = "put", .name = "description", .last = true, .bytes = "x"}));
+  ASSERT_TRUE(first.call({.method = "beat", .beat = {.finish = true}}));
+  EXPECT_EQ(size_of(run.paths.description()) + size_of(run.paths.stop()), 0U);
   EXPECT_EQ(code_of(run.guest({kAnySeat, 72, 0}).call(enrolment())), ErrorCode::kTicket);
   ASSERT_TRUE(first.call({.method = "beat", .beat = {.exit = 81}}));
   EXPECT_TRUE(run.node({kAnySeat, 72, 0}).call({"beat"}));

@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <array>
+#include <limits>
 #include <utility>
 
 #include "yeto/base/format.h"
@@ -134,7 +135,14 @@ void Rentals::hear(const Heartbeat& beat) {
   held.heard[static_cast<std::size_t>(beat.rank)] = now_;
   if (!beat.unfit.empty()) {
     try_next(held, fault(ErrorCode::kNodeUnfit, beat.unfit));
-  } else if (beat.exit && (*beat.exit != 0 || beat.rank == 0)) {
+  } else if (beat.exit && beat.rank > 0 && held.phase == Phase::kUp) {
+    // Rank 0 has log and result, and is waited for; this node's silence says nothing any more.
+    held.heard[static_cast<std::size_t>(beat.rank)] = std::numeric_limits<Nanos>::max();
+    if (*beat.exit != 0 && !held.exit) {
+      held.exit = beat.exit;
+      stop(beat.seat);
+    }
+  } else if (beat.exit) {
     lose(held, beat.exit, strf("node {} ended with {}", beat.rank, *beat.exit));
   } else if (held.phase != Phase::kUp && std::ranges::count(held.heard, 0) == 0) {
     record(held, {.kind = "enrolled"});
@@ -149,7 +157,7 @@ void Rentals::hear(const Heartbeat& beat) {
 void Rentals::set_time(Nanos now) {
   if (now - now_ > config_.suspect) {  // this process stood still: nobody could be heard
     for (auto& [index, held] : held_) {
-      std::ranges::replace_if(held.heard, [](Nanos at) { return at != 0; }, now);
+      std::ranges::replace_if(held.heard, [&](Nanos at) { return at != 0 && at < now; }, now);
     }
   }
   now_ = now;
@@ -301,8 +309,11 @@ void Rentals::answer(const Call& call, const Answer& answer) {
     audited(audits_.at(call.index), answer);
     return;
   }
+  if (call.kind == Kind::kStart && ledger_.rentals()[call.index].ending) {
+    return;  // end() has not waited for it
+  }
   Held& held = held_.at(call.index);
-  held.busy = false;
+  held.busy.reset();
   held.trouble = answer.error ? answer.error->what : held.trouble;
   if (call.kind == Kind::kCreate) {
     created(held, answer);
@@ -329,7 +340,7 @@ void Rentals::answer(const Call& call, const Answer& answer) {
   } else if (!answer.error) {
     enter(held, Phase::kBooting, kHostPoll);
   } else if (++held.tries >= kStartTries) {
-    try_next(held, *answer.error);
+    try_next(held, fault(ErrorCode::kUnreachable, answer.error->what));  // the next may start
   } else {
     held.due = now_ + back_off(held.tries, held.index);
   }
@@ -430,12 +441,15 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why) 
   seat.wanted = false;
   seat.lost_on = held.drain_until ? "" : rental(held).offer;
   end(held, why);
-  out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, exit});
+  out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, held.exit ? held.exit : exit});
 }
 
 void Rentals::end(Held& held, const std::string& why) {
   record(held, {.kind = "ending", .reason = why});
   seats_.at(rental(held).seat).held.reset();
+  if (held.busy == Kind::kStart) {  // a copy may take hours
+    held.busy.reset();
+  }
   enter(held, Phase::kEnding);
 }
 
@@ -468,7 +482,7 @@ void Rentals::enter(Held& held, Phase phase, Nanos wait) const {
 
 void Rentals::call(Held& held, Call::Kind kind) {
   const Rental& one = rental(held);
-  held.busy = true;
+  held.busy = kind;
   out_.emplace_back(
       Call{kind, held.index, {one.name(), held.slot, one.id.value_or(""), one.address}});
 }

@@ -104,15 +104,16 @@ class Rentals {
     std::size_t index = 0;  // in the ledger
     Slot slot = {};
     Phase phase = Phase::kCreating;
-    Nanos since = 0;                // in this phase
-    Nanos due = 0;                  // of the next call
-    bool busy = false;              // a call is under way
-    int tries = 0;                  // that failed in a row
-    std::vector<Nanos> heard = {};  // by rank; 0: never
+    Nanos since = 0;                      // in this phase
+    Nanos due = 0;                        // of the next call
+    std::optional<Call::Kind> busy = {};  // the call that is under way
+    int tries = 0;                        // that failed in a row
+    std::vector<Nanos> heard = {};        // by rank; 0: never
     bool suspect = false;
     bool readdress = false;  // its nodes must be told where the relay is now
     bool seen_gone = false;
     std::optional<Nanos> drain_until = {};
+    std::optional<int> exit = {};  // of the first node that has failed
     std::string trouble = {};
   };
   struct Seat {

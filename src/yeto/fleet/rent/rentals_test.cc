@@ -45,6 +45,36 @@ TEST(Rentals, FB01FB02K1OneSilentNodeRecoversTheWholeIsland) {
   EXPECT_EQ(w.finish(), 0);
 }
 
+TEST(Rentals, ANodeThatHasFinishedIsNotMissedWhileRankZeroSendsTheResult) {
+  FleetWorld w(1, 1, 2);
+  ASSERT_TRUE(w.reach(0, kRunning));
+  w.rentals->hear({0, 0, 1, 0});
+  w.machine(0).dead_nodes = {1};
+  w.pass(200 * kSecond);
+  EXPECT_EQ(w.lines("ending"), 0);
+}
+
+TEST(Rentals, AStartThatHangsDoesNotHoldBackTheEnd) {
+  Rentals rentals(FleetWorld(1).config, {}, kSecond);
+  const auto next_call = [&] {
+    rentals.advance();
+    Call last;
+    while (const auto output = rentals.next()) {
+      last = std::holds_alternative<Call>(*output) &&
+                     std::get<Call>(*output).kind != Call::Kind::kAudit
+                 ? std::get<Call>(*output)
+                 : last;
+    }
+    return last;
+  };
+  rentals.start(0, 0);
+  const Call create = next_call();
+  rentals.answer(create, {{}, {create.machine}});
+  ASSERT_EQ(next_call().kind, Call::Kind::kStart);
+  rentals.close();
+  EXPECT_EQ(next_call().kind, Call::Kind::kTerminate);
+}
+
 TEST(Rentals, FB03K2PreemptedInSetupIsNoSetupFailure) {
   FleetWorld w(1);
   for (const char* cloud : {"aws", "gcp", "aws"}) {

@@ -10,7 +10,7 @@ namespace yeto::fleet {
 namespace fs = std::filesystem;
 
 Nanos steady_wall_now() {
-  static const Nanos ahead = from_seconds(wall_now()) - monotonic_now();
+  static Nanos ahead = from_seconds(wall_now()) - monotonic_now();
   return monotonic_now() + ahead;
 }
 

@@ -101,7 +101,13 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
   const auto set = [&](const char* flag, std::string text) {
     flags.set(flag, {std::move(text), "", "rule"});
   };
-  if (slot.nodes > 1 || slot.gpu != "cpu") {
+  const bool joins = seat >= std::ssize(record.islands);
+  for (const char* flag : {"ranks", "shard", "snapshot-store", "cache-store"}) {
+    if (joins) {  // they are about other machines, and need credentials
+      flags.forget(flag);
+    }
+  }
+  if (joins || slot.nodes > 1 || slot.gpu != "cpu") {
     set("ranks", std::to_string(slot.nodes * ranks_per_node(flags, slot)));
     set("device", slot.gpu == "cpu" ? "cpu" : "cuda");
   }
@@ -129,8 +135,14 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot) {
 }
 
 std::vector<std::string> export_argv(const RunRecord& record, const RunPaths& paths) {
+  // A head that has come after the syncer's end has no checkpoint of its own.
+  std::error_code problem;
+  const std::string here = paths.root.string();
+  const std::string from = std::filesystem::is_empty(paths.checkpoint(), problem)
+                               ? record.flags.text("checkpoint-copy", here)
+                               : here;
   std::vector<std::string> out = record.programs.exporter;
-  append(out, {"--checkpoint=" + paths.root.string(), "--out=" + paths.exported().string()});
+  append(out, {"--checkpoint=" + from, "--out=" + paths.exported().string()});
   return out;
 }
 

@@ -138,9 +138,11 @@ Status Controller::begin_or_restore() {
   }
   feed(restored.processes.empty() ? Event(event::Begin{}) : Event(std::move(restored)));
   adopt(newest);
-  if (!stop_seen_.empty()) {
-    if (const Result<StopRequest> stop = read_stop(paths_)) {
-      feed(event::Stop{stop->mode});
+  for (const JournalEntry& entry : parts.now) {
+    if (entry.kind == "stop") {
+      feed(event::Stop{stop_mode_of(entry.reason)});
+    } else if (entry.what == "stop_all" && entry.reason == "yeto down") {
+      feed(event::Down{});
     }
   }
   return Unit{};
@@ -453,8 +455,9 @@ void Controller::watch_stop() {
 
 void Controller::apply_deliver(const std::vector<int>& seats) {
   std::vector<std::filesystem::path> results;
-  for (const int seat : seats) {
-    if (has_artifact(seat) || !record_.has_nodes()) {  // nodes keep whole models to themselves
+  for (int seat = 0; seat < std::ssize(record_.islands); ++seat) {
+    // Nodes keep whole models to themselves, and may have finished under an earlier controller.
+    if (record_.offers.contains(seat) ? has_artifact(seat) : std::ranges::count(seats, seat) > 0) {
       results.push_back(paths_.result(seat));
     }
   }

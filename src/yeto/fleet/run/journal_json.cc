@@ -122,9 +122,14 @@ Status Journal::append(JournalEntry entry) {
   entry.seq = next_seq_;
   entry.ts = wall_now();
   const std::string line = to_line(entry);
-  YETO_TRY(write_all(file_.get(), as_bytes_view(std::string_view(line)), path_));
-  if (::fsync(file_.get()) != 0) {
-    return fail(io_error("cannot sync the journal", path_.string(), errno));
+  const off_t before = ::lseek(file_.get(), 0, SEEK_CUR);
+  if (!write_all(file_.get(), as_bytes_view(std::string_view(line)), path_) ||
+      ::fsync(file_.get()) != 0) {
+    Error error = io_error("cannot write the journal", path_.string(), errno);
+    if (::ftruncate(file_.get(), before) == 0) {  // a torn line may only be the last
+      ::lseek(file_.get(), before, SEEK_SET);
+    }
+    return fail(std::move(error));
   }
   next_seq_ += 1;
   return Unit{};
