@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs every check and test, stage by stage, and counts over all runners.
 
-    scripts/test [--stages lint,release,…] [--check-all] [--tidy-all]
+    scripts/test [--stages lint,release,…] [--check-all] [--tidy-all] [--side-by-side]
 
 Stages of `make test`: lint, release, install, dev, python, e2e.
 Stages of `make check-all`: tsan, clang, fuzz, tidy. Of `make fuzz`: fuzz-inputs.
@@ -347,14 +347,21 @@ def main() -> int:
     parser.add_argument("--stages", help="only these, separated by commas")
     parser.add_argument("--check-all", action="store_true", help="tsan, clang, fuzz, tidy")
     parser.add_argument("--tidy-all", action="store_true", help="clang-tidy on every file")
+    parser.add_argument("--side-by-side", action="store_true", help="C++ tests beside Python's")
     parser.add_argument("--setup-seconds", type=float, default=0.0, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     stages = stages_of(arguments)
     shutil.rmtree(LOGS, ignore_errors=True)
     LOGS.mkdir(parents=True)
     total, unbuilt = Count(), set[str]()
+    beside = [one for one in stages if arguments.side_by_side and one.name in ("release", "dev")]
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        others = pool.map(lambda stage: run_stage(stage, unbuilt), beside)
+        for stage in stages:
+            if stage not in beside:
+                run_stage(stage, unbuilt)
+        list(others)
     for stage in stages:
-        run_stage(stage, unbuilt)
         total.add(stage.count)
     print(f"\n{'stage':<10} {'seconds':>8}  result")
     print(f"{'setup':<10} {arguments.setup_seconds:>8.0f}  ok")

@@ -29,16 +29,17 @@ from cli_fakes import Run, Yeto, is_alive, until  # noqa: E402
 ROOT = Path(__file__).resolve().parent.parent.parent
 GOLDEN = ROOT / "tests" / "golden"
 VERBS = (
-    *"launch status logs stop-run down syncer sim".split(),
+    *"launch status logs stop-run down join sweep doctor syncer sim".split(),
     *"merge sign verify plot shape export codex-traces".split(),
 )
 DATA_VERBS = tuple(f"data {verb}" for verb in ("check", "stats", "preview", "build", "ls", "gc"))
 STATUS_KEYS = [
     "schema", "name", "run_id", "state", "phase", "exit", "global_step", "total_steps", "loss",
-    "tokens_per_s", "checked_at", "islands",
+    "tokens_per_s", "usd_per_h", "spent_usd", "checked_at", "islands",
 ]  # fmt: skip
 ISLAND_KEYS = [
-    "id", "state", "pid", "version_lag", "participation", "tokens", "heartbeat_age_s",
+    "id", "state", "name", "attempt", "offer",
+    "pid", "version_lag", "participation", "tokens", "heartbeat_age_s",
 ]  # fmt: skip
 
 
@@ -101,7 +102,7 @@ def test_a_missing_verb_shows_the_corrected_line(yeto: Yeto) -> None:
     ("words", "expected"),
     [
         (["lanuch"], "did you mean yeto launch"),
-        (["doctor"], "yeto doctor is not in this build"),
+        (["diffusion"], "yeto diffusion is not in this build"),
         (["status", "--wach"], "--watch"),
         (["down"], "needs the name of a run"),
         (["down", "a", "b"], 'does not know what "b" is'),
@@ -125,7 +126,7 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
             "E_CLOUD_UNKNOWN",
             "  --gpu local:1xcpu, awz:1xcpu\n                     ^^^\n",
         ),
-        (["--gpu", "aws:8xh100"], "E_NOT_IN_BUILD", "  --gpu aws:8xh100\n        ^^^\n"),
+        (["--gpu", "local:1xm4"], "E_NOT_IN_BUILD", "  --gpu local:1xm4\n                ^^\n"),
         (["--gpu", "local:0xcpu"], "E_GPU_COUNT", "  --gpu local:0xcpu\n              ^\n"),
         (["--seq-len", "zwölf"], "E_TYPE", "  --seq-len zwölf\n            ^^^^^\n"),
         (["--lora-r", "0"], "E_RANGE", "[1,4096]"),
