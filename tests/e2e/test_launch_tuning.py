@@ -14,7 +14,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
-from test_islands import Islands, islands  # noqa: E402
+from test_islands import Islands, islands, talk, write_rows  # noqa: E402
 
 assert islands  # a fixture
 
@@ -32,6 +32,8 @@ assert islands  # a fixture
 def test_a_run_trains_and_delivers(
     islands: Islands, flags: list[str], ranks: int, result: str
 ) -> None:
+    # Of the form that is trained: on another, so tiny a model gains or loses by chance.
+    write_rows(islands.heldout, [talk("Question 71?", "Answer number 71, said in full.")] * 2)
     run = islands.launch("tuned", 2, "--ranks", str(ranks), "--epochs", "4", *flags)
     assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")
     run.expect_honest_books()

@@ -260,8 +260,10 @@ int eventful_run(FleetWorld& w, const std::function<void()>& each) {
   bool lost = false;
   w.until([&] {
     each();
-    if (w.steps > 10 && !std::exchange(lost, true) && !w.machine(0).ended) {
-      w.machine(0).ended = w.now;
+    for (FakeMachine& one : w.cloud.machines) {
+      if (w.steps > 10 && !one.ended && !std::exchange(lost, true)) {
+        one.ended = w.now;
+      }
     }
     return w.over();
   });
