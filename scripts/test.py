@@ -36,7 +36,8 @@ JOBS = str(max(2, os.cpu_count() or 2))
 TAIL_LINES = 80
 FUZZ_SECONDS = 30  # a turn of one target; `make check-all` gives each one turn
 FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
-TSAN_ROOMS = ["base", "net", "sync/server", "sync/link", "sync/boundary"]  # those with threads
+# Those whose tests have threads.
+TSAN_ROOMS = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
 
 
 @dataclass

@@ -164,7 +164,7 @@ class Teardown {
       for (const fleet::Recorded& one : fleet::recorded_processes(*entries)) {
         add(one.token, one.handle);
         if (one.handle.pid == 0) {
-          spawner_.find(one.token, [&](Result<std::vector<Handle>> list) {
+          spawner_.find(one.token, [&](const Result<std::vector<Handle>>& list) {
             for (const Handle& handle : list.value_or(std::vector<Handle>{})) {
               add(one.token, handle);
             }

@@ -29,7 +29,8 @@ namespace {
 
 using fleet::FlagError;
 
-constexpr double kControllerTimeoutS = 120;  // it may have to ask the control store first
+constexpr double kControllerTimeoutS = 10;
+constexpr double kStoreTimeoutS = 120;  // of one that asks its control store first
 
 struct Launch {
   fleet::RunRecord record;
@@ -233,7 +234,9 @@ Status start_controller(const fleet::RunRecord& record, const fleet::RunPaths& p
   YETO_ASSIGN(const fleet::Handle controller,
               fleet::spawn_detached({own_program(), "_controller", paths.root.string()},
                                     paths.controller_log()));
-  const Nanos end = monotonic_now() + from_seconds(kControllerTimeoutS);
+  const Nanos end =
+      monotonic_now() +
+      from_seconds(record.flags.has("control-store") ? kStoreTimeoutS : kControllerTimeoutS);
   while (monotonic_now() < end && fleet::is_alive(controller)) {
     if (states_written(paths) > before) {
       return Unit{};

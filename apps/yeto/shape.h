@@ -35,7 +35,6 @@ inline constexpr const char* kSearchFlags[] = {"flops",     "objective",   "clou
                                                "min-score", "top"};
 
 fleet::FlagError plan_error(ErrorCode code, std::string what, std::string why, std::string hint);
-bool is_rented(const std::string& cloud);
 
 // A model's sizes and where they are from.
 struct SizedModel {

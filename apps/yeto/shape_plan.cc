@@ -5,8 +5,8 @@
 #include "shape.h"
 #include "shape_clouds.h"
 #include "yeto/base/format.h"
-#include "yeto/data/build/cache_folder.h"
 #include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/run/registry.h"
 
 namespace yeto::apps {
 namespace {
@@ -14,6 +14,7 @@ namespace {
 using fleet::catalogue;
 using fleet::FlagError;
 using fleet::FlagValues;
+using fleet::is_rented;
 using fleet::Island;
 using fleet::Slot;
 using Names = std::vector<std::string>;
@@ -316,8 +317,6 @@ FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
 
 }  // namespace
 
-bool is_rented(const std::string& cloud) { return catalogue().cloud(cloud)->is_rented(); }
-
 Result<ShapeAnswer> make_plan(FlagValues& flags) {
   ShapeAnswer out;
   out.request = plan_request(flags, out.chosen.errors);
@@ -327,9 +326,8 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
                 "--strict-capacity-check", "leave the flag out to plan by a coarse rule");
   }
   add_model(flags, out.model.shape, out.request.job);
-  out.request.job.calibration = fleet::Calibration(
-      read_text_file(data::CacheFolder::default_dir().parent_path() / "calibration.jsonl")
-          .value_or(""));
+  out.request.job.calibration =
+      fleet::Calibration(read_text_file(fleet::yeto_home() / "calibration.jsonl").value_or(""));
   out.chosen.slots = named_slots(flags);
   Clouds clouds(flags, out.chosen.notes);
   place_syncer(flags, open_market(flags, clouds, out), clouds, out);

@@ -6,7 +6,6 @@ from __future__ import annotations
 import io
 import json
 import os
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -79,13 +78,12 @@ def make_home(home: Path, aws_url: str) -> dict[str, str]:
     for name, lines in files.items():
         (home / name).parent.mkdir(parents=True, exist_ok=True)
         (home / name).write_text("\n".join(lines) + "\n")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    # The port is the bridge's own choice. SkyPilot takes a second one at a fixed distance, which
+    # beside one of port 0 may belong to any connection.
     return {
         "HOME": str(home),
         "PATH": os.environ["PATH"],
         "PYTHONPATH": str(SOURCES),
-        "YETO_SKY_PORT": str(port),
         "AWS_ENDPOINT_URL": aws_url,
         "AWS_DEFAULT_REGION": "us-east-1",
         "AWS_EC2_METADATA_DISABLED": "true",

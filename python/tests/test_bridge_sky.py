@@ -46,7 +46,7 @@ config.write_text("allowed_clouds: [verda]")  # so that the server's first check
 sky.api_start()
 (result,) = [one.pid for one in psutil.Process().children()]
 while any(one.name == "sky.check" for one in sky.api_status()):  # its own, at every start
-    time.sleep(0.2)
+    time.sleep(0.2)  # polled: its end would overwrite the clouds that are set below
 config.write_text(whole)
 state.set_enabled_clouds({list(ROWS)}, sky.clouds.CloudCapability.COMPUTE, "default")
 state.set_allowed_clouds({list(ROWS)}, "default")
@@ -118,7 +118,7 @@ def eventually(condition: Callable[[], Any]) -> None:
     deadline = time.monotonic() + 60
     while not condition():
         assert time.monotonic() < deadline
-        time.sleep(0.3)
+        time.sleep(0.3)  # polled: SkyPilot's server and moto tell nobody of a change
 
 
 def rent_by_hand(ec2: Any, name: str) -> list[str]:

@@ -106,3 +106,23 @@ def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
         done = lab("down", "paid", "--discard-artifact")
     assert done.returncode == 0, done.stderr
     assert not machines(cloud) and run.status()["state"] == "DOWN"
+
+
+def test_flags_about_machines_reach_the_cloud(lab: Lab, cloud: Path) -> None:
+    flags = "--on-demand --disk-size=321 --syncer-memory=48 --learner-image=ami-1 --offer-timeout=7"
+    run = lab.launch("paid", "aws:1xl4@us-west-2", *ENDLESS, "--offline", "-y", *flags.split())
+    run.until(lambda: any(cloud.glob("*-l0-*/boot")), "an island")
+    head, island = (json.loads(one.with_suffix(".json").read_text()) for one in machines(cloud))
+    assert (head["memory_gb"], head["image"]) == (48, "")
+    assert (island["spot"], island["disk_gb"], island["image"]) == (False, 321, "ami-1")
+    run.until(lambda: "create 907 s" in lab("logs", "paid").stdout, "the timeouts")
+
+
+def test_sweep_ends_a_run_that_it_does_not_know_only_by_its_full_name(
+    lab: Lab, cloud: Path
+) -> None:
+    (cloud / "other-abcdef-l0-a0").mkdir()
+    line = ("sweep", "--clouds=aws", "--terminate", "-y")
+    for part in ((), ("--run=other",)):
+        assert "unknown" in lab(*line, *part).stdout and machines(cloud)
+    assert "ended" in lab(*line, "--run=other-abcdef").stdout and not machines(cloud)

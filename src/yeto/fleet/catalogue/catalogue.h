@@ -34,6 +34,8 @@ struct Card {
   int per_node_max_at(std::string_view cloud) const;
 };
 
+constexpr bool is_rented(std::string_view cloud) { return cloud != "local" && cloud != "ssh"; }
+
 struct Cloud {
   std::string name;
   bool several_nodes = false;            // an island may span machines
@@ -47,7 +49,7 @@ struct Cloud {
   bool dead_man = false;  // what nobody looks after any more is ended there
   std::optional<double> notice_s;  // before a machine is taken back; nothing where not checked
 
-  bool is_rented() const { return name != "local" && name != "ssh"; }
+  bool is_rented() const { return fleet::is_rented(name); }
   // Cards are rented by the piece, else whole machines.
   bool sells_cards() const { return name == "modal"; }
 };

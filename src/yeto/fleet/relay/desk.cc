@@ -197,7 +197,7 @@ Result<Reply> Desk::put(NodePlace node, const Request& request) const {
   }
   const fs::path file = name == "log" ? paths_.node_log(node.seat, node.attempt, node.rank)
                                       : paths_.incoming() / node.text() / name;
-  const Reply taken{.size = request.offset + request.bytes.size()};
+  Reply taken{.size = request.offset + request.bytes.size()};
   const bool lines = name == "log" || name == "metrics";
   const bool again = request.last && request.offset > 0 && !is_there(file) &&
                      size_of(paths_.island(node.seat) / name) == taken.size;

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // Goal: no machine and no dollar is lost, whatever clouds do and whenever the controller dies.
 // Method: FleetWorld; first one failure at a time, then all of them by chance.
+#include <gtest/gtest-spi.h>
+
 #include <cstdlib>
 
 #include "yeto/base/sanitizers_testing.h"
@@ -300,6 +302,14 @@ TEST(FleetSim, FB06K10K12StopAndDownWorkAtEveryMoment) {
       EXPECT_LE(w.now - w.kBegin, at + 150 * kSecond);
     }
   }
+}
+
+TEST(FleetSim, TheWorldNoticesAControllerThatHasForgottenAMachine) {
+  FleetWorld w(1);
+  ASSERT_TRUE(w.reach(0, kRunning));
+  w.kill_controller();
+  w.journal.push_back({.kind = "gone", .token = w.machine(0).machine.name});
+  EXPECT_NONFATAL_FAILURE(w.step(), "FB-26");
 }
 
 void mishaps(FleetWorld& w, Rng& rng, double rate) {

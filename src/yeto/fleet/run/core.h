@@ -258,12 +258,12 @@ class FleetCore {
   std::vector<Island> islands_;
   std::string syncer_phase_;
   std::int64_t global_step_ = 0;
-  bool training_seen_ = false;
   Nanos last_report_ = 0;
   std::optional<int> syncer_exit_;  // 0 or 4: the syncer reported the end
   std::optional<StopMode> stop_;
-  bool no_relaunch_ = false;
   std::string limit_;
+  bool training_seen_ = false;
+  bool no_relaunch_ = false;
   bool finish_accepted_ = false;
   bool finish_in_flight_ = false;
   Nanos finish_next_ = 0;

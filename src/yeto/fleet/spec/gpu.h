@@ -18,6 +18,7 @@
 #include <string_view>
 #include <vector>
 
+#include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/spec/flag_error.h"
 
 namespace yeto::fleet {
@@ -59,7 +60,7 @@ struct Slot {
 
   bool operator==(const Slot&) const = default;
   bool has(std::string_view option) const { return options.contains(std::string(option)); }
-  bool is_rented() const { return cloud != "local" && cloud != "ssh"; }
+  bool is_rented() const { return fleet::is_rented(cloud); }
   std::string option(const std::string& name, const std::string& fallback = "") const {
     return has(name) ? options.at(name).value : fallback;
   }
