@@ -6,8 +6,10 @@ from __future__ import annotations
 import io
 import json
 import os
+import socket
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -63,6 +65,18 @@ def catalogue() -> dict[str, list[str]]:
     return files
 
 
+def free_port() -> int:
+    """Also the second one that SkyPilot derives from it (get_queue_manager_port), on which a closed
+    connection of an earlier test may linger."""
+    for _ in range(100):
+        with socket.socket() as first, socket.socket() as second, suppress(OSError):
+            first.bind(("127.0.0.1", 0))
+            port = int(first.getsockname()[1])
+            second.bind(("127.0.0.1", 50000 + (11 + port - 46580) % 10000))
+            return port
+    raise AssertionError("no pair of ports is free")
+
+
 def make_home(home: Path, aws_url: str) -> dict[str, str]:
     """Fills the folder and gives the environment of a process that lives there."""
     files = {f".yeto/sky/.sky/catalogs/v8/{name}": rows for name, rows in catalogue().items()}
@@ -78,12 +92,11 @@ def make_home(home: Path, aws_url: str) -> dict[str, str]:
     for name, lines in files.items():
         (home / name).parent.mkdir(parents=True, exist_ok=True)
         (home / name).write_text("\n".join(lines) + "\n")
-    # The port is the bridge's own choice. SkyPilot takes a second one at a fixed distance, which
-    # beside one of port 0 may belong to any connection.
     return {
         "HOME": str(home),
         "PATH": os.environ["PATH"],
         "PYTHONPATH": str(SOURCES),
+        "YETO_SKY_PORT": str(free_port()),
         "AWS_ENDPOINT_URL": aws_url,
         "AWS_DEFAULT_REGION": "us-east-1",
         "AWS_EC2_METADATA_DISABLED": "true",
