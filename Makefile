@@ -4,7 +4,7 @@
 
 help:
 	@echo "make demo       set up, then two islands fine-tune a small model on this machine"
-	@echo "make test       set up, then every check and test (sooner: ARGS=--side-by-side)"
+	@echo "make test       set up, then every check and test"
 	@echo "make bench      the short benchmarks (BENCH=name for one of them)"
 	@echo "make soak       what CI has no time for: more seeds (SEEDS=A..B), a longer run beside TRL"
 	@echo "make fuzz       every fuzzer, at least ten million inputs together"

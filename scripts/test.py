@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs every check and test, stage by stage, and counts over all runners.
 
-    scripts/test [--stages lint,release,…] [--check-all] [--tidy-all] [--side-by-side]
+    scripts/test [--stages lint,release,…] [--check-all] [--tidy-all]
 
-Stages of `make test`: lint, release, install, dev, python, e2e.
+Stages of `make test`: lint, release, install, python, e2e, dev.
 Stages of `make check-all`: tsan, clang, fuzz, tidy. Of `make fuzz`: fuzz-inputs.
 A stage that fails does not stop the later ones, except those that need what it builds. A stage that
 runs no test has failed. The names of failed tests stand below the last table, and the last line is
@@ -22,7 +22,7 @@ import sys
 import time
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -143,14 +143,14 @@ def count_pytest(path: Path) -> Count:
     return count
 
 
-def configure_and_build(preset: str, rooms: list[str]) -> Path:
+def configure_and_build(preset: str, rooms: list[str], niceness: int = 0) -> Path:
     """Builds the rooms with what they need; everything if none is named."""
     folder = ROOT / "build" / preset
     logged(preset, ["cmake", "--preset", preset])
     targets = [f"src/yeto/{room}/all" for room in rooms] or ["all"]
     # `-k 0`: what fails to compile is told all at once.
     build = ["cmake", "--build", str(folder), "-j", JOBS, "--target", *targets, "--", "-k", "0"]
-    logged(preset, build)
+    logged(preset, ["nice", "-n", str(niceness), *build])
     return folder
 
 
@@ -302,9 +302,9 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
         Stage("lint", stage_lint),
         Stage("release", lambda: ctest("release")),
         Stage("install", stage_install),
-        Stage("dev", lambda: ctest("dev")),
         Stage("python", lambda: pytest("python", ["python/tests", "tests/house"]), ("install",)),
         Stage("e2e", lambda: pytest("e2e", ["tests/e2e"]), ("install",)),
+        Stage("dev", lambda: ctest("dev")),
     ]
     deep = [
         Stage("tsan", stage_tsan),
@@ -343,25 +343,30 @@ def run_stage(stage: Stage, unbuilt: set[str]) -> None:
     print(f"== {stage.name}: {verdict}: {stage.count} in {stage.seconds:.0f} s{note}", flush=True)
 
 
+def run_stages(stages: list[Stage]) -> None:
+    """One after the other. Python's tests often leave a core idle: dev is compiled meanwhile."""
+    unbuilt, ahead = set[str](), []
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        for index, stage in enumerate(stages):
+            if stage.name == "python" and any(later.name == "dev" for later in stages[index:]):
+                ahead.append(pool.submit(configure_and_build, "dev", [], niceness=19))
+            if stage.name == "dev":
+                wait(ahead)  # what failed there fails again, and is counted then
+            run_stage(stage, unbuilt)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="Runs every check and test.")
     parser.add_argument("--stages", help="only these, separated by commas")
     parser.add_argument("--check-all", action="store_true", help="tsan, clang, fuzz, tidy")
     parser.add_argument("--tidy-all", action="store_true", help="clang-tidy on every file")
-    parser.add_argument("--side-by-side", action="store_true", help="C++ tests beside Python's")
     parser.add_argument("--setup-seconds", type=float, default=0.0, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     stages = stages_of(arguments)
     shutil.rmtree(LOGS, ignore_errors=True)
     LOGS.mkdir(parents=True)
-    total, unbuilt = Count(), set[str]()
-    beside = [one for one in stages if arguments.side_by_side and one.name in ("release", "dev")]
-    with ThreadPoolExecutor(max_workers=1) as pool:
-        others = pool.map(lambda stage: run_stage(stage, unbuilt), beside)
-        for stage in stages:
-            if stage not in beside:
-                run_stage(stage, unbuilt)
-        list(others)
+    run_stages(stages)
+    total = Count()
     for stage in stages:
         total.add(stage.count)
     print(f"\n{'stage':<10} {'seconds':>8}  result")

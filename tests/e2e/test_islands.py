@@ -132,7 +132,8 @@ class RunOf:
         for row in self.tape("round"):
             if not row["committed"]:
                 continue
-            assert row["responded"], row
+            # Only the last sweep merges late work alone: no later round could take it.
+            assert row["responded"] or (row["sweep"] and row["carried"]), row
             term, version = last.get(row["fragment"], (1, 0))
             # A killed syncer may repeat a commit in its next term, or have made one durable
             # without having written its line.

@@ -37,6 +37,7 @@ def test_a_run_trains_and_delivers(
     run = islands.launch("tuned", 2, "--ranks", str(ranks), "--epochs", "4", *flags)
     assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")
     run.expect_honest_books()
+    assert "Fatal Python error" not in islands("logs", "tuned").stdout
     summary = json.loads((run.output / "summary.json").read_text())
     assert summary["heldout_loss_after"] < summary["heldout_loss_before"]
     assert json.loads((run.output / "yeto_manifest.json").read_text())["kind"] == result

@@ -173,7 +173,7 @@ def _join_parent(ranks: int, first_card: int) -> Ranks:
 
 
 def _end_with_parent() -> None:
-    sys.stdin.buffer.read()
+    os.read(0, 1)  # not sys.stdin: Python aborts at its end if a thread holds that file's lock
     os._exit(_LOST)
 
 

@@ -4,6 +4,7 @@
 // the same; every link of a chain leads to finite values.
 #include <algorithm>
 #include <cmath>
+#include <limits>
 #include <vector>
 
 #include "yeto/base/fuzz_testing.h"
@@ -38,6 +39,15 @@ Bytes example(Rng& rng) {
   return out;
 }
 
+// A q4 block without a value of the top level, which no encoder writes, gets a smaller scale the
+// second time. That is exact, but for subnormal values: they are rounded once more.
+bool says_the_same(CodecId codec, float first, float second) {
+  if (codec == CodecId::kQ4 && std::fpclassify(first) == FP_SUBNORMAL) {
+    return std::fabs(first - second) <= std::numeric_limits<float>::denorm_min();
+  }
+  return first == second || (std::isnan(first) && std::isnan(second));
+}
+
 void decode_one(CodecId codec, std::size_t count, ByteView image) {
   std::vector<float> values(count);
   const Status decoded = codec::decode(codec, image, values);
@@ -53,7 +63,7 @@ void decode_one(CodecId codec, std::size_t count, ByteView image) {
   YETO_CHECK(codec::encode(codec, values, again) && codec::decode(codec, again, same),
              "what was decoded can be encoded");
   for (std::size_t i = 0; i < count; ++i) {
-    YETO_CHECK(values[i] == same[i] || (std::isnan(values[i]) && std::isnan(same[i])),
+    YETO_CHECK(says_the_same(codec, values[i], same[i]),
                "an image that says something else the second time");
   }
 }

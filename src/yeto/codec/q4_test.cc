@@ -4,6 +4,7 @@
 // vectors from printed seeds.
 #include <gtest/gtest.h>
 
+#include <algorithm>
 #include <bit>
 #include <cmath>
 #include <cstring>
@@ -137,6 +138,24 @@ TEST(Q4, EncodingWhatWasDecodedGivesTheImageAgain) {
     const std::size_t count = 1 + Rng(seed).below(2000);
     const Bytes image = image_of(random_values(count, seed));
     ASSERT_EQ(image_of(values_of(image, count)), image);
+  }
+}
+
+TEST(Q4, SubnormalsUnderTooLargeAScaleMoveOneStepAtMostWhenEncodedAgain) {
+  const float step = std::numeric_limits<float>::denorm_min();
+  const auto moved = [](std::uint32_t scale_bits, std::uint8_t nibbles) {
+    Bytes image(encoded_bytes(CodecId::kQ4, 2));
+    std::memcpy(image.data(), &scale_bits, sizeof(scale_bits));
+    image[4] = nibbles;
+    const Values first = values_of(image, 2);
+    const Values second = values_of(image_of(first), 2);
+    return std::max(std::fabs(first[0] - second[0]), std::fabs(first[1] - second[1]));
+  };
+  EXPECT_EQ(moved(0x00d25997, 0xb5), step);
+  for (std::uint32_t bits = 1; bits < 512; ++bits) {
+    for (unsigned levels = 0; levels < 64; ++levels) {
+      ASSERT_LE(moved(bits, static_cast<std::uint8_t>(levels / 8 * 16 + levels % 8)), step) << bits;
+    }
   }
 }
 

@@ -268,7 +268,8 @@ class LearnersTest : public ::testing::Test {
                                       round["version"].get<std::uint64_t>());
       // A later term may commit a version again that died with the one before it.
       digests[key] = round["digest"];
-      EXPECT_GE(round["responded"].size(), 1U) << round;
+      const bool late_work_alone = round["sweep"] == true && !round["carried"].empty();
+      EXPECT_TRUE(!round["responded"].empty() || late_work_alone) << round;
     }
     const Json end = status();
     std::size_t missing = 0;
