@@ -97,7 +97,9 @@ void Courier::attempt() {
 }
 
 Dial::To Courier::to_syncer() const {
-  return {address_, options_.dial_timeout, options_.tls, options_.syncer_uri};
+  const auto tls =
+      options_.tls ? net::Tls::load(options_.tls_files).value_or(options_.tls) : nullptr;
+  return {address_, options_.dial_timeout, tls, options_.syncer_uri};
 }
 
 wire::Message Courier::prove(const wire::Challenge& challenge, wire::Hello hello) const {

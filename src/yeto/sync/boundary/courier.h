@@ -52,6 +52,7 @@ struct CourierOptions {
   Endpoint endpoint;
   SeatKey key{};                        // without TLS
   std::shared_ptr<const net::Tls> tls;  // null: plain TCP
+  net::TlsFiles tls_files;              // of `tls`; read at each dial, for they may be renewed
   std::string syncer_uri;               // with TLS: what the syncer's certificate must name
   Nanos dial_timeout = 10 * kSecond;
   Nanos retry_first = from_millis(200);

@@ -68,6 +68,7 @@ TEST(CheckpointCopy, WithoutWaitingTheNewestWinsAndNothingIsMissing) {
   EXPECT_EQ(*restored_step(*target), 49U);
 }
 
+// FB-25.
 TEST(CheckpointCopy, BrokenOffAtAnyOperationTheOldCopyStandsAndTheNextOneIsWhole) {
   int failures = 0;
   for (int operations = 0; operations < 60; ++operations) {

@@ -216,6 +216,26 @@ TEST_F(SecurityTest, ARunGoesWellOverTls) {
   expect_a_whole_run();
 }
 
+TEST_F(SecurityTest, ALearnerShowsTheCertificateThatIsThereWhenItDials) {
+  use_tls();
+  options_.core.learners = 1;
+  start();
+  BoundaryOptions options = learner(0);
+  const net::TlsFiles good = options.tls;
+  options.tls = net::TestCa(folder_, "old").issue("seat", load(good)->own_uris());
+  options.syncer = "@" + (folder_ / "later.json").string();
+  std::vector<float> values(32, 1.0F);
+  const auto boundary = Boundary::open(options, {{"layers.0.weight", {8, 4}, values}}).value();
+  fs::rename(good.cert, options.tls.cert);
+  fs::rename(good.key, options.tls.key);
+  fs::rename(good.ca, options.tls.ca);
+  ASSERT_TRUE(write_file_atomic(
+      folder_ / "later.json",
+      strf(R"({{"schema": "yeto.endpoint/1", "host": "127.0.0.1", "port": {}, "run_id": "{}"}})",
+           server_->address().port, kRun)));
+  EXPECT_TRUE(boundary->wait_ready(kWait));
+}
+
 TEST_F(SecurityTest, ACertificateSpeaksForItsOwnSeatRunAndRoleOnly) {
   use_tls();
   start();
