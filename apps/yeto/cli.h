@@ -71,9 +71,18 @@ struct RunLook {
 };
 RunLook look_at(const fleet::RunPaths& paths);
 
+// Stores the request and waits until it is acknowledged or the run is over. kNoAck.
+Status ask_controller(const fleet::RunPaths& paths, fleet::StopRequest request, double timeout_s);
+
+struct DownOptions {
+  double timeout_s = 300;
+  bool discard_artifact = false;
+  bool force = false;   // nothing is asked to end by itself
+  bool forget = false;  // the run ends even if something is left
+};
 // Ends all that a run has, as `yeto down` does. kTeardown with what is left; kDelivery if that
 // would lose its result and may not.
-Status take_down(const fleet::RunPaths& paths, double timeout_s, bool discard_artifact);
+Status take_down(const fleet::RunPaths& paths, const DownOptions& options = {});
 
 // Becomes another program, so that signals arrive there. Returns, with the exit code, only if it
 // cannot be started.

@@ -34,19 +34,24 @@ struct Target {
 
 class Teardown {
  public:
-  Teardown(RunLook look, double timeout_s)
-      : look_(std::move(look)), end_(monotonic_now() + from_seconds(timeout_s)) {}
+  Teardown(RunLook look, const DownOptions& options)
+      : look_(std::move(look)),
+        options_(options),
+        end_(monotonic_now() + from_seconds(options.timeout_s)) {}
 
   // What still lives at the end of the time.
-  Result<std::vector<std::string>> run(bool discard_artifact) {
+  Result<std::vector<std::string>> run() {
     end_controller();
     YETO_ASSIGN(const FileHandle lock, fleet::lock_run(look_.paths, time_left()));
     if (const Status asked = ask_head();
-        !asked && asked.error().code == ErrorCode::kDelivery && !discard_artifact) {
+        !asked && asked.error().code == ErrorCode::kDelivery && !options_.discard_artifact) {
       return fail(asked.error());
     }
-    const bool by_hand = look_.record && !look_at(look_.paths).is_over();
-    if (by_hand && only_head_has_result() && !discard_artifact) {
+    const RunLook now = look_at(look_.paths);
+    const bool forgotten =
+        now.state && now.state->state == fleet::RunState::kDown && !now.state->error.empty();
+    const bool by_hand = look_.record && (!now.is_over() || forgotten);
+    if (by_hand && only_head_has_result() && !options_.discard_artifact) {
       return fail(ErrorCode::kDelivery,
                   "what the run has trained is on its head alone, and could not be fetched",
                   look_.paths.root.string(),
@@ -56,8 +61,10 @@ class Teardown {
     }
     const std::unique_ptr<fleet::ControlStore> store = look_.record ? fence() : nullptr;
     std::vector<Target> targets = look_.far ? std::vector<Target>() : find_targets();
-    end_targets(targets, fleet::Force::kAsk,
-                std::min(end_, monotonic_now() + from_seconds(kGraceS)));
+    if (!options_.force) {
+      end_targets(targets, fleet::Force::kAsk,
+                  std::min(end_, monotonic_now() + from_seconds(kGraceS)));
+    }
     // At least a moment for KILL, also where TERM used the time up.
     end_targets(targets, fleet::Force::kKill, std::max(end_, monotonic_now() + 2 * kSecond));
     std::vector<std::string> left;
@@ -87,7 +94,7 @@ class Teardown {
     do {
       wait_seconds(0.5);
       YETO_TRY(follower.follow(fleet::ControlStore::Depth::kState));
-    } while (monotonic_now() < limit && follower.ask_down());
+    } while (!options_.force && monotonic_now() < limit && follower.ask_down());
     return Unit{};
   }
 
@@ -104,7 +111,7 @@ class Teardown {
 
   bool only_head_has_result() const {
     return look_.far && !look_.record->flags.has("control-store") &&
-           fleet::last_heard(look_.paths) > 0 &&
+           fleet::last_heard(look_.paths) > 0 && !read_text_file(look_.paths.fetched()) &&
            fleet::Follower(look_.paths, *look_.record).relay_address();
   }
 
@@ -143,7 +150,7 @@ class Teardown {
       return;
     }
     const Nanos limit = std::min(end_, monotonic_now() + from_seconds(kControllerS));
-    ::kill(static_cast<pid_t>(look_.controller->pid), SIGTERM);
+    ::kill(static_cast<pid_t>(look_.controller->pid), options_.force ? SIGKILL : SIGTERM);
     while (fleet::is_alive(*look_.controller) && monotonic_now() < limit) {
       wait_seconds(0.05);
     }
@@ -208,19 +215,20 @@ class Teardown {
   }
 
   Status write_end(const std::vector<std::string>& left) {
+    const bool over = left.empty() || options_.forget;
     fleet::StoredState state = fleet::read_state(look_.paths).value_or(fleet::StoredState{});
-    if (!fleet::is_terminal(state.state) || !left.empty()) {
+    if (!fleet::is_terminal(state.state) || !left.empty() || ledger_) {
       state.name = look_.name;
       state.run_id = look_.run_id;
-      state.state = left.empty() ? fleet::RunState::kDown : fleet::RunState::kTeardownIncomplete;
-      state.phase = left.empty() ? "" : fleet::run_phase_name(fleet::RunPhase::kTeardown);
-      state.exit = left.empty() ? std::optional<int>() : 5;
+      state.state = over ? fleet::RunState::kDown : fleet::RunState::kTeardownIncomplete;
+      state.phase = over ? "" : fleet::run_phase_name(fleet::RunPhase::kTeardown);
+      state.exit = over ? std::optional<int>() : 5;
       state.error = fleet::left_text(left);
       if (ledger_) {
         state.usd_h = ledger_->usd_h();
         state.spent_usd = std::max(state.spent_usd, ledger_->spent_usd(from_seconds(wall_now())));
       }
-      if (left.empty()) {
+      if (over) {
         for (fleet::StoredIsland& island : state.islands) {
           island.handle.reset();
         }
@@ -230,24 +238,94 @@ class Teardown {
       state.seq += 1;
       YETO_TRY(fleet::write_state(look_.paths, state));
     }
-    if (left.empty()) {
+    if (over) {
       YETO_TRY(fleet::Registry(look_.paths.root.parent_path()).release(look_.name, look_.run_id));
     }
     return Unit{};
   }
 
   const RunLook look_;
+  const DownOptions options_;
   const Nanos end_;
   fleet::LocalSpawner spawner_;
   std::optional<fleet::Ledger> ledger_;
 };
 
+Status check_dispensable(const RunLook& run, int seat) {
+  if (!run.record || !run.state || run.is_over() || seat >= std::ssize(run.state->islands)) {
+    return fail(ErrorCode::kNotFound, strf("run {} has no island {} to end", run.name, seat),
+                "--only", "yeto status " + run.name);
+  }
+  const fleet::FlagValues& flags = run.record->flags;
+  const auto others =
+      std::ranges::count_if(run.state->islands, [&](const fleet::StoredIsland& one) {
+        return one.id != seat && one.state != "ABANDONED" && !one.state.ends_with("FAILED");
+      });
+  const bool waits = run.state->state == fleet::RunState::kPending;
+  if (others < flags.integer("min-islands", 1) ||
+      (waits && others < flags.integer("start-quorum")) || flags.on("lockstep") ||
+      flags.text("roster") == "fixed") {
+    return fail(ErrorCode::kConflict,
+                strf("run {} cannot go on without island {} (--min-islands, --start-quorum, "
+                     "--roster or --lockstep)",
+                     run.name, seat),
+                "--only", "end all of it: yeto stop-run " + run.name);
+  }
+  return Unit{};
+}
+
+// Only the controller can end an island so that it is not replaced.
+Status end_island(const fleet::RunPaths& paths, int seat, double timeout_s) {
+  keep_up(paths);
+  YETO_TRY(check_dispensable(look_at(paths), seat));
+  const Nanos end = monotonic_now() + from_seconds(timeout_s);
+  YETO_TRY(ask_controller(paths,
+                          {.mode = fleet::StopMode::kNoRelaunch,
+                           .reason = strf("down --only {}", seat),
+                           .island = seat},
+                          std::min(timeout_s, 2 * kControllerS)));
+  do {
+    wait_seconds(0.5);
+    keep_up(paths);
+    YETO_ASSIGN(const fleet::StoredState state, fleet::read_state(paths));
+    YETO_ASSIGN(const auto entries, fleet::read_journal(paths.journal()));
+    const fleet::Ledger ledger(entries);
+    const fleet::Rental* machine = ledger.newest(seat);
+    if (machine != nullptr ? machine->gone.has_value()
+                           : !state.islands.at(static_cast<std::size_t>(seat)).handle) {
+      return Unit{};
+    }
+  } while (monotonic_now() < end);
+  return fail(ErrorCode::kTeardown, strf("island {} is not seen to be gone yet", seat),
+              paths.root.string(), "the controller goes on trying");
+}
+
+Status end_as_asked(const RunLook& run, const fleet::FlagValues& flags) {
+  const DownOptions options{flags.number("timeout"), flags.on("discard-artifact"),
+                            flags.on("force"), flags.has("forget")};
+  if (options.forget && flags.text("forget") != run.name) {
+    return fail(ErrorCode::kConfirm, "--forget must repeat the run's name", "",
+                "--forget " + run.name);
+  }
+  if (!flags.has("only")) {
+    return take_down(run.paths, options);
+  }
+  if (options.discard_artifact || options.force || options.forget) {
+    return fail(ErrorCode::kConflict, "--only excludes --force, --forget and --discard-artifact",
+                "", "they are about the whole run: leave them out");
+  }
+  return end_island(run.paths, static_cast<int>(flags.integer("only")), options.timeout_s);
+}
+
 }  // namespace
 
-Status take_down(const fleet::RunPaths& paths, double timeout_s, bool discard_artifact) {
+Status take_down(const fleet::RunPaths& paths, const DownOptions& options) {
   const RunLook look = look_at(paths);
-  YETO_ASSIGN(const std::vector<std::string> left, Teardown(look, timeout_s).run(discard_artifact));
-  if (!left.empty()) {
+  YETO_ASSIGN(const std::vector<std::string> left, Teardown(look, options).run());
+  if (!left.empty() && options.forget) {
+    std::fprintf(stderr, "warning: %s\nyeto sweep --terminate ends what is left\n",
+                 fleet::left_text(left).c_str());
+  } else if (!left.empty()) {
     return fail(ErrorCode::kTeardown, fleet::left_text(left), paths.root.string(),
                 strf("run it again: yeto down {}", look.name));
   }
@@ -264,9 +342,7 @@ int run_down(int argc, char** argv) {
     return report(paths.error(), line.json);
   }
   const RunLook before = look_at(*paths);
-  if (const Status down =
-          take_down(*paths, line.values.number("timeout"), line.values.on("discard-artifact"));
-      !down) {
+  if (const Status down = end_as_asked(before, line.values); !down) {
     return report(down.error(), line.json);
   }
   const std::string state = look_at(*paths).state_text();
@@ -274,6 +350,9 @@ int run_down(int argc, char** argv) {
     std::printf(
         "{\"schema\": \"yeto.down/1\", \"name\": \"%s\", \"state\": \"%s\", \"warnings\": []}\n",
         before.name.c_str(), state.c_str());
+  } else if (line.values.has("only")) {
+    std::printf("island %s of run %s is down\n", line.values.text("only").c_str(),
+                before.name.c_str());
   } else if (before.is_over()) {
     std::printf("run %s was over already: %s; nothing of it is alive\n", before.name.c_str(),
                 state.c_str());

@@ -78,6 +78,17 @@ int run_follow(int argc, char** argv) {
     }
     wait_seconds(std::min(fleet::kLeaseRenewS, record->flags.number("controller-poll")));
   }
+  // A head that could not be ended is paid for, and nobody may be looking.
+  for (int tries = 0; tries < 100; ++tries) {
+    if (const Result<FileHandle> lock = fleet::lock_run(paths, 0)) {
+      const auto state = fleet::read_state(paths);
+      if (!state || state->state != fleet::RunState::kTeardownIncomplete ||
+          follower.end_head(30 * kSecond) == std::vector<std::string>()) {
+        break;
+      }
+    }
+    wait_seconds(10 * record->flags.number("controller-poll"));
+  }
   return 0;
 }
 

@@ -42,14 +42,18 @@ Result<int> issue(const VerbLine& line) {
                 "launch with --external-learners N");
   }
   const double hours = line.values.number("expires");
-  const fleet::NodePlace any{fleet::kAnySeat, static_cast<int>(random_u64() >> 33), 0};
-  YETO_ASSIGN(fleet::Ticket ticket,
-              fleet::issue_ticket(paths, run.run_id, any, static_cast<long>(3600 * hours)));
-  YETO_ASSIGN(ticket.relay, relay_of(run));
-  std::puts(fleet::encode(ticket).c_str());
-  std::fputs(strf("one machine that reaches {} can use this within {:g} h: yeto join @FILE\n"
+  const auto uses = static_cast<int>(line.values.integer("uses"));
+  YETO_ASSIGN(const std::string relay, relay_of(run));
+  for (std::int64_t made = 0; made < line.values.integer("seats"); ++made) {
+    const fleet::NodePlace any{fleet::kAnySeat, static_cast<int>(random_u64() >> 33), uses - 1};
+    YETO_ASSIGN(fleet::Ticket ticket,
+                fleet::issue_ticket(paths, run.run_id, any, static_cast<long>(3600 * hours)));
+    ticket.relay = relay;
+    std::puts(fleet::encode(ticket).c_str());
+  }
+  std::fputs(strf("a machine that reaches {} can use a line {} within {:g} h: yeto join @FILE\n"
                   "it gets the run's model and rows; keep the ticket as you keep a password\n",
-                  ticket.relay, hours)
+                  relay, uses == 1 ? "once" : strf("{} times", uses), hours)
                  .c_str(),
              stderr);
   return 0;
@@ -106,6 +110,12 @@ Result<int> join(const VerbLine& line) {
   const fs::path below =
       fs::absolute(line.values.text("workdir", (fleet::yeto_home() / "nodes").string()));
   std::error_code problem;
+  const fs::path copies =
+      line.values.has("data") ? fs::canonical(line.values.text("data"), problem) : "";
+  if (problem) {
+    return fail(ErrorCode::kNotFound, "--data: " + problem.message(), line.values.text("data"),
+                "leave it out, and the rows are fetched");
+  }
   fs::create_directories(below, problem);
   std::string folder = (below / "join-XXXXXX").string();
   if (::mkdtemp(folder.data()) == nullptr || ::chdir(folder.c_str()) != 0) {
@@ -113,7 +123,8 @@ Result<int> join(const VerbLine& line) {
   }
   catch_interrupt({SIGINT, SIGTERM, SIGHUP});
   Result<int> exit = take_part(
-      {ticket, YETO_VERSION, slot, false, [end] { return interrupted() || monotonic_now() > end; }},
+      {ticket, YETO_VERSION, slot, false, [end] { return interrupted() || monotonic_now() > end; },
+       line.values.text("name"), copies},
       line.values.on("dry-run"));
   fs::remove_all(folder, problem);
   return exit;
@@ -132,8 +143,10 @@ int run_join(int argc, char** argv) {
     return *line.exit;
   }
   const bool issues = line.values.on("issue");
-  for (const char* flag : {"gpu", "max-hours", "workdir", "dry-run", "expires"}) {
-    if (line.values.given(flag) && issues != (flag == std::string_view("expires"))) {
+  for (const char* flag :
+       issues ? std::vector{"gpu", "max-hours", "workdir", "dry-run", "data", "name"}
+              : std::vector{"expires", "seats", "uses"}) {
+    if (line.values.given(flag)) {
       return report(Error{ErrorCode::kConflict,
                           strf("--{} means nothing {} --issue", flag, issues ? "with" : "without"),
                           "", "leave it out"},

@@ -258,7 +258,7 @@ Status hand_over(const fleet::RunRecord& record, const fleet::RunPaths& paths) {
   if (taken || keeps_head(record)) {
     return taken;
   }
-  if (const Status down = take_down(paths, 300, false); !down) {
+  if (const Status down = take_down(paths); !down) {
     report(down.error(), false);
     return taken;
   }

@@ -209,11 +209,55 @@ void add_warnings(const RunRecord& record, Notes& notes) {
           cloud));
     }
   }
+  if (const auto end = fleet::rent_config(record).credentials_end) {
+    notes.push_back(strf(
+        "your credentials of aws end at {}; after that the run can neither rent nor end machines",
+        utc_text(seconds(*end))));
+  }
   if (record.has_head() && !record.flags.has("control-store")) {
     notes.emplace_back(
         "without --control-store, head loss ends this run, and the head stays until this machine "
         "has fetched the result");
   }
+}
+
+// Of --learner-image: that of the seat, else of the region, else the one without a key.
+std::string image_for(const FlagValues& flags, int seat, const Slot& slot) {
+  for (const std::string& key : {strf("{}=", seat), slot.region + "=", std::string()}) {
+    for (const std::string& entry : fleet::split(flags.text("learner-image"), ',')) {
+      if (entry.starts_with(key) && entry.find('=', key.size()) == entry.npos) {
+        return entry.substr(key.size());
+      }
+    }
+  }
+  return "";
+}
+
+// Flags about nodes that this fleet would do nothing with.
+Status check_node_flags(const RunRecord& record) {
+  for (const char* flag : {"keep", "keep-abandoned", "model-store"}) {
+    if (record.flags.text(flag, "false") != "false" && record.offers.empty()) {
+      return fail(ErrorCode::kConflict,
+                  strf("--{} is about other machines, and --gpu has none", flag), "",
+                  "leave it out");
+    }
+  }
+  const std::string store = record.flags.text("model-store");
+  const std::set<std::string> clouds = fleet::clouds_of(record);
+  const bool mounted =
+      !store.ends_with('/') && ((store.starts_with("nebius-fs://") && clouds.contains("nebius")) ||
+                                (store.starts_with("modal://") && clouds.contains("modal")));
+  if (!store.empty() && !mounted && !store.starts_with('/')) {
+    return fail(ErrorCode::kCloudRule, "no island can mount --model-store " + store, "",
+                "give nebius-fs://ID with islands on nebius, modal://VOLUME with islands on modal, "
+                "or an absolute path");
+  }
+  if (!store.empty() && record.flags.text("model").starts_with('/')) {
+    return fail(ErrorCode::kConflict,
+                "--model-store holds models of the Hub, and --model is a folder", "",
+                "name the model by its id");
+  }
+  return record.has_nodes() ? fleet::check_timeouts(record) : Unit{};
 }
 
 Status size_machines(RunRecord& record) {
@@ -242,9 +286,9 @@ Status size_machines(RunRecord& record) {
       } else if (slot.is_rented() && slot.cloud != "modal") {
         slot.options.insert({"disk", {flags.text("disk-size"), {}}});
       }
-      if (slot.is_rented() && flags.has("learner-image") &&
-          fleet::catalogue().cloud(slot.cloud)->image) {
-        slot.options.insert({"image", {flags.text("learner-image"), {}}});
+      if (const std::string image = image_for(flags, seat, slot);
+          slot.is_rented() && !image.empty() && fleet::catalogue().cloud(slot.cloud)->image) {
+        slot.options.insert({"image", {image, {}}});
       }
       if (const auto errors = fleet::parse_fleet(slot.text()).errors; !errors.empty()) {
         return fail(errors.front().code, errors.front().what, slot.text());
@@ -317,6 +361,7 @@ std::vector<FlagError> settle_fleet(RunRecord& record, std::string& table, Notes
   const Status settled = [&]() -> Status {
     YETO_TRY(place_controller(record));
     YETO_TRY(fit_flags(record, notes));
+    YETO_TRY(check_node_flags(record));
     YETO_TRY(costs_money(record) ? size_machines(record) : Unit{});
     return flags.has("control-store")
                ? fleet::check_name(flags.text("control-store"), flags.text("cluster-prefix"))

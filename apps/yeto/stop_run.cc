@@ -59,42 +59,46 @@ int run_stop_run(int argc, char** argv) {
     return answer(before, line.json,
                   strf("run {} is over already: {}", before.name, before.state_text()));
   }
-  fleet::StopRequest request;
-  request.id = fleet::make_ulid();
-  request.mode = fleet::stop_mode_of(line.values.text("mode"));
-  request.by = user();
-  request.reason = "yeto stop-run";
-  if (const Status written = fleet::write_stop(*paths, request); !written) {
-    return report(written.error(), line.json);
+  if (before.phase_text() == fleet::run_phase_name(fleet::RunPhase::kKept)) {
+    return answer(before, line.json,
+                  strf("run {0} is done; yeto down {0} ends its machines", before.name));
   }
-  const Nanos end = monotonic_now() + from_seconds(line.values.number("timeout"));
+  const fleet::StopMode mode = fleet::stop_mode_of(line.values.text("mode"));
+  if (const Status asked = ask_controller(*paths, {.mode = mode, .reason = "yeto stop-run"},
+                                          line.values.number("timeout"));
+      !asked) {
+    return report(asked.error(), line.json);
+  }
+  const RunLook now = look_at(*paths);
+  return answer(now, line.json,
+                now.is_over()
+                    ? strf("run {} is over: {}", now.name, now.state_text())
+                    : strf("run {0} {1}; follow it: yeto status {0} --watch", now.name,
+                           mode == fleet::StopMode::kNoRelaunch ? "replaces no island any more"
+                                                                : "is stopping"));
+}
+
+Status ask_controller(const fleet::RunPaths& paths, fleet::StopRequest request, double timeout_s) {
+  request.id = fleet::make_ulid();
+  request.by = user();
+  YETO_TRY(fleet::write_stop(paths, request));
+  const Nanos end = monotonic_now() + from_seconds(timeout_s);
   while (true) {
-    keep_up(*paths);
-    if (acknowledged(*paths, request.id)) {
-      return answer(
-          look_at(*paths), line.json,
-          strf("run {0} {1}; follow it: yeto status {0} --watch", before.name,
-               request.mode == fleet::StopMode::kNoRelaunch ? "replaces no island any more"
-                                                            : "is stopping"));
-    }
-    const RunLook now = look_at(*paths);
-    if (now.is_over()) {
-      return answer(now, line.json, strf("run {} is over: {}", now.name, now.state_text()));
+    keep_up(paths);
+    const RunLook now = look_at(paths);
+    if (acknowledged(paths, request.id) || now.is_over()) {
+      return Unit{};
     }
     if (monotonic_now() >= end) {
       const bool lost = now.phase_text() == "CONTROL_LOST";
-      return report(
-          Error{
-              ErrorCode::kNoAck,
-              lost ? "the request is stored, but the controller is gone"
-                   : "the request is stored, but the controller did not answer in time",
-              paths->stop().string(),
-              lost
-                  ? strf(
-                        "take the run over: yeto launch --resume-run {0}; or end it: yeto down {0}",
-                        now.name)
-                  : strf("it acts when it can; look with: yeto status {}", now.name)},
-          line.json);
+      return fail(
+          ErrorCode::kNoAck,
+          lost ? "the request is stored, but the controller is gone"
+               : "the request is stored, but the controller did not answer in time",
+          paths.stop().string(),
+          lost ? strf("take the run over: yeto launch --resume-run {0}; or end it: yeto down {0}",
+                      now.name)
+               : strf("it acts when it can; look with: yeto status {}", now.name));
     }
     wait_seconds(now.far ? 1 : 0.1);
   }

@@ -42,6 +42,7 @@ FIXED: dict[str, Any] = {
         "metadata": {"settings": {"image_builder_version": "2025.06"}},
     },
     "ImageGetOrCreate": {"image_id": "im-1", "result": DONE},
+    "VolumeGetOrCreate": {"volume_id": "vo-1"},
     "SandboxGetTaskId": {"task_id": "ta-1"},
     "AppFetchLogs": {"batches": [{"items": [{"data": "booted\n", "file_descriptor": 1}]}]},
 }
@@ -131,11 +132,13 @@ def create(bridge: Bridge, dry_run: bool = False, **changes: Any) -> dict[str, A
 @pytest.mark.parametrize("image", ["", "docker:python:3.11"])
 def test_the_request_is_the_offer(bridge: Bridge, image: str) -> None:
     """H-3, S-2, V-2."""
-    create(bridge, exact=True, image=image)
+    create(bridge, exact=True, image=image, volumes={"/mnt/m": "weights"})
     asked = SERVICE.running.definition
     assert (asked.name, asked.timeout_secs) == (NAME, 3600)
     assert (asked.resources.gpu_config.gpu_type, asked.resources.gpu_config.count) == ("H100!", 2)
     assert (asked.resources.milli_cpu, asked.resources.memory_mb) == (8000, 65536)
+    (mount,) = asked.volume_mounts
+    assert (mount.volume_id, mount.mount_path, mount.read_only) == ("vo-1", "/mnt/m", True)
     assert "seeded-secret" not in str(SERVICE.running)
 
 

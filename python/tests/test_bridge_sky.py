@@ -146,6 +146,14 @@ def test_dry_run_has_a_price_and_no_foreign_key(
     assert ("yeto-expires" in text) == (cloud in ("aws", "gcp", "azure"))
 
 
+def test_a_model_store_is_mounted_to_be_read(bridge: Bridge, environment: dict[str, str]) -> None:
+    for name, volumes in (("with-abc123-l0-a0", {"/mnt/m": "fs-7"}), ("bare-abc123-l0-a0", {})):
+        bridge.call("create", **request("nebius", name, volumes=volumes))
+        (path,) = Path(environment["HOME"]).rglob(f"{name}.yml*")
+        for word in ("filesystem_id: fs-7", "READ_ONLY", "/mnt/m"):
+            assert (word in path.read_text()) == bool(volumes), word
+
+
 def test_spot_nodes_and_a_head_are_priced(bridge: Bridge) -> None:
     """H-6."""
     island = request("aws", "y-abc123-l1-a1", spot=True, nodes=3)

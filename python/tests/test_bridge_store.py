@@ -12,6 +12,7 @@ import json
 import os
 import subprocess
 import sys
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -251,3 +252,16 @@ def test_an_unknown_part_is_refused_with_the_known_ones() -> None:
     )
     assert done.returncode == 64
     assert b"store" in done.stderr
+
+
+def test_a_signed_url_gives_the_newest_content_of_its_object(s3: S3) -> None:
+    bridge = Bridge(s3.environment())
+    url = bridge.call("sign", url="s3://runs/signed/a", key="relay", seconds=77)["url"]
+    bridge.close()
+    assert "X-Amz-Expires=77" in url and "X-Amz-Signature=" in url and s3.secret not in url
+    s3.put("signed/a/relay", b"host:1")
+    s3.check_signatures(False)  # moto checks only those in headers
+    try:
+        assert urllib.request.urlopen(url).read() == b"host:1"
+    finally:
+        s3.check_signatures(True)

@@ -2,7 +2,8 @@
 """In the place of `python -m yeto.bridge sky`: a cloud whose machines are folders below $CLOUD.
 
 They really boot. `cloud_double.py metadata` is their instance metadata service, which gives notice
-once the file $CLOUD/notice is there. us-east-2 is sold out.
+once the file $CLOUD/notice is there. us-east-2 is sold out. With $CLOUD/slow a machine is made and
+the answer never comes; with $CLOUD/deaf none is ended.
 """
 
 import contextlib
@@ -12,6 +13,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
@@ -38,7 +40,10 @@ def create(
         raise YetoError("E_NO_CAPACITY", "sold out")
     (CLOUD / name).mkdir()
     (CLOUD / f"{name}.json").write_text(json.dumps(offer | {"tags": tags, "ports": ports}))
-    return {"id": name, "address": "10.7.0.1", "usd_h": None}
+    if (CLOUD / "slow").exists():
+        time.sleep(600)
+    address = "10.8.0.1" if name.endswith("head-a1") else "10.7.0.1"
+    return {"id": name, "address": address, "usd_h": None}
 
 
 def start(cloud: str, name: str, id: str, folder: str) -> Answer:
@@ -50,6 +55,8 @@ def start(cloud: str, name: str, id: str, folder: str) -> Answer:
 
 
 def terminate(cloud: str, name: str, id: str) -> Answer:
+    if (CLOUD / "deaf").exists():
+        return {}
     for file in Path("/proc").glob("[0-9]*/environ"):
         with contextlib.suppress(OSError):
             if f"YETO_NODE={CLOUD / name}\0".encode() in file.read_bytes():

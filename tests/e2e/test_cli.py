@@ -761,6 +761,19 @@ def test_down_ends_processes_whose_controller_and_journal_are_damaged(yeto: Yeto
     assert not any(is_alive(pid) for pid in pids)
 
 
+def test_down_only_ends_one_island_and_force_all_the_rest(yeto: Yeto) -> None:
+    run = Run(yeto).reach("RUNNING", "TRAINING")
+    first, second = (island["pid"] for island in run.state()["islands"])
+    assert yeto("down", "demo", "--only=2").returncode == 66
+    done = yeto("down", "demo", "--only=1")
+    assert done.returncode == 0, done.stderr
+    assert is_alive(first) and not is_alive(second)
+    assert run.state()["islands"][1]["state"] == "ABANDONED"
+    assert "cannot go on without" in yeto("down", "demo", "--only=0").stderr
+    assert yeto("down", "demo", "--force").returncode == 0 and not is_alive(first)
+    assert "stop_all" not in (run.folder / "journal.jsonl").read_text(), "nobody was asked"
+
+
 def test_down_kills_what_does_not_listen(yeto: Yeto) -> None:
     run = Run(yeto).reach("RUNNING", "TRAINING")
     pids = [island["pid"] for island in run.state()["islands"]]

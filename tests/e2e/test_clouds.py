@@ -8,19 +8,21 @@ learner takes the CPU. The real SDKs are in python/tests/test_bridge_{sky,modal}
 import json
 import os
 import pty
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from cli_fakes import write_program
-from lab import ENDLESS, Lab, kill_all, lab
+from cli_fakes import until, write_program
+from lab import ENDLESS, Lab, kill_all, lab, processes_with
 
 assert lab  # a fixture
 
 DOUBLE = str(Path(__file__).with_name("cloud_double.py"))
 PYTHON = f"""#!/bin/bash
 [ "$3" = sky ] && exec {sys.executable} {DOUBLE}
+[ "$2" = yeto.preflight ] && [ ! -e "$CLOUD/no-cards" ] && exit 0
 exec {sys.executable} "${{@/--device=cuda/--device=cpu}}"
 """
 LAUNCH = ("launch", "--model", "model", "--data", "rows.jsonl", "--seq-len", "128", "--offline")
@@ -59,6 +61,10 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     )
     assert asked.returncode == 0 and b"Proceed?" in asked.stderr and b"$/h" in asked.stderr
     assert "E_CLOUD_RULE" in lab(*line, "--controller", "local").stderr
+    assert "no island can mount" in lab(*line, "--model-store=modal://weights").stderr
+    assert "does not fit into" in lab(*line, "--offer-timeout=5000").stderr, "K-9"
+    lab.env["AWS_CREDENTIAL_EXPIRATION"] = "2031-01-01T12:00:00+02:00"
+    assert "aws end at 2031-01-01T10:00:00" in lab(*line).stderr, "FB-24"
     unsafe = lab(*line, "--env", "MY_TOKEN=opensesame").stderr
     assert "E_UNSAFE" in unsafe and "opensesame" not in unsafe
     (lab.folder / ".aws/credentials").unlink()
@@ -92,6 +98,63 @@ def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: 
     assert [row["machine"][12:] for row in costs[:4]] == ["head-a0", "l0-a0", "l0-a1", "l0-a2"]
 
 
+def test_a_rented_island_finds_the_next_head_and_is_kept_until_down(lab: Lab, cloud: Path) -> None:
+    """K-14."""
+    store = lab.folder / "store"
+    flags = (f"--control-store=file://{store}", "--keep", "--offline", "-y")
+    run = lab.launch("paid", "aws:1xl4@us-west-2", *ENDLESS, *flags)
+    run.wait_for_step(2)
+    link = json.loads((run.folder / "links.jsonl").read_text())
+    assert link["from"] == link["to"] == "aws/us-west-2" and link["down_mbit"] > 0
+    kill_all(f"YETO_NODE={machines(cloud)[0]}")
+    lab.shell("hub", "ip addr flush dev lan; ip addr add 10.8.0.1/24 dev lan")
+    next(store.glob("paid.*/*.lease")).write_text("1 RUNNING")  # as it is a minute later
+    run.until(lambda: run.status()["phase"] == "CONTROL_LOST", "the lease lapses")
+    done = lab("launch", "--resume-run", "paid")
+    assert done.returncode == 0, done.stderr
+    run.until(lambda: run.json("status.json")["term"] == 2, "the second head")
+    run.wait_for_step(run.step() + 2)
+    assert run.island(0)["attempt"] == 0
+
+    assert lab("stop-run", "paid").returncode == 0
+    run.until(lambda: run.status()["phase"] == "KEPT", "the end of the work")
+    assert lab("verify", str(run.output)).returncode == 0 and len(machines(cloud)) == 2
+    assert processes_with(f"YETO_NODE={machines(cloud)[1]}"), "else its cloud would end it"
+    run.output.rename(lab.folder / "in-use")
+    assert lab("down", "paid").returncode == 0
+    run.expect_end("STOPPED")
+    assert not machines(cloud) and not run.output.exists()
+
+
+def test_ctrl_c_leaves_a_head_that_can_be_forgotten_and_ended(lab: Lab, cloud: Path) -> None:
+    """C-10, FB-06, FB-20."""
+    (cloud / "slow").touch()
+    line = [lab.program, *LAUNCH, "--gpu=aws:1xl4", "--controller-poll=1", "-y"]
+    launch = subprocess.Popen(
+        line, env=lab.env, cwd=lab.folder, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE
+    )
+    until(lambda: machines(cloud), "a head", 240)
+    launch.send_signal(signal.SIGINT)
+    said = launch.communicate(timeout=120)[1]
+    assert launch.returncode == 130 and b"yeto down yeto" in said and machines(cloud)
+    (cloud / "deaf").touch()
+    assert lab("down", "yeto", "--forget=other").returncode == 64
+    forgot = lab("down", "yeto", "--timeout=1", "--forget=yeto")
+    assert forgot.returncode == 0 and "head-a0" in forgot.stderr
+    assert not (lab.home / "runs/claims/yeto").exists()
+    assert "orphan" in lab("sweep", "--clouds=aws").stdout
+    (cloud / "deaf").unlink()
+    assert lab("down", "yeto").returncode == 0 and not machines(cloud)
+
+
+def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Path) -> None:
+    """FB-17."""
+    (cloud / "no-cards").touch()
+    run = lab.launch("blind", "local:1xl4|local:2xl4", "--env=CUDA_VISIBLE_DEVICES=")
+    assert run.wait_for_end()["exit"] == 11
+    assert "PyTorch cannot train on its cards" in run.json("state.json")["error"]
+
+
 @pytest.mark.parametrize("head_lives", [True, False])
 def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
     """FB-21, FB-23."""
@@ -109,7 +172,8 @@ def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
 
 
 def test_flags_about_machines_reach_the_cloud(lab: Lab, cloud: Path) -> None:
-    flags = "--on-demand --disk-size=321 --syncer-memory=48 --learner-image=ami-1 --offer-timeout=7"
+    flags = "--on-demand --disk-size=321 --syncer-memory=48 --offer-timeout=7 --retry-until-up"
+    flags += " --learner-image=ami-0,1=ami-2,us-west-2=ami-1"
     run = lab.launch("paid", "aws:1xl4@us-west-2", *ENDLESS, "--offline", "-y", *flags.split())
     run.until(lambda: any(cloud.glob("*-l0-*/boot")), "an island")
     head, island = (json.loads(one.with_suffix(".json").read_text()) for one in machines(cloud))

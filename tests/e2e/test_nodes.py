@@ -23,21 +23,24 @@ def test_a_machine_joins_by_a_ticket_once_trains_and_leaves(lab: Lab) -> None:
         "open", 1, *ENDLESS, "--external-learners", "1", "--syncer-public-addr", "10.7.0.1:4000"
     )
     expired = lab("join", "open", "--issue", "--expires", "0.0000001").stdout
-    ticket = lab("join", "open", "--issue").stdout.strip()
+    ticket, _ = lab("join", "open", "--issue", "--seats=2").stdout.split()
     (lab.folder / "ticket").write_text(ticket)
     assert "rows.jsonl" in lab("join", "@ticket", "--dry-run").stdout
     assert lab("join", "@ticket", "--dry-run", "--gpu", "8xb300").returncode == 11
     assert lab.spawn("hub", "curl", "-s", "--noproxy", "*", "http://10.7.0.1:4001").wait() != 0
     assert run.island(1)["state"] == "OPEN"
 
-    guest = lab.spawn("hub", lab.native, "join", ticket, "--gpu", "1xcpu")
+    own = (f"--data={lab.rows}", "--name=attic", f"--workdir={lab.folder}/guest")
+    guest = lab.spawn("hub", lab.native, "join", ticket, "--gpu", "1xcpu", *own)
     run.until(lambda: run.island(1)["participation"], "a push of the guest")
     assert ticket[:40] not in Path(f"/proc/{guest.pid}/cmdline").read_text()
     for word, why in (("@ticket", "has been used"), (expired, "expired"), (ticket[:-8], "not all")):
         refused = lab("join", word)
         assert refused.returncode == 77 and why in refused.stderr, refused.stderr
     guest.terminate()
-    assert guest.wait(120) == 0 and not any((lab.home / "nodes").iterdir())
+    assert guest.wait(120) == 0 and not any((lab.folder / "guest").iterdir())
+    said = lab("logs", "open", "--island=1").stdout
+    assert "this is attic" in said and f"is {lab.rows}" in said and lab.rows.exists()
     run.wait_for_step(run.step() + 2)
     assert run.island(1)["state"] == "LEFT"
     assert lab("stop-run", "open").returncode == 0

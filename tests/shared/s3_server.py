@@ -37,7 +37,7 @@ class S3:
         host, port = self.server.get_host_and_port()
         self.url = f"http://{host}:{port}"
         self._post("reset", b"")  # one process of tests has one state for all servers
-        self._check_signatures(False)
+        self.check_signatures(False)
         iam = self._client("iam", "setup", "setup")
         iam.create_user(UserName="syncer")
         policy = json.dumps(ALLOW_ALL)
@@ -45,7 +45,7 @@ class S3:
         key = iam.create_access_key(UserName="syncer")["AccessKey"]
         self._client("s3", "setup", "setup").create_bucket(Bucket="runs")
         self.key_id, self.secret = key["AccessKeyId"], key["SecretAccessKey"]
-        self._check_signatures(True)
+        self.check_signatures(True)
 
     def _client(self, service: str, key_id: str, secret: str) -> Any:
         return boto3.client(
@@ -56,7 +56,7 @@ class S3:
             aws_secret_access_key=secret,
         )
 
-    def _check_signatures(self, on: bool) -> None:
+    def check_signatures(self, on: bool) -> None:
         self._post("reset-auth", b"0" if on else b"1000000")
 
     def _post(self, action: str, body: bytes) -> None:

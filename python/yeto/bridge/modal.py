@@ -92,6 +92,10 @@ def _options(name: str, offer: Offer, ports: list[int], life_s: int) -> dict[str
         "cpu": offer.cpus or CPUS_PER_CARD * count,
         "memory": int((offer.memory_gb or MEMORY_GB_PER_CARD * count) * 1024),
         "region": offer.region or None,
+        "volumes": {
+            path: modal.Volume.from_name(volume).with_mount_options(read_only=True)
+            for path, volume in offer.volumes.items()
+        },
         "timeout": int(life_s) or LIFE_S_MAX,
     }
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +51,7 @@ class Offer:
     cpus: float = 0
     memory_gb: float = 0
     exact: bool = False
+    volumes: dict[str, str] = field(default_factory=dict)  # by the path to read them at
 
 
 def plain(text: str) -> str:

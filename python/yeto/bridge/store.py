@@ -222,6 +222,12 @@ def list_keys(url: str) -> dict[str, Any]:
     return _guarded(url, work)
 
 
+def sign(url: str, key: str, seconds: int) -> dict[str, Any]:
+    """A URL by which anybody can read that one object for so long."""
+    life = timedelta(seconds=seconds)
+    return _guarded(f"{url}/{key}", lambda: {"url": obstore.sign(_store(url), "GET", key, life)})
+
+
 def delete(url: str, key: str) -> dict[str, Any]:
     """No error if there is none."""
 
@@ -240,6 +246,7 @@ METHODS = {
     "put": put,
     "get": get,
     "head": head,
+    "sign": sign,
     "get_part": get_part,
     "list": list_keys,
     "list_below": list_below,

@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The base model as files: found, checked and digested without loading a single weight."""
 
+import contextlib
 import json
 import math
 import os
 import struct
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -82,7 +84,7 @@ def open_base(
                 "--model",
                 "give a local folder, or a hub id of the form org/name",
             )
-        path = _fetch(model, revision, fetch_weights, code)
+        path = _stored(model, revision) or _fetch(model, revision, fetch_weights, code)
         source, revision = "hub", path.name
         weights_fetched = fetch_weights or any(path.glob("*.safetensors"))
     config = _read_json(path / "config.json")
@@ -98,6 +100,22 @@ def open_base(
             "take the 16- or 32-bit form of the model",
         )
     return BaseFolder(path, source, model, revision, config, files, tensors, code)
+
+
+def _stored(model: str, revision: str | None) -> Path | None:
+    """The commit in `--model-store`, a cache of the Hub that is only read, if all weights are there."""
+    store = os.environ.get("YETO_MODEL_STORE")
+    if not store:
+        return None
+    from huggingface_hub import try_to_load_from_cache
+
+    config = try_to_load_from_cache(model, "config.json", store, revision)
+    if isinstance(config, str):
+        with contextlib.suppress(YetoError):
+            _weights(Path(config).parent)
+            return Path(config).parent
+    print(f"{store} lacks {model} at {revision}: it is fetched", file=sys.stderr)
+    return None
 
 
 def _fetch(model: str, revision: str | None, weights: bool, code: bool) -> Path:

@@ -32,7 +32,13 @@ FILES = {
     "verda": [".verda/config.json"],
 }
 VARIABLES = {
-    "aws": ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_PROFILE"],
+    "aws": [
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+        "AWS_PROFILE",
+        "AWS_CREDENTIAL_EXPIRATION",
+    ],
     "verda": ["VERDA_CLIENT_ID", "VERDA_CLIENT_SECRET", "VERDA_BASE_URL"],
 }
 # Here a node needs the key to end itself; on aws and gcp it has a role, on verda no timer.

@@ -142,7 +142,7 @@ def create(
     """Rents once, or gives the machine of that name. The price is the catalogue's for all nodes."""
     wanted = provider.Offer(**offer)
     cloud = os.environ[keys.CLOUD_VARIABLE] = wanted.cloud
-    with _guarded(cloud, name):
+    with _guarded(cloud, name), tasks.with_volumes(wanted):
         task = tasks.rent(name, wanted, tags, ports)
         planned = _planned(cloud, task)
         if dry_run:

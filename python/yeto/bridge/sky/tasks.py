@@ -4,10 +4,13 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import sky
+from sky import skypilot_config
 from sky.clouds import CloudImplementationFeatures as Feature
 from sky.utils.registry import CLOUD_REGISTRY
 
@@ -71,6 +74,24 @@ def rent(name: str, offer: Offer, tags: dict[str, str], ports: list[int]) -> Any
         autostop=autodown if supports(cloud, Feature.AUTODOWN) else None,
     )
     return sky.Task(name, num_nodes=offer.nodes or 1).set_resources(resources)
+
+
+@contextmanager
+def with_volumes(offer: Offer) -> Iterator[None]:
+    """File systems of Nebius are a setting of the region in SkyPilot, and no part of a task."""
+    config = skypilot_config.to_dict()
+    if offer.volumes:
+        if not offer.region:
+            raise YetoError(
+                "E_CLOUD_RULE", "a file system is of one region", hint="name it after @"
+            )
+        systems = [
+            {"filesystem_id": id, "mount_path": path, "attach_mode": "READ_ONLY"}
+            for path, id in offer.volumes.items()
+        ]
+        config.set_nested(("nebius", "region_configs", offer.region, "filesystems"), systems)
+    with skypilot_config.replace_skypilot_config(config):
+        yield
 
 
 def boot(name: str, folder: Path, nodes: int, cards: dict[str, int] | None) -> Any:

@@ -189,6 +189,11 @@ Result<double> ControlStore::pull(Depth depth, const std::filesystem::path& stat
   return renewed;
 }
 
+Status ControlStore::put_relay(const std::string& address) {
+  YETO_TRY(store_->put("relay", address, PutMode::kReplace));
+  return Unit{};
+}
+
 Status ControlStore::put_stop(const std::string& request) {
   YETO_TRY(store_->put(stop_key_, request, PutMode::kReplace));
   return Unit{};

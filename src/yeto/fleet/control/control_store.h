@@ -6,6 +6,7 @@
 //   NAME.RUN6/epoch-<n>       the n-th controller has taken the run; created if absent
 //   NAME.RUN6/e<n>.<file>     as that controller has it; of each file the highest epoch counts
 //   NAME.RUN6/STOP-<resumed>  a request;  NAME.RUN6/syncer/: the copy of the checkpoint
+//   NAME.RUN6/relay           where the relay is; only a hint, which each lease writes again
 // Nobody writes a key of another epoch, so a controller that was believed dead harms nothing.
 #pragma once
 
@@ -38,6 +39,7 @@ class ControlStore {
   Status push(Depth depth, bool last = false);
   // Into the run's folder; the state into `state_to`. Wall seconds of the lease, 0 without one.
   Result<double> pull(Depth depth, const std::filesystem::path& state_to) const;
+  Status put_relay(const std::string& address);
   Status put_stop(const std::string& request);
   Result<std::string> get_stop() const;
   std::uint64_t epoch() const { return epoch_; }
@@ -55,6 +57,8 @@ class ControlStore {
 
 // Where the run's syncer copies its checkpoints to, as a URL.
 std::string checkpoint_url(const RunRecord& record);
+// A URL by which a machine without credentials reads what put_relay has written, for two days.
+Result<std::string> signpost_url(const RunRecord& record);
 // kNameTaken unless the newest run of the name is known to be over. Writes nothing.
 Status check_name(const std::string& place, const std::string& name);
 // The same; then it is this run's.

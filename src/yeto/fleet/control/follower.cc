@@ -111,14 +111,10 @@ Status Follower::follow(ControlStore::Depth depth) {
   if (!state) {
     return heard;
   }
+  if (submitter && (has_ended(state) || state->phase == run_phase_name(RunPhase::kKept))) {
+    YETO_TRY(fetch_result_once(*state));
+  }
   if (submitter && has_ended(state)) {
-    if (const Status fetched = fetch_result(*state); !fetched) {
-      return fail(ErrorCode::kDelivery,
-                  "the result of the run is not here: " + fetched.error().what,
-                  fetched.error().where,
-                  strf("yeto status {0} tries again; yeto down {0} --discard-artifact gives it up",
-                       record_.name));
-    }
     YETO_ASSIGN(const std::vector<std::string> left, end_head(kHeadTeardown));
     const Nanos waited = from_seconds(last_heard(paths_) - state->updated_at);
     state->spent_usd += usd_of(head_offer(record_).usd_h, waited);
@@ -181,6 +177,21 @@ Status Follower::fetch_folder(const fs::path& folder) {
     }
   }
   return Unit{};
+}
+
+// Where machines are kept the result comes long before the end, and its owner may have used it.
+Status Follower::fetch_result_once(StoredState& state) {
+  if (const Result<std::string> place = read_text_file(paths_.fetched())) {
+    state.artifact = *place;
+    return Unit{};
+  }
+  if (const Status fetched = fetch_result(state); !fetched) {
+    return fail(ErrorCode::kDelivery, "the result of the run is not here: " + fetched.error().what,
+                fetched.error().where,
+                strf("yeto status {0} tries again; yeto down {0} --discard-artifact gives it up",
+                     record_.name));
+  }
+  return state.exit ? Unit{} : put_file(paths_.fetched(), state.artifact);
 }
 
 // All that would be lost with the head: the artifact, the best version, and what a run goes on

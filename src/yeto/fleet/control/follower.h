@@ -36,6 +36,7 @@ class Follower {
   Status from_store(ControlStore::Depth depth);
   Status fetch_whole(const std::string& name, const std::filesystem::path& to);
   Status fetch_folder(const std::filesystem::path& folder);
+  Status fetch_result_once(StoredState& state);
   Status fetch_result(StoredState& state);
 
   const RunPaths paths_;

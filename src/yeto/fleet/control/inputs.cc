@@ -7,6 +7,7 @@
 #include "yeto/base/files.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 
@@ -178,6 +179,10 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   out.env = island_env(record, slot);
   out.env.push_back("YETO_BASE_FOLDER=" + record.flags.text("model"));
   out.env.emplace_back("YETO_FIRST_CARD=0");
+  if (const std::string store = flags.text("model-store"); !store.empty()) {
+    out.env.push_back("YETO_MODEL_STORE=" + (store.starts_with('/') ? store : kModelStoreMount));
+  }
+  out.stays = record.offers.contains(seat) && (flags.on("keep") || flags.on("keep-abandoned"));
   out.secrets = secrets_for(Holder::kNode, record.flags);
   out.orphan_s = flags.number("orphan-timeout", out.orphan_s);
   return out;

@@ -20,6 +20,7 @@ namespace {
 constexpr const char* kWho = "controller";
 constexpr Nanos kFarewell = 30 * kSecond;  // for those who have joined to hear of the end
 constexpr Nanos kTrafficTick = 60 * kSecond;
+constexpr Nanos kSigning = 900 * kSecond;  // a signature ends with the credentials that made it
 
 }  // namespace
 
@@ -88,6 +89,7 @@ void RunMachines::step(const Feed& feed) {
     return;
   }
   for (const auto& [node, beat] : desk_.take_beats()) {
+    note_link(node, beat.link);
     renter_->rentals().hear({node.seat, node.attempt, node.rank,
                              beat.exit < 0 ? std::nullopt : std::optional(beat.exit), beat.unfit});
   }
@@ -98,8 +100,29 @@ void RunMachines::step(const Feed& feed) {
   post_board();
 }
 
+// Of kHeadSeat: where the syncer is.
+Slot RunMachines::slot_of(int seat) const {
+  if (seat == kHeadSeat) {
+    return record_.has_head() ? head_offer(record_).slot : Slot{};
+  }
+  const Rental* rental = renter_->rentals().ledger().newest(seat);
+  return rental != nullptr ? parse_fleet(rental->offer).fleet.slots.at(0) : Slot{};
+}
+
+void RunMachines::note_link(NodePlace node, LinkRates link) {
+  const auto place = [&](int seat) {
+    const Slot slot = slot_of(seat);
+    return slot.region.empty() ? slot.cloud : strf("{}/{}", slot.cloud, slot.region);
+  };
+  if (link.up_kbit > 0 && record_.offers.contains(node.seat) && measured_.insert(node).second) {
+    static_cast<void>(
+        append_to(paths_.links(), link_line(node.seat, place(node.seat), place(kHeadSeat), link)));
+  }
+}
+
 void RunMachines::post_board() {
-  Board board{{}, store_ ? store_->epoch() : 0, closing_since_.has_value()};
+  const MutexLock lock(mutex_);
+  Board board{{}, store_ ? store_->epoch() : 0, closing_since_.has_value(), signpost_};
   for (const auto& [seat, holder] : renter_->rentals().holders()) {
     board.seats[seat] = {holder.attempt, holder.slot, holder.drain};
   }
@@ -109,12 +132,11 @@ void RunMachines::post_board() {
 // Both ends pay for what they send. Where the tables know no price, the plan has said so.
 void RunMachines::count_traffic() {
   const bool first = std::exchange(next_traffic_, monotonic_now() + kTrafficTick) == 0;
-  const Slot here = record_.has_head() ? head_offer(record_).slot : Slot{};
+  const Slot here = slot_of(kHeadSeat);
   double usd = 0;
   for (const SeatStatus& seat :
        read_syncer_status(paths_.status_json()).value_or(SyncerStatus{}).seats) {
-    const Rental* rental = renter_->rentals().ledger().newest(seat.seat);
-    const Slot there = rental != nullptr ? parse_fleet(rental->offer).fleet.slots.at(0) : Slot{};
+    const Slot there = slot_of(seat.seat);
     const Reach reach = there.cloud != here.cloud     ? Reach::kInternet
                         : there.region != here.region ? Reach::kCloud
                                                       : Reach::kRegion;
@@ -136,6 +158,9 @@ void RunMachines::describe(StoredState& state) const {
   const Rentals& rentals = renter_->rentals();
   state.usd_h = is_terminal(state.state) ? 0 : rentals.usd_h();
   state.spent_usd = rentals.spent_usd();
+  if (closing_since_ && rentals.keeps_any()) {
+    state.phase = run_phase_name(RunPhase::kKept);
+  }
   for (StoredIsland& island : state.islands) {
     if (const Rental* rental = rentals.ledger().newest(island.id)) {
       island.offer = rental->offer;
@@ -143,12 +168,14 @@ void RunMachines::describe(StoredState& state) const {
   }
 }
 
-bool RunMachines::close() {
+bool RunMachines::close(bool down) {
   if (!closing_since_) {
     closing_since_ = monotonic_now();
     count_traffic();
   }
-  renter_->rentals().close();
+  if (down || !renter_->rentals().keeps_any()) {
+    renter_->rentals().close();
+  }
   return renter_->rentals().closed() &&
          (desk_.joined().empty() || monotonic_now() - *closing_since_ > kFarewell);
 }
@@ -178,7 +205,27 @@ void RunMachines::keep_store() {
       stop = now;
       due = monotonic_now() + kSecond;  // with the acknowledgement
     }
+    if (const Status kept = keep_signpost(); !kept) {
+      log(LogLevel::kWarn, kWho, "rented islands would not find another head: {}",
+          kept.error().what);
+    }
   }
+}
+
+// The next head has no login on rented machines, so they must look for it.
+Status RunMachines::keep_signpost() {
+  const std::string address = read_text_file(paths_.relay_address()).value_or(":");
+  if (fenced() || !record_.has_head() || address.starts_with(':')) {
+    return Unit{};
+  }
+  YETO_TRY(store_->put_relay(address));
+  if (monotonic_now() >= next_signing_) {
+    next_signing_ = monotonic_now() + kSigning;
+    YETO_ASSIGN(std::string url, signpost_url(record_));
+    const MutexLock lock(mutex_);
+    signpost_ = std::move(url);
+  }
+  return Unit{};
 }
 
 bool RunMachines::store_end() {

@@ -3,6 +3,7 @@
 // the control store. A run that needs none of them gets only its limits from it.
 #pragma once
 
+#include <set>
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/relay.h"
@@ -19,10 +20,11 @@ class RunMachines : public Machines {
   Result<event::Restored> open(Journal& journal, std::span<const JournalEntry> entries) override;
   void start(int seat, int attempt) override { renter_->rentals().start(seat, attempt); }
   void stop(int seat) override { renter_->rentals().stop(seat); }
+  void let_go(int seat) override { renter_->rentals().let_go(seat); }
   void step(const Feed& feed) override;
   void describe(StoredState& state) const override;
   bool fenced() const override { return store_ && store_->fenced(); }
-  bool close() override;
+  bool close(bool down) override;
   std::vector<std::string> left() const override { return renter_->rentals().left(); }
 
   // Opens the relay, if the run needs one and it is not open.
@@ -33,6 +35,9 @@ class RunMachines : public Machines {
 
  private:
   void keep_store();
+  Status keep_signpost();
+  void note_link(NodePlace node, LinkRates link);
+  Slot slot_of(int seat) const;
   ControlStore::Depth store_depth() const;
   void post_board();
   void count_traffic();
@@ -48,6 +53,10 @@ class RunMachines : public Machines {
   std::optional<Nanos> closing_since_;
   Nanos next_traffic_ = 0;
   std::map<int, std::pair<double, double>> counted_;  // by seat: bytes pushed and received
+  std::set<NodePlace> measured_;
+  Mutex mutex_;
+  std::string signpost_ YETO_GUARDED_BY(mutex_);
+  Nanos next_signing_ = 0;  // of the store's thread
   std::atomic<bool> ended_ = false;
   JoiningThread store_thread_;
 };

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/control/settings.h"
 
+#include <cstdlib>
+#include <ctime>
 #include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/ulid.h"
@@ -10,6 +12,18 @@ namespace {
 
 std::optional<double> limit(const FlagValues& flags, const char* name) {
   return flags.has(name) ? std::optional(flags.number(name)) : std::nullopt;
+}
+
+// As `aws configure export-credentials` says it.
+std::optional<Nanos> aws_credentials_end() {
+  const char* text = std::getenv("AWS_CREDENTIAL_EXPIRATION");
+  std::tm time{};
+  if (text == nullptr || ::strptime(text, "%Y-%m-%dT%H:%M:%S%z", &time) == nullptr ||
+      time.tm_year < 70 || time.tm_year > 300) {
+    return std::nullopt;
+  }
+  const long offset_s = time.tm_gmtoff;  // timegm clears it
+  return (::timegm(&time) - offset_s) * kSecond;
 }
 
 RentConfig common_config(const RunRecord& record) {
@@ -36,6 +50,10 @@ RentConfig rent_config(const RunRecord& record) {
   out.began = from_seconds(record.created_at);
   out.head_usd_h = record.has_head() ? head_offer(record).usd_h : 0;
   out.islands_min = core_config(record).islands_min;
+  out.keep_done = record.flags.on("keep");
+  out.keep_failed = out.keep_done || record.flags.on("keep-abandoned");
+  out.credentials_end = clouds_of(record).contains("aws") ? aws_credentials_end() : std::nullopt;
+  out.retries_max["modal"] = static_cast<int>(record.flags.integer("modal-retries"));
   out.life_max["modal"] = cloud_options(record).life_s * kSecond;
   return out;
 }
@@ -71,6 +89,7 @@ CloudOptions cloud_options(const RunRecord& record) {
   out.life_s = record.flags.integer("modal-timeout-s", out.life_s);
   const int port = listen_address(record).port;
   out.head_ports = {port, port + 1};
+  out.model_store = record.flags.text("model-store");
   return out;
 }
 
@@ -84,6 +103,25 @@ std::set<std::string> clouds_of(const RunRecord& record) {
     }
   }
   return out;
+}
+
+Status check_timeouts(const RunRecord& record) {
+  const auto time_of = [&](std::string_view flag) {
+    return record.flags.number(flag) / (flag.ends_with("-ms") ? 1000 : 1);
+  };
+  for (const auto& [inner, outer] : {std::pair("controller-poll", "recover-timeout"),
+                                     {"offer-timeout", "recover-timeout"},
+                                     {"lease-ms", "stall-timeout"},
+                                     {"lease-ms", "orphan-timeout"}}) {
+    const bool counts = outer != std::string_view("recover-timeout") || !clouds_of(record).empty();
+    if (counts && time_of(outer) > 0 && time_of(inner) > time_of(outer)) {
+      return fail(ErrorCode::kConflict,
+                  strf("--{} ({:g} s) does not fit into --{} ({:g} s)", inner, time_of(inner),
+                       outer, time_of(outer)),
+                  "", "lower the first or raise the second");
+    }
+  }
+  return Unit{};
 }
 
 std::string timeouts_text(const RunRecord& record) {

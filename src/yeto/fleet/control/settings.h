@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What a run's record means for its machines. Pure functions.
+// What a run's record means for its machines. Thread-safe.
 #pragma once
 
 #include <set>
@@ -17,6 +17,8 @@ PricedSlot head_offer(const RunRecord& record);
 CloudOptions cloud_options(const RunRecord& record);
 // Those that its islands may be rented from.
 std::set<std::string> clouds_of(const RunRecord& record);
+// kConflict if a wait is longer than one that it is a part of.
+Status check_timeouts(const RunRecord& record);
 // "suspect 20 s, dead 60 s, …"
 std::string timeouts_text(const RunRecord& record);
 

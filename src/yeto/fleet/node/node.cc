@@ -25,7 +25,9 @@ namespace fs = std::filesystem;
 
 constexpr Nanos kBeat = kSecond;
 constexpr Nanos kNoticePoll = 5 * kSecond;
-constexpr Nanos kDrain = 100 * kSecond;  // within the controller's own limit
+constexpr Nanos kSignpostPoll = 15 * kSecond;
+constexpr Nanos kRenewal = kNodeCertificateS * kSecond / 24;  // so that it outlasts a long outage
+constexpr Nanos kDrain = 100 * kSecond;                       // within the controller's own limit
 constexpr Nanos kJoinPatience = 15 * kSecond;
 constexpr int kPreempted = 81;
 
@@ -61,8 +63,8 @@ class Node {
  private:
   Result<int> work() {
     YETO_TRY(learn_spec());
-    for (const FileEntry& input : spec_.inputs) {
-      YETO_TRY(fetch(input));
+    if (spec_.rank == 0) {
+      probe_link();
     }
     YETO_ASSIGN(const std::string python, find_python());
     if (options_.install) {
@@ -72,6 +74,16 @@ class Node {
       if (exit != 0) {
         return fail(ErrorCode::kSetup, strf("pip ended with {}", exit));
       }
+    }
+    if (slot_.gpu != "cpu") {
+      YETO_ASSIGN(const int exit,
+                  supervise({python, "-m", "yeto.preflight", strf("{}", slot_.count)}));
+      if (exit == error_exit_code(ErrorCode::kNodeUnfit)) {
+        return fail(ErrorCode::kNodeUnfit, "PyTorch cannot train on its cards; its log says why");
+      }
+    }
+    for (const FileEntry& input : spec_.inputs) {
+      YETO_TRY(fetch(input));
     }
     YETO_ASSIGN(std::vector<std::string> argv, learner_argv(python));
     return supervise(std::move(argv));
@@ -95,14 +107,22 @@ class Node {
   }
 
   Status enrol() {
-    const net::KeyPair key = net::make_key_pair();
-    YETO_ASSIGN(const Reply reply, insist({.method = "enrol", .bytes = key.public_key}));
-    YETO_TRY(write_identity(paths_, "node", reply.bytes, key.private_key));
+    YETO_ASSIGN(const Reply reply, insist({.method = "enrol", .bytes = key_.public_key}));
+    if (!options_.name.empty()) {
+      say("this is " + options_.name);
+    }
+    return take_certificate(reply.bytes);
+  }
+
+  // Always for the same key, so that the learner never finds a pair that does not fit.
+  Status take_certificate(const std::string& certificate) {
+    next_renewal_ = monotonic_now() + kRenewal;
+    YETO_TRY(write_identity(paths_, "node", certificate, key_.private_key));
     YETO_ASSIGN(tls_, load_tls(paths_, "node"));
     client_.reset();
     const int seat =
         place_of(tls_->own_uris(), options_.ticket.run_id, "node").value_or(NodePlace{}).seat;
-    return write_identity(paths_, strf("seat-{}", seat), reply.bytes, key.private_key);
+    return write_identity(paths_, strf("seat-{}", seat), certificate, key_.private_key);
   }
 
   Status learn_spec() {
@@ -129,9 +149,40 @@ class Node {
     return preflight(hardware, slot_, bytes, ahead_s);
   }
 
+  // For later plans; a slow link makes no machine unfit.
+  void probe_link() {
+    const Result<LinkRates> link = measure_link([&](std::size_t up, std::size_t down) -> Status {
+      YETO_TRY(call({.method = "probe", .offset = down, .bytes = std::string(up, 'p')}));
+      return Unit{};
+    });
+    if (link) {
+      beat_.link = *link;
+      say(strf("link to the syncer: {} kbit/s up, {} down, {} us there and back", link->up_kbit,
+               link->down_kbit, link->rtt_us));
+    }
+  }
+
+  bool take_copy(const FileEntry& input) {
+    for (const FileEntry& file : files_in("/", options_.copies)) {
+      const fs::path copy = "/" + file.name;
+      if (file.bytes == input.bytes && pulse() &&
+          hex(sha256_file(copy).value_or(Sha256{})) == input.sha256) {
+        say(strf("{} is {}", input.name, copy.string()));
+        std::error_code problem;
+        fs::create_directories((paths_.root / input.name).parent_path(), problem);
+        fs::create_symlink(copy, paths_.root / input.name, problem);
+        return !problem;
+      }
+    }
+    return false;
+  }
+
   Status fetch(const FileEntry& input) {
     if (!is_plain_name(input.name)) {
       return fail(ErrorCode::kProtocol, "an input lies outside the run's folder", input.name);
+    }
+    if (input.name.starts_with("inputs/") && take_copy(input)) {
+      return Unit{};
     }
     Sha256Stream digest;
     for (bool more = true; more;) {
@@ -257,7 +308,12 @@ class Node {
         endpoint_json(options_.ticket.run_id, client_->address().host, orders_.syncer_port);
     const bool known =
         orders_.syncer_port == 0 || read_text_file(paths_.endpoint_json()) == endpoint;
-    return known ? Unit{} : write_file_atomic(paths_.endpoint_json(), endpoint);
+    YETO_TRY(known ? Unit{} : write_file_atomic(paths_.endpoint_json(), endpoint));
+    if (monotonic_now() < next_renewal_) {
+      return Unit{};
+    }
+    YETO_ASSIGN(const Reply renewed, call({.method = "renew", .bytes = key_.public_key}));
+    return take_certificate(renewed.bytes);
   }
 
   Status ship(bool last) {
@@ -322,11 +378,37 @@ class Node {
     for (Status shipped = ship(true); !shipped && is_patient(shipped.error());
          shipped = ship(true)) {
     }
-    static_cast<void>(insist({.method = "beat", .beat = {.exit = exit, .unfit = unfit}}));
+    beat_ = {.exit = exit, .unfit = unfit};
+    if (insist({.method = "beat", .beat = beat_}) && spec_.stays) {
+      stay();
+    }
   }
 
-  // A controller that has moved leaves its new address in the folder.
+  // Clouds end a machine whose daemon has ended.
+  void stay() {
+    for (Status heard = beat(); heard ? !options_.must_leave() : is_patient(heard.error());
+         heard = beat()) {
+      ::poll(nullptr, 0, 1000);
+    }
+  }
+
+  // Whoever answers there must still show the certificate of this run.
+  void follow_signpost() {
+    const fs::path file = paths_.security() / "signpost";
+    const auto address =
+        put_file(file, orders_.signpost, 0600).and_then([&](Unit) { return read_signpost(file); });
+    if (address && read_text_file(paths_.relay_address()) != address->text() &&
+        put_file(paths_.relay_address(), address->text())) {
+      say("the relay is at " + address->text());
+    }
+    next_signpost_ = monotonic_now() + kSignpostPoll;
+  }
+
+  // A controller that has moved leaves its new address in the folder, or in the control store.
   Result<Reply> call(const Request& request) {
+    if (!orders_.signpost.empty() && monotonic_now() >= next_signpost_) {
+      follow_signpost();
+    }
     const std::string named =
         read_text_file(paths_.relay_address()).value_or(options_.ticket.relay);
     YETO_ASSIGN(const net::Address address, net::parse_address(named));
@@ -335,6 +417,7 @@ class Node {
     }
     YETO_ASSIGN(Reply reply, client_->call(request));
     heard_ = monotonic_now();
+    next_signpost_ = heard_ + kSignpostPoll;
     own_host_ = client_->own_host();
     return reply;
   }
@@ -374,6 +457,7 @@ class Node {
   const NodeOptions& options_;
   const RunPaths paths_{"."};
   const fs::path log_ = "./node.log";
+  const net::KeyPair key_ = net::make_key_pair();
   std::shared_ptr<const net::Tls> tls_;
   std::optional<RelayClient> client_;
   LocalSpawner spawner_;
@@ -386,6 +470,7 @@ class Node {
   std::set<std::string> whole_;
   std::uint64_t metrics_bytes_ = 0;
   Nanos heard_ = monotonic_now(), next_beat_ = 0, next_notice_ = 0;
+  Nanos next_renewal_ = 0, next_signpost_ = 0;
   bool reached_ = false, leaving_ = false;
 };
 

@@ -6,6 +6,7 @@
 #include <functional>
 #include <optional>
 
+#include <filesystem>
 #include "yeto/fleet/relay/messages.h"
 #include "yeto/fleet/spec/gpu.h"
 
@@ -19,6 +20,9 @@ struct NodeOptions {
   std::optional<Slot> offered = {};
   bool install = false;  // the Python is ours, and gets what the learner needs
   std::function<bool()> must_leave;
+  std::string name = {};  // for the log
+  std::filesystem::path copies =
+      {};  // absolute; inputs that are found there by digest are not fetched
 };
 
 // The learner's exit code; 0 if it was told to leave. kTicket, kUnreachable, kNodeUnfit, kDamaged

@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include "yeto/fleet/node/hardware.h"
+#include "yeto/fleet/node/neighbours.h"
 #include "yeto/fleet/node/secrets.h"
 
 namespace yeto::fleet {
@@ -50,6 +51,19 @@ TEST(Hardware, FB17H2PreflightSaysWhatItHasMeasured) {
   EXPECT_EQ(unfit("Tesla T4, 15360, 470.82", "aws:1xt4"), "the driver is 470.82, t4 needs 525");
   EXPECT_EQ(unfit("", "local:1xcpu", 0, -31), "its clock is off by -31 s");
   EXPECT_TRUE(unfit("", "local:1xcpu", 1e9).starts_with("its disk has"));
+}
+
+TEST(Link, RatesAreFoundSoonEvenIfOneDirectionIsSlow) {
+  Nanos now = 0;
+  const auto probe = [&](std::size_t up, std::size_t down) -> Status {
+    now += 60 * kMillisecond + static_cast<Nanos>(8000 * up + 80 * down);
+    return Unit{};
+  };
+  const LinkRates link = measure_link(probe, [&] { return now; }).value();
+  EXPECT_EQ(link.up_kbit, 1000);
+  EXPECT_EQ(link.down_kbit, 100'000);
+  EXPECT_EQ(link.rtt_us, 60'000);
+  EXPECT_LT(now, 5 * kSecond);
 }
 
 TEST(Secrets, S3ValuesAndShapesAreMaskedInPlace) {

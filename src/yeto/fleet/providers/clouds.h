@@ -10,12 +10,15 @@
 
 namespace yeto::fleet {
 
+inline constexpr const char* kModelStoreMount = "/mnt/yeto-models";
+
 struct CloudOptions {
   std::string run_id = {};
   std::optional<double> expires_at = {};  // wall seconds; for the tag
   Nanos create_limit = 1200 * kSecond;
   std::int64_t life_s = 86400;  // after which Modal ends a container
   std::vector<int> head_ports = {};
+  std::string model_store = {};  // CLOUD[-fs]://NAME is mounted on islands of that cloud
 };
 
 // What a head needs to act on a cloud.

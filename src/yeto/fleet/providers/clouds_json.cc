@@ -130,8 +130,13 @@ Result<Machine> CloudProvider::create(const Machine& wanted) {
       {"yeto-attempt", std::to_string(name.attempt)},
       {"yeto-owner", owner_tag()},
       {"yeto-expires", options_.expires_at ? strf("{:.0f}", *options_.expires_at) : "never"}};
+  Json offer = offer_json(wanted.slot);
+  if (const std::string& store = options_.model_store;
+      !head && store.starts_with(wanted.slot.cloud)) {
+    offer["volumes"][kModelStoreMount] = store.substr(store.rfind('/') + 1);
+  }
   const Json params = {{"name", wanted.name},
-                       {"offer", offer_json(wanted.slot)},
+                       {"offer", offer},
                        {"tags", tags},
                        {"ports", head ? options_.head_ports : std::vector<int>()},
                        {"life_s", options_.life_s},

@@ -87,7 +87,7 @@ Result<std::string> issue_node(const RunPaths& paths, const std::string& run_id,
   YETO_ASSIGN(const net::Authority ca, authority_of(paths));
   return ca.issue(public_key,
                   {learner_uri(run_id, place.seat), uri_of(run_id, "node") + place.text()},
-                  kLifeOfRun);
+                  {.until_s = kNodeCertificateS});
 }
 
 }  // namespace yeto::fleet

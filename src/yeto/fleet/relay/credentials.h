@@ -13,7 +13,10 @@
 
 namespace yeto::fleet {
 
-inline constexpr int kAnySeat = -1;  // in a ticket for `yeto join`, whose attempt is any number
+// In a ticket for `yeto join`. Its attempt is any number, its rank how often it may be used again.
+inline constexpr int kAnySeat = -1;
+// So long a node that has lost its seat is still let in by the syncer. The others renew theirs.
+inline constexpr long kNodeCertificateS = 86400;
 
 struct NodePlace {
   int seat = 0;

@@ -89,6 +89,13 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
   if (request.method == "spec") {
     return spec(node, request.name);
   }
+  if (request.method == "probe") {
+    return Reply{.bytes = std::string(std::min<std::uint64_t>(request.offset, kChunkBytes), 'p')};
+  }
+  if (request.method == "renew" && is_taken(node.seat)) {
+    YETO_ASSIGN(std::string certificate, issue_node(paths_, run_id_, node, request.bytes));
+    return Reply{.bytes = std::move(certificate)};
+  }
   if (request.method == "put") {
     return put(node, request);
   }
@@ -99,13 +106,20 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
                                                                  : not_allowed(request);
 }
 
-// A ticket is bound to its first key, so that who has lost the answer can ask again.
+// Each use of a ticket is bound to its first key, so that who has lost the answer can ask again.
 Result<Reply> Desk::enrol(NodePlace ticket, const std::string& public_key) {
   const std::string digest = hex(sha256(as_bytes_view(public_key))) + "\n";
-  if (const Result<std::string> used = read_text_file(paths_.used_ticket(ticket.text()))) {
+  NodePlace use = ticket;
+  for (use.rank = ticket.seat == kAnySeat ? 0 : ticket.rank; use.rank <= ticket.rank; ++use.rank) {
+    const Result<std::string> used = read_text_file(paths_.used_ticket(use.text()));
+    if (!used) {
+      break;
+    }
     if (used->starts_with(digest)) {
       return Reply{.bytes = used->substr(digest.size())};
     }
+  }
+  if (use.rank > ticket.rank) {
     log(LogLevel::kWarn, "relay", "ticket {} was shown a second time, by somebody else",
         ticket.text());
     return fail(ErrorCode::kTicket, "the ticket has been used", "",
@@ -118,7 +132,7 @@ Result<Reply> Desk::enrol(NodePlace ticket, const std::string& public_key) {
     return fail(ErrorCode::kTicket, "the ticket is for an attempt that is over");
   }
   YETO_ASSIGN(std::string certificate, issue_node(paths_, run_id_, node, public_key));
-  YETO_TRY(put_file(paths_.used_ticket(ticket.text()), digest + certificate));
+  YETO_TRY(put_file(paths_.used_ticket(use.text()), digest + certificate));
   YETO_TRY(append_to(paths_.node_log(node.seat, node.attempt, node.rank), ""));
   taken_until_[node.seat] = monotonic_now() + kSeatLapse;
   log(LogLevel::kInfo, "relay", "node {} has enrolled", node.text());
@@ -183,7 +197,7 @@ Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
   return Reply{.orders = {node.seat < slots_ ? board_.seats.at(node.seat).drain : board_.over,
                           board_.epoch, wall_now(),
                           endpoint_port(read_text_file(paths_.endpoint_json()).value_or("")),
-                          masters_[{node.seat, node.attempt, 0}]}};
+                          masters_[{node.seat, node.attempt, 0}], board_.signpost}};
 }
 
 // Bytes count only at the file's end; the answer says where that is.

@@ -21,6 +21,7 @@ struct Board {
   std::map<int, Seat> seats;
   std::uint64_t epoch = 0;
   bool over = false;  // who has joined is to leave
+  std::string signpost = {};
 };
 
 class Desk {

@@ -90,7 +90,8 @@ std::vector<FileEntry> files_in(const fs::path& root, const fs::path& place) {
 
 std::vector<FileEntry> shown_files(const RunPaths& paths) {
   std::vector<fs::path> places = {paths.state_json(), paths.journal(), paths.status_json(),
-                                  paths.tickets(),    paths.logs(),    paths.tape()};
+                                  paths.tickets(),    paths.logs(),    paths.tape(),
+                                  paths.links()};
   std::error_code problem;
   for (const auto& island : fs::directory_iterator(paths.island(0).parent_path(), problem)) {
     places.push_back(island.path() / paths.metrics(0).filename());

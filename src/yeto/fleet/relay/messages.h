@@ -19,11 +19,17 @@ struct FileEntry {
   std::string sha256 = {};  // hex; empty for files that still change
 };
 
+// Between a node and the relay, over one connection.
+struct LinkRates {
+  std::int64_t up_kbit = 0, down_kbit = 0, rtt_us = 0;  // 0: not measured
+};
+
 struct Beat {
   int exit = -1;            // of the node's work, once it has ended
   std::string unfit = {};   // what preflight has found
   std::string master = {};  // of rank 0: HOST:PORT, where the island's processes meet
   bool finish = false;      // its learner asks for the end of the run
+  LinkRates link = {};
 };
 
 struct Orders {
@@ -32,6 +38,7 @@ struct Orders {
   double time = 0;          // its wall clock, seconds
   int syncer_port = 0;      // at the relay's host; 0: not known yet
   std::string master = {};
+  std::string signpost = {};  // a URL that gives the address of any later relay
 };
 
 struct NodeSpec {
@@ -46,6 +53,7 @@ struct NodeSpec {
   std::vector<std::string> secrets = {};  // the same, but never shown
   std::vector<FileEntry> inputs = {};
   double orphan_s = 3600;
+  bool stays = false;  // after its learner, for as long as it has its seat
 };
 
 struct Request {
@@ -79,6 +87,9 @@ std::string encode(const Ticket& ticket);  // one word
 Result<Request> decode_request(std::string_view message);
 Result<Reply> decode_reply(std::string_view message);
 Result<Ticket> decode_ticket(std::string_view text);  // kTicket
+
+// A line of links.jsonl. Places are CLOUD or CLOUD/REGION.
+std::string link_line(int seat, const std::string& from, const std::string& to, LinkRates link);
 
 // endpoint.json as a learner reads it, and the port in one; 0 if there is none.
 std::string endpoint_json(const std::string& run_id, const std::string& host, int port);

@@ -7,10 +7,11 @@
 namespace yeto::fleet {
 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(FileEntry, name, bytes, sha256)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Beat, exit, unfit, master, finish)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Orders, drain, epoch, time, syncer_port, master)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(LinkRates, up_kbit, down_kbit, rtt_us)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Beat, exit, unfit, master, finish, link)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Orders, drain, epoch, time, syncer_port, master, signpost)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env,
-                                   secrets, inputs, orphan_s)
+                                   secrets, inputs, orphan_s, stays)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Request, method, name, offset, last, beat)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Reply, spec, orders, files, size)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Ticket, relay, run_id, ca, certificate, private_key)
@@ -97,6 +98,16 @@ Result<Ticket> decode_ticket(std::string_view text) {
     return fail(ErrorCode::kTicket, "that is no ticket, or not all of one", "",
                 "yeto join RUN --issue > FILE makes one, yeto join @FILE uses it");
   }
+}
+
+std::string link_line(int seat, const std::string& from, const std::string& to, LinkRates link) {
+  const auto thousands = [](std::int64_t value) { return static_cast<double>(value) / 1000; };
+  return line_of({{"seat", seat},
+                  {"from", from},
+                  {"to", to},
+                  {"up_mbit", thousands(link.up_kbit)},
+                  {"down_mbit", thousands(link.down_kbit)},
+                  {"rtt_ms", thousands(link.rtt_us)}});
 }
 
 std::string endpoint_json(const std::string& run_id, const std::string& host, int port) {

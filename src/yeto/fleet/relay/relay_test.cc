@@ -123,6 +123,25 @@ TEST(Relay, S5WhoJoinsGetsAFreeSeatAndNoSecrets) {
   EXPECT_EQ(code_of(first.call({"beat"})), ErrorCode::kRefused);
 }
 
+TEST(Relay, S5ATicketIsGoodAsOftenAsItSays) {
+  const Served run;
+  for (int use = 0; use < 2; ++use) {
+    ASSERT_TRUE(run.node({kAnySeat, 71, 1}).call({.method = "beat", .beat = {.exit = 81}}));
+  }
+  EXPECT_EQ(code_of(run.guest({kAnySeat, 71, 1}).call(enrolment())), ErrorCode::kTicket);
+}
+
+TEST(Relay, S1OnlyANodeThatHasItsSeatGetsANewCertificate) {
+  Served run;
+  const net::KeyPair key = net::make_key_pair();
+  const Request renew{.method = "renew", .bytes = key.public_key};
+  ASSERT_TRUE(
+      write_identity(run.paths, "next", run.node({}).call(renew).value().bytes, key.private_key));
+  EXPECT_TRUE(run.client("next").call({"beat"}));
+  run.desk->post({{{0, {1}}}});
+  EXPECT_EQ(code_of(run.client("next").call(renew)), ErrorCode::kRefused);
+}
+
 TEST(Relay, AnEarlyStopOfANodeBecomesTheRuns) {
   const Served run;
   ASSERT_TRUE(run.node({}).call({.method = "beat", .beat = {.finish = true}}));

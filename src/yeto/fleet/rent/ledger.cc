@@ -8,7 +8,7 @@ namespace yeto::fleet {
 double Rental::usd(Nanos now) const { return usd_of(usd_h, gone.value_or(now) - asked); }
 
 double Rental::working_usd(Nanos now) const {
-  return enrolled ? usd_of(usd_h, ending.value_or(now) - *enrolled) : 0;
+  return enrolled ? usd_of(usd_h, kept.value_or(ending.value_or(now)) - *enrolled) : 0;
 }
 
 Ledger::Ledger(std::span<const JournalEntry> entries) {
@@ -41,6 +41,8 @@ void Ledger::add(const JournalEntry& entry) {
     rental->ending = rental->gone = rental->asked;
   } else if (entry.kind == "enrolled") {
     rental->enrolled = at;
+  } else if (entry.kind == "kept") {
+    rental->kept = at;
   } else if (entry.kind == "ending") {
     rental->ending = at;
   } else if (entry.kind == "gone") {

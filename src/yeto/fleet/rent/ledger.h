@@ -25,6 +25,7 @@ struct Rental {
   std::optional<Nanos> enrolled = {};
   std::optional<Nanos> ending = {};
   std::optional<Nanos> gone = {};
+  std::optional<Nanos> kept = {};  // its island has ended, and it was to stay
 
   std::string name() const { return token.substr(0, token.find('#')); }
   // From the request to the verdict: no provider bills more.
@@ -36,7 +37,8 @@ struct Rental {
 class Ledger {
  public:
   explicit Ledger(std::span<const JournalEntry> entries = {});
-  // Takes rent, stray, rented, refused, enrolled, ending, gone and traffic; passes over the rest.
+  // Takes rent, stray, rented, refused, enrolled, kept, ending, gone and traffic; passes over the
+  // rest.
   void add(const JournalEntry& entry);
 
   const std::vector<Rental>& rentals() const { return rentals_; }  // oldest first

@@ -70,10 +70,11 @@ void Rentals::restore(std::size_t index) {
   held.heard.assign(static_cast<std::size_t>(held.slot.nodes), one.enrolled ? now_ : 0);
   held.readdress = one.enrolled.has_value();
   enter(held, one.ending     ? Phase::kEnding
+              : one.kept     ? Phase::kKept
               : one.enrolled ? Phase::kUp
               : one.id       ? Phase::kStarting
                              : Phase::kFinding);
-  if (!one.ending) {
+  if (!one.ending && !one.kept) {
     seats_[one.seat] = {true, one.attempt, now_, now_, 1, index, ""};
     tell(one.seat, one.enrolled ? IslandState::kSetup : IslandState::kBooting);
   }
@@ -143,7 +144,7 @@ void Rentals::hear(const Heartbeat& beat) {
       stop(beat.seat);
     }
   } else if (beat.exit) {
-    lose(held, beat.exit, strf("node {} ended with {}", beat.rank, *beat.exit));
+    exited(held, *beat.exit, beat.rank);
   } else if (held.phase != Phase::kUp && std::ranges::count(held.heard, 0) == 0) {
     record(held, {.kind = "enrolled"});
     standings_[rental(held).offer].failures = 0;
@@ -165,6 +166,7 @@ void Rentals::set_time(Nanos now) {
 
 void Rentals::advance() {
   check_budget();
+  check_credentials();
   check_limits(0);
   for (auto& [number, seat] : seats_) {
     if (seat.wanted && !seat.held && !limit_ && now_ >= seat.due) {
@@ -180,8 +182,9 @@ void Rentals::advance() {
 void Rentals::advance_seat(int number, Seat& seat) {
   seat.due = now_ + kSecond;
   const std::vector<PricedSlot>& offers = config_.offers.at(number);
-  const bool hopeless = std::ranges::all_of(
-      offers, [&](const PricedSlot& offer) { return standings_[offer.slot.text()].hopeless; });
+  const bool hopeless = std::ranges::all_of(offers, [&](const PricedSlot& offer) {
+    return standings_[offer.slot.text()].hopeless || is_out_of_retries(number, offer.slot.cloud);
+  });
   const bool tired = config_.patience && now_ - seat.since > *config_.patience;
   const PricedSlot* offer = choose(number);
   if (hopeless || (tired && (offer == nullptr || seat.tries >= std::ssize(offers)))) {
@@ -212,7 +215,8 @@ const PricedSlot* Rentals::choose(int number) {
                                 : offer.slot.cloud == "ssh" && one.offer == text;
     });
     const bool dear = config_.usd_h_max && usd_h() + price(offer) > *config_.usd_h_max;
-    if (in_the_way || dear || standing.hopeless || now_ < standing.cool_until) {
+    if (in_the_way || dear || standing.hopeless || now_ < standing.cool_until ||
+        is_out_of_retries(number, offer.slot.cloud)) {
       continue;
     }
     out = &offer;
@@ -223,10 +227,35 @@ const PricedSlot* Rentals::choose(int number) {
   return out;
 }
 
+// A machine that was handed over in time was not lost.
+bool Rentals::is_out_of_retries(int number, const std::string& cloud) const {
+  const auto most = config_.retries_max.find(cloud);
+  const auto is_lost = [&](const Rental& one) {
+    return one.seat == number && one.enrolled && one.offer.starts_with(cloud + ":") &&
+           one.ending.value_or(now_) - one.asked < hand_over_after(cloud).value_or(now_);
+  };
+  return most != config_.retries_max.end() &&
+         std::ranges::count_if(ledger_.rentals(), is_lost) > most->second;
+}
+
+std::optional<Nanos> Rentals::hand_over_after(const std::string& cloud) const {
+  const auto life = config_.life_max.find(cloud);
+  return life == config_.life_max.end()
+             ? std::nullopt
+             : std::optional(life->second - std::min(kHandOver, life->second / 10));
+}
+
 void Rentals::rent(int number, const PricedSlot& offer) {
   Seat& seat = seats_.at(number);
   if (const Rental* before = ledger_.newest(number)) {
     seat.attempt = std::max(seat.attempt, before->attempt + 1);
+    if (before->offer != offer.slot.text()) {
+      const std::optional<Error>& error = standings_[before->offer].error;
+      decide(
+          number, "replan",
+          strf("{} for {:.2f} $/h in the place of {}: {}", offer.slot.text(), price(offer),
+               before->offer, error && !before->enrolled ? error->what : "its machine has ended"));
+    }
   }
   seat.tries += 1;
   seat.held = ledger_.rentals().size();
@@ -247,8 +276,10 @@ void Rentals::give_up(int number) {
   std::optional<ErrorCode> common;
   std::string why = "no machine";
   for (const PricedSlot& offer : config_.offers.at(number)) {
-    const Error error = standings_[offer.slot.text()].error.value_or(
-        fault(ErrorCode::kNoCapacity, "above --budget, or an earlier machine is still there"));
+    const Error error = standings_[offer.slot.text()].error.value_or(fault(
+        ErrorCode::kNoCapacity, is_out_of_retries(number, offer.slot.cloud)
+                                    ? "its retries are used up"
+                                    : "above --budget, or an earlier machine is still there"));
     common = !common || common == error.code ? error.code : ErrorCode::kNoCapacity;
     why += strf("; {}: {}: {}", offer.slot.text(), error_name(error.code), error.what);
   }
@@ -260,6 +291,10 @@ void Rentals::give_up(int number) {
 void Rentals::advance_held(Held& held) {
   if (held.phase == Phase::kUp) {
     watch(held);
+  } else if (held.phase == Phase::kKept &&
+             (closing_since_ || limit_ || let_go_.contains(rental(held).seat) ||
+              seats_.at(rental(held).seat).wanted)) {
+    end(held, "it is kept no longer");
   } else if (held.phase == Phase::kBooting && now_ - held.since > config_.boot) {
     try_next(held, fault(ErrorCode::kNoCapacity,
                          strf("its nodes did not enrol within {} s", config_.boot / kSecond)));
@@ -290,13 +325,12 @@ void Rentals::watch(Held& held) {
     decide(rental(held).seat, "suspect", silent());
     held.due = now_;
   }
-  const auto life = config_.life_max.find(held.slot.cloud);
+  const std::optional<Nanos> life = hand_over_after(held.slot.cloud);
   if (held.drain_until ? held.suspect : silence >= config_.dead && !held.readdress) {
     lose(held, std::nullopt, silent());
   } else if (held.drain_until && now_ >= *held.drain_until) {
     lose(held, std::nullopt, "it did not end in time");
-  } else if (!held.drain_until && life != config_.life_max.end() &&
-             now_ - rental(held).asked >= life->second - std::min(kHandOver, life->second / 10)) {
+  } else if (!held.drain_until && life && now_ - rental(held).asked >= *life) {
     decide(rental(held).seat, "hand_over", "its cloud would end it soon");
     held.drain_until = now_ + config_.drain;
   }
@@ -400,7 +434,11 @@ void Rentals::observed(Held& held, Presence presence) {
   if (presence != Presence::kGone && presence != Presence::kIdle) {
     return;
   }
-  if (held.phase == Phase::kUp) {
+  if (held.phase == Phase::kKept) {
+    if (presence == Presence::kGone) {
+      end(held, "it was taken back");
+    }
+  } else if (held.phase == Phase::kUp) {
     if (held.suspect) {  // else its heartbeats know better
       lose(held, std::nullopt,
            presence == Presence::kGone ? "it was taken back" : "a node daemon has died");
@@ -426,7 +464,7 @@ void Rentals::verified(Held& held, Presence presence) {
   }
 }
 
-// --- three ends of a machine
+// --- the ends of a machine
 
 // It never worked, which is the offer's fault: the seat goes on to another.
 void Rentals::try_next(Held& held, const Error& why) {
@@ -444,9 +482,32 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why) 
   out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, held.exit ? held.exit : exit});
 }
 
+// A node has said so, and thus the machine is there to be kept.
+void Rentals::exited(Held& held, int exit, int rank) {
+  const int code = held.exit.value_or(exit);
+  const bool asked = held.drain_until && !held.exit;
+  const std::string why = strf("node {} ended with {}", rank, exit);
+  if (code == 0 ? !config_.keep_done : asked || !config_.keep_failed) {
+    lose(held, exit, why);
+    return;
+  }
+  Seat& seat = seats_.at(rental(held).seat);
+  seat = {.attempt = seat.attempt, .held = {}, .lost_on = rental(held).offer};
+  record(held, {.kind = "kept", .what = rental(held).address, .reason = why});
+  enter(held, Phase::kKept, config_.poll);
+  out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, code});
+}
+
+bool Rentals::keeps_any() const {
+  return std::ranges::any_of(held_,
+                             [](const auto& one) { return one.second.phase == Phase::kKept; });
+}
+
 void Rentals::end(Held& held, const std::string& why) {
   record(held, {.kind = "ending", .reason = why});
-  seats_.at(rental(held).seat).held.reset();
+  if (held.phase != Phase::kKept) {  // else its seat may have another by now
+    seats_.at(rental(held).seat).held.reset();
+  }
   if (held.busy == Kind::kStart) {  // a copy may take hours
     held.busy.reset();
   }
@@ -519,6 +580,11 @@ std::optional<RentOutput> Rentals::next() {
 
 std::map<int, Rentals::Holder> Rentals::holders() const {
   std::map<int, Holder> out;
+  for (const auto& [index, held] : held_) {
+    if (held.phase == Phase::kKept) {  // a node that is refused ends, and its machine with it
+      out[rental(held).seat] = {rental(held).attempt, held.slot, true};
+    }
+  }
   for (const auto& [number, seat] : seats_) {
     if (seat.held) {
       const Held& held = held_.at(*seat.held);

@@ -14,6 +14,7 @@
 #include <variant>
 #include <vector>
 
+#include <set>
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/rent/provider.h"
 #include "yeto/fleet/run/run_record.h"
@@ -30,7 +31,12 @@ struct RentConfig {
   int islands_min = 1;
   // The journal may lack machines: at the end all clouds and hosts of the offers are searched.
   bool search = false;
-  std::map<std::string, Nanos> life_max;  // by cloud: it ends machines by itself after so long
+  std::map<std::string, Nanos> life_max;   // by cloud: it ends machines by itself after so long
+  std::map<std::string, int> retries_max;  // by cloud: machines for one seat after lost ones
+  // Machines of islands that have finished, or failed, stay until close(), a limit, or the seat's
+  // next start.
+  bool keep_done = false, keep_failed = false;
+  std::optional<Nanos> credentials_end;            // of the clouds, where it is known
   std::optional<Nanos> patience = 1200 * kSecond;  // of a seat without a machine; none: no end
   Nanos poll = 30 * kSecond;
   Nanos suspect = 20 * kSecond;  // silence of any node
@@ -74,6 +80,7 @@ class Rentals {
 
   void start(int seat, int attempt);
   void stop(int seat);
+  void let_go(int seat) { let_go_.insert(seat); }  // nothing is kept for it
   void close();  // of all seats, without draining; may be repeated
   void answer(const Call& call, const Answer& answer);
   void hear(const Heartbeat& beat);
@@ -93,12 +100,13 @@ class Rentals {
   const Ledger& ledger() const { return ledger_; }
   double usd_h() const { return ledger_.usd_h() + config_.head_usd_h; }
   double spent_usd() const;
+  bool keeps_any() const;
   // After close(): all is verified gone, or the time for it is over.
   bool closed() const;
   std::vector<std::string> left() const;
 
  private:
-  enum class Phase { kCreating, kFinding, kStarting, kBooting, kUp, kEnding, kVerifying };
+  enum class Phase { kCreating, kFinding, kStarting, kBooting, kUp, kKept, kEnding, kVerifying };
   // A rental that is not gone.
   struct Held {
     std::size_t index = 0;  // in the ledger
@@ -145,6 +153,8 @@ class Rentals {
   void restore(std::size_t index);
   void advance_seat(int number, Seat& seat);
   const PricedSlot* choose(int number);
+  bool is_out_of_retries(int number, const std::string& cloud) const;
+  std::optional<Nanos> hand_over_after(const std::string& cloud) const;
   void rent(int number, const PricedSlot& offer);
   void give_up(int number);
   void advance_held(Held& held);
@@ -155,6 +165,7 @@ class Rentals {
   void verified(Held& held, Presence presence);
   void try_next(Held& held, const Error& why);
   void lose(Held& held, std::optional<int> exit, const std::string& why);
+  void exited(Held& held, int exit, int rank);
   void end(Held& held, const std::string& why);
   void cool(const Rental& rental, const Error& why);
   void enter(Held& held, Phase phase, Nanos wait = 0) const;
@@ -168,6 +179,7 @@ class Rentals {
 
   // rentals_audit.cc
   void check_budget();
+  void check_credentials();
   void check_limits(double more_usd_h);
   void reach_limit(StopMode mode, const std::string& which);
   void add_audit(const Slot& slot);
@@ -180,10 +192,12 @@ class Rentals {
   Ledger ledger_;
   Nanos now_;
   std::map<int, Seat> seats_;
+  std::set<int> let_go_;
   std::map<std::size_t, Held> held_;
   std::map<std::string, Standing> standings_;
   std::vector<Audit> audits_;
   std::optional<StopMode> limit_;
+  bool warned_of_credentials_ = false;
   std::optional<Nanos> closing_since_;
   std::deque<RentOutput> out_;
 };

@@ -10,6 +10,7 @@ namespace yeto::fleet {
 namespace {
 
 constexpr int kPollsPerAudit = 4;
+constexpr Nanos kCredentialsWarning = 1800 * kSecond;
 
 }  // namespace
 
@@ -43,6 +44,16 @@ void Rentals::check_budget() {
     lose(*dearest, std::nullopt, why);
   } else {
     reach_limit(StopMode::kFinish, why);
+  }
+}
+
+void Rentals::check_credentials() {
+  if (config_.credentials_end && *config_.credentials_end - now_ <= kCredentialsWarning &&
+      !std::exchange(warned_of_credentials_, true)) {
+    decide(kWholeRun, "credentials",
+           strf("they end at {}: islands train on, but none is replaced, and yeto down with new "
+                "ones must end them",
+                utc_text(seconds(*config_.credentials_end))));
   }
 }
 

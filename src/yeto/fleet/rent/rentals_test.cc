@@ -166,6 +166,7 @@ TEST(Rentals, K4NoSubstituteIsTakenAboveTheBudget) {
   w.config.usd_h_max = 21;
   w.cloud.faults.empty = {"aws"};
   EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.lines("replan"), 1);
   EXPECT_EQ(w.cloud.machines.size(), 1U);
 }
 
@@ -253,6 +254,72 @@ TEST(Rentals, FB21WithoutAJournalMachinesAreFoundByTheirNames) {
   w.request = event::Down{};
   EXPECT_TRUE(w.until([&] { return w.over(); }));
   EXPECT_EQ(w.cloud.alive(), 0);
+}
+
+TEST(Rentals, KeptMachinesStayUnderAnyControllerUntilDownOrALimit) {
+  for (const bool by_limit : {false, true}) {
+    FleetWorld w(2);
+    w.config.keep_done = true;
+    w.config.usd_max = 100;
+    w.pass(3000 * kSecond);
+    w.kill_controller();
+    w.pass(3000 * kSecond);
+    EXPECT_EQ(w.core->view().artifact, "out");
+    EXPECT_EQ(w.cloud.alive(), 2);
+    EXPECT_EQ(w.rentals->holders().size(), 2U);
+    w.request = by_limit ? Event(event::Tick{}) : event::Down{};
+    EXPECT_EQ(w.finish(), 0);
+    EXPECT_NEAR(w.cloud.billed_usd(w.now), by_limit ? 97 : 33, 3);
+  }
+}
+
+TEST(Rentals, OfAnIslandThatIsGivenUpOnlyTheLastMachineIsKept) {
+  FleetWorld w(1);
+  w.config.keep_failed = true;
+  w.setup_exit = 1;
+  w.pass(3000 * kSecond);
+  ASSERT_EQ(w.cloud.machines.size(), 2U);
+  EXPECT_TRUE(w.cloud.machines[0].ended && !w.cloud.machines[1].ended);
+  w.machine(0).ended = w.now;
+  EXPECT_EQ(w.finish(), 11);
+}
+
+TEST(Rentals, ADroppedIslandIsNotReplacedWheneverItIsDropped) {
+  for (Nanos at = 0; at < 200 * kSecond; at += FleetWorld::kStep) {
+    FleetWorld w(2);
+    w.pass(at);
+    w.request = event::Drop{1};
+    w.pass(100 * kSecond);
+    w.kill_controller();
+    w.pass(100 * kSecond);
+    EXPECT_EQ(w.cloud.alive(), 1) << at;
+    EXPECT_EQ(w.finish(), 0);
+    EXPECT_LE(w.lines("rent"), 2);
+  }
+}
+
+TEST(Rentals, RetriesCountLostMachinesAndNotThoseHandedOver) {
+  FleetWorld w(1);
+  w.steps_wanted = kEndless;
+  w.config.offers[0].pop_back();
+  w.config.life_max["aws"] = 1000 * kSecond;
+  w.config.retries_max["aws"] = 1;
+  ASSERT_TRUE(w.until([&] { return w.lines("hand_over") == 2; }));
+  for (int lost = 0; lost < 2; ++lost) {
+    ASSERT_TRUE(w.reach(0, IslandState::kBooting) && w.reach(0, kRunning));
+    w.machine(0).ended = w.now;
+  }
+  EXPECT_EQ(w.finish(), 10);
+  EXPECT_EQ(w.cloud.machines.size(), 4U);
+}
+
+TEST(Rentals, FB24TheEndOfCredentialsIsToldHalfAnHourBefore) {
+  FleetWorld w(1);
+  w.config.credentials_end = w.now + 2000 * kSecond;
+  w.pass(195 * kSecond);
+  EXPECT_EQ(w.lines("credentials"), 0);
+  w.pass(100 * kSecond);
+  EXPECT_EQ(w.lines("credentials"), 1);
 }
 
 // A short run with a sold-out cloud and a lost machine. `each` is called before every step.
@@ -358,6 +425,8 @@ int random_world(std::uint64_t seed, bool print) {
   w.slow_calls = some(0.6);
   w.config.usd_h_max = 10 * islands + 30 * rng.uniform();
   w.config.usd_max = 5 + 60 * rng.uniform();
+  w.config.keep_done = seed % 16 == 0;
+  w.config.keep_failed = seed % 8 == 0;
   const double rate = some(0.01);
   w.until([&] {
     mishaps(w, rng, rate);

@@ -177,7 +177,8 @@ class FleetWorld {
       feed(event::Exited{kSyncerSeat, syncer_attempt_, finished_ ? 0 : 143});
     }
     feed(request.value_or(event::Tick{}));
-    if (core->over()) {
+    if (core->over() &&
+        (!rentals->keeps_any() || (request && std::holds_alternative<event::Down>(*request)))) {
       rentals->close();
     }
     if (flush()) {

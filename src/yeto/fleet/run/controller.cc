@@ -26,6 +26,11 @@ std::string who_text(int who) {
                               : strf("island {}", who);
 }
 
+Event request_of(const JournalEntry& stop) {
+  return stop.who == kWholeRun ? Event(event::Stop{stop_mode_of(stop.reason)})
+                               : event::Drop{stop.who};
+}
+
 std::map<int, Recorded> newest_attempts(std::span<const JournalEntry> entries) {
   std::map<int, Recorded> out;
   for (Recorded& one : recorded_processes(entries)) {
@@ -74,7 +79,10 @@ Result<int> Controller::run() {
   seq_ = state.seq;
   YETO_TRY(begin_or_restore());
   save_state();
-  for (step(); !core_.over() || !machines_.close(); step()) {
+  const auto down = [&] {
+    return hooks_.down_requested() || core_.view().state == RunState::kDown;
+  };
+  for (step(); !core_.over() || !machines_.close(down()); step()) {
     if (machines_.fenced()) {
       say(LogLevel::kError, "a newer controller has the run");
       survivors();
@@ -140,7 +148,7 @@ Status Controller::begin_or_restore() {
   adopt(newest);
   for (const JournalEntry& entry : parts.now) {
     if (entry.kind == "stop") {
-      feed(event::Stop{stop_mode_of(entry.reason)});
+      feed(request_of(entry));
     } else if (entry.what == "stop_all" && entry.reason == "yeto down") {
       feed(event::Down{});
     }
@@ -445,9 +453,17 @@ void Controller::watch_stop() {
     return;
   }
   stop_seen_ = stop->id;
-  say(LogLevel::kInfo, "stop-run --mode {} by {}", stop_mode_name(stop->mode), stop->by);
-  note({.kind = "stop", .what = stop->id, .reason = std::string(stop_mode_name(stop->mode))});
-  feed(event::Stop{stop->mode});
+  const JournalEntry entry{.kind = "stop",
+                           .who = stop->island.value_or(kWholeRun),
+                           .what = stop->id,
+                           .reason = std::string(stop_mode_name(stop->mode))};
+  say(LogLevel::kInfo, "{} by {}", stop->island ? stop->reason : "stop-run --mode " + entry.reason,
+      stop->by);
+  note(entry);
+  feed(request_of(entry));
+  if (record_.offers.contains(entry.who)) {
+    machines_.let_go(entry.who);
+  }
 }
 
 // --- delivery: export, copy, plot, summary, publish, send. What takes long is a process of its
@@ -570,8 +586,8 @@ void Controller::save_state() {
     const auto found = live_.find(who);
     return found == live_.end() ? std::optional<Handle>() : found->second.handle;
   };
-  std::string digest = strf("{} {} {} {} {}", run_state_name(state.state), state.phase,
-                            state.exit.value_or(-1), state.error, state.artifact);
+  std::string digest = strf("{} {} {} {}", run_state_name(state.state), state.exit.value_or(-1),
+                            state.error, state.artifact);
   for (std::size_t seat = 0; seat < view.islands.size(); ++seat) {
     const IslandView& island = view.islands[seat];
     const int who = static_cast<int>(seat);
@@ -583,7 +599,7 @@ void Controller::save_state() {
   state.syncer = {handle_of(kSyncerSeat), view.syncer_restarts};
   digest += strf(" {} {}", state.syncer.handle.value_or(Handle{}).pid, state.syncer.restarts);
   machines_.describe(state);
-  digest += strf(" {} {:.2f}", state.usd_h, state.spent_usd);
+  digest += strf(" {} {} {:.2f}", state.phase, state.usd_h, state.spent_usd);
   if (digest == saved_) {
     return;
   }

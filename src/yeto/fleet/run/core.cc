@@ -413,6 +413,12 @@ void FleetCore::handle(const event::Delivered& e, Nanos now) {
   decide(kWholeRun, "delivery_failed", e.text);
 }
 
+void FleetCore::handle(const event::Drop& e, Nanos) {
+  if (e.who >= 0 && e.who < config_.islands) {
+    islands_[static_cast<std::size_t>(e.who)].dropped = true;
+  }
+}
+
 void FleetCore::handle(const event::Down&, Nanos now) {
   if (!down_) {
     down_ = true;
@@ -461,6 +467,10 @@ void FleetCore::advance_running(Nanos now) {
 
 void FleetCore::advance_island(int seat, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(seat)];
+  if (island.dropped && !settled(island)) {  // each time: it may only now have come up
+    terminate(seat, now, "yeto down --only");
+    island.state = IslandState::kAbandoned;
+  }
   if (settled(island) || island.state == IslandState::kAbandoned) {
     return;
   }

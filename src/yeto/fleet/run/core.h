@@ -103,6 +103,10 @@ struct Delivered {
   bool ok = false;
   std::string text = {};  // the place, or what went wrong
 };
+// One island is to end and not to be replaced.
+struct Drop {
+  int who = 0;
+};
 struct Down {};
 struct Tick {};
 // First event of a controller that takes over a run: the newest attempt of each process, and
@@ -121,7 +125,7 @@ struct Restored {
 using Event =
     std::variant<event::Begin, event::ProcessUp, event::SpawnFailed, event::Exited, event::Report,
                  event::Stop, event::FinishSent, event::Delivered, event::Down, event::Tick,
-                 event::Restored, event::Renting, event::NoMachine>;
+                 event::Restored, event::Renting, event::NoMachine, event::Drop>;
 
 namespace action {
 struct Start {
@@ -195,6 +199,7 @@ class FleetCore {
     IslandState state = IslandState::kPlanned;
     bool joined = false;  // in this attempt
     bool ever_joined = false;
+    bool dropped = false;
     std::string incarnation = {};
     std::string dead_incarnation = {};
     std::string phase = {};
@@ -218,6 +223,7 @@ class FleetCore {
   void handle(const event::Stop& e, Nanos now);
   void handle(const event::FinishSent& e, Nanos now);
   void handle(const event::Delivered& e, Nanos now);
+  void handle(const event::Drop& e, Nanos now);
   void handle(const event::Down&, Nanos now);
   void handle(const event::Tick&, Nanos) {}
   void handle(const event::Restored& e, Nanos now);

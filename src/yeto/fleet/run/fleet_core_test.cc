@@ -106,6 +106,7 @@ class Harness {
   FleetCore core;
 };
 
+//
 TEST(FleetCore, AGoodRunGoesThroughItsPhases) {
   Harness h;
   EXPECT_EQ(h.phase(), "SUBMITTED");
@@ -364,6 +365,7 @@ TEST(FleetCore, EvaluationAndASilentSyncerAreNoStall) {
   EXPECT_EQ(h.terms[0] + h.terms[1], 0);
 }
 
+// K-7.
 TEST(FleetCore, ADeadSyncerIsRestartedWithoutLimit) {
   Harness h;
   h.feed(event::Begin{});

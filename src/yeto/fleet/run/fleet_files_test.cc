@@ -10,11 +10,13 @@
 #include <fstream>
 #include <set>
 
+#include <atomic>
 #include "yeto/artifact/key_testing.h"
 #include "yeto/artifact/manifest.h"
 #include "yeto/base/digest.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/thread.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
@@ -151,6 +153,33 @@ TEST_F(FleetFiles, AnotherSchemaIsRefused) {
   EXPECT_EQ(read_run_record(RunPaths{dir_}).error().code, ErrorCode::kDamaged);
   put(dir_ / "run.json", R"({"schema": "yeto.run/1", "name": 3})");
   EXPECT_EQ(read_run_record(RunPaths{dir_}).error().code, ErrorCode::kDamaged);
+}
+
+TEST_F(FleetFiles, R5UnknownKeysSurviveAndANewerStateIsNotWrittenOver) {
+  const RunPaths paths{dir_};
+  put(paths.state_json(), R"({"schema": "yeto.state/1", "later": 7, "seq": 1})");
+  ASSERT_TRUE(write_state(paths, {.seq = 2}));
+  EXPECT_EQ(read_state(paths).value().seq, 2U);
+  EXPECT_NE(read_text_file(paths.state_json()).value().find("later"), std::string::npos);
+  put(paths.state_json(), R"({"schema": "yeto.state/2"})");
+  EXPECT_FALSE(write_state(paths, {}));
+}
+
+TEST_F(FleetFiles, R3ThereIsOneWriterAndReadersNeverSeeHalfAState) {
+  const RunPaths paths{dir_};
+  const FileHandle lock = lock_run(paths, 0).value();
+  EXPECT_FALSE(lock_run(paths, 0));
+  ASSERT_TRUE(write_state(paths, {}));
+  std::atomic<bool> done = false;
+  const JoiningThread writer([&] {
+    for (std::size_t size = 0; size < 50'000; size += 1000) {
+      EXPECT_TRUE(write_state(paths, {.error = std::string(size, 'x')}));
+    }
+    done = true;
+  });
+  while (!done) {
+    ASSERT_TRUE(read_state(paths));
+  }
 }
 
 TEST_F(FleetFiles, StateKeepsUnknownAsNull) {

@@ -26,13 +26,16 @@ class Machines {
   virtual Result<event::Restored> open(Journal& journal, std::span<const JournalEntry> entries) = 0;
   virtual void start(int seat, int attempt) = 0;
   virtual void stop(int seat) = 0;
+  // Its machine is not kept, or no longer.
+  virtual void let_go(int seat) = 0;
   // Does what is due. `feed` may call start and stop.
   virtual void step(const Feed& feed) = 0;
   // Adds offers and dollars.
   virtual void describe(StoredState& state) const = 0;
   virtual bool fenced() const = 0;
   // Gives everything back. True once that is verified, or has been tried for long enough.
-  virtual bool close() = 0;
+  // Machines that are to be kept stay until `down`.
+  virtual bool close(bool down) = 0;
   // What is not verified to be gone, in words.
   virtual std::vector<std::string> left() const = 0;
 };

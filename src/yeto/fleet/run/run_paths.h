@@ -38,11 +38,13 @@ struct RunPaths {
   std::filesystem::path inputs() const { return root / "inputs"; }
   std::filesystem::path input_list() const { return root / "inputs.txt"; }
   std::filesystem::path wheels() const { return root / "wheels"; }
+  std::filesystem::path links() const { return root / "links.jsonl"; }  // as nodes measured them
   std::filesystem::path relay_address() const { return root / "relay"; }
   // Only where the controller is on another machine: its state as it has written it, when it was
   // last heard of, and at the submitter the journal of the head itself.
   RunPaths far() const { return {root / "far"}; }
   std::filesystem::path heard() const { return root / "far" / "heard"; }
+  std::filesystem::path fetched() const { return root / "far" / "fetched"; }  // the result's place
   std::filesystem::path endpoint_json() const { return root / "endpoint.json"; }
   std::filesystem::path status_json() const { return root / "status.json"; }
   std::filesystem::path tape() const { return root / "events" / "syncer.jsonl"; }

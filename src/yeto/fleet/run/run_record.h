@@ -103,6 +103,7 @@ struct StoredState {
   std::uint64_t seq = 0;
 };
 
+// Keys of the file that this version does not know stay. kConflict if it is of a newer schema.
 Status write_state(const RunPaths& paths, const StoredState& state);
 Result<StoredState> read_state(const RunPaths& paths);
 
@@ -115,6 +116,7 @@ struct StopRequest {
   StopMode mode = StopMode::kFinish;
   std::string by = {};
   std::string reason = {};
+  std::optional<int> island = {};  // only this one is to end, whatever the mode
 };
 std::string_view stop_mode_name(StopMode mode);
 StopMode stop_mode_of(std::string_view name);

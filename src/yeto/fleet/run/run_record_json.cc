@@ -254,20 +254,28 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
   Json syncer = Json::object();
   handle_into(syncer, state.syncer.handle);
   syncer["restarts"] = state.syncer.restarts;
-  return write_file_atomic(paths.state_json(), dump({{"schema", "yeto.state/1"},
-                                                     {"name", state.name},
-                                                     {"run_id", state.run_id},
-                                                     {"state", run_state_name(state.state)},
-                                                     {"phase", text_or_null(state.phase)},
-                                                     {"exit", or_null(state.exit)},
-                                                     {"error", text_or_null(state.error)},
-                                                     {"islands", islands},
-                                                     {"syncer", syncer},
-                                                     {"artifact", text_or_null(state.artifact)},
-                                                     {"usd_per_h", state.usd_h},
-                                                     {"spent_usd", state.spent_usd},
-                                                     {"updated_at", state.updated_at},
-                                                     {"seq", state.seq}}));
+  Json all = Json::parse(read_text_file(paths.state_json()).value_or(""), nullptr, false);
+  if (!all.is_object()) {
+    all = Json::object();
+  } else if (all.contains("schema") && all["schema"] != "yeto.state/1") {
+    return fail(ErrorCode::kConflict, "a newer yeto has written this run",
+                paths.state_json().string(), "use that version");
+  }
+  all.update(Json{{"schema", "yeto.state/1"},
+                  {"name", state.name},
+                  {"run_id", state.run_id},
+                  {"state", run_state_name(state.state)},
+                  {"phase", text_or_null(state.phase)},
+                  {"exit", or_null(state.exit)},
+                  {"error", text_or_null(state.error)},
+                  {"islands", islands},
+                  {"syncer", syncer},
+                  {"artifact", text_or_null(state.artifact)},
+                  {"usd_per_h", state.usd_h},
+                  {"spent_usd", state.spent_usd},
+                  {"updated_at", state.updated_at},
+                  {"seq", state.seq}});
+  return write_file_atomic(paths.state_json(), dump(all));
 }
 
 Result<StoredState> read_state(const RunPaths& paths) {
@@ -342,6 +350,7 @@ Status write_stop(const RunPaths& paths, const StopRequest& request) {
                                                {"mode", stop_mode_name(request.mode)},
                                                {"id", request.id},
                                                {"by", request.by},
+                                               {"island", or_null(request.island)},
                                                {"reason", request.reason}}));
 }
 
@@ -351,6 +360,9 @@ Result<StopRequest> read_stop(const RunPaths& paths) {
     out.id = json.at("id").get<std::string>();
     out.mode = stop_mode_of(json.at("mode").get<std::string>());
     out.by = text_of(json, "by");
+    if (json.value("island", Json()).is_number_integer()) {
+      out.island = json["island"].get<int>();
+    }
     out.reason = text_of(json, "reason");
   }));
   return out;

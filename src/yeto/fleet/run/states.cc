@@ -9,8 +9,9 @@ namespace {
 
 constexpr std::array<std::string_view, 7> kRunStates = {
     "PENDING", "RUNNING", "SUCCEEDED", "STOPPED", "FAILED", "DOWN", "TEARDOWN_INCOMPLETE"};
-constexpr std::array<std::string_view, 7> kRunPhases = {
-    "SUBMITTED", "PROVISIONING", "TRAINING", "DEGRADED", "FINISHING", "DELIVERING", "TEARDOWN"};
+constexpr std::array<std::string_view, 8> kRunPhases = {"SUBMITTED", "PROVISIONING", "TRAINING",
+                                                        "DEGRADED",  "FINISHING",    "DELIVERING",
+                                                        "TEARDOWN",  "KEPT"};
 constexpr std::array<std::string_view, 12> kIslandStates = {
     "PLANNED",    "REQUESTING", "BOOTING",   "SETUP",        "RUNNING", "SUSPECT",
     "RECOVERING", "WAITING",    "ABANDONED", "SETUP_FAILED", "FAILED",  "DONE"};

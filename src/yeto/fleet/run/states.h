@@ -29,6 +29,7 @@ enum class RunPhase {
   kFinishing,     // last sweep, islands save
   kDelivering,
   kTeardown,
+  kKept,  // all is done, and machines stay as they were told to
 };
 
 enum class IslandState {

@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <nlohmann/json.hpp>
+
+#include "yeto/bridge/bridge.h"
+#include "yeto/fleet/control/control_store.h"
+
+namespace yeto::fleet {
+
+Result<std::string> signpost_url(const RunRecord& record) {
+  using Json = nlohmann::json;
+  const std::string beside = checkpoint_url(record);
+  const std::string folder = beside.substr(0, beside.rfind('/'));
+  if (folder.starts_with("file://")) {
+    return folder + "/relay";
+  }
+  const Json params = {{"url", folder}, {"key", "relay"}, {"seconds", 2 * 86400}};
+  YETO_ASSIGN(const std::string answer,
+              bridge::Bridge({"store", {}}).call("sign", params.dump(), 20 * kSecond));
+  try {
+    return Json::parse(answer).at("url").get<std::string>();
+  } catch (const Json::exception&) {
+    return fail(ErrorCode::kProtocol, "the bridge has signed no URL", folder);
+  }
+}
+
+}  // namespace yeto::fleet
