@@ -67,7 +67,8 @@ void keep_up(const fleet::RunPaths& paths, bool with_logs) {
 int run_follow(int argc, char** argv) {
   const fleet::RunPaths paths{argc == 2 ? argv[1] : ""};
   const Result<fleet::RunRecord> record = fleet::read_run_record(paths);
-  const Result<FileHandle> alone = fleet::lock_run(paths.far(), 0);
+  // The one that has followed the head before may be about to end.
+  const Result<FileHandle> alone = fleet::lock_run(paths.far(), 5 * kSecond);
   if (!record || !alone) {
     return report(record ? alone.error() : record.error(), false);
   }
@@ -79,13 +80,14 @@ int run_follow(int argc, char** argv) {
     wait_seconds(std::min(fleet::kLeaseRenewS, record->flags.number("controller-poll")));
   }
   // A head that could not be ended is paid for, and nobody may be looking.
-  for (int tries = 0; tries < 100; ++tries) {
-    if (const Result<FileHandle> lock = fleet::lock_run(paths, 0)) {
-      const auto state = fleet::read_state(paths);
-      if (!state || state->state != fleet::RunState::kTeardownIncomplete ||
-          follower.end_head(30 * kSecond) == std::vector<std::string>()) {
-        break;
-      }
+  const auto incomplete = [&] {
+    return fleet::read_state(paths).value_or(fleet::StoredState{}).state ==
+           fleet::RunState::kTeardownIncomplete;
+  };
+  for (int tries = 0; tries < 100 && incomplete(); ++tries) {
+    if (const Result<FileHandle> lock = fleet::lock_run(paths, 0);
+        lock && follower.end_head(30 * kSecond) == std::vector<std::string>()) {
+      break;
     }
     wait_seconds(10 * record->flags.number("controller-poll"));
   }

@@ -7,6 +7,7 @@
 #include "cli.h"
 #include "launch.h"
 #include "shape.h"
+#include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"

@@ -28,9 +28,7 @@ def cpu_seconds(pid: int) -> float:
 
 def measure(run: Path) -> list[float]:
     end = time.monotonic() + PATIENCE_S
-    while {i["state"] for i in json.loads((run / "state.json").read_text())["islands"]} != {
-        "SETUP"
-    }:
+    while (run / "state.json").read_text().count('"SETUP"') < 256:
         if time.monotonic() > end:
             raise SystemExit("not all nodes have enrolled")
         time.sleep(1)

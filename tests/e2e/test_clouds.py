@@ -150,7 +150,7 @@ def test_ctrl_c_leaves_a_head_that_can_be_forgotten_and_ended(lab: Lab, cloud: P
 def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Path) -> None:
     """FB-17."""
     (cloud / "no-cards").touch()
-    run = lab.launch("blind", "local:1xl4|local:2xl4", "--env=CUDA_VISIBLE_DEVICES=")
+    run = lab.launch("blind", "local:1xl4|local:1xa10", "--env=CUDA_VISIBLE_DEVICES=")
     assert run.wait_for_end()["exit"] == 11
     assert "PyTorch cannot train on its cards" in run.json("state.json")["error"]
 

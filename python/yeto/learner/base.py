@@ -103,7 +103,7 @@ def open_base(
 
 
 def _stored(model: str, revision: str | None) -> Path | None:
-    """The commit in `--model-store`, a cache of the Hub that is only read, if all weights are there."""
+    """The commit in `--model-store`, a cache of the Hub that is only read, if it is whole."""
     store = os.environ.get("YETO_MODEL_STORE")
     if not store:
         return None
