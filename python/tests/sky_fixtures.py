@@ -121,6 +121,7 @@ class Clouds:
         self.moto = DomainDispatcherApplication(create_backend_app)
         self.refusals: dict[str, str] = {}  # by action
         self.verda: list[dict[str, str]] = []
+        self.verda_market: dict[str, Any] = {}  # by what follows /instance-; all else fails
 
     def _answer(self, request: Request, body: bytes) -> Any:
         action = request.form.get("Action", "")
@@ -131,6 +132,9 @@ class Clouds:
             if request.method == "PUT":
                 self.verda = [one for one in self.verda if one["id"] not in json.loads(body)["id"]]
             return Response(json.dumps(self.verda))
+        if request.path.startswith("/verda/instance-"):
+            told = self.verda_market.get(request.full_path.removeprefix("/verda/instance-"))
+            return Response(json.dumps(told or {"message": "down"}), 200 if told else 503)
         if action in self.refusals:
             error = f"<Error><Code>{self.refusals[action]}</Code><Message>no</Message></Error>"
             return Response(f"<Response><Errors>{error}</Errors></Response>", 400)

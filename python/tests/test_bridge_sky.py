@@ -137,7 +137,9 @@ def test_dry_run_has_a_price_and_no_foreign_key(
 ) -> None:
     """S-2, V-2: in the file from which SkyPilot would provision."""
     name = f"{cloud}-abc123-l0-a1"
-    assert bridge.call("create", **request(cloud, name)) == {"id": "", "address": "", "usd_h": 2}
+    usd_h = None if cloud in ("runpod", "verda") else 2  # H-3: they tell newer prices themselves
+    made = bridge.call("create", **request(cloud, name))
+    assert made == {"id": "", "address": "", "usd_h": usd_h}
     (path,) = Path(environment["HOME"]).rglob(f"{name}.yml*")
     text = path.read_text()
     assert SECRET not in text and f"{environment['HOME']}/.aws" not in text
@@ -277,6 +279,35 @@ def test_capacity_is_quota_less_use(
         assert elsewhere.call("capacity", cloud=cloud, asks=[ask])["answers"][0]["score"] is None
 
 
+def test_h3_verda_tells_prices_and_stock(
+    elsewhere: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    region, _, kind, _ = ROWS["verda"]
+    ask = {"region": region, "instance_type": kind, "spot": False, "nodes": 1}
+    asks = [ask, ask | {"spot": True}, ask | {"region": "FIN-01"}]
+    assert "SkyPilot's catalogue" in elsewhere.call("offers", cloud="verda")["note"]
+    refused(elsewhere, "capacity", cloud="verda", asks=asks)  # silence is not "sold out"
+    told = {
+        "types?": [{"instance_type": kind, "price_per_hour": "2.5", "spot_price": "0.9"}],
+        "availability?is_spot=false": [{"location_code": region, "availabilities": [kind]}],
+        "availability?is_spot=true": [{"location_code": region, "availabilities": []}],
+    }
+    monkeypatch.setattr(CLOUDS, "verda_market", told)
+    (one,) = elsewhere.call("offers", cloud="verda")["offers"]
+    assert (one["on_demand_usd_h"], one["spot_usd_h"], one["source"]) == (2.5, 0.9, "Verda's API")
+    answers = elsewhere.call("capacity", cloud="verda", asks=asks)["answers"]
+    assert [one["score"] for one in answers] == [9, 0, 0]
+
+
+def test_h3_runpod_and_nebius_tell_prices_and_stock(environment: dict[str, str]) -> None:
+    found = with_sdk(environment, Path(__file__).with_name("vendor_doubles.py").read_text())
+    assert found["runpod prices"] == [[2.4, 1, "RunPod's API"], [2.4, None, "RunPod's API"]]
+    assert [one["score"] for one in found["runpod stock"]] == [9, 6, 3, 0, None]
+    assert found["runpod stock"][1]["zones"] == [{"zone": "US-CA-1", "score": 6}]
+    assert found["nebius prices"] == [[1.8, 1, "Nebius's calculator"]], "one region has no project"
+    assert [one["score"] for one in found["nebius stock"]] == [9, 6, 3, 0, 9, 6, None, 0, 3, None]
+
+
 START = """
 import os
 from types import SimpleNamespace as Is
@@ -315,8 +346,13 @@ def test_start_sends_one_task_without_the_ticket(
 
 
 DECLARED = f"""
-from yeto.bridge.sky.tasks import Feature, supports
+from yeto.bridge.sky.tasks import Feature, Offer, rent, supports
 result = {{c: [one.name for one in Feature if supports(c, one)] for c in {list(ROWS)}}}
+for cloud, has in result.items():
+    for nodes, count in ((1, 8), (2, 1), (2, 8)) if "MULTI_NODE" in has else ():
+        offer = Offer(cloud=cloud, accelerator="H100", count=count, nodes=nodes)
+        (wanted,) = rent("y", offer, {{}}, []).resources
+        has += [f"RDMA {{nodes}}x{{count}}"] if wanted.network_tier else []
 """
 
 
@@ -329,3 +365,5 @@ def test_our_table_of_clouds_is_what_the_sdk_declares(environment: dict[str, str
         image = "IMAGE_ID" in has and "DOCKER_IMAGE" in has
         assert ours == ["MULTI_NODE" in has, "SPOT_INSTANCE" in has, image], cloud
         assert ("AUTODOWN" in has) == ("OPEN_PORTS" in has) == (cloud != "verda")
+        asked = [one for one in has if one.startswith("RDMA")]
+        assert asked == ["RDMA 2x8"] * (table[cloud]["fast_network"] == "yes"), "FLEET 5.2"

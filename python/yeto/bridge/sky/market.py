@@ -34,9 +34,9 @@ def table(cloud: str) -> Any:
     return common.read_catalog(f"{cloud}/vms.csv", REFRESH_HOURS)
 
 
-def _rows(cloud: str) -> Iterator[tuple[Any, ...]]:
+def _rows(cloud: str, frame: Any) -> Iterator[tuple[Any, ...]]:
     if cloud != "gcp":
-        yield from table(cloud).reindex(columns=list(COLUMNS.values())).itertuples(index=False)
+        yield from frame.reindex(columns=list(COLUMNS.values())).itertuples(index=False)
         return
     # Cards and hosts are priced apart there; this adds them, for the cheapest zone of a region.
     for found in gcp_catalog.list_accelerators(True, "^(?!tpu)", all_regions=True).values():
@@ -45,9 +45,9 @@ def _rows(cloud: str) -> Iterator[tuple[Any, ...]]:
             yield (one.region, "", *what, one.cpu_count, one.memory, one.price, one.spot_price)
 
 
-def offers(cloud: str) -> Iterator[dict[str, Any]]:
-    """The rows with whole cards."""
-    for row in _rows(cloud):
+def offers(cloud: str, frame: Any = None) -> Iterator[dict[str, Any]]:
+    """The rows with whole cards, of the catalogue or of a table like it."""
+    for row in _rows(cloud, table(cloud) if frame is None else frame):
         known = [None if isinstance(cell, float) and math.isnan(cell) else cell for cell in row]
         one: dict[str, Any] = dict(zip(COLUMNS, known, strict=True))
         if one["instance_type"] and one["accelerator"] and (one["count"] or 0) >= 1:

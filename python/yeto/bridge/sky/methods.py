@@ -22,7 +22,7 @@ from sky.utils.dag_utils import convert_entrypoint_to_dag
 from sky.utils.registry import CLOUD_REGISTRY
 
 from yeto.bridge import provider
-from yeto.bridge.sky import STATE, keys, market, nodes, tasks
+from yeto.bridge.sky import STATE, keys, market, nodes, tasks, vendors
 from yeto.errors import YetoError
 
 IDLE_MINUTES = 5  # from the end of boot.sh to the end of the machine
@@ -76,6 +76,8 @@ def _launches(name: str) -> list[str]:
 
 
 def _usd_h(resources: Any, count: int) -> float | None:
+    if str(resources.cloud).lower() in vendors.AHEAD_OF_CATALOGUE:
+        return None
     with suppress(ValueError, OSError):  # a price that is missing must not hide a machine
         price = float(resources.get_cost(3600)) * count
         return price if price > 0 else None
@@ -258,11 +260,20 @@ def log(cloud: str, name: str, id: str) -> dict[str, Any]:
 
 def offers(cloud: str) -> dict[str, Any]:
     with _guarded(cloud):
-        return {"offers": list(market.offers(cloud))}
+        rows = list(market.offers(cloud))
+    try:
+        with _guarded(cloud):
+            return {
+                "offers": list(vendors.PRICES[cloud](rows)) if cloud in vendors.PRICES else rows
+            }
+    except YetoError as error:
+        return {"offers": rows, "note": f"prices are those of SkyPilot's catalogue: {error.what}"}
 
 
 def capacity(cloud: str, asks: list[dict[str, Any]]) -> dict[str, Any]:
     with _guarded(cloud):
+        if cloud in vendors.STOCK:
+            return {"answers": list(vendors.STOCK[cloud](asks))}
         return {"answers": [market.capacity(cloud, ask) for ask in asks]}
 
 

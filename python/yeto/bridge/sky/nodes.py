@@ -20,7 +20,7 @@ from sky.provision.nebius import utils as nebius_utils
 from sky.provision.runpod import utils as runpod_utils
 
 from yeto.bridge.provider import NAME, NAME_TAG
-from yeto.bridge.sky import market
+from yeto.bridge.sky import market, vendors
 from yeto.errors import YetoError
 
 # Our name, SkyPilot's hash of the user, on nebius a random part, and the node's role.
@@ -128,14 +128,9 @@ def _azure() -> Iterator[Node]:
 
 def _nebius(region: str) -> Iterator[Node]:
     for one in [region] if region else sorted(set(market.table("nebius")["Region"])):
-        try:
-            project = nebius_utils.get_project_by_region(one)
-        except Exception as error:  # it has no class of its own
-            if "No project found" in str(error):
-                continue
-            raise
-        for instance in nebius_utils.list_instances(project).values():
-            yield from _named(instance["name"], {"region": one, "project_id": project})
+        if project := vendors.nebius_project(one):
+            for instance in nebius_utils.list_instances(project).values():
+                yield from _named(instance["name"], {"region": one, "project_id": project})
 
 
 def _hosts(cloud: str) -> list[tuple[str, str, str]]:

@@ -16,6 +16,8 @@ from yeto.bridge.sky import market
 from yeto.errors import YetoError
 
 LABELLED = ("aws", "gcp", "azure")
+# As fast_network of clouds.csv. Not aws: a node with a public address gets one EFA device of many.
+FAST_NETWORK = ("nebius",)
 LAMBDA_NAME_MAX = 48  # SkyPilot shortens longer ones, and no label there holds the whole
 BOOT_JOB = "yeto-boot"
 # Begins in SkyPilot's copy of the folder. SkyPilot has put uv into ~/.local/bin.
@@ -30,10 +32,10 @@ sh boot.sh "$SKYPILOT_NODE_RANK" "$(echo "$SKYPILOT_NODE_IPS" | head -n 1)"
 """
 
 
-def supports(cloud: str, feature: Any) -> bool:
+def supports(cloud: str, feature: Any, cards: dict[str, int] | None = None) -> bool:
     try:
         sdk = CLOUD_REGISTRY.from_str(cloud)
-        sdk.check_features_are_supported(sky.Resources(infra=cloud), {feature})
+        sdk.check_features_are_supported(sky.Resources(infra=cloud, accelerators=cards), {feature})
     except sky.exceptions.NotSupportedError:
         return False
     return True
@@ -57,10 +59,15 @@ def rent(name: str, offer: Offer, tags: dict[str, str], ports: list[int]) -> Any
             raise YetoError("E_CLOUD_RULE", f"{cloud} has no {what}", name)
     zone = market.aws_zone(offer.region, offer.zone) if cloud == "aws" else offer.zone
     autodown = {"idle_minutes": START_WAIT_S // 60, "down": True, "wait_for": "jobs"}
+    cards = {offer.accelerator: offer.count or 1} if offer.accelerator else None
+    fast = offer.nodes > 1 and cloud in FAST_NETWORK
     resources = sky.Resources(
         infra=f"{cloud}/{offer.region or '*'}/{zone or '*'}",
         instance_type=offer.instance_type or None,
-        accelerators={offer.accelerator: offer.count or 1} if offer.accelerator else None,
+        accelerators=cards,
+        network_tier="best"
+        if fast and supports(cloud, Feature.CUSTOM_NETWORK_TIER, cards)
+        else None,
         cpus=f"{offer.cpus:g}+" if offer.cpus else None,
         memory=f"{offer.memory_gb:g}+" if offer.memory_gb else None,
         use_spot=offer.spot,

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""For `with_sdk`: the bridge's calls, with stand-ins for the packages of runpod and nebius.
+
+Their fields are those of runpod's GraphQL and of nebius.capacity.v1 in nebius 0.6.
+"""
+
+import importlib
+import re
+import sys
+from types import SimpleNamespace as Is
+from typing import Any
+
+from yeto.bridge.sky import market, methods, vendors
+
+result: dict[str, Any] = {}
+modules: Any = sys.modules
+spot_usd_h = [0.8, 1.2]
+STOCK = {"1": "High", "2": "Medium", "4": "Low", "8": None}  # by the cards of a machine
+
+
+def prices(cloud: str) -> list[Any]:
+    rows = methods.offers(cloud)["offers"]
+    return [[row["on_demand_usd_h"], row["spot_usd_h"], row["source"]] for row in rows]
+
+
+def ask(region: str, kind: str, spot: bool = False, nodes: int = 1) -> dict[str, Any]:
+    return {"region": region, "instance_type": kind, "spot": spot, "nodes": nodes}
+
+
+def graphql(query: str) -> Any:
+    card: dict[str, Any] = {"id": "NVIDIA L4"}
+    if "securePrice secureSpotPrice" in query:
+        card |= {"securePrice": 2.4, "secureSpotPrice": spot_usd_h.pop(0)}
+    where = r'{gpuCount: (\d), secureCloud: true, dataCenterId: "US-CA-1"}'
+    for name, count in re.findall(rf"(\w+): lowestPrice\(input: {where}\) {{ stockStatus", query):
+        card[name] = {"stockStatus": STOCK[count]}
+    return {"data": {"gpuTypes": [card]}}
+
+
+modules["runpod.api.graphql"] = Is(run_graphql_query=graphql)
+result["runpod prices"] = prices("runpod") + prices("runpod")
+asks = [*(ask("US", f"{count}x_L4_SECURE") for count in STOCK), ask("US", "1x_A40_SECURE")]
+result["runpod stock"] = methods.capacity("runpod", asks)["answers"]
+
+
+def told(level: str, units: int, state: str = "FRESH") -> Any:
+    return Is(
+        availability_level=Is(name=f"AVAILABILITY_LEVEL_{level}"),
+        available=units,
+        data_state=Is(name=f"DATA_STATE_{state}"),
+    )
+
+
+ADVICE = [told(level, 4) for level in ("HIGH", "MEDIUM", "LOW", "LIMIT_REACHED", "UNKNOWN")]
+ADVICE += [told("UNKNOWN", 3), told("UNKNOWN", 0, "UNKNOWN")]
+
+
+async def page(request: Any, timeout: float) -> Any:
+    at = int(request.page_token or 0)
+    spec = Is(region="eu-north1", compute_instance=Is(platform="gpu", preset=Is(name=at)))
+    item = Is(spec=spec, status=Is(on_demand=ADVICE[at], preemptible=told("LOW", 1)))
+    return Is(items=[item], next_page_token=str(at + 1) if at + 1 < len(ADVICE) else "")
+
+
+async def no_projects(request: Any, timeout: float) -> Any:
+    return Is(items=[])
+
+
+modules["nebius.api.nebius.capacity.v1"] = Is(
+    ResourceAdviceServiceClient=lambda sdk: Is(list=page), ListResourceAdviceRequest=Is
+)
+vendors.nebius.sdk = lambda: None
+vendors.nebius.get_tenant_id = lambda: "tenant"
+vendors.nebius.iam = lambda: Is(
+    ProjectServiceClient=lambda sdk: Is(list=no_projects), ListProjectsRequest=Is
+)
+own = market.table("nebius").assign(Price=1.8)
+own = importlib.import_module("pandas").concat([own, own.assign(Region="me-west1")])
+vendors.nebius_catalog._get_df = lambda: own
+result["nebius prices"] = prices("nebius")
+asks = [ask("eu-north1", f"gpu_{at}") for at in range(len(ADVICE))]
+asks += [asks[0] | change for change in ({"nodes": 5}, {"spot": True}, {"region": "me-west1"})]
+result["nebius stock"] = methods.capacity("nebius", asks)["answers"]

@@ -1,0 +1,161 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Prices and stock as nebius, runpod and verda tell them. Errors are those of their SDKs."""
+
+from __future__ import annotations
+
+import importlib
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from sky.adaptors import nebius, verda
+from sky.catalog import nebius_catalog
+from sky.provision.nebius import utils as nebius_utils
+from sky.provision.runpod.utils import GPU_NAME_MAP
+
+from yeto.bridge.sky import market
+
+Row = dict[str, Any]
+TIMEOUT_S = 30
+LEVELS = {"high": 9, "medium": 6, "low": 3}
+PLENTY = 4  # machines, where nebius names no level
+
+
+def _usd(value: Any, times: int = 1) -> float | None:
+    return float(value or 0) * times or None
+
+
+def _verda(path: str, **params: str) -> Any:
+    return verda._HTTPClient().get(path, params, timeout=TIMEOUT_S).json()
+
+
+def _verda_prices(rows: list[Row]) -> Iterator[Row]:
+    kinds = {one["instance_type"]: one for one in _verda("/instance-types")}
+    for row in rows:
+        if kind := kinds.get(row["instance_type"]):
+            yield row | {
+                "on_demand_usd_h": row["on_demand_usd_h"] and _usd(kind["price_per_hour"]),
+                "spot_usd_h": row["spot_usd_h"] and _usd(kind.get("spot_price")),
+                "source": "Verda's API",
+            }
+
+
+def _verda_stock(asks: list[Row]) -> Iterator[Row]:
+    free = {
+        (spot, place["location_code"], kind)
+        for spot in {ask["spot"] for ask in asks}
+        for place in _verda("/instance-availability", is_spot=json.dumps(spot))
+        for kind in place["availabilities"]
+    }
+    for ask in asks:
+        yield {"score": 9 if (ask["spot"], ask["region"], ask["instance_type"]) in free else 0}
+
+
+def _runpod(fields: str) -> dict[str, Row]:
+    """Of each card, by SkyPilot's name."""
+    graphql = importlib.import_module("runpod.api.graphql")
+    answer = graphql.run_graphql_query(f"query {{ gpuTypes {{ id {fields} }} }}")
+    cards = {one["id"]: one for one in answer["data"]["gpuTypes"]}
+    return {name: cards[id] for name, id in GPU_NAME_MAP.items() if id in cards}
+
+
+def _runpod_prices(rows: list[Row]) -> Iterator[Row]:
+    cards = _runpod("securePrice secureSpotPrice")
+    for row in rows:
+        _, name, tier = row["instance_type"].split("_")
+        if tier != "SECURE" or name not in cards:
+            yield row
+            continue
+        usd_h = _usd(cards[name]["securePrice"], row["count"])
+        # SkyPilot bids its catalogue's price: that is what is paid, or it wins nothing.
+        bid, least = row["spot_usd_h"], _usd(cards[name]["secureSpotPrice"], row["count"])
+        yield row | {
+            "on_demand_usd_h": row["on_demand_usd_h"] and usd_h,
+            "spot_usd_h": bid if bid and least and bid >= round(least, 2) else None,
+            "source": "RunPod's API",
+        }
+
+
+def _runpod_stock(asks: list[Row]) -> Iterator[Row]:
+    """One question for each size of machine, with a field for each data centre."""
+    regions = {ask["region"] for ask in asks}
+    rows = [row for row in market.offers("runpod") if row["region"] in regions]
+    places = dict(enumerate(sorted({(row["region"], row["zone"]) for row in rows})))
+    told: dict[str, dict[str, Row]] = {}
+    for ask in asks:
+        count, name, tier = ask["instance_type"].split("_")
+        size = f"gpuCount: {int(count[:-1])}, secureCloud: {json.dumps(tier == 'SECURE')}"
+        if size not in told:
+            fields = [
+                f"z{n}: lowestPrice(input: {{{size}, dataCenterId: {json.dumps(zone)}}})"
+                for n, (_, zone) in places.items()
+            ]
+            told[size] = _runpod(" ".join(f"{one} {{ stockStatus }}" for one in fields))
+        zones: list[Row] = []
+        for n, (region, zone) in places.items():
+            if region == ask["region"] and name in told[size]:
+                level = (told[size][name][f"z{n}"] or {}).get("stockStatus")
+                if (score := LEVELS.get(level.lower()) if level else 0) is not None:
+                    zones.append({"zone": zone, "score": score})
+        yield {"score": max((one["score"] for one in zones), default=None), "zones": zones}
+
+
+def nebius_project(region: str) -> str | None:
+    """None where the account has none, and so can rent nothing."""
+    try:
+        return str(nebius_utils.get_project_by_region(region))
+    except Exception as error:  # it has no class of its own
+        if "No project found" in str(error):
+            return None
+        raise
+
+
+def _nebius_prices(rows: list[Row]) -> Iterator[Row]:
+    """SkyPilot asks the price calculator for the account, and falls back on its catalogue."""
+    own = list(market.offers("nebius", nebius_catalog._get_df()))
+    regions = set(filter(nebius_project, {row["region"] for row in own}))
+    for row in own:
+        if row["region"] in regions:
+            yield row if row in rows else row | {"source": "Nebius's calculator"}
+
+
+def _nebius_advice() -> Iterator[Any]:
+    api = importlib.import_module("nebius.api.nebius.capacity.v1")
+    service, token = api.ResourceAdviceServiceClient(nebius.sdk()), ""
+    while True:
+        request = api.ListResourceAdviceRequest(parent_id=nebius.get_tenant_id(), page_token=token)
+        page = nebius.sync_call(service.list(request, timeout=TIMEOUT_S))
+        yield from page.items
+        if not (token := page.next_page_token):
+            return
+
+
+def _nebius_score(told: Any, nodes: int) -> int | None:
+    level = told.availability_level.name.removeprefix("AVAILABILITY_LEVEL_").lower()
+    if told.data_state.name == "DATA_STATE_UNKNOWN":
+        return None
+    if told.available < nodes or level == "limit_reached":
+        return 0
+    return LEVELS.get(level, 9 if told.available >= PLENTY else 6)
+
+
+def _nebius_stock(asks: list[Row]) -> Iterator[Row]:
+    """The best of the fabrics of a region."""
+    fabrics: dict[tuple[str, str], list[Any]] = {}
+    for one in _nebius_advice():
+        if (machine := one.spec.compute_instance) is not None:
+            kind = f"{machine.platform}_{machine.preset.name}"
+            fabrics.setdefault((one.spec.region, kind), []).append(one.status)
+    for ask in asks:
+        scores = [
+            _nebius_score(status.preemptible if ask["spot"] else status.on_demand, ask["nodes"])
+            for status in fabrics.get((ask["region"], ask["instance_type"]), [])
+        ]
+        yield {"score": max((one for one in scores if one is not None), default=None)}
+
+
+# From the catalogue's rows, and never a kind of machine that it lacks: SkyPilot rents no other.
+PRICES = {"nebius": _nebius_prices, "runpod": _runpod_prices, "verda": _verda_prices}
+STOCK = {"nebius": _nebius_stock, "runpod": _runpod_stock, "verda": _verda_stock}
+# Here the price that SkyPilot names for a machine is older than the one it was planned with.
+AHEAD_OF_CATALOGUE = ("runpod", "verda")
