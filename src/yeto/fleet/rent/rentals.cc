@@ -20,6 +20,7 @@ constexpr Nanos kHostPoll = 5 * kSecond;
 constexpr Nanos kHandOver = 1800 * kSecond;  // before a cloud ends the machine by itself
 constexpr int kStartTries = 5;
 constexpr int kFindTries = 2;
+constexpr int kLeftOnNotice = 81;  // exit of a node
 
 // 1 to 60 s, and not the same for all who were refused together.
 Nanos back_off(int tries, std::uint64_t who) {
@@ -440,6 +441,11 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why) 
   Seat& seat = seats_.at(rental(held).seat);
   seat.wanted = false;
   seat.lost_on = held.drain_until ? "" : rental(held).offer;
+  // Later plans count these: the machine went away, and neither we nor its learner wanted it.
+  if (held.phase == Phase::kUp && (held.exit || !held.drain_until) &&
+      held.exit.value_or(exit.value_or(kLeftOnNotice)) == kLeftOnNotice) {
+    record(held, {.kind = "decision", .what = "reclaimed", .reason = why});
+  }
   end(held, why);
   out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, held.exit ? held.exit : exit});
 }

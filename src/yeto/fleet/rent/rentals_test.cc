@@ -47,6 +47,21 @@ TEST(Rentals, FB01FB02K1OneSilentNodeRecoversTheWholeIsland) {
   EXPECT_EQ(w.finish(), 0);
 }
 
+// 5.4
+TEST(Rentals, OnlyAMachineThatWentAwayUnaskedIsReclaimed) {
+  FleetWorld w(4);
+  for (int seat = 0; seat < 4; ++seat) {
+    ASSERT_TRUE(w.reach(seat, kRunning));
+  }
+  w.machine(0).ended = w.now;
+  w.machine(1).exit = 81;
+  w.machine(2).exit = 1;
+  w.rentals->stop(3);
+  w.machine(3).exit = 81;
+  ASSERT_TRUE(w.until([&] { return w.lines("ending") == 4; }, 100 * kSecond));
+  EXPECT_EQ(w.lines("reclaimed"), 2);
+}
+
 TEST(Rentals, ANodeThatHasFinishedIsNotMissedWhileRankZeroSendsTheResult) {
   FleetWorld w(1, 1, 2);
   ASSERT_TRUE(w.reach(0, kRunning));
