@@ -14,7 +14,7 @@ target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_control yeto_fleet_no
   yeto_fleet_providers yeto_fleet_run yeto_fleet_plan yeto_fleet_spec
   yeto_adapter yeto_artifact yeto_export yeto_lineage yeto_data_build yeto_data_plan yeto_data_traces yeto_sync_server yeto_sync_jobs yeto_sync_sim yeto_sync_link yeto_net yeto_store yeto_wire yeto_base yeto::dep::json)
 yeto_compile_fast(yeto programs)
-target_sources(yeto PRIVATE shape_clouds_json.cc shape_conflicts.cc shape_plan.cc)
+target_sources(yeto PRIVATE shape_history_json.cc)
 set_source_files_properties(shape_clouds_json.cc shape_json.cc shape_model_json.cc PROPERTIES
   COMPILE_OPTIONS "${YETO_COLD_CODE}")
 # `yeto sim` names the commit that a seed belongs to. Only sim.cc is compiled again when it changes.

@@ -40,7 +40,8 @@ fleet::FlagError plan_error(ErrorCode code, std::string what, std::string why, s
 struct SizedModel {
   std::string name;
   fleet::ModelShape shape;
-  std::string source;  // "config.json", "weights", "table" or "--weights-gb"
+  std::string source;         // "config.json", "weights", "table" or "--weights-gb"
+  std::string revision = {};  // the commit of a config.json from the Hub
 };
 
 // By an alias, a folder or a Hub id. Of the Hub only config.json is fetched; where it cannot be
@@ -55,16 +56,24 @@ fleet::PlanRequest plan_request(const fleet::FlagValues& flags,
 void add_model(const fleet::FlagValues& flags, const fleet::ModelShape& model, fleet::Job& job);
 
 struct ShapeAnswer {
+  fleet::FlagValues asked;
   SizedModel model;
   fleet::PlanRequest request;
   fleet::Plan plan;
   ChosenFleet chosen;          // its errors are why a launch would be refused
+  std::string calibration;     // the lines that the job's was made of
   bool reaches_tokens = true;  // within --max-hours and --max-cost
   fleet::FlagValues launch;    // the flags that start this very fleet; none if there are errors
 };
 // The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
 Result<ShapeAnswer> make_plan(fleet::FlagValues& flags);
 
+// Gives the job what this home knows: its own constants, and what its newest runs have shown. What
+// cannot be read of a run is passed over. kConfig for a wrong efficiency.json.
+Status add_experience(const fleet::FlagValues& flags, ShapeAnswer& answer);
+
+// The one that needs most of its card, of at least one.
+const fleet::Island& fullest_of(const std::vector<fleet::Island>& islands);
 std::string offer_table(const ShapeAnswer& answer);
 std::string shape_text(const ShapeAnswer& answer);
 std::string shape_json(const ShapeAnswer& answer);

@@ -25,7 +25,7 @@ class Clouds {
   bool is_enabled(const std::string& cloud);
   // With the live prices of those of these clouds that are enabled. Called once.
   std::shared_ptr<fleet::Market> open_market(const std::vector<std::string>& clouds);
-  // Adds to that market what it lacks of `asks`, until it has `most` of a cloud. False if it lacked
+  // Adds to that market what it lacks of `asks`, until it has `most` of AWS. False if it lacked
   // nothing that could be asked.
   bool ask(const std::vector<fleet::Ask>& asks, int most);
 
@@ -50,7 +50,7 @@ class Clouds {
   bridge::Bridge sky_{{"sky", {}}};
   bridge::Bridge modal_{{"modal", {}}};
   std::map<std::string, bool> enabled_;
-  std::map<std::string, int> asked_;
+  int aws_asked_ = 0;
   std::shared_ptr<fleet::Market> market_ = std::make_shared<fleet::Market>();
 };
 

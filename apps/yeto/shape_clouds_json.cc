@@ -23,6 +23,7 @@ using fleet::Offer;
 constexpr Nanos kTimeout = 120 * kSecond;
 constexpr double kAccountFreshS = 300;  // credentials, quotas and scores
 constexpr double kPricesFreshS = 7 * 3600;
+constexpr double kVendorFreshS = 900;  // of prices that a cloud tells itself
 constexpr double kStaleS = 24 * 3600;
 
 Json member(const Json& json, const char* key) {
@@ -77,6 +78,9 @@ bool add_offers(const Json& row, Offer offer, std::vector<Offer>& out) {
   offer.region = text_in(row, "region");
   offer.zone = text_in(row, "zone");
   offer.instance_type = text_in(row, "instance_type");
+  if (std::string source = text_in(row, "source"); !source.empty()) {
+    offer.source = std::move(source);
+  }
   offer.vcpus = number_in(row, "vcpus");
   offer.host_gib = number_in(row, "memory_gib");
   const fleet::Card* const card = card_of(offer, text_in(row, "accelerator"));
@@ -152,10 +156,14 @@ bool Clouds::is_enabled(const std::string& cloud) {
 
 std::vector<Offer> Clouds::live_offers(const std::string& cloud) {
   const Question question{cloud, "offers", Json{{"cloud", cloud}}.dump()};
-  Result<Told> told = call(question, kPricesFreshS);
+  const bool tells = cloud == "nebius" || cloud == "runpod" || cloud == "verda";
+  Result<Told> told = call(question, tells ? kVendorFreshS : kPricesFreshS);
   if (!told) {
     notes_.push_back(strf("the prices of {} cannot be fetched: {}", cloud, told.error().what));
     told = recall(question).value_or(Told{});
+  }
+  if (std::string note = text_in(Json::parse(told->text, nullptr, false), "note"); !note.empty()) {
+    notes_.push_back(std::move(note));
   }
   Offer common;
   common.cloud = cloud;
@@ -214,6 +222,11 @@ void Clouds::ask_cloud(const std::string& cloud, const std::vector<fleet::Ask>& 
     market_->capacity[asks[i]] = {number_in(answers[i], "score"),
                                   number_in(answers[i], "vcpus_free"),
                                   text_in(answers[i], "quota")};
+    for (const Json& zone : member(answers[i], "zones")) {
+      if (const std::optional<double> score = number_in(zone, "score")) {
+        market_->capacity[asks[i]].zones[text_in(zone, "zone")] = *score;
+      }
+    }
   }
 }
 
@@ -227,8 +240,8 @@ bool Clouds::ask(const std::vector<fleet::Ask>& asks, int most) {
       continue;
     }
     lacked = true;
-    if (asked_[cloud] < most) {
-      ++asked_[cloud];
+    if (cloud != "aws" || aws_asked_ < most) {
+      aws_asked_ += cloud == "aws" ? 1 : 0;
       market_->capacity[one] = {};
       by_cloud[cloud].push_back(one);
     }

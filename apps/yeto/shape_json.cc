@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
+#include <algorithm>
 #include <nlohmann/json.hpp>
 
 #include "shape.h"
+#include "yeto/base/digest.h"
 #include "yeto/fleet/spec/config.h"
 
 namespace yeto::apps {
@@ -27,15 +29,18 @@ Json memory_json(const Island& island) {
   }
   terms["runtime"] = memory.runtime_bytes / kGb;
   const fleet::TrainShape& train = island.fitted.train;
-  return {{"fits", island.memory_gb ? Json(island.fitted.fits) : Json(nullptr)},
-          {"per_gpu_gb", memory.total_bytes() / kGb},
-          {"card_gb", or_null(island.memory_gb)},
-          {"margin", memory.margin},
-          {"kappa", memory.kappa},
-          {"terms", std::move(terms)},
-          {"micro_batch_size", train.micro_batch},
-          {"gradient_checkpointing", train.checkpointing},
-          {"shard", train.sharded ? "fsdp" : "ddp"}};
+  return {
+      {"fits", island.memory_gb ? Json(island.fitted.fits && island.fits_host()) : Json(nullptr)},
+      {"per_gpu_gb", memory.total_bytes() / kGb},
+      {"card_gb", or_null(island.memory_gb)},
+      {"host_need_gb", island.host_need_gb},
+      {"host_gb", or_null(island.host_gb)},
+      {"margin", memory.margin},
+      {"kappa", memory.kappa},
+      {"terms", std::move(terms)},
+      {"micro_batch_size", train.micro_batch},
+      {"gradient_checkpointing", train.checkpointing},
+      {"shard", train.sharded ? "fsdp" : "ddp"}};
 }
 
 Json price_json(const Island& island) {
@@ -63,9 +68,23 @@ Json card_json(const fleet::Card& card, const std::string& cloud) {
           {"notes", or_null(card.notes)}};
 }
 
+Json learned_json(const fleet::Learned& one) {
+  return {{"value", one.value}, {"records", one.records}};
+}
+
+const char* score_state(const Island& island) {
+  if (!island.capacity.score) {
+    return "unknown";
+  }
+  return fleet::catalogue().cloud(island.slot.cloud)->stock ? "constant" : "told";
+}
+
 Json island_json(const Island& island, const fleet::Share* share) {
   const bool rented = island.offer != nullptr;
   return {{"slot", island.slot.text()},
+          {"key", rented ? Json(pinned_to(*island.offer, {.count = island.offer->cards}).text())
+                         : Json(nullptr)},
+          {"count", 1},  // an entry for each seat
           {"cloud", island.slot.cloud},
           {"region", or_null(rented ? island.offer->region : island.slot.region)},
           {"zone", or_null(rented ? island.offer->zone : island.slot.zone)},
@@ -77,15 +96,30 @@ Json island_json(const Island& island, const fleet::Share* share) {
           {"gpus_per_node", island.slot.count},
           {"spot", rented ? Json(island.offer->spot) : Json(nullptr)},
           {"score", or_null(island.capacity.score)},
+          {"score_state", score_state(island)},
           {"vcpus_free", or_null(island.capacity.vcpus_free)},
           {"price", price_json(island)},
           {"on_demand_usd_h", or_null(island.usd_h_on_demand)},
+          {"est_price_per_hour", or_null(island.usd_h)},
           {"memory", memory_json(island)},
           {"eff_tflops", or_null(island.tflops)},
           {"tokens_per_s", or_null(island.pace.tokens_per_s)},
           {"h_eff", share == nullptr ? Json(nullptr) : Json(share->interval_steps)},
           {"worth", share == nullptr ? Json(nullptr) : Json(share->worth)},
-          {"availability", island.live}};
+          {"bound_by", share == nullptr ? Json(nullptr) : Json(share->bound_by)},
+          {"availability", island.live},
+          {"reclaim",
+           {{"rate_h", island.reclaims.rate_h},
+            {"exposure_h", island.reclaims.exposure_h},
+            {"events", island.reclaims.events}}},
+          {"mfu", learned_json(island.mfu)},
+          {"provision_s", learned_json(island.provision_s)},
+          {"setup_s", learned_json(island.setup_s)},
+          {"link",
+           {{"up_mbit", island.pace.link.up_bit_s / 1e6},
+            {"down_mbit", island.pace.link.down_bit_s / 1e6},
+            {"rtt_ms", island.pace.link.round_trip_s * 1000},
+            {"records", island.link_records}}}};
 }
 
 Json model_json(const SizedModel& model) {
@@ -94,8 +128,7 @@ Json model_json(const SizedModel& model) {
           {"source", model.source},
           {"family", or_null(shape.family)},
           {"parameters", shape.parameters},
-          {"active_parameters", shape.active},
-          {"weights_gb_bf16", 2 * shape.parameters / kGb}};
+          {"active_parameters", shape.active}};
 }
 
 Json priors_json(const fleet::Priors& priors) {
@@ -120,7 +153,10 @@ Json offer_json(const PricedSlot& offer) {
 }
 
 Json rejection_json(const fleet::Rejection& one) {
-  return {{"key", one.offer}, {"reason", one.reason}};
+  return {{"key", one.offer},
+          {"code", one.code},
+          {"reason", one.reason},
+          {"detail", or_null(one.detail)}};
 }
 
 Json refusal_json(const fleet::FlagError& one) {
@@ -153,6 +189,27 @@ Json config_json(const fleet::FlagValues& flags) {
   return out;
 }
 
+// Of all that decides a plan, but for the ages of prices and the memory of this machine.
+std::string inputs_digest(const ShapeAnswer& answer) {
+  const fleet::Job& job = answer.request.job;
+  std::vector<std::string> market(job.market->closed.begin(), job.market->closed.end());
+  for (const fleet::Offer& one : job.market->offers) {
+    market.push_back(strf("{} {} {} {}", pinned_to(one, {.count = one.cards}).text(), one.usd_h,
+                          one.vcpus.value_or(-1), one.host_gib.value_or(-1)));
+  }
+  std::ranges::sort(market);
+  Json all = Json::array({YETO_VERSION, config_json(answer.asked), model_json(answer.model),
+                          answer.model.revision, priors_json(job.priors), job.history.records,
+                          answer.calibration, market});
+  for (const auto& [ask, told] : job.market->capacity) {
+    all.push_back(Json::array({ask.pool.cloud, ask.pool.region, ask.pool.instance_type,
+                               ask.pool.spot, ask.nodes, or_null(told.score),
+                               or_null(told.vcpus_free), told.quota, told.zones}));
+  }
+  const std::string text = all.dump(-1, ' ', false, Json::error_handler_t::replace);
+  return hex(sha256(as_bytes_view(std::string_view(text))));
+}
+
 }  // namespace
 
 std::string shape_json(const ShapeAnswer& answer) {
@@ -168,38 +225,50 @@ std::string shape_json(const ShapeAnswer& answer) {
   const auto together = [&](double fleet::Together::* part) {
     return figures.together ? Json((*figures.together).*part) : Json(nullptr);
   };
-  Json out = {{"schema", "yeto.shape/1"},
-              {"model", model_json(answer.model)},
-              {"trained_values", fleet::trained_values(answer.model.shape, request.job.train)},
-              {"target",
-               {{"budget_per_hour", or_null(request.usd_h_max)},
-                {"flops", or_null(request.tflops_min)},
-                {"tokens", or_null(request.tokens)},
-                {"max_hours", or_null(request.hours_max)},
-                {"max_cost", or_null(request.usd_max)}}},
-              {"islands", std::move(islands)},
-              {"total_eff_tflops", or_null(figures.tflops)},
-              {"tokens_per_s", together(&fleet::Together::tokens_per_s)},
-              {"merge_interval_s", together(&fleet::Together::interval_s)},
-              {"hours", or_null(figures.hours)},
-              {"est_cost_per_hour", or_null(figures.usd_h)},
-              {"price_margin", request.margin},
-              {"head_cost_per_hour", request.head_usd_h},
-              {"egress_usd_h", or_null(figures.egress_usd_h)},
-              {"cost_total", or_null(figures.usd)},
-              {"quorum", figures.quorum},
-              {"p_quorum", figures.quorum_live},
-              {"offers", plan.offers},
-              {"rejections", list_of(plan.rejected, rejection_json)},
-              {"proved", plan.proved},
-              {"gap", plan.gap},
-              {"ways_out", plan.ways_out},
-              {"next_best", list_of(plan.next_best, next_json)},
-              {"refusals", list_of(answer.chosen.errors, refusal_json)},
-              {"warnings", answer.chosen.notes},
-              {"launch_argv", argv_json(answer.launch)},
-              {"launch_config", config_json(answer.launch)},
-              {"constants", priors_json(request.job.priors)}};
+  Json memory = plan.islands.empty() ? Json::object() : memory_json(fullest_of(plan.islands));
+  memory["mode"] = answer.model.shape.is_known() ? "full" : "coarse";
+  Json out = {
+      {"schema", "yeto.shape/1"},
+      {"model", model_json(answer.model)},
+      {"revision", or_null(answer.model.revision)},
+      {"weights_gb_bf16", 2 * answer.model.shape.parameters / kGb},
+      {"memory", memory},
+      {"shard", memory.value("shard", Json())},
+      {"trained_values", fleet::trained_values(answer.model.shape, request.job.train)},
+      {"target",
+       {{"budget_per_hour", or_null(request.usd_h_max)},
+        {"flops", or_null(request.tflops_min)},
+        {"tokens", or_null(request.tokens)},
+        {"max_hours", or_null(request.hours_max)},
+        {"max_cost", or_null(request.usd_max)}}},
+      {"islands", std::move(islands)},
+      {"total_eff_tflops", or_null(figures.tflops)},
+      {"tokens_per_s", together(&fleet::Together::tokens_per_s)},
+      {"merge_interval_s", together(&fleet::Together::interval_s)},
+      {"hours", or_null(figures.hours)},
+      {"est_cost_per_hour", or_null(figures.usd_h)},
+      {"budget_cost_with_margin",
+       figures.usd_h ? Json(request.budgeted(*figures.usd_h)) : Json(nullptr)},
+      {"price_margin", request.margin},
+      {"head_cost_per_hour", request.head_usd_h},
+      {"egress_usd_h", figures.egress_known ? or_null(figures.egress_usd_h) : Json(nullptr)},
+      {"egress_usd_h_min", or_null(figures.egress_usd_h)},
+      {"cost_total", or_null(figures.usd)},
+      {"quorum", figures.quorum},
+      {"p_quorum", figures.quorum_live},
+      {"offers", plan.offers},
+      {"binding", plan.binding},
+      {"rejections", list_of(plan.rejected, rejection_json)},
+      {"proved", plan.proved},
+      {"gap", plan.gap},
+      {"ways_out", plan.ways_out},
+      {"next_best", list_of(plan.next_best, next_json)},
+      {"refusals", list_of(answer.chosen.errors, refusal_json)},
+      {"warnings", answer.chosen.notes},
+      {"inputs_sha256", inputs_digest(answer)},
+      {"launch_argv", argv_json(answer.launch)},
+      {"launch_config", config_json(answer.launch)},
+      {"constants", priors_json(request.job.priors)}};
   return out.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
 }
 

@@ -110,6 +110,7 @@ Result<SizedModel> size_model(const fleet::FlagValues& flags) {
   }
   if (out) {
     out->name = id;
+    out->revision = config ? config->parent_path().filename().string() : "";
   }
   return out;
 }

@@ -20,7 +20,7 @@ using fleet::Slot;
 using Names = std::vector<std::string>;
 
 constexpr std::size_t kOffersMax = 12;  // of a seat
-// Of each cloud, before the first fleet is found and in all: AWS answers 50 a day.
+// Of AWS, which answers 50 a day: before the first fleet is found, and in all.
 constexpr int kAsksFirst = 16;
 constexpr int kAsksMax = 24;
 constexpr int kRoundsMax = 3;
@@ -190,6 +190,13 @@ std::optional<FlagError> refuse_slot(const fleet::PlanRequest& request, const Is
                              way.fitted.memory.total_bytes() / 1e9, *way.memory_gb),
                         "take more or larger cards, a lower --seq-len, or --base-quantization nf4");
     }
+    if (!way.fits_host()) {
+      return plan_error(ErrorCode::kNoPlan,
+                        strf("the host of {} has too little memory", way.slot.text()),
+                        strf("what is exchanged needs {:.1f} GB of its {:.0f}", way.host_need_gb,
+                             way.host_gb.value_or(0)),
+                        "take larger machines, more --fragments, or --tuning lora");
+    }
   }
   if (request.needs_score && !first.capacity.score) {
     return plan_error(ErrorCode::kNoPlan, strf("no score of {} is known", name),
@@ -201,7 +208,7 @@ std::optional<FlagError> refuse_slot(const fleet::PlanRequest& request, const Is
 void check_limits(ShapeAnswer& answer) {
   const fleet::PlanRequest& request = answer.request;
   const fleet::Figures& figures = answer.plan.figures;
-  const double usd_h = figures.usd_h.value_or(0) * (1 + request.margin) + request.head_usd_h;
+  const double usd_h = request.budgeted(figures.usd_h.value_or(0));
   if (request.usd_h_max && usd_h > *request.usd_h_max) {
     answer.chosen.errors.push_back(
         plan_error(ErrorCode::kNoPlan,
@@ -249,7 +256,7 @@ void price_fleet(Clouds& clouds, ShapeAnswer& answer) {
 
 void note_island(const Island& island, Names& notes) {
   const std::string& cloud = island.slot.cloud;
-  if (!island.egress_usd && island.pace.tokens_per_s > 0) {
+  if (!island.egress_known && island.pace.tokens_per_s > 0) {
     notes.push_back(strf("what the traffic of islands on {} costs is not known", cloud));
   }
   if (island.offer == nullptr) {
@@ -264,6 +271,9 @@ void note_island(const Island& island, Names& notes) {
   }
   if (!island.capacity.score) {
     notes.push_back(strf("whether machines of {} are free is not known", cloud));
+  }
+  if (island.capacity.score == 0) {
+    notes.push_back(strf("{} is sold out at present", pinned_to(offer, island.slot).text()));
   }
   if (const auto left = island.capacity.vcpus_free;
       left && *left < island.slot.nodes * offer.vcpus.value_or(0)) {
@@ -319,6 +329,7 @@ FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
 
 Result<ShapeAnswer> make_plan(FlagValues& flags) {
   ShapeAnswer out;
+  out.asked = flags;
   out.request = plan_request(flags, out.chosen.errors);
   YETO_ASSIGN(out.model, size_model(flags));
   if (out.request.needs_score && !out.model.shape.is_known()) {
@@ -326,8 +337,7 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
                 "--strict-capacity-check", "leave the flag out to plan by a coarse rule");
   }
   add_model(flags, out.model.shape, out.request.job);
-  out.request.job.calibration =
-      fleet::Calibration(read_text_file(fleet::yeto_home() / "calibration.jsonl").value_or(""));
+  YETO_TRY(add_experience(flags, out));
   out.chosen.slots = named_slots(flags);
   Clouds clouds(flags, out.chosen.notes);
   place_syncer(flags, open_market(flags, clouds, out), clouds, out);

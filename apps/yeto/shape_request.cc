@@ -34,6 +34,7 @@ fleet::TrainShape train_shape(const FlagValues& flags) {
   out.full = flags.text("tuning") == "full";
   out.nf4 = flags.text("base-quantization") == "nf4";
   out.lora_r = flags.number("lora-r");
+  out.f32_adapter = flags.number("lora-dropout") > 0;
   out.seq_len = flags.number("seq-len");
   out.micro_batch = flags.number("micro-batch-size", 1);
   out.checkpointing = flags.text("gradient-checkpointing") == "on";
@@ -178,6 +179,8 @@ fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>&
   exchange.pipeline = flags.number("pipeline");
   exchange.max_lag = flags.number("max-lag");
   exchange.quorum = static_cast<int>(flags.integer("quorum"));
+  exchange.streams = std::max(1.0, flags.number("streams"));
+  exchange.lockstep = flags.on("lockstep");
   exchange.everybody =
       flags.text("quorum") == "all" || flags.on("lockstep") || flags.text("roster") == "fixed";
   read_syncer_place(flags, job, errors);

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <map>
+#include <set>
 
 #include "shape.h"
 #include "yeto/base/format.h"
@@ -53,7 +54,9 @@ std::string rows_text(const fleet::TrainShape& train) {
               train.sharded ? "/" : "");
 }
 
-std::string islands_text(const std::vector<Island>& islands) {
+std::string islands_text(const fleet::Plan& plan) {
+  const std::vector<Island>& islands = plan.islands;
+  const auto& together = plan.figures.together;
   std::size_t width = 7;
   bool again = false;
   bool shared = false;
@@ -62,17 +65,19 @@ std::string islands_text(const std::vector<Island>& islands) {
     again = again || island.fitted.train.checkpointing;
     shared = shared || island.fitted.train.sharded;
   }
-  std::string out =
-      strf("\n{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>5} {:>9}\n", "island", "machine", width,
-           "memory of a card", "rows", "$/h", "on demand", "score", "tokens/s");
+  std::string out = strf("\n{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>5} {:>6} {:>9} {:>4}\n",
+                         "island", "machine", width, "memory of a card", "rows", "$/h", "on demand",
+                         "score", "TFLOPs", "tokens/s", "H");
   for (std::size_t seat = 0; seat < islands.size(); ++seat) {
     const Island& island = islands[seat];
     const double speed = island.pace.tokens_per_s;
-    out += strf("{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>5} {:>9}\n", seat, island.slot.text(),
-                width, memory_text(island), rows_text(island.fitted.train), usd_text(island.usd_h),
-                usd_text(island.usd_h_on_demand),
+    out += strf("{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>5} {:>6} {:>9} {:>4}\n", seat,
+                island.slot.text(), width, memory_text(island), rows_text(island.fitted.train),
+                usd_text(island.usd_h), usd_text(island.usd_h_on_demand),
                 island.capacity.score ? strf("{:g}", *island.capacity.score) : "-",
-                speed > 0 ? strf("{:.0f}", speed) : "-");
+                speed > 0 ? strf("{:.0f}", island.tflops) : "-",
+                speed > 0 ? strf("{:.0f}", speed) : "-",
+                together ? strf("{:.0f}", together->shares[seat].interval_steps) : "-");
   }
   out += again ? "* blocks are computed again in the backward pass\n" : "";
   out += shared ? "/ each card has a share of the model\n" : "";
@@ -81,13 +86,9 @@ std::string islands_text(const std::vector<Island>& islands) {
 
 // Where the memory of a card goes, for the island that needs most of its card.
 std::string terms_text(const std::vector<Island>& islands) {
-  const auto fullest =
-      std::max_element(islands.begin(), islands.end(), [](const Island& a, const Island& b) {
-        return a.fitted.memory.total_bytes() / a.memory_gb.value_or(1e9) <
-               b.fitted.memory.total_bytes() / b.memory_gb.value_or(1e9);
-      });
+  const Island* const fullest = &fullest_of(islands);
   const fleet::MemoryEstimate& memory = fullest->fitted.memory;
-  std::string out = strf("\nmemory of a card of island {}, in GB:", fullest - islands.begin());
+  std::string out = strf("\nmemory of a card of island {}, in GB:", fullest - islands.data());
   for (const fleet::MemoryTerm& term : memory.terms) {
     out += term.bytes > 0 ? strf(" {} {:.1f},", term.name, term.bytes / kGb) : "";
   }
@@ -103,8 +104,9 @@ std::string together_text(const ShapeAnswer& answer) {
                 human_seconds(figures.together->interval_s));
   }
   if (figures.usd_h) {
-    out += strf("price      {:.2f} $/h, the syncer's machine {:.2f}, traffic {}\n", *figures.usd_h,
-                answer.request.head_usd_h, usd_text(figures.egress_usd_h));
+    out += strf("price      {:.2f} $/h, the syncer's machine {:.2f}, traffic {}{}\n",
+                *figures.usd_h, answer.request.head_usd_h, figures.egress_known ? "" : "at least ",
+                usd_text(figures.egress_usd_h));
   }
   const fleet::Job& job = answer.request.job;
   out += strf("syncer     {}{}{}\n", job.syncer_cloud, job.syncer_region.empty() ? "" : "/",
@@ -123,7 +125,15 @@ std::string search_text(const fleet::Plan& plan) {
   if (plan.offers == 0) {
     return "";
   }
-  std::string out = strf("offers     {} looked at", plan.offers);
+  std::string out;
+  for (const std::string& limit : plan.binding) {
+    out += strf("{}{}", out.empty() ? "limited by " : ", ", limit);
+  }
+  std::set<const fleet::Offer*> shown;
+  for (const Island& island : plan.islands) {
+    shown.insert(island.offer);
+  }
+  out += strf("{}offers     {} of {} shown", out.empty() ? "" : "\n", shown.size(), plan.offers);
   std::map<std::string, int> reasons;
   for (const fleet::Rejection& rejection : plan.rejected) {
     ++reasons[rejection.reason];
@@ -132,11 +142,30 @@ std::string search_text(const fleet::Plan& plan) {
     out += strf("\n           {}: {}", offers, reason);
   }
   out += "\n";
-  if (!plan.proved) {
+  if (!plan.proved && plan.islands.empty()) {
+    out += "           the search was cut short: there may be a fleet all the same\n";
+  } else if (!plan.proved) {
     out += strf("           the search was cut short: a better fleet could gain {:.1f} %\n",
                 100 * plan.gap);
   }
   return out;
+}
+
+// What earlier runs have put in the place of assumptions; empty if nothing.
+std::string history_text(const Island& island) {
+  std::string out;
+  const auto add = [&](int records, const std::string& text) {
+    out += records > 0 ? strf("; {} ({} seen)", text, records) : "";
+  };
+  if (const fleet::Reclaims& lost = island.reclaims; lost.exposure_h > 0) {
+    out =
+        strf("; {} lost in {:.1f} h, so {:.2g} an hour", lost.events, lost.exposure_h, lost.rate_h);
+  }
+  add(island.mfu.records, strf("{:.0f} % of the peak", 100 * island.mfu.value));
+  add(island.provision_s.records, "up in " + human_seconds(island.provision_s.value));
+  add(island.setup_s.records, "set up in " + human_seconds(island.setup_s.value));
+  add(island.link_records, strf("{:.0f} Mbit/s up", island.pace.link.up_bit_s / 1e6));
+  return out.erase(0, 2);
 }
 
 // Where each price is from, and what else may be rented.
@@ -150,6 +179,9 @@ std::string sources_text(const ShapeAnswer& answer) {
       out += strf("island {:<3} {}{} in {}: {}, {}{}\n", seat, offer->spot ? "spot " : "",
                   offer->instance_type, offer->region.empty() ? offer->cloud : offer->region,
                   offer->source, age, offer->stale ? ", stale" : "");
+    }
+    if (const std::string seen = history_text(answer.plan.islands[seat]); !seen.empty()) {
+      out += strf("island {:<3} in your runs: {}\n", seat, seen);
     }
     if (const std::vector<PricedSlot>& offers = answer.chosen.offers[seat]; offers.size() > 1) {
       const auto dearest =
@@ -171,9 +203,15 @@ std::string gpu_text(const fleet::Plan& plan) {
 
 }  // namespace
 
+const Island& fullest_of(const std::vector<Island>& islands) {
+  return *std::ranges::max_element(islands, {}, [](const Island& one) {
+    return one.fitted.memory.total_bytes() / one.memory_gb.value_or(1e9);
+  });
+}
+
 std::string offer_table(const ShapeAnswer& answer) {
   const fleet::Plan& plan = answer.plan;
-  return model_text(answer) + islands_text(plan.islands) + terms_text(plan.islands) + "\n" +
+  return model_text(answer) + islands_text(plan) + terms_text(plan.islands) + "\n" +
          sources_text(answer) + together_text(answer) + search_text(plan);
 }
 

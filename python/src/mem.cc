@@ -6,6 +6,7 @@
 
 #include "bindings.h"
 #include "yeto/fleet/plan/calibration.h"
+#include "yeto/fleet/plan/history.h"
 
 namespace nb = nanobind;
 
@@ -31,6 +32,8 @@ nb::dict estimate(const ModelShape& model, const TrainShape& train, const std::s
   }
   nb::dict out;
   out["key"] = calibration_key(model, train, device);
+  out["work"] = work_kind(model, train, kernels);
+  out["flops_per_token"] = flops_per_token(model, train);
   out["terms"] = terms;
   out["kappa"] = memory.kappa;
   out["total"] = memory.total_bytes();
@@ -49,6 +52,7 @@ void bind_mem(nb::module_& parent) {
       .def_rw("nf4", &TrainShape::nf4)
       .def_rw("lora_r", &TrainShape::lora_r)
       .def_rw("attention_only", &TrainShape::attention_only)
+      .def_rw("f32_adapter", &TrainShape::f32_adapter)
       .def_rw("seq_len", &TrainShape::seq_len)
       .def_rw("micro_batch", &TrainShape::micro_batch)
       .def_rw("checkpointing", &TrainShape::checkpointing)

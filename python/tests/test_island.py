@@ -139,6 +139,7 @@ def test_an_island_alone_trains_scores_and_publishes(
     assert [row["step"] for row in steps] == list(range(1, 27))
     assert steps[-1]["epoch"] == 3 and steps[-1]["loss"] < steps[0]["loss"]
     evals = {row["when"]: row for row in rows if row.get("event") == "eval"}
+    assert steps[0]["work"].endswith("/lora/none/native") and steps[0]["tflops"] > 0, "FLEET 5.2"
     assert evals["after"]["loss"] < evals["before"]["loss"]
     assert evals["after"]["targets"] == evals["before"]["targets"] > 0
     samples = {row["when"]: row for row in rows if row.get("event") == "sample"}
@@ -229,6 +230,8 @@ def test_metrics_have_the_agreed_names(lab: Lab) -> None:
         "clip_share",
         "tok_s",
         "target_tok_s",
+        "tflops",
+        "work",
         "step_s",
         "data_wait_s",
         "boundary_ms",

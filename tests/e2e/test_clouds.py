@@ -90,6 +90,12 @@ def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: 
     assert lab("export", "paid", "--out", "again").returncode == 0
     costs = json.loads(lab("status", "paid", "--costs", "--json").stdout)["rows"]
     assert [row["machine"][12:] for row in costs[:4]] == ["head-a0", "l0-a0", "l0-a1", "l0-a2"]
+    # 5.4: the next plan knows of it.
+    slot = f"aws:1xl4@{asked['region']}/{asked['zone']}"
+    plan = lab("shape", *LAUNCH[1:], "--gpu", slot, "--json")
+    (seen,) = json.loads(plan.stdout)["islands"]
+    assert seen["reclaim"]["events"] == 1 and seen["provision_s"]["records"] > 0
+    assert seen["setup_s"]["records"] > 0
 
 
 @pytest.mark.parametrize("head_lives", [True, False])

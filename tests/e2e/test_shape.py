@@ -77,7 +77,8 @@ def test_config_json_comes_from_the_hub_or_its_cache(hub: Hub, tmp_path: Path) -
     )
     assert not [request for request in hub.requests if "safetensors" in request]
     before = len(hub.requests)
-    assert answer(*line, env=env)["model"]["source"] == "config.json"
+    cached = answer(*line, env=env)
+    assert cached["model"]["source"] == "config.json" and len(cached["revision"]) == 40
     assert len(hub.requests) == before
 
 
@@ -138,6 +139,7 @@ def test_golden_answers(model: str, name: str, words: list[str]) -> None:
     text = shape("--model", model, *words).stdout.replace(model, "MODEL")
     if name.endswith("json"):  # last digits differ between maths libraries
         rounded = json.loads(text, parse_float=lambda number: float(f"{float(number):.9g}"))
+        rounded["inputs_sha256"] = "DIGEST"  # the model's path is part of it
         text = json.dumps(rounded, indent=1) + "\n"
     if os.environ.get("YETO_UPDATE_GOLDEN"):
         (GOLDEN / name).write_text(text)
@@ -201,3 +203,53 @@ def test_c9_values_and_rejections_are_explained(model: str) -> None:
     assert text.count("\nleft out ") == len(answer("--model", model, "--budget=9")["rejections"])
     one = yeto("launch", "--seed=4", "--explain", "seed").stdout
     assert one.startswith("--seed 4  (argv") and one.count("\n") == 2
+
+
+def test_max_islands_regions_and_spot_narrow_a_search(model: str) -> None:
+    """5.1, 5.7, P-2."""
+    line = ["--model", model, "--regions=aws:us-east-2,lambda:all", "--clouds=aws,gcp,lambda"]
+    wide = answer(*line, "--budget=300")["islands"]
+    assert {one["cloud"] for one in wide} == {"aws", "lambda"} and len(wide) > 2
+    spot = answer(*line, "--budget=300", "--spot")["islands"]
+    assert {(one["region"], one["spot"]) for one in spot} == {("us-east-2", True)}
+    few = answer(*line, "--budget=300", "--max-islands=2")
+    assert len(few["islands"]) == 2 and few["binding"] == ["--max-islands", "stock of aws"]
+    more = answer(*line, f"--flops={few['total_eff_tflops'] + 99}", "--max-islands=1", code=1)
+    assert "--max-islands 3" in more["ways_out"]
+
+
+def test_max_nodes_limits_an_island(model: str) -> None:
+    """5.1, P-2."""
+    line = ["--model", model, "--weights-gb=100", "--tuning=full", "--gpus=h100", "--flops=1"]
+    assert answer(*line, "--max-nodes=2")["islands"][0]["nodes"] == 2
+    none = answer(*line, "--max-nodes=1", code=1)
+    assert none["ways_out"] == ["--max-nodes 2"]
+    assert any(one["code"] == "memory" and " GB" in one["detail"] for one in none["rejections"])
+    answer(*line, "--clouds=modal", code=1)  # a launch would refuse its clustered nodes
+
+
+def test_the_digest_follows_the_inputs_and_constants_can_be_told(
+    model: str, tmp_path: Path
+) -> None:
+    """5.2, 5.7."""
+    line = ["--model", model, "--gpu=ssh:1xh100"]
+    before = answer(*line)
+    (tmp_path / "home").mkdir()
+    file = tmp_path / "home/efficiency.json"
+    file.write_text('{"mfu_one_node": 0.7}')
+    after = answer(*line)
+    assert after["islands"][0]["eff_tflops"] == pytest.approx(2 * 328.8, abs=0.1)
+    assert len({one["inputs_sha256"] for one in (before, after, answer(*line, "--lora-r=8"))}) == 3
+    for wrong in ("[", '{"mfu": 0.5}', '{"mfu_one_node": 35}', '{"setup_s": 0}'):
+        file.write_text(wrong)
+        assert "efficiency.json" in shape(*line).stderr
+
+
+def test_links_are_capped_by_streams_and_known_traffic_counts(model: str) -> None:
+    """5.3."""
+    line = ["--model", model, "--gpu=aws:8xh100@us-west-2,verda:1xh100", "--tokens=1B"]
+    found = answer(*line, "--streams=1", "--price-margin=0")
+    assert [one["link"]["up_mbit"] for one in found["islands"]] == [5000, 1000]
+    assert found["egress_usd_h"] is None and found["egress_usd_h_min"] > 0
+    usd_h = found["budget_cost_with_margin"] + found["egress_usd_h_min"]
+    assert found["cost_total"] == pytest.approx(found["hours"] * usd_h)

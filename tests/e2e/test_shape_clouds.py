@@ -25,9 +25,10 @@ for line in sys.stdin:
     print(line, end="", file=open(sys.argv[0] + ".calls", "a"), flush=True)
     answers = [
         {"score": world["score"] if ask["nodes"] <= world["stock"] else 1,
-         "vcpus_free": world["vcpus_free"], "quota": "P"} for ask in params.get("asks", [])
+         "vcpus_free": world["vcpus_free"], "quota": "P", "zones": world.get("zones")}
+        for ask in params.get("asks", [])
     ]
-    reply = {"result": {"offers": world["offers"], "answers": answers}}
+    reply = {"result": {"offers": world["offers"], "answers": answers, "note": world.get("note")}}
     if params["cloud"] != world["enabled"] or method == world["broken"]:
         reply = {"error": {"code": -32000, "message": "no", "data": {"error": "E_CREDENTIALS"}}}
     print(json.dumps({"jsonrpc": "2.0", "id": call["id"], **reply}), flush=True)
@@ -153,3 +154,33 @@ def test_g5_a_card_is_never_guessed(sky: Sky) -> None:
 )
 def test_the_syncer_is_where_a_head_can_be(sky: Sky, enabled: str, fleet: str, place: str) -> None:
     assert sky.plan("--gpu", fleet, enabled=enabled)["launch_config"]["syncer-region"] == place
+
+
+def test_h3_a_sold_out_offer_hides_no_dearer_one(sky: Sky) -> None:
+    """5.1: dominance comes after stock; and only AWS counts the questions."""
+    kind = {"region": "US", "accelerator": "H100-SXM", "source": "RunPod's API"}
+    offers = [
+        row(zone, None, usd_h + i / 10, instance_type=f"t{i}", **kind)
+        for i in range(30)
+        for zone, usd_h in (("a", 20), ("b", 21))
+    ]
+    zones = [{"zone": "a", "score": 0}, {"zone": "b", "score": 9}]
+    sky.world |= {"enabled": "runpod", "offers": offers, "zones": zones, "note": "a word"}
+    found = sky.plan("--budget=80")
+    assert [(one["zone"], one["instance_type"]) for one in found["islands"]] == [("b", "t0")] * 3
+    assert sum(one["code"] == "score" for one in found["rejections"]) == 30
+    assert (
+        found["islands"][0]["price"]["source"] == "RunPod's API" and "a word" in found["warnings"]
+    )
+    assert "is sold out" in str(sky.plan("--gpu=runpod:8xh100@US/a")["warnings"])
+
+
+def test_m1_the_host_must_hold_what_is_exchanged(sky: Sky) -> None:
+    # 1.06 x 8.03 B x (4 anchor + 4 mirror + 1 under way) + 8 x 0.9 = 83.8 GB: 85 % of 91.8 GiB.
+    sky.world["offers"] = [row("a", 20, memory_gib=91), row("b", 21, memory_gib=92)]
+    found = sky.plan("--tuning=full", "--flops=1", "--max-nodes=1")
+    assert found["islands"][0]["zone"] == "b"
+    assert "host_memory" in [one["code"] for one in found["rejections"]]
+    assert sky.price("--tuning=full")["usd_h"] == 21
+    small = sky.plan("--tuning=full", "--gpu=aws:8xh100@us-east-1/a", code=1)
+    assert "too little memory" in small["refusals"][0]["what"]

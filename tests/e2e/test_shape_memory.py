@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 import torch
-from shape_fixtures import CONFIG, answer, model
+from shape_fixtures import CONFIG, WORK, answer, model
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from yeto.learner.base import open_base
@@ -109,7 +109,9 @@ def test_kept_activations(tmp_path: Path, family: str, targets: str) -> None:
     assert predicted(tmp_path, *flags) == pytest.approx(saved_bytes(tmp_path, *flags), rel=0.1)
 
 
-@pytest.mark.parametrize("flags", [[], ["--base-quantization=nf4", "--lora-targets=attention"]])
+@pytest.mark.parametrize(
+    "flags", [[], ["--base-quantization=nf4", "--lora-targets=attention"], ["--lora-dropout=0.1"]]
+)
 def test_m2_what_a_learner_measured_counts_for_planner_and_next_learner(
     model: str, monkeypatch: pytest.MonkeyPatch, flags: list[str]
 ) -> None:
@@ -128,4 +130,14 @@ def test_m2_what_a_learner_measured_counts_for_planner_and_next_learner(
         assert planned["kappa"] == pytest.approx(kappa)
         peak = 1.3 * sum(found["terms"].values())
         monkeypatch.setattr(torch.cuda, "max_memory_allocated", lambda peak=peak: peak)
-        assert memory.calibrate(rows, rows * 2048), "so far off is an event"
+        event = memory.calibrate(rows, rows * 2048)
+        assert event and event["far_off"]
+
+
+def test_learner_and_planner_count_speed_alike(model: str) -> None:
+    """5.2."""
+    adapted: Any = SimpleNamespace(device=torch.device("cpu"), dtype=torch.bfloat16, shards=None)
+    memory = Memory(parse(["--model", model, "--data=d", "--out-dir=o"]), CONFIG, adapted)
+    (planned,) = answer("--model", model, "--gpu=ssh:1xh100")["islands"]
+    speed = memory.speed(planned["tokens_per_s"])
+    assert speed == {"work": WORK, "tflops": pytest.approx(planned["eff_tflops"])}

@@ -14,6 +14,7 @@ class TrainShape:
     nf4: bool
     lora_r: float
     attention_only: bool
+    f32_adapter: bool
     seq_len: float
     micro_batch: float
     checkpointing: bool
@@ -30,4 +31,5 @@ def estimate(
     model: ModelShape, train: TrainShape, card: str, kernels: str, calibration: str
 ) -> dict[str, Any]:
     """Of one card: `terms` (bytes by name), `total` (with margin, kappa and runtime), and `kappa`
-    by the lines of `calibration` that have this `key`."""
+    by the lines of `calibration` that have this `key`. Also `flops_per_token`, and `work`, which is
+    equal for trainings of like speed."""

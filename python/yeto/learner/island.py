@@ -234,7 +234,9 @@ class Island:
             self._lighten()  # a pass of theirs in which memory ends cannot be repeated
         passes = MicroBatches(options.micro_batch_size or 1, parts.collate, together, self._lighten)
         judge = self._judge = self._make_judge() if parts.heldout else None
-        tools = Tools(adapted, optimizer, passes, self._schedule, keeper, process.ranks, judge)
+        tools = Tools(
+            adapted, optimizer, passes, self._schedule, keeper, process.ranks, judge, self._memory
+        )
         self._keeper = keeper
         self._cursor: str | None = None
         self._exchange = Exchange()

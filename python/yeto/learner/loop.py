@@ -10,6 +10,7 @@ from yeto.learner.autoscale import MicroBatches
 from yeto.learner.batches import Feed, Step
 from yeto.learner.exchange import Boundary, exchange_of
 from yeto.learner.judge import Judge, ask_to_finish
+from yeto.learner.memory import Memory
 from yeto.learner.metrics import Metrics, Progress, Window, memory_bytes
 from yeto.learner.model import Adapted
 from yeto.learner.optimize import NonFiniteGuard, Optimizer, StepResult
@@ -55,6 +56,7 @@ class Tools:
     keeper: Keeper
     ranks: Ranks
     judge: Judge | None  # None: nothing is held out
+    memory: Memory
 
 
 class Loop:
@@ -289,6 +291,7 @@ class Loop:
             "epoch": self._feed.epoch if self._feed else 0,
             "nan_steps": self._guard.skipped,
             "micro_batch": self._tools.passes.size,
+            **self._tools.memory.speed(window.tokens / max(1e-9, window.seconds)),
         }
         if window.pushes or window.applied:
             line.update(

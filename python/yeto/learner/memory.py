@@ -39,6 +39,7 @@ class Memory:
         train.nf4 = options.base_quantization == "nf4"
         train.lora_r = options.lora_r
         train.attention_only = targets == "attention" or (targets == "auto" and experts)
+        train.f32_adapter = options.lora_dropout > 0
         train.checkpointing = options.gradient_checkpointing == "on"
         train.sharded = adapted.shards is not None
         train.cards = options.ranks
@@ -64,7 +65,8 @@ class Memory:
         )
 
     def calibrate(self, rows: int, positions: int) -> dict[str, Any] | None:
-        """Keeps the peak of the pass that was just tried on a card; an event if it is far off."""
+        """Keeps the peak of the pass that was just tried on a card. The event takes it to the
+        run's folder, where plans on another machine find it."""
         found = self.estimate(rows, positions / rows)
         if found is None or self._card is None:
             return None
@@ -77,7 +79,15 @@ class Memory:
         except OSError as error:
             sys.stderr.write(f"warning: {self._file} cannot be written: {error.strerror}\n")
         low, high = _EXPECTED
-        return None if low <= measured / estimate <= high else {"event": "memory", **line}
+        return {"event": "memory", **line, "far_off": not low <= measured / estimate <= high}
+
+    def speed(self, tokens_s: float) -> dict[str, Any]:
+        """The island's speed as the planner counts it, for the line of a step."""
+        if self._model is None:
+            return {}
+        self.train.seq_len = self._options.seq_len
+        found = mem.estimate(self._model, self.train, "", self._options.kernel_backend, "")
+        return {"work": found["work"], "tflops": tokens_s * found["flops_per_token"] / 1e12}
 
     def estimate_text(self, rows: int) -> str:
         found = self.estimate(rows)

@@ -132,7 +132,7 @@ def _nebius_advice() -> Iterator[Any]:
 
 def _nebius_score(told: Any, nodes: int) -> int | None:
     level = told.availability_level.name.removeprefix("AVAILABILITY_LEVEL_").lower()
-    if told.data_state.name == "DATA_STATE_UNKNOWN":
+    if told.data_state.name not in ("DATA_STATE_FRESH", "DATA_STATE_STALE"):
         return None
     if told.available < nodes or level == "limit_reached":
         return 0

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/plan
-  SOURCES calibration_json.cc islands.cc memory.cc model_shape_json.cc planner.cc solver.cc speed.cc
+  SOURCES bounds.cc calibration_json.cc history.cc islands.cc memory.cc model_shape_json.cc
+    planner.cc solver.cc speed.cc
   DEPS fleet/catalogue fleet/spec sync/round
   PRIVATE_LIBS yeto::dep::json
   TESTS memory_test.cc planner_test.cc)

@@ -18,6 +18,8 @@ constexpr double kMib = 1048576;
 // Of a host's memory, and of a Mac's, which the screen uses too.
 constexpr double kHostShare = 0.85;
 constexpr double kMacShare = 0.75;
+constexpr double kProcessBytes = 0.9 * kGb;  // of a learner without its tensors
+constexpr double kKeptMin = 0.01;            // a speed of 0 would mean that it is not known
 
 double option(const Slot& slot, const char* name, double fallback) {
   const auto found = slot.options.find(name);
@@ -36,27 +38,33 @@ std::optional<Reach> reach_of(const Job& job, const Slot& slot, const Offer* off
   return !region.empty() && region == job.syncer_region ? Reach::kRegion : Reach::kCloud;
 }
 
-Link link_of(const Job& job, std::optional<Reach> reach) {
+Route route_of(const Job& job, const Slot& slot) {
+  return {
+      slot.region.empty() ? slot.cloud : slot.cloud + "/" + slot.region,
+      job.syncer_region.empty() ? job.syncer_cloud : job.syncer_cloud + "/" + job.syncer_region};
+}
+
+// As told; else as measured; else by distance.
+Link link_of(const Job& job, const Route& route, std::optional<Reach> reach) {
   const Priors& p = job.priors;
   const auto [bits, trip] =
       !reach                     ? std::pair(p.link_own_bit_s, p.rtt_own_s)
       : *reach == Reach::kRegion ? std::pair(p.link_region_bit_s, p.rtt_region_s)
       : *reach == Reach::kCloud  ? std::pair(p.link_cloud_bit_s, p.rtt_cloud_s)
                                  : std::pair(p.link_internet_bit_s, p.rtt_internet_s);
-  return {job.up_bit_s.value_or(bits), job.down_bit_s.value_or(bits),
-          job.round_trip_s.value_or(trip)};
+  const double most = std::min(bits, job.exchange.streams * p.stream_bit_s);
+  const Link known = job.history.link(route, {most, most, trip});
+  return {job.up_bit_s.value_or(known.up_bit_s), job.down_bit_s.value_or(known.down_bit_s),
+          job.round_trip_s.value_or(known.round_trip_s)};
 }
 
 // Both ends pay for what they send.
-std::optional<double> egress_usd(const Job& job, const Slot& slot, std::optional<Reach> reach) {
-  const Reach far = reach.value_or(Reach::kInternet);
-  const auto up = catalogue().egress_usd_gb(slot.cloud, far);
-  const auto down = catalogue().egress_usd_gb(job.syncer_cloud, far);
-  if (!up || !down) {
-    return std::nullopt;
-  }
+void add_egress(const Job& job, Reach reach, Island& out) {
+  const auto up = catalogue().egress_usd_gb(out.slot.cloud, reach);
+  const auto down = catalogue().egress_usd_gb(job.syncer_cloud, reach);
   const Exchange& e = job.exchange;
-  return e.values * (e.bytes_up * *up + e.bytes_down * *down) / kGb;
+  out.egress_known = up && down;
+  out.egress_usd = e.values * (e.bytes_up * up.value_or(0) + e.bytes_down * down.value_or(0)) / kGb;
 }
 
 // What the learner does on such a device, and how many of them share the work.
@@ -81,12 +89,66 @@ double share_of_peak(const Priors& priors, const Slot& slot, const Card& card) {
                                                              : priors.mfu_slow_network;
 }
 
-// Share of the time in which a machine is there, over many losses.
-double live_share(const Job& job, bool reclaimed) {
+void add_memory(const Job& job, const Card& card, Island& out) {
+  const Slot& slot = out.slot;
+  if (slot.cloud == "local") {
+    out.host_gb = job.host_gb;
+  } else if (const auto gib = out.offer == nullptr ? std::nullopt : out.offer->host_gib) {
+    out.host_gb = *gib * 1024 * kMib / kGb;
+  }
+  out.memory_gb = card.memory_gb ? card.memory_gb : out.host_gb;
+  const bool cores = card.device == "cpu";
+  const double share = cores ? kHostShare : card.device == "mlx" ? kMacShare : kCardShare;
+  // Cores train in the memory that holds the exchange too.
+  const double taken = cores ? MemoryEstimate{}.margin * host_bytes(job.exchange, 1, false) : 0;
+  Freedom freedom = job.freedom;
+  freedom.rows = slot.has("micro-batch") ? 0 : freedom.rows;
+  out.fitted = fit(job.model, train_on(job, slot, card), freedom,
+                   share * kGb * out.memory_gb.value_or(0) - taken);
+  const int hosts = out.fitted.train.sharded ? slot.nodes : 1;
+  out.host_need_gb = (MemoryEstimate{}.margin * host_bytes(job.exchange, hosts, !cores) +
+                      (cores ? 1 : slot.count) * kProcessBytes) /
+                     kGb;
+}
+
+Capacity capacity_of(const Market& market, const Island& island) {
+  const auto told = island.offer == nullptr
+                        ? market.capacity.end()
+                        : market.capacity.find({pool_of(*island.offer), island.slot.nodes});
+  if (island.offer == nullptr || told == market.capacity.end()) {
+    return {catalogue().cloud(island.slot.cloud)->stock, std::nullopt, ""};
+  }
+  Capacity out = told->second;
+  if (const auto zone = out.zones.find(island.offer->zone); zone != out.zones.end()) {
+    out.score = zone->second;
+  }
+  return out;
+}
+
+// What earlier runs on the same machines have shown, else the priors.
+void add_history(const Job& job, const Card& card, const Slot& pinned, Island& out) {
   const Priors& p = job.priors;
-  const double weights_s = 2 * job.model.parameters / p.weights_bytes_s;
-  const double away_s = p.detect_s + p.provision_s + p.setup_s + weights_s;
-  return 1 / (1 + (reclaimed ? p.reclaims_spot : p.reclaims_on_demand) * away_s / kHour);
+  const std::string work = work_kind(job.model, job.train, job.kernels);
+  const bool spot = pinned.has("spot") || catalogue().cloud(pinned.cloud)->spot == "always";
+  out.reclaims = job.history.reclaims(
+      pinned, {spot ? p.reclaims_spot : p.reclaims_on_demand, p.reclaims_weight_h});
+  out.provision_s = job.history.provision_s(pinned, p.provision_s);
+  out.setup_s =
+      job.history.setup_s(pinned, work, p.setup_s + 2 * job.model.parameters / p.weights_bytes_s);
+  out.mfu = job.history.mfu(pinned, work,
+                            share_of_peak(p, pinned, card) * (job.train.nf4 ? p.nf4_factor : 1));
+  out.live = 1 / (1 + out.reclaims.rate_h * (p.detect_s + out.start_s()) / kHour);
+}
+
+// Share of the time that ends up in the result.
+double goodput_of(const Job& job, const Island& island) {
+  if (island.reclaims.exposure_h > 0) {
+    // What was trained since the last merge goes with the machine: half an interval.
+    const double lost_h = job.exchange.interval_steps * island.pace.step_s / 2 / kHour;
+    return island.live * std::max(kKeptMin, 1 - island.reclaims.rate_h * lost_h);
+  }
+  const std::optional<double> score = island.capacity.score;
+  return score ? std::min(0.98, 0.5 + 0.05 * *score) : job.priors.goodput_unknown;
 }
 
 // Those that the slot allows, the cheapest first.
@@ -143,39 +205,28 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
   out.usd_h = offer != nullptr    ? price_of(slot, *offer)
               : cloud.is_rented() ? std::nullopt
                                   : std::optional<double>(0);
-  out.live = live_share(job, cloud.spot == "always" || (offer != nullptr && offer->spot));
-  out.memory_gb = card.memory_gb;
-  if (!out.memory_gb && slot.cloud == "local") {
-    out.memory_gb = job.host_gb;
-  }
-  const double share = card.device == "cpu"   ? kHostShare
-                       : card.device == "mlx" ? kMacShare
-                                              : kCardShare;
-  Freedom freedom = job.freedom;
-  freedom.rows = slot.has("micro-batch") ? 0 : freedom.rows;
-  out.fitted =
-      fit(job.model, train_on(job, slot, card), freedom, share * kGb * out.memory_gb.value_or(0));
-  out.pace.link = link_of(job, reach);
-  out.egress_usd = egress_usd(job, slot, reach);
-  out.capacity.score = cloud.stock;
-  if (offer != nullptr && job.market->capacity.contains({pool_of(*offer), slot.nodes})) {
-    out.capacity = job.market->capacity.at({pool_of(*offer), slot.nodes});
-  }
-  const std::optional<double> score = out.capacity.score;
-  const double goodput = score ? std::min(0.98, 0.5 + 0.05 * *score) : job.priors.goodput_unknown;
+  const Slot pinned = offer == nullptr ? slot : pinned_to(*offer, slot);
+  const Route route = route_of(job, pinned);
+  add_memory(job, card, out);
+  add_history(job, card, pinned, out);
+  add_egress(job, reach.value_or(Reach::kInternet), out);
+  out.pace.link = link_of(job, route, reach);
+  out.link_records = job.up_bit_s ? 0 : job.history.link_records(route);
+  out.capacity = capacity_of(*job.market, out);
   const TrainShape& train = out.fitted.train;
-  const double peak = train.cards * card.tflops.value_or(0) *
-                      share_of_peak(job.priors, slot, card) *
-                      (train.nf4 ? job.priors.nf4_factor : 1);
-  out.tflops = peak * goodput;
-  if (peak > 0) {
-    const double tokens_per_s = peak * kTera / flops_per_token(job.model, train);
-    out.pace.tokens_per_s = tokens_per_s * goodput;
-    out.pace.step_s =
-        job.step_tokens.value_or(train.cards * job.rows * train.seq_len) / tokens_per_s;
+  if (const double peak = train.cards * card.tflops.value_or(0) * out.mfu.value; peak > 0) {
+    const double token_flops = flops_per_token(job.model, train);
+    // By the card, so that islands of the same cards have the very same step.
+    const double tokens =
+        job.step_tokens ? *job.step_tokens / train.cards : job.rows * train.seq_len;
+    out.pace.step_s = tokens * token_flops / (card.tflops.value_or(0) * out.mfu.value * kTera);
+    out.tflops = peak * goodput_of(job, out);
+    out.pace.tokens_per_s = out.tflops * kTera / token_flops;
   }
   return out;
 }
+
+bool Island::fits_host() const { return !host_gb || host_need_gb <= kHostShare * *host_gb; }
 
 std::optional<double> on_demand_usd_h(const Job& job, const Slot& slot) {
   Slot any = slot;
@@ -220,6 +271,11 @@ std::vector<Island> ways_to_rent(const Job& job, const Slot& slot, std::size_t m
     std::vector<const Offer*> offers = offers_for(job, choice, true);
     if (offers.empty()) {
       offers = offers_for(job, choice, false);
+    }
+    // If all are too small they stay, so that the refusal can say why.
+    const auto small = [&](const Offer* one) { return !make_island(job, choice, one).fits_host(); };
+    if (!std::ranges::all_of(offers, small)) {
+      std::erase_if(offers, small);
     }
     for (std::size_t i = 0; i < std::min(each, offers.size()); ++i) {
       out.push_back(make_island(job, choice, offers[i]));

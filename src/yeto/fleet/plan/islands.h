@@ -9,6 +9,7 @@
 
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/plan/calibration.h"
+#include "yeto/fleet/plan/history.h"
 #include "yeto/fleet/plan/market.h"
 #include "yeto/fleet/plan/memory.h"
 #include "yeto/fleet/plan/speed.h"
@@ -29,6 +30,7 @@ struct Job {
   std::optional<double> step_tokens;  // of an island, in place of `rows`
   std::string kernels = "native";
   Calibration calibration;
+  History history;
   Exchange exchange;
   std::string syncer_cloud = "aws";
   std::string syncer_region = "us-west-2";
@@ -52,8 +54,19 @@ struct Island {
   Fitted fitted;
   double tflops = 0;  // that training gets of its cards; 0: their peak is not known
   Pace pace;
-  double live = 1;                   // share of the time in which it is there
-  std::optional<double> egress_usd;  // for one merge of all fragments; nothing if not known
+  double live = 1;           // share of the time in which it is there
+  double egress_usd = 0;     // for one merge of all fragments, of the ends whose price is known
+  bool egress_known = true;  // both are
+  double host_need_gb = 0;   // of a node, beside its cards
+  std::optional<double> host_gb;  // that it has
+  Learned mfu;
+  Learned provision_s;
+  Learned setup_s;
+  Reclaims reclaims;
+  int link_records = 0;
+
+  bool fits_host() const;  // true where its memory is not known
+  double start_s() const { return provision_s.value + setup_s.value; }
 };
 
 // Dollars an hour for the slot's machines; nothing if it does not allow the offer.

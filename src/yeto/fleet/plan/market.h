@@ -37,6 +37,7 @@ struct Capacity {
   std::optional<double> score;       // 0 to 10
   std::optional<double> vcpus_free;  // of the quota
   std::string quota;                 // its name; pools of a region that name the same one share it
+  std::map<std::string, double> zones = {};  // scores, where the cloud tells them apart
 };
 
 struct Market {

@@ -29,8 +29,12 @@ double layer_bytes(const ModelShape& m, const TrainShape& t) {
   const double feed_forward = ((m.gated ? 3 : 1) + m.activation_steps + (mlp ? 1 : 0)) * width;
   const double scores = m.scores ? m.heads * t.seq_len * (8 + t.value_bytes) : 0;
   const double routed = 4 * m.experts + 4 * m.experts_used * m.hidden;
-  return norm * normed + t.value_bytes * (inputs + attention + feed_forward) + 4 * m.heads +
-         scores + (m.experts > 0 ? routed : 0);
+  double copies = 0;
+  for (const Linear& linear : t.f32_adapter && !t.full ? m.linears() : std::vector<Linear>{}) {
+    copies += linear.attention || !t.attention_only ? 4 * linear.in : 0;
+  }
+  return copies + norm * normed + t.value_bytes * (inputs + attention + feed_forward) +
+         4 * m.heads + scores + (m.experts > 0 ? routed : 0);
 }
 
 double weight_bytes(const ModelShape& m, const TrainShape& t) {

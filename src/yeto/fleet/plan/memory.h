@@ -19,6 +19,7 @@ struct TrainShape {
   bool nf4 = false;   // the frozen base is kept in 4-bit codes
   double lora_r = 16;
   bool attention_only = false;  // the adapter leaves the feed-forward part alone
+  bool f32_adapter = false;     // it keeps its inputs in f32, as it does with dropout
   double seq_len = 2048;
   double micro_batch = 1;
   bool checkpointing = false;

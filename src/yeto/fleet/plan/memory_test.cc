@@ -66,6 +66,9 @@ TEST(Memory, OfAnAdapterAndOfFullTuning) {
   EXPECT_NEAR(trained_values(k8b, train) / 1e6, 41.94, 0.01);
   EXPECT_EQ(estimate_memory(k8b, train).terms.at(3).bytes, 2048.0 * 32 * 184'448);
   EXPECT_NEAR(gb(k8b, train), 34.9, 0.05);
+  const TrainShape wide{.f32_adapter = true};
+  EXPECT_EQ(estimate_memory(k8b, wide).terms.at(3).bytes, 2048.0 * 32 * (184'448 + 155'648));
+  EXPECT_NEAR(gb(k8b, wide), 45.7, 0.05);
   train.checkpointing = true;
   EXPECT_NEAR(gb(k8b, train), 23.1, 0.05);
   TrainShape chunked = train;

@@ -2,6 +2,7 @@
 #include "yeto/fleet/plan/planner.h"
 
 #include <algorithm>
+#include <cmath>
 #include <map>
 #include <set>
 #include <utility>
@@ -36,11 +37,13 @@ double chance_of(const std::vector<const Island*>& islands, int quorum) {
   return std::min(out, 1.0);
 }
 
-// Until new machines train.
-double start_hours(const Job& job) {
-  const Priors& p = job.priors;
-  return (p.provision_s + p.setup_s + 2 * job.model.parameters / p.weights_bytes_s) / kHour;
-}
+// Why an offer is left out.
+struct Why {
+  const char* code;
+  std::string reason;
+  std::string detail = {};
+};
+using Refusal = std::optional<Why>;
 
 bool is_wanted_region(const PlanRequest& request, const Offer& offer) {
   if (request.regions.empty()) {
@@ -51,47 +54,45 @@ bool is_wanted_region(const PlanRequest& request, const Offer& offer) {
          holds(request.regions, offer.cloud + ":" + offer.region);
 }
 
-// Why an offer is not looked at; empty if it is.
-std::string filtered(const PlanRequest& request, const Offer& offer) {
+Refusal filtered(const PlanRequest& request, const Offer& offer) {
   const Card& card = *catalogue().card(offer.card);
   const bool half = request.job.dtype == "fp16" || request.job.dtype == "fp32";
   if ((!request.clouds.empty() && !holds(request.clouds, offer.cloud)) ||
       (!request.cards.empty() && !holds(request.cards, offer.card)) ||
       !(offer.spot ? request.spot : request.on_demand)) {
-    return "left out by your flags";
+    return Why{"filter", "left out by your flags"};
   }
   if (request.job.market->closed.contains(offer.cloud)) {
-    return "no credentials for the cloud";
+    return Why{"credentials", "no credentials for the cloud"};
   }
   if (!is_wanted_region(request, offer)) {
-    return request.regions.empty() ? "outside us-* (--regions aws:all takes them)"
-                                   : "left out by your flags";
+    return Why{"region", request.regions.empty() ? "outside us-* (--regions aws:all takes them)"
+                                                 : "left out by your flags"};
   }
   if (!card.bf16 && !half) {
-    return "no bf16 on the card (--dtype fp16 takes it)";
+    return Why{"bf16", "no bf16 on the card (--dtype fp16 takes it)"};
   }
   if (!card.tflops) {
-    return "the card's speed is not known";
+    return Why{"speed", "the card's speed is not known"};
   }
-  return offer.doubt.empty() || request.job.doubtful ? ""
-                                                     : "the price cannot be right (--accept-price)";
+  if (!offer.doubt.empty() && !request.job.doubtful) {
+    return Why{"price", "the price cannot be right (--accept-price)", offer.doubt};
+  }
+  return std::nullopt;
 }
 
-// The offer on as few machines as the model fits on; nothing if it fits on none.
-std::optional<Island> smallest_island(const PlanRequest& request, const Offer& offer, int count) {
+// The offer on as few machines as the model fits on; else on as many as may be.
+Island smallest_island(const PlanRequest& request, const Offer& offer, int count) {
   const Cloud& cloud = *catalogue().cloud(offer.cloud);
-  const bool joins = cloud.several_nodes &&
-                     (cloud.whole_nodes.empty() ||
-                      (holds(cloud.whole_nodes, offer.card) &&
-                       count == catalogue().card(offer.card)->per_node_max_at(offer.cloud)));
-  for (int nodes = 1; nodes <= (joins ? request.nodes_max : 1); ++nodes) {
+  // A launch does not join containers, so no plan may count on it.
+  const int most = cloud.several_nodes && !cloud.sells_cards() ? request.nodes_max : 1;
+  for (int nodes = 1;; ++nodes) {
     Island out =
         make_island(request.job, pinned_to(offer, {.nodes = nodes, .count = count}), &offer);
-    if (out.fitted.fits) {
+    if (nodes >= most || (out.fitted.fits && out.fits_host())) {
       return out;
     }
   }
-  return std::nullopt;
 }
 
 bool is_too_low(const PlanRequest& request, std::optional<double> score) {
@@ -111,42 +112,53 @@ bool is_unasked(const Market& market, const Island& island) {
          });
 }
 
-// Why not even one such island can be had; empty if it can.
-std::string out_of_reach(const PlanRequest& request, const Island& island) {
+// Why not even one such island can be had.
+Refusal out_of_reach(const PlanRequest& request, const Island& island) {
   const Capacity& capacity = island.capacity;
-  if (request.usd_h_max &&
-      *island.usd_h * (1 + request.margin) + request.head_usd_h > *request.usd_h_max) {
-    return "above --budget";
+  if (!island.fitted.fits) {
+    return Why{"memory", "the model does not fit",
+               strf("{:.1f} GB a card with {} of them", island.fitted.memory.total_bytes() / 1e9,
+                    island.slot.nodes * island.slot.count)};
+  }
+  if (!island.fits_host()) {
+    return Why{"host_memory", "the host has too little memory",
+               strf("{:.1f} of {:.0f} GB", island.host_need_gb, island.host_gb.value_or(0))};
+  }
+  if (const double usd_h = request.budgeted(island.usd_h.value_or(0));
+      request.usd_h_max && usd_h > *request.usd_h_max) {
+    return Why{"budget", "above --budget", strf("{:.2f} $/h", usd_h)};
   }
   if (capacity.vcpus_free && vcpus_of(island) > *capacity.vcpus_free) {
-    return strf("too little is left of the quota {}", capacity.quota);
+    return Why{"quota", strf("too little is left of the quota {}", capacity.quota),
+               strf("{:g} of {:g} vCPUs", *capacity.vcpus_free, vcpus_of(island))};
   }
   if (is_too_low(request, capacity.score)) {
-    return "few machines are free (--min-score)";
+    return Why{"score", "few machines are free (--min-score)",
+               strf("score {:g}", capacity.score.value_or(0))};
   }
   if (request.asked_only && is_unasked(*request.job.market, island)) {
-    return "its cloud was asked about better ones only (--gpus, --regions)";
+    return Why{"unasked", "its cloud was asked about better ones only (--gpus, --regions)"};
   }
-  return request.needs_score && !capacity.score ? "no score is known (--strict-capacity-check)"
-                                                : "";
+  if (request.needs_score && !capacity.score) {
+    return Why{"no_score", "no score is known (--strict-capacity-check)"};
+  }
+  return std::nullopt;
 }
 
 // Adds the islands that an offer gives; if there is none, why.
-std::string add_candidates(const PlanRequest& request, const Offer& offer,
-                           std::vector<Island>& out) {
+Refusal add_candidates(const PlanRequest& request, const Offer& offer, std::vector<Island>& out) {
   const bool by_card = catalogue().cloud(offer.cloud)->sells_cards();
   const int most = by_card ? catalogue().card(offer.card)->per_node_max_at(offer.cloud) : 1;
   const std::size_t before = out.size();
-  std::string reason = "the model does not fit";
+  Refusal why;
   for (int times = 1; times <= most; times *= 2) {
-    if (auto island = smallest_island(request, offer, times * offer.cards)) {
-      reason = out_of_reach(request, *island);
-      if (reason.empty()) {
-        out.push_back(std::move(*island));
-      }
+    Island island = smallest_island(request, offer, times * offer.cards);
+    why = out_of_reach(request, island);
+    if (!why) {
+      out.push_back(std::move(island));
     }
   }
-  return out.size() > before ? "" : reason;
+  return out.size() > before ? std::nullopt : why;
 }
 
 // A plan of candidates and rejections alone.
@@ -154,12 +166,13 @@ Plan sift_offers(const PlanRequest& request) {
   Plan out;
   for (const Offer& offer : request.job.market->offers) {
     ++out.offers;
-    std::string reason = filtered(request, offer);
-    if (reason.empty()) {
-      reason = add_candidates(request, offer, out.candidates);
+    Refusal why = filtered(request, offer);
+    if (!why) {
+      why = add_candidates(request, offer, out.candidates);
     }
-    if (!reason.empty()) {
-      out.rejected.push_back({pinned_to(offer, {.count = offer.cards}).text(), std::move(reason)});
+    if (why) {
+      out.rejected.push_back(
+          {pinned_to(offer, {.count = offer.cards}).text(), why->code, why->reason, why->detail});
     }
   }
   std::sort(out.rejected.begin(), out.rejected.end());
@@ -190,6 +203,14 @@ int copies_max(const PlanRequest& request, const Island& island) {
   return request.asked_only && sure > 0 ? sure : most;
 }
 
+std::string place_of(const Offer& offer) {
+  return strf("{} {} {} ", offer.cloud, offer.region, offer.spot);
+}
+
+std::string quota_of(const Island& island) {
+  return place_of(*island.offer) + island.capacity.quota;
+}
+
 // Quotas, and the stock that the zones of a pool share.
 void add_buckets(const std::vector<Island>& islands, Problem& problem) {
   std::map<std::string, std::size_t> known;
@@ -202,14 +223,13 @@ void add_buckets(const std::vector<Island>& islands, Problem& problem) {
   for (std::size_t i = 0; i < islands.size(); ++i) {
     const Capacity& capacity = islands[i].capacity;
     const Offer& offer = *islands[i].offer;
-    const std::string place = strf("{} {} {} ", offer.cloud, offer.region, offer.spot);
     Item& item = problem.items[i];
     if (capacity.vcpus_free) {
       item.uses.push_back(
-          {bucket(place + capacity.quota, *capacity.vcpus_free), vcpus_of(islands[i])});
+          {bucket(quota_of(islands[i]), *capacity.vcpus_free), vcpus_of(islands[i])});
     }
-    if (capacity.score && !offer.zone.empty()) {
-      item.uses.push_back({bucket(place + offer.instance_type, item.copies_max), 1});
+    if (capacity.score && !offer.zone.empty() && capacity.zones.empty()) {
+      item.uses.push_back({bucket(place_of(offer) + offer.instance_type, item.copies_max), 1});
     }
   }
 }
@@ -222,24 +242,23 @@ void add_speed(const PlanRequest& request, const std::vector<const Island*>& isl
   for (const Island* island : islands) {
     paces.push_back(island->pace);
   }
-  out.together = train_together(paces, job.exchange, job.priors);
-  out.tflops = 0;
-  out.egress_usd_h = 0;
+  const Together& together = out.together.emplace(train_together(paces, job.exchange, job.priors));
+  double tflops = 0;
+  double egress_usd_h = 0;
+  double start_s = 0;
   for (std::size_t i = 0; i < islands.size(); ++i) {
-    const Share& share = out.together->shares[i];
-    const double merges_h = kHour / (share.interval_steps * paces[i].step_s);
-    *out.tflops += islands[i]->tflops * share.worth *
-                   islands_factor(static_cast<int>(islands.size()), job.priors);
-    out.egress_usd_h = out.egress_usd_h && islands[i]->egress_usd
-                           ? std::optional(*out.egress_usd_h + merges_h * *islands[i]->egress_usd)
-                           : std::nullopt;
+    tflops += islands[i]->tflops * together.shares[i].worth;
+    egress_usd_h += islands[i]->egress_usd * together.shares[i].merges_h;
+    out.egress_known = out.egress_known && islands[i]->egress_known;
+    start_s = std::max(start_s, islands[i]->start_s());
   }
+  out.tflops = tflops * islands_factor(static_cast<int>(islands.size()), job.priors);
+  out.egress_usd_h = egress_usd_h;
   if (request.tokens) {
-    out.hours = start_hours(job) + *request.tokens / out.together->tokens_per_s / kHour;
+    out.hours = (start_s + *request.tokens / together.tokens_per_s) / kHour;
   }
   if (out.hours && out.usd_h) {
-    out.usd = *out.hours * (*out.usd_h * (1 + request.margin) + request.head_usd_h +
-                            out.egress_usd_h.value_or(0));
+    out.usd = *out.hours * (request.budgeted(*out.usd_h) + egress_usd_h);
   }
 }
 
@@ -260,44 +279,152 @@ Figures figures_of(const PlanRequest& request, const std::vector<const Island*>&
   return out;
 }
 
-bool is_allowed(const PlanRequest& request, const Figures& figures) {
-  return figures.quorum >= request.job.exchange.quorum && figures.quorum_live >= 1 - request.risk &&
-         (!request.hours_max || !figures.hours || *figures.hours <= *request.hours_max) &&
-         (!request.usd_max || !figures.usd || *figures.usd <= *request.usd_max);
+std::vector<const Island*> islands_of(const std::vector<Island>& all, const Choice& chosen) {
+  std::vector<const Island*> out;
+  out.reserve(chosen.size());
+  for (const std::size_t index : chosen) {
+    out.push_back(&all[index]);
+  }
+  return out;
 }
 
+// The flags whose limits a fleet breaks.
+std::vector<const char*> broken_by(const PlanRequest& request, const Figures& figures) {
+  const auto above = [](std::optional<double> a, std::optional<double> b) {
+    return a && b && *a > *b;
+  };
+  std::vector<const char*> out;
+  for (const auto& [flag, broken] :
+       {std::pair("--quorum", figures.quorum < request.job.exchange.quorum),
+        {"--risk", figures.quorum_live < 1 - request.risk},
+        {"--budget", above(request.budgeted(figures.usd_h.value_or(0)), request.usd_h_max)},
+        {"--flops", above(request.tflops_min, figures.tflops)},
+        {"--max-hours", above(figures.hours, request.hours_max)},
+        {"--max-cost", above(figures.usd, request.usd_max)}}) {
+    if (broken) {
+      out.push_back(flag);
+    }
+  }
+  return out;
+}
+
+// In the solver's unit.
+double speed_of(const PlanRequest& request, const Island& island) {
+  return request.tokens ? island.pace.tokens_per_s * kHour : island.tflops;
+}
+
+// The chance of a quorum. Returns whether any fleet can miss it.
+bool add_risk(const PlanRequest& request, const std::vector<Island>& islands, Problem& out) {
+  const auto [worst, best] = std::ranges::minmax_element(islands, {}, &Island::live);
+  const auto is_enough = [&request](std::vector<const Island*> some, const Island& rest,
+                                    int count) {
+    some.resize(static_cast<std::size_t>(count), &rest);
+    return chance_of(some, quorum_for(some.size(), request.job.exchange)) >= 1 - request.risk;
+  };
+  std::set<int> risky;
+  for (int count = 1; count <= request.islands_max; ++count) {
+    if (!is_enough({}, *worst, count)) {
+      risky.insert(count);
+    }
+  }
+  out.may_grow = [&, risky, is_enough, rest = best](const Choice& chosen, int count) {
+    return count >= request.job.exchange.quorum &&
+           (!risky.contains(count) || is_enough(islands_of(islands, chosen), *rest, count));
+  };
+  if (request.job.exchange.everybody && !risky.empty()) {
+    // The chance is a product then, and its logarithm a bucket that bounds can see.
+    for (std::size_t i = 0; i < islands.size(); ++i) {
+      out.items[i].uses.push_back({out.buckets.size(), -std::log(islands[i].live)});
+    }
+    out.buckets.push_back(-std::log(1 - request.risk));
+  }
+  return !risky.empty();
+}
+
+// What lets the solver leave fleets out unseen.
+void add_bounds(const PlanRequest& request, const std::vector<Island>& islands, Problem& out) {
+  const Job& job = request.job;
+  out.hours_before = std::ranges::min_element(islands, {}, &Island::start_s)->start_s() / kHour;
+  out.quorum = [&job](int count) {
+    return quorum_for(static_cast<std::size_t>(count), job.exchange);
+  };
+  out.promise = [&](std::size_t index, const Case& some) {
+    const Island& island = islands[index];
+    const Interval span{interval_of(some.count, some.low, job.exchange, job.priors).least_s,
+                        interval_of(some.count, some.high, job.exchange, job.priors).most_s};
+    const Share share = share_of(island.pace, span, job.exchange, job.priors);
+    return Promise{speed_of(request, island) * share.worth * islands_factor(some.count, job.priors),
+                   island.egress_usd * share.merges_h};
+  };
+  // Step and link must be equal: a quicker one shortens the interval, which others may pay for.
+  out.no_worse = [&, risky = add_risk(request, islands, out)](std::size_t one, std::size_t other) {
+    const Island& a = islands[one];
+    const Island& b = islands[other];
+    return a.pace.step_s == b.pace.step_s && a.pace.link == b.pace.link && a.tflops >= b.tflops &&
+           speed_of(request, a) >= speed_of(request, b) && (!risky || a.live >= b.live) &&
+           (!request.tokens || (a.egress_usd <= b.egress_usd && a.start_s() <= b.start_s()));
+  };
+}
+
+// Of at least one island. Both arguments outlive it.
 Problem problem_of(const PlanRequest& request, const std::vector<Island>& islands) {
-  const bool by_tokens = request.tokens.has_value();
   Problem out;
   out.goal = request.goal;
   for (const Island& island : islands) {
-    out.items.push_back({island.slot.text(),
-                         std::max(kUsdMin, *island.usd_h * (1 + request.margin)),
-                         by_tokens ? island.pace.tokens_per_s * kHour : island.tflops,
-                         copies_max(request, island)});
+    out.items.push_back(
+        {.name = island.slot.text(),
+         .usd_h = std::max(kUsdMin, island.usd_h.value_or(0) * (1 + request.margin)),
+         .copies_max = copies_max(request, island),
+         .times = times_of(island.pace, request.job.exchange)});
   }
   add_buckets(islands, out);
+  add_bounds(request, islands, out);
   out.count_max = request.islands_max;
   out.usd_h_fixed = request.head_usd_h;
-  if (request.usd_h_max) {
-    out.usd_h_max = *request.usd_h_max - request.head_usd_h;
-  }
+  out.usd_h_max = request.usd_h_max.value_or(out.usd_h_max) - request.head_usd_h;
   out.speed_min = request.tflops_min.value_or(0);
   out.work = request.tokens.value_or(0);
-  out.hours_before = start_hours(request.job);
-  out.factor = [&](int count) { return islands_factor(count, request.job.priors); };
-  out.outcome = [&, by_tokens](const std::vector<std::size_t>& chosen) {
-    std::vector<const Island*> some;
-    for (const std::size_t index : chosen) {
-      some.push_back(&islands[index]);
-    }
-    const Figures figures = figures_of(request, some);
-    return Outcome{is_allowed(request, figures),
-                   by_tokens ? figures.together->tokens_per_s * kHour : *figures.tflops,
-                   *figures.usd_h * (1 + request.margin) + request.head_usd_h,
-                   figures.hours.value_or(0), figures.usd.value_or(0)};
+  out.hours_max = request.hours_max.value_or(out.hours_max);
+  out.usd_max = request.usd_max.value_or(out.usd_max);
+  out.outcome = [&](const Choice& chosen) {
+    const Figures figures = figures_of(request, islands_of(islands, chosen));
+    return Outcome{broken_by(request, figures).empty(),
+                   request.tokens && figures.together ? figures.together->tokens_per_s * kHour
+                                                      : figures.tflops.value_or(0),
+                   request.budgeted(figures.usd_h.value_or(0)), figures.hours.value_or(0),
+                   figures.usd.value_or(0)};
   };
   return out;
+}
+
+std::vector<std::string> binding_of(const PlanRequest& request, const std::vector<Island>& fleet) {
+  std::set<std::string> out;
+  if (std::ssize(fleet) == request.islands_max) {
+    out.insert("--max-islands");
+  }
+  for (const Island& island : fleet) {
+    std::vector<const Island*> more = {&island};
+    double vcpus = vcpus_of(island);
+    for (const Island& other : fleet) {
+      more.push_back(&other);
+      vcpus += quota_of(other) == quota_of(island) ? vcpus_of(other) : 0;
+    }
+    std::vector<const Island*> fewer = more;
+    std::erase(fewer, &island);
+    for (const auto* other : {&more, fewer.empty() ? &more : &fewer}) {
+      const std::vector<const char*> flags = broken_by(request, figures_of(request, *other));
+      out.insert(flags.begin(), flags.end());
+    }
+    if (vcpus > island.capacity.vcpus_free.value_or(vcpus)) {
+      out.insert("quota " + island.capacity.quota);
+    }
+    const int most = copies_max(request, island);
+    if (most < request.islands_max &&
+        std::ranges::count(fleet, island.slot, &Island::slot) == most) {
+      out.insert("stock of " + island.slot.cloud);
+    }
+  }
+  return {out.begin(), out.end()};
 }
 
 Plan plan_of_choice(const PlanRequest& request, const std::vector<Island>& candidates,
@@ -314,9 +441,12 @@ Plan plan_of_choice(const PlanRequest& request, const std::vector<Island>& candi
 
 Plan best_plan(const PlanRequest& request) {
   Plan out = sift_offers(request);
+  if (out.candidates.empty()) {
+    return out;
+  }
   Problem problem = problem_of(request, out.candidates);
-  std::set<std::vector<std::size_t>> found;
-  problem.outcome = [&found, outcome = problem.outcome](const std::vector<std::size_t>& chosen) {
+  std::set<Choice> found;
+  problem.outcome = [&found, outcome = problem.outcome](const Choice& chosen) {
     return found.contains(chosen) ? Outcome{} : outcome(chosen);
   };
   for (int place = 0; place < request.top; ++place) {
@@ -352,7 +482,7 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
     }
   };
   attempt(Goal::kCheapest, &PlanRequest::usd_h_max, [&](const Figures& f) {
-    return strf("--budget {:.2f}", *f.usd_h * (1 + request.margin) + request.head_usd_h + 0.005);
+    return strf("--budget {:.2f}", request.budgeted(f.usd_h.value_or(0)) + 0.005);
   });
   attempt(Goal::kFastest, &PlanRequest::tflops_min,
           [](const Figures& f) { return strf("--flops {:.0f}", *f.tflops - 0.5); });
@@ -372,6 +502,18 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
     laxer.score_min = std::max(0.0, lowest - 1);
     out.push_back(
         strf("--min-score {:.0f}", best_plan(laxer).islands.empty() ? 0 : laxer.score_min));
+  }
+  const PlanRequest usual;
+  for (const auto& [flag, limit] : {std::pair("max-nodes", &PlanRequest::nodes_max),
+                                    {"max-islands", &PlanRequest::islands_max}}) {
+    PlanRequest larger = request;
+    larger.*limit = usual.*limit;
+    if (larger.*limit > request.*limit && !best_plan(larger).islands.empty()) {
+      for (larger.*limit = request.*limit + 1; best_plan(larger).islands.empty();) {
+        ++(larger.*limit);
+      }
+      out.push_back(strf("--{} {}", flag, larger.*limit));
+    }
   }
   PlanRequest smaller = request;
   smaller.job.train.nf4 = true;
@@ -431,6 +573,7 @@ std::vector<Ask> asks_of(const std::vector<Island>& islands) {
 
 Plan plan_fleet(const PlanRequest& request) {
   Plan out = best_plan(request);
+  out.binding = binding_of(request, out.islands);
   if (out.islands.empty()) {
     out.ways_out = ways_out(request);
   }

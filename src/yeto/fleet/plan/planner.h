@@ -34,14 +34,18 @@ struct PlanRequest {
   double margin = 0.15;     // added to prices for what they may rise
   double head_usd_h = 0.4;  // the syncer's machine
   double risk = 0.05;       // share of the time in which fewer islands than the quorum may be there
+
+  // What machines of that price count against `usd_h_max`.
+  double budgeted(double usd_h) const { return usd_h * (1 + margin) + head_usd_h; }
 };
 
 // What a set of islands does together. What is not known of one is not known of all.
 struct Figures {
   std::optional<Together> together;
   std::optional<double> tflops;
-  std::optional<double> usd_h;  // as offered, without margin and syncer
-  std::optional<double> egress_usd_h;
+  std::optional<double> usd_h;         // as offered, without margin and syncer
+  std::optional<double> egress_usd_h;  // of the clouds whose price is known
+  bool egress_known = true;            // all are
   int quorum = 0;
   double quorum_live = 0;       // share of the time in which so many are there
   std::optional<double> hours;  // to the tokens asked for
@@ -50,7 +54,9 @@ struct Figures {
 
 struct Rejection {
   std::string offer;  // as a slot
+  std::string code;   // one word, for programs
   std::string reason;
+  std::string detail;  // the figures of this offer, if any
   auto operator<=>(const Rejection&) const = default;
 };
 
@@ -59,8 +65,9 @@ struct Plan {
   Figures figures;
   int offers = 0;
   std::vector<Rejection> rejected;
-  std::vector<Island> candidates;  // all that the fleet was chosen from, the cheapest first
-  std::vector<Plan> next_best;     // islands and figures alone
+  std::vector<Island> candidates;    // all that the fleet was chosen from, the cheapest first
+  std::vector<Plan> next_best;       // islands and figures alone
+  std::vector<std::string> binding;  // limits that one more or one fewer of an island would break
   bool proved = true;
   double gap = 0;
   std::vector<std::string> ways_out;

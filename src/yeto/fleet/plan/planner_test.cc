@@ -73,50 +73,70 @@ TEST(Speed, NoIslandWaitsAndLateWorkCountsLess) {
   EXPECT_NEAR(four.tokens_per_s, 3000 * (1 - 2 * priors.islands_loss), 1e-9);
 }
 
+// 5.2, strict averaging
+TEST(Speed, InLockstepAllWaitForTheSlowestAndForTheRounds) {
+  const Exchange exchange{.values = 125e6, .everybody = true, .lockstep = true};
+  const Link link{1e9, 1e9, 0.125};
+  const Together two =
+      train_together(std::vector<Pace>{{1000, 1, link}, {500, 2, link}}, exchange, {});
+  // 24 steps of 2 s; 4 s each way, 8 round trips, half a second of merging.
+  EXPECT_NEAR(two.interval_s, 57.5, 1e-9);
+  EXPECT_NEAR(two.tokens_per_s, 0.995 * 48'000 / 57.5, 1e-9);
+}
+
 // --- solver
 
-// A small world with a price for variety, so that bounds and outcomes differ.
+// A small world in which items that are quicker than the quorum lose, and short times cost. Few
+// different values, so that items dominate each other.
 Problem random_problem(Rng& rng) {
+  const auto below = [&](std::uint64_t end) { return static_cast<double>(rng.below(end)); };
   Problem out;
-  const std::uint64_t items = 1 + rng.below(6);
-  for (std::uint64_t i = 0; i < items; ++i) {
-    out.items.push_back({strf("item{}", i), 1.0 + static_cast<double>(rng.below(40)),
-                         10.0 + static_cast<double>(rng.below(400)),
-                         static_cast<int>(1 + rng.below(5))});
-  }
-  for (std::size_t bucket = 0; bucket < 2; ++bucket) {
-    out.buckets.push_back(static_cast<double>(rng.below(12)));
-    for (Item& item : out.items) {
-      item.uses.push_back({bucket, static_cast<double>(rng.below(2) * rng.below(5))});
-    }
+  std::vector<double> speeds;
+  out.buckets = {below(12), below(12)};
+  for (std::uint64_t i = 0, items = 1 + rng.below(6); i < items; ++i) {
+    speeds.push_back(10 + 40 * below(10));
+    out.items.push_back({strf("item{}", i),
+                         1 + below(40),
+                         static_cast<int>(1 + rng.below(5)),
+                         {{0, below(2) * below(5)}, {1, below(2) * below(5)}},
+                         {1 + below(3), 2.5 * below(2)}});
   }
   out.goal = static_cast<Goal>(rng.below(4));
   out.count_max = static_cast<int>(1 + rng.below(5));
   out.usd_h_fixed = 0.4;
-  if (rng.below(2) == 0) {
-    out.usd_h_max = 5.0 + static_cast<double>(rng.below(100));
-  }
-  if (out.goal == Goal::kCheapest) {
-    out.speed_min = static_cast<double>(rng.below(900));
-  }
+  out.usd_h_max = rng.below(2) == 0 ? 5 + below(100) : out.usd_h_max;
+  out.usd_max = rng.below(3) == 0 ? 300 + 2000 * rng.uniform() : out.usd_max;
+  out.speed_min = out.goal == Goal::kCheapest ? below(900) : 0;
   out.work = 1e4;
-  out.hours_before = 0.25;
-  out.factor = [](int count) { return 1 - 0.005 * std::log2(count); };
-  const double hours_max = 5 + 200 * rng.uniform();
-  const std::vector<Item> all = out.items;
-  out.outcome = [all, hours_max](const std::vector<std::size_t>& chosen) {
-    double usd_h = 0.4;
-    double speed = 0;
-    double slowest = 1e9;
-    for (const std::size_t index : chosen) {
-      usd_h += all[index].usd_h;
-      speed += all[index].speed;
-      slowest = std::min(slowest, all[index].speed);
+  out.hours_before = 0.25 + below(20);
+  out.hours_max = 5 + 200 * rng.uniform();
+  out.quorum = [](int count) { return count / 2 + 1; };
+  out.no_worse = [all = out.items, speeds](std::size_t a, std::size_t b) {
+    return all[a].times == all[b].times && speeds[a] >= speeds[b];
+  };
+  out.promise = [all = out.items, speeds](std::size_t index, const Case& some) {
+    const double waits = std::max(1.0, std::ranges::max(some.low) / all[index].times[0]);
+    return Promise{speeds[index] * (1 - 0.1 * std::log2(waits * some.count)),
+                   6 / std::ranges::max(some.high)};
+  };
+  out.outcome = [world = out](const Choice& chosen) {
+    Case exact{static_cast<int>(chosen.size())};
+    for (std::size_t kind = 0; kind < 2; ++kind) {
+      Choice sorted = chosen;
+      std::ranges::sort(sorted, {}, [&](std::size_t i) { return world.items[i].times[kind]; });
+      exact.low[kind] = exact.high[kind] = world.items[sorted[chosen.size() / 2]].times[kind];
     }
-    const double uneven = speed / static_cast<double>(chosen.size()) / slowest;
-    speed *= (1 - 0.005 * std::log2(chosen.size())) * (1 - 0.02 * std::log2(uneven));
-    const double hours = 0.25 + 1e4 / speed;
-    return Outcome{hours <= hours_max, speed, usd_h, hours, hours * usd_h * 1.01};
+    Outcome sum{true, 0, world.usd_h_fixed, 0, 0};
+    double beside = 0;
+    for (const std::size_t index : chosen) {
+      const Promise promise = world.promise(index, exact);
+      sum.usd_h += world.items[index].usd_h;
+      sum.speed += promise.speed;
+      beside += promise.usd_h;
+    }
+    sum.hours = world.hours_before + world.work / sum.speed;
+    sum.usd = sum.hours * (sum.usd_h + beside);
+    return sum;
   };
   return out;
 }
@@ -149,7 +169,8 @@ struct Everything {
         left[use.bucket] -= use.amount;
       }
     }
-    if (std::ranges::min(left) >= 0 && o.allowed && o.speed >= problem.speed_min) {
+    if (std::ranges::min(left) >= 0 && o.hours <= problem.hours_max && o.usd <= problem.usd_max &&
+        o.speed >= problem.speed_min) {
       const std::pair<double, double> rank = rank_of(o);
       best = best ? std::min(*best, rank) : rank;
     }
@@ -197,10 +218,15 @@ TEST(Solver, TheOrderOfItemsDoesNotMatter) {
       return out;
     };
     const std::vector<std::string> before = names(problem, solve(problem));
-    const std::vector<Item> items = problem.items;
+    const std::size_t last = problem.items.size() - 1;
+    problem.promise = [inner = problem.promise, last](std::size_t index, const Case& some) {
+      return inner(last - index, some);
+    };
+    problem.no_worse = [inner = problem.no_worse, last](std::size_t a, std::size_t b) {
+      return inner(last - a, last - b);
+    };
     std::reverse(problem.items.begin(), problem.items.end());
-    problem.outcome = [inner = problem.outcome,
-                       last = items.size() - 1](std::vector<std::size_t> chosen) {
+    problem.outcome = [inner = problem.outcome, last](std::vector<std::size_t> chosen) {
       for (std::size_t& index : chosen) {
         index = last - index;
       }
@@ -215,13 +241,14 @@ TEST(Solver, ASearchCutShortSaysHowFarItCanBeOff) {
   Rng rng(5);
   Problem problem;
   for (int i = 0; i < 60; ++i) {
-    problem.items.push_back({strf("item{:02}", i), 10 + rng.uniform(), 100 + rng.uniform(), 1});
+    problem.items.push_back({strf("item{:02}", i), 10 + rng.uniform()});
   }
   problem.usd_h_max = 85;
+  problem.promise = [](std::size_t, const Case&) { return Promise{100}; };
   problem.outcome = [&](const std::vector<std::size_t>& chosen) {
     Outcome out{true, 0, 0, 0, 0};
     for (const std::size_t index : chosen) {
-      out.speed += 0.9 * problem.items[index].speed;
+      out.speed += 90;
       out.usd_h += problem.items[index].usd_h;
     }
     return out;
@@ -271,6 +298,68 @@ TEST(Planner, ABudgetIsKeptWithMarginAndSyncer) {
   PlanRequest more = request;
   more.usd_h_max = 120;
   EXPECT_GT(*plan_fleet(more).figures.tflops, *plan.figures.tflops);
+}
+
+// 5.6
+TEST(Planner, ALargeBudgetIsProved) {
+  PlanRequest request = request_8b();
+  request.usd_h_max = 500;
+  const Plan plan = plan_fleet(request);
+  EXPECT_TRUE(plan.proved) << plan.gap;
+  EXPECT_EQ(plan.islands.size(), 16U);
+  request.job.exchange.everybody = true;
+  EXPECT_TRUE(plan_fleet(request).proved) << "the risk allows few spot machines";
+}
+
+// What the goal makes least; nothing for a fleet that breaks a limit.
+std::optional<double> badness(const PlanRequest& request, const Figures& figures) {
+  if (figures.quorum_live < 1 - request.risk ||
+      request.budgeted(figures.usd_h.value_or(0)) > request.usd_h_max) {
+    return std::nullopt;
+  }
+  return request.goal == Goal::kFastest   ? -figures.tflops.value_or(0)
+         : request.goal == Goal::kSoonest ? figures.hours
+                                          : figures.usd;
+}
+
+// P-4, 5.1, 5.5: bounds, dominance and chance of real islands.
+TEST(Planner, FindsWhatTryingEveryFleetFinds) {
+  Rng rng(3);
+  std::vector<Offer> offers = catalogue().offers;
+  std::erase_if(offers, [](const Offer& one) { return one.cloud == "modal" || one.cards < 8; });
+  for (int round = 0; round < 150; ++round) {
+    const auto market = std::make_shared<Market>(Market{{}, {}, {}});
+    for (int i = 0; i < 6; ++i) {
+      market->offers.push_back(offers[rng.below(offers.size())]);
+    }
+    PlanRequest request = request_8b();
+    request.job.market = market;
+    request.job.exchange.values *= std::pow(8, rng.below(3));
+    request.job.exchange.lockstep = request.job.exchange.everybody = rng.below(4) == 0;
+    request.goal = std::array{Goal::kFastest, Goal::kSoonest, Goal::kLeastCost}[rng.below(3)];
+    request.tokens = request.goal == Goal::kFastest ? std::nullopt : std::optional(1e10);
+    request.usd_h_max = 30 + 200 * rng.uniform();
+    request.risk = rng.below(2) == 0 ? 0.05 : 0.002;
+    request.islands_max = 6;
+    const Plan plan = plan_fleet(request);
+    double best = 1e9;
+    for (unsigned set = 1; set < 1U << plan.candidates.size(); ++set) {
+      std::vector<Island> some;
+      for (std::size_t i = 0; i < plan.candidates.size(); ++i) {
+        some.insert(some.end(), (set >> i) & 1, plan.candidates[i]);
+      }
+      best = std::min(best,
+                      badness(request, plan_of(request, std::move(some)).figures).value_or(best));
+    }
+    ASSERT_NEAR(badness(request, plan.figures).value_or(1e9), best, 2e-3) << "round " << round;
+  }
+}
+
+// 5.2: SkyPilot gives a machine of AWS with a public address only one of its EFA devices.
+TEST(Planner, RdmaIsCountedOnOnlyWhereItIsAskedFor) {
+  EXPECT_EQ(make_island(job_8b(), slot("nebius:2x8xh100"), nullptr).mfu.value, 0.30);
+  EXPECT_EQ(make_island(job_8b(), slot("nebius:2x1xh100"), nullptr).mfu.value, 0.20);
+  EXPECT_EQ(make_island(job_8b(), slot("aws:2x8xh100"), nullptr).mfu.value, 0.20);
 }
 
 TEST(Planner, TokensByCostOrByTime) {

@@ -4,15 +4,20 @@
 #include <algorithm>
 #include <cmath>
 #include <cstdint>
+#include <map>
 #include <numeric>
 #include <optional>
+#include <set>
 #include <tuple>
 #include <utility>
+
+#include "yeto/fleet/plan/bounds.h"
 
 namespace yeto::fleet {
 namespace {
 
-constexpr double kNever = std::numeric_limits<double>::infinity();
+// A case gets this part of all nodes at most, so that a hard one does not hide the others.
+constexpr std::size_t kCasesMin = 6;
 
 // Both parts of a goal, smaller is better. Rounded, so that sums in another order are equal.
 using Rank = std::pair<std::int64_t, std::int64_t>;
@@ -39,49 +44,54 @@ Rank rank_of(Goal goal, const Outcome& outcome) {
   return {};
 }
 
-// Searches all choices of exactly `count_` copies, items in falling speed for their price.
+bool uses_no_more(const Item& one, const Item& other) {
+  return std::ranges::all_of(one.uses, [&](const Use& use) {
+    return std::ranges::any_of(other.uses, [&](const Use& too) {
+      return too.bucket == use.bucket && too.amount >= use.amount;
+    });
+  });
+}
+
+// Takes the most hopeful case first. It is split until its times are known, which makes its
+// promises nearly exact, and then searched depth first.
 class Search {
  public:
-  explicit Search(const Problem& problem)
-      : problem_(problem), order_(problem.items.size()), left_(problem.buckets) {
-    std::iota(order_.begin(), order_.end(), std::size_t{0});
-    std::sort(order_.begin(), order_.end(), [&](std::size_t a, std::size_t b) {
-      const Item& x = problem.items[a];
-      const Item& y = problem.items[b];
-      return std::tuple(-x.speed / x.usd_h, x.usd_h, std::string_view(x.name)) <
-             std::tuple(-y.speed / y.usd_h, y.usd_h, std::string_view(y.name));
+  explicit Search(const Problem& problem) : problem_(problem), betters_(problem.items.size()) {
+    Choice all(problem.items.size());
+    std::iota(all.begin(), all.end(), std::size_t{0});
+    std::sort(all.begin(), all.end(), [&](std::size_t a, std::size_t b) {
+      return std::tie(problem.items[a].usd_h, problem.items[a].name) <
+             std::tie(problem.items[b].usd_h, problem.items[b].name);
     });
-    fastest_.resize(order_.size() + 1, 0);
-    cheapest_.resize(order_.size() + 1, kNever);
-    for (std::size_t at = order_.size(); at-- > 0;) {
-      fastest_[at] = std::max(fastest_[at + 1], item(at).speed);
-      cheapest_[at] = std::min(cheapest_[at + 1], item(at).usd_h);
+    for (const std::size_t item : all) {
+      admit(item);
     }
   }
 
   Solution run() {
-    // The most promising number of copies first: what it finds rules out much of the others.
-    std::vector<std::pair<std::int64_t, int>> counts;
-    for (int count = 1; count <= problem_.count_max && !order_.empty(); ++count) {
-      set_count(count);
-      if (const std::optional<std::int64_t> first = hope(0, 0, 0)) {
-        counts.emplace_back(*first, count);
+    for (int count = 1; count <= problem_.count_max && !items_.empty(); ++count) {
+      if (problem_.may_grow({}, count)) {
+        open({count,
+              {*times_[0].begin(), *times_[1].begin()},
+              {*times_[0].rbegin(), *times_[1].rbegin()}});
       }
     }
-    std::sort(counts.begin(), counts.end());
-    for (const auto& [first, count] : counts) {
-      set_count(count);
-      descend(0, 0, 0);
+    std::optional<Rank> missed;  // the best hope of cases that were cut short
+    while (!cases_.empty() && may_be_best(cases_.begin()->first)) {
+      const auto [hope, next] = *cases_.begin();
+      cases_.erase(cases_.begin());
+      if (nodes_ >= problem_.nodes_max || !(split(next) || search(next))) {
+        missed = std::min(missed.value_or(hope), hope);
+      }
     }
     Solution out;
-    out.proved = nodes_ <= problem_.nodes_max;
+    out.proved = !missed || !may_be_best(*missed);
     if (best_) {
       out.chosen = best_->chosen;
       out.outcome = best_->outcome;
-      // As a share of it; nothing can be better than the first hope.
       const auto best = static_cast<double>(best_->rank.first);
-      const auto least = static_cast<double>(counts.front().first);
-      out.gap = out.proved ? 0 : (best - least) / std::max(1.0, std::abs(best));
+      const auto least = static_cast<double>(missed.value_or(best_->rank).first);
+      out.gap = std::max(0.0, best - least) / std::max(1.0, std::abs(best));
     }
     return out;
   }
@@ -90,97 +100,104 @@ class Search {
   struct Found {
     Rank rank;
     std::vector<std::string> names;
-    std::vector<std::size_t> chosen;
+    Choice chosen;
     Outcome outcome;
   };
 
-  const Item& item(std::size_t at) const { return problem_.items[order_[at]]; }
-
-  void set_count(int count) {
-    count_ = count;
-    factor_ = problem_.factor(count);
-  }
-
-  // False if a bucket has not so much.
-  bool take(const Item& one, int copies) {
-    bool enough = true;
-    for (const Use& use : one.uses) {
-      left_[use.bucket] -= copies * use.amount;
-      enough = enough && left_[use.bucket] >= 0;
+  // Dominance: an item is taken only when all that are no worse are used up, and so never if they
+  // leave it no room. Those that were admitted before are no dearer.
+  void admit(std::size_t index) {
+    const Item& item = problem_.items[index];
+    std::vector<double> left = problem_.buckets;
+    int room = problem_.count_max;
+    for (const std::size_t other : items_) {
+      const Item& better = problem_.items[other];
+      if (problem_.no_worse(other, index) && uses_no_more(better, item)) {
+        betters_[index].push_back(other);
+        room -= better.copies_max;
+        for (const Use& use : better.uses) {
+          left[use.bucket] -= better.copies_max * use.amount;
+        }
+      }
     }
-    return enough;
+    const auto fits = [&](const Use& use) { return use.amount <= left[use.bucket]; };
+    if (room > 0 && std::ranges::all_of(item.uses, fits)) {
+      items_.push_back(index);
+      times_[0].insert(item.times[0]);
+      times_[1].insert(item.times[1]);
+    }
   }
 
-  // `usd_h` and `speed` are those of what is chosen. Items before `from` are decided.
-  void descend(std::size_t from, double usd_h, double speed) {
-    if (static_cast<int>(chosen_.size()) == count_) {
-      look_at_choice();
+  bool may_be_best(const Rank& hope) const { return !best_ || hope <= best_->rank; }
+
+  void open(const Case& some) {
+    if (const std::optional<Outcome> hope = Partial(problem_, items_, some).hope(0)) {
+      cases_.emplace(rank_of(problem_.goal, *hope), some);
+    }
+  }
+
+  // False if that would tell nothing more of the longer of its times.
+  bool split(const Case& whole) {
+    const std::size_t kind = whole.high[0] >= whole.high[1] ? 0 : 1;
+    const auto low = times_[kind].find(whole.low[kind]);
+    const auto steps = std::distance(low, times_[kind].find(whole.high[kind]));
+    if (steps == 0) {
+      return false;
+    }
+    Case shorter = whole;
+    Case longer = whole;
+    shorter.high[kind] = *std::next(low, steps / 2);
+    longer.low[kind] = *std::next(low, steps / 2 + 1);
+    open(shorter);
+    open(longer);
+    return true;
+  }
+
+  // False if it was cut short.
+  bool search(const Case& some) {
+    Partial partial(problem_, items_, some);
+    nodes_end_ = nodes_ + problem_.nodes_max / kCasesMin;
+    descend(partial, 0);
+    return nodes_ <= nodes_end_;
+  }
+
+  // Items before the place `from` are decided.
+  void descend(Partial& partial, std::size_t from) {
+    if (std::ssize(partial.chosen()) == partial.count()) {
+      if (has_hope(partial, from)) {
+        look_at(partial.chosen());
+      }
       return;
     }
-    for (std::size_t at = from; at < order_.size(); ++at) {
-      if (++nodes_ > problem_.nodes_max || !may_be_best(at, usd_h, speed)) {
-        return;
-      }
-      const Item& next = item(at);
-      const auto used = std::count(chosen_.begin(), chosen_.end(), order_[at]);
-      if (used >= next.copies_max || usd_h + next.usd_h > problem_.usd_h_max) {
+    for (std::size_t at = from; at < partial.order().size(); ++at) {
+      const std::size_t item = partial.order()[at];
+      const auto passed_over = [&](std::size_t better) {
+        return partial.place_of(better) < at && !partial.is_used_up(better);
+      };
+      if (partial.room_for(item) == 0 || std::ranges::any_of(betters_[item], passed_over)) {
         continue;
       }
-      chosen_.push_back(order_[at]);
-      if (take(next, 1)) {
-        descend(at, usd_h + next.usd_h, speed + next.speed);
+      if (!has_hope(partial, at)) {
+        return;
       }
-      take(next, -1);
-      chosen_.pop_back();
+      partial.push(item);
+      if (problem_.may_grow(partial.chosen(), partial.count())) {
+        descend(partial, at);
+      }
+      partial.pop();
     }
   }
 
-  // Most speed that the copies still missing can add: as many of the fastest, or as much as the
-  // money buys of those with most speed for it.
-  double speed_left(std::size_t from, double usd_h) const {
-    const int missing = count_ - static_cast<int>(chosen_.size());
-    const double by_count = missing * fastest_[from];
-    double money_left = problem_.usd_h_max - usd_h;
-    double by_money = 0;
-    for (std::size_t at = from; at < order_.size() && money_left > 0 && by_money < by_count; ++at) {
-      const double share = std::min(1.0, money_left / (item(at).usd_h * item(at).copies_max));
-      by_money += share * item(at).speed * item(at).copies_max;
-      money_left -= share * item(at).usd_h * item(at).copies_max;
-    }
-    return std::min(by_count, by_money);
+  bool has_hope(const Partial& partial, std::size_t from) {
+    const std::optional<Outcome> hope = partial.hope(from);
+    return ++nodes_ <= nodes_end_ && hope && may_be_best(rank_of(problem_.goal, *hope));
   }
 
-  // The first part of the rank that choices which go on with items from `from` on could have at
-  // best; nothing if none of them is allowed.
-  std::optional<std::int64_t> hope(std::size_t from, double usd_h, double speed) const {
-    const int missing = count_ - static_cast<int>(chosen_.size());
-    const double most = factor_ * (speed + speed_left(from, usd_h));
-    const double unit_usd = item(from).usd_h / item(from).speed;  // the least of those left
-    const double slower = std::max(0.0, problem_.speed_min / factor_ - speed);
-    const double items_usd_h = usd_h + std::max(missing * cheapest_[from], slower * unit_usd);
-    if (most < problem_.speed_min || items_usd_h > problem_.usd_h_max) {
-      return std::nullopt;
-    }
-    Outcome out{true, most, items_usd_h + problem_.usd_h_fixed, 0, 0};
-    out.hours = problem_.hours_before + problem_.work / most;
-    // A unit of work costs at least the least of what it costs by what is chosen and by each item.
-    const double paid = usd_h + problem_.usd_h_fixed;
-    const double work_usd =
-        problem_.work * (speed > 0 ? std::min(paid / speed, unit_usd) : unit_usd) / factor_;
-    out.usd = std::max(out.hours * out.usd_h, problem_.hours_before * out.usd_h + work_usd);
-    return rank_of(problem_.goal, out).first;
-  }
-
-  bool may_be_best(std::size_t from, double usd_h, double speed) const {
-    const std::optional<std::int64_t> first = hope(from, usd_h, speed);
-    return first && (!best_ || *first <= best_->rank.first + 1);  // one unit for rounding
-  }
-
-  void look_at_choice() {
-    std::vector<std::size_t> chosen = chosen_;
+  void look_at(Choice chosen) {
     std::sort(chosen.begin(), chosen.end());
     const Outcome outcome = problem_.outcome(chosen);
-    if (!outcome.allowed || outcome.speed < problem_.speed_min) {
+    if (!outcome.allowed || outcome.speed < problem_.speed_min ||
+        outcome.hours > problem_.hours_max || outcome.usd > problem_.usd_max) {
       return;
     }
     Found found{rank_of(problem_.goal, outcome), {}, std::move(chosen), outcome};
@@ -197,14 +214,12 @@ class Search {
   }
 
   const Problem& problem_;
-  std::vector<std::size_t> order_;
-  std::vector<double> left_;      // of each bucket
-  std::vector<double> fastest_;   // of the items from there on
-  std::vector<double> cheapest_;  // the same
-  int count_ = 0;
-  double factor_ = 1;
+  Choice items_;                           // that can be part of the best, the cheapest first
+  std::vector<Choice> betters_;            // by item
+  std::array<std::set<double>, 2> times_;  // of those items
+  std::multimap<Rank, Case> cases_;        // by their hope; fewer than counts x times x times
   std::size_t nodes_ = 0;
-  std::vector<std::size_t> chosen_;
+  std::size_t nodes_end_ = 0;  // of the case that is searched
   std::optional<Found> best_;
 };
 

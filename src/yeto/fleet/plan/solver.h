@@ -3,6 +3,7 @@
 // training. Pure functions; equal problems give equal solutions whatever the order of their items.
 #pragma once
 
+#include <array>
 #include <functional>
 #include <limits>
 #include <string>
@@ -23,13 +24,31 @@ struct Use {
   double amount = 0;
 };
 
+// Two times that an item takes, in one unit. A choice goes by the quorum-th shortest of each kind.
+using Times = std::array<double, 2>;
+
 struct Item {
   std::string name;  // decides between equal solutions
   double usd_h = 0;  // above 0
-  double speed = 0;  // above 0; work an hour, as if nothing slowed it down
   int copies_max = 1;
   std::vector<Use> uses = {};
+  Times times = {};
 };
+
+// The choices of so many copies whose times are from `low` to `high`.
+struct Case {
+  int count = 0;
+  Times low = {};
+  Times high = {};
+};
+
+// What a copy adds to any choice of a case.
+struct Promise {
+  double speed = 0;  // work an hour, at most
+  double usd_h = 0;  // beside its price, at least; counts only for the dollars of the work
+};
+
+using Choice = std::vector<std::size_t>;  // items by index, one entry a copy
 
 // What a choice comes to. Hours and dollars of the work are only looked at where there is any.
 struct Outcome {
@@ -49,17 +68,24 @@ struct Problem {
   double speed_min = 0;
   double usd_h_fixed = 0;  // paid beside the items
   double work = 0;
-  double hours_before = 0;  // until the work begins
-  // At least what slows so many copies down: from 0 to 1, falling.
-  std::function<double(int)> factor = [](int) { return 1.0; };
-  // What the chosen items, by index and ascending, really come to: never faster than the sum of
-  // their speeds times `factor`, never cheaper than the sum of their prices and `usd_h_fixed`.
-  std::function<Outcome(const std::vector<std::size_t>&)> outcome;
+  double hours_before = 0;                                     // until the work begins, at least
+  double hours_max = std::numeric_limits<double>::infinity();  // for the work
+  double usd_max = std::numeric_limits<double>::infinity();
+  std::function<int(int)> quorum = [](int count) { return count; };  // from 1 to the count
+  std::function<Promise(std::size_t, const Case&)> promise;
+  // What a choice, ascending, really comes to: never better than promised.
+  std::function<Outcome(const Choice&)> outcome;
+  // False only if no choice of so many copies that has these is allowed.
+  std::function<bool(const Choice&, int)> may_grow = [](const Choice&, int) { return true; };
+  // Whether, price and buckets aside, no choice loses by the first item in the place of the second.
+  std::function<bool(std::size_t, std::size_t)> no_worse = [](std::size_t, std::size_t) {
+    return false;
+  };
   std::size_t nodes_max = 300'000;
 };
 
 struct Solution {
-  std::vector<std::size_t> chosen;  // items by index, one entry a copy; empty: nothing is allowed
+  Choice chosen;  // empty: nothing is allowed
   Outcome outcome;
   bool proved = true;  // no choice is better; false if nodes_max was reached
   double gap = 0;      // then: how much better one could be at most, as a share

@@ -11,6 +11,7 @@ namespace yeto::fleet {
 namespace {
 
 constexpr double kBits = 8;
+constexpr double kHour = 3600;
 constexpr double kWorthMin = 0.5;
 
 double kth_smallest(std::vector<double> values, int k) {
@@ -19,29 +20,8 @@ double kth_smallest(std::vector<double> values, int k) {
   return *kth;
 }
 
-// From a pull to the broadcast of one fragment.
-double round_s(const Exchange& exchange, const Link& link, double merge_s) {
-  const double moved = exchange.bytes_up / link.up_bit_s + exchange.bytes_down / link.down_bit_s;
-  return link.round_trip_s + merge_s + kBits * exchange.values / exchange.fragments * moved;
-}
-
-// Seconds between merges of one fragment: as many steps as asked for of the island that completes
-// the quorum, but no faster than rounds pass and the syncer's network carries.
-double merge_interval_s(std::span<const Pace> islands, const Exchange& exchange,
-                        const Priors& priors) {
-  const auto count = static_cast<double>(islands.size());
-  const double merge_s = exchange.values / exchange.fragments * count / priors.merge_values_s;
-  std::vector<double> steps;
-  std::vector<double> rounds;
-  for (const Pace& pace : islands) {
-    steps.push_back(pace.step_s);
-    rounds.push_back(round_s(exchange, pace.link, merge_s));
-  }
-  const int quorum = quorum_for(islands.size(), exchange);
-  return std::max(
-      {exchange.interval_steps * kth_smallest(std::move(steps), quorum),
-       exchange.fragments * kth_smallest(std::move(rounds), quorum) / exchange.pipeline,
-       count * kBits * exchange.bytes_both() / (priors.syncer_used * priors.syncer_bit_s)});
+double rounds_at_once(const Exchange& exchange) {
+  return exchange.lockstep ? 1 : exchange.pipeline;
 }
 
 // What a token is worth that was trained so many steps away from the others.
@@ -76,22 +56,68 @@ int quorum_for(std::size_t islands, const Exchange& exchange) {
 }
 
 double islands_factor(int islands, const Priors& priors) {
-  return 1 - priors.islands_loss * std::log2(islands);
+  return std::max(kWorthMin, 1 - priors.islands_loss * std::log2(islands));
+}
+
+std::array<double, 2> times_of(const Pace& pace, const Exchange& exchange) {
+  const Link& link = pace.link;
+  const double moved = exchange.bytes_up / link.up_bit_s + exchange.bytes_down / link.down_bit_s;
+  const double rounds_s = exchange.fragments * link.round_trip_s + kBits * exchange.values * moved;
+  return {exchange.interval_steps * pace.step_s, rounds_s / rounds_at_once(exchange)};
+}
+
+Interval interval_of(int islands, const std::array<double, 2>& times, const Exchange& exchange,
+                     const Priors& priors) {
+  const double merge_s = exchange.values * islands / priors.merge_values_s;
+  const double rounds_s = times[1] + merge_s / rounds_at_once(exchange);
+  const double syncer_s =
+      islands * kBits * exchange.bytes_both() / (priors.syncer_used * priors.syncer_bit_s);
+  const double exchange_s = std::max(rounds_s, syncer_s);
+  const double out = exchange.lockstep ? times[0] + exchange_s : std::max(times[0], exchange_s);
+  return {out, out, times[0] >= exchange_s ? "steps" : rounds_s >= syncer_s ? "rounds" : "syncer"};
+}
+
+Share share_of(const Pace& pace, const Interval& interval, const Exchange& exchange,
+               const Priors& priors) {
+  if (exchange.lockstep) {
+    const double steps = exchange.interval_steps;
+    const double working = std::min(1.0, steps * pace.step_s / interval.least_s);
+    return {steps, working * worth_of(steps, priors), kHour / interval.most_s, interval.bound_by};
+  }
+  const double own_s = transfer_s(exchange, pace.link, priors);
+  const double late = std::max(0.0, std::ceil(own_s / interval.most_s) - 1);
+  const double steps = std::max(interval.least_s, own_s) / pace.step_s;
+  const double carried =
+      late > exchange.max_lag ? 0 : sync::late_factor(static_cast<std::uint64_t>(late), 0, true);
+  return {steps, carried * worth_of(steps, priors), kHour / std::max(interval.most_s, own_s),
+          late > 0 ? "link" : interval.bound_by};
+}
+
+double host_bytes(const Exchange& exchange, int hosts, bool mirrored) {
+  const double residual = exchange.bytes_up < 1 ? 2 : 0;  // of 4-bit codes
+  const double kept = 4 + residual + (mirrored ? 4 : 0);
+  return exchange.values * kept / hosts +
+         exchange.pipeline * exchange.bytes_both() / exchange.fragments;
 }
 
 Together train_together(std::span<const Pace> islands, const Exchange& exchange,
                         const Priors& priors) {
-  Together out;
-  out.interval_s = merge_interval_s(islands, exchange, priors);
+  std::vector<double> steps;
+  std::vector<double> rounds;
   for (const Pace& pace : islands) {
-    const double own_s = transfer_s(exchange, pace.link, priors);
-    const double late = std::max(0.0, std::ceil(own_s / out.interval_s) - 1);
-    Share share;
-    share.interval_steps = std::max(out.interval_s, own_s) / pace.step_s;
-    share.worth = late > exchange.max_lag
-                      ? 0
-                      : worth_of(share.interval_steps, priors) *
-                            sync::late_factor(static_cast<std::uint64_t>(late), 0, true);
+    const auto [steps_s, rounds_s] = times_of(pace, exchange);
+    steps.push_back(steps_s);
+    rounds.push_back(rounds_s);
+  }
+  const int quorum = quorum_for(islands.size(), exchange);
+  const Interval interval =
+      interval_of(static_cast<int>(islands.size()),
+                  {kth_smallest(std::move(steps), quorum), kth_smallest(std::move(rounds), quorum)},
+                  exchange, priors);
+  Together out;
+  out.interval_s = interval.least_s;
+  for (const Pace& pace : islands) {
+    const Share share = share_of(pace, interval, exchange, priors);
     out.tokens_per_s += pace.tokens_per_s * share.worth;
     out.shares.push_back(share);
   }

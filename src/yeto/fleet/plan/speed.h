@@ -2,7 +2,9 @@
 // How fast islands train, alone and together. Pure functions.
 #pragma once
 
+#include <array>
 #include <span>
+#include <string_view>
 #include <vector>
 
 #include "yeto/fleet/plan/memory.h"
@@ -26,6 +28,8 @@ struct Exchange {
   double max_lag = 2;      // merges by which a push may be late
   int quorum = 0;          // 0: by the number of islands
   bool everybody = false;  // in its place: all of them
+  bool lockstep = false;   // all take the same steps, and wait for each round
+  double streams = 4;      // connections of an island
   double bytes_both() const { return values * (bytes_up + bytes_down); }
 };
 
@@ -33,6 +37,7 @@ struct Link {
   double up_bit_s = 0;
   double down_bit_s = 0;
   double round_trip_s = 0;
+  bool operator==(const Link&) const = default;
 };
 
 // One island by itself.
@@ -46,6 +51,8 @@ struct Pace {
 struct Share {
   double interval_steps = 0;  // between merges of one fragment: no island waits, so it grows
   double worth = 0;           // of its tokens, from 0 to 1
+  double merges_h = 0;        // of all fragments, that it takes part in
+  std::string_view bound_by;  // what decides its interval: steps, rounds, syncer or link
 };
 
 struct Together {
@@ -65,6 +72,28 @@ int quorum_for(std::size_t islands, const Exchange& exchange);
 
 // Share of the tokens that counts with so many islands.
 double islands_factor(int islands, const Priors& priors);
+
+// Seconds that an island takes for the steps of an interval, and for the rounds of all fragments
+// without the merging.
+std::array<double, 2> times_of(const Pace& pace, const Exchange& exchange);
+
+// Between merges of one fragment: known to lie in a span of seconds.
+struct Interval {
+  double least_s = 0;
+  double most_s = 0;
+  std::string_view bound_by = {};
+};
+// Of so many islands, by the times of those that complete the quorum. Grows with each.
+Interval interval_of(int islands, const std::array<double, 2>& times, const Exchange& exchange,
+                     const Priors& priors);
+
+// At best: the most worth and the fewest merges within the span.
+Share share_of(const Pace& pace, const Interval& interval, const Exchange& exchange,
+               const Priors& priors);
+
+// Bytes that the exchange keeps in the memory of one host, of `hosts` that share the values.
+// `mirrored`: they are trained on a card, and have a copy there.
+double host_bytes(const Exchange& exchange, int hosts, bool mirrored);
 
 Together train_together(std::span<const Pace> islands, const Exchange& exchange,
                         const Priors& priors);

@@ -1,0 +1,211 @@
+// SPDX-License-Identifier: Apache-2.0
+// What the run folders tell a plan. An index in the cache spares reading them again; without it a
+// plan is the same, only later.
+#include <algorithm>
+#include <fstream>
+#include <nlohmann/json.hpp>
+
+#include "shape.h"
+#include "yeto/data/build/cache_folder.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/rent/ledger.h"
+#include "yeto/fleet/run/registry.h"
+
+namespace yeto::apps {
+namespace {
+
+namespace fs = std::filesystem;
+using Json = nlohmann::json;
+using fleet::History;
+using fleet::RunPaths;
+
+constexpr std::size_t kRunsMax = 200;  // the newest; older ones say little of today's clouds
+constexpr double kNever = std::numeric_limits<double>::infinity();
+
+struct Experience {
+  History history;
+  std::string calibration;  // lines, of learners on other machines
+};
+
+// An island on the same machines, in wall seconds.
+struct Life {
+  fleet::Slot slot;
+  double begin = 0;  // 0: a process of this machine
+  double end = kNever;
+  double first_line = kNever;
+  std::string work = {};
+  std::vector<double> tflops = {};
+};
+using Lives = std::map<int, std::vector<Life>>;  // by seat
+
+fs::path links_of(const RunPaths& run) { return run.root / "links.jsonl"; }
+
+// Lines that are torn, or lack what `take` asks for, are passed over.
+void each_line(const fs::path& path, const std::function<void(const Json&)>& take) {
+  std::ifstream in(path);
+  for (std::string line; std::getline(in, line);) {
+    try {
+      take(Json::parse(line));
+    } catch (const Json::exception&) {
+      continue;
+    }
+  }
+}
+
+Lives read_rentals(const RunPaths& run, History& history) {
+  const auto journal =
+      fleet::read_journal(run.journal()).value_or(std::vector<fleet::JournalEntry>{});
+  const fleet::Ledger ledger(journal);
+  Lives out;
+  for (const fleet::Rental& rental : ledger.rentals()) {
+    const fleet::FleetParse parse = fleet::parse_fleet(rental.offer);
+    if (!rental.enrolled || !parse.errors.empty()) {
+      continue;
+    }
+    const Life life{parse.fleet.slots.at(0), seconds(*rental.enrolled),
+                    rental.ending ? seconds(*rental.ending) : kNever};
+    const bool lost = std::ranges::any_of(journal, [&](const fleet::JournalEntry& entry) {
+      return entry.what == "reclaimed" && entry.token == rental.token;
+    });
+    history.add_provision(life.slot, life.begin - seconds(rental.asked));
+    // One that has no end counts for as long as the journal goes.
+    history.add_life(life.slot, (std::min(life.end, journal.back().ts) - life.begin) / 3600, lost);
+    out[rental.seat].push_back(life);
+  }
+  return out;
+}
+
+void read_metrics(const fs::path& path, std::vector<Life>& lives, Experience& out) {
+  each_line(path, [&](const Json& line) {
+    const double at = line.at("ts").get<double>();
+    const auto life = std::ranges::find_if(
+        lives, [&](const Life& one) { return one.begin <= at && at <= one.end; });
+    if (life == lives.end()) {
+      return;
+    }
+    life->first_line = std::min(life->first_line, at);
+    if (line.contains("work")) {
+      life->work = line.at("work").get<std::string>();
+      life->tflops.push_back(line.at("tflops").get<double>());
+    } else if (life->begin > 0 && line.value("event", "") == "memory") {
+      out.calibration += line.dump() + "\n";
+    }
+  });
+  for (Life& life : lives) {
+    out.history.add_tflops(life.slot, life.work, std::move(life.tflops));
+    if (life.begin > 0 && !life.work.empty()) {
+      out.history.add_setup(life.slot, life.work, life.first_line - life.begin);
+    }
+  }
+}
+
+Experience read_run(const RunPaths& run) {
+  Experience out;
+  Lives lives = read_rentals(run, out.history);
+  if (const Result<fleet::RunRecord> record = read_run_record(run)) {
+    for (std::size_t seat = 0; seat < record->islands.size(); ++seat) {
+      if (const fleet::Slot& slot = record->islands[seat];
+          slot.cloud == "local" && slot.gpu != "cpu") {
+        lives.try_emplace(static_cast<int>(seat), 1, Life{slot});
+      }
+    }
+  }
+  for (auto& [seat, some] : lives) {
+    read_metrics(run.metrics(seat), some, out);
+  }
+  each_line(links_of(run), [&](const Json& line) {
+    out.history.add_link(
+        {line.at("from").get<std::string>(), line.at("to").get<std::string>()},
+        {1e6 * line.at("up_mbit").get<double>(), 1e6 * line.at("down_mbit").get<double>(),
+         line.at("rtt_ms").get<double>() / 1000});
+  });
+  return out;
+}
+
+// Changes with all that read_run reads, since those files only grow.
+std::string stamp_of(const RunPaths& run) {
+  std::uint64_t bytes = fleet::size_of(run.journal()) + fleet::size_of(links_of(run));
+  std::error_code problem;
+  for (const auto& island : fs::directory_iterator(run.island(0).parent_path(), problem)) {
+    bytes += fleet::size_of(island.path() / run.metrics(0).filename());
+  }
+  return strf("{} {} {}", YETO_VERSION, run.root.filename().string(), bytes);
+}
+
+std::optional<Experience> recall(const Json& index, const std::string& stamp) {
+  try {
+    Experience out;
+    index.at(stamp).at("records").get_to(out.history.records);
+    index.at(stamp).at("calibration").get_to(out.calibration);
+    return out;
+  } catch (const Json::exception&) {
+    return std::nullopt;
+  }
+}
+
+Experience read_runs(const fleet::FlagValues& flags, std::vector<std::string>& notes) {
+  const fs::path file = data::CacheFolder::default_dir() / "history.json";
+  const Json before =
+      Json::parse(flags.on("cache") ? read_text_file(file).value_or("") : "", nullptr, false);
+  const std::vector<RunPaths> runs = fleet::Registry(fleet::Registry::default_dir()).list();
+  Json index;
+  Experience out;
+  bool fresh = false;
+  for (const RunPaths& run : std::span(runs).last(std::min(kRunsMax, runs.size()))) {
+    const std::string stamp = stamp_of(run);
+    std::optional<Experience> kept = recall(before, stamp);
+    fresh = fresh || !kept;
+    const Experience one = kept ? std::move(*kept) : read_run(run);
+    index[stamp] = {{"records", one.history.records}, {"calibration", one.calibration}};
+    out.calibration += one.calibration;
+    for (const auto& [key, values] : one.history.records) {
+      std::ranges::copy(values, std::back_inserter(out.history.records[key]));
+    }
+  }
+  if (fresh && flags.on("cache") && !flags.on("dry-run") &&
+      !fleet::put_file(file, index.dump(-1, ' ', false, Json::error_handler_t::replace))) {
+    notes.push_back(strf("{} cannot be written: each plan reads all runs again", file.string()));
+  }
+  return out;
+}
+
+Status read_priors(const fs::path& file, fleet::Priors& priors) {
+  const std::map<std::string, double*> known = {
+#define YETO_PRIOR(name, value, meaning) {#name, &priors.name},
+#include "yeto/fleet/plan/priors.def"
+#undef YETO_PRIOR
+  };
+  const auto wrong = [&](std::string what) {
+    return fail(ErrorCode::kConfig, std::move(what), file.string(),
+                "write some of the \"constants\" of yeto shape -o json, or remove the file");
+  };
+  const Json told = Json::parse(read_text_file(file).value_or("{}"), nullptr, false);
+  if (!told.is_object()) {
+    return wrong("is no JSON object");
+  }
+  for (const auto& [name, value] : told.items()) {
+    if (!known.contains(name)) {
+      return wrong(strf("the planner has no constant {}", name));
+    }
+    const bool share = *known.at(name) < 1;
+    if (!value.is_number() || value.get<double>() <= 0 || (share && value.get<double>() > 1)) {
+      return wrong(strf("{} must be a number above 0{}", name, share ? ", and at most 1" : ""));
+    }
+    *known.at(name) = value.get<double>();
+  }
+  return Unit{};
+}
+
+}  // namespace
+
+Status add_experience(const fleet::FlagValues& flags, ShapeAnswer& answer) {
+  fleet::Job& job = answer.request.job;
+  Experience runs = read_runs(flags, answer.chosen.notes);
+  job.history = std::move(runs.history);
+  answer.calibration =
+      runs.calibration + read_text_file(fleet::yeto_home() / "calibration.jsonl").value_or("");
+  job.calibration = fleet::Calibration(answer.calibration);
+  return read_priors(fleet::yeto_home() / "efficiency.json", job.priors);
+}
+
+}  // namespace yeto::apps
