@@ -287,6 +287,9 @@ Status size_machines(RunRecord& record) {
       } else if (slot.is_rented() && slot.cloud != "modal") {
         slot.options.insert({"disk", {flags.text("disk-size"), {}}});
       }
+      if (slot.is_rented() && flags.has("learner-cpus")) {  // also of a fleet that was found
+        slot.options.insert({"cpus", {flags.text("learner-cpus"), {}}});
+      }
       if (const std::string image = image_for(flags, seat, slot);
           slot.is_rented() && !image.empty() && fleet::catalogue().cloud(slot.cloud)->image) {
         slot.options.insert({"image", {image, {}}});

@@ -38,8 +38,6 @@ struct Life {
 };
 using Lives = std::map<int, std::vector<Life>>;  // by seat
 
-fs::path links_of(const RunPaths& run) { return run.root / "links.jsonl"; }
-
 // Lines that are torn, or lack what `take` asks for, are passed over.
 void each_line(const fs::path& path, const std::function<void(const Json&)>& take) {
   std::ifstream in(path);
@@ -113,7 +111,7 @@ Experience read_run(const RunPaths& run) {
   for (auto& [seat, some] : lives) {
     read_metrics(run.metrics(seat), some, out);
   }
-  each_line(links_of(run), [&](const Json& line) {
+  each_line(run.links(), [&](const Json& line) {
     out.history.add_link(
         {line.at("from").get<std::string>(), line.at("to").get<std::string>()},
         {1e6 * line.at("up_mbit").get<double>(), 1e6 * line.at("down_mbit").get<double>(),
@@ -124,7 +122,7 @@ Experience read_run(const RunPaths& run) {
 
 // Changes with all that read_run reads, since those files only grow.
 std::string stamp_of(const RunPaths& run) {
-  std::uint64_t bytes = fleet::size_of(run.journal()) + fleet::size_of(links_of(run));
+  std::uint64_t bytes = fleet::size_of(run.journal()) + fleet::size_of(run.links());
   std::error_code problem;
   for (const auto& island : fs::directory_iterator(run.island(0).parent_path(), problem)) {
     bytes += fleet::size_of(island.path() / run.metrics(0).filename());

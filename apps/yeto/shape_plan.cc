@@ -25,9 +25,15 @@ constexpr int kAsksFirst = 16;
 constexpr int kAsksMax = 24;
 constexpr int kRoundsMax = 3;
 
-// Those of --gpu, with --spot or --on-demand where they leave the kind open.
+// Those of --gpu, with what flags say where their options leave it open.
 std::vector<Slot> named_slots(const FlagValues& flags) {
-  const auto add_kind = [&](Slot& choice) {
+  const auto fill = [&](Slot& choice) {
+    if (choice.is_rented() && flags.has("learner-cpus")) {
+      choice.options.insert({"cpus", {flags.text("learner-cpus"), {}}});
+    }
+    if (choice.is_rented() && choice.cloud != "modal" && flags.has("learner-instance-type")) {
+      choice.options.insert({"type", {flags.text("learner-instance-type"), {}}});
+    }
     for (const char* kind : {"spot", "on-demand"}) {
       if (flags.on(kind) && catalogue().cloud(choice.cloud)->spot == "yes" && !choice.has("spot") &&
           !choice.has("on-demand")) {
@@ -37,8 +43,8 @@ std::vector<Slot> named_slots(const FlagValues& flags) {
   };
   std::vector<Slot> out = fleet::parse_fleet(flags.text("gpu")).fleet.slots;
   for (Slot& slot : out) {
-    add_kind(slot);
-    std::ranges::for_each(slot.others, add_kind);
+    fill(slot);
+    std::ranges::for_each(slot.others, fill);
   }
   return out;
 }

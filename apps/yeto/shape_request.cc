@@ -200,6 +200,8 @@ fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>&
   out.hours_max = number(flags, "max-hours");
   out.usd_max = number(flags, "max-cost");
   out.islands_max = static_cast<int>(flags.integer("max-islands"));
+  out.instance_type = flags.text("learner-instance-type");
+  out.cpus_min = flags.number("learner-cpus");
   out.nodes_max = static_cast<int>(flags.integer("max-nodes"));
   out.top = static_cast<int>(flags.integer("top", 1));
   out.margin = flags.number("price-margin");

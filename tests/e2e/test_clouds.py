@@ -188,6 +188,21 @@ def test_flags_about_machines_reach_the_cloud(lab: Lab, cloud: Path) -> None:
     run.until(lambda: "create 907 s" in lab("logs", "paid").stdout, "the timeouts")
 
 
+def test_cores_and_instance_type_choose_among_offers(lab: Lab, cloud: Path) -> None:
+    def shape(*flags: str) -> subprocess.CompletedProcess[str]:
+        return lab("shape", "--model=model", "--offline", "--json", *flags)
+
+    kind = json.loads(shape("--gpu=aws:1xl40s").stdout)["islands"][0]["instance_type"]
+    found = json.loads(shape("--budget=9", f"--learner-instance-type={kind}").stdout)
+    assert {island["instance_type"] for island in found["islands"]} == {kind}
+    assert shape("--gpu=aws:1xl4", f"--learner-instance-type={kind}").returncode != 0
+    for fleet in (["--gpu=aws:1xl4"], ["--budget=9", "--clouds=aws"]):
+        assert [shape(*fleet, f"--learner-cpus={n}").returncode == 0 for n in (2, 999)] == [
+            True,
+            False,
+        ]
+
+
 def test_sweep_ends_a_run_that_it_does_not_know_only_by_its_full_name(
     lab: Lab, cloud: Path
 ) -> None:

@@ -59,6 +59,9 @@ Refusal filtered(const PlanRequest& request, const Offer& offer) {
   const bool half = request.job.dtype == "fp16" || request.job.dtype == "fp32";
   if ((!request.clouds.empty() && !holds(request.clouds, offer.cloud)) ||
       (!request.cards.empty() && !holds(request.cards, offer.card)) ||
+      (!request.instance_type.empty() && offer.instance_type != request.instance_type) ||
+      (offer.vcpus.value_or(0) < request.cpus_min &&
+       !catalogue().cloud(offer.cloud)->sells_cards()) ||
       !(offer.spot ? request.spot : request.on_demand)) {
     return Why{"filter", "left out by your flags"};
   }

@@ -23,6 +23,8 @@ struct PlanRequest {
   std::vector<std::string> clouds;   // none: all
   std::vector<std::string> regions;  // CLOUD:REGION or CLOUD:all; none: us-* of aws, all of others
   std::vector<std::string> cards;    // none: all
+  std::string instance_type;         // empty: any
+  double cpus_min = 0;               // of a node, where its cores are not chosen freely
   bool spot = true;
   bool on_demand = true;
   double score_min = 7;      // a known score must be above it; 0: any

@@ -491,7 +491,7 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why) 
 // A node has said so, and thus the machine is there to be kept.
 void Rentals::exited(Held& held, int exit, int rank) {
   const int code = held.exit.value_or(exit);
-  const bool asked = held.drain_until && !held.exit;
+  const bool asked = code == kLeftOnNotice || (held.drain_until && !held.exit);
   const std::string why = strf("node {} ended with {}", rank, exit);
   if (code == 0 ? !config_.keep_done : asked || !config_.keep_failed) {
     lose(held, exit, why);
