@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # The `yeto` executable: main.cc dispatches, each verb has its own file.
 add_executable(yeto
-  cli.cc codex_traces.cc controller.cc data.cc data_json.cc data_preview.cc doctor.cc down.cc export.cc
+  cli.cc codex_traces.cc controller.cc data.cc data_json.cc data_preview.cc doctor.cc doctor_json.cc down.cc export.cc
   export_json.cc finish.cc flags_syncer.cc follow.cc join.cc launch.cc launch_checks.cc launch_data.cc
   launch_fleet.cc launch_json.cc launch_parent.cc launch_resume.cc learner.cc logs.cc main.cc merge.cc
   merge_json.cc plot.cc send.cc shape.cc shape_clouds_json.cc shape_conflicts.cc shape_json.cc

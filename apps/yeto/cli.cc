@@ -8,8 +8,10 @@
 #include <algorithm>
 #include <cerrno>
 #include <cstdio>
+#include <cstdlib>
 #include <cstring>
 
+#include "table.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -19,6 +21,7 @@
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/spec/config.h"
+#include "yeto/merge/merge.h"
 
 namespace yeto::apps {
 namespace {
@@ -29,11 +32,41 @@ volatile sig_atomic_t interrupt_seen = 0;
 
 void on_interrupt(int) { interrupt_seen = 1; }
 
+bool answers_in_lines = false;  // of the process, as stdout is
+
+std::string variable(const std::string& name) {
+  const char* const value = std::getenv(name.c_str());
+  return value != nullptr ? value : "";
+}
+
+// With the syncer's own numbers. What a rule has no use for stays unset, and is refused if given.
+void apply_outer_preset(fleet::FlagValues& flags) {
+  const Result<merge::OuterKind> kind = merge::outer_kind_from_name(flags.text("outer"));
+  if (!kind || !flags.given("outer")) {
+    return;
+  }
+  const merge::OuterRule rule = merge::OuterRule::of(*kind);
+  if (*kind != merge::OuterKind::kDirect && !flags.has("outer-lr")) {
+    flags.set("outer-lr", {strf("{}", rule.lr), "", "preset"});
+  }
+  if (*kind == merge::OuterKind::kNesterov && !flags.has("outer-momentum")) {
+    flags.set("outer-momentum", {strf("{}", rule.momentum), "", "preset"});
+  }
+}
+
+void add_record(RunLook& look) {
+  if (Result<fleet::RunRecord> record = fleet::read_run_record(look.paths)) {
+    look.name = record->name;
+    look.run_id = look.state ? look.run_id : record->run_id;
+    look.record = std::move(*record);
+  }
+}
+
 }  // namespace
 
 int report(const std::vector<fleet::FlagError>& errors, bool json) {
   if (json) {
-    std::printf("%s\n", fleet::errors_as_json(errors).c_str());
+    print_answer(fleet::errors_as_json(errors) + "\n");
   } else {
     for (const fleet::FlagError& error : errors) {
       std::fputs(error.text().c_str(), stderr);
@@ -44,10 +77,32 @@ int report(const std::vector<fleet::FlagError>& errors, bool json) {
 
 int report(const Error& error, bool json) { return report({fleet::flag_error_of(error)}, json); }
 
+void print_answer(const std::string& text) {
+  std::fputs(answers_in_lines ? json_lines(text).c_str() : text.c_str(), stdout);
+}
+
 fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv) {
   const std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
-  return fleet::parse_line(
-      verb, args, [](const std::string& file) { return read_text_file(file, kConfigBytesMax); });
+  fleet::ParsedLine line = fleet::parse_line(
+      verb, args, [](const std::string& file) { return read_text_file(file, kConfigBytesMax); },
+      variable);
+  apply_outer_preset(line.values);
+  answers_in_lines = line.values.text("o") == "jsonl";
+  return line;
+}
+
+std::vector<std::string> flag_notes(const fleet::FlagValues& flags) {
+  std::vector<std::string> out;
+  for (const auto& [name, setting] : flags.all()) {
+    const fleet::FlagSpec* const spec = fleet::find_flag(fleet::kLaunch, name);
+    if (setting.origin == "preset") {
+      out.push_back(strf("preset {}: --{} unset -> {}", flags.text("outer"), name, setting.text));
+    } else if (spec != nullptr && spec->type == fleet::FlagType::kChoice && flags.given(name) &&
+               setting.given != setting.text) {
+      out.push_back(strf("--{} {} is taken as {}", name, setting.given, setting.text));
+    }
+  }
+  return out;
 }
 
 std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& line) {
@@ -57,20 +112,20 @@ std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& li
     return std::nullopt;
   }
   if (!line.help && !line.errors.empty()) {
-    return report(line.errors, line.values.text("o") == "json");
+    return report(line.errors, line.values.wants_json());
   }
   const std::string text = line.help                  ? fleet::help_text(verb)
                            : line.values.on("schema") ? fleet::config_schema(verb)
                            : explains                 ? fleet::explain_flags(verb, line.values)
                                                       : fleet::print_config(verb, line.values);
-  std::fputs(text.c_str(), stdout);
+  print_answer(text);
   return 0;
 }
 
 VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv) {
   fleet::ParsedLine line = parse_arguments(verb, argc, argv);
   VerbLine out;
-  out.json = line.values.text("o") == "json";
+  out.json = line.values.wants_json();
   out.exit = answer_question(verb, line);
   if (!out.exit && !line.errors.empty()) {
     out.exit = report(line.errors, out.json);
@@ -126,18 +181,24 @@ bool is_far(const fleet::RunPaths& paths) { return ::access(paths.heard().c_str(
 fleet::Registry open_registry() { return fleet::Registry(fleet::Registry::default_dir()); }
 
 RunLook look_at(const fleet::RunPaths& paths) {
+  RunLook out = glance_at(paths);
+  if (!out.record) {
+    add_record(out);
+  }
+  return out;
+}
+
+RunLook glance_at(const fleet::RunPaths& paths) {
   RunLook out;
   out.paths = paths;
   const std::string folder = paths.root.filename().string();
   out.name = folder.substr(0, folder.rfind('.'));
-  if (Result<fleet::RunRecord> record = fleet::read_run_record(paths)) {
-    out.name = record->name;
-    out.run_id = record->run_id;
-    out.record = std::move(*record);
-  }
   if (Result<fleet::StoredState> state = fleet::read_state(paths)) {
+    out.name = state->name.empty() ? out.name : state->name;
     out.run_id = state->run_id;
     out.state = std::move(*state);
+  } else {
+    add_record(out);
   }
   out.far = is_far(paths);
   if (out.far) {
@@ -170,10 +231,6 @@ std::string RunLook::phase_text() const {
     return "CONTROL_LOST";
   }
   return state ? state->phase : "";
-}
-
-double RunLook::age_s() const {
-  return record ? std::max(0.0, wall_now() - record->created_at) : 0;
 }
 
 int become(std::vector<std::string> words) {

@@ -19,8 +19,14 @@ namespace yeto::apps {
 int report(const std::vector<fleet::FlagError>& errors, bool json);
 int report(const Error& error, bool json);
 
-// The arguments after the verb, with the config files that they name.
+// A verb's answer, on stdout. After a line with -o jsonl a JSON text stands on one line, and of a
+// list each element.
+void print_answer(const std::string& text);
+
+// The arguments after the verb, with the config files that they name, variables and presets.
 fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv);
+// One line for each value that a preset has filled, and for each choice given by another name.
+std::vector<std::string> flag_notes(const fleet::FlagValues& flags);
 // Answers a line that only asks for a text (--help, --schema, --print-config): the exit code then.
 std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& line);
 
@@ -42,7 +48,7 @@ Result<std::vector<std::string>> named_clouds(const fleet::FlagValues& flags);
 Result<std::vector<fleet::KnownHost>> known_hosts();
 
 fleet::Registry open_registry();
-// --control-store, else $YETO_CONTROL_STORE, else empty.
+// --control-store as a URL or an absolute path, or empty.
 std::string control_store_of(const fleet::FlagValues& flags);
 // The run that a line names: of this machine, or of the control store.
 Result<fleet::RunPaths> find_run(const VerbLine& line);
@@ -67,9 +73,10 @@ struct RunLook {
   // State and phase as shown: CONTROL_LOST where the run is not over and its controller is gone.
   std::string state_text() const;
   std::string phase_text() const;
-  double age_s() const;
 };
 RunLook look_at(const fleet::RunPaths& paths);
+// Much faster: without the record, unless there is no state.
+RunLook glance_at(const fleet::RunPaths& paths);
 
 // Ends all that a run has, as `yeto down` does. kTeardown with what is left; kDelivery if that
 // would lose its result and may not.

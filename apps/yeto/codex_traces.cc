@@ -111,7 +111,7 @@ int run_codex_traces(int argc, char** argv) {
   if (!told) {
     return interrupted() ? kInterrupted : report(told.error(), line.json);
   }
-  std::fputs(told->c_str(), stdout);
+  print_answer(*told);
   return 0;
 }
 

@@ -109,7 +109,7 @@ int read_rows(fleet::Verb verb, const VerbLine& line) {
   if (!told) {
     return interrupted() ? kInterrupted : report(told.error(), line.json);
   }
-  std::fputs(told->c_str(), stdout);
+  print_answer(*told);
   return 0;
 }
 
@@ -122,7 +122,7 @@ int list_caches(const VerbLine& line) {
   const data::CacheFolder folder = folder_of(line);
   const std::vector<data::CacheFile> files = folder.list();
   if (line.json) {
-    std::fputs(data::files_json(files).c_str(), stdout);
+    print_answer(data::files_json(files));
     return 0;
   }
   if (files.empty()) {
@@ -148,7 +148,7 @@ int clean_caches(const VerbLine& line) {
     return report(removed.error(), line.json);
   }
   if (line.json) {
-    std::fputs(data::files_json(*removed).c_str(), stdout);
+    print_answer(data::files_json(*removed));
     return 0;
   }
   double bytes = 0;
@@ -182,7 +182,7 @@ data::FlagTexts data_flags(const fleet::FlagValues& values) {
 int run_data(int argc, char** argv) {
   const std::string_view word = argc < 2 ? "" : argv[1];
   if (word == "--help" || word == "-h") {
-    std::fputs(fleet::data_overview_text().c_str(), stdout);
+    print_answer(fleet::data_overview_text());
     return 0;
   }
   for (const DataVerb& row : kDataVerbs) {

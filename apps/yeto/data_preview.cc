@@ -175,7 +175,7 @@ class Preview {
     show(std::move(unseen));
     const std::string& method = rows_->greeting().method;
     if (line_.json) {
-      std::fputs(data::preview_json(shown_, method).c_str(), stdout);
+      print_answer(data::preview_json(shown_, method));
     }
     if (!html_.empty()) {
       YETO_TRY(write_file_atomic(html_, data::preview_html(shown_, "What is trained", method)));

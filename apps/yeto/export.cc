@@ -142,7 +142,7 @@ int run_export(int argc, char** argv) {
     const int exit = report(made.error(), line.json);
     return interrupted() ? kInterrupted : exit;
   }
-  std::fputs((line.json ? export_json(done) : text_of(done)).c_str(), stdout);
+  print_answer(line.json ? export_json(done) : text_of(done));
   return 0;
 }
 

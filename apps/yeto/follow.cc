@@ -2,7 +2,6 @@
 // Runs whose controller is on another machine: how verbs find them and keep up with them, and
 // `yeto _follow RUN_DIR`, which does so at the submitter until the head is gone.
 #include <cstdio>
-#include <cstdlib>
 
 #include "cli.h"
 #include "verbs.h"
@@ -15,8 +14,7 @@ namespace yeto::apps {
 using Depth = fleet::ControlStore::Depth;
 
 std::string control_store_of(const fleet::FlagValues& flags) {
-  const char* variable = std::getenv("YETO_CONTROL_STORE");
-  const std::string place = flags.text("control-store", variable != nullptr ? variable : "");
+  const std::string place = flags.text("control-store");
   return place.empty() || store::is_store_url(place)
              ? place
              : std::filesystem::absolute(place).lexically_normal().string();

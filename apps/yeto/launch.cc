@@ -43,7 +43,8 @@ struct Launch {
 
 // All refusals that need neither model nor network, together.
 std::vector<FlagError> read_line(fleet::ParsedLine line, Launch& launch) {
-  launch.json = line.values.text("o") == "json";
+  launch.json = line.values.wants_json();
+  launch.warnings = flag_notes(line.values);
   std::vector<FlagError> errors = std::move(line.errors);
   if (!errors.empty() && line.values.has("config") && !line.values.has("gpu")) {
     return errors;  // the fleet may stand in a file that was refused
@@ -217,7 +218,7 @@ int submit(Launch& launch) {
     return interrupted() ? kInterrupted : report(taken.error(), launch.json);
   }
   if (launch.json) {
-    std::fputs(launched_json(launch.record, *paths, launch.warnings).c_str(), stdout);
+    print_answer(launched_json(launch.record, *paths, launch.warnings));
   } else {
     print_started(launch.record, *paths, launch.warnings, "is started");
   }
@@ -343,7 +344,7 @@ int run_launch(int argc, char** argv) {
     // Names that only a real launch has stand in angle brackets.
     launch.record.run_id = "<run-id>";
     const fleet::RunPaths paths{launch.registry.dir() / (launch.record.name + ".<run6>")};
-    std::fputs(plan_json(launch.record, paths, launch.warnings).c_str(), stdout);
+    print_answer(plan_json(launch.record, paths, launch.warnings));
     return 0;
   }
   return submit(launch);

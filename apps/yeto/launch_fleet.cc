@@ -284,9 +284,7 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
         "who joins comes and goes", "leave one of them out"));
   }
   if (const std::string place = control_store_of(flags); !place.empty()) {
-    flags.set(
-        "control-store",
-        {place, place, flags.has("control-store") ? flags.find("control-store")->origin : "env"});
+    flags.set("control-store", {place, place, flags.find("control-store")->origin});
   }
   return out;
 }

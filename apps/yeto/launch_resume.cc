@@ -251,7 +251,7 @@ Status reopen(const fleet::Registry& registry, const RunLook& run, const fleet::
 int show(const fleet::RunRecord& record, const fleet::RunPaths& paths,
          const std::vector<std::string>& notes, bool json) {
   if (json) {
-    std::fputs(launched_json(record, paths, notes).c_str(), stdout);
+    print_answer(launched_json(record, paths, notes));
   } else {
     print_started(record, paths, notes, "goes on");
   }
@@ -271,7 +271,7 @@ int take_over(const RunLook& run, const FlagValues& given, bool json) {
   }
   const std::vector<std::string> notes = {"its controller was gone and has been replaced"};
   if (given.on("dry-run")) {
-    std::fputs(plan_json(*run.record, run.paths, notes).c_str(), stdout);
+    print_answer(plan_json(*run.record, run.paths, notes));
     return 0;
   }
   if (const Status taken = start_controller(*run.record, run.paths); !taken) {
@@ -355,7 +355,7 @@ int go_on(const RunLook& run, const FlagValues& given, bool json) {
   record.check_json = std::move(check.json);
   const std::vector<std::string> notes = notes_of(*reached);
   if (given.on("dry-run")) {
-    std::fputs(plan_json(record, run.paths, notes).c_str(), stdout);
+    print_answer(plan_json(record, run.paths, notes));
     return 0;
   }
   if (costs_money(record)) {
@@ -376,7 +376,7 @@ int go_on(const RunLook& run, const FlagValues& given, bool json) {
 
 int resume_run(fleet::ParsedLine line) {
   const FlagValues& given = line.values;
-  const bool json = given.text("o") == "json";
+  const bool json = given.wants_json();
   std::vector<FlagError> errors = std::move(line.errors);
   for (FlagError& error : flags_that_are_recorded(given)) {
     errors.push_back(std::move(error));

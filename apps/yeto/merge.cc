@@ -166,7 +166,7 @@ int run_merge(int argc, char** argv) {
     const int exit = apps::report(report.error(), line.json);
     return interrupted() ? kInterrupted : exit;
   }
-  std::fputs((line.json ? merge_json(*report) : text_of(*report)).c_str(), stdout);
+  print_answer(line.json ? merge_json(*report) : text_of(*report));
   return 0;
 }
 

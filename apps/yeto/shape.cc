@@ -95,7 +95,7 @@ int run_shape(int argc, char** argv) {
   const std::string text = line.json              ? shape_json(*answer)
                            : flags.has("explain") ? explanation(flags, *answer)
                                                   : shape_text(*answer);
-  std::fputs(text.c_str(), stdout);
+  print_answer(text);
   return errors.empty() && answer->reaches_tokens ? 0 : 1;
 }
 

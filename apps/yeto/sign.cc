@@ -31,7 +31,7 @@ int run_sign(int argc, char** argv) {
   }
   const std::string text = line.json ? signed_json(line.name, hex(*signer))
                                      : strf("{}: signed by the key {}\n", line.name, hex(*signer));
-  std::fputs(text.c_str(), stdout);
+  print_answer(text);
   return 0;
 }
 

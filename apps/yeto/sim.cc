@@ -123,7 +123,7 @@ int search(const FlagValues& values, bool json) {
   const sim::SeedReport found = sim::run_seeds(range->first, range->last);
   const double took_s = seconds(monotonic_now() - began);
   if (json) {
-    std::fputs(search_json(*range, found, took_s).c_str(), stdout);
+    print_answer(search_json(*range, found, took_s));
     return found.good() ? 0 : 1;
   }
   for (const sim::SeedFailure& failure : found.failures) {
@@ -229,7 +229,7 @@ int plan(const FlagValues& values, bool json) {
       return report(written.error(), json);
     }
   }
-  std::fputs((json ? sim::report_json(result) : sim::report_text(result)).c_str(), stdout);
+  print_answer(json ? sim::report_json(result) : sim::report_text(result));
   return result.violation.empty() ? 0 : 1;
 }
 

@@ -12,8 +12,10 @@
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
+#include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/run/outline.h"
 
 namespace yeto::apps {
 namespace {
@@ -39,17 +41,30 @@ void fill_from_state(const RunLook& look, StatusView& out) {
       }
       out.islands.push_back(line);
     }
+  } else if (const auto state = fleet::read_state(look.paths);
+             !state && state.error().code != ErrorCode::kNotFound) {
+    out.state = "unknown";
+    out.warnings.push_back(strf("{}: {}", state.error().where, state.error().what));
   }
+}
+
+void fill_from_record(const fleet::RunPaths& paths, StatusView& out) {
+  const Result<fleet::RunOutline> run = fleet::read_outline(paths);
+  if (!run) {
+    out.warnings.push_back(strf("{}: {}", run.error().where, run.error().what));
+    return;
+  }
+  out.age_s = std::max(0.0, out.checked_at - run->created_at);
   // Before the controller wrote a state, and after a `down` that found none, the slots are known
   // all the same.
-  for (int seat = 0; look.record && seat < look.record->seats(); ++seat) {
+  for (int seat = 0; seat < std::ssize(run->names) + run->external_seats; ++seat) {
     const auto index = static_cast<std::size_t>(seat);
-    const bool slot = index < look.record->islands.size();
+    const bool slot = index < run->names.size();
     if (index == out.islands.size()) {
       out.islands.emplace_back().id = seat;
       out.islands.back().state = slot ? "PLANNED" : "OPEN";
     }
-    out.islands[index].name = slot ? look.record->islands[index].option("name") : "";
+    out.islands[index].name = slot ? run->names[index] : "";
   }
 }
 
@@ -117,7 +132,7 @@ Row run_row(const StatusView& run) {
   return {run.name,
           run.state,
           run.phase.empty() ? "-" : run.phase,
-          human_seconds(run.age_s),
+          run.age_s ? human_seconds(*run.age_s) : "-",
           strf("{}/{}", live, run.islands.size()),
           strf("{}/{}", shown(run.global_step), shown(run.total_steps)),
           shown(run.loss, 4),
@@ -165,6 +180,7 @@ std::string details(const StatusView& run) {
 
 // Every machine that the run has had, also those that never trained.
 int show_costs(const fleet::RunPaths& paths, bool json) {
+  keep_up(paths);
   Table rows = {{"MACHINE", "OFFER", "USD_PER_H", "USD", "WORKING_USD", "LOST_USD"}};
   const Nanos now = from_seconds(wall_now());
   for (const auto& file : {paths.far().journal(), paths.journal()}) {
@@ -207,55 +223,73 @@ std::vector<StatusView> all_runs(const fleet::Registry& registry, const fleet::F
   return out;
 }
 
-int show_all(const fleet::Registry& registry, const fleet::FlagValues& flags, bool json) {
-  const std::vector<StatusView> runs = all_runs(registry, flags);
-  if (json) {
-    std::fputs(status_json(runs, false).c_str(), stdout);
-  } else if (runs.empty()) {
-    std::printf("no runs in %s\n", registry.dir().c_str());
-  } else {
-    std::fputs(runs_table(runs).c_str(), stdout);
+int show_tape(const VerbLine& line) {
+  std::vector<std::string> warnings;
+  const Result<Table> table = tape_table(line.values.text("tape"), warnings);
+  if (!table) {
+    return report(table.error(), line.json);
   }
+  print_table(*table, warnings, line.json ? "yeto.tape/1" : "");
   return 0;
 }
 
-int watch(const fleet::Registry& registry, const VerbLine& line) {
-  catch_interrupt();
-  const double period = line.values.number("watch");
-  while (true) {
-    bool over = false;
-    std::string text;
-    if (line.name.empty()) {
-      const std::vector<StatusView> runs = all_runs(registry, line.values);
-      over = std::all_of(runs.begin(), runs.end(), [](const StatusView& run) { return run.over; });
-      text = runs_table(runs);
-    } else {
-      const Result<fleet::RunPaths> paths = find_run(line);
-      if (!paths) {
-        return report(paths.error(), false);
-      }
-      keep_up(*paths);
-      const StatusView run = status_view(*paths);
-      over = run.over;
-      text = runs_table({run}) + details(run);
-    }
-    // On a terminal the table stays in place.
-    std::printf("%s%s", ::isatty(1) != 0 ? "\033[H\033[2J" : "", text.c_str());
-    std::fflush(stdout);
-    if (over || interrupted()) {
-      return 0;
-    }
-    wait_seconds(period);
-    if (interrupted()) {
-      return 0;
+// The run that is named, or the list. True if all of them are over.
+Result<bool> show_runs(const VerbLine& line) {
+  const fleet::Registry registry = open_registry();
+  const bool one = !line.name.empty();
+  std::vector<StatusView> runs;
+  if (one) {
+    YETO_ASSIGN(const fleet::RunPaths paths, find_run(line));
+    keep_up(paths);
+    runs.push_back(status_view(paths));
+  } else {
+    runs = all_runs(registry, line.values);
+  }
+  if (line.json) {
+    print_answer(status_json(runs, one));
+  } else if (!runs.empty()) {
+    const bool in_place = line.values.has("watch") && ::isatty(STDOUT_FILENO) != 0;
+    print_answer(strf("{}{}{}", in_place ? "\033[H\033[2J" : "", runs_table(runs),
+                      one ? details(runs.front()) : ""));
+  }
+  if (runs.empty()) {
+    std::fprintf(line.json ? stderr : stdout, "no runs in %s\n", registry.dir().c_str());
+  }
+  std::fflush(stdout);
+  for (const StatusView& run : runs) {
+    for (const std::string& warning : run.warnings) {
+      std::fprintf(stderr, "warning: %s\n", warning.c_str());
     }
   }
+  return std::ranges::all_of(runs, &StatusView::over);
+}
+
+Status check_line(const VerbLine& line) {
+  const fleet::FlagValues& flags = line.values;
+  const bool named = !line.name.empty();
+  if (flags.has("tape") && (named || flags.has("watch") || flags.on("refresh"))) {
+    return fail(ErrorCode::kConflict, "--tape shows a file, once", "", "yeto status --tape FILE");
+  }
+  if (flags.on("costs") && (!named || flags.has("watch"))) {
+    return fail(ErrorCode::kConflict, "--costs shows one run, once", "",
+                "yeto status NAME --costs");
+  }
+  if (flags.has("watch") && flags.text("o") == "json") {
+    return fail(ErrorCode::kConflict, "--watch and -o json exclude each other", "",
+                "with -o json stdout holds one value; give -o jsonl");
+  }
+  const std::array choosers = {named, flags.has("tape"), flags.on("all"), flags.given("limit")};
+  if (std::ranges::count(choosers, true) > 1) {
+    return fail(ErrorCode::kConflict, "a name, --tape, --all and --limit exclude each other", "",
+                "each says what is shown; give one of them");
+  }
+  return Unit{};
 }
 
 }  // namespace
 
 StatusView status_view(const fleet::RunPaths& paths) {
-  const RunLook look = look_at(paths);
+  const RunLook look = glance_at(paths);
   StatusView out;
   out.checked_at = wall_now();
   out.name = look.name;
@@ -263,11 +297,19 @@ StatusView status_view(const fleet::RunPaths& paths) {
   out.state = look.state_text();
   out.phase = look.phase_text();
   out.over = look.is_over();
-  out.age_s = look.age_s();
   out.folder = paths.root.string();
   fill_from_state(look, out);
+  fill_from_record(paths, out);
   fill_from_syncer(look, out);
   fill_from_metrics(look, out);
+  if (look.far && !out.over && !look.controller_alive && !look.launching) {
+    const double heard = fleet::last_heard(paths);
+    out.tokens_per_s.reset();
+    out.warnings.push_back(
+        strf("the controller of {} was {}; what has happened since is unknown", out.name,
+             heard > 0 ? strf("last heard {} ago", human_seconds(out.checked_at - heard))
+                       : "never heard"));
+  }
   return out;
 }
 
@@ -276,34 +318,27 @@ int run_status(int argc, char** argv) {
   if (line.exit) {
     return *line.exit;
   }
-  const fleet::Registry registry = open_registry();
-  if (line.values.on("costs") && (line.name.empty() || line.values.has("watch"))) {
-    return report(
-        Error{ErrorCode::kConflict, "--costs shows one run, once", "", "yeto status NAME --costs"},
-        line.json);
+  if (const Status fit = check_line(line); !fit) {
+    return report(fit.error(), line.json);
   }
-  if (line.values.has("watch")) {
-    if (line.json) {
-      return report(Error{ErrorCode::kConflict, "--watch and -o json exclude each other", "",
-                          "with -o json stdout holds one value; call yeto status again"},
-                    true);
-    }
-    return watch(registry, line);
+  if (line.values.has("tape")) {
+    return show_tape(line);
   }
-  if (line.name.empty()) {
-    return show_all(registry, line.values, line.json);
-  }
-  const Result<fleet::RunPaths> paths = find_run(line);
-  if (!paths) {
-    return report(paths.error(), line.json);
-  }
-  keep_up(*paths);
   if (line.values.on("costs")) {
-    return show_costs(*paths, line.json);
+    const Result<fleet::RunPaths> paths = find_run(line);
+    return paths ? show_costs(*paths, line.json) : report(paths.error(), line.json);
   }
-  const StatusView run = status_view(*paths);
-  std::fputs((line.json ? status_json({run}, true) : runs_table({run}) + details(run)).c_str(),
-             stdout);
+  const bool watches = line.values.has("watch");
+  if (watches) {
+    catch_interrupt();
+  }
+  while (!interrupted()) {
+    const Result<bool> over = show_runs(line);
+    if (!over || *over || !watches) {
+      return over ? 0 : report(over.error(), line.json);
+    }
+    wait_seconds(line.values.number("watch"));
+  }
   return 0;
 }
 

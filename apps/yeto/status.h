@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "cli.h"
+#include "table.h"
 
 namespace yeto::apps {
 
@@ -27,8 +28,9 @@ struct StatusView {
   std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
   std::vector<IslandLine> islands;
   double checked_at = 0;
+  std::optional<double> age_s;
+  std::vector<std::string> warnings;  // what could not be checked
   // Of the table only.
-  double age_s = 0;
   std::string error, artifact, folder;
   bool over = false;
 };
@@ -37,5 +39,9 @@ StatusView status_view(const fleet::RunPaths& paths);
 
 // "yeto.status/1"; one object, or an array of them.
 std::string status_json(const std::vector<StatusView>& runs, bool one);
+
+// For each island of a tape (docs/formats/tape.md), its part in the rounds that count. kNotFound;
+// kData for a file without any event.
+Result<Table> tape_table(const std::string& file, std::vector<std::string>& warnings);
 
 }  // namespace yeto::apps

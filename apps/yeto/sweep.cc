@@ -40,9 +40,9 @@ class Sweep {
   }
 
   Table table() const {
-    Table out = {{"NAME", "PLACE", "OWNER", "AGE_S", "USD_PER_H", "VERDICT"}};
+    Table out = {{"NAME", "PLACE", "OWNER", "RUN", "AGE_S", "USD_PER_H", "VERDICT"}};
     for (const Machine& one : found_) {
-      out.push_back({one.name, where(one.slot), one.owner.empty() ? "-" : one.owner,
+      out.push_back({one.name, where(one.slot), one.owner.empty() ? "-" : one.owner, run_of(one),
                      one.created_at ? strf("{:.0f}", wall_now() - *one.created_at) : "-",
                      one.usd_h ? strf("{:.2f}", *one.usd_h) : "-",
                      ended_.contains(&one) ? "ended" : verdict(one)});

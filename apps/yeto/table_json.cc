@@ -2,10 +2,13 @@
 #include <cstdio>
 #include <nlohmann/json.hpp>
 
+#include "cli.h"
 #include "table.h"
 #include "yeto/base/format.h"
 
 namespace yeto::apps {
+
+using Json = nlohmann::ordered_json;
 
 std::string table_text(const Table& rows, const std::string& indent) {
   std::vector<std::size_t> widths;
@@ -35,7 +38,6 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
     }
     return;
   }
-  using Json = nlohmann::ordered_json;
   Json out = {{"schema", schema}, {"rows", Json::array()}, {"warnings", warnings}};
   for (std::size_t column = 0; column < rows.front().size(); ++column) {
     std::string key = rows.front()[column];
@@ -47,7 +49,23 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
       out["rows"][row - 1][key] = number.is_number() ? number : text == "-" ? Json() : Json(text);
     }
   }
-  std::puts(out.dump(2, ' ', false, Json::error_handler_t::replace).c_str());
+  print_answer(out.dump(2, ' ', false, Json::error_handler_t::replace) + "\n");
+}
+
+std::string json_lines(const std::string& text) {
+  const Json json = Json::parse(text, nullptr, false);
+  if (!json.is_array()) {
+    return json.is_object() ? json.dump() + "\n" : text;
+  }
+  std::string out;
+  for (const Json& one : json) {
+    out += one.dump() + "\n";
+  }
+  return out;
+}
+
+std::string json_string(const std::string& text) {
+  return Json(text).dump(-1, ' ', false, Json::error_handler_t::replace);
 }
 
 }  // namespace yeto::apps

@@ -72,7 +72,7 @@ int run_verify(int argc, char** argv) {
     return report(links.error(), line.json);
   }
   if (line.json) {
-    std::fputs(links_json(*links).c_str(), stdout);
+    print_answer(links_json(*links));
   } else {
     for (const Link& link : *links) {
       std::printf("%-9s  %-8s  %s\n", link.name.c_str(),

@@ -251,6 +251,56 @@ def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -
     assert elsewhere.call("credentials", cloud="aws") == {"files": [".aws/credentials"], "env": []}
 
 
+def test_doctor_reads_regions_and_quotas(
+    elsewhere: Bridge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """FB-19. The quota is 64 vCPUs, and a machine has 4."""
+
+    def findings(cloud: str, *wanted: dict[str, Any]) -> dict[str, tuple[str, str]]:
+        found = elsewhere.call("diagnose", cloud=cloud, wanted=wanted)["findings"]
+        return {one["check"]: (one["verdict"], one["next"]) for one in found}
+
+    slot = dict(region="", instance_type="", accelerator="A10G", count=1, nodes=9, spot=True)
+    good = findings("aws", slot)
+    assert good["aws regions"] == good["aws quota 1xA10G"] == ("ok", "")
+    assert good["clock"][0] != "unknown"
+    verdict, command = findings("aws", slot, slot)["aws quota 1xA10G"]
+    assert verdict == "bad" and command.endswith("--quota-code L-SPOT --desired-value 72")
+    assert findings("nebius", slot | {"region": "mars"}) == {
+        "nebius regions": ("bad", "name one of eu-north1"),
+        "nebius quota": ("unknown", ""),
+    }
+    monkeypatch.setitem(CLOUDS.refusals, "DescribeInstances", "UnauthorizedOperation")
+    assert findings("aws", slot)["aws quota 1xA10G"][0] == "unknown"
+
+
+MOVE_PORT = """
+import contextlib, importlib, os, socket
+from yeto.bridge.sky import doctor
+with contextlib.suppress(OSError):  # then somebody else has it
+    taken = socket.create_server(("127.0.0.1", doctor.get_queue_manager_port()))
+result = [doctor.ports(True)]
+del os.environ["YETO_SKY_PORT"]
+result += [doctor.ports(False), doctor.ports(True)]
+importlib.reload(yeto.bridge.sky)
+result += [os.environ["SKYPILOT_API_SERVER_LOCAL_PORT"]]
+result += [doctor._clock({"date": "Wed, 01 Jan 2020 00:00:00 GMT"}).verdict]
+"""
+
+
+def test_doctor_moves_the_server_off_its_second_port_and_sees_a_wrong_clock(
+    url: str, tmp_path: Path
+) -> None:
+    """FB-19."""
+    named, seen, moved, port, clock = with_sdk(make_home(tmp_path, url), MOVE_PORT)
+    assert named[3].startswith("export YETO_SKY_PORT=") and seen[3] == "yeto doctor --fix"
+    assert moved[1] == "fixed" and moved[2].endswith(f"listen on {port}") and clock == "bad"
+
+
+def test_doctor_knows_its_own_server(bridge: Bridge) -> None:
+    assert "its server has" in bridge.call("ports", fix=True)["findings"][0]["found"]
+
+
 @pytest.mark.parametrize("cloud", ROWS)
 def test_offers_have_the_price_of_the_whole_node(elsewhere: Bridge, cloud: str) -> None:
     """H-3, H-5, H-6."""

@@ -4,10 +4,16 @@
 Importing this package pulls in no framework; the rooms below it do so when they are used.
 """
 
+import os
 from pkgutil import extend_path
 
 # A source tree takes the native module from the installed package.
 __path__ = extend_path(__path__, __name__)
+
+
+def home() -> str:
+    """$YETO_HOME, else ~/.yeto, as an absolute path. It may not exist."""
+    return os.path.abspath(os.environ.get("YETO_HOME") or os.path.expanduser("~/.yeto"))
 
 
 def version() -> str | None:

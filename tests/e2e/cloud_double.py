@@ -2,7 +2,7 @@
 """In the place of `python -m yeto.bridge sky`: a cloud whose machines are folders below $CLOUD.
 
 They really boot. `cloud_double.py metadata` is their instance metadata service, which gives notice
-once the file $CLOUD/notice is there. us-east-2 is sold out.
+once the file $CLOUD/notice is there. us-east-2 is sold out. NAME.listed says more of a machine.
 """
 
 import contextlib
@@ -60,7 +60,8 @@ def terminate(cloud: str, name: str, id: str) -> Answer:
 
 def find(cloud: str, prefix: str) -> Answer:
     names = [one.name for one in CLOUD.glob(f"{prefix}*") if one.is_dir()]
-    return {"machines": [{"name": name, "id": name} for name in names]}
+    made = {one.stem: json.loads(one.read_text()) for one in CLOUD.glob("*.listed")}
+    return {"machines": [{"name": name, "id": name} | made.get(name, {}) for name in names]}
 
 
 class Metadata(BaseHTTPRequestHandler):

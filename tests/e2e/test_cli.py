@@ -35,7 +35,7 @@ VERBS = (
 DATA_VERBS = tuple(f"data {verb}" for verb in ("check", "stats", "preview", "build", "ls", "gc"))
 STATUS_KEYS = [
     "schema", "name", "run_id", "state", "phase", "exit", "global_step", "total_steps", "loss",
-    "tokens_per_s", "usd_per_h", "spent_usd", "checked_at", "islands",
+    "tokens_per_s", "usd_per_h", "spent_usd", "checked_at", "age_s", "islands", "warnings",
 ]  # fmt: skip
 ISLAND_KEYS = [
     "id", "state", "name", "attempt", "offer",
@@ -561,6 +561,7 @@ def test_an_unknown_run(yeto: Yeto, verb: str) -> None:
 
 
 def test_no_runs_says_where_it_looked(yeto: Yeto) -> None:
+    # FB-13
     assert yeto("status").stdout == f"no runs in {yeto.runs}\n"
     assert json.loads(yeto("status", "-o", "json").stdout) == []
     elsewhere = yeto("status", env={"YETO_RUNS_DIR": str(yeto.folder / "other")})

@@ -213,7 +213,7 @@ def test_an_island_trains_on_while_its_syncer_is_stopped_for_20_seconds(islands:
     os.kill(syncer, signal.SIGSTOP)
     try:
         lost = "nothing was heard from the syncer"
-        run.until(lambda: log.read_text().partition(lost)[2].count("\nstep ") > 2, "steps alone")
+        run.until(lambda: log.read_text().partition(lost)[2].count("Z step ") > 2, "steps alone")
     finally:
         os.kill(syncer, signal.SIGCONT)
     run.wait_for_step(run.step() + 8)

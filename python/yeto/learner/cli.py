@@ -7,6 +7,7 @@ import warnings
 from collections.abc import Sequence
 
 from yeto.errors import EXIT_CODES, YetoError
+from yeto.learner.log_times import add_times
 from yeto.learner.options import parse
 
 # What the wheel does not bring along (the extra `train` of pyproject.toml).
@@ -25,6 +26,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             return 0
         from yeto.learner.island import run_island
 
+        add_times()
         return run_island(options, sys.argv[1:] if argv is None else argv)
     except YetoError as error:
         sys.stdout.flush()

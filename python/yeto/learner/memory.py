@@ -2,7 +2,6 @@
 """This rank's memory by the planner's model, and what was really taken, for later estimates."""
 
 import json
-import os
 import resource
 import sys
 from contextlib import suppress
@@ -11,6 +10,7 @@ from typing import Any
 
 import torch
 
+from yeto import home
 from yeto._core import mem
 from yeto.learner.model import MOMENT_BYTES, Adapted
 from yeto.learner.options import Options
@@ -27,8 +27,7 @@ class Memory:
         self._model = mem.model_shape(json.dumps(config))
         on_card = adapted.device.type == "cuda"
         self._card = torch.cuda.get_device_properties(adapted.device) if on_card else None
-        home = os.environ.get("YETO_HOME") or os.path.expanduser("~/.yeto")
-        self._file = Path(home) / "calibration.jsonl"
+        self._file = Path(home()) / "calibration.jsonl"
         self._lines = ""
         with suppress(OSError):
             self._lines = self._file.read_text(encoding="utf-8", errors="replace")

@@ -11,6 +11,7 @@ import sys
 import zlib
 from pathlib import Path
 
+from yeto import home
 from yeto.errors import YetoError
 
 if importlib.util.find_spec("sky") is None:
@@ -22,10 +23,16 @@ if importlib.util.find_spec("sky") is None:
         f"in the clone: python3 -m venv {_own} && {_own}/bin/pip install '.[launcher]'",
     )
 
-STATE = Path(os.environ.get("YETO_HOME") or Path.home() / ".yeto").resolve() / "sky"
+STATE = Path(home()).resolve() / "sky"
 STATE.mkdir(mode=0o700, parents=True, exist_ok=True)
 # One server per state; below the ports of a run and those that the kernel hands out.
-_port = os.environ.get("YETO_SKY_PORT") or str(20000 + zlib.crc32(bytes(STATE)) % 9000)
+PORTS = range(20000, 29000)
+PORT_FILE = STATE / "port"  # of `yeto doctor --fix`
+_port = (
+    os.environ.get("YETO_SKY_PORT")
+    or (PORT_FILE.exists() and PORT_FILE.read_text().strip())
+    or str(PORTS[zlib.crc32(bytes(STATE)) % len(PORTS)])
+)
 os.environ.update(
     YETO_HOME=str(STATE.parent),
     SKY_RUNTIME_DIR=str(STATE),

@@ -75,7 +75,7 @@ def aws_zone(region: str, zone: str) -> str:
     raise YetoError("E_CLOUD_RULE", f"this account has no zone {zone}", f"aws {region}")
 
 
-def _vcpus_free(region: str, code: str) -> float:
+def vcpus_free(region: str, code: str) -> float:
     quota = aws("service-quotas", region).get_service_quota(ServiceCode="ec2", QuotaCode=code)
     free = quota["Quota"]["Value"]
     for one in aws_instances(region, ["pending", "running"]):
@@ -107,7 +107,7 @@ def capacity(cloud: str, ask: dict[str, Any]) -> dict[str, Any]:
         code = aws_catalog.get_quota_code(ask["instance_type"], ask["spot"])
         if isinstance(code, str):
             answer["quota"] = f"{ask['region']}/{code}"
-            answer["vcpus_free"] = _vcpus_free(ask["region"], code)
+            answer["vcpus_free"] = vcpus_free(ask["region"], code)
     if ask["spot"] and answer["vcpus_free"] != 0:  # AWS gives few scores a day
         with suppress(BotoCoreError, ClientError):
             answer["score"] = _score(ask)

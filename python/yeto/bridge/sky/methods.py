@@ -22,7 +22,7 @@ from sky.utils.dag_utils import convert_entrypoint_to_dag
 from sky.utils.registry import CLOUD_REGISTRY
 
 from yeto.bridge import provider
-from yeto.bridge.sky import STATE, keys, market, nodes, tasks
+from yeto.bridge.sky import STATE, doctor, keys, market, nodes, tasks
 from yeto.errors import YetoError
 
 IDLE_MINUTES = 5  # from the end of boot.sh to the end of the machine
@@ -124,6 +124,15 @@ def check(cloud: str) -> dict[str, Any]:
         hint = "sudo apt-get install openssh-client rsync"
         raise YetoError("E_SETUP", "SkyPilot needs ssh and rsync", cloud, hint)
     return {}
+
+
+def diagnose(cloud: str, wanted: list[dict[str, Any]]) -> dict[str, Any]:
+    with _guarded(cloud):
+        return {"findings": [one._asdict() for one in doctor.account(cloud, wanted)]}
+
+
+def ports(fix: bool) -> dict[str, Any]:
+    return {"findings": [doctor.ports(fix)._asdict()]}
 
 
 def credentials(cloud: str) -> dict[str, Any]:
@@ -269,4 +278,4 @@ def capacity(cloud: str, asks: list[dict[str, Any]]) -> dict[str, Any]:
 METHODS = {
     one.__name__: one
     for one in (check, credentials, create, start, find, observe, terminate, log, offers, capacity)
-}
+} | {"diagnose": diagnose, "ports": ports}

@@ -130,7 +130,7 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot) {
   if (slot.gpu == "cpu") {
     out.push_back("OMP_NUM_THREADS=" + threads_of(slot));
   }
-  append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false"});
+  append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false", "YETO_LOG_TIMES=1"});
   return out;
 }
 

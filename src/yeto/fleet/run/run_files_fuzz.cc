@@ -9,6 +9,7 @@
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/run_record.h"
 
@@ -82,12 +83,15 @@ Bytes example(Rng& rng) {
 }
 
 void read_run_json(const RunPaths& paths) {
+  static_cast<void>(read_outline(paths));
   const auto record = read_run_record(paths);
   if (!record) {
     return;
   }
   static_cast<void>(core_config(*record));
   YETO_CHECK(write_run_record(paths, *record), "a record that was read");
+  const auto outline = read_outline(paths);
+  YETO_CHECK(!outline || outline->names.size() == record->islands.size(), "another outline");
   const auto again = read_run_record(paths);
   YETO_CHECK(again && run_record_json(*again) == run_record_json(*record),
              "a record that changes when it is written");

@@ -236,7 +236,9 @@ std::map<std::string, std::string> merge_recipe(const FlagValues& flags) {
     const Setting* setting = flags.find(name);
     std::string field = name;
     std::replace(field.begin(), field.end(), '-', '_');
-    out[field] = setting == nullptr ? "null" : typed(flags, name, *setting).dump();
+    // What a preset has filled is said by its name.
+    const bool own = setting != nullptr && setting->origin != "preset";
+    out[field] = own ? typed(flags, name, *setting).dump() : "null";
   }
   return out;
 }

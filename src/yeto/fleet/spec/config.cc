@@ -11,6 +11,9 @@ std::string_view origin_text(const Setting* setting) {
   return setting == nullptr            ? "give it on the command line or in --config"
          : setting->origin == "argv"   ? "argv: the command line wins over all else"
          : setting->origin == "config" ? "config: the command line or a later file changes it"
+         : setting->origin == "env"
+             ? "env: from a variable; the command line or --config changes it"
+         : setting->origin == "preset" ? "preset: that of --outer, unless it is given"
          : setting->origin == "rule"   ? "rule: follows from other flags, unless it is given"
                                        : "default: the command line or --config changes it";
 }
@@ -21,7 +24,8 @@ std::vector<std::string> launch_arguments(const FlagValues& values) {
   std::vector<std::string> out;
   for (const auto& [name, setting] : values.all()) {
     const FlagSpec* const spec = find_flag(kLaunch, name);
-    if (spec == nullptr || !is_config_key(*spec) || setting.origin == "default") {
+    if (spec == nullptr || !is_config_key(*spec) || setting.origin == "default" ||
+        setting.origin == "preset") {
       continue;
     }
     for (const std::string& text : spec->repeats ? values.list(name) : std::vector{setting.text}) {

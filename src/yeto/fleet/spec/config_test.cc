@@ -38,6 +38,30 @@ TEST(Config, C3TheLineWinsThenTheLaterFileThenTheDefault) {
   EXPECT_TRUE(line.values.given("lora-r"));
 }
 
+TEST(Config, C3VariablesOfTheTableComeAfterFiles) {
+  const ReadVariable all_set = [](const std::string& name) { return name; };
+  const auto store = [&](const Words& args) {
+    const Setting found =
+        parse_line(kStatus, args, own_name, all_set).values.all().at("control-store");
+    return found.text + " " + found.origin;
+  };
+  EXPECT_EQ(store({}), "YETO_CONTROL_STORE env");
+  EXPECT_EQ(store({"--config=control-store: f|lora-r: 8"}), "f config");
+  EXPECT_EQ(store({"--config=control-store: f", "--control-store=a"}), "a argv");
+  const FlagValues launch = parse_line(kLaunch, Words{}, own_name, all_set).values;
+  EXPECT_TRUE(
+      print_config(kLaunch, launch).starts_with("control-store: \"YETO_CONTROL_STORE\"\n\n"));
+  for (const FlagSpec& spec : flag_table()) {
+    EXPECT_TRUE(spec.variable.empty() || spec.type == FlagType::kText) << spec.name;
+  }
+}
+
+TEST(Config, C4NoFileEndsAnything) {
+  EXPECT_EQ(parse_config(kSweep, "terminate: true\nany-owner: true\nrun: a", "f").errors.size(),
+            2U);
+  EXPECT_EQ(parse_config(kDown, "discard-artifact: true", "f").errors.size(), 1U);
+}
+
 TEST(Config, C4EachMistakeHasItsPlaceAndNoSecretIsRepeated) {
   const std::vector<Words> cases = {
       {"seed: 1|lora-rr: 8", "f:2:1", "nearest: lora-r"},

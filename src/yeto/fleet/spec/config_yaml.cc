@@ -221,7 +221,7 @@ std::string print_config(Verb verb, const FlagValues& values) {
       continue;
     }
     const std::string line = strf("{}: {}\n", spec.name, yaml_of(spec, values));
-    if (values.given(spec.name)) {
+    if (values.given(spec.name) || values.find(spec.name)->origin == "env") {
       given += line;
     } else {
       defaults += "# " + line;
@@ -231,8 +231,11 @@ std::string print_config(Verb verb, const FlagValues& values) {
 }
 
 bool is_config_key(const FlagSpec& spec) {
-  return spec.section != "common" && spec.name != "dry-run" && spec.name != "yes" &&
-         spec.name != "resume-run";
+  // A file that lies around must not agree to anything, or end anything.
+  static constexpr std::string_view kOfLine[] = {
+      "dry-run",          "yes",   "resume-run", "terminate", "any-owner",
+      "discard-artifact", "force", "forget",     "issue",     "fix"};
+  return spec.section != "common" && std::ranges::count(kOfLine, spec.name) == 0;
 }
 
 }  // namespace yeto::fleet

@@ -31,9 +31,11 @@ constexpr VerbText kVerbs[] = {
      "shown\n"
      "as \"-\" (null in JSON).\n",
      "  yeto status yeto\n"
-     "  yeto status -o json | python3 -m json.tool\n"},
+     "  yeto status --watch -o jsonl\n"
+     "  yeto status --tape ~/.yeto/runs/yeto/events/syncer.jsonl\n"},
     {kLogs, "show what the processes of a run printed", "yeto logs NAME [flags]",
-     "Works during the run and after it. Each line says which process it is from.\n",
+     "Works during the run and after it. Each line says which process it is from. For --since,\n"
+     "a line without a time goes with the line before it.\n",
      "  yeto logs yeto --island 0 --tail 20 -f\n"},
     {kStopRun, "end a run cleanly: last merge, adapter, delivery", "yeto stop-run NAME [flags]",
      "The request is stored in the run folder and the command waits for the controller's answer;\n"
@@ -165,7 +167,7 @@ std::string left_column(const FlagSpec& spec) {
   if (spec.type == FlagType::kSeconds) {
     return out + strf(" [{}]", spec.value_name);
   }
-  if (spec.type == FlagType::kChoice) {
+  if (spec.type == FlagType::kChoice || spec.type == FlagType::kChoices) {
     return out + " " + std::string(spec.choices);
   }
   if (!spec.choices.empty()) {
@@ -181,6 +183,8 @@ std::string right_column(const FlagSpec& spec) {
     extra = "required";
   } else if (spec.type != FlagType::kBool && !spec.preset.empty()) {
     extra = strf("default {}", spec.preset);
+  } else if (!spec.variable.empty()) {
+    extra = strf("else ${}", spec.variable);
   }
   if (spec.repeats) {
     extra += extra.empty() ? "may repeat" : ", may repeat";

@@ -91,6 +91,17 @@ Result<std::string> check_float(const FlagSpec& spec, std::string_view text) {
   return in_range(spec, *value, std::string(text));
 }
 
+Result<std::string> check_duration(const FlagSpec& spec, std::string_view text) {
+  static const std::map<char, double> kScale = {{'s', 1}, {'m', 60}, {'h', 3600}, {'d', 86400}};
+  const auto unit = text.empty() ? kScale.end() : kScale.find(text.back());
+  const bool bare = unit == kScale.end();
+  const std::optional<double> value = number_of(bare ? text : text.substr(0, text.size() - 1));
+  if (!value) {
+    return wrong_type("a time such as 90s, 15m, 2h or 1d");
+  }
+  return check_float(spec, strf("{}", *value * (bare ? 1 : unit->second)));
+}
+
 bool is_choice(const FlagSpec& spec, std::string_view text) {
   const std::vector<std::string> words = split(spec.choices, '|');
   return std::find(words.begin(), words.end(), text) != words.end();
@@ -99,6 +110,11 @@ bool is_choice(const FlagSpec& spec, std::string_view text) {
 Result<std::string> check_choice(const FlagSpec& spec, std::string_view text) {
   if (is_choice(spec, text)) {
     return std::string(text);
+  }
+  for (const auto& [other, choice] : {std::pair("legacy", "spans"), {"dynamic", "open"}}) {
+    if (text == other && is_choice(spec, choice)) {
+      return std::string(choice);
+    }
   }
   const std::vector<std::string> words = split(spec.choices, '|');
   const std::vector<std::string> near = nearest(text, words, 1);
@@ -174,6 +190,13 @@ Result<std::string> check_value(const FlagSpec& spec, std::string_view text) {
                                    : check_bytes(spec, text);
     case FlagType::kPercent:
       return check_float(spec, text.ends_with('%') ? text.substr(0, text.size() - 1) : text);
+    case FlagType::kDuration:
+      return check_duration(spec, text);
+    case FlagType::kChoices:
+      for (const std::string& word : split(text, ',')) {
+        YETO_TRY(check_choice(spec, word));
+      }
+      return std::string(text);
     case FlagType::kPair:
       return check_pair(spec, text);
     case FlagType::kName:

@@ -33,6 +33,14 @@ const std::set<std::string_view>& later_names() {
   return names;
 }
 
+bool is_later(Verb verb, const std::string& name) {
+  if (verb == kStopRun) {
+    return name == "undo";
+  }
+  return (verb & (kLaunch | kShape | kSyncer)) != 0 &&
+         (later_names().contains(name) || name.starts_with("rl-"));
+}
+
 std::string dashed(std::string_view name) {
   return (name.size() == 1 ? "-" : "--") + std::string(name);
 }
@@ -67,7 +75,7 @@ class LineReader {
  public:
   LineReader(Verb verb, std::span<const std::string> args) : verb_(verb), args_(args) {}
 
-  ParsedLine read(ReadConfig read_config) {
+  ParsedLine read(ReadConfig read_config, ReadVariable environment) {
     bool only_words = false;
     for (at_ = 0; at_ < args_.size(); ++at_) {
       const std::string& arg = args_[at_];
@@ -79,7 +87,11 @@ class LineReader {
         read_flag(arg);
       }
     }
-    finish(add_configs(read_config));
+    const bool configs_read = add_configs(read_config);
+    if (environment != nullptr) {
+      add_variables(environment);
+    }
+    finish(configs_read);
     return std::move(out_);
   }
 
@@ -99,6 +111,7 @@ class LineReader {
     const std::string shown = arg.substr(0, equals);
     const std::string name = shown.substr(is_long ? 2 : 1);
     const FlagSpec* spec = name.size() == 1 && is_long ? nullptr : find_flag(verb_, name);
+    spec = name == "confirm" ? find_flag(verb_, "yes") : spec;
     bool negated = false;
     if (spec == nullptr && name.starts_with("no-")) {
       spec = find_flag(verb_, name.substr(3));
@@ -140,7 +153,10 @@ class LineReader {
       store(spec, shown, number ? args_[++at_] : "2");
       return;
     }
-    if (spec.name == "explain" && (at_end || args_[at_ + 1].starts_with("-"))) {
+    // Where a run or a ticket may follow, only the name of a flag belongs to --explain.
+    if (spec.name == "explain" &&
+        (at_end || args_[at_ + 1].starts_with("-") ||
+         ((verb_ & kCare) != 0 && find_flag(verb_, args_[at_ + 1]) == nullptr))) {
       store(spec, shown, "all");
       return;
     }
@@ -182,8 +198,13 @@ class LineReader {
 
   void unknown(const std::string& shown, const std::string& name) {
     const std::string bare = name.starts_with("no-") ? name.substr(3) : name;
-    if ((verb_ == kLaunch || verb_ == kShape || verb_ == kSyncer) &&
-        (later_names().contains(name) || later_names().contains(bare))) {
+    if (name == "allow-unsafe-pickled-loss") {
+      FlagError& error = refuse(ErrorCode::kUnsafe, shown, shown + " is never taken");
+      error.why = "reading a pickle runs code that nobody can look at";
+      error.hints = {"leave it out; a later version takes --loss-function custom:FILE.py"};
+      return;
+    }
+    if (is_later(verb_, bare)) {
       FlagError& error =
           refuse(ErrorCode::kNotInBuild, shown, strf("{} is not in this build", shown));
       error.why = "the flag belongs to a part that this version does not have";
@@ -242,6 +263,17 @@ class LineReader {
     return out_.errors.size() == errors;
   }
 
+  void add_variables(ReadVariable environment) {
+    for (const FlagSpec& spec : kTable) {
+      if ((spec.verbs & verb_) == 0 || spec.variable.empty() || out_.values.has(spec.name)) {
+        continue;
+      }
+      if (const std::string text = environment(std::string(spec.variable)); !text.empty()) {
+        out_.values.set(spec.name, Setting{text, text, "env"});
+      }
+    }
+  }
+
   void finish(bool configs_read) {
     out_.help = out_.values.on("help");
     const bool only_prints = out_.help || out_.values.on("schema") ||
@@ -250,7 +282,7 @@ class LineReader {
     const bool only_plans = verb_ == kShape && !out_.values.on("apply");
     // What is required may stand in a file that was refused, and does in the record of a run.
     const bool elsewhere = !configs_read || out_.values.has("resume-run");
-    if (out_.values.on("print-config") && out_.values.text("o") == "json") {
+    if (out_.values.on("print-config") && out_.values.wants_json()) {
       refuse(ErrorCode::kConflict, "-o", "--print-config prints YAML").hints = {"leave -o out"};
     }
     for (const FlagSpec& spec : kTable) {
@@ -268,7 +300,9 @@ class LineReader {
       }
     }
     check_explain();
-    check_words();
+    if (!out_.values.has("explain") || !out_.positionals.empty()) {
+      check_words();
+    }
   }
 
   void check_explain() {
@@ -277,7 +311,7 @@ class LineReader {
       refuse(ErrorCode::kFlagUnknown, "--explain", strf("--explain: there is no flag {}", name))
           .hints = {"write its name without dashes in front: --explain lora-r"};
     }
-    if (out_.values.has("explain") && out_.values.text("o") == "json") {
+    if (out_.values.has("explain") && out_.values.wants_json()) {
       refuse(ErrorCode::kConflict, "-o", "--explain prints text").hints = {"leave -o out"};
     }
   }
@@ -345,6 +379,51 @@ FlagError conflict(ErrorCode code, const FlagValues& values, std::string_view fl
   error.length = error.value.size();
   error.what = std::move(what);
   return error;
+}
+
+template <class Holds>
+bool any_choice(const FleetSpec& fleet, Holds holds) {
+  return std::ranges::any_of(fleet.slots, [&](const Slot& slot) {
+    return holds(slot) || std::ranges::any_of(slot.others, holds);
+  });
+}
+
+// Flags that the machines of the run would pass over, or fail at when they are paid for.
+std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
+  const FleetParse parse = parse_fleet(values.text("gpu"));
+  // A fleet that is looked for is rented; of one that is refused nothing more is said.
+  const bool island = !parse.errors.empty() ||
+                      any_choice(parse.fleet, [](const Slot& slot) { return slot.is_rented(); });
+  const std::string place = values.text("syncer-region", "auto");
+  const bool head = values.text("controller") != "local" &&
+                    (place == "auto" ? island : place != "local" && !place.starts_with("ssh:"));
+  std::vector<FlagError> out;
+  for (const FlagSpec& spec : kTable) {
+    const bool met = spec.needs == Rented::kNothing || (island && spec.needs != Rented::kHead) ||
+                     (head && spec.needs != Rented::kIsland);
+    if (!met && values.given(spec.name)) {
+      FlagError& error = out.emplace_back();
+      error.code = ErrorCode::kConflict;
+      error.flag = strf("--{}{}", values.text(spec.name) == "false" ? "no-" : "", spec.name);
+      error.what = error.flag + " is about rented machines";
+      error.why = spec.needs == Rented::kHead
+                      ? "by --gpu, --controller and --syncer-region no head is rented"
+                      : "--gpu rents none";
+      error.hints = {"leave it out"};
+    }
+  }
+  const bool on_cpu = parse.errors.empty() && values.text("device") != "cuda" &&
+                      any_choice(parse.fleet, [](const Slot& slot) { return slot.gpu == "cpu"; });
+  for (const auto& [flag, value] :
+       {std::pair("kernel-backend", "liger"), {"attention-backend", "flash-attn-2"}}) {
+    if (on_cpu && values.text(flag) == value) {
+      out.push_back(conflict(ErrorCode::kConflict, values, flag,
+                             strf("--{} {} and a cpu in --gpu exclude each other", flag, value)));
+      out.back().why = "these kernels need CUDA";
+      out.back().hints = {strf("leave --{} out", flag)};
+    }
+  }
+  return out;
 }
 
 }  // namespace
@@ -417,7 +496,8 @@ std::string_view verb_name(Verb verb) {
   return "";
 }
 
-ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read) {
+ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read,
+                      ReadVariable environment) {
   // A refusal repeats what it refuses, and ends in logs.
   if (std::any_of(args.begin(), args.end(), [](const std::string& arg) {
         return arg.find("PRIVATE KEY") != std::string::npos;
@@ -429,11 +509,11 @@ ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig r
     error.hints = {"make another key, and give the name of its file"};
     return out;
   }
-  return LineReader(verb, args).read(read);
+  return LineReader(verb, args).read(read, environment);
 }
 
 std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t islands) {
-  std::vector<FlagError> out;
+  std::vector<FlagError> out = unfit_for_fleet(values);
   const auto refuse = [&](std::string_view flag, std::string what, std::string why,
                           std::string hint) {
     FlagError error = conflict(ErrorCode::kConflict, values, flag, std::move(what));
@@ -489,7 +569,8 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
   const std::string outer = values.text("outer");
   if (outer == "direct" && values.has("outer-lr")) {
     refuse("outer-lr", "--outer direct and --outer-lr exclude each other",
-           "direct takes the merged delta as it is", "leave --outer-lr out, or give --outer sgd");
+           "direct takes the merged delta as it is, at rate 1",
+           "leave --outer-lr out, or give --outer sgd");
   }
   if (outer != "nesterov" && values.has("outer-momentum")) {
     refuse("outer-momentum", strf("--outer {} and --outer-momentum exclude each other", outer),

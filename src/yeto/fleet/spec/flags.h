@@ -25,14 +25,19 @@ enum class FlagType {
   kFloat,
   kBool,  // has a --no- form
   kChoice,
-  kIntOr,    // one of the choices, or a whole number
-  kFloatOr,  // one of the choices, or a number
-  kPair,     // two numbers joined by a comma
-  kName,     // a run's name
-  kSeconds,  // a number of seconds; the value may be left out
-  kBytesOr,  // one of the choices, or bytes: a whole number, alone or with KiB … TiB or kB … TB
-  kPercent,  // a number that may end in %
+  kIntOr,     // one of the choices, or a whole number
+  kFloatOr,   // one of the choices, or a number
+  kPair,      // two numbers joined by a comma
+  kName,      // a run's name
+  kSeconds,   // a number of seconds; the value may be left out
+  kBytesOr,   // one of the choices, or bytes: a whole number, alone or with KiB … TiB or kB … TB
+  kPercent,   // a number that may end in %
+  kDuration,  // seconds: a number, alone or with s, m, h or d
+  kChoices,   // some of the choices, joined by commas
 };
+
+// What a run must rent for a flag to mean anything.
+enum class Rented { kNothing, kIsland, kHead, kEither };
 
 // Bits: which process receives the value.
 enum Receiver : unsigned { kToController = 1, kToLearner = 2, kToSyncer = 4 };
@@ -70,6 +75,8 @@ inline constexpr unsigned kData = kDataRows | kDataLs | kDataGc;
 // All verbs that read rows, and those that read them to the end.
 inline constexpr unsigned kRows = kLaunch | kDataRows;
 inline constexpr unsigned kWholeRows = kRows & ~kDataPreview;
+// The verbs that look after runs and machines.
+inline constexpr unsigned kCare = kStatus | kLogs | kStopRun | kDown | kJoin | kSweep | kDoctor;
 
 struct FlagSpec {
   std::string_view name = {};   // without dashes; one letter for a short flag
@@ -84,6 +91,8 @@ struct FlagSpec {
   unsigned verbs = 0;
   bool required = false;
   bool repeats = false;  // may be given several times; the values are kept in their order
+  Rented needs = Rented::kNothing;
+  std::string_view variable = {};  // of the environment, below line and files; for kText only
   std::string_view help = {};
 };
 
@@ -113,14 +122,14 @@ struct Setting {
   // on each line.
   std::string text;
   std::string given;   // as written; empty unless the user gave it
-  std::string origin;  // "argv", "config", "default" or "rule"
+  std::string origin;  // "argv", "config", "env", "preset", "default" or "rule"
 };
 
 class FlagValues {
  public:
   // Null if the flag has no value.
   const Setting* find(std::string_view name) const;
-  bool given(std::string_view name) const;  // by the user
+  bool given(std::string_view name) const;  // on the line or in a config file
   bool has(std::string_view name) const { return find(name) != nullptr; }
   // The value; `fallback` if the flag has none.
   std::string text(std::string_view name, std::string_view fallback = {}) const;
@@ -129,6 +138,7 @@ class FlagValues {
   std::int64_t integer(std::string_view name, std::int64_t fallback = 0) const;
   double number(std::string_view name, double fallback = 0) const;
   bool on(std::string_view name) const { return text(name) == "true"; }
+  bool wants_json() const { return text("o").starts_with("json"); }
   void set(std::string_view name, Setting setting);
   void forget(std::string_view name);
   const std::map<std::string, Setting, std::less<>>& all() const { return values_; }
@@ -145,9 +155,11 @@ struct ParsedLine {
 };
 
 using ReadConfig = Result<std::string> (*)(const std::string& file);
+using ReadVariable = std::string (*)(const std::string& name);  // empty if it is not set
 // Reads the arguments after the verb. The text of each --config comes from `read`; without it that
 // flag is refused. Touches nothing outside its arguments.
-ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read = nullptr);
+ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read = nullptr,
+                      ReadVariable environment = nullptr);
 
 // Checks one text against a row; the canonical text, or the refusal.
 Result<std::string> check_value(const FlagSpec& spec, std::string_view text);

@@ -63,7 +63,7 @@ TEST(Flags, C1AShellCompletesVerbsFlagsAndChoicesFromTheTable) {
 TEST(Flags, ANameStandsOnceOnEachVerb) {
   std::set<std::pair<unsigned, std::string>> seen;
   for (const FlagSpec& spec : flag_table()) {
-    for (unsigned bit = 1; bit <= kCodexTraces; bit <<= 1) {
+    for (unsigned bit = 1; bit <= kDoctor; bit <<= 1) {
       if ((spec.verbs & bit) != 0) {
         EXPECT_TRUE(seen.emplace(bit, std::string(spec.name)).second) << spec.name;
         EXPECT_TRUE(spec.alias.empty() || seen.emplace(bit, std::string(spec.alias)).second)
@@ -292,6 +292,48 @@ TEST(Flags, ConflictsNameBothFlags) {
   EXPECT_NE(errors[2].what.find("--no-island-relaunch"), std::string::npos);
   EXPECT_TRUE(
       launch_conflicts(launch(plus({"--no-island-relaunch", "--quorum=2"})).values, 2).empty());
+}
+
+TEST(Flags, WhatTheMachinesWouldPassOverIsRefused) {
+  const auto refused = [](Args args) {
+    args.insert(args.end(),
+                {"--disk-size=200", "--syncer-memory=8", "--spot", "--controller-poll=1"});
+    std::string out;
+    for (const FlagError& error : launch_conflicts(launch(args).values, 1)) {
+      out += error.flag;
+    }
+    return out;
+  };
+  EXPECT_EQ(refused({"--gpu=ssh:a", "--no-cache"}), "--disk-size--syncer-memory--spot--no-cache");
+  EXPECT_EQ(refused({"--gpu=ssh:a", "--syncer-region=aws/us-west-2"}), "--spot");
+  EXPECT_EQ(refused({"--gpu=aws:1xl4", "--syncer-region=ssh:a"}), "--syncer-memory");
+  EXPECT_EQ(refused({"--gpu=aws:1xl4", "--controller=local"}), "--syncer-memory");
+  EXPECT_EQ(refused({"--gpu=ssh:a|aws:1xl4", "--kernel-backend=liger"}), "");
+  EXPECT_EQ(refused({"--budget=9"}), "");
+  EXPECT_EQ(refused({"--gpu=aws:1xl4,ssh:1xcpu@a", "--kernel-backend=liger",
+                     "--attention-backend=flash-attn-2"}),
+            "--kernel-backend--attention-backend");
+}
+
+TEST(Flags, TimesMayHaveAUnit) {
+  const auto age = [](const char* text) {
+    const ParsedLine line = parse_line(kSweep, Args{strf("--older-than={}", text)});
+    return line.errors.empty() ? line.values.text("older-than") : codes(line);
+  };
+  EXPECT_EQ((Args{age("7"), age("7s"), age("15m"), age("1.5h"), age("1d")}),
+            (Args{"7", "7", "900", "5400", "86400"}));
+  for (const char* bad : {"", "m", "1w", "1ms", "-1", "1e308d"}) {
+    EXPECT_TRUE(age(bad).starts_with("E_")) << bad;
+  }
+}
+
+TEST(Flags, C7ConfirmIsYes) { EXPECT_TRUE(launch(plus({"--confirm"})).values.on("yes")); }
+
+TEST(Flags, WhatIsPostponedOrUnsafeIsNoTypingError) {
+  EXPECT_EQ(codes(parse_line(kStopRun, Args{"demo", "--undo"})), "E_NOT_IN_BUILD--undo");
+  EXPECT_EQ(codes(launch(plus({"--rl-eval-every", "3"}))), "E_NOT_IN_BUILD--rl-eval-every");
+  EXPECT_EQ(codes(launch(plus({"--allow-unsafe-pickled-loss"}))),
+            "E_UNSAFE--allow-unsafe-pickled-loss");
 }
 
 TEST(Flags, AModelIsSharedOutToSeveralRanksOnly) {

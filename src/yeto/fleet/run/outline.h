@@ -1,0 +1,23 @@
+// SPDX-License-Identifier: Apache-2.0
+// The little of a run's record that a list of runs shows, read at a fraction of the cost of the
+// whole. Thread-safe.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "yeto/base/result.h"
+#include "yeto/fleet/run/run_paths.h"
+
+namespace yeto::fleet {
+
+struct RunOutline {
+  double created_at = 0;           // wall seconds
+  std::vector<std::string> names;  // of the slots, by their option name=; else empty texts
+  int external_seats = 0;
+};
+
+// kNotFound, kIo, kDamaged. None of it changes when a run is resumed.
+Result<RunOutline> read_outline(const RunPaths& paths);
+
+}  // namespace yeto::fleet
