@@ -90,11 +90,12 @@ class Teardown {
       return Unit{};
     }
     fleet::Follower follower(look_.paths, *look_.record);
+    const bool waits = !options_.force || (only_head_has_result() && !options_.discard_artifact);
     const Nanos limit = monotonic_now() + time_left() / 2;
     do {
       wait_seconds(0.5);
       YETO_TRY(follower.follow(fleet::ControlStore::Depth::kState));
-    } while (!options_.force && monotonic_now() < limit && follower.ask_down());
+    } while (waits && monotonic_now() < limit && follower.ask_down());
     return Unit{};
   }
 
@@ -149,7 +150,10 @@ class Teardown {
     if (!look_.controller || !look_.controller_alive) {
       return;
     }
-    const Nanos limit = std::min(end_, monotonic_now() + from_seconds(kControllerS));
+    // One that only keeps machines is given time: it alone knows how the run has ended.
+    const bool done = look_.phase_text() == fleet::run_phase_name(fleet::RunPhase::kKept);
+    const Nanos limit =
+        std::min(end_, monotonic_now() + (done ? time_left() / 2 : from_seconds(kControllerS)));
     ::kill(static_cast<pid_t>(look_.controller->pid), options_.force ? SIGKILL : SIGTERM);
     while (fleet::is_alive(*look_.controller) && monotonic_now() < limit) {
       wait_seconds(0.05);

@@ -71,8 +71,12 @@ int run_follow(int argc, char** argv) {
     return report(record ? alone.error() : record.error(), false);
   }
   fleet::Follower follower(paths, *record);
-  while (follower.relay_address()) {
+  while (is_far(paths)) {
+    // Under the lock: who has it may be about to start the next head, or fail to end this one.
     if (const Result<FileHandle> lock = fleet::lock_run(paths, 0)) {
+      if (!follower.relay_address()) {
+        break;
+      }
       static_cast<void>(follower.follow(Depth::kState));  // verbs say what goes wrong
     }
     wait_seconds(std::min(fleet::kLeaseRenewS, record->flags.number("controller-poll")));

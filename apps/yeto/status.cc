@@ -150,6 +150,18 @@ std::string runs_table(const std::vector<StatusView>& runs) {
   return table_text(rows);
 }
 
+std::string last_words(const fleet::RunPaths& paths, const IslandLine& island) {
+  const auto attempt = static_cast<int>(island.attempt.value_or(0));
+  for (const auto& file :
+       {paths.learner_log(island.id, attempt), paths.node_log(island.id, attempt, 0),
+        paths.provision_log(island.id, attempt)}) {
+    if (std::error_code problem; std::filesystem::exists(file, problem)) {
+      return strf("  last lines of island {}:\n{}\n", island.id, last_lines(file, 50));
+    }
+  }
+  return "";
+}
+
 std::string details(const StatusView& run) {
   std::vector<Row> rows = {
       {"ISLAND", "STATE", "PID", "LAG", "PARTICIPATION", "TOKENS", "HEARTBEAT", "MACHINE"}};
@@ -168,6 +180,12 @@ std::string details(const StatusView& run) {
   }
   if (!run.artifact.empty()) {
     out += strf("  artifact: {}\n", run.artifact);
+  }
+  for (const IslandLine& line : run.islands) {
+    out += line.state == "SETUP_FAILED" ? last_words({run.folder}, line) : "";
+  }
+  if (run.phase == "KEPT") {
+    out += strf("  its machines are kept; end them: yeto down {}\n", run.name);
   }
   if (run.phase == "CONTROL_LOST") {
     out += strf(

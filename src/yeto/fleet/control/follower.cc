@@ -112,7 +112,17 @@ Status Follower::follow(ControlStore::Depth depth) {
     return heard;
   }
   if (submitter && (has_ended(state) || state->phase == run_phase_name(RunPhase::kKept))) {
-    YETO_TRY(fetch_result_once(*state));
+    if (const Status fetched = fetch_result(*state, has_ended(state)); !fetched) {
+      return fail(ErrorCode::kDelivery,
+                  "the result of the run is not here: " + fetched.error().what,
+                  fetched.error().where,
+                  strf("yeto status {0} tries again; yeto down {0} --discard-artifact gives it up",
+                       record_.name));
+    }
+  } else if (state->artifact.empty() && size_of(paths_.fetched()) > 0) {  // it delivers anew
+    discard(paths_.fetched());
+    std::error_code problem;
+    fs::rename(paths_.artifacts(), paths_.artifacts_before(static_cast<int>(state->seq)), problem);
   }
   if (submitter && has_ended(state)) {
     YETO_ASSIGN(const std::vector<std::string> left, end_head(kHeadTeardown));
@@ -179,30 +189,18 @@ Status Follower::fetch_folder(const fs::path& folder) {
   return Unit{};
 }
 
-// Where machines are kept the result comes long before the end, and its owner may have used it.
-Status Follower::fetch_result_once(StoredState& state) {
-  if (const Result<std::string> place = read_text_file(paths_.fetched())) {
-    state.artifact = *place;
-    return Unit{};
-  }
-  if (const Status fetched = fetch_result(state); !fetched) {
-    return fail(ErrorCode::kDelivery, "the result of the run is not here: " + fetched.error().what,
-                fetched.error().where,
-                strf("yeto status {0} tries again; yeto down {0} --discard-artifact gives it up",
-                     record_.name));
-  }
-  return state.exit ? Unit{} : put_file(paths_.fetched(), state.artifact);
-}
-
 // All that would be lost with the head: the artifact, the best version, and what a run goes on
-// from.
-Status Follower::fetch_result(StoredState& state) {
+// from. Before the `last` time, while machines are kept, only the artifact.
+Status Follower::fetch_result(StoredState& state, bool last) {
+  if (!last && size_of(paths_.fetched()) > 0) {
+    return publish_result(state);
+  }
   const bool stored = record_.flags.has("control-store");
   const bool sent = !state.artifact.empty() && !state.artifact.starts_with('/');
   const Result<Reply> there = call({"list"});
   if (there) {
-    std::vector<fs::path> folders(stored ? 0 : 1, paths_.checkpoint());
-    for (int seat = 0; seat < record_.seats(); ++seat) {
+    std::vector<fs::path> folders(stored || !last ? 0 : 1, paths_.checkpoint());
+    for (int seat = 0; last && seat < record_.seats(); ++seat) {
       folders.push_back(paths_.island(seat) / "best");
     }
     if (!sent && !verify_artifact(paths_.artifacts())) {
@@ -216,7 +214,13 @@ Status Follower::fetch_result(StoredState& state) {
   } else if (!sent && relay_address()) {
     return fail(there.error());
   }
-  if (sent || state.artifact.empty()) {
+  return sent || state.artifact.empty() ? Unit{} : publish_result(state);
+}
+
+// Once: where machines are kept, its owner may have used it long before the end.
+Status Follower::publish_result(StoredState& state) const {
+  if (const Result<std::string> place = read_text_file(paths_.fetched())) {
+    state.artifact = *place;
     return Unit{};
   }
   YETO_TRY(verify_artifact(paths_.artifacts()));
@@ -227,7 +231,7 @@ Status Follower::fetch_result(StoredState& state) {
     state.exit = error_exit_code(ErrorCode::kDelivery);
     state.state = state.state == RunState::kSucceeded ? RunState::kFailed : state.state;
   }
-  return Unit{};
+  return place ? put_file(paths_.fetched(), state.artifact) : Unit{};
 }
 
 }  // namespace yeto::fleet

@@ -36,8 +36,8 @@ class Follower {
   Status from_store(ControlStore::Depth depth);
   Status fetch_whole(const std::string& name, const std::filesystem::path& to);
   Status fetch_folder(const std::filesystem::path& folder);
-  Status fetch_result_once(StoredState& state);
-  Status fetch_result(StoredState& state);
+  Status fetch_result(StoredState& state, bool last);
+  Status publish_result(StoredState& state) const;
 
   const RunPaths paths_;
   const RunRecord record_;

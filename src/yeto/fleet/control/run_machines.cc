@@ -182,9 +182,11 @@ bool RunMachines::close(bool down) {
 
 // A head whose result has nowhere else to go parks it.
 ControlStore::Depth RunMachines::store_depth() const {
-  return record_.has_head() &&
-                 (record_.output.empty() || read_state(paths_).value_or(StoredState{}).exit ==
-                                                error_exit_code(ErrorCode::kDelivery))
+  const StoredState state = read_state(paths_).value_or(StoredState{});
+  const bool undelivered =
+      state.exit == error_exit_code(ErrorCode::kDelivery) ||
+      (state.phase == run_phase_name(RunPhase::kKept) && state.artifact.empty());
+  return record_.has_head() && (record_.output.empty() || undelivered)
              ? ControlStore::Depth::kResult
              : ControlStore::Depth::kLogs;
 }
@@ -198,16 +200,16 @@ void RunMachines::keep_store() {
       continue;
     }
     due = monotonic_now() + period;
+    if (const Status kept = keep_signpost(); !kept) {  // first: logs may take minutes
+      log(LogLevel::kWarn, kWho, "rented islands would not find another head: {}",
+          kept.error().what);
+    }
     if (const Status pushed = store_->push(store_depth()); !pushed) {
       log(LogLevel::kWarn, kWho, "control store: {}", pushed.error().what);
     } else if (const std::string now = store_->get_stop().value_or(stop);
                now != stop && put_file(paths_.stop(), now)) {
       stop = now;
       due = monotonic_now() + kSecond;  // with the acknowledgement
-    }
-    if (const Status kept = keep_signpost(); !kept) {
-      log(LogLevel::kWarn, kWho, "rented islands would not find another head: {}",
-          kept.error().what);
     }
   }
 }
@@ -220,8 +222,9 @@ Status RunMachines::keep_signpost() {
   }
   YETO_TRY(store_->put_relay(address));
   if (monotonic_now() >= next_signing_) {
-    next_signing_ = monotonic_now() + kSigning;
+    next_signing_ = monotonic_now() + kSigning / 10;
     YETO_ASSIGN(std::string url, signpost_url(record_));
+    next_signing_ = monotonic_now() + kSigning;
     const MutexLock lock(mutex_);
     signpost_ = std::move(url);
   }

@@ -162,11 +162,18 @@ class Node {
     }
   }
 
+  bool has_content_of(const fs::path& file, const FileEntry& input) {
+    Sha256Stream digest;
+    for (std::uint64_t at = 0; at < input.bytes && pulse(); at += kChunkBytes) {
+      digest.update(as_bytes_view(read_chunk(file, at).value_or("")));
+    }
+    return hex(digest.finish()) == input.sha256;
+  }
+
   bool take_copy(const FileEntry& input) {
     for (const FileEntry& file : files_in("/", options_.copies)) {
       const fs::path copy = "/" + file.name;
-      if (file.bytes == input.bytes && pulse() &&
-          hex(sha256_file(copy).value_or(Sha256{})) == input.sha256) {
+      if (file.bytes == input.bytes && has_content_of(copy, input)) {
         say(strf("{} is {}", input.name, copy.string()));
         std::error_code problem;
         fs::create_directories((paths_.root / input.name).parent_path(), problem);
@@ -301,6 +308,7 @@ class Node {
       return fail(ErrorCode::kFenced, "that controller has been replaced");
     }
     orders_ = reply->orders;
+    signpost_ = orders_.signpost.empty() ? signpost_ : orders_.signpost;
     if (orders_.drain) {
       leave("the controller says so");
     }
@@ -396,7 +404,7 @@ class Node {
   void follow_signpost() {
     const fs::path file = paths_.security() / "signpost";
     const auto address =
-        put_file(file, orders_.signpost, 0600).and_then([&](Unit) { return read_signpost(file); });
+        put_file(file, signpost_, 0600).and_then([&](Unit) { return read_signpost(file); });
     if (address && read_text_file(paths_.relay_address()) != address->text() &&
         put_file(paths_.relay_address(), address->text())) {
       say("the relay is at " + address->text());
@@ -406,7 +414,7 @@ class Node {
 
   // A controller that has moved leaves its new address in the folder, or in the control store.
   Result<Reply> call(const Request& request) {
-    if (!orders_.signpost.empty() && monotonic_now() >= next_signpost_) {
+    if (!signpost_.empty() && monotonic_now() >= next_signpost_) {
       follow_signpost();
     }
     const std::string named =
@@ -465,7 +473,7 @@ class Node {
   Slot slot_;
   Beat beat_;
   Orders orders_;
-  std::string own_host_, trouble_;
+  std::string own_host_, trouble_, signpost_;
   std::map<std::string, std::uint64_t> sent_;
   std::set<std::string> whole_;
   std::uint64_t metrics_bytes_ = 0;

@@ -167,6 +167,12 @@ std::vector<const Offer*> offers_for(const Job& job, const Slot& slot, bool spot
   return out;
 }
 
+// Modal asks less for a whole part of the world (modal.com/docs/guide/region-selection).
+double region_factor(const Cloud& cloud, const std::string& region) {
+  const bool broad = cloud.name == "modal" && (region == "us" || region == "eu" || region == "ap");
+  return broad ? 1.15 : cloud.region_factor;
+}
+
 }  // namespace
 
 std::shared_ptr<const Market> market_of_tables() {
@@ -189,7 +195,8 @@ std::optional<double> price_of(const Slot& slot, const Offer& offer) {
   if (!here || !enough || !named || slot.has(offer.spot ? "on-demand" : "spot")) {
     return std::nullopt;
   }
-  const double pinned = offer.region.empty() && !slot.region.empty() ? cloud.region_factor : 1;
+  const double pinned =
+      offer.region.empty() && !slot.region.empty() ? region_factor(cloud, slot.region) : 1;
   const double usd_h = offer.usd_h * pinned * slot.nodes * (slot.count / offer.cards);
   return usd_h <= option(slot, "max", usd_h) ? std::optional(usd_h) : std::nullopt;
 }

@@ -92,7 +92,7 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
   if (request.method == "probe") {
     return Reply{.bytes = std::string(std::min<std::uint64_t>(request.offset, kChunkBytes), 'p')};
   }
-  if (request.method == "renew" && is_taken(node.seat)) {
+  if (request.method == "renew" && (node.seat < slots_ || is_taken(node.seat))) {
     YETO_ASSIGN(std::string certificate, issue_node(paths_, run_id_, node, request.bytes));
     return Reply{.bytes = std::move(certificate)};
   }

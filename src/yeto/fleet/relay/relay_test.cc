@@ -137,7 +137,8 @@ TEST(Relay, S1OnlyANodeThatHasItsSeatGetsANewCertificate) {
   const Request renew{.method = "renew", .bytes = key.public_key};
   ASSERT_TRUE(
       write_identity(run.paths, "next", run.node({}).call(renew).value().bytes, key.private_key));
-  EXPECT_TRUE(run.client("next").call({"beat"}));
+  EXPECT_TRUE(run.client("next").call({.method = "beat", .beat = {.exit = 0}}));
+  EXPECT_TRUE(run.client("next").call(renew)) << "it may be kept";
   run.desk->post({{{0, {1}}}});
   EXPECT_EQ(code_of(run.client("next").call(renew)), ErrorCode::kRefused);
 }

@@ -45,6 +45,12 @@ Rentals::Rentals(RentConfig config, std::span<const JournalEntry> journal, Nanos
   for (std::size_t index = 0; index < ledger_.rentals().size(); ++index) {
     restore(index);
   }
+  for (const JournalEntry& entry : journal) {
+    const Rental* one = entry.what == "give_up" ? ledger_.newest(entry.who) : nullptr;
+    if (one != nullptr && one->kept && !one->ending && from_seconds(entry.ts) >= one->asked) {
+      given_up_[entry.who] = entry.reason;
+    }
+  }
 }
 
 void Rentals::restore(std::size_t index) {
@@ -97,6 +103,11 @@ event::Restored Rentals::restored() const {
 // --- what FleetCore and the nodes say
 
 void Rentals::start(int number, int attempt) {
+  if (given_up_.contains(number)) {
+    out_.emplace_back(
+        event::NoMachine{number, error_exit_code(ErrorCode::kQuorum), given_up_.at(number)});
+    return;
+  }
   Seat& seat = seats_.at(number);
   seat = {true, attempt, now_, now_, 0, std::nullopt, seat.lost_on};
   tell(number, IslandState::kWaiting);
@@ -148,7 +159,11 @@ void Rentals::hear(const Heartbeat& beat) {
     exited(held, *beat.exit, beat.rank);
   } else if (held.phase != Phase::kUp && std::ranges::count(held.heard, 0) == 0) {
     record(held, {.kind = "enrolled"});
-    standings_[rental(held).offer].failures = 0;
+    // That PyTorch cannot use a machine shows only after this.
+    if (Standing& standing = standings_[rental(held).offer];
+        !standing.error || standing.error->code != ErrorCode::kNodeUnfit) {
+      standing.failures = 0;
+    }
     enter(held, Phase::kUp);
     tell(beat.seat, IslandState::kSetup);
   }

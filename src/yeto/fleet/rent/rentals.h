@@ -193,6 +193,7 @@ class Rentals {
   Nanos now_;
   std::map<int, Seat> seats_;
   std::set<int> let_go_;
+  std::map<int, std::string> given_up_;  // why, by an earlier controller that has kept the machine
   std::map<std::size_t, Held> held_;
   std::map<std::string, Standing> standings_;
   std::vector<Audit> audits_;

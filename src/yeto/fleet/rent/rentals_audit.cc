@@ -12,6 +12,21 @@ namespace {
 constexpr int kPollsPerAudit = 4;
 constexpr Nanos kCredentialsWarning = 1800 * kSecond;
 
+// Where a person ends by hand what we could not.
+std::string console_of(const std::string& offer) {
+  static const std::map<std::string, std::string> consoles = {
+      {"aws", "console.aws.amazon.com/ec2"},
+      {"azure", "portal.azure.com"},
+      {"gcp", "console.cloud.google.com/compute"},
+      {"lambda", "cloud.lambda.ai"},
+      {"modal", "modal.com/apps"},
+      {"nebius", "console.nebius.com"},
+      {"runpod", "console.runpod.io"},
+      {"verda", "console.verda.com"}};
+  const auto found = consoles.find(offer.substr(0, offer.find(':')));
+  return found == consoles.end() ? "" : strf(" <https://{}>", found->second);
+}
+
 }  // namespace
 
 double Rentals::spent_usd() const {
@@ -167,7 +182,8 @@ std::vector<std::string> Rentals::left() const {
   std::vector<std::string> out;
   for (std::size_t index = 0; index < ledger_.rentals().size(); ++index) {
     if (const Rental& one = ledger_.rentals()[index]; !one.gone) {
-      out.push_back(strf("{} on {}, id {}{}", one.name(), one.offer, one.id.value_or("unknown"),
+      out.push_back(strf("{} on {}{}, id {}{}", one.name(), one.offer, console_of(one.offer),
+                         one.id.value_or("unknown"),
                          because(held_.contains(index) ? held_.at(index).trouble : "")));
     }
   }

@@ -253,7 +253,7 @@ TEST(Rentals, FB20FB24V4WhatCannotBeEndedIsNamedAndEndedLater) {
     w.cloud.faults = faults;
     ASSERT_EQ(w.finish(), 5);
     EXPECT_EQ(w.core->view().artifact, "out");
-    EXPECT_NE(w.rentals->left().front().find("id i-0"), std::string::npos);
+    EXPECT_NE(w.rentals->left().front().find("/ec2>, id i-0"), std::string::npos);
     w.cloud.faults = {};
     w.kill_controller();
     EXPECT_EQ(w.finish(), 0);
@@ -293,10 +293,13 @@ TEST(Rentals, OfAnIslandThatIsGivenUpOnlyTheLastMachineIsKept) {
   w.config.keep_failed = true;
   w.setup_exit = 1;
   w.pass(3000 * kSecond);
+  EXPECT_EQ(w.core->view().exit, 11);
+  w.kill_controller();
+  w.pass(300 * kSecond);
   ASSERT_EQ(w.cloud.machines.size(), 2U);
   EXPECT_TRUE(w.cloud.machines[0].ended && !w.cloud.machines[1].ended);
   w.machine(0).ended = w.now;
-  EXPECT_EQ(w.finish(), 11);
+  EXPECT_EQ(w.finish(), 4);
 }
 
 TEST(Rentals, ADroppedIslandIsNotReplacedWheneverItIsDropped) {

@@ -26,11 +26,6 @@ std::string who_text(int who) {
                               : strf("island {}", who);
 }
 
-Event request_of(const JournalEntry& stop) {
-  return stop.who == kWholeRun ? Event(event::Stop{stop_mode_of(stop.reason)})
-                               : event::Drop{stop.who};
-}
-
 std::map<int, Recorded> newest_attempts(std::span<const JournalEntry> entries) {
   std::map<int, Recorded> out;
   for (Recorded& one : recorded_processes(entries)) {
@@ -148,7 +143,7 @@ Status Controller::begin_or_restore() {
   adopt(newest);
   for (const JournalEntry& entry : parts.now) {
     if (entry.kind == "stop") {
-      feed(request_of(entry));
+      obey(entry);
     } else if (entry.what == "stop_all" && entry.reason == "yeto down") {
       feed(event::Down{});
     }
@@ -460,9 +455,15 @@ void Controller::watch_stop() {
   say(LogLevel::kInfo, "{} by {}", stop->island ? stop->reason : "stop-run --mode " + entry.reason,
       stop->by);
   note(entry);
-  feed(request_of(entry));
-  if (record_.offers.contains(entry.who)) {
-    machines_.let_go(entry.who);
+  obey(entry);
+}
+
+void Controller::obey(const JournalEntry& stop) {
+  if (stop.who == kWholeRun) {
+    feed(event::Stop{stop_mode_of(stop.reason)});
+  } else {
+    feed(event::Drop{stop.who});
+    machines_.let_go(stop.who);
   }
 }
 

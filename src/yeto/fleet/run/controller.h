@@ -73,6 +73,7 @@ class Controller {
   void watch_helpers();
   void watch_status();
   void watch_stop();
+  void obey(const JournalEntry& stop);
   void save_state();
   int close_run();
   std::vector<std::string> survivors();
