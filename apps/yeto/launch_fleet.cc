@@ -234,6 +234,21 @@ std::string image_for(const FlagValues& flags, int seat, const Slot& slot) {
   return "";
 }
 
+Status check_image_keys(const RunRecord& record) {
+  const std::vector<Slot> choices = all_choices(record);
+  for (const std::string& entry : fleet::split(record.flags.text("learner-image"), ',')) {
+    const std::string key = entry.substr(0, entry.find('='));
+    const bool seat = std::ranges::any_of(
+        record.offers, [&](const auto& one) { return std::to_string(one.first) == key; });
+    if (key != entry && !seat && std::ranges::count(choices, key, &Slot::region) == 0) {
+      return fail(ErrorCode::kConflict,
+                  strf("--learner-image: {} is no seat and no region of this fleet", key), "",
+                  "correct it, or leave it out");
+    }
+  }
+  return Unit{};
+}
+
 // Flags about nodes that this fleet would do nothing with.
 Status check_node_flags(const RunRecord& record) {
   for (const char* flag : {"keep", "keep-abandoned", "model-store"}) {
@@ -364,6 +379,7 @@ std::vector<FlagError> settle_fleet(RunRecord& record, std::string& table, Notes
     YETO_TRY(place_controller(record));
     YETO_TRY(fit_flags(record, notes));
     YETO_TRY(check_node_flags(record));
+    YETO_TRY(check_image_keys(record));
     YETO_TRY(costs_money(record) ? size_machines(record) : Unit{});
     return flags.has("control-store")
                ? fleet::check_name(flags.text("control-store"), flags.text("cluster-prefix"))

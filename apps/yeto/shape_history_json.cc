@@ -177,7 +177,11 @@ Status read_priors(const fs::path& file, fleet::Priors& priors) {
     return fail(ErrorCode::kConfig, std::move(what), file.string(),
                 "write some of the \"constants\" of yeto shape -o json, or remove the file");
   };
-  const Json told = Json::parse(read_text_file(file).value_or("{}"), nullptr, false);
+  const Result<std::string> text = read_text_file(file);
+  if (!text && text.error().code != ErrorCode::kNotFound) {
+    return fail(text.error());
+  }
+  const Json told = Json::parse(text.value_or("{}"), nullptr, false);
   if (!told.is_object()) {
     return wrong("is no JSON object");
   }

@@ -182,7 +182,8 @@ Json config_json(const fleet::FlagValues& flags) {
   Json out;
   for (const auto& [name, setting] : flags.all()) {
     const fleet::FlagSpec* const spec = fleet::find_flag(fleet::kLaunch, name);
-    if (spec != nullptr && is_config_key(*spec) && setting.origin != "default") {
+    if (spec != nullptr && is_config_key(*spec) && setting.origin != "default" &&
+        setting.origin != "preset") {
       out[name] = spec->repeats ? Json(flags.list(name)) : Json(setting.text);
     }
   }

@@ -61,6 +61,7 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     )
     assert asked.returncode == 0 and b"Proceed?" in asked.stderr and b"$/h" in asked.stderr
     assert "E_CLOUD_RULE" in lab(*line, "--controller", "local").stderr
+    assert "is no seat" in lab(*line, "--learner-image=1=ami-1").stderr
     assert "no island can mount" in lab(*line, "--model-store=modal://weights").stderr
     assert "does not fit into" in lab(*line, "--offer-timeout=5000").stderr, "K-9"
     lab.env["AWS_CREDENTIAL_EXPIRATION"] = "2031-01-01T12:00:00+02:00"
@@ -179,7 +180,7 @@ def test_down_needs_no_head(lab: Lab, cloud: Path, head_lives: bool) -> None:
 
 def test_flags_about_machines_reach_the_cloud(lab: Lab, cloud: Path) -> None:
     flags = "--on-demand --disk-size=321 --syncer-memory=48 --offer-timeout=7 --retry-until-up"
-    flags += " --learner-image=ami-0,1=ami-2,us-west-2=ami-1"
+    flags += " --learner-image=ami-0,us-west-2=ami-1"
     run = lab.launch("paid", "aws:1xl4@us-west-2", *ENDLESS, "--offline", "-y", *flags.split())
     run.until(lambda: any(cloud.glob("*-l0-*/boot")), "an island")
     head, island = (json.loads(one.with_suffix(".json").read_text()) for one in machines(cloud))

@@ -100,6 +100,9 @@ def test_links_and_memory_are_those_measured(model: str, run: Path) -> None:
     assert found["bound_by"] == "link" and found["memory"]["kappa"] == 1.2
     assert island(model, "--uplink=5")["link"]["up_mbit"] == 5
     assert island(model, "--syncer-region=us-east-1")["link"]["up_mbit"] == 1000
+    for _ in range(5):
+        append(run / "links.jsonl", route | {"up_mbit": 200, "down_mbit": 70, "rtt_ms": 150})
+    assert island(model)["link"]["up_mbit"] == 1000, "so short a probe cannot show more"
 
 
 def test_the_index_follows_the_runs_and_may_be_lost(model: str, run: Path) -> None:

@@ -89,7 +89,7 @@ def _options(name: str, offer: Offer, ports: list[int], life_s: int) -> dict[str
     return {
         "image": image,
         "gpu": f"{card}:{count}" if card else None,
-        "cpu": offer.cpus or CPUS_PER_CARD * count,
+        "cpu": max(offer.cpus, CPUS_PER_CARD * count),
         "memory": int((offer.memory_gb or MEMORY_GB_PER_CARD * count) * 1024),
         "region": offer.region or None,
         "volumes": {

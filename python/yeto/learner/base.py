@@ -110,7 +110,7 @@ def _stored(model: str, revision: str | None) -> Path | None:
     from huggingface_hub import try_to_load_from_cache
 
     config = try_to_load_from_cache(model, "config.json", store, revision)
-    if isinstance(config, str):
+    if isinstance(config, str) and any(Path(config).parent.glob("tokenizer*")):
         with contextlib.suppress(YetoError):
             _weights(Path(config).parent)
             return Path(config).parent

@@ -110,13 +110,11 @@ Slot RunMachines::slot_of(int seat) const {
 }
 
 void RunMachines::note_link(NodePlace node, LinkRates link) {
-  const auto place = [&](int seat) {
-    const Slot slot = slot_of(seat);
-    return slot.region.empty() ? slot.cloud : strf("{}/{}", slot.cloud, slot.region);
-  };
   if (link.up_kbit > 0 && record_.offers.contains(node.seat) && measured_.insert(node).second) {
+    const Slot head = slot_of(kHeadSeat);
     static_cast<void>(
-        append_to(paths_.links(), link_line(node.seat, place(node.seat), place(kHeadSeat), link)));
+        append_to(paths_.links(), link_line(node.seat, slot_of(node.seat).place(),
+                                            head.is_rented() ? head.place() : head.cloud, link)));
   }
 }
 

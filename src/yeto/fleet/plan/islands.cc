@@ -39,9 +39,8 @@ std::optional<Reach> reach_of(const Job& job, const Slot& slot, const Offer* off
 }
 
 Route route_of(const Job& job, const Slot& slot) {
-  return {
-      slot.region.empty() ? slot.cloud : slot.cloud + "/" + slot.region,
-      job.syncer_region.empty() ? job.syncer_cloud : job.syncer_cloud + "/" + job.syncer_region};
+  return {slot.place(), job.syncer_region.empty() ? job.syncer_cloud
+                                                  : job.syncer_cloud + "/" + job.syncer_region};
 }
 
 // As told; else as measured; else by distance.
@@ -53,7 +52,11 @@ Link link_of(const Job& job, const Route& route, std::optional<Reach> reach) {
       : *reach == Reach::kCloud  ? std::pair(p.link_cloud_bit_s, p.rtt_cloud_s)
                                  : std::pair(p.link_internet_bit_s, p.rtt_internet_s);
   const double most = std::min(bits, job.exchange.streams * p.stream_bit_s);
-  const Link known = job.history.link(route, {most, most, trip});
+  Link known = job.history.link(route, {most, most, trip});
+  // A probe of 4 MiB that is through in two round trips has found TCP's window, not the link's end.
+  for (double* rate : {&known.up_bit_s, &known.down_bit_s}) {
+    *rate = *rate * 2 * known.round_trip_s > (32 << 20) ? std::max(*rate, most) : *rate;
+  }
   return {job.up_bit_s.value_or(known.up_bit_s), job.down_bit_s.value_or(known.down_bit_s),
           job.round_trip_s.value_or(known.round_trip_s)};
 }
@@ -142,7 +145,7 @@ void add_history(const Job& job, const Card& card, const Slot& pinned, Island& o
 
 // Share of the time that ends up in the result.
 double goodput_of(const Job& job, const Island& island) {
-  if (island.reclaims.exposure_h > 0) {
+  if (island.reclaims.exposure_h >= 1) {  // minutes say less than today's stock
     // What was trained since the last merge goes with the machine: half an interval.
     const double lost_h = job.exchange.interval_steps * island.pace.step_s / 2 / kHour;
     return island.live * std::max(kKeptMin, 1 - island.reclaims.rate_h * lost_h);
@@ -167,12 +170,6 @@ std::vector<const Offer*> offers_for(const Job& job, const Slot& slot, bool spot
   return out;
 }
 
-// Modal asks less for a whole part of the world (modal.com/docs/guide/region-selection).
-double region_factor(const Cloud& cloud, const std::string& region) {
-  const bool broad = cloud.name == "modal" && (region == "us" || region == "eu" || region == "ap");
-  return broad ? 1.15 : cloud.region_factor;
-}
-
 }  // namespace
 
 std::shared_ptr<const Market> market_of_tables() {
@@ -195,8 +192,7 @@ std::optional<double> price_of(const Slot& slot, const Offer& offer) {
   if (!here || !enough || !named || slot.has(offer.spot ? "on-demand" : "spot")) {
     return std::nullopt;
   }
-  const double pinned =
-      offer.region.empty() && !slot.region.empty() ? region_factor(cloud, slot.region) : 1;
+  const double pinned = offer.region.empty() && !slot.region.empty() ? cloud.region_factor : 1;
   const double usd_h = offer.usd_h * pinned * slot.nodes * (slot.count / offer.cards);
   return usd_h <= option(slot, "max", usd_h) ? std::optional(usd_h) : std::nullopt;
 }

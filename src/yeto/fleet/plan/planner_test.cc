@@ -281,8 +281,7 @@ TEST(Planner, ANamedFleetIsPricedByTheCheapestOffer) {
   EXPECT_EQ(rent_island(job_8b(), slot("ssh:8xh100")).usd_h, 0);
   // Cards by the piece, and more for a region.
   const double one = *rent_island(job_8b(), slot("modal:1xh100")).usd_h;
-  EXPECT_NEAR(*rent_island(job_8b(), slot("modal:4xh100@us")).usd_h, 4 * 1.15 * one, 1e-9);
-  EXPECT_NEAR(*rent_island(job_8b(), slot("modal:4xh100@us-east")).usd_h, 4 * 1.75 * one, 1e-9);
+  EXPECT_NEAR(*rent_island(job_8b(), slot("modal:4xh100@us")).usd_h, 4 * 1.75 * one, 1e-9);
 }
 
 TEST(Planner, ABudgetIsKeptWithMarginAndSyncer) {

@@ -88,7 +88,7 @@ Result<Request> decode_request(std::string_view message);
 Result<Reply> decode_reply(std::string_view message);
 Result<Ticket> decode_ticket(std::string_view text);  // kTicket
 
-// A line of links.jsonl. Places are CLOUD or CLOUD/REGION.
+// A line of links.jsonl. Places are as Slot::place says them.
 std::string link_line(int seat, const std::string& from, const std::string& to, LinkRates link);
 
 // endpoint.json as a learner reads it, and the port in one; 0 if there is none.

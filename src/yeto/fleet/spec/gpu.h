@@ -64,6 +64,11 @@ struct Slot {
   std::string option(const std::string& name, const std::string& fallback = "") const {
     return has(name) ? options.at(name).value : fallback;
   }
+  // "aws/us-east-1", "ssh/box1", or the cloud alone.
+  std::string place() const {
+    const std::string& within = hosts.empty() ? region : hosts.front();
+    return within.empty() ? cloud : cloud + "/" + within;
+  }
   // Canonical: "aws:1x8xh100@us-east-1[spot]", always with the number of nodes.
   std::string text() const;
 };
