@@ -114,9 +114,8 @@ def test_a_list_asks_the_store_only_with_refresh(yeto: Yeto) -> None:
     (folder / "far").mkdir()
     (folder / "far/heard").write_text("1")
     (store / folder.name).mkdir(parents=True)
-    (store / folder.name / "epoch-1").touch()
     ended = (folder / "state.json").read_text().replace("RUNNING", "STOPPED")
-    (store / folder.name / "e1.state.json").write_text(ended)
+    (store / folder.name / "e00000001.state.json").write_text(ended)
     (old,) = objects(yeto, "status")
     assert old["state"] == "RUNNING" and "last heard" in old["warnings"][0]
     (new,) = objects(yeto, "status", "--refresh")
@@ -200,6 +199,7 @@ def test_sweep_spares_what_is_young_or_somebody_elses(yeto: Yeto) -> None:
 
 
 def test_fb19_doctor_names_a_taken_port_and_a_slot_without_hosts(yeto: Yeto) -> None:
+    write_program(yeto.python, "#!/bin/sh\n")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         rows = doctor(yeto, "--gpu=ssh:8xh100", f"--syncer-public-addr=127.0.0.1:{port}")

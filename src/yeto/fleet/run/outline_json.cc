@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
+#include <map>
 #include <nlohmann/json.hpp>
 
 #include "yeto/base/files.h"
@@ -15,14 +16,15 @@ using Json = nlohmann::json;
 // Nothing inside is decoded: that is where the time of a whole record goes.
 std::string_view value_at(std::string_view text, std::size_t from) {
   int depth = 0;
-  bool quoted = false;
   for (std::size_t at = from; at < text.size(); ++at) {
     const char c = text[at];
-    if (quoted) {
-      at += c == '\\' ? 1 : 0;
-      quoted = c != '"';
-    } else if (c == '"') {
-      quoted = true;
+    if (c <= ' ') {
+      continue;
+    }
+    if (c == '"') {
+      while (++at < text.size() && text[at] != '"') {
+        at += text[at] == '\\' ? 1 : 0;
+      }
     } else if (c == '{' || c == '[') {
       ++depth;
     } else if (c == '}' || c == ']' ? depth-- == 0 : depth == 0 && (c == ',' || c == ':')) {
@@ -32,17 +34,16 @@ std::string_view value_at(std::string_view text, std::size_t from) {
   return {};
 }
 
-// The text of a member of an object; empty if there is none. `quoted_key` has its quotes.
-std::string_view member(std::string_view object, std::string_view quoted_key) {
-  for (std::size_t at = object.find('{'); at < object.size();) {
+// The texts of an object's members, by their keys. Throws for a key that is none.
+std::map<std::string, std::string_view> members_of(std::string_view object) {
+  std::map<std::string, std::string_view> out;
+  for (std::size_t at = object.find('{'); at < object.size() && object[at] != '}';) {
     const std::string_view key = value_at(object, at + 1);
     const std::string_view value = value_at(object, at + key.size() + 2);
-    if (value.empty() || key.find(quoted_key) != key.npos) {
-      return value;
-    }
+    out[Json::parse(key).get<std::string>()] = value;
     at += key.size() + value.size() + 2;
   }
-  return {};
+  return out;
 }
 
 }  // namespace
@@ -51,13 +52,16 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
   YETO_ASSIGN(const std::string text, read_text_file(paths.run_json(), std::size_t{1} << 26));
   RunOutline out;
   try {
-    out.created_at = Json::parse(member(text, R"("created_at")")).get<double>();
-    for (const Json& island : Json::parse(member(text, R"("islands")"))) {
+    auto members = members_of(text);
+    out.created_at = Json::parse(members["created_at"]).get<double>();
+    for (const Json& island : Json::parse(members["islands"])) {
       const FleetSpec fleet = parse_fleet(island.at("slot").get<std::string>()).fleet;
       out.names.push_back(fleet.slots.empty() ? "" : fleet.slots.front().option("name"));
     }
-    const std::string_view seats = member(member(text, R"("flags")"), R"("external-learners")");
-    if (!seats.empty()) {
+    // Inside a text its quotes would be escaped.
+    constexpr std::string_view kSeats = R"("external-learners":)";
+    if (const std::size_t at = members["flags"].find(kSeats); at != kSeats.npos) {
+      const std::string_view seats = value_at(members["flags"], at + kSeats.size());
       const Json count = Json::parse(Json::parse(seats).at("text").get<std::string>());
       out.external_seats = static_cast<int>(std::clamp<double>(count.get<double>(), 0, kSlotsMax));
     }
