@@ -41,7 +41,7 @@ Result<int> issue(const VerbLine& line) {
                 strf("run {} {}", run.name, run.is_over() ? "is over" : "has no seat for it"), "",
                 "launch with --external-learners N");
   }
-  const double hours = line.values.number("expires");
+  const double hours = line.values.number("expires") / 3600;
   const auto uses = static_cast<int>(line.values.integer("uses"));
   YETO_ASSIGN(const std::string relay, relay_of(run));
   for (std::int64_t made = 0; made < line.values.integer("seats"); ++made) {

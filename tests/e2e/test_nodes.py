@@ -22,8 +22,8 @@ def test_a_machine_joins_by_a_ticket_once_trains_and_leaves(lab: Lab) -> None:
     run = lab.launch(
         "open", 1, *ENDLESS, "--external-learners", "1", "--syncer-public-addr", "10.7.0.1:4000"
     )
-    expired = lab("join", "open", "--issue", "--expires", "0.0000001").stdout
-    ticket, _ = lab("join", "open", "--issue", "--seats=2").stdout.split()
+    expired = lab("join", "open", "--issue", "--expires", "0.1").stdout
+    ticket, _ = lab("join", "open", "--issue", "--seats=2", "--expires=2h").stdout.split()
     (lab.folder / "ticket").write_text(ticket)
     assert "rows.jsonl" in lab("join", "@ticket", "--dry-run").stdout
     assert lab("join", "@ticket", "--dry-run", "--gpu", "8xb300").returncode == 11

@@ -36,7 +36,8 @@ struct NoMachines : Machines {
   void step(const Feed&) override {}
   void describe(StoredState&) const override {}
   bool fenced() const override { return false; }
-  bool close() override { return true; }
+  void let_go(int) override {}
+  bool close(bool) override { return true; }
   std::vector<std::string> left() const override { return {}; }
 };
 
