@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -100,6 +101,15 @@ class RunOf:
     def tape(self, event: str) -> list[dict[str, Any]]:
         lines = (self.folder / "events" / "syncer.jsonl").read_text().split("\n")[:-1]
         return [row for row in map(json.loads, lines) if row["event"] == event]
+
+    def positions(self, what: str) -> list[tuple[int, int, int]]:
+        """(epoch, position, seat) of the tape's data events of one kind, in that order."""
+        return sorted(
+            (row["epoch"], row["first"] + index, row["seat"])
+            for row in self.tape("data")
+            if row["what"] == what
+            for index in range(row["count"])
+        )
 
     def wait_for_step(self, step: int) -> None:
         self.until(lambda: self.step() >= step, f"global step {step}")
@@ -223,6 +233,7 @@ def test_an_island_trains_on_while_its_syncer_is_stopped_for_20_seconds(islands:
 def test_stop_run_sweeps_delivers_and_stops(islands: Islands) -> None:
     run = islands.launch("endless", 2, "--epochs", "100000", "--min-round-ms", "200")
     run.wait_for_step(3)
+    run.until(lambda: {seat for *_, seat in run.positions("complete")} == {0, 1}, "rows of both")
     done = islands("stop-run", "endless", "--timeout", "60")
     assert done.returncode == 0, done.stdout + done.stderr
     status = run.wait_for_end()
@@ -242,11 +253,14 @@ def test_stop_run_sweeps_delivers_and_stops(islands: Islands) -> None:
 
 
 def test_leased_rows_are_settled_once_an_epoch(islands: Islands) -> None:
+    """Rows go to whoever asks, and so few may be gone before the second island has begun."""
     run = islands.launch("leased", 2, "--epochs", "2")
     assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")
     data = run.json("status.json")["data"]
     assert data["rows"] > 0 and data["settled"] == 2 * data["rows"], data
-    assert {row["seat"] for row in run.tape("data") if row["what"] == "complete"} == {0, 1}
+    settled = run.positions("complete")
+    assert [place[:2] for place in settled] == list(product(range(2), range(data["rows"])))
+    assert set(settled) <= set(run.positions("grant")), "by the seat that had it"
     assert run.digest(0) == run.digest(1)
 
 
