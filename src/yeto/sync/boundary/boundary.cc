@@ -216,14 +216,16 @@ void Boundary::Impl::post(Actions actions) {
     session = session_;
   }
   loop_.post([this, session, actions = std::move(actions)] {
+    bool over = false;
     {
       MutexLock lock(mutex_);
-      if (session != session_) {
-        return;  // ordered for a session that is over
-      }
+      over = session != session_;
     }
     for (const client::Action& action : actions) {
-      carry(action);
+      // Of what was ordered for a session that is over, only memory is still to be given up.
+      if (!over || std::holds_alternative<client::DropImage>(action)) {
+        carry(action);
+      }
     }
   });
 }
@@ -232,10 +234,25 @@ void Boundary::Impl::post(Actions actions) {
 // ----------------------------------------------------------------------------------
 
 Status Boundary::Impl::turn(StepReport* report) {
-  Actions actions;
   {
     MutexLock lock(mutex_);
     seen_ = changes_;
+  }
+  Status done = do_what_is_due(report);
+  if (!done) {
+    MutexLock lock(mutex_);
+    failed_ = done.error();
+  }
+  return done;
+}
+
+Status Boundary::Impl::do_what_is_due(StepReport* report) {
+  if (options_.slices) {
+    YETO_TRY(check_images_with_ranks());
+  }
+  Actions actions;
+  {
+    MutexLock lock(mutex_);
     actions = client_.boundary();
   }
   settle_here(actions);
@@ -245,15 +262,10 @@ Status Boundary::Impl::turn(StepReport* report) {
     (client::is_value_work(action) ? work : rest).push_back(std::move(action));
   }
   post(std::move(rest));
-  if (work.empty() && !options_.slices) {
-    return Unit{};
+  if (options_.slices) {
+    return do_sliced_work(work, report);
   }
-  Status done = options_.slices ? do_sliced_work(work, report) : do_value_work(work, report);
-  if (!done) {
-    MutexLock lock(mutex_);
-    failed_ = done.error();
-  }
-  return done;
+  return work.empty() ? Status(Unit{}) : do_value_work(work, report);
 }
 
 // Error feedback belongs to no session, and a delta that is taken next needs what comes back.

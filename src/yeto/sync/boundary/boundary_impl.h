@@ -83,6 +83,7 @@ class Boundary::Impl final : public client::CourierOwner {
   Status usable();
   // What is due now. `report` may be null. Remembers what it has seen for rest().
   Status turn(StepReport* report);
+  Status do_what_is_due(StepReport* report);
   Status do_value_work(const client::Actions& work, StepReport* report);
   Status stage_pushes(const client::Actions& work, const std::set<std::uint32_t>& reads);
   Status await_staged();
@@ -115,6 +116,8 @@ class Boundary::Impl final : public client::CourierOwner {
   // ---- trainer's thread, boundary_slices.cc
   Result<client::FlatValues> from_ranks(const SliceOrder& order);
   Status tell_ranks(const SliceOrder& order);
+  Status check_images_with_ranks();
+  Result<client::FlatValues> base_from_ranks(const client::CheckImage& order);
   Status hand_out_images();
   Status put_residuals_away();
   Status bring_residual(std::uint32_t fragment);
@@ -145,7 +148,7 @@ class Boundary::Impl final : public client::CourierOwner {
   Result<client::FlatValues> public_value(const client::CheckImage& order,
                                           const std::shared_ptr<Bytes>& bytes,
                                           const client::FlatValues& base) const;
-  void verify_image(const client::CheckImage& order, const std::shared_ptr<Bytes>& bytes,
+  bool verify_image(const client::CheckImage& order, const std::shared_ptr<Bytes>& bytes,
                     const client::FlatValues& base);
   void read_staged(const std::set<std::uint32_t>& tensors, const Snapshots& into);
   void order_push(const client::TakePush& order, client::DeltaSource source);
@@ -189,8 +192,9 @@ class Boundary::Impl final : public client::CourierOwner {
   ConditionVariable changed_;
   client::Client client_ YETO_GUARDED_BY(mutex_);
   std::map<client::ImageId, Image> images_ YETO_GUARDED_BY(mutex_);
-  std::vector<client::ImageId> dropped_ YETO_GUARDED_BY(mutex_);  // of those the ranks have
-  std::vector<Anchor> anchors_ YETO_GUARDED_BY(mutex_);           // per fragment
+  std::vector<client::ImageId> dropped_ YETO_GUARDED_BY(mutex_);       // of those the ranks have
+  std::vector<client::CheckImage> unchecked_ YETO_GUARDED_BY(mutex_);  // the ranks have the base
+  std::vector<Anchor> anchors_ YETO_GUARDED_BY(mutex_);                // per fragment
   std::map<client::Ticket, std::shared_ptr<const Bytes>> bodies_ YETO_GUARDED_BY(mutex_);
   std::deque<std::string> metrics_ YETO_GUARDED_BY(mutex_);
   std::uint64_t metrics_lost_ YETO_GUARDED_BY(mutex_) = 0;

@@ -163,7 +163,6 @@ Result<std::unique_ptr<Boundary>> Boundary::open(BoundaryOptions options,
   parts.client.seat = options.seat.value_or(wire::kNoSeat);
   parts.client.incarnation = random_u64();
   parts.client.streams = options.streams;
-  parts.client.whole_images = static_cast<bool>(options.slices);
   parts.client.device = options.device.substr(0, 256);
   options.state = {};
   parts.options = std::move(options);

@@ -43,6 +43,54 @@ Status Boundary::Impl::tell_ranks(const SliceOrder& order) {
   return options_.slices(order, {}, {});
 }
 
+// A q4 image changes values that only the trainer's thread can get from the ranks. So it is checked
+// here and not by the worker, in time for the boundary that is about to apply it.
+Status Boundary::Impl::check_images_with_ranks() {
+  std::vector<client::CheckImage> orders;
+  {
+    MutexLock lock(mutex_);
+    orders.swap(unchecked_);
+  }
+  for (const client::CheckImage& order : orders) {
+    std::shared_ptr<Bytes> bytes;
+    {
+      MutexLock lock(mutex_);
+      const auto image = images_.find(order.image);
+      bytes = image == images_.end() ? nullptr : image->second.bytes;  // gone with its session
+    }
+    YETO_ASSIGN(const client::FlatValues base, base_from_ranks(order));
+    const client::ImageChecked checked{order.image, bytes && verify_image(order, bytes, base)};
+    client::Actions actions;
+    {
+      MutexLock lock(mutex_);
+      actions = client_.on(checked);
+    }
+    post(std::move(actions));
+  }
+  return Unit{};
+}
+
+// As base_of(); none if that version is nowhere.
+Result<client::FlatValues> Boundary::Impl::base_from_ranks(const client::CheckImage& order) {
+  std::optional<std::uint64_t> key;
+  {
+    MutexLock lock(mutex_);
+    const client::FragmentState& fragment = client_.fragment(order.fragment);
+    if (fragment.ready && fragment.ready->version == order.base_version) {
+      key = fragment.ready->image;
+      if (const Image& waiting = images_.at(*key); !waiting.away) {
+        return waiting.values;
+      }
+    } else if (fragment.anchor.term != 0 && fragment.anchor.version == order.base_version) {
+      key = RankSlices::kAnchorKey;
+    }
+  }
+  if (!key) {
+    return client::FlatValues();
+  }
+  return from_ranks(about(Kind::kBase, order.fragment, *key, DType::kBf16));
+}
+
 // Images wait with the ranks: at the end all fragments come before any of them is applied.
 Status Boundary::Impl::hand_out_images() {
   std::vector<std::pair<client::ImageId, Image>> checked;

@@ -40,11 +40,16 @@ void Boundary::Impl::check_image(const client::CheckImage& order) {
   client::FlatValues base;
   {
     MutexLock lock(mutex_);
+    if (options_.slices && order.codec == CodecId::kQ4) {
+      unchecked_.push_back(order);
+      changed();
+      return;
+    }
     bytes = images_[order.image].bytes;
     base = base_of(order);
   }
   const bool ordered = bytes && jobs_.try_push([this, order, bytes, base = std::move(base)] {
-    verify_image(order, bytes, base);
+    feed(client::ImageChecked{order.image, verify_image(order, bytes, base)});
   });
   if (!ordered) {
     feed(client::ImageChecked{order.image, false});  // the syncer sends it again
@@ -67,18 +72,16 @@ Result<client::FlatValues> Boundary::Impl::public_value(const client::CheckImage
   return client::FlatValues(next, DType::kBf16);
 }
 
-void Boundary::Impl::verify_image(const client::CheckImage& order,
+bool Boundary::Impl::verify_image(const client::CheckImage& order,
                                   const std::shared_ptr<Bytes>& bytes,
                                   const client::FlatValues& base) {
   Result<client::FlatValues> values = public_value(order, bytes, base);
   const bool ok =
       values && codec::public_digest(values->bytes()) == order.digest && values->all_finite();
-  {
-    MutexLock lock(mutex_);
-    images_[order.image] = Image{nullptr, ok ? std::move(*values) : client::FlatValues(),
-                                 order.fragment, order.version, order.digest};
-  }
-  feed(client::ImageChecked{order.image, ok});
+  MutexLock lock(mutex_);
+  images_[order.image] = Image{nullptr, ok ? std::move(*values) : client::FlatValues(),
+                               order.fragment, order.version, order.digest};
+  return ok;
 }
 
 // ---- bodies

@@ -3,7 +3,7 @@
 // digest that the tape names for that commit, and all islands end with the same bits. Method: real
 // server, four learners on threads over loopback: two steady ones, one that joins late, and one
 // behind a slow link that stands still for a while, which gets chains and whole values instead of
-// each image.
+// each image. Where the case says so, that one and a steady one are islands of three ranks.
 #include <arpa/inet.h>
 #include <gtest/gtest.h>
 #include <sys/socket.h>
@@ -28,6 +28,7 @@
 #include "yeto/base/thread.h"
 #include "yeto/store/object_store.h"
 #include "yeto/sync/boundary/boundary.h"
+#include "yeto/sync/boundary/ranks_testing.h"
 #include "yeto/sync/server/server.h"
 
 namespace yeto::sync {
@@ -144,7 +145,14 @@ struct Learner {
   std::string error;
 };
 
-class DigestsTest : public testing::TestWithParam<CodecId> {
+struct Case {
+  const char* name;
+  CodecId codec;
+  bool sliced = false;
+};
+void PrintTo(const Case& it, std::ostream* out) { *out << it.name; }
+
+class DigestsTest : public testing::TestWithParam<Case> {
  protected:
   DigestsTest() : folder_(fs::temp_directory_path() / strf("yeto-digests-{:016x}", random_u64())) {
     fs::create_directories(folder_);
@@ -160,8 +168,8 @@ class DigestsTest : public testing::TestWithParam<CodecId> {
     options.core.grace_cap = 0;
     options.core.sync_interval_steps = 4;
     options.core.total_steps = kRounds;
-    options.core.push_codec = GetParam();
-    options.core.broadcast_codec = GetParam();
+    options.core.push_codec = GetParam().codec;
+    options.core.broadcast_codec = GetParam().codec;
     options.core.heartbeat = 50 * kMillisecond;
     options.core.lease = kPatience;
     options.core.final_timeout = kPatience;
@@ -184,6 +192,19 @@ class DigestsTest : public testing::TestWithParam<CodecId> {
     std::vector<TensorView> views;
     for (std::size_t i = 0; i < kTensors; ++i) {
       views.push_back({strf("layers.{}.weight", i), {kTensorValues}, it.tensors[i]});
+    }
+    std::optional<Ranks> ranks;
+    if (GetParam().sliced && (seat == 1 || seat == 2)) {
+      std::vector<TensorSpec> specs;
+      specs.reserve(views.size());
+      for (const TensorView& view : views) {
+        specs.push_back({view.name, view.shape});
+      }
+      options.slices =
+          ranks.emplace(views, make_layout(specs, options.layout).value(), 3).callback();
+      for (TensorView& view : views) {
+        view.values = {};
+      }
     }
     auto boundary = Boundary::open(options, std::move(views));
     ASSERT_TRUE(boundary) << boundary.error().text();
@@ -290,16 +311,14 @@ TEST_P(DigestsTest, EveryIslandHoldsThePublicValuesOfTheTape) {
     EXPECT_EQ(it.tensors, learners[0].tensors);
   }
   EXPECT_GT(learners[0].digests.size(), learners[1].digests.size());  // the slow one skips versions
-  EXPECT_EQ(learners[0].last.residual_norm > 0.0, GetParam() == CodecId::kQ4);
+  EXPECT_EQ(learners[0].last.residual_norm > 0.0, GetParam().codec == CodecId::kQ4);
 }
 
 INSTANTIATE_TEST_SUITE_P(Codecs, DigestsTest,
-                         testing::Values(CodecId::kF32, CodecId::kBf16, CodecId::kQ4),
-                         [](const auto& which) {
-                           return which.param == CodecId::kF32    ? "F32"
-                                  : which.param == CodecId::kBf16 ? "Bf16"
-                                                                  : "Q4";
-                         });
+                         testing::Values(Case{"F32", CodecId::kF32}, Case{"Bf16", CodecId::kBf16},
+                                         Case{"Q4", CodecId::kQ4},
+                                         Case{"Q4Slices", CodecId::kQ4, true}),
+                         [](const auto& which) { return std::string(which.param.name); });
 
 }  // namespace
 }  // namespace yeto::sync

@@ -147,6 +147,8 @@ struct Island {
 struct Track {
   std::vector<Floats> after_step;
   Floats final;
+  std::uint64_t applied = 0;         // broadcasts, at steps
+  std::uint64_t bytes_of_steps = 0;  // received between the first and the last step before the end
 };
 
 // ---- the reference: one process, one loop
@@ -411,12 +413,18 @@ class Real {
     ASSERT_TRUE(ready) << ready.error().text();
     bool draining = false;
     std::uint64_t step = 0;
+    std::uint64_t before = 0;
     while (!draining && (case_.local_steps == 0 || step < case_.local_steps)) {
       island.optimizer_step(++step);
       const auto report = (*boundary)->step(island.tokens(step));
       ASSERT_TRUE(report) << report.error().text();
       draining = report->draining;
       track.after_step.push_back(island.flat());
+      before = step == 1 ? report->bytes_received : before;
+      if (step > 1 && !draining) {
+        track.applied += report->applied.size();
+        track.bytes_of_steps = report->bytes_received - before;
+      }
     }
     const auto final = (*boundary)->finalize(
         draining ? FinalizeReason::kDrain : FinalizeReason::kLimit, kPatience);
@@ -444,6 +452,11 @@ TEST_P(GoldenTest, TwoLearnersInLockstepEqualOneProcessBitForBit) {
     EXPECT_EQ(bits(real[seat].final), bits(expected[seat].final)) << "seat " << seat;
   }
   EXPECT_EQ(bits(real[0].final), bits(real[1].final));
+  if (GetParam().codec == CodecId::kQ4) {
+    // Whole images are right too, and four times as large: slices must not need them.
+    const std::uint64_t whole = 2 * real[1].final.size() / GetParam().fragments * real[1].applied;
+    EXPECT_LT(real[1].bytes_of_steps, whole / 2);
+  }
 }
 
 INSTANTIATE_TEST_SUITE_P(

@@ -2,6 +2,7 @@
 #include "yeto/sync/boundary/rank_slices.h"
 
 #include <algorithm>
+#include <array>
 #include <cstring>
 #include <utility>
 
@@ -23,6 +24,16 @@ void fill(MutableByteView bytes, F&& use) {
   client::each_tile(bytes.size() / sizeof(float), [&](std::uint64_t first, std::size_t count) {
     use(first, std::span(tile).first(count));
     std::memcpy(bytes.data() + first * sizeof(float), tile.data(), count * sizeof(float));
+  });
+}
+
+// Anchors of bf16 come back from a snapshot as f32; nothing is rounded here.
+void copy_as_bf16(const client::FlatValues& values, MutableByteView into) {
+  client::Tile scratch;
+  std::array<std::uint16_t, client::kTileValues> bits{};
+  client::each_tile(values.size(), [&](std::uint64_t first, std::size_t count) {
+    bf16_from_f32(values.tile(first, count, scratch).data(), bits.data(), count);
+    std::memcpy(into.data() + first * sizeof(bits[0]), bits.data(), count * sizeof(bits[0]));
   });
 }
 
@@ -122,6 +133,10 @@ void RankSlices::carry(const SliceOrder& order, ByteView given, MutableByteView 
     }
     case Kind::kReset:
       values_.overwrite(order.fragment, anchors_[order.fragment].values);
+      break;
+    case Kind::kBase:
+      copy_as_bf16(order.key == kAnchorKey ? anchors_[order.fragment].values : kept_.at(order.key),
+                   wanted);
       break;
   }
 }

@@ -31,6 +31,7 @@ struct SliceOrder {
     kForget,    // what is kept under `key`, if anything
     kApply,     // what is kept under how.image becomes the anchor; local values as `how` says
     kReset,     // local ← anchor
+    kBase,      // wanted, as bf16: what is kept under `key`, or with kAnchorKey the anchor
   };
   Kind kind = Kind::kRead;
   std::uint32_t fragment = 0;
@@ -90,7 +91,9 @@ class RankSlices {
   // Before the first order of a Boundary that has got that state. The ranks may have been others.
   void restore(const Kept& kept);
 
-  // Under which the ranks keep a fragment's rounding errors. Images have numbers from 1 on.
+  // Keys that are no image's; images have numbers from 1 on.
+  static constexpr std::uint64_t kAnchorKey = 0;
+  // Under which the ranks keep a fragment's rounding errors.
   static constexpr std::uint64_t residual_key(std::uint32_t fragment) {
     return (std::uint64_t{1} << 63) + fragment;
   }

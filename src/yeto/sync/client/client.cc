@@ -395,7 +395,7 @@ std::string Client::broadcast_fault(const wire::Offer& offer) const {
     return offer.codec == whole ? "" : "the codec is not the one of WELCOME";
   }
   const FragmentState& fragment = fragments_[offer.fragment];
-  if (options_.whole_images || (!fragment.ready && fragment.anchor.term == 0)) {
+  if (!fragment.ready && fragment.anchor.term == 0) {
     return strf("fragment {} holds no value that an image could change: send the whole",
                 offer.fragment);
   }

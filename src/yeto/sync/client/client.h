@@ -37,7 +37,6 @@ struct ClientOptions {
   std::vector<wire::ContractPair> contract;
   std::uint16_t streams = 4;
   std::string device;
-  bool whole_images = false;  // the shell has no anchor that a q4 image could change
 };
 
 // Steps and tokens of training, what a push is weighted by.
