@@ -48,12 +48,13 @@ def begun(line: list[str], ranks: int, end: int = 0) -> list[int]:
     return pids
 
 
+@pytest.mark.parametrize("tuning", ["lora", "full"])
 def test_the_update_does_not_depend_on_the_number_of_ranks(
-    llama_folder: Path, rows_file: Path, tmp_path: Path
+    llama_folder: Path, rows_file: Path, tmp_path: Path, tuning: str
 ) -> None:
     shapes = {"one": (1, 4), "two": (2, 2), "four": (4, 1)}
     for name, (ranks, size) in shapes.items():
-        more = ["--micro-batch-size", str(size), "--local-steps", "4"]
+        more = ["--micro-batch-size", str(size), "--local-steps", "4", "--tuning", tuning]
         line = flags(llama_folder, rows_file, tmp_path / name, *more, "--ranks", str(ranks))
         assert together(line, ranks) == [0] * ranks
     one = load_file(tmp_path / "one" / MOMENTS)

@@ -717,6 +717,18 @@ def test_a_stopped_run_goes_on_in_its_folder(yeto: Yeto) -> None:
     assert (run.folder / "artifacts.1" / "yeto_manifest.json").exists()
 
 
+def test_a_failed_run_goes_on_once_its_cause_is_gone(yeto: Yeto) -> None:
+    run = make_run(yeto, "FAILED")
+    run.controller.wait()
+    (run.folder / "fail").unlink()
+    done = yeto("launch", "--resume-run", "demo")
+    assert done.returncode == 0, done.stderr
+    run.reach("RUNNING", "TRAINING")
+    run.put("end", "0")
+    run.reach("SUCCEEDED")
+    assert (run.output / "yeto_manifest.json").exists()
+
+
 def test_a_run_whose_controller_is_gone_gets_another(yeto: Yeto) -> None:
     run = make_run(yeto, "CONTROL_LOST")
     pids = [island["pid"] for island in run.state()["islands"]]

@@ -48,7 +48,13 @@ def test_a_stopped_run_goes_on_further_than_it_was_to(islands: Islands) -> None:
 
     low = islands("launch", "--resume-run", "more", "--local-steps", str(made))
     assert low.returncode == 64 and f"the run has made {made} already" in low.stderr
-    done = islands("launch", "--resume-run", "more", "--local-steps", str(made + 6))
+    further = ("launch", "--resume-run", "more", "--local-steps", str(made + 6))
+    rows = islands.rows.read_text()
+    islands.rows.write_text(rows.replace("number 7,", "number 8,"))
+    changed = islands(*further)
+    assert changed.returncode == 64 and "not those that the run was begun with" in changed.stderr
+    islands.rows.write_text(rows)
+    done = islands(*further)
     assert done.returncode == 0, done.stdout + done.stderr
     assert f"after {first['global_step']} merges and {first['run_tokens']} tokens" in done.stdout
     assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")

@@ -12,7 +12,8 @@ namespace {
 
 constexpr std::string_view kMagic = "YTOKENS1";
 constexpr std::size_t kTable = 88;  // where the section table begins
-constexpr std::size_t kTableBytes = kSections * 56;
+constexpr std::size_t kEntryBytes = 56;
+constexpr std::size_t kTableBytes = kSections * kEntryBytes;
 constexpr std::size_t kCrc = kPage - 4;
 
 Error damaged(std::string what) { return {ErrorCode::kDamaged, std::move(what), {}, {}}; }
@@ -67,7 +68,9 @@ Bytes encode_header(const CacheHeader& header) {
   return page;
 }
 
-Sha256 table_digest(ByteView page) { return sha256(page.subspan(kTable, kTableBytes)); }
+Sha256 rows_digest(ByteView page) {
+  return sha256(page.subspan(kTable, kTableBytes - kEntryBytes));  // META is the last
+}
 
 void seal_header(MutableByteView page) {
   const std::uint32_t crc = crc32c(ByteView(page).first(kCrc));

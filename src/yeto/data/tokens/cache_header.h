@@ -40,8 +40,8 @@ struct CacheHeader {
 
 // One page.
 Bytes encode_header(const CacheHeader& header);
-// SHA-256 of the section table of an encoded header.
-Sha256 table_digest(ByteView page);
+// SHA-256 of the section table of an encoded header, but for the entry of META.
+Sha256 rows_digest(ByteView page);
 // Puts the CRC into an encoded header.
 void seal_header(MutableByteView page);
 // kDamaged, with `where` empty. `file_bytes`: the size of the whole file.

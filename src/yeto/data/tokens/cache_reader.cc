@@ -167,7 +167,7 @@ Status TokenCache::read_header() {
   vocabulary_ = header.vocabulary;
   id_bytes_ = header.id_bytes();
   key_ = header.key;
-  digest_ = table_digest(file_.first(kPage));
+  digest_ = rows_digest(file_.first(kPage));
   rows_ = values_of<RowEntry>(file_, header.section(SectionKind::kRows));
   spans_ = values_of<Span>(file_, header.section(SectionKind::kSpans));
   ids_ = file_.subspan(header.section(SectionKind::kIds).offset,

@@ -32,7 +32,7 @@ class TokenCache {
   const CacheCounts& counts() const { return counts_; }
   std::uint32_t vocabulary() const { return vocabulary_; }
   const Sha256& key() const { return key_; }
-  // SHA-256 of the section table: equal for equal content.
+  // Equal for equal rows, ids and spans, whichever libraries have made them.
   const Sha256& digest() const { return digest_; }
   std::string_view meta() const { return meta_; }
 

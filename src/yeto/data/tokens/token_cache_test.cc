@@ -50,6 +50,21 @@ class TokenCacheTest : public testing::Test {
   const fs::path path_ = folder_.path() / "a.ytc";
 };
 
+TEST_F(TokenCacheTest, ItsDigestIsOfTheRowsAndNotOfHowTheyWereMade) {
+  std::vector<Row> rows = three_rows();
+  const Sha256 digest = make_cache(folder_, rows)->digest();
+  CacheOptions newer = options_of(1000);
+  newer.key[0] = 9;
+  const auto writer = TokenCacheWriter::create(path_, newer).value();
+  for (const Row& row : rows) {
+    ASSERT_TRUE(writer->add(row.view()));
+  }
+  ASSERT_TRUE(writer->publish(R"({"versions": "newer"})"));
+  EXPECT_EQ(TokenCache::open(path_).value()->digest(), digest);
+  rows[0].spans[0].weight = 1.0F;
+  EXPECT_NE(make_cache(folder_, rows)->digest(), digest);
+}
+
 TEST_F(TokenCacheTest, GivesBackWhatWasWritten) {
   for (const std::uint32_t vocabulary : {1000U, 65536U, 65537U, 1U << 31U}) {
     CacheOptions options = options_of(vocabulary);
