@@ -52,6 +52,7 @@ hint: …
 |---:|---|
 | 0 | success; answered "no"; detached from a log |
 | 1 | the run failed, or the operating system reported an error |
+| 8 | stopped cleanly by `--max-cost` or `--max-hours` |
 | 130 | interrupted before anything was made |
 
 The others follow from the error code:

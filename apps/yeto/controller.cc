@@ -82,17 +82,15 @@ Result<fleet::RunRecord> record_here(const fleet::RunPaths& paths) {
 }
 
 // The submitter ends a head when it has fetched the result. One that is paid for leaves by itself,
-// unless something would be lost with it.
+// unless something would be lost with it, if only the news of how the run has ended.
 void wait_for_submitter(const fleet::RunPaths& paths, const fleet::RunRecord& record,
                         fleet::RunMachines& machines, int wake) {
-  const std::string artifact = fleet::read_state(paths).value_or(fleet::StoredState{}).artifact;
   std::error_code problem;
-  const bool sent = !artifact.empty() && !artifact.starts_with('/');
   const bool untrained = !std::filesystem::exists(paths.description(), problem) &&
                          !std::filesystem::exists(paths.artifacts(), problem);
   bool stored = machines.store_end();
   const auto leaves = [&] {
-    return (stored || sent || untrained) && fleet::head_offer(record).slot.is_rented();
+    return (stored || untrained) && fleet::head_offer(record).slot.is_rented();
   };
   const Nanos end = monotonic_now() + 300 * kSecond;
   while (down_seen == 0 && !machines.fenced() && !(leaves() && monotonic_now() > end) &&

@@ -12,11 +12,12 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/node/hardware.h"
-#include "yeto/fleet/node/secrets.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/spec/hosts.h"
+#include "yeto/fleet/spec/secrets.h"
+#include "yeto/store/remote_store.h"
 
 namespace yeto::apps {
 namespace {
@@ -95,7 +96,19 @@ bool is_private(const net::Address& address) {
                                               (first == 192 && second == 168)));
 }
 
-Status place_controller(RunRecord& record) {
+// Beside a result in a bucket, whose credentials the head has anyway. Empty where there is no such.
+std::string store_beside(std::string output) {
+  while (output.ends_with('/')) {
+    output.pop_back();
+  }
+  const std::size_t scheme = output.find("://");
+  const std::size_t last = output.rfind('/');
+  const bool in_bucket =
+      store::is_store_url(output) && !output.starts_with("hf:") && last > scheme + 3;
+  return in_bucket ? output.substr(0, last) + "/yeto-runs" : "";
+}
+
+Status place_controller(RunRecord& record, Notes& notes) {
   FlagValues& flags = record.flags;
   const std::vector<Slot> choices = all_choices(record);
   if (flags.text("controller") == "head" && flags.text("syncer-region") == "auto" &&
@@ -127,6 +140,16 @@ Status place_controller(RunRecord& record) {
   if (rented_head && flags.text("control-store").starts_with('/')) {
     return fail(ErrorCode::kConflict, "a rented head cannot reach a folder as --control-store", "",
                 "name a bucket");
+  }
+  if (rented_head && std::ranges::count(choices, "ssh", &Slot::cloud) > 0) {
+    return fail(ErrorCode::kConflict, "a rented head has no login on ssh: islands", "",
+                "let them take part by yeto join, or make one of them the head by --syncer-region");
+  }
+  if (const std::string place_of_state = store_beside(flags.text("output"));
+      rented_head && !flags.has("control-store") && !place_of_state.empty()) {
+    set_by_rule(flags, "control-store", place_of_state);
+    notes.push_back(strf("--control-store {}: beside --output, so that the run outlives its head",
+                         place_of_state));
   }
   return Unit{};
 }
@@ -215,6 +238,10 @@ void add_warnings(const RunRecord& record, Notes& notes) {
         "your credentials of aws end at {}; after that the run can neither rent nor end machines",
         utc_text(seconds(*end))));
   }
+  if (record.has_head() && !fleet::head_offer(record).slot.is_rented() &&
+      !fleet::clouds_of(record).empty()) {
+    notes.emplace_back("a head of your own gets no files of credentials: it needs its own");
+  }
   if (record.has_head() && !record.flags.has("control-store")) {
     notes.emplace_back(
         "without --control-store, head loss ends this run, and the head stays until this machine "
@@ -289,8 +316,7 @@ Status size_machines(RunRecord& record) {
     disk += static_cast<double>(fleet::size_of(file));
   }
   for (const auto& [flag, bytes] :
-       {std::pair("disk-size", std::max(150e9, disk)),
-        {"syncer-memory", std::max(32e9, 12 * job.exchange.values + 8e9)}}) {
+       {std::pair("disk-size", std::max(150e9, disk)), {"syncer-memory", syncer_bytes(job)}}) {
     if (flags.text(flag) == "auto") {
       set_by_rule(flags, flag, strf("{:.0f}", std::ceil(bytes / 1e9)));
     }
@@ -376,10 +402,13 @@ std::vector<FlagError> settle_fleet(RunRecord& record, std::string& table, Notes
     }
   }
   const Status settled = [&]() -> Status {
-    YETO_TRY(place_controller(record));
+    YETO_TRY(place_controller(record, notes));
     YETO_TRY(fit_flags(record, notes));
     YETO_TRY(check_node_flags(record));
     YETO_TRY(check_image_keys(record));
+    if (record.has_nodes()) {
+      YETO_TRY(fleet::input_files(flags));  // what may not be sent, before anything is made
+    }
     YETO_TRY(costs_money(record) ? size_machines(record) : Unit{});
     return flags.has("control-store")
                ? fleet::check_name(flags.text("control-store"), flags.text("cluster-prefix"))

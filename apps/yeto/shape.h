@@ -26,7 +26,7 @@ struct ChosenFleet {
 std::vector<fleet::FlagError> plan_conflicts(const fleet::FlagValues& flags);
 
 // The plan of flags without conflicts, which gain --gpu and the place of --syncer-region. Asks
-// nobody where nothing is rented.
+// no cloud where nothing is rented.
 ChosenFleet choose_fleet(fleet::FlagValues& flags);
 
 // They say what fleet to look for, and so do not go with --gpu.
@@ -55,6 +55,9 @@ fleet::PlanRequest plan_request(const fleet::FlagValues& flags,
 // Adds the model, and what depends on its size.
 void add_model(const fleet::FlagValues& flags, const fleet::ModelShape& model, fleet::Job& job);
 
+// The memory of a rented head where --syncer-memory is auto.
+double syncer_bytes(const fleet::Job& job);
+
 struct ShapeAnswer {
   fleet::FlagValues asked;
   SizedModel model;
@@ -68,8 +71,10 @@ struct ShapeAnswer {
 // The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
 Result<ShapeAnswer> make_plan(fleet::FlagValues& flags);
 
+// Replaces those that this home's efficiency.json names. kConfig for a wrong one.
+Status read_priors(fleet::Priors& priors);
 // Gives the job what this home knows: its own constants, and what its newest runs have shown. What
-// cannot be read of a run is passed over. kConfig for a wrong efficiency.json.
+// cannot be read of a run is passed over. Errors of read_priors.
 Status add_experience(const fleet::FlagValues& flags, ShapeAnswer& answer);
 
 // The one that needs most of its card, of at least one.

@@ -167,7 +167,10 @@ Experience read_runs(const fleet::FlagValues& flags, std::vector<std::string>& n
   return out;
 }
 
-Status read_priors(const fs::path& file, fleet::Priors& priors) {
+}  // namespace
+
+Status read_priors(fleet::Priors& priors) {
+  const fs::path file = fleet::yeto_home() / "efficiency.json";
   const std::map<std::string, double*> known = {
 #define YETO_PRIOR(name, value, meaning) {#name, &priors.name},
 #include "yeto/fleet/plan/priors.def"
@@ -198,8 +201,6 @@ Status read_priors(const fs::path& file, fleet::Priors& priors) {
   return Unit{};
 }
 
-}  // namespace
-
 Status add_experience(const fleet::FlagValues& flags, ShapeAnswer& answer) {
   fleet::Job& job = answer.request.job;
   Experience runs = read_runs(flags, answer.chosen.notes);
@@ -207,7 +208,7 @@ Status add_experience(const fleet::FlagValues& flags, ShapeAnswer& answer) {
   answer.calibration =
       runs.calibration + read_text_file(fleet::yeto_home() / "calibration.jsonl").value_or("");
   job.calibration = fleet::Calibration(answer.calibration);
-  return read_priors(fleet::yeto_home() / "efficiency.json", job.priors);
+  return read_priors(job.priors);
 }
 
 }  // namespace yeto::apps

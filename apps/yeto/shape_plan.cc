@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // From flags to a fleet and its offers, for `yeto shape` and `yeto launch` alike.
 #include <algorithm>
+#include <cmath>
 
 #include "shape.h"
 #include "shape_clouds.h"
@@ -24,6 +25,7 @@ constexpr std::size_t kOffersMax = 12;  // of a seat
 constexpr int kAsksFirst = 16;
 constexpr int kAsksMax = 24;
 constexpr int kRoundsMax = 3;
+constexpr double kUsualHeadGb = 32;  // which the preset of --head-cost is for
 
 // Those of --gpu, with what flags say where their options leave it open.
 std::vector<Slot> named_slots(const FlagValues& flags) {
@@ -120,8 +122,14 @@ void place_syncer(FlagValues& flags, const Names& of_fleet, Clouds& clouds, Shap
                         : near != slots.end()     ? near->region
                                                   : "";
   }
-  if (!is_rented(job.syncer_cloud) && !flags.given("head-cost")) {
-    answer.request.head_usd_h = 0;
+  if (!flags.given("head-cost")) {
+    // Machines for general use cost about as much for each GB, whatever their size.
+    const double times = flags.number("syncer-memory", syncer_bytes(job) / 1e9) / kUsualHeadGb;
+    const double usual = fleet::PlanRequest{}.head_usd_h;
+    answer.request.head_usd_h = is_rented(job.syncer_cloud) ? std::ceil(times) * usual : 0;
+    if (is_rented(job.syncer_cloud) && times > 1) {
+      flags.set("head-cost", {strf("{:g}", answer.request.head_usd_h), "", "rule"});
+    }
   }
   if (is_rented(job.syncer_cloud) && has_head) {
     setting.text = strf("{}/{}", job.syncer_cloud, job.syncer_region);
@@ -331,6 +339,21 @@ FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
   return flags;
 }
 
+// Machines of one's own are tried whatever the estimate says: a wrong one would cost the run, and a
+// try costs nothing.
+Names doubts_of_own_cards(FlagValues flags, const std::vector<Slot>& slots) {
+  Names out;
+  if (std::ranges::count(slots, "cpu", &Slot::gpu) == std::ssize(slots)) {
+    return out;
+  }
+  if (const Result<ShapeAnswer> answer = make_plan(flags)) {
+    for (const FlagError& error : answer->chosen.errors) {
+      out.push_back(strf("{}: {}; {}", error.what, error.why, fleet::joined(error.hints)));
+    }
+  }
+  return out;
+}
+
 }  // namespace
 
 Result<ShapeAnswer> make_plan(FlagValues& flags) {
@@ -372,6 +395,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
         offers.push_back({choice, 0});
       }
     }
+    out.notes = doubts_of_own_cards(flags, out.slots);
     return out;
   }
   const Result<ShapeAnswer> answer = make_plan(flags);

@@ -199,6 +199,8 @@ fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>&
   out.tokens = number(flags, "tokens");
   out.hours_max = number(flags, "max-hours");
   out.usd_max = number(flags, "max-cost");
+  out.islands_min =
+      static_cast<int>(std::max(flags.integer("min-islands"), flags.integer("start-quorum")));
   out.islands_max = static_cast<int>(flags.integer("max-islands"));
   out.instance_type = flags.text("learner-instance-type");
   out.cpus_min = flags.number("learner-cpus");
@@ -219,6 +221,10 @@ void add_model(const FlagValues& flags, const fleet::ModelShape& model, fleet::J
   job.exchange.values = values;
   job.exchange.bytes_up = bytes_on_wire(flags, "push-dtype", values);
   job.exchange.bytes_down = bytes_on_wire(flags, "bcast-dtype", values);
+}
+
+double syncer_bytes(const fleet::Job& job) {
+  return std::max(32e9, 12 * job.exchange.values + 8e9);
 }
 
 }  // namespace yeto::apps

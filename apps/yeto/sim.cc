@@ -7,6 +7,7 @@
 
 #include "cli.h"
 #include "commit.h"
+#include "shape.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
@@ -169,17 +170,7 @@ Status read_flag(const FlagValues& values, const char* flag, Result<T> (*parse)(
   return Unit{};
 }
 
-Result<sim::PlanningOptions> read_plan(const FlagValues& values) {
-  sim::PlanningOptions out;
-  out.learners = static_cast<std::uint32_t>(values.integer("learners"));
-  YETO_ASSIGN(out.params, parse_params(values.text("params")));
-  out.fragments = static_cast<std::uint32_t>(values.integer("fragments"));
-  YETO_ASSIGN(out.codec, codec::codec_from_name(values.text("codec")));
-  out.sync_interval_steps = static_cast<std::uint32_t>(values.integer("sync-interval-steps"));
-  out.pipeline = static_cast<std::uint32_t>(values.integer("pipeline"));
-  out.quorum =
-      values.text("quorum") == "auto" ? 0 : static_cast<std::uint32_t>(values.integer("quorum"));
-  const std::string link = values.text("link");
+Status read_link(const std::string& link, sim::PlanningOptions& out) {
   const std::size_t comma = link.find(',');
   if (comma == std::string::npos) {
     return fail(ErrorCode::kType, strf("\"{}\" names no round trip", link), "--link",
@@ -192,6 +183,28 @@ Result<sim::PlanningOptions> read_plan(const FlagValues& values) {
   }
   out.bytes_per_s = *rate;
   out.round_trip = *trip;
+  return Unit{};
+}
+
+// What no flag says is as the planner assumes it.
+Result<sim::PlanningOptions> read_plan(const FlagValues& values) {
+  sim::PlanningOptions out;
+  out.learners = static_cast<std::uint32_t>(values.integer("learners"));
+  YETO_ASSIGN(out.params, parse_params(values.text("params")));
+  out.fragments = static_cast<std::uint32_t>(values.integer("fragments"));
+  YETO_ASSIGN(out.codec, codec::codec_from_name(values.text("codec")));
+  out.sync_interval_steps = static_cast<std::uint32_t>(values.integer("sync-interval-steps"));
+  out.pipeline = static_cast<std::uint32_t>(values.integer("pipeline"));
+  out.quorum =
+      values.text("quorum") == "auto" ? 0 : static_cast<std::uint32_t>(values.integer("quorum"));
+  fleet::Priors priors;
+  YETO_TRY(read_priors(priors));
+  out.bytes_per_s = priors.link_internet_bit_s / 8;
+  out.round_trip = from_seconds(priors.rtt_internet_s);
+  out.restart = from_seconds(priors.detect_s + priors.provision_s + priors.setup_s);
+  if (values.has("link")) {
+    YETO_TRY(read_link(values.text("link"), out));
+  }
   YETO_TRY(read_flag(values, "syncer-link", &sim::parse_rate, out.syncer_bytes_per_s));
   YETO_TRY(read_flag(values, "step", &sim::parse_duration, out.step));
   YETO_TRY(read_flag(values, "mtbf", &sim::parse_duration, out.mtbf));

@@ -64,6 +64,12 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     assert "is no seat" in lab(*line, "--learner-image=1=ami-1").stderr
     assert "no island can mount" in lab(*line, "--model-store=modal://weights").stderr
     assert "does not fit into" in lab(*line, "--offer-timeout=5000").stderr, "K-9"
+    assert "no login on ssh: islands" in lab(*LAUNCH, "--gpu=aws:1xl4,ssh:1xcpu@box1").stderr
+    beside = json.loads(lab(*line, f"--output=file://{lab.folder}/far/result", "--dry-run").stdout)
+    assert beside["flags"]["control-store"]["text"] == f"file://{lab.folder}/far/yeto-runs"
+    (lab.model / "token.txt").touch()
+    assert "model/token.txt" in lab(*line, "-y").stderr, "S-6"
+    (lab.model / "token.txt").unlink()
     lab.env["AWS_CREDENTIAL_EXPIRATION"] = "2031-01-01T12:00:00+02:00"
     assert "aws end at 2031-01-01T10:00:00" in lab(*line).stderr, "FB-24"
     unsafe = lab(*line, "--env", "MY_TOKEN=opensesame").stderr
@@ -152,6 +158,13 @@ def test_ctrl_c_leaves_a_head_that_can_be_forgotten_and_ended(lab: Lab, cloud: P
     assert "orphan" in lab("sweep", "--clouds=aws").stdout
     (cloud / "deaf").unlink()
     assert lab("down", "yeto").returncode == 0 and not machines(cloud)
+
+
+def test_a_launch_says_that_a_model_may_not_fit_cards_of_ones_own(lab: Lab, cloud: Path) -> None:
+    line = (*LAUNCH, "--gpu=local:1xl4", "--dry-run")
+    assert "does not fit" not in lab(*line).stdout
+    done = lab(*line, "--weights-gb=140")
+    assert done.returncode == 0 and "the model does not fit" in done.stdout, done.stderr
 
 
 def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Path) -> None:

@@ -62,6 +62,41 @@ def test_a_plan_keeps_its_budget_and_says_the_same_twice(model: str) -> None:
     assert named["tokens_per_s"] == pytest.approx(plan["tokens_per_s"])
 
 
+def test_p1_a_search_finds_only_what_a_launch_takes(model: str) -> None:
+    line = ["--model", model, "--flops", "100"]
+    assert len(answer(*line)["islands"]) < 3
+    assert len(answer(*line, "--min-islands=3")["islands"]) == 3
+    for island in answer(*line, "--shard=fsdp")["islands"]:
+        assert island["nodes"] * island["gpus_per_node"] > 1
+
+
+def test_a_head_with_more_memory_costs_more(model: str) -> None:
+    line = ["--model", model, "--gpu=aws:8xh100"]
+    assert answer(*line)["head_cost_per_hour"] == 0.4
+    assert answer(*line, "--tuning=full")["head_cost_per_hour"] == pytest.approx(1.6), "104 GB"
+    assert answer(*line, "--tuning=full", "--head-cost=1")["head_cost_per_hour"] == 1
+
+
+def test_the_simulator_assumes_what_the_planner_does(model: str) -> None:
+    home = Path(os.environ["YETO_HOME"])
+    home.mkdir()
+    (home / "efficiency.json").write_text('{"link_internet_bit_s": 2e7, "provision_s": 100}')
+    known = answer("--model", model, "--gpu=aws:1xl4")["constants"]
+    restart = known["detect_s"] + known["provision_s"] + known["setup_s"]
+    line = ["sim", "--params=40M", "--learners=3", "--mtbf=20m"]
+    told = [f"--link=20Mbit,{known['rtt_internet_s']}s", f"--restart={restart}s"]
+    assumed = yeto(*line)
+    assert assumed.returncode == 0 and assumed.stdout == yeto(*line, *told).stdout
+    assert assumed.stdout != yeto(*line, "--restart=1s").stdout
+
+
+@pytest.mark.parametrize(("name", "islands"), [("laptop", 2), ("lab", 2), ("budget", 2)])
+def test_the_examples_can_be_planned(model: str, name: str, islands: int) -> None:
+    file = GOLDEN.parent.parent / "examples" / "fleet" / f"{name}.yaml"
+    small = ["--weights-gb=0.27"] * (name == "laptop")  # its config.json is at the Hub
+    assert len(answer("--config", str(file), *small)["islands"]) >= islands
+
+
 def test_p2_no_plan_says_what_would_do(model: str) -> None:
     found = answer("--model", model, "--budget", "0.5", code=1)
     assert found["islands"] == [] and found["ways_out"][0].startswith("--budget ")

@@ -117,11 +117,10 @@ def test_m2_what_a_learner_measured_counts_for_planner_and_next_learner(
 ) -> None:
     """The card and its peak are made up."""
     card = SimpleNamespace(name="NVIDIA H100 80GB HBM3", total_memory=80e9)
-    adapted: Any = SimpleNamespace(device=torch.device("cuda"), dtype=torch.bfloat16, shards=None)
     monkeypatch.setattr(torch.cuda, "get_device_properties", lambda _: card)
     options = parse(["--model", model, "--data=d", "--out-dir=o", *flags])
     for kappa in (1, 1.3):
-        memory = Memory(options, CONFIG, adapted)
+        memory = Memory(options, CONFIG, torch.device("cuda"), torch.bfloat16)
         planned = answer("--model", model, "--gpu=ssh:1xh100", *flags)["islands"][0]["memory"]
         rows = max(filter(memory.fits, (1, 2, 4)))
         found = memory.estimate(rows)
@@ -134,10 +133,24 @@ def test_m2_what_a_learner_measured_counts_for_planner_and_next_learner(
         assert event and event["far_off"]
 
 
+@pytest.mark.parametrize(("length", "shard"), [(2048, "ddp"), (16384, "fsdp")])
+def test_p1_learner_and_planner_share_a_model_out_alike(
+    model: str, monkeypatch: pytest.MonkeyPatch, length: int, shard: str
+) -> None:
+    """The weights alone fit the card both times."""
+    card = SimpleNamespace(name="NVIDIA L4", total_memory=24e9)
+    monkeypatch.setattr(torch.cuda, "get_device_properties", lambda _: card)
+    line = ["--model", model, f"--seq-len={length}"]
+    options = parse([*line, "--data=d", "--out-dir=o", "--ranks=8"])
+    memory = Memory(options, CONFIG, torch.device("cuda"), torch.bfloat16)
+    assert memory.fits_whole(8 * 10**9) == (shard == "ddp")
+    assert answer(*line, "--gpu=aws:8xl4")["shard"] == shard
+
+
 def test_learner_and_planner_count_speed_alike(model: str) -> None:
     """5.2."""
-    adapted: Any = SimpleNamespace(device=torch.device("cpu"), dtype=torch.bfloat16, shards=None)
-    memory = Memory(parse(["--model", model, "--data=d", "--out-dir=o"]), CONFIG, adapted)
+    options = parse(["--model", model, "--data=d", "--out-dir=o"])
+    memory = Memory(options, CONFIG, torch.device("cpu"), torch.bfloat16)
     (planned,) = answer("--model", model, "--gpu=ssh:1xh100")["islands"]
     speed = memory.speed(planned["tokens_per_s"])
     assert speed == {"work": WORK, "tflops": pytest.approx(planned["eff_tflops"])}

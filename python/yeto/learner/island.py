@@ -228,7 +228,8 @@ class Island:
         optimizer = Optimizer(adapted, parts.loss, options, process.ranks)
         self._schedule = Schedule(options, self._budget())
         together = adapted.shards is not None
-        self._memory = Memory(options, parts.base.config, adapted)
+        self._memory = Memory(options, parts.base.config, adapted.device, adapted.dtype)
+        self._memory.train.sharded = together
         self._may_lighten = options.gradient_checkpointing == "auto"
         if together and adapted.device.type != "cpu":
             self._lighten()  # a pass of theirs in which memory ends cannot be repeated

@@ -12,21 +12,28 @@ import torch
 
 from yeto import home
 from yeto._core import mem
-from yeto.learner.model import MOMENT_BYTES, Adapted
 from yeto.learner.options import Options
 
+# What the optimizer keeps of each trained value.
+MOMENT_BYTES = {"adamw": 8, "adamw-8bit": 2, "sgd": 4}
 _EXPECTED = 0.85, 1.15  # of measured / estimated
+# Of a parameter that is trained: itself, its gradient and two moments, all in float32.
+_TRAINED_BYTES = 16
+# Share of a card that may go to what does not depend on the rows, where nothing else is known.
+_FIXED_SHARE = 0.8
 
 
 class Memory:
-    """`train.checkpointing` must follow the model's. Of an architecture whose sizes are not known
-    nothing is estimated."""
+    """`train.checkpointing` and `train.sharded` must follow the model's. Of an architecture whose
+    sizes are not known nothing is estimated."""
 
-    def __init__(self, options: Options, config: dict[str, Any], adapted: Adapted) -> None:
+    def __init__(
+        self, options: Options, config: dict[str, Any], device: torch.device, dtype: torch.dtype
+    ) -> None:
         self._options = options
         self._model = mem.model_shape(json.dumps(config))
-        on_card = adapted.device.type == "cuda"
-        self._card = torch.cuda.get_device_properties(adapted.device) if on_card else None
+        on_card = device.type == "cuda"
+        self._card = torch.cuda.get_device_properties(device) if on_card else None
         self._file = Path(home()) / "calibration.jsonl"
         self._lines = ""
         with suppress(OSError):
@@ -40,9 +47,8 @@ class Memory:
         train.attention_only = targets == "attention" or (targets == "auto" and experts)
         train.f32_adapter = options.lora_dropout > 0
         train.checkpointing = options.gradient_checkpointing == "on"
-        train.sharded = adapted.shards is not None
         train.cards = options.ranks
-        train.value_bytes = adapted.dtype.itemsize
+        train.value_bytes = dtype.itemsize
         train.moment_bytes = MOMENT_BYTES[options.optimizer]
         train.loss_chunk_bytes = options.loss_chunk or (256 if on_card else 64) << 20
 
@@ -62,6 +68,15 @@ class Memory:
         return not (
             found and self._card and found["total"] > mem.CARD_SHARE * self._card.total_memory
         )
+
+    def fits_whole(self, parameters: int) -> bool:
+        """Whether one card can train the model at all; else the planner shares it out too."""
+        assert self._card is not None
+        if self._model is None:
+            each = _TRAINED_BYTES if self.train.full else self.train.value_bytes
+            return bool(each * parameters <= _FIXED_SHARE * self._card.total_memory)
+        self.train.checkpointing = self._options.gradient_checkpointing != "off"
+        return self.fits(self._options.micro_batch_size or 1)
 
     def calibrate(self, rows: int, positions: int) -> dict[str, Any] | None:
         """Keeps the peak of the pass that was just tried on a card. The event takes it to the

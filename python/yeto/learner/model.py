@@ -11,16 +11,13 @@ import torch
 from yeto.errors import YetoError
 from yeto.learner import attention, lora_init, nf4, targets
 from yeto.learner.base import BaseFolder, load_tokenizer, token_count
+from yeto.learner.memory import MOMENT_BYTES, Memory
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.shard import Shards, Slice, own_rows
 
 ADAPTER = "default"
 _DTYPES = {"fp32": torch.float32, "bf16": torch.bfloat16, "fp16": torch.float16}
-# Of a parameter that is trained: itself, its gradient and two moments, all in float32.
-_TRAINED_BYTES = 16
-# Share of a device's memory that may go to what does not depend on the rows.
-_FIXED_SHARE = 0.8
 
 T = TypeVar("T")
 
@@ -181,11 +178,9 @@ def _is_shared_out(
             hint="add --ranks N or start with torchrun, or leave --shard out",
         )
     fixed = options.ranks == 1 or options.base_quantization != "none" or device.type == "cpu"
-    if options.shard != "auto" or fixed:
+    if options.shard != "auto" or fixed or options.eval_worker or options.kernel_backend == "liger":
         return options.shard == "fsdp"
-    each = _TRAINED_BYTES if options.tuning == "full" else dtype.itemsize
-    room = _FIXED_SHARE * torch.cuda.get_device_properties(device).total_memory
-    return each * (base.parameters or 0) > room
+    return not Memory(options, base.config, device, dtype).fits_whole(base.parameters or 0)
 
 
 def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
@@ -363,10 +358,6 @@ def describe(adapted: Adapted, base: BaseFolder) -> str:
         f"{adapted.trainable:,} trainable ({share:.2f} %) in {len(adapted.names)} tensors, "
         f"base {precision} on {adapted.device}{packing}"
     )
-
-
-# What the optimizer keeps of each trained value.
-MOMENT_BYTES = {"adamw": 8, "adamw-8bit": 2, "sgd": 4}
 
 
 def memory_needed(adapted: Adapted, optimizer: str) -> tuple[int, int]:

@@ -10,6 +10,7 @@
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/spec/secrets.h"
 
 namespace yeto::fleet {
 namespace {
@@ -78,9 +79,15 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   std::set<fs::path> out;
   std::error_code problem;
   for (const fs::directory_entry& entry : fs::directory_iterator(flags.text("model"), problem)) {
-    if (entry.is_regular_file(problem) && is_model_file(entry.path())) {
-      out.insert(entry.path());
+    if (!entry.is_regular_file(problem) || !is_model_file(entry.path())) {
+      continue;
     }
+    if (looks_like_key_file(entry.path().filename())) {
+      return fail(ErrorCode::kUnsafe,
+                  "a file of the model's folder looks like a key, and every node would get it",
+                  entry.path().string(), "move it out of the folder, or give it another name");
+    }
+    out.insert(entry.path());
   }
   if (flags.has("chat-template")) {
     out.insert(flags.text("chat-template"));

@@ -55,7 +55,8 @@ Result<event::Restored> RunMachines::open(Journal& journal, std::span<const Jour
       [this] { return store_ ? store_->push(ControlStore::Depth::kState) : Unit{}; },
       [this](const Machine& machine, const std::filesystem::path& folder) {
         return fill_for_island(paths_, record_, machine, folder);
-      }};
+      },
+      secrets_for(Holder::kHead, record_.flags)};
   renter_.emplace(paths_, Rentals(std::move(config), entries, steady_wall_now()), journal,
                   providers_, hooks);
   post_board();  // before any node can ask

@@ -12,10 +12,10 @@
 #include "yeto/base/process.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/neighbours.h"
-#include "yeto/fleet/node/secrets.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/relay.h"
+#include "yeto/fleet/spec/secrets.h"
 #include "yeto/net/authority.h"
 
 namespace yeto::fleet {

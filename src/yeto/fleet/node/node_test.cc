@@ -4,7 +4,6 @@
 
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/neighbours.h"
-#include "yeto/fleet/node/secrets.h"
 
 namespace yeto::fleet {
 namespace {
@@ -64,15 +63,6 @@ TEST(Link, RatesAreFoundSoonEvenIfOneDirectionIsSlow) {
   EXPECT_EQ(link.down_kbit, 100'000);
   EXPECT_EQ(link.rtt_us, 60'000);
   EXPECT_LT(now, 5 * kSecond);
-}
-
-TEST(Secrets, S3ValuesAndShapesAreMaskedInPlace) {
-  std::string text = "a opensesame hf_" + std::string(20, 'x') + " hf_hub_download us";
-  mask_secrets(text, std::vector<std::string>{"A=opensesame", "B=us", "C="});
-  EXPECT_EQ(text, "a ********** hf_" + std::string(20, '*') + " hf_hub_download us");
-  EXPECT_TRUE(looks_secret("WANDB_API_KEY=1") && looks_secret("PROXY=http://me:pw@host/"));
-  EXPECT_FALSE(looks_secret("TOKENIZERS_PARALLELISM=false") ||
-               looks_secret("PROXY=http://host/a@b"));
 }
 
 }  // namespace

@@ -118,6 +118,9 @@ bool is_unasked(const Market& market, const Island& island) {
 // Why not even one such island can be had.
 Refusal out_of_reach(const PlanRequest& request, const Island& island) {
   const Capacity& capacity = island.capacity;
+  if (request.job.train.sharded && island.slot.nodes * island.slot.count < 2) {
+    return Why{"shard", "--shard fsdp needs several cards"};
+  }
   if (!island.fitted.fits) {
     return Why{"memory", "the model does not fit",
                strf("{:.1f} GB a card with {} of them", island.fitted.memory.total_bytes() / 1e9,
@@ -267,6 +270,7 @@ void add_speed(const PlanRequest& request, const std::vector<const Island*>& isl
 
 Figures figures_of(const PlanRequest& request, const std::vector<const Island*>& islands) {
   Figures out;
+  out.islands = static_cast<int>(islands.size());
   out.quorum = quorum_for(islands.size(), request.job.exchange);
   out.quorum_live = chance_of(islands, out.quorum);
   out.usd_h = 0;
@@ -299,6 +303,7 @@ std::vector<const char*> broken_by(const PlanRequest& request, const Figures& fi
   std::vector<const char*> out;
   for (const auto& [flag, broken] :
        {std::pair("--quorum", figures.quorum < request.job.exchange.quorum),
+        {"--min-islands", figures.islands < request.islands_min},
         {"--risk", figures.quorum_live < 1 - request.risk},
         {"--budget", above(request.budgeted(figures.usd_h.value_or(0)), request.usd_h_max)},
         {"--flops", above(request.tflops_min, figures.tflops)},
@@ -331,7 +336,7 @@ bool add_risk(const PlanRequest& request, const std::vector<Island>& islands, Pr
     }
   }
   out.may_grow = [&, risky, is_enough, rest = best](const Choice& chosen, int count) {
-    return count >= request.job.exchange.quorum &&
+    return count >= std::max(request.job.exchange.quorum, request.islands_min) &&
            (!risky.contains(count) || is_enough(islands_of(islands, chosen), *rest, count));
   };
   if (request.job.exchange.everybody && !risky.empty()) {

@@ -31,6 +31,7 @@ struct PlanRequest {
   bool needs_score = false;  // and an unknown one is refused
   bool asked_only = false;   // of a cloud that tells its capacity, no more than it was asked about
   int top = 1;               // fleets to find
+  int islands_min = 1;
   int islands_max = 16;
   int nodes_max = 8;
   double margin = 0.15;     // added to prices for what they may rise
@@ -48,6 +49,7 @@ struct Figures {
   std::optional<double> usd_h;         // as offered, without margin and syncer
   std::optional<double> egress_usd_h;  // of the clouds whose price is known
   bool egress_known = true;            // all are
+  int islands = 0;
   int quorum = 0;
   double quorum_live = 0;       // share of the time in which so many are there
   std::optional<double> hours;  // to the tokens asked for

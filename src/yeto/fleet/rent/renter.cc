@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "yeto/base/log.h"
+#include "yeto/fleet/spec/secrets.h"
 
 namespace yeto::fleet {
 
@@ -63,6 +64,9 @@ void Renter::flush(const Feed& feed) {
       task.thread = JoiningThread([this, &task] {
         Result<Answer> answer = make(task.call);
         task.answer = answer ? *std::move(answer) : Answer{answer.error()};
+        if (task.answer.error) {
+          mask_secrets(task.answer.error->what, hooks_.secrets);
+        }
         task.done = true;
       });
     }
@@ -111,9 +115,11 @@ void Renter::keep_log(const Machine& machine) const {
       fs::exists(paths_.node_log(name.seat, name.attempt, machine.slot.nodes - 1), problem)) {
     return;
   }
-  const Result<std::string> text = provider_.log(machine);
+  const Result<std::string> said = provider_.log(machine);
+  std::string text = said ? *said : said.error().text();
+  mask_secrets(text, hooks_.secrets);
   fs::create_directories(file.parent_path(), problem);
-  static_cast<void>(write_file_atomic(file, text ? *text : text.error().text()));
+  static_cast<void>(write_file_atomic(file, text));
 }
 
 }  // namespace yeto::fleet

@@ -19,6 +19,8 @@ struct RentHooks {
   std::function<Status()> before_create = {};
   // Fills an empty folder with what the machine boots from.
   std::function<Status(const Machine&, const std::filesystem::path&)> fill = {};
+  // NAME=VALUE; masked in what providers say, as is all that has the shape of a token.
+  std::vector<std::string> secrets = {};
 };
 
 class Renter {

@@ -16,7 +16,7 @@ constexpr Nanos kHealthy = 600 * kSecond;  // after it the recovery budget is wh
 constexpr Nanos kReportGap =
     30 * kSecond;  // longer silence of the syncer says nothing about islands
 constexpr Nanos kFinishRetry = 2 * kSecond;
-constexpr Nanos kDeliveryRetry = 2 * kSecond;
+constexpr Nanos kDeliveryRetry = 2 * kSecond;  // at first; four times as long each time
 constexpr Nanos kSettledSlack = 30 * kSecond;
 constexpr int kSetupFailuresMax = 2;
 
@@ -409,7 +409,7 @@ void FleetCore::handle(const event::Delivered& e, Nanos now) {
     return;
   }
   delivery_error_ = e.text;
-  delivery_next_ = now + kDeliveryRetry;
+  delivery_next_ = now + pause(2 * (delivery_tries_ - 1), kDeliveryRetry);
   decide(kWholeRun, "delivery_failed", e.text);
 }
 
@@ -473,6 +473,11 @@ void FleetCore::advance_island(int seat, Nanos now) {
   }
   if (settled(island) || island.state == IslandState::kAbandoned) {
     return;
+  }
+  if (island.recovering && island.rented) {
+    // Set-up has a limit of its own, which is longer than the budget: weights may take an hour.
+    const Nanos passed = now - std::exchange(island.recovering_since, now);
+    island.recovery_spent += island.state == IslandState::kSetup && island.up ? 0 : passed;
   }
   if (island.recovering && recovery_time(island, now) > config_.recover_timeout) {
     terminate(seat, now, "recovery budget spent");

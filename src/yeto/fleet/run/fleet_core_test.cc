@@ -237,6 +237,28 @@ TEST(FleetCore, RecoveryBudgetInSeconds) {
   EXPECT_EQ(h.starts[1], 2);
 }
 
+TEST(FleetCore, K9TheSetUpOfANewMachineHasItsOwnLimitAndCostsNoRecoveryBudget) {
+  CoreConfig config;
+  config.recover_timeout = 100 * kSecond;
+  config.setup_timeout = 1000 * kSecond;
+  Harness h(2, config);
+  h.feed(event::Begin{});
+  h.train();
+  h.exit(1, std::nullopt, 9);
+  h.joined[1] = false;
+  h.tick(2);
+  h.feed(event::Renting{1, h.attempt[1], IslandState::kBooting});
+  h.tick(60);
+  h.feed(event::Renting{1, h.attempt[1], IslandState::kSetup});
+  h.tick(900);
+  EXPECT_EQ(h.state(1), IslandState::kSetup);
+  h.feed(event::Renting{1, h.attempt[1], IslandState::kWaiting});  // it was unfit
+  h.tick(30);
+  EXPECT_EQ(h.state(1), IslandState::kWaiting);
+  h.tick(10);
+  EXPECT_EQ(h.state(1), IslandState::kAbandoned) << "the waits before and after count together";
+}
+
 TEST(FleetCore, TenHealthyMinutesRestoreTheBudget) {
   CoreConfig config;
   config.recover_timeout = 100 * kSecond;
@@ -613,7 +635,7 @@ TEST(FleetCore, DownWhileAStartIsUnderWayWaitsForIt) {
   EXPECT_EQ(h.terms[0] + h.terms[1] + h.terms[kSyncerSeat], 3);
 }
 
-TEST(FleetCore, DeliveryIsTriedThreeTimes) {
+TEST(FleetCore, K11DeliveryIsTriedThreeTimesWithGrowingPauses) {
   Harness h;
   h.feed(event::Begin{});
   h.train();
@@ -621,7 +643,9 @@ TEST(FleetCore, DeliveryIsTriedThreeTimes) {
   for (int i = 1; i <= 3; ++i) {
     ASSERT_EQ(h.deliveries.size(), static_cast<std::size_t>(i));
     h.feed(event::Delivered{false, "disk full"});
-    h.tick(3);
+    h.tick(i == 1 ? 1 : 7);
+    ASSERT_EQ(h.deliveries.size(), static_cast<std::size_t>(i));
+    h.tick(2);
   }
   EXPECT_EQ(h.deliveries.size(), 3u);
   EXPECT_EQ(h.core.view().state, RunState::kFailed);

@@ -37,6 +37,9 @@ bool is_later(Verb verb, const std::string& name) {
   if (verb == kStopRun) {
     return name == "undo";
   }
+  if (verb == kJoin) {
+    return name == "backend";
+  }
   return (verb & (kLaunch | kShape | kSyncer)) != 0 &&
          (later_names().contains(name) || name.starts_with("rl-"));
 }
@@ -362,10 +365,17 @@ class LineReader {
   ParsedLine out_;
 };
 
+template <class Holds>
+bool any_choice(const FleetSpec& fleet, Holds holds) {
+  return std::ranges::any_of(fleet.slots, [&](const Slot& slot) {
+    return holds(slot) || std::ranges::any_of(slot.others, holds);
+  });
+}
+
 // Of the islands that --gpu names.
 bool has_single_process(const FlagValues& values) {
   return values.integer("ranks", 1) == 1 &&
-         std::ranges::any_of(parse_fleet(values.text("gpu")).fleet.slots, [](const Slot& slot) {
+         any_choice(parse_fleet(values.text("gpu")).fleet, [](const Slot& slot) {
            return slot.nodes == 1 && (slot.gpu == "cpu" || (!slot.gpu.empty() && slot.count == 1));
          });
 }
@@ -379,13 +389,6 @@ FlagError conflict(ErrorCode code, const FlagValues& values, std::string_view fl
   error.length = error.value.size();
   error.what = std::move(what);
   return error;
-}
-
-template <class Holds>
-bool any_choice(const FleetSpec& fleet, Holds holds) {
-  return std::ranges::any_of(fleet.slots, [&](const Slot& slot) {
-    return holds(slot) || std::ranges::any_of(slot.others, holds);
-  });
 }
 
 // Flags that the machines of the run would pass over, or fail at when they are paid for.

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Goal: the flag table is sound, and a line is read by it with all its errors at once.
 #include "yeto/fleet/spec/flags.h"
+#include "yeto/fleet/spec/secrets.h"
 
 #include <gtest/gtest.h>
 
@@ -327,13 +328,53 @@ TEST(Flags, TimesMayHaveAUnit) {
   }
 }
 
+TEST(Secrets, S3ValuesAndShapesAreMaskedInPlace) {
+  std::string text = "a opensesame hf_" + std::string(20, 'x') + " hf_hub_download us";
+  mask_secrets(text, std::vector<std::string>{"A=opensesame", "B=us", "C="});
+  EXPECT_EQ(text, "a ********** hf_" + std::string(20, '*') + " hf_hub_download us");
+  EXPECT_TRUE(looks_secret("WANDB_API_KEY=1") && looks_secret("PROXY=http://me:pw@host/"));
+  EXPECT_FALSE(looks_secret("TOKENIZERS_PARALLELISM=false") ||
+               looks_secret("PROXY=http://host/a@b"));
+}
+
+TEST(Secrets, S6FilesThatLookLikeKeysAreKnownByName) {
+  for (const char* name : {"token.txt", "hf_token.txt", "service-account.json", "API_KEY.json",
+                           "client.secrets.json", "credentials.json"}) {
+    EXPECT_TRUE(looks_like_key_file(name)) << name;
+  }
+  for (const char* name : {"tokenizer.json", "special_tokens_map.json", "added_tokens.json",
+                           "tokenization_keye.py", "merges.txt"}) {
+    EXPECT_FALSE(looks_like_key_file(name)) << name;
+  }
+}
+
 TEST(Flags, C7ConfirmIsYes) { EXPECT_TRUE(launch(plus({"--confirm"})).values.on("yes")); }
 
 TEST(Flags, WhatIsPostponedOrUnsafeIsNoTypingError) {
   EXPECT_EQ(codes(parse_line(kStopRun, Args{"demo", "--undo"})), "E_NOT_IN_BUILD--undo");
+  EXPECT_EQ(codes(parse_line(kJoin, Args{"@ticket", "--backend=mlx"})), "E_NOT_IN_BUILD--backend");
+  // P-3.
+  EXPECT_EQ(codes(launch(plus({"--actor-gpus", "8"}))), "E_NOT_IN_BUILD--actor-gpus");
   EXPECT_EQ(codes(launch(plus({"--rl-eval-every", "3"}))), "E_NOT_IN_BUILD--rl-eval-every");
   EXPECT_EQ(codes(launch(plus({"--allow-unsafe-pickled-loss"}))),
             "E_UNSAFE--allow-unsafe-pickled-loss");
+}
+
+TEST(Flags, C11NoFlagInjectsFaults) {
+  for (const FlagSpec& spec : flag_table()) {
+    for (const char* word : {"fault", "inject", "crash", "test-"}) {
+      EXPECT_EQ(spec.name.find(word), std::string_view::npos) << spec.name;
+    }
+  }
+}
+
+TEST(Flags, AnAlternativeWithOneCardCannotShareAModelOutEither) {
+  const auto refusals = [](const char* fleet) {
+    const Args line{"--model=m", "--data=d", "--shard=fsdp", "--gpu", fleet};
+    return launch_conflicts(launch(line).values, 1).size();
+  };
+  EXPECT_EQ(refusals("aws:4xl4|aws:8xl4"), 0U);
+  EXPECT_EQ(refusals("aws:4xl4|aws:1xl40s"), 1U);
 }
 
 TEST(Flags, AModelIsSharedOutToSeveralRanksOnly) {

@@ -13,5 +13,7 @@ void mask_secrets(std::string& text, std::span<const std::string> secrets);
 
 // Of NAME=VALUE, by the name, the shape of the value, or a password in a URL.
 bool looks_secret(const std::string& variable);
+// By the name of a file, without its folder.
+bool looks_like_key_file(const std::string& name);
 
 }  // namespace yeto::fleet

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/node/secrets.h"
+#include "yeto/fleet/spec/secrets.h"
 
 #include <algorithm>
 #include <cctype>
+#include <set>
 
 #include "yeto/fleet/catalogue/words.h"
 
@@ -13,6 +14,13 @@ constexpr std::size_t kValueMin = 8;  // shorter ones stand in every text
 constexpr std::size_t kTokenMin = 16;
 
 bool is_alnum(char c) { return std::isalnum(static_cast<unsigned char>(c)) != 0; }
+
+bool has_word_of_secrets(const std::string& name) {
+  static const std::set<std::string> words = {"token",    "secret",      "secrets",
+                                              "password", "credentials", "key"};
+  return std::ranges::any_of(split(plain_name(name), '-'),
+                             [](const std::string& word) { return words.contains(word); });
+}
 
 }  // namespace
 
@@ -37,16 +45,20 @@ void mask_secrets(std::string& text, std::span<const std::string> secrets) {
 }
 
 bool looks_secret(const std::string& variable) {
-  for (const std::string& word : split(plain_name(variable.substr(0, variable.find('='))), '-')) {
-    if (word == "token" || word == "secret" || word == "password" || word == "key") {
-      return true;
-    }
+  if (has_word_of_secrets(variable.substr(0, variable.find('=')))) {
+    return true;
   }
   std::string masked = variable;
   mask_secrets(masked, {});
   const std::vector<std::string> url = split(variable, '/');
   return masked != variable ||
          (url.size() > 2 && url[1].empty() && url[2].find('@') != std::string::npos);
+}
+
+bool looks_like_key_file(const std::string& name) {
+  std::string words = plain_name(name);
+  std::ranges::replace(words, '.', '-');
+  return has_word_of_secrets(words) || words.find("service-account") != std::string::npos;
 }
 
 }  // namespace yeto::fleet

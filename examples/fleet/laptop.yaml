@@ -1,0 +1,9 @@
+# Two islands on this machine. From the top of the tree:
+#   yeto launch --config examples/fleet/laptop.yaml --output ./adapter
+gpu: 2*local:1xcpu
+model: HuggingFaceTB/SmolLM2-135M-Instruct
+data: [examples/data/yeto_faq.jsonl]
+seq-len: 256
+grad-accum: 1
+sync-interval-steps: 8
+epochs: 2
