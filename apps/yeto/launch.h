@@ -88,8 +88,9 @@ void print_started(const fleet::RunRecord& record, const fleet::RunPaths& paths,
                    const std::vector<std::string>& warnings, std::string_view how);
 // Lines about model and data for people, from the check.
 std::string check_lines(const std::string& check_json);
-// Digest of the rows as they will be trained; empty if the check does not say.
-std::string check_cache(const std::string& check_json);
+// Of "cache" (the rows as they will be trained), "tokenizer" or "template"; empty if it does not
+// say.
+std::string check_digest(const std::string& check_json, const char* of);
 // By what the run will train, as JSON; null if the check does not say.
 std::string check_recipe(const std::string& check_json);
 // Optimizer steps an island will make by --local-steps and by what the check says; nothing if

@@ -122,9 +122,9 @@ std::string check_lines(const std::string& check_json) {
   return out;
 }
 
-std::string check_cache(const std::string& check_json) {
+std::string check_digest(const std::string& check_json, const char* of) {
   const Json check = Json::parse(check_json, nullptr, false);
-  return check.is_object() && check.contains("cache") ? text_of(check["cache"]) : "";
+  return check.is_object() && check.contains(of) ? text_of(check[of]) : "";
 }
 
 std::string check_model_commit(const std::string& check_json) {

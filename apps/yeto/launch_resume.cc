@@ -203,15 +203,17 @@ std::vector<std::string> notes_of(const Reached& reached) {
 
 // Rows that have changed would be found by the islands too, but only once they are loaded.
 std::optional<FlagError> refuse_other_rows(const std::string& before, const std::string& now) {
-  const std::string old = check_cache(before);
-  const std::string fresh = check_cache(now);
-  if (old.empty() || old == fresh) {
-    return std::nullopt;
+  for (const char* part : {"tokenizer", "template", "cache"}) {
+    const std::string old = check_digest(before, part);
+    const std::string fresh = check_digest(now, part);
+    if (!old.empty() && old != fresh) {
+      return refusal(ErrorCode::kConflict, kFlag,
+                     "rows, tokenizer or template are not those that the run was begun with",
+                     strf("digest of the {}: {} -> {}", part, old, fresh),
+                     {"bring back what has changed since, or begin a new run"});
+    }
   }
-  return refusal(ErrorCode::kConflict, kFlag,
-                 "rows, tokenizer or template are not those that the run was begun with",
-                 strf("digest of the rows as they are trained: {} -> {}", old, fresh),
-                 {"bring back what has changed since, or begin a new run"});
+  return std::nullopt;
 }
 
 // Claims the name again and gives the run a record for what comes. From the state on it is not over

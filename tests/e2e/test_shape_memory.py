@@ -144,7 +144,7 @@ def test_p1_learner_and_planner_share_a_model_out_alike(
     options = parse([*line, "--data=d", "--out-dir=o", "--ranks=8"])
     memory = Memory(options, CONFIG, torch.device("cuda"), torch.bfloat16)
     assert memory.fits_whole(8 * 10**9) == (shard == "ddp")
-    assert answer(*line, "--gpu=aws:8xl4")["shard"] == shard
+    assert answer(*line, "--gpu=ssh:8xl4")["shard"] == shard
 
 
 def test_learner_and_planner_count_speed_alike(model: str) -> None:

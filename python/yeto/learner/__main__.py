@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """`python -m yeto.learner`."""
 
+import gc
 import sys
 
 from yeto.learner.cli import main
 
 if __name__ == "__main__":
-    sys.exit(main())
+    code = main()
+    gc.freeze()  # else the interpreter spends a second on collecting what the exit frees anyway
+    sys.exit(code)

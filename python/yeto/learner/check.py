@@ -49,6 +49,8 @@ def run_check(options: Options) -> str:
         "heldout_rows": data.heldout_rows,
         "heldout_targets": data.summary["heldout_targets"],
         "cache": data.cache.digest,
+        "tokenizer": data.tokenizer_digest,
+        "template": data.template_digest,
         "sources": data.sources(),
         "mixture": data.summary["mixture"],
         "model_type": config.model_type,

@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Entry point of the learner: flags, then a check or an island; errors become exit codes."""
 
+import gc
 import os
 import sys
 import warnings
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from yeto.errors import EXIT_CODES, YetoError
 from yeto.learner.log_times import add_times
@@ -18,14 +20,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Returns the process exit code; the error's text goes to stderr."""
     try:
         options = parse(argv)
-        quiet_libraries()
         if options.check:
-            from yeto.learner.check import run_check
-
+            with _importing():
+                from yeto.learner.check import run_check
             print(run_check(options))
             return 0
-        from yeto.learner.island import run_island
+        with _importing():
+            import transformers.modeling_utils  # noqa: F401  most of what loading a model imports
 
+            from yeto.learner.island import run_island
         add_times()
         return run_island(options, sys.argv[1:] if argv is None else argv)
     except YetoError as error:
@@ -48,6 +51,19 @@ def main(argv: Sequence[str] | None = None) -> int:
         sys.stderr.write(text if text.startswith("error[") else f"error[{code}]: {text}")
         sys.stderr.write("" if text.endswith("\n") else "\n")
         return int(exit_code)
+
+
+@contextmanager
+def _importing() -> Iterator[None]:
+    """Libraries make a million objects that stay, and the collector would look through them again
+    and again while they come."""
+    gc.disable()
+    try:
+        quiet_libraries()
+        yield
+        gc.freeze()
+    finally:
+        gc.enable()
 
 
 def _missing_extra(module: str) -> YetoError:

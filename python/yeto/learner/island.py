@@ -505,6 +505,7 @@ class Island:
         return {
             "base": parts.base_digest.result(),
             "tokenizer": parts.data.tokenizer_digest,
+            "template_sha256": parts.data.template_digest,
             "targets": ",".join(parts.adapted.targets),
             "data": parts.data.cache.digest,
             "mixture": json.dumps(parts.data.mixture(self._options.epoch_rows), sort_keys=True),
