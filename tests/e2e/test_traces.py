@@ -87,6 +87,23 @@ def write_log(path: Path, events: list[dict[str, Any]]) -> Path:
     return path
 
 
+def test_a_turn_that_only_thought_leaves_no_empty_answer(tmp_path: Path) -> None:
+    def said(role: str, text: str) -> dict[str, object]:
+        return {"type": "message", "role": role, "content": [{"type": "input_text", "text": text}]}
+
+    thought = {"type": "reasoning", "summary": [{"type": "summary_text", "text": "hm"}]}
+    items = [said("user", "one"), thought, said("user", "two"), said("assistant", "done"), thought]
+    log, out = tmp_path / "log.jsonl", tmp_path / "rows.jsonl"
+    log.write_text(
+        "".join(json.dumps({"type": "response_item", "payload": i}) + "\n" for i in items)
+    )
+    subprocess.run([os.environ["YETO_BIN"], "codex-traces", log, "--out", out], check=True)
+    assert [one["content"] for one in json.loads(out.read_text())["messages"]] == [
+        "one\n\ntwo",
+        "done",
+    ]
+
+
 def test_the_example_of_the_page_is_true(yeto: Folder) -> None:
     (log,) = re.findall(r"```jsonl log.jsonl\n(.*?)```", PAGE, re.DOTALL)
     (yeto.path / "log.jsonl").write_text(log)

@@ -93,6 +93,13 @@ class Assembler {
   }
 
   void finish() {
+    // Interrupted while it thought. For one empty answer data/rows would refuse the whole row.
+    const std::size_t silent = std::erase_if(chat_.turns, [](const TraceTurn& turn) {
+      return !turn.user && turn.calls.empty() && trimmed(turn.text).empty();
+    });
+    if (silent > 0) {
+      counts_.noted["empty-answer"] += silent;
+    }
     for (TraceTurn& turn : chat_.turns) {
       for (TraceCall& call : turn.calls) {
         if (!call.answered) {
