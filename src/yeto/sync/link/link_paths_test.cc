@@ -231,6 +231,9 @@ TEST_F(LinkPathsTest, ForgottenIdleFlowsAreReplacedWhenTheyAreNeeded) {
 TEST_F(LinkPathsTest, NarrowLinkFullOfChunksLetsHeartbeatsThroughWithinTheLease) {
   // 10 Mbit/s in time that runs twice as fast: twice the rate, half the lease and heartbeat.
   constexpr Nanos kLease = 2500 * kMillisecond;
+  // Before the lease runs: under a sanitizer they take as long as it is.
+  const auto down = random_body(1, 12 * kMiB);
+  const auto up = random_body(2, 12 * kMiB);
   LinkOptions options;
   options.lease = kLease;
   beat_every = 500 * kMillisecond;
@@ -248,8 +251,6 @@ TEST_F(LinkPathsTest, NarrowLinkFullOfChunksLetsHeartbeatsThroughWithinTheLease)
   };
   renew(syncer, heard_by_syncer);
   renew(learner, heard_by_learner);
-  const auto down = random_body(1, 12 * kMiB);
-  const auto up = random_body(2, 12 * kMiB);
   syncer_link->send_transfer(1, offer_of(TransferKind::kBroadcast), down);
   learner_link->send_transfer(2, offer_of(TransferKind::kPush), up);
   EXPECT_TRUE(wait([&] { return syncer.sent.size() == 1 && learner.sent.size() == 1; }));
