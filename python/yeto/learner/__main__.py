@@ -8,5 +8,5 @@ from yeto.learner.cli import main
 
 if __name__ == "__main__":
     code = main()
-    gc.freeze()  # else the interpreter spends a second on collecting what the exit frees anyway
+    gc.freeze()  # else the interpreter collects what the exit frees anyway
     sys.exit(code)

@@ -55,7 +55,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 @contextmanager
 def _importing() -> Iterator[None]:
-    """Libraries make a million objects that stay, and the collector would look through them again
+    """Libraries make many objects that stay, and the collector would look through them again
     and again while they come."""
     gc.disable()
     try:
