@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # yeto._core; the wheel installs it into the package.
-nanobind_add_module(_core NB_STATIC NB_SUPPRESS_WARNINGS module.cc boundary.cc data.cc data_build.cc lineage.cc sim.cc
+nanobind_add_module(_core NB_STATIC NB_SUPPRESS_WARNINGS module.cc artifact.cc boundary.cc data.cc data_build.cc lineage.cc sim.cc
   mem.cc weights.cc)
-target_link_libraries(_core PRIVATE yeto_data_build yeto_data_plan yeto_sync_boundary yeto_sync_sim yeto_lineage yeto_weights
+target_link_libraries(_core PRIVATE yeto_artifact yeto_data_build yeto_data_plan yeto_sync_boundary yeto_sync_sim yeto_lineage yeto_weights
   yeto_fleet_plan yeto_options)
 target_compile_definitions(_core PRIVATE YETO_VERSION="${PROJECT_VERSION}")
 # Debian's static zlib and zstd are not made for shared libraries; they link where their names stay inside.

@@ -12,6 +12,7 @@ namespace yeto::python {
 PyObject* make_error_type(nanobind::module_& module, const char* name, const char* doc);
 [[noreturn]] void raise_error(PyObject* type, const Error& error);
 
+void bind_artifact(nanobind::module_& module);
 void bind_boundary(nanobind::module_& module);
 void bind_data(nanobind::module_& module);
 void bind_data_build(nanobind::module_& module);  // after bind_data

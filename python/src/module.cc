@@ -33,6 +33,7 @@ NB_MODULE(_core, module) {
   module.doc() = "Native parts of Yeto.";
   module.def(
       "version", [] { return YETO_VERSION; }, "The version of Yeto this module was built from.");
+  yeto::python::bind_artifact(module);
   yeto::python::bind_boundary(module);
   yeto::python::bind_data(module);
   yeto::python::bind_data_build(module);

@@ -73,7 +73,7 @@ def test_packed_rows_have_the_loss_and_gradients_of_rows_alone(made: Any, family
 def provenance(folder: Path, trained: bool = True) -> Provenance:
     base = open_base(str(folder), fetch_weights=True)
     tokenizer = load_tokenizer(base)
-    return Provenance(base, tokenizer, "0" * 64, "0" * 64, "0" * 64, 3, None, 5, 5, None, trained)
+    return Provenance(base, tokenizer, "0" * 64, "0" * 64, "0" * 64, [], None, 5, 5, None, trained)
 
 
 @pytest.mark.parametrize("family", PROVEN)

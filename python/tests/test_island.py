@@ -574,7 +574,7 @@ def test_the_base_is_untouched_by_training(
 
 
 def provenance(base: Any, trained: bool = True) -> Provenance:
-    digests = ("b" * 64, "t" * 64, "c" * 64)
+    digests = ("b" * 64, "d" * 64, "c" * 64)
     return Provenance(base, load_tokenizer(base), *digests, [], None, 100, 50, None, trained)
 
 

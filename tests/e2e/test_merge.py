@@ -227,7 +227,7 @@ def test_an_adapter_that_was_trained_on_nf4_goes_into_either_base(tmp_path: Path
     trained = load(base, *flags)
     stir(trained)
     digest = open_base(str(base), fetch_weights=True).digest()
-    given = replace(provenance(base), base_sha256=digest, data=[])
+    given = replace(provenance(base), base_sha256=digest)
     saved = artifact.publish(tmp_path, trained, make_options(base, *flags), given)
     trained.model.eval()
     whole = yeto("--adapter", saved, "--out", tmp_path / "whole", "--check", "3")

@@ -241,6 +241,16 @@ def nf4_dequantize(codes: Any, scales: Any, scale_codes: Any, mean: float, value
 def nf4_scale_levels() -> Any:
     """float32 [256]: what the scale codes stand for."""
 
+class ArtifactError(RuntimeError):
+    """A folder cannot be sealed. Its text begins with `error[CODE]`."""
+
+    code: str
+    exit_code: int
+
+def seal(folder: str, manifest: str) -> None:
+    """Makes a folder an artifact: checks its weights, writes `manifest` (JSON) with the digests of
+    all files, the date and this version, and syncs everything. Raises ArtifactError."""
+
 def recipe_changes(before: str, now: str) -> list[str]:
     """Why a training cannot go on: `field: old → new (reason)` for each difference of two recipes
     that counts. Both are JSON objects; what only one of them tells is not compared."""

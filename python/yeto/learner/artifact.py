@@ -6,12 +6,12 @@ Its files and the keys of yeto_manifest.json: docs/formats/manifest.md.
 """
 
 import json
+import math
 import os
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass
-from datetime import UTC, datetime
 from functools import partial
 from importlib import metadata
 from pathlib import Path
@@ -20,12 +20,12 @@ from typing import Any
 import numpy as np
 import torch
 
-import yeto
+from yeto import _core
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.model import ADAPTER, Adapted
 from yeto.learner.options import Options
-from yeto.text.tokenizer import file_digest, tree_digest
+from yeto.text.tokenizer import tree_digest
 
 MANIFEST = "yeto_manifest.json"
 WEIGHTS = "adapter_model.safetensors"
@@ -105,7 +105,7 @@ def publish(
     gathered: Mapping[str, torch.Tensor] | None = None,
 ) -> Path:
     """Writes, checks and publishes the result in `out_dir`. `gathered`: the parameters of a model
-    whose ranks have a share each. Raises YetoError (E_DAMAGED, E_IO)."""
+    whose ranks have a share each. Raises YetoError or ArtifactError (E_DAMAGED, E_IO)."""
     name = "model" if options.tuning == "full" else "adapter"
     final = out_dir / name
     for stale in out_dir.glob(f"{name}.tmp-*"):
@@ -121,10 +121,7 @@ def publish(
             _write_adapter(folder, adapted, provenance.base)
             _check_adapter(folder / WEIGHTS, adapted, provenance.trained)
         provenance.tokenizer.save_pretrained(folder)
-        manifest = _manifest(folder, adapted, options, provenance)
-        text = json.dumps(manifest, indent=2, ensure_ascii=False) + "\n"
-        (folder / MANIFEST).write_text(text, encoding="utf-8")
-        _make_durable(folder)
+        _core.seal(str(folder), json.dumps(_manifest(adapted, options, provenance)))
         if final.exists():
             old = out_dir / f"{name}.tmp-{os.getpid()}-old"
             final.rename(old)
@@ -150,7 +147,7 @@ def save_description(
 ) -> None:
     """Writes what an artifact has beside its weights, so that the syncer's checkpoint can become
     one without the run's flags. Nothing for a model that is saved in another form than it is
-    trained in. Raises YetoError (E_IO)."""
+    trained in. Raises YetoError or ArtifactError (E_IO)."""
     from safetensors.numpy import save_file
 
     full = options.tuning == "full"
@@ -165,8 +162,7 @@ def save_description(
                 _write_adapter(folder, adapted, provenance.base)
                 (folder / WEIGHTS).unlink()
             provenance.tokenizer.save_pretrained(folder)
-            manifest = _manifest(folder, adapted, options, provenance)
-            (folder / MANIFEST).write_text(json.dumps(manifest), encoding="utf-8")
+            _core.seal(str(folder), json.dumps(_manifest(adapted, options, provenance)))
             files = {
                 file.relative_to(folder).as_posix(): np.fromfile(file, dtype=np.uint8)
                 for file in folder.rglob("*")
@@ -321,19 +317,12 @@ def _tensors(folder: Path, files: list[str]) -> Iterator[tuple[str, Callable[[],
             yield name, partial(handle.get_tensor, name)
 
 
-def _manifest(
-    folder: Path, adapted: Adapted, options: Options, provenance: Provenance
-) -> dict[str, Any]:
-    names = sorted(p.name for p in folder.iterdir())
-    files = {}
-    for name in names:
-        size, digest = file_digest(folder / name)
-        files[name] = {"bytes": size, "sha256": digest}
+def _manifest(adapted: Adapted, options: Options, provenance: Provenance) -> dict[str, Any]:
+    """What only the learner knows; sealing adds files, digests, date and version."""
     score, lineage = provenance.score, _run_file(options.run_dir, "lineage.json")
     return {
         "schema": "yeto.manifest/1",
         "kind": "model" if options.tuning == "full" else "adapter",
-        "created_utc": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
         "run": {
             "id": options.run_id or None,
             "name": _run_file(options.run_dir, "run.json").get("name"),
@@ -350,16 +339,10 @@ def _manifest(
         "parent": None,
         **{key: lineage[key] for key in ("parent", "ancestors") if key in lineage},
         "score": {
-            "eval_loss": score[0] if score else None,
+            "eval_loss": score[0] if score and math.isfinite(score[0]) else None,
             "eval_targets": score[1] if score else None,
         },
-        "code": {
-            "yeto": yeto.version(),
-            "source_sha256": _source_digest(),
-            **library_versions(),
-        },
-        "files": files,
-        "tree_sha256": tree_digest(folder, names),
+        "code": {"source_sha256": _source_digest(), **library_versions()},
     }
 
 
@@ -409,12 +392,6 @@ def _source_digest() -> str:
     root = Path(__file__).resolve().parent.parent
     names = [p.relative_to(root).as_posix() for p in root.rglob("*.py")]
     return tree_digest(root, names)
-
-
-def _make_durable(folder: Path) -> None:
-    for path in folder.iterdir():
-        _sync_path(path)
-    _sync_path(folder)
 
 
 def _sync_path(path: Path) -> None:
