@@ -9,6 +9,7 @@ program starts it.
 from __future__ import annotations
 
 import json
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -50,6 +51,17 @@ def resolve(environment: dict[str, str], id: str, **more: str) -> dict[str, Any]
     return ask(
         environment, "resolve", **{"id": id, "revision": "", "config": "", "split": ""} | more
     )
+
+
+def test_k9_a_delivery_to_a_hub_that_never_answers_ends(hub: Hub, tmp_path: Path) -> None:
+    upload = "from yeto.bridge import hub; hub.SILENCE_S = 0.2; hub.upload('a/b', '', 'no', False)"
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        env = hub.environment(tmp_path) | {"HF_TOKEN": "hf_any"}
+        env["HF_ENDPOINT"] = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        done = subprocess.run(
+            [sys.executable, "-c", upload], env=env, cwd=SOURCES, capture_output=True, timeout=300
+        )
+    assert b"the Hub cannot be reached: ReadTimeout" in done.stderr
 
 
 def test_splits_are_found_by_name(hub: Hub, tmp_path: Path) -> None:

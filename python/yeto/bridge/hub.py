@@ -22,6 +22,7 @@ try:
         CommitOperationDelete,
         HfApi,
         errors,
+        get_session,
         hf_hub_download,
         snapshot_download,
     )
@@ -51,6 +52,8 @@ SPLIT_WORDS = {
 CONVERTED = "refs/convert/parquet"
 # Weights, configuration, tokenizer and code of a model.
 MODEL_FILES = ["*.safetensors", "*.json", "*.jinja", "*.txt", "*.model", "*.py", "LICENSE*"]
+
+SILENCE_S = 300  # without a byte either way; a head is paid for while it delivers
 
 WEIGHTS_NAME = re.compile(r"\.safetensors(\.index\.json)?$")
 
@@ -230,7 +233,16 @@ def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
     return dict(_guarded(id, work, "repository"))
 
 
+def _limit_silence(request: Any) -> None:
+    """By itself the Hub's client waits for ever for most answers."""
+    limits = request.extensions.get("timeout", {})
+    request.extensions["timeout"] = {step: limit or SILENCE_S for step, limit in limits.items()}
+
+
 def _guarded(where: str, work: Callable[[], Any], kind: str = "data set") -> Any:
+    hooks = get_session().event_hooks["request"]
+    if _limit_silence not in hooks:
+        hooks.append(_limit_silence)
     try:
         return work()
     except errors.LocalTokenNotFoundError as error:
