@@ -303,10 +303,9 @@ Status check_node_flags(const RunRecord& record) {
   return record.has_nodes() ? fleet::check_timeouts(record) : Unit{};
 }
 
-Status size_machines(RunRecord& record) {
+Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>& files) {
   FlagValues& flags = record.flags;
   YETO_ASSIGN(const SizedModel model, size_model(flags));
-  YETO_ASSIGN(const auto files, fleet::input_files(flags));
   std::vector<FlagError> none;
   fleet::Job job = plan_request(flags, none).job;
   add_model(flags, model.shape, job);
@@ -407,9 +406,10 @@ std::vector<FlagError> settle_fleet(RunRecord& record, std::string& table, Notes
     YETO_TRY(check_node_flags(record));
     YETO_TRY(check_image_keys(record));
     if (record.has_nodes()) {
-      YETO_TRY(fleet::input_files(flags));  // what may not be sent, before anything is made
+      // Refuses what may not be sent, before anything is made.
+      YETO_ASSIGN(const auto files, fleet::input_files(flags));
+      YETO_TRY(costs_money(record) ? size_machines(record, files) : Unit{});
     }
-    YETO_TRY(costs_money(record) ? size_machines(record) : Unit{});
     return flags.has("control-store")
                ? fleet::check_name(flags.text("control-store"), flags.text("cluster-prefix"))
                : Unit{};

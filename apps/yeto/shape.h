@@ -55,6 +55,7 @@ fleet::PlanRequest plan_request(const fleet::FlagValues& flags,
 // Adds the model, and what depends on its size.
 void add_model(const fleet::FlagValues& flags, const fleet::ModelShape& model, fleet::Job& job);
 
+inline constexpr double kUsualHeadGb = 32;  // the least, and what the preset of --head-cost is for
 // The memory of a rented head where --syncer-memory is auto.
 double syncer_bytes(const fleet::Job& job);
 

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "cli.h"
 #include "shape.h"
 #include "shape_clouds.h"
 #include "yeto/base/format.h"
@@ -25,7 +26,6 @@ constexpr std::size_t kOffersMax = 12;  // of a seat
 constexpr int kAsksFirst = 16;
 constexpr int kAsksMax = 24;
 constexpr int kRoundsMax = 3;
-constexpr double kUsualHeadGb = 32;  // which the preset of --head-cost is for
 
 // Those of --gpu, with what flags say where their options leave it open.
 std::vector<Slot> named_slots(const FlagValues& flags) {
@@ -61,6 +61,14 @@ Names rented_clouds(const std::vector<Slot>& slots) {
     }
   }
   return out;
+}
+
+// A hosts.yaml that cannot be read stops no fleet without hosts.
+Result<std::vector<fleet::KnownHost>> hosts_for(const std::vector<Slot>& slots) {
+  const bool needed = std::ranges::any_of(slots, [](const Slot& slot) {
+    return std::ranges::count(choices_of(slot), "ssh", &Slot::cloud) > 0;
+  });
+  return needed ? known_hosts() : std::vector<fleet::KnownHost>();
 }
 
 Names all_rented_clouds() {
@@ -346,10 +354,12 @@ Names doubts_of_own_cards(FlagValues flags, const std::vector<Slot>& slots) {
   if (std::ranges::count(slots, "cpu", &Slot::gpu) == std::ssize(slots)) {
     return out;
   }
-  if (const Result<ShapeAnswer> answer = make_plan(flags)) {
-    for (const FlagError& error : answer->chosen.errors) {
-      out.push_back(strf("{}: {}; {}", error.what, error.why, fleet::joined(error.hints)));
-    }
+  const Result<ShapeAnswer> answer = make_plan(flags);
+  if (!answer) {
+    return {"whether the model fits the cards is not known: " + answer.error().what};
+  }
+  for (const FlagError& error : answer->chosen.errors) {
+    out.push_back(strf("{}: {}; {}", error.what, error.why, fleet::joined(error.hints)));
   }
   return out;
 }
@@ -368,6 +378,7 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
   add_model(flags, out.model.shape, out.request.job);
   YETO_TRY(add_experience(flags, out));
   out.chosen.slots = named_slots(flags);
+  YETO_ASSIGN(out.request.job.hosts, hosts_for(out.chosen.slots));
   Clouds clouds(flags, out.chosen.notes);
   place_syncer(flags, open_market(flags, clouds, out), clouds, out);
   if (flags.has("gpu")) {
@@ -389,10 +400,15 @@ ChosenFleet choose_fleet(FlagValues& flags) {
   ChosenFleet out;
   out.slots = named_slots(flags);
   if (flags.has("gpu") && rented_clouds(out.slots).empty()) {
+    const auto hosts = hosts_for(out.slots);
+    if (!hosts) {
+      out.errors = {fleet::flag_error_of(hosts.error())};
+      return out;
+    }
     for (const Slot& slot : out.slots) {
       std::vector<PricedSlot>& offers = out.offers.emplace_back();
       for (const Slot& choice : choices_of(slot)) {
-        offers.push_back({choice, 0});
+        offers.push_back({choice, price_of_hosts(choice, *hosts)});
       }
     }
     out.notes = doubts_of_own_cards(flags, out.slots);

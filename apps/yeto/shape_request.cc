@@ -201,6 +201,8 @@ fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>&
   out.usd_max = number(flags, "max-cost");
   out.islands_min =
       static_cast<int>(std::max(flags.integer("min-islands"), flags.integer("start-quorum")));
+  out.islands_min_by =
+      out.islands_min > flags.integer("min-islands") ? "--start-quorum" : "--min-islands";
   out.islands_max = static_cast<int>(flags.integer("max-islands"));
   out.instance_type = flags.text("learner-instance-type");
   out.cpus_min = flags.number("learner-cpus");
@@ -224,7 +226,7 @@ void add_model(const FlagValues& flags, const fleet::ModelShape& model, fleet::J
 }
 
 double syncer_bytes(const fleet::Job& job) {
-  return std::max(32e9, 12 * job.exchange.values + 8e9);
+  return std::max(kUsualHeadGb * 1e9, 12 * job.exchange.values + 8e9);
 }
 
 }  // namespace yeto::apps

@@ -35,7 +35,8 @@ void fill_from_state(const RunLook& look, StatusView& out) {
       line.state = island.state;
       line.offer = island.offer;
       line.attempt = island.attempt >= 0 ? std::optional(island.attempt) : std::nullopt;
-      line.present = !out.over && (island.state == "RUNNING" || island.state == "SUSPECT");
+      line.present = !out.over && (island.state == "RUNNING" || island.state == "NOTICED" ||
+                                   island.state == "SUSPECT");
       if (island.handle) {
         line.pid = island.handle->pid;
       }
@@ -85,7 +86,7 @@ void fill_from_syncer(const RunLook& look, StatusView& out) {
       line.participation = seat.participation;
       if (line.state == "OPEN") {  // who has joined is known to the syncer only
         line.present = !out.over && seat.state == "live";
-        line.state = line.present ? "RUNNING" : seat.state == "joining" ? "SETUP" : "LEFT";
+        line.state = line.present ? "RUNNING" : seat.state == "joining" ? "JOINING" : "LEFT";
       }
       // Of a process that has ended or has not joined, the syncer only knows what was before.
       if (line.present) {

@@ -1,30 +1,141 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m yeto.preflight CARDS`: can this PyTorch train on so many cards of this machine?
+"""`python -m yeto.preflight`: can this machine train the model of a learner's flags?
 
 A node asks before it fetches any weights. Exit 11 says that the machine is unfit, and another is
-tried. nvidia-smi cannot tell: which driver is needed depends on the build of PyTorch.
+tried. Only what is certain to fail counts: a size that cannot be found out is said, and passes.
 """
 
+import argparse
+import os
+import shutil
 import sys
+from dataclasses import dataclass
+from pathlib import Path
 
-import torch
+from yeto.errors import EXIT_CODES
+from yeto.learner.base import stored_commit
 
-UNFIT = 11
+UNFIT = EXIT_CODES["E_NODE_UNFIT"]
+_MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
-def trouble(cards: int) -> str | None:
-    """What keeps one of the first `cards` from multiplying in bf16."""
+@dataclass(frozen=True)
+class Weights:
+    """Bytes of a model's safetensors files."""
+
+    stored: int
+    to_fetch: int = 0  # of the Hub; what its cache has is left out
+
+
+def card_trouble(cards: int) -> str | None:
+    """What keeps one of the first `cards` from multiplying in bf16. nvidia-smi cannot tell: which
+    driver is needed depends on the build of PyTorch."""
+    if cards == 0:
+        return None
+    import torch
+
+    build = f"PyTorch {torch.__version__} for CUDA {torch.version.cuda}"
     for index in range(cards):
         try:
             ones = torch.ones(64, 64, dtype=torch.bfloat16, device=f"cuda:{index}")
             if not bool((ones @ ones == 64).all()):
-                return f"card {index} multiplies wrongly"
+                return f"{build} multiplies wrongly on card {index}"
         except (RuntimeError, AssertionError) as error:  # the second: a build without CUDA
-            return f"card {index}: {error}"
+            return f"{build} cannot train on card {index}: {error}"
     return None
 
 
+def hub_weights(model: str, revision: str | None) -> Weights | None:
+    """None if the Hub does not say; the learner tells why, or has them in its cache."""
+    if stored := stored_commit(model, revision):
+        return Weights(sum(file.stat().st_size for file in stored.glob("*.safetensors")))
+    from huggingface_hub import snapshot_download
+
+    try:
+        files = snapshot_download(
+            model, revision=revision, allow_patterns="*.safetensors", dry_run=True
+        )
+    except Exception as error:  # the hub client raises many kinds
+        print(f"the size of {model} is unknown: {type(error).__name__}")
+        return None
+    return Weights(
+        sum(file.file_size or 0 for file in files),
+        sum(file.file_size or 0 for file in files if file.will_download),
+    )
+
+
+def disk_trouble(weights: Weights) -> str | None:
+    if weights.to_fetch == 0:
+        return None
+    from huggingface_hub.constants import HF_HUB_CACHE
+
+    cache = Path(HF_HUB_CACHE).absolute()
+    free = shutil.disk_usage(next(path for path in (cache, *cache.parents) if path.exists())).free
+    if free >= weights.to_fetch:
+        return None
+    return (
+        f"the disk of {cache} has {free / 1e9:.1f} GB free, the weights need "
+        f"{weights.to_fetch / 1e9:.1f}: make room, raise --disk-size, or set HF_HOME by --env"
+    )
+
+
+def host_bytes() -> int:
+    """The memory of this machine, or the less that its container may take."""
+    limits = [Path(name).read_text().strip() for name in _MEMORY_LIMITS if os.access(name, os.R_OK)]
+    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return min([physical, *(int(limit) for limit in limits if limit.isdigit())])
+
+
+def least_host_bytes(flags: argparse.Namespace, weights: Weights) -> float:
+    """Without which the node cannot train. The files may be float32, so they hold at least a
+    parameter in four bytes."""
+    parameters = weights.stored / 4
+    if flags.tuning == "full":
+        # The anchor of each value is in the host's memory; on cores also value and gradient.
+        each = 4.0 if flags.cards else 12.0
+    else:
+        each = 0.0 if flags.cards else 0.5 if flags.base_quantization == "nf4" else 2.0
+    share = 1.0 if flags.shard == "ddp" else flags.ranks_here / max(flags.ranks, flags.ranks_here)
+    return float(parameters * each * share)
+
+
+def memory_trouble(flags: argparse.Namespace, weights: Weights) -> str | None:
+    need, has = least_host_bytes(flags, weights), host_bytes()
+    if need <= has:
+        return None
+    return (
+        f"it has {has / 1e9:.1f} GB of memory, the model needs more than {need / 1e9:.1f}: "
+        "take larger machines, or a smaller model"
+    )
+
+
+def trouble(flags: argparse.Namespace) -> str | None:
+    if found := card_trouble(flags.cards):
+        return found
+    sent = flags.weights_bytes > 0
+    weights = Weights(flags.weights_bytes) if sent else hub_weights(flags.model, flags.revision)
+    return (disk_trouble(weights) or memory_trouble(flags, weights)) if weights else None
+
+
+def main(arguments: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="python -m yeto.preflight", allow_abbrev=False)
+    parser.add_argument("--cards", type=int, default=0)
+    parser.add_argument("--ranks-here", type=int, default=1, help="processes on this node")
+    parser.add_argument("--weights-bytes", type=int, default=0, help="of a model that is a folder")
+    parser.add_argument("--verdict", type=Path, help="gets what makes the machine unfit")
+    learner = parser.add_argument_group("of the learner; its other flags are passed over")
+    learner.add_argument("--model", required=True)
+    learner.add_argument("--model-revision", dest="revision")
+    learner.add_argument("--ranks", type=int, default=1)
+    for name in ("--tuning", "--base-quantization", "--shard"):
+        learner.add_argument(name)
+    flags = parser.parse_known_args(arguments)[0]
+    found = trouble(flags)
+    print(f"preflight: {found or 'fit'}")
+    if found and flags.verdict:
+        flags.verdict.write_text(found, encoding="utf-8")
+    return UNFIT if found else 0
+
+
 if __name__ == "__main__":
-    found = trouble(int(sys.argv[1]))
-    print(f"PyTorch {torch.__version__} for CUDA {torch.version.cuda}: {found or 'fit'}")
-    sys.exit(UNFIT if found else 0)
+    sys.exit(main(sys.argv[1:]))

@@ -69,7 +69,9 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     assert beside["flags"]["control-store"]["text"] == f"file://{lab.folder}/far/yeto-runs"
     (lab.model / "token.txt").touch()
     assert "model/token.txt" in lab(*line, "-y").stderr, "S-6"
-    (lab.model / "token.txt").unlink()
+    (lab.model / ".yetoignore").write_text("# not for nodes\n*.txt\n!token.txt\n")
+    assert "model/token.txt" in lab(*line, "-y").stderr
+    (lab.model / ".yetoignore").write_text("/token.*\n")
     lab.env["AWS_CREDENTIAL_EXPIRATION"] = "2031-01-01T12:00:00+02:00"
     assert "aws end at 2031-01-01T10:00:00" in lab(*line).stderr, "FB-24"
     unsafe = lab(*line, "--env", "MY_TOKEN=opensesame").stderr
@@ -167,12 +169,19 @@ def test_a_launch_says_that_a_model_may_not_fit_cards_of_ones_own(lab: Lab, clou
     assert done.returncode == 0 and "the model does not fit" in done.stdout, done.stderr
 
 
+def test_h3_hosts_of_ones_own_cost_what_hosts_yaml_says(lab: Lab, cloud: Path) -> None:
+    lab.home.mkdir(exist_ok=True)
+    (lab.home / "hosts.yaml").write_text("- {host: box1, gpu: 1xl4, price: 2.5}\n")
+    plan = lab("shape", "--model=model", "--offline", "--json", "--gpu=ssh:1xl4@box1")
+    assert json.loads(plan.stdout)["islands"][0]["price"]["usd_h"] == 2.5
+
+
 def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Path) -> None:
     """FB-17."""
     (cloud / "no-cards").touch()
     run = lab.launch("blind", "local:1xl4|local:1xa10", "--env=CUDA_VISIBLE_DEVICES=")
     assert run.wait_for_end()["exit"] == 11
-    assert "PyTorch cannot train on its cards" in run.json("state.json")["error"]
+    assert "cannot train on card 0" in run.json("state.json")["error"]
 
 
 @pytest.mark.parametrize("head_lives", [True, False])

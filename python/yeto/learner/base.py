@@ -84,7 +84,7 @@ def open_base(
                 "--model",
                 "give a local folder, or a hub id of the form org/name",
             )
-        path = _stored(model, revision) or _fetch(model, revision, fetch_weights, code)
+        path = stored_commit(model, revision) or _fetch(model, revision, fetch_weights, code)
         source, revision = "hub", path.name
         weights_fetched = fetch_weights or any(path.glob("*.safetensors"))
     config = _read_json(path / "config.json")
@@ -102,7 +102,7 @@ def open_base(
     return BaseFolder(path, source, model, revision, config, files, tensors, code)
 
 
-def _stored(model: str, revision: str | None) -> Path | None:
+def stored_commit(model: str, revision: str | None) -> Path | None:
     """The commit in `--model-store`, a cache of the Hub that is only read, if it is whole."""
     store = os.environ.get("YETO_MODEL_STORE")
     if not store:

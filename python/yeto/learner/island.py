@@ -98,6 +98,8 @@ def run_island(options: Options, arguments: Sequence[str] = ()) -> int:
     try:
         ranks = start(options.ranks, arguments, options.seat or 0)
         options = replace(options, ranks=ranks.size)  # torchrun may have said so
+        if rate := ranks.bandwidth(options.device):  # early: cards that cannot talk fail here
+            sys.stdout.write(f"{ranks.size} ranks sum {rate / 1e6:,.0f} MB/s\n")
         with ThreadPoolExecutor(2, thread_name_prefix="digest") as pool:
             parts = load_parts(options, pool, ranks)
             island = Island(options, parts, Process(ranks, stop, metrics))

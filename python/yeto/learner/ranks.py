@@ -11,6 +11,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any
@@ -23,6 +24,7 @@ from yeto.learner.signals import Preempted
 _PATIENCE = timedelta(days=30)
 _STORE = "YETO_RANK_STORE"
 _LOST = 70
+_PROBE_BYTES = 16 << 20
 
 
 class Ranks:
@@ -70,6 +72,21 @@ class Ranks:
     def receive_(self, values: torch.Tensor, of: int) -> None:
         """Fills `values` with what that rank has sent."""
         raise RuntimeError("there is no other rank")
+
+    def bandwidth(self, device: str) -> float | None:
+        """Bytes a second that a sum over all ranks takes in, as gradients are summed on `device`
+        (auto, cpu or cuda); None for a rank that is alone."""
+        if self.size == 1:
+            return None
+        on_card = device != "cpu" and torch.cuda.is_available()
+        values = torch.zeros(_PROBE_BYTES // 4, device="cuda" if on_card else "cpu")
+        took = []
+        for _ in range(2):  # the first also makes the connections
+            begin = time.perf_counter()
+            self.sum_(values)
+            values[0].item()  # a card works apart from this thread
+            took.append(time.perf_counter() - begin)
+        return _PROBE_BYTES / min(took)
 
     def apart(self) -> "Ranks":
         """The same ranks for another thread, whose calls have an order of their own."""

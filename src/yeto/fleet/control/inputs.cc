@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/control/inputs.h"
 
+#include <fnmatch.h>
+
 #include <cstdlib>
 #include <set>
 
@@ -28,6 +30,22 @@ bool is_model_file(const fs::path& file) {
   static const std::set<fs::path> suffixes = {".safetensors", ".json",     ".txt", ".model",
                                               ".jinja",       ".tiktoken", ".py"};
   return suffixes.contains(file.extension()) && !file.filename().string().starts_with('.');
+}
+
+// By the lines of a .yetoignore, read as those of a .gitignore: the last that fits counts. Git's
+// own file is not asked, since it usually names the weights.
+bool is_ignored(const std::string& name, const std::string& lines) {
+  bool ignored = false;
+  for (std::string line : split(lines, '\n')) {
+    line.erase(line.find_last_not_of(" \r") + 1);
+    const bool again = line.starts_with('!');
+    line.erase(0, again ? 1 : 0);
+    line.erase(0, line.starts_with('/') ? 1 : line.starts_with("**/") ? 3 : 0);
+    if (!line.starts_with('#') && ::fnmatch(line.c_str(), name.c_str(), 0) == 0) {
+      ignored = !again;
+    }
+  }
+  return ignored;
 }
 
 Status add_rows(const std::string& text, std::set<fs::path>& out) {
@@ -78,14 +96,18 @@ std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
 Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   std::set<fs::path> out;
   std::error_code problem;
-  for (const fs::directory_entry& entry : fs::directory_iterator(flags.text("model"), problem)) {
-    if (!entry.is_regular_file(problem) || !is_model_file(entry.path())) {
+  const fs::path model = flags.text("model");
+  const std::string ignore = read_text_file(model / ".yetoignore").value_or("");
+  for (const fs::directory_entry& entry : fs::directory_iterator(model, problem)) {
+    if (!entry.is_regular_file(problem) || !is_model_file(entry.path()) ||
+        is_ignored(entry.path().filename(), ignore)) {
       continue;
     }
     if (looks_like_key_file(entry.path().filename())) {
       return fail(ErrorCode::kUnsafe,
                   "a file of the model's folder looks like a key, and every node would get it",
-                  entry.path().string(), "move it out of the folder, or give it another name");
+                  entry.path().string(),
+                  "move it out of the folder, or name it in a .yetoignore there");
     }
     out.insert(entry.path());
   }

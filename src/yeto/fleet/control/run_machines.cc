@@ -92,7 +92,8 @@ void RunMachines::step(const Feed& feed) {
   for (const auto& [node, beat] : desk_.take_beats()) {
     note_link(node, beat.link);
     renter_->rentals().hear({node.seat, node.attempt, node.rank,
-                             beat.exit < 0 ? std::nullopt : std::optional(beat.exit), beat.unfit});
+                             beat.exit < 0 ? std::nullopt : std::optional(beat.exit), beat.unfit,
+                             beat.noticed});
   }
   if (monotonic_now() >= next_traffic_) {
     count_traffic();

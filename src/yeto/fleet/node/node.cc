@@ -75,13 +75,7 @@ class Node {
         return fail(ErrorCode::kSetup, strf("pip ended with {}", exit));
       }
     }
-    if (slot_.gpu != "cpu") {
-      YETO_ASSIGN(const int exit,
-                  supervise({python, "-m", "yeto.preflight", strf("{}", slot_.count)}));
-      if (exit == error_exit_code(ErrorCode::kNodeUnfit)) {
-        return fail(ErrorCode::kNodeUnfit, "PyTorch cannot train on its cards; its log says why");
-      }
-    }
+    YETO_TRY(ask_python_if_fit(python));
     for (const FileEntry& input : spec_.inputs) {
       YETO_TRY(fetch(input));
     }
@@ -147,6 +141,30 @@ class Node {
     say(strf("seat {}, node {} of {}; {} of inputs", spec_.seat, spec_.rank, spec_.slot,
              human_bytes(bytes)));
     return preflight(hardware, slot_, bytes, ahead_s);
+  }
+
+  // What only the learner's libraries know: whether the cards work, and what the Hub will send.
+  Status ask_python_if_fit(const std::string& python) {
+    std::uint64_t weights_bytes = 0;
+    for (const FileEntry& input : spec_.inputs) {
+      const bool of_model =
+          input.name.starts_with("inputs/") && input.name.ends_with(".safetensors");
+      weights_bytes += of_model ? input.bytes : 0;
+    }
+    const fs::path verdict = "./unfit";
+    std::vector<std::string> argv = {python,
+                                     "-m",
+                                     "yeto.preflight",
+                                     strf("--cards={}", slot_.gpu == "cpu" ? 0 : slot_.count),
+                                     strf("--ranks-here={}", spec_.ranks),
+                                     strf("--weights-bytes={}", weights_bytes),
+                                     "--verdict=" + verdict.string()};
+    argv.insert(argv.end(), spec_.flags.begin(), spec_.flags.end());
+    YETO_ASSIGN(const int exit, supervise(std::move(argv)));
+    if (exit == error_exit_code(ErrorCode::kNodeUnfit)) {
+      return fail(ErrorCode::kNodeUnfit, read_text_file(verdict).value_or("its log says why"));
+    }
+    return Unit{};
   }
 
   // For later plans; a slow link makes no machine unfit.
@@ -270,11 +288,13 @@ class Node {
   bool pulse() {
     const Nanos now = monotonic_now();
     if (options_.must_leave()) {
+      beat_.noticed = true;  // a signal is all the notice that Modal gives
       leave("it was asked to");
     }
     if (slot_.cloud == "aws" && slot_.has("spot") && now >= next_notice_ && !leaving_) {
       next_notice_ = now + kNoticePoll;
       if (aws_gives_notice()) {
+        beat_.noticed = true;
         leave("the cloud takes the machine back");
       }
     }

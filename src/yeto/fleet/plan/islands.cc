@@ -207,7 +207,7 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
   out.offer = offer;
   out.usd_h = offer != nullptr    ? price_of(slot, *offer)
               : cloud.is_rented() ? std::nullopt
-                                  : std::optional<double>(0);
+                                  : std::optional(price_of_hosts(slot, job.hosts));
   const Slot pinned = offer == nullptr ? slot : pinned_to(*offer, slot);
   const Route route = route_of(job, pinned);
   add_memory(job, card, out);

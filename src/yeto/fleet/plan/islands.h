@@ -14,6 +14,7 @@
 #include "yeto/fleet/plan/memory.h"
 #include "yeto/fleet/plan/speed.h"
 #include "yeto/fleet/spec/gpu.h"
+#include "yeto/fleet/spec/hosts.h"
 
 namespace yeto::fleet {
 
@@ -38,7 +39,8 @@ struct Job {
   std::optional<double> up_bit_s;
   std::optional<double> down_bit_s;
   std::optional<double> round_trip_s;
-  double host_gb = 0;  // memory of this machine for each island on it
+  double host_gb = 0;            // memory of this machine for each island on it
+  std::vector<KnownHost> hosts;  // for their prices
   Priors priors;
   std::shared_ptr<const Market> market = market_of_tables();  // islands point into it
   bool doubtful = false;  // prices that are not believed count too

@@ -303,7 +303,7 @@ std::vector<const char*> broken_by(const PlanRequest& request, const Figures& fi
   std::vector<const char*> out;
   for (const auto& [flag, broken] :
        {std::pair("--quorum", figures.quorum < request.job.exchange.quorum),
-        {"--min-islands", figures.islands < request.islands_min},
+        {request.islands_min_by, figures.islands < request.islands_min},
         {"--risk", figures.quorum_live < 1 - request.risk},
         {"--budget", above(request.budgeted(figures.usd_h.value_or(0)), request.usd_h_max)},
         {"--flops", above(request.tflops_min, figures.tflops)},

@@ -32,6 +32,7 @@ struct PlanRequest {
   bool asked_only = false;   // of a cloud that tells its capacity, no more than it was asked about
   int top = 1;               // fleets to find
   int islands_min = 1;
+  const char* islands_min_by = "--min-islands";  // the flag that asks for so many
   int islands_max = 16;
   int nodes_max = 8;
   double margin = 0.15;     // added to prices for what they may rise

@@ -30,6 +30,7 @@ struct Beat {
   std::string master = {};  // of rank 0: HOST:PORT, where the island's processes meet
   bool finish = false;      // its learner asks for the end of the run
   LinkRates link = {};
+  bool noticed = false;  // its machine is about to be taken away
 };
 
 struct Orders {

@@ -20,7 +20,8 @@ struct CloudFaults {
   double price_factor = 1;           // billed against quoted
   Nanos list_lag = 0;                // until a new machine is listed
   std::set<std::string> empty = {};  // clouds without stock
-  bool locked_out = false;           // the credentials have expired
+  std::string rate_words = "slow down";
+  bool locked_out = false;  // the credentials have expired
 };
 
 struct FakeMachine {
@@ -39,8 +40,10 @@ class FakeCloud {
   explicit FakeCloud(std::uint64_t seed) : rng_(seed) {}
 
   Answer serve(const Call& call, double quoted_usd_h, Nanos now) {
+    calls += 1;
     if (faults.locked_out || chance(faults.rate_limited)) {
-      return error(faults.locked_out ? ErrorCode::kPermission : ErrorCode::kRateLimited);
+      return faults.locked_out ? error(ErrorCode::kPermission)
+                               : error(ErrorCode::kRateLimited, faults.rate_words);
     }
     if (chance(faults.fails_before)) {
       return error(ErrorCode::kUnreachable);
@@ -65,9 +68,12 @@ class FakeCloud {
 
   CloudFaults faults;
   std::vector<FakeMachine> machines;
+  int calls = 0;
 
  private:
-  static Answer error(ErrorCode code) { return {Error{code, "says the fake", "", ""}}; }
+  static Answer error(ErrorCode code, const std::string& what = "says the fake") {
+    return {Error{code, what, "", ""}};
+  }
 
   // Never twice within a minute about the same thing: nobody can be right beside a constant liar.
   bool lies(const std::string& about, Nanos now) {

@@ -1,9 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/rent/provider.h"
 
+#include <algorithm>
 #include <charconv>
+#include <cstdlib>
 
 #include "yeto/base/format.h"
+#include "yeto/fleet/catalogue/words.h"
 
 namespace yeto::fleet {
 
@@ -28,6 +31,30 @@ bool made_nothing(ErrorCode code) {
   return code == ErrorCode::kNoCapacity || code == ErrorCode::kQuota ||
          code == ErrorCode::kPermission || code == ErrorCode::kCloudRule ||
          code == ErrorCode::kRateLimited || code == ErrorCode::kSetup;
+}
+
+std::optional<Nanos> retry_after(const Error& error) {
+  constexpr double kPauseMaxS = 300;  // machines must still be given back within the teardown
+  std::string words = plain_name(error.what);
+  std::ranges::replace(words, ' ', '-');
+  for (const std::string_view mark : {"retry-after", "retry-in", "try-again-in"}) {
+    const std::size_t at = words.find(mark);
+    if (error.code != ErrorCode::kRateLimited || at == words.npos) {
+      continue;
+    }
+    const char* number =
+        words.c_str() + std::min(words.find_first_not_of("-:='\"", at + mark.size()), words.size());
+    char* unit = nullptr;
+    const double count = std::strtod(number, &unit);
+    const std::string_view rest = unit + (*unit == '-' ? 1 : 0);
+    const double unit_s = rest.starts_with("min")                               ? 60
+                          : rest.starts_with("ms") || rest.starts_with("milli") ? 0.001
+                                                                                : 1;
+    if (count > 0) {
+      return from_seconds(std::min(count * unit_s, kPauseMaxS));
+    }
+  }
+  return std::nullopt;
 }
 
 }  // namespace yeto::fleet

@@ -46,6 +46,10 @@ enum class Presence {
 // After these errors of create() there is no machine. After any other there may be one.
 bool made_nothing(ErrorCode code);
 
+// The pause that a cloud has asked for with a kRateLimited ("Retry-After: 20", "try again in 20
+// seconds"), at most five minutes. The SDKs pass it on as text only.
+std::optional<Nanos> retry_after(const Error& error);
+
 class Provider {
  public:
   virtual ~Provider() = default;

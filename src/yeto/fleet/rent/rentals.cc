@@ -8,6 +8,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
+#include "yeto/fleet/catalogue/catalogue.h"
 
 namespace yeto::fleet {
 namespace {
@@ -166,7 +167,15 @@ void Rentals::hear(const Heartbeat& beat) {
     }
     enter(held, Phase::kUp);
     tell(beat.seat, IslandState::kSetup);
+  } else if (held.phase == Phase::kUp && beat.noticed && !held.noticed) {
+    notice(held, "notice", strf("node {} is told that its machine goes", beat.rank));
   }
+}
+
+void Rentals::notice(Held& held, std::string what, std::string reason) {
+  held.noticed = true;
+  decide(rental(held).seat, std::move(what), std::move(reason));
+  out_.emplace_back(event::Noticed{rental(held).seat, rental(held).attempt});
 }
 
 // --- time
@@ -217,6 +226,11 @@ double Rentals::price(const PricedSlot& offer) {
   return standings_[offer.slot.text()].billed.value_or(offer.usd_h);
 }
 
+bool Rentals::may_ask(const Slot& slot) const {
+  const auto quiet = quiet_until_.find(slot.cloud);
+  return quiet == quiet_until_.end() || now_ >= quiet->second;
+}
+
 // The first that may be tried now; the one that the seat was lost on comes last.
 const PricedSlot* Rentals::choose(int number) {
   const PricedSlot* out = nullptr;
@@ -232,7 +246,7 @@ const PricedSlot* Rentals::choose(int number) {
     });
     const bool dear = config_.usd_h_max && usd_h() + price(offer) > *config_.usd_h_max;
     if (in_the_way || dear || standing.hopeless || now_ < standing.cool_until ||
-        is_out_of_retries(number, offer.slot.cloud)) {
+        !may_ask(offer.slot) || is_out_of_retries(number, offer.slot.cloud)) {
       continue;
     }
     out = &offer;
@@ -315,7 +329,7 @@ void Rentals::advance_held(Held& held) {
     try_next(held, fault(ErrorCode::kNoCapacity,
                          strf("its nodes did not enrol within {} s", config_.boot / kSecond)));
   }
-  if (held.busy || now_ < held.due) {
+  if (held.busy || now_ < held.due || !may_ask(held.slot)) {
     return;
   }
   if (held.phase == Phase::kFinding) {
@@ -347,7 +361,7 @@ void Rentals::watch(Held& held) {
   } else if (held.drain_until && now_ >= *held.drain_until) {
     lose(held, std::nullopt, "it did not end in time");
   } else if (!held.drain_until && life && now_ - rental(held).asked >= *life) {
-    decide(rental(held).seat, "hand_over", "its cloud would end it soon");
+    notice(held, "hand_over", "its cloud would end it soon");
     held.drain_until = now_ + config_.drain;
   }
 }
@@ -355,6 +369,10 @@ void Rentals::watch(Held& held) {
 // --- answers of providers
 
 void Rentals::answer(const Call& call, const Answer& answer) {
+  if (const auto pause = answer.error ? retry_after(*answer.error) : std::nullopt) {
+    Nanos& until = quiet_until_[call.machine.slot.cloud];
+    until = std::max(until, now_ + *pause);
+  }
   if (call.kind == Kind::kAudit) {
     audited(audits_.at(call.index), answer);
     return;
@@ -537,7 +555,7 @@ void Rentals::end(Held& held, const std::string& why) {
 
 void Rentals::cool(const Rental& one, const Error& why) {
   Standing& standing = standings_[one.offer];
-  const bool paid = one.usd_h > 0;
+  const bool paid = is_rented(one.offer.substr(0, one.offer.find(':')));
   standing.error = why;
   standing.hopeless = why.code == ErrorCode::kPermission || why.code == ErrorCode::kCloudRule ||
                       why.code == ErrorCode::kSetup || (why.code == ErrorCode::kNodeUnfit && !paid);

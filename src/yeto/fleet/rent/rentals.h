@@ -67,6 +67,7 @@ struct Heartbeat {
   int rank = 0;
   std::optional<int> exit = {};  // of its learner
   std::string unfit = {};        // what preflight has found
+  bool noticed = false;          // its machine is about to be taken away
 };
 // To be done in this order. No create may be made unless the lines before it are durable.
 using RentOutput = std::variant<JournalEntry, Call, Event>;
@@ -118,6 +119,7 @@ class Rentals {
     int tries = 0;                        // that failed in a row
     std::vector<Nanos> heard = {};        // by rank; 0: never
     bool suspect = false;
+    bool noticed = false;
     bool readdress = false;  // its nodes must be told where the relay is now
     bool seen_gone = false;
     std::optional<Nanos> drain_until = {};
@@ -159,6 +161,7 @@ class Rentals {
   void give_up(int number);
   void advance_held(Held& held);
   void watch(Held& held);
+  void notice(Held& held, std::string what, std::string reason);
   void created(Held& held, const Answer& answer);
   void adopt(Held& held, const Machine& machine);
   void observed(Held& held, Presence presence);
@@ -176,6 +179,7 @@ class Rentals {
   void decide(int who, std::string what, std::string reason);
   const Rental& rental(const Held& held) const { return ledger_.rentals()[held.index]; }
   double price(const PricedSlot& offer);
+  bool may_ask(const Slot& slot) const;
 
   // rentals_audit.cc
   void check_budget();
@@ -196,6 +200,7 @@ class Rentals {
   std::map<int, std::string> given_up_;  // why, by an earlier controller that has kept the machine
   std::map<std::size_t, Held> held_;
   std::map<std::string, Standing> standings_;
+  std::map<std::string, Nanos> quiet_until_;  // by cloud: it has asked for a pause
   std::vector<Audit> audits_;
   std::optional<StopMode> limit_;
   bool warned_of_credentials_ = false;

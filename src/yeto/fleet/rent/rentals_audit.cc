@@ -116,7 +116,8 @@ void Rentals::advance_audits() {
   for (std::size_t index = 0; index < audits_.size(); ++index) {
     Audit& audit = audits_[index];
     const Nanos soon = audit.asked + (audit.slot.is_rented() ? config_.second_look : kSecond);
-    if (!audit.busy && !is_clean(audit) && now_ >= (closing_since_ ? soon : audit.due)) {
+    if (!audit.busy && !is_clean(audit) && may_ask(audit.slot) &&
+        now_ >= (closing_since_ ? soon : audit.due)) {
       audit.busy = true;
       audit.asked = now_;
       out_.emplace_back(Call{Call::Kind::kAudit, index, {config_.run + "-", audit.slot}});

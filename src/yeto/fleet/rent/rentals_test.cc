@@ -137,6 +137,63 @@ TEST(Rentals, FB07V5SoldOutOffersCoolDownAndTheRunEndsWithTheirReasons) {
   EXPECT_EQ(w.rentals->spent_usd(), 0);
 }
 
+TEST(Rentals, V5ThePauseThatACloudAsksForIsFoundInItsWords) {
+  const auto pause_ms = [](const char* what, ErrorCode code = ErrorCode::kRateLimited) {
+    return retry_after({code, what, "", ""}).value_or(-kMillisecond) / kMillisecond;
+  };
+  EXPECT_EQ(pause_ms("429 Too Many Requests {'Retry-After': '20'}"), 20'000);
+  EXPECT_EQ(pause_ms("Throttled. Please try again in 2 minutes."), 120'000);
+  EXPECT_EQ(pause_ms("rate limit: retry in 500ms"), 500);
+  EXPECT_EQ(pause_ms("retry_after=86400"), 300'000);
+  for (const char* none :
+       {"slow down", "try again in a while", "Retry-After:", "retry after nan"}) {
+    EXPECT_EQ(pause_ms(none), -1) << none;
+  }
+  EXPECT_EQ(pause_ms("try again in 20 seconds", ErrorCode::kNoCapacity), -1);
+}
+
+TEST(Rentals, V5ACloudThatAsksForAPauseIsAskedNothingMeanwhile) {
+  FleetWorld w(2);
+  w.config.offers[0].resize(1);
+  w.config.offers[1].resize(1);
+  const auto is_left_alone = [&] {
+    w.cloud.faults = {.rate_limited = 1, .rate_words = "Retry-After: 200"};
+    w.until([&, before = w.cloud.calls] { return w.cloud.calls > before; });
+    w.cloud.faults = {};
+    const int calls = w.cloud.calls;
+    w.pass(195 * kSecond);
+    const bool quiet = w.cloud.calls == calls;
+    return quiet && w.until([&] { return w.cloud.calls > calls; }, 60 * kSecond);
+  };
+  EXPECT_TRUE(is_left_alone()) << "for new machines";
+  ASSERT_TRUE(w.until([&] { return w.core->over(); }));
+  EXPECT_TRUE(is_left_alone()) << "for their end, and for its list";
+  EXPECT_EQ(w.finish(), 0);
+}
+
+TEST(Rentals, AnIslandIsNoticedUntilItHasLeftAndIsReplacedThen) {
+  FleetWorld w(1);
+  ASSERT_TRUE(w.reach(0, kRunning));
+  w.rentals->hear({.noticed = true});
+  w.rentals->hear({.noticed = true});
+  w.pass(20 * kSecond);
+  EXPECT_EQ(w.state(0), IslandState::kNoticed) << "although the syncer still hears it";
+  EXPECT_EQ(w.lines("notice"), 1);
+  w.machine(0).exit = 81;
+  EXPECT_TRUE(w.reach(0, kRunning));
+  EXPECT_EQ(w.lines("reclaimed"), 1);
+  EXPECT_EQ(w.finish(), 0);
+}
+
+TEST(Rentals, H3AHostWithAPriceIsCountedAndStillOnesOwn) {
+  FleetWorld w(1);
+  w.config.offers[0] = {{parse_fleet("ssh:1x8xh100@box").fleet.slots.at(0), 12}};
+  w.cloud.faults.unfit = 1;
+  EXPECT_EQ(w.finish(), 11);
+  EXPECT_EQ(w.lines("rent"), 1) << "it is the same machine the next time";
+  EXPECT_GT(w.rentals->spent_usd(), 0);
+}
+
 TEST(Rentals, FB07RetryUntilUpOutlastsIt) {
   FleetWorld w(1);
   w.config.patience.reset();
@@ -239,6 +296,7 @@ TEST(Rentals, FB11AControllerThatWasDeadOrStoodStillKeepsItsIslands) {
 TEST(Rentals, FB15AnIslandMovesBeforeItsCloudEndsIt) {
   FleetWorld w(1);
   w.config.life_max["aws"] = 1000 * kSecond;
+  EXPECT_TRUE(w.reach(0, IslandState::kNoticed));
   EXPECT_EQ(w.finish(), 0);
   EXPECT_GE(w.lines("hand_over"), 1);
   EXPECT_EQ(w.cloud.machines[0].exit, 81);
@@ -440,6 +498,7 @@ int random_world(std::uint64_t seed, bool print) {
                     some(0.3),
                     1 + some(0.5),
                     from_seconds(some(30))};
+  w.cloud.faults.rate_words = seed % 4 == 0 ? "Retry-After: 20" : "slow down";
   w.slow_calls = some(0.6);
   w.config.usd_h_max = 10 * islands + 30 * rng.uniform();
   w.config.usd_max = 5 + 60 * rng.uniform();

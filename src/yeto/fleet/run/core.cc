@@ -42,6 +42,10 @@ bool lacks_machine(IslandState state) {
          state == IslandState::kBooting;
 }
 
+bool sets_up(IslandState state) {
+  return state == IslandState::kSetup || state == IslandState::kJoining;
+}
+
 std::string ended_text(const event::Exited& e) {
   if (e.signal != 0) {
     return strf("ended by signal {}", e.signal);
@@ -167,6 +171,13 @@ void FleetCore::handle(const event::Renting& e, Nanos now) {
   handle(event::ProcessUp{e.who, e.attempt}, now);
   if (stop_ || no_relaunch_) {
     start_no_more(now, "the run is ending");
+  }
+}
+
+void FleetCore::handle(const event::Noticed& e, Nanos) {
+  Island& island = islands_[static_cast<std::size_t>(e.who)];
+  if (e.attempt == island.attempt && island.up && !island.ending) {
+    island.state = IslandState::kNoticed;
   }
 }
 
@@ -332,7 +343,13 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
 void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(report.seat)];
   const bool of_dead = !report.incarnation.empty() && report.incarnation == island.dead_incarnation;
-  if (!island.up || lacks_machine(island.state) || of_dead || !report.joined) {
+  if (!island.up || lacks_machine(island.state) || of_dead) {
+    return;
+  }
+  if (!report.joined) {
+    if (report.joining && island.state == IslandState::kSetup) {
+      island.state = IslandState::kJoining;
+    }
     return;
   }
   island.incarnation = report.incarnation;
@@ -344,7 +361,7 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   island.phase = report.phase;
   island.joined = true;
   island.ever_joined = true;
-  if (!island.ending) {
+  if (!island.ending && island.state != IslandState::kNoticed) {
     island.state = report.live ? IslandState::kRunning : IslandState::kSuspect;
   }
   if (report.live) {
@@ -477,7 +494,7 @@ void FleetCore::advance_island(int seat, Nanos now) {
   if (island.recovering && island.rented) {
     // Set-up has a limit of its own, which is longer than the budget: weights may take an hour.
     const Nanos passed = now - std::exchange(island.recovering_since, now);
-    island.recovery_spent += island.state == IslandState::kSetup && island.up ? 0 : passed;
+    island.recovery_spent += sets_up(island.state) && island.up ? 0 : passed;
   }
   if (island.recovering && recovery_time(island, now) > config_.recover_timeout) {
     terminate(seat, now, "recovery budget spent");

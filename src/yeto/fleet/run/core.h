@@ -54,6 +54,7 @@ struct SeatReport {
   std::string incarnation = {};  // text of the number; empty if unknown
   std::int64_t local_step = 0;
   bool at_limit = false;  // has trained its share and waits for the end of the run
+  bool joining = false;   // is let in and waits for the weights
 };
 
 namespace event {
@@ -68,6 +69,11 @@ struct Renting {
   int who = 0;
   int attempt = 0;
   IslandState state = IslandState::kWaiting;
+};
+// Its machine is about to be taken away, by its cloud or for its age.
+struct Noticed {
+  int who = 0;
+  int attempt = 0;
 };
 // In the place of its Exited: it will get no machine any more.
 struct NoMachine {
@@ -125,7 +131,7 @@ struct Restored {
 using Event =
     std::variant<event::Begin, event::ProcessUp, event::SpawnFailed, event::Exited, event::Report,
                  event::Stop, event::FinishSent, event::Delivered, event::Down, event::Tick,
-                 event::Restored, event::Renting, event::NoMachine, event::Drop>;
+                 event::Restored, event::Renting, event::NoMachine, event::Drop, event::Noticed>;
 
 namespace action {
 struct Start {
@@ -216,6 +222,7 @@ class FleetCore {
   void handle(const event::Begin&, Nanos now);
   void handle(const event::ProcessUp& e, Nanos now);
   void handle(const event::Renting& e, Nanos now);
+  void handle(const event::Noticed& e, Nanos now);
   void handle(const event::NoMachine& e, Nanos now);
   void handle(const event::SpawnFailed& e, Nanos now);
   void handle(const event::Exited& e, Nanos now);

@@ -106,6 +106,18 @@ class Harness {
   FleetCore core;
 };
 
+TEST(FleetCore, AnIslandIsJoiningUntilItHasTheWeightsButNotForEver) {
+  Harness h(2, {.setup_timeout = 100 * kSecond});
+  h.feed(event::Begin{});
+  h.feed(
+      event::Report{"training", 1, {{.seat = 0, .joining = true}, {.seat = 1, .joining = true}}});
+  EXPECT_EQ(h.state(0), IslandState::kJoining);
+  h.feed(event::Report{"training", 2, {{.seat = 0, .joined = true, .live = true}}});
+  EXPECT_EQ(h.state(0), IslandState::kRunning);
+  h.tick(101);
+  EXPECT_EQ(h.state(1), IslandState::kRecovering);
+}
+
 //
 TEST(FleetCore, AGoodRunGoesThroughItsPhases) {
   Harness h;

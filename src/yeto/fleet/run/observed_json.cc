@@ -104,7 +104,8 @@ event::Report report_of(const SyncerStatus& status) {
                                    .phase = seat.phase,
                                    .incarnation = seat.incarnation,
                                    .local_step = seat.local_step.value_or(0),
-                                   .at_limit = seat.at_limit});
+                                   .at_limit = seat.at_limit,
+                                   .joining = seat.state == "joining"});
   }
   return out;
 }

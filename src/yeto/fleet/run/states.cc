@@ -12,9 +12,9 @@ constexpr std::array<std::string_view, 7> kRunStates = {
 constexpr std::array<std::string_view, 8> kRunPhases = {"SUBMITTED", "PROVISIONING", "TRAINING",
                                                         "DEGRADED",  "FINISHING",    "DELIVERING",
                                                         "TEARDOWN",  "KEPT"};
-constexpr std::array<std::string_view, 12> kIslandStates = {
-    "PLANNED",    "REQUESTING", "BOOTING",   "SETUP",        "RUNNING", "SUSPECT",
-    "RECOVERING", "WAITING",    "ABANDONED", "SETUP_FAILED", "FAILED",  "DONE"};
+constexpr std::array<std::string_view, 14> kIslandStates = {
+    "PLANNED", "REQUESTING", "BOOTING", "SETUP",     "JOINING",      "RUNNING", "NOTICED",
+    "SUSPECT", "RECOVERING", "WAITING", "ABANDONED", "SETUP_FAILED", "FAILED",  "DONE"};
 
 }  // namespace
 

@@ -37,7 +37,9 @@ enum class IslandState {
   kRequesting,   // a provider is asked for its machines
   kBooting,      // they are there and have not enrolled
   kSetup,        // the process runs and has not joined
+  kJoining,      // the syncer has let it in, and it has no weights yet
   kRunning,      // joined, lease valid
+  kNoticed,      // its machine is about to go: it ends its step and leaves
   kSuspect,      // the process runs, the syncer does not hear it
   kRecovering,   // it is being ended, to be started again
   kWaiting,      // it will be started again after a pause, or waits for an offer

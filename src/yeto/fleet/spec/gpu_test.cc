@@ -224,6 +224,20 @@ TEST(Gpu, G3SlotsWithoutHostsTakeThoseThatFit) {
   EXPECT_EQ(parse_hosts("\n- {host: a, gpus: 8xh100}", "hosts.yaml").error().where, "hosts.yaml:2");
 }
 
+TEST(Gpu, H3HostsCostWhatTheirLinesSay) {
+  const auto hosts = parse_hosts(
+      "- {host: a, gpu: 8xh100, price: 12.5}\n- {host: b, gpu: 8xh100, pool: lab, price: 2}", "f");
+  const auto price = [&](const char* slot) {
+    return price_of_hosts(parse_fleet(slot).fleet.slots.at(0), hosts.value());
+  };
+  EXPECT_EQ(price("ssh:3x8xh100@a+b+unlisted"), 14.5);
+  EXPECT_EQ(price("ssh:pool/lab"), 2);
+  EXPECT_EQ(price("local:1xcpu"), 0);
+  for (const char* wrong : {"-1", "cheap", "[1]"}) {
+    EXPECT_FALSE(parse_hosts(strf("- {{host: a, gpu: 8xh100, price: {}}}", wrong), "f")) << wrong;
+  }
+}
+
 TEST(Gpu, TooManySlotsAreRefusedAsOne) {
   const FlagError error =
       only_error("64*local:1xcpu,64*local:1xcpu,64*local:1xcpu,64*local:1xcpu,local:1xcpu");

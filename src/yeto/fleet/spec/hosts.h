@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // hosts.yaml: machines of one's own, for ssh slots that name none. Pure functions.
-//   - {host: me@box1, gpu: 8xh100, pool: lab}
+//   - {host: me@box1, gpu: 8xh100, pool: lab, price: 12.5}
 #pragma once
 
 #include "yeto/fleet/spec/gpu.h"
@@ -10,6 +10,7 @@ namespace yeto::fleet {
 struct KnownHost {
   Slot slot;  // of one node
   std::string pool;
+  double usd_h = 0;  // what an hour of the whole host is counted as
 };
 
 // kConfig with the line.
@@ -19,5 +20,7 @@ Result<std::vector<KnownHost>> parse_hosts(const std::string& text, const std::s
 bool takes_any_host(const Slot& slot);
 // The slot on each group of hosts that fits it, in their order; no host is in two.
 std::vector<Slot> on_hosts(const Slot& slot, const std::vector<KnownHost>& hosts);
+// Dollars an hour for the slot's hosts; those that are not listed cost nothing.
+double price_of_hosts(const Slot& slot, const std::vector<KnownHost>& hosts);
 
 }  // namespace yeto::fleet

@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <yaml-cpp/yaml.h>
 
+#include <algorithm>
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/spec/hosts.h"
 
 namespace yeto::fleet {
@@ -20,15 +22,20 @@ Result<std::vector<KnownHost>> parse_hosts(const std::string& text, const std::s
       return wrong("a list of hosts is expected", all.Mark());
     }
     for (const YAML::Node& one : all) {
-      if (!one.IsMap() || !one["host"] || !one["gpu"] || one.size() != (one["pool"] ? 3 : 2)) {
-        return wrong("a host has host, gpu and perhaps pool", one.Mark());
+      if (!one.IsMap() || !one["host"] || !one["gpu"] ||
+          one.size() != 2U + one["pool"].IsDefined() + one["price"].IsDefined()) {
+        return wrong("a host has host, gpu and perhaps pool and price", one.Mark());
+      }
+      const double usd_h = one["price"] ? number_of(one["price"].Scalar()).value_or(-1) : 0;
+      if (!(usd_h >= 0 && usd_h < 1e6)) {
+        return wrong("a price is a number of dollars an hour, 0 or more", one.Mark());
       }
       const FleetParse parsed =
           parse_fleet(strf("ssh:1x{}@{}", one["gpu"].Scalar(), one["host"].Scalar()));
       if (!parsed.errors.empty()) {
         return wrong(parsed.errors.front().what, one.Mark());
       }
-      out.push_back({parsed.fleet.slots.front(), one["pool"] ? one["pool"].Scalar() : ""});
+      out.push_back({parsed.fleet.slots.front(), one["pool"] ? one["pool"].Scalar() : "", usd_h});
     }
   } catch (const YAML::Exception& problem) {
     return wrong(problem.msg, problem.mark);
@@ -56,6 +63,17 @@ std::vector<Slot> on_hosts(const Slot& slot, const std::vector<KnownHost>& hosts
     }
   }
   return out;
+}
+
+double price_of_hosts(const Slot& slot, const std::vector<KnownHost>& hosts) {
+  const std::vector<Slot> named = takes_any_host(slot) ? on_hosts(slot, hosts) : std::vector{slot};
+  double usd_h = 0;
+  for (const std::string& name : named.empty() ? slot.hosts : named.front().hosts) {
+    const auto known = std::ranges::find_if(
+        hosts, [&](const KnownHost& host) { return host.slot.hosts.front() == name; });
+    usd_h += known == hosts.end() ? 0 : known->usd_h;
+  }
+  return usd_h;
 }
 
 }  // namespace yeto::fleet

@@ -15,11 +15,13 @@ constexpr std::size_t kTokenMin = 16;
 
 bool is_alnum(char c) { return std::isalnum(static_cast<unsigned char>(c)) != 0; }
 
-bool has_word_of_secrets(const std::string& name) {
-  static const std::set<std::string> words = {"token",    "secret",      "secrets",
-                                              "password", "credentials", "key"};
+bool has_word(const std::string& name, const std::set<std::string>& words) {
   return std::ranges::any_of(split(plain_name(name), '-'),
-                             [](const std::string& word) { return words.contains(word); });
+                             [&](const std::string& word) { return words.contains(word); });
+}
+
+bool has_word_of_secrets(const std::string& name) {
+  return has_word(name, {"token", "secret", "password", "key"});
 }
 
 }  // namespace
@@ -58,7 +60,9 @@ bool looks_secret(const std::string& variable) {
 bool looks_like_key_file(const std::string& name) {
   std::string words = plain_name(name);
   std::ranges::replace(words, '.', '-');
-  return has_word_of_secrets(words) || words.find("service-account") != std::string::npos;
+  // A variable with these words names a file, which is no secret; the file is one.
+  return has_word_of_secrets(words) || has_word(words, {"secrets", "credentials"}) ||
+         words.find("service-account") != std::string::npos;
 }
 
 }  // namespace yeto::fleet
