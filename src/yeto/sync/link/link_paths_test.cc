@@ -6,6 +6,7 @@
 
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
+#include "yeto/base/sanitizers_testing.h"
 #include "yeto/sync/link/link.h"
 #include "yeto/sync/link/link_test_recorder.h"
 #include "yeto/sync/link/link_test_streams.h"
@@ -230,15 +231,17 @@ TEST_F(LinkPathsTest, ForgottenIdleFlowsAreReplacedWhenTheyAreNeeded) {
 
 TEST_F(LinkPathsTest, NarrowLinkFullOfChunksLetsHeartbeatsThroughWithinTheLease) {
   // 10 Mbit/s in time that runs twice as fast: twice the rate, half the lease and heartbeat.
-  constexpr Nanos kLease = 2500 * kMillisecond;
-  // Before the lease runs: under a sanitizer they take as long as it is.
+  // Under a sanitizer half as fast, or the lease would measure the processor and not the link.
+  constexpr int kSlower = kSanitized ? 4 : 1;
+  constexpr Nanos kLease = 2500 * kMillisecond * kSlower;
+  // Before the lease runs: under a sanitizer they take seconds.
   const auto down = random_body(1, 12 * kMiB);
   const auto up = random_body(2, 12 * kMiB);
   LinkOptions options;
   options.lease = kLease;
-  beat_every = 500 * kMillisecond;
+  beat_every = 500 * kMillisecond * kSlower;
   make_session(4, options);
-  proxy.set({.bytes_per_second = 2.5 * kMega, .latency = 20 * kMillisecond});
+  proxy.set({.bytes_per_second = 2.5 * kMega / kSlower, .latency = 20 * kMillisecond});
   Nanos heard_by_syncer = monotonic_now();
   Nanos heard_by_learner = heard_by_syncer;
   std::size_t expired = 0;
