@@ -364,6 +364,20 @@ Names doubts_of_own_cards(FlagValues flags, const std::vector<Slot>& slots) {
   return out;
 }
 
+// Else a seat would wait for a host that it may never take.
+void check_budget_of_hosts(const FlagValues& flags, ChosenFleet& fleet) {
+  double usd_h = 0;
+  for (const std::vector<PricedSlot>& offers : fleet.offers) {
+    usd_h += std::ranges::min_element(offers, {}, &PricedSlot::usd_h)->usd_h;
+  }
+  if (flags.has("budget") && usd_h > flags.number("budget")) {
+    fleet.errors.push_back(
+        plan_error(ErrorCode::kNoPlan,
+                   strf("the fleet is above --budget {:g}: {:.2f}", flags.number("budget"), usd_h),
+                   "hosts.yaml gives its hosts a price", "raise --budget, or name fewer islands"));
+  }
+}
+
 }  // namespace
 
 Result<ShapeAnswer> make_plan(FlagValues& flags) {
@@ -411,6 +425,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
         offers.push_back({choice, price_of_hosts(choice, *hosts)});
       }
     }
+    check_budget_of_hosts(flags, out);
     out.notes = doubts_of_own_cards(flags, out.slots);
     return out;
   }

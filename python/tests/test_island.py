@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -678,6 +679,15 @@ def test_the_manifest_has_all_keys_and_true_digests(
     assert manifest["tree_sha256"] == hashlib.sha256(lines.encode()).hexdigest()
     assert str(tmp_path) not in (folder / "yeto_manifest.json").read_text()
     assert len({(folder / name).stat().st_mode for name in on_disk}) == 1, "all as readable"
+
+
+def test_what_cannot_be_sealed_is_an_error_like_any_other_and_leaves_nothing(
+    llama_folder: Path, rows_file: Path, tmp_path: Path
+) -> None:
+    options, base, adapted, rows = trained_adapter(llama_folder, rows_file, tmp_path, steps=1)
+    with pytest.raises(YetoError, match="cache_sha256"):
+        publish(tmp_path, adapted, options, replace(provenance(base), cache_sha256="none"))
+    assert not list(tmp_path.glob("adapter*"))
 
 
 def test_publishing_again_replaces_the_folder(

@@ -283,8 +283,8 @@ def test_a_description_has_all_but_the_weights(
         return
     with safe_open(path, framework="np") as file:
         names = set(file.keys())
-        manifest = json.loads(file.get_tensor(artifact.MANIFEST).tobytes())
-    assert {config, "tokenizer.json", artifact.MANIFEST} <= names
+        manifest = json.loads(file.get_tensor("yeto_manifest.json").tobytes())
+    assert {config, "tokenizer.json", "yeto_manifest.json"} <= names
     assert not [name for name in names if name.endswith(".safetensors")]
     assert manifest["kind"] == ("model" if flags else "adapter")
 
@@ -322,5 +322,5 @@ def test_an_island_trains_and_finishes_whatever_is_trained(
     losses = [row["loss"] for row in map(json.loads, lines) if "event" not in row]
     assert losses[-1] < losses[0]
     name = "model" if "full" in flags else "adapter"
-    manifest = json.loads((tmp_path / name / artifact.MANIFEST).read_text())
+    manifest = json.loads((tmp_path / name / "yeto_manifest.json").read_text())
     assert manifest["kind"] == name

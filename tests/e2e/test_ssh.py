@@ -21,11 +21,12 @@ from test_islands import RunOf
 assert lab  # a fixture
 
 README = (Path(__file__).parents[2] / "README.md").read_text()
+FIT = '#!/bin/sh\n[ "$2" = yeto.preflight ] && exit 0\n'  # begins a stand-in for Python
 
 
 def idle_python(lab: Lab) -> str:
     """For hosts whose learner need not train."""
-    return str(write_program(lab.folder / "idle", "#!/bin/sh\nexec sleep 600\n"))
+    return str(write_program(lab.folder / "idle", FIT + "exec sleep 600\n"))
 
 
 def without_yeto(lab: Lab) -> dict[str, str]:
@@ -175,7 +176,7 @@ def test_a_host_serves_one_run_and_a_node_without_anybody_ends(lab: Lab) -> None
 
 def test_hosts_that_cannot_work_say_why(lab: Lab) -> None:
     """FB-04, FB-17, FB-19."""
-    broken = write_program(lab.folder / "broken", "#!/bin/sh\necho no torch here; exit 1\n")
+    broken = write_program(lab.folder / "broken", FIT + "echo no torch here; exit 1\n")
     lab.add_host("box1", YETO_PYTHON=str(broken))
     lab.add_host("box2")
     doctor = lab("doctor", "--gpu", "ssh:box1,ssh:8xh100@box2,ssh:10.7.0.1", "--json")

@@ -24,6 +24,7 @@ try:
         errors,
         get_session,
         hf_hub_download,
+        set_client_factory,
         snapshot_download,
     )
 except ImportError as error:
@@ -239,10 +240,17 @@ def _limit_silence(request: Any) -> None:
     request.extensions["timeout"] = {step: limit or SILENCE_S for step, limit in limits.items()}
 
 
+def _limit_all_clients() -> None:
+    """Also those that the package makes anew after a broken connection."""
+    usual = get_session()
+    hooks = usual.event_hooks | {"request": [*usual.event_hooks["request"], _limit_silence]}
+    set_client_factory(lambda: type(usual)(event_hooks=hooks, follow_redirects=True, timeout=None))
+
+
+_limit_all_clients()
+
+
 def _guarded(where: str, work: Callable[[], Any], kind: str = "data set") -> Any:
-    hooks = get_session().event_hooks["request"]
-    if _limit_silence not in hooks:
-        hooks.append(_limit_silence)
     try:
         return work()
     except errors.LocalTokenNotFoundError as error:

@@ -16,6 +16,7 @@ NAME = r"[a-z][a-z0-9-]*-[a-z0-9]{6}-(?:l\d+|head)-a\d+"
 NAME_TAG = "yeto-name"  # clouds shorten names, or do not list them
 START_WAIT_S = 1800  # a machine that nobody starts ends itself; a ticket lives as long
 LOG_LINES = 100
+PAUSE = r"(retry.after|retry in|try again in)\W*\d[\d.]* ?[a-z]*"  # the controller keeps it
 
 # The SDKs pass most refusals on as text only. The first row that fits counts.
 WORDS = {
@@ -69,7 +70,9 @@ def refusal(text: str, otherwise: str) -> tuple[str, str]:
     for code, words in WORDS.items():
         for line in text.splitlines():
             if re.search(words, line, re.IGNORECASE):
-                return code, line.strip()[:400]
+                said = line.strip()[:400]
+                pause = re.search(PAUSE, text, re.IGNORECASE) if code == "E_RATE_LIMITED" else None
+                return code, f"{said} ({pause[0]})" if pause and pause[0] not in said else said
     return otherwise, " ".join(text.split())[:400]
 
 

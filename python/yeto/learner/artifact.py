@@ -27,7 +27,6 @@ from yeto.learner.model import ADAPTER, Adapted
 from yeto.learner.options import Options
 from yeto.text.tokenizer import tree_digest
 
-MANIFEST = "yeto_manifest.json"
 WEIGHTS = "adapter_model.safetensors"
 SHARD_BYTES = "5GB"
 # Flags that say where and how a run was made, not what was trained.
@@ -105,7 +104,7 @@ def publish(
     gathered: Mapping[str, torch.Tensor] | None = None,
 ) -> Path:
     """Writes, checks and publishes the result in `out_dir`. `gathered`: the parameters of a model
-    whose ranks have a share each. Raises YetoError or ArtifactError (E_DAMAGED, E_IO)."""
+    whose ranks have a share each. Raises YetoError (E_DAMAGED, E_IO)."""
     name = "model" if options.tuning == "full" else "adapter"
     final = out_dir / name
     for stale in out_dir.glob(f"{name}.tmp-*"):
@@ -121,7 +120,7 @@ def publish(
             _write_adapter(folder, adapted, provenance.base)
             _check_adapter(folder / WEIGHTS, adapted, provenance.trained)
         provenance.tokenizer.save_pretrained(folder)
-        _core.seal(str(folder), json.dumps(_manifest(adapted, options, provenance)))
+        _seal(folder, _manifest(adapted, options, provenance))
         if final.exists():
             old = out_dir / f"{name}.tmp-{os.getpid()}-old"
             final.rename(old)
@@ -147,7 +146,7 @@ def save_description(
 ) -> None:
     """Writes what an artifact has beside its weights, so that the syncer's checkpoint can become
     one without the run's flags. Nothing for a model that is saved in another form than it is
-    trained in. Raises YetoError or ArtifactError (E_IO)."""
+    trained in. Raises YetoError (E_DAMAGED, E_IO)."""
     from safetensors.numpy import save_file
 
     full = options.tuning == "full"
@@ -162,7 +161,7 @@ def save_description(
                 _write_adapter(folder, adapted, provenance.base)
                 (folder / WEIGHTS).unlink()
             provenance.tokenizer.save_pretrained(folder)
-            _core.seal(str(folder), json.dumps(_manifest(adapted, options, provenance)))
+            _seal(folder, _manifest(adapted, options, provenance))
             files = {
                 file.relative_to(folder).as_posix(): np.fromfile(file, dtype=np.uint8)
                 for file in folder.rglob("*")
@@ -315,6 +314,17 @@ def _tensors(folder: Path, files: list[str]) -> Iterator[tuple[str, Callable[[],
         handle = safe_open(folder / file, framework="pt")
         for name in handle.keys():
             yield name, partial(handle.get_tensor, name)
+
+
+def _seal(folder: Path, manifest: dict[str, Any]) -> None:
+    """Callers go on after a YetoError where the folder is only a copy."""
+    try:
+        _core.seal(str(folder), json.dumps(manifest))
+    except _core.ArtifactError as error:
+        what = str(error).splitlines()[0].partition(": ")[2]
+        code = "E_DAMAGED" if error.code == "E_DAMAGED" else "E_IO"
+        hint = "the run's checkpoint holds the same values"
+        raise YetoError(code, what, str(folder), hint) from error
 
 
 def _manifest(adapted: Adapted, options: Options, provenance: Provenance) -> dict[str, Any]:

@@ -32,6 +32,15 @@ bool is_model_file(const fs::path& file) {
   return suffixes.contains(file.extension()) && !file.filename().string().starts_with('.');
 }
 
+// Without it a node would find another tokenizer or configuration, and another digest.
+bool is_part_of_base(const std::string& name) {
+  return std::ranges::any_of(
+      split("config.json generation_config. tokenizer special_tokens_map. added_tokens. vocab. "
+            "merges. spiece. chat_template. model.safetensors",
+            ' '),
+      [&](const std::string& begin) { return name.starts_with(begin); });
+}
+
 // By the lines of a .yetoignore, read as those of a .gitignore: the last that fits counts. Git's
 // own file is not asked, since it usually names the weights.
 bool is_ignored(const std::string& name, const std::string& lines) {
@@ -97,10 +106,14 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   std::set<fs::path> out;
   std::error_code problem;
   const fs::path model = flags.text("model");
-  const std::string ignore = read_text_file(model / ".yetoignore").value_or("");
+  std::string ignore;
+  if (fs::exists(model / ".yetoignore", problem)) {
+    YETO_ASSIGN(ignore, read_text_file(model / ".yetoignore"));
+  }
   for (const fs::directory_entry& entry : fs::directory_iterator(model, problem)) {
     if (!entry.is_regular_file(problem) || !is_model_file(entry.path()) ||
-        is_ignored(entry.path().filename(), ignore)) {
+        (is_ignored(entry.path().filename(), ignore) &&
+         !is_part_of_base(entry.path().filename()))) {
       continue;
     }
     if (looks_like_key_file(entry.path().filename())) {

@@ -8,7 +8,8 @@ namespace yeto::fleet {
 
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(FileEntry, name, bytes, sha256)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(LinkRates, up_kbit, down_kbit, rtt_us)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Beat, exit, unfit, master, finish, link, noticed)
+// Nodes outlive an upgrade of their controller, and lack its newer keys.
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Beat, exit, unfit, master, finish, link, noticed)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Orders, drain, epoch, time, syncer_port, master, signpost)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env,
                                    secrets, inputs, orphan_s, stays)

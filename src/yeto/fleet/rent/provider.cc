@@ -47,9 +47,10 @@ std::optional<Nanos> retry_after(const Error& error) {
     char* unit = nullptr;
     const double count = std::strtod(number, &unit);
     const std::string_view rest = unit + (*unit == '-' ? 1 : 0);
-    const double unit_s = rest.starts_with("min")                               ? 60
-                          : rest.starts_with("ms") || rest.starts_with("milli") ? 0.001
-                                                                                : 1;
+    const double unit_s = rest.starts_with("ms") || rest.starts_with("milli") ? 0.001
+                          : rest.starts_with('m')                             ? 60
+                          : rest.starts_with('h')                             ? 3600
+                                                                              : 1;
     if (count > 0) {
       return from_seconds(std::min(count * unit_s, kPauseMaxS));
     }

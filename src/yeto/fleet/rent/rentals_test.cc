@@ -144,7 +144,8 @@ TEST(Rentals, V5ThePauseThatACloudAsksForIsFoundInItsWords) {
   EXPECT_EQ(pause_ms("429 Too Many Requests {'Retry-After': '20'}"), 20'000);
   EXPECT_EQ(pause_ms("Throttled. Please try again in 2 minutes."), 120'000);
   EXPECT_EQ(pause_ms("rate limit: retry in 500ms"), 500);
-  EXPECT_EQ(pause_ms("retry_after=86400"), 300'000);
+  EXPECT_EQ(pause_ms("retry_after=2m"), 120'000);
+  EXPECT_EQ(pause_ms("try again in 1 hour"), 300'000);
   for (const char* none :
        {"slow down", "try again in a while", "Retry-After:", "retry after nan"}) {
     EXPECT_EQ(pause_ms(none), -1) << none;

@@ -361,7 +361,7 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   island.phase = report.phase;
   island.joined = true;
   island.ever_joined = true;
-  if (!island.ending && island.state != IslandState::kNoticed) {
+  if (!island.ending && !(island.state == IslandState::kNoticed && report.live)) {
     island.state = report.live ? IslandState::kRunning : IslandState::kSuspect;
   }
   if (report.live) {

@@ -333,6 +333,7 @@ TEST(Secrets, S3ValuesAndShapesAreMaskedInPlace) {
   mask_secrets(text, std::vector<std::string>{"A=opensesame", "B=us", "C="});
   EXPECT_EQ(text, "a ********** hf_" + std::string(20, '*') + " hf_hub_download us");
   EXPECT_TRUE(looks_secret("WANDB_API_KEY=1") && looks_secret("PROXY=http://me:pw@host/"));
+  EXPECT_TRUE(looks_secret("GOOGLE_CREDENTIALS={}") && looks_secret("APP_SECRETS=/x"));
   EXPECT_FALSE(looks_secret("TOKENIZERS_PARALLELISM=false") ||
                looks_secret("PROXY=http://host/a@b") ||
                looks_secret("GOOGLE_APPLICATION_CREDENTIALS=/etc/gcp.json"));

@@ -15,13 +15,11 @@ constexpr std::size_t kTokenMin = 16;
 
 bool is_alnum(char c) { return std::isalnum(static_cast<unsigned char>(c)) != 0; }
 
-bool has_word(const std::string& name, const std::set<std::string>& words) {
-  return std::ranges::any_of(split(plain_name(name), '-'),
-                             [&](const std::string& word) { return words.contains(word); });
-}
-
 bool has_word_of_secrets(const std::string& name) {
-  return has_word(name, {"token", "secret", "password", "key"});
+  static const std::set<std::string> words = {"token",    "secret",      "secrets",
+                                              "password", "credentials", "key"};
+  return std::ranges::any_of(split(plain_name(name), '-'),
+                             [](const std::string& word) { return words.contains(word); });
 }
 
 }  // namespace
@@ -47,7 +45,8 @@ void mask_secrets(std::string& text, std::span<const std::string> secrets) {
 }
 
 bool looks_secret(const std::string& variable) {
-  if (has_word_of_secrets(variable.substr(0, variable.find('=')))) {
+  const bool names_a_file = variable.starts_with("GOOGLE_APPLICATION_CREDENTIALS=/");
+  if (!names_a_file && has_word_of_secrets(variable.substr(0, variable.find('=')))) {
     return true;
   }
   std::string masked = variable;
@@ -60,9 +59,7 @@ bool looks_secret(const std::string& variable) {
 bool looks_like_key_file(const std::string& name) {
   std::string words = plain_name(name);
   std::ranges::replace(words, '.', '-');
-  // A variable with these words names a file, which is no secret; the file is one.
-  return has_word_of_secrets(words) || has_word(words, {"secrets", "credentials"}) ||
-         words.find("service-account") != std::string::npos;
+  return has_word_of_secrets(words) || words.find("service-account") != std::string::npos;
 }
 
 }  // namespace yeto::fleet
