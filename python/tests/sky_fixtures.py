@@ -86,7 +86,9 @@ def make_home(home: Path, aws_url: str) -> dict[str, str]:
     files[".lambda_cloud/lambda_keys"] = [f"api_key = {SECRET}"]
     files[".runpod/config.toml"] = ["[default]", f'api_key = "{SECRET}"']
     nebius = {"region_configs": {"eu-north1": {"project_id": "project-1"}}}
-    aws = {"ssh_proxy_command": "false"}  # the addresses that moto makes up belong to somebody
+    # The addresses that moto makes up belong to somebody. By its path: SkyPilot pastes the command
+    # into YAML, and on a bare `false` a launch would end at once instead of waiting for ssh.
+    aws = {"ssh_proxy_command": "/bin/false"}
     config = {"allowed_clouds": list(ROWS), "nebius": nebius, "aws": aws}
     files[".sky/config.yaml"] = [json.dumps(config)]
     for name, lines in files.items():
