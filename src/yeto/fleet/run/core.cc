@@ -233,7 +233,7 @@ void FleetCore::syncer_exited(const event::Exited& e, Nanos now) {
     return;
   }
   if (is_one_of(kSyncerFinal, e.exit)) {
-    failure_ = *e.exit;
+    failure_ = e.exit;
     error_ = strf("the syncer refused to run: exit {}", *e.exit);
     stop_all(now, error_);
     return;
