@@ -33,6 +33,7 @@ import tidy
 ROOT = Path(__file__).resolve().parent.parent
 LOGS = ROOT / "build" / "test-logs"
 JOBS = str(max(2, os.cpu_count() or 2))
+PYTEST_WORKERS = min(4, int(JOBS))  # each holds torch, and so do the learners that it starts
 TAIL_LINES = 80
 FUZZ_SECONDS = 30  # a turn of one target; `make check-all` gives each one turn
 FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
@@ -173,6 +174,8 @@ def pytest(name: str, folders: list[str]) -> Count:
     report = LOGS / f"{name}.xml"
     report.unlink(missing_ok=True)
     command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=10", *present]
+    # A file stays with one worker, because its tests share servers and models.
+    command += ["-n", str(PYTEST_WORKERS), "--dist", "loadfile"]
     code = logged(name, [*command, f"--junitxml={report}"], must=False)
     if not report.exists():
         raise StageError(f"pytest wrote no report (exit {code})")
@@ -344,7 +347,7 @@ def run_stage(stage: Stage, unbuilt: set[str]) -> None:
 
 
 def run_stages(stages: list[Stage]) -> None:
-    """One after the other. Python's tests often leave a core idle: dev is compiled meanwhile."""
+    """One after the other. Python's tests often wait: dev is compiled meanwhile."""
     unbuilt, ahead = set[str](), []
     with ThreadPoolExecutor(max_workers=1) as pool:
         for index, stage in enumerate(stages):
