@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <atomic>
 #include <cerrno>
 #include <cstdio>
 #include <cstdlib>
@@ -28,9 +29,9 @@ namespace {
 
 constexpr std::size_t kConfigBytesMax = std::size_t{1} << 20;
 
-volatile sig_atomic_t interrupt_seen = 0;
+std::atomic<bool> interrupt_seen = false;  // workers read it too
 
-void on_interrupt(int) { interrupt_seen = 1; }
+void on_interrupt(int) { interrupt_seen = true; }
 
 bool answers_in_lines = false;  // of the process, as stdout is
 
@@ -264,7 +265,7 @@ void catch_interrupt(std::initializer_list<int> signals) {
   }
 }
 
-bool interrupted() { return interrupt_seen != 0; }
+bool interrupted() { return interrupt_seen; }
 
 void wait_seconds(double duration) {
   const Nanos end = monotonic_now() + from_seconds(duration);

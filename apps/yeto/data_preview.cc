@@ -11,6 +11,7 @@
 #include "data.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/build/encoded_rows.h"
 #include "yeto/data/build/preview.h"
 #include "yeto/fleet/spec/nearest.h"
@@ -203,6 +204,7 @@ class Preview {
 
 int preview_data(const VerbLine& line) {
   catch_interrupt();
+  const bridge::CancelScope scope(interrupted);
   const Result<int> done = Preview(line).run();
   if (!done) {
     return interrupted() ? kInterrupted : report(done.error(), line.json);

@@ -12,6 +12,7 @@
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/format.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/export/export.h"
 #include "yeto/export/temporary_folder.h"
 #include "yeto/fleet/run/delivery.h"
@@ -137,6 +138,7 @@ int run_export(int argc, char** argv) {
     return *line.exit;
   }
   catch_interrupt();
+  const bridge::CancelScope scope(interrupted);
   ExportReport done;
   if (const Status made = make(line, done); !made) {
     const int exit = report(made.error(), line.json);

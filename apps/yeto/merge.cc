@@ -15,6 +15,7 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
+#include "yeto/bridge/cancel_scope.h"
 
 namespace yeto::apps {
 namespace {
@@ -160,6 +161,7 @@ int run_merge(int argc, char** argv) {
     return *line.exit;
   }
   catch_interrupt();
+  const bridge::CancelScope scope(interrupted);
   adapter::MergeJob job;
   const Result<MergeReport> report = merge(line, job);
   if (!report) {

@@ -20,6 +20,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
 #include "yeto/base/process.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/bridge/rpc.h"
 
 extern char** environ;
@@ -29,6 +30,7 @@ namespace {
 
 constexpr std::size_t kMaxStarts = 3;
 constexpr Nanos kStartWindow = 60 * kSecond;
+constexpr Nanos kAskEvery = 100 * kMillisecond;  // whether the call is cancelled
 constexpr std::size_t kLastLines = 5;
 constexpr std::size_t kMaxLogLine = 4096;
 
@@ -202,6 +204,10 @@ Error Bridge::died() {
 
 Status Bridge::wait_for(short events, Nanos deadline) {
   for (;;) {
+    if (CancelScope::is_cancelled()) {
+      end_child(0);
+      return fail(ErrorCode::kClosed, "interrupted", place());
+    }
     const Nanos left = deadline - monotonic_now();
     if (left <= 0) {
       end_child(0);
@@ -209,7 +215,7 @@ Status Bridge::wait_for(short events, Nanos deadline) {
                   "the next call starts it again");
     }
     pollfd entry{child_.socket.get(), events, 0};
-    const auto millis = static_cast<int>(std::min<Nanos>(left / kMillisecond + 1, 60'000));
+    const auto millis = static_cast<int>(std::min(left, kAskEvery) / kMillisecond + 1);
     const int ready = ::poll(&entry, 1, millis);
     if (ready > 0) {
       return Unit{};
@@ -250,6 +256,7 @@ Result<std::string> Bridge::receive(Nanos deadline) {
       return fail(ErrorCode::kProtocol, "the bridge's answer is too long", place());
     }
     char buffer[16384];
+    // NOLINTNEXTLINE(clang-analyzer-unix.BlockInCriticalSection): it does not wait
     const ssize_t got = ::recv(child_.socket.get(), buffer, sizeof buffer, MSG_DONTWAIT);
     if (got > 0) {
       received_.append(buffer, static_cast<std::size_t>(got));

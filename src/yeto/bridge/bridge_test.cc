@@ -8,6 +8,7 @@
 #include <string>
 #include <thread>
 
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/bridge/rpc.h"
 
 namespace yeto::bridge {
@@ -125,6 +126,22 @@ TEST(Bridge, StopEndsACallInProgress) {
   caller.join();
   ASSERT_FALSE(reply);
   EXPECT_EQ(reply.error().code, ErrorCode::kClosed);
+}
+
+TEST(Bridge, AScopeThatIsCancelledEndsItsCallsAndNoOthers) {
+  Bridge silent(shell("read line; while :; do sleep 100; done"));
+  Bridge counting(shell(kCounting));
+  {
+    int asked = 0;
+    const CancelScope scope([&] { return ++asked == 3; });  // says so once, as Python does
+    const Result<std::string> reply = silent.call("get", "{}", kPlenty);
+    ASSERT_FALSE(reply);
+    EXPECT_EQ(reply.error().code, ErrorCode::kClosed);
+    EXPECT_TRUE(CancelScope::is_cancelled());
+    EXPECT_EQ(asked, 3);
+    std::thread([&] { EXPECT_TRUE(counting.call("count", "{}", kPlenty)); }).join();
+  }
+  EXPECT_TRUE(counting.call("count", "{}", kPlenty));
 }
 
 TEST(Rpc, ARequestIsOneLine) {

@@ -3,7 +3,7 @@ yeto_room(data/build
   SOURCES build.cc build_recipe.cc build_recipe_json.cc cache_folder.cc cache_meta_json.cc
     cache_store.cc encoded_rows.cc frames.cc greeting_json.cc preview.cc preview_json.cc report.cc report_json.cc
     text_worker.cc worker_pool.cc
-  DEPS data/rows data/tokens
+  DEPS bridge data/rows data/tokens
   PRIVATE_LIBS yeto::dep::json
   TESTS build_test.cc preview_test.cc worker_pool_test.cc
   FUZZ worker_reply_fuzz.cc)

@@ -10,6 +10,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/data/build/cache_meta.h"
 #include "yeto/data/build/cache_store.h"
@@ -100,7 +101,7 @@ class Builder {
     if (hooks_.progress) {
       hooks_.progress(progress_);
     }
-    if (hooks_.cancelled && hooks_.cancelled()) {
+    if (bridge::CancelScope::is_cancelled()) {
       return fail(ErrorCode::kClosed, "the build was interrupted", "", "start it again");
     }
     return Unit{};
@@ -279,6 +280,7 @@ class Builder {
 
 Result<BuiltCache> build_cache(const BuildRecipe& recipe, const BuildSettings& settings,
                                const BuildHooks& hooks) {
+  const bridge::CancelScope scope(hooks.cancelled);
   return Builder(recipe, settings, hooks).run();
 }
 

@@ -4,6 +4,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/tokens/cache_reader.h"
 
 namespace yeto::data {
@@ -12,7 +13,8 @@ namespace {
 namespace fs = std::filesystem;
 
 Status tolerate(const Error& error) {
-  if (error.code == ErrorCode::kConfig || error.code == ErrorCode::kSetup) {
+  if (error.code == ErrorCode::kConfig || error.code == ErrorCode::kSetup ||
+      bridge::CancelScope::is_cancelled()) {
     return fail(error);
   }
   log(LogLevel::kWarn, "data", "going on without --cache-store: {}", error.what);

@@ -20,6 +20,7 @@ namespace yeto::data {
 struct RemoteCommands {  // for tests; empty: python -m yeto.bridge …
   std::vector<std::string> hub;
   std::vector<std::string> store;
+  Nanos look_timeout = 90 * kSecond;  // for an object's size and tag: finds a silent store early
 };
 
 class Remote {
@@ -51,11 +52,15 @@ class Remote {
   Result<bool> download_parts(const Object& object, const std::filesystem::path& part);
   Result<std::filesystem::path> publish(const std::filesystem::path& part,
                                         const std::filesystem::path& seen) const;
-  Result<std::string> call(bridge::Bridge& bridge, const char* method, const std::string& params);
+  // The SDKs have shorter limits of their own for a silent network.
+  static constexpr Nanos kCallTimeout = 1800 * kSecond;
+  Result<std::string> call(bridge::Bridge& bridge, const char* method, const std::string& params,
+                           Nanos timeout = kCallTimeout);
 
   const std::filesystem::path cache_;
   bridge::Bridge hub_;
   bridge::Bridge store_;
+  const Nanos look_timeout_;
 };
 
 // Whether the word begins with the scheme of an object store.

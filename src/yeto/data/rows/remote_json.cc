@@ -13,6 +13,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/local_files.h"
 #include "yeto/data/rows/remote.h"
@@ -28,8 +29,6 @@ constexpr std::string_view kSchemes[] = {"s3",    "s3a", "gs",  "az",    "abfs",
 constexpr std::uint64_t kPartBytes = std::uint64_t{64} << 20;
 constexpr int kTries = 3;
 constexpr int kChangesMax = 3;
-// The SDKs have shorter limits of their own for a silent network.
-constexpr Nanos kCallTimeout = 1800 * kSecond;
 
 std::string name_of(std::string_view text) { return hex(sha256(as_bytes_view(text))); }
 
@@ -56,9 +55,9 @@ bool is_commit(std::string_view revision) {
   return revision.size() == 40 && from_hex(revision).has_value();
 }
 
+// Not kTimeout: a call's limit leaves the SDK the time for its own tries.
 bool may_pass(ErrorCode code) {
-  return code == ErrorCode::kUnreachable || code == ErrorCode::kTimeout ||
-         code == ErrorCode::kClosed || code == ErrorCode::kIo;
+  return code == ErrorCode::kUnreachable || code == ErrorCode::kClosed || code == ErrorCode::kIo;
 }
 
 Status make_folder(const fs::path& folder) {
@@ -114,14 +113,16 @@ bool is_hub_id(std::string_view place) {
 Remote::Remote(fs::path cache, RemoteCommands commands)
     : cache_(std::move(cache)),
       hub_({"hub", std::move(commands.hub)}),
-      store_({"store", std::move(commands.store)}) {}
+      store_({"store", std::move(commands.store)}),
+      look_timeout_(commands.look_timeout) {}
 
 // The SDKs try again by themselves; this is for a network that was away for longer.
 Result<std::string> Remote::call(bridge::Bridge& bridge, const char* method,
-                                 const std::string& params) {
+                                 const std::string& params, Nanos timeout) {
   for (int tried = 1;; ++tried) {
-    Result<std::string> reply = bridge.call(method, params, kCallTimeout);
-    if (reply || tried == kTries || !may_pass(reply.error().code)) {
+    Result<std::string> reply = bridge.call(method, params, timeout);
+    if (reply || tried == kTries || !may_pass(reply.error().code) ||
+        bridge::CancelScope::is_cancelled()) {
       return reply;
     }
     log(LogLevel::kWarn, "data", "{} ({}); trying again", reply.error().what, reply.error().where);
@@ -236,8 +237,9 @@ Status Remote::put_object(const std::string& url, const fs::path& file, bool rep
 Result<Remote::Object> Remote::look_at(const std::string& url) {
   const std::size_t slash = url.rfind('/');
   Object object{url.substr(0, slash), url.substr(slash + 1), 0, ""};
-  YETO_ASSIGN(const std::string text,
-              call(store_, "head", Json{{"url", object.store}, {"key", object.key}}.dump()));
+  YETO_ASSIGN(
+      const std::string text,
+      call(store_, "head", Json{{"url", object.store}, {"key", object.key}}.dump(), look_timeout_));
   const Json found = Json::parse(text, nullptr, false);
   object.bytes = number_at(found, "bytes");
   object.tag = text_at(found, "tag");

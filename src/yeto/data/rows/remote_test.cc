@@ -114,6 +114,12 @@ TEST_F(RemoteTest, AKnownCommitOfTheHubNeedsNobody) {
   EXPECT_EQ(find("org/none").error().code, ErrorCode::kNotFound);
 }
 
+TEST_F(RemoteTest, ASilentStoreIsGivenUpAtTheFirstLook) {
+  const std::vector<std::string> silent = {"/bin/sh", "-c", "while read line; do :; done"};
+  Remote remote(folder_ / "cache", {silent, silent, 50 * kMillisecond});
+  EXPECT_EQ(remote.fetch_object("s3://bucket/a").error().code, ErrorCode::kTimeout);
+}
+
 TEST(RemoteWords, AreToldApart) {
   for (const char* url : {"s3://b/a", "gs://b/a", "az://b/a", "r2://b/a", "oss://b/a",
                           "https://h/a.jsonl", "modal-volume://v/a"}) {

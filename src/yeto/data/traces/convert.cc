@@ -9,6 +9,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/local_files.h"
 #include "yeto/data/traces/row_file.h"
@@ -205,7 +206,10 @@ Result<TracesReport> convert_traces(const TraceOptions& options) {
     if (next < files.size() && running.size() < threads) {
       TraceTools own = tools;
       own.rationales = rationales[next % threads].get();
-      running.push_back(std::async(std::launch::async, convert_file, std::cref(files[next]), own));
+      running.push_back(std::async(std::launch::async, [&options, &log = files[next], own] {
+        const bridge::CancelScope scope(options.cancelled);
+        return convert_file(log, own);
+      }));
       ++next;
       continue;
     }

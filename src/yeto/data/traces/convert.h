@@ -31,7 +31,7 @@ struct TraceOptions {
   std::string backfill_url{};
   std::string backfill_model{};
   std::size_t threads = 1;
-  std::function<bool()> cancelled = [] { return false; };
+  std::function<bool()> cancelled = [] { return false; };  // asked by any thread
 };
 
 struct TraceFileReport {

@@ -4,4 +4,4 @@ yeto_room(fleet/control
   DEPS bridge data/rows fleet/catalogue fleet/providers fleet/relay fleet/rent fleet/run
     fleet/spec store
   PRIVATE_LIBS yeto::dep::json
-  TESTS control_store_test.cc)
+  TESTS control_store_test.cc inputs_test.cc)

@@ -118,6 +118,18 @@ TEST(FleetCore, AnIslandIsJoiningUntilItHasTheWeightsButNotForEver) {
   EXPECT_EQ(h.state(1), IslandState::kRecovering);
 }
 
+TEST(FleetCore, ANoticedIslandThatFallsSilentIsSuspect) {
+  Harness h;
+  h.feed(event::Begin{});
+  h.train();
+  h.feed(event::Noticed{0, h.attempt[0]});
+  h.train();
+  EXPECT_EQ(h.state(0), IslandState::kNoticed);
+  h.live[0] = false;
+  h.train();
+  EXPECT_EQ(h.state(0), IslandState::kSuspect);
+}
+
 //
 TEST(FleetCore, AGoodRunGoesThroughItsPhases) {
   Harness h;

@@ -1,0 +1,29 @@
+// SPDX-License-Identifier: Apache-2.0
+// Goal: a node gets what makes the model and nothing that should stay. Method: a folder of empty
+// files.
+#include "yeto/fleet/control/inputs.h"
+
+#include <gtest/gtest.h>
+
+#include "yeto/base/files.h"
+#include "yeto/base/folder_testing.h"
+
+namespace yeto::fleet {
+namespace {
+
+TEST(Inputs, AYetoignoreCannotTakeAwayWhatTheBasesDigestCovers) {
+  const testing::TemporaryFolder model;
+  for (const char* name : {"config.json", "model.safetensors", "notes.txt", "tokenizer.json"}) {
+    ASSERT_TRUE(write_file_atomic(model.path() / name, ""));
+  }
+  ASSERT_TRUE(write_file_atomic(model.path() / ".yetoignore", "*\n"));
+  const std::vector<std::string> line = {"--gpu=local:1xcpu", "--model=" + model.path().string()};
+  const Result<std::vector<std::filesystem::path>> sent =
+      input_files(parse_line(kLaunch, line).values);
+  ASSERT_TRUE(sent) << sent.error().text();
+  EXPECT_EQ(*sent, (std::vector{model.path() / "config.json", model.path() / "model.safetensors",
+                                model.path() / "tokenizer.json"}));
+}
+
+}  // namespace
+}  // namespace yeto::fleet
