@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import json
 import os
+import threading
 import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
 import boto3
 import pytest
+from moto.s3.responses import S3Response
 from moto.server import ThreadedMotoServer
 
 ALLOW_ALL = {
@@ -86,6 +88,15 @@ class S3:
 
 @pytest.fixture(scope="module")
 def s3() -> Iterator[S3]:
-    started = S3()
-    yield started
-    started.server.stop()
+    turn, put = threading.Lock(), S3Response.put_object
+
+    def put_in_turn(response: S3Response) -> Any:
+        """S3 checks a condition and writes in one step; moto lets another request come between."""
+        with turn:
+            return put(response)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(S3Response, "put_object", put_in_turn)
+        started = S3()
+        yield started
+        started.server.stop()
