@@ -3,7 +3,7 @@
 //
 // While one lives, calls of any Bridge by its thread ask `cancelled` ten times a second. After the
 // first yes they fail with kClosed, and it is not asked again: Python tells of a signal only once.
-// Other threads and later calls are not touched, so that what has to clean up still can.
+// Other threads, and calls after its end, are not touched: what has to clean up still can.
 #pragma once
 
 #include <functional>
