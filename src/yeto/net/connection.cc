@@ -283,6 +283,13 @@ void Connection::Impl::flush_then_close(Nanos limit, std::function<void()> done)
   state = State::kFlushing;
   const auto old_read = std::exchange(read_done, nullptr);
   const auto old_close = std::exchange(close_handler, nullptr);
+  // They are not called any more, and may own this connection: were the loop to end first, nothing
+  // would break that ring.
+  std::vector<std::function<void()>> old_sent;
+  old_sent.reserve(writes.size());
+  for (Write& write : writes) {
+    old_sent.push_back(std::exchange(write.sent, nullptr));
+  }
   flush_timer = loop.after(limit, [self = shared_from_this()] { self->finish_flush(); });
   // The target of a read in progress may be freed after this call.
   asio::error_code ignored;

@@ -9,6 +9,7 @@
 #include <array>
 #include <numeric>
 #include <thread>
+#include <vector>
 
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
@@ -450,6 +451,28 @@ TEST_F(NetTest, PendingWorkIsDroppedWithTheLoop) {
   connecting.reset();
   listener->reset();
   own.reset();
+}
+
+TEST_F(NetTest, AGracefulCloseThatTheLoopDoesNotLiveToSeeLeavesNothing) {
+  auto own = std::make_unique<Loop>();
+  std::vector<std::shared_ptr<Connection>> ends;
+  auto listener =
+      Listener::open(*own, {"127.0.0.1", 0}, [&](auto c) { ends.push_back(std::move(c)); });
+  ASSERT_TRUE(listener);
+  auto connecting =
+      connect(*own, (*listener)->address(), kLimit, [&](auto c) { ends.push_back(std::move(*c)); });
+  ASSERT_TRUE(own->run_until([&] { return ends.size() == 2; }, kLimit));
+  const std::vector<std::weak_ptr<Connection>> left(ends.begin(), ends.end());
+  // As in a link: `sent` owns its connection, and the end of one connection owns another.
+  write(*ends[0], "farewell", [self = ends[0]] { ADD_FAILURE(); });
+  write(*ends[1], "data");
+  ends[0]->close_gracefully(kLimit, [other = ends[1]] { ADD_FAILURE(); });
+  ends.clear();
+  connecting.reset();
+  listener->reset();
+  own.reset();
+  EXPECT_TRUE(left[0].expired());
+  EXPECT_TRUE(left[1].expired());
 }
 
 }  // namespace
