@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
 #include "doctor.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::apps {
 namespace {

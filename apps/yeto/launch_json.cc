@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <cmath>
-#include <nlohmann/json.hpp>
 #include <optional>
 
 #include "launch.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/run/commands.h"
@@ -49,6 +49,10 @@ std::string text_of(const Json& value) {
 Json list_in(const Json& object, const char* key) {
   const Json list = object.is_object() ? object.value(key, Json()) : Json();
   return list.is_array() ? list : Json::array();
+}
+
+std::optional<std::int64_t> count_in(const Json& object, const char* key) {
+  return whole_number<std::int64_t>(object.is_object() ? object.value(key, Json()) : Json());
 }
 
 }  // namespace
@@ -140,8 +144,8 @@ std::string check_recipe(const std::string& check_json) {
 std::optional<std::int64_t> planned_local_steps(const fleet::FlagValues& flags,
                                                 const std::string& check_json) {
   const Json check = Json::parse(check_json, nullptr, false);
-  if (check.is_object() && check.contains("steps") && check["steps"].is_number_integer()) {
-    return check["steps"].get<std::int64_t>();
+  if (const auto steps = count_in(check, "steps")) {
+    return steps;
   }
   return flags.has("local-steps") ? std::optional(flags.integer("local-steps")) : std::nullopt;
 }
@@ -162,14 +166,13 @@ std::vector<std::string> check_warnings(const std::string& check_json) {
   if (!check.is_object()) {
     return out;
   }
-  const auto without = check.find("rows_without_target");
-  if (without != check.end() && without->is_number_integer() && without->get<std::int64_t>() > 0) {
+  if (const std::int64_t without = count_in(check, "rows_without_target").value_or(0);
+      without > 0) {
     std::string places;
     for (const Json& place : list_in(check, "rows_without_target_listed")) {
       places += (places.empty() ? "" : ", ") + text_of(place);
     }
-    out.push_back(
-        strf("{} rows have no target and are left out: {}", without->get<std::int64_t>(), places));
+    out.push_back(strf("{} rows have no target and are left out: {}", without, places));
   }
   for (const Json& warning : list_in(check, "warnings")) {
     out.push_back(text_of(warning));

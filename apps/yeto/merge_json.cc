@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
 #include "merge.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::apps {
 namespace {

@@ -2,11 +2,11 @@
 #include <algorithm>
 #include <cmath>
 #include <filesystem>
-#include <nlohmann/json.hpp>
 
 #include "shape_clouds.h"
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/fleet/catalogue/doubts.h"
 #include "yeto/fleet/catalogue/words.h"

@@ -3,9 +3,9 @@
 // plan is the same, only later.
 #include <algorithm>
 #include <fstream>
-#include <nlohmann/json.hpp>
 
 #include "shape.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/rent/ledger.h"

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <nlohmann/json.hpp>
 
 #include "shape.h"
 #include "yeto/base/digest.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/spec/config.h"
 
 namespace yeto::apps {

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <filesystem>
-#include <nlohmann/json.hpp>
 
 #include "shape.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/lineage/lineage.h"

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <fstream>
 #include <map>
-#include <nlohmann/json.hpp>
 
 #include "status.h"
 #include "yeto/base/clock.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::apps {
 namespace {

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <cstdio>
-#include <nlohmann/json.hpp>
 
 #include "cli.h"
 #include "table.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::apps {
 

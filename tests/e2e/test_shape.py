@@ -208,6 +208,15 @@ def test_p1_apply_is_a_launch_with_the_same_flags(model: str, tmp_path: Path) ->
     assert applied.returncode == 0 and applied.stdout == program("launch", *line).stdout
 
 
+def test_a_launch_without_a_plan_says_that_links_are_not_used(model: str, tmp_path: Path) -> None:
+    program = Yeto(os.environ["YETO_BIN"], tmp_path)
+    (tmp_path / "rows.jsonl").write_text("{}\n")
+    line = ["--model", model, "--gpu=local:1xcpu", "--data=rows.jsonl", "--dry-run"]
+    done = program("launch", *line, "--uplink=5")
+    assert done.returncode == 0 and "--uplink changes nothing" in done.stdout + done.stderr
+    assert "--rtt changes nothing" not in done.stdout + done.stderr
+
+
 def test_h6_the_kind_of_the_line_is_the_default_of_slots(model: str) -> None:
     fleet = "aws:8xh100[disk=900]|ssh:box,aws:8xh100[spot]"
     first, second = answer("--model", model, "--gpu", fleet, "--on-demand")["islands"]

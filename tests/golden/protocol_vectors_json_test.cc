@@ -6,10 +6,10 @@
 
 #include <cstring>
 #include <fstream>
-#include <nlohmann/json.hpp>
 #include <set>
 
 #include "yeto/base/digest.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/codec/codec.h"
 #include "yeto/merge/merge.h"
 #include "yeto/wire/codec.h"

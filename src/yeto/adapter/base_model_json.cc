@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <nlohmann/json.hpp>
 
 #include "yeto/adapter/base_model.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 
 namespace yeto::adapter {

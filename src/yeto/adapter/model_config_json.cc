@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <array>
-#include <nlohmann/json.hpp>
 
 #include "yeto/adapter/model_config.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::adapter {
 namespace {

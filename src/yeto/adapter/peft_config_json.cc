@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <array>
 #include <cmath>
-#include <nlohmann/json.hpp>
 #include <regex>
 
 #include "yeto/adapter/peft_adapter.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::adapter {
 namespace {

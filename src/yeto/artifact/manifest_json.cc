@@ -2,13 +2,13 @@
 // Each part of the manifest is declared here once, as the list of its keys; reading and writing
 // both follow that list.
 #include <concepts>
-#include <nlohmann/json.hpp>
 #include <set>
 #include <type_traits>
 
 #include "yeto/artifact/manifest.h"
 #include "yeto/artifact/paths.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::artifact {
 namespace {

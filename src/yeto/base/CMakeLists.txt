@@ -10,4 +10,7 @@ yeto_room(base
     result.cc rng.cc ${own_program_source}
   LIBS yeto::dep::expected yeto::dep::fmt yeto::dep::threads
   PRIVATE_LIBS yeto::dep::spdlog yeto::dep::ssl yeto::dep::xxhash
-  TESTS base_test.cc)
+  TESTS base_test.cc whole_json_test.cc)
+if(YETO_TESTS)
+  target_link_libraries(whole_json_test PRIVATE yeto::dep::json)
+endif()

@@ -96,6 +96,8 @@ TEST(Rng, SplitMixKnownValues) {
 
 TEST(Clock, UtcText) { EXPECT_EQ(utc_text(1767225600.5), "2026-01-01T00:00:00.500Z"); }
 
+TEST(Clock, UtcTextEndsWithTheYear9999) { EXPECT_EQ(utc_text(1e300), "9999-12-31T23:59:59.000Z"); }
+
 TEST(Queue, CloseEndsWaitsAndLimitRefuses) {
   BoundedQueue<int> queue(1);
   EXPECT_TRUE(queue.try_push(1));

@@ -19,6 +19,8 @@ double wall_now() {
 }
 
 std::string utc_text(double wall_seconds) {
+  constexpr double kEndOf9999 = 253402300799;
+  wall_seconds = std::fmin(std::fmax(wall_seconds, 0), kEndOf9999);  // NaN too
   const double whole = std::floor(wall_seconds);
   const std::time_t time = static_cast<std::time_t>(whole);
   std::tm parts{};

@@ -2,13 +2,13 @@
 #include "yeto/lineage/parent.h"
 
 #include <algorithm>
-#include <nlohmann/json.hpp>
 #include <set>
 #include <utility>
 #include <vector>
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/store/remote_store.h"
 

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/lineage/recipe.h"
 
-#include <nlohmann/json.hpp>
 #include <optional>
 
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 
 namespace yeto::lineage {
 namespace {

@@ -6,11 +6,11 @@
 #include <algorithm>
 #include <cerrno>
 #include <fstream>
-#include <nlohmann/json.hpp>
 #include <utility>
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/rng.h"
 #include "yeto/store/key.h"
 #include "yeto/store/remote_store.h"

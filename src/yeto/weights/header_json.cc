@@ -3,11 +3,11 @@
 // nothing is kept that the header does not pay for, and nesting is bounded before it is followed.
 #include <algorithm>
 #include <limits>
-#include <nlohmann/json.hpp>
 #include <optional>
 #include <set>
 
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/weights/safetensors.h"
 
 namespace yeto::weights {

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // model.safetensors.index.json: {"metadata": {"total_size": n}, "weight_map": {tensor: file}}.
-#include <nlohmann/json.hpp>
 #include <set>
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/weights/model_folder.h"
 
 namespace yeto::weights {

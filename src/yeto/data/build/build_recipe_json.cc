@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // JSON of a recipe. nlohmann::json keeps keys sorted by bytes, so dump() is canonical.
-#include <nlohmann/json.hpp>
-
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/build_recipe.h"
 
 namespace yeto::data {

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <limits>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/cache_meta.h"
 
 namespace yeto::data {

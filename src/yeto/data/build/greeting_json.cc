@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/greeting.h"
 
 namespace yeto::data {
@@ -29,9 +28,9 @@ class Fields {
     return value.is_string() ? value.get<std::string>() : std::string();
   }
   std::uint32_t number(const Json& value) {
-    const bool fits = value.is_number_unsigned() && value.get<std::uint64_t>() <= 0xffffffffU;
-    good_ = good_ && fits;
-    return fits ? value.get<std::uint32_t>() : 0;
+    const auto whole = whole_number<std::uint32_t>(value);
+    good_ = good_ && whole.has_value();
+    return whole.value_or(0);
   }
   const Json& list(const char* key) {
     static const Json kEmpty = Json::array();

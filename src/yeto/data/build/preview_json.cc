@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Previews for programs and browsers.
-#include <nlohmann/json.hpp>
-
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/preview.h"
 
 namespace yeto::data {

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/build/report.h"
 
 namespace yeto::data {
@@ -98,7 +97,9 @@ std::optional<BuildProgress> parse_progress(std::string_view line) {
     const Json value = json.value(key, Json());
     return value.is_number() ? value.get<double>() : 0.0;
   };
-  const auto count = [&](const char* key) { return static_cast<std::uint64_t>(number(key)); };
+  const auto count = [&](const char* key) {
+    return whole_number<std::uint64_t>(json.value(key, Json())).value_or(0);
+  };
   BuildProgress out;
   out.waiting = json.value("waiting", Json()) == true;
   out.bytes = count("bytes");

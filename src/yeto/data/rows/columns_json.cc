@@ -7,12 +7,12 @@
 
 #include <cerrno>
 #include <charconv>
-#include <nlohmann/json.hpp>
 #include <string>
 #include <utility>
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/data/rows/columns.h"
 

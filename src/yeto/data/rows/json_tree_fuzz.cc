@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // Any bytes as JSON text: taken and refused as another parser does, and what is taken keeps its
 // meaning in both orders of names.
-#include <nlohmann/json.hpp>
-
 #include "yeto/base/fuzz_testing.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/data/rows/json_tree.h"
 
 namespace {

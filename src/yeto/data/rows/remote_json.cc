@@ -6,12 +6,12 @@
 #include <algorithm>
 #include <cerrno>
 #include <chrono>
-#include <nlohmann/json.hpp>
 #include <thread>
 #include <utility>
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/rows/glob.h"

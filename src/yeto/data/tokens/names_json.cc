@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
+#include "yeto/base/json_impl.h"
 #include "yeto/data/tokens/cache_names.h"
 
 namespace yeto::data {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <nlohmann/json.hpp>
 #include <utility>
 
+#include "yeto/base/json_impl.h"
 #include "yeto/data/rows/json_tree.h"
 #include "yeto/data/traces/rationale.h"
 

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
+#include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/fleet/control/control_store.h"
 

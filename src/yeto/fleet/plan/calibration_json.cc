@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/plan/calibration.h"

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <initializer_list>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/plan/model_shape.h"
 
 namespace yeto::fleet {

@@ -3,9 +3,9 @@
 
 #include <algorithm>
 #include <cstdlib>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/providers/clouds.h"

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
 #include "yeto/base/bytes.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/relay/messages.h"
 
 namespace yeto::fleet {
@@ -28,19 +27,6 @@ std::string line_of(const Json& json) {
   return json.dump(-1, ' ', false, Json::error_handler_t::replace) + "\n";
 }
 
-// Leaves out fractions where whole numbers belong: the library would cast them, whatever their
-// size.
-Json parse(std::string_view text) {
-  bool seconds = false;
-  const auto keep = [&](int, Json::parse_event_t event, const Json& value) {
-    if (event == Json::parse_event_t::key) {
-      seconds = value == "time" || value == "orphan_s";
-    }
-    return seconds || !value.is_number_float();
-  };
-  return Json::parse(text, keep);
-}
-
 ErrorCode code_of(const std::string& name) {
   for (const ErrorCode code :
        {ErrorCode::kTicket, ErrorCode::kRefused, ErrorCode::kNotFound, ErrorCode::kIo}) {
@@ -55,7 +41,7 @@ template <class Message>
 Result<Message> decode(std::string_view message) {
   const std::size_t end = std::min(message.find('\n'), message.size());
   try {
-    const Json json = parse(message.substr(0, end));
+    const Json json = Json::parse(message.substr(0, end));
     if (json.contains("error")) {
       return fail(code_of(json.value("error", "")), json.value("what", ""), "the relay",
                   json.value("hint", ""));
@@ -85,7 +71,7 @@ std::string encode(const Ticket& ticket) {
 }
 
 Result<Request> decode_request(std::string_view message) {
-  // Any peer may send one, and some JSON takes quadratic time.
+  // Any peer may send one, and a tree takes many times the memory of its text.
   return decode<Request>(message.find('\n') <= kRequestLineMax ? message : "");
 }
 Result<Reply> decode_reply(std::string_view message) { return decode<Reply>(message); }
@@ -122,7 +108,7 @@ std::string endpoint_json(const std::string& run_id, const std::string& host, in
 
 int endpoint_port(std::string_view json) {
   try {
-    return parse(json).value("port", 0);
+    return Json::parse(json).value("port", 0);
   } catch (const Json::exception&) {
     return 0;
   }

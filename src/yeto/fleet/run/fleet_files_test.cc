@@ -203,6 +203,47 @@ TEST_F(FleetFiles, StateKeepsUnknownAsNull) {
   EXPECT_EQ(back->syncer.restarts, 2);
 }
 
+TEST_F(FleetFiles, ANumberThatItsFieldCannotHoldIsNeverCast) {
+  const RunPaths paths{dir_};
+  const auto state_with = [&](std::string_view pid) {
+    put(paths.state_json(),
+        strf(R"({{"schema": "yeto.state/1", "name": "a", "run_id": "r", "state": "RUNNING",)"
+             R"("islands": [], "syncer": {{"pid": {}}}}})",
+             pid));
+    return read_state(paths);
+  };
+  EXPECT_TRUE(state_with("7"));
+  for (const char* pid : {"7.6e48", "18446744073709551615", "7.5"}) {
+    const Result<StoredState> state = state_with(pid);
+    ASSERT_FALSE(state) << pid;
+    EXPECT_EQ(state.error().code, ErrorCode::kDamaged);
+    EXPECT_NE(state.error().what.find("whole number"), std::string::npos) << state.error().what;
+  }
+  // Cast, the first would stop island 0; passed over, the second would stop the whole run.
+  for (const char* island : {"4294967296", "1e48"}) {
+    put(paths.stop(),
+        strf(R"({{"schema": "yeto.stop/1", "id": "a", "mode": "now", "island": {}}})", island));
+    EXPECT_FALSE(read_stop(paths)) << island;
+  }
+  put(dir_ / "status.json", R"({"global_step": 1e48, "total_steps": 9})");
+  const SyncerStatus status = read_syncer_status(dir_ / "status.json").value();
+  EXPECT_FALSE(status.global_step.has_value());
+  EXPECT_EQ(status.total_steps, 9);
+}
+
+TEST_F(FleetFiles, TimesOfFilesFitIntoNanos) {
+  const RunPaths paths{dir_};
+  RunRecord record = sample_record();
+  record.created_at = 1e300;
+  record.flags.set("stall-timeout", {"1e300", "", "argv"});
+  ASSERT_TRUE(write_run_record(paths, record));
+  ASSERT_TRUE(write_state(paths, {.updated_at = -1e300}));
+  const RunRecord back = read_run_record(paths).value();
+  EXPECT_EQ(back.created_at, 4e9);
+  EXPECT_EQ(core_config(back).stall_timeout, 4'000'000'000 * kSecond);
+  EXPECT_EQ(read_state(paths).value().updated_at, 0);
+}
+
 TEST_F(FleetFiles, StopRequestComesBack) {
   ASSERT_TRUE(write_stop(RunPaths{dir_}, {"id1", StopMode::kNow, "me", "why"}));
   const Result<StopRequest> back = read_stop(RunPaths{dir_});

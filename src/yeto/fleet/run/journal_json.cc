@@ -3,12 +3,12 @@
 #include <unistd.h>
 
 #include <cerrno>
-#include <nlohmann/json.hpp>
 #include <utility>
 
 #include "yeto/base/clock.h"
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/journal.h"
 
 namespace yeto::fleet {

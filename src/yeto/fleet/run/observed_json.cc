@@ -3,9 +3,9 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/files.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
@@ -19,7 +19,11 @@ std::optional<T> number(const Json& json, const char* key) {
   if (found == json.end() || !found->is_number()) {
     return std::nullopt;
   }
-  return found->get<T>();
+  if constexpr (WholeNumber<T>) {
+    return whole_number<T>(*found);
+  } else {
+    return found->get<T>();
+  }
 }
 
 std::string text(const Json& json, const char* key) {

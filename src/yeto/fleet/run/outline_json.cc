@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <map>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/files.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/spec/gpu.h"
 

@@ -9,10 +9,10 @@
 #include <array>
 #include <cerrno>
 #include <cstdlib>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/rng.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/ulid.h"

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <nlohmann/json.hpp>
+#include <cmath>
 #include <utility>
 
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/fleet/run/run_record.h"
 
@@ -55,6 +56,9 @@ std::string text_of(const Json& json, const char* key) {
   const auto found = json.find(key);
   return found == json.end() || found->is_null() ? "" : found->get<std::string>();
 }
+
+// Seconds from a file, kept to 126 years: Nanos hold the sum of two such.
+double bounded(double time_s) { return std::fmin(std::fmax(time_s, 0), 4e9); }
 
 // The stored form of a value follows its type, so that readers of run.json need no table.
 Json typed(const FlagValues& flags, std::string_view name, const Setting& setting) {
@@ -115,7 +119,7 @@ void fill_record(const Json& json, RunRecord& out) {
   out.name = json.at("name").get<std::string>();
   out.run_id = json.at("run_id").get<std::string>();
   out.version = json.at("versions").value("yeto", "");
-  out.created_at = json.value("created_at", 0.0);
+  out.created_at = bounded(json.value("created_at", 0.0));
   for (const auto& [name, entry] : json.at("flags").items()) {
     out.flags.set(name,
                   Setting{entry.at("text").get<std::string>(), "", entry.value("origin", "")});
@@ -221,9 +225,12 @@ CoreConfig core_config(const RunRecord& record) {
   out.exports = record.has_nodes();
   out.relaunch = flags.text("island-relaunch", "true") == "true";
   out.max_recoveries = static_cast<int>(flags.integer("max-recoveries", out.max_recoveries));
-  out.recover_timeout = from_seconds(flags.number("recover-timeout", seconds(out.recover_timeout)));
-  out.stall_timeout = from_seconds(flags.number("stall-timeout", seconds(out.stall_timeout)));
-  out.final_timeout = from_seconds(flags.number("final-timeout", seconds(out.final_timeout)));
+  const auto timeout = [&](const char* name, Nanos usual) {
+    return from_seconds(bounded(flags.number(name, seconds(usual))));
+  };
+  out.recover_timeout = timeout("recover-timeout", out.recover_timeout);
+  out.stall_timeout = timeout("stall-timeout", out.stall_timeout);
+  out.final_timeout = timeout("final-timeout", out.final_timeout);
   return out;
 }
 
@@ -310,7 +317,7 @@ Result<StoredState> read_state(const RunPaths& paths) {
     out.syncer.restarts = json.at("syncer").value("restarts", 0);
     out.usd_h = json.value("usd_per_h", 0.0);
     out.spent_usd = json.value("spent_usd", 0.0);
-    out.updated_at = json.value("updated_at", 0.0);
+    out.updated_at = bounded(json.value("updated_at", 0.0));
     out.seq = json.value("seq", std::uint64_t{0});
   }));
   const std::optional<RunState> state = run_state_of(state_name);
@@ -362,7 +369,7 @@ Result<StopRequest> read_stop(const RunPaths& paths) {
     out.id = json.at("id").get<std::string>();
     out.mode = stop_mode_of(json.at("mode").get<std::string>());
     out.by = text_of(json, "by");
-    if (json.value("island", Json()).is_number_integer()) {
+    if (!json.value("island", Json()).is_null()) {
       out.island = json["island"].get<int>();
     }
     out.reason = text_of(json, "reason");

@@ -2,8 +2,8 @@
 #include <algorithm>
 #include <fstream>
 #include <map>
-#include <nlohmann/json.hpp>
 
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/observed.h"

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/spec/config.h"
 

@@ -3,12 +3,12 @@
 
 #include <algorithm>
 #include <cerrno>
-#include <nlohmann/json.hpp>
 #include <utility>
 
 #include "yeto/base/bytes.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/sync/boundary/endpoint.h"
 
 namespace yeto::sync::client {

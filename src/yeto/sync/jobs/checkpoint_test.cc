@@ -12,10 +12,10 @@
 
 #include <atomic>
 #include <fstream>
-#include <nlohmann/json.hpp>
 #include <set>
 
 #include "yeto/base/files.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/sync/jobs/testing.h"
 #include "yeto/weights/safetensors.h"
 

@@ -4,9 +4,9 @@
 // and from which a core can go on. What the manifest says is then done to the folder.
 #include <limits>
 #include <memory>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/fuzz_testing.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
 #include "yeto/sync/core/core.h"
 #include "yeto/sync/jobs/checkpoint.h"

@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/sync/jobs/manifest_json.h"
 
-#include <nlohmann/json.hpp>
-
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/codec/codec.h"
 #include "yeto/sync/jobs/checkpoint.h"
 

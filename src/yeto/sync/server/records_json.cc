@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <nlohmann/json.hpp>
 #include <type_traits>
 #include <variant>
 
 #include "yeto/base/bytes.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/sync/server/records.h"
 
 namespace yeto::sync {
@@ -281,13 +281,12 @@ std::optional<CommittedRound> committed_round_of(std::string_view line) {
   if (!json.is_object() || json.value("committed", Json()) != true) {
     return std::nullopt;
   }
-  for (const char* key : {"fragment", "version"}) {
-    if (!json.contains(key) || !json[key].is_number_unsigned()) {
-      return std::nullopt;
-    }
+  const auto fragment = whole_number<std::uint32_t>(json.value("fragment", Json()));
+  const auto version = whole_number<std::uint64_t>(json.value("version", Json()));
+  if (!fragment || !version) {
+    return std::nullopt;
   }
-  CommittedRound out{
-      json["fragment"].get<std::uint32_t>(), json["version"].get<std::uint64_t>(), {}};
+  CommittedRound out{*fragment, *version, {}};
   const Json digest = json.value("digest", Json());
   const std::optional<Bytes> bytes =
       digest.is_string() ? from_hex(digest.get<std::string>()) : std::nullopt;

@@ -10,11 +10,11 @@
 #include <filesystem>
 #include <fstream>
 #include <future>
-#include <nlohmann/json.hpp>
 #include <set>
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/rng.h"
 #include "yeto/base/thread.h"
 #include "yeto/sync/server/raw_peer_testing.h"

@@ -13,9 +13,9 @@
 #include <filesystem>
 #include <fstream>
 #include <limits>
-#include <nlohmann/json.hpp>
 
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
 #include "yeto/base/rng.h"
 #include "yeto/sync/server/records.h"
 #include "yeto/sync/server/tape_repair.h"

@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <nlohmann/json.hpp>
-
+#include "yeto/base/json_impl.h"
 #include "yeto/codec/codec.h"
 #include "yeto/sync/sim/planning.h"
 

@@ -1,0 +1,66 @@
+// SPDX-License-Identifier: Apache-2.0
+// The one door to nlohmann's JSON, for .cc files only: it is a heavy header.
+//
+// By itself the library casts whatever number stands where an integer is asked for: 2.5 becomes 2,
+// -1 the largest count, and 1e48 is undefined behaviour. Through this header get<T>(), value() and
+// every conversion that rests on them throw Json::type_error instead, as they do for a text. All
+// files of a program must agree on that, so scripts/tidy.py lets no other include the library.
+#pragma once
+
+#include <cmath>
+#include <concepts>
+#include <cstdint>
+#include <limits>
+#include <nlohmann/json.hpp>
+#include <optional>
+#include <string>
+#include <utility>
+
+namespace yeto {
+
+template <class T>
+concept WholeNumber = std::integral<T> && !std::same_as<T, bool> && !std::same_as<T, char>;
+
+// The value, if it is a number that T holds exactly (3.0 is one). For readers that do not throw.
+template <WholeNumber T, class Json>
+std::optional<T> whole_number(const Json& json) {
+  const auto if_in_range = [](auto value) {
+    return std::in_range<T>(value) ? std::optional(static_cast<T>(value)) : std::nullopt;
+  };
+  if (const auto* value = json.template get_ptr<const std::uint64_t*>()) {
+    return if_in_range(*value);
+  }
+  if (const auto* value = json.template get_ptr<const std::int64_t*>()) {
+    return if_in_range(*value);
+  }
+  // Above 2^53 a double stands for several integers, and the text may have held any of them.
+  const auto* value = json.template get_ptr<const double*>();
+  if (value != nullptr && std::abs(*value) < 0x1p53 && *value == std::trunc(*value)) {
+    return if_in_range(static_cast<std::int64_t>(*value));
+  }
+  return std::nullopt;
+}
+
+}  // namespace yeto
+
+template <yeto::WholeNumber T>
+struct nlohmann::adl_serializer<T, void> {
+  template <class Json>
+  static void from_json(const Json& json, T& out) {
+    constexpr int kWrongType = 302;  // the library's own number for it
+    const std::optional<T> value = yeto::whole_number<T>(json);
+    if (!value) {
+      throw Json::type_error::create(
+          kWrongType,
+          "type must be a whole number from " + std::to_string(std::numeric_limits<T>::min()) +
+              " to " + std::to_string(std::numeric_limits<T>::max()) + ", but is " +
+              (json.is_number() ? json.dump() : json.type_name()),
+          &json);
+    }
+    out = *value;
+  }
+  template <class Json>
+  static void to_json(Json& json, T value) noexcept {
+    nlohmann::to_json(json, value);
+  }
+};
