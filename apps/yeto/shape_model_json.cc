@@ -26,7 +26,7 @@ Result<fs::path> fetch_config(const std::string& id, const fleet::FlagValues& fl
   if (flags.on("offline")) {
     const fs::path folder = lineage::hub_folder(id);
     const std::string commit = read_text_file(folder / "refs" / revision).value_or(revision);
-    const fs::path config = folder / "snapshots" / commit / "config.json";
+    fs::path config = folder / "snapshots" / commit / "config.json";
     if (std::error_code problem; !fs::exists(config, problem)) {
       return fail(ErrorCode::kUnreachable, "config.json is not in the Hub's cache", id,
                   "leave --offline out, or tell the model's size by --weights-gb");

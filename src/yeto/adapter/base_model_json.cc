@@ -11,7 +11,7 @@ namespace {
 namespace fs = std::filesystem;
 using Json = nlohmann::json;
 
-constexpr Nanos kTimeout = 24 * 3600 * kSecond;  // for a large model on a slow line
+constexpr Nanos kTimeout = 24 * (3600 * kSecond);  // for a large model on a slow line
 
 Result<fs::path> fetch_model(const std::string& id, const std::string& revision) {
   bridge::Bridge hub({"hub", {}});

@@ -19,7 +19,7 @@ using Json = nlohmann::ordered_json;
 using Sizes = std::map<std::string, std::uint64_t>;
 
 constexpr std::string_view kHubForms[] = {"hf://", "hub:"};
-constexpr Nanos kCallTimeout = 4 * 3600 * kSecond;  // of the largest upload
+constexpr Nanos kCallTimeout = 4 * (3600 * kSecond);  // of the largest upload
 // Stands below a URL from the first object to the last: who finds it finds an unfinished upload.
 constexpr std::string_view kUnfinishedName = "yeto_manifest.json.part";
 

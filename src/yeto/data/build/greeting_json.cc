@@ -33,10 +33,10 @@ class Fields {
     return whole.value_or(0);
   }
   const Json& list(const char* key) {
-    static const Json kEmpty = Json::array();
+    static const Json empty = Json::array();
     const auto found = json_.find(key);
     good_ = good_ && found != json_.end() && found->is_array();
-    return good_ ? *found : kEmpty;
+    return good_ ? *found : empty;
   }
   Json get(const char* key) const { return json_.value(key, Json()); }
   bool good() const { return good_; }

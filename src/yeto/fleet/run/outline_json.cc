@@ -22,7 +22,7 @@ std::string_view value_at(std::string_view text, std::size_t from) {
       continue;
     }
     if (c == '"') {
-      while (++at < text.size() && text[at] != '"') {
+      for (++at; at < text.size() && text[at] != '"'; ++at) {
         at += text[at] == '\\' ? 1 : 0;
       }
     } else if (c == '{' || c == '[') {

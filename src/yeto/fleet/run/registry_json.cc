@@ -126,7 +126,7 @@ Status Registry::release(const std::string& name, const std::string& run_id) con
 
 Result<RunPaths> Registry::create(const std::string& name, const std::string& run_id) const {
   YETO_TRY(make_parents(dir_));
-  const RunPaths paths{dir_ / strf("{}.{}", name, run6(run_id))};
+  RunPaths paths{dir_ / strf("{}.{}", name, run6(run_id))};
   if (::mkdir(paths.root.c_str(), 0755) != 0) {
     return fail(io_error("cannot create the run folder", paths.root.string(), errno));
   }

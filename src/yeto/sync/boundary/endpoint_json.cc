@@ -81,7 +81,7 @@ Result<net::Address> Endpoint::resolve() const {
                      json["run_id"].get<std::string>(), run_id_),
                 file_.string(), "give the endpoint file of this run");
   }
-  const net::Address address{json["host"].get<std::string>(), static_cast<std::uint16_t>(port)};
+  net::Address address{json["host"].get<std::string>(), static_cast<std::uint16_t>(port)};
   YETO_TRY(check_reach(address, reach_));
   return address;
 }

@@ -94,7 +94,7 @@ class TestRun {
   // The push of a seat for a version of a fragment; always the same.
   Bytes push_image(std::uint32_t fragment, std::uint64_t version, Seat seat) const {
     const std::size_t count = layout_.fragments[fragment].values;
-    const auto delta = values(version * 100 + fragment * 10 + seat, count, 0.1);
+    const auto delta = values(version * 100 + std::uint64_t{fragment} * 10 + seat, count, 0.1);
     const CodecId codec = *jobs_->push_codec();
     Bytes image(codec::encoded_bytes(codec, count));
     YETO_CHECK(codec::encode(codec, delta, image), "a push of the test");

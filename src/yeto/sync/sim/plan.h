@@ -107,7 +107,7 @@ enum class Breakage : std::uint8_t {
 
 enum class ValueKind : std::uint8_t { kReal, kPhantom };
 
-struct Plan {
+struct Plan {  // NOLINT(clang-analyzer-optin.performance.Padding): one a run, ordered by meaning
   std::uint64_t seed = 1;
   ValueKind values = ValueKind::kReal;
   Layout layout;     // of small tensors (real), or as large as wanted (phantom)
