@@ -118,7 +118,8 @@ TEST_F(NetTest, PostedTasksKeepTheOrderOfTheirThreadAndRunOnTheLoop) {
 
 TEST_F(NetTest, TimersRunInOrderAndCancelledOnesDoNot) {
   std::string order;
-  loop.after(2 * kMillisecond, [&] { order += 'b'; });
+  // Set first and due last. The others keep their order however long this thread pauses between.
+  const TimerId late = loop.after(2 * kLimit, [&] { order += 'z'; });
   TimerId doomed = 0;
   loop.after(0, [&] {
     order += 'a';
@@ -126,9 +127,11 @@ TEST_F(NetTest, TimersRunInOrderAndCancelledOnesDoNot) {
   });
   // Due at once too, but cancelled by the one before it.
   doomed = loop.after(0, [&] { order += 'x'; });
+  loop.after(2 * kMillisecond, [&] { order += 'b'; });
   loop.after(4 * kMillisecond, [&] { order += 'c'; });
   EXPECT_TRUE(wait([&] { return order.size() == 3; }));
   EXPECT_EQ(order, "abc");
+  loop.cancel(late);
   loop.cancel(0);
   loop.cancel(doomed);
 }
