@@ -40,6 +40,7 @@ SKIPS = re.compile(r"GTEST_" + r"SKIP|pytest\.(mark\.)?sk" + r"ip|assert " + r"T
 ONE_MACHINE = re.compile(r"(?<![\w.$}/-])/(wo" + r"rk|ro" + r"ot|home/\w+)/")
 FAST_MATH = "-ffast-" + "math"
 LAMBDA_AWAIT = re.compile(r"co_await[^;\n]*\[[&=\w, ]*\]\s*[({]")
+JSON_LIBRARY = re.compile(r"#include [<\"]nlohmann/")
 JSON_HEADER = "yeto/base/json_impl.h"
 HEAVY = re.compile(rf"#include [<\"]({JSON_HEADER}|asio(\.hpp|/)|CLI/|spdlog/|fmt/(?!core\.h))")
 
@@ -110,7 +111,7 @@ def check_cpp(name: str, text: str) -> Iterator[Breach]:
         inside = name.startswith("src/yeto/net/") and name.endswith("_impl.h")
         if name.endswith(".h") and not inside and HEAVY.search(line):
             yield Breach(name, number, "a heavy header belongs into a .cc file behind a facade")
-        if line.startswith("#include <nlohmann/") and name != f"src/{JSON_HEADER}":
+        if JSON_LIBRARY.search(line) and name != f"src/{JSON_HEADER}":
             yield Breach(name, number, f"include {JSON_HEADER} instead: it checks integers")
         if LAMBDA_AWAIT.search(line):
             yield Breach(name, number, "co_await of an expression that holds a lambda (g++ 12)")

@@ -52,6 +52,7 @@ def test_ordinary_paths_are_fine(text: str) -> None:
         ("src/a.h", HEAD, "#pragma once"),
         ("src/a.h", HEAD + '#pragma once\n#include "yeto/base/json_impl.h"\n', "a heavy header"),
         ("src/a_json.cc", HEAD + "#include <nlohmann/json.hpp>\n", "it checks integers"),
+        ("src/a.h", HEAD + '#pragma once\n#include "nlohmann/json.hpp"\n', "it checks integers"),
         ("src/a.h", HEAD + "#pragma once\n#include <asio/ip/tcp.hpp>\n", "a heavy header"),
         ("src/a.cc", HEAD + "co_await run([&x] { });\n", "co_await"),
     ],
