@@ -306,7 +306,7 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
         Stage("release", lambda: ctest("release")),
         Stage("install", stage_install),
         Stage("python", lambda: pytest("python", ["python/tests", "tests/house"]), ("install",)),
-        Stage("e2e", lambda: pytest("e2e", ["tests/e2e"]), ("install",)),
+        Stage("e2e", lambda: pytest("e2e", ["tests/compat", "tests/e2e"]), ("install",)),
         Stage("dev", lambda: ctest("dev")),
     ]
     deep = [

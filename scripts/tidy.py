@@ -19,6 +19,7 @@ from pathlib import Path
 SPDX = "SPDX-License-Identifier: Apache-2.0"
 CODE_SUFFIXES = {".h", ".cc", ".c", ".inc", ".def", ".py", ".cmake", ".sh", ".toml"}
 CODE_NAMES = {"CMakeLists.txt", "Makefile", "run", "setup", "demo", "test", "bench"}
+FROZEN = re.compile(r"tests/compat/\w+/")  # what a release wrote never changes
 # A longer file should be two, each with its own meaning. Tests are lists and may be longer.
 LINES_MAX = 1000
 TEST_LINES_MAX = 1500
@@ -64,7 +65,7 @@ def tracked(root: Path) -> list[str]:
         check=True,
     )
     names = sorted(set(listing.stdout.split("\0")) - {""})
-    return [name for name in names if (root / name).is_file()]
+    return [name for name in names if (root / name).is_file() and not FROZEN.match(name)]
 
 
 def text_of(path: Path) -> str | None:
