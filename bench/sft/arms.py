@@ -49,7 +49,8 @@ def watched(owner: Any, name: str) -> Iterator[dict[str, Any]]:
 
 
 def train_yeto(base: str, rows: str, out: Path) -> dict[str, float]:
-    from yeto.learner import cli, island, model
+    from yeto.learner import cli, island
+    from yeto.tasks.causal_lm import model
 
     flags = [
         "--model", base, "--data", rows, "--out-dir", out, "--cache-dir", out.parent / "cache",

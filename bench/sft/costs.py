@@ -16,7 +16,7 @@ from bench.figures import Figure, print_figure
 from bench.sft.arms import marked_tokenizer
 from bench.sft.rows import Row, render, write
 from bench.sft.trainers import Contest, run
-from yeto.learner import nf4
+from yeto.backends.torch import nf4
 from yeto.learner.metrics import read_metrics
 
 CACHE_ROWS = 30_000

@@ -10,8 +10,8 @@ import torch
 from chat_fixtures import make_tokenizer
 
 from yeto.learner.base import open_base
-from yeto.learner.model import Adapted, load_adapted
 from yeto.learner.options import Options, parse
+from yeto.tasks.causal_lm.model import Adapted, load_adapted
 
 VOCABULARY = 320
 _COMMON: dict[str, Any] = dict(

@@ -9,7 +9,7 @@ import torch
 from model_fixtures import load, make_family
 
 from yeto.errors import YetoError
-from yeto.learner import attention
+from yeto.tasks.causal_lm import attention
 
 HEADS, GROUPS, WIDTH = 4, 2, 8
 

@@ -12,13 +12,13 @@ import pytest
 import torch
 from model_fixtures import FAMILIES, load, make_bin, make_family, make_options, split_bin, stir
 
-from yeto.learner.artifact import Provenance, publish
-from yeto.learner.attention import OWN
 from yeto.learner.base import load_tokenizer, open_base
-from yeto.learner.batch import Batch, pack, pad
 from yeto.learner.cli import main
-from yeto.learner.loss import TargetLoss
-from yeto.learner.model import Adapted, load_adapted
+from yeto.tasks.causal_lm.artifact import Provenance, publish
+from yeto.tasks.causal_lm.attention import OWN
+from yeto.tasks.causal_lm.batch import Batch, pack, pad
+from yeto.tasks.causal_lm.loss import TargetLoss
+from yeto.tasks.causal_lm.model import Adapted, load_adapted
 
 PROVEN = [name for name in FAMILIES if name != "mamba"]
 ROWS = (23, 11, 30)

@@ -11,11 +11,11 @@ from model_fixtures import load, make_bin, make_options, stir
 from test_island import flags, metrics_of
 from test_snapshot import counts, last_digests
 
-from yeto.learner import optimize
-from yeto.learner.batch import Batch, pack
+from yeto.backends.torch import optimizer as optimize
+from yeto.backends.torch.optimizer import FIRST_SCALE, STEPS_TO_GROW, LossScale, Optimizer, Work
 from yeto.learner.cli import main
-from yeto.learner.loss import TargetLoss
-from yeto.learner.optimize import FIRST_SCALE, STEPS_TO_GROW, LossScale, Optimizer, Work
+from yeto.tasks.causal_lm.batch import Batch, pack
+from yeto.tasks.causal_lm.loss import TargetLoss
 
 FULL = ["--tuning", "full", "--inner-lr", "0.001"]
 

@@ -21,21 +21,22 @@ from safetensors.numpy import load_file
 from test_optimize import train
 from test_training import collate, rows_of
 
+from yeto.backends.torch.optimizer import Optimizer
 from yeto.errors import YetoError
 from yeto.learner import island
-from yeto.learner.artifact import Provenance, publish
 from yeto.learner.base import load_tokenizer, open_base
 from yeto.learner.cli import main
 from yeto.learner.dataset import open_dataset
-from yeto.learner.evaluate import Speaker, heldout_loss
-from yeto.learner.exchange import METRIC_BYTES_MAX, Mirrors, contract, host_views
+from yeto.learner.exchange import METRIC_BYTES_MAX, Mirrors, host_views
 from yeto.learner.loop import Loop
-from yeto.learner.loss import TargetLoss
 from yeto.learner.metrics import Metrics, Progress, log_interval, read_metrics
-from yeto.learner.model import load_adapted
-from yeto.learner.optimize import Optimizer
 from yeto.learner.options import Options, parse
+from yeto.learner.recipe import contract
 from yeto.learner.signals import SIGNALS
+from yeto.tasks.causal_lm.artifact import Provenance, publish
+from yeto.tasks.causal_lm.evaluate import Speaker, heldout_loss
+from yeto.tasks.causal_lm.loss import TargetLoss
+from yeto.tasks.causal_lm.model import load_adapted
 
 ROOT = Path(__file__).resolve().parent.parent
 

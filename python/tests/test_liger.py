@@ -12,9 +12,9 @@ import pytest
 from model_fixtures import load, make_bin, make_family, make_options, stir
 
 from yeto.errors import YetoError
-from yeto.learner import liger
-from yeto.learner.batch import pack
-from yeto.learner.loss import TargetLoss
+from yeto.tasks.causal_lm import liger
+from yeto.tasks.causal_lm.batch import pack
+from yeto.tasks.causal_lm.loss import TargetLoss
 
 
 @pytest.fixture

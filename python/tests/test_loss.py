@@ -9,8 +9,8 @@ import pytest
 import torch
 from torch.nn import functional
 
-from yeto.learner.batch import Batch
-from yeto.learner.loss import TargetLoss
+from yeto.tasks.causal_lm.batch import Batch
+from yeto.tasks.causal_lm.loss import TargetLoss
 
 WIDTH = 24
 
@@ -137,7 +137,7 @@ import resource, sys, torch
 sys.path[:0] = sys.argv[1:3]
 torch.set_num_threads(1)
 from test_loss import Model, make_batch
-from yeto.learner.loss import TargetLoss
+from yeto.tasks.causal_lm.loss import TargetLoss
 model, batch = Model(50_000, bias=False, **eval(sys.argv[3])), make_batch(50_000, True, 2_000)
 small = make_batch(50_000, True, 8)
 loss = TargetLoss(model, chunk_bytes=32 << 20)

@@ -10,9 +10,9 @@ import torch
 from model_fixtures import load, make_bin, make_family, stir
 
 from yeto import _core
-from yeto.learner import nf4
-from yeto.learner.batch import pack
-from yeto.learner.loss import TargetLoss
+from yeto.backends.torch import nf4
+from yeto.tasks.causal_lm.batch import pack
+from yeto.tasks.causal_lm.loss import TargetLoss
 
 
 def fixture() -> np.ndarray:

@@ -13,13 +13,13 @@ import torch
 from test_training import collate, load, make_options, random_adapter
 
 from yeto._core import data
+from yeto.backends.torch.autoscale import MicroBatches
+from yeto.backends.torch.optimizer import NonFiniteGuard, Optimizer, StepResult
 from yeto.errors import YetoError
-from yeto.learner.autoscale import MicroBatches
 from yeto.learner.batches import Feed, Step
-from yeto.learner.loss import Batch, TargetLoss
-from yeto.learner.optimize import NonFiniteGuard, Optimizer, StepResult
 from yeto.learner.options import parse
 from yeto.learner.schedule import RAMP_STEPS, Budget, Curve, Schedule
+from yeto.tasks.causal_lm.loss import Batch, TargetLoss
 
 
 def train(optimizer: Optimizer, parts: Sequence[Sequence[Any]], rate: float) -> StepResult:

@@ -16,10 +16,10 @@ from test_island import flags, metrics_of, poison
 from test_ranks import together
 from test_snapshot import losses
 
+from yeto.backends.torch.distributed import Ranks
+from yeto.backends.torch.shard import Slice
 from yeto.errors import YetoError
 from yeto.learner import exchange
-from yeto.learner.ranks import Ranks
-from yeto.learner.shard import Slice
 from yeto.learner.snapshot import State, Writer, newest
 
 importlib.import_module("torch.distributed.fsdp")  # here, and not again in every forked rank

@@ -25,13 +25,13 @@ from safetensors.torch import load_file
 from test_island import flags, metrics_of
 from test_training import make_options
 
+from yeto.backends.torch.distributed import Ranks
 from yeto.errors import YetoError
 from yeto.learner import island as island_module
 from yeto.learner import resume, snapshot
 from yeto.learner.cli import main
 from yeto.learner.exchange import Alone
 from yeto.learner.loop import Loop
-from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import State, Writer, check, folders, newest
 
 KILLED = -signal.SIGKILL

@@ -16,12 +16,12 @@ from chat_fixtures import make_model
 from torch.nn import functional
 
 from yeto.learner.base import open_base
-from yeto.learner.batch import Batch, pad
 from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.lora_init import initial_values
-from yeto.learner.loss import TargetLoss
-from yeto.learner.model import Adapted, load_adapted
 from yeto.learner.options import Options, parse
+from yeto.tasks.causal_lm.batch import Batch, pad
+from yeto.tasks.causal_lm.loss import TargetLoss
+from yeto.tasks.causal_lm.model import Adapted, load_adapted
 
 
 def make_options(model: Path, data: Path, *flags: str) -> Options:

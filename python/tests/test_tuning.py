@@ -13,13 +13,14 @@ from test_families import provenance
 from torch.nn import functional
 
 from yeto.errors import YetoError
-from yeto.learner import artifact, targets
+from yeto.learner import targets
 from yeto.learner.base import load_tokenizer, open_base, token_count
-from yeto.learner.batch import pack
 from yeto.learner.cli import main
-from yeto.learner.loss import TargetLoss
-from yeto.learner.model import Adapted, load_adapted
 from yeto.learner.options import parse
+from yeto.tasks.causal_lm import artifact
+from yeto.tasks.causal_lm.batch import pack
+from yeto.tasks.causal_lm.loss import TargetLoss
+from yeto.tasks.causal_lm.model import Adapted, load_adapted
 
 BOTH = ("--train-modules", "embed_tokens,lm_head")
 IDS = torch.arange(40, 60)[None]
@@ -133,7 +134,7 @@ def test_our_layer_has_the_gradients_of_pefts(
 ) -> None:
     from peft.tuners.lora.layer import Linear
 
-    from yeto.learner.lora import LoraLinear
+    from yeto.backends.torch.lora import LoraLinear
 
     adapted = load(make_family(tmp_path / "m", family), *flags)
     stir(adapted)

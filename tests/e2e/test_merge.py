@@ -219,8 +219,8 @@ def stir_all(model: Any) -> None:
 
 
 def test_an_adapter_that_was_trained_on_nf4_goes_into_either_base(tmp_path: Path) -> None:
-    from yeto.learner import artifact
     from yeto.learner.base import open_base
+    from yeto.tasks.causal_lm import artifact
 
     base = make_family(tmp_path / "base", "llama", tie_word_embeddings=False)
     flags = ("--base-quantization", "nf4", "--lora-targets", "attention")

@@ -17,10 +17,10 @@ import torch
 from shape_fixtures import CONFIG, WORK, answer, model
 from transformers import AutoConfig, AutoModelForCausalLM
 
+from yeto.backends.torch.memory import Memory
 from yeto.learner.base import open_base
-from yeto.learner.memory import Memory
-from yeto.learner.model import load_adapted
 from yeto.learner.options import parse
+from yeto.tasks.causal_lm.model import load_adapted
 
 __all__ = ["model"]  # a fixture
 

@@ -152,7 +152,7 @@ def test_run_folder_page_has_every_file() -> None:
 
 
 def test_manifest_page_has_every_key() -> None:
-    source = (ROOT / "python/yeto/learner/artifact.py").read_text()
+    source = (ROOT / "python/yeto/learner/manifest.py").read_text()
     page = (ROOT / "docs/formats/manifest.md").read_text()
     body = source[source.index("def _manifest") : source.index("def _run_file")]
     for key in re.findall(r'"(\w+)":', body):

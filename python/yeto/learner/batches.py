@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-from yeto.learner.optimize import Work
+from yeto.backends.torch.optimizer import Work
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         options = parse(argv)
         if options.check:
             with _importing():
-                from yeto.learner.check import run_check
+                from yeto.tasks.causal_lm.check import run_check
             print(run_check(options))
             return 0
         with _importing():

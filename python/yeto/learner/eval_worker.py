@@ -16,10 +16,10 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch.distributed import Ranks, choose_card
 from yeto.bridge.rpc import take_stdout
 from yeto.learner.cli import quiet_libraries
 from yeto.learner.options import Options
-from yeto.learner.ranks import Ranks, choose_card
 
 
 class EvalWorker:

@@ -6,7 +6,6 @@ received. If they train slices, the first holds no more than the values under wa
 the native boundary orders, and each rank keeps the anchors of its own rows.
 """
 
-import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -14,10 +13,10 @@ from typing import Any, Protocol
 import numpy as np
 import torch
 
-from yeto.learner.model import Adapted
+from yeto.backends.torch.distributed import Ranks
 from yeto.learner.options import Options
-from yeto.learner.ranks import Ranks
 from yeto.learner.signals import Preempted
+from yeto.tasks.causal_lm.model import Adapted
 
 METRIC_BYTES_MAX = 8 << 10
 _NOTHING = np.empty(0, np.uint8)
@@ -475,30 +474,3 @@ def _session(
         **slices,
         state=state,
     )
-
-
-def contract(options: Options, facts: dict[str, str]) -> dict[str, str]:
-    """What all islands of a run must have in common, by name; `facts` holds the digests."""
-    recipe = {
-        "tuning": options.tuning,
-        "base_quantization": options.base_quantization,
-        "r": options.lora_r,
-        "alpha": options.lora_alpha,
-        "dropout": options.lora_dropout,
-        "rslora": options.rslora,
-        "dora": options.dora,
-        "train_modules": options.train_modules,
-        "untie": options.untie,
-        "targets": facts["targets"],
-        "seed": options.seed,
-        "overlong": options.overlong,
-        "mixture": facts["mixture"],
-    }
-    return {
-        "base-model": facts["base"],
-        "tokenizer": facts["tokenizer"],
-        "recipe": json.dumps(recipe, sort_keys=True),
-        "data": facts["data"],
-        "seq-len": str(options.seq_len),
-        "loss": "cross_entropy",
-    }

@@ -11,12 +11,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from yeto.backends.torch.autoscale import MicroBatches
+from yeto.backends.torch.distributed import Ranks, follows, start
+from yeto.backends.torch.memory import Memory
+from yeto.backends.torch.optimizer import Optimizer
+from yeto.backends.torch.shard import gather_rows
 from yeto.errors import YetoError
-from yeto.learner import liger, resume
-from yeto.learner.artifact import Provenance, publish, save_description, stored_dtype
-from yeto.learner.autoscale import MicroBatches
+from yeto.learner import resume
 from yeto.learner.base import BaseFolder, load_config, load_tokenizer, open_base
-from yeto.learner.batch import Batch, pack, pad
 from yeto.learner.batches import Feed
 from yeto.learner.dataset import (
     Dataset,
@@ -26,22 +28,23 @@ from yeto.learner.dataset import (
     planned_steps,
     step_bins,
 )
-from yeto.learner.evaluate import Speaker, heldout_loss
-from yeto.learner.exchange import Alone, Boundary, Exchange, connect, contract
+from yeto.learner.exchange import Alone, Boundary, Exchange, connect
 from yeto.learner.judge import Judge, Score
 from yeto.learner.loop import End, Loop, Tools
-from yeto.learner.loss import TargetLoss, probe_of
-from yeto.learner.memory import Memory
+from yeto.learner.manifest import Provenance
 from yeto.learner.metrics import NAME, Metrics, Progress, log_interval, read_metrics
-from yeto.learner.model import Adapted, describe, load_adapted, memory_needed
-from yeto.learner.optimize import Optimizer
 from yeto.learner.options import Options
-from yeto.learner.ranks import Ranks, follows, start
-from yeto.learner.resume import Keeper, exchange_in, recipe, restore, seed_generators
+from yeto.learner.recipe import contract, recipe
+from yeto.learner.resume import Keeper, exchange_in, restore, seed_generators
 from yeto.learner.schedule import Budget, Schedule
-from yeto.learner.shard import gather_rows
 from yeto.learner.signals import PREEMPTED, Preempted, StopRequest
 from yeto.learner.snapshot import State
+from yeto.tasks.causal_lm import liger
+from yeto.tasks.causal_lm.artifact import publish, save_description, stored_dtype
+from yeto.tasks.causal_lm.batch import Batch, pack, pad
+from yeto.tasks.causal_lm.evaluate import Speaker, heldout_loss
+from yeto.tasks.causal_lm.loss import TargetLoss, probe_of
+from yeto.tasks.causal_lm.model import Adapted, describe, load_adapted, memory_needed
 
 _SEEN = 64  # bins that are looked at for the fullest one
 

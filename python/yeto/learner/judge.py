@@ -21,8 +21,8 @@ import torch
 
 from yeto.learner.eval_worker import worker_for
 from yeto.learner.exchange import Boundary
-from yeto.learner.model import Adapted
 from yeto.learner.options import Options
+from yeto.tasks.causal_lm.model import Adapted
 
 # In one event: more of the longest file names would not fit into a metric of the tape.
 SOURCES_NAMED = 20

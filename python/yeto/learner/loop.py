@@ -6,19 +6,19 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
-from yeto.learner.autoscale import MicroBatches
+from yeto.backends.torch.autoscale import MicroBatches
+from yeto.backends.torch.distributed import Ranks
+from yeto.backends.torch.memory import Memory
+from yeto.backends.torch.optimizer import NonFiniteGuard, Optimizer, StepResult
 from yeto.learner.batches import Feed, Step
 from yeto.learner.exchange import Boundary, exchange_of
 from yeto.learner.judge import Judge, ask_to_finish
-from yeto.learner.memory import Memory
 from yeto.learner.metrics import Metrics, Progress, Window, memory_bytes
-from yeto.learner.model import Adapted
-from yeto.learner.optimize import NonFiniteGuard, Optimizer, StepResult
 from yeto.learner.options import Options
-from yeto.learner.ranks import Ranks
 from yeto.learner.resume import Keeper
 from yeto.learner.schedule import Schedule
 from yeto.learner.signals import Preempted, StopRequest
+from yeto.tasks.causal_lm.model import Adapted
 
 
 @dataclass(frozen=True)

@@ -10,8 +10,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, TextIO
 
+from yeto.backends.torch.optimizer import StepResult
 from yeto.learner.exchange import METRIC_BYTES_MAX, Boundary
-from yeto.learner.optimize import StepResult
 
 NAME = "metrics.jsonl"
 

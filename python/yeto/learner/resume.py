@@ -14,17 +14,17 @@ from typing import Any
 import numpy as np
 import torch
 
+from yeto.backends.torch.distributed import Ranks
+from yeto.backends.torch.optimizer import Optimizer
+from yeto.backends.torch.shard import Slice
 from yeto.errors import YetoError
 from yeto.learner import snapshot
-from yeto.learner.artifact import trained_by
 from yeto.learner.exchange import Exchange
-from yeto.learner.model import Adapted
-from yeto.learner.optimize import Optimizer
+from yeto.learner.manifest import trained_by
 from yeto.learner.options import Options
-from yeto.learner.ranks import Ranks
-from yeto.learner.shard import Slice
 from yeto.learner.snapshot import Found, State, Writer
 from yeto.learner.snapshot_store import Copies
+from yeto.tasks.causal_lm.model import Adapted
 
 FOLDER = "snapshots"
 PARAMS = "params-0.safetensors"
@@ -33,21 +33,6 @@ SESSION = "boundary.bin"
 ROWS = "exchange-0.safetensors"
 # Shortest time between two snapshots, whatever was asked for.
 APART_S = 30.0
-# What a snapshot is not continued with when it has changed; everything else may.
-RECIPE = (
-    "seq_len", "overlong", "packing", "pack_lookahead", "seed", "tuning", "base_quantization",
-    "nf4_double", "lora_r", "lora_alpha", "lora_dropout", "lora_targets", "rslora", "dora",
-    "train_modules", "untie", "optimizer", "inner_lr", "weight_decay", "betas", "clip",
-    "schedule", "warmup", "min_lr_ratio", "decay_share", "grad_accum", "batch_tokens",
-)  # fmt: skip
-
-
-def recipe(options: Options, facts: dict[str, str]) -> dict[str, Any]:
-    """What a continued run must have in common with its first part; `facts` are digests."""
-    values = {name: getattr(options, name) for name in RECIPE}
-    for name in ("betas", "train_modules"):  # as JSON gives them back
-        values[name] = list(values[name])
-    return {**values, **facts}
 
 
 class Keeper:

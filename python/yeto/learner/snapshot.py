@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
+from yeto.backends.torch.distributed import Ranks
+from yeto.backends.torch.shard import Slice
 from yeto.errors import YetoError
-from yeto.learner.ranks import Ranks
-from yeto.learner.shard import Slice
 
 if TYPE_CHECKING:
     from yeto.learner.snapshot_store import Copies

@@ -9,11 +9,11 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch.distributed import Ranks
+from yeto.backends.torch.optimizer import Optimizer, StepResult
 from yeto.errors import YetoError
 from yeto.learner.batches import Step
-from yeto.learner.loss import Batch
-from yeto.learner.optimize import Optimizer, StepResult
-from yeto.learner.ranks import Ranks
+from yeto.tasks.causal_lm.loss import Batch
 
 # On a host memory ends by killing a process, so it is not tried out there: short rows go together
 # up to so many positions, which is where larger batches stop being faster.

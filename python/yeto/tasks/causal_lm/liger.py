@@ -5,8 +5,8 @@
 import torch
 
 from yeto.errors import YetoError
-from yeto.learner.loss import Batch, TargetLoss
-from yeto.learner.model import Adapted
+from yeto.tasks.causal_lm.loss import Batch, TargetLoss
+from yeto.tasks.causal_lm.model import Adapted
 
 _WAY_OUT = "use --kernel-backend native"
 # Relative, of loss and gradient. The gradient has been rounded in every layer.

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import torch
 
-from yeto.learner.ranks import Ranks
+from yeto.backends.torch.distributed import Ranks
 
 T = TypeVar("T")
 

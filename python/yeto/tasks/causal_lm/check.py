@@ -68,7 +68,7 @@ def run_check(options: Options) -> str:
 def _recipe(options: Options, data: Dataset) -> dict[str, Any]:
     """What a parent is compared with: flags and digests, by the names of manifests and
     snapshots."""
-    from yeto.learner.artifact import library_versions, trained_by
+    from yeto.learner.manifest import library_versions, trained_by
 
     mixture = json.dumps(data.mixture(options.epoch_rows), sort_keys=True)
     return trained_by(options) | {

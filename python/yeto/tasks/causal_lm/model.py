@@ -8,13 +8,15 @@ from typing import Any, TypeVar
 
 import torch
 
+from yeto.backends.torch import nf4
+from yeto.backends.torch.distributed import Ranks
+from yeto.backends.torch.memory import MOMENT_BYTES, Memory
+from yeto.backends.torch.shard import Shards, Slice, own_rows
 from yeto.errors import YetoError
-from yeto.learner import attention, lora_init, nf4, targets
+from yeto.learner import lora_init, targets
 from yeto.learner.base import BaseFolder, load_tokenizer, token_count
-from yeto.learner.memory import MOMENT_BYTES, Memory
 from yeto.learner.options import Options
-from yeto.learner.ranks import Ranks
-from yeto.learner.shard import Shards, Slice, own_rows
+from yeto.tasks.causal_lm import attention
 
 ADAPTER = "default"
 _DTYPES = {"fp32": torch.float32, "bf16": torch.bfloat16, "fp16": torch.float16}
@@ -271,7 +273,7 @@ def _add_adapter(model: Any, options: Options, device: torch.device) -> tuple[An
     from peft import LoraConfig, get_peft_model
     from transformers.pytorch_utils import Conv1D
 
-    from yeto.learner.lora import LoraLinear
+    from yeto.backends.torch.lora import LoraLinear
 
     model.requires_grad_(False)
     kinds = linear_layers(model)

@@ -15,8 +15,8 @@ from typing import Any
 import torch
 from torch.nn import functional
 
-from yeto.learner import attention
-from yeto.learner.batch import Batch
+from yeto.tasks.causal_lm import attention
+from yeto.tasks.causal_lm.batch import Batch
 
 __all__ = ["Batch", "TargetLoss", "probe_of"]
 

@@ -15,11 +15,11 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch.distributed import Ranks
 from yeto.errors import YetoError
-from yeto.learner.loss import Batch, TargetLoss
-from yeto.learner.model import Adapted
 from yeto.learner.options import Options
-from yeto.learner.ranks import Ranks
+from yeto.tasks.causal_lm.loss import Batch, TargetLoss
+from yeto.tasks.causal_lm.model import Adapted
 
 SKIPS_IN_A_ROW = 3
 SKIPS_IN_WINDOW = 10

@@ -8,9 +8,9 @@ from typing import Any
 import torch
 
 from yeto.learner.base import BaseFolder
-from yeto.learner.batch import Batch
-from yeto.learner.loss import TargetLoss
-from yeto.learner.model import Adapted
+from yeto.tasks.causal_lm.batch import Batch
+from yeto.tasks.causal_lm.loss import TargetLoss
+from yeto.tasks.causal_lm.model import Adapted
 from yeto.text.template import ChatTemplate, TemplateOptions
 from yeto.text.tokenizer import open_tokenizer
 

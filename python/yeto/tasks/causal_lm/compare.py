@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The logits of a merged model beside those of its base with the adapter, as it was trained.
+
+    python -m yeto.learner.compare --base DIR --adapter DIR --merged DIR [--prompts N]
+
+Prints one JSON object. `yeto merge --check N` runs it.
+"""
+
+import argparse
+import json
+import sys
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from yeto.backends.torch import nf4
+from yeto.learner import targets
+from yeto.tasks.causal_lm.model import linear_layers
+
+PROMPTS = (
+    "The capital of France is",
+    "def fibonacci(n):\n    ",
+    "Once upon a time, in a village by the sea,",
+    "Q: What is 17 times 23?\nA:",
+    "Die Katze sitzt auf dem",
+    "To make bread you need flour, water, salt and",
+    '{"name": "Ada", "born": 1815, "field": ',
+    "The three laws of motion say that",
+    "SELECT name FROM users WHERE",
+    "Dear Sir or Madam,\n\nI am writing to",
+    "Il était une fois un roi qui",
+    "Water boils at a temperature of",
+    "import numpy as np\n\nx = np.",
+    "The opposite of hot is",
+    "1, 1, 2, 3, 5, 8,",
+    "In summary, the main reasons are:",
+)
+
+
+def as_trained(base: Path, adapter: Path, rows: int) -> Any:
+    """The base with the adapter beside it, in 4 bits and with added rows if training had them."""
+    from peft import PeftModel
+    from transformers import AutoModelForCausalLM
+
+    model: Any = AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32)
+    if model.get_input_embeddings().num_embeddings != rows:
+        model.resize_token_embeddings(rows, mean_resizing=False)
+    manifest = adapter / "yeto_manifest.json"
+    trained = json.loads(manifest.read_text()).get("adapter") if manifest.is_file() else None
+    packed = (trained or {}).get("base_quant") or {}
+    if packed.get("kind") == "nf4":
+        blocks = [name for name in linear_layers(model) if targets.is_plain(name)]
+        nf4.quantize_model(model, blocks, packed.get("double") is not False, torch.device("cpu"))
+    return PeftModel.from_pretrained(model, adapter)
+
+
+def logits_of(model: Any, texts: list[torch.Tensor]) -> list[torch.Tensor]:
+    model.eval()
+    with torch.no_grad():
+        return [model(input_ids=ids).logits[0].float() for ids in texts]
+
+
+def compare(base: Path, adapter: Path, merged: Path, prompts: int) -> dict[str, Any]:
+    from transformers import AutoModelForCausalLM, AutoTokenizer
+
+    tokenizer = AutoTokenizer.from_pretrained(merged)
+    texts = [tokenizer(text, return_tensors="pt")["input_ids"] for text in PROMPTS[:prompts]]
+    model: Any = AutoModelForCausalLM.from_pretrained(merged, dtype=torch.float32)
+    found, rows = logits_of(model, texts), model.get_input_embeddings().num_embeddings
+    del model  # one of the two is in memory at a time
+    wanted = logits_of(as_trained(base, adapter, rows), texts)
+    apart = torch.cat([(a - b).abs() for a, b in zip(found, wanted, strict=True)])
+    equal = torch.cat([a.argmax(-1) == b.argmax(-1) for a, b in zip(found, wanted, strict=True)])
+    return {
+        "prompts": len(texts),
+        "tokens": len(apart),
+        "largest": float(apart.max()),
+        "mean": float(apart.mean()),
+        "equal_argmax": float(equal.float().mean()),
+    }
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m yeto.learner.compare", description=__doc__)
+    for name in ("base", "adapter", "merged"):
+        parser.add_argument(f"--{name}", type=Path, required=True)
+    parser.add_argument("--prompts", type=int, default=8, choices=range(1, len(PROMPTS) + 1))
+    options = parser.parse_args()
+    print(json.dumps(compare(options.base, options.adapter, options.merged, options.prompts)))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
