@@ -19,8 +19,6 @@
 #include "yeto/base/process.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/catalogue/words.h"
-#include "yeto/fleet/control/follower.h"
-#include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/spec/config.h"
 #include "yeto/merge/merge.h"
 
@@ -52,14 +50,6 @@ void apply_outer_preset(fleet::FlagValues& flags) {
   }
   if (*kind == merge::OuterKind::kNesterov && !flags.has("outer-momentum")) {
     flags.set("outer-momentum", {strf("{}", rule.momentum), "", "preset"});
-  }
-}
-
-void add_record(RunLook& look) {
-  if (Result<fleet::RunRecord> record = fleet::read_run_record(look.paths)) {
-    look.name = record->name;
-    look.run_id = look.state ? look.run_id : record->run_id;
-    look.record = std::move(*record);
   }
 }
 
@@ -177,62 +167,7 @@ Result<std::vector<fleet::KnownHost>> known_hosts() {
   return fleet::parse_hosts(text.value_or(""), file.string());
 }
 
-bool is_far(const fleet::RunPaths& paths) { return ::access(paths.heard().c_str(), F_OK) == 0; }
-
 fleet::Registry open_registry() { return fleet::Registry(fleet::Registry::default_dir()); }
-
-RunLook look_at(const fleet::RunPaths& paths) {
-  RunLook out = glance_at(paths);
-  if (!out.record) {
-    add_record(out);
-  }
-  return out;
-}
-
-RunLook glance_at(const fleet::RunPaths& paths) {
-  RunLook out;
-  out.paths = paths;
-  const std::string folder = paths.root.filename().string();
-  out.name = folder.substr(0, folder.rfind('.'));
-  if (Result<fleet::StoredState> state = fleet::read_state(paths)) {
-    out.name = state->name.empty() ? out.name : state->name;
-    out.run_id = state->run_id;
-    out.state = std::move(*state);
-  } else {
-    add_record(out);
-  }
-  out.far = is_far(paths);
-  if (out.far) {
-    out.controller_alive =
-        !out.is_over() && wall_now() - fleet::last_heard(paths) < fleet::kLeaseLapseS;
-  } else if (const Result<fleet::Handle> controller = fleet::read_controller(paths)) {
-    out.controller = *controller;
-    out.controller_alive = fleet::is_alive(*controller);
-  }
-  if (!out.controller_alive) {
-    const std::optional<fleet::Claim> claim =
-        fleet::Registry(paths.root.parent_path()).read_claim(out.name);
-    out.launching = claim && claim->run_id == out.run_id && fleet::is_alive(claim->by);
-  }
-  return out;
-}
-
-std::string RunLook::state_text() const {
-  return std::string(fleet::run_state_name(state ? state->state : fleet::RunState::kPending));
-}
-
-std::string RunLook::phase_text() const {
-  if (is_over()) {
-    return "";
-  }
-  if (state && state->state == fleet::RunState::kTeardownIncomplete) {
-    return state->phase;
-  }
-  if (!controller_alive && !launching) {
-    return "CONTROL_LOST";
-  }
-  return state ? state->phase : "";
-}
 
 int become(std::vector<std::string> words) {
   const std::string program = words.front();
@@ -241,18 +176,6 @@ int become(std::vector<std::string> words) {
   return report(Error{ErrorCode::kSetup, strf("cannot start {}: {}", program, std::strerror(errno)),
                       "", "set YETO_PYTHON to a Python that has yeto"},
                 false);
-}
-
-std::string last_lines(const std::filesystem::path& path, std::size_t count) {
-  std::string text = read_text_file(path).value_or("");
-  std::size_t from = text.size();
-  if (from > 0 && text[from - 1] == '\n') {
-    --from;
-  }
-  for (std::size_t i = 0; i < count && from != std::string::npos && from > 0; ++i) {
-    from = text.rfind('\n', from - 1);
-  }
-  return from == std::string::npos || from == 0 ? text : text.substr(from + 1);
 }
 
 void catch_interrupt(std::initializer_list<int> signals) {

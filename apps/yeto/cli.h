@@ -12,8 +12,13 @@
 #include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/spec/flags.h"
 #include "yeto/fleet/spec/hosts.h"
+#include "yeto/fleet/view/line_reader.h"
+#include "yeto/fleet/view/run_look.h"
 
 namespace yeto::apps {
+
+using fleet::last_lines;
+using fleet::RunLook;
 
 // Prints the refusals (text on stderr, or one JSON value on stdout) and returns the exit code.
 int report(const std::vector<fleet::FlagError>& errors, bool json);
@@ -52,31 +57,8 @@ fleet::Registry open_registry();
 std::string control_store_of(const fleet::FlagValues& flags);
 // The run that a line names: of this machine, or of the control store.
 Result<fleet::RunPaths> find_run(const VerbLine& line);
-// Whether its controller is on another machine.
-bool is_far(const fleet::RunPaths& paths);
-// Brings the folder of such a run up to date, or warns.
+// Brings the folder of a run with a remote controller up to date, or warns.
 void keep_up(const fleet::RunPaths& paths, bool with_logs = false);
-
-// A run as a reader finds it.
-struct RunLook {
-  fleet::RunPaths paths;
-  std::string name;
-  std::string run_id;
-  std::optional<fleet::RunRecord> record;
-  std::optional<fleet::StoredState> state;
-  std::optional<fleet::Handle> controller;
-  bool far = false;
-  bool controller_alive = false;  // far away: its lease has not lapsed
-  bool launching = false;         // the launch that made the folder is still at work
-
-  bool is_over() const { return state && fleet::is_terminal(state->state); }
-  // State and phase as shown: CONTROL_LOST where the run is not over and its controller is gone.
-  std::string state_text() const;
-  std::string phase_text() const;
-};
-RunLook look_at(const fleet::RunPaths& paths);
-// Much faster: without the record, unless there is no state.
-RunLook glance_at(const fleet::RunPaths& paths);
 
 // Stores the request and waits until it is acknowledged or the run is over. kNoAck.
 Status ask_controller(const fleet::RunPaths& paths, fleet::StopRequest request, double timeout_s);
@@ -94,9 +76,6 @@ Status take_down(const fleet::RunPaths& paths, const DownOptions& options = {});
 // Becomes another program, so that signals arrive there. Returns, with the exit code, only if it
 // cannot be started.
 int become(std::vector<std::string> words);
-
-// The last lines of a file, for messages.
-std::string last_lines(const std::filesystem::path& path, std::size_t count);
 
 // Ctrl-C sets a flag instead of ending the program; a verb then ends with this code.
 inline constexpr int kInterrupted = 130;

@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+// The state of a run at one moment, as its folder and the process table show it. Thread-safe.
+#pragma once
+
+#include <optional>
+#include <string>
+
+#include "yeto/fleet/run/run_record.h"
+
+namespace yeto::fleet {
+
+struct RunLook {
+  RunPaths paths;
+  std::string name;
+  std::string run_id;
+  std::optional<RunRecord> record;
+  std::optional<StoredState> state;
+  std::optional<Handle> controller;
+  bool far = false;               // The controller is on another machine.
+  bool controller_alive = false;  // For a remote controller: its lease has not expired.
+  bool launching = false;         // The launch that created the folder is still running.
+
+  bool is_over() const { return state && is_terminal(state->state); }
+  std::string state_text() const;
+  // The stored phase, or CONTROL_LOST if the run is not over and its controller is gone.
+  std::string phase_text() const;
+};
+
+// Never fails: what cannot be read stays empty.
+RunLook look_at(const RunPaths& paths);
+// Much faster than look_at: it reads the record only if the run has no state yet.
+RunLook glance_at(const RunPaths& paths);
+
+// Whether the run's controller is on another machine.
+bool is_far(const RunPaths& paths);
+
+}  // namespace yeto::fleet
