@@ -133,6 +133,7 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   }
   std::vector<std::string> variables = secrets_for(Holder::kHead, record.flags);
   variables.push_back("YETO_OWNER=" + owner_tag());
+  variables.push_back(strf("YETO_NODE_TIMEOUT_S={:g}", seconds(rent_config(record).dead)));
   std::string extras = "plot,data,object-store";
   std::string sdks;
   for (const std::string& cloud : clouds_of(record)) {

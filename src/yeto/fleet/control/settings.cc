@@ -42,6 +42,12 @@ RentConfig common_config(const RunRecord& record) {
 RentConfig rent_config(const RunRecord& record) {
   RentConfig out = common_config(record);
   out.offers = record.offers;
+  // Nodes send a heartbeat every second, so a timeout below three seconds is ignored.
+  const char* timeout = std::getenv("YETO_NODE_TIMEOUT_S");
+  if (const double dead_s = number_of(timeout != nullptr ? timeout : "").value_or(0); dead_s >= 3) {
+    out.dead = from_seconds(std::min(dead_s, 86400.0));
+    out.suspect = out.dead / 3;
+  }
   out.usd_h_max = limit(record.flags, "budget");
   out.usd_max = limit(record.flags, "max-cost");
   if (const auto hours = limit(record.flags, "max-hours")) {
