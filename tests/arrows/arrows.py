@@ -19,6 +19,7 @@ from pathlib import Path
 # Lower floors first. An arrow goes down.
 FLOORS: dict[str, int] = {
     "base": 0,
+    "config": 1,
     "tensor": 1,
     "bridge": 1,
     "data/tokens": 1,

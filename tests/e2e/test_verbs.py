@@ -48,7 +48,7 @@ def doctor(yeto: Yeto, *words: str) -> dict[str, dict[str, str]]:
 
 
 def test_c1_code_reads_no_flag_that_the_table_lacks() -> None:
-    table = (ROOT / "src/yeto/fleet/spec/flags.def").read_text()
+    table = "".join(file.read_text() for file in ROOT.glob("src/yeto/config/flags/*.def"))
     reading = r'(?:flags|values|given)_?\.(?:text|has|given|on|integer|number|list)\(\s*"([^"]+)"'
     files = [*ROOT.glob("apps/yeto/*.cc"), *ROOT.glob("src/yeto/fleet/*/*.cc")]
     read = {name for file in files for name in re.findall(reading, file.read_text())}

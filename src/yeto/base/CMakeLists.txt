@@ -7,7 +7,7 @@ else()
 endif()
 yeto_room(base
   SOURCES bytes.cc capture.cc clock.cc digest.cc files.cc format.cc log.cc process.cc
-    result.cc rng.cc ${own_program_source}
+    result.cc rng.cc words.cc ${own_program_source}
   LIBS yeto::dep::expected yeto::dep::fmt yeto::dep::threads
   PRIVATE_LIBS yeto::dep::spdlog yeto::dep::ssl yeto::dep::xxhash
   TESTS base_test.cc whole_json_test.cc)

@@ -7,8 +7,8 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/catalogue/doubts.h"
-#include "yeto/fleet/catalogue/words.h"
 
 namespace yeto::fleet {
 namespace {

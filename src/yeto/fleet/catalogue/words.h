@@ -1,24 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-// Words of tables and flags. Pure functions.
+// Forwards to base.
 #pragma once
 
-#include <optional>
-#include <string>
-#include <string_view>
-#include <vector>
+#include "yeto/base/words.h"
 
 namespace yeto::fleet {
-
-// The parts between separators; one empty part for an empty text.
-std::vector<std::string> split(std::string_view text, char by);
-
-// A name as tables write it: small letters, and "-" for "_".
-std::string plain_name(std::string_view text);
-
-// "a b c", for lists in messages.
-std::string joined(const std::vector<std::string>& words);
-
-// A plain decimal number: no hex, inf, nan or blanks. Nothing for other texts.
-std::optional<double> number_of(std::string_view text);
-
+using yeto::joined;
+using yeto::number_of;
+using yeto::plain_name;
+using yeto::split;
 }  // namespace yeto::fleet

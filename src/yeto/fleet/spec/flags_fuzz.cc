@@ -4,12 +4,13 @@
 #include <vector>
 
 #include "yeto/base/fuzz_testing.h"
-#include "yeto/fleet/spec/flags.h"
+#include "yeto/fleet/spec/conflicts.h"
 
 namespace {
 
 using namespace yeto;
-using namespace yeto::fleet;
+using namespace yeto::config;
+using yeto::fleet::launch_conflicts;
 
 constexpr Verb kVerbs[] = {kLaunch, kStatus,  kLogs,       kStopRun, kDown,
                            kSyncer, kLearner, kController, kSim,     kShape};

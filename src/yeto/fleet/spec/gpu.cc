@@ -7,9 +7,9 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/config/nearest.h"
 #include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/catalogue/words.h"
-#include "yeto/fleet/spec/nearest.h"
 #include "yeto/fleet/spec/slot_rules.h"
 
 namespace yeto::fleet {
@@ -173,7 +173,7 @@ class SlotReader {
       for (const Cloud& cloud : catalogue().clouds) {
         names.push_back(cloud.name);
       }
-      const std::vector<std::string> near = nearest(slot.cloud, names, 1);
+      const std::vector<std::string> near = config::nearest(slot.cloud, names, 1);
       return refuse(
           {.code = ErrorCode::kCloudUnknown,
            .at = slot.at_cloud,

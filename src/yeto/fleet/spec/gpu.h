@@ -18,10 +18,14 @@
 #include <string_view>
 #include <vector>
 
+#include "yeto/config/flags.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/spec/flag_error.h"
 
 namespace yeto::fleet {
+
+using config::FlagError;
+using config::FlagValues;
 
 inline constexpr int kRepeatMax = 64;  // k of k*slot
 inline constexpr int kNodesMax = 64;   // machines of one island

@@ -5,7 +5,7 @@
 #include <utility>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/spec/hosts.h"
 
 namespace yeto::fleet {

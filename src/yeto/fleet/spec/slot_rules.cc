@@ -4,9 +4,9 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/config/nearest.h"
 #include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/catalogue/words.h"
-#include "yeto/fleet/spec/nearest.h"
 
 namespace yeto::fleet {
 namespace {
@@ -103,7 +103,7 @@ std::optional<Complaint> broken_option(const Slot& slot, const Cloud& cloud,
     }
   }
   if (rule == nullptr || !is_offered(rule->place, slot, cloud)) {
-    const std::vector<std::string> near = nearest(name, here, 1);
+    const std::vector<std::string> near = config::nearest(name, here, 1);
     return Complaint{
         ErrorCode::kCloudRule, option.at,
         strf("{} has no option {}{}", cloud.name, name, slot.gpu == "cpu" ? " for cores" : ""),
@@ -193,7 +193,7 @@ std::optional<Complaint> broken_nodes(const Slot& slot, const Cloud& cloud, cons
     return std::nullopt;
   }
   out.what = strf("{} joins only full machines", cloud.name);
-  out.why = strf("that is {} cards of {}", full, or_list(whole));
+  out.why = strf("that is {} cards of {}", full, config::or_list(whole));
   return out;
 }
 
@@ -222,12 +222,12 @@ std::optional<Complaint> not_rented(const Slot& slot, const Cloud& cloud, const 
       others.push_back(other.name);
     }
   }
-  return Complaint{ErrorCode::kCloudRule, slot.at_gpu,
-                   strf("{} does not rent out {}", cloud.name, card.name),
-                   others.empty() ? strf("{} exists on ssh and local hosts only", card.name)
-                                  : strf("{} is rented out by {}", card.name, or_list(others)),
-                   others.empty() ? strf("write ssh:{}x{}@HOST", slot.count, card.name)
-                                  : strf("write {}:{}x{}", others.front(), slot.count, card.name)};
+  return Complaint{
+      ErrorCode::kCloudRule, slot.at_gpu, strf("{} does not rent out {}", cloud.name, card.name),
+      others.empty() ? strf("{} exists on ssh and local hosts only", card.name)
+                     : strf("{} is rented out by {}", card.name, config::or_list(others)),
+      others.empty() ? strf("write ssh:{}x{}@HOST", slot.count, card.name)
+                     : strf("write {}:{}x{}", others.front(), slot.count, card.name)};
 }
 
 }  // namespace
@@ -258,15 +258,15 @@ std::optional<Complaint> unknown_card(std::string_view name, Span at) {
       names.push_back(known.name);
     }
   }
-  const std::vector<std::string> near = nearest(plain_name(name), names, 3);
+  const std::vector<std::string> near = config::nearest(plain_name(name), names, 3);
   if (card != nullptr) {
     return Complaint{ErrorCode::kGpuUnknown, at, strf("{} cannot train here", card->name),
                      "no backend exists for this card", "write the name of another card"};
   }
-  return Complaint{
-      ErrorCode::kGpuUnknown, at, strf("card \"{}\" is not known", name),
-      "the table of cards has no such name",
-      near.empty() ? strf("cards: {}", joined(names)) : strf("did you mean {}", or_list(near))};
+  return Complaint{ErrorCode::kGpuUnknown, at, strf("card \"{}\" is not known", name),
+                   "the table of cards has no such name",
+                   near.empty() ? strf("cards: {}", joined(names))
+                                : strf("did you mean {}", config::or_list(near))};
 }
 
 std::optional<Complaint> broken_rule(const Slot& slot) {

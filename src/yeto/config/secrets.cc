@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/spec/secrets.h"
+#include "yeto/config/secrets.h"
 
 #include <algorithm>
 #include <cctype>
 #include <set>
 
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 constexpr std::size_t kValueMin = 8;  // shorter ones stand in every text
@@ -62,4 +62,4 @@ bool looks_like_key_file(const std::string& name) {
   return has_word_of_secrets(words) || words.find("service-account") != std::string::npos;
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
-#include "yeto/fleet/catalogue/words.h"
-#include "yeto/fleet/spec/config.h"
+#include "yeto/base/words.h"
+#include "yeto/config/config.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 using Json = nlohmann::ordered_json;
@@ -72,7 +72,7 @@ std::string config_schema(Verb verb) {
     }
     properties[std::string(spec.name)] = schema_of(spec);
     std::string pattern;
-    for (const char c : strf("{}{}{}", spec.name, spec.alias.empty() ? "" : "|", spec.alias)) {
+    for (const char c : strf("{}{}{}", spec.name, spec.aliases.empty() ? "" : "|", spec.aliases)) {
       pattern += c == '-' ? "[-_]" : std::string(1, c);
     }
     spellings[strf("^({})$", pattern)]["$ref"] = strf("#/properties/{}", spec.name);
@@ -86,4 +86,4 @@ std::string config_schema(Verb verb) {
   return out.dump(2) + "\n";
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // Any text as a config file: refusals with their place, or values that can be printed.
 #include "yeto/base/fuzz_testing.h"
-#include "yeto/fleet/spec/config.h"
+#include "yeto/config/config.h"
 
 namespace {
 
 using namespace yeto;
-using namespace yeto::fleet;
+using namespace yeto::config;
 
 Bytes example(Rng& rng) {
   return fuzz::bytes_of(

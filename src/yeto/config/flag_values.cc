@@ -6,11 +6,11 @@
 #include <cstdlib>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
-#include "yeto/fleet/spec/flags.h"
-#include "yeto/fleet/spec/nearest.h"
+#include "yeto/base/words.h"
+#include "yeto/config/flags.h"
+#include "yeto/config/nearest.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 std::optional<std::int64_t> as_int(std::string_view text) {
@@ -205,6 +205,30 @@ Result<std::string> check_value(const FlagSpec& spec, std::string_view text) {
   return fail(ErrorCode::kInternal, "has a type without a check");
 }
 
+Result<std::string> check_learner_value(const FlagSpec& spec, std::string_view text) {
+  if (spec.type == FlagType::kText) {
+    return text.empty() ? std::string() : check_value(spec, text);
+  }
+  if ((spec.verbs & kDataBuild) != 0) {  // Building the token cache checks the limits of these.
+    FlagSpec unbounded = spec;
+    unbounded.range = spec.type == FlagType::kBytesOr ? "[0,9e18]" : "";
+    return check_value(unbounded, text);
+  }
+  if (spec.type != FlagType::kChoice) {  // Numbers may be written as in Python: "+1_000".
+    std::string plain(text);
+    std::erase_if(plain, [](char c) { return c == '_' || c == ' '; });
+    return check_value(spec, plain.substr(plain.starts_with('+') ? 1 : 0));
+  }
+  Result<std::string> checked = check_value(spec, text);
+  if (!checked && spec.name != "optimizer" && spec.name != "nf4-double") {
+    checked.error().code = ErrorCode::kUsage;
+  } else if (!checked && (text == "adafactor" || text == "lion" || text == "muon")) {
+    return fail(ErrorCode::kNotInBuild, "is not in this build", {},
+                strf("use {}", or_list(split(spec.choices, '|'))));
+  }
+  return checked;
+}
+
 const Setting* FlagValues::find(std::string_view name) const {
   const auto found = values_.find(name);
   return found == values_.end() ? nullptr : &found->second;
@@ -245,4 +269,4 @@ void FlagValues::forget(std::string_view name) {
   }
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 
 #include <algorithm>
 #include <cctype>
 #include <cmath>
 #include <cstdlib>
 
-namespace yeto::fleet {
+namespace yeto {
 
 std::vector<std::string> split(std::string_view text, char by) {
   std::vector<std::string> out;
@@ -51,4 +51,4 @@ std::optional<double> number_of(std::string_view text) {
   return value;
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto

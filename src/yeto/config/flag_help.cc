@@ -3,10 +3,10 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
-#include "yeto/fleet/spec/flags.h"
+#include "yeto/base/words.h"
+#include "yeto/config/flags.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 struct VerbText {
@@ -159,10 +159,10 @@ std::string left_column(const FlagSpec& spec) {
     out += "no-";
   }
   out += spec.name;
-  if (spec.alias.size() == 1) {
-    out = strf("-{}, {}", spec.alias, out);
-  } else if (!spec.alias.empty()) {
-    out += strf(", --{}", spec.alias);
+  if (spec.aliases.size() == 1) {
+    out = strf("-{}, {}", spec.aliases, out);
+  } else if (!spec.aliases.empty()) {
+    out += strf(", --{}", spec.aliases);
   }
   if (spec.type == FlagType::kSeconds) {
     return out + strf(" [{}]", spec.value_name);
@@ -328,4 +328,4 @@ std::string overview_text() {
   return out;
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

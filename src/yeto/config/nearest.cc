@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/spec/nearest.h"
+#include "yeto/config/nearest.h"
 
 #include <algorithm>
 #include <utility>
 
-namespace yeto::fleet {
+namespace yeto::config {
 
 std::size_t edit_distance(std::string_view a, std::string_view b) {
   std::vector<std::size_t> before(b.size() + 1);
@@ -56,4 +56,4 @@ std::string or_list(const std::vector<std::string>& items) {
   return out;
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

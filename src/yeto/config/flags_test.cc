@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Goal: the flag table is sound, and a line is read by it with all its errors at once.
-#include "yeto/fleet/spec/flags.h"
-#include "yeto/fleet/spec/secrets.h"
+#include "yeto/config/flags.h"
+#include "yeto/config/secrets.h"
 
 #include <gtest/gtest.h>
 
@@ -9,9 +9,9 @@
 #include <set>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/spec/nearest.h"
+#include "yeto/config/nearest.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 using Args = std::vector<std::string>;
@@ -64,11 +64,11 @@ TEST(Flags, C1AShellCompletesVerbsFlagsAndChoicesFromTheTable) {
 TEST(Flags, ANameStandsOnceOnEachVerb) {
   std::set<std::pair<unsigned, std::string>> seen;
   for (const FlagSpec& spec : flag_table()) {
-    for (unsigned bit = 1; bit <= kDoctor; bit <<= 1) {
+    for (unsigned bit = 1; bit <= kFinish; bit <<= 1) {
       if ((spec.verbs & bit) != 0) {
         EXPECT_TRUE(seen.emplace(bit, std::string(spec.name)).second) << spec.name;
-        EXPECT_TRUE(spec.alias.empty() || seen.emplace(bit, std::string(spec.alias)).second)
-            << spec.alias;
+        EXPECT_TRUE(spec.aliases.empty() || seen.emplace(bit, std::string(spec.aliases)).second)
+            << spec.aliases;
       }
     }
   }
@@ -106,23 +106,10 @@ TEST(Flags, LaunchTakesWhatDecidesATokenCache) {
   }
 }
 
-TEST(Flags, HeldOutRowsComeFromOnePlace) {
-  const auto refused = [](const Args& more) {
-    const std::vector<FlagError> errors = launch_conflicts(launch(plus(more)).values, 2);
-    return errors.empty() ? "" : errors.front().what;
-  };
-  EXPECT_EQ(refused({"--val-fraction=0.1"}), "");
-  EXPECT_EQ(refused({"--val-data=v", "--val-rows=0"}), "");
-  EXPECT_EQ(refused({"--val-data=v", "--val-fraction=0.1"}),
-            "--val-data and --val-fraction exclude each other");
-  EXPECT_EQ(refused({"--val-fraction=0.1", "--val-rows=2"}),
-            "--val-rows and --val-fraction exclude each other");
-}
-
 TEST(Flags, LaterNamesAreNoFlagsOfThisBuild) {
   for (const char* name : {
 #define YETO_LATER(name) name,
-#include "yeto/fleet/spec/later_flags.def"
+#include "yeto/config/flags/later.def"
 #undef YETO_LATER
        }) {
     EXPECT_EQ(find_flag(kLaunch, name), nullptr) << name;
@@ -283,39 +270,6 @@ TEST(Flags, APrivateKeyIsNeverRepeated) {
   }
 }
 
-TEST(Flags, ConflictsNameBothFlags) {
-  ParsedLine line = launch(plus({"--recover-timeout=5", "--no-island-relaunch", "--quorum=3",
-                                 "--start-quorum=9", "--val-data=v", "--val-rows=3"}));
-  ASSERT_TRUE(line.errors.empty());
-  const std::vector<FlagError> errors = launch_conflicts(line.values, 2);
-  ASSERT_EQ(errors.size(), 4u);
-  EXPECT_EQ(errors[0].flag, "--quorum");
-  EXPECT_NE(errors[2].what.find("--no-island-relaunch"), std::string::npos);
-  EXPECT_TRUE(
-      launch_conflicts(launch(plus({"--no-island-relaunch", "--quorum=2"})).values, 2).empty());
-}
-
-TEST(Flags, WhatTheMachinesWouldPassOverIsRefused) {
-  const auto refused = [](Args args) {
-    args.insert(args.end(),
-                {"--disk-size=200", "--syncer-memory=8", "--spot", "--controller-poll=1"});
-    std::string out;
-    for (const FlagError& error : launch_conflicts(launch(args).values, 1)) {
-      out += error.flag;
-    }
-    return out;
-  };
-  EXPECT_EQ(refused({"--gpu=ssh:a", "--no-cache"}), "--disk-size--syncer-memory--spot--no-cache");
-  EXPECT_EQ(refused({"--gpu=ssh:a", "--syncer-region=aws/us-west-2"}), "--spot");
-  EXPECT_EQ(refused({"--gpu=aws:1xl4", "--syncer-region=ssh:a"}), "--syncer-memory");
-  EXPECT_EQ(refused({"--gpu=aws:1xl4", "--controller=local"}), "--syncer-memory");
-  EXPECT_EQ(refused({"--gpu=ssh:a|aws:1xl4", "--kernel-backend=liger"}), "");
-  EXPECT_EQ(refused({"--budget=9"}), "");
-  EXPECT_EQ(refused({"--gpu=aws:1xl4,ssh:1xcpu@a", "--kernel-backend=liger",
-                     "--attention-backend=flash-attn-2"}),
-            "--kernel-backend--attention-backend");
-}
-
 TEST(Flags, TimesMayHaveAUnit) {
   const auto age = [](const char* text) {
     const ParsedLine line = parse_line(kSweep, Args{strf("--older-than={}", text)});
@@ -368,43 +322,6 @@ TEST(Flags, C11NoFlagInjectsFaults) {
       EXPECT_EQ(spec.name.find(word), std::string_view::npos) << spec.name;
     }
   }
-}
-
-TEST(Flags, AnAlternativeWithOneCardCannotShareAModelOutEither) {
-  const auto refusals = [](const char* fleet) {
-    const Args line{"--model=m", "--data=d", "--shard=fsdp", "--gpu", fleet};
-    return launch_conflicts(launch(line).values, 1).size();
-  };
-  EXPECT_EQ(refusals("aws:4xl4|aws:8xl4"), 0U);
-  EXPECT_EQ(refusals("aws:4xl4|aws:1xl40s"), 1U);
-}
-
-TEST(Flags, AModelIsSharedOutToSeveralRanksOnly) {
-  const auto refused = [](const Args& more) {
-    return launch_conflicts(launch(plus(more)).values, 2);
-  };
-  EXPECT_TRUE(refused({"--shard=fsdp", "--ranks=2"}).empty());
-  EXPECT_TRUE(refused({"--shard=ddp"}).empty());
-  const std::vector<FlagError> errors = refused({"--shard=fsdp"});
-  ASSERT_EQ(errors.size(), 1u);
-  EXPECT_EQ(errors[0].flag, "--shard");
-  EXPECT_NE(errors[0].hints.at(0).find("--ranks 2"), std::string::npos);
-}
-
-TEST(Flags, ARunHasOneParent) {
-  const auto refused = [](const Args& more) {
-    std::string out;
-    for (const FlagError& error : launch_conflicts(launch(plus(more)).values, 2)) {
-      out += error.flag;
-    }
-    return out;
-  };
-  EXPECT_EQ(refused({"--resume-from=a", "--allow-weights-only", "--adapter-signer=k"}), "");
-  EXPECT_EQ(refused({"--branch-from=a", "--adapter-sha256=00"}), "");
-  EXPECT_EQ(refused({"--branch-from=a", "--resume-from=b"}), "--branch-from");
-  EXPECT_EQ(refused({"--branch-from=a", "--allow-weights-only"}), "--allow-weights-only");
-  EXPECT_EQ(refused({"--adapter-sha256=00", "--adapter-signer=k"}),
-            "--adapter-sha256--adapter-signer");
 }
 
 TEST(Flags, OneEpochWithoutALimit) {
@@ -462,12 +379,6 @@ TEST(Flags, HelpHasNoLongLinesAndAnExample) {
   }
 }
 
-TEST(Flags, JsonErrorsKeepOffsets) {
-  const std::string text = errors_as_json(parse_fleet("local:8cpu").errors);
-  EXPECT_NE(text.find("\"schema\": \"yeto.error/1\""), std::string::npos);
-  EXPECT_NE(text.find("\"offset\": 7"), std::string::npos) << text;
-}
-
 TEST(Flags, EditDistanceCountsSwaps) {
   EXPECT_EQ(edit_distance("loacl", "local"), 1u);
   EXPECT_EQ(edit_distance("", "abc"), 3u);
@@ -475,4 +386,4 @@ TEST(Flags, EditDistanceCountsSwaps) {
 }
 
 }  // namespace
-}  // namespace yeto::fleet
+}  // namespace yeto::config

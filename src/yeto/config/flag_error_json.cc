@@ -1,11 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/base/json_impl.h"
-#include "yeto/fleet/spec/flag_error.h"
+#include "yeto/config/flag_error.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+}  // namespace
 
 std::string errors_as_json(const std::vector<FlagError>& errors) {
-  using Json = nlohmann::ordered_json;
   Json list = Json::array();
   for (const FlagError& error : errors) {
     Json where = {{"source", error.flag.empty() ? Json(nullptr) : Json("argv")},
@@ -28,4 +32,4 @@ std::string errors_as_json(const std::vector<FlagError>& errors) {
   return out.dump(2, ' ', false, Json::error_handler_t::replace);
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

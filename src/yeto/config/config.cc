@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/spec/config.h"
+#include "yeto/config/config.h"
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 std::string_view origin_text(const Setting* setting) {
@@ -52,4 +52,4 @@ std::string explain_flags(Verb verb, const FlagValues& values) {
   return out;
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

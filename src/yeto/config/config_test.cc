@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Goal: a file says what a line says, and what is wrong in it is named by its place.
 // Method: the name of each "file" is its text, with | for the end of a line.
-#include "yeto/fleet/spec/config.h"
+#include "yeto/config/config.h"
 
 #include <gtest/gtest.h>
 
@@ -9,9 +9,9 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 using Words = std::vector<std::string>;
@@ -156,4 +156,4 @@ TEST(Config, P1TheArgumentsOfAPlanGiveTheSameRun) {
 }
 
 }  // namespace
-}  // namespace yeto::fleet
+}  // namespace yeto::config

@@ -8,10 +8,10 @@
 #include <utility>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/spec/config.h"
-#include "yeto/fleet/spec/nearest.h"
+#include "yeto/config/config.h"
+#include "yeto/config/nearest.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 struct Scalar {
@@ -239,4 +239,4 @@ bool is_config_key(const FlagSpec& spec) {
   return spec.section != "common" && std::ranges::count(kOfLine, spec.name) == 0;
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

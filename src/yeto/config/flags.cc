@@ -1,33 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/spec/flags.h"
+#include "yeto/config/flags.h"
 
 #include <algorithm>
 #include <set>
 #include <utility>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/spec/config.h"
-#include "yeto/fleet/spec/nearest.h"
+#include "yeto/base/words.h"
+#include "yeto/config/config.h"
+#include "yeto/config/nearest.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
-// A plan is made of the flags of its launch, so that none can be lost between them.
-constexpr FlagSpec also_on_shape(FlagSpec spec) {
+// `yeto shape` takes the flags of a launch, and `yeto learner` those that a launch sends to it.
+constexpr FlagSpec with_implied_commands(FlagSpec spec) {
+  spec.verbs |= (spec.to & kToLearner) != 0 ? kLearner : 0U;
   spec.verbs |= (spec.verbs & kLaunch) != 0 ? kShape : 0U;
   return spec;
 }
 
 constexpr FlagSpec kTable[] = {
-#define YETO_FLAG(...) also_on_shape({__VA_ARGS__}),
-#include "yeto/fleet/spec/flags.def"
+#define YETO_FLAG(...) with_implied_commands({__VA_ARGS__}),
+#include "yeto/config/flags/all.def"
 #undef YETO_FLAG
 };
 
 const std::set<std::string_view>& later_names() {
   static const std::set<std::string_view> names = {
 #define YETO_LATER(name) name,
-#include "yeto/fleet/spec/later_flags.def"
+#include "yeto/config/flags/later.def"
 #undef YETO_LATER
   };
   return names;
@@ -40,7 +42,7 @@ bool is_later(Verb verb, const std::string& name) {
   if (verb == kJoin) {
     return name == "backend";
   }
-  return (verb & (kLaunch | kShape | kSyncer)) != 0 &&
+  return (verb & (kLaunch | kShape | kSyncer | kLearner)) != 0 &&
          (later_names().contains(name) || name.starts_with("rl-"));
 }
 
@@ -63,9 +65,10 @@ std::vector<std::string> names_on(Verb verb) {
 std::string verbs_text(unsigned verbs) {
   std::vector<std::string> words;
   for (const Verb verb :
-       {kLaunch,    kStatus,      kLogs,      kStopRun,     kDown,   kSyncer, kSim,    kDataCheck,
-        kDataStats, kDataPreview, kDataBuild, kDataLs,      kDataGc, kMerge,  kVerify, kPlot,
-        kShape,     kSign,        kExport,    kCodexTraces, kJoin,   kSweep,  kDoctor}) {
+       {kLaunch,    kStatus,    kLogs,        kStopRun,   kDown,   kSyncer,      kSim,
+        kDataCheck, kDataStats, kDataPreview, kDataBuild, kDataLs, kDataGc,      kMerge,
+        kVerify,    kPlot,      kShape,       kSign,      kExport, kCodexTraces, kJoin,
+        kSweep,     kDoctor,    kLearner,     kFinish}) {
     if ((verbs & verb) != 0) {
       words.push_back("yeto " + std::string(verb_name(verb)));
     }
@@ -173,14 +176,16 @@ class LineReader {
   }
 
   void store(const FlagSpec& spec, const std::string& shown, const std::string& text) {
-    if (out_.values.given(spec.name) && !spec.repeats) {
+    // The learner takes the last value, so that a script can append overrides.
+    if (out_.values.given(spec.name) && !spec.repeats && verb_ != kLearner) {
       FlagError& error = refuse(ErrorCode::kUsage, shown, strf("{} is given twice", shown));
       error.value = text;
       error.why = strf("the first value is {}", out_.values.find(spec.name)->given);
       error.hints = {"leave one of them out"};
       return;
     }
-    Result<std::string> checked = check_value(spec, text);
+    Result<std::string> checked =
+        verb_ == kLearner ? check_learner_value(spec, text) : check_value(spec, text);
     if (!checked) {
       FlagError& error = refuse(checked.error().code, shown,
                                 strf("{}: \"{}\" {}", shown, text, checked.error().what));
@@ -218,7 +223,7 @@ class LineReader {
     FlagError& error = refuse(ErrorCode::kFlagUnknown, shown,
                               strf("yeto {} has no flag {}", verb_name(verb_), shown));
     for (const FlagSpec& spec : flag_table()) {
-      if (spec.name == name || (!spec.alias.empty() && spec.alias == name)) {
+      if (spec.has_name(name) && error.why.empty()) {
         error.why = strf("it is a flag of {}", verbs_text(spec.verbs));
       }
     }
@@ -238,7 +243,7 @@ class LineReader {
   // it is not reported as a stray word too.
   void skip_value() {
     if (args_[at_].find('=') == std::string::npos && at_ + 1 < args_.size() &&
-        !args_[at_ + 1].starts_with("-") && (verb_ == kLaunch || verb_ == kShape)) {
+        !args_[at_ + 1].starts_with("-") && (verb_ & (kLaunch | kShape | kLearner)) != 0) {
       ++at_;
     }
   }
@@ -365,78 +370,17 @@ class LineReader {
   ParsedLine out_;
 };
 
-template <class Holds>
-bool any_choice(const FleetSpec& fleet, Holds holds) {
-  return std::ranges::any_of(fleet.slots, [&](const Slot& slot) {
-    return holds(slot) || std::ranges::any_of(slot.others, holds);
-  });
-}
-
-// Of the islands that --gpu names.
-bool has_single_process(const FlagValues& values) {
-  return values.integer("ranks", 1) == 1 &&
-         any_choice(parse_fleet(values.text("gpu")).fleet, [](const Slot& slot) {
-           return slot.nodes == 1 && (slot.gpu == "cpu" || (!slot.gpu.empty() && slot.count == 1));
-         });
-}
-
-FlagError conflict(ErrorCode code, const FlagValues& values, std::string_view flag,
-                   std::string what) {
-  FlagError error;
-  error.code = code;
-  error.flag = dashed(flag);
-  error.value = values.text(flag);
-  error.length = error.value.size();
-  error.what = std::move(what);
-  return error;
-}
-
-// Flags that the machines of the run would pass over, or fail at when they are paid for.
-std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
-  const FleetParse parse = parse_fleet(values.text("gpu"));
-  // A fleet that is looked for is rented; of one that is refused nothing more is said.
-  const bool island = !parse.errors.empty() ||
-                      any_choice(parse.fleet, [](const Slot& slot) { return slot.is_rented(); });
-  const std::string place = values.text("syncer-region", "auto");
-  const bool head = values.text("controller") != "local" &&
-                    (place == "auto" ? island : place != "local" && !place.starts_with("ssh:"));
-  std::vector<FlagError> out;
-  for (const FlagSpec& spec : kTable) {
-    const bool met = spec.needs == Rented::kNothing || (island && spec.needs != Rented::kHead) ||
-                     (head && spec.needs != Rented::kIsland);
-    if (!met && values.given(spec.name)) {
-      FlagError& error = out.emplace_back();
-      error.code = ErrorCode::kConflict;
-      error.flag = strf("--{}{}", values.text(spec.name) == "false" ? "no-" : "", spec.name);
-      error.what = error.flag + " is about rented machines";
-      error.why = spec.needs == Rented::kHead
-                      ? "by --gpu, --controller and --syncer-region no head is rented"
-                      : "--gpu rents none";
-      error.hints = {"leave it out"};
-    }
-  }
-  const bool on_cpu = parse.errors.empty() && values.text("device") != "cuda" &&
-                      any_choice(parse.fleet, [](const Slot& slot) { return slot.gpu == "cpu"; });
-  for (const auto& [flag, value] :
-       {std::pair("kernel-backend", "liger"), {"attention-backend", "flash-attn-2"}}) {
-    if (on_cpu && values.text(flag) == value) {
-      out.push_back(conflict(ErrorCode::kConflict, values, flag,
-                             strf("--{} {} and a cpu in --gpu exclude each other", flag, value)));
-      out.back().why = "these kernels need CUDA";
-      out.back().hints = {strf("leave --{} out", flag)};
-    }
-  }
-  return out;
-}
-
 }  // namespace
+
+bool FlagSpec::has_name(std::string_view word) const {
+  return name == word || (!aliases.empty() && std::ranges::count(split(aliases, '|'), word) > 0);
+}
 
 std::span<const FlagSpec> flag_table() { return kTable; }
 
 const FlagSpec* find_flag(Verb verb, std::string_view name) {
   for (const FlagSpec& spec : kTable) {
-    if ((spec.verbs & verb) != 0 &&
-        (spec.name == name || (!spec.alias.empty() && spec.alias == name))) {
+    if ((spec.verbs & verb) != 0 && spec.has_name(name)) {
       return &spec;
     }
   }
@@ -495,6 +439,8 @@ std::string_view verb_name(Verb verb) {
       return "sweep";
     case kDoctor:
       return "doctor";
+    case kFinish:
+      return "_finish";
   }
   return "";
 }
@@ -513,73 +459,6 @@ ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig r
     return out;
   }
   return LineReader(verb, args).read(read, environment);
-}
-
-std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t islands) {
-  std::vector<FlagError> out = unfit_for_fleet(values);
-  const auto refuse = [&](std::string_view flag, std::string what, std::string why,
-                          std::string hint) {
-    FlagError error = conflict(ErrorCode::kConflict, values, flag, std::move(what));
-    error.why = std::move(why);
-    error.hints.push_back(std::move(hint));
-    out.push_back(std::move(error));
-  };
-  for (const char* flag : {"quorum", "start-quorum", "min-islands"}) {
-    if (islands > 0 && values.integer(flag) > static_cast<std::int64_t>(islands)) {
-      refuse(flag, strf("--{} {} is above the number of islands", flag, values.text(flag)),
-             strf("--gpu names {} island{}", islands, islands == 1 ? "" : "s"),
-             strf("give 1 to {}, or leave it out", islands));
-      out.back().code = ErrorCode::kRange;
-    }
-  }
-  if (values.given("recover-timeout") && values.number("recover-timeout") > 0 &&
-      values.given("island-relaunch") && !values.on("island-relaunch")) {
-    refuse("recover-timeout", "--recover-timeout and --no-island-relaunch exclude each other",
-           "one asks for restarts, the other forbids them", "leave one of them out");
-  }
-  if (values.text("shard") == "fsdp" && has_single_process(values)) {
-    refuse("shard", "--shard fsdp needs --ranks",
-           "it shares the model out to the processes of an island, and there is only one",
-           "add --ranks 2 or more, or leave --shard out");
-  }
-  std::string held_out = values.has("val-data") ? "val-data" : "";
-  for (const char* flag : {"val-rows", "val-fraction"}) {
-    if (values.number(flag) > 0 && !held_out.empty()) {
-      refuse(flag, strf("--{} and --{} exclude each other", held_out, flag),
-             "held-out rows come from one place",
-             "leave one of them out; --eval-rows limits how many held-out rows are used");
-    } else if (values.number(flag) > 0) {
-      held_out = flag;
-    }
-  }
-  if (values.has("resume-from") && values.has("branch-from")) {
-    refuse("branch-from", "--resume-from and --branch-from exclude each other",
-           "one goes on with a training, the other begins a new one", "leave one of them out");
-  }
-  for (const char* flag : {"allow-weights-only", "adapter-sha256", "adapter-signer"}) {
-    const bool branch = values.has("branch-from") && flag != std::string_view("allow-weights-only");
-    if (values.given(flag) && !values.has("resume-from") && !branch) {
-      refuse(flag, strf("--{} belongs to --resume-from", flag), "there is nothing to begin from",
-             "add --resume-from PARENT, or leave it out");
-    }
-  }
-  const std::string quorum = values.text("quorum", "auto");
-  if (values.on("lockstep") && quorum != "all" && quorum != "auto") {
-    refuse("quorum", strf("--lockstep and --quorum {} exclude each other", quorum),
-           "in lockstep every merge waits for every island",
-           "leave --quorum out, or give --quorum all");
-  }
-  const std::string outer = values.text("outer");
-  if (outer == "direct" && values.has("outer-lr")) {
-    refuse("outer-lr", "--outer direct and --outer-lr exclude each other",
-           "direct takes the merged delta as it is, at rate 1",
-           "leave --outer-lr out, or give --outer sgd");
-  }
-  if (outer != "nesterov" && values.has("outer-momentum")) {
-    refuse("outer-momentum", strf("--outer {} and --outer-momentum exclude each other", outer),
-           "only nesterov takes a momentum", "add --outer nesterov, or leave --outer-momentum out");
-  }
-  return out;
 }
 
 bool apply_limit_rule(FlagValues& values) {
@@ -612,4 +491,4 @@ std::vector<std::string> forward_argv(const FlagValues& values, Receiver receive
   return out;
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/fleet/spec/flag_error.h"
+#include "yeto/config/flag_error.h"
 
 #include <algorithm>
 
 #include "yeto/base/format.h"
 
-namespace yeto::fleet {
+namespace yeto::config {
 namespace {
 
 // Carets stand under characters, not bytes: continuation bytes of UTF-8 take no column.
@@ -58,4 +58,4 @@ FlagError flag_error_of(const Error& error) {
   return out;
 }
 
-}  // namespace yeto::fleet
+}  // namespace yeto::config
