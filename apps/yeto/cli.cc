@@ -158,15 +158,6 @@ Result<std::vector<std::string>> named_clouds(const fleet::FlagValues& flags) {
   return out;
 }
 
-Result<std::vector<fleet::KnownHost>> known_hosts() {
-  const std::filesystem::path file = fleet::yeto_home() / "hosts.yaml";
-  const Result<std::string> text = read_text_file(file, kConfigBytesMax);
-  if (!text && text.error().code != ErrorCode::kNotFound) {
-    return fail(text.error());
-  }
-  return fleet::parse_hosts(text.value_or(""), file.string());
-}
-
 fleet::Registry open_registry() { return fleet::Registry(fleet::Registry::default_dir()); }
 
 int become(std::vector<std::string> words) {

@@ -11,7 +11,6 @@
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/spec/flags.h"
-#include "yeto/fleet/spec/hosts.h"
 #include "yeto/fleet/view/line_reader.h"
 #include "yeto/fleet/view/run_look.h"
 
@@ -49,8 +48,6 @@ VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv);
 Result<bool> confirm(const fleet::FlagValues& flags, const std::string& text);
 // Those of --clouds, else all. kCloudUnknown.
 Result<std::vector<std::string>> named_clouds(const fleet::FlagValues& flags);
-// Of hosts.yaml; none without that file.
-Result<std::vector<fleet::KnownHost>> known_hosts();
 
 fleet::Registry open_registry();
 // --control-store as a URL or an absolute path, or empty.

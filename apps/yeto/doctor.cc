@@ -16,6 +16,7 @@
 #include "yeto/fleet/plan/islands.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/shape/shape.h"
 #include "yeto/net/connection.h"
 #include "yeto/net/loop.h"
 #include "yeto/store/remote_store.h"
@@ -224,7 +225,7 @@ int run_doctor(int argc, char** argv) {
   const fleet::FlagValues& flags = line.values;
   const fleet::FleetParse fleet = fleet::parse_fleet(flags.text("gpu", "local:1xcpu"));
   const auto named = named_clouds(flags);
-  const auto hosts = known_hosts();
+  const auto hosts = fleet::known_hosts();
   if (!fleet.errors.empty()) {
     return report(fleet.errors, line.json);
   }

@@ -11,7 +11,6 @@
 #include <thread>
 
 #include "cli.h"
-#include "shape.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
@@ -23,6 +22,7 @@
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/ulid.h"
+#include "yeto/fleet/shape/shape.h"
 
 namespace yeto::apps {
 namespace {

@@ -6,7 +6,6 @@
 
 #include "cli.h"
 #include "launch.h"
-#include "shape.h"
 #include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
@@ -15,6 +14,7 @@
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/hosts.h"
 #include "yeto/fleet/spec/secrets.h"
 #include "yeto/store/remote_store.h"
@@ -35,7 +35,7 @@ void set_by_rule(FlagValues& flags, const char* name, std::string text) {
 // With hosts and shape: from hosts.yaml, or by asking the first host.
 Result<std::vector<Slot>> spelled_out(Slot choice) {
   if (fleet::takes_any_host(choice)) {
-    YETO_ASSIGN(const auto hosts, known_hosts());
+    YETO_ASSIGN(const auto hosts, fleet::known_hosts());
     std::vector<Slot> out = fleet::on_hosts(choice, hosts);
     if (out.empty()) {
       return fail(
@@ -305,17 +305,13 @@ Status check_node_flags(const RunRecord& record) {
 
 Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>& files) {
   FlagValues& flags = record.flags;
-  YETO_ASSIGN(const SizedModel model, size_model(flags));
-  std::vector<FlagError> none;
-  fleet::Job job = plan_request(flags, none).job;
-  add_model(flags, model.shape, job);
-  // Weights and their download; two snapshots and a third under way.
-  double disk = 3 * model.shape.parameters + 36 * job.exchange.values + 100e9;
+  YETO_ASSIGN(const fleet::Workload workload, fleet::workload_of(flags));
+  double disk = workload.disk_bytes();
   for (const auto& file : files) {
     disk += static_cast<double>(fleet::size_of(file));
   }
-  for (const auto& [flag, bytes] :
-       {std::pair("disk-size", std::max(150e9, disk)), {"syncer-memory", syncer_bytes(job)}}) {
+  for (const auto& [flag, bytes] : {std::pair("disk-size", std::max(150e9, disk)),
+                                    {"syncer-memory", workload.syncer_bytes()}}) {
     if (flags.text(flag) == "auto") {
       set_by_rule(flags, flag, strf("{:.0f}", std::ceil(bytes / 1e9)));
     }
@@ -349,24 +345,25 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
   for (const std::string& variable : flags.list("env")) {
     const std::size_t equals = variable.find('=');
     if (equals == variable.npos || equals == 0) {
-      out.push_back(plan_error(ErrorCode::kType, "--env takes NAME=VALUE", "", "write it so"));
+      out.push_back(
+          fleet::plan_error(ErrorCode::kType, "--env takes NAME=VALUE", "", "write it so"));
     } else if (fleet::looks_secret(variable)) {
-      out.push_back(plan_error(ErrorCode::kUnsafe,
-                               strf("--env {} looks like a secret", variable.substr(0, equals)),
-                               "flags stand in the run's record",
-                               "tokens of the Hub and of stores are taken from your environment"));
+      out.push_back(fleet::plan_error(
+          ErrorCode::kUnsafe, strf("--env {} looks like a secret", variable.substr(0, equals)),
+          "flags stand in the run's record",
+          "tokens of the Hub and of stores are taken from your environment"));
     }
   }
   if (const auto address = net::parse_address(flags.text("syncer-public-addr", "a:1"));
       !address || address->port == 0 || address->port == 65535) {
-    out.push_back(plan_error(ErrorCode::kType, "--syncer-public-addr takes HOST:PORT",
-                             "the relay takes the next port",
-                             "write for example lab.example:29400"));
+    out.push_back(fleet::plan_error(ErrorCode::kType, "--syncer-public-addr takes HOST:PORT",
+                                    "the relay takes the next port",
+                                    "write for example lab.example:29400"));
   }
   if (flags.integer("external-learners") > 0 &&
       (flags.on("lockstep") || flags.text("roster") == "fixed" ||
        flags.text("data-sharding") == "static")) {
-    out.push_back(plan_error(
+    out.push_back(fleet::plan_error(
         ErrorCode::kConflict,
         "--external-learners excludes --lockstep, --roster fixed and --data-sharding static",
         "who joins comes and goes", "leave one of them out"));
@@ -387,7 +384,7 @@ std::vector<FlagError> settle_fleet(RunRecord& record, std::string& table, Notes
   if (const Status spelled = spell_out_hosts(flags); !spelled) {
     return {fleet::flag_error_of(spelled.error())};
   }
-  ChosenFleet chosen = choose_fleet(flags);
+  fleet::ChosenFleet chosen = choose_fleet(flags);
   if (!chosen.errors.empty()) {
     return chosen.errors;
   }

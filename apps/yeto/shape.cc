@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // `yeto shape`: whether a fleet can train a model, how fast and at what price; or which fleet does
 // it best. Creates nothing without --apply.
-#include "shape.h"
 
 #include <cstdio>
 
@@ -9,6 +8,7 @@
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
+#include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/config.h"
 
 namespace yeto::apps {
@@ -21,7 +21,7 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
   std::vector<FlagError> out = plan_conflicts(flags);
   const auto refuse = [&](std::string what, std::string why, std::string hint) {
     out.push_back(
-        plan_error(ErrorCode::kConflict, std::move(what), std::move(why), std::move(hint)));
+        fleet::plan_error(ErrorCode::kConflict, std::move(what), std::move(why), std::move(hint)));
   };
   if (flags.has("resume-run")) {
     refuse("--resume-run leaves nothing to plan", "a run goes on as it was recorded",
@@ -59,7 +59,7 @@ int launch_with(const FlagValues& flags) {
   return run_launch(static_cast<int>(words.size()), exec_pointers(words).data());
 }
 
-std::string explanation(const FlagValues& flags, const ShapeAnswer& answer) {
+std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answer) {
   std::string out = fleet::explain_flags(fleet::kShape, flags);
   if (flags.text("explain") != "all") {
     return out;
@@ -84,7 +84,7 @@ int run_shape(int argc, char** argv) {
   if (flags.on("apply") && flags.has("gpu")) {
     return launch_with(flags);
   }
-  const Result<ShapeAnswer> answer = make_plan(flags);
+  const Result<fleet::ShapeAnswer> answer = make_plan(flags);
   if (!answer) {
     return report(answer.error(), line.json);
   }

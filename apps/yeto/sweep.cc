@@ -8,6 +8,7 @@
 #include "verbs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/providers/providers.h"
+#include "yeto/fleet/shape/shape.h"
 
 namespace yeto::apps {
 namespace {
@@ -74,7 +75,7 @@ class Sweep {
 
   // The clouds, and each host of hosts.yaml or of any run.
   Result<std::vector<Slot>> places() {
-    YETO_ASSIGN(std::vector<fleet::KnownHost> hosts, known_hosts());
+    YETO_ASSIGN(std::vector<fleet::KnownHost> hosts, fleet::known_hosts());
     for (const fleet::RunPaths& paths : open_registry().list()) {
       const RunLook run = look_at(paths);
       // The copy of a run that was launched elsewhere may be old.

@@ -11,7 +11,6 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr double kGb = 1e9;
 constexpr double kTera = 1e12;
 constexpr double kHour = 3600;
 constexpr double kMib = 1048576;

@@ -11,8 +11,7 @@
 #include "yeto/fleet/plan/calibration.h"
 #include "yeto/fleet/plan/history.h"
 #include "yeto/fleet/plan/market.h"
-#include "yeto/fleet/plan/memory.h"
-#include "yeto/fleet/plan/speed.h"
+#include "yeto/fleet/plan/workload.h"
 #include "yeto/fleet/spec/gpu.h"
 #include "yeto/fleet/spec/hosts.h"
 
@@ -21,18 +20,10 @@ namespace yeto::fleet {
 // Lives as long as the program.
 std::shared_ptr<const Market> market_of_tables();
 
-// What is to be trained, and how.
-struct Job {
-  ModelShape model;
-  TrainShape train;  // cards, value and chunk sizes follow from the island
-  Freedom freedom;
-  std::string dtype = "auto";         // auto, fp32, bf16 or fp16
-  double rows = 4;                    // that each card trains in one optimizer step
-  std::optional<double> step_tokens;  // of an island, in place of `rows`
-  std::string kernels = "native";
+// A workload together with the surroundings in which it would run.
+struct Job : Workload {
   Calibration calibration;
   History history;
-  Exchange exchange;
   std::string syncer_cloud = "aws";
   std::string syncer_region = "us-west-2";
   // Told by the user; else by where island and syncer are.

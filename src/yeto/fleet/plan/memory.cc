@@ -6,7 +6,6 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr double kGb = 1e9;
 constexpr double kContextBytes = 0.9 * kGb;
 constexpr double kNetworkBytes = 0.4 * kGb;
 constexpr double kNf4Bytes = 0.5159;      // a value's code, and its part of the scales

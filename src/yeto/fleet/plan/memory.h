@@ -11,6 +11,7 @@
 
 namespace yeto::fleet {
 
+inline constexpr double kGb = 1e9;
 // Of the memory that a card says it has, so much may be used.
 inline constexpr double kCardShare = 0.95;
 

@@ -13,7 +13,6 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr double kGb = 1e9;
 constexpr double kCard = 0.95 * 80 * kGb;
 
 // Llama 3.1 with 8 and with 70 billion parameters.

@@ -3,7 +3,6 @@
 #include <cmath>
 #include <filesystem>
 
-#include "shape_clouds.h"
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -11,14 +10,13 @@
 #include "yeto/fleet/catalogue/doubts.h"
 #include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/plan/islands.h"
+#include "yeto/fleet/shape/market_data.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 namespace {
 
 namespace fs = std::filesystem;
 using Json = nlohmann::json;
-using fleet::catalogue;
-using fleet::Offer;
 
 constexpr Nanos kTimeout = 120 * kSecond;
 constexpr double kAccountFreshS = 300;  // credentials, quotas and scores
@@ -55,15 +53,15 @@ fs::path cache_file(const auto& question) {
 }
 
 // Where a cloud has one name for several cards, only a machine of the tables tells which it is.
-const fleet::Card* card_of(const Offer& offer, const std::string& name) {
-  std::vector<const fleet::Card*> named;
-  for (const fleet::Card& card : catalogue().cards) {
+const Card* card_of(const Offer& offer, const std::string& name) {
+  std::vector<const Card*> named;
+  for (const Card& card : catalogue().cards) {
     if (!name.empty() && card.rented_as.of(offer.cloud) == name) {
       named.push_back(&card);
     }
   }
   if (named.size() > 1) {
-    std::erase_if(named, [&](const fleet::Card* card) {
+    std::erase_if(named, [&](const Card* card) {
       return std::ranges::none_of(catalogue().offers, [&](const Offer& known) {
         return known.cloud == offer.cloud && known.instance_type == offer.instance_type &&
                known.card == card->name;
@@ -83,7 +81,7 @@ bool add_offers(const Json& row, Offer offer, std::vector<Offer>& out) {
   }
   offer.vcpus = number_in(row, "vcpus");
   offer.host_gib = number_in(row, "memory_gib");
-  const fleet::Card* const card = card_of(offer, text_in(row, "accelerator"));
+  const Card* const card = card_of(offer, text_in(row, "accelerator"));
   const double count = number_in(row, "count").value_or(0);
   if (card == nullptr || count < 1 || count > card->per_node_max_at(offer.cloud) ||
       count != std::floor(count)) {
@@ -92,8 +90,7 @@ bool add_offers(const Json& row, Offer offer, std::vector<Offer>& out) {
   offer.card = card->name;
   offer.cards = static_cast<int>(count);
   // What no slot can name cannot be rented: a card without a machine, for one.
-  const bool whole =
-      fleet::parse_fleet(pinned_to(offer, {.count = offer.cards}).text()).errors.empty();
+  const bool whole = parse_fleet(pinned_to(offer, {.count = offer.cards}).text()).errors.empty();
   for (const bool spot : {false, true}) {
     const std::optional<double> usd_h = number_in(row, spot ? "spot_usd_h" : "on_demand_usd_h");
     if (whole && usd_h && (!spot || catalogue().cloud(offer.cloud)->spot == "yes")) {
@@ -107,11 +104,11 @@ bool add_offers(const Json& row, Offer offer, std::vector<Offer>& out) {
 
 }  // namespace
 
-Clouds::Clouds(const fleet::FlagValues& flags, std::vector<std::string>& notes)
+MarketData::MarketData(const FlagValues& flags, std::vector<std::string>& notes)
     : flags_(flags), notes_(notes) {}
 
 // The age is the one written with the bytes: other programs may touch a file.
-std::optional<Clouds::Told> Clouds::recall(const Question& question) const {
+std::optional<MarketData::Told> MarketData::recall(const Question& question) const {
   if (!flags_.on("cache")) {
     return std::nullopt;
   }
@@ -121,7 +118,7 @@ std::optional<Clouds::Told> Clouds::recall(const Question& question) const {
   return whole && told.age_s >= 0 ? std::optional(told) : std::nullopt;
 }
 
-Result<Clouds::Told> Clouds::call(const Question& question, double age_s_max) {
+Result<MarketData::Told> MarketData::call(const Question& question, double age_s_max) {
   if (const std::optional<Told> kept = recall(question); kept && kept->age_s <= age_s_max) {
     return *kept;
   }
@@ -141,7 +138,7 @@ Result<Clouds::Told> Clouds::call(const Question& question, double age_s_max) {
   return Told{text, 0};
 }
 
-bool Clouds::is_enabled(const std::string& cloud) {
+bool MarketData::is_enabled(const std::string& cloud) {
   const auto [known, fresh] = enabled_.emplace(cloud, false);
   if (fresh && !flags_.on("offline")) {
     const Result<Told> told = call({cloud, "check", Json{{"cloud", cloud}}.dump()}, kAccountFreshS);
@@ -154,7 +151,7 @@ bool Clouds::is_enabled(const std::string& cloud) {
   return known->second;
 }
 
-std::vector<Offer> Clouds::live_offers(const std::string& cloud) {
+std::vector<Offer> MarketData::live_offers(const std::string& cloud) {
   const Question question{cloud, "offers", Json{{"cloud", cloud}}.dump()};
   const bool tells = cloud == "nebius" || cloud == "runpod" || cloud == "verda";
   Result<Told> told = call(question, tells ? kVendorFreshS : kPricesFreshS);
@@ -179,13 +176,13 @@ std::vector<Offer> Clouds::live_offers(const std::string& cloud) {
   }
   if (!unknown.empty() && !flags_.has("gpu")) {
     notes_.push_back(strf("machines of {} whose card is unknown are left out: {}", cloud,
-                          fleet::joined({unknown.begin(), unknown.end()})));
+                          joined({unknown.begin(), unknown.end()})));
   }
   return out;
 }
 
-std::shared_ptr<fleet::Market> Clouds::open_market(const std::vector<std::string>& clouds) {
-  fleet::Catalogue tables = catalogue();
+std::shared_ptr<Market> MarketData::open_market(const std::vector<std::string>& clouds) {
+  Catalogue tables = catalogue();
   const std::string oldest = utc_text(wall_now() - (flags_.on("offline") ? 2 : 1) * kStaleS);
   for (Offer& offer : tables.offers) {
     offer.stale = offer.as_of < oldest;
@@ -203,7 +200,7 @@ std::shared_ptr<fleet::Market> Clouds::open_market(const std::vector<std::string
   return market_;
 }
 
-void Clouds::ask_cloud(const std::string& cloud, const std::vector<fleet::Ask>& asks) {
+void MarketData::ask_cloud(const std::string& cloud, const std::vector<Ask>& asks) {
   Json params{{"cloud", cloud}};
   for (const auto& [pool, nodes] : asks) {
     params["asks"].push_back({{"region", pool.region},
@@ -230,10 +227,10 @@ void Clouds::ask_cloud(const std::string& cloud, const std::vector<fleet::Ask>& 
   }
 }
 
-bool Clouds::ask(const std::vector<fleet::Ask>& asks, int most) {
-  std::map<std::string, std::vector<fleet::Ask>> by_cloud;
+bool MarketData::ask(const std::vector<Ask>& asks, int most) {
+  std::map<std::string, std::vector<Ask>> by_cloud;
   bool lacked = false;
-  for (const fleet::Ask& one : asks) {
+  for (const Ask& one : asks) {
     const std::string& cloud = one.pool.cloud;
     if (flags_.on("skip-capacity-check") || catalogue().cloud(cloud)->stock ||
         market_->capacity.contains(one) || !is_enabled(cloud)) {
@@ -252,4 +249,4 @@ bool Clouds::ask(const std::vector<fleet::Ask>& asks, int most) {
   return lacked;
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet

@@ -4,15 +4,12 @@
 
 #include <algorithm>
 
-#include "shape.h"
 #include "yeto/base/format.h"
 #include "yeto/fleet/catalogue/words.h"
+#include "yeto/fleet/shape/shape.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 namespace {
-
-using fleet::FlagError;
-using fleet::FlagValues;
 
 constexpr double kMega = 1e6;
 constexpr double kLargeValues = 64e6;  // from here on values travel in bf16
@@ -28,9 +25,9 @@ double bytes_on_wire(const FlagValues& flags, std::string_view name, double valu
                                                                           : 4;
 }
 
-fleet::TrainShape train_shape(const FlagValues& flags) {
+TrainShape train_shape(const FlagValues& flags) {
   const std::string optimizer = flags.text("optimizer");
-  fleet::TrainShape out;
+  TrainShape out;
   out.full = flags.text("tuning") == "full";
   out.nf4 = flags.text("base-quantization") == "nf4";
   out.lora_r = flags.number("lora-r");
@@ -51,7 +48,7 @@ std::vector<std::string> names_of(const FlagValues& flags, std::string_view flag
   std::vector<std::string> out;
   const std::string text = flags.text(flag);
   std::size_t at = 0;
-  for (const std::string& word : fleet::split(text, ',')) {
+  for (const std::string& word : split(text, ',')) {
     const std::optional<std::string> name = known(word);
     if (name) {
       out.push_back(*name);
@@ -72,11 +69,10 @@ std::vector<std::string> names_of(const FlagValues& flags, std::string_view flag
   return out;
 }
 
-void read_filters(const FlagValues& flags, fleet::PlanRequest& request,
-                  std::vector<FlagError>& errors) {
-  const fleet::Catalogue& tables = fleet::catalogue();
+void read_filters(const FlagValues& flags, PlanRequest& request, std::vector<FlagError>& errors) {
+  const Catalogue& tables = catalogue();
   const auto cloud_of = [&](const std::string& word) -> std::optional<std::string> {
-    const fleet::Cloud* const cloud = tables.cloud(fleet::plain_name(word));
+    const Cloud* const cloud = tables.cloud(plain_name(word));
     return cloud != nullptr && cloud->is_rented() ? std::optional(cloud->name) : std::nullopt;
   };
   request.clouds = names_of(flags, "clouds", ErrorCode::kCloudUnknown, cloud_of, errors);
@@ -91,7 +87,7 @@ void read_filters(const FlagValues& flags, fleet::PlanRequest& request,
   request.cards = names_of(
       flags, "gpus", ErrorCode::kGpuUnknown,
       [&](const std::string& word) -> std::optional<std::string> {
-        const fleet::Card* const card = tables.card(word);
+        const Card* const card = tables.card(word);
         const bool offered =
             card != nullptr &&
             std::any_of(tables.clouds.begin(), tables.clouds.end(),
@@ -107,7 +103,7 @@ void read_filters(const FlagValues& flags, fleet::PlanRequest& request,
 }
 
 // The cloud stays empty for auto.
-void read_syncer_place(const FlagValues& flags, fleet::Job& job, std::vector<FlagError>& errors) {
+void read_syncer_place(const FlagValues& flags, Job& job, std::vector<FlagError>& errors) {
   const std::string text = flags.text("syncer-region");
   job.syncer_cloud.clear();
   job.syncer_region.clear();
@@ -118,11 +114,11 @@ void read_syncer_place(const FlagValues& flags, fleet::Job& job, std::vector<Fla
     job.syncer_cloud = text.substr(0, text.find(':'));
     return;
   }
-  std::vector<std::string> parts = fleet::split(text, '/');
-  if (parts.size() == 1 && fleet::split(text, '-').size() >= 3) {  // as us-west-2 is
+  std::vector<std::string> parts = split(text, '/');
+  if (parts.size() == 1 && split(text, '-').size() >= 3) {  // as us-west-2 is
     parts = {"aws", text};
   }
-  const fleet::Cloud* const cloud = fleet::catalogue().cloud(parts.front());
+  const Cloud* const cloud = catalogue().cloud(parts.front());
   const bool known = parts.size() == 2 && cloud != nullptr && cloud->is_rented();
   if (known && cloud->head) {
     job.syncer_cloud = parts[0];
@@ -141,15 +137,15 @@ void read_syncer_place(const FlagValues& flags, fleet::Job& job, std::vector<Fla
   errors.push_back(std::move(error));
 }
 
-fleet::Goal goal_of(const FlagValues& flags) {
+Goal goal_of(const FlagValues& flags) {
   const std::string objective = flags.text("objective");
   if (objective == "tflops" ||
       (objective == "auto" && flags.has("budget") && !flags.has("flops"))) {
-    return fleet::Goal::kFastest;
+    return Goal::kFastest;
   }
-  return objective == "time"   ? fleet::Goal::kSoonest
-         : flags.has("tokens") ? fleet::Goal::kLeastCost
-                               : fleet::Goal::kCheapest;
+  return objective == "time"   ? Goal::kSoonest
+         : flags.has("tokens") ? Goal::kLeastCost
+                               : Goal::kCheapest;
 }
 
 double host_gb() {
@@ -159,9 +155,9 @@ double host_gb() {
 
 }  // namespace
 
-fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors) {
-  fleet::PlanRequest out;
-  fleet::Job& job = out.job;
+PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors) {
+  PlanRequest out;
+  Job& job = out.job;
   job.train = train_shape(flags);
   const bool any_batch = flags.text("micro-batch-size") == "auto";
   job.freedom.shard = flags.text("shard") == "auto" && !job.train.nf4 && !flags.on("eval-worker") &&
@@ -173,7 +169,7 @@ fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>&
   job.step_tokens = number(flags, "batch-tokens");
   job.kernels = flags.text("kernel-backend");
   job.host_gb = host_gb();
-  fleet::Exchange& exchange = job.exchange;
+  Exchange& exchange = job.exchange;
   exchange.interval_steps = flags.number("sync-interval-steps");
   exchange.fragments = flags.number("fragments");
   exchange.pipeline = flags.number("pipeline");
@@ -215,18 +211,22 @@ fleet::PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>&
   return out;
 }
 
-void add_model(const FlagValues& flags, const fleet::ModelShape& model, fleet::Job& job) {
+void add_model(const FlagValues& flags, const ModelShape& model, Workload& job) {
   const std::string targets = flags.text("lora-targets");
   job.model = model;
   job.train.attention_only = targets == "attention" || (targets == "auto" && model.experts > 0);
-  const double values = fleet::trained_values(model, job.train);
+  const double values = trained_values(model, job.train);
   job.exchange.values = values;
   job.exchange.bytes_up = bytes_on_wire(flags, "push-dtype", values);
   job.exchange.bytes_down = bytes_on_wire(flags, "bcast-dtype", values);
 }
 
-double syncer_bytes(const fleet::Job& job) {
-  return std::max(kUsualHeadGb * 1e9, 12 * job.exchange.values + 8e9);
+Result<Workload> workload_of(const FlagValues& flags) {
+  YETO_ASSIGN(const SizedModel model, size_model(flags));
+  std::vector<FlagError> reported_elsewhere;
+  Job job = plan_request(flags, reported_elsewhere).job;
+  add_model(flags, model.shape, job);
+  return static_cast<const Workload&>(job);
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet

@@ -3,16 +3,11 @@
 #include <map>
 #include <set>
 
-#include "shape.h"
 #include "yeto/base/format.h"
+#include "yeto/fleet/shape/shape.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 namespace {
-
-using fleet::Figures;
-using fleet::Island;
-
-constexpr double kGb = 1e9;
 
 // "8.03 B", "41.9 M".
 std::string count_text(double count) {
@@ -25,8 +20,8 @@ std::string count_text(double count) {
 std::string usd_text(std::optional<double> usd) { return usd ? strf("{:.2f}", *usd) : "-"; }
 
 std::string model_text(const ShapeAnswer& answer) {
-  const fleet::ModelShape& model = answer.model.shape;
-  const fleet::Job& job = answer.request.job;
+  const ModelShape& model = answer.model.shape;
+  const Job& job = answer.request.job;
   std::string out =
       strf("model      {}: {} parameters{} ({})\n", answer.model.name, count_text(model.parameters),
            model.active < model.parameters
@@ -36,7 +31,7 @@ std::string model_text(const ShapeAnswer& answer) {
   out += strf("training   {}{}: {} values; rows of {:.0f} tokens\n",
               job.train.full ? "every parameter" : strf("lora of rank {:.0f}", job.train.lora_r),
               job.train.nf4 ? " on a base in 4-bit codes" : "",
-              count_text(fleet::trained_values(model, job.train)), job.train.seq_len);
+              count_text(trained_values(model, job.train)), job.train.seq_len);
   return out;
 }
 
@@ -49,12 +44,12 @@ std::string memory_text(const Island& island) {
 }
 
 // "4", and a mark for what else makes it fit.
-std::string rows_text(const fleet::TrainShape& train) {
+std::string rows_text(const TrainShape& train) {
   return strf("{:.0f}{}{}", train.micro_batch, train.checkpointing ? "*" : "",
               train.sharded ? "/" : "");
 }
 
-std::string islands_text(const fleet::Plan& plan) {
+std::string islands_text(const Plan& plan) {
   const std::vector<Island>& islands = plan.islands;
   const auto& together = plan.figures.together;
   std::size_t width = 7;
@@ -87,9 +82,9 @@ std::string islands_text(const fleet::Plan& plan) {
 // Where the memory of a card goes, for the island that needs most of its card.
 std::string terms_text(const std::vector<Island>& islands) {
   const Island* const fullest = &fullest_of(islands);
-  const fleet::MemoryEstimate& memory = fullest->fitted.memory;
+  const MemoryEstimate& memory = fullest->fitted.memory;
   std::string out = strf("\nmemory of a card of island {}, in GB:", fullest - islands.data());
-  for (const fleet::MemoryTerm& term : memory.terms) {
+  for (const MemoryTerm& term : memory.terms) {
     out += term.bytes > 0 ? strf(" {} {:.1f},", term.name, term.bytes / kGb) : "";
   }
   return out + strf(" runtime {:.1f}\n", memory.runtime_bytes / kGb);
@@ -108,7 +103,7 @@ std::string together_text(const ShapeAnswer& answer) {
                 *figures.usd_h, answer.request.head_usd_h, figures.egress_known ? "" : "at least ",
                 usd_text(figures.egress_usd_h));
   }
-  const fleet::Job& job = answer.request.job;
+  const Job& job = answer.request.job;
   out += strf("syncer     {}{}{}\n", job.syncer_cloud, job.syncer_region.empty() ? "" : "/",
               job.syncer_region);
   out += strf("quorum     {} of {} are there {:.1f} % of the time\n", figures.quorum,
@@ -121,7 +116,7 @@ std::string together_text(const ShapeAnswer& answer) {
   return out;
 }
 
-std::string search_text(const fleet::Plan& plan) {
+std::string search_text(const Plan& plan) {
   if (plan.offers == 0) {
     return "";
   }
@@ -129,13 +124,13 @@ std::string search_text(const fleet::Plan& plan) {
   for (const std::string& limit : plan.binding) {
     out += strf("{}{}", out.empty() ? "limited by " : ", ", limit);
   }
-  std::set<const fleet::Offer*> shown;
+  std::set<const Offer*> shown;
   for (const Island& island : plan.islands) {
     shown.insert(island.offer);
   }
   out += strf("{}offers     {} of {} shown", out.empty() ? "" : "\n", shown.size(), plan.offers);
   std::map<std::string, int> reasons;
-  for (const fleet::Rejection& rejection : plan.rejected) {
+  for (const Rejection& rejection : plan.rejected) {
     ++reasons[rejection.reason];
   }
   for (const auto& [reason, offers] : reasons) {
@@ -157,7 +152,7 @@ std::string history_text(const Island& island) {
   const auto add = [&](int records, const std::string& text) {
     out += records > 0 ? strf("; {} ({} seen)", text, records) : "";
   };
-  if (const fleet::Reclaims& lost = island.reclaims; lost.exposure_h > 0) {
+  if (const Reclaims& lost = island.reclaims; lost.exposure_h > 0) {
     out =
         strf("; {} lost in {:.1f} h, so {:.2g} an hour", lost.events, lost.exposure_h, lost.rate_h);
   }
@@ -172,7 +167,7 @@ std::string history_text(const Island& island) {
 std::string sources_text(const ShapeAnswer& answer) {
   std::string out;
   for (std::size_t seat = 0; seat < answer.plan.islands.size(); ++seat) {
-    if (const fleet::Offer* const offer = answer.plan.islands[seat].offer) {
+    if (const Offer* const offer = answer.plan.islands[seat].offer) {
       const std::string age = offer->age_s ? strf("fetched {} ago", human_seconds(*offer->age_s))
                               : offer->as_of.empty() ? "no date"
                                                      : offer->as_of;
@@ -193,8 +188,8 @@ std::string sources_text(const ShapeAnswer& answer) {
   return out;
 }
 
-std::string gpu_text(const fleet::Plan& plan) {
-  fleet::FleetSpec spec;
+std::string gpu_text(const Plan& plan) {
+  FleetSpec spec;
   for (const Island& island : plan.islands) {
     spec.slots.push_back(island.slot);
   }
@@ -210,26 +205,26 @@ const Island& fullest_of(const std::vector<Island>& islands) {
 }
 
 std::string offer_table(const ShapeAnswer& answer) {
-  const fleet::Plan& plan = answer.plan;
+  const Plan& plan = answer.plan;
   return model_text(answer) + islands_text(plan) + terms_text(plan.islands) + "\n" +
          sources_text(answer) + together_text(answer) + search_text(plan);
 }
 
 std::string shape_text(const ShapeAnswer& answer) {
-  const fleet::Plan& plan = answer.plan;
+  const Plan& plan = answer.plan;
   std::string out =
       plan.islands.empty() ? model_text(answer) + search_text(plan) : offer_table(answer);
   if (plan.offers > 0 && !plan.islands.empty()) {
     out += strf("fleet      {}\n", gpu_text(plan));
   }
-  for (const fleet::Plan& next : plan.next_best) {
+  for (const Plan& next : plan.next_best) {
     out += strf("next best  {:.0f} TFLOPs for {:.2f} $/h: {}\n", *next.figures.tflops,
                 *next.figures.usd_h, gpu_text(next));
   }
   for (const std::string& note : answer.chosen.notes) {
     out += strf("note       {}\n", note);
   }
-  for (const fleet::FlagError& error : answer.chosen.errors) {
+  for (const FlagError& error : answer.chosen.errors) {
     out += strf("\n{}\n", error.what);
     for (const std::string& hint : error.hints) {
       out += strf("  {}\n", hint);
@@ -239,4 +234,4 @@ std::string shape_text(const ShapeAnswer& answer) {
                                       : out;
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet

@@ -2,26 +2,26 @@
 #include <algorithm>
 #include <filesystem>
 
-#include "shape.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/shape/shape.h"
 #include "yeto/lineage/lineage.h"
 #include "yeto/weights/model_folder.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 namespace {
 
 namespace fs = std::filesystem;
 using Json = nlohmann::json;
 
-constexpr Nanos kTimeout = 60 * kSecond;
+constexpr Nanos kHubTimeout = 60 * kSecond;
 constexpr std::size_t kConfigBytesMax = std::size_t{16} << 20;
 
 // The path of config.json in the Hub's cache.
-Result<fs::path> fetch_config(const std::string& id, const fleet::FlagValues& flags) {
+Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags) {
   const std::string revision = flags.text("model-revision", "main");
   if (flags.on("offline")) {
     const fs::path folder = lineage::hub_folder(id);
@@ -34,8 +34,9 @@ Result<fs::path> fetch_config(const std::string& id, const fleet::FlagValues& fl
     return config;
   }
   bridge::Bridge hub({"hub", {}});
-  YETO_ASSIGN(const std::string text,
-              hub.call("model_config", Json{{"id", id}, {"revision", revision}}.dump(), kTimeout));
+  YETO_ASSIGN(
+      const std::string text,
+      hub.call("model_config", Json{{"id", id}, {"revision", revision}}.dump(), kHubTimeout));
   const Json answer = Json::parse(text, nullptr, false);
   const Json path = answer.is_object() ? answer.value("path", Json()) : Json();
   if (!path.is_string()) {
@@ -70,7 +71,7 @@ Error at_file(Error error, const fs::path& path) {
 
 Result<SizedModel> read_sizes(const fs::path& config) {
   YETO_ASSIGN(const std::string text, read_text_file(config, kConfigBytesMax));
-  const Result<fleet::ModelShape> shape = fleet::read_model_shape(text);
+  const Result<ModelShape> shape = read_model_shape(text);
   if (!shape && shape.error().code == ErrorCode::kNotInBuild) {
     return count_weights(config.parent_path(), shape.error());
   }
@@ -82,7 +83,7 @@ Result<SizedModel> read_sizes(const fs::path& config) {
 
 }  // namespace
 
-Result<SizedModel> size_model(const fleet::FlagValues& flags) {
+Result<SizedModel> size_model(const FlagValues& flags) {
   const std::string model = flags.text("model");
   if (flags.has("weights-gb")) {
     const double parameters = flags.number("weights-gb") * 1e9 / 2;
@@ -94,8 +95,8 @@ Result<SizedModel> size_model(const fleet::FlagValues& flags) {
     out.name = fs::weakly_canonical(model, problem).filename().string();
     return out;
   }
-  const fleet::KnownModel* const known = fleet::catalogue().model(model);
-  YETO_ASSIGN(const std::string id, trainable_id(fleet::catalogue(), model));
+  const KnownModel* const known = catalogue().model(model);
+  YETO_ASSIGN(const std::string id, trainable_id(catalogue(), model));
   if (std::count(id.begin(), id.end(), '/') != 1 || model.find_first_of("./~") == 0) {
     return fail(ErrorCode::kModel, strf("there is no model {}", model), "--model",
                 "name a folder, a Hub id OWNER/NAME, or a short name such as llama31-8b");
@@ -115,4 +116,4 @@ Result<SizedModel> size_model(const fleet::FlagValues& flags) {
   return out;
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet

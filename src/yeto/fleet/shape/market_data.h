@@ -14,20 +14,20 @@
 #include "yeto/fleet/plan/market.h"
 #include "yeto/fleet/spec/flags.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 
-class Clouds {
+class MarketData {
  public:
   // Both outlive it.
-  Clouds(const fleet::FlagValues& flags, std::vector<std::string>& notes);
+  MarketData(const FlagValues& flags, std::vector<std::string>& notes);
 
   // It has taken the credentials. Never with --offline.
   bool is_enabled(const std::string& cloud);
   // With the live prices of those of these clouds that are enabled. Called once.
-  std::shared_ptr<fleet::Market> open_market(const std::vector<std::string>& clouds);
+  std::shared_ptr<Market> open_market(const std::vector<std::string>& clouds);
   // Adds to that market what it lacks of `asks`, until it has `most` of AWS. False if it lacked
   // nothing that could be asked.
-  bool ask(const std::vector<fleet::Ask>& asks, int most);
+  bool ask(const std::vector<Ask>& asks, int most);
 
  private:
   struct Question {
@@ -42,16 +42,16 @@ class Clouds {
   std::optional<Told> recall(const Question& question) const;
   // From the cache if it is no older than `age_s_max`.
   Result<Told> call(const Question& question, double age_s_max);
-  std::vector<fleet::Offer> live_offers(const std::string& cloud);
-  void ask_cloud(const std::string& cloud, const std::vector<fleet::Ask>& asks);
+  std::vector<Offer> live_offers(const std::string& cloud);
+  void ask_cloud(const std::string& cloud, const std::vector<Ask>& asks);
 
-  const fleet::FlagValues& flags_;
+  const FlagValues& flags_;
   std::vector<std::string>& notes_;
   bridge::Bridge sky_{{"sky", {}}};
   bridge::Bridge modal_{{"modal", {}}};
   std::map<std::string, bool> enabled_;
   int aws_asked_ = 0;
-  std::shared_ptr<fleet::Market> market_ = std::make_shared<fleet::Market>();
+  std::shared_ptr<Market> market_ = std::make_shared<Market>();
 };
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet

@@ -4,20 +4,18 @@
 #include <algorithm>
 #include <fstream>
 
-#include "shape.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/registry.h"
+#include "yeto/fleet/shape/shape.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 namespace {
 
 namespace fs = std::filesystem;
 using Json = nlohmann::json;
-using fleet::History;
-using fleet::RunPaths;
 
 constexpr std::size_t kRunsMax = 200;  // the newest; older ones say little of today's clouds
 constexpr double kNever = std::numeric_limits<double>::infinity();
@@ -29,7 +27,7 @@ struct Experience {
 
 // An island on the same machines, in wall seconds.
 struct Life {
-  fleet::Slot slot;
+  Slot slot;
   double begin = 0;  // 0: a process of this machine
   double end = kNever;
   double first_line = kNever;
@@ -51,18 +49,17 @@ void each_line(const fs::path& path, const std::function<void(const Json&)>& tak
 }
 
 Lives read_rentals(const RunPaths& run, History& history) {
-  const auto journal =
-      fleet::read_journal(run.journal()).value_or(std::vector<fleet::JournalEntry>{});
-  const fleet::Ledger ledger(journal);
+  const auto journal = read_journal(run.journal()).value_or(std::vector<JournalEntry>{});
+  const Ledger ledger(journal);
   Lives out;
-  for (const fleet::Rental& rental : ledger.rentals()) {
-    const fleet::FleetParse parse = fleet::parse_fleet(rental.offer);
+  for (const Rental& rental : ledger.rentals()) {
+    const FleetParse parse = parse_fleet(rental.offer);
     if (!rental.enrolled || !parse.errors.empty()) {
       continue;
     }
     const Life life{parse.fleet.slots.at(0), seconds(*rental.enrolled),
                     rental.ending ? seconds(*rental.ending) : kNever};
-    const bool lost = std::ranges::any_of(journal, [&](const fleet::JournalEntry& entry) {
+    const bool lost = std::ranges::any_of(journal, [&](const JournalEntry& entry) {
       return entry.what == "reclaimed" && entry.token == rental.token;
     });
     history.add_provision(life.slot, life.begin - seconds(rental.asked));
@@ -100,10 +97,9 @@ void read_metrics(const fs::path& path, std::vector<Life>& lives, Experience& ou
 Experience read_run(const RunPaths& run) {
   Experience out;
   Lives lives = read_rentals(run, out.history);
-  if (const Result<fleet::RunRecord> record = read_run_record(run)) {
+  if (const Result<RunRecord> record = read_run_record(run)) {
     for (std::size_t seat = 0; seat < record->islands.size(); ++seat) {
-      if (const fleet::Slot& slot = record->islands[seat];
-          slot.cloud == "local" && slot.gpu != "cpu") {
+      if (const Slot& slot = record->islands[seat]; slot.cloud == "local" && slot.gpu != "cpu") {
         lives.try_emplace(static_cast<int>(seat), 1, Life{slot});
       }
     }
@@ -122,10 +118,10 @@ Experience read_run(const RunPaths& run) {
 
 // Changes with all that read_run reads, since those files only grow.
 std::string stamp_of(const RunPaths& run) {
-  std::uint64_t bytes = fleet::size_of(run.journal()) + fleet::size_of(run.links());
+  std::uint64_t bytes = size_of(run.journal()) + size_of(run.links());
   std::error_code problem;
   for (const auto& island : fs::directory_iterator(run.island(0).parent_path(), problem)) {
-    bytes += fleet::size_of(island.path() / run.metrics(0).filename());
+    bytes += size_of(island.path() / run.metrics(0).filename());
   }
   return strf("{} {} {}", YETO_VERSION, run.root.filename().string(), bytes);
 }
@@ -141,11 +137,11 @@ std::optional<Experience> recall(const Json& index, const std::string& stamp) {
   }
 }
 
-Experience read_runs(const fleet::FlagValues& flags, std::vector<std::string>& notes) {
+Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
   const fs::path file = data::CacheFolder::default_dir() / "history.json";
   const Json before =
       Json::parse(flags.on("cache") ? read_text_file(file).value_or("") : "", nullptr, false);
-  const std::vector<RunPaths> runs = fleet::Registry(fleet::Registry::default_dir()).list();
+  const std::vector<RunPaths> runs = Registry(Registry::default_dir()).list();
   Json index;
   Experience out;
   bool fresh = false;
@@ -161,7 +157,7 @@ Experience read_runs(const fleet::FlagValues& flags, std::vector<std::string>& n
     }
   }
   if (fresh && flags.on("cache") && !flags.on("dry-run") &&
-      !fleet::put_file(file, index.dump(-1, ' ', false, Json::error_handler_t::replace))) {
+      !put_file(file, index.dump(-1, ' ', false, Json::error_handler_t::replace))) {
     notes.push_back(strf("{} cannot be written: each plan reads all runs again", file.string()));
   }
   return out;
@@ -169,8 +165,8 @@ Experience read_runs(const fleet::FlagValues& flags, std::vector<std::string>& n
 
 }  // namespace
 
-Status read_priors(fleet::Priors& priors) {
-  const fs::path file = fleet::yeto_home() / "efficiency.json";
+Status read_priors(Priors& priors) {
+  const fs::path file = yeto_home() / "efficiency.json";
   const std::map<std::string, double*> known = {
 #define YETO_PRIOR(name, value, meaning) {#name, &priors.name},
 #include "yeto/fleet/plan/priors.def"
@@ -201,14 +197,14 @@ Status read_priors(fleet::Priors& priors) {
   return Unit{};
 }
 
-Status add_experience(const fleet::FlagValues& flags, ShapeAnswer& answer) {
-  fleet::Job& job = answer.request.job;
+Status add_experience(const FlagValues& flags, ShapeAnswer& answer) {
+  Job& job = answer.request.job;
   Experience runs = read_runs(flags, answer.chosen.notes);
   job.history = std::move(runs.history);
   answer.calibration =
-      runs.calibration + read_text_file(fleet::yeto_home() / "calibration.jsonl").value_or("");
-  job.calibration = fleet::Calibration(answer.calibration);
+      runs.calibration + read_text_file(yeto_home() / "calibration.jsonl").value_or("");
+  job.calibration = Calibration(answer.calibration);
   return read_priors(job.priors);
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet

@@ -3,15 +3,11 @@
 #include <algorithm>
 #include <filesystem>
 
-#include "shape.h"
 #include "yeto/base/format.h"
+#include "yeto/fleet/shape/shape.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 namespace {
-
-using fleet::FlagError;
-using fleet::FlagValues;
-using fleet::Slot;
 
 constexpr const char* kTargets[] = {"gpu", "budget", "flops", "tokens"};
 
@@ -70,12 +66,12 @@ std::vector<FlagError> conflicts(const FlagValues& flags) {
 
 // Cards without bf16, where the flags ask for it.
 void check_dtype(const FlagValues& flags, const Slot& slot, std::vector<FlagError>& errors) {
-  const fleet::Card* const card = fleet::catalogue().card(slot.gpu);
+  const Card* const card = catalogue().card(slot.gpu);
   if (flags.text("dtype") != "bf16" || card == nullptr || card->bf16) {
     return;
   }
   std::string others;
-  for (const fleet::Card& other : fleet::catalogue().cards) {
+  for (const Card& other : catalogue().cards) {
     if (other.bf16 && other.device == card->device && !other.rented_as.of(slot.cloud).empty()) {
       others += " " + other.name;
     }
@@ -107,7 +103,7 @@ std::vector<FlagError> plan_conflicts(const FlagValues& flags) {
     out.push_back(conflict("--model-revision and a folder as --model exclude each other",
                            "only a model of the Hub has revisions", "leave --model-revision out"));
   }
-  for (const Slot& slot : fleet::parse_fleet(flags.text("gpu")).fleet.slots) {
+  for (const Slot& slot : parse_fleet(flags.text("gpu")).fleet.slots) {
     for (const Slot& choice : choices_of(slot)) {
       check_dtype(flags, choice, out);
     }
@@ -116,4 +112,4 @@ std::vector<FlagError> plan_conflicts(const FlagValues& flags) {
   return out;
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet

@@ -3,22 +3,15 @@
 #include <algorithm>
 #include <cmath>
 
-#include "cli.h"
-#include "shape.h"
-#include "shape_clouds.h"
 #include "yeto/base/format.h"
 #include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/run/registry.h"
+#include "yeto/fleet/shape/market_data.h"
+#include "yeto/fleet/shape/shape.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 namespace {
 
-using fleet::catalogue;
-using fleet::FlagError;
-using fleet::FlagValues;
-using fleet::is_rented;
-using fleet::Island;
-using fleet::Slot;
 using Names = std::vector<std::string>;
 
 constexpr std::size_t kOffersMax = 12;  // of a seat
@@ -43,7 +36,7 @@ std::vector<Slot> named_slots(const FlagValues& flags) {
       }
     }
   };
-  std::vector<Slot> out = fleet::parse_fleet(flags.text("gpu")).fleet.slots;
+  std::vector<Slot> out = parse_fleet(flags.text("gpu")).fleet.slots;
   for (Slot& slot : out) {
     fill(slot);
     std::ranges::for_each(slot.others, fill);
@@ -64,16 +57,16 @@ Names rented_clouds(const std::vector<Slot>& slots) {
 }
 
 // A hosts.yaml that cannot be read stops no fleet without hosts.
-Result<std::vector<fleet::KnownHost>> hosts_for(const std::vector<Slot>& slots) {
+Result<std::vector<KnownHost>> hosts_for(const std::vector<Slot>& slots) {
   const bool needed = std::ranges::any_of(slots, [](const Slot& slot) {
     return std::ranges::count(choices_of(slot), "ssh", &Slot::cloud) > 0;
   });
-  return needed ? known_hosts() : std::vector<fleet::KnownHost>();
+  return needed ? known_hosts() : std::vector<KnownHost>();
 }
 
 Names all_rented_clouds() {
   Names out;
-  for (const fleet::Cloud& cloud : catalogue().clouds) {
+  for (const Cloud& cloud : catalogue().clouds) {
     if (cloud.is_rented()) {
       out.push_back(cloud.name);
     }
@@ -83,12 +76,12 @@ Names all_rented_clouds() {
 
 // Gives the job its market, and returns the clouds that the fleet may be on: those that are named,
 // else those with credentials, else all.
-Names open_market(const FlagValues& flags, Clouds& clouds, ShapeAnswer& answer) {
+Names open_market(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answer) {
   const bool any = !flags.has("gpu") && !flags.has("clouds");
   Names wanted = any                ? all_rented_clouds()
                  : flags.has("gpu") ? rented_clouds(answer.chosen.slots)
                                     : answer.request.clouds;
-  const std::shared_ptr<fleet::Market> market = clouds.open_market(wanted);
+  const std::shared_ptr<Market> market = clouds.open_market(wanted);
   answer.request.job.market = market;
   Names closed = wanted;
   std::erase_if(closed, [&](const std::string& cloud) { return clouds.is_enabled(cloud); });
@@ -97,13 +90,13 @@ Names open_market(const FlagValues& flags, Clouds& clouds, ShapeAnswer& answer) 
     std::erase_if(wanted, [&](const std::string& cloud) { return market->closed.contains(cloud); });
   } else if (!closed.empty() && !flags.on("offline")) {
     answer.chosen.notes.push_back(
-        strf("no credentials or no SDK for {}: see yeto doctor", fleet::joined(closed)));
+        strf("no credentials or no SDK for {}: see yeto doctor", joined(closed)));
   }
   return wanted;
 }
 
 // aws if it is enabled; else the first that can host a head, of the fleet or with credentials.
-std::string head_cloud(const Names& of_fleet, Clouds& clouds) {
+std::string head_cloud(const Names& of_fleet, MarketData& clouds) {
   for (const std::string& cloud : of_fleet) {
     if (catalogue().cloud(cloud)->head) {
       return clouds.is_enabled("aws") ? "aws" : cloud;
@@ -117,10 +110,11 @@ std::string head_cloud(const Names& of_fleet, Clouds& clouds) {
   return "aws";
 }
 
-void place_syncer(FlagValues& flags, const Names& of_fleet, Clouds& clouds, ShapeAnswer& answer) {
-  fleet::Job& job = answer.request.job;
+void place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
+                  ShapeAnswer& answer) {
+  Job& job = answer.request.job;
   const bool has_head = !of_fleet.empty() && flags.text("controller") != "local";
-  fleet::Setting setting = *flags.find("syncer-region");
+  Setting setting = *flags.find("syncer-region");
   if (job.syncer_cloud.empty()) {
     setting.origin = "rule";
     job.syncer_cloud = has_head ? head_cloud(of_fleet, clouds) : "local";
@@ -132,8 +126,8 @@ void place_syncer(FlagValues& flags, const Names& of_fleet, Clouds& clouds, Shap
   }
   if (!flags.given("head-cost")) {
     // Machines for general use cost about as much for each GB, whatever their size.
-    const double times = flags.number("syncer-memory", syncer_bytes(job) / 1e9) / kUsualHeadGb;
-    const double usual = fleet::PlanRequest{}.head_usd_h;
+    const double times = flags.number("syncer-memory", job.syncer_bytes() / 1e9) / kUsualHeadGb;
+    const double usual = PlanRequest{}.head_usd_h;
     answer.request.head_usd_h = is_rented(job.syncer_cloud) ? std::ceil(times) * usual : 0;
     if (is_rented(job.syncer_cloud) && times > 1) {
       flags.set("head-cost", {strf("{:g}", answer.request.head_usd_h), "", "rule"});
@@ -147,10 +141,10 @@ void place_syncer(FlagValues& flags, const Names& of_fleet, Clouds& clouds, Shap
 
 // A score for one island says little of several: what a fleet counts on is asked, and it is looked
 // for again.
-fleet::Plan verified_plan(fleet::PlanRequest request, Clouds& clouds) {
+Plan verified_plan(PlanRequest request, MarketData& clouds) {
   clouds.ask(asks_before(request), kAsksFirst);
   for (int round = 0; round < kRoundsMax; ++round) {
-    fleet::Plan plan = plan_fleet(request);
+    Plan plan = plan_fleet(request);
     if (!clouds.ask(asks_of(plan.islands), kAsksMax)) {
       return plan;
     }
@@ -164,8 +158,8 @@ PricedSlot priced(const Island& island) {
           island.usd_h.value_or(0)};
 }
 
-void search_fleet(Clouds& clouds, ShapeAnswer& answer) {
-  const fleet::Plan& plan = answer.plan = verified_plan(answer.request, clouds);
+void search_fleet(MarketData& clouds, ShapeAnswer& answer) {
+  const Plan& plan = answer.plan = verified_plan(answer.request, clouds);
   ChosenFleet& out = answer.chosen;
   if (plan.islands.empty()) {
     out.errors.push_back(
@@ -192,7 +186,7 @@ void search_fleet(Clouds& clouds, ShapeAnswer& answer) {
 }
 
 // Why a named slot, which becomes `first` or another of `ways`, cannot be launched.
-std::optional<FlagError> refuse_slot(const fleet::PlanRequest& request, const Island& first,
+std::optional<FlagError> refuse_slot(const PlanRequest& request, const Island& first,
                                      const std::vector<Island>& ways) {
   const std::string name = first.slot.text();
   if (ways.empty() && first.offer != nullptr) {
@@ -228,8 +222,8 @@ std::optional<FlagError> refuse_slot(const fleet::PlanRequest& request, const Is
 }
 
 void check_limits(ShapeAnswer& answer) {
-  const fleet::PlanRequest& request = answer.request;
-  const fleet::Figures& figures = answer.plan.figures;
+  const PlanRequest& request = answer.request;
+  const Figures& figures = answer.plan.figures;
   const double usd_h = request.budgeted(figures.usd_h.value_or(0));
   if (request.usd_h_max && usd_h > *request.usd_h_max) {
     answer.chosen.errors.push_back(
@@ -250,8 +244,8 @@ void check_limits(ShapeAnswer& answer) {
   compare("max-cost", figures.usd, request.usd_max);
 }
 
-void price_fleet(Clouds& clouds, ShapeAnswer& answer) {
-  fleet::Job& job = answer.request.job;
+void price_fleet(MarketData& clouds, ShapeAnswer& answer) {
+  Job& job = answer.request.job;
   ChosenFleet& out = answer.chosen;
   // Islands on this machine share its memory.
   job.host_gb /= std::max(
@@ -284,7 +278,7 @@ void note_island(const Island& island, Names& notes) {
   if (island.offer == nullptr) {
     return;
   }
-  const fleet::Offer& offer = *island.offer;
+  const Offer& offer = *island.offer;
   if (!offer.doubt.empty()) {
     notes.push_back(strf("the price of {} is in doubt: {}", island.slot.text(), offer.doubt));
   }
@@ -367,7 +361,7 @@ Names doubts_of_own_cards(FlagValues flags, const std::vector<Slot>& slots) {
     return {"whether the model fits the cards is not known: " + answer.error().what};
   }
   for (const FlagError& error : answer->chosen.errors) {
-    out.push_back(strf("{}: {}; {}", error.what, error.why, fleet::joined(error.hints)));
+    out.push_back(strf("{}: {}; {}", error.what, error.why, joined(error.hints)));
   }
   return out;
 }
@@ -388,6 +382,15 @@ void check_budget_of_hosts(const FlagValues& flags, ChosenFleet& fleet) {
 
 }  // namespace
 
+Result<std::vector<KnownHost>> known_hosts() {
+  const std::filesystem::path file = yeto_home() / "hosts.yaml";
+  const Result<std::string> text = read_text_file(file, std::size_t{1} << 20);
+  if (!text && text.error().code != ErrorCode::kNotFound) {
+    return fail(text.error());
+  }
+  return parse_hosts(text.value_or(""), file.string());
+}
+
 Result<ShapeAnswer> make_plan(FlagValues& flags) {
   ShapeAnswer out;
   out.asked = flags;
@@ -401,7 +404,7 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
   YETO_TRY(add_experience(flags, out));
   out.chosen.slots = named_slots(flags);
   YETO_ASSIGN(out.request.job.hosts, hosts_for(out.chosen.slots));
-  Clouds clouds(flags, out.chosen.notes);
+  MarketData clouds(flags, out.chosen.notes);
   place_syncer(flags, open_market(flags, clouds, out), clouds, out);
   if (flags.has("gpu")) {
     price_fleet(clouds, out);
@@ -411,7 +414,7 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
   add_notes(flags, out);
   if (out.chosen.errors.empty()) {
     if (!flags.has("gpu")) {
-      flags.set("gpu", {fleet::FleetSpec{out.chosen.slots}.text(), "", "rule"});
+      flags.set("gpu", {FleetSpec{out.chosen.slots}.text(), "", "rule"});
     }
     out.launch = launch_flags(flags, out);
   }
@@ -424,7 +427,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
   if (flags.has("gpu") && rented_clouds(out.slots).empty()) {
     const auto hosts = hosts_for(out.slots);
     if (!hosts) {
-      out.errors = {fleet::flag_error_of(hosts.error())};
+      out.errors = {flag_error_of(hosts.error())};
       return out;
     }
     for (const Slot& slot : out.slots) {
@@ -439,7 +442,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
   }
   const Result<ShapeAnswer> answer = make_plan(flags);
   if (!answer) {
-    out.errors = {fleet::flag_error_of(answer.error())};
+    out.errors = {flag_error_of(answer.error())};
     return out;
   }
   out = answer->chosen;
@@ -447,4 +450,4 @@ ChosenFleet choose_fleet(FlagValues& flags) {
   return out;
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet

@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: Apache-2.0
+// What a training job needs, on whichever machines it runs: memory, FLOPs and bytes. Plain values.
+#pragma once
+
+#include <algorithm>
+#include <optional>
+#include <string>
+
+#include "yeto/fleet/plan/memory.h"
+#include "yeto/fleet/plan/speed.h"
+
+namespace yeto::fleet {
+
+// The smallest head that is rented. The default of --head-cost is the price of this size.
+inline constexpr double kUsualHeadGb = 32;
+
+// fit() gives its memory per GPU, flops_per_token() its compute, and `exchange` its traffic.
+struct Workload {
+  ModelShape model;
+  TrainShape train;  // The GPU count and the value size are set per island.
+  Freedom freedom;
+  std::string dtype = "auto";         // auto, fp32, bf16 or fp16
+  double rows = 4;                    // Sequences per GPU and optimizer step.
+  std::optional<double> step_tokens;  // Tokens per island and step; overrides `rows`.
+  std::string kernels = "native";
+  Exchange exchange;
+
+  // Memory of the syncer's machine.
+  double syncer_bytes() const { return std::max(kUsualHeadGb * kGb, 12 * exchange.values + 8e9); }
+  // Disk of a node without the dataset: the weights and their download, two snapshots, and a third
+  // that is being written.
+  double disk_bytes() const { return 3 * model.parameters + 36 * exchange.values + 100e9; }
+};
+
+}  // namespace yeto::fleet

@@ -1,0 +1,277 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <algorithm>
+
+#include "yeto/base/digest.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/config.h"
+
+namespace yeto::fleet {
+namespace {
+
+using OrderedJson = nlohmann::ordered_json;
+
+template <class T>
+OrderedJson or_null(const std::optional<T>& value) {
+  return value ? OrderedJson(*value) : OrderedJson(nullptr);
+}
+OrderedJson or_null(const std::string& text) {
+  return text.empty() ? OrderedJson(nullptr) : OrderedJson(text);
+}
+OrderedJson or_null(double value) { return value > 0 ? OrderedJson(value) : OrderedJson(nullptr); }
+
+OrderedJson memory_json(const Island& island) {
+  const MemoryEstimate& memory = island.fitted.memory;
+  OrderedJson terms = OrderedJson::object();
+  for (const MemoryTerm& term : memory.terms) {
+    terms[std::string(term.name)] = term.bytes / kGb;
+  }
+  terms["runtime"] = memory.runtime_bytes / kGb;
+  const TrainShape& train = island.fitted.train;
+  return {{"fits", island.memory_gb ? OrderedJson(island.fitted.fits && island.fits_host())
+                                    : OrderedJson(nullptr)},
+          {"per_gpu_gb", memory.total_bytes() / kGb},
+          {"card_gb", or_null(island.memory_gb)},
+          {"host_need_gb", island.host_need_gb},
+          {"host_gb", or_null(island.host_gb)},
+          {"margin", memory.margin},
+          {"kappa", memory.kappa},
+          {"terms", std::move(terms)},
+          {"micro_batch_size", train.micro_batch},
+          {"gradient_checkpointing", train.checkpointing},
+          {"shard", train.sharded ? "fsdp" : "ddp"}};
+}
+
+OrderedJson price_json(const Island& island) {
+  const Offer none;
+  const Offer& offer = island.offer == nullptr ? none : *island.offer;
+  return {{"usd_h", or_null(island.usd_h)},
+          {"source", or_null(offer.source)},
+          {"as_of", or_null(offer.as_of)},
+          {"age_s", or_null(offer.age_s)},
+          {"stale", island.offer == nullptr ? OrderedJson(nullptr) : OrderedJson(offer.stale)},
+          {"doubt", or_null(offer.doubt)}};
+}
+
+OrderedJson card_json(const Card& card, const std::string& cloud) {
+  return {{"name", card.name},
+          {"rented_as", or_null(card.rented_as.of(cloud))},
+          {"tflops", or_null(card.tflops)},
+          {"bandwidth_gb_s", or_null(card.bandwidth_gb_s)},
+          {"link", card.link},
+          {"compute_capability", or_null(card.compute_capability)},
+          {"min_driver", or_null(card.min_driver)},
+          {"bf16", card.bf16},
+          {"nf4", card.nf4},
+          {"confidence", card.confidence},
+          {"notes", or_null(card.notes)}};
+}
+
+OrderedJson learned_json(const Learned& one) {
+  return {{"value", one.value}, {"records", one.records}};
+}
+
+const char* score_state(const Island& island) {
+  if (!island.capacity.score) {
+    return "unknown";
+  }
+  return catalogue().cloud(island.slot.cloud)->stock ? "constant" : "told";
+}
+
+OrderedJson island_json(const Island& island, const Share* share) {
+  const bool rented = island.offer != nullptr;
+  return {
+      {"slot", island.slot.text()},
+      {"key", rented ? OrderedJson(pinned_to(*island.offer, {.count = island.offer->cards}).text())
+                     : OrderedJson(nullptr)},
+      {"count", 1},  // an entry for each seat
+      {"cloud", island.slot.cloud},
+      {"region", or_null(rented ? island.offer->region : island.slot.region)},
+      {"zone", or_null(rented ? island.offer->zone : island.slot.zone)},
+      {"instance_type", rented ? OrderedJson(island.offer->instance_type) : OrderedJson(nullptr)},
+      {"nodes", island.slot.nodes},
+      {"gpu", island.slot.gpu.empty()
+                  ? OrderedJson(nullptr)
+                  : card_json(*catalogue().card(island.slot.gpu), island.slot.cloud)},
+      {"gpus_per_node", island.slot.count},
+      {"spot", rented ? OrderedJson(island.offer->spot) : OrderedJson(nullptr)},
+      {"score", or_null(island.capacity.score)},
+      {"score_state", score_state(island)},
+      {"vcpus_free", or_null(island.capacity.vcpus_free)},
+      {"price", price_json(island)},
+      {"on_demand_usd_h", or_null(island.usd_h_on_demand)},
+      {"est_price_per_hour", or_null(island.usd_h)},
+      {"memory", memory_json(island)},
+      {"eff_tflops", or_null(island.tflops)},
+      {"tokens_per_s", or_null(island.pace.tokens_per_s)},
+      {"h_eff", share == nullptr ? OrderedJson(nullptr) : OrderedJson(share->interval_steps)},
+      {"worth", share == nullptr ? OrderedJson(nullptr) : OrderedJson(share->worth)},
+      {"bound_by", share == nullptr ? OrderedJson(nullptr) : OrderedJson(share->bound_by)},
+      {"availability", island.live},
+      {"reclaim",
+       {{"rate_h", island.reclaims.rate_h},
+        {"exposure_h", island.reclaims.exposure_h},
+        {"events", island.reclaims.events}}},
+      {"mfu", learned_json(island.mfu)},
+      {"provision_s", learned_json(island.provision_s)},
+      {"setup_s", learned_json(island.setup_s)},
+      {"link",
+       {{"up_mbit", island.pace.link.up_bit_s / 1e6},
+        {"down_mbit", island.pace.link.down_bit_s / 1e6},
+        {"rtt_ms", island.pace.link.round_trip_s * 1000},
+        {"records", island.link_records}}}};
+}
+
+OrderedJson model_json(const SizedModel& model) {
+  const ModelShape& shape = model.shape;
+  return {{"name", model.name},
+          {"source", model.source},
+          {"family", or_null(shape.family)},
+          {"parameters", shape.parameters},
+          {"active_parameters", shape.active}};
+}
+
+OrderedJson priors_json(const Priors& priors) {
+  OrderedJson out = OrderedJson::object();
+#define YETO_PRIOR(name, value, meaning) out[#name] = priors.name;
+#include "yeto/fleet/plan/priors.def"
+#undef YETO_PRIOR
+  return out;
+}
+
+template <class List, class Make>
+OrderedJson list_of(const List& list, Make make) {
+  OrderedJson out = OrderedJson::array();
+  for (const auto& one : list) {
+    out.push_back(make(one));
+  }
+  return out;
+}
+
+OrderedJson offer_json(const PricedSlot& offer) {
+  return {{"slot", offer.slot.text()}, {"usd_h", offer.usd_h}};
+}
+
+OrderedJson rejection_json(const Rejection& one) {
+  return {{"key", one.offer},
+          {"code", one.code},
+          {"reason", one.reason},
+          {"detail", or_null(one.detail)}};
+}
+
+OrderedJson refusal_json(const FlagError& one) {
+  return {{"code", error_name(one.code)}, {"what", one.what}};
+}
+
+OrderedJson next_json(const Plan& plan) {
+  return {{"slots", list_of(plan.islands, [](const Island& one) { return one.slot.text(); })},
+          {"total_eff_tflops", or_null(plan.figures.tflops)},
+          {"est_cost_per_hour", or_null(plan.figures.usd_h)},
+          {"hours", or_null(plan.figures.hours)},
+          {"cost_total", or_null(plan.figures.usd)}};
+}
+
+OrderedJson argv_json(const FlagValues& flags) {
+  std::vector<std::string> words = launch_arguments(flags);
+  words.insert(words.begin(), {"yeto", "launch"});
+  return flags.has("gpu") ? OrderedJson(words) : OrderedJson(nullptr);
+}
+
+// A file for --config.
+OrderedJson config_json(const FlagValues& flags) {
+  OrderedJson out;
+  for (const auto& [name, setting] : flags.all()) {
+    const FlagSpec* const spec = find_flag(kLaunch, name);
+    if (spec != nullptr && is_config_key(*spec) && setting.origin != "default" &&
+        setting.origin != "preset") {
+      out[name] = spec->repeats ? OrderedJson(flags.list(name)) : OrderedJson(setting.text);
+    }
+  }
+  return out;
+}
+
+// Of all that decides a plan, but for the ages of prices and the memory of this machine.
+std::string inputs_digest(const ShapeAnswer& answer) {
+  const Job& job = answer.request.job;
+  std::vector<std::string> market(job.market->closed.begin(), job.market->closed.end());
+  for (const Offer& one : job.market->offers) {
+    market.push_back(strf("{} {} {} {}", pinned_to(one, {.count = one.cards}).text(), one.usd_h,
+                          one.vcpus.value_or(-1), one.host_gib.value_or(-1)));
+  }
+  std::ranges::sort(market);
+  OrderedJson all = OrderedJson::array(
+      {YETO_VERSION, config_json(answer.asked), model_json(answer.model), answer.model.revision,
+       priors_json(job.priors), job.history.records, answer.calibration, market});
+  for (const auto& [ask, told] : job.market->capacity) {
+    all.push_back(OrderedJson::array({ask.pool.cloud, ask.pool.region, ask.pool.instance_type,
+                                      ask.pool.spot, ask.nodes, or_null(told.score),
+                                      or_null(told.vcpus_free), told.quota, told.zones}));
+  }
+  const std::string text = all.dump(-1, ' ', false, OrderedJson::error_handler_t::replace);
+  return hex(sha256(as_bytes_view(std::string_view(text))));
+}
+
+}  // namespace
+
+std::string shape_json(const ShapeAnswer& answer) {
+  const PlanRequest& request = answer.request;
+  const Plan& plan = answer.plan;
+  const Figures& figures = plan.figures;
+  OrderedJson islands = OrderedJson::array();
+  for (std::size_t i = 0; i < plan.islands.size(); ++i) {
+    islands.push_back(
+        island_json(plan.islands[i], figures.together ? &figures.together->shares[i] : nullptr));
+    islands.back()["offers"] = list_of(answer.chosen.offers[i], offer_json);
+  }
+  const auto together = [&](double Together::* part) {
+    return figures.together ? OrderedJson((*figures.together).*part) : OrderedJson(nullptr);
+  };
+  OrderedJson memory =
+      plan.islands.empty() ? OrderedJson::object() : memory_json(fullest_of(plan.islands));
+  memory["mode"] = answer.model.shape.is_known() ? "full" : "coarse";
+  OrderedJson out = {
+      {"schema", "yeto.shape/1"},
+      {"model", model_json(answer.model)},
+      {"revision", or_null(answer.model.revision)},
+      {"weights_gb_bf16", 2 * answer.model.shape.parameters / kGb},
+      {"memory", memory},
+      {"shard", memory.value("shard", OrderedJson())},
+      {"trained_values", trained_values(answer.model.shape, request.job.train)},
+      {"target",
+       {{"budget_per_hour", or_null(request.usd_h_max)},
+        {"flops", or_null(request.tflops_min)},
+        {"tokens", or_null(request.tokens)},
+        {"max_hours", or_null(request.hours_max)},
+        {"max_cost", or_null(request.usd_max)}}},
+      {"islands", std::move(islands)},
+      {"total_eff_tflops", or_null(figures.tflops)},
+      {"tokens_per_s", together(&Together::tokens_per_s)},
+      {"merge_interval_s", together(&Together::interval_s)},
+      {"hours", or_null(figures.hours)},
+      {"est_cost_per_hour", or_null(figures.usd_h)},
+      {"budget_cost_with_margin",
+       figures.usd_h ? OrderedJson(request.budgeted(*figures.usd_h)) : OrderedJson(nullptr)},
+      {"price_margin", request.margin},
+      {"head_cost_per_hour", request.head_usd_h},
+      {"egress_usd_h", figures.egress_known ? or_null(figures.egress_usd_h) : OrderedJson(nullptr)},
+      {"egress_usd_h_min", or_null(figures.egress_usd_h)},
+      {"cost_total", or_null(figures.usd)},
+      {"quorum", figures.quorum},
+      {"p_quorum", figures.quorum_live},
+      {"offers", plan.offers},
+      {"binding", plan.binding},
+      {"rejections", list_of(plan.rejected, rejection_json)},
+      {"proved", plan.proved},
+      {"gap", plan.gap},
+      {"ways_out", plan.ways_out},
+      {"next_best", list_of(plan.next_best, next_json)},
+      {"refusals", list_of(answer.chosen.errors, refusal_json)},
+      {"warnings", answer.chosen.notes},
+      {"inputs_sha256", inputs_digest(answer)},
+      {"launch_argv", argv_json(answer.launch)},
+      {"launch_config", config_json(answer.launch)},
+      {"constants", priors_json(request.job.priors)}};
+  return out.dump(2, ' ', false, OrderedJson::error_handler_t::replace) + "\n";
+}
+
+}  // namespace yeto::fleet
