@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # The only file that names third parties. A system package wins; nothing is downloaded where it exists.
 # Each entry ends as one imported target that rooms link by name:
-#   yeto::dep::{asio, ssl, tls, json, fmt, spdlog, expected, xxhash, zlib, zstd, pcre2, yaml, gtest, threads}
+#   yeto::dep::{asio, ssl, tls, json, fmt, expected, xxhash, zlib, zstd, pcre2, yaml, gtest, threads}
 include(FetchContent)
 
 option(YETO_ALLOW_FETCH "Download pinned sources where a system package is missing" OFF)
@@ -41,7 +41,7 @@ yeto_dependency(expected PACKAGE tl-expected TARGET tl::expected APT libexpected
 yeto_dependency(json PACKAGE nlohmann_json VERSION 3.11 TARGET nlohmann_json::nlohmann_json
   APT nlohmann-json3-dev GIT https://github.com/nlohmann/json TAG v3.11.3)
 
-# fmt and spdlog are used header-only, each in one .cc of base: Debian has no static archives of them.
+# fmt is used header-only, in one .cc of base: Debian has no static archive of it.
 find_path(YETO_FMT_INCLUDE fmt/core.h)
 if(NOT YETO_FMT_INCLUDE)
   yeto_missing(fmt libfmt-dev)
@@ -49,14 +49,6 @@ endif()
 add_library(yeto_dep_fmt INTERFACE)
 target_include_directories(yeto_dep_fmt SYSTEM INTERFACE ${YETO_FMT_INCLUDE})
 add_library(yeto::dep::fmt ALIAS yeto_dep_fmt)
-find_path(YETO_SPDLOG_INCLUDE spdlog/spdlog.h)
-if(NOT YETO_SPDLOG_INCLUDE)
-  yeto_missing(spdlog libspdlog-dev)
-endif()
-add_library(yeto_dep_spdlog INTERFACE)
-target_include_directories(yeto_dep_spdlog SYSTEM INTERFACE ${YETO_SPDLOG_INCLUDE})
-target_compile_definitions(yeto_dep_spdlog INTERFACE SPDLOG_FMT_EXTERNAL)
-add_library(yeto::dep::spdlog ALIAS yeto_dep_spdlog)
 
 # Asio has no CMake package in Debian. The two coroutine defines repair 1.22 under clang.
 # Its choice of aligned_alloc depends on which standard header came first, so files could disagree on how

@@ -45,7 +45,6 @@ APT_BUILD = [
     ("libssl-dev", "digests", None),
     ("nlohmann-json3-dev", "JSON", None),
     ("libfmt-dev", "text", None),
-    ("libspdlog-dev", "log", None),
     ("libexpected-dev", "results", None),
     ("libxxhash-dev", "checksums", None),
     ("zlib1g-dev", "packed rows", None),

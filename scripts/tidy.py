@@ -43,7 +43,7 @@ FAST_MATH = "-ffast-" + "math"
 LAMBDA_AWAIT = re.compile(r"co_await[^;\n]*\[[&=\w, ]*\]\s*[({]")
 JSON_LIBRARY = re.compile(r"#include [<\"]nlohmann/")
 JSON_HEADER = "yeto/base/json_impl.h"
-HEAVY = re.compile(rf"#include [<\"]({JSON_HEADER}|asio(\.hpp|/)|CLI/|spdlog/|fmt/(?!core\.h))")
+HEAVY = re.compile(rf"#include [<\"]({JSON_HEADER}|asio(\.hpp|/)|CLI/|fmt/(?!core\.h))")
 
 
 @dataclass(frozen=True)

@@ -6,11 +6,11 @@ else()
   set(own_program_source own_program_linux.cc)
 endif()
 yeto_room(base
-  SOURCES bytes.cc capture.cc clock.cc digest.cc files.cc format.cc log.cc process.cc
+  SOURCES bytes.cc capture.cc child_process.cc clock.cc digest.cc files.cc format.cc log.cc process.cc
     result.cc rng.cc words.cc ${own_program_source}
   LIBS yeto::dep::expected yeto::dep::fmt yeto::dep::threads
-  PRIVATE_LIBS yeto::dep::spdlog yeto::dep::ssl yeto::dep::xxhash
-  TESTS base_test.cc whole_json_test.cc)
+  PRIVATE_LIBS yeto::dep::ssl yeto::dep::xxhash
+  TESTS base_test.cc child_process_test.cc whole_json_test.cc)
 if(YETO_TESTS)
   target_link_libraries(whole_json_test PRIVATE yeto::dep::json)
 endif()

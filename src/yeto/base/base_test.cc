@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 #include <sys/stat.h>
 
+#include <sstream>
 #include <thread>
 
 #include "yeto/base/bytes.h"
@@ -11,8 +12,10 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/log.h"
 #include "yeto/base/queue.h"
 #include "yeto/base/rng.h"
+#include "yeto/base/utf8.h"
 
 namespace yeto {
 namespace {
@@ -115,6 +118,38 @@ TEST(ErrorText, SaysWhatWhereAndHint) {
       error.text(),
       "error[E_DATA]: row has no target\n  where: rows.jsonl:3\n  hint: add an assistant turn\n");
   EXPECT_EQ(error_exit_code(error.code), 65);
+}
+
+TEST(Utf8, CharactersAtTheEdges) {
+  EXPECT_TRUE(is_utf8(
+      "\xc2\x80\xdf\xbf\xe0\xa0\x80\xed\x9f\xbf\xee\x80\x80\xf0\x90\x80\x80\xf4\x8f\xbf\xbf"));
+  EXPECT_EQ(utf8_length("\xe0\x9f\xbf"), 0u);
+  EXPECT_EQ(utf8_length("\xf0\x8f\xbf\xbf"), 0u);
+  EXPECT_EQ(utf8_length("\x80"), 0u);
+  EXPECT_EQ(utf8_length("\xf5\x80\x80\x80"), 0u);
+}
+
+TEST(Log, LinesFromManyThreadsStayWhole) {
+  constexpr int kThreads = 4;
+  constexpr int kLinesEach = 200;
+  const std::string text(9000, 'x');
+  ::testing::internal::CaptureStderr();
+  {
+    std::vector<JoiningThread> threads;
+    for (int i = 0; i < kThreads; ++i) {
+      threads.emplace_back([&] {
+        for (int line = 0; line < kLinesEach; ++line) {
+          log(LogLevel::kError, "who", "{}", text);
+        }
+      });
+    }
+  }
+  std::istringstream lines(::testing::internal::GetCapturedStderr());
+  int count = 0;
+  for (std::string line; std::getline(lines, line); ++count) {
+    ASSERT_EQ(line.substr(utc_text(0).size() - 1), "Z error who: " + text);
+  }
+  EXPECT_EQ(count, kThreads * kLinesEach);
 }
 
 TEST(HumanText, UnitsAndDurations) {

@@ -1,40 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/base/capture.h"
 
-#include <fcntl.h>
 #include <poll.h>
-#include <signal.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <array>
 #include <cerrno>
-#include <cstring>
 
-#include "yeto/base/files.h"
-#include "yeto/base/format.h"
-#include "yeto/base/process.h"
-
-extern char** environ;
+#include "yeto/base/child_process.h"
 
 namespace yeto {
 namespace {
-
-struct Pipe {
-  FileHandle read_end;
-  FileHandle write_end;
-};
-
-Result<Pipe> make_pipe() {
-  std::array<int, 2> ends{};
-  if (::pipe(ends.data()) != 0) {
-    return fail(io_error("cannot make a pipe", "", errno));
-  }
-  for (const int end : ends) {
-    ::fcntl(end, F_SETFD, FD_CLOEXEC);
-  }
-  return Pipe{FileHandle(ends[0]), FileHandle(ends[1])};
-}
 
 // What comes on either within a moment, so that neither can fill up and stop the program. False if
 // nothing came.
@@ -68,35 +44,22 @@ bool read_some(std::vector<pollfd>& files, Captured& into,
 Result<Captured> run_captured(std::vector<std::string> argv,
                               const std::function<void(std::string_view)>& on_err,
                               const std::function<bool()>& go_on) {
-  YETO_ASSIGN(Pipe out, make_pipe());
-  YETO_ASSIGN(Pipe err, make_pipe());
-  SpawnSetup setup;
-  ::posix_spawn_file_actions_addopen(&setup.files, 0, "/dev/null", O_RDONLY, 0);
-  ::posix_spawn_file_actions_adddup2(&setup.files, out.write_end.get(), 1);
-  ::posix_spawn_file_actions_adddup2(&setup.files, err.write_end.get(), 2);
-  std::vector<char*> pointers = exec_pointers(argv);
-  pid_t pid = 0;
-  const int problem =
-      ::posix_spawnp(&pid, pointers[0], &setup.files, &setup.attributes, pointers.data(), environ);
-  if (problem != 0) {
-    return fail(ErrorCode::kSetup, strf("cannot start {}: {}", argv[0], std::strerror(problem)));
-  }
-  out.write_end.reset();
-  err.write_end.reset();
+  YETO_ASSIGN(ChildProcess child,
+              ChildProcess::start({.argv = std::move(argv), .group = ChildGroup::kShared}));
   Captured captured;
-  std::vector<pollfd> files = {pollfd{out.read_end.get(), POLLIN, 0},
-                               pollfd{err.read_end.get(), POLLIN, 0}};
+  std::vector<pollfd> files = {pollfd{child.out().get(), POLLIN, 0},
+                               pollfd{child.err().get(), POLLIN, 0}};
   // Its end counts, not that of the pipes: what it has started may keep them open.
-  int status = 0;
-  while (::waitpid(pid, &status, WNOHANG) == 0) {
+  while (!child.poll()) {
     read_some(files, captured, on_err);
     if (go_on && !go_on()) {
-      ::kill(pid, SIGKILL);
+      child.kill();
     }
   }
   while (read_some(files, captured, on_err)) {
   }
-  captured.exit = WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
+  const ExitStatus status = child.wait();
+  captured.exit = status.signal != 0 ? 128 + status.signal : status.code.value_or(0);
   return captured;
 }
 

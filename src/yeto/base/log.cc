@@ -1,12 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// The one file that compiles spdlog.
-#define FMT_HEADER_ONLY
 #include "yeto/base/log.h"
 
-#include <spdlog/sinks/stdout_sinks.h>
-#include <spdlog/spdlog.h>
-
 #include <atomic>
+#include <cstdio>
 #include <cstdlib>
 
 #include "yeto/base/clock.h"
@@ -31,18 +27,6 @@ std::atomic<LogLevel>& level_cell() {
   return level;
 }
 
-spdlog::logger& sink() {
-  static auto logger = [] {
-    auto made =
-        std::make_shared<spdlog::logger>("yeto", std::make_shared<spdlog::sinks::stderr_sink_mt>());
-    made->set_level(spdlog::level::trace);
-    made->set_pattern("%v");
-    made->flush_on(spdlog::level::trace);
-    return made;
-  }();
-  return *logger;
-}
-
 }  // namespace
 
 bool log_enabled(LogLevel level) { return level >= level_cell().load(std::memory_order_relaxed); }
@@ -54,7 +38,11 @@ void log_line(LogLevel level, std::string_view who, std::string_view text) {
   if (!log_enabled(level)) {
     return;
   }
-  sink().info("{} {} {}: {}", utc_text(wall_now()), kNames[static_cast<int>(level)], who, text);
+  const std::string line =
+      strf("{} {} {}: {}\n", utc_text(wall_now()), kNames[static_cast<int>(level)], who, text);
+  // stdio locks the stream for each call, so one call keeps the line whole.
+  std::fwrite(line.data(), 1, line.size(), stderr);
+  std::fflush(stderr);
 }
 
 }  // namespace yeto

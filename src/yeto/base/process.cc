@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/base/process.h"
 
-#include <signal.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -50,8 +49,8 @@ Result<std::string> find_python() {
     } else if (const std::optional<std::string> found = on_path(named)) {
       return *found;
     }
-    return fail(ErrorCode::kSetup, strf("YETO_PYTHON names no program: {}", named), "",
-                "set it to a Python that has yeto, or unset it");
+    return fail(ErrorCode::kSetup, strf("YETO_PYTHON is not an executable program: {}", named), "",
+                "set it to a Python interpreter with yeto installed, or unset it");
   }
   const fs::path here = fs::path(own_program()).parent_path();
   for (const char* name : {"python3", "python"}) {
@@ -62,8 +61,8 @@ Result<std::string> find_python() {
   if (const std::optional<std::string> found = on_path("python3")) {
     return *found;
   }
-  return fail(ErrorCode::kSetup, "no Python was found", "beside this program and on PATH",
-              "set YETO_PYTHON to a Python that has yeto");
+  return fail(ErrorCode::kSetup, "no Python interpreter was found",
+              "next to the yeto executable and on PATH", kPythonHint);
 }
 
 std::vector<char*> exec_pointers(std::vector<std::string>& texts) {
@@ -73,31 +72,6 @@ std::vector<char*> exec_pointers(std::vector<std::string>& texts) {
   }
   out.push_back(nullptr);
   return out;
-}
-
-SpawnSetup::SpawnSetup() {
-  ::posix_spawn_file_actions_init(&files);
-  ::posix_spawnattr_init(&attributes);
-}
-
-SpawnSetup::~SpawnSetup() {
-  ::posix_spawn_file_actions_destroy(&files);
-  ::posix_spawnattr_destroy(&attributes);
-}
-
-void SpawnSetup::stand_apart(short group_flag) {
-  sigset_t none;
-  ::sigemptyset(&none);
-  sigset_t handled;
-  ::sigemptyset(&handled);
-  for (const int signal : {SIGTERM, SIGINT, SIGHUP, SIGPIPE, SIGCHLD, SIGQUIT}) {
-    ::sigaddset(&handled, signal);
-  }
-  ::posix_spawnattr_setsigmask(&attributes, &none);
-  ::posix_spawnattr_setsigdefault(&attributes, &handled);
-  ::posix_spawnattr_setpgroup(&attributes, 0);
-  ::posix_spawnattr_setflags(
-      &attributes, static_cast<short>(POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETSIGDEF | group_flag));
 }
 
 }  // namespace yeto

@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// What every place that starts a program needs: which program, and the attributes of posix_spawn.
+// Finds the programs that Yeto starts. child_process.h starts them.
 #pragma once
-
-#include <spawn.h>
 
 #include <string>
 #include <vector>
@@ -10,6 +8,10 @@
 #include "yeto/base/result.h"
 
 namespace yeto {
+
+// The hint of an error that says that Python or the yeto package cannot be started.
+inline constexpr const char* kPythonHint =
+    "set YETO_PYTHON to a Python interpreter with yeto installed";
 
 // Path of this program's file; empty if the system does not say.
 std::string own_program();
@@ -19,19 +21,5 @@ Result<std::string> find_python();
 
 // Pointers to the texts and a null at the end, as exec wants them. Valid while the texts are.
 std::vector<char*> exec_pointers(std::vector<std::string>& texts);
-
-// Owns what posix_spawn needs.
-struct SpawnSetup {
-  SpawnSetup();
-  ~SpawnSetup();
-  SpawnSetup(const SpawnSetup&) = delete;
-  SpawnSetup& operator=(const SpawnSetup&) = delete;
-  // The child begins with no blocked and no ignored signal, whatever this process does with them,
-  // and apart from this process's group: `group_flag` is POSIX_SPAWN_SETPGROUP or _SETSID.
-  void stand_apart(short group_flag);
-
-  posix_spawn_file_actions_t files;
-  posix_spawnattr_t attributes;
-};
 
 }  // namespace yeto

@@ -14,12 +14,13 @@
 #include <atomic>
 #include <cstdint>
 #include <deque>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
 
+#include "yeto/base/child_process.h"
 #include "yeto/base/clock.h"
-#include "yeto/base/files.h"
 #include "yeto/base/result.h"
 #include "yeto/base/thread.h"
 
@@ -51,20 +52,13 @@ class Bridge {
   void stop();
 
  private:
-  struct Child {
-    pid_t pid = 0;
-    FileHandle socket;  // its stdin and stdout
-    JoiningThread log;  // reads its stderr
-  };
   Status start() YETO_REQUIRES(call_mutex_);
-  Status spawn(std::vector<std::string> command) YETO_REQUIRES(call_mutex_);
   Status send(std::string_view line, Nanos deadline) YETO_REQUIRES(call_mutex_);
   Result<std::string> receive(Nanos deadline) YETO_REQUIRES(call_mutex_);
   Status wait_for(short events, Nanos deadline) YETO_REQUIRES(call_mutex_);
   Error died() YETO_REQUIRES(call_mutex_);
   // Waits for the child's end, at most the grace, then kills it. Its exit in words.
   std::string end_child(Nanos grace) YETO_REQUIRES(call_mutex_);
-  void read_log(int fd);
   std::string place() const;
 
   const BridgeOptions options_;
@@ -72,12 +66,12 @@ class Bridge {
   std::atomic<pid_t> pid_{0};  // for stop(); 0: no child that may be signalled
 
   Mutex call_mutex_;
-  Child child_ YETO_GUARDED_BY(call_mutex_);
+  std::optional<ChildProcess> child_ YETO_GUARDED_BY(call_mutex_);
   std::string received_ YETO_GUARDED_BY(call_mutex_);  // the beginning of the next line
   std::uint64_t next_id_ YETO_GUARDED_BY(call_mutex_) = 1;
   std::deque<Nanos> starts_ YETO_GUARDED_BY(call_mutex_);  // since the last answer
-  Mutex log_mutex_;
-  std::deque<std::string> last_lines_ YETO_GUARDED_BY(log_mutex_);
+  StderrLog stderr_{place()};  // belongs to `stderr_reader_` until that is joined
+  JoiningThread stderr_reader_ YETO_GUARDED_BY(call_mutex_);
 };
 
 }  // namespace yeto::bridge

@@ -7,8 +7,8 @@
 
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
+#include "yeto/base/utf8.h"
 #include "yeto/wire/fields.h"
-#include "yeto/wire/utf8.h"
 
 namespace yeto::wire {
 namespace {

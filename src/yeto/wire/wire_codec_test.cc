@@ -13,7 +13,6 @@
 #include "yeto/base/format.h"
 #include "yeto/wire/codec.h"
 #include "yeto/wire/transfer.h"
-#include "yeto/wire/utf8.h"
 
 namespace {
 // Largest single allocation since it was set to 0.
@@ -299,15 +298,6 @@ TEST(Proof, CoversNonceAndEveryFieldButItself) {
   EXPECT_TRUE(proof_ok(key, nonce, attach));
   attach.stream = 1;
   EXPECT_FALSE(proof_ok(key, nonce, attach));
-}
-
-TEST(Utf8, CharactersAtTheEdges) {
-  EXPECT_TRUE(is_utf8(
-      "\xc2\x80\xdf\xbf\xe0\xa0\x80\xed\x9f\xbf\xee\x80\x80\xf0\x90\x80\x80\xf4\x8f\xbf\xbf"));
-  EXPECT_EQ(utf8_character("\xe0\x9f\xbf"), 0u);
-  EXPECT_EQ(utf8_character("\xf0\x8f\xbf\xbf"), 0u);
-  EXPECT_EQ(utf8_character("\x80"), 0u);
-  EXPECT_EQ(utf8_character("\xf5\x80\x80\x80"), 0u);
 }
 
 }  // namespace

@@ -13,8 +13,8 @@
 #include <string>
 #include <vector>
 
+#include "yeto/base/child_process.h"
 #include "yeto/base/clock.h"
-#include "yeto/base/files.h"
 #include "yeto/base/result.h"
 
 namespace yeto::data {
@@ -28,32 +28,29 @@ class TextWorker {
   TextWorker& operator=(const TextWorker&) = delete;
 
   void send(std::string frame);
-  void add_polls(std::vector<pollfd>& out) const;
+  void add_polls(std::vector<pollfd>& out);
   // Moves bytes both ways as far as that goes without waiting. False once the child has closed its
   // side; frames that came before are still there.
   bool pump();
   std::optional<std::string> take_frame();  // the payload
 
-  pid_t pid() const { return pid_; }
+  pid_t pid() const { return child_.pid(); }
   // Kills it if it is still there after `grace`. How it ended, and its last lines: "killed by
   // signal 9: line | line".
   std::string end(Nanos grace = 0);
 
  private:
-  TextWorker() = default;
+  explicit TextWorker(ChildProcess child) : child_(std::move(child)) {}
   bool write_some();
   bool read_some();
-  void read_log();
 
-  pid_t pid_ = 0;
-  FileHandle socket_;  // its stdin and stdout
-  FileHandle log_;     // its stderr
+  ChildProcess child_;
+  int socket_ = child_.out().get();  // its stdin and stdout
+  StderrLog stderr_{"text worker"};
   std::deque<std::string> out_;
   std::size_t out_done_ = 0;  // bytes of out_.front() that are written
   std::string in_;
   std::size_t in_taken_ = 0;  // bytes of in_ that were given out
-  std::string log_line_;
-  std::deque<std::string> last_lines_;
 };
 
 }  // namespace yeto::data

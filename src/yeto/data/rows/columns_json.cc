@@ -1,8 +1,4 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <fcntl.h>
-#include <signal.h>
-#include <spawn.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <cerrno>
@@ -10,13 +6,10 @@
 #include <string>
 #include <utility>
 
-#include "yeto/base/files.h"
-#include "yeto/base/format.h"
+#include "yeto/base/child_process.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/data/rows/columns.h"
-
-extern char** environ;
 
 namespace yeto::data {
 namespace {
@@ -24,20 +17,17 @@ namespace {
 // What a child writes to its stdout. The child ends with the stream.
 class ChildBytes final : public ByteStream {
  public:
-  ChildBytes(FileHandle pipe, pid_t pid) : pipe_(std::move(pipe)), pid_(pid) {}
+  explicit ChildBytes(ChildProcess child) : child_(std::move(child)) {}
   ~ChildBytes() override {
-    pipe_.reset();
-    if (pid_ > 0) {
-      ::kill(pid_, SIGKILL);  // nobody wants what it still reads
-      ::waitpid(pid_, nullptr, 0);
-    }
+    child_.kill();  // nobody wants what it still reads
+    child_.wait();
   }
   ChildBytes(const ChildBytes&) = delete;
   ChildBytes& operator=(const ChildBytes&) = delete;
 
   Result<std::size_t> read(MutableByteView out) override {
     for (;;) {
-      const ssize_t got = pid_ > 0 ? ::read(pipe_.get(), out.data(), out.size()) : 0;
+      const ssize_t got = ::read(child_.out().get(), out.data(), out.size());
       if (got > 0) {
         taken_ += static_cast<std::uint64_t>(got);
         return static_cast<std::size_t>(got);
@@ -46,7 +36,7 @@ class ChildBytes final : public ByteStream {
         return end();
       }
       if (errno != EINTR) {
-        return fail(io_error("cannot read from the process that reads columnar files", "", errno));
+        return fail(io_error("cannot read from the Parquet/Arrow reader process", "", errno));
       }
     }
   }
@@ -55,45 +45,17 @@ class ChildBytes final : public ByteStream {
  private:
   // Exit 1 comes after an error that is told in the stream.
   Result<std::size_t> end() {
-    int status = 0;
-    if (pid_ > 0) {
-      ::waitpid(std::exchange(pid_, 0), &status, 0);
-    }
-    if (WIFSIGNALED(status) || WEXITSTATUS(status) > 1) {
-      return fail(ErrorCode::kSetup, "the process that reads columnar files ended by itself",
-                  WIFSIGNALED(status) ? strf("killed by signal {}", WTERMSIG(status))
-                                      : strf("exit {}", WEXITSTATUS(status)),
-                  "its last words stand above; killed by signal 9 often means too little memory");
+    const ExitStatus status = child_.wait();
+    if (status.signal != 0 || status.code > 1) {
+      return fail(ErrorCode::kSetup, "the Parquet/Arrow reader process failed", status.text(),
+                  "see its output above; signal 9 often means that it ran out of memory");
     }
     return 0;
   }
 
-  FileHandle pipe_;
-  pid_t pid_;
+  ChildProcess child_;
   std::uint64_t taken_ = 0;
 };
-
-Result<std::unique_ptr<ByteStream>> start_child(std::vector<std::string> command) {
-  int ends[2];
-  if (::pipe2(ends, O_CLOEXEC) != 0) {
-    return fail(io_error("cannot make a pipe", "columnar files", errno));
-  }
-  FileHandle near(ends[0]);
-  const FileHandle far(ends[1]);
-  SpawnSetup setup;
-  ::posix_spawn_file_actions_addopen(&setup.files, STDIN_FILENO, "/dev/null", O_RDONLY, 0);
-  ::posix_spawn_file_actions_adddup2(&setup.files, far.get(), STDOUT_FILENO);
-  setup.stand_apart(POSIX_SPAWN_SETPGROUP);
-  std::vector<char*> arguments = exec_pointers(command);
-  pid_t pid = 0;
-  const int error = ::posix_spawn(&pid, command.front().c_str(), &setup.files, &setup.attributes,
-                                  arguments.data(), environ);
-  if (error != 0) {
-    return fail(ErrorCode::kSetup, strf("{} cannot be started", command.front()), "columnar files",
-                "set YETO_PYTHON to a Python that has yeto");
-  }
-  return std::make_unique<ChildBytes>(std::move(near), pid);
-}
 
 ErrorCode code_of(std::string_view name) {
   for (const ErrorCode code : {ErrorCode::kSetup, ErrorCode::kIo}) {
@@ -124,8 +86,8 @@ class ColumnRecords final : public Records {
     while (!ended_) {
       YETO_ASSIGN(const bool more, lines_.next(out));
       if (!more) {
-        return fail(ErrorCode::kSetup, "the process that reads columnar files ended too early", "",
-                    "its last words stand above");
+        return fail(ErrorCode::kSetup, "the Parquet/Arrow reader process ended too early", "",
+                    "see its output above");
       }
       const char mark = out.text.empty() ? '\0' : out.text.front();
       if (mark == '{') {
@@ -160,7 +122,11 @@ Result<std::unique_ptr<ColumnReader>> ColumnReader::start(const std::vector<Sour
   for (const SourceFile& file : files) {
     command.push_back(file.path.string());
   }
-  YETO_ASSIGN(std::unique_ptr<ByteStream> bytes, start_child(std::move(command)));
+  YETO_ASSIGN(ChildProcess child, ChildProcess::start({.argv = std::move(command),
+                                                       .streams = ChildStreams::kStdoutPipe,
+                                                       .where = "Parquet/Arrow reader",
+                                                       .hint = kPythonHint}));
+  auto bytes = std::make_unique<ChildBytes>(std::move(child));
   return std::unique_ptr<ColumnReader>(
       new ColumnReader(line_records(ByteWindow(std::move(bytes)), row_bytes_max)));
 }

@@ -6,7 +6,7 @@
 #include <cstring>
 #include <utility>
 
-#include "yeto/data/rows/utf8.h"
+#include "yeto/base/utf8.h"
 
 namespace yeto::data {
 namespace {

@@ -1,73 +1,37 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/providers/local.h"
 
-#include <fcntl.h>
 #include <signal.h>
-#include <spawn.h>
-#include <sys/wait.h>
-#include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
-#include <cstring>
 
 #include "yeto/base/format.h"
-#include "yeto/base/process.h"
 #include "yeto/fleet/providers/process.h"
-
-// The environment of this process; POSIX declares it nowhere.
-extern char** environ;
 
 namespace yeto::fleet {
 namespace {
 
-// Own entries win over inherited ones of the same name.
-std::vector<std::string> merged_environment(const std::vector<std::string>& own) {
-  std::vector<std::string> out = own;
-  for (char** entry = environ; *entry != nullptr; ++entry) {
-    const std::string text(*entry);
-    const std::string name = text.substr(0, text.find('=') + 1);
-    const bool replaced = std::any_of(
-        own.begin(), own.end(), [&](const std::string& one) { return one.starts_with(name); });
-    if (!replaced) {
-      out.push_back(text);
-    }
-  }
-  return out;
+// The process survives this one, so that a new controller can adopt it.
+Result<ChildProcess> start_logged(Intent intent, ChildGroup group) {
+  return ChildProcess::start({.argv = std::move(intent.argv),
+                              .env = std::move(intent.env),
+                              .streams = ChildStreams::kLogFile,
+                              .group = group,
+                              .log_file = intent.log_file,
+                              .keep_running = true,
+                              .where = intent.log_file.string(),
+                              .hint = "check that the program exists and is executable"});
 }
 
-struct SpawnPlan {
-  std::vector<std::string> argv;
-  std::vector<std::string> env;
-  std::filesystem::path log_file;
-  short group_flag = POSIX_SPAWN_SETPGROUP;
-};
-
-Result<Handle> spawn(SpawnPlan plan) {
-  SpawnSetup spawn;
-  spawn.stand_apart(plan.group_flag);
-  const std::string log = plan.log_file.string();
-  ::posix_spawn_file_actions_addopen(&spawn.files, 0, "/dev/null", O_RDONLY, 0);
-  ::posix_spawn_file_actions_addopen(&spawn.files, 1, log.c_str(), O_WRONLY | O_CREAT | O_APPEND,
-                                     0644);
-  ::posix_spawn_file_actions_adddup2(&spawn.files, 1, 2);
-  std::vector<char*> argv = exec_pointers(plan.argv);
-  std::vector<char*> env = exec_pointers(plan.env);
-  pid_t pid = 0;
-  const int problem =
-      ::posix_spawnp(&pid, argv[0], &spawn.files, &spawn.attributes, argv.data(), env.data());
-  if (problem != 0) {
-    return fail(ErrorCode::kSetup,
-                strf("cannot start {}: {}", plan.argv[0], std::strerror(problem)), log,
-                "check that the program exists and may be executed");
-  }
-  return Handle{pid, child_start_time(pid).value_or(0)};
+Handle child_handle(const ChildProcess& child) {
+  return Handle{child.pid(), child_start_time(child.pid()).value_or(0)};
 }
 
 Result<Handle> handle_of(std::int64_t pid) {
   const std::optional<std::uint64_t> start = process_start_time(pid);
   if (!start) {
-    return fail(ErrorCode::kNotFound, strf("pid {} is gone", pid));
+    return fail(ErrorCode::kNotFound, strf("process {} does not exist", pid));
   }
   return Handle{pid, *start};
 }
@@ -75,24 +39,22 @@ Result<Handle> handle_of(std::int64_t pid) {
 }  // namespace
 
 void LocalSpawner::create(Intent intent, Done<Handle> done) {
-  YETO_CHECK(!intent.argv.empty(), "an intent names a program");
-  if (const auto found = children_.find(intent.token); found != children_.end()) {
-    reap(found->second);
-    if (!found->second.ended) {
-      done(found->second.handle);
-      return;
-    }
+  const std::string token = intent.token;
+  if (const auto found = children_.find(token);
+      found != children_.end() && !found->second.process.poll()) {
+    done(found->second.handle);
+    return;
   }
-  SpawnPlan plan;
-  plan.argv = std::move(intent.argv);
-  intent.env.push_back(strf("{}={}", kTokenVariable, intent.token));
-  plan.env = merged_environment(intent.env);
-  plan.log_file = std::move(intent.log_file);
-  Result<Handle> made = spawn(std::move(plan));
-  if (made) {
-    children_[intent.token] = Child{*made, false, {}};
+  intent.env.push_back(strf("{}={}", kTokenVariable, token));
+  Result<ChildProcess> child = start_logged(std::move(intent), ChildGroup::kOwn);
+  if (!child) {
+    done(fail(std::move(child).error()));
+    return;
   }
-  done(std::move(made));
+  const Handle handle = child_handle(*child);
+  children_.erase(token);
+  children_.emplace(token, Child{handle, std::move(*child)});
+  done(handle);
 }
 
 void LocalSpawner::find(std::string token, Done<std::vector<Handle>> done) {
@@ -118,24 +80,10 @@ LocalSpawner::Child* LocalSpawner::child_of(const Handle& handle) {
   return nullptr;
 }
 
-void LocalSpawner::reap(Child& child) {
-  int status = 0;
-  if (child.ended || ::waitpid(static_cast<pid_t>(child.handle.pid), &status, WNOHANG) <= 0) {
-    return;
-  }
-  child.ended = true;
-  child.report.state = SpawnState::kGone;
-  if (WIFEXITED(status)) {
-    child.report.exit = WEXITSTATUS(status);
-  } else if (WIFSIGNALED(status)) {
-    child.report.signal = WTERMSIG(status);
-  }
-}
-
 void LocalSpawner::observe(Handle handle, Done<SpawnReport> done) {
   if (Child* child = child_of(handle)) {
-    reap(*child);
-    done(child->report);
+    const std::optional<ExitStatus> ended = child->process.poll();
+    done(ended ? SpawnReport{SpawnState::kGone, ended->code, ended->signal} : SpawnReport{});
     return;
   }
   done(SpawnReport{.state = is_alive(handle) ? SpawnState::kUp : SpawnState::kGone});
@@ -143,7 +91,7 @@ void LocalSpawner::observe(Handle handle, Done<SpawnReport> done) {
 
 void LocalSpawner::terminate(Handle handle, Force force, Done<Unit> done) {
   if (Child* child = child_of(handle)) {
-    reap(*child);
+    child->process.poll();
   }
   // Either the leader is ours, or its pid is free and the group, if there is one, is what it left
   // behind: the system does not give out a pid that is still the number of a group.
@@ -164,7 +112,7 @@ void LocalSpawner::terminate(Handle handle, Force force, Done<Unit> done) {
 
 void LocalSpawner::verify_gone(Handle handle, Done<GoneVerdict> done) {
   if (Child* child = child_of(handle)) {
-    reap(*child);
+    child->process.poll();
   }
   if (is_alive(handle)) {
     done(GoneVerdict::kPresent);
@@ -177,14 +125,8 @@ void LocalSpawner::verify_gone(Handle handle, Done<GoneVerdict> done) {
 
 Result<Handle> spawn_detached(const std::vector<std::string>& argv,
                               const std::filesystem::path& log_file) {
-  SpawnPlan plan;
-  plan.argv = argv;
-  plan.env = merged_environment({});
-  plan.log_file = log_file;
-#ifdef POSIX_SPAWN_SETSID
-  plan.group_flag = POSIX_SPAWN_SETSID;
-#endif
-  return spawn(std::move(plan));
+  return start_logged({.argv = argv, .log_file = log_file}, ChildGroup::kOwnSession)
+      .map(child_handle);
 }
 
 }  // namespace yeto::fleet

@@ -6,6 +6,7 @@
 #include <string>
 #include <vector>
 
+#include "yeto/base/child_process.h"
 #include "yeto/fleet/run/spawner.h"
 
 namespace yeto::fleet {
@@ -24,10 +25,8 @@ class LocalSpawner : public Spawner {
  private:
   struct Child {
     Handle handle;
-    bool ended = false;
-    SpawnReport report;
+    ChildProcess process;
   };
-  void reap(Child& child);
   Child* child_of(const Handle& handle);
 
   std::map<std::string, Child> children_;  // by token

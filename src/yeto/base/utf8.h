@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// UTF-8 by hand: what one sequence is worth, and how a code point is written. Pure functions.
+// UTF-8 validation and encoding. The functions are pure, and inline because the row parser calls
+// them for every non-ASCII character.
 #pragma once
 
 #include <cstddef>
@@ -7,7 +8,7 @@
 #include <string>
 #include <string_view>
 
-namespace yeto::data {
+namespace yeto {
 
 inline constexpr std::string_view kReplacement = "\xef\xbf\xbd";  // U+FFFD
 
@@ -37,6 +38,32 @@ inline std::size_t utf8_length(std::string_view text) {
   return 0;
 }
 
+inline bool is_utf8(std::string_view text) {
+  while (!text.empty()) {
+    const std::size_t bytes = utf8_length(text);
+    if (bytes == 0) {
+      return false;
+    }
+    text.remove_prefix(bytes);
+  }
+  return true;
+}
+
+// Replaces every invalid byte with '?' and cuts the text at a character to at most `max_bytes`.
+inline std::string utf8_fit(std::string_view text, std::size_t max_bytes) {
+  std::string out;
+  while (!text.empty()) {
+    const std::size_t bytes = utf8_length(text);
+    const std::size_t taken = bytes == 0 ? 1 : bytes;
+    if (out.size() + taken > max_bytes) {
+      break;
+    }
+    out += bytes == 0 ? std::string_view("?") : text.substr(0, bytes);
+    text.remove_prefix(taken);
+  }
+  return out;
+}
+
 inline void append_utf8(std::uint32_t point, std::string& out) {
   const auto push = [&](std::uint32_t byte) { out.push_back(static_cast<char>(byte)); };
   if (point < 0x80) {
@@ -56,4 +83,4 @@ inline void append_utf8(std::uint32_t point, std::string& out) {
   }
 }
 
-}  // namespace yeto::data
+}  // namespace yeto
