@@ -31,7 +31,8 @@ void seal(const std::string& folder, const std::string& manifest) {
 }  // namespace
 
 void bind_artifact(nb::module_& module) {
-  artifact_error_type = make_error_type(module, "ArtifactError", "A folder cannot be sealed.");
+  artifact_error_type =
+      make_error_type(module, "ArtifactError", "An artifact cannot be written or verified.");
   module.def("seal", &seal, nb::arg("folder"), nb::arg("manifest"));
 }
 

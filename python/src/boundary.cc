@@ -95,23 +95,23 @@ Array import_array(const std::string& name, nb::handle object) {
   if (!nb::try_cast(object, array)) {
     nb::ndarray<nb::ro> fixed;
     if (nb::try_cast(object, fixed)) {
-      refuse(name, "read-only memory", "give memory that may be written in place");
+      refuse(name, "read-only memory", "pass writable memory");
     }
     refuse(name, "not an array (DLPack or buffer protocol)",
-           "give NumPy arrays or detached CPU tensors");
+           "pass NumPy arrays or detached CPU tensors");
   }
   if (array.device_type() != nb::device::cpu::value) {
     refuse(name, "not in CPU memory",
-           "give a CPU mirror and the callbacks before_read and after_write");
+           "pass a CPU copy, with the callbacks before_read and after_write");
   }
   if (array.dtype() != nb::dtype<float>()) {
     refuse(name,
            strf("dtype code {} with {} bits, float32 is needed", array.dtype().code,
                 array.dtype().bits),
-           "trainable values are exchanged from float32");
+           "convert the trainable tensors to float32");
   }
   if (!is_contiguous(array)) {
-    refuse(name, "not C-contiguous", "give the tensor's own contiguous memory, not a view");
+    refuse(name, "not C-contiguous", "pass the tensor's own contiguous memory, not a view");
   }
   return array;
 }
@@ -151,14 +151,14 @@ FragmentPattern pattern_of(const std::string& text) {
   if (text == "binpack" || text == "strided") {
     return text == "binpack" ? FragmentPattern::kBinpack : FragmentPattern::kStrided;
   }
-  raise(usage(strf("pattern \"{}\"", text), "binpack or strided"));
+  raise(usage(strf("unknown pattern \"{}\"", text), "binpack or strided"));
 }
 
 MergeMode merge_of(const std::string& text) {
   if (text == "rda" || text == "avg") {
     return text == "rda" ? MergeMode::kRda : MergeMode::kAvg;
   }
-  raise(usage(strf("matrix_merge \"{}\"", text), "rda or avg"));
+  raise(usage(strf("unknown matrix_merge \"{}\"", text), "rda or avg"));
 }
 
 wire::Phase phase_of(const std::string& text) {
@@ -169,7 +169,7 @@ wire::Phase phase_of(const std::string& text) {
                                                              {"paused", wire::Phase::kPaused}};
   const auto found = kPhases.find(text);
   if (found == kPhases.end()) {
-    raise(usage(strf("phase \"{}\"", text), "load, train, eval, snapshot or paused"));
+    raise(usage(strf("unknown phase \"{}\"", text), "load, train, eval, snapshot or paused"));
   }
   return found->second;
 }
@@ -181,7 +181,7 @@ wire::LeaveReason leave_reason_of(const std::string& text) {
       {"error", wire::LeaveReason::kError}};
   const auto found = kReasons.find(text);
   if (found == kReasons.end()) {
-    raise(usage(strf("leave reason \"{}\"", text), "done, preempted or error"));
+    raise(usage(strf("unknown leave reason \"{}\"", text), "done, preempted or error"));
   }
   return found->second;
 }
@@ -190,7 +190,7 @@ sync::FinalizeReason finalize_reason_of(const std::string& text) {
   if (text == "drain" || text == "limit") {
     return text == "drain" ? sync::FinalizeReason::kDrain : sync::FinalizeReason::kLimit;
   }
-  raise(usage(strf("finalize reason \"{}\"", text), "drain or limit"));
+  raise(usage(strf("unknown finalize reason \"{}\"", text), "drain or limit"));
 }
 
 // ---- slices
@@ -277,7 +277,7 @@ class PySlices {
                const std::optional<nb::list>& references,
                const std::optional<nb::list>& residuals) {
     if (versions.size() != slices_->places().size()) {
-      raise(usage(strf("{} versions of {} fragments", versions.size(), slices_->places().size())));
+      raise(usage(strf("{} versions for {} fragments", versions.size(), slices_->places().size())));
     }
     const Lent anchors = alike(public_values);
     const Lent others = references ? alike(*references) : Lent();
@@ -636,8 +636,8 @@ void bind_rows(nb::module_& module) {
 
 void bind_boundary(nb::module_& module) {
   boundary_error_type = make_error_type(module, "BoundaryError",
-                                        "The exchange cannot go on. `code` is like \"E_REFUSED\", "
-                                        "`exit_code` the process exit code.");
+                                        "Synchronization cannot continue. `code` is like "
+                                        "\"E_REFUSED\", `exit_code` the process exit code.");
 
   nb::class_<PyBoundary>(module, "Boundary")
       .def("__init__", &construct, nb::kw_only(), nb::arg("syncer"), nb::arg("run_id"),

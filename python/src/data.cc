@@ -196,13 +196,13 @@ auto bin_array(std::vector<T> PyBin::* values) {
 
 nb::dict padded(const std::vector<PyBin*>& bins, std::uint32_t multiple) {
   if (bins.empty() || multiple == 0) {
-    throw nb::value_error("padded() needs at least one bin, and a multiple above 0");
+    throw nb::value_error("padded() needs at least one packed sequence, and a multiple above 0");
   }
   std::vector<const Bin*> list;
   std::vector<std::uint32_t> lengths;
   for (const PyBin* it : bins) {
     if (&it->samples() != &bins.front()->samples()) {
-      throw nb::value_error("padded() takes bins of one plan");
+      throw nb::value_error("padded() needs packed sequences from the same plan");
     }
     list.push_back(&it->bin());
     lengths.push_back(it->bin().tokens);
@@ -363,8 +363,9 @@ void construct(PyPlan* self, const PyCache& cache, std::uint64_t seed, std::uint
                std::optional<std::uint32_t> source, bool strict, nb::object next_rows) {
   const std::optional<Overlong> policy = overlong_of(overlong);
   if (!policy) {
-    raise_error(data_error_type, {ErrorCode::kUsage, strf("overlong \"{}\"", overlong),
-                                  "--overlong", "drop, left, right, split or error"});
+    raise_error(data_error_type,
+                {ErrorCode::kUsage, strf("unknown overlong policy \"{}\"", overlong), "--overlong",
+                 "drop, left, right, split or error"});
   }
   PlanOptions options;
   options.seed = seed;

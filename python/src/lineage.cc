@@ -19,7 +19,7 @@ std::vector<std::string> recipe_changes(const std::string& before, const std::st
   const auto old = lineage::recipe_from_json(before, false);
   const auto fresh = lineage::recipe_from_json(now, false);
   if (!old || !fresh) {
-    throw nb::value_error("a recipe is a JSON object");
+    throw nb::value_error("a recipe must be a JSON object");
   }
   std::vector<std::string> out;
   for (const lineage::Change& change : lineage::compare_recipes(*old, *fresh)) {

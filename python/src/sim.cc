@@ -154,7 +154,7 @@ class Trainer final : public sync::sim::Observer {
 
 void check_initial(const Layout& layout, const std::vector<Array>& initial) {
   if (initial.size() != layout.tensors.size()) {
-    throw nb::value_error("not one array of initial values for each tensor");
+    throw nb::value_error("exactly one array of initial values is needed for each tensor");
   }
   for (std::size_t i = 0; i < initial.size(); ++i) {
     if (initial[i].size() != layout.tensors[i].values()) {
@@ -185,7 +185,7 @@ nb::dict simulate(const nb::dict& settings,
   const Outcome outcome = world.run();
   if (!outcome.good() || !outcome.ended || outcome.exit_code != 0) {
     throw nb::value_error(
-        strf("the run did not end well: {} {}", outcome.violation, outcome.end_reason).c_str());
+        strf("the simulated run failed: {} {}", outcome.violation, outcome.end_reason).c_str());
   }
   nb::list values;
   for (const Values& tensor : trainer.read(0)) {

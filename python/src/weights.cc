@@ -63,7 +63,7 @@ Out<float> nf4_dequantize(const In<std::uint8_t>& codes, const In<float>& scales
   const bool doubled = scale_codes.size() != 0;
   if (codes.size() != (values + 1) / 2 || scales.size() != (doubled ? groups : blocks) ||
       (doubled && scale_codes.size() != blocks)) {
-    throw nb::value_error("codes and scales do not belong to so many values");
+    throw nb::value_error("the sizes of codes and scales do not match the number of values");
   }
   const weights::Nf4 packed = {values, to_vector(codes), to_vector(scales), to_vector(scale_codes),
                                mean};

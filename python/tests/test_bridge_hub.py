@@ -150,7 +150,7 @@ def test_what_is_missing_is_said_in_words(hub: Hub, tmp_path: Path) -> None:
         resolve(env, "org/none")
     assert missing.value.code == "E_NOT_FOUND"
     hub.add("org/scripts", {"loader.py": b"x"})
-    with pytest.raises(YetoError, match="its scripts are never run"):
+    with pytest.raises(YetoError, match="loading scripts are not run"):
         resolve(env, "org/scripts")
     with pytest.raises(YetoError, match="no such revision"):
         resolve(env, "org/scripts", revision="v9")
@@ -216,10 +216,10 @@ def test_a_folder_becomes_one_commit(hub: Hub, tmp_path: Path) -> None:
 
 def test_an_upload_needs_somebody_who_may_write(hub: Hub, tmp_path: Path) -> None:
     env = hub.environment(tmp_path)
-    with pytest.raises(YetoError, match="nobody is logged in") as nobody:
+    with pytest.raises(YetoError, match="you are not logged in") as nobody:
         ask(env, "check_upload", id="org/made")
     assert nobody.value.exit_code == 77
     ask(env | {"HF_TOKEN": "hf_x"}, "check_upload", id="org/made")
     hub.token_role = "read"
-    with pytest.raises(YetoError, match="may only read"):
+    with pytest.raises(YetoError, match="is read-only"):
         ask(env | {"HF_TOKEN": "hf_x"}, "check_upload", id="org/made")

@@ -157,7 +157,7 @@ def test_one_sandbox_per_name_is_found_and_ended(bridge: Bridge) -> None:
 
 def test_dry_run_and_clustered_nodes_rent_nothing(bridge: Bridge) -> None:
     assert create(bridge, dry_run=True)["id"] == ""
-    with pytest.raises(YetoError, match="clustered nodes"):
+    with pytest.raises(YetoError, match="multi-node islands"):
         create(bridge, nodes=2)
     assert SERVICE.running is None
 

@@ -277,7 +277,7 @@ def test_doctor_reads_regions_and_quotas(
     verdict, command = findings("aws", slot, slot)["aws quota 1xA10G"]
     assert verdict == "bad" and command.endswith("--quota-code L-SPOT --desired-value 72")
     assert findings("nebius", slot | {"region": "mars"}) == {
-        "nebius regions": ("bad", "name one of eu-north1"),
+        "nebius regions": ("bad", "choose one of eu-north1"),
         "nebius quota": ("unknown", ""),
     }
     monkeypatch.setitem(CLOUDS.refusals, "DescribeInstances", "UnauthorizedOperation")
@@ -308,7 +308,7 @@ def test_doctor_moves_the_server_off_its_second_port_and_sees_a_wrong_clock(
 
 
 def test_doctor_knows_its_own_server(bridge: Bridge) -> None:
-    assert "its server has" in bridge.call("ports", fix=True)["findings"][0]["found"]
+    assert "the SkyPilot server is using" in bridge.call("ports", fix=True)["findings"][0]["found"]
 
 
 @pytest.mark.parametrize("cloud", ROWS)
@@ -343,7 +343,7 @@ def test_h3_verda_tells_prices_and_stock(
     region, _, kind, _ = ROWS["verda"]
     ask = {"region": region, "instance_type": kind, "spot": False, "nodes": 1}
     asks = [ask, ask | {"spot": True}, ask | {"region": "FIN-01"}]
-    assert "SkyPilot's catalogue" in elsewhere.call("offers", cloud="verda")["note"]
+    assert "SkyPilot's catalog" in elsewhere.call("offers", cloud="verda")["note"]
     refused(elsewhere, "capacity", cloud="verda", asks=asks)  # silence is not "sold out"
     told = {
         "types?": [{"instance_type": kind, "price_per_hour": "2.5", "spot_price": "0.9"}],

@@ -99,7 +99,7 @@ def test_a_store_with_an_address_of_its_own_needs_it(s3: S3, tmp_path: Path) -> 
     assert bridge.call("list", url="s3://runs/r2") == {"keys": ["a"]}
     bridge.close()
     bridge = Bridge(clean_environment())
-    with pytest.raises(YetoError, match="an address of its own"):
+    with pytest.raises(YetoError, match="needs an endpoint URL"):
         bridge.call("check", url="oss://runs/r2")
     bridge.close()
 

@@ -98,7 +98,11 @@ def test_data_without_any_target_is_refused_with_causes(
     data = write_rows(tmp_path / "d.jsonl", [talk("a"), talk("b", "")])
     code, found, err = check(capsys, llama_folder, data)
     assert code == 65 and found["out"] == ""
-    assert "the data has no target" in err and "2 rows read" in err and "most likely" in err
+    assert (
+        "no token in the data contributes to the loss" in err
+        and "2 rows read" in err
+        and "most likely" in err
+    )
 
 
 def test_all_rows_cut_before_their_targets(
@@ -106,7 +110,9 @@ def test_all_rows_cut_before_their_targets(
 ) -> None:
     data = write_rows(tmp_path / "d.jsonl", [talk("x" * 200, "yes")] * 8)
     code, _, err = check(capsys, llama_folder, data, "--seq-len", "64", "--overlong", "right")
-    assert code == 65 and "no training row has a target within 64 tokens" in err
+    assert (
+        code == 65 and "no training row has a trained token within the sequence length of 64" in err
+    )
 
 
 @pytest.mark.parametrize(

@@ -65,6 +65,8 @@ def test_refusals_are_data_errors(recipe: dict[str, Any]) -> None:
         {"role": "assistant", "content": "b", "train": False},
     ]
     Path(recipe["data"][0]).write_text(json.dumps({"messages": silent}) + "\n")
-    with pytest.raises(data.DataError, match="no target") as refused:
+    with pytest.raises(
+        data.DataError, match="no token in the data contributes to the loss"
+    ) as refused:
         data.build({**recipe, "val_rows": 0})
     assert (refused.value.code, refused.value.exit_code) == ("E_DATA", 65)

@@ -108,7 +108,7 @@ def test_a_plan_goes_on_from_its_cursor(tmp_path: Path) -> None:
     second = data.Plan(cache, seed=3, seq_len=100, epochs=2)
     second.restore(first.state())
     assert (second.steps, second.tokens) == (first.steps, first.tokens)
-    with pytest.raises(data.DataError, match="other data"):
+    with pytest.raises(data.DataError, match="different data"):
         data.Plan(cache, seed=4, seq_len=100).restore(first.state())
     whole = [b.rows for b in data.Plan(cache, seed=3, seq_len=100, epochs=2).next(999)]
     assert [b.rows for b in second.next(999)] == whole[3:]

@@ -707,7 +707,7 @@ def test_an_adapter_that_does_nothing_is_not_published(
     llama_folder: Path, rows_file: Path, tmp_path: Path
 ) -> None:
     options, base, adapted, rows = trained_adapter(llama_folder, rows_file, tmp_path, steps=0)
-    with pytest.raises(YetoError, match="every B matrix is zero") as caught:
+    with pytest.raises(YetoError, match="every LoRA B matrix is zero") as caught:
         publish(tmp_path, adapted, options, provenance(base))
     assert caught.value.exit_code == 82 and list(tmp_path.iterdir()) == []
     publish(tmp_path, adapted, options, provenance(base, trained=False))
@@ -719,7 +719,7 @@ def test_values_that_are_not_finite_are_not_published(
     options, base, adapted, rows = trained_adapter(llama_folder, rows_file, tmp_path)
     with torch.no_grad():
         adapted.tensors[3][0, 0] = float("inf")
-    with pytest.raises(YetoError, match=f"{adapted.names[3]} holds values that are not finite"):
+    with pytest.raises(YetoError, match=f"{adapted.names[3]} has NaN or infinite values"):
         publish(tmp_path, adapted, options, provenance(base))
     assert list(tmp_path.iterdir()) == []
 

@@ -61,7 +61,7 @@ def test_the_native_codec_gives_the_same_bits(doubled: bool, count: int) -> None
 
 def test_parts_that_do_not_fit_are_refused() -> None:
     codes, scales, scale_codes, mean = _core.nf4_quantize(np.ones(100, dtype=np.float32), True)
-    with pytest.raises(ValueError, match="do not belong"):
+    with pytest.raises(ValueError, match="do not match"):
         _core.nf4_dequantize(codes, scales, scale_codes, mean, 300)
 
 

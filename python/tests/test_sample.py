@@ -160,7 +160,7 @@ def test_expand_gives_each_turn_as_at_inference() -> None:
 
 
 def test_keep_needs_a_switch_of_the_template() -> None:
-    with pytest.raises(YetoError, match="no switch") as caught:
+    with pytest.raises(YetoError, match="no option to keep") as caught:
         encoder("qwen", reasoning="keep")
     assert caught.value.code == "E_CONFLICT" and "expand" in caught.value.hint
     source = text_tokenizer("qwen").template
@@ -329,6 +329,6 @@ def test_values_that_no_flag_can_have_are_refused(name: str, value: str) -> None
 
 
 def test_a_template_argument_cannot_replace_the_messages() -> None:
-    with pytest.raises(YetoError, match="tools is no template argument") as caught:
+    with pytest.raises(YetoError, match="tools cannot be a template argument") as caught:
         TextOptions(template_args={"tools": []})
     assert caught.value.code == "E_USAGE"

@@ -229,6 +229,6 @@ def test_a_store_that_cannot_be_used_is_refused_at_the_start(
 ) -> None:
     line = flags(llama_folder, rows_file, tmp_path, "--local-steps", "1")
     assert main([*line, "--snapshot-store", "gopher://x"]) == 65
-    assert "no object store has the scheme gopher" in capsys.readouterr().err
+    assert "the URL scheme gopher is not supported" in capsys.readouterr().err
     assert main([*line, "--snapshot-store", "file:///x", "--syncer", "h:1"]) == 64
     assert "--snapshot-store needs --seat" in capsys.readouterr().err

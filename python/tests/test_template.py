@@ -280,8 +280,8 @@ def test_the_self_test_says_what_a_template_cannot_express() -> None:
     assert set(report("gemma")) == set(TALKS) - {"one turn", "two turns", "system"}
     assert "must alternate" in report("gemma")["tool round"]
     assert "only one call" in report("llama")["two tools at once"]
-    assert "leaves out the call" in report("smollm2")["null content"]
-    assert "leaves out the call of weather" in report("oss")["two tools at once"]
+    assert "does not render the call" in report("smollm2")["null content"]
+    assert "does not render the call to weather" in report("oss")["two tools at once"]
 
 
 @pytest.mark.parametrize(
@@ -289,7 +289,7 @@ def test_the_self_test_says_what_a_template_cannot_express() -> None:
     [
         ("{% for m in messages %}{{ m['content'] }} {% endfor %}", "no method finds"),
         ("{{ messages[5]['content'].foo }}", "no method finds|fails on a single"),
-        ("{% for m in messages %}{{ m.content }", "no valid jinja"),
+        ("{% for m in messages %}{{ m.content }", "not valid Jinja"),
         (
             "{% for m in messages if m.role == 'user' %}{{ m.content }}{% endfor %}",
             "no method finds",
@@ -320,7 +320,7 @@ def test_a_row_that_the_template_refuses_is_dropped() -> None:
 def test_a_row_whose_answers_are_not_found_is_dropped() -> None:
     (result,) = run(encoder("smollm2"), TALKS["null content"])  # this template writes no calls
     assert result.dropped is not None and result.dropped[0] == "mask"
-    assert "leaves out the call of distance" in result.dropped[1]
+    assert "does not render the call to distance" in result.dropped[1]
 
 
 # -- particular frames ---------------------------------------------------------------------------

@@ -161,9 +161,9 @@ def test_options_are_obeyed(folder: Path) -> None:
     "options, code, text",
     [
         ({"model": "/nowhere/at-all"}, "E_MODEL", "does not exist"),
-        ({"model": "FOLDER", "reasoning": "keep"}, "E_CONFLICT", "no switch"),
-        ({"model": "FOLDER", "colour": 1}, "E_USAGE", "takes an object"),
-        ({"model": "FOLDER", "chat_template": "{{"}, "E_MODEL", "no valid jinja"),
+        ({"model": "FOLDER", "reasoning": "keep"}, "E_CONFLICT", "no option to keep"),
+        ({"model": "FOLDER", "colour": 1}, "E_USAGE", "expects a JSON object"),
+        ({"model": "FOLDER", "chat_template": "{{"}, "E_MODEL", "not valid Jinja"),
     ],
 )
 def test_options_that_cannot_be_served_are_answered_by_an_error(
@@ -178,10 +178,10 @@ def test_options_that_cannot_be_served_are_answered_by_an_error(
 @pytest.mark.parametrize(
     "sent, text",
     [
-        (b"\5\0", "its length is cut"),
+        (b"\5\0", "its length field is truncated"),
         (b"\5\0\0\0ab", "2 of 5 bytes"),
         (b"\xff\xff\xff\xff", "its length is 4294967295"),
-        (frame(b"\1\0\0\0" + b"\x09\0\0\0{}"), "row 0 of 1 reaches over its end"),
+        (frame(b"\1\0\0\0" + b"\x09\0\0\0{}"), "row 0 of 1 extends past its end"),
         (frame(b"\1\0\0\0" + frame(b"{")), "row 0: "),
         (frame(b"\0\0\0\0more"), "4 bytes follow"),
         (frame(b""), "row 0: "),
@@ -192,7 +192,8 @@ def test_a_malformed_frame_ends_the_worker(folder: Path, sent: bytes, text: str)
     frames, log, code = work(options + sent)
     assert len(frames) == 1 and code == 69
     assert (
-        log.startswith("error[E_PROTOCOL]: the text worker got a malformed frame") and text in log
+        log.startswith("error[E_PROTOCOL]: the tokenizer worker received a malformed frame")
+        and text in log
     )
 
 

@@ -255,7 +255,7 @@ def test_empty_tensors_are_never_published(tmp_path: Path, monkeypatch: pytest.M
         save_file({name: t[:0] for name, t in saved.items()}, into / artifact.WEIGHTS)
 
     monkeypatch.setattr(artifact, "_write_adapter", broken)
-    with pytest.raises(YetoError, match="saved with shape") as caught:
+    with pytest.raises(YetoError, match="saved with the unexpected shape") as caught:
         artifact.publish(tmp_path / "out", adapted, options, provenance(folder))
     assert caught.value.exit_code == 82 and not list((tmp_path / "out").iterdir())
 

@@ -134,7 +134,7 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--total-step", "3"], "E_FLAG_UNKNOWN", "nearest: --total-steps, "),
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),
         (["--cluster-prefix", "No"], "E_TYPE", "a small letter"),
-        (["--output", "hf://x"], "E_CONFIG", "no name of a model repository"),
+        (["--output", "hf://x"], "E_CONFIG", "model repository name is invalid"),
         (["--output", "out", "--hf-public"], "E_CONFLICT", "belongs to an --output on the Hub"),
         (["--output", "."], "E_DELIVERY", "not empty"),
         (["--val-data", "none.jsonl"], "E_DATA", "does not exist"),
@@ -321,11 +321,11 @@ def test_islands_get_every_source_as_a_place_of_its_own(yeto: Yeto) -> None:
     [
         ("none/", "E_DATA", "none/, which does not exist"),
         ("*.gz", "E_DATA", "no file matches the pattern"),
-        ("model", "E_DATA", "there are no data files"),
-        ("rows.csv", "E_CONFIG", "files of this kind (.csv) are not read"),
-        ("rows.jsonl#wieght=1", "E_USAGE", "a source has no option wieght"),
+        ("model", "E_DATA", "no data files were found"),
+        ("rows.csv", "E_CONFIG", "the file type (.csv) is not supported"),
+        ("rows.jsonl#wieght=1", "E_USAGE", "unknown source option wieght"),
         ("rows.jsonl#weight=1", "E_CONFLICT", "some sources have a weight"),
-        ("ftp://a/b", "E_CONFIG", "known: s3://"),
+        ("ftp://a/b", "E_CONFIG", "supported: s3://"),
     ],
 )
 def test_a_source_that_cannot_be_is_marked(yeto: Yeto, word: str, code: str, shown: str) -> None:

@@ -180,7 +180,10 @@ def test_data_without_an_answer_is_refused_with_causes(data: Data) -> None:
     for verb in ("check", "stats", "build"):
         done = data(verb, "--model", data.model("llama"), "--data", data.rows(*silent * 3))
         assert done.returncode == 65, done.stdout
-        assert "no target" in done.stderr and "--train-on all" in done.stderr
+        assert (
+            "no token in the data contributes to the loss" in done.stderr
+            and "--train-on all" in done.stderr
+        )
 
 
 def test_one_cache_for_any_number_of_workers(data: Data) -> None:

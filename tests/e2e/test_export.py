@@ -135,13 +135,13 @@ def test_a_copy_of_a_checkpoint_is_exported_and_an_artifact_sent_to_a_store(
     assert told["sent"] == "s3://runs/a/b" and told["folder"] is None
     assert sorted(s3.keys("a/b")) == sorted([*files_of(tmp_path / "a"), "yeto_manifest.json"])
     again = life.export("life", "--to", "s3://runs/a/b", code=64)
-    assert "there are objects below that URL" in again["errors"][0]["what"]
+    assert "the destination URL already contains objects" in again["errors"][0]["what"]
 
 
 def test_an_artifact_becomes_one_commit_of_the_hub(life: Life, tmp_path: Path, hub: Hub) -> None:
     env = {k: v for k, v in hub.environment(tmp_path / "hf").items() if k.startswith("HF_")}
     refused = life.export("life", "--to", "hf://org/greeter", code=77, **env)
-    assert "nobody is logged in" in refused["errors"][0]["what"]
+    assert "you are not logged in" in refused["errors"][0]["what"]
     env["HF_TOKEN"] = "hf_x"
     told = life.export("life", "--out", str(tmp_path / "a"), "--to", "hf://org/greeter", **env)
     assert told["sent"] == f"hub:org/greeter@{hub.commit('org/greeter')}"
@@ -160,9 +160,9 @@ def test_an_artifact_becomes_one_commit_of_the_hub(life: Life, tmp_path: Path, h
         (["nobody", "--out", "x"], 66, "nobody"),
         (["--checkpoint", "model", "--out", "x"], 66, "there is no checkpoint"),
         (["life", "--out", "x", "--version", "999999"], 66, "global step 999999"),
-        (["life", "--out", "x", "--version", "best"], 66, "no best version"),
+        (["life", "--out", "x", "--version", "best"], 66, "has not saved a best version"),
         (["life", "--out", "x", "--version=best", "--max-shard=1MB"], 64, "it was kept in"),
-        (["life", "--out", "x", "--to", "hf://greeter"], 65, "no name of a model repository"),
+        (["life", "--out", "x", "--to", "hf://greeter"], 65, "model repository name is invalid"),
     ],
 )
 def test_refusals_say_what_is_wrong(life: Life, flags: list[str], code: int, what: str) -> None:
@@ -179,7 +179,7 @@ def test_a_whole_model_is_exported_as_it_was_delivered(life: Life, tmp_path: Pat
     assert "model.safetensors" in made and "config.json" in made
     assert made == {name: delivered[name] for name in made}
     refused = life.export("whole", "--merge", "--out", str(tmp_path / "m"), code=64)
-    assert "nothing to merge" in refused["errors"][0]["what"]
+    assert "no adapter to merge" in refused["errors"][0]["what"]
 
 
 def test_a_run_delivers_to_the_hub(tmp_path: Path, hub: Hub) -> None:

@@ -82,7 +82,7 @@ def test_ctrl_c_ends_a_wait_for_the_network(
     finally:
         command.kill()
     assert command.returncode == 130, said
-    assert "trying again" not in said and "going on without" not in said
+    assert "trying again" not in said and "continuing without" not in said
     assert not (tmp_path / "out").exists()
 
 
@@ -92,5 +92,5 @@ def test_a_cache_is_made_here_if_its_store_is_away(tmp_path: Path) -> None:
         command = start(f"{SHARED} -o json", tmp_path, refusing.getsockname()[1])
         answer, said = command.communicate(timeout=300)
     assert command.returncode == 0, said
-    assert said.count("going on without --cache-store") == 1, "it is not waited for again"
+    assert said.count("continuing without --cache-store") == 1, "it is not waited for again"
     assert Path(json.loads(answer)["cache"]).is_file()

@@ -222,7 +222,7 @@ def test_an_island_trains_on_while_its_syncer_is_stopped_for_20_seconds(islands:
     log, syncer = run.folder / "logs" / "learner" / "0-a0.log", run.json("status.json")["pid"]
     os.kill(syncer, signal.SIGSTOP)
     try:
-        lost = "nothing was heard from the syncer"
+        lost = "no message from the syncer"
         run.until(lambda: log.read_text().partition(lost)[2].count("Z step ") > 2, "steps alone")
     finally:
         os.kill(syncer, signal.SIGCONT)

@@ -90,12 +90,12 @@ def test_a_branch_begins_with_its_parents_weights_and_names_it(islands: Islands,
         wrong = ["--branch-from", where, "--adapter-sha256", "0" * 64]
         assert f"found {digest}" in refusal(islands, *wrong)
         wrong = ["--branch-from", where, "--adapter-signer", "theirs.pub"]
-        assert "signed by another key" in refusal(islands, *wrong)
+        assert "signed by a key other than" in refusal(islands, *wrong)
         proof = ["--adapter-signer", "ours.pub"] if number else ["--adapter-sha256", digest]
         flags = ["--branch-from", where, *proof, "--lora-targets", "auto", *more]
         again = finished(islands, f"remote-{number}", *flags)
         assert manifest_of(again.output)["parent"]["tree_sha256"] == digest
-    assert "all 40 digits" in refusal(
+    assert "full 40-character commit hash" in refusal(
         islands, "--branch-from", "hf://org/adapter", "--adapter-sha256", digest
     )
 

@@ -404,7 +404,7 @@ def test_finish_over_tls_needs_the_controllers_certificate(syncer: Syncer) -> No
 
     learner = finish("yeto://r1/seat/0")
     assert learner.returncode == 65
-    assert "the certificate is of yeto://r1/seat/0" in learner.stderr
+    assert "the certificate is for yeto://r1/seat/0" in learner.stderr
     other = finish("yeto://r2/controller")
     assert other.returncode == 65 and "yeto://r2/controller" in other.stderr
     assert finish("yeto://r1/controller").returncode == 0
@@ -494,6 +494,6 @@ def test_second_life_raises_the_term_and_goes_on_with_the_tape(syncer: Syncer) -
     syncer.start("--resume")
     assert syncer.json("endpoint.json")["term"] == 2
     assert "starts from the beginning" in syncer.log()
-    assert "cut off" in syncer.log()
+    assert "incomplete line" in syncer.log()
     until(lambda: len(syncer.tape()) == 2, "a second run record")
     assert [(line["seq"], line["term"]) for line in syncer.tape()] == [(0, 1), (1, 2)]

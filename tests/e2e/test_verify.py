@@ -156,4 +156,4 @@ def test_a_file_that_was_added_is_a_mismatch(page: DocPage) -> None:
         (page.folder / "adapter" / name).write_text("as the Hub adds it")
     assert verdicts(verify(page))["files"] == "ok"
     (page.folder / "adapter" / "model.safetensors").write_bytes(WEIGHTS)
-    assert "model.safetensors was added" in verify(page, code=82)[0]["text"]
+    assert "model.safetensors is not listed in the manifest" in verify(page, code=82)[0]["text"]

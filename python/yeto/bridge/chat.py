@@ -31,10 +31,12 @@ def endpoint(url: str) -> str:
 
 def refusal(url: str, problem: urllib.error.HTTPError) -> YetoError:
     said = problem.read(2000).decode(errors="replace").strip()
-    what = f"the endpoint answered {problem.code}: {said or problem.reason}"
+    what = f"the endpoint returned HTTP {problem.code}: {said or problem.reason}"
     if problem.code in (401, 403):
         return YetoError("E_CREDENTIALS", what, url, "set OPENAI_API_KEY")
-    return YetoError("E_USAGE", what, url, "the URL ends in /v1 for most servers; check the model")
+    return YetoError(
+        "E_USAGE", what, url, "check the model name and the URL, which ends in /v1 for most servers"
+    )
 
 
 def ask(url: str, body: dict[str, Any]) -> Any:
@@ -56,7 +58,7 @@ def ask(url: str, body: dict[str, Any]) -> Any:
             last = f"HTTP {problem.code}"
         except (OSError, ValueError) as problem:
             last = str(problem)
-    raise YetoError("E_UNREACHABLE", f"the endpoint gave no answer: {last}", url)
+    raise YetoError("E_UNREACHABLE", f"the endpoint did not respond: {last}", url)
 
 
 def complete(url: str, model: str, system: str, user: str) -> dict[str, Any]:
@@ -66,7 +68,7 @@ def complete(url: str, model: str, system: str, user: str) -> dict[str, Any]:
     try:
         text = answer["choices"][0]["message"]["content"]
     except (KeyError, IndexError, TypeError) as problem:
-        raise YetoError("E_PROTOCOL", "the answer is no chat completion", url) from problem
+        raise YetoError("E_PROTOCOL", "the response is not a chat completion", url) from problem
     return {"text": (text or "").strip()}
 
 

@@ -97,7 +97,7 @@ def chosen_config(configs: list[dict[str, Any]], wanted: str, where: str) -> dic
         marked += [config for config, name in zip(configs, names, strict=True) if name == "default"]
         if marked or len(configs) == 1:
             return (marked or configs)[0]
-    what = f"there is no config {wanted}" if wanted else "the data set has several configs"
+    what = f"there is no config {wanted}" if wanted else "the dataset has several configs"
     raise YetoError("E_NOT_FOUND", what, where, f"write #config=NAME, one of: {', '.join(names)}")
 
 
@@ -131,9 +131,9 @@ def find_splits(info: Any, config: str, where: str) -> dict[str, list[str]]:
     if not names:
         raise YetoError(
             "E_DATA",
-            "the data set has no data files that can be read, and its scripts are never run",
+            "the dataset has no supported data files, and loading scripts are not run",
             where,
-            f"the Hub converts many data sets: try the revision {CONVERTED}",
+            f"the Hub converts many datasets to Parquet: try the revision {CONVERTED}",
         )
     configs = getattr(info.card_data, "configs", None) or []
     if configs:
@@ -151,7 +151,9 @@ def resolve(id: str, revision: str, config: str, split: str) -> dict[str, Any]:
     wanted = split or (next(iter(splits)) if len(splits) == 1 else "train")
     if not splits.get(wanted):
         known = ", ".join(name for name in splits if splits[name]) or "none"
-        raise YetoError("E_NOT_FOUND", f"there is no split {wanted}", where, f"splits: {known}")
+        raise YetoError(
+            "E_NOT_FOUND", f"there is no split {wanted}", where, f"available splits: {known}"
+        )
     files = [{"name": name} for name in dict.fromkeys(splits[wanted])]
     return {"commit": info.sha, "split": wanted, "files": files}
 
@@ -197,8 +199,8 @@ def check_upload(id: str) -> dict[str, Any]:
     """Somebody is logged in who may write. Whether to this repository, only the upload tells."""
     who = _guarded(id, lambda: HfApi().whoami(), "repository")
     if who.get("auth", {}).get("accessToken", {}).get("role") == "read":
-        hint = "make a token that may write, and log in with it or set HF_TOKEN"
-        raise YetoError("E_CREDENTIALS", "the token of the Hub may only read", id, hint)
+        hint = "create a token with write access, then log in with it or set HF_TOKEN"
+        raise YetoError("E_CREDENTIALS", "the Hugging Face token is read-only", id, hint)
     return {}
 
 
@@ -250,31 +252,36 @@ def _limit_all_clients() -> None:
 _limit_all_clients()
 
 
-def _guarded(where: str, work: Callable[[], Any], kind: str = "data set") -> Any:
+def _guarded(where: str, work: Callable[[], Any], kind: str = "dataset") -> Any:
     try:
         return work()
     except errors.LocalTokenNotFoundError as error:
         hint = "log in with `hf auth login`, or set HF_TOKEN"
-        raise YetoError("E_CREDENTIALS", "nobody is logged in to the Hub", where, hint) from error
+        raise YetoError(
+            "E_CREDENTIALS", "you are not logged in to the Hugging Face Hub", where, hint
+        ) from error
     except errors.GatedRepoError as error:
-        hint = "accept its terms on its page, then log in or set HF_TOKEN"
+        hint = "accept its terms on its Hub page, then log in or set HF_TOKEN"
         raise YetoError("E_CREDENTIALS", f"the {kind} is gated", where, hint) from error
     except errors.RevisionNotFoundError as error:
         raise YetoError("E_NOT_FOUND", f"the {kind} has no such revision", where) from error
     except errors.RepositoryNotFoundError as error:
-        hint = f"a local path begins with ./ or exists; a private {kind} needs HF_TOKEN"
+        hint = f"check the name; start a local path with ./, and set HF_TOKEN for a private {kind}"
         raise YetoError("E_NOT_FOUND", f"the Hub has no such {kind}", where, hint) from error
     except errors.HFValidationError as error:
-        raise YetoError("E_CONFIG", f"that is no name of a {kind}", where) from error
+        raise YetoError("E_CONFIG", f"the {kind} name is invalid", where) from error
     except (errors.LocalEntryNotFoundError, errors.OfflineModeIsEnabled) as error:
         text = "the Hub cannot be reached, and the files are not in its cache"
         raise YetoError(
-            "E_UNREACHABLE", text, where, "a full commit works offline once cached"
+            "E_UNREACHABLE",
+            text,
+            where,
+            "to work offline, pin a full commit hash that is already cached",
         ) from error
     except errors.HfHubHTTPError as error:
         status = getattr(error.response, "status_code", 0)
         code = "E_CREDENTIALS" if status in (401, 403) else "E_IO"
-        raise YetoError(code, f"the Hub answers with status {status}", where) from error
+        raise YetoError(code, f"the Hub returned HTTP {status}", where) from error
     except Exception as error:  # connection errors of whichever HTTP client the package uses
         text = f"the Hub cannot be reached: {type(error).__name__}: {str(error)[:200]}"
         raise YetoError("E_UNREACHABLE", text, where) from error

@@ -72,10 +72,13 @@ def _sandbox(name: str, id: str) -> Any:
 
 def _options(name: str, offer: Offer, ports: list[int], life_s: int) -> dict[str, Any]:
     for broken, what in (
-        (offer.nodes > 1, "clustered nodes of Modal are not rented: an island is one container"),
-        (ports, "a container of Modal only dials out: it opens no ports"),
-        (not 0 <= offer.count <= 8, "a container of Modal has at most 8 cards"),
-        (not 0 <= life_s <= LIFE_S_MAX, "a container of Modal lives at most 24 hours"),
+        (
+            offer.nodes > 1,
+            "multi-node islands are not supported on Modal: an island is one container",
+        ),
+        (ports, "a Modal container cannot open inbound ports"),
+        (not 0 <= offer.count <= 8, "a Modal container has at most 8 GPUs"),
+        (not 0 <= life_s <= LIFE_S_MAX, "a Modal container runs for at most 24 hours"),
     ):
         if broken:
             raise YetoError("E_CLOUD_RULE", what, name)

@@ -83,13 +83,16 @@ def is_ours(name: str, prefix: str = "") -> bool:
 def check_name(name: str) -> None:
     """Another name would never be found again; one of ours is also safe in a shell and a path."""
     if not is_ours(name) or len(name) > 50:
-        hint = "PREFIX-RUN-lSEAT-aATTEMPT, or head for lSEAT: lower case, at most 50 characters"
-        raise YetoError("E_CLOUD_RULE", "this is no name of a machine", name, hint)
+        hint = (
+            "use PREFIX-RUN-lISLAND-aATTEMPT (head instead of lISLAND for the head node), "
+            "in lower case, at most 50 characters"
+        )
+        raise YetoError("E_CLOUD_RULE", "the machine name is invalid", name, hint)
 
 
 def boot_folder(folder: str) -> Path:
     if not Path(folder, "boot.sh").is_file():
-        raise YetoError("E_CLOUD_RULE", "the folder holds no boot.sh", folder)
+        raise YetoError("E_CLOUD_RULE", "the folder has no boot.sh", folder)
     return Path(folder).resolve()
 
 

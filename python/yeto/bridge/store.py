@@ -68,9 +68,9 @@ def _options(url: str) -> dict[str, Any]:
         elif scheme in S3_ELSEWHERE:
             raise YetoError(
                 "E_CONFIG",
-                f"a store of {scheme}:// has an address of its own, and none is given",
+                f"{scheme}:// needs an endpoint URL, but none is set",
                 url,
-                "set AWS_ENDPOINT_URL_S3 to the one your provider shows for S3 clients",
+                "set AWS_ENDPOINT_URL_S3 to your provider's S3 endpoint",
             )
         client["allow_http"] = endpoint.startswith("http://")
         credentials = _aws_credentials()
@@ -84,12 +84,12 @@ def _store(url: str) -> Any:
         scheme = urlsplit(url).scheme
         if scheme not in SCHEMES:
             names = ", ".join(f"{name}://" for name in SCHEMES)
-            raise YetoError("E_CONFIG", f"no object store has the scheme {scheme}", url, names)
+            raise YetoError("E_CONFIG", f"the URL scheme {scheme} is not supported", url, names)
         try:
             known = f"s3{url.removeprefix(scheme)}" if scheme in S3_ELSEWHERE else url
             _stores[url] = from_url(known, **_options(url))
         except (exceptions.BaseError, ValueError, TypeError) as error:
-            text = f"the URL names no object store: {_first_line(error)}"
+            text = f"the object store URL is invalid: {_first_line(error)}"
             raise YetoError("E_CONFIG", text, url) from error
     return _stores[url]
 
@@ -106,7 +106,7 @@ def _translated(error: Exception, where: str) -> YetoError:
     line = _first_line(error)
     if "NoSuchBucket" in text or "ContainerNotFound" in text:
         return YetoError(
-            "E_CONFIG", "there is no such bucket", where, "make it, or correct the URL"
+            "E_CONFIG", "there is no such bucket", where, "create the bucket, or correct the URL"
         )
     if isinstance(error, exceptions.NotFoundError | FileNotFoundError):
         return YetoError("E_NOT_FOUND", "there is no such object", where)
@@ -114,12 +114,12 @@ def _translated(error: Exception, where: str) -> YetoError:
     if denied or "credential" in text.lower() or "403 Forbidden" in text or "401 " in text:
         return YetoError(
             "E_CREDENTIALS",
-            f"the store refuses these credentials: {line}",
+            f"the store rejected the credentials: {line}",
             where,
-            "give the cloud's credentials by its usual variables or files",
+            "set the cloud's credentials in its environment variables or credential files",
         )
     if any(part in text for part in ("error sending request", "connect", "dns", "timed out")):
-        return YetoError("E_UNREACHABLE", f"the store does not answer: {line}", where)
+        return YetoError("E_UNREACHABLE", f"the store cannot be reached: {line}", where)
     return YetoError("E_IO", f"the store reports: {line}", where)
 
 
@@ -160,7 +160,9 @@ def get(url: str, key: str, path: str, max_bytes: int) -> dict[str, Any]:
         size = found.meta["size"]
         if size > max_bytes:
             raise YetoError(
-                "E_DATA", f"it has {size} bytes, at most {max_bytes} are expected", f"{url}/{key}"
+                "E_DATA",
+                f"the object has {size} bytes, more than the limit of {max_bytes}",
+                f"{url}/{key}",
             )
         with open(path, "wb") as file:
             for chunk in found.stream(min_chunk_size=4 << 20):

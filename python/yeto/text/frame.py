@@ -68,7 +68,7 @@ def find_frame(renderer: Renderer, dialect: Dialect, added: list[str], ends: lis
         raise YetoError(
             "E_MODEL",
             f"the chat template fails on a single user turn: {refused}",
-            hint="give a working one with --chat-template FILE",
+            hint="pass a working template with --chat-template FILE",
         ) from refused
     one, two = _try(renderer, talk[:2]), _try(renderer, talk)
     called = _try(renderer, dialect.messages([_TALK[0], _CALL, _RESULT]))

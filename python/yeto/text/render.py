@@ -117,8 +117,8 @@ class Renderer:
         except TemplateError as error:
             raise YetoError(
                 "E_MODEL",
-                f"the chat template is no valid jinja: {error}",
-                hint="give a working one with --chat-template FILE",
+                f"the chat template is not valid Jinja: {error}",
+                hint="pass a working template with --chat-template FILE",
             ) from error
 
     def _run(self, template: Any, messages: Any, tools: Any, generation_prompt: bool) -> str:
@@ -131,4 +131,4 @@ class Renderer:
             )
         except Exception as error:  # jinja raises whatever the template's expressions raise
             reason = str(error).strip() or type(error).__name__
-            raise RowRefused("template", f"the chat template refuses the row: {reason}") from error
+            raise RowRefused("template", f"the chat template rejects the row: {reason}") from error

@@ -56,9 +56,9 @@ class TextOptions:
         if taken:
             raise YetoError(
                 "E_USAGE",
-                f"{min(taken)} is no template argument: each row has its own",
+                f"{min(taken)} cannot be a template argument: it is set from each row",
                 "--template-arg",
-                "give variables of the template, such as enable_thinking=false",
+                "pass template variables only, such as enable_thinking=false",
             )
 
 
@@ -155,7 +155,7 @@ class Encoder:
         text = prompt + (row["completion"] if row["kind"] == "completion" else row["text"])
         self._note_begin(text, result)
         if self.tokenizer.end_id is None:
-            raise RowRefused("template", "the tokenizer names no end token to close the text with")
+            raise RowRefused("template", "the tokenizer has no EOS token to end the text with")
         return [
             _Text(result, text, [Piece(len(prompt), len(text), TEXT, 0)], [self.tokenizer.end_id])
         ]
@@ -164,7 +164,7 @@ class Encoder:
         begin = self.tokenizer.begin_id
         if begin is not None and text.startswith(self.tokenizer.named["bos_token"]):
             result.notes.append(
-                ("bos-in-text", "the text already begins with the begin token; no second is added")
+                ("bos-in-text", "the text already starts with the BOS token, so none is added")
             )
 
     def _chat(self, messages: list[Message], tools: Any, result: Result) -> list[_Text]:
@@ -229,7 +229,7 @@ class Encoder:
             if spans[0].end <= 1:
                 del spans[0]
         if not spans:
-            raise RowRefused("no-target", "no token of the row is a target")
+            raise RowRefused("no-target", "no token of the row contributes to the loss")
         item.result.straddling += straddling
         return Sample(ids, spans)
 

@@ -128,7 +128,9 @@ class Finder:
                 merged.append((begin, end))
         assistants = [i for i, message in enumerate(messages) if message["role"] == "assistant"]
         if len(merged) != len(assistants):
-            raise NoSpan(f"{len(merged)} marked ranges for {len(assistants)} assistant turns")
+            raise NoSpan(
+                f"the template marks {len(merged)} ranges for {len(assistants)} assistant turns"
+            )
         return Talk(
             messages,
             tools,
@@ -160,7 +162,7 @@ class Finder:
             return begin, inner
         stop = self._frame.next_stop(text, end)
         if stop is None or text[end : stop[0]].strip():
-            raise NoSpan("no stop token follows what the template marks")
+            raise NoSpan("no stop token follows the text that the template marks")
         return begin, stop[1]
 
     def _prefix(self, talk: Talk, index: int) -> tuple[int, int]:
@@ -168,7 +170,9 @@ class Finder:
         before = self.renderer.text(talk.messages[:index], talk.tools, True)
         up_to = self.whole(talk.messages[: index + 1], talk.tools)
         if not text.startswith(before) or not text.startswith(up_to):
-            raise NoSpan("the conversation up to the turn is rendered differently on its own")
+            raise NoSpan(
+                "the start of the conversation renders differently without the later turns"
+            )
         begin = len(before)
         if not self._frame.prompt:
             begin += max(
@@ -182,7 +186,7 @@ class Finder:
     def _probe(self, talk: Talk, index: int) -> tuple[int, int]:
         edges = self._edges(talk, index, _ALL)
         if edges is None:
-            raise NoSpan("the template does not show the answer")
+            raise NoSpan("the template does not render the answer")
         stop = self._frame.next_stop(talk.text, edges[1])
         if stop is None:
             raise NoSpan("no stop token follows the answer")
@@ -267,13 +271,13 @@ class Finder:
         message = talk.messages[index]
         for call in message.get("tool_calls", ()):
             if call["function"]["name"] not in talk.text[begin:end]:
-                raise NoSpan(f"the template leaves out the call of {call['function']['name']}")
+                raise NoSpan(f"the template does not render the call to {call['function']['name']}")
         answer = visible_text(message["content"])
         if answer in talk.text[begin:end]:
             return
         # Some templates leave out what is said beside a call; that is the template's word.
         if not message.get("tool_calls") or self._edges(talk, index, ("content",)):
-            raise NoSpan("the span does not hold the answer")
+            raise NoSpan("the masked span does not contain the answer")
 
     def _pieces(self, talk: Talk, index: int, begin: int, end: int) -> list[Piece]:
         """The turn cut into reasoning, answer and calls, without the parts that are context."""
@@ -282,7 +286,7 @@ class Finder:
         )
         answer, calls = self._cuts(talk, index, begin, stop_begin)
         if not begin <= answer <= calls <= stop_begin:
-            raise NoSpan("reasoning, answer and calls do not follow each other")
+            raise NoSpan("the reasoning, answer and tool calls are not contiguous")
         parts = [(begin, answer, REASONING), (answer, calls, ANSWER), (calls, stop_begin, CALL)]
         kept = [p for p in parts if p[0] < p[1] and p[2] not in self._untrained]
         # The stop token belongs to the part before it, or stands alone where that is context.

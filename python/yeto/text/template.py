@@ -104,14 +104,18 @@ class ChatTemplate:
         try:
             return self._finder.locate(self._dialect.messages(messages), tools, trained)
         except NoSpan as problem:
-            raise RowRefused("mask", f"the assistant turn is not located: {problem}") from problem
+            raise RowRefused(
+                "mask", f"cannot find the assistant turn in the rendered text: {problem}"
+            ) from problem
 
     def stretches(self, messages: list[Message], tools: Any, chosen: tuple[int, ...]) -> Located:
         """Renders a row and finds what belongs to the `chosen` messages of any role."""
         try:
             return self._finder.stretches(self._dialect.messages(messages), tools, chosen)
         except NoSpan as problem:
-            raise RowRefused("mask", f"the message is not located: {problem}") from problem
+            raise RowRefused(
+                "mask", f"cannot find the message in the rendered text: {problem}"
+            ) from problem
 
     # -- facts about the template ----------------------------------------------------------------
 
@@ -125,7 +129,7 @@ class ChatTemplate:
                 return changed
         raise YetoError(
             "E_CONFLICT",
-            "--reasoning keep: the chat template has no switch that keeps earlier reasoning",
+            "--reasoning keep: the chat template has no option to keep earlier reasoning",
             f"template {self.digest[:12]}",
             "use --reasoning expand, which trains each turn as it is rendered at inference",
         )
@@ -167,11 +171,11 @@ class ChatTemplate:
         reasons = [f"{method}: {talks['one turn'].text}" for method, talks in tried.items()]
         raise YetoError(
             "E_MODEL",
-            f"no method finds the assistant's turns in the chat template {self.digest[:12]}"
-            + (f" of {self._place}" if self._place else ""),
+            "cannot build the loss mask: no method finds the assistant turns in the chat "
+            f"template {self.digest[:12]}" + (f" of {self._place}" if self._place else ""),
             "; ".join(reasons) or "native: the template has no {% generation %} tag",
-            "give a template that closes each turn with a stop token by --chat-template FILE, "
-            "or try --assistant-mask-mode spans",
+            "pass --chat-template FILE with a template that ends each turn with a stop "
+            "token, or try --assistant-mask-mode spans",
         )
 
     def _try_talk(self, name: str) -> Tried:
@@ -203,7 +207,7 @@ def _source(tokenizer: TextTokenizer, options: TemplateOptions) -> str:
             "E_MODEL",
             "the tokenizer has no chat template",
             tokenizer.place,
-            "take an instruction-tuned model, or give a template with --chat-template FILE",
+            "use an instruction-tuned model, or pass a template with --chat-template FILE",
         )
     return source
 

@@ -155,7 +155,7 @@ def _fetch(model: str) -> Path:
             "E_MODEL",
             f"the model folder {model} does not exist",
             "--model",
-            "give a local folder, or a hub id of the form org/name",
+            "pass a local folder, or a Hub id of the form org/name",
         )
     try:
         from huggingface_hub import snapshot_download
@@ -252,7 +252,7 @@ def _read_json(path: Path) -> dict[str, Any]:
     except (OSError, ValueError) as error:
         raise YetoError("E_MODEL", f"{path.name} cannot be read: {error}", str(path)) from error
     if not isinstance(value, dict):
-        raise YetoError("E_MODEL", f"{path.name} is no JSON object", str(path))
+        raise YetoError("E_MODEL", f"{path.name} is not a JSON object", str(path))
     return value
 
 

@@ -79,10 +79,12 @@ def _read_frame(stream: BinaryIO) -> bytes | None:
         return None
     size = int.from_bytes(head, "little")
     if len(head) < 4 or size > FRAME_BYTES_MAX:
-        raise _malformed(f"its length is {size} bytes" if len(head) == 4 else "its length is cut")
+        raise _malformed(
+            f"its length is {size} bytes" if len(head) == 4 else "its length field is truncated"
+        )
     body = stream.read(size)
     if len(body) < size:
-        raise _malformed(f"{len(body)} of {size} bytes came before the end of the input")
+        raise _malformed(f"the input ended after {len(body)} of {size} bytes")
     return body
 
 
@@ -101,7 +103,7 @@ def _rows(frame: bytes) -> list[dict[str, Any]]:
             (size,) = struct.unpack_from("<I", frame, place)
             place += 4
             if place + size > len(frame):
-                raise _malformed(f"row {len(rows)} of {count} reaches over its end")
+                raise _malformed(f"row {len(rows)} of {count} extends past its end")
             rows.append(json.loads(frame[place : place + size]))
             place += size
     except (struct.error, ValueError) as error:
@@ -114,9 +116,9 @@ def _rows(frame: bytes) -> list[dict[str, Any]]:
 def _malformed(why: str) -> YetoError:
     return YetoError(
         "E_PROTOCOL",
-        f"the text worker got a malformed frame: {why}",
+        f"the tokenizer worker received a malformed frame: {why}",
         "stdin",
-        "the worker is started by `yeto`, both must be of one version",
+        "check that the yeto Python package and the yeto executable have the same version",
     )
 
 
@@ -156,13 +158,13 @@ def _open(frame: bytes) -> Encoder:
     try:
         options = json.loads(frame)
     except ValueError as error:
-        raise _malformed(f"the options are no JSON: {error}") from error
+        raise _malformed(f"the options are not valid JSON: {error}") from error
     try:
         return _encoder(options)
     except ImportError as error:
         raise YetoError(
             "E_SETUP",
-            f"rows of text need the package {error.name}",
+            f"tokenization needs the package {error.name}",
             "python -m yeto.text worker",
             "pip install 'yeto[data]'",
         ) from error
@@ -176,7 +178,7 @@ def _encoder(options: Any) -> Encoder:
     if not isinstance(options, dict) or "model" not in options or set(options) - names:
         raise YetoError(
             "E_USAGE",
-            "the text worker takes an object of options with `model`",
+            "the tokenizer worker expects a JSON object of options that includes `model`",
             "the first frame",
             "known: " + ", ".join(sorted(names)),
         )

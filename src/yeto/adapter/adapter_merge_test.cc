@@ -274,9 +274,9 @@ TEST_F(MergeTest, ABaseInSeveralFilesIsWhatItsIndexSays) {
   ASSERT_TRUE(write_file_atomic(base_ / weights::kIndexName, weights::index_text(map, 0)));
   const MergeJob job = *prepare_merge(options_);
   EXPECT_EQ(job.notes.at(0),
-            "weight files that do not belong to the base were not read: old.safetensors");
+            "these weight files are not part of the base model and were ignored: old.safetensors");
   put_tensors(base_ / "b.safetensors", {model_[1], model_[2], model_[3]});
-  EXPECT_NE(refusal().what.find("stands in two weight files"), std::string::npos);
+  EXPECT_NE(refusal().what.find("is in two weight files"), std::string::npos);
   fs::remove(base_ / "b.safetensors");
   EXPECT_EQ(refusal().what, "the weight file b.safetensors is missing");
 }
@@ -291,17 +291,18 @@ TEST_F(MergeTest, ValuesThatAreNotFiniteAreNamed) {
   find(model_, "down_proj").values[7] = std::numeric_limits<float>::quiet_NaN();
   put_base();
   Error error = refusal();
-  EXPECT_NE(error.what.find("the model that is merged into"), std::string::npos) << error.text();
+  EXPECT_NE(error.what.find("the base model has NaN or infinite values"), std::string::npos)
+      << error.text();
   EXPECT_EQ(error.where, "tensor model.layers.0.mlp.down_proj.weight");
   find(model_, "down_proj").values[7] = 1e6F;
   put_base();
   options_.dtype = DType::kF16;
   error = refusal();
-  EXPECT_EQ(error.what, "merged values are too large for F16");
+  EXPECT_EQ(error.what, "merged values overflow F16");
   options_.dtype = std::nullopt;
   trained_[0].values[0] = std::numeric_limits<float>::infinity();
   put_adapter();
-  EXPECT_EQ(refusal().what, "the adapter makes values that are not finite");
+  EXPECT_EQ(refusal().what, "the adapter produces NaN or infinite values");
 }
 
 TEST_F(MergeTest, AnAdapterOfAnotherModelIsRefused) {
@@ -313,7 +314,8 @@ TEST_F(MergeTest, AnAdapterOfAnotherModelIsRefused) {
   trained_[0] = random_tensor("base_model.model.model.layers.0.mlp.up_proj.lora_A.weight", {2, 7});
   trained_[1].name = "base_model.model.model.layers.0.mlp.up_proj.lora_B.weight";
   put_adapter();
-  EXPECT_EQ(refusal().what, "the base has 10 × 6 values, the adapter was trained on 10 × 7");
+  EXPECT_EQ(refusal().what,
+            "the base weight has shape 10 × 6, but the adapter was trained on 10 × 7");
 }
 
 TEST_F(MergeTest, ABaseOfOtherContentIsRefusedWithBothDigests) {
@@ -338,7 +340,7 @@ TEST_F(MergeTest, AnAdapterThatWasChangedSinceItsManifestIsRefused) {
       write_file_atomic(adapter_ / artifact::kManifestName, artifact::manifest_to_json(manifest)));
   ASSERT_TRUE(write_file_atomic(adapter_ / artifact::kAdapterConfig,
                                 *read_text_file(adapter_ / artifact::kAdapterConfig) + " "));
-  EXPECT_EQ(refusal().what, "adapter_config.json is not what the adapter's manifest says");
+  EXPECT_EQ(refusal().what, "adapter_config.json does not match the adapter's manifest");
 }
 
 TEST_F(MergeTest, AnAdapterThatDoesNothingIsRefused) {
@@ -348,7 +350,7 @@ TEST_F(MergeTest, AnAdapterThatDoesNothingIsRefused) {
   EXPECT_EQ(refusal().what, "the adapter changes nothing: every B·A is zero");
   trained_[1].values.assign(values.size(), 1e-12F);
   put_adapter();
-  EXPECT_EQ(refusal().what, "the adapter changes no value that fp32 can hold");
+  EXPECT_EQ(refusal().what, "the adapter's changes are too small to alter any weight in fp32");
 }
 
 struct Kind {
@@ -356,13 +358,13 @@ struct Kind {
   const char* says;
 };
 constexpr Kind kKinds[] = {
-    {R"({"peft_type": "IA3"})", "the type \"IA3\""},
+    {R"({"peft_type": "IA3"})", "of type \"IA3\""},
     {R"({"peft_type": "LORA", "init_lora_weights": "pissa_niter_4"})", "pissa_niter_4"},
-    {R"({"peft_type": "LORA", "init_lora_weights": "olora"})", "first values changed the base"},
+    {R"({"peft_type": "LORA", "init_lora_weights": "olora"})", "initialization changed the base"},
     {R"({"peft_type": "LORA", "target_parameters": ["experts.w"]})", "fused expert tensors"},
     {R"({"peft_type": "LORA", "layer_replication": [[0, 2]]})", "layer_replication"},
-    {R"({"peft_type": "LORA", "alpha_pattern": {"(": 1}})", "configuration is damaged"},
-    {"[]", "configuration is damaged"},
+    {R"({"peft_type": "LORA", "alpha_pattern": {"(": 1}})", "configuration is invalid"},
+    {"[]", "configuration is invalid"},
 };
 
 TEST_F(MergeTest, KindsOfAdaptersThatCannotBeMergedAreNamed) {
@@ -437,7 +439,7 @@ TEST_F(MergeTest, QuantisedBasesAreRefused) {
   const std::vector<std::uint8_t> codes(64);
   const weights::TensorOut packed{"model.layers.0.mlp.up_proj.weight", DType::kU8, {64, 1}, codes};
   ASSERT_TRUE(weights::write_safetensors(base_ / "model.safetensors", std::vector{packed}, {}));
-  EXPECT_NE(refusal().what.find("stored quantised"), std::string::npos);
+  EXPECT_NE(refusal().what.find("is quantized"), std::string::npos);
 }
 
 }  // namespace

@@ -20,7 +20,8 @@ Result<fs::path> fetch_model(const std::string& id, const std::string& revision)
   const Json answer = Json::parse(text, nullptr, false);
   const Json path = answer.is_object() ? answer.value("path", Json()) : Json();
   if (!path.is_string()) {
-    return fail(ErrorCode::kProtocol, "the bridge named no folder", id);
+    return fail(ErrorCode::kProtocol,
+                "the Python helper process did not return the download folder", id);
   }
   return fs::path(path.get<std::string>());
 }
@@ -37,9 +38,9 @@ Result<fs::path> find_model(const std::string& place) {
   const bool is_path = place.find_first_of("./~") == 0 || fs::exists(place, error);
   if (is_path || std::count(id.begin(), id.end(), '/') != 1) {
     return fail(ErrorCode::kNotFound,
-                place.empty() ? "the adapter does not say which model it belongs to"
-                              : "the base model is not there",
-                place, "give its folder, or its id on the Hub: --base PATH");
+                place.empty() ? "the adapter does not record its base model"
+                              : "the base model was not found",
+                place, "pass its folder or Hub id with --base PATH");
   }
   return fetch_model(id, at == std::string::npos ? "" : place.substr(at + 1));
 }

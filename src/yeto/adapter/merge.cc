@@ -67,11 +67,11 @@ class BaseCheck {
   Result<Sha256> wait(const fs::path& base) {
     thread_.join();
     if (found_ && expected_ && *expected_ != *found_) {
-      return fail(ErrorCode::kDamaged,
-                  strf("the adapter was trained on another model: the digest of its content is {}, "
-                       "this one's is {}",
-                       hex(*expected_), hex(*found_)),
-                  base.string(), "give the model that it was trained on: --base PATH");
+      return fail(
+          ErrorCode::kDamaged,
+          strf("the adapter was trained on a different base model: expected digest {}, found {}",
+               hex(*expected_), hex(*found_)),
+          base.string(), "pass the model that it was trained on with --base PATH");
     }
     return found_;
   }
@@ -154,8 +154,9 @@ class Merge {
     if (may_go_on && !progress_.files.empty()) {
       draft.keep();
       Error error = std::move(done).error();
-      error.hint = strf("{} of {} weight files are whole: the same command with --resume goes on",
-                        progress_.files.size(), job_.shards.size());
+      error.hint =
+          strf("{} of {} weight files are complete; run the same command with --resume to continue",
+               progress_.files.size(), job_.shards.size());
       return fail(std::move(error));
     }
     return done;
@@ -220,8 +221,9 @@ class Merge {
     }
     if (!changed_) {
       return fail(ErrorCode::kModel,
-                  strf("the adapter changes no value that {} can hold", dtype_word(job_.dtype)),
-                  options_.adapter.string(), "use --dtype fp32, or train it further");
+                  strf("the adapter's changes are too small to alter any weight in {}",
+                       dtype_word(job_.dtype)),
+                  options_.adapter.string(), "use --dtype fp32, or train longer");
     }
     YETO_TRY(write_small_files(folder));
     YETO_ASSIGN(const Sha256 base, check.wait(job_.base.path()));
@@ -245,7 +247,7 @@ class Merge {
     pieces.count = ends.empty() ? 0 : ends.back();
     pieces.make = [&](std::size_t piece, std::size_t worker) -> Result<weights::Piece> {
       if (check.has_failed() || (options_.go_on && !options_.go_on(bytes_))) {
-        return fail(ErrorCode::kClosed, "the merge was ended");
+        return fail(ErrorCode::kClosed, "the merge was interrupted");
       }
       const auto at = static_cast<std::size_t>(std::upper_bound(ends.begin(), ends.end(), piece) -
                                                ends.begin());

@@ -143,9 +143,9 @@ class Planner {
                                     [](const FullCopy& copy) { return !copy.of_base; });
     if (!copies && idle) {
       return fail(ErrorCode::kModel,
-                  adapter_.factors.empty() ? "the adapter holds no tensor"
+                  adapter_.factors.empty() ? "the adapter has no tensors"
                                            : "the adapter changes nothing: every B·A is zero",
-                  "", "was it trained? look at its learning rate and loss");
+                  "", "check that it was trained: look at the run's learning rate and loss");
     }
     return Unit{};
   }
@@ -201,9 +201,9 @@ class Planner {
       YETO_TRY(change(*shared, table ? table : head));
     } else if (rules_.tied == TiedRule::kRefuse) {
       return fail(ErrorCode::kConflict,
-                  "embedding and head of the base are one tensor, and the adapter changes only one "
-                  "of them, or each in its own way",
-                  base_.path().string(), "leave --tied refuse out: they become two tensors");
+                  "the base model ties its embedding and LM head, but the adapter changes only one "
+                  "of them or changes them differently",
+                  base_.path().string(), "remove --tied refuse to untie them in the merged model");
     } else if (rules_.tied == TiedRule::kBoth) {
       plan_.tied = "both";
       YETO_TRY(check_both(head, table));
@@ -238,11 +238,12 @@ class Planner {
     if (is_sum(head) && is_sum(table)) {
       return Unit{};
     }
-    return fail(ErrorCode::kConflict,
-                head && table
-                    ? "--tied both: the changes of embedding and head cannot be added up"
-                    : strf("--tied both: only the {} was trained", head ? "head" : "embedding"),
-                base_.path().string(), "use --tied untie, which keeps what was trained");
+    return fail(
+        ErrorCode::kConflict,
+        head && table
+            ? "--tied both: the updates to the embedding and the LM head cannot be added together"
+            : strf("--tied both: only the {} was trained", head ? "head" : "embedding"),
+        base_.path().string(), "use --tied untie, which keeps what was trained");
   }
 
   Status place_all() {
@@ -264,15 +265,16 @@ class Planner {
       names += (i == 0 ? "" : ", ") + homeless[i];
     }
     return fail(ErrorCode::kModel,
-                strf("{} tensors that the adapter changes are not in the base: {}{}",
+                strf("{} tensors that the adapter changes are not in the base model: {}{}",
                      homeless.size(), names, homeless.size() > kListed ? ", …" : ""),
                 base_.path().string(), other_base_hint());
   }
 
   std::string other_base_hint() const {
     return adapter_.config.base.empty()
-               ? "give the model that it was trained on: --base PATH"
-               : strf("it was trained on {}; give that: --base PATH", adapter_.config.base);
+               ? "pass the model that it was trained on with --base PATH"
+               : strf("it was trained on {}; pass that model with --base PATH",
+                      adapter_.config.base);
   }
 
   Status change(std::size_t place, const Trained& trained) {
@@ -290,7 +292,8 @@ class Planner {
     }
     if (!is_weight_dtype(tensor.before->info->dtype)) {
       return misfit(tensor.info,
-                    strf("the base stores it as {}", dtype_name(tensor.before->info->dtype)));
+                    strf("the base model stores this tensor as {}, which cannot be merged into",
+                         dtype_name(tensor.before->info->dtype)));
     }
     return Unit{};
   }
@@ -303,7 +306,7 @@ class Planner {
       rest[0] = shape[0];
     }
     if (rest != shape) {
-      return misfit(tensor.info, "the adapter's copy has another shape");
+      return misfit(tensor.info, "the adapter's copy of this tensor has a different shape");
     }
     tensor.info.shape = shape;
     tensor.source = copy.values;
@@ -322,8 +325,9 @@ class Planner {
     const bool plain = info.shape == std::vector{factors.outputs(), factors.inputs()};
     const bool transposed = info.shape == std::vector{factors.inputs(), factors.outputs()};
     if (!transposed && (!plain || factors.embedding)) {
-      return misfit(info, strf("the base has {} × {} values, the adapter was trained on {} × {}",
-                               info.shape[0], info.shape[1], factors.outputs(), factors.inputs()));
+      return misfit(
+          info, strf("the base weight has shape {} × {}, but the adapter was trained on {} × {}",
+                     info.shape[0], info.shape[1], factors.outputs(), factors.inputs()));
     }
     return factors.embedding || !plain || (transposed && transposed_layers_ && !is_head(info.name));
   }
@@ -350,9 +354,11 @@ class Planner {
         rows(plan_.tensors, [](const MergedTensor& one) -> const TensorInfo& { return one.info; });
     if (now.size() > 1 && now != before) {
       return fail(ErrorCode::kModel,
-                  strf("embedding and head of the merged model would have {} and {} rows",
+                  strf("the embedding and the LM head of the merged model would have different "
+                       "sizes: {} and {} rows",
                        *now.begin(), *now.rbegin()),
-                  base_.path().string(), "new tokens need both to be trained and saved");
+                  base_.path().string(),
+                  "when you add tokens, train and save both the embedding and the LM head");
     }
     if (now != before) {
       plan_.vocabulary = *now.begin();

@@ -59,12 +59,12 @@ Result<ModelConfig> read_model_config(const std::filesystem::path& folder) {
   Result<std::string> text = read_text_file(where);
   if (!text) {
     return fail(ErrorCode::kModel, strf("the model's {} cannot be read", kName), where,
-                "give a folder in the Transformers layout");
+                "pass a model folder in Hugging Face Transformers format");
   }
   out.text = std::move(*text);
   const Json config = Json::parse(out.text, nullptr, false);
   if (!config.is_object()) {
-    return fail(ErrorCode::kModel, strf("the model's {} is no JSON object", kName), where);
+    return fail(ErrorCode::kModel, strf("the model's {} is not a JSON object", kName), where);
   }
   const Json type = config.value("model_type", Json());
   out.type = type.is_string() ? type.get<std::string>() : "";

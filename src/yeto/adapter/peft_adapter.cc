@@ -65,22 +65,23 @@ class Sorter {
   Status add(const weights::TensorRef& tensor) {
     Key key = parse_key(tensor.info->name);
     if (!is_weight_dtype(tensor.info->dtype) || tensor.info->shape.empty()) {
-      return refuse(strf("it is {} of {} dimensions", dtype_name(tensor.info->dtype),
-                         tensor.info->shape.size()),
+      return refuse(strf("a tensor has the unsupported type {} with {} dimensions",
+                         dtype_name(tensor.info->dtype), tensor.info->shape.size()),
                     tensor.info->name);
     }
     if (key.role == Role::kCopy) {
       return copies_.emplace(key.place, FullCopy{key.place, tensor, key.of_base}).second
                  ? Status(Unit{})
-                 : refuse("it is there more than once", key.place);
+                 : refuse("a tensor appears more than once", key.place);
     }
     Found& found = modules_[key.place];
     std::optional<weights::TensorRef>& place = key.role == Role::kA   ? found.a
                                                : key.role == Role::kB ? found.b
                                                                       : found.magnitude;
     if (place) {
-      return refuse(key.role == Role::kMagnitude ? "more than one DoRA is on the module"
-                                                 : "more than one adapter is on the module",
+      return refuse(key.role == Role::kMagnitude
+                        ? "the module has more than one DoRA magnitude vector"
+                        : "the module has more than one adapter",
                     key.place);
     }
     place = tensor;
@@ -92,16 +93,16 @@ class Sorter {
     PeftAdapter out;
     for (auto& [module, found] : modules_) {
       if (!found.a || !found.b) {
-        return refuse(strf("its factor {} is missing", found.a ? "B" : "A"), module);
+        return refuse(strf("the LoRA matrix {} is missing", found.a ? "B" : "A"), module);
       }
       const std::vector<std::uint64_t>& a = found.a->info->shape;
       const std::vector<std::uint64_t>& b = found.b->info->shape;
       if (a.size() != 2 || b.size() != 2 || a[0] != b[1] || a[0] == 0) {
-        return refuse("its factors are no matrices that fit each other", module);
+        return refuse("the LoRA matrices A and B have incompatible shapes", module);
       }
       if (found.magnitude && found.magnitude->info->end - found.magnitude->info->begin !=
                                  b[0] * dtype_bytes(found.magnitude->info->dtype)) {
-        return refuse("its magnitudes are not one for each output", module);
+        return refuse("the DoRA magnitude vector does not have one value per output", module);
       }
       const auto scale = static_cast<float>(config.scale_of(module, a[0]));
       out.factors.push_back({module, std::move(*found.a), std::move(*found.b),
@@ -140,7 +141,8 @@ Result<PeftAdapter> open_adapter(const std::filesystem::path& folder) {
   const Result<weights::SafetensorsFile> file = weights::SafetensorsFile::open(path);
   if (!file && file.error().code == ErrorCode::kNotFound) {
     return fail(ErrorCode::kNotFound, strf("the adapter folder has no {}", kAdapterWeights),
-                folder.string(), "adapters saved as .bin are not read: save it as safetensors");
+                folder.string(),
+                ".bin adapters are not supported: save the adapter as safetensors");
   }
   YETO_TRY(file);
   Sorter sorter(path.string());

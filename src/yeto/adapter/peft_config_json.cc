@@ -15,16 +15,16 @@ using Json = nlohmann::ordered_json;
 
 // Settings whose adapters are more than W + scale·B·A, with what they are.
 constexpr std::array<std::array<const char*, 2>, 10> kNotMerged = {{
-    {"alora_invocation_tokens", "an adapter that acts on some tokens only"},
-    {"arrow_config", "several adapters between which a router chooses"},
-    {"kasa_config", "an adapter whose first values changed the base"},
-    {"layer_replication", "an adapter for layers that stand in the model more than once"},
-    {"lora_bias", "an adapter with biases of its own"},
-    {"monteclora_config", "an adapter with random parts"},
+    {"alora_invocation_tokens", "an activated LoRA (aLoRA) adapter"},
+    {"arrow_config", "an Arrow router over several adapters"},
+    {"kasa_config", "a KaSA adapter, whose initialization changed the base model,"},
+    {"layer_replication", "an adapter with layer_replication"},
+    {"lora_bias", "an adapter with lora_bias"},
+    {"monteclora_config", "a MonteCLoRA adapter"},
     {"target_parameters", "LoRA on fused expert tensors"},
-    {"trainable_token_indices", "an adapter for single tokens of the embedding"},
-    {"use_bdlora", "an adapter of diagonal blocks"},
-    {"use_qalora", "an adapter for groups of inputs"},
+    {"trainable_token_indices", "an adapter with trainable_token_indices"},
+    {"use_bdlora", "a block-diagonal LoRA (BD-LoRA) adapter"},
+    {"use_qalora", "a QA-LoRA adapter"},
 }};
 // First values that leave the base as it is; others were taken out of its weights.
 constexpr std::array<std::string_view, 4> kHarmlessStarts = {"gaussian", "eva", "orthogonal",
@@ -37,11 +37,11 @@ bool is_set(const Json& value) {
 Status check_kind(const Json& config, const std::string& where) {
   const auto refuse = [&](std::string what) {
     return fail(ErrorCode::kModel, std::move(what) + " cannot be merged", where,
-                "serve the adapter beside its base instead");
+                "load the adapter on top of its base model instead");
   };
   const std::string type = config.value("peft_type", "");
   if (type != "LORA") {
-    return refuse(strf("an adapter of the type \"{}\"", type));
+    return refuse(strf("an adapter of type \"{}\"", type));
   }
   for (const auto& [key, meaning] : kNotMerged) {
     if (is_set(config.value(key, Json()))) {
@@ -52,12 +52,12 @@ Status check_kind(const Json& config, const std::string& where) {
   if (start.is_string() && std::find(kHarmlessStarts.begin(), kHarmlessStarts.end(),
                                      start.get<std::string>()) == kHarmlessStarts.end()) {
     return fail(ErrorCode::kModel,
-                strf("an adapter whose first values changed the base (init_lora_weights \"{}\") "
-                     "cannot be merged into that base",
+                strf("an adapter whose initialization changed the base model (init_lora_weights "
+                     "\"{}\") cannot be merged into the original base",
                      start.get<std::string>()),
                 where,
-                "save it again with PEFT's path_initial_model_for_weight_conversion, which makes "
-                "it an ordinary one");
+                "save it again with PEFT's path_initial_model_for_weight_conversion to convert it "
+                "to a plain LoRA adapter");
   }
   return Unit{};
 }
@@ -98,7 +98,7 @@ Result<PeftConfig> read_peft_config(const std::filesystem::path& folder) {
   const Result<std::string> text = read_text_file(where);
   if (!text && text.error().code == ErrorCode::kNotFound) {
     return fail(ErrorCode::kNotFound, strf("the adapter folder has no {}", kAdapterConfig),
-                folder.string(), "give the folder that PEFT or yeto has saved");
+                folder.string(), "pass an adapter folder saved by PEFT or yeto");
   }
   YETO_TRY(text);
   try {
@@ -107,7 +107,7 @@ Result<PeftConfig> read_peft_config(const std::filesystem::path& folder) {
     return config_of(json);
   } catch (const std::exception& problem) {  // of JSON and of patterns
     return fail(ErrorCode::kModel,
-                strf("the adapter's configuration is damaged: {}", problem.what()), where);
+                strf("the adapter's configuration is invalid: {}", problem.what()), where);
   }
 }
 

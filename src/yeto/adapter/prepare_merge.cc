@@ -42,9 +42,8 @@ Result<weights::ModelFolder> open_base(const fs::path& folder, const ModelConfig
   const bool packed = base ? std::any_of(base->tensors().begin(), base->tensors().end(), is_packed)
                            : base.error().code == ErrorCode::kData;
   if (!config.quantised.empty() && packed) {
-    return fail(ErrorCode::kModel,
-                strf("the weights of the base are stored quantised ({})", config.quantised),
-                folder.string(), "give its 16- or 32-bit form: --base PATH");
+    return fail(ErrorCode::kModel, strf("the base model is quantized ({})", config.quantised),
+                folder.string(), "pass the 16-bit or 32-bit version of the model with --base PATH");
   }
   return base;
 }
@@ -75,8 +74,8 @@ Result<std::optional<bool>> choose_values(const MergeOptions& options,
   const bool nf4 = trained.adapter && trained.adapter->base_quant.kind == "nf4";
   if (options.nf4_base && !nf4) {
     return fail(ErrorCode::kConflict,
-                "--nf4-base: the adapter does not say that it was trained on nf4",
-                options.adapter.string(), "leave --nf4-base out");
+                "--nf4-base: the adapter does not record that it was trained on an nf4 base",
+                options.adapter.string(), "remove --nf4-base");
   }
   artifact::MergePart& merge = job.manifest.merge.emplace();
   const auto dtype = trained.recipe.find("dtype");
@@ -90,8 +89,8 @@ Result<std::optional<bool>> choose_values(const MergeOptions& options,
   if (!options.nf4_base) {
     if (nf4) {
       job.notes.push_back(
-          strf("the adapter was trained on an nf4 base and is merged into its {} weights; "
-               "--nf4-base takes the values that training saw",
+          strf("the adapter was trained on an nf4 base and is merged into its {} weights; pass "
+               "--nf4-base to merge into the dequantized weights used in training",
                *merge.merged_into));
     }
     return std::nullopt;
@@ -105,15 +104,16 @@ void add_notes(MergeJob& job) {
     names += (names.empty() ? "" : ", ") + name;
   }
   if (!names.empty()) {
-    job.notes.push_back("weight files that do not belong to the base were not read: " + names);
+    job.notes.push_back("these weight files are not part of the base model and were ignored: " +
+                        names);
   }
   if (job.plan.tied == "untie") {
     job.notes.emplace_back(
-        "embedding and head are one tensor in the base and two in the merged model");
+        "the embedding and the LM head are tied in the base model and untied in the merged model");
   }
   if (!job.manifest.base.tree_sha256) {
     job.notes.emplace_back(
-        "the adapter does not name its base by content: only shapes were compared");
+        "the adapter records no digest of its base model, so only tensor shapes were checked");
   }
 }
 
@@ -126,9 +126,9 @@ Status check_unchanged(const fs::path& folder, const artifact::Manifest& manifes
   for (const auto& [name, wanted] : manifest.files) {
     YETO_ASSIGN(const artifact::Files found, artifact::digest_files(folder, {name}));
     if (found.at(name) != wanted) {
-      return fail(ErrorCode::kDamaged, strf("{} is not what the adapter's manifest says", name),
+      return fail(ErrorCode::kDamaged, strf("{} does not match the adapter's manifest", name),
                   folder.string(),
-                  strf("fetch it again; if you have changed it on purpose, remove {}",
+                  strf("download it again; if you changed it on purpose, remove {}",
                        artifact::kManifestName));
     }
   }

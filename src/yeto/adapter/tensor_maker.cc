@@ -270,16 +270,16 @@ bool TensorMaker::equals_base(Rows rows, Workspace& work) const {
 Error TensorMaker::not_finite(const Workspace& work) const {
   const std::string where = strf("tensor {}", tensor_.info.name);
   if (!all_finite(tensor_.source.info->dtype, tensor_.source.bytes())) {
-    return {ErrorCode::kModel, "the model that is merged into holds values that are not finite",
-            where, "fetch it again, or take another one"};
+    return {ErrorCode::kModel, "the base model has NaN or infinite values", where,
+            "download it again, or use another copy"};
   }
   if (all_finite(DType::kF32, as_bytes_view(std::span<const float>(work.values)))) {
     return {ErrorCode::kModel,
-            strf("merged values are too large for {}", dtype_name(tensor_.info.dtype)), where,
+            strf("the merged values overflow {}", dtype_name(tensor_.info.dtype)), where,
             "use --dtype bf16 or --dtype fp32"};
   }
-  return {ErrorCode::kModel, "the adapter makes values that are not finite", where,
-          "take an earlier version of it"};
+  return {ErrorCode::kModel, "the adapter produces NaN or infinite values", where,
+          "use an earlier version of the adapter"};
 }
 
 }  // namespace yeto::adapter

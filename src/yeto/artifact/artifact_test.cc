@@ -123,16 +123,16 @@ TEST_F(ManifestTest, WhatIsNoManifestIsRefusedByKey) {
   const std::string deep(100000, '[');
   const std::pair<std::string, std::string> cases[] = {
       {"{", "not valid JSON"},
-      {"[]", "names no schema"},
+      {"[]", "has no schema field"},
       {R"({"schema": "yeto.snapshot/1"})", "yeto.snapshot/1"},
       {R"({"schema": "yeto.manifest/1", "run": 3})", "the key run"},
       {R"({"schema": "yeto.manifest/1", "run": {"tokens": -1}})", "run.tokens"},
       {R"({"schema": "yeto.manifest/1", "base": {"tree_sha256": "ab"}})", "base.tree_sha256"},
       {R"({"schema": "yeto.manifest/1", "parent": {"differences": [["a"]]}})", "differences"},
       {R"({"schema": "yeto.manifest/1", "files": {"../x": {"bytes": 1, "sha256": ""}}})",
-       "no name inside"},
+       "not a valid path inside"},
       {R"({"schema": "yeto.manifest/1", "files": {"/etc/x": {"bytes": 1, "sha256": ""}}})",
-       "no name inside"},
+       "not a valid path inside"},
       {R"({"schema": "yeto.manifest/1", "x": )" + deep, "nested"},
   };
   for (const auto& [text, wanted] : cases) {
@@ -308,7 +308,7 @@ TEST_F(WeightsCheckTest, AnAdapterThatDoesNothingIsRefusedAfterTraining) {
   EXPECT_TRUE(check_weights(dir_, names, {}));
   const Status found = check_weights(dir_, names, {.tensors = {}, .trained = true});
   ASSERT_FALSE(found);
-  EXPECT_NE(found.error().what.find("every B matrix is zero"), std::string::npos);
+  EXPECT_NE(found.error().what.find("every LoRA B matrix is zero"), std::string::npos);
 }
 
 TEST_F(WeightsCheckTest, NamesShapesAndValuesAreTheWantedOnes) {
@@ -326,7 +326,7 @@ TEST_F(WeightsCheckTest, NamesShapesAndValuesAreTheWantedOnes) {
   wanted["m.q.lora_A.weight"].bytes = as_bytes_view(std::span(first));
   EXPECT_EQ(problem(), "");
   wanted["m.q.lora_A.weight"].bytes = as_bytes_view(std::span(other));
-  EXPECT_NE(problem().find("not saved as it was trained"), std::string::npos);
+  EXPECT_NE(problem().find("differ from the trained values"), std::string::npos);
   wanted["m.q.lora_A.weight"] = {{4, 1}};
   EXPECT_NE(problem().find("with shape (2, 2)"), std::string::npos);
   wanted["m.q.lora_A.weight"] = {{2, 2}};
@@ -334,7 +334,7 @@ TEST_F(WeightsCheckTest, NamesShapesAndValuesAreTheWantedOnes) {
   EXPECT_NE(problem().find("1 of 3 tensors"), std::string::npos);
   wanted.erase("m.k.lora_B.weight");
   wanted.erase("m.q.lora_A.weight");
-  EXPECT_NE(problem().find("nobody knows it"), std::string::npos);
+  EXPECT_NE(problem().find("unexpected tensor"), std::string::npos);
 }
 
 template <class Word>
@@ -348,7 +348,7 @@ void expect_refused(const fs::path& dir, DType dtype, Word word) {
   ASSERT_TRUE(weights::write_safetensors(dir / "x.safetensors", tensors, {}));
   const Status found = check_weights(dir, {"x.safetensors"}, {});
   ASSERT_FALSE(found) << dtype_name(dtype);
-  EXPECT_NE(found.error().what.find("not finite"), std::string::npos);
+  EXPECT_NE(found.error().what.find("NaN or infinite"), std::string::npos);
 }
 
 TEST_F(WeightsCheckTest, ValuesThatAreNotFiniteAreFoundInEveryType) {
@@ -361,7 +361,9 @@ TEST_F(WeightsCheckTest, ValuesThatAreNotFiniteAreFoundInEveryType) {
 TEST_F(WeightsCheckTest, AnEmptyTensorIsRefused) {
   const std::vector<weights::TensorOut> tensors = {{"x", DType::kF32, {0, 4}, {}}};
   ASSERT_TRUE(weights::write_safetensors(dir_ / "x.safetensors", tensors, {}));
-  EXPECT_NE(check_weights(dir_, {"x.safetensors"}, {}).error().what.find("x is saved with shape"),
+  EXPECT_NE(check_weights(dir_, {"x.safetensors"}, {})
+                .error()
+                .what.find("x was saved with the unexpected shape"),
             std::string::npos);
 }
 

@@ -16,7 +16,7 @@ Result<Manifest> unpack_description(ByteView bytes, std::string_view where,
                                     const fs::path& folder) {
   const auto damaged = [&](const std::string& what) {
     return fail(ErrorCode::kDamaged, "the description of the run is damaged: " + what,
-                std::string(where), "take another checkpoint of the run");
+                std::string(where), "use another checkpoint of the run");
   };
   const Result<weights::SafetensorsView> view = weights::SafetensorsView::parse(bytes, where);
   if (!view) {
@@ -24,7 +24,7 @@ Result<Manifest> unpack_description(ByteView bytes, std::string_view where,
   }
   const auto schema = view->metadata().find("schema");
   if (schema == view->metadata().end() || schema->second != kDescriptionSchema) {
-    return fail(ErrorCode::kNotInBuild, "the description of the run has another schema",
+    return fail(ErrorCode::kNotInBuild, "the description of the run has an unsupported schema",
                 std::string(where), strf("this build reads {}", kDescriptionSchema));
   }
   const weights::TensorInfo* const own = view->find(kManifestName);
@@ -39,7 +39,7 @@ Result<Manifest> unpack_description(ByteView bytes, std::string_view where,
       continue;
     }
     if (!is_inside(file.name)) {
-      return damaged(strf("{} is no name inside an artifact", file.name));
+      return damaged(strf("{} is not a valid path inside an artifact", file.name));
     }
     std::error_code problem;
     fs::create_directories((folder / file.name).parent_path(), problem);

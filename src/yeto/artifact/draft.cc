@@ -76,8 +76,8 @@ Status write_manifest(const fs::path& folder, const Manifest& manifest, const Si
   // A name that is no UTF-8, say, would come back as another one.
   YETO_ASSIGN(const Manifest back, manifest_from_json(text, (folder / kManifestName).string()));
   if (back.files != manifest.files) {
-    return fail(ErrorCode::kDamaged, "the name of a file is no text", folder.string(),
-                "give it a name in UTF-8");
+    return fail(ErrorCode::kDamaged, "a file name is not valid UTF-8", folder.string(),
+                "rename the file");
   }
   std::error_code problem;
   fs::remove(folder / kSignatureName, problem);  // of an earlier manifest
@@ -119,8 +119,8 @@ Result<FileHandle> lock_folder(const fs::path& folder) {
       return fail(io_error("cannot open folder", folder.string(), errno));
     }
     if (::flock(lock.get(), LOCK_EX | LOCK_NB) != 0) {
-      return fail(ErrorCode::kConflict, "another process is making an artifact there",
-                  folder.string(), "wait for it, or name another place");
+      return fail(ErrorCode::kConflict, "another process is writing to this output folder",
+                  folder.string(), "wait for it to finish, or choose another folder");
     }
     // Whoever had it may have published it just now: then the lock is on the finished artifact.
     if (is_same_folder(lock, folder)) {
@@ -163,20 +163,20 @@ Status check_target(const fs::path& target) {
   const fs::file_status status = fs::status(target, problem);
   if (fs::exists(status)) {
     if (!fs::is_directory(status)) {
-      return refuse("is a file", "name a new or empty folder");
+      return refuse("the output path is a file, not a folder", "choose a new or empty folder");
     }
     if (!fs::is_empty(target, problem) || problem) {
-      return refuse("is a folder that is not empty", "name a new or empty folder");
+      return refuse("the output folder is not empty", "choose a new or empty folder");
     }
   }
   const fs::path parent = nearest_folder(target);
   if (!fs::is_directory(parent, problem)) {
-    return refuse("lies below something that is no folder", "name another place");
+    return refuse("a parent of the output path is not a folder", "choose another path");
   }
   if (::access(parent.c_str(), W_OK | X_OK) != 0) {
     return fail(ErrorCode::kPermission,
-                strf("cannot be created: {} may not be written", parent.string()), target.string(),
-                "name another place, or change the permissions");
+                strf("cannot create the output folder: {} is not writable", parent.string()),
+                target.string(), "choose another path, or change the permissions");
   }
   return Unit{};
 }
@@ -192,10 +192,11 @@ Status check_room(const fs::path& target, std::uint64_t bytes) {
     free += entry.is_regular_file(problem) ? entry.file_size(problem) : 0;
   }
   if (free < bytes) {
-    return fail(ErrorCode::kDelivery,
-                strf("needs {}, and the disk has {} free", human_bytes(static_cast<double>(bytes)),
-                     human_bytes(static_cast<double>(free))),
-                target.string(), "make room, or name a folder on another disk");
+    return fail(
+        ErrorCode::kDelivery,
+        strf("the output needs {}, but the disk has {} free",
+             human_bytes(static_cast<double>(bytes)), human_bytes(static_cast<double>(free))),
+        target.string(), "free some disk space, or choose a folder on another disk");
   }
   return Unit{};
 }
@@ -265,7 +266,8 @@ Status copy_files(const fs::path& from, const fs::path& to) {
       YETO_TRY(io_status(problem, "cannot copy", target));
       YETO_TRY(sync_file(target));
     } else {
-      return fail(ErrorCode::kDamaged, "holds something that is no file", entry.path().string());
+      return fail(ErrorCode::kDamaged, "the folder contains a link or a special file",
+                  entry.path().string());
     }
   }
   YETO_TRY(io_status(problem, "cannot list", from));

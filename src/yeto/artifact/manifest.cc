@@ -37,7 +37,7 @@ constexpr std::string_view kBaseFiles[] = {"added_tokens.json",
 
 tl::unexpected<Error> damaged(const fs::path& where, std::string what) {
   return fail(ErrorCode::kDamaged, std::move(what), where.string(),
-              "fetch the artifact again, or make it again");
+              "download or create the artifact again");
 }
 
 Status add_names(const fs::path& folder, const std::string& prefix,
@@ -57,7 +57,7 @@ Status add_names(const fs::path& folder, const std::string& prefix,
     } else if (fs::is_regular_file(status)) {
       names.push_back(std::move(name));
     } else {
-      return damaged(entry.path(), "it is a link or a special file, not a file");
+      return damaged(entry.path(), "the path is a link or a special file, not a regular file");
     }
   }
   if (problem) {
@@ -76,7 +76,7 @@ Result<FileEntry> digest_file(const fs::path& path, int open_flags = O_NOFOLLOW,
     if (errno == ENOENT || errno == ENOTDIR) {
       return fail(ErrorCode::kNotFound, "file does not exist", path.string());
     }
-    return errno == ELOOP ? damaged(path, "it is a link, not a file")
+    return errno == ELOOP ? damaged(path, "the path is a link, not a regular file")
                           : fail(io_error("cannot open file", path.string(), errno));
   }
   struct stat info{};
@@ -84,14 +84,14 @@ Result<FileEntry> digest_file(const fs::path& path, int open_flags = O_NOFOLLOW,
     return fail(io_error("cannot read file", path.string(), errno));
   }
   if (!S_ISREG(info.st_mode)) {
-    return damaged(path, "it is no regular file");
+    return damaged(path, "the path is not a regular file");
   }
   FileEntry entry;
   Sha256Stream digest;
   Bytes piece(std::min<std::size_t>(kPiece, static_cast<std::size_t>(info.st_size) + 1));
   for (;;) {
     if (stop != nullptr && *stop) {
-      return fail(ErrorCode::kClosed, "nobody wants the digest any more", path.string());
+      return fail(ErrorCode::kClosed, "hashing was cancelled", path.string());
     }
     const ssize_t count = ::read(file.get(), piece.data(), piece.size());
     if (count < 0 && errno != EINTR) {
@@ -106,8 +106,8 @@ Result<FileEntry> digest_file(const fs::path& path, int open_flags = O_NOFOLLOW,
     }
   }
   if (entry.bytes != static_cast<std::uint64_t>(info.st_size)) {
-    return damaged(path, strf("it had {} bytes and then {}: somebody writes to it", info.st_size,
-                              entry.bytes));
+    return damaged(path, strf("the file changed from {} to {} bytes while it was read",
+                              info.st_size, entry.bytes));
   }
   entry.sha256 = digest.finish();
   return entry;
@@ -118,7 +118,7 @@ Status check_file(const fs::path& folder, const std::string& name, const FileEnt
   const fs::path path = folder / name;
   std::error_code problem;
   if (!fs::is_regular_file(fs::symlink_status(path, problem))) {
-    return damaged(folder, strf("{} is missing or no regular file", name));
+    return damaged(folder, strf("{} is missing or is not a regular file", name));
   }
   const std::uintmax_t size = fs::file_size(path, problem);
   if (problem || size != wanted.bytes) {
@@ -178,7 +178,7 @@ Status check_files(const fs::path& folder, const Manifest& manifest, Depth depth
     YETO_TRY(check_file(folder, name, wanted, depth));
   }
   if (manifest.tree_sha256 && *manifest.tree_sha256 != tree_digest(manifest.files)) {
-    return damaged(folder, "the manifest's tree_sha256 is not that of its files");
+    return damaged(folder, "the manifest's tree_sha256 does not match its files");
   }
   return Unit{};
 }
@@ -187,7 +187,7 @@ Result<std::string> read_manifest_text(const fs::path& folder) {
   Result<std::string> text = read_text_file(folder / kManifestName, kMaxManifestBytes);
   if (!text && text.error().code == ErrorCode::kNotFound) {
     return fail(ErrorCode::kNotFound, strf("there is no {}", kManifestName), folder.string(),
-                "give the folder of an artifact that yeto has made");
+                "pass a folder that yeto created, such as a trained adapter");
   }
   return text;
 }

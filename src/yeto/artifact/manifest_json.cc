@@ -147,13 +147,13 @@ void read(const In& in, const Where& where, Part& out);
 
 void read(const In& in, const Where& where, std::string& out) {
   if (!in.is_string()) {
-    refuse(where, "a text");
+    refuse(where, "a string");
   }
   out = in.get<std::string>();
 }
 void read(const In& in, const Where& where, std::uint64_t& out) {
   if (!in.is_number_unsigned()) {
-    refuse(where, "a whole number");
+    refuse(where, "a non-negative integer");
   }
   out = in.get<std::uint64_t>();
 }
@@ -213,7 +213,7 @@ void read(const In& in, const Where& where, Files& out) {
   for (const auto& [name, entry] : in.items()) {
     // A manifest comes from elsewhere; a name in it must not lead out of the folder.
     if (!is_inside(name)) {
-      throw Bad{strf("{} is no name inside the artifact", name)};
+      throw Bad{strf("{} is not a valid path inside an artifact", name)};
     }
     const Where file{strf("{}.{}", where.key, name)};
     if (!entry.is_object() || !entry.contains("bytes") || !entry.contains("sha256")) {
@@ -360,7 +360,7 @@ In parse(std::string_view text) {
 Status check_schema(const In& json, std::string_view where) {
   const auto found = json.is_object() ? json.find("schema") : json.end();
   if (found == json.end() || !found->is_string()) {
-    throw Bad{"it names no schema"};
+    throw Bad{"it has no schema field"};
   }
   const auto& schema = found->get_ref<const std::string&>();
   if (schema == kSchema || schema.starts_with(strf("{}.", kSchema))) {
@@ -370,7 +370,7 @@ Status check_schema(const In& json, std::string_view where) {
     throw Bad{strf("its schema is {}, expected {}", schema, kSchema)};
   }
   return fail(ErrorCode::kNotInBuild, strf("the manifest has the schema {}", schema),
-              std::string(where), strf("this build reads {}: take a newer one", kSchema));
+              std::string(where), strf("this build reads {}; upgrade yeto", kSchema));
 }
 
 }  // namespace
@@ -398,7 +398,7 @@ Result<Manifest> manifest_from_json(std::string_view text, std::string_view wher
     what = "it is not valid JSON";
   }
   return fail(ErrorCode::kDamaged, "the manifest cannot be read: " + what, std::string(where),
-              "fetch the artifact again, or make it again");
+              "download or create the artifact again");
 }
 
 }  // namespace yeto::artifact

@@ -45,7 +45,8 @@ Result<Json> ask(bridge::Bridge& bridge, const char* method, const Json& params)
   YETO_ASSIGN(const std::string text, bridge.call(method, params.dump(), kCallTimeout));
   Json answer = Json::parse(text, nullptr, false);
   if (!answer.is_object()) {
-    return fail(ErrorCode::kProtocol, "the bridge's answer is no object", method);
+    return fail(ErrorCode::kProtocol, "the Python helper process did not return a JSON object",
+                method);
   }
   return answer;
 }
@@ -69,8 +70,9 @@ Result<Sizes> sizes_of(const fs::path& folder) {
 Status compare(const Sizes& sent, const Json& found, const std::string& place) {
   for (const auto& [name, bytes] : sent) {
     if (!found.is_object() || found.value(name, Json()) != Json(bytes)) {
-      return fail(ErrorCode::kDamaged, strf("{} did not arrive as it was sent", name), place,
-                  "send the artifact again");
+      return fail(ErrorCode::kDamaged,
+                  strf("{} is missing or has the wrong size after the upload", name), place,
+                  "upload the artifact again");
     }
   }
   return Unit{};
@@ -87,7 +89,8 @@ Result<std::string> send_to_hub(const fs::path& folder, const Repository& reposi
                                     {"public", options.is_public}}));
   const Json commit = made.value("commit", Json());
   if (!commit.is_string()) {
-    return fail(ErrorCode::kProtocol, "the bridge's answer names no commit", repository.id);
+    return fail(ErrorCode::kProtocol,
+                "the Python helper process did not return the commit of the upload", repository.id);
   }
   YETO_TRY(compare(sent, made.value("sizes", Json()), repository.id));
   return strf("hub:{}@{}", repository.id, commit.get<std::string>());
@@ -135,8 +138,8 @@ Status check_free(const Json& found, const std::string& url) {
   if (found.empty() || found.contains(kUnfinishedName)) {
     return Unit{};
   }
-  return fail(ErrorCode::kConflict, "there are objects below that URL already", url,
-              "name a prefix of its own");
+  return fail(ErrorCode::kConflict, "the destination URL already contains objects", url,
+              "choose an empty prefix");
 }
 
 // The manifest of a finished upload; empty if there is none.
@@ -208,7 +211,7 @@ bool is_remote(std::string_view place) { return is_on_hub(place) || store::is_st
 Status check_remote(const std::string& place) {
   if (const std::optional<Repository> repository = repository_of(place)) {
     if (std::count(repository->id.begin(), repository->id.end(), '/') != 1) {
-      return fail(ErrorCode::kConfig, "that is no name of a model repository", place,
+      return fail(ErrorCode::kConfig, "the model repository name is invalid", place,
                   "write hf://org/name or hf://org/name@branch");
     }
     return check_login(*repository);

@@ -22,7 +22,7 @@ namespace fs = std::filesystem;
 constexpr std::string_view kAlgorithm = "ed25519 ";
 constexpr std::size_t kSignatureBytes = 64;
 constexpr std::size_t kMaxKeyFileBytes = 1 << 16;
-constexpr const char* kMakeKey = "make one: openssl genpkey -algorithm ed25519 -out run.key";
+constexpr const char* kMakeKey = "create one with: openssl genpkey -algorithm ed25519 -out run.key";
 
 struct Free {
   void operator()(EVP_PKEY* key) const { EVP_PKEY_free(key); }
@@ -47,10 +47,9 @@ Result<Key> read_pem(const fs::path& path, bool secret) {
     key.reset(PEM_read_bio_PUBKEY(open().get(), nullptr, no_passphrase, nullptr));
   }
   if (!key || EVP_PKEY_get_id(key.get()) != EVP_PKEY_ED25519) {
-    return fail(
-        ErrorCode::kConfig,
-        strf("the file holds no Ed25519 {} without a passphrase", secret ? "private key" : "key"),
-        path.string(), kMakeKey);
+    return fail(ErrorCode::kConfig,
+                strf("the file is not an unencrypted Ed25519 {}", secret ? "private key" : "key"),
+                path.string(), kMakeKey);
   }
   return key;
 }
@@ -158,8 +157,8 @@ Result<std::optional<PublicKey>> signer_of(const fs::path& folder) {
   if (!signature || !is_valid(*signature, as_bytes_view(manifest))) {
     return fail(
         ErrorCode::kDamaged,
-        signature ? "the signature is not one of this manifest" : "the signature cannot be read",
-        path.string(), "somebody has changed the artifact: fetch it again");
+        signature ? "the signature does not match the manifest" : "the signature cannot be read",
+        path.string(), "the artifact was modified; download it again");
   }
   return std::optional<PublicKey>(signature->key);
 }

@@ -39,14 +39,14 @@ class Checker {
   Status finish(const fs::path& folder) const {
     if (seen_ < rules_.tensors.size()) {
       return fail(ErrorCode::kDamaged,
-                  strf("{} of {} tensors are not saved", rules_.tensors.size() - seen_,
-                       rules_.tensors.size()),
+                  strf("{} of {} tensors are missing from the saved weights",
+                       rules_.tensors.size() - seen_, rules_.tensors.size()),
                   folder.string());
     }
     if (rules_.trained && has_factors_ && !changes_) {
       return fail(ErrorCode::kDamaged,
-                  "every B matrix is zero after training: the adapter does nothing",
-                  folder.string(), "look at --inner-lr and at the loss in metrics.jsonl");
+                  "every LoRA B matrix is zero after training, so the adapter has no effect",
+                  folder.string(), "check --inner-lr and the loss in metrics.jsonl");
     }
     return Unit{};
   }
@@ -56,21 +56,24 @@ class Checker {
     const auto wanted = rules_.tensors.find(tensor.name);
     const bool known = wanted != rules_.tensors.end();
     if (bytes.empty() || (known && wanted->second.shape != tensor.shape)) {
-      return fail(ErrorCode::kDamaged,
-                  strf("{} is saved with shape {}", tensor.name, shape_text(tensor.shape)),
-                  path.string());
+      return fail(
+          ErrorCode::kDamaged,
+          strf("{} was saved with the unexpected shape {}", tensor.name, shape_text(tensor.shape)),
+          path.string());
     }
     if (!known && !rules_.tensors.empty()) {
-      return fail(ErrorCode::kDamaged, strf("{} is saved, and nobody knows it", tensor.name),
+      return fail(ErrorCode::kDamaged,
+                  strf("the saved weights contain the unexpected tensor {}", tensor.name),
                   path.string());
     }
     if (!all_finite(tensor.dtype, bytes)) {
-      return fail(ErrorCode::kDamaged, strf("{} holds values that are not finite", tensor.name),
+      return fail(ErrorCode::kDamaged, strf("{} has NaN or infinite values", tensor.name),
                   path.string(), "lower --inner-lr and train again");
     }
     if (known && !wanted->second.bytes.empty() &&
         !std::ranges::equal(wanted->second.bytes, bytes)) {
-      return fail(ErrorCode::kDamaged, strf("{} is not saved as it was trained", tensor.name),
+      return fail(ErrorCode::kDamaged,
+                  strf("the saved values of {} differ from the trained values", tensor.name),
                   path.string());
     }
     seen_ += known ? 1 : 0;

@@ -26,7 +26,7 @@ std::string text_of(const Json& in, const char* key) {
 }
 
 tl::unexpected<Error> no_reply(std::string_view line) {
-  return fail(ErrorCode::kProtocol, "the bridge answered with something that is no reply",
+  return fail(ErrorCode::kProtocol, "the Python helper process sent an invalid response",
               std::string(line.substr(0, 200)));
 }
 
@@ -36,7 +36,7 @@ Result<std::string> request_line(std::uint64_t id, std::string_view method,
                                  std::string_view params) {
   Json json = Json::parse(params, nullptr, false);
   if (!json.is_object()) {
-    return fail(ErrorCode::kInternal, "the parameters of a call are no JSON object",
+    return fail(ErrorCode::kInternal, "the parameters of a call are not a JSON object",
                 std::string(method));
   }
   const Json out{{"jsonrpc", "2.0"}, {"id", id}, {"method", method}, {"params", std::move(json)}};

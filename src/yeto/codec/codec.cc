@@ -67,8 +67,7 @@ Result<CodecId> codec_from_name(std::string_view name) {
       return static_cast<CodecId>(i);
     }
   }
-  return fail(ErrorCode::kType, strf("no codec is called {}", name), "codec",
-              "use f32, bf16 or q4");
+  return fail(ErrorCode::kType, strf("unknown codec {}", name), "codec", "use f32, bf16 or q4");
 }
 
 Status check_codec(CodecId codec) {
@@ -76,7 +75,7 @@ Status check_codec(CodecId codec) {
   if (number < kNames.size()) {
     return Unit{};
   }
-  return fail(ErrorCode::kType, strf("no codec has the number {}", number), "codec",
+  return fail(ErrorCode::kType, strf("unknown codec number {}", number), "codec",
               "use f32, bf16 or q4");
 }
 
@@ -148,7 +147,7 @@ Status apply_q4(ByteView image, ByteView old_public, MutableByteView new_public)
   if (count > 0 &&
       !kernels().apply_q4(image.data(), reinterpret_cast<const std::uint16_t*>(old_public.data()),
                           reinterpret_cast<std::uint16_t*>(new_public.data()), count)) {
-    return fail(ErrorCode::kData, "a change leads to a public value that is not finite", "codec");
+    return fail(ErrorCode::kData, "applying the delta gives weights that are not finite", "codec");
   }
   return Unit{};
 }

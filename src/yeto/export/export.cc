@@ -95,7 +95,7 @@ class Writer {
     pieces.count = slices.size();
     pieces.make = [&](std::size_t piece, std::size_t worker) -> Result<weights::Piece> {
       if (options_.go_on && !options_.go_on()) {
-        return fail(ErrorCode::kClosed, "the export was ended");
+        return fail(ErrorCode::kClosed, "the export was interrupted");
       }
       const Slice& slice = slices[piece];
       const std::uint64_t width = dtype_bytes(slice.tensor->dtype);
@@ -105,7 +105,7 @@ class Writer {
       tensors_.read(slice.tensor->name, slice.first, work.values);
       if (!encode_values(slice.tensor->dtype, work.values, work.bytes)) {
         return fail(ErrorCode::kDamaged,
-                    strf("{} holds values that are not finite in {}", slice.tensor->name,
+                    strf("{} has NaN or infinite values in {}", slice.tensor->name,
                          dtype_name(slice.tensor->dtype)),
                     (folder / shard.name).string());
       }
@@ -179,13 +179,15 @@ Status check_version(const Source& source, const std::string& version) {
     return Unit{};
   }
   return fail(ErrorCode::kNotFound, strf("global step {} is not in the checkpoint", version),
-              source.place, strf("it holds step {}: leave --version out", step));
+              source.place,
+              strf("the checkpoint is at step {}; remove --version to export that step", step));
 }
 
 Status check_kind(const artifact::Manifest& manifest, const ExportOptions& options) {
   if (options.adapter_only && manifest.kind != "adapter") {
-    return fail(ErrorCode::kConflict, "the run trained the whole model: there is nothing to merge",
-                options.checkpoint, "leave --merge out");
+    return fail(ErrorCode::kConflict,
+                "the run was a full fine-tune, so there is no adapter to merge", options.checkpoint,
+                "remove --merge");
   }
   return Unit{};
 }
@@ -236,16 +238,17 @@ Result<fs::path> find_best(const fs::path& place) {
     }
   }
   if (!lowest) {
-    return fail(ErrorCode::kNotFound, "no best version is kept", place.string(),
-                "a run keeps one in its folder if it has held-out rows and --eval-every");
+    return fail(ErrorCode::kNotFound, "the run has not saved a best version", place.string(),
+                "a run saves one after an evaluation, which needs a validation set and "
+                "--eval-every; if it has both, wait for the first evaluation");
   }
   return best;
 }
 
 Result<artifact::Manifest> export_best(const ExportOptions& options, const fs::path& out) {
   if (store::is_store_url(options.checkpoint)) {
-    return fail(ErrorCode::kConflict, "the best version is kept in the run's folder only",
-                options.checkpoint, "give that folder, or leave --version out");
+    return fail(ErrorCode::kConflict, "the best version is stored only in the run folder",
+                options.checkpoint, "pass the run folder, or remove --version");
   }
   YETO_ASSIGN(const fs::path best, find_best(options.checkpoint));
   YETO_ASSIGN(artifact::Manifest manifest, artifact::read_manifest(best));

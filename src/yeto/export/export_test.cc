@@ -206,7 +206,8 @@ TEST_F(ExportTest, WhatIsNotThereIsSaid) {
   ASSERT_TRUE(silent.checkpoint());
   const auto refused = export_checkpoint({(dir() / "silent").string()}, next);
   ASSERT_FALSE(refused);
-  EXPECT_NE(refused.error().what.find("does not say what was trained"), std::string::npos);
+  EXPECT_NE(refused.error().what.find("has no description of the trained model"),
+            std::string::npos);
 }
 
 TEST_F(ExportTest, TheBestVersionIsTheOneWithTheLowestLoss) {

@@ -28,8 +28,8 @@ Result<fs::path> find_checkpoint(const std::string& place) {
     }
   }
   return fail(ErrorCode::kNotFound, "there is no checkpoint", place,
-              "give a run's folder, its syncer/ folder, or the URL of a copy; a run has one as "
-              "soon as its first values are there");
+              "pass a run folder, its syncer/ folder, or the URL of a checkpoint copy; a run "
+              "writes its first checkpoint once the syncer has the initial weights");
 }
 
 // "model.a, model.b and 12 more"
@@ -45,10 +45,10 @@ std::string tensors_in(const Layout& layout, std::size_t fragment) {
 
 tl::unexpected<Error> damaged(const Source& source, std::size_t fragment, std::string_view what) {
   return fail(ErrorCode::kDamaged,
-              strf("the checkpoint is damaged: a file {}; it holds {}", what,
+              strf("the checkpoint is damaged: a file {}; it contains {}", what,
                    tensors_in(source.layout, fragment)),
               strf("{}/{}", source.place, source.manifest.fragments[fragment].name),
-              "take another copy of the checkpoint, or what an island has saved");
+              "use another copy of the checkpoint, or the output that an island saved");
 }
 
 Result<Source> open_files(const fs::path& folder, const std::string& manifest) {
@@ -67,9 +67,10 @@ Result<Source> open_files(const fs::path& folder, const std::string& manifest) {
     out.fragments.push_back(std::move(*file));
   }
   if (!out.manifest.description) {
-    return fail(ErrorCode::kNotFound, "the checkpoint does not say what was trained", out.place,
-                "its learners had no --run-dir or were of an earlier version, or they train the "
-                "model in another form than it is stored in: take what an island has saved");
+    return fail(
+        ErrorCode::kNotFound, "the checkpoint has no description of the trained model", out.place,
+        "the learners ran without --run-dir, were of an earlier version, or trained the model in a "
+        "different form than it is stored in; use the output that an island saved");
   }
   YETO_ASSIGN(out.description, checkpoint::read_description(*store, out.manifest));
   return out;
@@ -96,7 +97,7 @@ Status download(const std::string& url, const fs::path& folder) {
     YETO_ASSIGN(const checkpoint::CopyFound found, checkpoint::look_at_copy(*target));
     if (found.newest_manifest.empty()) {
       return fail(ErrorCode::kNotFound, "there is no checkpoint", url,
-                  "give the place that a syncer copies to (--checkpoint-copy)");
+                  "pass the URL that the syncer copies checkpoints to (--checkpoint-copy)");
     }
     const Status fetched = checkpoint::fetch_copy(*target, found, "", *here);
     if (fetched || found.newest_manifest == before) {
@@ -113,12 +114,12 @@ Status check_fragment(Source& source, std::size_t fragment) {
   const bool same = bytes.size() == entry.bytes && sha256(bytes) == entry.sha256;
   file.release(bytes);
   if (!same) {
-    return damaged(source, fragment, "has not the SHA-256 that the manifest names");
+    return damaged(source, fragment, "does not match the SHA-256 in the manifest");
   }
   const weights::TensorInfo* const params = file.view().find("params");
   const std::uint64_t wanted = source.layout.fragments[fragment].values * sizeof(float);
   if (params == nullptr || params->dtype != DType::kF32 || params->end - params->begin != wanted) {
-    return damaged(source, fragment, "has not the values of the layout");
+    return damaged(source, fragment, "does not match the tensor layout");
   }
   source.values.push_back(file.view().bytes(*params));
   return Unit{};

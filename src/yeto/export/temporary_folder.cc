@@ -14,7 +14,7 @@ Result<TemporaryFolder> TemporaryFolder::make() {
   std::error_code problem;
   std::string name = (fs::temp_directory_path(problem) / "yeto-XXXXXX").string();
   if (problem || ::mkdtemp(name.data()) == nullptr) {
-    return fail(io_error("cannot make a temporary folder", name, errno));
+    return fail(io_error("cannot create a temporary folder", name, errno));
   }
   return TemporaryFolder(std::move(name));
 }

@@ -40,7 +40,7 @@ Status check_nothing_added(const fs::path& folder, const Manifest& manifest) {
   YETO_ASSIGN(const std::vector<std::string> names, artifact::list_files(folder));
   for (const std::string& name : names) {
     if (!manifest.files.contains(name) && name != "README.md" && !name.starts_with('.')) {
-      return fail(ErrorCode::kDamaged, strf("{} was added: the manifest does not name it", name),
+      return fail(ErrorCode::kDamaged, strf("{} is not listed in the manifest", name),
                   folder.string());
     }
   }
@@ -64,7 +64,7 @@ Link files_link(std::string name, const fs::path& folder, const Manifest& manife
   }
   return {std::move(name), Verdict::kOk,
           strf("{} of {} files in {}{}", manifest.kind, manifest.files.size(), folder.string(),
-               deep ? "" : ", by sizes and headers")};
+               deep ? "" : " (only sizes and headers were checked)")};
 }
 
 Link signature_link(const fs::path& folder, const Places& places) {
@@ -111,7 +111,7 @@ std::string contradiction(std::span<const ParentPart> line, const Manifest& pare
   for (std::size_t i = 0; i < std::min(line.size(), own.size()); ++i) {
     if (differ(line[i].tree_sha256, own[i].tree_sha256) || differ(line[i].base, own[i].base) ||
         differ(line[i].run_id, own[i].run_id)) {
-      return strf("its manifest tells another story: expected {}, found {}", text(line[i]),
+      return strf("its manifest records a different lineage: expected {}, found {}", text(line[i]),
                   text(own[i]));
     }
   }
@@ -158,7 +158,7 @@ Link parent_link(std::span<const ParentPart> line, std::vector<Candidate>& candi
     }
   }
   return {name, Verdict::kUnknown,
-          strf("{} of run {}, by {}: give --adapter", short_digest(parent.tree_sha256),
+          strf("{} of run {}, by {}: pass --adapter to check it", short_digest(parent.tree_sha256),
                parent.run_id.value_or("unknown"), parent.mode.value_or("unknown"))};
 }
 
@@ -176,11 +176,12 @@ void add_parents(const Manifest& manifest, const Places& places, std::vector<Lin
       links.push_back({"adapter", Verdict::kMismatch, text_of(candidate.manifest.error())});
     } else if (!candidate.used) {
       const Sha256 found = candidate.manifest->tree_sha256.value_or(Sha256{});
-      links.push_back({"adapter", Verdict::kMismatch,
-                       line.empty() ? strf("{} is no parent: this was made from the base alone",
-                                           candidate.folder.string())
-                                    : differs("another parent", line.front().tree_sha256, found,
-                                              candidate.folder)});
+      links.push_back(
+          {"adapter", Verdict::kMismatch,
+           line.empty()
+               ? strf("{} is not a parent: this artifact was trained directly from the base model",
+                      candidate.folder.string())
+               : differs("different parent", line.front().tree_sha256, found, candidate.folder)});
     }
   }
 }
@@ -208,11 +209,11 @@ Link base_link(const Manifest& manifest, const Places& places) {
     folder = hub_folder(base.id.value_or("")) / "snapshots" / base.revision.value_or("");
   }
   if (!places.base && !fs::is_directory(folder, problem)) {
-    return {"base", Verdict::kUnknown, label + ": not at hand, give --base"};
+    return {"base", Verdict::kUnknown, label + ": not available locally; pass --base to check it"};
   }
   if (!places.deep) {
     return {"base", Verdict::kUnknown,
-            strf("{}: --deep compares the weights in {}", label, folder.string())};
+            strf("{}: pass --deep to compare the weights in {}", label, folder.string())};
   }
   const auto model = weights::ModelFolder::open(folder);
   const Result<Sha256> found =
@@ -261,7 +262,8 @@ void add_data(const Manifest& manifest, const Places& places, std::vector<Link>&
   for (const artifact::SourcePart* source : missing) {
     const std::string label = source->id.value_or("unknown");
     if (unused.empty()) {
-      links.push_back({"data", Verdict::kUnknown, label + ": not at hand, give --data"});
+      links.push_back(
+          {"data", Verdict::kUnknown, label + ": not available locally; pass --data to check it"});
     } else {
       links.push_back(
           {"data", Verdict::kMismatch,
@@ -283,7 +285,7 @@ Link code_link(const Manifest& manifest, const Places& places) {
   const std::string label = strf("yeto {}, torch {}, transformers {}", code.yeto.value_or("-"),
                                  code.torch.value_or("-"), code.transformers.value_or("-"));
   if (!code.source_sha256 || places.package.empty()) {
-    return {"code", Verdict::kUnknown, label + ": its sources are not at hand"};
+    return {"code", Verdict::kUnknown, label + ": its source code is not available for comparison"};
   }
   std::vector<std::string> names;
   std::error_code problem;
@@ -296,7 +298,8 @@ Link code_link(const Manifest& manifest, const Places& places) {
   const Result<artifact::Files> files = artifact::digest_files(places.package, names);
   const bool same = files && artifact::tree_digest(*files) == *code.source_sha256;
   return {"code", same ? Verdict::kOk : Verdict::kUnknown,
-          label + (same ? " as installed here" : ": other sources than those installed here")};
+          label + (same ? " as installed here"
+                        : ": the source code differs from what is installed here")};
 }
 
 }  // namespace

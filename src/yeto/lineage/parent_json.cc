@@ -47,8 +47,9 @@ Status fetch_from_hub(std::string_view name, const fs::path& into) {
   const bool pinned = commit.size() == kCommitDigits &&
                       commit.find_first_not_of("0123456789abcdef") == std::string::npos;
   if (!pinned || std::count(id.begin(), id.end(), '/') != 1) {
-    return fail(ErrorCode::kConfig, "an adapter of the Hub is named by its commit",
-                std::string(name), "write hf://org/name@COMMIT, with all 40 digits of the commit");
+    return fail(ErrorCode::kConfig, "an adapter on the Hub must be pinned to a commit",
+                std::string(name),
+                "write hf://org/name@COMMIT with the full 40-character commit hash");
   }
   bridge::Bridge hub({"hub", {}});
   const Json asked = {{"id", id}, {"commit", commit}, {"folder", fs::absolute(into).string()}};
@@ -60,8 +61,8 @@ Status fetch_from_store(const std::string& url, const fs::path& into) {
   YETO_ASSIGN(const auto store, store::RemoteStore::open(url));
   YETO_ASSIGN(const std::vector<std::string> names, store->list());
   if (names.empty()) {
-    return fail(ErrorCode::kNotFound, "there is nothing below that URL", url,
-                "name the prefix that holds the adapter's files");
+    return fail(ErrorCode::kNotFound, "no files were found under this URL", url,
+                "pass the prefix that contains the adapter's files");
   }
   for (const std::string& name : names) {
     YETO_ASSIGN(const Bytes bytes, store->get(name, kMaxFileBytes));
@@ -76,15 +77,15 @@ Result<fs::path> bring_here(const std::string& place, const ParentTrust& trust,
   if (!is_remote_parent(place)) {
     if (!fs::is_directory(place, problem)) {
       return fail(ErrorCode::kNotFound, "there is no such folder", place,
-                  "name the folder of an adapter or of a snapshot");
+                  "pass the folder of an adapter or a snapshot");
     }
     return fs::canonical(place);
   }
   if (!trust.tree_sha256 && !trust.signer) {
-    return fail(ErrorCode::kPermission, "what comes from elsewhere needs a proof of what it is",
-                place,
-                "give --adapter-sha256, the tree_sha256 of its manifest, or --adapter-signer, the "
-                "public key that signed it");
+    return fail(ErrorCode::kPermission,
+                "a remote adapter must be verified by a digest or a signature", place,
+                "pass --adapter-sha256 (the tree_sha256 in its manifest) or --adapter-signer (the "
+                "public key that signed it)");
   }
   const std::string_view name = hub_name(place);
   YETO_TRY(name.empty() ? fetch_from_store(place, scratch) : fetch_from_hub(name, scratch));
@@ -97,7 +98,8 @@ Result<Json> read_object(const fs::path& path) {
   YETO_ASSIGN(const std::string text, read_text_file(path, artifact::kMaxManifestBytes));
   Json json = Json::parse(text, nullptr, false);
   if (!json.is_object()) {
-    return fail(ErrorCode::kDamaged, "is no JSON object", path.string(), "take another one");
+    return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string(),
+                "use another copy of the adapter or snapshot");
   }
   return json;
 }
@@ -108,7 +110,7 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
   YETO_ASSIGN(const Json config, read_object(path));
   const auto refuse = [&](std::string what) {
     return fail(ErrorCode::kModel, std::move(what), path.string(),
-                "merge it into its base with yeto merge, and train the result");
+                "merge it into its base model with yeto merge, and train the merged model");
   };
   const auto list = [&](const char* key) {
     const Json value = config.value(key, Json());
@@ -127,12 +129,12 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
   };
   try {
     if (config.value("peft_type", "") != "LORA") {
-      return refuse(
-          strf("an adapter of the type \"{}\" is not trained", config.value("peft_type", "")));
+      return refuse(strf("training an adapter of type \"{}\" is not supported",
+                         config.value("peft_type", "")));
     }
     for (const char* key : {"rank_pattern", "alpha_pattern"}) {
       if (!config.value(key, Json::object()).empty()) {
-        return refuse(strf("an adapter with a {} is not trained", key));
+        return refuse(strf("training an adapter with a {} is not supported", key));
       }
     }
     std::map<std::string, std::string> out = {
@@ -146,7 +148,7 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
     }
     return out;
   } catch (const nlohmann::json::exception& problem) {
-    return refuse(strf("the adapter's configuration is damaged: {}", problem.what()));
+    return refuse(strf("the adapter's configuration is invalid: {}", problem.what()));
   }
 }
 
@@ -189,18 +191,18 @@ Status check_trust(const fs::path& folder, const Manifest& manifest, const Paren
   const Sha256 found = artifact::tree_digest(manifest.files);
   if (trust.tree_sha256 && *trust.tree_sha256 != found) {
     return fail(ErrorCode::kDamaged,
-                strf("its digest is not --adapter-sha256: expected {}, found {}",
+                strf("the adapter's digest does not match --adapter-sha256: expected {}, found {}",
                      hex(*trust.tree_sha256), hex(found)),
-                folder.string(), "look where it comes from before you use it");
+                folder.string(), "check where the adapter came from before you use it");
   }
   if (trust.signer) {
     YETO_ASSIGN(const std::optional<artifact::PublicKey> signer, artifact::signer_of(folder));
     if (signer != trust.signer) {
       return fail(ErrorCode::kDamaged,
-                  signer
-                      ? strf("it is signed by another key than --adapter-signer: {}", hex(*signer))
-                      : std::string("it is not signed"),
-                  folder.string(), "look where it comes from before you use it");
+                  signer ? strf("the adapter is signed by a key other than --adapter-signer: {}",
+                                hex(*signer))
+                         : std::string("the adapter is not signed"),
+                  folder.string(), "check where the adapter came from before you use it");
     }
   }
   return Unit{};
@@ -214,15 +216,15 @@ bool is_snapshot(const fs::path& folder) {
 Result<Parent> open_snapshot(const fs::path& folder, const ParentTrust& trust) {
   if (trust.signer) {  // a signature beside it would be that of something else
     return fail(ErrorCode::kPermission, "a snapshot has no signature", folder.string(),
-                "give --adapter-sha256 in place of --adapter-signer");
+                "pass --adapter-sha256 instead of --adapter-signer");
   }
   const fs::path path = folder / kSnapshotManifest;
   YETO_ASSIGN(const Json json, read_object(path));
   Json recipe = json.value("recipe", Json());
   if (json.value("schema", Json()) != Json("yeto.snapshot/1") || !recipe.is_object() ||
       !json.contains("files")) {
-    return fail(ErrorCode::kDamaged, "is no manifest of a snapshot", path.string(),
-                "name a folder like islands/0/snapshots/step-000000500");
+    return fail(ErrorCode::kDamaged, "the file is not a snapshot manifest", path.string(),
+                "pass a folder such as islands/0/snapshots/step-000000500");
   }
   Parent out;
   out.folder = folder;
@@ -245,7 +247,8 @@ Result<Parent> open_adapter(const fs::path& folder, const ParentTrust& trust) {
   out.folder = folder;
   for (const std::string_view name : kPickled) {
     if (!fs::exists(folder / kWeights, problem) && fs::exists(folder / name, problem)) {
-      return fail(ErrorCode::kModel, strf("{} is pickled: reading it may run code", name),
+      return fail(ErrorCode::kModel,
+                  strf("{} is a pickle file, which could run code when it is loaded", name),
                   folder.string(), "save the adapter as safetensors");
     }
   }
@@ -253,13 +256,13 @@ Result<Parent> open_adapter(const fs::path& folder, const ParentTrust& trust) {
   YETO_TRY(manifest);
   YETO_TRY(check_trust(folder, *manifest, trust));
   if (manifest->kind != "adapter") {
-    return fail(ErrorCode::kModel, strf("is a {}, not an adapter", manifest->kind), folder.string(),
-                "a whole model is given as --model");
+    return fail(ErrorCode::kModel, strf("the artifact is a {}, not an adapter", manifest->kind),
+                folder.string(), "pass a full model with --model");
   }
   for (const std::string_view name : {kWeights, kConfig}) {
     if (!manifest->files.contains(std::string(name))) {
-      return fail(ErrorCode::kDamaged, strf("its manifest does not name {}", name), folder.string(),
-                  "fetch the adapter again");
+      return fail(ErrorCode::kDamaged, strf("the adapter's manifest does not list {}", name),
+                  folder.string(), "download the adapter again");
     }
   }
   YETO_ASSIGN(out.form, form_of(folder));

@@ -134,7 +134,7 @@ TEST_F(ParentTest, WhatCannotBeTrainedOnIsRefusedByName) {
   EXPECT_NE(why().find("rank_pattern"), std::string::npos);
   put(folder / "adapter_config.json", kPeft);
   fs::rename(folder / "adapter_model.safetensors", folder / "adapter_model.bin");
-  EXPECT_NE(why().find("pickled"), std::string::npos);
+  EXPECT_NE(why().find("is a pickle file"), std::string::npos);
   EXPECT_EQ(open((folder_ / "none").string()).error().code, ErrorCode::kNotFound);
   EXPECT_EQ(open(folder_.path().string()).error().code, ErrorCode::kNotFound);
 }

@@ -89,9 +89,10 @@ Status check_push(const Fragment& fragment, const Push& push) {
     return fail(ErrorCode::kInternal, "the norms of a push are not one per piece", "merge");
   }
   if (!(push.factor >= 0.0 && push.factor <= 1.0)) {
-    return fail(ErrorCode::kData,
-                strf("a push of seat {} has the factor {}: must be 0 to 1", push.seat, push.factor),
-                "merge");
+    return fail(
+        ErrorCode::kData,
+        strf("a push from island {} has the factor {}: must be 0 to 1", push.seat, push.factor),
+        "merge");
   }
   return Unit{};
 }
@@ -107,7 +108,7 @@ Status check_pushes(const Fragment& fragment, const std::vector<Push>& pushes) {
     if (i > 0 && pushes[i - 1].seat == push.seat &&
         pushes[i - 1].base_version == push.base_version) {
       return fail(ErrorCode::kData,
-                  strf("seat {} has two pushes of base version {}", push.seat, push.base_version),
+                  strf("island {} has two pushes of base version {}", push.seat, push.base_version),
                   "merge");
     }
   }

@@ -31,7 +31,7 @@ Result<Enum> from_name(const std::array<std::string_view, kCount>& names, std::s
     }
     all += strf("{}{}", i == 0 ? "" : ", ", names[i]);
   }
-  return fail(ErrorCode::kType, strf("no {} is called {}", what, name), std::string(what),
+  return fail(ErrorCode::kType, strf("unknown {} {}", what, name), std::string(what),
               strf("use one of {}", all));
 }
 
@@ -54,7 +54,7 @@ std::string_view correction_name(Correction correction) {
 }
 
 Result<Correction> correction_from_name(std::string_view name) {
-  return from_name<Correction>(kCorrections, name, "correction of deltas");
+  return from_name<Correction>(kCorrections, name, "delta correction");
 }
 
 OuterRule OuterRule::of(OuterKind kind) {
@@ -81,7 +81,7 @@ Status OuterRule::check() const {
                 "outer optimizer");
   }
   if (kind == OuterKind::kDirect && lr != 1.0F) {
-    return fail(ErrorCode::kConflict, "the outer rule direct has the learning rate 1",
+    return fail(ErrorCode::kConflict, "the outer optimizer direct requires a learning rate of 1",
                 "outer optimizer", "use sgd for another learning rate");
   }
   return Unit{};

@@ -70,7 +70,7 @@ Result<std::string> Authority::issue(const std::string& public_key,
   ERR_clear_error();
   if (!subject || !key || !own) {
     return fail(ErrorCode::kConfig,
-                subject ? "the files of the CA are damaged" : "that is no public key");
+                subject ? "the CA files are corrupt" : "the public key is invalid");
   }
   const Certificate out = blank(subject.get(), "yeto", validity);
   extend(out.get(), NID_basic_constraints, "critical,CA:FALSE");

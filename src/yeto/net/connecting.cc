@@ -41,7 +41,7 @@ struct Connecting::Impl : std::enable_shared_from_this<Connecting::Impl> {
     if (ec || found.empty()) {
       return end(fail(ErrorCode::kUnreachable,
                       strf("cannot resolve the host name: {}", ec.message()), address.text(),
-                      "check the name"));
+                      "check the host name"));
     }
     for (const auto& entry : found) {
       endpoints.push_back(entry.endpoint());
@@ -77,7 +77,7 @@ struct Connecting::Impl : std::enable_shared_from_this<Connecting::Impl> {
       return try_next();
     }
     end(fail(ErrorCode::kUnreachable, strf("cannot connect: {}", ec.message()), address.text(),
-             "check that the peer is running and listens there"));
+             "check that the peer is running and listening on this address"));
   }
 
   // The handshake. Another endpoint of the same name would show the same certificate, so a failure

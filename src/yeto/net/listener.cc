@@ -22,7 +22,8 @@ Error bind_error(const Address& address, const asio::error_code& ec) {
   ErrorCode code = ErrorCode::kIo;
   if (ec == asio::error::address_in_use) {
     code = ErrorCode::kUnreachable;
-    hint = "another process listens there: end it, or choose another port (0 takes a free one)";
+    hint =
+        "the port is in use: stop the other process, or choose another port (0 picks a free one)";
   } else if (ec == asio::error::access_denied) {
     code = ErrorCode::kPermission;
     hint = "ports below 1024 need privileges: choose a higher one";
@@ -47,7 +48,7 @@ Result<std::vector<tcp::endpoint>> resolve(Loop& loop, const Address& address) {
   }
   if (endpoints.empty()) {
     return fail(ErrorCode::kUnreachable, strf("cannot resolve the host name: {}", ec.message()),
-                address.text(), "check the name");
+                address.text(), "check the host name");
   }
   return endpoints;
 }
@@ -95,7 +96,8 @@ struct Listener::Impl : std::enable_shared_from_this<Listener::Impl> {
     }
     // A peer that gave up while it waited is no reason to pause.
     if (ec && ec != asio::error::connection_aborted) {
-      log(LogLevel::kWarn, "net", "{}: accepting waits: {}", bound.text(), ec.message());
+      log(LogLevel::kWarn, "net", "{}: not accepting connections for now: {}", bound.text(),
+          ec.message());
       retry = loop.after(kAcceptPause, [self = shared_from_this()] { self->resume(); });
       return;
     }

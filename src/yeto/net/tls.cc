@@ -37,7 +37,7 @@ Result<std::string> read_pem(const fs::path& path, const char* flag) {
     Error error = text.error();
     if (error.code == ErrorCode::kIo && ::access(path.c_str(), R_OK) != 0) {
       error.code = ErrorCode::kPermission;
-      error.hint = "let the user of this process read it";
+      error.hint = "make the file readable by the user that runs this process";
     }
     if (error.code == ErrorCode::kData) {
       error.code = ErrorCode::kConfig;
@@ -127,9 +127,9 @@ Status check_chain(SSL_CTX* context, const std::vector<Certificate>& own, const 
   sk_X509_free(more);
   if (!good) {
     return wrong(files.cert,
-                 strf("--tls-cert: the certificate does not follow from {}: {}", files.ca.string(),
-                      X509_verify_cert_error_string(verdict)),
-                 "give the CA file the certificate was made with");
+                 strf("--tls-cert: the certificate cannot be verified against {}: {}",
+                      files.ca.string(), X509_verify_cert_error_string(verdict)),
+                 "pass the CA file that signed the certificate");
   }
   return Unit{};
 }
@@ -183,7 +183,7 @@ Result<std::shared_ptr<const Tls>> Tls::load(const TlsFiles& files) {
   auto impl = std::make_unique<Impl>();
   impl->context.reset(SSL_CTX_new(TLS_method()));
   if (impl->context == nullptr) {
-    return fail(ErrorCode::kInternal, "OpenSSL gives no TLS context");
+    return fail(ErrorCode::kInternal, "cannot create an OpenSSL TLS context");
   }
   SSL_CTX* context = impl->context.get();
   harden(context);

@@ -20,7 +20,7 @@ constexpr const char* kNewCertificate = "make a new certificate, or set the cloc
 std::string alert_text(int reason) {
   switch (reason) {
     case SSL_R_TLSV13_ALERT_CERTIFICATE_REQUIRED:
-      return "the peer wants a certificate";
+      return "the peer requires a certificate";
     case SSL_R_TLSV1_ALERT_UNKNOWN_CA:
       return "the peer does not trust our certificate: another CA signed it";
     case SSL_R_SSLV3_ALERT_CERTIFICATE_EXPIRED:
@@ -109,7 +109,7 @@ Status TlsEngine::feed(ByteView from_peer) {
   }
   if (BIO_write(in_, from_peer.data(), clamp_int(from_peer.size())) !=
       clamp_int(from_peer.size())) {
-    return fail(ErrorCode::kIo, "no memory for bytes of a TLS connection");
+    return fail(ErrorCode::kIo, "out of memory while reading from a TLS connection");
   }
   return Unit{};
 }
@@ -203,7 +203,7 @@ Error TlsEngine::failure(const char* doing) const {
   switch (reason) {
     case SSL_R_PEER_DID_NOT_RETURN_A_CERTIFICATE:
       return {ErrorCode::kPermission,
-              "the peer shows no certificate",
+              "the peer sent no certificate",
               {},
               "give it --tls-cert, --tls-key and --tls-ca"};
     case SSL_R_WRONG_VERSION_NUMBER:
@@ -220,7 +220,7 @@ Error TlsEngine::failure(const char* doing) const {
   }
   const char* why = ERR_reason_error_string(code);
   return {ErrorCode::kProtocol,
-          strf("{}: {}", doing, why == nullptr ? "the peer sent something else" : why),
+          strf("{}: {}", doing, why == nullptr ? "the peer sent unexpected data" : why),
           {},
           {}};
 }

@@ -323,7 +323,7 @@ TEST_F(TlsTest, FilesThatCannotBeUsedAreNamedWithTheReason) {
          {"--tls-key", "does not belong to", "good.pem"});
   const TestCa stranger(folder_, "stranger");
   expect(with([&](TlsFiles& f) { f.ca = stranger.ca_file(); }),
-         {"--tls-cert", "does not follow from", "stranger.pem"});
+         {"--tls-cert", "cannot be verified against", "stranger.pem"});
   expect(refusal(ca_->issue("old", {}, {-7200, -3600})), {"the certificate expired on", "old.pem"});
   expect(refusal(ca_->issue("young", {}, {3600, 7200})), {"not valid before", "clock"});
   const TlsFiles open = ca_->issue("open", {});

@@ -51,7 +51,7 @@ Result<std::shared_ptr<LocalFolder>> LocalFolder::open(fs::path folder, BeforeSt
   std::error_code error;
   fs::create_directories(folder, error);
   if (error) {
-    return fail(io_error("cannot make folder", folder.string(), error.value()));
+    return fail(io_error("cannot create folder", folder.string(), error.value()));
   }
   return std::shared_ptr<LocalFolder>(new LocalFolder(std::move(folder), std::move(before_step)));
 }
@@ -68,8 +68,8 @@ Status LocalFolder::write_alone(Nanos patience) {
   const Nanos limit = monotonic_now() + patience;
   while (::flock(folder.get(), LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
     if (monotonic_now() >= limit) {
-      return fail(ErrorCode::kConflict, "another process writes to this folder", folder_.string(),
-                  "end it first, or give another folder");
+      return fail(ErrorCode::kConflict, "another process is writing to this folder",
+                  folder_.string(), "stop that process, or choose another folder");
     }
     std::this_thread::sleep_for(std::chrono::milliseconds(10));
   }

@@ -16,7 +16,7 @@ Status check_key(std::string_view key) {
     good = good && allowed(c);
   }
   if (!good) {
-    return fail(ErrorCode::kConfig, "a key of an object store is a plain file name",
+    return fail(ErrorCode::kConfig, "an object store key must be a plain file name",
                 strf("key \"{}\"", key.substr(0, kMaxKeyBytes)),
                 "use letters, digits and ._- and no leading dot");
   }
@@ -24,7 +24,8 @@ Status check_key(std::string_view key) {
 }
 
 Error too_large(std::string_view key, std::uint64_t bytes, std::uint64_t max_bytes) {
-  return Error{ErrorCode::kData, strf("it has {} bytes, at most {} are expected", bytes, max_bytes),
+  return Error{ErrorCode::kData,
+               strf("the object has {} bytes, more than the limit of {}", bytes, max_bytes),
                std::string(key), ""};
 }
 
@@ -63,7 +64,7 @@ Result<Bytes> MemoryStore::get(std::string_view key, std::uint64_t max_bytes) co
   MutexLock lock(mutex_);
   const auto found = blobs_.find(key);
   if (found == blobs_.end()) {
-    return fail(ErrorCode::kNotFound, "there is no such blob", std::string(key));
+    return fail(ErrorCode::kNotFound, "there is no such object", std::string(key));
   }
   if (found->second.size() > max_bytes) {
     return fail(too_large(key, found->second.size(), max_bytes));

@@ -63,7 +63,8 @@ bool holds_password(const std::string& url) {
 }
 
 tl::unexpected<Error> odd_answer(const std::string& url) {
-  return fail(ErrorCode::kProtocol, "the bridge's answer lacks what was asked for", url);
+  return fail(ErrorCode::kProtocol, "the Python helper process returned an incomplete response",
+              url);
 }
 
 Json parse(const std::string& text) { return Json::parse(text, nullptr, false); }
@@ -78,9 +79,9 @@ Result<std::shared_ptr<RemoteStore>> RemoteStore::open(std::string url, RemoteOp
     url.pop_back();
   }
   if (holds_password(url)) {
-    return fail(ErrorCode::kConfig, "a URL of a store holds no credentials",
+    return fail(ErrorCode::kConfig, "a store URL must not contain credentials",
                 url.substr(0, url.find("://")) + "://…",
-                "give them by the cloud's usual variables or files");
+                "use the cloud's environment variables or credential files");
   }
   if (options.scratch.empty()) {
     std::error_code error;

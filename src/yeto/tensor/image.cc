@@ -55,8 +55,8 @@ Status check_image(CodecId codec, ByteView image, std::uint64_t values) {
   const std::uint64_t wanted = image_bytes(codec, values);
   if (image.size() != wanted) {
     return fail(ErrorCode::kData,
-                strf("{} bytes are no {} image of {} values, which has {}", image.size(),
-                     kNames[static_cast<std::size_t>(codec)], values, wanted),
+                strf("{} bytes is the wrong size for a {} image of {} values, which has {}",
+                     image.size(), kNames[static_cast<std::size_t>(codec)], values, wanted),
                 "image");
   }
   return codec == CodecId::kQ4 ? check_scales(image) : Unit{};

@@ -35,9 +35,8 @@ const Kernels* choose() {
       names += strf("{}{}", names.empty() ? "" : ", ", table->name);
     }
     log(LogLevel::kError, "tensor",
-        "YETO_ISA={} is no instruction set that this build has and this machine can run ({}); {} "
-        "is "
-        "used",
+        "YETO_ISA={} is not an instruction set that this build and this machine support ({}); "
+        "using {}",
         wanted, names, supported.back()->name);
   }
   return supported.back();

@@ -27,7 +27,7 @@ constexpr std::size_t kPieceBytes = 4 + 8 + 8;
 constexpr std::size_t kLeastFragmentBytes = 4 + kPieceBytes;
 
 tl::unexpected<Error> bad(std::string what) {
-  return fail(ErrorCode::kData, "layout refused: " + std::move(what), "layout",
+  return fail(ErrorCode::kData, "invalid tensor layout: " + std::move(what), "layout",
               "the learner's and the syncer's builds must agree on the layout encoding");
 }
 
@@ -88,7 +88,7 @@ Status decode_fragment(ByteReader& reader, const std::vector<TensorSpec>& tensor
     }
     const std::uint64_t values = tensors[piece.tensor].values();
     if (piece.count == 0 || piece.first > values || piece.count > values - piece.first) {
-      return bad(strf("fragment {} leaves tensor {}", index, piece.tensor));
+      return bad(strf("fragment {} extends past the end of tensor {}", index, piece.tensor));
     }
     if (before != nullptr &&
         std::pair(piece.tensor, piece.first) <= std::pair(before->tensor, before->first)) {
@@ -305,7 +305,7 @@ std::string first_difference(const Layout& here, const Layout& there) {
   }
   for (std::size_t i = 0; i < here.fragments.size(); ++i) {
     if (here.fragments[i] != there.fragments[i]) {
-      return strf("fragment {}: other tensors or slices", i);
+      return strf("fragment {}: different tensors or slices", i);
     }
   }
   return {};

@@ -28,7 +28,7 @@ class HeaderHandler final : public nlohmann::json_sax<nlohmann::json> {
   bool boolean(bool) override { return unexpected("a boolean"); }
   bool number_integer(number_integer_t) override { return unexpected("a negative number"); }
   bool number_float(number_float_t, const string_t&) override {
-    return unexpected("a number that is not whole");
+    return unexpected("a number that is not an integer");
   }
   bool binary(binary_t&) override { return unexpected("binary data"); }
 
@@ -85,7 +85,7 @@ class HeaderHandler final : public nlohmann::json_sax<nlohmann::json> {
   bool key(string_t& value) override {
     std::set<std::string>& seen = place_ == Place::kTop ? names_seen_ : keys_seen_;
     if (!seen.insert(value).second) {
-      return refuse(strf("the name \"{}\" stands there twice", value.substr(0, 200)));
+      return refuse(strf("the name \"{}\" appears twice", value.substr(0, 200)));
     }
     if (place_ == Place::kTensor && value != "dtype" && value != "shape" &&
         value != "data_offsets") {
@@ -136,9 +136,7 @@ class HeaderHandler final : public nlohmann::json_sax<nlohmann::json> {
     problem = std::move(what);
     return false;
   }
-  bool unexpected(std::string_view what) {
-    return refuse(strf("{} stands in a wrong place", what));
-  }
+  bool unexpected(std::string_view what) { return refuse(strf("{} is not expected here", what)); }
 
   bool end_tensor() {
     if (keys_seen_.size() != 3) {
@@ -163,7 +161,7 @@ class HeaderHandler final : public nlohmann::json_sax<nlohmann::json> {
     std::uint64_t bytes = dtype_bytes(info_.dtype);
     for (const std::uint64_t dimension : info_.shape) {
       if (dimension != 0 && bytes > std::numeric_limits<std::uint64_t>::max() / dimension) {
-        return refuse("its shape holds more bytes than can be counted");
+        return refuse("its shape is too large");
       }
       bytes *= dimension;
     }
@@ -184,7 +182,7 @@ class HeaderHandler final : public nlohmann::json_sax<nlohmann::json> {
 
 tl::unexpected<Error> bad(std::string_view where, std::string_view tensor, std::string_view what) {
   return fail(
-      ErrorCode::kData, strf("safetensors file refused: {}", what),
+      ErrorCode::kData, strf("invalid safetensors file: {}", what),
       tensor.empty() ? std::string(where) : strf("{}, tensor {}", where, tensor.substr(0, 200)),
       "the file is damaged or was not written as safetensors");
 }
@@ -198,9 +196,10 @@ Status check_cover(Header& header, std::string_view where) {
   std::uint64_t next = 0;
   for (const TensorInfo& info : header.tensors) {
     if (info.begin != next) {
-      return bad(where, info.name,
-                 strf("it begins at byte {}, {} byte {} of the tensors before it", info.begin,
-                      info.begin < next ? "inside, before" : "after a hole from", next));
+      return bad(
+          where, info.name,
+          strf("it starts at byte {}, {} byte {}, where the previous tensors end", info.begin,
+               info.begin < next ? "which is before" : "which leaves a gap after", next));
     }
     next = info.end;
   }

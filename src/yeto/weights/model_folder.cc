@@ -67,7 +67,7 @@ Status check_single(const Listing& listing, const fs::path& folder) {
   }
   return unusable(strf("the folder has {} weight files ({}) and no {}", listing.weights.size(),
                        names, kIndexName),
-                  folder, "a model in several files needs its index: fetch it again");
+                  folder, "a sharded model needs its index file; download the model again");
 }
 
 // A name in the index must be that of a file beside it.
@@ -103,7 +103,8 @@ Result<ModelFolder> ModelFolder::open(const fs::path& folder) {
                       out.files_.end(), std::back_inserter(out.strays_));
   for (const std::string& name : out.files_) {
     if (!is_plain(name) || !fs::exists(folder / name)) {
-      return unusable(strf("the weight file {} is missing", name), folder, "fetch the model again");
+      return unusable(strf("the weight file {} is missing", name), folder,
+                      "download the model again");
     }
     YETO_ASSIGN(const SafetensorsFile file, SafetensorsFile::open(folder / name));
     for (const TensorInfo& info : file.view().tensors()) {
@@ -112,9 +113,9 @@ Result<ModelFolder> ModelFolder::open(const fs::path& folder) {
         if (entry == map.end()) {
           continue;  // the index is the authority
         }
-        return unusable(strf("the tensor {} stands in two weight files, {} and {}", info.name,
-                             entry->second, name),
-                        folder, "fetch the model again");
+        return unusable(
+            strf("the tensor {} is in two weight files, {} and {}", info.name, entry->second, name),
+            folder, "download the model again");
       }
       out.by_name_.emplace(info.name, out.tensors_.size());
       out.tensors_.push_back({file, &info});
@@ -123,7 +124,7 @@ Result<ModelFolder> ModelFolder::open(const fs::path& folder) {
   for (const auto& [tensor, file] : map) {
     if (!out.by_name_.contains(tensor)) {
       return unusable(strf("the tensor {} is missing: {} does not have it", tensor, file), folder,
-                      "fetch the model again");
+                      "download the model again");
     }
   }
   return out;

@@ -59,9 +59,9 @@ TEST_F(ModelFolderTest, WhatIsWrongWithAnIndexIsNamed) {
   put("b.safetensors", {"z"});
   EXPECT_EQ(refusal(), "the tensor y is missing: b.safetensors does not have it");
   put("b.safetensors", {"x", "y"});
-  EXPECT_EQ(refusal(), "the tensor x stands in two weight files, a.safetensors and b.safetensors");
+  EXPECT_EQ(refusal(), "the tensor x is in two weight files, a.safetensors and b.safetensors");
   put_index(R"({"weight_map": {"x": "a.safetensors", "x": "b.safetensors"}})");
-  EXPECT_EQ(refusal(), "the index of the weights is damaged: it names the tensor x twice");
+  EXPECT_EQ(refusal(), "the index of the weights is damaged: it lists the tensor x twice");
   put_index(R"({"weight_map": {"x": "../a.safetensors"}})");
   EXPECT_EQ(refusal(), "the weight file ../a.safetensors is missing");
   for (const char* text :

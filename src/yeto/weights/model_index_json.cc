@@ -16,7 +16,7 @@ constexpr int kMapDepth = 2;  // of the keys of weight_map
 
 tl::unexpected<Error> bad_index(std::string what, const std::filesystem::path& path) {
   return fail(ErrorCode::kModel, "the index of the weights is damaged: " + std::move(what),
-              path.string(), "fetch the model again");
+              path.string(), "download the model again");
 }
 
 }  // namespace
@@ -35,16 +35,16 @@ Result<WeightMap> read_index(const std::filesystem::path& path) {
   };
   const Json index = Json::parse(text, watch, false);
   if (!twice.empty()) {
-    return bad_index(strf("it names the tensor {} twice", twice), path);
+    return bad_index(strf("it lists the tensor {} twice", twice), path);
   }
   const Json map = index.is_object() ? index.value("weight_map", Json()) : Json();
   if (!map.is_object() || map.empty()) {
-    return bad_index("it names no weights", path);
+    return bad_index("it lists no weights", path);
   }
   WeightMap out;
   for (const auto& [tensor, file] : map.items()) {
     if (!file.is_string()) {
-      return bad_index(strf("it names no file for the tensor {}", tensor), path);
+      return bad_index(strf("it lists no file for the tensor {}", tensor), path);
     }
     out.emplace(tensor, file.get<std::string>());
   }

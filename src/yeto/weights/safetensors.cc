@@ -18,7 +18,7 @@ namespace {
 constexpr std::size_t kLengthBytes = 8;
 
 tl::unexpected<Error> bad(std::string_view where, std::string what) {
-  return fail(ErrorCode::kData, "safetensors file refused: " + std::move(what), std::string(where),
+  return fail(ErrorCode::kData, "invalid safetensors file: " + std::move(what), std::string(where),
               "the file is damaged or was not written as safetensors");
 }
 
@@ -43,7 +43,7 @@ Result<SafetensorsView> SafetensorsView::parse(ByteView file, std::string_view w
   }
   ByteView json;
   if (!reader.raw(static_cast<std::size_t>(header_bytes), json)) {
-    return bad(where, strf("its header needs {} bytes, {} are there", header_bytes,
+    return bad(where, strf("its header needs {} bytes, but the file has {}", header_bytes,
                            file.size() - kLengthBytes));
   }
   YETO_ASSIGN(Header header, parse_header(json, reader.left(), where));
@@ -99,7 +99,7 @@ class SafetensorsFile::Mapping {
       return fail(io_error("cannot read file", path.string(), errno));
     }
     if (!S_ISREG(info.st_mode)) {
-      return fail(ErrorCode::kData, "it is not a file", path.string());
+      return fail(ErrorCode::kData, "the path is not a regular file", path.string());
     }
     const auto size = static_cast<std::size_t>(info.st_size);
     if (size == 0) {

@@ -69,7 +69,7 @@ Result<FileHead> layout_head(std::vector<TensorInfo> tensors, const Metadata& me
   std::uint64_t begin = 0;
   for (TensorInfo& tensor : tensors) {
     if (!names.insert(tensor.name).second) {
-      return fail(ErrorCode::kInternal, "two tensors have one name, or it is reserved",
+      return fail(ErrorCode::kInternal, "a tensor name is duplicated or reserved",
                   strf("tensor {}", tensor.name));
     }
     tensor.begin = begin;

@@ -123,7 +123,7 @@ Result<FrameHeader> parse_header(std::span<const std::uint8_t, kHeaderBytes> byt
                   "the peer does not speak this protocol: check host and port");
   }
   if (bytes[4] != kMajor) {
-    return broken(strf("protocol major {} is not {}", bytes[4], kMajor),
+    return broken(strf("the peer uses protocol major version {}, not {}", bytes[4], kMajor),
                   "run the same release of yeto on both sides");
   }
   const auto flags = load<std::uint16_t>(bytes.data() + 6);
@@ -156,7 +156,7 @@ Status check_crc(const FrameHeader& header, std::uint32_t crc_of_payload) {
                 strf("CRC-32C of the payload is {:08x}, the header says {:08x}", crc_of_payload,
                      header.crc),
                 strf("{} frame {}", type_name(header.type), header.sequence),
-                "bytes were damaged on the way; the connection is made anew");
+                "the data was corrupted in transit; the connection will be reopened");
   }
   return Unit{};
 }

@@ -76,7 +76,7 @@ TEST(Frame, ErrorsNameWhatIsWrong) {
   };
   EXPECT_EQ(error_of(good, Direction::kToLearner), "accepted");
   EXPECT_EQ(with(0, 'G'), "wrong magic 4745544f (expected 5945544f)");
-  EXPECT_EQ(with(4, 2), "protocol major 2 is not 1");
+  EXPECT_EQ(with(4, 2), "the peer uses protocol major version 2, not 1");
   EXPECT_EQ(with(5, 0), "unknown message type 0");
   EXPECT_EQ(with(5, 23), "unknown message type 23");
   EXPECT_EQ(with(6, 1), "unknown flags 0x0001");

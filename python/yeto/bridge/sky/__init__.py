@@ -20,7 +20,8 @@ if importlib.util.find_spec("sky") is None:
         "E_SETUP",
         "this cloud needs the package skypilot",
         "python -m yeto.bridge sky",
-        f"in the clone: python3 -m venv {_own} && {_own}/bin/pip install '.[launcher]'",
+        f"run this in the repository: python3 -m venv {_own} && {_own}/bin/pip install "
+        "'.[launcher]'",
     )
 
 STATE = Path(home()).resolve() / "sky"

@@ -48,11 +48,11 @@ def ports(fix: bool) -> Finding:
         return Finding(check, "ok", f"{first} and {second} are free")
     if len(taken) == 2:  # never moved: one state must not get a second server
         if server.get_api_server_status().status == server.ApiServerStatus.HEALTHY:
-            return Finding(check, "ok", f"its server has {first} and {second}")
+            return Finding(check, "ok", f"the SkyPilot server is using {first} and {second}")
         return Finding(check, "bad", f"no server answers on {first}", f"lsof -i :{first}")
     pairs = ((port, 50000 + (second + port - first) % 10000) for port in PORTS)
     free = next(pair[0] for pair in pairs if all(map(is_port_available, pair)))
-    found = f"{taken[0]} is taken"
+    found = f"{taken[0]} is in use"
     if os.environ.get("YETO_SKY_PORT"):
         return Finding(check, "bad", found, f"export YETO_SKY_PORT={free}")
     if not fix:
@@ -65,8 +65,8 @@ def _clock(headers: dict[str, str]) -> Finding:
     try:
         ahead_s = time.time() - parsedate_to_datetime(headers["date"]).timestamp()
     except (KeyError, ValueError):
-        return Finding("clock", "unknown", "AWS has not said its time")
-    found = f"{ahead_s:+.0f} s from that of AWS"
+        return Finding("clock", "unknown", "could not get the time from AWS")
+    found = f"{ahead_s:+.0f} s relative to AWS"
     if abs(ahead_s) > SKEW_S_MAX:
         return Finding("clock", "bad", found, "sudo timedatectl set-ntp true")
     return Finding("clock", "ok", found)
@@ -75,11 +75,11 @@ def _clock(headers: dict[str, str]) -> Finding:
 def _regions(cloud: str, known: set[str], usable: set[str], named: set[str]) -> Finding:
     check, lacking = f"{cloud} regions", named - usable if usable else named or known
     if not lacking:
-        return Finding(check, "ok", f"{len(usable)} of {len(known)} with cards can be used")
+        return Finding(check, "ok", f"{len(usable)} of {len(known)} regions with GPUs can be used")
     region = min(lacking)
     if region not in known:
         return Finding(
-            check, "bad", f"no cards in {region}", f"name one of {' '.join(sorted(known))}"
+            check, "bad", f"no GPUs in {region}", f"choose one of {' '.join(sorted(known))}"
         )
     if cloud == "aws":
         command = f"aws account enable-region --region-name {region}"
@@ -102,7 +102,9 @@ def _quota(kind: Kind, count: int, offers: list[dict[str, Any]]) -> Finding:
         ):
             need = count * one["vcpus"]
             needs[one["region"], code] = min(need, needs.get((one["region"], code), need))
-    short = Finding(check, "unknown", "the catalogue has no such machine there, or not its quota")
+    short = Finding(
+        check, "unknown", "the catalog has no such instance type or quota in this region"
+    )
     doubt, sort = None, "spot" if kind.spot else "on-demand"
     for (region, code), need in sorted(needs.items()):
         which = f"--region {region} --service-code ec2 --quota-code {code}"
@@ -135,7 +137,7 @@ def account(cloud: str, wanted: list[dict[str, Any]]) -> Iterator[Finding]:
         usable = {region for region in known if vendors.nebius_project(region)}
     yield _regions(cloud, known, usable, {one["region"] for one in wanted} - {""})
     if cloud != "aws":
-        yield Finding(f"{cloud} quota", "unknown", "only that of aws is read")
+        yield Finding(f"{cloud} quota", "unknown", "quotas are checked only for aws")
         return
     if not wanted:
         yield Finding("aws quota", "unknown", "it depends on the fleet", "yeto doctor --gpu FLEET")

@@ -43,7 +43,7 @@ def _refused(cloud: str, where: str, text: str, otherwise: str) -> YetoError:
 @contextmanager
 def _guarded(cloud: str, name: str | None = None) -> Iterator[None]:
     if cloud not in keys.LOGIN:
-        raise YetoError("E_CLOUD_RULE", "no such cloud is rented", cloud, ", ".join(keys.LOGIN))
+        raise YetoError("E_CLOUD_RULE", "this cloud is not supported", cloud, ", ".join(keys.LOGIN))
     if name is not None:
         provider.check_name(name)
     try:
@@ -181,8 +181,10 @@ def start(cloud: str, name: str, id: str, folder: str) -> dict[str, Any]:
         path = provider.boot_folder(folder)
         handle = global_user_state.get_handle_from_cluster_name(name)
         if handle is None:
-            hint = "end it and rent another"
-            raise YetoError("E_CLOUD_RULE", "the machine was not made from here", name, hint)
+            hint = "terminate it and launch a new one"
+            raise YetoError(
+                "E_CLOUD_RULE", "the machine was not launched from this computer", name, hint
+            )
         if not _boot_jobs(name):
             cards = handle.launched_resources.accelerators
             sdk.get(sdk.exec(tasks.boot(name, path, handle.launched_nodes, cards), name))
@@ -246,7 +248,7 @@ def terminate(cloud: str, name: str, id: str) -> dict[str, Any]:
             if not namesake and handle:
                 sdk.get(sdk.down(name))
         except Exception as error:  # a broken server or state must not keep a machine alive
-            print(f"SkyPilot did not end {name}: {error}", flush=True)
+            print(f"SkyPilot could not terminate {name}: {error}", flush=True)
         for place in _places(cloud, name, id):
             nodes.end(cloud, place)
     return {}
@@ -263,7 +265,7 @@ def log(cloud: str, name: str, id: str) -> dict[str, Any]:
             if up and (jobs := _boot_jobs(name)):
                 sdk.tail_logs(name, min(jobs), False, provider.LOG_LINES, text)
     except YetoError as error:
-        text.write(f"\nno output of boot.sh: {error.what}")
+        text.write(f"\ncannot read the output of boot.sh: {error.what}")
     return {"text": provider.last_lines(text.getvalue())}
 
 
@@ -276,7 +278,7 @@ def offers(cloud: str) -> dict[str, Any]:
                 "offers": list(vendors.PRICES[cloud](rows)) if cloud in vendors.PRICES else rows
             }
     except YetoError as error:
-        return {"offers": rows, "note": f"prices are those of SkyPilot's catalogue: {error.what}"}
+        return {"offers": rows, "note": f"using prices from SkyPilot's catalog: {error.what}"}
 
 
 def capacity(cloud: str, asks: list[dict[str, Any]]) -> dict[str, Any]:

@@ -53,13 +53,13 @@ def _labels(cloud: str, tags: dict[str, str]) -> dict[str, str] | None:
 def rent(name: str, offer: Offer, tags: dict[str, str], ports: list[int]) -> Any:
     cloud = offer.cloud
     for broken, what in (
-        (offer.nodes > 1 and not supports(cloud, Feature.MULTI_NODE), "islands of several nodes"),
-        (offer.spot and not supports(cloud, Feature.SPOT_INSTANCE), "spot machines"),
-        (ports and not supports(cloud, Feature.OPEN_PORTS), "ports to open"),
-        (cloud == "lambda" and len(name) > LAMBDA_NAME_MAX, "names so long"),
+        (offer.nodes > 1 and not supports(cloud, Feature.MULTI_NODE), "multi-node islands"),
+        (offer.spot and not supports(cloud, Feature.SPOT_INSTANCE), "spot instances"),
+        (ports and not supports(cloud, Feature.OPEN_PORTS), "opening ports"),
+        (cloud == "lambda" and len(name) > LAMBDA_NAME_MAX, "machine names this long"),
     ):
         if broken:
-            raise YetoError("E_CLOUD_RULE", f"{cloud} has no {what}", name)
+            raise YetoError("E_CLOUD_RULE", f"{cloud} does not support {what}", name)
     zone = market.aws_zone(offer.region, offer.zone) if cloud == "aws" else offer.zone
     autodown = {"idle_minutes": START_WAIT_S // 60, "down": True, "wait_for": "jobs"}
     cards = {offer.accelerator: offer.count or 1} if offer.accelerator else None
@@ -90,7 +90,9 @@ def with_volumes(offer: Offer) -> Iterator[None]:
     if offer.volumes:
         if not offer.region:
             raise YetoError(
-                "E_CLOUD_RULE", "a file system is of one region", hint="name it after @"
+                "E_CLOUD_RULE",
+                "a file system belongs to one region, but no region was given",
+                hint="add the region after @ in --gpu",
             )
         systems = [
             {"filesystem_id": id, "mount_path": path, "attach_mode": "READ_ONLY"}

@@ -102,7 +102,7 @@ class Builder {
       hooks_.progress(progress_);
     }
     if (bridge::CancelScope::is_cancelled()) {
-      return fail(ErrorCode::kClosed, "the build was interrupted", "", "start it again");
+      return fail(ErrorCode::kClosed, "tokenization was interrupted", "", "run the command again");
     }
     return Unit{};
   }
@@ -114,7 +114,7 @@ class Builder {
         cache ? parse_meta((*cache)->meta(), out.sources) : Result<CacheMeta>(fail(cache.error()));
     if (!meta) {
       if (meta.error().code != ErrorCode::kNotFound) {
-        log(LogLevel::kWarn, kWho, "{} is made again: {}", out.path.string(), meta.error().what);
+        log(LogLevel::kWarn, kWho, "rebuilding {}: {}", out.path.string(), meta.error().what);
         folder_.remove(out.path);
       }
       return false;
@@ -182,7 +182,8 @@ class Builder {
       }
     }
     if (!trained && !row.encoded.dropped) {
-      rules_.add(Rule::kNoTarget, Verdict::kDrop, row.row.place, "no token of it is trained");
+      rules_.add(Rule::kNoTarget, Verdict::kDrop, row.row.place,
+                 "no token of the row contributes to the loss");
     }
     progress_.dropped += trained ? 0 : 1;
     tally_.source_rows += trained ? 1 : 0;
@@ -231,7 +232,8 @@ class Builder {
       }
     }
     if (!out.empty()) {
-      log(LogLevel::kWarn, kWho, "{} rows of --data are in --val-data too, and are held out",
+      log(LogLevel::kWarn, kWho,
+          "{} rows of --data are also in --val-data; they are used for validation only",
           out.size());
     }
     return out;
@@ -254,8 +256,7 @@ class Builder {
         strf("the token cache would take about {}, --cache-max allows {}", human_bytes(whole),
              human_bytes(static_cast<double>(settings_.cache_bytes_max))),
         folder_.dir().string(),
-        "raise --cache-max, name a larger disk with --cache-dir, or take fewer rows "
-        "(--max-rows)");
+        "raise --cache-max, point --cache-dir at a larger disk, or use fewer rows (--max-rows)");
   }
 
   const BuildRecipe& recipe_;
@@ -295,34 +296,35 @@ Error no_target_error(const BuildRecipe& recipe, const RuleReport& rules) {
     const RuleCount& count = rules.of(rule);
     if (count.dropped > 0 && rule != Rule::kNoTarget) {
       const RuleEntry& first = count.first.front();
-      causes.push_back({count.dropped, strf("rule {} dropped {}, such as {}: {}", rule_name(rule),
-                                            count.dropped, first.place.text, first.text)});
+      causes.push_back(
+          {count.dropped, strf("rule {} dropped {}, for example {}: {}", rule_name(rule),
+                               count.dropped, first.place.text, first.text)});
     }
   }
   const std::uint64_t blank = rules.of(Rule::kNoTarget).dropped;
   if (!recipe.train_reasoning || !recipe.train_tool_calls) {
     causes.push_back({3 * blank,
-                      "--train-reasoning no or --train-tool-calls no leaves out all "
-                      "that the assistant says: set them to yes"});
+                      "--train-reasoning no or --train-tool-calls no masks all assistant output: "
+                      "set them to yes"});
   }
   causes.push_back({2 * blank,
-                    "every message says \"train\": false or \"weight\": 0: take these "
-                    "fields out, or give --train-on all"});
-  causes.push_back(
-      {1, "the rows are of another format than was taken: name it with --data-format"});
+                    "every message has \"train\": false or \"weight\": 0: remove these fields, or "
+                    "pass --train-on all"});
+  causes.push_back({1, "the row format was detected wrongly: set it with --data-format"});
   causes.push_back({0,
-                    "--assistant-mask-mode or --chat-template does not fit the model: yeto data "
-                    "preview shows what is trained"});
+                    "--assistant-mask-mode or --chat-template does not match the model: check the "
+                    "loss mask with yeto data preview"});
   std::stable_sort(causes.begin(), causes.end(),
                    [](const Cause& a, const Cause& b) { return a.weight > b.weight; });
-  Error out{ErrorCode::kData, "the data has no target: nothing would be trained", "", ""};
+  Error out{ErrorCode::kData,
+            "no token in the data contributes to the loss, so nothing would be trained", "", ""};
   if (rules.read() == 0) {
     out.what = "the data has no rows";
     out.hint = "check --data, and its options rows= and split=";
     return out;
   }
   out.where = strf("{} rows read", rules.read());
-  out.hint = "most likely";
+  out.hint = "the most likely causes are:";
   for (std::size_t i = 0; i < 3 && i < causes.size(); ++i) {
     out.hint += strf("\n  {}. {}", i + 1, causes[i].text);
   }

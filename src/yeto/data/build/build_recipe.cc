@@ -30,7 +30,7 @@ class Reader {
   explicit Reader(const FlagTexts& flags) : flags_(flags) {
     for (const auto& [name, values] : flags) {
       if (std::find(std::begin(kFlags), std::end(kFlags), name) == std::end(kFlags)) {
-        refuse(ErrorCode::kUsage, name, "is no flag about data");
+        refuse(ErrorCode::kUsage, name, "not a data flag");
       }
     }
   }
@@ -49,7 +49,7 @@ class Reader {
       const std::string words = text(name);
       const auto [end, problem] = std::from_chars(words.data(), words.data() + words.size(), value);
       if (problem != std::errc() || end != words.data() + words.size()) {
-        refuse(ErrorCode::kType, name, strf("\"{}\" is no whole number", words));
+        refuse(ErrorCode::kType, name, strf("\"{}\" is not an integer", words));
       }
     }
     return value;
@@ -62,14 +62,14 @@ class Reader {
     char* end = nullptr;
     const double value = std::strtod(words.c_str(), &end);
     if (words.empty() || *end != '\0' || !(value >= 0 && value <= most)) {
-      refuse(ErrorCode::kRange, name, strf("\"{}\" is no number from 0 to {}", words, most));
+      refuse(ErrorCode::kRange, name, strf("\"{}\" is not a number from 0 to {}", words, most));
     }
     return value;
   }
   std::string choice(std::string_view name, std::initializer_list<std::string_view> words) {
     const std::string value = text(name, *words.begin());
     if (std::find(words.begin(), words.end(), value) == words.end()) {
-      refuse(ErrorCode::kType, name, strf("\"{}\" is no value of it", value));
+      refuse(ErrorCode::kType, name, strf("\"{}\" is not a valid value", value));
     }
     return value;
   }
@@ -90,8 +90,8 @@ Status read_sources(const Reader& flags, RowsRecipe& rows) {
     for (const std::string& word : flags.list(name)) {
       YETO_ASSIGN(SourceWord source, parse_source(word));
       if (held_out && (source.weight || source.repeat != 1)) {
-        return fail(ErrorCode::kConflict, "held-out rows have neither weight nor repeat", word,
-                    "leave it out: each of them is judged once");
+        return fail(ErrorCode::kConflict, "validation data cannot have a weight or a repeat", word,
+                    "remove the option: each validation row is evaluated once");
       }
       source.held_out = held_out;
       rows.sources.push_back(std::move(source));
@@ -110,7 +110,7 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
   if (const std::optional<RowFormat> known = format_of(format)) {
     rows.format = *known;
   } else if (format != "auto") {
-    flags.refuse(ErrorCode::kType, "data-format", strf("\"{}\" is no format of rows", format));
+    flags.refuse(ErrorCode::kType, "data-format", strf("\"{}\" is not a row format", format));
   }
   if (flags.has("max-rows")) {
     rows.max_rows = flags.count("max-rows", 0);
@@ -137,8 +137,8 @@ Status read_split(Reader& flags, BuildRecipe& recipe) {
                    static_cast<int>(recipe.val_rows > 0) + static_cast<int>(flags.has("val-data"));
   if (ways > 1) {
     return fail(ErrorCode::kConflict,
-                "--val-data, --val-rows and --val-fraction exclude each other", "",
-                "held-out rows come from one place: leave the others out");
+                "--val-data, --val-rows and --val-fraction cannot be combined", "",
+                "use only one of them to choose the validation set");
   }
   return Unit{};
 }
@@ -185,7 +185,8 @@ Result<BuildSettings> settings_of(const FlagTexts& texts) {
   const bool password = user.size() < out.store.size() && user.find(':') != user.rfind(':');
   if (password || out.store.find('?') != std::string::npos) {
     flags.refuse(ErrorCode::kConfig, "cache-store",
-                 "a URL holds no credentials; give them by the cloud's usual variables or files");
+                 "the URL must not contain credentials; use the cloud's environment variables or "
+                 "credential files");
   }
   out.strict = flags.on("strict");
   out.dropped_max = flags.number("max-dropped", out.dropped_max * 100, 100) / 100;

@@ -103,7 +103,7 @@ Result<std::string> template_args_json(std::span<const std::string> words) {
     const std::string name = word.substr(0, equals);
     if (out.contains(name)) {
       return fail(ErrorCode::kConflict, strf("--template-arg: {} is given twice", name), "",
-                  "leave one of them out");
+                  "remove one of them");
     }
     const std::string value = word.substr(equals + 1);
     const Json parsed = Json::parse(value, nullptr, false);

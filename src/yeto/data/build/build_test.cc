@@ -231,7 +231,8 @@ TEST_F(Build, DataWithoutATargetIsRefusedWithCausesAndFlags) {
   ASSERT_FALSE(refused);
   EXPECT_EQ(error_exit_code(refused.error().code), 65);
   const std::string text = refused.error().text();
-  for (const char* word : {"no target", "1.", "2.", "3.", "--train-on", "--data-format"}) {
+  for (const char* word : {"no token in the data contributes to the loss", "1.", "2.", "3.",
+                           "--train-on", "--data-format"}) {
     EXPECT_NE(text.find(word), std::string::npos) << text;
   }
   EXPECT_TRUE(caches().empty());
@@ -308,15 +309,16 @@ TEST_F(Build, TheSummaryTellsGrowthAndSmallShares) {
   }
   const Result<BuiltCache> few = build(flags(write("a.jsonl", {rare + weights + "]}"})));
   ASSERT_TRUE(few) << few.error().text();
-  EXPECT_NE(summary_text(*summary_of(*few)).find("only 0.33 % of the tokens are trained"),
-            std::string::npos);
+  EXPECT_NE(
+      summary_text(*summary_of(*few)).find("only 0.33 % of the tokens contribute to the loss"),
+      std::string::npos);
   // Each row of the same length, one of them as two samples: 4 for 3.
   const Result<BuiltCache> grown =
       build(flags(write("b.jsonl", {text_row("TWICE"), text_row("ABCDE"), text_row("FGHIJ")})));
   ASSERT_TRUE(grown) << grown.error().text();
-  EXPECT_NE(
-      summary_text(*summary_of(*grown)).find("3 kept, as 4 samples with 1.3 times the tokens"),
-      std::string::npos)
+  EXPECT_NE(summary_text(*summary_of(*grown))
+                .find("3 kept, expanded to 4 samples with 1.3 times as many tokens"),
+            std::string::npos)
       << summary_text(*summary_of(*grown));
 }
 
@@ -515,8 +517,8 @@ TEST(BuildRecipe, WrongFlagsAreRefusedByName) {
       {{{"data", {"a"}}, {"val-rows", {"x"}}}, "--val-rows"},
       {{{"data", {"a"}}, {"reasoning", {"loud"}}}, "--reasoning"},
       {{{"data", {"a"}}, {"template-arg", {"x"}}}, "--template-arg"},
-      {{{"data", {"a"}}, {"val-data", {"b#weight=2"}}}, "neither weight nor repeat"},
-      {{{"data", {"a"}}, {"val-rows", {"1"}}, {"val-fraction", {"0.5"}}}, "exclude each other"}};
+      {{{"data", {"a"}}, {"val-data", {"b#weight=2"}}}, "cannot have a weight or a repeat"},
+      {{{"data", {"a"}}, {"val-rows", {"1"}}, {"val-fraction", {"0.5"}}}, "cannot be combined"}};
   for (const auto& [texts, words] : bad) {
     const Result<BuildRecipe> recipe = recipe_of(texts);
     ASSERT_FALSE(recipe) << words;

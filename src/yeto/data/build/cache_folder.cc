@@ -61,7 +61,7 @@ Result<BuildLock> CacheFolder::lock(const Sha256& key,
   std::error_code problem;
   fs::create_directories(dir_, problem);
   if (problem) {
-    return fail(io_error("cannot make the cache folder", dir_.string(), problem.value()));
+    return fail(io_error("cannot create the cache folder", dir_.string(), problem.value()));
   }
   sweep();
   BuildLock out;

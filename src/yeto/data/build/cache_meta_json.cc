@@ -132,8 +132,9 @@ Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& s
     read_rules(json.at("rules"), sources, out.rules);
     return out;
   } catch (const nlohmann::json::exception& problem) {
-    return fail(ErrorCode::kDamaged, strf("META of the token cache is damaged: {}", problem.what()),
-                "", "remove the cache; it is made again");
+    return fail(ErrorCode::kDamaged,
+                strf("the metadata of the token cache is corrupt: {}", problem.what()), "",
+                "delete the cache file; it is rebuilt automatically");
   }
 }
 

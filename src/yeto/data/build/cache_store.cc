@@ -17,7 +17,7 @@ Status tolerate(const Error& error) {
       bridge::CancelScope::is_cancelled()) {
     return fail(error);
   }
-  log(LogLevel::kWarn, "data", "going on without --cache-store: {}", error.what);
+  log(LogLevel::kWarn, "data", "continuing without --cache-store: {}", error.what);
   return Unit{};
 }
 
@@ -47,7 +47,7 @@ Status CacheStore::fetch() {
 Status CacheStore::adopt(const fs::path& file) const {
   YETO_ASSIGN(const auto cache, TokenCache::open(file));
   if (cache->key() != key_) {
-    return fail(ErrorCode::kDamaged, strf("{} is the cache of other rows", url_));
+    return fail(ErrorCode::kDamaged, strf("{} is the token cache of different data", url_));
   }
   std::error_code problem;
   fs::rename(file, folder_.path_of(key_), problem);

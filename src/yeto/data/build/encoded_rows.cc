@@ -58,7 +58,7 @@ class EncodedRows::Repeats {
     // A row of --val-data stays, so that its twin in --data is held out with it.
     const bool dropped = by_ != DedupBy::kOff && !(known && newly_held_out);
     report.add(Rule::kDuplicate, dropped ? Verdict::kDrop : Verdict::kNote, row.place,
-               known ? "equal to an earlier row" : "the same question as an earlier row");
+               known ? "duplicate of an earlier row" : "same prompt as an earlier row");
     return dropped;
   }
   RuleReport report;
@@ -204,8 +204,10 @@ Status EncodedRows::judge(const TokenRow& row) {
   const auto add = [&](Verdict verdict, const RuleNote& note) -> Status {
     const std::optional<Rule> rule = rule_of(note.rule);
     if (!rule) {
-      return fail(ErrorCode::kProtocol, strf("a text worker names a rule \"{}\"", note.rule),
-                  row.row.place.text, "is its yeto the same version as this program?");
+      return fail(ErrorCode::kProtocol,
+                  strf("a tokenizer worker reported the unknown rule \"{}\"", note.rule),
+                  row.row.place.text,
+                  "check that the yeto Python package and this executable have the same version");
     }
     // A template that refuses an odd order of turns refuses the order.
     const bool order =
@@ -215,8 +217,9 @@ Status EncodedRows::judge(const TokenRow& row) {
     return Unit{};
   };
   if (row.encoded.killed_worker) {
-    return fail(ErrorCode::kData, "the tokenizer's process dies of this row", row.row.place.text,
-                "leave the row out, or report it with the versions of tokenizers and transformers");
+    return fail(
+        ErrorCode::kData, "the tokenizer process crashes on this row", row.row.place.text,
+        "remove the row, or report the crash with your versions of tokenizers and transformers");
   }
   for (const RuleNote& note : row.encoded.notes) {
     YETO_TRY(add(Verdict::kNote, note));

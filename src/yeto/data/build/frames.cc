@@ -17,8 +17,9 @@ void put(std::string& out, T value) {
 }
 
 tl::unexpected<Error> bad(std::string_view what) {
-  return fail(ErrorCode::kProtocol, strf("a text worker's answer is damaged: {}", what),
-              "python -m yeto.text worker", "is its yeto the same version as this program?");
+  return fail(ErrorCode::kProtocol, strf("a tokenizer worker sent a malformed response: {}", what),
+              "python -m yeto.text worker",
+              "check that the yeto Python package and this executable have the same version");
 }
 
 template <class Length>
@@ -124,7 +125,7 @@ Result<std::vector<EncodedRow>> parse_rows_reply(ByteView payload, std::size_t r
   ByteReader in(payload);
   std::uint32_t count = 0;
   if (!in.number(count) || count != rows) {
-    return bad(strf("it is about {} rows where {} were sent", count, rows));
+    return bad(strf("it has {} rows, but {} were sent", count, rows));
   }
   std::vector<EncodedRow> out(rows);
   for (std::size_t i = 0; i < rows; ++i) {
@@ -154,7 +155,7 @@ Result<std::vector<std::string>> parse_decode_reply(ByteView payload, std::size_
   std::uint32_t kind = 0;
   std::uint32_t count = 0;
   if (!in.number(kind) || !in.number(count) || kind != kDecode || count != pieces) {
-    return bad("it is not the text of tokens");
+    return bad("it is not the decoded text that was requested");
   }
   std::vector<std::string> out(pieces);
   for (std::string& piece : out) {

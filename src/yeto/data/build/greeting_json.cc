@@ -91,8 +91,9 @@ Result<Greeting> parse_greeting(std::string_view text) {
       return out;
     }
   }
-  return fail(ErrorCode::kProtocol, "a text worker did not say what its tokenizer is",
-              std::string(text.substr(0, 200)), "is its yeto the same version as this program?");
+  return fail(ErrorCode::kProtocol, "a tokenizer worker sent an invalid startup message",
+              std::string(text.substr(0, 200)),
+              "check that the yeto Python package and this executable have the same version");
 }
 
 std::string settings_for_more(const std::string& settings, const Greeting& greeting) {

@@ -169,9 +169,9 @@ std::string preview_text(const PreviewRow& row, const std::string& method, bool 
   if (!row.pieces.empty()) {
     out += marked_text(row, colours);
     out += out.ends_with('\n') ? "" : "\n";
-    out +=
-        strf("── {} tokens, {} targets ({:.1f} %), masks by {}\n   trained: {}\n", row.tokens,
-             row.targets, 100.0 * row.targets / std::max(1U, row.tokens), method, spans_text(row));
+    out += strf("── {} tokens, {} trained ({:.1f} %), loss mask method: {}\n   trained: {}\n",
+                row.tokens, row.targets, 100.0 * row.targets / std::max(1U, row.tokens), method,
+                spans_text(row));
   }
   for (const RuleNote& note : row.notes) {
     out += strf("   rule {}: {}\n", note.rule, note.text);

@@ -98,7 +98,7 @@ std::string preview_html(const std::vector<PreviewRow>& rows, const std::string&
         out += piece.trained ? strf("<mark class=\"{}\">{}</mark>", css_class(piece.role), inner)
                              : inner;
       }
-      out += strf("</pre>\n<p>{} tokens, {} targets</p>\n", row.tokens, row.targets);
+      out += strf("</pre>\n<p>{} tokens, {} trained</p>\n", row.tokens, row.targets);
     }
     for (const RuleNote& note : row.notes) {
       out += strf("<p>rule {}: {}</p>\n", escaped(note.rule), escaped(note.text));

@@ -26,7 +26,8 @@ PreviewRow row() {
 TEST(Preview, TargetsStandInBracketsWithoutColours) {
   const std::string text = preview_text(row(), "prefix", false);
   EXPECT_NE(text.find("<user>2+2?\n<end>⟦hm\n\nok4<end>⟧\n"), std::string::npos) << text;
-  EXPECT_NE(text.find("11 tokens, 5 targets (45.5 %), masks by prefix"), std::string::npos) << text;
+  EXPECT_NE(text.find("11 tokens, 5 trained (45.5 %), loss mask method: prefix"), std::string::npos)
+      << text;
   EXPECT_NE(text.find("reasoning of message 2: 3, answer of message 2: 2 × 0.5"),
             std::string::npos);
   EXPECT_NE(text.find("rule order: two user turns in a row"), std::string::npos);

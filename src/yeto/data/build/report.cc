@@ -44,16 +44,17 @@ std::vector<std::string> warnings_of(const DataSummary& summary) {
   std::vector<std::string> out;
   const double trained = share(summary.counts.targets, summary.counts.tokens);
   if (trained < 0.01) {
-    out.push_back(strf("only {:.2f} % of the tokens are trained: yeto data preview shows which",
-                       100 * trained));
+    out.push_back(strf(
+        "only {:.2f} % of the tokens contribute to the loss; check the mask with yeto data preview",
+        100 * trained));
   }
   if (summary.meta.differing_turns > 0) {
     const std::string& flag = summary.meta.inference_flag;
     out.push_back(
-        strf("{} turns have other tokens here than at inference: --reasoning decides about earlier "
-             "reasoning that the template hides{}",
+        strf("{} turns are tokenized differently in training than at inference; use --reasoning to "
+             "control earlier reasoning that the template hides{}",
              summary.meta.differing_turns,
-             flag.empty() ? "" : strf(", {} about empty thinking blocks", flag)));
+             flag.empty() ? "" : strf(", and {} to control empty thinking blocks", flag)));
   }
   std::string lost;
   for (const SelfTest& test : summary.meta.self_test) {
@@ -61,7 +62,9 @@ std::vector<std::string> warnings_of(const DataSummary& summary) {
   }
   if (!lost.empty()) {
     out.push_back(
-        strf("this chat template cannot express all of: {}; rows that need it are dropped", lost));
+        strf("the chat template does not support these kinds of conversation: {}; this matters "
+             "only if your data has such rows, which would be dropped",
+             lost));
   }
   return out;
 }
@@ -94,7 +97,7 @@ std::vector<std::string> mixture_of(const std::vector<SourceSums>& sources) {
     const EpochShare& share = source.share;
     if (share.rows > 0 && share.rows < 1) {
       out.push_back(
-          strf("{}: {:.1f} % of the rows, {:.1f} % of the tokens, {:.1f} % of the targets",
+          strf("{}: {:.1f} % of the rows, {:.1f} % of the tokens, {:.1f} % of the trained tokens",
                source.word.text, 100 * share.rows, 100 * share.tokens, 100 * share.targets));
     }
   }
@@ -145,21 +148,20 @@ std::string summary_text(const DataSummary& summary) {
       strf("rows      {} read, {} kept", grouped(summary.rows_read), grouped(summary.source_rows));
   out += counts.rows == summary.source_rows
              ? "\n"
-             : strf(", as {} samples with {:.1f} times the tokens\n", grouped(counts.rows),
-                    share(counts.tokens, summary.meta.unexpanded_tokens));
+             : strf(", expanded to {} samples with {:.1f} times as many tokens\n",
+                    grouped(counts.rows), share(counts.tokens, summary.meta.unexpanded_tokens));
   out += strf("tokens    {}, of which {} are trained ({:.1f} %)\n", grouped(counts.tokens),
               grouped(counts.targets), 100 * share(counts.targets, counts.tokens));
-  out += strf("lengths   half up to {}, 90 % up to {}, 99 % up to {}, longest {}\n",
-              grouped(summary.meta.p50), grouped(summary.meta.p90), grouped(summary.meta.p99),
-              grouped(counts.longest));
+  out += strf("lengths   median {}, p90 {}, p99 {}, max {}\n", grouped(summary.meta.p50),
+              grouped(summary.meta.p90), grouped(summary.meta.p99), grouped(counts.longest));
   if (summary.held_out_rows > 0) {
-    out += strf("held out  {} rows, {} targets\n", grouped(summary.held_out_rows),
+    out += strf("val set   {} rows, {} trained tokens\n", grouped(summary.held_out_rows),
                 grouped(summary.held_out_targets));
   }
-  out += strf("masks by  {}\n", summary.meta.mask_method);
+  out += strf("loss mask built with the {} method\n", summary.meta.mask_method);
   for (const SourceSums& source : summary.sources) {
     out +=
-        strf("source    {} ({}): {} rows, {} tokens, {} targets\n", source.word.text, source.format,
+        strf("source    {} ({}): {} rows, {} tokens, {} trained\n", source.word.text, source.format,
              grouped(source.rows), grouped(source.tokens), grouped(source.targets));
   }
   for (const std::string& line : summary.mixture) {
@@ -169,13 +171,13 @@ std::string summary_text(const DataSummary& summary) {
     out += strf("warning   {}\n", warning);
   }
   out += summary.meta.rules.text(kListed);
-  out += strf("cache     {}{}\n", summary.cache, summary.found ? " (was there)" : "");
+  out += strf("cache     {}{}\n", summary.cache, summary.found ? " (reused)" : "");
   return out;
 }
 
 std::string progress_bar(const BuildProgress& progress) {
   if (progress.waiting) {
-    return "another process makes the same token cache; waiting for it";
+    return "waiting for another process that is building the same token cache";
   }
   const double done = std::min(1.0, share(progress.bytes, progress.bytes_total));
   const auto cells = static_cast<std::size_t>(done * kBarCells);

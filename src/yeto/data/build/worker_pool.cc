@@ -12,7 +12,7 @@
 namespace yeto::data {
 namespace {
 
-constexpr const char* kWho = "text workers";
+constexpr const char* kWho = "tokenizer workers";
 constexpr int kSilentDeathsMax = 3;
 constexpr Nanos kLastWords = kSecond;  // from the end of a worker's answers to that of its process
 
@@ -115,7 +115,7 @@ Status WorkerPool::poll_once(Nanos until) {
   if (::poll(files.data(), files.size(),
              static_cast<int>((left + kMillisecond - 1) / kMillisecond)) < 0 &&
       errno != EINTR) {
-    return fail(io_error("cannot wait for the text workers", kWho, errno));
+    return fail(io_error("cannot wait for the tokenizer workers", kWho, errno));
   }
   for (std::size_t i = workers_.size(); i-- > 0;) {
     Worker& worker = workers_[i];
@@ -143,7 +143,7 @@ Status WorkerPool::greet(Worker& worker, const std::string& frame) {
   YETO_ASSIGN(Greeting greeting, parse_greeting(frame));
   if (greeting_ && greeting_text_ != frame) {
     return fail(ErrorCode::kModel, "the model's tokenizer files changed while rows were read", kWho,
-                "start again when nobody writes into the model's folder");
+                "run the command again when nothing is writing to the model folder");
   }
   greeting_ = std::move(greeting);
   greeting_text_ = frame;
@@ -154,7 +154,7 @@ Status WorkerPool::greet(Worker& worker, const std::string& frame) {
 
 Status WorkerPool::take_answer(Worker& worker, const std::string& frame) {
   if (worker.at_work.empty()) {
-    return fail(ErrorCode::kProtocol, "a text worker answers what nobody asked", kWho);
+    return fail(ErrorCode::kProtocol, "a tokenizer worker sent an unexpected response", kWho);
   }
   const Piece piece = worker.at_work.front();
   worker.at_work.pop_front();
@@ -176,14 +176,15 @@ Status WorkerPool::bury(std::size_t index, Nanos grace) {
   ++deaths_;
   if (!greeted && ++silent_deaths_ >= kSilentDeathsMax) {
     if (!workers_.empty()) {  // as where memory does not suffice for one more
-      log(LogLevel::kWarn, kWho, "no further worker can be started ({}); going on with {}", how,
+      log(LogLevel::kWarn, kWho, "cannot start another worker ({}); continuing with {}", how,
           workers_.size());
       return Unit{};
     }
-    return fail(ErrorCode::kSetup, "the text workers cannot be started", how,
-                "try: python -m yeto.text worker --help, with the Python that YETO_PYTHON names");
+    return fail(ErrorCode::kSetup, "the tokenizer workers cannot be started", how,
+                "to see why, run `python -m yeto.text worker --help` with the Python that "
+                "YETO_PYTHON points to");
   }
-  log(LogLevel::kWarn, kWho, "a worker ended ({}); another takes its place", how);
+  log(LogLevel::kWarn, kWho, "a worker exited ({}); starting a replacement", how);
   while (left.size() > 1) {
     waiting_.push_front(left.back());
     left.pop_back();
@@ -238,7 +239,7 @@ Result<std::vector<std::string>> WorkerPool::decode(std::span<const std::uint32_
       return parse_decode_reply(as_bytes_view(*frame), cuts.size() + 1);
     }
     if (!open || monotonic_now() - worker.heard > options_.patience) {
-      return fail(ErrorCode::kInternal, "a text worker died while it decoded tokens",
+      return fail(ErrorCode::kInternal, "a tokenizer worker died while decoding tokens",
                   worker.process->end());
     }
   }

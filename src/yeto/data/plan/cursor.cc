@@ -76,7 +76,7 @@ bool get_progress(ByteReader& in, Cursor& out) {
 
 Error no_cursor() {
   return {
-      ErrorCode::kData, "these bytes are no cursor of a plan", {}, "resume from an older snapshot"};
+      ErrorCode::kData, "the saved data position is corrupt", {}, "resume from an older snapshot"};
 }
 
 }  // namespace
@@ -142,9 +142,8 @@ Status Plan::Impl::restore(ByteView state, bool with_positions) {
   }
   if (cursor.recipe != recipe()) {
     return fail(ErrorCode::kConflict,
-                "the snapshot was made with other data or another order of it", {},
-                "resume with the data, --seq-len, seed, packing and number of islands it was made "
-                "with");
+                "the snapshot was saved with different data or a different data order", {},
+                "resume with the original data, --seq-len, seed, packing and number of islands");
   }
   if (!in.number(cursor.taken) || !in.number(cursor.epoch) || !in.number(cursor.emitted) ||
       !get_lists(in, *samples_, true, cursor.bins) ||

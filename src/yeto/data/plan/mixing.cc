@@ -20,8 +20,8 @@ constexpr std::uint64_t kStride = 4096;
 
 Result<Mixing> Mixing::make(std::span<const double> weights) {
   if (weights.empty() || weights.size() > kSourcesMost) {
-    return fail(ErrorCode::kRange,
-                strf("weights of {} sources: 1 to {} are possible", weights.size(), kSourcesMost));
+    return fail(ErrorCode::kRange, strf("{} sources have weights; 1 to {} are supported",
+                                        weights.size(), kSourcesMost));
   }
   std::vector<std::uint64_t> shares;
   std::uint64_t divisor = 0;
@@ -29,8 +29,9 @@ Result<Mixing> Mixing::make(std::span<const double> weights) {
     const double scaled = std::round(weight * kDecimals);
     if (!(weight > 0.0 && weight <= kDecimals) ||
         std::abs(weight * kDecimals - scaled) > 1e-3 * std::max(1.0, weight)) {
-      return fail(ErrorCode::kRange, strf("a source's weight of {}", weight), "--data …#weight=",
-                  "weights are above 0, at most 1,000,000 and have at most 6 decimals");
+      return fail(
+          ErrorCode::kRange, strf("the source weight {} is invalid", weight), "--data …#weight=",
+          "a weight must be greater than 0, at most 1,000,000, and have at most 6 decimals");
     }
     shares.push_back(static_cast<std::uint64_t>(scaled));
     divisor = std::gcd(divisor, shares.back());
@@ -41,9 +42,9 @@ Result<Mixing> Mixing::make(std::span<const double> weights) {
     total += share;
   }
   if (total > kTotalMost) {
-    return fail(ErrorCode::kRange, "the weights of the sources are too fine",
-                strf("a mixture that repeats after {} draws", total),
-                "give them with fewer decimals, like 0.7, 0.2 and 0.1");
+    return fail(ErrorCode::kRange, "the source weights have too many digits",
+                strf("the mixture would repeat only after {} samples", total),
+                "use fewer decimals, such as 0.7, 0.2 and 0.1");
   }
   return Mixing(std::move(shares));
 }

@@ -20,15 +20,15 @@ constexpr std::uint64_t kHeldShare = 8;
 
 Status check(const PlanOptions& options) {
   if (options.lookahead == 0 || options.lookahead > kLookaheadMost) {
-    return fail(ErrorCode::kRange, strf("a lookahead of {} bins", options.lookahead),
-                "--pack-lookahead", strf("1 to {} are possible", kLookaheadMost));
+    return fail(ErrorCode::kRange,
+                strf("a lookahead of {} packed sequences is out of range", options.lookahead),
+                "--pack-lookahead", strf("use a value from 1 to {}", kLookaheadMost));
   }
   if (options.batch == 0 || options.seats == 0 || options.seat >= options.seats) {
-    return fail(
-        ErrorCode::kRange,
-        strf("seat {} of {} with steps of {} bins: a seat is below the number of seats, and "
-             "a step has a bin",
-             options.seat, options.seats, options.batch));
+    return fail(ErrorCode::kRange,
+                strf("island {} of {} with {} sequences per step is invalid: the island index must "
+                     "be below the number of islands, and a step needs at least one sequence",
+                     options.seat, options.seats, options.batch));
   }
   return Unit{};
 }
@@ -105,7 +105,7 @@ Status Plan::Impl::refill(std::size_t bins) {
   if (range.count > 0 &&
       (range.count > most || range.stride == 0 || range.first >= rows || range.epoch >> 32U != 0 ||
        range.count - 1 > (rows - 1 - range.first) / range.stride)) {
-    return fail(ErrorCode::kUsage, strf("positions {} + {} · {} were given for an epoch of {}",
+    return fail(ErrorCode::kUsage, strf("positions {} + {} · {} are outside an epoch of {} rows",
                                         range.first, range.count, range.stride, rows));
   }
   emitted_.clear();
@@ -158,9 +158,9 @@ Result<std::vector<Bin>> Plan::Impl::next(std::size_t most) {
 
 Result<std::vector<Positions>> Plan::Impl::done(std::size_t bins, bool skipped) {
   if (bins == 0 || bins > given_.size()) {
-    return fail(ErrorCode::kUsage, strf("a step on {} bins has ended, but {} were given and not "
-                                        "trained",
-                                        bins, given_.size()));
+    return fail(
+        ErrorCode::kUsage,
+        strf("a step reported {} trained sequences, but {} were outstanding", bins, given_.size()));
   }
   std::vector<std::pair<std::uint64_t, std::uint64_t>> places;
   ++progress_.steps;

@@ -23,7 +23,8 @@ Result<SampleOrder> SampleOrder::make(std::shared_ptr<const Samples> samples,
   const Samples& all = *order.samples_;
   const bool is_weighted = !options.weights.empty();
   if (is_weighted && !options.repeats.empty()) {
-    return fail(bad_mixture("sources with weights and repeats", "give one of the two"));
+    return fail(bad_mixture("source weights and repeats cannot be combined",
+                            "use either weight= or repeat="));
   }
   const std::size_t named = is_weighted ? options.weights.size() : options.repeats.size();
   for (std::uint32_t s = 0; s < std::max<std::size_t>(all.sources(), named); ++s) {
@@ -31,13 +32,13 @@ Result<SampleOrder> SampleOrder::make(std::shared_ptr<const Samples> samples,
     const std::uint64_t end = s < all.sources() ? all.source_begin(s + 1) : begin;
     if (is_weighted && (end > begin) != (s < named)) {
       return fail(bad_mixture(strf("source {} has {}", s + 1,
-                                   s < named ? "a weight, but no row to train on" : "no weight"),
-                              "give all sources a weight or none, and leave out empty ones"));
+                                   s < named ? "a weight, but no rows to train on" : "no weight"),
+                              "give a weight to all sources or to none, and remove empty sources"));
     }
     order.sources_.push_back({begin, end - begin, order.rows_});
     const std::uint64_t repeat = s < options.repeats.size() ? options.repeats[s] : 1;
     if (repeat == 0) {
-      return fail(bad_mixture(strf("source {} is repeated 0 times", s + 1), "leave it out"));
+      return fail(bad_mixture(strf("source {} is repeated 0 times", s + 1), "remove the source"));
     }
     order.is_plain_ = order.is_plain_ && repeat == 1;
     order.rows_ += (end - begin) * repeat;
@@ -47,8 +48,8 @@ Result<SampleOrder> SampleOrder::make(std::shared_ptr<const Samples> samples,
     order.rows_ = options.epoch_rows != 0 ? options.epoch_rows : order.rows_;
   }
   if (order.rows_ > kRowsMost) {
-    return fail(bad_mixture(strf("an epoch of {} rows", order.rows_),
-                            strf("at most {} are possible", kRowsMost)));
+    return fail(bad_mixture(strf("an epoch of {} rows is too large", order.rows_),
+                            strf("at most {} rows are supported", kRowsMost)));
   }
   order.kept_.resize(order.sources_.size());
   return order;

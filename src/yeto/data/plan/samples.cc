@@ -117,12 +117,13 @@ Result<std::shared_ptr<const Samples>> SampleMaker::make() {
   const TokenCache& cache = *made_->cache_;
   const SampleOptions& options = made_->options_;
   if (limit_ < 2 || limit_ > kSeqLenMost) {
-    return fail(ErrorCode::kRange, strf("a sequence length of {}", limit_), "--seq-len",
-                strf("2 to {} tokens are possible", kSeqLenMost));
+    return fail(ErrorCode::kRange, strf("the sequence length {} is out of range", limit_),
+                "--seq-len", strf("use a value from 2 to {}", kSeqLenMost));
   }
   if (cache.rows().size() > std::numeric_limits<std::uint32_t>::max()) {
-    return fail(ErrorCode::kRange, strf("a token cache of {} rows", cache.rows().size()), "",
-                "one run can use 4,294,967,295 rows");
+    return fail(ErrorCode::kRange,
+                strf("the token cache has too many rows ({})", cache.rows().size()), "",
+                "a run supports at most 4,294,967,295 rows");
   }
   std::vector<std::uint64_t> lengths(std::size_t{cache.counts().longest} + 1, 0);
   made_->source_begin_ = {0};
@@ -140,8 +141,8 @@ Result<std::shared_ptr<const Samples>> SampleMaker::make() {
   finish_report(lengths);
   if (made_->samples_.empty()) {
     return fail(ErrorCode::kData,
-                strf("no {} row has a target within {} tokens",
-                     options.validation ? "held-out" : "training", limit_),
+                strf("no {} row has a trained token within the sequence length of {}",
+                     options.validation ? "validation" : "training", limit_),
                 "", "raise --seq-len, or look at the rows with `yeto data preview`");
   }
   YETO_TRY(check_losses());
@@ -154,10 +155,10 @@ Status SampleMaker::check_losses() const {
   for (std::size_t i = 0; made_->options_.strict && i < kLosses; ++i) {
     if (report.lost[i] > 0) {
       return fail(ErrorCode::kData,
-                  strf("--strict: rule {} leaves out {} row{} at --seq-len {}", kLossNames[i],
+                  strf("--strict: rule {} drops {} row{} at --seq-len {}", kLossNames[i],
                        report.lost[i], report.lost[i] == 1 ? "" : "s", limit_),
                   strf("first {}", report.listed[i].front()),
-                  "raise --seq-len, choose another --overlong, or leave --strict out");
+                  "raise --seq-len, choose another --overlong, or remove --strict");
     }
   }
   return Unit{};
@@ -192,8 +193,8 @@ Status SampleMaker::cut(std::uint32_t index, const RowEntry& row) {
       break;
     case Overlong::kError:
       return fail(ErrorCode::kData,
-                  strf("{}: {} tokens are more than --seq-len {}", made_->cache_->place(row),
-                       row.tokens, limit_),
+                  strf("{}: the row has {} tokens, more than --seq-len {}",
+                       made_->cache_->place(row), row.tokens, limit_),
                   "", "raise --seq-len, or choose --overlong drop, left, right or split");
   }
   return Unit{};

@@ -64,8 +64,8 @@ class PackedBytes : public ByteStream {
   }
   tl::unexpected<Error> damaged(std::string_view how) const {
     return fail(ErrorCode::kData,
-                strf("{}: the packed file {} near its byte {}", file_->name(), how, taken()), "",
-                "copy or make the file again");
+                strf("{}: the compressed file {} near byte {}", file_->name(), how, taken()), "",
+                "copy or create the file again");
   }
 
   std::unique_ptr<PlainBytes> file_;
@@ -87,7 +87,7 @@ class GzipBytes final : public PackedBytes {
     for (;;) {
       YETO_ASSIGN(const bool more, refill());
       if (!more) {
-        return within_ ? Result<std::size_t>(damaged("ends too early")) : 0;
+        return within_ ? Result<std::size_t>(damaged("is truncated")) : 0;
       }
       if (!within_) {
         ::inflateReset(&state_);
@@ -101,7 +101,7 @@ class GzipBytes final : public PackedBytes {
       const int code = ::inflate(&state_, Z_NO_FLUSH);
       left_ = left_.last(state_.avail_in);
       if (code != Z_OK && code != Z_STREAM_END && code != Z_BUF_ERROR) {
-        return damaged("is damaged");
+        return damaged("is corrupt");
       }
       within_ = code != Z_STREAM_END;
       if (state_.avail_out < room) {
@@ -136,14 +136,14 @@ class ZstdBytes final : public PackedBytes {
       const std::size_t code = ::ZSTD_decompressStream(state_, &unpacked, &in);
       left_ = left_.subspan(in.pos);
       if (::ZSTD_isError(code) != 0) {
-        return damaged(strf("cannot be unpacked ({})", ::ZSTD_getErrorName(code)));
+        return damaged(strf("cannot be decompressed ({})", ::ZSTD_getErrorName(code)));
       }
       within_ = code != 0;
       if (unpacked.pos > 0) {
         return unpacked.pos;
       }
       if (!more) {
-        return damaged("ends too early");
+        return damaged("is truncated");
       }
     }
   }

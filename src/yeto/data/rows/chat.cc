@@ -166,7 +166,7 @@ bool Normaliser::trained_turns() {
       return refuse(Rule::kEmptyAnswer, strf("message {}, an assistant turn, is empty", i + 1));
     }
   }
-  return any || refuse(Rule::kNoTarget, "no assistant message of the row is to be trained");
+  return any || refuse(Rule::kNoTarget, "every assistant message is excluded from training");
 }
 
 std::string Normaliser::odd_order() const {
@@ -179,10 +179,10 @@ std::string Normaliser::odd_order() const {
       continue;
     }
     if (!before && message.role == Role::kAssistant) {
-      return "the conversation begins with the assistant";
+      return "the conversation starts with an assistant message";
     }
     if (before == Role::kUser && message.role == Role::kUser) {
-      return strf("message {} is a second user turn in a row", i + 1);
+      return strf("message {} is a second consecutive user message", i + 1);
     }
     const bool known = message.tool_call_id.empty() || ids.contains(message.tool_call_id);
     if (message.role == Role::kTool && (calls == 0 || !known)) {

@@ -91,7 +91,7 @@ bool Normaliser::no_media(JsonValue row) {
   for (const std::string_view name : {"images", "audios", "videos"}) {
     const JsonValue list = row.find(name);
     if (list.is(JsonKind::kArray) && list.size() > 0) {
-      return refuse(Rule::kMedia, strf("the row has `{}`; this learner takes text only", name));
+      return refuse(Rule::kMedia, strf("the row has `{}`, but only text is supported", name));
     }
   }
   return true;
@@ -135,7 +135,7 @@ bool Normaliser::alpaca(JsonValue row) {
   if (!output.is(JsonKind::kString) || (instruction.empty() && input.empty())) {
     return refuse(Rule::kSchema,
                   output.is(JsonKind::kString)
-                      ? "neither `instruction` nor `input` says anything"
+                      ? "`instruction` and `input` are both empty"
                       : strf("`output` must be a string, it is {}", json_kind_name(output.kind())));
   }
   if (!system.empty()) {
@@ -158,7 +158,7 @@ bool Normaliser::history(JsonValue pairs) {
     if (!pair.is(JsonKind::kArray) || pair.size() != 2 || !asked.is(JsonKind::kString) ||
         !asked.next().is(JsonKind::kString)) {
       return refuse(Rule::kSchema,
-                    "`history` must hold pairs of strings: what was asked, answered");
+                    "`history` must be a list of [question, answer] pairs of strings");
     }
     add(Role::kUser, asked.text());
     add(Role::kAssistant, asked.next().text());
@@ -258,11 +258,12 @@ bool Normaliser::tokens(JsonValue row) {
   for (JsonValue item = list.first(); item; item = item.next()) {
     std::uint32_t id = 0;
     if (!whole_number(item, id)) {
-      return refuse(Rule::kSchema, strf("`input_ids` {} is no token id", ids.size()));
+      return refuse(Rule::kSchema, strf("`input_ids`[{}] is not a token id", ids.size()));
     }
     if (recipe_.vocabulary > 0 && id >= recipe_.vocabulary) {
-      return refuse(Rule::kSchema, strf("token id {} is not below the model's vocabulary of {}", id,
-                                        recipe_.vocabulary));
+      return refuse(Rule::kSchema,
+                    strf("token id {} is outside the model's vocabulary of {} tokens", id,
+                         recipe_.vocabulary));
     }
     ids.push_back(id);
   }
@@ -289,8 +290,9 @@ bool Normaliser::known_tokenizer(JsonValue row) {
       made_with.text() == recipe_.tokenizer_sha256) {
     return true;
   }
-  return refuse(Rule::kSchema, strf("the ids were made by another tokenizer ({}), the model has {}",
-                                    made_with.text(), recipe_.tokenizer_sha256));
+  return refuse(Rule::kSchema,
+                strf("the ids come from a different tokenizer ({}) than the model's ({})",
+                     made_with.text(), recipe_.tokenizer_sha256));
 }
 
 // Left empty where all are 1.
@@ -303,7 +305,7 @@ bool Normaliser::token_weights(JsonValue row) {
     return true;
   }
   if (!labels.absent() && !given.absent()) {
-    return refuse(Rule::kSchema, "`labels` and `loss_weights` exclude each other");
+    return refuse(Rule::kSchema, "a row cannot have both `labels` and `loss_weights`");
   }
   if (!list.is(JsonKind::kArray) || list.size() != ids.size()) {
     return refuse(Rule::kSchema, strf("`{}` must be a list as long as `input_ids` ({})",
@@ -317,11 +319,11 @@ bool Normaliser::token_weights(JsonValue row) {
     std::int64_t label = 0;
     if (labels.absent()) {
       if (!whole_number(item, weight) || !(weight >= 0 && weight <= 1)) {
-        return refuse(Rule::kSchema, strf("`loss_weights` {} is no number from 0 to 1", at));
+        return refuse(Rule::kSchema, strf("`loss_weights`[{}] is not a number from 0 to 1", at));
       }
     } else if (!whole_number(item, label) || (label != -100 && label != ids[at])) {
       return refuse(Rule::kSchema,
-                    strf("`labels` {} is neither −100 nor the token id at its place", at));
+                    strf("`labels`[{}] is neither -100 nor the token id at that position", at));
     } else {
       weight = label == -100 ? 0.0F : 1.0F;
     }

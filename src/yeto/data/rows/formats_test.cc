@@ -219,9 +219,10 @@ TEST(RowsFormats, EmptyAnswersAreDroppedUnlessKept) {
 }
 
 TEST(RowsFormats, MediaAndPreferencesAreRefusedInWords) {
-  EXPECT_NE(one(R"({"messages":[{"role":"user","content":[{"type":"image_url","image_url":{}}]}]})")
-                .find("message 1 holds a part of type \"image_url\"; this learner takes text only"),
-            std::string::npos);
+  EXPECT_NE(
+      one(R"({"messages":[{"role":"user","content":[{"type":"image_url","image_url":{}}]}]})")
+          .find("message 1 has a content part of type \"image_url\", but only text is supported"),
+      std::string::npos);
   EXPECT_NE(one(R"({"messages":[{"role":"user","content":"<image>"}],"images":["a.png"]})")
                 .find("rule media"),
             std::string::npos);
@@ -238,8 +239,8 @@ TEST(RowsFormats, OddTurnsAreNotedWithTheirPlace) {
   const std::string result = R"({"role":"tool","content":"r","tool_call_id":"x"})";
   EXPECT_EQ(read(user + "," + answer).rows.at(0).odd_order, "");
   EXPECT_EQ(read(user + "," + user + "," + answer).rows.at(0).odd_order,
-            "message 2 is a second user turn in a row");
-  EXPECT_EQ(read(answer).rows.at(0).odd_order, "the conversation begins with the assistant");
+            "message 2 is a second consecutive user message");
+  EXPECT_EQ(read(answer).rows.at(0).odd_order, "the conversation starts with an assistant message");
   EXPECT_EQ(read(user + "," + result + "," + answer).rows.at(0).odd_order,
             "message 2 is a tool result without a matching call");
 
@@ -279,10 +280,11 @@ TEST(RowsFormats, ExactlyOneFormatMustFit) {
   EXPECT_EQ(read_lines(R"({"messages":[],"prompt":"p","completion":null})").formats.at(0),
             RowFormat::kOpenai);
   const ReadRows both = read_lines(R"({"text":"t","prompt":"p","completion":"c"})");
-  EXPECT_EQ(both.what(), "prompt-completion and text fit the first 1 rows");
+  EXPECT_EQ(both.what(),
+            "the format is ambiguous: prompt-completion and text match the first 1 rows");
   EXPECT_NE(both.error->where.find("keys completion, prompt, text"), std::string::npos);
   const ReadRows none = read_lines("{\"text\":\"t\"}\n{\"question\":\"q\"}\n");
-  EXPECT_EQ(none.what(), "no row format fits the first 2 rows");
+  EXPECT_EQ(none.what(), "the first 2 rows match no supported format");
   EXPECT_NE(none.error->hint.find("--data-format"), std::string::npos);
   EXPECT_EQ(
       read_lines(R"({"text":"t","prompt":"p","completion":"c"})", {.format = RowFormat::kText})

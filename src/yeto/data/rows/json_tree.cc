@@ -152,7 +152,7 @@ class JsonParser {
     if (value(0)) {
       skip_blanks();
       if (at_ != text_.size()) {
-        stop("something follows the value");
+        stop("unexpected text after the value");
       }
     }
     return fault_;
@@ -227,12 +227,12 @@ class JsonParser {
       return at_ == text_.size() ? stop("it ends too early") : odd_value();
     }
     if (take('.') && !digits()) {
-      return stop("a digit must follow the point");
+      return stop("a digit must follow the decimal point");
     }
     if (take('e') || take('E')) {
       take('+') || take('-');
       if (!digits()) {
-        return stop("a digit must follow the exponent's mark");
+        return stop("the exponent has no digits");
       }
     }
     add(JsonKind::kNumber, begin, at_ - begin);
@@ -280,7 +280,8 @@ class JsonParser {
 
   bool name() {
     if (here() != '"') {
-      return at_ == text_.size() ? stop("it ends too early") : stop("a name in quotes is expected");
+      return at_ == text_.size() ? stop("it ends too early")
+                                 : stop("a key in double quotes is expected");
     }
     if (!string()) {
       return false;
@@ -299,7 +300,7 @@ class JsonParser {
     for (;;) {
       skip_plain();
       if (at_ == text_.size()) {
-        return stop("a string has no end");
+        return stop("unterminated string");
       }
       const char c = text_[at_];
       if (c == '"') {
@@ -337,7 +338,7 @@ class JsonParser {
   bool escape(bool& canonical) {
     const Escape found = read_escape(text_.substr(at_));
     if (found.size == 0) {
-      return stop("an escape that does not exist");
+      return stop("invalid escape sequence");
     }
     if (found.half_a_pair) {
       return stop("a \\u escape is half of a surrogate pair", true);

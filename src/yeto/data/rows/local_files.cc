@@ -65,7 +65,7 @@ Status add_files(const std::vector<std::string>& paths, Source& source) {
 
 tl::unexpected<Error> no_split(const Source& source, const std::string& known) {
   return fail(ErrorCode::kNotFound, strf("there is no split {}", *source.word.split),
-              source.word.text, strf("splits: {}", known));
+              source.word.text, strf("available splits: {}", known));
 }
 
 // ---- saved data sets
@@ -79,8 +79,8 @@ struct Description {
   Status read(const fs::path& path) {
     YETO_ASSIGN(text, read_text_file(path, std::size_t{64} << 20));
     if (tree.parse(text) || !tree.root().is(JsonKind::kObject)) {
-      return fail(ErrorCode::kData, "the file is no JSON object", path.string(),
-                  "save the data set again");
+      return fail(ErrorCode::kData, "the file is not a JSON object", path.string(),
+                  "save the dataset again");
     }
     return Unit{};
   }
@@ -120,13 +120,15 @@ Status find_saved(const std::string& place, Source& source) {
     YETO_ASSIGN(folder, split_folder(folder, source));
   }
   if (!is_there(folder / "state.json")) {
-    return fail(ErrorCode::kData, "the folder describes a data set but holds none", folder.string(),
-                "write it with save_to_disk, or choose its files with a pattern");
+    return fail(ErrorCode::kData, "the folder has dataset metadata but no state.json",
+                folder.string(),
+                "write it with save_to_disk, or select its files with a glob pattern");
   }
   Description state;
   YETO_TRY(state.read(folder / "state.json"));
   if (state.find("_indices_data_files").size() > 0) {
-    return fail(ErrorCode::kData, "the data set was saved with a selection of its rows",
+    return fail(ErrorCode::kData,
+                "the dataset was saved with an indices mapping, which is not supported",
                 folder.string(), "save it again after flatten_indices()");
   }
   const std::string split = plain_text(state.find("_split").text());
@@ -139,8 +141,9 @@ Status find_saved(const std::string& place, Source& source) {
   for (JsonValue file = files.first(); file; file = file.next()) {
     const fs::path name = plain_text(file.find("filename").text());
     if (name.empty() || name != name.filename()) {
-      return fail(ErrorCode::kData, strf("the data set names an odd file '{}'", name.string()),
-                  (folder / "state.json").string(), "save the data set again");
+      return fail(ErrorCode::kData,
+                  strf("the dataset lists an invalid file name '{}'", name.string()),
+                  (folder / "state.json").string(), "save the dataset again");
     }
     paths.push_back((folder / name).string());
   }
@@ -172,11 +175,11 @@ Status find_files(const std::string& place, Source& source) {
 Status refuse_missing(const std::string& place, const SourceWord& word) {
   const std::size_t at = place.rfind('@');
   if (at != std::string::npos && at > 0 && is_there(place.substr(0, at))) {
-    return fail(ErrorCode::kConfig, "a path has no revision", word.text,
-                "leave @… out; revisions are for data sets of the Hub");
+    return fail(ErrorCode::kConfig, "a local path cannot have a revision", word.text,
+                "remove @REV; revisions apply only to Hub datasets");
   }
   return fail(ErrorCode::kNotFound, "there is no such file or folder", word.text,
-              "a data set of the Hub is written org/name, or hub:org/name");
+              "for a dataset on the Hugging Face Hub, write org/name or hub:org/name");
 }
 
 }  // namespace
@@ -195,8 +198,8 @@ std::string_view data_suffix(std::string_view name) {
 Result<SourceFile> file_named(const fs::path& path, const std::string& name) {
   const std::string_view suffix = data_suffix(name);
   if (suffix.empty()) {
-    return fail(ErrorCode::kConfig, strf("files of this kind ({}) are not read", last_suffix(name)),
-                name, strf("known: {}", kSuffixes));
+    return fail(ErrorCode::kConfig, strf("the file type ({}) is not supported", last_suffix(name)),
+                name, strf("supported: {}", kSuffixes));
   }
   SourceFile file;
   file.path = path;
@@ -222,16 +225,16 @@ Result<std::vector<std::string>> data_files_of(const std::vector<std::string>& n
     chosen.push_back(name);
   }
   if (chosen.empty()) {
-    return fail(ErrorCode::kNotFound, "there are no data files", where,
-                strf("known: {}", kSuffixes));
+    return fail(ErrorCode::kNotFound, "no data files were found", where,
+                strf("supported: {}", kSuffixes));
   }
   if (counts.size() > 1) {
     std::string kinds;
     for (const auto& [suffix, count] : counts) {
       kinds += strf("{}{} {}", kinds.empty() ? "" : ", ", count, suffix);
     }
-    return fail(ErrorCode::kConfig, strf("there are files of several kinds: {}", kinds), where,
-                "choose with a pattern, as in 'folder/**/*.jsonl'");
+    return fail(ErrorCode::kConfig, strf("the data files have different types: {}", kinds), where,
+                "select one type with a glob pattern, such as 'folder/**/*.jsonl'");
   }
   return chosen;
 }
@@ -267,8 +270,8 @@ Result<bool> find_local(Source& source) {
     YETO_TRY(refuse_missing(place, source.word));
   }
   if (source.word.config) {
-    return fail(ErrorCode::kConflict, "a path has no config", source.word.text,
-                "leave config=… out; it is for data sets of the Hub");
+    return fail(ErrorCode::kConflict, "a local path cannot have a config", source.word.text,
+                "remove config=…; it applies only to Hub datasets");
   }
   if (is_there(fs::path(place) / "dataset_dict.json") ||
       is_there(fs::path(place) / "dataset_info.json")) {
@@ -276,7 +279,8 @@ Result<bool> find_local(Source& source) {
     return true;
   }
   if (source.word.split.value_or("train") != "train") {
-    return no_split(source, "train (files have no others; name the files of that split)");
+    return no_split(
+        source, "train (plain files have only this split; pass the other split's files directly)");
   }
   YETO_TRY(find_files(place, source));
   return true;

@@ -122,11 +122,11 @@ bool Normaliser::content(JsonValue value, Message& message) {
     const JsonValue text = part.find("text");
     if (type.is(JsonKind::kString) && type.text() != "text") {
       return refuse(Rule::kMedia,
-                    strf("{} holds a part of type \"{}\"; this learner takes text only", here(),
+                    strf("{} has a content part of type \"{}\", but only text is supported", here(),
                          type.text()));
     }
     if (!text.is(JsonKind::kString)) {
-      return refuse(Rule::kSchema, strf("{} holds a part without `text`", here()));
+      return refuse(Rule::kSchema, strf("{} has a content part without `text`", here()));
     }
     all += text.text();
   }
@@ -201,7 +201,7 @@ bool Normaliser::call(JsonValue value, Message& message) {
   const JsonValue function = inner.is(JsonKind::kObject) ? inner : value;
   const JsonValue name = function.find("name");
   if (!name.is(JsonKind::kString) || name.text().empty()) {
-    return refuse(Rule::kToolShape, strf("{} holds a tool call without a name", here()));
+    return refuse(Rule::kToolShape, strf("{} has a tool call without a name", here()));
   }
   ToolCall call;
   call.name = name.text();
@@ -224,7 +224,7 @@ bool Normaliser::arguments(JsonValue value, TwoOrders& out) {
   const JsonValue object = twice.open(once.open(value));
   if (!object.is(JsonKind::kObject)) {
     return refuse(Rule::kToolShape,
-                  strf("{}: the arguments of a tool call are no JSON object", here()));
+                  strf("{}: the arguments of a tool call are not a JSON object", here()));
   }
   append_as_written(object, out.written);
   append_sorted(object, out.sorted);
@@ -263,7 +263,7 @@ bool Normaliser::tool(JsonValue entry, std::string& out) {
   const JsonValue function = inner.is(JsonKind::kObject) ? inner : entry;
   const JsonValue name = function.find("name");
   if (!name.is(JsonKind::kString) || name.text().empty()) {
-    return refuse(Rule::kToolShape, "`tools` holds a tool without a name");
+    return refuse(Rule::kToolShape, "`tools` has a tool without a name");
   }
   out += R"({"type":"function","function":{)";
   for (JsonValue key = function.first(); key; key = key.next().next()) {

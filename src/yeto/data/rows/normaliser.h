@@ -121,6 +121,6 @@ std::string prompt_text(const Conversation& chat);
 bool has_fields_of(RowFormat format, JsonValue row);
 bool is_preference(JsonValue row);
 inline constexpr std::string_view kNoPreferences =
-    "a preference pair (chosen, rejected): this learner trains on answers, not on comparisons";
+    "preference pairs (chosen, rejected) are not supported in supervised fine-tuning";
 
 }  // namespace yeto::data

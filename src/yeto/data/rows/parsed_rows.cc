@@ -61,7 +61,7 @@ void ParsedRows::set_place(const Record& record) {
   place_ = {index_, static_cast<std::uint32_t>(file_), record.number,
             strf("{}:{}", file.name, record.number)};
   if (file.packing != Packing::kPlain) {
-    place_.text += strf(" (byte {} unpacked)", record.offset);
+    place_.text += strf(" (uncompressed byte {})", record.offset);
   }
 }
 
@@ -76,7 +76,7 @@ Result<bool> ParsedRows::next(RuleReport& report) {
     set_place(record);
     if (record.too_big) {
       report.add(Rule::kTooBig, Verdict::kDrop, place_,
-                 strf("the row has more than {} (--max-row-bytes)",
+                 strf("the row is larger than {} (--max-row-bytes)",
                       human_bytes(static_cast<double>(recipe_.row_bytes_max))));
       continue;
     }
@@ -102,16 +102,17 @@ tl::unexpected<Error> ParsedRows::damaged(const Record& record, const JsonFault&
     return fail(
         ErrorCode::kData,
         strf("{}: {}, at byte {} of the {}file", place_.text, fault.what, record.offset + fault.at,
-             source_.files[file_].packing == Packing::kPlain ? "" : "unpacked "),
-        "", "repair that row, or replace all damaged text by --lossy");
+             source_.files[file_].packing == Packing::kPlain ? "" : "uncompressed "),
+        "", "fix that row, or pass --lossy to replace invalid characters");
   }
   const bool spread = source_.files[file_].kind == FileKind::kJson && record.number == 1;
-  return fail(ErrorCode::kData,
-              strf("{}: not one complete JSON object: {}, at column {}", place_.text, fault.what,
-                   fault.at + 1),
-              "",
-              spread ? "one object a line, or one list of objects: jq -c . OLD.json > NEW.jsonl"
-                     : "each line must be one complete JSON object");
+  return fail(
+      ErrorCode::kData,
+      strf("{}: not one complete JSON object: {}, at column {}", place_.text, fault.what,
+           fault.at + 1),
+      "",
+      spread ? "write one object per line, or one list of objects: jq -c . OLD.json > NEW.jsonl"
+             : "each line must be one complete JSON object");
 }
 
 Status ParsedRows::check_object(const Record& record) const {
@@ -120,7 +121,7 @@ Status ParsedRows::check_object(const Record& record) const {
     return fail(ErrorCode::kData,
                 strf("{}: not a JSON object but {}", place_.text, json_kind_name(row.kind())), "",
                 source_.files[file_].kind == FileKind::kLines && row.is(JsonKind::kArray)
-                    ? "a list of rows belongs into a file named .json"
+                    ? "a JSON list of rows must be in a .json file"
                     : "each row must be one JSON object");
   }
   if (source_.files[file_].kind == FileKind::kJson && record.number == 1 && is_columns(row)) {

@@ -170,7 +170,7 @@ TEST(RowsReader, PackedFilesGiveTheSameRows) {
     const ReadRows packed = read_all(recipe_of({folder / name}));
     EXPECT_EQ(packed.texts(), plain.texts()) << name << packed.what();
     EXPECT_TRUE(packed.rows.at(1).place.text.ends_with(
-        strf("{}:2 (byte {} unpacked)", name, text_row("row 0 0").size() + 1)))
+        strf("{}:2 (uncompressed byte {})", name, text_row("row 0 0").size() + 1)))
         << packed.rows.at(1).place.text;
   }
 }
@@ -186,13 +186,14 @@ TEST(RowsReader, DamagedPackedFilesAreRefused) {
   };
   const std::string gz = gzipped(rows);
   const std::string zst = zstd_packed(rows);
-  EXPECT_NE(read("a.jsonl.gz", gz.substr(0, gz.size() / 2)).find("ends too early"),
+  EXPECT_NE(read("a.jsonl.gz", gz.substr(0, gz.size() / 2)).find("is truncated"),
             std::string::npos);
-  EXPECT_NE(read("a.jsonl.zst", zst.substr(0, zst.size() / 2)).find("ends too early"),
+  EXPECT_NE(read("a.jsonl.zst", zst.substr(0, zst.size() / 2)).find("is truncated"),
             std::string::npos);
-  EXPECT_NE(read("a.jsonl.gz", "no gzip").find("is damaged"), std::string::npos);
-  EXPECT_NE(read("a.jsonl.zst", "no zstd at all").find("cannot be unpacked"), std::string::npos);
-  EXPECT_NE(read("a.jsonl.gz", "").find("ends too early"), std::string::npos);
+  EXPECT_NE(read("a.jsonl.gz", "no gzip").find("is corrupt"), std::string::npos);
+  EXPECT_NE(read("a.jsonl.zst", "no zstd at all").find("cannot be decompressed"),
+            std::string::npos);
+  EXPECT_NE(read("a.jsonl.gz", "").find("is truncated"), std::string::npos);
 }
 
 // ---- columnar files

@@ -50,12 +50,12 @@ Result<std::uint64_t> count_of(const Option& option, const std::string& where,
                                std::uint64_t most = std::numeric_limits<std::uint64_t>::max()) {
   const std::optional<std::uint64_t> value = number_of<std::uint64_t>(option.value);
   if (!value) {
-    return fail(ErrorCode::kType, strf("{}={} is no whole number", option.name, option.value),
+    return fail(ErrorCode::kType, strf("{}={} is not an integer", option.name, option.value),
                 where);
   }
   if (*value == 0) {
     return fail(ErrorCode::kRange, strf("{} must be at least 1", option.name), where,
-                "leave the source out if it is not wanted");
+                "to skip this source, remove it from the command");
   }
   if (*value > most) {
     return fail(ErrorCode::kRange, strf("{} must be at most {}", option.name, most), where);
@@ -66,11 +66,12 @@ Result<std::uint64_t> count_of(const Option& option, const std::string& where,
 Status set_weight(const Option& option, SourceWord& word) {
   word.weight = number_of<double>(option.value);
   if (!word.weight) {
-    return fail(ErrorCode::kType, strf("weight={} is no number", option.value), word.text);
+    return fail(ErrorCode::kType, strf("weight={} is not a number", option.value), word.text);
   }
   if (!std::isfinite(*word.weight) || *word.weight <= 0) {
-    return fail(ErrorCode::kRange, strf("weight={} is not above 0", option.value), word.text,
-                "a weight is the source's share of the rows drawn, compared with the others'");
+    return fail(ErrorCode::kRange, strf("weight={} must be greater than 0", option.value),
+                word.text,
+                "a weight is the source's sampling share, relative to the other sources");
   }
   return Unit{};
 }
@@ -86,8 +87,8 @@ Status set_option(const Option& option, SourceWord& word) {
   } else if (option.name == "format") {
     const std::optional<RowFormat> format = format_of(option.value);
     if (!format) {
-      return fail(ErrorCode::kType, strf("there is no row format {}", option.value), word.text,
-                  "auto, openai, sharegpt, alpaca, prompt-completion, text, tokens");
+      return fail(ErrorCode::kType, strf("unknown row format {}", option.value), word.text,
+                  "use one of: auto, openai, sharegpt, alpaca, prompt-completion, text, tokens");
     }
     word.format = *format;
   } else if (option.name == "split") {
@@ -95,8 +96,8 @@ Status set_option(const Option& option, SourceWord& word) {
   } else if (option.name == "config") {
     word.config = with_hashes(option.value);
   } else {
-    return fail(ErrorCode::kUsage, strf("a source has no option {}", option.name), word.text,
-                strf("options: {}; a # that belongs to the path is written %23", kOptions));
+    return fail(ErrorCode::kUsage, strf("unknown source option {}", option.name), word.text,
+                strf("options: {}; write a # in a path as %23", kOptions));
   }
   return Unit{};
 }
@@ -127,11 +128,12 @@ Result<SourceWord> parse_source(std::string_view text) {
   const std::size_t hash = std::min(text.find('#'), text.size());
   word.place = with_hashes(text.substr(0, hash));
   if (word.place.empty()) {
-    return fail(ErrorCode::kUsage, "a source has no place to read from", word.text,
-                "--data SRC, where SRC is a file, a folder, org/name of the Hub, or a URL");
+    return fail(
+        ErrorCode::kUsage, "the data source is empty", word.text,
+        "pass --data SRC, where SRC is a file, a folder, a Hub dataset (org/name) or a URL");
   }
   if (word.place.find('\0') != std::string::npos) {
-    return fail(ErrorCode::kUsage, "a source's name holds a NUL byte", "--data");
+    return fail(ErrorCode::kUsage, "the name of a data source contains a NUL byte", "--data");
   }
   std::string_view options = text.substr(std::min(hash + 1, text.size()));
   std::set<std::string_view> given;
@@ -151,8 +153,8 @@ Result<SourceWord> parse_source(std::string_view text) {
     YETO_TRY(set_option(option, word));
   }
   if (word.weight && word.repeat != 1) {
-    return fail(ErrorCode::kConflict, "weight and repeat exclude each other", word.text,
-                "a weight says already how often the source is drawn");
+    return fail(ErrorCode::kConflict, "weight and repeat cannot be used together", word.text,
+                "remove one: the weight already sets how often the source is sampled");
   }
   return word;
 }

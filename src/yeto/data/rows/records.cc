@@ -111,7 +111,7 @@ class ListRecords final : public Records {
     return fail(ErrorCode::kData,
                 strf("{}:{}: the list is not complete JSON: {} at byte {}", name_, number_, what,
                      window_.offset()),
-                "", "repair the file, or write one object a line into a .jsonl file");
+                "", "fix the file, or write one object per line in a .jsonl file");
   }
 
   // The next character that is no blank; NUL at the end of the file.
@@ -133,7 +133,7 @@ class ListRecords final : public Records {
   Result<bool> end_of_list() {
     ended_ = true;
     YETO_TRY(next_character());
-    return window_.view().empty() ? Result<bool>(false) : odd("something follows the list");
+    return window_.view().empty() ? Result<bool>(false) : odd("unexpected text after the list");
   }
 
   // Sets given_ to the bytes up to the comma or bracket that ends the element.
@@ -164,7 +164,7 @@ class ListRecords final : public Records {
       }
       YETO_ASSIGN(const bool more, window_.fill());
       if (!more) {
-        return odd("the file ends within it");
+        return odd("unexpected end of file");
       }
     }
   }

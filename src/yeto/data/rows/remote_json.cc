@@ -63,8 +63,8 @@ bool may_pass(ErrorCode code) {
 Status make_folder(const fs::path& folder) {
   std::error_code error;
   fs::create_directories(folder, error);
-  return error ? Status(fail(io_error("cannot make the folder for downloads", folder.string(),
-                                      error.value())))
+  return error ? Status(fail(
+                     io_error("cannot create the download folder", folder.string(), error.value())))
                : Unit{};
 }
 
@@ -174,7 +174,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
     entry["name"] = strf("{}/{}", id, name);
   }
   if (!is_commit(commit) || !take_hub_files(listing, source)) {
-    return fail(ErrorCode::kProtocol, "the bridge's answer lacks what was asked for",
+    return fail(ErrorCode::kProtocol, "the Python helper process returned an incomplete response",
                 source.word.text);
   }
   YETO_TRY(make_folder(cache_ / "hub"));
@@ -192,8 +192,8 @@ Status Remote::find_objects(Source& source) {
                 "copy the files to this machine or to an object store");
   }
   if (source.word.config || source.word.split.value_or("train") != "train") {
-    return fail(ErrorCode::kConflict, "a URL has neither config nor splits", source.word.text,
-                "name the files of that split");
+    return fail(ErrorCode::kConflict, "a URL cannot have a config or a split", source.word.text,
+                "pass the URL of that split's files");
   }
   std::vector<Object> objects;
   if (data_suffix(url).empty() || has_glob(url)) {
@@ -248,8 +248,8 @@ Result<Remote::Object> Remote::look_at(const std::string& url) {
 
 Result<std::vector<Remote::Object>> Remote::list_objects(const std::string& url) {
   if (url.starts_with("https://")) {
-    return fail(ErrorCode::kConfig, "a web server does not list its files", url,
-                strf("name one file with a known suffix: {}", kSuffixes));
+    return fail(ErrorCode::kConfig, "the files of an https:// URL cannot be listed", url,
+                strf("pass the URL of one file with a supported extension: {}", kSuffixes));
   }
   // What is asked for is the folder above the first pattern.
   std::string folder = url.substr(0, url.rfind('/', url.find_first_of("*?[")));
@@ -290,7 +290,7 @@ Result<fs::path> Remote::download(Object& object) {
   const fs::path turn = cache_ / "lock";
   const FileHandle lock(::open(turn.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
   if (!lock || ::flock(lock.get(), LOCK_EX) != 0) {
-    return fail(io_error("cannot lock the folder for downloads", turn.string(), errno));
+    return fail(io_error("cannot lock the download folder", turn.string(), errno));
   }
   for (int changes = 0; changes < kChangesMax; ++changes) {
     const std::string name = name_of(Json{object.url(), object.tag, object.bytes}.dump());
@@ -306,15 +306,15 @@ Result<fs::path> Remote::download(Object& object) {
     ::unlink(part.c_str());
     YETO_ASSIGN(object, look_at(object.url()));
   }
-  return fail(ErrorCode::kData, "the object changed during each of several downloads", object.url(),
-              "read it when its writer is done");
+  return fail(ErrorCode::kData, "the object kept changing while it was downloaded", object.url(),
+              "try again when nothing is writing to it");
 }
 
 Result<fs::path> Remote::publish(const fs::path& part, const fs::path& seen) const {
   YETO_ASSIGN(const Sha256 digest, sha256_file(part));
   fs::path file = cache_ / "files" / hex(digest);
   if (::rename(part.c_str(), file.c_str()) != 0) {
-    return fail(io_error("cannot publish the download", file.string(), errno));
+    return fail(io_error("cannot move the download into place", file.string(), errno));
   }
   YETO_TRY(write_file_atomic(seen, hex(digest)));
   return file;

@@ -96,7 +96,7 @@ TEST_F(RemoteTest, AFolderOfObjectsIsChosenAsALocalOne) {
   EXPECT_EQ(find("modal-volume://rows/a.jsonl").error().code, ErrorCode::kNotInBuild);
   folder_.write("far/c.parquet", "x");
   EXPECT_EQ(find("s3://bucket").error().what,
-            "there are files of several kinds: 2 .jsonl, 1 .parquet");
+            "the data files have different types: 2 .jsonl, 1 .parquet");
 }
 
 TEST_F(RemoteTest, AKnownCommitOfTheHubNeedsNobody) {

@@ -66,8 +66,8 @@ Result<RowFormat> find_format(const Source& source, std::uint32_t index, const R
     return first.count == 0 ? RowFormat::kText : first.fitting.front();
   }
   if (first.fitting.empty() && first.preferences > 0) {
-    return fail(ErrorCode::kData, strf("the rows are {}", kNoPreferences), source.word.text,
-                "a data set of messages, or of prompts and completions, can be trained");
+    return fail(ErrorCode::kData, strf("the rows cannot be used: {}", kNoPreferences),
+                source.word.text, "use a dataset of conversations, or of prompts and completions");
   }
   std::string formats;
   for (const RowFormat format : first.fitting) {
@@ -75,10 +75,11 @@ Result<RowFormat> find_format(const Source& source, std::uint32_t index, const R
   }
   return fail(
       ErrorCode::kData,
-      first.fitting.empty() ? strf("no row format fits the first {} rows", first.count)
-                            : strf("{} fit the first {} rows", formats, first.count),
+      first.fitting.empty()
+          ? strf("the first {} rows match no supported format", first.count)
+          : strf("the format is ambiguous: {} match the first {} rows", formats, first.count),
       strf("{}: keys {}", source.word.text, first.named_keys()),
-      "say which one it is: SRC#format=NAME or --data-format NAME (openai, sharegpt, alpaca, "
+      "set the format with SRC#format=NAME or --data-format NAME (openai, sharegpt, alpaca, "
       "prompt-completion, text, tokens)");
 }
 

@@ -94,7 +94,7 @@ Status RuleReport::judge(bool strict, double dropped_max) const {
   if (strict && noted() + dropped() > 0) {
     return fail(ErrorCode::kData,
                 strf("--strict: {} dropped and {} noted", rows_text(dropped()), noted()), text(),
-                "repair these rows, or leave --strict out");
+                "fix these rows, or remove --strict");
   }
   std::uint64_t broken = 0;
   for (std::size_t i = 0; i < kRules; ++i) {
@@ -102,10 +102,9 @@ Status RuleReport::judge(bool strict, double dropped_max) const {
   }
   if (static_cast<double>(broken) > dropped_max * static_cast<double>(read_)) {
     return fail(ErrorCode::kData,
-                strf("{} of {} rows are broken, more than --max-dropped {:.4g}% allows", broken,
+                strf("{} of {} rows are invalid, more than --max-dropped {:.4g}% allows", broken,
                      read_, dropped_max * 100),
-                text(),
-                "repair them, or raise --max-dropped if the rest is what you want to train on");
+                text(), "fix them, or raise --max-dropped to train on the remaining rows");
   }
   return Unit{};
 }

@@ -27,9 +27,9 @@ TEST(RuleReport, ListsTheFirstRowsWhateverTheOrder) {
   for (std::size_t i = 0; i < kListedPerRule; ++i) {
     EXPECT_EQ(one.of(Rule::kRole).first[i].place.number, i + 1);
   }
-  EXPECT_TRUE(one.text(2).ends_with(
-      "100 rows dropped by rule role (a role that does not exist)\n  a.jsonl:1: odd\n"
-      "  a.jsonl:2: odd\n  … and 98 more\n"))
+  EXPECT_TRUE(
+      one.text(2).ends_with("100 rows dropped by rule role (unknown role)\n  a.jsonl:1: odd\n"
+                            "  a.jsonl:2: odd\n  … and 98 more\n"))
       << one.text(2);
 }
 
@@ -45,7 +45,7 @@ TEST(RuleReport, TooManyBrokenRowsAreRefusedWithTheTable) {
   const Status refused = report.judge(false, 0.01);
   ASSERT_FALSE(refused);
   EXPECT_EQ(error_exit_code(refused.error().code), 65);
-  EXPECT_EQ(refused.error().what, "5 of 100 rows are broken, more than --max-dropped 1% allows");
+  EXPECT_EQ(refused.error().what, "5 of 100 rows are invalid, more than --max-dropped 1% allows");
   EXPECT_NE(refused.error().where.find("a.jsonl:5: odd"), std::string::npos);
 }
 

@@ -55,14 +55,14 @@ class Finder {
     if (recipe_.revision.empty() || hub_sources_ == 1) {
       return Unit{};
     }
-    return fail(ErrorCode::kConflict, "--data-revision is for a single data set of the Hub",
-                recipe_.revision, "write the revision behind each: org/name@REV");
+    return fail(ErrorCode::kConflict, "--data-revision needs exactly one Hub dataset",
+                recipe_.revision, "give each dataset its own revision: org/name@REV");
   }
 
  private:
   Status check_remote(const Source& source) {
     if (recipe_.cache.empty()) {
-      return fail(ErrorCode::kConfig, "there is no folder for downloads", source.word.text,
+      return fail(ErrorCode::kConfig, "no download folder is configured", source.word.text,
                   "set YETO_HOME or --cache-dir");
     }
     remote_ = remote_ == nullptr ? std::make_unique<Remote>(recipe_.cache) : std::move(remote_);
@@ -82,8 +82,8 @@ Result<bool> find_here(Source& source) {
     return false;
   }
   if (place.find("://") != std::string::npos) {
-    return fail(ErrorCode::kConfig, "no object store has that scheme", source.word.text,
-                "known: s3:// gs:// az:// r2:// oss:// https://");
+    return fail(ErrorCode::kConfig, "the URL scheme is not supported", source.word.text,
+                "supported: s3:// gs:// az:// r2:// oss:// https://");
   }
   if (!place.starts_with("hub:")) {
     YETO_ASSIGN(const bool local, find_local(source));
@@ -93,7 +93,7 @@ Result<bool> find_here(Source& source) {
   }
   if (!is_hub_id(place)) {
     return fail(ErrorCode::kNotFound, "there is no such file or folder", source.word.text,
-                "a data set of the Hub is written org/name, or hub:org/name");
+                "for a dataset on the Hugging Face Hub, write org/name or hub:org/name");
   }
   return false;
 }

@@ -111,7 +111,7 @@ TEST(Sources, WhatIsOnThisMachineIsFoundWithoutANetwork) {
   EXPECT_EQ(here("s3://bucket/rows/"), "away");
   EXPECT_EQ(here("org/name@main"), "away");
   EXPECT_EQ(here("org/rows.jsonl"), "there is no such file or folder");
-  EXPECT_EQ(here("ftp://a/b.jsonl"), "no object store has that scheme");
+  EXPECT_EQ(here("ftp://a/b.jsonl"), "the URL scheme is not supported");
 }
 
 TEST(Sources, AFolderIsReadInByteOrderWithoutHiddenNames) {
@@ -130,7 +130,7 @@ TEST(Sources, SeveralKindsInAFolderAreCountedAndAPatternChooses) {
        {"d/a.jsonl", "d/b.jsonl", "d/c.parquet", "d/e/f.jsonl", "d/e/g/h.jsonl"}) {
     folder.write(name, kRow);
   }
-  EXPECT_EQ(refusal(folder / "d"), "there are files of several kinds: 4 .jsonl, 1 .parquet");
+  EXPECT_EQ(refusal(folder / "d"), "the data files have different types: 4 .jsonl, 1 .parquet");
   EXPECT_EQ(names_of(folder / "d/*.jsonl", folder), (Names{"d/a.jsonl", "d/b.jsonl"}));
   EXPECT_EQ(names_of(folder / "d/**/*.jsonl", folder),
             (Names{"d/a.jsonl", "d/b.jsonl", "d/e/f.jsonl", "d/e/g/h.jsonl"}));
@@ -140,8 +140,8 @@ TEST(Sources, SeveralKindsInAFolderAreCountedAndAPatternChooses) {
 
 TEST(Sources, NamesThatNobodyReadsAreRefused) {
   const TestFolder folder;
-  EXPECT_EQ(refusal(folder.write("a.csv", "a,b")), "files of this kind (.csv) are not read");
-  EXPECT_EQ(refusal(folder.write("a.parquet.gz", "")), "files of this kind (.gz) are not read");
+  EXPECT_EQ(refusal(folder.write("a.csv", "a,b")), "the file type (.csv) is not supported");
+  EXPECT_EQ(refusal(folder.write("a.parquet.gz", "")), "the file type (.gz) is not supported");
   EXPECT_EQ(refusal(folder / "missing"), "there is no such file or folder");
 }
 
@@ -151,9 +151,10 @@ TEST(Sources, AMissingPathNeverBecomesAHubDataSet) {
     EXPECT_EQ(refusal(word), "there is no such file or folder") << word;
   }
   const TestFolder folder;
-  EXPECT_EQ(refusal(folder.write("a.jsonl", kRow) + "@main"), "a path has no revision");
-  EXPECT_EQ(refusal("ftp://a/b.jsonl"), "no object store has that scheme");
-  EXPECT_EQ(refusal("modal-volume://a/b.jsonl"), "there is no folder for downloads");
+  EXPECT_EQ(refusal(folder.write("a.jsonl", kRow) + "@main"),
+            "a local path cannot have a revision");
+  EXPECT_EQ(refusal("ftp://a/b.jsonl"), "the URL scheme is not supported");
+  EXPECT_EQ(refusal("modal-volume://a/b.jsonl"), "no download folder is configured");
 }
 
 TEST(Sources, ARevisionIsForASingleDataSetOfTheHub) {
@@ -228,7 +229,7 @@ TEST(Sources, ASavedDataSetIsReadInItsOwnOrder) {
   EXPECT_EQ(missing.error().hint, "splits: train, test");
 
   folder.write("s/state.json", R"({"_data_files":[{"filename":"../../etc/x.arrow"}]})");
-  EXPECT_NE(refusal(folder / "s").find("odd file"), std::string::npos);
+  EXPECT_NE(refusal(folder / "s").find("invalid file name"), std::string::npos);
 }
 
 TEST(Sources, LimitsCountRowsInReadingOrder) {

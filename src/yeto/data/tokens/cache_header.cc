@@ -32,7 +32,7 @@ std::string size_fault(const CacheHeader& header) {
                 header.section(SectionKind::kIds).bytes);
   }
   if (header.section(SectionKind::kSpans).bytes % sizeof(Span) != 0) {
-    return "the section of spans ends within one";
+    return "the span section is truncated";
   }
   return {};
 }
@@ -79,7 +79,7 @@ void seal_header(MutableByteView page) {
 
 Result<CacheHeader> decode_header(ByteView page, std::uint64_t file_bytes) {
   if (page.size() < kPage || !std::equal(kMagic.begin(), kMagic.end(), page.begin())) {
-    return fail(damaged("this is no token cache"));
+    return fail(damaged("the file is not a token cache"));
   }
   std::uint32_t crc = 0;
   std::memcpy(&crc, page.data() + kCrc, sizeof crc);
@@ -97,7 +97,7 @@ Result<CacheHeader> decode_header(ByteView page, std::uint64_t file_bytes) {
                      in.number(header.vocabulary) && in.number(id_bytes) &&
                      in.number(counts.longest) && in.number(sections) && in.raw(32, key);
   if (!there || version != kCacheVersion || bytes != kPage) {
-    return fail(damaged(strf("version {} is not known", version)));
+    return fail(damaged(strf("token cache version {} is not supported", version)));
   }
   if (crc != crc32c(page.first(kCrc))) {
     return fail(damaged("the header's checksum is wrong"));
@@ -105,7 +105,7 @@ Result<CacheHeader> decode_header(ByteView page, std::uint64_t file_bytes) {
   if (header.vocabulary == 0 || header.vocabulary > kVocabularyMost ||
       id_bytes != header.id_bytes() || sections != kSections || counts.tokens > file_bytes ||
       counts.rows > file_bytes) {
-    return fail(damaged("the header contradicts itself"));
+    return fail(damaged("the header is inconsistent"));
   }
   std::copy(key.begin(), key.end(), header.key.begin());
   for (std::uint32_t i = 0; i < kSections; ++i) {

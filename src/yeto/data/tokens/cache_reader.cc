@@ -93,8 +93,8 @@ std::string span_fault(std::span<const Span> spans, const RowEntry& row) {
     weights += static_cast<double>(span.weight) * count;
   }
   if (targets != row.targets || weights != row.weight_sum) {
-    return strf("{} targets of weight {}, not {} of {}", targets, weights, row.targets,
-                row.weight_sum);
+    return strf("{} trained tokens with total weight {} instead of {} with {}", targets, weights,
+                row.targets, row.weight_sum);
   }
   return {};
 }
@@ -127,7 +127,7 @@ TokenCache::~TokenCache() {
 
 Error TokenCache::damaged(std::string what) const {
   return {ErrorCode::kDamaged, std::move(what), path_.string(),
-          "remove the file; the next run or `yeto data build` makes it again"};
+          "delete the file; the next run or `yeto data build` rebuilds it"};
 }
 
 Status TokenCache::map(const fs::path& path) {
@@ -147,7 +147,7 @@ Status TokenCache::map(const fs::path& path) {
   }
   const auto bytes = static_cast<std::size_t>(info.st_size);
   if (!S_ISREG(info.st_mode) || bytes < kPage) {
-    return fail(damaged(strf("a token cache of {} bytes", bytes)));
+    return fail(damaged(strf("the token cache is truncated ({} bytes)", bytes)));
   }
   void* const at = ::mmap(nullptr, bytes, PROT_READ, MAP_SHARED, handle_.get(), 0);
   if (at == MAP_FAILED) {
@@ -187,7 +187,7 @@ Status TokenCache::check_rows() const {
         row.tokens > counts_.tokens - sums.tokens || row.spans > spans_.size() - spans ||
         row.tokens > std::numeric_limits<std::int32_t>::max() || row.targets >= row.tokens ||
         row.source < source || row.source >= kSourcesMost) {
-      return fail(damaged(strf("row {} does not follow the one before it", sums.rows)));
+      return fail(damaged(strf("the index entry of row {} is inconsistent", sums.rows)));
     }
     ++sums.rows;
     sums.tokens += row.tokens;
@@ -197,7 +197,7 @@ Status TokenCache::check_rows() const {
     source = row.source;
   }
   if (sums != counts_ || spans != spans_.size()) {
-    return fail(damaged("the sums of the rows are not those of the header"));
+    return fail(damaged("the row totals do not match the header"));
   }
   return Unit{};
 }
@@ -210,7 +210,7 @@ Status TokenCache::check_content() const {
   for (std::size_t i = 0; i < kSections; ++i) {
     const Section& section = header->sections[i];
     if (sha256(file_.subspan(section.offset, section.bytes)) != section.sha256) {
-      return fail(damaged(strf("the content of section {} is not what was written", i + 1)));
+      return fail(damaged(strf("section {} does not match its checksum", i + 1)));
     }
   }
   for (std::size_t i = 0; i < rows_.size(); ++i) {
@@ -221,7 +221,8 @@ Status TokenCache::check_content() const {
   const std::uint32_t highest =
       id_bytes_ == 2 ? highest_id<std::uint16_t>(ids_) : highest_id<std::uint32_t>(ids_);
   if (highest >= vocabulary_) {
-    return fail(damaged(strf("token id {} with a vocabulary of {}", highest, vocabulary_)));
+    return fail(
+        damaged(strf("token id {} is outside the vocabulary of {} tokens", highest, vocabulary_)));
   }
   return Unit{};
 }

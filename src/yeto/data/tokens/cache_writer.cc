@@ -113,7 +113,7 @@ std::string row_fault(const CacheRow& row, std::uint32_t vocabulary, std::uint32
   }
   const std::uint32_t highest = *std::max_element(row.ids.begin(), row.ids.end());
   if (highest >= vocabulary) {
-    return strf("token id {} is not below the vocabulary of {}", highest, vocabulary);
+    return strf("token id {} is outside the vocabulary of {} tokens", highest, vocabulary);
   }
   std::uint32_t before = 0;
   for (const Span& span : row.spans) {
@@ -260,7 +260,7 @@ Status Writer::copy_rows(std::span<const std::uint64_t> held_out) {
                                                 piece.size() * sizeof(RowEntry)}));
     while (!held_out.empty() && held_out.front() < at + piece.size()) {
       if (held_out.front() < at) {
-        return fail(ErrorCode::kRange, "the rows that are held out do not ascend");
+        return fail(ErrorCode::kRange, "the validation row indices are not in ascending order");
       }
       piece[held_out.front() - at].flags |= kValidationRow;
       held_out = held_out.subspan(1);
@@ -268,7 +268,7 @@ Status Writer::copy_rows(std::span<const std::uint64_t> held_out) {
     YETO_TRY(append(as_bytes_view(std::span<const RowEntry>(piece))));
   }
   if (!held_out.empty()) {
-    return fail(ErrorCode::kRange, strf("row {} is held out, but there are {} rows",
+    return fail(ErrorCode::kRange, strf("validation row {} is out of range: there are {} rows",
                                         held_out.front(), header_.counts.rows));
   }
   return end_section(SectionKind::kRows);
@@ -291,7 +291,7 @@ Result<bool> Writer::give_name() {
 
 Result<bool> Writer::publish(std::string_view meta, std::span<const std::uint64_t> held_out) {
   if (header_.counts.rows == 0) {
-    return fail(ErrorCode::kData, "a token cache without rows", path_.string());
+    return fail(ErrorCode::kData, "the token cache would have no rows", path_.string());
   }
   YETO_TRY(end_section(SectionKind::kIds));
   YETO_TRY(copy_spans());
@@ -312,7 +312,8 @@ Result<bool> Writer::publish(std::string_view meta, std::span<const std::uint64_
 Result<std::unique_ptr<TokenCacheWriter>> TokenCacheWriter::create(fs::path path,
                                                                    CacheOptions options) {
   if (options.vocabulary == 0 || options.vocabulary > kVocabularyMost) {
-    return fail(ErrorCode::kRange, strf("a vocabulary of {} tokens", options.vocabulary));
+    return fail(ErrorCode::kRange,
+                strf("a vocabulary of {} tokens is not supported", options.vocabulary));
   }
   auto writer = std::make_unique<Writer>(std::move(path), std::move(options));
   YETO_TRY(writer->start());

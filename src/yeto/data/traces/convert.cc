@@ -44,7 +44,9 @@ Status find_logs(const std::string& input, const fs::path& out, std::vector<Sour
       name = (fs::path(input) / name).string();
     }
   } else if (!is_log_name(input)) {
-    return fail(ErrorCode::kConfig, "a log ends in .jsonl or .json, also with .gz or .zst", input);
+    return fail(ErrorCode::kConfig,
+                "a log file must end in .jsonl or .json, optionally followed by .gz or .zst",
+                input);
   }
   for (const std::string& name : names) {
     if (!fs::equivalent(name, out, error)) {  // a second run must not read the rows of the first
@@ -100,8 +102,8 @@ class Conversion {
       return fail(bad_lines_error());
     }
     if (report_.total.rows == 0) {
-      return fail(ErrorCode::kData, "no row came out\n" + report_text(report_), "",
-                  "docs/traces.md explains the reasons");
+      return fail(ErrorCode::kData, "the logs produced no training rows\n" + report_text(report_),
+                  "", "docs/traces.md explains the reasons");
     }
     YETO_TRY(rows_.publish(keep));
     return std::move(report_);
@@ -151,8 +153,9 @@ class Conversion {
   }
 
   Error bad_lines_error() const {
-    Error error{ErrorCode::kData, strf("{} broken lines, and --strict", report_.total.bad_lines),
-                "", "repair them, or leave --strict out: they are then skipped"};
+    Error error{ErrorCode::kData,
+                strf("{} lines are invalid and --strict is set", report_.total.bad_lines), "",
+                "fix them, or remove --strict to skip them"};
     for (const TraceFileReport& file : report_.files) {
       if (!file.counts.first_bad_lines.empty() && error.where.empty()) {
         error.where = strf("{}:{}", file.name, file.counts.first_bad_lines.front());
@@ -237,11 +240,11 @@ std::string report_text(const TracesReport& report) {
   if (report.files.size() > kFilesShown) {
     out += strf("{:>39}  … and {} more\n", "", report.files.size() - kFilesShown);
   }
-  line(report.total, "all together");
+  line(report.total, "total");
   const auto more = [&](std::string_view what, const std::string& counts) {
     out += counts.empty() ? "" : strf("{}: {}\n", what, counts);
   };
-  more("left out", counts_text(report.total.dropped));
+  more("dropped", counts_text(report.total.dropped));
   more("noted", counts_text(report.total.noted));
   more("redacted", counts_text(report.total.redacted));
   more("encrypted reasoning",

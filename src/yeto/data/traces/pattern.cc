@@ -34,7 +34,7 @@ Result<Pattern> Pattern::compile(std::string_view text, At at) {
     char words[256] = "";
     ::pcre2_get_error_message_8(problem, reinterpret_cast<std::uint8_t*>(words), sizeof words);
     return fail(ErrorCode::kConfig,
-                strf("the pattern {} is no regular expression: {}", text, words),
+                strf("the pattern {} is not a valid regular expression: {}", text, words),
                 strf("character {}", where + 1));
   }
   // Without machine code it is slower, not wrong.

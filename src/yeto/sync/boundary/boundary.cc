@@ -55,7 +55,7 @@ Boundary::Impl::Impl(BoundaryParts parts, std::vector<TensorView> tensors)
       client_(std::move(parts.client), layout_),
       anchors_(layout_.fragments.size()),
       alone_since_(monotonic_now()) {
-  log(LogLevel::kInfo, kWho, "limits: {} without a syncer until training pauses, {} to leave; {}",
+  log(LogLevel::kInfo, kWho, "training pauses after {} without a syncer; leave timeout {}; {}",
       human_seconds(seconds(options_.max_alone)), human_seconds(seconds(kLeaveLimit)),
       courier_.limits());
   if (parts.saved) {
@@ -177,7 +177,7 @@ Status Boundary::Impl::usable() {
     return fail(*failed_);
   }
   if (closed_) {
-    return fail(ErrorCode::kClosed, "the boundary was left or closed");
+    return fail(ErrorCode::kClosed, "the boundary is closed: leave() or close() was called");
   }
   const bool over = client_.finishing() && client_.acknowledged();
   if (refused_ && !over) {
@@ -189,7 +189,7 @@ Status Boundary::Impl::usable() {
   }
   if (!client_.finishing() && !client_.lockstep_fault().empty()) {
     return fail(ErrorCode::kClosed, client_.lockstep_fault(), options_.syncer,
-                "a lockstep run ends with its first lost session; start it again");
+                "a lockstep run cannot continue after a lost connection; start it again");
   }
   return Unit{};
 }
@@ -200,10 +200,11 @@ bool Boundary::Impl::alone_too_long() {
 
 Error Boundary::Impl::unreachable(const char* what) {
   return Error{ErrorCode::kUnreachable,
-               strf("{}: no session with the syncer for {}: {}", what,
+               strf("{}: no connection to the syncer for {}: {}", what,
                     human_seconds(seconds(options_.max_alone)),
                     last_trouble_.empty() ? "no answer" : last_trouble_),
-               options_.syncer, "is the syncer running? --max-alone sets how long to wait for it"};
+               options_.syncer,
+               "check that the syncer is running; --max-alone sets how long to wait for it"};
 }
 
 void Boundary::Impl::post(Actions actions) {
@@ -415,7 +416,7 @@ Status Boundary::Impl::do_one(const client::ResetFragment& work) {
   }
   if (!work.finite) {
     log(LogLevel::kWarn, kWho,
-        "fragment {}: the values are not finite; they go back to those of the last broadcast",
+        "fragment {} has NaN or infinite values; restoring the weights of the last broadcast",
         work.fragment);
   }
   values_.overwrite(work.fragment, anchor);
@@ -429,7 +430,8 @@ Result<std::vector<std::uint64_t>> Boundary::Impl::public_values(std::vector<Ten
   };
   if (!std::equal(into.begin(), into.end(), layout_.tensors.begin(), layout_.tensors.end(),
                   alike)) {
-    return fail(ErrorCode::kUsage, "public values go into tensors like those that are trained");
+    return fail(ErrorCode::kUsage,
+                "the destination tensors for the global weights must match the trainable tensors");
   }
   const client::Tensors tensors(std::move(into), layout_);
   std::vector<std::uint64_t> versions;
@@ -440,7 +442,7 @@ Result<std::vector<std::uint64_t>> Boundary::Impl::public_values(std::vector<Ten
       anchor = anchors_[fragment];
     }
     if (!anchor.values) {
-      return fail(ErrorCode::kUsage, "public values were asked for before wait_ready()");
+      return fail(ErrorCode::kUsage, "the global weights were requested before wait_ready()");
     }
     tensors.scatter(fragment, anchor.values);
     versions.push_back(anchor.version);
@@ -484,8 +486,8 @@ Status Boundary::Impl::check_final(const std::vector<wire::Digest32>& own) {
   for (std::size_t i = 0; i < own.size(); ++i) {
     if (own[i] != final.digests[i]) {
       return fail(ErrorCode::kDamaged,
-                  strf("the final values of fragment {} are not those the syncer announced", i),
-                  options_.syncer, "the syncer's checkpoint holds the final values");
+                  strf("the final weights of fragment {} do not match the syncer's digest", i),
+                  options_.syncer, "export the final weights from the syncer's checkpoint");
     }
   }
   final_ = FinalReport{final.global_step, final.versions, {}, false};
@@ -505,8 +507,8 @@ Status Boundary::Impl::rest(const Wait& wait) {
     return fail(unreachable(wait.what));
   }
   if (wait.deadline != 0 && monotonic_now() >= wait.deadline) {
-    return fail(ErrorCode::kTimeout, strf("{}: not done in time", wait.what), options_.syncer,
-                last_trouble_.empty() ? std::string{} : "last trouble: " + last_trouble_);
+    return fail(ErrorCode::kTimeout, strf("{}: timed out", wait.what), options_.syncer,
+                last_trouble_.empty() ? std::string{} : "last error: " + last_trouble_);
   }
   if (changes_ == seen_) {
     changed_.wait_for(mutex_, kRest);
@@ -515,7 +517,7 @@ Status Boundary::Impl::rest(const Wait& wait) {
 }
 
 Result<ReadyReport> Boundary::Impl::wait_ready(Nanos timeout) {
-  const Wait wait{timeout == 0 ? 0 : monotonic_now() + timeout, "waiting for the run's values",
+  const Wait wait{timeout == 0 ? 0 : monotonic_now() + timeout, "waiting for the global weights",
                   true};
   for (;;) {
     YETO_TRY(usable());
@@ -551,7 +553,7 @@ void Boundary::Impl::begin_pause() {
   }
   paused_since_ = monotonic_now();
   client_.set_phase(wire::Phase::kPaused, *paused_since_);
-  log(LogLevel::kWarn, kWho, "training pauses: no session with the syncer for {}: {}",
+  log(LogLevel::kWarn, kWho, "training is paused: no connection to the syncer for {}: {}",
       human_seconds(seconds(options_.max_alone)), last_trouble_);
 }
 
@@ -562,7 +564,7 @@ void Boundary::Impl::end_pause() {
   const double duration = seconds(monotonic_now() - *paused_since_);
   paused_since_.reset();
   set_phase(wire::Phase::kTrain);
-  log(LogLevel::kInfo, kWho, "training goes on after a pause of {}", human_seconds(duration));
+  log(LogLevel::kInfo, kWho, "training resumed after a pause of {}", human_seconds(duration));
   const Status told = metric(strf(R"({{"event":"paused","seconds":{:.3f}}})", duration));
   YETO_CHECK(told, "the text is a JSON object");
 }
@@ -595,8 +597,8 @@ Result<StepReport> Boundary::Impl::step(std::uint64_t tokens,
     MutexLock lock(mutex_);
     if (!client_.step(tokens, begin, rows)) {
       return fail(ErrorCode::kUsage,
-                  "the step names rows that were not taken or are trained already", "",
-                  "name each row that request_rows() gave in one step");
+                  "the step reports rows that were not requested or are already trained", "",
+                  "report each row from request_rows() in exactly one step");
     }
   }
   StepReport report = std::exchange(waited_, {});

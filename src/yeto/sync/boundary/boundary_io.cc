@@ -57,7 +57,7 @@ std::string Boundary::Impl::layout_difference(
     }
   }
   if (own.size() != tensors.size()) {
-    return strf("the run has {} tensors, here are {}", tensors.size(), own.size());
+    return strf("the run has {} tensors, this island has {}", tensors.size(), own.size());
   }
   return {};
 }
@@ -87,8 +87,8 @@ void Boundary::Impl::note(const client::Event& event) {
     if (client_.connected()) {
       alone_since_.reset();
       failed_attempts_ = 0;
-      log(LogLevel::kInfo, kWho, "seat {} has {} session in term {}, global step {}",
-          admitted->welcome.seat, admitted->welcome.resumed != 0 ? "resumed its" : "a new",
+      log(LogLevel::kInfo, kWho, "island {} {} session with the syncer (term {}, global step {})",
+          admitted->welcome.seat, admitted->welcome.resumed != 0 ? "resumed its" : "started a new",
           admitted->welcome.term, admitted->welcome.global_step);
     }
   } else if (const auto* lost = std::get_if<client::SessionLost>(&event)) {
@@ -97,7 +97,7 @@ void Boundary::Impl::note(const client::Event& event) {
       alone_since_ = monotonic_now();
     }
     if (!client_.ended()) {
-      log(LogLevel::kWarn, kWho, "the session was lost: {}", lost->reason);
+      log(LogLevel::kWarn, kWho, "lost the connection to the syncer: {}", lost->reason);
     }
   }
 }
@@ -108,7 +108,7 @@ void Boundary::Impl::on_attempt_failed(const Error& why) {
   const std::string text =
       why.where.empty() ? why.what + hint : strf("{} ({}){}", why.what, why.where, hint);
   if (text != last_trouble_) {
-    log(LogLevel::kInfo, kWho, "no session yet: {}", text);
+    log(LogLevel::kInfo, kWho, "not connected to the syncer yet: {}", text);
   }
   last_trouble_ = text;
   ++failed_attempts_;

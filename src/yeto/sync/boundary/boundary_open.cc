@@ -20,7 +20,7 @@ constexpr std::size_t kMaxRunId = 64;
 
 Result<std::vector<wire::ContractPair>> make_contract(const BoundaryOptions& options) {
   if (options.contract.size() > kMaxContractPairs) {
-    return fail(ErrorCode::kRange, strf("a contract of {} pairs; at most {} are allowed",
+    return fail(ErrorCode::kRange, strf("the contract has {} entries; at most {} are allowed",
                                         options.contract.size(), kMaxContractPairs));
   }
   std::vector<wire::ContractPair> pairs;
@@ -56,10 +56,10 @@ Status check_ranges(const BoundaryOptions& options) {
   }
   if (options.max_alone <= 0 || options.retry_first <= 0 ||
       options.retry_most < options.retry_first) {
-    return fail(ErrorCode::kRange, "max_alone and the waits between attempts must be above 0");
+    return fail(ErrorCode::kRange, "max_alone and the retry delays must be greater than 0");
   }
   if (static_cast<bool>(options.stage) != static_cast<bool>(options.read_staged)) {
-    return fail(ErrorCode::kUsage, "the callbacks stage and read_staged go together");
+    return fail(ErrorCode::kUsage, "the callbacks stage and read_staged must be given together");
   }
   return Unit{};
 }
@@ -70,15 +70,15 @@ Status check_credentials(const BoundaryOptions& options) {
                 "give --tls-cert, --tls-key and --tls-ca together");
   }
   if (options.tls.any() && (!options.token_file.empty() || options.insecure)) {
-    return fail(
-        ErrorCode::kConflict,
-        strf("TLS and {} exclude each other", options.insecure ? "--insecure" : "a token file"), {},
-        "with TLS the certificate says which seat this is");
+    return fail(ErrorCode::kConflict,
+                strf("TLS and {} cannot be used together",
+                     options.insecure ? "--insecure" : "a token file"),
+                {}, "with TLS, the certificate identifies the island");
   }
   if (!options.tls.any() && options.token_file.empty()) {
     return fail(ErrorCode::kUsage, "no token file and no certificate was given", {},
-                "every island proves its seat: give the seat-<n>.key file of the run, or "
-                "--tls-cert, --tls-key and --tls-ca");
+                "every island must authenticate: pass its seat-<n>.key file with --token-file, or "
+                "pass --tls-cert, --tls-key and --tls-ca");
   }
   return Unit{};
 }
@@ -91,7 +91,7 @@ Status check_own_identity(const net::Tls& tls, const BoundaryOptions& options) {
   if (std::find(uris.begin(), uris.end(), needed) == uris.end()) {
     return fail(ErrorCode::kPermission, strf("the certificate does not name {}", needed),
                 options.tls.cert.string(),
-                strf("give the certificate of this seat: subjectAltName = URI:{}", needed));
+                strf("pass this island's certificate, which has subjectAltName = URI:{}", needed));
   }
   return Unit{};
 }
@@ -135,14 +135,13 @@ Result<std::optional<client::SavedState>> saved_state(const BoundaryOptions& opt
   if (saved.run_id != options.run_id || saved.seat != options.seat ||
       saved.layout != layout.fingerprint() || saved.sliced != static_cast<bool>(options.slices)) {
     log(LogLevel::kInfo, "boundary",
-        "the kept state of the exchange is of another place (run {}, seat {}{}): the run's values "
-        "replace the tensors'",
-        saved.run_id, saved.seat, saved.sliced ? ", ranks with slices" : "");
+        "the saved sync state is from a different run, island or layout (run {}, island {}{}); "
+        "loading the global weights instead",
+        saved.run_id, saved.seat, saved.sliced ? ", sharded across ranks" : "");
     return std::optional<client::SavedState>();
   }
   if (!saved.fits(layout)) {
-    return fail(ErrorCode::kData,
-                "the kept state of the exchange does not have the layout it names");
+    return fail(ErrorCode::kData, "the saved sync state does not match its own tensor layout");
   }
   return std::optional<client::SavedState>(std::move(saved));
 }

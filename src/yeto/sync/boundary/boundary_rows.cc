@@ -12,14 +12,15 @@ Result<std::optional<RowRange>> Boundary::Impl::rows_here(std::uint64_t rows, st
     MutexLock lock(mutex_);
     seen_ = changes_;
     if (!client_.admitted()) {
-      return fail(ErrorCode::kUsage, "rows were asked for before wait_ready()");
+      return fail(ErrorCode::kUsage, "rows were requested before wait_ready()");
     }
     if (client_.settings().data_leases == 0) {
-      return fail(ErrorCode::kConflict, "the syncer of this run leases no rows", options_.syncer,
-                  "start the syncer with --data-leases, or split the rows by seat");
+      return fail(ErrorCode::kConflict, "the syncer of this run does not assign rows to islands",
+                  options_.syncer,
+                  "start the syncer with --data-leases, or split the rows statically by island");
     }
     if (client_.rows_of_epoch() != 0 && client_.rows_of_epoch() != rows) {
-      return fail(ErrorCode::kUsage, strf("{} rows per epoch were named before, now {}",
+      return fail(ErrorCode::kUsage, strf("the number of rows per epoch changed from {} to {}",
                                           client_.rows_of_epoch(), rows));
     }
     if (client_.draining()) {
@@ -37,7 +38,8 @@ Result<std::optional<RowRange>> Boundary::Impl::rows_here(std::uint64_t rows, st
 
 Result<RowRange> Boundary::Impl::request_rows(std::uint64_t rows, std::uint64_t count) {
   if (rows == 0 || count == 0) {
-    return fail(ErrorCode::kRange, strf("{} of {} rows were asked for", count, rows));
+    return fail(ErrorCode::kRange,
+                strf("{} of {} rows were requested; both must be greater than 0", count, rows));
   }
   Wait wait{0, "waiting for rows", false};
   for (bool waited = false;; waited = true) {

@@ -65,7 +65,7 @@ Result<client::FlatValues> Boundary::Impl::public_value(const client::CheckImage
     return client::FlatValues(bytes, codec::anchor_dtype(order.codec));
   }
   if (!base || base.dtype() != DType::kBf16) {
-    return fail(ErrorCode::kData, "the value that the image changes is not here");
+    return fail(ErrorCode::kData, "the base version for this delta broadcast is missing");
   }
   const std::shared_ptr<Bytes> next = pool_.take(base.bytes().size());
   YETO_TRY(codec::apply_q4(*bytes, base.bytes(), *next));

@@ -187,13 +187,14 @@ sync::TensorCallback callback_of(yeto_boundary* handle, yeto_tensor_callback fun
 
 Status check_enums(const yeto_options& options) {
   if (options.pattern != YETO_PATTERN_BINPACK && options.pattern != YETO_PATTERN_STRIDED) {
-    return fail(ErrorCode::kRange, strf("pattern {}", static_cast<int>(options.pattern)));
+    return fail(ErrorCode::kRange, strf("unknown pattern {}", static_cast<int>(options.pattern)));
   }
   if (options.matrix_merge != YETO_MERGE_RDA && options.matrix_merge != YETO_MERGE_AVG) {
-    return fail(ErrorCode::kRange, strf("matrix_merge {}", static_cast<int>(options.matrix_merge)));
+    return fail(ErrorCode::kRange,
+                strf("unknown matrix_merge {}", static_cast<int>(options.matrix_merge)));
   }
   if (options.seat < -1 || options.seat > std::numeric_limits<std::uint32_t>::max()) {
-    return fail(ErrorCode::kRange, strf("seat {}", options.seat));
+    return fail(ErrorCode::kRange, strf("seat {} is out of range", options.seat));
   }
   if (options.streams > 64) {
     return fail(ErrorCode::kRange, strf("{} data streams; 0 to 64 are allowed", options.streams));
@@ -253,7 +254,7 @@ Result<sync::TensorView> view_of(const yeto_tensor& tensor) {
   if (number_of(tensor.dtype) != YETO_F32) {
     return fail(ErrorCode::kModel,
                 strf("tensor {}: dtype {}, YETO_F32 is needed", view.name, number_of(tensor.dtype)),
-                {}, "give f32 mirrors and the callbacks before_read and after_write");
+                {}, "pass f32 copies, with the callbacks before_read and after_write");
   }
   if (tensor.ndim > 0 && tensor.shape == nullptr) {
     return fail(ErrorCode::kModel, strf("tensor {}: its shape is NULL", view.name));
@@ -451,7 +452,7 @@ yeto_status yeto_state(yeto_boundary* boundary, const void** data, size_t* bytes
 yeto_status yeto_set_phase(yeto_boundary* boundary, yeto_phase phase) {
   return guarded_call(boundary, [&](sync::Boundary& native) -> Status {
     if (number_of(phase) < 0 || number_of(phase) > YETO_PHASE_PAUSED) {
-      return fail(ErrorCode::kRange, strf("phase {}", number_of(phase)));
+      return fail(ErrorCode::kRange, strf("unknown phase {}", number_of(phase)));
     }
     native.set_phase(static_cast<yeto::wire::Phase>(number_of(phase)));
     return Unit{};
@@ -464,7 +465,7 @@ yeto_status yeto_finalize(yeto_boundary* boundary, yeto_finalize_reason reason, 
     YETO_TRY(check_size(out, kFinalV1));
     const int number = number_of(reason);
     if (number != YETO_FINALIZE_DRAIN && number != YETO_FINALIZE_LIMIT) {
-      return fail(ErrorCode::kRange, strf("finalize reason {}", number));
+      return fail(ErrorCode::kRange, strf("unknown finalize reason {}", number));
     }
     YETO_ASSIGN(const Nanos timeout, nanos_of(timeout_s, "timeout_s"));
     YETO_ASSIGN(const sync::FinalReport report,
@@ -495,7 +496,7 @@ yeto_status yeto_leave(yeto_boundary* boundary, yeto_leave_reason reason) {
     }
     const int number = number_of(reason);
     if (number < 0 || number > YETO_LEAVE_ERROR) {
-      return fail(ErrorCode::kRange, strf("leave reason {}", number));
+      return fail(ErrorCode::kRange, strf("unknown leave reason {}", number));
     }
     boundary->boundary->leave(static_cast<yeto::wire::LeaveReason>(number));
     return Unit{};

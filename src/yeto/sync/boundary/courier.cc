@@ -27,10 +27,10 @@ bool may_pass(ErrorCode code) {
 
 std::string welcome_limits_fault(const wire::Welcome& welcome, std::uint32_t wanted_seat) {
   if (welcome.chunk_bytes < wire::kMinChunkBytes || welcome.chunk_bytes > wire::kMaxChunkBytes) {
-    return strf("WELCOME names chunks of {} bytes", welcome.chunk_bytes);
+    return strf("WELCOME has an invalid chunk size of {} bytes", welcome.chunk_bytes);
   }
   if (welcome.heartbeat_ms == 0 || welcome.lease_ms == 0) {
-    return "WELCOME names no heartbeat or no lease";
+    return "WELCOME has no heartbeat interval or no heartbeat timeout";
   }
   if (wanted_seat != wire::kNoSeat && welcome.seat != wanted_seat) {
     return strf("WELCOME gives seat {}, seat {} was asked for", welcome.seat, wanted_seat);
@@ -47,8 +47,8 @@ Courier::~Courier() { close(); }
 
 std::string Courier::limits() const {
   return strf(
-      "{:g} s to connect, again after {:g} to {:g} s; a silent syncer is given up after {} leases, "
-      "{:g} s at least",
+      "connect timeout {:g} s, retries after {:g} to {:g} s; reconnects if the syncer is silent "
+      "for {} heartbeat timeouts (at least {:g} s)",
       seconds(options_.dial_timeout), seconds(options_.retry_first), seconds(options_.retry_most),
       kSilentLeases, seconds(kSilenceLeast));
 }
@@ -158,7 +158,7 @@ void Courier::on_refusal(const wire::Refused& refused) {
     if (!difference.empty()) {
       error.what += "; " + difference;
     }
-    error.hint = "islands of one run need the same model, adapter and --fragments";
+    error.hint = "all islands of a run need the same model, adapter settings and --fragments";
   }
   if (refused.retryable != 0) {
     return attempt_failed(error);
@@ -224,7 +224,7 @@ void Courier::on_attach_answer(std::uint16_t index, Result<DialAnswer> answer) {
 void Courier::attach_later(std::uint16_t index, const std::string& why) {
   DataStream& stream = streams_[index];
   if (stream.failures == 0) {
-    log(LogLevel::kInfo, "boundary", "data stream {} is missing: {}", index, why);
+    log(LogLevel::kInfo, "boundary", "data stream {} is not connected: {}", index, why);
   }
   const Nanos wait = std::min(options_.retry_most,
                               options_.retry_first << std::min(stream.failures, kDoublingsMax));
@@ -257,7 +257,7 @@ void Courier::watch() {
   const Nanos lease = static_cast<Nanos>(welcome_.lease_ms) * kMillisecond;
   const Nanos limit = std::max(kSilenceLeast, kSilentLeases * lease);
   if (monotonic_now() - heard_at_ > limit) {
-    return lose(strf("nothing was heard from the syncer for {:.0f} s", seconds(limit)));
+    return lose(strf("no message from the syncer for {:.0f} s", seconds(limit)));
   }
   failures_ = 0;  // a session that lasts
   beat_later();

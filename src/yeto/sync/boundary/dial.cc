@@ -52,8 +52,8 @@ Status Dial::check_peer(const net::Connection& connection) const {
     return Unit{};
   }
   return fail(ErrorCode::kPermission,
-              strf("the peer's certificate is of {}, not of {}",
-                   uris.empty() ? "nobody" : uris.front(), to_.syncer_uri),
+              strf("the peer's certificate is for {}, not for {}",
+                   uris.empty() ? "an unknown identity" : uris.front(), to_.syncer_uri),
               to_.address.text(), "check the address and the run id");
 }
 
@@ -61,7 +61,8 @@ void Dial::on_challenge(Result<wire::Message> message) {
   if (!message) {
     Error error = message.error();
     if (!to_.tls && error.code == ErrorCode::kTimeout) {
-      error.hint = "a syncer with TLS does not speak to a learner without it";
+      error.hint =
+          "if the syncer uses TLS, this learner needs --tls-cert, --tls-key and --tls-ca too";
     }
     return finish(fail(std::move(error)));
   }

@@ -24,9 +24,9 @@ Status check_reach(const net::Address& address, Reach reach) {
     return Unit{};
   }
   return fail(ErrorCode::kPermission,
-              strf("{} is on another machine, and there is no TLS", address.text()), {},
-              "give --tls-cert, --tls-key and --tls-ca; or --insecure for plain TCP on a network "
-              "where nobody else can listen");
+              strf("{} is on another machine, but TLS is not configured", address.text()), {},
+              "pass --tls-cert, --tls-key and --tls-ca; or pass --insecure to use plain TCP on a "
+              "trusted network");
 }
 
 Error unreadable(const std::filesystem::path& file, std::string what) {
@@ -77,7 +77,7 @@ Result<net::Address> Endpoint::resolve() const {
   if (json.contains("run_id") && json["run_id"].is_string() &&
       json["run_id"].get<std::string>() != run_id_) {
     return fail(ErrorCode::kConflict,
-                strf("the endpoint is of run {}, this learner belongs to run {}",
+                strf("the endpoint file belongs to run {}, but this learner belongs to run {}",
                      json["run_id"].get<std::string>(), run_id_),
                 file_.string(), "give the endpoint file of this run");
   }
@@ -90,19 +90,19 @@ Result<SeatKey> read_seat_key(const std::filesystem::path& path) {
   YETO_ASSIGN(const std::string text, read_text_file(path, 4096));
   struct stat info{};
   if (::stat(path.c_str(), &info) != 0) {
-    return fail(io_error("cannot look at the key file", path.string(), errno));
+    return fail(io_error("cannot access the key file", path.string(), errno));
   }
   if ((info.st_mode & 0077) != 0) {
     return fail(ErrorCode::kPermission, "the key file can be read by others", path.string(),
-                "chmod 600 on it, and make new keys if others may have read it");
+                "run chmod 600 on it, and create new keys if others may have read it");
   }
   const auto end = std::find_if(text.begin(), text.end(),
                                 [](char c) { return c == '\n' || c == '\r' || c == ' '; });
   const auto bytes = from_hex(std::string_view(text.data(), end - text.begin()));
   SeatKey key{};
   if (!bytes || bytes->size() != key.size()) {
-    return fail(ErrorCode::kData, "not a key: 64 hex digits are expected", path.string(),
-                "give the seat-<n>.key file that was made for this seat");
+    return fail(ErrorCode::kData, "the key file must contain 64 hex digits", path.string(),
+                "pass the seat-<n>.key file that was created for this island");
   }
   std::copy(bytes->begin(), bytes->end(), key.begin());
   return key;
@@ -110,15 +110,15 @@ Result<SeatKey> read_seat_key(const std::filesystem::path& path) {
 
 Status check_metric(std::string_view text) {
   if (text.size() > kMaxMetricBytes) {
-    return fail(ErrorCode::kData,
-                strf("a metric of {} bytes; at most {} are taken", text.size(), kMaxMetricBytes));
+    return fail(ErrorCode::kData, strf("the metric has {} bytes; at most {} are allowed",
+                                       text.size(), kMaxMetricBytes));
   }
   if (text.find('\n') != std::string_view::npos) {
-    return fail(ErrorCode::kData, "a metric of several lines");
+    return fail(ErrorCode::kData, "a metric must be a single line");
   }
   const Json json = Json::parse(text, nullptr, false);
   if (!json.is_object()) {
-    return fail(ErrorCode::kData, "a metric that is not one JSON object");
+    return fail(ErrorCode::kData, "a metric must be one JSON object");
   }
   return Unit{};
 }

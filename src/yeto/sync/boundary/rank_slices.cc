@@ -44,14 +44,14 @@ Result<std::unique_ptr<RankSlices>> RankSlices::make(const Layout& layout,
                                                      std::span<const std::uint64_t> first) {
   if (slices.size() != layout.tensors.size() || first.size() != slices.size()) {
     return fail(ErrorCode::kUsage,
-                strf("{} slices of {} tensors", slices.size(), layout.tensors.size()));
+                strf("{} slices were given for {} tensors", slices.size(), layout.tensors.size()));
   }
   for (std::size_t i = 0; i < slices.size(); ++i) {
     const std::uint64_t all = layout.tensors[i].values();
     if (first[i] > all || slices[i].values.size() > all - first[i]) {
       return fail(ErrorCode::kUsage,
-                  strf("tensor {} has {} values, no slice of {} from {}", layout.tensors[i].name,
-                       all, slices[i].values.size(), first[i]));
+                  strf("tensor {} has {} values, so a slice of {} from offset {} is out of range",
+                       layout.tensors[i].name, all, slices[i].values.size(), first[i]));
     }
   }
   Layout own;

@@ -152,8 +152,9 @@ Result<SavedState> SavedState::decode(ByteView bytes) {
   ByteReader reader(bytes.first(end));
   if (!std::ranges::equal(xxh3_128(bytes.first(end)), bytes.subspan(end)) || !read(reader, state) ||
       reader.left() != 0) {
-    return fail(ErrorCode::kData, "the kept state of the exchange is damaged or of another version",
-                {}, "leave it out: the run's values then replace what was not pushed");
+    return fail(
+        ErrorCode::kData, "the saved sync state is corrupt or from another version", {},
+        "start without it: the global weights then replace any local progress that was not pushed");
   }
   return state;
 }

@@ -65,7 +65,7 @@ Status check_overlap(const std::vector<TensorView>& views) {
     if (std::less<>()(order[i]->values.data(), before.data() + before.size())) {
       return fail(ErrorCode::kModel,
                   strf("tensors {} and {} share memory", order[i - 1]->name, order[i]->name), {},
-                  "give tied weights once, under one name");
+                  "pass tied weights once, under one name");
     }
   }
   return Unit{};
@@ -75,12 +75,13 @@ Status check_overlap(const std::vector<TensorView>& views) {
 
 Status check_tensors(const std::vector<TensorView>& views, bool memory) {
   if (views.empty()) {
-    return fail(ErrorCode::kModel, "no trainable tensor", {}, "give at least one tensor");
+    return fail(ErrorCode::kModel, "there are no trainable tensors", {},
+                "give at least one tensor");
   }
   std::set<std::string> names;
   for (const TensorView& view : views) {
     if (view.name.empty()) {
-      return fail(ErrorCode::kModel, "a tensor without a name");
+      return fail(ErrorCode::kModel, "a tensor has no name");
     }
     if (!names.insert(view.name).second) {
       return fail(ErrorCode::kModel, strf("two tensors are named {}", view.name));

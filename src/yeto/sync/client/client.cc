@@ -126,8 +126,8 @@ void Client::handle(const Admitted& event, Actions& out) {
     rejoin(welcome, out);
   }
   if (!lockstep_broken_.empty() && !resumed && lockstep_fault_.empty()) {
-    lockstep_fault_ =
-        "the syncer did not keep the seat of a lost lockstep session: " + lockstep_broken_;
+    lockstep_fault_ = "the syncer dropped this island after its lockstep connection was lost: " +
+                      lockstep_broken_;
   }
   lockstep_broken_.clear();
   run_.term = welcome.term;
@@ -249,7 +249,7 @@ void Client::handle(const SessionLost& event, Actions& out) {
     if (settings_.fixed_roster != 0) {
       lockstep_broken_ = event.reason;  // the syncer keeps the seat and waits
     } else {
-      lockstep_fault_ = "the session of a lockstep run was lost: " + event.reason;
+      lockstep_fault_ = "the connection of a lockstep run was lost: " + event.reason;
     }
   }
 }
@@ -267,7 +267,7 @@ void Client::handle(const MessageArrived& event, Actions& out) {
                       std::is_same_v<M, wire::Goodbye>) {
           receive(message, out);
         } else {
-          out.push_back(EndSession{"the syncer sent a message that has no place in a session: " +
+          out.push_back(EndSession{"the syncer sent an unexpected message: " +
                                    wire::to_text(wire::Message(message))});
         }
       },

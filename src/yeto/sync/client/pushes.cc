@@ -80,7 +80,7 @@ void Client::not_finite(const Outgoing& outgoing, const Push& push, Actions& out
     fragment.reset = true;
   }
   if (lockstep() && lockstep_fault_.empty()) {
-    lockstep_fault_ = "values that are not finite cannot be pushed";
+    lockstep_fault_ = "NaN or infinite values cannot be pushed";
   }
   if (!outgoing.cancelled && outgoing.offer.round != 0) {
     send_empty_push(outgoing.offer, out);

@@ -105,8 +105,9 @@ bool Core::fit_round(std::uint32_t fragment, std::vector<Seat>& seats) {
   if (fits() && (!anybody || !seats.empty())) {
     return true;
   }
-  room_obstacle_ = strf("no buffer room for round {}: its pushes need {} bytes, {} of {} are used",
-                        next_round_, seats.size() * each, buffer_use().total(), buffer_cap());
+  room_obstacle_ = strf(
+      "not enough buffer space for round {}: its pushes need {} bytes, and {} of {} are in use",
+      next_round_, seats.size() * each, buffer_use().total(), buffer_cap());
   launch_obstacle_ = room_obstacle_;
   return false;
 }
@@ -121,7 +122,8 @@ bool Core::fit_attempt(OpenRound& round, std::vector<Seat>& seats) {
     seats.pop_back();
   }
   if (seats.empty()) {
-    launch_obstacle_ = strf("no buffer room for the next attempt of round {}", round.attempt.round);
+    launch_obstacle_ =
+        strf("not enough buffer space for the next attempt of round {}", round.attempt.round);
     return false;
   }
   round.reserved = seats.size() * each;

@@ -219,7 +219,7 @@ TEST(BufferBudgetTest, SecondRoundWaitsForRoomAndSaysSo) {
   }
   EXPECT_EQ(learners[0]->pulls.size(), 1u) << "the pipeline of two is held at one";
   const CoreStatus status = world.core.status(world.now);
-  EXPECT_NE(status.waiting_for.find("no buffer room for round 2"), std::string::npos);
+  EXPECT_NE(status.waiting_for.find("not enough buffer space for round 2"), std::string::npos);
   EXPECT_EQ(status.buffer_bytes, 2 * kPush);
   EXPECT_EQ(status.effective->max_buffer, 2 * kPush);
   run_rounds(world, learners, 6);

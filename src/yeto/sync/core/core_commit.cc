@@ -93,7 +93,7 @@ void Core::handle(const Merged& event) {
 void Core::merge_failed(OpenRound& round) {
   constexpr const char* kReason = "merged value not finite";
   commit_ = Commit::kIdle;
-  trouble(strf("round {}: the merged value of fragment {} is not finite; the round is skipped",
+  trouble(strf("round {}: the merged weights of fragment {} are not finite; the round is skipped",
                round.attempt.round, round.attempt.fragment));
   for (const auto& [seat, push] : std::exchange(round.pushes, {})) {
     round.tape.dropped.push_back({seat, kReason});

@@ -105,7 +105,7 @@ bool Core::rows_are_settled() {
   }
   settle_until_ = settle_until_ == 0 ? now_ + options_.final_timeout : settle_until_;
   if (now_ >= settle_until_) {
-    trouble("rows were trained and are not settled; `data` in the status counts them");
+    trouble("some trained rows are not confirmed as merged; see `data` in the status");
     return true;
   }
   wait_for_rows();

@@ -197,7 +197,7 @@ TEST_F(DataEndTest, RowsThatAreNeverSettledDoNotHoldTheEndForEver) {
   }
   EXPECT_EQ(phase(), RunPhase::kFinal);
   ASSERT_EQ(world.records<TapeError>().size(), 1u);
-  EXPECT_NE(world.records<TapeError>()[0].text.find("not settled"), std::string::npos);
+  EXPECT_NE(world.records<TapeError>()[0].text.find("not confirmed as merged"), std::string::npos);
 }
 
 TEST_F(DataTest, RowsSettledByTheLastSweepAreSavedBeforeTheEnd) {

@@ -167,7 +167,7 @@ void Core::final_ack(Member& member, const wire::FinalAck& ack) {
     return;
   }
   if (ack.digests != final_digests_ || ack.versions != versions_) {
-    trouble(strf("seat {} acknowledged other final values than were sent", member.seat));
+    trouble(strf("island {} acknowledged final weights that differ from those sent", member.seat));
     emit(Close{*member.conn, "final values differ"});
     final_readers_.erase(member.seat);
     return;

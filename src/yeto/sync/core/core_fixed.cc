@@ -20,7 +20,7 @@ std::map<Seat, std::string> Core::missing_seats() const {
     } else if (!member->conn) {
       out[seat] = "its socket is closed";
     } else if (!live(*member)) {
-      out[seat] = "it makes no step";
+      out[seat] = "it is making no progress";
     }
   }
   return out;
@@ -37,7 +37,7 @@ void Core::watch_fixed_roster() {
   std::string overdue;
   for (const auto& [seat, why] : missing) {
     const Nanos since = missing_since_.try_emplace(seat, now_).first->second;
-    pause_reason_ += strf("{}seat {} ({})", pause_reason_.empty() ? "" : ", ", seat, why);
+    pause_reason_ += strf("{}island {} ({})", pause_reason_.empty() ? "" : ", ", seat, why);
     if (now_ >= since + options_.recover_timeout) {
       overdue += strf("{}{}", overdue.empty() ? "" : ", ", seat);
     }

@@ -61,7 +61,7 @@ TEST(FixedRosterStartTest, WaitsForEverySeatAndRefusesOthersByName) {
   world.pass(700 * kSecond);
   EXPECT_EQ(world.core.status(world.now).phase, RunPhase::kWaiting) << "no quorum replaces a seat";
   EXPECT_FALSE(world.ended) << "a new run waits as long as it takes";
-  EXPECT_NE(world.core.status(world.now).waiting_for.find("seat 7 (it has not joined)"),
+  EXPECT_NE(world.core.status(world.now).waiting_for.find("island 7 (it has not joined)"),
             std::string::npos);
   auto& last = world.connect(7, 3);
   EXPECT_EQ(last.welcome.settings.fixed_roster, 1);
@@ -74,7 +74,7 @@ TEST_F(FixedRosterTest, RoundWaitsForALostSeatHoweverLongAndGoesOnWhenItReturns)
   world.disconnect(*learners[2]);
   world.pass(50 * kSecond);
   EXPECT_TRUE(world.commits().empty()) << "two of three do not close a round";
-  EXPECT_EQ(waiting_for(), "the fixed roster waits for seat 2 (socket closed and lease ended)");
+  EXPECT_EQ(waiting_for(), "the fixed roster waits for island 2 (socket closed and lease ended)");
   auto& again = world.connect(2, 102, [&](wire::Hello& hello) {
     hello.held = held;
     hello.local_step = 2;
@@ -131,7 +131,7 @@ TEST_F(FixedRosterTest, HungSeatPausesTheRunToo) {
     world.step(*learners[1]);
   }
   EXPECT_TRUE(world.commits().empty());
-  EXPECT_EQ(waiting_for(), "the fixed roster waits for seat 2 (it makes no step)");
+  EXPECT_EQ(waiting_for(), "the fixed roster waits for island 2 (it is making no progress)");
   world.step(*learners[2]);
   answer(world, learners);
   EXPECT_FALSE(world.commits().empty());
@@ -165,7 +165,8 @@ TEST_F(FixedRosterTest, BadPushesAreReportedButNobodyIsLeftOut) {
   world.inspect = [](const InspectPush& job) {
     return PushInspected{job.job, job.buffer, true, 1.0};
   };
-  EXPECT_NE(world.core.status(world.now).error.find("bad pushes of seat"), std::string::npos);
+  EXPECT_NE(world.core.status(world.now).error.find("invalid pushes in a row from island"),
+            std::string::npos);
   answer(world, learners);
   ASSERT_FALSE(world.commits().empty());
   EXPECT_EQ(world.commits()[0].responded.size(), 3u);

@@ -66,7 +66,7 @@ void Core::ask_donor_for_values() {
 }
 
 void Core::donor_failed(std::string why) {
-  trouble(strf("seat {} could not give the initial values: {}", donation_->seat, why));
+  trouble(strf("island {} could not provide the initial weights: {}", donation_->seat, why));
   donation_.reset();
 }
 
@@ -189,7 +189,7 @@ void Core::handle(const ImagesMade& event) {
 // Why training does not start yet, in words; empty: it can.
 std::string Core::start_obstacle() const {
   if (!initialised_ || !broadcasts_->published(0)) {
-    return "the initial values are not here";
+    return "the initial weights have not arrived";
   }
   if (!saved_once_) {
     return "the first checkpoint is being written";
@@ -202,15 +202,16 @@ std::string Core::start_obstacle() const {
     present += member.conn && live(member) ? 1 : 0;
   }
   if (present == 0 && !restored_final_) {
-    return "no learner is here";
+    return "no learner is connected";
   }
   if (!finish_reason_.empty()) {
     return {};  // what is here is enough for the last sweep
   }
   if (!reopened_ && (global_step_ > 0 || !awaited_.empty())) {
     const bool patient = now_ < began_at_ + restart_patience(options_);
-    return !awaited_.empty() && patient ? strf("{} seats of before are awaited", awaited_.size())
-                                        : std::string{};
+    return !awaited_.empty() && patient
+               ? strf("waiting for {} islands to reconnect", awaited_.size())
+               : std::string{};
   }
   if (present >= options_.learners) {
     return {};

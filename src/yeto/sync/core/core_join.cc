@@ -16,11 +16,12 @@ constexpr std::size_t kMaxObservers = 64;
 
 void Core::admit_learner(const HelloArrived& event) {
   if (finals_ready_ && acknowledged_.contains(event.hello.seat) && event.proof_ok) {
-    emit(Refuse{event.conn,
-                {.code = wire::RefuseCode::kEnded,
-                 .retryable = 0,
-                 .text = "the run has ended and this seat acknowledged its final values",
-                 .tensors = {}}});
+    emit(
+        Refuse{event.conn,
+               {.code = wire::RefuseCode::kEnded,
+                .retryable = 0,
+                .text = "the run has ended, and this island already acknowledged the final weights",
+                .tensors = {}}});
     return;
   }
   if (std::string full = event.proof_ok ? room_objection(event.hello) : std::string{};
@@ -85,19 +86,20 @@ void Core::admit_guest(const HelloArrived& event) {
   const bool observes = event.hello.role == wire::Role::kObserver;
   if (event.hello.run_id != options_.run_id || !event.proof_ok) {
     const bool other_run = event.hello.run_id != options_.run_id;
-    emit(Refuse{event.conn,
-                {.code = other_run ? wire::RefuseCode::kRun : wire::RefuseCode::kProof,
-                 .retryable = 0,
-                 .text = other_run ? "this syncer serves another run"
-                                   : "the proof does not match the run token",
-                 .tensors = {}}});
+    emit(
+        Refuse{event.conn,
+               {.code = other_run ? wire::RefuseCode::kRun : wire::RefuseCode::kProof,
+                .retryable = 0,
+                .text = other_run ? "this syncer serves another run"
+                                  : "authentication failed: the proof does not match the run token",
+                .tensors = {}}});
     return;
   }
   if (observes && observers_.size() >= kMaxObservers) {
     emit(Refuse{event.conn,
                 {.code = wire::RefuseCode::kFull,
                  .retryable = 1,
-                 .text = strf("{} observers look on already", observers_.size()),
+                 .text = strf("too many observers: {} are already connected", observers_.size()),
                  .tensors = {}}});
     return;
   }

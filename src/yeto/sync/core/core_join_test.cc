@@ -259,7 +259,7 @@ TEST_F(QuarantineTest, ThreeBadPushesInARowLeaveTheSeatOutForTenRounds) {
   const std::uint64_t until = *seat1().quarantined_until;
   const auto errors = world.records<TapeError>();
   ASSERT_FALSE(errors.empty()) << "and on the tape";
-  EXPECT_NE(errors.back().text.find("seat 1 is left out of rounds"), std::string::npos);
+  EXPECT_NE(errors.back().text.find("island 1 is excluded from rounds"), std::string::npos);
   EXPECT_EQ(state_of(world, 1), "live") << "its session stays";
   bad = false;
   run(16);

@@ -352,12 +352,13 @@ void Core::count_bad(Member& member) {
   }
   member.bad_in_a_row = 0;
   if (fixed()) {  // each seat answers every round
-    return trouble(strf("{} bad pushes of seat {} in a row", kBadPushesToQuarantine, member.seat));
+    return trouble(
+        strf("{} invalid pushes in a row from island {}", kBadPushesToQuarantine, member.seat));
   }
   member.quarantined_until_round = next_round_ + kQuarantineRounds - 1;
   roster_.changed();
-  trouble(strf("seat {} is left out of rounds {} to {} after {} bad pushes in a row", member.seat,
-               next_round_, member.quarantined_until_round, kBadPushesToQuarantine));
+  trouble(strf("island {} is excluded from rounds {} to {} after {} invalid pushes in a row",
+               member.seat, next_round_, member.quarantined_until_round, kBadPushesToQuarantine));
 }
 
 // Pushes of an attempt that is over, still on the way or being measured. What became late when the

@@ -169,14 +169,15 @@ std::optional<std::vector<Seat>> Core::find_members(std::uint32_t fragment) {
     }
   }
   if (fixed() && eligible.size() < options_.fixed_roster.size()) {
-    capture_obstacle_ = strf("{} of {} seats of the fixed roster have made the steps a round needs",
-                             eligible.size(), options_.fixed_roster.size());
+    capture_obstacle_ =
+        strf("{} of {} islands of the fixed roster have trained enough steps for a round",
+             eligible.size(), options_.fixed_roster.size());
     return std::nullopt;
   }
   const bool first = rounds_this_term_ == 0 && !options_.lockstep;
   if (first && now_ < started_at_ + kFirstRoundPatience &&
       (not_training_yet > 0 || eligible.size() < candidates)) {
-    capture_obstacle_ = "the first round waits until every member trains";
+    capture_obstacle_ = "the first round waits until every island is training";
     return std::nullopt;
   }
   if (options_.lockstep && candidates < options_.learners) {
@@ -186,7 +187,7 @@ std::optional<std::vector<Seat>> Core::find_members(std::uint32_t fragment) {
   const std::uint32_t needed = std::min(quorum_of(round_options_, candidates), candidates);
   if (eligible.empty() || eligible.size() < needed) {
     capture_obstacle_ =
-        strf("{} of {} members have made the steps that a round needs", eligible.size(), needed);
+        strf("{} of {} islands have trained enough steps for a round", eligible.size(), needed);
     return std::nullopt;
   }
   return eligible;
@@ -207,7 +208,7 @@ std::optional<std::vector<Seat>> Core::capture_for_sweep(std::uint32_t fragment)
       continue;  // it has joined since, and trains if rows come back
     }
     if (!member.conn) {
-      launch_obstacle_ = strf("the last sweep waits for seat {} or the end of its lease", seat);
+      launch_obstacle_ = strf("the final sync waits for island {} to reconnect or time out", seat);
       return std::nullopt;
     }
     if (broadcasts_->complete(seat) && (fixed() || !member.drained.contains(fragment))) {

@@ -24,7 +24,7 @@ tl::unexpected<Error> damaged(const store::ObjectStore& store, std::string_view 
                               std::string what) {
   return fail(ErrorCode::kDamaged, "the checkpoint is damaged: " + std::move(what),
               file_in(store, name),
-              "take the folder from a backup, or start a new run in another folder");
+              "restore the folder from a backup, or start a new run in another folder");
 }
 
 // A file's bytes if they are those of the manifest.
@@ -44,7 +44,7 @@ Result<Bytes> read_file(const store::ObjectStore& store, const FileEntry& file) 
                    strf("a file has {} bytes, the manifest says {}", bytes->size(), file.bytes));
   }
   if (sha256(*bytes) != file.sha256) {
-    return damaged(store, file.name, "the SHA-256 of a file is not that of the manifest");
+    return damaged(store, file.name, "the SHA-256 of a file does not match the manifest");
   }
   return bytes;
 }
@@ -213,14 +213,14 @@ Result<Layout> read_layout(const store::ObjectStore& store, const Manifest& mani
   }
   if (layout->fingerprint() != manifest.fingerprint ||
       layout->fragments.size() != manifest.fragments.size()) {
-    return damaged(store, manifest.layout.name, "the layout is not that of the manifest");
+    return damaged(store, manifest.layout.name, "the tensor layout does not match the manifest");
   }
   return layout;
 }
 
 Result<Bytes> read_description(const store::ObjectStore& store, const Manifest& manifest) {
   if (!manifest.description) {
-    return fail(ErrorCode::kNotFound, "the checkpoint does not say what was trained",
+    return fail(ErrorCode::kNotFound, "the checkpoint has no description of the trained model",
                 store.place());
   }
   return read_file(store, *manifest.description);
@@ -255,7 +255,7 @@ Result<FragmentValues> read_fragment(const store::ObjectStore& store, const Mani
     target->assign(bytes_of.begin(), bytes_of.end());
   }
   if (!public_follows(manifest.broadcast_codec, out)) {
-    return damaged(store, entry.name, "its public value is not that of its params");
+    return damaged(store, entry.name, "its broadcast weights do not match its params");
   }
   return out;
 }

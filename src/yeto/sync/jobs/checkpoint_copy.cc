@@ -48,7 +48,7 @@ tl::unexpected<Error> damaged_copy(const store::ObjectStore& target, std::string
                                    std::string what) {
   return fail(ErrorCode::kDamaged, "the copy of the checkpoint is damaged: " + std::move(what),
               strf("{} in {}", key, target.place()),
-              "remove the objects of that term, or start a new run at another place");
+              "remove the objects of that term, or start a new run at another URL");
 }
 
 Result<Manifest> read_newest(const store::ObjectStore& target, const CopyFound& found) {
@@ -69,7 +69,7 @@ Status fetch_file(const store::ObjectStore& target, std::uint64_t term, const Fi
   }
   YETO_TRY(bytes);
   if (bytes->size() != file.bytes || sha256(*bytes) != file.sha256) {
-    return damaged_copy(target, key, "an object is not the one that the manifest names");
+    return damaged_copy(target, key, "an object does not match the manifest");
   }
   const ByteView part = *bytes;
   YETO_TRY(folder.put(file.name, {&part, 1}, store::PutMode::kReplace));
@@ -103,7 +103,7 @@ Status fetch_copy(const store::ObjectStore& target, const CopyFound& found, std:
   if (!run_id.empty() && manifest.run_id != run_id) {
     return fail(ErrorCode::kConflict,
                 strf("the checkpoint belongs to run {}, not to {}", manifest.run_id, run_id),
-                target.place(), "give the place of this run");
+                target.place(), "pass the checkpoint URL of this run");
   }
   const std::uint64_t term = found.manifest_term;
   for (const FileEntry& file : files_of(manifest)) {
@@ -193,8 +193,8 @@ void CheckpointCopy::copy_offers() {
     }
     const Status copied = copy(*manifest);
     if (!copied) {
-      log(LogLevel::kWarn, "checkpoint", "no copy in {}: {} ({})", options_.target->place(),
-          copied.error().what, copied.error().where);
+      log(LogLevel::kWarn, "checkpoint", "cannot copy the checkpoint to {}: {} ({})",
+          options_.target->place(), copied.error().what, copied.error().where);
     }
     MutexLock lock(mutex_);
     tried_ = under_way_->number;
@@ -216,10 +216,10 @@ Result<std::vector<std::string>> CheckpointCopy::list_below_own_term() const {
   for (const std::string& key : keys) {
     const std::optional<std::uint64_t> term = checkpoint::term_of(key);
     if (term && *term > options_.term) {
-      return fail(
-          ErrorCode::kConflict,
-          strf("a newer syncer (term {}) writes there; this one has term {}", *term, options_.term),
-          options_.target->place(), "stop this syncer: another one has taken its place");
+      return fail(ErrorCode::kConflict,
+                  strf("a newer syncer (term {}) is writing to this location; this one has term {}",
+                       *term, options_.term),
+                  options_.target->place(), "stop this syncer: another one has replaced it");
     }
     if (term) {
       out.push_back(key);
@@ -246,7 +246,7 @@ Status CheckpointCopy::claim() {
               checkpoint::claim_term(*options_.target, options_.term, options_.run_id));
   if (!ours) {
     return fail(ErrorCode::kConflict, strf("term {} is taken by another syncer", options_.term),
-                options_.target->place(), "start this syncer again, so that it takes another term");
+                options_.target->place(), "restart this syncer so that it gets a new term");
   }
   claimed_ = true;
   return Unit{};
@@ -268,8 +268,8 @@ Status CheckpointCopy::copy(const checkpoint::Manifest& manifest) {
     YETO_TRY(options_.target->put(key, text, store::PutMode::kReplace));
   }
   if (const Status removed = remove_old_objects(manifest); !removed) {
-    log(LogLevel::kWarn, "checkpoint", "old objects stay in {}: {}", options_.target->place(),
-        removed.error().what);
+    log(LogLevel::kWarn, "checkpoint", "cannot remove old objects from {}: {}",
+        options_.target->place(), removed.error().what);
   }
   return Unit{};
 }

@@ -508,7 +508,7 @@ TEST(Checkpoint, WhatDiffersFromTheRunIsRefusedByName) {
   expect_refused(other, "broadcast codec f32, not q4");
   other = options_in(store);
   other.outer = merge::OuterRule::of(merge::OuterKind::kSgd);
-  expect_refused(other, "outer rule nesterov, not sgd");
+  expect_refused(other, "outer optimizer nesterov, not sgd");
   other = options_in(store);
   other.settings["seed"] = "8";
   expect_refused(other, "seed 7, not 8");

@@ -60,7 +60,8 @@ Status CheckpointWriter::write_description(checkpoint::Manifest& manifest) {
   if (text) {
     YETO_ASSIGN(manifest.description, checkpoint::write_description(*store_, as_bytes_view(*text)));
   } else if (text.error().code != ErrorCode::kNotFound) {
-    log(LogLevel::kWarn, "checkpoint", "the checkpoint cannot say what was trained: {} ({})",
+    log(LogLevel::kWarn, "checkpoint",
+        "cannot add the description of the trained model to the checkpoint: {} ({})",
         text.error().what, text.error().where);
   }
   return Unit{};
@@ -86,8 +87,8 @@ void CheckpointWriter::remove_old_files() const {
   const Status removed = checkpoint::remove_unreferenced(
       *store_, *durable_, copy_ == nullptr ? std::set<std::string>() : copy_->files_in_use());
   if (!removed) {
-    log(LogLevel::kWarn, "checkpoint", "old files stay: {} ({})", removed.error().what,
-        removed.error().where);
+    log(LogLevel::kWarn, "checkpoint", "cannot remove old checkpoint files: {} ({})",
+        removed.error().what, removed.error().where);
   }
 }
 

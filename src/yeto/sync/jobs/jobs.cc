@@ -81,7 +81,8 @@ Result<MutableByteView> Jobs::allocate(BufferId id, std::uint64_t bytes) {
   try {
     memory = pool_.take(bytes);
   } catch (const std::exception&) {  // bad_alloc, length_error
-    return fail(ErrorCode::kIo, strf("no memory for a buffer of {}", human_bytes(double(bytes))),
+    return fail(ErrorCode::kIo,
+                strf("out of memory while allocating a buffer of {}", human_bytes(double(bytes))),
                 strf("buffer {}", id), "run the syncer on a machine with more memory");
   }
   const MutableByteView view(*memory);
@@ -200,7 +201,7 @@ Status Jobs::load_init(std::uint32_t fragment, BufferId id) {
   auto values = pool_.take(layout_->fragments[fragment].values * sizeof(float));
   YETO_TRY(codec::decode(CodecId::kF32, *buffer.bytes, as_floats(*values)));
   if (!all_finite(as_floats(*values))) {
-    return fail(ErrorCode::kData, "the initial values are not finite",
+    return fail(ErrorCode::kData, "the initial weights are not finite",
                 strf("fragment {}", fragment), "check the model's weights");
   }
   State state;

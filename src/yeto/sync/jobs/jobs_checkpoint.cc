@@ -73,33 +73,35 @@ Status Jobs::check_restored(const checkpoint::Manifest& manifest) const {
                 std::move(hint));
   };
   if (manifest.run_id != options_.run_id) {
-    return refuse(strf("the checkpoint is of run {}, not {}", manifest.run_id, options_.run_id),
-                  "give --checkpoint the folder of this run");
+    return refuse(
+        strf("the checkpoint belongs to run {}, not to {}", manifest.run_id, options_.run_id),
+        "set --checkpoint to the folder of this run");
   }
   if (options_.broadcast_codec && *options_.broadcast_codec != manifest.broadcast_codec) {
     return refuse(strf("the checkpoint was made with the broadcast codec {}, not {}",
                        codec::codec_name(manifest.broadcast_codec),
                        codec::codec_name(*options_.broadcast_codec)),
-                  "leave --wire-dtype and --bcast-dtype as they were");
+                  "use the original --wire-dtype and --bcast-dtype");
   }
   if (options_.push_codec && *options_.push_codec != manifest.push_codec) {
     return refuse(
         strf("the checkpoint was made with the push codec {}, not {}",
              codec::codec_name(manifest.push_codec), codec::codec_name(*options_.push_codec)),
-        "leave --wire-dtype and --push-dtype as they were");
+        "use the original --wire-dtype and --push-dtype");
   }
   if (manifest.outer.kind != options_.outer.kind) {
-    return refuse(strf("the checkpoint was made with the outer rule {}, not {}",
+    return refuse(strf("the checkpoint was made with the outer optimizer {}, not {}",
                        merge::outer_kind_name(manifest.outer.kind),
                        merge::outer_kind_name(options_.outer.kind)),
-                  "leave --outer as it was");
+                  "use the original --outer");
   }
   const auto seed = manifest.settings.find("seed");
   const auto wanted = options_.settings.find("seed");
   if (seed != manifest.settings.end() && wanted != options_.settings.end() &&
       seed->second != wanted->second) {
-    return refuse(strf("the run was begun with the seed {}, not {}", seed->second, wanted->second),
-                  "leave --seed as it was");
+    return refuse(
+        strf("the run was started with the seed {}, not {}", seed->second, wanted->second),
+        "use the original --seed");
   }
   return Unit{};
 }

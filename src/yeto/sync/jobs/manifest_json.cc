@@ -35,7 +35,7 @@ const Json& need_list(const Json& in, const char* key) {
 
 std::uint64_t number(const Json& value, const char* key) {
   if (!value.is_number_unsigned()) {
-    throw Bad{strf("the field {} is not a whole number", key)};
+    throw Bad{strf("the field {} is not a non-negative integer", key)};
   }
   return value.get<std::uint64_t>();
 }
@@ -61,7 +61,7 @@ bool flag_of(const Json& in, const char* key) {
 std::string text_of(const Json& in, const char* key) {
   const Json& value = need(in, key);
   if (!value.is_string()) {
-    throw Bad{strf("the field {} is not a text", key)};
+    throw Bad{strf("the field {} is not a string", key)};
   }
   return value.get<std::string>();
 }
@@ -326,13 +326,13 @@ void check(const Manifest& manifest) {
   }
   for (const Fork& fork : manifest.state.forks) {
     if (fork.versions.size() != fragments) {
-      throw Bad{"a fork has not one version per fragment"};
+      throw Bad{"a fork does not have one version per fragment"};
     }
   }
   for (const CommitRecord& commit : manifest.commits) {
     if (commit.fragment >= fragments ||
         commit.version != manifest.state.versions[commit.fragment]) {
-      throw Bad{strf("the commit of round {} is not of a fragment's version", commit.round)};
+      throw Bad{strf("the commit of round {} does not match its fragment's version", commit.round)};
     }
   }
   for (std::size_t i = 0; i < fragments; ++i) {
@@ -358,7 +358,7 @@ std::string self_digest(Json json) {
 
 Manifest manifest_of(const Json& json) {
   if (text_of(json, kSelfDigest) != self_digest(json)) {
-    throw Bad{"its digest is not that of its content"};
+    throw Bad{"its digest does not match its content"};
   }
   Manifest manifest;
   manifest.run_id = text_of(json, "run_id");
@@ -440,11 +440,11 @@ Result<Manifest> manifest_from_json(std::string_view text, std::string_view wher
     return manifest_of(json);
   } catch (const Bad& bad) {
     return fail(ErrorCode::kDamaged, "the manifest is damaged: " + bad.what, std::string(where),
-                "take the folder from a backup, or start a new run in another folder");
+                "restore the folder from a backup, or start a new run in another folder");
   } catch (const nlohmann::json::exception&) {
     return fail(ErrorCode::kDamaged, "the manifest is damaged: it is not valid JSON",
                 std::string(where),
-                "take the folder from a backup, or start a new run in another folder");
+                "restore the folder from a backup, or start a new run in another folder");
   }
 }
 

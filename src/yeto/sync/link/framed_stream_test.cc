@@ -141,7 +141,7 @@ TEST_F(FramedStreamTest, EveryBrokenRuleIsNamed) {
   const std::vector<Case> cases = {
       {"CRC-32C of the payload is", damaged},
       {"wrong magic 47455420", foreign},
-      {"protocol major 9 is not 1", major},
+      {"the peer uses protocol major version 9, not 1", major},
       {"DONE: the payload ends inside field transfer", short_payload},
       {"sequence 1 where 0 was due", frame(wire::Done{1, 1}, 1)},
       {"PULL may not be sent to the syncer", frame(wire::Pull{}, 0)},

@@ -180,7 +180,7 @@ void Link::Impl::send(const wire::Message& message) {
     overfull = true;
     // Not inside the caller's call: it may be in the middle of something.
     post([](Impl& impl) {
-      impl.lose(strf("the peer does not read: {} of control frames are queued",
+      impl.lose(strf("the peer is not reading: {} of control frames are queued",
                      human_bytes(static_cast<double>(impl.control.stream->queued_bytes()))));
     });
   }
@@ -269,9 +269,10 @@ void Link::Impl::drop_stalled(Nanos now) {
     }
     const std::string who = strf("data stream {} of {}", i, lane.stream->peer().text());
     if (lane.pace.stalled_for(now) >= options.lease) {
-      drop_lane(i, strf("{} delivered nothing for {} although the peer is heard", who, limit));
+      drop_lane(
+          i, strf("{} delivered nothing for {} although the peer is still responding", who, limit));
     } else if (lane.stream->storing() && now - lane.read_at >= options.lease) {
-      drop_lane(i, strf("{} brought nothing for {} in the middle of a chunk", who, limit));
+      drop_lane(i, strf("{} received nothing for {} in the middle of a chunk", who, limit));
     }
   }
 }

@@ -493,7 +493,7 @@ TEST_F(LinkTest, PeerThatStopsReadingControlIsCutOff) {
     }
     settle();
   }
-  expect_closed("the peer does not read: ");
+  expect_closed("the peer is not reading: ");
 }
 
 TEST_F(LinkTest, WithdrawnTransferEndsOnBothSidesInEveryState) {

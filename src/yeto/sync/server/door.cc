@@ -21,7 +21,7 @@ std::string names_text(const std::vector<std::string>& uris) {
   }
   // A certificate may name more than a REFUSED can hold.
   constexpr std::size_t kMost = 300;
-  return text.empty() ? "nobody (it names no URI)" : text.substr(0, kMost);
+  return text.empty() ? "an unknown identity (it has no URI)" : text.substr(0, kMost);
 }
 
 }  // namespace
@@ -94,7 +94,8 @@ void Door::count_changed() {
   }
   const bool full = counters().unadmitted >= options_.max_unadmitted;
   if (full && !listener_->paused()) {
-    log(LogLevel::kWarn, "syncer", "{} connections wait for admission; accepting waits",
+    log(LogLevel::kWarn, "syncer",
+        "{} connections are waiting to authenticate; not accepting more for now",
         counters().unadmitted);
     listener_->pause();
   } else if (!full && listener_->paused()) {
@@ -137,7 +138,7 @@ void Door::on_hello(ConnId conn, const wire::Hello& hello) {
     ok = std::find(uris.begin(), uris.end(), said) != uris.end();
     if (!ok) {
       turn_away(conn, wire::RefuseCode::kProof, false,
-                strf("HELLO says {}, but the certificate is of {}", said, names_text(uris)));
+                strf("HELLO says {}, but the certificate is for {}", said, names_text(uris)));
       return;
     }
   } else {
@@ -156,7 +157,7 @@ void Door::on_attach(ConnId conn, const wire::Attach& attach) {
   const std::optional<SessionKey> key = handler_->key_of_session(attach.session);
   if (!key) {
     turn_away(conn, wire::RefuseCode::kSeat, true,
-              "no session has this token; connect again by HELLO");
+              "no session has this token; reconnect with HELLO");
     return;
   }
   if (!attach_ok(visitor, attach, *key)) {

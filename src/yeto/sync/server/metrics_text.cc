@@ -61,7 +61,7 @@ void write_run(Page& page, const StatusRecord& status) {
   page.family("yeto_run_info", "gauge", "The run that this syncer serves; always 1.");
   page.sample(std::uint64_t{1}, strf("run_id=\"{}\",phase=\"{}\"", label_value(status.run_id),
                                      phase_name(core.phase)));
-  page.counter("yeto_syncer_terms_total", "Lives of the run's syncer, this one included.",
+  page.counter("yeto_syncer_terms_total", "Starts of the run's syncer, this one included.",
                core.term);
   page.counter("yeto_run_rounds_total", "Rounds committed: the global step.", core.global_step);
   page.counter("yeto_run_durable_rounds_total", "Rounds that are durable in the checkpoint.",
@@ -69,8 +69,8 @@ void write_run(Page& page, const StatusRecord& status) {
   if (core.total_steps) {
     page.gauge("yeto_run_planned_rounds", "Rounds after which the run ends.", *core.total_steps);
   }
-  page.counter("yeto_run_tokens_total", "Tokens trained by all seats.", core.run_tokens);
-  page.gauge("yeto_run_trouble_count", "1 while there is trouble that did not end the run, else 0.",
+  page.counter("yeto_run_tokens_total", "Tokens trained by all islands.", core.run_tokens);
+  page.gauge("yeto_run_trouble_count", "1 while there is a non-fatal error, else 0.",
              static_cast<std::uint64_t>(!status.error.empty() || !core.error.empty()));
   page.counter("yeto_ledger_pushed_fragment_tokens_total", "Fragment-tokens pushed.",
                core.ledger.pushed);
@@ -88,7 +88,7 @@ void write_fragments(Page& page, const StatusRecord& status) {
   for (std::size_t i = 0; i < status.core.versions.size(); ++i) {
     page.sample(status.core.versions[i], strf("fragment=\"{}\"", i));
   }
-  page.family("yeto_fragment_size_values", "gauge", "Values of the fragment.");
+  page.family("yeto_fragment_size_values", "gauge", "Parameters in the fragment.");
   for (std::size_t i = 0; i < status.fragment_values.size(); ++i) {
     page.sample(status.fragment_values[i], strf("fragment=\"{}\"", i));
   }
@@ -113,15 +113,19 @@ void write_seat_counters(Page& page, const std::vector<SeatStatus>& seats) {
     std::uint64_t SeatStatus::* field;
   };
   static constexpr Row kRows[] = {
-      {"yeto_seat_tokens_total", "Tokens trained by the seat.", &SeatStatus::tokens},
-      {"yeto_seat_local_steps_total", "Steps of the seat's present process.",
+      {"yeto_seat_tokens_total", "Tokens trained by the island.", &SeatStatus::tokens},
+      {"yeto_seat_local_steps_total", "Optimizer steps of the island's current process.",
        &SeatStatus::local_step},
-      {"yeto_seat_pushes_total", "Pushes received from the seat.", &SeatStatus::pushes},
-      {"yeto_seat_merged_pushes_total", "Of them merged.", &SeatStatus::merged},
-      {"yeto_seat_carried_pushes_total", "Of them late and carried.", &SeatStatus::carried},
-      {"yeto_seat_dropped_pushes_total", "Of them dropped.", &SeatStatus::dropped},
-      {"yeto_seat_pushed_bytes_total", "Bytes of the seat's pushes.", &SeatStatus::bytes_pushed},
-      {"yeto_seat_received_bytes_total", "Bytes of broadcasts the seat received.",
+      {"yeto_seat_pushes_total", "Pushes received from the island.", &SeatStatus::pushes},
+      {"yeto_seat_merged_pushes_total", "Pushes from the island that were merged.",
+       &SeatStatus::merged},
+      {"yeto_seat_carried_pushes_total",
+       "Pushes from the island that were late and carried into a later round.",
+       &SeatStatus::carried},
+      {"yeto_seat_dropped_pushes_total", "Pushes from the island that were dropped.",
+       &SeatStatus::dropped},
+      {"yeto_seat_pushed_bytes_total", "Bytes pushed by the island.", &SeatStatus::bytes_pushed},
+      {"yeto_seat_received_bytes_total", "Bytes of broadcasts received by the island.",
        &SeatStatus::bytes_received},
   };
   for (const Row& row : kRows) {
@@ -135,7 +139,7 @@ void write_seat_gauges(Page& page, const std::vector<SeatStatus>& seats) {
   for (const SeatStatus& seat : seats) {
     ++states[seat.state];
   }
-  page.family("yeto_run_seats", "gauge", "Seats by state.");
+  page.family("yeto_run_seats", "gauge", "Islands by state.");
   for (const auto& [state, count] : states) {
     page.sample(count, strf("state=\"{}\"", label_value(state)));
   }
@@ -143,30 +147,31 @@ void write_seat_gauges(Page& page, const std::vector<SeatStatus>& seats) {
               "Time of a step, waits excluded, smoothed.",
               [](const SeatStatus& seat) { return seat.step_time_s; });
   write_seats(page, seats, "yeto_seat_heartbeat_age_seconds", "gauge",
-              "Since the seat was last heard.",
+              "Time since the island's last heartbeat.",
               [](const SeatStatus& seat) { return seat.heartbeat_age_s; });
   write_seats(page, seats, "yeto_seat_participation_ratio", "gauge",
-              "Rounds answered of the rounds that asked the seat.",
+              "Share of its rounds that the island answered.",
               [](const SeatStatus& seat) { return seat.participation; });
   write_seats(page, seats, "yeto_seat_lag_versions", "gauge",
-              "How far the seat's oldest fragment is behind.",
+              "Versions by which the island's oldest fragment is behind.",
               [](const SeatStatus& seat) { return seat.version_lag; });
 }
 
 void write_process(Page& page, const MetricsRecord& record) {
   page.counter("yeto_door_connections_total", "Connections accepted.", record.door.accepted);
-  page.counter("yeto_door_refused_connections_total", "Connections turned away.",
+  page.counter("yeto_door_refused_connections_total", "Connections rejected.",
                record.door.turned_away);
   page.gauge("yeto_door_waiting_connections", "Connections not admitted yet.",
              static_cast<std::uint64_t>(record.door.unadmitted));
-  page.gauge("yeto_syncer_buffer_bytes", "Buffers of pushes and images.", record.memory_bytes);
-  page.gauge("yeto_syncer_budget_used_bytes", "Of --max-buffer, in use.",
+  page.gauge("yeto_syncer_buffer_bytes", "Memory used by push and broadcast buffers.",
+             record.memory_bytes);
+  page.gauge("yeto_syncer_budget_used_bytes", "Part of --max-buffer that is in use.",
              record.status.core.buffer_bytes);
   if (record.status.core.effective) {
-    page.gauge("yeto_syncer_budget_bytes", "--max-buffer as it works out.",
+    page.gauge("yeto_syncer_budget_bytes", "Effective value of --max-buffer.",
                record.status.core.effective->max_buffer);
   }
-  page.gauge("yeto_syncer_loop_silence_seconds", "Since the syncer's loop last came round.",
+  page.gauge("yeto_syncer_loop_silence_seconds", "Time since the syncer's event loop last ran.",
              record.loop_silence_s);
 }
 

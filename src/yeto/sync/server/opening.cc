@@ -40,10 +40,10 @@ Status check_folder_without_checkpoint(const store::ObjectStore& folder) {
   const auto foreign = std::find_if(names.begin(), names.end(),
                                     [](const std::string& name) { return !is_ours(name); });
   if (foreign != names.end()) {
-    return fail(
-        ErrorCode::kConflict,
-        strf("the checkpoint folder holds no checkpoint but other files, such as {}", *foreign),
-        folder.place(), "give --checkpoint a new or empty folder");
+    return fail(ErrorCode::kConflict,
+                strf("the checkpoint folder has no checkpoint but contains other files, such as {}",
+                     *foreign),
+                folder.place(), "set --checkpoint to a new or empty folder");
   }
   return Unit{};
 }
@@ -61,7 +61,7 @@ Status check_seed(const checkpoint::Manifest& manifest, const ServerOptions& opt
   return fail(ErrorCode::kConflict,
               strf("the checkpoint was made with seed {}, not with --seed {}", theirs->second,
                    ours->second),
-              place, "give the seed of this run, or leave --seed out");
+              place, "pass the seed of this run, or remove --seed");
 }
 
 Status check_folder(const ServerOptions& options, const store::ObjectStore& folder,
@@ -73,14 +73,14 @@ Status check_folder(const ServerOptions& options, const store::ObjectStore& fold
     return fail(
         ErrorCode::kConflict,
         strf("the checkpoint belongs to run {}, not to {}", manifest->run_id, options.core.run_id),
-        folder.place(), "give --checkpoint the folder of this run");
+        folder.place(), "set --checkpoint to the folder of this run");
   }
   if (!options.resume) {
     return fail(ErrorCode::kConflict,
                 strf("the folder holds a checkpoint of this run at global step {}",
                      manifest->state.global_step),
                 folder.place(),
-                "add --resume to go on from it, or give --checkpoint another folder");
+                "add --resume to continue from it, or set --checkpoint to another folder");
   }
   return check_seed(*manifest, options, folder.place());
 }
@@ -140,9 +140,9 @@ Result<Places> places_of(const ServerOptions& options) {
     return Places{options.checkpoint, options.checkpoint_copy, false};
   }
   if (options.checkpoint_copy) {
-    return fail(ErrorCode::kConflict, "a checkpoint that is not in a folder cannot be copied again",
+    return fail(ErrorCode::kConflict, "--checkpoint-copy needs --checkpoint to be a local folder",
                 strf("{} and {}", options.checkpoint->place(), options.checkpoint_copy->place()),
-                "give --checkpoint a folder, or leave --checkpoint-copy away");
+                "set --checkpoint to a folder, or remove --checkpoint-copy");
   }
   YETO_ASSIGN(std::shared_ptr<store::ObjectStore> folder, Scratch::make(options));
   return Places{std::move(folder), options.checkpoint, true};
@@ -175,19 +175,19 @@ Status settle_folder(const ServerOptions& options, const Places& places,
   if (!options.resume) {
     return fail(ErrorCode::kConflict,
                 strf("there is a checkpoint already: {}", found.newest_manifest), place,
-                "add --resume to go on from it, or give another place");
+                "add --resume to continue from it, or choose another location");
   }
   if (!manifest) {
     log(LogLevel::kInfo, "syncer", "loading {} from {}", found.newest_manifest, place);
     return checkpoint::fetch_copy(*places.copy, found, options.core.run_id, *places.folder);
   }
   if (found.manifest_term > manifest->state.term) {
-    return fail(ErrorCode::kConflict,
-                strf("the copy is of term {}, the folder of term {}: another syncer went on with "
-                     "this run",
-                     found.manifest_term, manifest->state.term),
-                strf("{} and {}", place, places.folder->place()),
-                "remove the folder to go on from the copy, or leave --checkpoint-copy away");
+    return fail(
+        ErrorCode::kConflict,
+        strf("the copy has term {}, but the folder has term {}: another syncer continued this run",
+             found.manifest_term, manifest->state.term),
+        strf("{} and {}", place, places.folder->place()),
+        "remove the folder to resume from the copy, or remove --checkpoint-copy");
   }
   return Unit{};
 }
@@ -215,7 +215,7 @@ Result<std::optional<TapeFile>> open_tape(const ServerOptions& options) {
   }
   YETO_ASSIGN(TapeFile tape, TapeFile::open(options.tape));
   if (tape.bytes_cut_off() > 0) {
-    log(LogLevel::kWarn, "syncer", "the tape ended with half a line; {} bytes were cut off",
+    log(LogLevel::kWarn, "syncer", "the tape ended with an incomplete line; {} bytes were removed",
         tape.bytes_cut_off());
   }
   return std::optional<TapeFile>(std::move(tape));
@@ -228,11 +228,12 @@ Status mend_tape(TapeFile& tape, const checkpoint::Manifest& manifest) {
         tape.path().string(), repair.missing_bytes);
   }
   for (const std::uint64_t round : repair.rounds) {
-    log(LogLevel::kWarn, "syncer", "the tape lacked round {}; written again from the checkpoint",
-        round);
+    log(LogLevel::kWarn, "syncer",
+        "round {} was missing from the tape and was restored from the checkpoint", round);
   }
   if (repair.lost > 0) {
-    log(LogLevel::kWarn, "syncer", "the tape lacks {} earlier commits for good", repair.lost);
+    log(LogLevel::kWarn, "syncer",
+        "{} earlier commits are missing from the tape and cannot be restored", repair.lost);
   }
   return Unit{};
 }

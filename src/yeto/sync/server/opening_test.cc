@@ -89,7 +89,7 @@ TEST(Opening, AFolderThatAnotherSyncerOvertookIsRefused) {
   const auto refused = open_checkpoint(options);
   ASSERT_FALSE(refused);
   EXPECT_EQ(refused.error().code, ErrorCode::kConflict);
-  EXPECT_NE(refused.error().what.find("of term 2, the folder of term 1"), std::string::npos);
+  EXPECT_NE(refused.error().what.find("has term 2, but the folder has term 1"), std::string::npos);
 }
 
 TEST(Opening, ACopyThatCannotBeReachedStopsOnlyWhoHasNothingElse) {

@@ -242,7 +242,7 @@ TEST_F(SecurityTest, ACertificateSpeaksForItsOwnSeatRunAndRoleOnly) {
   const auto seat1 = tls_of("yeto://run-a/seat/1");
   const std::string other_seat = refusal_of(hello_of(0), seat1);
   expect_part(other_seat, "HELLO says yeto://run-a/seat/0");
-  expect_part(other_seat, "the certificate is of yeto://run-a/seat/1");
+  expect_part(other_seat, "the certificate is for yeto://run-a/seat/1");
   expect_part(refusal_of(hello_of(wire::kNoSeat), seat1), "HELLO says yeto://run-a/seat/any");
   wire::Hello controller = hello_of(wire::kNoSeat);
   controller.role = wire::Role::kController;
@@ -250,7 +250,7 @@ TEST_F(SecurityTest, ACertificateSpeaksForItsOwnSeatRunAndRoleOnly) {
   expect_part(refusal_of(hello_of(1), tls_of("yeto://run-a/controller")), "HELLO says");
   expect_part(refusal_of(hello_of(1), tls_of("yeto://run-b/seat/1")), "of yeto://run-b/seat/1");
   expect_part(refusal_of(hello_of(1), tls_of("https://run-a/seat/1")), "HELLO says");
-  expect_part(refusal_of(hello_of(1), load(ca_->issue("nobody", {}))), "names no URI");
+  expect_part(refusal_of(hello_of(1), load(ca_->issue("nobody", {}))), "has no URI");
   // A learner of another run whose certificate is of the same CA.
   expect_part(refusal_of(hello_of(1, "run-b"), tls_of("yeto://run-b/seat/1")), "serves run run-a");
   EXPECT_EQ(refusal_of(hello_of(1), seat1), "not refused");
@@ -362,7 +362,7 @@ TEST_F(SecurityTest, PlainTcpOffLoopbackNeedsTheUsersWord) {
   options.syncer = "192.0.2.1:4000";
   Island refused(options);
   ASSERT_TRUE(until([&] { return refused.over(); }));
-  expect_part(refused.outcome(), "is on another machine, and there is no TLS");
+  expect_part(refused.outcome(), "is on another machine, but TLS is not configured");
   options.insecure = true;
   options.max_alone = 100 * kMillisecond;
   Island tries(options);
@@ -380,7 +380,7 @@ TEST_F(SecurityTest, KeysAndCertificatesExcludeEachOther) {
   BoundaryOptions none = learner(0);
   none.token_file.clear();
   for (const auto& [options, part] :
-       {std::pair(both, "exclude each other"), std::pair(half, "TLS needs three files"),
+       {std::pair(both, "cannot be used together"), std::pair(half, "TLS needs three files"),
         std::pair(none, "no token file and no certificate")}) {
     Island island(options);
     ASSERT_TRUE(until([&] { return island.over(); }));

@@ -33,22 +33,23 @@ constexpr Nanos kLastCopyLimit = 60 * kSecond;  // of a run that ended by itself
 constexpr int kExitInternal = 70;
 
 void report_stall(Nanos silent, bool over) {
-  log(LogLevel::kWarn, "syncer", "the loop {} for {:.1f} s", over ? "was stalled" : "has not run",
-      seconds(silent));
+  log(LogLevel::kWarn, "syncer", "the event loop {} for {:.1f} s",
+      over ? "was stalled" : "has not run", seconds(silent));
 }
 
 Status check_security(const ServerOptions& options) {
   const bool loopback = net::is_loopback(options.bind);
   if (!loopback && !options.tls && !options.insecure) {
-    return fail(ErrorCode::kPermission, "others can reach this address, and there is no TLS",
+    return fail(ErrorCode::kPermission,
+                "this address is reachable from other machines, but TLS is not configured",
                 options.bind.text(),
-                "give --tls-cert, --tls-key and --tls-ca; or --bind 127.0.0.1:PORT; or --insecure "
-                "for plain TCP on a network where nobody else can listen");
+                "pass --tls-cert, --tls-key and --tls-ca; or --bind 127.0.0.1:PORT; or --insecure "
+                "to use plain TCP on a trusted network");
   }
   if (!loopback && !options.tls) {
     log(LogLevel::kWarn, "syncer",
-        "INSECURE: plain TCP on {}: whoever is on the way can read and change weights; --tls-cert, "
-        "--tls-key and --tls-ca end this",
+        "INSECURE: plain TCP on {}: anyone on the network path can read and change the weights; "
+        "use --tls-cert, --tls-key and --tls-ca to prevent this",
         options.bind.text());
   }
   if (options.tls) {
@@ -58,7 +59,7 @@ Status check_security(const ServerOptions& options) {
       return fail(
           ErrorCode::kPermission,
           strf("the certificate does not name {}, so every learner would refuse it", needed),
-          "--tls-cert", strf("make one with subjectAltName = URI:{}", needed));
+          "--tls-cert", strf("create one with subjectAltName = URI:{}", needed));
     }
   }
   return Unit{};
@@ -284,16 +285,16 @@ void Server::Impl::tape(const TapeRecord& record, const std::vector<SeatValue>& 
 
 void Server::Impl::log_record(const TapeRecord& record) {
   if (const auto* join = std::get_if<TapeJoin>(&record)) {
-    log(LogLevel::kInfo, "syncer", "seat {} joined{}: {}", join->seat,
+    log(LogLevel::kInfo, "syncer", "island {} joined{}: {}", join->seat,
         join->resumed ? " again (same session)" : "", join->device);
   } else if (const auto* left = std::get_if<TapeLeave>(&record)) {
-    log(LogLevel::kInfo, "syncer", "seat {} left: {}", left->seat, left->reason);
+    log(LogLevel::kInfo, "syncer", "island {} left: {}", left->seat, left->reason);
   } else if (const auto* lost = std::get_if<TapeLost>(&record)) {
-    log(LogLevel::kWarn, "syncer", "seat {} was lost: {}", lost->seat, lost->reason);
+    log(LogLevel::kWarn, "syncer", "island {} was lost: {}", lost->seat, lost->reason);
   } else if (const auto* finish = std::get_if<TapeFinish>(&record)) {
     log(LogLevel::kInfo, "syncer", "finishing: {}", finish->reason);
   } else if (const auto* final = std::get_if<TapeFinal>(&record)) {
-    log(LogLevel::kInfo, "syncer", "final values of global step {}: {} acknowledged, {} missing",
+    log(LogLevel::kInfo, "syncer", "final weights at global step {}: {} acknowledged, {} missing",
         final->global_step, final->acknowledged.size(), final->missing.size());
   } else if (const auto* error = std::get_if<TapeError>(&record)) {
     log_line(LogLevel::kError, "syncer", error->text);
@@ -311,8 +312,8 @@ void Server::Impl::log_record(const TapeRecord& record) {
 // What follows from the layout and the flags; told once, as soon as the layout is known.
 void Server::Impl::tell_effective(const EffectiveSettings& settings) {
   log(LogLevel::kInfo, "syncer",
-      "effective: quorum {}, a fragment every {} steps, pipeline {}, pushes {}, broadcasts {}, "
-      "durable {}, buffers {}",
+      "effective settings: quorum {}, each fragment syncs every {} steps, pipeline {}, pushes {}, "
+      "broadcasts {}, checkpoint {}, buffer limit {}",
       settings.quorum, settings.sync_interval_steps, settings.pipeline,
       codec::codec_name(settings.push_codec), codec::codec_name(settings.broadcast_codec),
       settings.durability == Durability::kCommit ? "before each broadcast" : "at intervals",
@@ -387,7 +388,7 @@ int Server::Impl::run() {
   loop_.run();
   // What the run ended with should also be where the copies are; an interrupted syncer has no time.
   if (!jobs_->finish_copy(leaving_ == Leaving::kEnded ? kLastCopyLimit : Nanos{0})) {
-    log(LogLevel::kWarn, "syncer", "the newest checkpoint is not copied to {}",
+    log(LogLevel::kWarn, "syncer", "the newest checkpoint was not copied to {}",
         jobs_->copy_status()->place);
   }
   write_status();
@@ -404,7 +405,7 @@ void Server::Impl::perform(const Ended& action) {
 
 void Server::Impl::fail_internally(const std::string& what) {
   tape(TapeError{what});
-  log(LogLevel::kError, "syncer", "internal failure, leaving: {}", what);
+  log(LogLevel::kError, "syncer", "internal error, exiting: {}", what);
   leaving_ = Leaving::kEnded;
   exit_code_ = kExitInternal;
   hub_.close_all(kFarewellLimit, [this] { leave(); });
@@ -415,11 +416,11 @@ void Server::Impl::interrupt(int exit_code) {
     if (leaving_ != Leaving::kNo) {
       return;
     }
-    log_line(LogLevel::kInfo, "syncer", "interrupted: writing a last checkpoint, then leaving");
+    log_line(LogLevel::kInfo, "syncer", "interrupted: writing a last checkpoint, then exiting");
     leaving_ = Leaving::kInterrupted;
     exit_code_ = exit_code;
     loop_.after(options_.leave_limit, [this] {
-      log_line(LogLevel::kWarn, "syncer", "the last checkpoint is not written in time; leaving");
+      log_line(LogLevel::kWarn, "syncer", "timed out writing the last checkpoint; exiting");
       leave();
     });
     hub_.close_all(kFarewellLimit, [this] { leave_if_idle(); });

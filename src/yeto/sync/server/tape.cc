@@ -75,7 +75,8 @@ Status TapeFile::cut_torn_line() {
   }
   bytes_cut_off_ = size_ - end;
   if (bytes_cut_off_ > 0 && ::ftruncate(file_.get(), static_cast<off_t>(end)) != 0) {
-    return fail(io_error("cannot cut off the torn last line of the tape", path_.string(), errno));
+    return fail(
+        io_error("cannot remove the incomplete last line of the tape", path_.string(), errno));
   }
   size_ = end;
   return Unit{};
@@ -134,7 +135,8 @@ Status TapeFile::append(std::string_view line) {
   if (Status written = write_all(file_.get(), as_bytes_view(text), path_); !written) {
     // Half a line must not stay in the middle of the file. If this fails too, open() repairs it.
     if (::ftruncate(file_.get(), static_cast<off_t>(size_)) != 0) {
-      log(LogLevel::kWarn, "syncer", "cannot take back half a line of the tape {}", path_.string());
+      log(LogLevel::kWarn, "syncer", "cannot remove an incomplete line from the tape {}",
+          path_.string());
     }
     return written;
   }

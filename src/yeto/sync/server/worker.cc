@@ -41,7 +41,7 @@ JobResult run(Jobs& jobs, const LoadInit& order) {
   if (bytes == nullptr || xxh3_128(*bytes) != order.digest) {
     return result_of(
         InitLoaded{order.job, false,
-                   strf("fragment {}: the initial values do not have the digest that was announced",
+                   strf("fragment {}: the initial weights do not match their announced digest",
                         order.fragment)});
   }
   const Status loaded = jobs.load_init(order.fragment, order.buffer);
@@ -92,7 +92,7 @@ JobResult run(Jobs& jobs, const MakeFinals& order) {
   Result<Finals> finals = jobs.make_finals(order.images);
   if (!finals) {
     return result_of(FinalsMade{order.job, {}, {}},
-                     strf("final values: {}", in_words(finals.error())));
+                     strf("final weights: {}", in_words(finals.error())));
   }
   return result_of(FinalsMade{order.job, std::move(finals->images), std::move(finals->digests)});
 }

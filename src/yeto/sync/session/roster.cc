@@ -108,10 +108,12 @@ std::optional<wire::Refused> Roster::objection(const wire::Hello& hello, bool pr
   }
   if (!proof_ok) {
     return refused(RefuseCode::kProof, false,
-                   "the proof does not match the seat's key; use the key file made for this seat");
+                   "authentication failed: the proof does not match this island's key; use the key "
+                   "file created for it");
   }
   if (!hello.held.empty() && hello.held.size() > kMaxFragments) {
-    return refused(RefuseCode::kLayout, false, "more fragments held than a layout can have");
+    return refused(RefuseCode::kLayout, false,
+                   "the learner reports more fragments than a layout can have");
   }
   if (auto no = layout_objection(hello)) {
     return no;
@@ -119,7 +121,8 @@ std::optional<wire::Refused> Roster::objection(const wire::Hello& hello, bool pr
   if (demands_) {
     const std::string difference = contract_difference(demands_->contract, hello.contract);
     if (!difference.empty()) {
-      return refused(RefuseCode::kContract, false, "islands of one run must agree: " + difference);
+      return refused(RefuseCode::kContract, false,
+                     "all islands of a run must use the same settings: " + difference);
     }
   }
   return seat_objection(hello, now);
@@ -129,9 +132,9 @@ std::optional<wire::Refused> Roster::seat_objection(const wire::Hello& hello, Na
   using wire::RefuseCode;
   if (hello.seat == wire::kNoSeat) {
     if (!free_seat()) {
-      return refused(RefuseCode::kFull, true,
-                     "all seats of the fixed roster are taken; name the seat that this process is "
-                     "to take over");
+      return refused(
+          RefuseCode::kFull, true,
+          "the fixed roster is full; pass --seat to choose which island this process replaces");
     }
     return std::nullopt;
   }
@@ -141,14 +144,14 @@ std::optional<wire::Refused> Roster::seat_objection(const wire::Hello& hello, Na
       names += strf("{}{}", names.empty() ? "" : ", ", seat);
     }
     return refused(RefuseCode::kSeat, false,
-                   strf("seat {} is not in the run's fixed roster ({})", hello.seat, names));
+                   strf("island {} is not in the run's fixed roster ({})", hello.seat, names));
   }
   const Member* member = find(hello.seat);
   if (member != nullptr && member->present() && member->conn && now < member->lease_until &&
       member->incarnation != hello.incarnation) {
     return refused(RefuseCode::kBusySeat, true,
-                   strf("seat {} is held by another process; it is free once that socket closes or "
-                        "its lease ends in {:.1f} s",
+                   strf("another process is connected as island {}; the place is free once that "
+                        "connection closes or times out in {:.1f} s",
                         hello.seat, seconds(member->lease_until - now)));
   }
   return std::nullopt;

@@ -133,7 +133,8 @@ TEST(FixedRosterTest, OnlyItsSeatsAreAdmittedAndAnonymousJoinersTakeFreeOnes) {
   const auto other = roster.admit(hello(3, 1), 1, true, token(1), 0);
   ASSERT_TRUE(std::holds_alternative<wire::Refused>(other));
   EXPECT_EQ(std::get<wire::Refused>(other).code, wire::RefuseCode::kSeat);
-  EXPECT_EQ(std::get<wire::Refused>(other).text, "seat 3 is not in the run's fixed roster (2, 5)");
+  EXPECT_EQ(std::get<wire::Refused>(other).text,
+            "island 3 is not in the run's fixed roster (2, 5)");
   const auto named = roster.admit(hello(2, 1), 2, true, token(2), 0);
   EXPECT_EQ(std::get<Admission>(named).seat, 2u);
   const auto anonymous = roster.admit(hello(wire::kNoSeat, 2), 3, true, token(3), 0);

@@ -165,14 +165,17 @@ Status check(const PlanningOptions& options) {
     return refuse(strf("{} learners: 1 to 4096 can be simulated", options.learners), "--learners");
   }
   if (options.fragments < 1 || options.fragments > kMaxFragments) {
-    return refuse(strf("{} fragments: 1 to {}", options.fragments, kMaxFragments), "--fragments");
+    return refuse(strf("{} fragments: use 1 to {}", options.fragments, kMaxFragments),
+                  "--fragments");
   }
   if (options.params < options.fragments || options.params > std::uint64_t{1} << 44) {
     return refuse(strf("{} params: at least one per fragment, at most 2^44", options.params),
                   "--params");
   }
   if (options.step <= 0 || options.hours <= 0.0 || options.hours > 24.0 * 366.0) {
-    return refuse("steps and hours must be longer than nothing, at most a year", "--step, --hours");
+    return refuse(
+        "the step time and the duration must be greater than 0, and the duration at most a year",
+        "--step, --hours");
   }
   if (options.mtbf != 0 && options.mtbf < kSecond) {
     return refuse("a learner that fails more than once a second never trains", "--mtbf");
@@ -313,7 +316,7 @@ Result<double> parse_rate(std::string_view text) {
                                            {"GB", 1e9},      {"MB", 1e6},      {"kB", 1e3}};
   YETO_ASSIGN(const double value, parse_quantity(text, kUnits, "1Gbit or 100MB"));
   if (value <= 0.0 || !std::isfinite(value)) {
-    return fail(ErrorCode::kRange, "a link needs a rate above zero that a number can hold");
+    return fail(ErrorCode::kRange, "the link bandwidth must be finite and greater than 0");
   }
   return value;
 }
