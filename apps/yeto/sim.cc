@@ -218,10 +218,10 @@ Result<sim::PlanningOptions> read_plan(const FlagValues& values) {
 }
 
 Status write_timeline(const std::string& file, const sim::PlanningReport& report) {
-  if (file.ends_with(".html")) {
-    return write_file_atomic(file, sim::timeline_html(report));
-  }
-  return write_file_atomic(file, ByteView(sim::timeline_png(report)));
+  const auto format =
+      file.ends_with(".png") ? sim::TimelineFormat::kPng : sim::TimelineFormat::kHtml;
+  YETO_ASSIGN(const std::string content, sim::render_timeline(report, format));
+  return write_file_atomic(file, content);
 }
 
 int plan(const FlagValues& values, bool json) {

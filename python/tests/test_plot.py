@@ -3,6 +3,7 @@
 
 import json
 import re
+import subprocess
 import sys
 import xml.dom.minidom
 from pathlib import Path
@@ -10,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from yeto.learner.plot import load_picture, main, render_html, short, smooth, thin, ticks
+from yeto.report import timeline
+from yeto.report.output import Fact, Report, to_html, to_png
 
 
 def make_run(folder: Path, steps: int = 40) -> tuple[Path, list[Path]]:
@@ -88,7 +91,7 @@ def test_a_resumed_island_draws_over_what_it_lost(tmp_path: Path) -> None:
     assert [x for x, _ in picture.curves[0].points] == [10, 20, 30, 20, 30]
     assert picture.curves[0].tokens == 30 and picture.evals == [(15.0, 2.0, "during")]
     page = render_html(picture)
-    assert "learning rate, peak 0.5" in page and "held-out loss: 2.0000" in page
+    assert "learning rate, peak 0.5" in page and "validation loss: 2.0000" in page
 
 
 def test_the_page_is_self_contained_and_well_formed(tmp_path: Path) -> None:
@@ -99,22 +102,18 @@ def test_the_page_is_self_contained_and_well_formed(tmp_path: Path) -> None:
     titles = [
         t.firstChild.nodeValue or "" for t in svg.getElementsByTagName("title") if t.firstChild
     ]
-    assert "held-out loss before training: 4.0000" in titles
+    assert "validation loss before training: 4.0000" in titles
     assert any(t.startswith("island 1 is lost (<silence> & so on) at 1,100") for t in titles)
     assert sum("point" in t for t in titles) == 80
     assert "4.000 → 2.500" in page and "-37.5 %" in page and "prefers-color-scheme:dark" in page
 
 
-def test_files_are_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_files_are_written(tmp_path: Path) -> None:
     tape, metrics = make_run(tmp_path)
     out = tmp_path / "out"
     code = main(["--tape", str(tape), "--metrics", *map(str, metrics), "--out", str(out)])
     assert code == 0 and (out / "loss.html").stat().st_size > 2000
-    shown = capsys.readouterr().out
-    if (out / "loss.png").exists():
-        assert (out / "loss.png").read_bytes().startswith(b"\x89PNG")
-    else:
-        assert "matplotlib is not installed" in shown
+    assert (out / "loss.png").read_bytes().startswith(b"\x89PNG")
 
 
 def test_without_matplotlib_a_sentence_is_printed(
@@ -156,3 +155,40 @@ def test_ticks_are_round_and_inside() -> None:
     assert ticks(1.9, 2.1, 4) == pytest.approx([1.9, 1.95, 2.0, 2.05, 2.1])
     assert ticks(3, 3, 4) == [3]
     assert [short(x) for x in (0, 950, 1500, 2e6, 3e9)] == ["0", "950", "1.5k", "2M", "3G"]
+
+
+def test_the_stored_command_runs_without_a_training_framework(tmp_path: Path) -> None:
+    tape, _ = make_run(tmp_path)
+    script = (
+        "import runpy, sys; sys.modules.update(torch=None, numpy=None, matplotlib=None);"
+        "runpy.run_module('yeto.learner.plot', run_name='__main__')"
+    )
+    subprocess.run([sys.executable, "-c", script, "--tape", tape, "--out", tmp_path], check=True)
+    assert "island 0" in (tmp_path / "loss.html").read_text()
+
+
+def test_texts_are_never_read_as_markup() -> None:
+    text = r"<script>$\nosuchsymbol$"
+    report = Report(text, [], text, text, [Fact(text, text)])
+    assert "<script>" not in to_html(report) and to_html(report).count("&lt;script&gt;") == 6
+    assert (to_png(report) or b"").startswith(b"\x89PNG")
+
+
+def test_a_timeline_page_needs_no_matplotlib_and_an_image_says_that_it_does(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    point = {
+        "at_s": 5,
+        "training": 1,
+        "participation": 1,
+        "goodput": 0.5,
+        "round_s": 0,
+        "faults": 2,
+    }
+    report = json.dumps({"simulated_s": 10, "timeline": [point]})
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    assert timeline.main(["html", report, "lease", "20 s"]) == 0
+    page = capsys.readouterr().out
+    assert page.count("<svg") == page.count("failures: 2") == 4 and "20 s" in page
+    assert timeline.main(["png", report]) == 1
+    assert "pip install matplotlib" in capsys.readouterr().err

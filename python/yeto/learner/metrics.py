@@ -12,25 +12,10 @@ from typing import Any, TextIO
 
 from yeto.backends.torch.optimizer import StepResult
 from yeto.learner.exchange import METRIC_BYTES_MAX, Boundary
+from yeto.report.records import clock_text as clock_text
+from yeto.report.records import read_metrics as read_metrics
 
 NAME = "metrics.jsonl"
-
-
-def read_metrics(path: Path) -> list[dict[str, Any]]:
-    """The objects of a metrics file or tape; a missing file is empty, a torn line is left out."""
-    out = []
-    try:
-        lines = path.read_text(encoding="utf-8", errors="replace").splitlines()
-    except OSError:
-        return []
-    for line in lines:
-        try:
-            value = json.loads(line)
-        except ValueError:
-            continue
-        if isinstance(value, dict):
-            out.append(value)
-    return out
 
 
 class Metrics:
@@ -155,13 +140,6 @@ def memory_bytes(device_type: str) -> int | None:
             return int(handle.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except (OSError, ValueError, IndexError):
         return None
-
-
-def clock_text(seconds: float) -> str:
-    whole = max(0, round(seconds))
-    hours, rest = divmod(whole, 3600)
-    text = f"{rest // 60:02d}:{rest % 60:02d}"
-    return f"{hours}:{text}" if hours else text
 
 
 def log_interval(asked: int | None, steps: int | None) -> int:

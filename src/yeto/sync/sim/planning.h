@@ -81,12 +81,14 @@ struct PlanningReport {
 
 PlanningReport run_planning(const PlanningOptions& options);
 
-// For people, for programs ("yeto.sim/1"), and as a page with drawn curves.
+// For people, and for programs ("yeto.sim/1").
 std::string report_text(const PlanningReport& report);
 std::string report_json(const PlanningReport& report);
-std::string timeline_html(const PlanningReport& report);
-// An image of the curves, 8 bits a pixel.
-Bytes timeline_png(const PlanningReport& report);
+
+enum class TimelineFormat { kHtml, kPng };
+// The bytes of a file with the report's charts, drawn by `python -m yeto.report.timeline`. Fails
+// with kSetup if Python, the yeto package or (for a PNG) matplotlib is missing.
+Result<std::string> render_timeline(const PlanningReport& report, TimelineFormat format);
 
 // "1.2s", "80ms", "2h", "15m"; kType.
 Result<Nanos> parse_duration(std::string_view text);

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // The report of a plan as text and as a page with drawn curves.
+#include "yeto/base/capture.h"
 #include "yeto/base/format.h"
+#include "yeto/base/process.h"
 #include "yeto/codec/codec.h"
-#include "yeto/sync/sim/curves.h"
 #include "yeto/sync/sim/planning.h"
 
 namespace yeto::sync::sim {
@@ -63,39 +64,6 @@ std::vector<Row> rows_of(const PlanningReport& report) {
   return rows;
 }
 
-std::string escaped(const std::string& text) {
-  std::string out;
-  for (const char c : text) {
-    out += c == '<' ? std::string("&lt;") : c == '&' ? std::string("&amp;") : std::string(1, c);
-  }
-  return out;
-}
-
-std::string panel(const PlanningReport& report, const Curve& curve) {
-  constexpr double kWidth = 900.0;
-  constexpr double kHeight = 120.0;
-  constexpr double kLeft = 60.0;
-  const double top = top_of(curve, report);
-  const double end_s = std::max(report.simulated_s, 1e-9);
-  const auto x = [&](double at_s) { return kLeft + at_s / end_s * (kWidth - kLeft); };
-  std::string marks;
-  std::string line;
-  for (const TimelinePoint& point : report.timeline) {
-    const double y = kHeight - curve.value(point) / top * kHeight;
-    line += strf("{:.1f},{:.1f} ", x(point.at_s), y);
-    if (point.faults > 0) {
-      marks += strf("<line class=\"f\" x1=\"{0:.1f}\" x2=\"{0:.1f}\" y1=\"0\" y2=\"{1}\"/>",
-                    x(point.at_s), kHeight);
-    }
-  }
-  return strf(
-      "<h2>{} ({})</h2>\n<svg viewBox=\"0 -10 {} {}\">{}"
-      "<rect x=\"{}\" y=\"0\" width=\"{}\" height=\"{}\"/><polyline points=\"{}\"/>"
-      "<text x=\"{}\" y=\"8\">{:.4g}</text><text x=\"{}\" y=\"{}\">0</text></svg>\n",
-      curve.name, curve.unit, kWidth, kHeight + 20.0, marks, kLeft, kWidth - kLeft, kHeight, line,
-      kLeft - 6.0, top, kLeft - 6.0, kHeight);
-}
-
 }  // namespace
 
 std::string report_text(const PlanningReport& report) {
@@ -109,26 +77,21 @@ std::string report_text(const PlanningReport& report) {
   return out;
 }
 
-std::string timeline_html(const PlanningReport& report) {
-  std::string out =
-      "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>yeto sim</title>\n"
-      "<style>body{font:14px sans-serif;max-width:960px;margin:2em auto}"
-      "td{padding:2px 12px 2px 0;vertical-align:top}h2{font-size:14px;margin:1.2em 0 .2em}"
-      "svg{width:100%}rect{fill:none;stroke:#999}polyline{fill:none;stroke:#1f6fb2;stroke-width:1."
-      "5}"
-      ".f{stroke:#d33;stroke-opacity:.15}text{font:10px "
-      "sans-serif;text-anchor:end}</style></head>\n"
-      "<body><h1>yeto sim</h1><table>\n";
+Result<std::string> render_timeline(const PlanningReport& report, TimelineFormat format) {
+  YETO_ASSIGN(const std::string python, find_python());
+  std::vector<std::string> argv = {python, "-m", "yeto.report.timeline",
+                                   format == TimelineFormat::kPng ? "png" : "html",
+                                   report_json(report)};
   for (const auto& [name, text] : rows_of(report)) {
-    out += strf("<tr><td>{}</td><td>{}</td></tr>\n", escaped(name), escaped(text));
+    argv.insert(argv.end(), {name, text});
   }
-  out += "</table>\n";
-  for (const Curve& curve : kCurves) {
-    out += panel(report, curve);
+  YETO_ASSIGN(Captured drawn, run_captured(std::move(argv)));
+  if (drawn.exit != 0) {
+    drawn.err.erase(drawn.err.find_last_not_of('\n') + 1);
+    return fail(ErrorCode::kSetup, "cannot draw the timeline: " + drawn.err, python,
+                "install yeto[plot] for this Python, or set YETO_PYTHON to one that has it");
   }
-  out += strf("<p>0 to {} of virtual time; red: failures.</p></body></html>\n",
-              human_seconds(report.simulated_s));
-  return out;
+  return std::move(drawn.out);
 }
 
 }  // namespace yeto::sync::sim

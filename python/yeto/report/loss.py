@@ -1,0 +1,307 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Loss curves of a run: loss.html, and loss.png if matplotlib is installed.
+
+    python -m yeto.report.loss --tape events/syncer.jsonl \\
+        --metrics islands/0/metrics.jsonl islands/1/metrics.jsonl --out artifacts
+"""
+
+import argparse
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from yeto.report.chart import INK, PALETTE, SOFT, TOP, WIDTH, Chart, Line, Marker, Point, Text, thin
+from yeto.report.output import NO_MATPLOTLIB, Fact, Report, to_html, to_png
+from yeto.report.records import clock_text, read_metrics
+
+_SIGNS = {"join": "▲", "leave": "▼", "lost": "✕", "finish": "■"}
+_SMOOTH_SHARE = 0.06
+_SMOOTH_MIN_POINTS = 24
+
+
+@dataclass
+class Curve:
+    """The steps of one island over the tokens of the run."""
+
+    seat: int
+    points: list[Point] = field(default_factory=list)
+    rates: list[Point] = field(default_factory=list)  # learning rate
+    tokens: int = 0
+    seconds: float = 0.0
+
+
+@dataclass(frozen=True)
+class Mark:
+    """Something that happened: join, leave, lost, finish; `x` in tokens of the run."""
+
+    x: float
+    event: str
+    seat: int | None
+    text: str
+
+
+@dataclass
+class Picture:
+    """Everything that is drawn."""
+
+    curves: list[Curve]
+    evals: list[tuple[float, float, str]]  # tokens, loss, and before, during or after
+    marks: list[Mark]
+    commits: int
+
+    @property
+    def x_max(self) -> float:
+        xs = [p[0] for c in self.curves for p in c.points] + [e[0] for e in self.evals]
+        return max(xs, default=1.0) or 1.0
+
+    @property
+    def y_range(self) -> tuple[float, float]:
+        ys = [p[1] for c in self.curves for p in c.points] + [e[1] for e in self.evals]
+        if not ys:
+            return 0.0, 1.0
+        low, high = min(ys), max(ys)
+        room = max(0.08 * (high - low), 0.02 * max(abs(high), 0.1))
+        return max(0.0, low - room) if low >= 0 else low - room, high + room
+
+
+def load_picture(tape: Path | None, metrics: Sequence[Path]) -> Picture:
+    """Reads the files of a run; files that are missing or torn give what they hold."""
+    objects: dict[int, list[dict[str, Any]]] = {}
+    for order, path in enumerate(metrics):
+        name = path.parent.name
+        seat = int(name) if name.isdigit() else order
+        objects.setdefault(seat, []).extend(read_metrics(path))
+    events = read_metrics(tape) if tape is not None else []
+    if not objects:  # the tape carries the same objects
+        for event in events:
+            if event.get("event") == "metric" and isinstance(event.get("data"), dict):
+                objects.setdefault(int(event.get("seat", 0)), []).append(event["data"])
+    curves = [_curve(seat, rows) for seat, rows in sorted(objects.items())]
+    end = max((p[0] for c in curves for p in c.points), default=0.0)
+    evals = [
+        (_eval_place(row, end), float(row["loss"]), str(row["when"]))
+        for rows in objects.values()
+        for row in rows
+        if row.get("event") == "eval" and "loss" in row and "when" in row
+    ]
+    commits = sum(event.get("event") == "round" for event in events)
+    return Picture([c for c in curves if c.points], evals, _marks(events, curves, objects), commits)
+
+
+def _eval_place(row: dict[str, Any], end: float) -> float:
+    """In tokens of the run."""
+    places = {"before": 0.0, "during": float(row.get("tokens_global", end))}
+    return places.get(row["when"], end)
+
+
+def _curve(seat: int, rows: list[dict[str, Any]]) -> Curve:
+    curve = Curve(seat)
+    stamps = []
+    last = 0
+    for row in rows:
+        if row.get("event") == "resume":  # what came after the snapshot is trained again
+            last = int(row["tokens"])
+            curve.tokens -= int(row.get("lost_tokens", 0))
+        if "event" in row or not isinstance(row.get("loss"), int | float):
+            continue
+        tokens = int(row.get("tokens", 0))
+        curve.tokens += tokens - last if tokens >= last else tokens  # a restart counts from zero
+        last = tokens
+        # A run's tokens are known to all islands; alone an island's own are the run's.
+        x = float(row.get("tokens_global") or curve.tokens)
+        curve.points.append((x, float(row["loss"])))
+        curve.rates.append((x, float(row.get("lr", 0.0))))
+        if "ts" in row:
+            stamps.append(float(row["ts"]))
+    if len(stamps) > 1:
+        curve.seconds = stamps[-1] - stamps[0]
+    return curve
+
+
+def _marks(
+    events: list[dict[str, Any]], curves: list[Curve], objects: dict[int, list[dict[str, Any]]]
+) -> list[Mark]:
+    """Places events of the tape by time on the token axis."""
+    clock = sorted(
+        (float(row["ts"]), float(row.get("tokens_global") or row.get("tokens", 0)))
+        for rows in objects.values()
+        for row in rows
+        if "event" not in row and "ts" in row
+    )
+    marks = []
+    for event in events:
+        kind = event.get("event")
+        if kind not in ("join", "leave", "lost", "finish") or "ts" not in event:
+            continue
+        before = [tokens for ts, tokens in clock if ts <= float(event["ts"])]
+        seat = event.get("seat")
+        who = f"island {seat} " if isinstance(seat, int) else ""
+        names = {"join": "joins", "leave": "leaves", "lost": "is lost", "finish": "run finishes"}
+        text = f"{who}{names[kind]}"
+        reason = event.get("reason")
+        if isinstance(reason, str) and reason:
+            text += f" ({reason})"
+        marks.append(Mark(before[-1] if before else 0.0, kind, seat, text))
+    return marks
+
+
+def smooth(points: list[Point]) -> list[Point]:
+    """A centred mean over a share of the points; short curves stay as they are."""
+    if len(points) < _SMOOTH_MIN_POINTS:
+        return points
+    half = max(1, round(len(points) * _SMOOTH_SHARE / 2))
+    sums = [0.0]
+    for _, y in points:
+        sums.append(sums[-1] + y)
+    out = []
+    for index, (x, _) in enumerate(points):
+        reach = min(half, index, len(points) - 1 - index)  # the window stays centred at the ends
+        low, high = index - reach, index + reach + 1
+        out.append((x, (sums[high] - sums[low]) / (high - low)))
+    return out
+
+
+def color_of(seat: int) -> str:
+    return PALETTE[seat % len(PALETTE)]
+
+
+def rate_curve(picture: Picture) -> tuple[list[Point], float]:
+    """The learning rate, which is one for all islands, and its peak; empty if there was none."""
+    longest = max((curve.rates for curve in picture.curves), key=len, default=[])
+    peak = max((rate for _, rate in longest), default=0.0)
+    return (thin(longest), peak) if peak > 0 and len(longest) > 1 else ([], 0.0)
+
+
+def loss_report(picture: Picture) -> Report:
+    chart = Chart(("tokens trained by the run", "loss"), picture.x_max * 1.02, picture.y_range)
+    legend = [("◆ validation loss", INK)] if picture.evals else []
+    rates, peak = rate_curve(picture)
+    if rates:  # It has its own scale, from 0 at the bottom to its peak at the top.
+        scaled = [(x, chart.low + rate / peak * (chart.high - chart.low)) for x, rate in rates]
+        name = f"learning rate, peak {peak:.3g}"
+        chart.plot(Line(scaled, SOFT, 1.5, dashes=(1.5, 4), tooltip=name))
+        legend.append((f"··· {name}", SOFT))
+    for mark in picture.marks:
+        _draw_mark(chart, mark)
+    for curve in picture.curves:
+        _draw_curve(chart, curve)
+        legend.append((f"— island {curve.seat}", color_of(curve.seat)))
+    for x, loss, when in picture.evals:
+        _draw_evaluation(chart, (x, loss), when)
+    chart.legend(legend)
+    return Report(
+        "Loss over tokens",
+        [chart],
+        "▲ island joins   ▼ leaves   ✕ is lost   ■ run finishes" if picture.marks else "",
+        "The smoothed training loss of each island; the thin line is the raw loss. "
+        "Hover over the chart to see values.",
+        _facts(picture),
+    )
+
+
+def _draw_curve(chart: Chart, curve: Curve) -> None:
+    color, name = color_of(curve.seat), f"island {curve.seat}"
+    raw, smoothed = thin(curve.points), thin(smooth(curve.points))
+    if raw != smoothed:
+        chart.plot(Line(raw, color, opacity=0.28))
+    chart.plot(Line(smoothed, color, 2.2, tooltip=name))
+    for number, (x, y) in enumerate(raw, 1):
+        tooltip = f"{name}, point {number}: loss {y:.4f} at {x:,.0f} tokens"
+        at = chart.pixel((x, y))
+        chart.shapes.append(Marker(at, color, hover_only=len(raw) > 1, tooltip=tooltip))
+
+
+def _draw_mark(chart: Chart, mark: Mark) -> None:
+    color, lane = (color_of(mark.seat), mark.seat % 3) if isinstance(mark.seat, int) else (SOFT, 3)
+    x, _ = chart.pixel((mark.x, 0))
+    tooltip = f"{mark.text} at {mark.x:,.0f} tokens"
+    chart.shapes += [
+        Line([(x, TOP), (x, chart.bottom)], color, opacity=0.75, dashes=(3, 4), tooltip=tooltip),
+        Text((x + 4, chart.bottom - 6 - 14 * lane), _SIGNS[mark.event], color, 11),
+    ]
+
+
+def _draw_evaluation(chart: Chart, point: Point, when: str) -> None:
+    (x, y), loss = chart.pixel(point), point[1]
+    if when == "during":  # There can be many of these, so they get no label.
+        chart.shapes.append(Marker((x, y), INK, 5, True, tooltip=f"validation loss: {loss:.4f}"))
+        return
+    anchor, shift = ("end", -12) if x > WIDTH / 2 else ("start", 12)
+    chart.shapes += [
+        Marker((x, y), INK, 7, True, tooltip=f"validation loss {when} training: {loss:.4f}"),
+        Text((x + shift, y - 9), f"{loss:.3f}", INK, 14, anchor),
+    ]
+
+
+def _facts(picture: Picture) -> list[Fact]:
+    facts = []
+    losses = {when: loss for _, loss, when in picture.evals}
+    if losses.get("before") and "after" in losses:
+        before, after = losses["before"], losses["after"]
+        change = 100 * (after / before - 1)
+        facts.append(Fact(f"{before:.3f} → {after:.3f}", f"validation loss, {change:+.1f} %"))
+    for curve in picture.curves:
+        pace = f", {curve.tokens / curve.seconds:,.0f}/s" if curve.seconds > 0 else ""
+        work = f"{curve.tokens:,} tokens in {clock_text(curve.seconds)}{pace}"
+        text = f"island {curve.seat}: last loss, {work}"
+        facts.append(Fact(f"{curve.points[-1][1]:.3f}", text, color_of(curve.seat)))
+    if picture.commits:
+        facts.append(Fact(str(picture.commits), "rounds merged by the syncer"))
+    return facts
+
+
+def render_html(picture: Picture) -> str:
+    """Returns a page that needs no other file and no network."""
+    return to_html(loss_report(picture))
+
+
+def write_png(picture: Picture, path: Path) -> bool:
+    """Returns False, and writes nothing, if matplotlib is not installed."""
+    image = to_png(loss_report(picture))
+    if image is not None:
+        path.write_bytes(image)
+    return image is not None
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(
+        prog="python -m yeto.report.loss", description="Draws the loss curves of a run."
+    )
+    parser.add_argument("--tape", type=Path, help="the syncer's tape, events/syncer.jsonl")
+    parser.add_argument(
+        "--metrics",
+        type=Path,
+        nargs="+",
+        default=[],
+        help="metrics.jsonl of the islands, in folders named by island number",
+    )
+    parser.add_argument("--out", type=Path, required=True, help="folder for loss.html and loss.png")
+    options = parser.parse_args(argv)
+    picture = load_picture(options.tape, options.metrics)
+    if not picture.curves and not picture.evals:
+        sys.stderr.write(
+            "error[E_NOT_FOUND]: no loss was recorded in these files\n"
+            f"  where: {', '.join(map(str, [options.tape, *options.metrics]))}\n"
+            "  hint: pass the metrics.jsonl of a run that has trained at least one step\n"
+        )
+        return 66
+    try:
+        options.out.mkdir(parents=True, exist_ok=True)
+        page = options.out / "loss.html"
+        page.write_text(render_html(picture), encoding="utf-8")
+        print(f"wrote {page}")
+        image = options.out / "loss.png"
+        if write_png(picture, image):
+            print(f"wrote {image}")
+        else:
+            print(f"skipped loss.png: {NO_MATPLOTLIB}")
+    except OSError as error:
+        sys.stderr.write(f"error[E_IO]: cannot write the plot: {error}\n")
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
