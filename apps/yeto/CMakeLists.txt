@@ -1,16 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 # The `yeto` executable: main.cc dispatches, each verb has its own file.
 add_executable(yeto
-  cli.cc codex_traces.cc controller.cc data.cc data_json.cc data_preview.cc doctor.cc doctor_json.cc down.cc export.cc
-  export_json.cc finish.cc flags_syncer.cc follow.cc join.cc launch.cc launch_checks.cc launch_data.cc
-  launch_fleet.cc launch_json.cc launch_parent.cc launch_resume.cc learner.cc logs.cc main.cc merge.cc
+  cli.cc codex_traces.cc controller.cc data.cc data_json.cc data_preview.cc doctor.cc down.cc export.cc
+  export_json.cc finish.cc flags_syncer.cc join.cc launch.cc
+  learner.cc logs.cc main.cc merge.cc
   merge_json.cc plot.cc send.cc shape.cc
   sign.cc sim.cc status.cc status_json.cc
-  stop_run.cc sweep.cc syncer.cc table_json.cc verify.cc verify_json.cc)
+  sweep.cc syncer.cc table_json.cc verify.cc verify_json.cc)
 target_compile_options(yeto PRIVATE ${YETO_COLD_CODE})
 target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 target_compile_definitions(yeto PRIVATE "YETO_VERSION=\"${PROJECT_VERSION}\"")
-target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_shape yeto_fleet_view yeto_fleet_control yeto_fleet_node
+target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_ops yeto_fleet_shape yeto_fleet_view yeto_fleet_control yeto_fleet_node
   yeto_fleet_providers yeto_fleet_run yeto_fleet_plan yeto_fleet_spec
   yeto_adapter yeto_artifact yeto_export yeto_lineage yeto_data_build yeto_data_plan yeto_data_traces yeto_sync_server yeto_sync_jobs yeto_sync_sim yeto_sync_link yeto_net yeto_store yeto_wire yeto_base yeto::dep::json)
 yeto_compile_fast(yeto programs)

@@ -17,8 +17,8 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
-#include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
+#include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/spec/config.h"
 #include "yeto/merge/merge.h"
 
@@ -53,6 +53,18 @@ void apply_outer_preset(fleet::FlagValues& flags) {
   }
 }
 
+Result<bool> confirm() {
+  if (::isatty(STDIN_FILENO) == 0) {
+    return fail(ErrorCode::kConfirm, "confirmation is needed, but stdin is not a terminal", "",
+                "add --yes");
+  }
+  std::fputs("Proceed? [y/N] ", stderr);
+  std::array<char, 64> answer{};
+  const std::string word =
+      plain_name(std::fgets(answer.data(), answer.size(), stdin) != nullptr ? answer.data() : "");
+  return word == "y\n" || word == "yes\n";
+}
+
 }  // namespace
 
 int report(const std::vector<fleet::FlagError>& errors, bool json) {
@@ -68,6 +80,18 @@ int report(const std::vector<fleet::FlagError>& errors, bool json) {
 
 int report(const Error& error, bool json) { return report({fleet::flag_error_of(error)}, json); }
 
+int exit_code(const ops::Outcome<int>& outcome, bool json) {
+  if (outcome) {
+    return *outcome;
+  }
+  if (json || outcome.error().learner_text.empty()) {
+    report(outcome.error().errors, json);
+  } else {
+    std::fputs(outcome.error().learner_text.c_str(), stderr);
+  }
+  return outcome.error().exit;
+}
+
 void print_answer(const std::string& text) {
   std::fputs(answers_in_lines ? json_lines(text).c_str() : text.c_str(), stdout);
 }
@@ -80,20 +104,6 @@ fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv) {
   apply_outer_preset(line.values);
   answers_in_lines = line.values.text("o") == "jsonl";
   return line;
-}
-
-std::vector<std::string> flag_notes(const fleet::FlagValues& flags) {
-  std::vector<std::string> out;
-  for (const auto& [name, setting] : flags.all()) {
-    const fleet::FlagSpec* const spec = fleet::find_flag(fleet::kLaunch, name);
-    if (setting.origin == "preset") {
-      out.push_back(strf("preset {}: --{} unset -> {}", flags.text("outer"), name, setting.text));
-    } else if (spec != nullptr && spec->type == fleet::FlagType::kChoice && flags.given(name) &&
-               setting.given != setting.text) {
-      out.push_back(strf("--{} {} is taken as {}", name, setting.given, setting.text));
-    }
-  }
-  return out;
 }
 
 std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& line) {
@@ -129,33 +139,26 @@ VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv) {
   return out;
 }
 
-Result<bool> confirm(const fleet::FlagValues& flags, const std::string& text) {
-  std::fputs(text.c_str(), stderr);
-  if (flags.on("yes")) {
-    return true;
-  }
-  if (::isatty(STDIN_FILENO) == 0) {
-    return fail(ErrorCode::kConfirm, "there is no terminal to ask at", "", "add --yes");
-  }
-  std::fputs("Proceed? [y/N] ", stderr);
-  std::array<char, 64> answer{};
-  const std::string word = fleet::plain_name(
-      std::fgets(answer.data(), answer.size(), stdin) != nullptr ? answer.data() : "");
-  return word == "y\n" || word == "yes\n";
+int run_command(fleet::Verb verb, int argc, char** argv,
+                ops::Outcome<int> (*command)(const VerbLine&)) {
+  const VerbLine line = read_verb_line(verb, argc, argv);
+  return line.exit ? *line.exit : exit_code(command(line), line.json);
 }
 
-Result<std::vector<std::string>> named_clouds(const fleet::FlagValues& flags) {
-  std::vector<std::string> all;
-  std::ranges::transform(fleet::catalogue().clouds, std::back_inserter(all), &fleet::Cloud::name);
-  std::vector<std::string> out =
-      flags.has("clouds") ? fleet::split(fleet::plain_name(flags.text("clouds")), ',') : all;
-  for (const std::string& name : out) {
-    if (fleet::catalogue().cloud(name) == nullptr) {
-      return fail(ErrorCode::kCloudUnknown, strf("--clouds: \"{}\" is not known", name), "",
-                  "there are " + fleet::joined(all));
-    }
-  }
-  return out;
+ops::Context terminal() {
+  return {.program = own_program(),
+          .version = YETO_VERSION,
+          .say = [](const std::string& text) { std::fputs(text.c_str(), stderr); },
+          .confirm = confirm,
+          .interrupted = interrupted};
+}
+
+Result<fleet::RunPaths> find_run(const VerbLine& line) {
+  return ops::find_run(line.name, line.values, open_registry());
+}
+
+void keep_up(const fleet::RunPaths& paths, bool with_logs) {
+  ops::refresh_run(paths, terminal(), with_logs);
 }
 
 fleet::Registry open_registry() { return fleet::Registry(fleet::Registry::default_dir()); }

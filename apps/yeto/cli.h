@@ -8,20 +8,22 @@
 #include <vector>
 
 #include "yeto/base/result.h"
-#include "yeto/fleet/run/registry.h"
-#include "yeto/fleet/run/run_record.h"
+#include "yeto/fleet/ops/context.h"
 #include "yeto/fleet/spec/flags.h"
 #include "yeto/fleet/view/line_reader.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::apps {
 
+namespace ops = fleet::ops;
 using fleet::last_lines;
 using fleet::RunLook;
 
 // Prints the refusals (text on stderr, or one JSON value on stdout) and returns the exit code.
 int report(const std::vector<fleet::FlagError>& errors, bool json);
 int report(const Error& error, bool json);
+// The exit code of a command, after reporting its failure if it has one.
+int exit_code(const ops::Outcome<int>& outcome, bool json);
 
 // A verb's answer, on stdout. After a line with -o jsonl a JSON text stands on one line, and of a
 // list each element.
@@ -29,8 +31,6 @@ void print_answer(const std::string& text);
 
 // The arguments after the verb, with the config files that they name, variables and presets.
 fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv);
-// One line for each value that a preset has filled, and for each choice given by another name.
-std::vector<std::string> flag_notes(const fleet::FlagValues& flags);
 // Answers a line that only asks for a text (--help, --schema, --print-config): the exit code then.
 std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& line);
 
@@ -44,31 +44,18 @@ struct VerbLine {
 };
 VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv);
 
-// Shows the text and asks, unless --yes has answered. kConfirm without a terminal.
-Result<bool> confirm(const fleet::FlagValues& flags, const std::string& text);
-// Those of --clouds, else all. kCloudUnknown.
-Result<std::vector<std::string>> named_clouds(const fleet::FlagValues& flags);
+// Reads the line of a command, calls the command, and returns its exit code.
+int run_command(fleet::Verb verb, int argc, char** argv,
+                ops::Outcome<int> (*command)(const VerbLine&));
+
+// The context of this process: messages go to stderr, and questions are asked on the terminal.
+ops::Context terminal();
 
 fleet::Registry open_registry();
-// --control-store as a URL or an absolute path, or empty.
-std::string control_store_of(const fleet::FlagValues& flags);
 // The run that a line names: of this machine, or of the control store.
 Result<fleet::RunPaths> find_run(const VerbLine& line);
 // Brings the folder of a run with a remote controller up to date, or warns.
 void keep_up(const fleet::RunPaths& paths, bool with_logs = false);
-
-// Stores the request and waits until it is acknowledged or the run is over. kNoAck.
-Status ask_controller(const fleet::RunPaths& paths, fleet::StopRequest request, double timeout_s);
-
-struct DownOptions {
-  double timeout_s = 300;
-  bool discard_artifact = false;
-  bool force = false;   // nothing is asked to end by itself
-  bool forget = false;  // the run ends even if something is left
-};
-// Ends all that a run has, as `yeto down` does. kTeardown with what is left; kDelivery if that
-// would lose its result and may not.
-Status take_down(const fleet::RunPaths& paths, const DownOptions& options = {});
 
 // Becomes another program, so that signals arrive there. Returns, with the exit code, only if it
 // cannot be started.

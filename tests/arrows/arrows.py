@@ -58,6 +58,7 @@ FLOORS: dict[str, int] = {
     "fleet/control": 10,
     "fleet/view": 11,
     "fleet/shape": 12,
+    "fleet/ops": 13,
 }
 # Rooms whose decisions must replay: time is an argument, bytes are arguments.
 PURE_ROOMS = ("sync/core", "sync/round", "sync/session", "merge", "wire", "codec")

@@ -135,7 +135,11 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),
         (["--cluster-prefix", "No"], "E_TYPE", "a small letter"),
         (["--output", "hf://x"], "E_CONFIG", "model repository name is invalid"),
-        (["--output", "out", "--hf-public"], "E_CONFLICT", "belongs to an --output on the Hub"),
+        (
+            ["--output", "out", "--hf-public"],
+            "E_CONFLICT",
+            "only to an --output on the Hub",
+        ),
         (["--output", "."], "E_DELIVERY", "not empty"),
         (["--val-data", "none.jsonl"], "E_DATA", "does not exist"),
         (["--model", "./none"], "E_MODEL", "the folder does not exist"),
@@ -416,7 +420,7 @@ def test_launch_writes_the_folder_and_returns(yeto: Yeto) -> None:
     for verb in ("yeto status one", "yeto logs one", "yeto stop-run one", "yeto down one"):
         assert verb in done.stdout
     assert "no limit was given: --epochs 1" in done.stdout
-    assert "1 rows have no target and are left out: rows.jsonl:2" in done.stdout
+    assert "1 rows have no trained tokens and are skipped: rows.jsonl:2" in done.stdout
     status = yeto.status("one")
     assert (status["state"], status["exit"]) == ("PENDING", None)
     folder = (yeto.runs / "one").resolve()
@@ -540,7 +544,7 @@ def test_every_verb_in_every_state(yeto: Yeto, state: str) -> None:
         assert str(run.folder / "STOP") in stop.stderr and "yeto down demo" in stop.stderr
     else:
         assert stop.returncode == 0, stop.stderr
-        assert ("is stopping" if state in LIVE else f"is over already: {state}") in stop.stdout
+        assert ("is stopping" if state in LIVE else f"is already over: {state}") in stop.stdout
     for _ in range(2):
         down = yeto("down", "demo")
         assert down.returncode == 0, down.stderr
@@ -743,7 +747,7 @@ def test_a_run_whose_controller_is_gone_gets_another(yeto: Yeto) -> None:
 @pytest.mark.parametrize(
     ("words", "code", "shown"),
     [
-        ([], 64, "give a higher limit"),
+        ([], 64, "set a higher limit"),
         (["--lora-r", "8"], 64, "--lora-r and --resume-run exclude each other"),
         (["--tokens", "x"], 64, "E_TYPE"),
         (["--tokens", "5", "--output", "."], 2, "not empty"),
@@ -782,7 +786,7 @@ def test_down_only_ends_one_island_and_force_all_the_rest(yeto: Yeto) -> None:
     assert done.returncode == 0, done.stderr
     assert is_alive(first) and not is_alive(second)
     assert run.state()["islands"][1]["state"] == "ABANDONED"
-    assert "cannot go on without" in yeto("down", "demo", "--only=0").stderr
+    assert "cannot continue without" in yeto("down", "demo", "--only=0").stderr
     assert yeto("down", "demo", "--force").returncode == 0 and not is_alive(first)
     assert "stop_all" not in (run.folder / "journal.jsonl").read_text(), "nobody was asked"
 

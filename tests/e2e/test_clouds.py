@@ -61,10 +61,10 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     )
     assert asked.returncode == 0 and b"Proceed?" in asked.stderr and b"$/h" in asked.stderr
     assert "E_CLOUD_RULE" in lab(*line, "--controller", "local").stderr
-    assert "is no seat" in lab(*line, "--learner-image=1=ami-1").stderr
+    assert "neither an island" in lab(*line, "--learner-image=1=ami-1").stderr
     assert "no island can mount" in lab(*line, "--model-store=modal://weights").stderr
     assert "does not fit into" in lab(*line, "--offer-timeout=5000").stderr, "K-9"
-    assert "no login on ssh: islands" in lab(*LAUNCH, "--gpu=aws:1xl4,ssh:1xcpu@box1").stderr
+    assert "cannot log in to ssh: islands" in lab(*LAUNCH, "--gpu=aws:1xl4,ssh:1xcpu@box1").stderr
     beside = json.loads(lab(*line, f"--output=file://{lab.folder}/far/result", "--dry-run").stdout)
     assert beside["flags"]["control-store"]["text"] == f"file://{lab.folder}/far/yeto-runs"
     (lab.model / "token.txt").touch()
@@ -73,7 +73,7 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     assert "model/token.txt" in lab(*line, "-y").stderr
     (lab.model / ".yetoignore").write_text("/token.*\n")
     lab.env["AWS_CREDENTIAL_EXPIRATION"] = "2031-01-01T12:00:00+02:00"
-    assert "aws end at 2031-01-01T10:00:00" in lab(*line).stderr, "FB-24"
+    assert "expire at 2031-01-01T10:00:00" in lab(*line).stderr, "FB-24"
     unsafe = lab(*line, "--env", "MY_TOKEN=opensesame").stderr
     assert "E_UNSAFE" in unsafe and "opensesame" not in unsafe
     (lab.folder / ".aws/credentials").unlink()

@@ -112,9 +112,9 @@ def test_a_training_goes_on_from_a_snapshot_only_as_it_was(islands: Islands) -> 
     same += ["--fragments", "4", "--sync-interval-steps", "4", "--val-data", str(islands.heldout)]
     changed = ["--seed", "4", "--inner-lr", "0.5", "--outer", "sgd", "--matrix-merge", "avg"]
     text = refusal(islands, "--resume-from", str(newest), *same, *ENDLESS, *changed)
-    for difference in ("seed: 0 → 4", "inner_lr: 0.0003 → 0.5", "outer: auto → sgd"):
+    for difference in ("--seed: 0 → 4", "--inner-lr: 0.0003 → 0.5", "--outer: auto → sgd"):
         assert difference in text, text
-    assert "matrix_merge: rda → avg" in text
+    assert "--matrix-merge: rda → avg" in text
     assert text.count("error[E_CONFLICT]") == 4, text
 
     second = islands.launch("second", 1, "--resume-from", str(newest), *ENDLESS)
@@ -129,7 +129,7 @@ def test_a_training_goes_on_from_a_snapshot_only_as_it_was(islands: Islands) -> 
     assert seen.returncode == 0 and "snapshot   ok" in seen.stdout, seen.stdout
 
     weights = ["--resume-from", str(second.output), *same, *ENDLESS]
-    assert "this holds weights alone" in refusal(islands, *weights)
+    assert "holds only weights" in refusal(islands, *weights)
     allowed = ["--resume-from", str(second.output), "--allow-weights-only", *ENDLESS]
     third = islands.launch("third", 2, *allowed)
     third.wait_for_step(1)

@@ -47,12 +47,12 @@ def test_a_stopped_run_goes_on_further_than_it_was_to(islands: Islands) -> None:
     made = max(len(steps_of(run, seat)) for seat in (0, 1))
 
     low = islands("launch", "--resume-run", "more", "--local-steps", str(made))
-    assert low.returncode == 64 and f"the run has made {made} already" in low.stderr
+    assert low.returncode == 64 and f"has already reached {made}" in low.stderr
     further = ("launch", "--resume-run", "more", "--local-steps", str(made + 6))
     rows = islands.rows.read_text()
     islands.rows.write_text(rows.replace("number 7,", "number 8,"))
     changed = islands(*further)
-    assert changed.returncode == 64 and "not those that the run was begun with" in changed.stderr
+    assert changed.returncode == 64 and "has changed since the run started" in changed.stderr
     islands.rows.write_text(rows)
     done = islands(*further)
     assert done.returncode == 0, done.stdout + done.stderr

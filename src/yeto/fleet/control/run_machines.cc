@@ -24,10 +24,11 @@ constexpr Nanos kSigning = 900 * kSecond;  // a signature ends with the credenti
 
 }  // namespace
 
-RunMachines::RunMachines(RunPaths paths, RunRecord record)
+RunMachines::RunMachines(RunPaths paths, RunRecord record, Provider* provider)
     : paths_(std::move(paths)),
       record_(std::move(record)),
       providers_(paths_.known_hosts(), cloud_options(record_)),
+      provider_(provider != nullptr ? *provider : providers_),
       desk_(paths_, record_, [this](int seat, const Slot& slot) {
         NodeSpec spec = node_spec(record_, seat, slot);
         spec.inputs = inputs_;
@@ -58,7 +59,7 @@ Result<event::Restored> RunMachines::open(Journal& journal, std::span<const Jour
       },
       secrets_for(Holder::kHead, record_.flags)};
   renter_.emplace(paths_, Rentals(std::move(config), entries, steady_wall_now()), journal,
-                  providers_, hooks);
+                  provider_, hooks);
   post_board();  // before any node can ask
   YETO_TRY(listen());
   return renter_->rentals().restored();
@@ -240,11 +241,13 @@ bool RunMachines::store_end() {
 
 Result<std::vector<std::string>> give_back(const RunPaths& paths, const RunRecord& record,
                                            const RentConfig& config,
-                                           const std::filesystem::path& journal_file) {
+                                           const std::filesystem::path& journal_file,
+                                           Provider* provider) {
   YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(journal_file));
   YETO_ASSIGN(Journal journal, Journal::open(journal_file));
   Providers providers(paths.known_hosts(), cloud_options(record));
-  Renter renter(paths, Rentals(config, entries, steady_wall_now()), journal, providers);
+  Renter renter(paths, Rentals(config, entries, steady_wall_now()), journal,
+                provider != nullptr ? *provider : providers);
   for (renter.rentals().close(); !renter.rentals().closed(); ::poll(nullptr, 0, 50)) {
     renter.step([](const Event&) {});
   }

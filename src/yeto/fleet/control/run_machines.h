@@ -13,7 +13,8 @@ namespace yeto::fleet {
 
 class RunMachines : public Machines {
  public:
-  RunMachines(RunPaths paths, RunRecord record);
+  // A `provider` takes the place of the real clouds and hosts, here and in give_back.
+  RunMachines(RunPaths paths, RunRecord record, Provider* provider = nullptr);
   ~RunMachines() override;
 
   Status take_run() override;
@@ -47,6 +48,7 @@ class RunMachines : public Machines {
   std::vector<FileEntry> inputs_;
   std::unique_ptr<ControlStore> store_;
   Providers providers_;
+  Provider& provider_;
   Desk desk_;
   std::unique_ptr<Relay> relay_;
   std::optional<Renter> renter_;
@@ -65,6 +67,7 @@ class RunMachines : public Machines {
 // The caller holds the run's lock.
 Result<std::vector<std::string>> give_back(const RunPaths& paths, const RunRecord& record,
                                            const RentConfig& config,
-                                           const std::filesystem::path& journal_file);
+                                           const std::filesystem::path& journal_file,
+                                           Provider* provider = nullptr);
 
 }  // namespace yeto::fleet

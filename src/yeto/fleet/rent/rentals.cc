@@ -121,7 +121,7 @@ void Rentals::stop(int number) {
       out_.emplace_back(event::Exited{number, seat.attempt});
     }
   } else if (Held& held = held_.at(*seat.held); held.phase != Phase::kUp) {
-    lose(held, std::nullopt, "it is not needed any more");
+    lose(held, std::nullopt, "it is no longer needed");
   } else if (!held.drain_until) {
     held.drain_until = now_ + config_.drain;
   }
@@ -168,7 +168,7 @@ void Rentals::hear(const Heartbeat& beat) {
     enter(held, Phase::kUp);
     tell(beat.seat, IslandState::kSetup);
   } else if (held.phase == Phase::kUp && beat.noticed && !held.noticed) {
-    notice(held, "notice", strf("node {} is told that its machine goes", beat.rank));
+    notice(held, "notice", strf("node {} received a preemption notice", beat.rank));
   }
 }
 
@@ -281,10 +281,9 @@ void Rentals::rent(int number, const PricedSlot& offer) {
     seat.attempt = std::max(seat.attempt, before->attempt + 1);
     if (before->offer != offer.slot.text()) {
       const std::optional<Error>& error = standings_[before->offer].error;
-      decide(
-          number, "replan",
-          strf("{} for {:.2f} $/h in the place of {}: {}", offer.slot.text(), price(offer),
-               before->offer, error && !before->enrolled ? error->what : "its machine has ended"));
+      decide(number, "replan",
+             strf("{} for {:.2f} $/h instead of {}: {}", offer.slot.text(), price(offer),
+                  before->offer, error && !before->enrolled ? error->what : "its machine is gone"));
     }
   }
   seat.tries += 1;
@@ -306,10 +305,11 @@ void Rentals::give_up(int number) {
   std::optional<ErrorCode> common;
   std::string why = "no machine";
   for (const PricedSlot& offer : config_.offers.at(number)) {
-    const Error error = standings_[offer.slot.text()].error.value_or(fault(
-        ErrorCode::kNoCapacity, is_out_of_retries(number, offer.slot.cloud)
-                                    ? "its retries are used up"
-                                    : "above --budget, or an earlier machine is still there"));
+    const Error error = standings_[offer.slot.text()].error.value_or(
+        fault(ErrorCode::kNoCapacity,
+              is_out_of_retries(number, offer.slot.cloud)
+                  ? "no retries are left"
+                  : "it would exceed --budget, or an earlier machine is not terminated yet"));
     common = !common || common == error.code ? error.code : ErrorCode::kNoCapacity;
     why += strf("; {}: {}: {}", offer.slot.text(), error_name(error.code), error.what);
   }
@@ -324,10 +324,10 @@ void Rentals::advance_held(Held& held) {
   } else if (held.phase == Phase::kKept &&
              (closing_since_ || limit_ || let_go_.contains(rental(held).seat) ||
               seats_.at(rental(held).seat).wanted)) {
-    end(held, "it is kept no longer");
+    end(held, "it is no longer kept");
   } else if (held.phase == Phase::kBooting && now_ - held.since > config_.boot) {
     try_next(held, fault(ErrorCode::kNoCapacity,
-                         strf("its nodes did not enrol within {} s", config_.boot / kSecond)));
+                         strf("its nodes did not register within {} s", config_.boot / kSecond)));
   }
   if (held.busy || now_ < held.due || !may_ask(held.slot)) {
     return;
@@ -348,7 +348,8 @@ void Rentals::watch(Held& held) {
   const auto quietest = std::ranges::min_element(held.heard);
   const Nanos silence = now_ - *quietest;
   const auto silent = [&] {
-    return strf("node {} is silent for {} s", quietest - held.heard.begin(), silence / kSecond);
+    return strf("no heartbeat from node {} for {} s", quietest - held.heard.begin(),
+                silence / kSecond);
   };
   held.readdress = held.readdress && *quietest == held.since;
   if (!std::exchange(held.suspect, silence >= config_.suspect) && held.suspect) {
@@ -359,9 +360,9 @@ void Rentals::watch(Held& held) {
   if (held.drain_until ? held.suspect : silence >= config_.dead && !held.readdress) {
     lose(held, std::nullopt, silent());
   } else if (held.drain_until && now_ >= *held.drain_until) {
-    lose(held, std::nullopt, "it did not end in time");
+    lose(held, std::nullopt, "it did not shut down in time");
   } else if (!held.drain_until && life && now_ - rental(held).asked >= *life) {
-    notice(held, "hand_over", "its cloud would end it soon");
+    notice(held, "hand_over", "it is about to reach its cloud's maximum lifetime");
     held.drain_until = now_ + config_.drain;
   }
 }
@@ -391,7 +392,7 @@ void Rentals::answer(const Call& call, const Answer& answer) {
       adopt(held, *found);
     } else if (held.phase == Phase::kFinding && ++held.tries >= kFindTries) {
       try_next(held,
-               fault(ErrorCode::kNoCapacity, "the request has made no machine: " + held.trouble));
+               fault(ErrorCode::kNoCapacity, "the request created no machine: " + held.trouble));
     } else {
       held.due = now_ + config_.second_look;
     }
@@ -452,7 +453,7 @@ void Rentals::adopt(Held& held, const Machine& machine) {
   standings_[rental(held).offer].billed = billed;
   if (std::abs(billed - quoted) > 0.1 * quoted) {
     decide(rental(held).seat, "price",
-           strf("{:.2f} $/h are billed, {:.2f} were quoted", billed, quoted));
+           strf("billed at {:.2f} $/h, but quoted at {:.2f} $/h", billed, quoted));
   }
   if (held.phase == Phase::kCreating || held.phase == Phase::kFinding) {
     enter(held, Phase::kStarting);
@@ -470,18 +471,18 @@ void Rentals::observed(Held& held, Presence presence) {
   }
   if (held.phase == Phase::kKept) {
     if (presence == Presence::kGone) {
-      end(held, "it was taken back");
+      end(held, "it was preempted");
     }
   } else if (held.phase == Phase::kUp) {
     if (held.suspect) {  // else its heartbeats know better
       lose(held, std::nullopt,
-           presence == Presence::kGone ? "it was taken back" : "a node daemon has died");
+           presence == Presence::kGone ? "it was preempted" : "a node daemon has died");
     }
   } else if (presence == Presence::kGone) {
-    try_next(held, fault(ErrorCode::kNoCapacity, "it was taken back while it booted"));
+    try_next(held, fault(ErrorCode::kNoCapacity, "it was preempted while booting"));
   } else {
     lose(held, error_exit_code(ErrorCode::kSetup),
-         "its boot script has failed: yeto logs --stream provision");
+         "its boot script failed: see yeto logs --stream provision");
   }
 }
 
@@ -525,7 +526,7 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why) 
 void Rentals::exited(Held& held, int exit, int rank) {
   const int code = held.exit.value_or(exit);
   const bool asked = code == kLeftOnNotice || (held.drain_until && !held.exit);
-  const std::string why = strf("node {} ended with {}", rank, exit);
+  const std::string why = strf("node {} exited with code {}", rank, exit);
   if (code == 0 ? !config_.keep_done : asked || !config_.keep_failed) {
     lose(held, exit, why);
     return;

@@ -54,7 +54,7 @@ void Rentals::check_budget() {
     return;
   }
   const std::string why =
-      strf("{:.2f} $/h are billed, --budget is {:.2f}", kept, *config_.usd_h_max);
+      strf("billed at {:.2f} $/h, but --budget is {:.2f}", kept, *config_.usd_h_max);
   if (islands > config_.islands_min) {
     lose(*dearest, std::nullopt, why);
   } else {
@@ -66,8 +66,8 @@ void Rentals::check_credentials() {
   if (config_.credentials_end && *config_.credentials_end - now_ <= kCredentialsWarning &&
       !std::exchange(warned_of_credentials_, true)) {
     decide(kWholeRun, "credentials",
-           strf("they end at {}: islands train on, but none is replaced, and yeto down with new "
-                "ones must end them",
+           strf("they expire at {}: islands keep training but are not replaced, and yeto down "
+                "needs new credentials to terminate them",
                 utc_text(seconds(*config_.credentials_end))));
   }
 }
@@ -190,7 +190,7 @@ std::vector<std::string> Rentals::left() const {
   }
   for (const Audit& audit : audits_) {
     if (!is_clean(audit)) {
-      out.push_back(strf("anything called {}-* on {}{}", config_.run,
+      out.push_back(strf("any machine named {}-* on {}{}", config_.run,
                          audit.slot.is_rented() ? audit.slot.cloud : audit.slot.text(),
                          because(audit.trouble)));
     }

@@ -1,55 +1,42 @@
 // SPDX-License-Identifier: Apache-2.0
-// What `yeto launch` settles about machines before it asks for any: which hosts, which offers,
-// where the controller is, and whether all of them can be reached.
+// What a launch decides about machines before it requests any: which hosts and offers, where the
+// controller runs, and whether all of them can be reached.
 #include <cmath>
 #include <cstdlib>
 
-#include "cli.h"
-#include "launch.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
-#include "yeto/fleet/node/hardware.h"
+#include "yeto/fleet/ops/follow.h"
+#include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/shape/shape.h"
+
+#include "yeto/config/secrets.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
-#include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/hosts.h"
-#include "yeto/fleet/spec/secrets.h"
 #include "yeto/store/remote_store.h"
 
-namespace yeto::apps {
+namespace yeto::fleet::ops {
 namespace {
-
-using fleet::FlagError;
-using fleet::FlagValues;
-using fleet::RunRecord;
-using fleet::Slot;
-using Notes = std::vector<std::string>;
-
-void set_by_rule(FlagValues& flags, const char* name, std::string text) {
-  flags.set(name, {std::move(text), "", "rule"});
-}
 
 // With hosts and shape: from hosts.yaml, or by asking the first host.
 Result<std::vector<Slot>> spelled_out(Slot choice) {
-  if (fleet::takes_any_host(choice)) {
-    YETO_ASSIGN(const auto hosts, fleet::known_hosts());
-    std::vector<Slot> out = fleet::on_hosts(choice, hosts);
+  if (takes_any_host(choice)) {
+    YETO_ASSIGN(const auto hosts, known_hosts());
+    std::vector<Slot> out = on_hosts(choice, hosts);
     if (out.empty()) {
-      return fail(
-          ErrorCode::kCloudRule, "no hosts are known that fit " + choice.text(),
-          (fleet::yeto_home() / "hosts.yaml").string(),
-          "name them after @, or add lines like: - {host: me@box1, gpu: 8xh100, pool: lab}");
+      return fail(ErrorCode::kCloudRule, "no host in hosts.yaml matches " + choice.text(),
+                  (yeto_home() / "hosts.yaml").string(),
+                  "name the hosts after @, or add a line such as: - {host: me@box1, gpu: 8xh100, "
+                  "pool: lab}");
     }
     return out;
   }
   if (choice.gpu.empty()) {
-    YETO_ASSIGN(const Slot found, fleet::Providers()
-                                      .hosts.run({.slot = choice}, 0, fleet::kProbeScript)
-                                      .and_then(fleet::parse_hardware)
-                                      .and_then(fleet::slot_of));
+    YETO_ASSIGN(const Slot found, probe_host(choice, 0).and_then(slot_of));
     choice.gpu = found.gpu;
     choice.count = found.count;
   }
@@ -57,8 +44,8 @@ Result<std::vector<Slot>> spelled_out(Slot choice) {
 }
 
 Status spell_out_hosts(FlagValues& flags) {
-  const fleet::FleetSpec given = fleet::parse_fleet(flags.text("gpu")).fleet;
-  fleet::FleetSpec out;
+  const FleetSpec given = parse_fleet(flags.text("gpu")).fleet;
+  FleetSpec out;
   for (const Slot& slot : given.slots) {
     std::vector<Slot> all;
     for (const Slot& choice : choices_of(slot)) {
@@ -79,8 +66,7 @@ std::vector<Slot> all_choices(const RunRecord& record) {
   std::vector<Slot> out;
   for (int seat = 0; seat < std::ssize(record.islands); ++seat) {
     if (record.offers.contains(seat)) {
-      std::ranges::transform(record.offers.at(seat), std::back_inserter(out),
-                             &fleet::PricedSlot::slot);
+      std::ranges::transform(record.offers.at(seat), std::back_inserter(out), &PricedSlot::slot);
     } else {
       out.push_back(record.islands[static_cast<std::size_t>(seat)]);
     }
@@ -124,32 +110,36 @@ Status place_controller(RunRecord& record, Notes& notes) {
     return fail(ErrorCode::kConflict,
                 strf("--controller {} and --syncer-region {} exclude each other",
                      flags.text("controller"), place),
-                "", "controller and syncer are on one machine: leave --controller out");
+                "", "the controller always runs on the syncer's machine: remove --controller");
   }
   if (far && (std::ranges::count(choices, "local", &Slot::cloud) > 0 || flags.has("signing-key"))) {
-    return fail(ErrorCode::kConflict, "a head has neither local: islands nor a --signing-key", "",
-                "take part by yeto join and sign by yeto sign; or give --controller local");
+    return fail(
+        ErrorCode::kConflict, "a run with a head node cannot use local: islands or --signing-key",
+        "", "add this machine with yeto join and sign with yeto sign, or use --controller local");
   }
   const auto address = net::parse_address(flags.text("syncer-public-addr"));
-  const bool rented_head = far && fleet::head_offer(record).slot.is_rented();
-  if (!fleet::clouds_of(record).empty() && (address ? is_private(*address) : !rented_head)) {
-    return fail(ErrorCode::kCloudRule, "rented machines could not reach the syncer", "",
-                "give a public --syncer-public-addr HOST:PORT, or leave syncer and controller to a "
-                "rented head");
+  const bool rented_head = far && head_offer(record).slot.is_rented();
+  if (!clouds_of(record).empty() && (address ? is_private(*address) : !rented_head)) {
+    return fail(
+        ErrorCode::kCloudRule, "rented machines could not reach the syncer", "",
+        "set a public --syncer-public-addr HOST:PORT, or run the syncer on a rented head node");
   }
   if (rented_head && flags.text("control-store").starts_with('/')) {
-    return fail(ErrorCode::kConflict, "a rented head cannot reach a folder as --control-store", "",
-                "name a bucket");
+    return fail(ErrorCode::kConflict,
+                "a rented head node cannot use a local folder as --control-store", "",
+                "use a bucket, such as s3://bucket/runs");
   }
   if (rented_head && std::ranges::count(choices, "ssh", &Slot::cloud) > 0) {
-    return fail(ErrorCode::kConflict, "a rented head has no login on ssh: islands", "",
-                "let them take part by yeto join, or make one of them the head by --syncer-region");
+    return fail(ErrorCode::kConflict, "a rented head node cannot log in to ssh: islands", "",
+                "add them with yeto join, or make one of them the head: --syncer-region ssh:HOST");
   }
   if (const std::string place_of_state = store_beside(flags.text("output"));
       rented_head && !flags.has("control-store") && !place_of_state.empty()) {
     set_by_rule(flags, "control-store", place_of_state);
-    notes.push_back(strf("--control-store {}: beside --output, so that the run outlives its head",
-                         place_of_state));
+    notes.push_back(
+        strf("--control-store {}: placed next to --output, so that the run survives the loss of "
+             "its head node",
+             place_of_state));
   }
   return Unit{};
 }
@@ -160,20 +150,21 @@ Status fit_flags(RunRecord& record, Notes& notes) {
   int fewest = std::numeric_limits<int>::max();
   std::set<int> cards_here;
   for (const Slot& slot : all_choices(record)) {
-    fewest = std::min(fewest, slot.nodes * fleet::ranks_per_node(flags, slot));
+    fewest = std::min(fewest, slot.nodes * ranks_per_node(flags, slot));
     if (slot.gpu != "cpu" && (flags.given("ranks") || flags.text("device") == "cpu")) {
-      return fail(ErrorCode::kConflict, strf("{} has one process on each card", slot.text()), "",
-                  "leave --ranks and --device out");
+      return fail(ErrorCode::kConflict, strf("{} always runs one process per GPU", slot.text()), "",
+                  "remove --ranks and --device");
     }
     if (slot.nodes > 1 && flags.has("snapshot-store")) {
       return fail(ErrorCode::kConflict,
-                  strf("the nodes of {} share no disk to go on from --snapshot-store", slot.text()),
-                  "", "leave the flag out");
+                  strf("the nodes of {} share no disk, so they cannot resume from --snapshot-store",
+                       slot.text()),
+                  "", "remove --snapshot-store");
     }
     if (slot.cloud == "local" && slot.gpu != "cpu" && cards_here.insert(slot.count).second &&
         cards_here.size() > 1) {
-      return fail(ErrorCode::kConflict, "islands on this machine's cards differ in size", "",
-                  "give each as many");
+      return fail(ErrorCode::kConflict, "the local: islands have different numbers of GPUs", "",
+                  "give each local: island the same number");
     }
   }
   if (fewest > 1 && !flags.given("ranks")) {
@@ -183,7 +174,7 @@ Status fit_flags(RunRecord& record, Notes& notes) {
       std::ranges::count_if(record.islands, [](const Slot& slot) { return !slot.has("optional"); });
   if (awaited == 0) {
     return fail(ErrorCode::kConflict, "all islands are optional", "",
-                "leave the option out of one");
+                "remove the option from at least one island");
   }
   if (!record.offers.empty() && !flags.has("start-quorum")) {
     const bool all = flags.on("lockstep") || flags.text("roster") == "fixed";
@@ -193,23 +184,25 @@ Status fit_flags(RunRecord& record, Notes& notes) {
                   awaited, std::max<std::int64_t>(flags.integer("min-islands"), 3 * awaited / 4));
     set_by_rule(flags, "start-quorum", std::to_string(enough));
     notes.push_back(
-        strf("--start-quorum {}: so many islands begin after {} s, if not all have come", enough,
-             flags.text("start-timeout")));
+        strf("--start-quorum {}: if islands are still missing after {} s, training starts with "
+             "this many",
+             enough, flags.text("start-timeout")));
   }
   return Unit{};
 }
 
 // A host that is away may come back, and the run may begin without it.
-std::vector<FlagError> check_access(const RunRecord& record, Notes& notes) {
+std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const Context& context) {
   std::vector<Slot> places = all_choices(record);
   // Hosts are reached by the head.
   std::erase_if(places, [&](const Slot& slot) {
     return slot.cloud == "local" || (slot.cloud == "ssh" && record.has_head());
   });
   if (record.has_head()) {
-    places.push_back(fleet::head_offer(record).slot);
+    places.push_back(head_offer(record).slot);
   }
-  fleet::Providers providers;
+  Providers real;
+  Provider& providers = context.provider_or(real);
   std::set<std::pair<std::string, std::vector<std::string>>> seen;
   std::vector<FlagError> out;
   std::vector<FlagError> away;
@@ -218,7 +211,7 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes) {
             seen.emplace(slot.cloud, slot.hosts).second ? providers.check(slot) : Unit{};
         !fit) {
       (fit.error().code == ErrorCode::kUnreachable ? away : out)
-          .push_back(fleet::flag_error_of(fit.error()));
+          .push_back(flag_error_of(fit.error()));
       notes.push_back(fit.error().what);
     }
   }
@@ -226,33 +219,39 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes) {
 }
 
 void add_warnings(const RunRecord& record, Notes& notes) {
-  for (const std::string& cloud : fleet::clouds_of(record)) {
-    if (!fleet::catalogue().cloud(cloud)->dead_man) {
-      notes.push_back(strf(
-          "{} has no timer of its own: if the controller is lost, only yeto down ends its machines",
-          cloud));
+  for (const std::string& cloud : clouds_of(record)) {
+    if (!catalogue().cloud(cloud)->dead_man) {
+      notes.push_back(
+          strf("{} has no automatic shutdown: if the controller is lost, only yeto down terminates "
+               "its machines",
+               cloud));
     }
   }
-  if (const auto end = fleet::rent_config(record).credentials_end) {
+  if (const auto end = rent_config(record).credentials_end) {
     notes.push_back(strf(
-        "your credentials of aws end at {}; after that the run can neither rent nor end machines",
+        "your AWS credentials expire at {}; after that the run cannot rent or terminate machines",
         utc_text(seconds(*end))));
   }
-  if (record.has_head() && !fleet::head_offer(record).slot.is_rented() &&
-      !fleet::clouds_of(record).empty()) {
-    notes.emplace_back("a head of your own gets no files of credentials: it needs its own");
+  if (record.has_head() && !head_offer(record).slot.is_rented() && !clouds_of(record).empty()) {
+    notes.emplace_back("credential files are not copied to an ssh head node: it needs its own");
   }
   if (record.has_head() && !record.flags.has("control-store")) {
     notes.emplace_back(
-        "without --control-store, head loss ends this run, and the head stays until this machine "
-        "has fetched the result");
+        "without --control-store, losing the head node ends the run, and the head stays up until "
+        "this machine has downloaded the result");
+  }
+  if (record.flags.has("max-cost") && record.flags.number("max-cost") <= reserve_usd(record)) {
+    notes.push_back(
+        strf("--max-cost {} stops the run before it trains: {:.2f} $ are reserved for the final "
+             "merge and teardown",
+             record.flags.text("max-cost"), reserve_usd(record)));
   }
 }
 
 // Of --learner-image: that of the seat, else of the region, else the one without a key.
 std::string image_for(const FlagValues& flags, int seat, const Slot& slot) {
   for (const std::string& key : {strf("{}=", seat), slot.region + "=", std::string()}) {
-    for (const std::string& entry : fleet::split(flags.text("learner-image"), ',')) {
+    for (const std::string& entry : split(flags.text("learner-image"), ',')) {
       if (entry.starts_with(key) && entry.find('=', key.size()) == entry.npos) {
         return entry.substr(key.size());
       }
@@ -263,14 +262,15 @@ std::string image_for(const FlagValues& flags, int seat, const Slot& slot) {
 
 Status check_image_keys(const RunRecord& record) {
   const std::vector<Slot> choices = all_choices(record);
-  for (const std::string& entry : fleet::split(record.flags.text("learner-image"), ',')) {
+  for (const std::string& entry : split(record.flags.text("learner-image"), ',')) {
     const std::string key = entry.substr(0, entry.find('='));
     const bool seat = std::ranges::any_of(
         record.offers, [&](const auto& one) { return std::to_string(one.first) == key; });
     if (key != entry && !seat && std::ranges::count(choices, key, &Slot::region) == 0) {
-      return fail(ErrorCode::kConflict,
-                  strf("--learner-image: {} is no seat and no region of this fleet", key), "",
-                  "correct it, or leave it out");
+      return fail(
+          ErrorCode::kConflict,
+          strf("--learner-image: {} is neither an island number nor a region of this fleet", key),
+          "", "correct or remove that entry");
     }
   }
   return Unit{};
@@ -281,34 +281,34 @@ Status check_node_flags(const RunRecord& record) {
   for (const char* flag : {"keep", "keep-abandoned", "model-store"}) {
     if (record.flags.text(flag, "false") != "false" && record.offers.empty()) {
       return fail(ErrorCode::kConflict,
-                  strf("--{} is about other machines, and --gpu has none", flag), "",
-                  "leave it out");
+                  strf("--{} applies to remote machines, and --gpu names none", flag), "",
+                  "remove the flag");
     }
   }
   const std::string store = record.flags.text("model-store");
-  const std::set<std::string> clouds = fleet::clouds_of(record);
+  const std::set<std::string> clouds = clouds_of(record);
   const bool mounted =
       !store.ends_with('/') && ((store.starts_with("nebius-fs://") && clouds.contains("nebius")) ||
                                 (store.starts_with("modal://") && clouds.contains("modal")));
   if (!store.empty() && !mounted && !store.starts_with('/')) {
     return fail(ErrorCode::kCloudRule, "no island can mount --model-store " + store, "",
-                "give nebius-fs://ID with islands on nebius, modal://VOLUME with islands on modal, "
+                "use nebius-fs://ID with islands on nebius, modal://VOLUME with islands on modal, "
                 "or an absolute path");
   }
   if (!store.empty() && record.flags.text("model").starts_with('/')) {
     return fail(ErrorCode::kConflict,
-                "--model-store holds models of the Hub, and --model is a folder", "",
-                "name the model by its id");
+                "--model-store caches Hub models, but --model is a local folder", "",
+                "pass a Hub id as --model");
   }
-  return record.has_nodes() ? fleet::check_timeouts(record) : Unit{};
+  return record.has_nodes() ? check_timeouts(record) : Unit{};
 }
 
 Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>& files) {
   FlagValues& flags = record.flags;
-  YETO_ASSIGN(const fleet::Workload workload, fleet::workload_of(flags));
+  YETO_ASSIGN(const Workload workload, workload_of(flags));
   double disk = workload.disk_bytes();
   for (const auto& file : files) {
-    disk += static_cast<double>(fleet::size_of(file));
+    disk += static_cast<double>(size_of(file));
   }
   for (const auto& [flag, bytes] : {std::pair("disk-size", std::max(150e9, disk)),
                                     {"syncer-memory", workload.syncer_bytes()}}) {
@@ -327,10 +327,10 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
         slot.options.insert({"cpus", {flags.text("learner-cpus"), {}}});
       }
       if (const std::string image = image_for(flags, seat, slot);
-          slot.is_rented() && !image.empty() && fleet::catalogue().cloud(slot.cloud)->image) {
+          slot.is_rented() && !image.empty() && catalogue().cloud(slot.cloud)->image) {
         slot.options.insert({"image", {image, {}}});
       }
-      if (const auto errors = fleet::parse_fleet(slot.text()).errors; !errors.empty()) {
+      if (const auto errors = parse_fleet(slot.text()).errors; !errors.empty()) {
         return fail(errors.front().code, errors.front().what, slot.text());
       }
     }
@@ -345,28 +345,27 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
   for (const std::string& variable : flags.list("env")) {
     const std::size_t equals = variable.find('=');
     if (equals == variable.npos || equals == 0) {
-      out.push_back(
-          fleet::plan_error(ErrorCode::kType, "--env takes NAME=VALUE", "", "write it so"));
-    } else if (fleet::looks_secret(variable)) {
-      out.push_back(fleet::plan_error(
-          ErrorCode::kUnsafe, strf("--env {} looks like a secret", variable.substr(0, equals)),
-          "flags stand in the run's record",
-          "tokens of the Hub and of stores are taken from your environment"));
+      out.push_back(plan_error(ErrorCode::kType, "--env takes NAME=VALUE", "",
+                               "for example: --env NCCL_DEBUG=INFO"));
+    } else if (looks_secret(variable)) {
+      out.push_back(plan_error(ErrorCode::kUnsafe,
+                               strf("--env {} looks like a secret", variable.substr(0, equals)),
+                               "flags are stored in the run's folder",
+                               "Hub and object store credentials are read from your environment"));
     }
   }
   if (const auto address = net::parse_address(flags.text("syncer-public-addr", "a:1"));
       !address || address->port == 0 || address->port == 65535) {
-    out.push_back(fleet::plan_error(ErrorCode::kType, "--syncer-public-addr takes HOST:PORT",
-                                    "the relay takes the next port",
-                                    "write for example lab.example:29400"));
+    out.push_back(plan_error(ErrorCode::kType, "--syncer-public-addr takes HOST:PORT",
+                             "the relay uses the next port", "for example: lab.example:29400"));
   }
   if (flags.integer("external-learners") > 0 &&
       (flags.on("lockstep") || flags.text("roster") == "fixed" ||
        flags.text("data-sharding") == "static")) {
-    out.push_back(fleet::plan_error(
+    out.push_back(plan_error(
         ErrorCode::kConflict,
         "--external-learners excludes --lockstep, --roster fixed and --data-sharding static",
-        "who joins comes and goes", "leave one of them out"));
+        "external islands can join and leave at any time", "remove one of the flags"));
   }
   if (const std::string place = control_store_of(flags); !place.empty()) {
     flags.set("control-store", {place, place, flags.find("control-store")->origin});
@@ -375,20 +374,26 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
 }
 
 bool costs_money(const RunRecord& record) {
-  return !fleet::clouds_of(record).empty() ||
-         (record.has_head() && fleet::head_offer(record).slot.is_rented());
+  return !clouds_of(record).empty() || (record.has_head() && head_offer(record).slot.is_rented());
 }
 
-std::vector<FlagError> settle_fleet(RunRecord& record, std::string& table, Notes& notes) {
+double reserve_usd(const RunRecord& record) {
+  const RentConfig rent = rent_config(record);
+  double usd_h = rent.head_usd_h;
+  for (const auto& [seat, offers] : rent.offers) {
+    usd_h += std::ranges::min_element(offers, {}, &PricedSlot::usd_h)->usd_h;
+  }
+  return usd_of(usd_h, rent.reserve);
+}
+
+Checked place_islands(Launch& launch, const Context& context) {
+  RunRecord& record = launch.record;
   FlagValues& flags = record.flags;
-  if (const Status spelled = spell_out_hosts(flags); !spelled) {
-    return {fleet::flag_error_of(spelled.error())};
-  }
-  fleet::ChosenFleet chosen = choose_fleet(flags);
-  if (!chosen.errors.empty()) {
-    return chosen.errors;
-  }
-  table = chosen.table;
+  Notes& notes = launch.notes;
+  YETO_TRY(spell_out_hosts(flags));
+  const ChosenFleet chosen = choose_fleet(flags);
+  YETO_TRY(fail_if_any({chosen.errors}));
+  launch.offer_table = chosen.table;
   notes.insert(notes.end(), chosen.notes.begin(), chosen.notes.end());
   record.islands = chosen.slots;
   for (std::size_t seat = 0; seat < chosen.slots.size(); ++seat) {
@@ -397,30 +402,24 @@ std::vector<FlagError> settle_fleet(RunRecord& record, std::string& table, Notes
       record.offers[static_cast<int>(seat)] = chosen.offers[seat];
     }
   }
-  const Status settled = [&]() -> Status {
-    YETO_TRY(place_controller(record, notes));
-    YETO_TRY(fit_flags(record, notes));
-    YETO_TRY(check_node_flags(record));
-    YETO_TRY(check_image_keys(record));
-    if (record.has_nodes()) {
-      // Refuses what may not be sent, before anything is made.
-      YETO_ASSIGN(const auto files, fleet::input_files(flags));
-      YETO_TRY(costs_money(record) ? size_machines(record, files) : Unit{});
-    }
-    return flags.has("control-store")
-               ? fleet::check_name(flags.text("control-store"), flags.text("cluster-prefix"))
-               : Unit{};
-  }();
-  if (!settled) {
-    return {fleet::flag_error_of(settled.error())};
+  YETO_TRY(place_controller(record, notes));
+  YETO_TRY(fit_flags(record, notes));
+  YETO_TRY(check_node_flags(record));
+  YETO_TRY(check_image_keys(record));
+  if (record.has_nodes()) {
+    // This refuses files that may not be sent, before anything is created.
+    YETO_ASSIGN(const auto files, input_files(flags));
+    YETO_TRY(costs_money(record) ? size_machines(record, files) : Unit{});
+  }
+  if (flags.has("control-store")) {
+    YETO_TRY(check_name(flags.text("control-store"), flags.text("cluster-prefix")));
   }
   add_warnings(record, notes);
-  // Again, for a fleet that was not named.
+  // A fleet that the planner chose has not been checked yet.
   const std::string text = flags.text("gpu");
-  std::vector<FlagError> errors = fleet::launch_refusals(fleet::parse_fleet(text).fleet, text);
-  std::ranges::move(fleet::launch_conflicts(flags, record.islands.size()),
-                    std::back_inserter(errors));
-  return errors.empty() ? check_access(record, notes) : errors;
+  YETO_TRY(fail_if_any({launch_refusals(parse_fleet(text).fleet, text),
+                        launch_conflicts(flags, record.islands.size())}));
+  return fail_if_any({check_access(record, notes, context)});
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet::ops

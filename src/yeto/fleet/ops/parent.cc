@@ -5,20 +5,18 @@
 #include <cstdlib>
 #include <filesystem>
 
-#include "launch.h"
 #include "yeto/adapter/base_model.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
+#include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/weights/model_folder.h"
 
-namespace yeto::apps {
+namespace yeto::fleet::ops {
 namespace {
 
 namespace fs = std::filesystem;
-using fleet::FlagError;
-using fleet::FlagValues;
 
 Result<std::shared_ptr<const fs::path>> make_scratch() {
   std::error_code problem;
@@ -40,7 +38,7 @@ Result<lineage::ParentTrust> trust_of(const FlagValues& flags) {
     const auto bytes = from_hex(flags.text("adapter-sha256"));
     if (!bytes || bytes->size() != Sha256{}.size()) {
       return fail(ErrorCode::kType, "--adapter-sha256 takes 64 hex digits",
-                  flags.text("adapter-sha256"), "it stands in yeto_manifest.json as tree_sha256");
+                  flags.text("adapter-sha256"), "copy tree_sha256 from yeto_manifest.json");
     }
     std::copy(bytes->begin(), bytes->end(), out.tree_sha256.emplace().begin());
   }
@@ -51,8 +49,8 @@ Result<lineage::ParentTrust> trust_of(const FlagValues& flags) {
 }
 
 // The run that a snapshot lies in, islands/<seat>/snapshots/step-<n> below its folder.
-Result<fleet::RunRecord> run_of_snapshot(const fs::path& folder) {
-  return fleet::read_run_record({folder.parent_path().parent_path().parent_path().parent_path()});
+Result<RunRecord> run_of_snapshot(const fs::path& folder) {
+  return read_run_record({folder.parent_path().parent_path().parent_path().parent_path()});
 }
 
 // A field of the parent's recipe, as JSON.
@@ -67,16 +65,17 @@ Status check_resume(const lineage::Parent& parent, const FlagValues& flags, std:
     return flags.on("allow-weights-only")
                ? Status(Unit{})
                : fail(ErrorCode::kConflict,
-                      "this holds weights alone: optimizer, counters and rows would begin anew",
+                      "--resume-from holds only weights: the optimizer, step count and data "
+                      "position would be reset",
                       where,
-                      "name a full snapshot, add --allow-weights-only, or take --branch-from");
+                      "pass a full snapshot, add --allow-weights-only, or use --branch-from");
   }
   const std::string before = told_by(parent, "seats").value_or("1");
   if (islands != 1 || before != "1") {
-    return fail(
-        ErrorCode::kConflict,
-        strf("a snapshot is of one island: its run had {}, --gpu names {}", before, islands), where,
-        "go on with the whole run by --resume-run, or name its adapter");
+    return fail(ErrorCode::kConflict,
+                strf("a snapshot resumes a single island, but its run had {} and --gpu names {}",
+                     before, islands),
+                where, "resume the whole run with --resume-run, or pass its adapter");
   }
   return Unit{};
 }
@@ -86,11 +85,11 @@ Status take_form(const lineage::Parent& parent, FlagValues& flags) {
   const std::string where = parent.folder.string();
   if (parent.snapshot || parent.form.empty()) {
     return fail(ErrorCode::kConflict, "--branch-from takes an adapter, this is a snapshot", where,
-                "name the adapter that the run has delivered, or take --resume-from");
+                "pass the run's final adapter, or use --resume-from");
   }
   if (flags.text("tuning") == "full") {
     return fail(ErrorCode::kConflict, "--branch-from and --tuning full exclude each other", where,
-                "merge the adapter with yeto merge and give the result as --model");
+                "merge the adapter with yeto merge and pass the result as --model");
   }
   for (const auto& [name, value] : parent.form) {
     const std::string now = flags.text(name, "false");
@@ -101,10 +100,10 @@ Status take_form(const lineage::Parent& parent, FlagValues& flags) {
                                        flags.number(name) == std::strtod(value.c_str(), nullptr));
     if (flags.given(name) && !same) {
       return fail(ErrorCode::kConflict,
-                  strf("--{} {}: the adapter was made with {}", name, now, value), where,
-                  "leave it out: a branch keeps the form of its adapter");
+                  strf("--{} {}: the adapter was trained with {}", name, now, value), where,
+                  "remove the flag: a branch keeps its adapter's LoRA settings");
     }
-    flags.set(name, {value, "", "rule"});
+    set_by_rule(flags, name, value);
   }
   return Unit{};
 }
@@ -116,64 +115,74 @@ Result<Sha256> digest_of_model(const FlagValues& flags) {
 }
 
 void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
-  for (const auto& [field, value] : fleet::merge_recipe(flags)) {
+  for (const auto& [field, value] : merge_recipe(flags)) {
     recipe.fields[field].text = value;
   }
 }
 
-FlagError refusal_of(const lineage::Change& change) {
-  FlagError out;
-  out.code = ErrorCode::kConflict;
+FlagError refusal_of(lineage::Change change) {
   std::string flag = change.field;
-  std::replace(flag.begin(), flag.end(), '_', '-');
-  out.flag = fleet::find_flag(fleet::kLaunch, flag) == nullptr ? "--resume-from" : "--" + flag;
-  out.what = change.text();
-  out.hints = {change.field == "base"
-                   ? "give the model that the parent was trained on"
-                   : "give what the parent had, or begin a new training with --branch-from"};
-  return out;
+  std::ranges::replace(flag, '_', '-');
+  const bool is_flag = find_flag(kLaunch, flag) != nullptr;
+  const char* hint = change.field == "base"
+                         ? "pass the model that the parent was trained on"
+                         : "use the parent's value, or start a new training with --branch-from";
+  if (is_flag) {
+    change.field = "--" + flag;
+  }
+  return flag_error(is_flag ? change.field : "--resume-from",
+                    {ErrorCode::kConflict, change.text(), "", hint});
 }
 
 }  // namespace
 
-Result<std::optional<Begin>> find_begin(FlagValues& flags, std::size_t islands) {
+Status find_parent(Launch& launch, const Registry& registry) {
+  FlagValues& flags = launch.record.flags;
   const bool branch = flags.has("branch-from");
   if (!branch && !flags.has("resume-from")) {
-    return std::optional<Begin>();
+    return Unit{};
   }
-  Begin out;
-  out.mode = branch ? "branch" : "resume";
   const std::string place = flags.text(branch ? "branch-from" : "resume-from");
+  if (std::error_code problem; !branch && place.find('/') == place.npos &&
+                               !fs::exists(place, problem) && registry.find(place)) {
+    return fail(ErrorCode::kNotFound, strf("--resume-from takes a folder, and {} is a run", place),
+                "", "yeto launch --resume-run " + place);
+  }
+  StartingPoint& out = launch.start.emplace();
+  out.mode = branch ? "branch" : "resume";
   YETO_ASSIGN(out.scratch, make_scratch());
   YETO_ASSIGN(const lineage::ParentTrust trust, trust_of(flags));
   YETO_ASSIGN(out.parent, lineage::open_parent(place, trust, *out.scratch));
-  YETO_TRY(branch ? take_form(out.parent, flags) : check_resume(out.parent, flags, islands));
+  YETO_TRY(branch ? take_form(out.parent, flags)
+                  : check_resume(out.parent, flags, launch.record.islands.size()));
   if (out.parent.snapshot) {
-    if (const Result<fleet::RunRecord> run = run_of_snapshot(out.parent.folder)) {
+    if (const Result<RunRecord> run = run_of_snapshot(out.parent.folder)) {
       add_merges(run->flags, out.parent.recipe);
     }
   }
   flags.set("resume-from", {out.parent.folder.string(), place, "rule"});
   if (branch) {
-    flags.set("allow-weights-only", {"true", "", "rule"});
+    set_by_rule(flags, "allow-weights-only", "true");
   }
-  return std::optional<Begin>(std::move(out));
+  return Unit{};
 }
 
-Result<std::vector<FlagError>> compare_with_parent(Begin& begin, const fleet::RunRecord& record,
-                                                   std::vector<std::string>& notes) {
-  YETO_ASSIGN(lineage::Recipe now,
-              lineage::recipe_from_json(check_recipe(record.check_json), true));
+Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
+                            const LearnerCheck& check, Notes& notes) {
+  YETO_ASSIGN(lineage::Recipe now, lineage::recipe_from_json(check.recipe_json, true));
   add_merges(record.flags, now);
   const artifact::Digest& base = begin.parent.manifest.base.tree_sha256;
   if (base) {
     YETO_ASSIGN(const Sha256 found, digest_of_model(record.flags));
     now.fields["base"].text = strf("\"{}\"", hex(found));
   } else {
-    notes.emplace_back("the parent does not say by content which model it belongs to");
+    notes.emplace_back(
+        "the parent records no digest of its base model, so --model is not compared");
   }
   if (begin.parent.snapshot && !told_by(begin.parent, "outer")) {
-    notes.emplace_back("the snapshot is not in its run's folder: the outer step is not compared");
+    notes.emplace_back(
+        "the snapshot is outside its run's folder, so the outer optimizer settings are not "
+        "compared");
   }
   std::vector<FlagError> errors;
   begin.child = artifact::child_of(begin.parent.manifest, begin.mode);
@@ -186,13 +195,13 @@ Result<std::vector<FlagError>> compare_with_parent(Begin& begin, const fleet::Ru
     begin.child.parent->differences.push_back({change.field, change.before, change.after});
     notes.push_back("changed since the parent: " + change.text());
   }
-  return errors;
+  return fail_if_any({errors});
 }
 
-Status keep_parent(const Begin& begin, const fleet::RunPaths& paths, FlagValues& flags) {
+Status keep_parent(const StartingPoint& begin, const RunPaths& paths, FlagValues& flags) {
   YETO_TRY(artifact::copy_files(begin.parent.folder, paths.parent()));
-  flags.set("resume-from", {paths.parent().string(), "", "rule"});
+  set_by_rule(flags, "resume-from", paths.parent().string());
   return write_file_atomic(paths.lineage_json(), artifact::manifest_to_json(begin.child));
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet::ops

@@ -7,16 +7,13 @@
 #include <filesystem>
 #include <span>
 
-#include "launch.h"
 #include "yeto/base/format.h"
 #include "yeto/data/build/build_recipe.h"
 #include "yeto/data/rows/sources.h"
+#include "yeto/fleet/ops/launch_steps.h"
 
-namespace yeto::apps {
+namespace yeto::fleet::ops {
 namespace {
-
-using fleet::FlagError;
-using fleet::FlagValues;
 
 // Flags that name sources, in the order in which the learner reads them.
 struct SourceFlag {
@@ -25,23 +22,15 @@ struct SourceFlag {
 };
 constexpr SourceFlag kSourceFlags[] = {{"data", false}, {"val-data", true}};
 
-// A refusal that belongs to one value of a flag that may have several.
-FlagError about_word(std::string_view flag, const std::string& word, const Error& error) {
-  FlagError out;
-  // A place without rows is refused data, as all that is wrong with them.
-  out.code = error.code == ErrorCode::kNotFound ? ErrorCode::kData : error.code;
-  out.flag = strf("--{}", flag);
-  out.value = word;
-  out.length = word.size();
-  out.what = error.what.starts_with(out.flag) ? error.what : strf("{}: {}", out.flag, error.what);
-  if (!error.hint.empty()) {
-    out.hints = {error.hint};
-  }
-  return out;
+FlagError about_word(std::string_view flag, const std::string& word, Error error) {
+  // A source that does not exist is a data error, like everything else that is wrong with one.
+  error.code = error.code == ErrorCode::kNotFound ? ErrorCode::kData : error.code;
+  error.where.clear();
+  return value_error(flag, word, error);
 }
 
 void set_list(FlagValues& values, std::string_view flag, std::span<const std::string> words) {
-  fleet::Setting setting = *values.find(flag);
+  Setting setting = *values.find(flag);
   setting.text.clear();
   for (const std::string& word : words) {
     setting.text += (setting.text.empty() ? "" : "\n") + word;
@@ -113,14 +102,14 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
   check_template_args(values, errors);
 }
 
-void pin_sources(FlagValues& values, const std::string& check_json) {
-  if (const std::string commit = check_model_commit(check_json); !commit.empty()) {
-    const fleet::Setting* const asked = values.find("model-revision");
-    values.set("model-revision", asked == nullptr
-                                     ? fleet::Setting{commit, "", "rule"}
-                                     : fleet::Setting{commit, asked->given, asked->origin});
+void pin_sources(FlagValues& values, const LearnerCheck& check) {
+  if (!check.model_revision.empty()) {
+    const Setting* const asked = values.find("model-revision");
+    Setting pinned = asked != nullptr ? *asked : Setting{"", "", "rule"};
+    pinned.text = check.model_revision;
+    values.set("model-revision", pinned);
   }
-  const std::vector<std::string> commits = check_commits(check_json);
+  const std::vector<std::string>& commits = check.source_revisions;
   std::size_t source = 0;
   for (const SourceFlag& flag : kSourceFlags) {
     std::vector<std::string> words = values.list(flag.name);
@@ -130,7 +119,7 @@ void pin_sources(FlagValues& values, const std::string& check_json) {
       if (commit.empty()) {
         continue;
       }
-      if (const fleet::Setting* revision = values.find("data-revision")) {
+      if (const Setting* revision = values.find("data-revision")) {
         values.set("data-revision", {commit, revision->given, revision->origin});
       } else if (const Result<data::SourceWord> word = data::parse_source(text)) {
         text = data::text_at_commit(*word, commit);
@@ -142,4 +131,4 @@ void pin_sources(FlagValues& values, const std::string& check_json) {
   }
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet::ops

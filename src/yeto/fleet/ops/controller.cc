@@ -1,0 +1,59 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/ops/controller.h"
+
+#include "yeto/fleet/control/run_machines.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/providers/local.h"
+#include "yeto/fleet/view/run_look.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+// The submitter terminates a head when it has fetched the result. A rented head leaves by itself,
+// unless something would be lost with it, if only the record of how the run ended.
+void wait_for_submitter(const RunPaths& paths, const RunRecord& record, RunMachines& machines,
+                        const ControllerHooks& hooks) {
+  std::error_code problem;
+  const bool untrained = !std::filesystem::exists(paths.description(), problem) &&
+                         !std::filesystem::exists(paths.artifacts(), problem);
+  bool stored = machines.store_end();
+  const auto leaves = [&] { return (stored || untrained) && head_offer(record).slot.is_rented(); };
+  const Nanos end = monotonic_now() + 300 * kSecond;
+  while (!hooks.down_requested() && !machines.fenced() && !(leaves() && monotonic_now() > end) &&
+         machines.listen()) {
+    hooks.wait(5 * kSecond);
+    stored = stored || machines.store_end();
+  }
+}
+
+}  // namespace
+
+Result<RunRecord> controller_record(const RunPaths& paths) {
+  YETO_ASSIGN(RunRecord record, read_run_record(paths));
+  if (is_far(paths)) {
+    return fail(ErrorCode::kConflict, "the run's controller belongs on another machine", "",
+                "yeto launch --resume-run " + record.name);
+  }
+  if (record.has_head()) {  // A head has its own programs, and not the submitter's folders.
+    YETO_ASSIGN(record.programs, own_programs());
+    record.output = record.output.starts_with('/') ? "" : record.output;
+  }
+  return record;
+}
+
+Result<int> control_run(const RunPaths& paths, const RunRecord& record,
+                        const ControllerHooks& hooks, const Context& context) {
+  LocalSpawner spawner;
+  RunMachines machines(paths, record, context.provider);
+  const auto must_end = [&] { return hooks.down_requested() || machines.down_requested(); };
+  Controller controller(paths, record, spawner, machines, {hooks.self, must_end, hooks.wait});
+  YETO_ASSIGN(const int exit, controller.run());
+  if (record.has_head()) {
+    wait_for_submitter(paths, record, machines, hooks);
+  } else {
+    machines.store_end();
+  }
+  return exit;
+}
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: Apache-2.0
+// Sets up the controller of a run with its processes and machines, and runs it.
+#pragma once
+
+#include "yeto/fleet/ops/context.h"
+#include "yeto/fleet/run/controller.h"
+
+namespace yeto::fleet::ops {
+
+// The run's record as the controller on this machine uses it. Fails with kConflict if the
+// controller belongs on another machine.
+Result<RunRecord> controller_record(const RunPaths& paths);
+// Returns the run's exit code when the run is over and, on a head node, its result is fetched.
+Result<int> control_run(const RunPaths& paths, const RunRecord& record,
+                        const ControllerHooks& hooks, const Context& context);
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,277 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/ops/doctor.h"
+#include "yeto/base/json_impl.h"
+
+#include "yeto/base/process.h"
+#include "yeto/base/rng.h"
+#include "yeto/base/words.h"
+#include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/providers/providers.h"
+#include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/shape/shape.h"
+#include "yeto/net/connection.h"
+#include "yeto/net/loop.h"
+#include "yeto/store/remote_store.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+using Finding = Result<std::string>;
+
+// Calls a diagnostic method of the bridge to SkyPilot. A failed check has the verdict "bad".
+Result<std::vector<Diagnosis>> ask_skypilot(bridge::Bridge& sky, const char* method,
+                                            const nlohmann::json& params) {
+  YETO_ASSIGN(const std::string answer, sky.call(method, params.dump(), 300 * kSecond));
+  std::vector<Diagnosis> out;
+  try {
+    const auto json = nlohmann::json::parse(answer);
+    for (const auto& one : json.at("findings")) {
+      const auto text = [&](const char* key) { return one.at(key).get<std::string>(); };
+      out.push_back({text("check"), text("verdict"), text("found"), text("next")});
+    }
+  } catch (const nlohmann::json::exception& problem) {
+    return fail(ErrorCode::kProtocol, strf("invalid answer from SkyPilot: {}", problem.what()));
+  }
+  return out;
+}
+
+// The machines on one cloud whose quotas SkyPilot is to check.
+nlohmann::json quota_request(const std::string& cloud, const std::vector<Slot>& choices) {
+  auto wanted = nlohmann::json::array();
+  for (const Slot& slot : choices) {
+    if (slot.cloud == cloud) {
+      wanted.push_back({{"region", slot.region},
+                        {"instance_type", slot.option("type")},
+                        {"accelerator", catalogue().card(slot.gpu)->rented_as.of(cloud)},
+                        {"count", slot.count},
+                        {"nodes", slot.nodes},
+                        {"spot", !slot.has("on-demand")}});
+    }
+  }
+  return {{"cloud", cloud}, {"wanted", wanted}};
+}
+
+Finding check_extra(const std::string& extra, const std::string& modules) {
+  YETO_ASSIGN(const std::string python, find_python());
+  YETO_ASSIGN(const Captured ran,
+              run_captured({python, "-c",
+                            "import importlib.util as u, sys; print(*(m for m in "
+                            "sys.argv[1].split() if not u.find_spec(m)), end='')",
+                            modules}));
+  if (ran.exit != 0 || !ran.out.empty()) {
+    return fail(ErrorCode::kSetup, "not installed: " + (ran.exit != 0 ? modules : ran.out), "",
+                strf("{0} -m pip install 'yeto[{1}]' (in a clone: '.[{1}]')", python, extra));
+  }
+  return modules;
+}
+
+// Only for a yeto that is installed: pip then takes that one's list, and no package of that name
+// from a registry.
+Status install_extra(const std::string& extra, const Context& context) {
+  YETO_ASSIGN(const std::string python, find_python());
+  YETO_ASSIGN(const Captured version,
+              run_captured({python, "-c",
+                            "import importlib.metadata as m; print(m.version('yeto'), end='')"}));
+  if (version.exit != 0) {
+    return fail(ErrorCode::kSetup, "yeto is not installed in " + python);
+  }
+  const std::string wanted = strf("yeto[{}]=={}", extra, version.out);
+  context.say(strf("{} -m pip install '{}'\n", python, wanted));
+  YETO_ASSIGN(const Captured pip, run_captured({python, "-m", "pip", "install", wanted}));
+  context.say(pip.err);
+  return pip.exit == 0 ? Status(Unit{})
+                       : fail(ErrorCode::kSetup, strf("pip exited with code {}", pip.exit));
+}
+
+// Of syncer and relay, bound as a controller on this machine would.
+Finding check_ports(const FlagValues& flags) {
+  YETO_TRY(net::parse_address(flags.text("syncer-public-addr")));
+  const net::Address first = listen_address({.flags = flags, .programs = {}});
+  if (first.port == 0 || first.port == 65535) {
+    return fail(ErrorCode::kRange, "the port must be between 1 and 65534", "", "use HOST:29400");
+  }
+  net::Loop loop;
+  for (const std::uint16_t port : {first.port, static_cast<std::uint16_t>(first.port + 1)}) {
+    if (const auto bound = net::Listener::open(loop, {first.host, port}, [](auto) {}); !bound) {
+      return fail(bound.error().code, strf("{}: {}", port, bound.error().what), "",
+                  strf("lsof -i :{}", port));
+    }
+  }
+  return strf("{} and {} are free", first.port, first.port + 1);
+}
+
+Finding check_program(const char* program, const char* package) {
+  return run_captured({program, "-V"}) ? Finding("for ssh: islands and clouds")
+                                       : fail(ErrorCode::kSetup, "is not on PATH", "",
+                                              strf("sudo apt-get install {}", package));
+}
+
+// Reach, clock, disk, cards and driver, as the node's own preflight will see them.
+Finding check_node(Provider& providers, const Slot& slot, int rank) {
+  YETO_ASSIGN(const Hardware hardware, probe_host(slot, rank));
+  const double ahead_s = hardware.time - wall_now();
+  YETO_ASSIGN(const Slot found, slot_of(hardware));
+  YETO_TRY(preflight(hardware, slot.gpu.empty() ? found : slot, 0, ahead_s));
+  YETO_TRY(slot.hosts.empty() ? Unit{} : providers.check(slot));
+  return strf("{}x{}, {} of disk free{}", found.count, found.gpu,
+              human_bytes(hardware.disk_free_bytes),
+              slot.hosts.empty() ? "" : strf(", clock offset {:+.0f} s", ahead_s));
+}
+
+Finding check_cloud(Provider& providers, const Cloud& cloud) {
+  YETO_TRY(check_extra("train,data", "yeto"));
+  YETO_TRY(providers.check({.cloud = cloud.name}));
+  const auto word = [](bool yes) { return yes ? "yes" : "no"; };
+  return strf("spot {}, preemption notice {}, multi-node {}, head node {}, automatic shutdown {}",
+              cloud.spot, cloud.notice_s ? strf("{:g} s", *cloud.notice_s) : "unknown",
+              word(cloud.several_nodes), word(cloud.head), word(cloud.dead_man));
+}
+
+Finding check_store(const std::string& place) {
+  YETO_ASSIGN(const auto objects, store::open_checkpoint_store(place));
+  const std::string key = strf("yeto-doctor-{:016x}", random_u64());
+  YETO_TRY(objects->put(key, "1", store::PutMode::kCreate));
+  YETO_ASSIGN(const bool again, objects->put(key, "2", store::PutMode::kCreate));
+  YETO_TRY(objects->remove(key));
+  return again ? fail(ErrorCode::kConfig,
+                      "has no conditional writes, so two controllers could run at once", "",
+                      "use another store")
+               : Finding("has conditional writes");
+}
+
+class Doctor {
+ public:
+  Doctor(const FlagValues& flags, const Context& context) : flags_(flags), context_(context) {}
+
+  void look_here() {
+    add_extra("training", "train,data",
+              "yeto torch transformers peft safetensors tokenizers jinja2");
+    add_extra("plots", "plot", "matplotlib");
+    add_extra("object stores", "object-store", "obstore");
+    add("ssh", check_program("ssh", "openssh-client"), false);
+    add("rsync", check_program("rsync", "rsync"), false);
+    if (flags_.has("syncer-public-addr")) {
+      add("ports", check_ports(flags_), true);
+    }
+    if (flags_.has("store")) {
+      add("store", check_store(flags_.text("store")), true);
+    }
+  }
+
+  void look_at_hosts(const Slot& choice, const std::vector<KnownHost>& hosts) {
+    const std::vector<Slot> all =
+        takes_any_host(choice) ? on_hosts(choice, hosts) : std::vector{choice};
+    if (all.empty()) {
+      add({choice.text(), "bad", "no host in hosts.yaml matches it",
+           strf("$EDITOR {}", (yeto_home() / "hosts.yaml").string())},
+          true);
+    }
+    for (const Slot& one : all) {
+      for (int rank = 0; rank < one.nodes; ++rank) {
+        add(one.hosts.empty() ? "this machine" : one.hosts[static_cast<std::size_t>(rank)],
+            check_node(providers_, one, rank), true);
+      }
+    }
+  }
+
+  void look_at_cloud(const Cloud& cloud, const std::vector<Slot>& rented) {
+    const bool needed = flags_.has("gpu") || flags_.has("clouds");
+    const Finding access = check_cloud(providers_, cloud);
+    add(cloud.name, access, needed);
+    if (!access || cloud.name == "modal") {
+      return;
+    }
+    add_all(cloud.name + " account",
+            ask_skypilot(sky_, "diagnose", quota_request(cloud.name, rented)), needed);
+    if (!std::exchange(server_seen_, true)) {
+      add_all("SkyPilot ports", ask_skypilot(sky_, "ports", {{"fix", flags_.on("fix")}}), needed);
+    }
+  }
+
+  DoctorReport report;
+
+ private:
+  // What nobody has asked for is only missing.
+  void add(Diagnosis one, bool needed) {
+    if (one.verdict == "bad") {
+      one.verdict = needed ? "FAILED" : "missing";
+      report.failed = report.failed || needed;
+    }
+    one.found = split(one.found, '\n').front();
+    report.checks.push_back(std::move(one));
+  }
+
+  void add(const std::string& name, const Finding& finding, bool needed) {
+    add(finding ? Diagnosis{name, "ok", *finding, ""}
+                : Diagnosis{name, "bad", finding.error().what, finding.error().hint},
+        needed);
+  }
+
+  void add_all(const std::string& name, const Result<std::vector<Diagnosis>>& all, bool needed) {
+    if (!all) {
+      add({name, "unknown", all.error().what, all.error().hint}, needed);
+      return;
+    }
+    for (const Diagnosis& one : *all) {
+      add(one, needed);
+    }
+  }
+
+  void add_extra(const std::string& name, const std::string& extra, const std::string& modules) {
+    const Finding before = check_extra(extra, modules);
+    if (!before && flags_.on("fix")) {
+      const Finding after = install_extra(extra, context_).and_then([&](Unit) {
+        return check_extra(extra, modules);
+      });
+      if (after) {
+        add({name, "fixed", *after, ""}, false);
+        return;
+      }
+      report.warnings.push_back(strf("{} could not be fixed: {}", name, after.error().what));
+    }
+    add(name, before, name == "training");
+  }
+
+  const FlagValues& flags_;
+  const Context& context_;
+  Providers real_;
+  Provider& providers_ = context_.provider_or(real_);
+  bridge::Bridge sky_{{"sky", {}}};
+  bool server_seen_ = false;
+};
+
+}  // namespace
+
+Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context) {
+  const FleetParse fleet = parse_fleet(flags.text("gpu", "local:1xcpu"));
+  YETO_TRY(fail_if_any({fleet.errors}));
+  YETO_ASSIGN(std::vector<std::string> clouds, named_clouds(flags));
+  YETO_ASSIGN(const std::vector<KnownHost> hosts, known_hosts());
+  if (flags.has("gpu") && !flags.has("clouds")) {
+    clouds.clear();
+  }
+  Doctor doctor(flags, context);
+  doctor.look_here();
+  std::vector<Slot> rented;
+  for (const Slot& slot : fleet.fleet.slots) {
+    for (Slot& choice : choices_of(slot)) {
+      if (!choice.is_rented()) {
+        doctor.look_at_hosts(choice, hosts);
+        continue;
+      }
+      if (flags.on("on-demand") && !choice.has("spot")) {
+        choice.options["on-demand"];
+      }
+      clouds.push_back(choice.cloud);
+      rented.push_back(std::move(choice));
+    }
+  }
+  for (const Cloud& cloud : catalogue().clouds) {
+    if (cloud.is_rented() && std::ranges::count(clouds, cloud.name) > 0) {
+      doctor.look_at_cloud(cloud, rented);
+    }
+  }
+  return doctor.report;
+}
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,25 @@
+// SPDX-License-Identifier: Apache-2.0
+// `yeto doctor`: checks everything that a launch may need, and says how to get what is missing.
+#pragma once
+
+#include "yeto/fleet/ops/context.h"
+
+namespace yeto::fleet::ops {
+
+struct Diagnosis {
+  std::string check;
+  std::string verdict;  // ok, fixed, unknown, missing (but not needed) or FAILED
+  std::string found;
+  std::string next;  // What to type. May be empty.
+};
+
+struct DoctorReport {
+  std::vector<Diagnosis> checks;
+  std::vector<std::string> warnings;
+  bool failed = false;
+};
+
+// Fails only if the flags or hosts.yaml are invalid. With --fix it installs missing extras.
+Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context);
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+// The verdicts of `yeto doctor`.
+#include "yeto/fleet/ops/doctor.h"
+
+#include "yeto/fleet/ops/ops_testing.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+class DoctorTest : public OpsTest {
+ protected:
+  // "VERDICT, exit 0" or "VERDICT, exit 1", of one check and of the whole report.
+  std::string verdict(const std::string& words, const std::string& check) {
+    const DoctorReport report = diagnose(flags(kDoctor, words), context_).value();
+    const auto found = std::ranges::find(report.checks, check, &Diagnosis::check);
+    return strf("{}, exit {}", found == report.checks.end() ? "not checked" : found->verdict,
+                report.failed ? 1 : 0);
+  }
+};
+
+TEST_F(DoctorTest, OnlyTheTrainingPackagesAreRequired) {
+  put("lacks-matplotlib", "");
+  EXPECT_EQ(verdict("--gpu local:1xcpu", "plots"), "missing, exit 0");
+  put("lacks-peft", "");
+  EXPECT_EQ(verdict("--gpu local:1xcpu", "training"), "FAILED, exit 1");
+}
+
+TEST_F(DoctorTest, FixInstallsTheExtraOfTheInstalledVersion) {
+  put("lacks-peft", "");
+  EXPECT_EQ(verdict("--gpu local:1xcpu --fix", "training"), "fixed, exit 0");
+  EXPECT_TRUE(has(said_, "pip install 'yeto[train,data]==1.0'"));
+}
+
+TEST_F(DoctorTest, ACloudFailsOnlyIfItIsAskedFor) {
+  provider_.errors["modal"] = ErrorCode::kPermission;
+  EXPECT_EQ(verdict("--gpu local:1xcpu", "modal"), "not checked, exit 0");
+  EXPECT_EQ(verdict("--gpu modal:8xh100", "modal"), "FAILED, exit 1");
+  provider_.errors.clear();
+  EXPECT_EQ(verdict("--gpu modal:8xh100", "modal"), "ok, exit 0");
+}
+
+TEST_F(DoctorTest, AStoreIsTestedAndLeftEmpty) {
+  const std::string store = home_ / "store";
+  std::filesystem::create_directory(store);
+  EXPECT_EQ(verdict("--gpu local:1xcpu --store " + store, "store"), "ok, exit 0");
+  EXPECT_TRUE(std::filesystem::is_empty(store));
+}
+
+TEST_F(DoctorTest, BadFlagsAndUnknownHostsAreReported) {
+  EXPECT_FALSE(diagnose(flags(kDoctor, "--clouds nowhere"), context_));
+  EXPECT_EQ(verdict("--gpu ssh:8xh100", "ssh:8xh100"), "FAILED, exit 1");
+}
+
+}  // namespace
+}  // namespace yeto::fleet::ops

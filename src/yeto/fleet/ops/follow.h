@@ -1,0 +1,19 @@
+// SPDX-License-Identifier: Apache-2.0
+// Finds runs whose controller is on another machine, and keeps their local folders up to date.
+#pragma once
+
+#include "yeto/fleet/ops/context.h"
+
+namespace yeto::fleet::ops {
+
+// --control-store as a URL or an absolute path, or empty.
+std::string control_store_of(const FlagValues& flags);
+// The run of that name on this machine, or in the --control-store, for which a folder is created.
+Result<RunPaths> find_run(const std::string& name, const FlagValues& flags,
+                          const Registry& registry);
+// Updates the folder of a run with a remote controller, or says a warning.
+void refresh_run(const RunPaths& paths, const Context& context, bool with_logs = false);
+// `yeto _follow`: keeps refreshing the run until its head node is gone.
+Status follow_head(const RunPaths& paths, const Context& context);
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,157 @@
+// SPDX-License-Identifier: Apache-2.0
+// Checks of a launch that need only this machine: input files, the output, and the run's name.
+#include <unistd.h>
+
+#include <algorithm>
+#include <filesystem>
+
+#include "yeto/artifact/draft.h"
+#include "yeto/artifact/send.h"
+#include "yeto/artifact/signature.h"
+#include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/view/run_look.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+namespace fs = std::filesystem;
+
+void make_absolute(std::string& text) {
+  std::error_code problem;
+  const fs::path path = fs::absolute(text, problem).lexically_normal();
+  text = path.has_filename() ? path : path.parent_path();  // "out/" and "out" are the same.
+}
+
+// Each check below gets the value of one flag, and leaves it as the run will use it.
+
+Status check_template(std::string& path) {
+  make_absolute(path);
+  std::error_code problem;
+  if (!fs::exists(path, problem)) {
+    return fail(ErrorCode::kData, "the file does not exist", path, "check the path");
+  }
+  if (!fs::is_regular_file(path, problem)) {
+    return fail(ErrorCode::kData, "this is not a regular file", path, "pass a single file");
+  }
+  if (::access(path.c_str(), R_OK) != 0) {
+    return fail(ErrorCode::kData, "the file cannot be read", path, "change its permissions");
+  }
+  return Unit{};
+}
+
+// Hub ids are NAME or OWNER/NAME. Everything else is meant as a path and must exist.
+Status check_model(std::string& text) {
+  std::error_code problem;
+  const fs::file_status status = fs::status(text, problem);
+  if (!fs::exists(status) && text.find_first_of("/.~") != 0 && !text.ends_with('/') &&
+      std::ranges::count(text, '/') <= 1) {
+    const Result<std::string> id = trainable_id(catalogue(), text);
+    text = id.value_or(text);
+    return id ? Status() : fail(id.error().code, id.error().what, "", id.error().hint);
+  }
+  make_absolute(text);
+  if (!fs::is_directory(status)) {
+    return fail(ErrorCode::kModel,
+                fs::exists(status) ? "is a file, not a folder" : "the folder does not exist", text,
+                "pass a folder with config.json and safetensors files, or a Hub id OWNER/NAME");
+  }
+  return Unit{};
+}
+
+Status check_output(std::string& place) {
+  if (artifact::is_remote(place)) {
+    return artifact::check_remote(place);
+  }
+  make_absolute(place);
+  return artifact::check_target(place);
+}
+
+// The key is read again at the end. If it were missing then, the result would stay unsigned.
+Status check_signing_key(std::string& path) {
+  make_absolute(path);
+  YETO_TRY(artifact::SigningKey::read(path));
+  return Unit{};
+}
+
+// The processes of a run with a terminal state should be gone. The journal is checked anyway,
+// because a name that is given out twice could lead two runs into one folder.
+bool anything_alive(const RunPaths& paths) {
+  const auto entries = read_journal(paths.journal());
+  return entries && std::ranges::any_of(recorded_processes(*entries),
+                                        [](const Recorded& one) { return is_alive(one.handle); });
+}
+
+}  // namespace
+
+FlagError value_error(std::string_view flag, const std::string& value, const Error& error) {
+  FlagError out = flag_error(strf("--{}", flag), error);
+  out.value = value;
+  out.length = value.size();
+  out.what = error.what.starts_with(out.flag) ? error.what : strf("{}: {}", out.flag, error.what);
+  out.why = error.where.empty() ? "" : "looked at " + error.where;
+  return out;
+}
+
+std::optional<FlagError> busy_name(const Registry& registry, const std::string& name) {
+  const std::optional<Claim> claim = registry.read_claim(name);
+  if (!claim || claim->run_id.empty()) {
+    return std::nullopt;
+  }
+  const RunLook look = look_at({registry.dir() / claim->folder});
+  // A launch that died before it started a controller left nothing running.
+  const bool never_started = !look.record || (!look.state && !look.controller && !look.far);
+  if ((never_started && !is_alive(claim->by)) || (look.is_over() && !anything_alive(look.paths))) {
+    return std::nullopt;
+  }
+  FlagError error = value_error("cluster-prefix", name, {ErrorCode::kNameTaken, "", "", ""});
+  error.what = strf("the name {} is in use", name);
+  const std::string phase = look.phase_text();
+  error.why =
+      strf("run {} holds it: {}{}{}, started {} ago", claim->run_id, look.state_text(),
+           phase.empty() ? "" : " ", phase, human_seconds(std::max(0.0, wall_now() - claim->at)));
+  error.hints = {strf("end that run: yeto down {}", name),
+                 "or choose another name: --cluster-prefix OTHER"};
+  return error;
+}
+
+std::vector<FlagError> check_places(FlagValues& values, const Registry& registry) {
+  std::vector<FlagError> errors;
+  const auto check = [&](const char* flag, const std::function<Status(std::string&)>& rule) {
+    if (const Setting* const found = values.find(flag)) {
+      Setting setting = *found;
+      if (const Status fit = rule(setting.text); !fit) {
+        errors.push_back(value_error(flag, setting.given, fit.error()));
+      }
+      values.set(flag, setting);
+    }
+  };
+  check("model", check_model);
+  check_sources(values, errors);
+  check("chat-template", check_template);
+  check("cache-dir", [](std::string& path) {
+    make_absolute(path);
+    return Unit{};
+  });
+  check("hf-public", [&](const std::string& on) {
+    return on != "true" || artifact::is_on_hub(values.text("output"))
+               ? Status()
+               : fail(ErrorCode::kConflict, "it applies only to an --output on the Hub", "",
+                      "add --output hf://org/name, or remove the flag");
+  });
+  check("output", check_output);
+  check("signing-key", check_signing_key);
+  check("cluster-prefix", [](const std::string& name) {
+    return name != "claims" ? Status()
+                            : fail(ErrorCode::kConflict, "the name is reserved by yeto", "",
+                                   "choose another name");
+  });
+  if (std::optional<FlagError> busy = busy_name(registry, values.text("cluster-prefix"))) {
+    errors.push_back(std::move(*busy));
+  }
+  return errors;
+}
+
+}  // namespace yeto::fleet::ops

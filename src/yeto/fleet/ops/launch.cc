@@ -1,0 +1,273 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/ops/launch.h"
+
+#include <algorithm>
+#include <limits>
+#include <thread>
+
+#include "yeto/fleet/control/boot.h"
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/ops/stop.h"
+#include "yeto/fleet/providers/local.h"
+#include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/ulid.h"
+#include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/view/line_reader.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+constexpr double kControllerTimeoutS = 10;
+constexpr double kStoreTimeoutS = 120;  // For a controller that contacts its control store first.
+
+// One note for each value that a preset has filled, and for each choice given by another name.
+Notes flag_notes(const FlagValues& flags) {
+  Notes out;
+  for (const auto& [name, setting] : flags.all()) {
+    const FlagSpec* const spec = find_flag(kLaunch, name);
+    if (setting.origin == "preset") {
+      out.push_back(strf("preset {}: --{} unset -> {}", flags.text("outer"), name, setting.text));
+    } else if (spec != nullptr && spec->type == FlagType::kChoice && flags.given(name) &&
+               setting.given != setting.text) {
+      out.push_back(strf("--{} {} is taken as {}", name, setting.given, setting.text));
+    }
+  }
+  return out;
+}
+
+// Reports together all errors that need neither the model nor the network.
+Checked check_line(ParsedLine line, Launch& launch, const Registry& registry) {
+  FlagValues& flags = launch.record.flags = std::move(line.values);
+  launch.notes = flag_notes(flags);
+  if (!line.errors.empty() && flags.has("config") && !flags.has("gpu")) {
+    return fail(line.errors);  // The fleet may be in the file that was refused.
+  }
+  FleetParse parsed;
+  if (flags.has("gpu")) {
+    parsed = parse_fleet(flags.text("gpu"));
+    if (parsed.errors.empty()) {
+      parsed.errors = launch_refusals(parsed.fleet, flags.text("gpu"));
+    }
+  }
+  const std::size_t islands = parsed.errors.empty() ? parsed.fleet.slots.size() : 0;
+  YETO_TRY(fail_if_any({line.errors, parsed.errors, launch_conflicts(flags, islands),
+                        plan_conflicts(flags), machine_conflicts(flags),
+                        check_places(flags, registry)}));
+  if (apply_limit_rule(flags)) {
+    launch.notes.emplace_back("no limit was given: --epochs 1");
+  }
+  return Unit{};
+}
+
+void note_island_sizes(const RunRecord& record, Notes& notes) {
+  int cores = 0;
+  int fewest = std::numeric_limits<int>::max();
+  for (const Slot& slot : record.islands) {
+    if (slot.gpu == "cpu") {
+      cores += slot.cloud == "local" ? slot.nodes * slot.count : 0;
+      fewest = std::min(fewest, slot.nodes * slot.count);
+    }
+  }
+  const int here = static_cast<int>(std::thread::hardware_concurrency());
+  if (here > 0 && cores > here) {
+    notes.push_back(
+        strf("the islands ask for {} cores and will share the {} of this machine", cores, here));
+  }
+  if (const std::int64_t ranks = record.flags.integer("ranks", 1); ranks > fewest) {
+    notes.push_back(strf("--ranks {}: an island has {} core{}, which its processes share", ranks,
+                         fewest, fewest == 1 ? "" : "s"));
+  }
+  if (record.seats() == 1) {
+    notes.emplace_back("one island: there are no other updates to merge with");
+  }
+}
+
+// A fragment that is merged only once or twice learns little from the other islands, so the
+// interval is lowered if the planned steps would merge it fewer than four times.
+void lower_sync_interval(Launch& launch) {
+  constexpr std::int64_t kMergesWanted = 4;
+  FlagValues& flags = launch.record.flags;
+  const std::int64_t interval = flags.integer("sync-interval-steps");
+  const std::int64_t steps = launch.check.steps.value_or(flags.integer("local-steps", -1));
+  const std::int64_t lowered = std::max<std::int64_t>(1, steps / kMergesWanted);
+  if (steps >= 0 && lowered < interval) {
+    set_by_rule(flags, "sync-interval-steps", std::to_string(lowered));
+    launch.notes.push_back(
+        strf("--sync-interval-steps {} -> {}: an island makes about {} steps, and each fragment "
+             "should be "
+             "merged at least {} times",
+             interval, lowered, steps, kMergesWanted));
+  }
+}
+
+Status fill_folder(Launch& launch, const Registry& registry) {
+  RunRecord& record = launch.record;
+  const RunPaths& paths = launch.paths;
+  YETO_TRY(write_secrets(paths, static_cast<int>(record.islands.size())));
+  YETO_TRY(launch.start ? keep_parent(*launch.start, paths, record.flags) : Unit{});
+  const bool stored = record.flags.has("control-store");
+  if (stored && !record.flags.has("checkpoint-copy")) {
+    set_by_rule(record.flags, "checkpoint-copy", checkpoint_url(record));
+  }
+  YETO_TRY(write_run_record(paths, record));
+  if (record.has_nodes()) {
+    YETO_TRY(write_credentials(paths, record));
+    YETO_TRY(stage_inputs(paths, record));
+  }
+  YETO_TRY(record.offers.empty() ? Unit{} : make_wheels(paths));
+  YETO_TRY(stored ? claim_name(record) : Unit{});
+  return registry.link_newest(record.name, paths);
+}
+
+Status create_run(Launch& launch, const Registry& registry) {
+  YETO_ASSIGN(launch.paths, registry.create(launch.record.name, launch.record.run_id));
+  Status filled = fill_folder(launch, registry);
+  if (std::error_code problem; !filled) {
+    std::filesystem::remove_all(launch.paths.root, problem);
+  }
+  return filled;
+}
+
+Status start_head(const Launch& launch, const Context& context) {
+  const RunPaths& paths = launch.paths;
+  YETO_ASSIGN(const FileHandle lock, lock_run(paths, 60 * kSecond));
+  YETO_TRY(Follower(paths, launch.record).start_head([&] { return !context.interrupted(); }));
+  YETO_TRY(spawn_detached({context.program, "_follow", paths.root.string()},
+                          paths.far().root / "follow.log"));
+  return Unit{};
+}
+
+// The controller has the run once it has written a state.
+Status start_local_controller(const Launch& launch, const Context& context) {
+  const RunPaths& paths = launch.paths;
+  const auto writes = [&] { return read_state(paths).value_or(StoredState{}).seq; };
+  const std::uint64_t before = writes();
+  YETO_ASSIGN(const Handle controller,
+              spawn_detached({context.program, "_controller", paths.root.string()},
+                             paths.controller_log()));
+  const bool stored = launch.record.flags.has("control-store");
+  const Nanos end = monotonic_now() + from_seconds(stored ? kStoreTimeoutS : kControllerTimeoutS);
+  while (monotonic_now() < end && is_alive(controller) && writes() <= before) {
+    context.sleep(0.02);
+  }
+  if (writes() > before) {
+    return Unit{};
+  }
+  LocalSpawner().terminate(controller, Force::kKill, [](const Result<Unit>&) {});
+  return fail(ErrorCode::kUnreachable, "the controller did not start",
+              paths.controller_log().string(),
+              "the end of its log: " + last_lines(paths.controller_log(), 5));
+}
+
+std::string head_text(const RunRecord& record) {
+  const PricedSlot head = head_offer(record);
+  return strf("{}, counted as {:.2f} $/h", head.slot.text(), head.usd_h);
+}
+
+}  // namespace
+
+Outcome<Launch> prepare_launch(ParsedLine line, const Context& context) {
+  if (line.values.has("resume-run")) {
+    return prepare_resume(line, context);
+  }
+  Launch launch;
+  RunRecord& record = launch.record;
+  YETO_TRY(check_line(std::move(line), launch, context.registry));
+  YETO_TRY(place_islands(launch, context));
+  YETO_ASSIGN(record.programs, own_programs());
+  record.name = record.flags.text("cluster-prefix");
+  record.version = context.version;
+  record.output = record.flags.text("output");
+  note_island_sizes(record, launch.notes);
+  YETO_TRY(find_parent(launch, context.registry));
+  YETO_TRY(run_learner_check(launch, context));
+  std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
+  pin_sources(record.flags, launch.check);
+  lower_sync_interval(launch);
+  if (launch.start) {
+    YETO_TRY(compare_with_parent(*launch.start, record, launch.check, launch.notes));
+  }
+  record.run_id = "<run-id>";
+  launch.paths = {context.registry.dir() / (record.name + ".<run6>")};
+  return launch;
+}
+
+Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const Context& context) {
+  const RunRecord& record = launch.record;
+  if (launch.kind == Launch::Kind::kTakeOver || !costs_money(record)) {
+    return true;
+  }
+  if (launch.kind == Launch::Kind::kResume) {
+    return context.ask(given, strf("this rents {} again\n", record.flags.text("gpu")));
+  }
+  std::string text = launch.offer_table;
+  if (record.has_head()) {
+    text += strf("head       {}\n", head_text(record));
+  }
+  for (const std::string& note : launch.notes) {
+    text += strf("note       {}\n", note);
+  }
+  return context.ask(given, text);
+}
+
+Status write_run(Launch& launch, const Context& context) {
+  if (launch.kind == Launch::Kind::kTakeOver) {
+    return Unit{};
+  }
+  const Registry& registry = context.registry;
+  RunRecord& record = launch.record;
+  YETO_ASSIGN(const FileHandle lock, registry.lock_claims());
+  if (const std::optional<FlagError> busy = busy_name(registry, record.name)) {
+    return fail(busy->code, strf("{} ({})", busy->what, busy->why), "", busy->hints.front());
+  }
+  if (const std::optional<Claim> stale = registry.read_claim(record.name)) {
+    YETO_TRY(registry.release(record.name, stale->run_id));
+  }
+  const bool is_new = launch.kind == Launch::Kind::kNew;
+  if (is_new) {
+    record.run_id = make_ulid();
+    record.created_at = wall_now();
+  }
+  const std::string folder = is_new ? strf("{}.{}", record.name, run6(record.run_id))
+                                    : launch.paths.root.filename().string();
+  YETO_TRY(registry.claim(record.name, {record.run_id, folder, own_handle(), wall_now()}));
+  Status written = is_new ? create_run(launch, registry) : reopen_run(launch, registry);
+  YETO_TRY(written ? Unit{} : registry.release(record.name, record.run_id));
+  return written;
+}
+
+Status start_run(const Launch& launch, const Context& context) {
+  const RunRecord& record = launch.record;
+  Status started =
+      record.has_head() ? start_head(launch, context) : start_local_controller(launch, context);
+  if (started) {
+    return started;
+  }
+  if (launch.kind == Launch::Kind::kTakeOver) {
+    context.say(strf("the run may still have machines: try again, or yeto down {}\n", record.name));
+    return started;
+  }
+  // After Ctrl-C the user decides. If nobody can answer, nothing is terminated.
+  if (context.interrupted() && !context
+                                    .ask({}, strf("\nthe head node ({}) may be running; terminate "
+                                                  "it now, or later with yeto down {}\n",
+                                                  head_text(record), record.name))
+                                    .value_or(false)) {
+    return started;
+  }
+  if (const Status ended = tear_down(launch.paths, {}, context); !ended) {
+    context.say(flag_error_of(ended.error()).text());
+    return started;
+  }
+  StoredState state = read_state(launch.paths).value_or(StoredState{});
+  state.state = RunState::kFailed;
+  state.exit = error_exit_code(started.error().code);
+  state.error = "the controller did not start";
+  YETO_TRY(write_next_state(launch.paths, state));
+  return started;
+}
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,66 @@
+// SPDX-License-Identifier: Apache-2.0
+// `yeto launch`, with or without --resume-run, in four steps: prepare_launch, confirm_cost,
+// write_run and start_run.
+#pragma once
+
+#include <memory>
+#include <optional>
+
+#include "yeto/fleet/ops/context.h"
+#include "yeto/lineage/parent.h"
+
+namespace yeto::fleet::ops {
+
+using Notes = std::vector<std::string>;
+
+// What the learner's --check reports about the model and the data. Unknown values are empty.
+struct LearnerCheck {
+  std::string model_type, mask_method;
+  std::optional<std::int64_t> parameters, vocabulary;
+  std::optional<std::int64_t> rows, trainable_rows, tokens, targets, heldout_rows, heldout_targets;
+  std::optional<std::int64_t> steps;  // Optimizer steps per island.
+  std::string tokenizer_digest, template_digest, cache_digest;
+  // Commits on the Hub, empty for local files. Sources are in the order of the command line.
+  std::string model_revision;
+  std::vector<std::string> source_revisions;
+  std::string recipe_json = "null";  // The input of lineage::recipe_from_json.
+  Notes mixture, warnings;
+};
+LearnerCheck parse_learner_check(const std::string& text);
+
+// The adapter or snapshot of --resume-from or --branch-from.
+struct StartingPoint {
+  std::string mode;  // "resume" or "branch"
+  lineage::Parent parent;
+  artifact::Manifest child;                              // The lineage of the run's result.
+  std::shared_ptr<const std::filesystem::path> scratch;  // Removed with its last owner.
+};
+
+struct Launch {
+  // A run that is over is resumed. One that has only lost its controller is taken over.
+  enum class Kind { kNew, kResume, kTakeOver };
+  Kind kind = Kind::kNew;
+  RunRecord record;
+  RunPaths paths;  // Until write_run, the folder and id of a new run are placeholders.
+  LearnerCheck check;
+  std::optional<StartingPoint> start;
+  std::string offer_table;  // What is rented.
+  Notes notes;
+};
+
+// Runs every check, the learner's included. Creates no run and rents nothing.
+Outcome<Launch> prepare_launch(ParsedLine line, const Context& context);
+// Whether to proceed. Asks if the launch rents machines; `given` are the flags of the command line.
+Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const Context& context);
+// Claims the name and writes the run's folder. After an error the name is free again.
+Status write_run(Launch& launch, const Context& context);
+// Starts the controller, here or on a new head node, and waits until it has the run. If it does not
+// start, a new or resumed run is torn down and ends as FAILED.
+Status start_run(const Launch& launch, const Context& context);
+
+// The output of --dry-run, of -o json, and for people.
+std::string plan_json(const Launch& launch, const Context& context);
+std::string launched_json(const Launch& launch);
+std::string launched_text(const Launch& launch);
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+// What `yeto launch` answers, as JSON and as text.
+#include "yeto/base/json_impl.h"
+#include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/ops/launch.h"
+#include "yeto/fleet/run/commands.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+std::string dump(const Json& json) {
+  return json.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
+}
+
+Json limits_json(const FlagValues& flags) {
+  Json out = Json::object();
+  for (const char* limit : {"total-steps", "epochs", "tokens", "local-steps"}) {
+    out[limit] = flags.has(limit) ? Json(flags.integer(limit)) : Json(nullptr);
+  }
+  return out;
+}
+
+std::string check_text(const LearnerCheck& check) {
+  const auto count = [](std::optional<std::int64_t> value) {
+    return value ? std::to_string(*value) : "unknown";
+  };
+  const auto text = [](const std::string& value) { return value.empty() ? "unknown" : value; };
+  std::string out =
+      strf("  model     {}, {}, vocabulary {}\n", text(check.model_type),
+           check.parameters ? strf("{} parameters", *check.parameters) : "size unknown",
+           count(check.vocabulary));
+  out += strf("  data      {} rows, {} trainable, {} tokens ({} trained), loss mask method: {}\n",
+              count(check.rows), count(check.trainable_rows), count(check.tokens),
+              count(check.targets), text(check.mask_method));
+  for (const std::string& line : check.mixture) {
+    out += strf("            {}\n", line);
+  }
+  return out + strf("            validation: {} rows, {} trained tokens\n",
+                    count(check.heldout_rows), count(check.heldout_targets));
+}
+
+}  // namespace
+
+std::string plan_json(const Launch& launch, const Context& context) {
+  const RunRecord& record = launch.record;
+  const RunPaths& paths = launch.paths;
+  const Json stored = Json::parse(run_record_json(record));
+  Json islands = stored["islands"];
+  Json secrets = Json::array({record.has_nodes() ? "security/ca.pem" : "security/run.token"});
+  for (std::size_t i = 0; i < islands.size(); ++i) {
+    const int seat = static_cast<int>(i);
+    const bool far = record.offers.contains(seat);
+    const Slot& slot = far ? record.offers.at(seat).front().slot : record.islands[i];
+    islands[i][far ? "flags" : "argv"] =
+        far ? node_spec(record, seat, slot).flags : island_argv(record, paths, seat);
+    islands[i]["env"] = island_env(record, slot);
+    if (!record.has_nodes()) {
+      secrets.push_back(strf("security/seat-{}.key", seat));
+    }
+  }
+  if (!record.offers.empty()) {
+    for (const std::string& one :
+         secrets_for(record.has_head() ? Holder::kHead : Holder::kNode, record.flags)) {
+      secrets.push_back(one.substr(0, one.find('=')));
+    }
+  }
+  return dump({{"schema", "yeto.plan/1"},
+               {"name", record.name},
+               {"folder", paths.root.string()},
+               {"output", stored["output"]},
+               {"islands", islands},
+               {"syncer", {{"argv", syncer_argv(record, paths, record.resumed > 0)}}},
+               {"controller", {{"argv", {context.program, "_controller", paths.root.string()}}}},
+               {"secrets", secrets},
+               {"limits", limits_json(record.flags)},
+               {"flags", stored["flags"]},
+               {"check", stored["check"]},
+               {"warnings", launch.notes}});
+}
+
+std::string launched_json(const Launch& launch) {
+  const RunRecord& record = launch.record;
+  const Json stored = Json::parse(run_record_json(record));
+  return dump({{"schema", "yeto.launch/1"},
+               {"name", record.name},
+               {"run_id", record.run_id},
+               {"folder", launch.paths.root.string()},
+               {"output", stored["output"]},
+               {"islands", record.islands.size()},
+               {"limits", limits_json(record.flags)},
+               {"check", stored["check"]},
+               {"warnings", launch.notes}});
+}
+
+std::string launched_text(const Launch& launch) {
+  const RunRecord& record = launch.record;
+  std::string out =
+      strf("run {} ({}) {}: {} island{}{}\n", record.name, record.run_id,
+           launch.kind == Launch::Kind::kNew ? "started" : "resumed", record.islands.size(),
+           record.islands.size() == 1 ? "" : "s", record.offers.empty() ? " on this machine" : "");
+  out += strf("  folder    {}\n{}  output    {}\n", launch.paths.root.string(),
+              check_text(launch.check),
+              record.output.empty() ? launch.paths.artifacts().string() : record.output);
+  for (const std::string& note : launch.notes) {
+    out += strf("  note      {}\n", note);
+  }
+  return out + strf(
+                   "next:\n"
+                   "  yeto status {0} --watch   watch its progress\n"
+                   "  yeto logs {0} -f          follow its logs\n"
+                   "  yeto stop-run {0}         stop it and save the result\n"
+                   "  yeto down {0}             terminate it without saving\n",
+                   record.name);
+}
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,54 @@
+// SPDX-License-Identifier: Apache-2.0
+// The parts of a launch, grouped by the file that defines them.
+#pragma once
+
+#include "yeto/fleet/ops/launch.h"
+
+namespace yeto::fleet::ops {
+
+inline void set_by_rule(FlagValues& flags, std::string_view name, std::string text) {
+  flags.set(name, {std::move(text), "", "rule"});
+}
+
+// input_checks.cc
+// An error in one value of a flag, given without dashes. `error.where` is the path looked at.
+FlagError value_error(std::string_view flag, const std::string& value, const Error& error);
+// Makes paths absolute, and checks the input files, the output and the name. Creates nothing.
+std::vector<FlagError> check_places(FlagValues& values, const Registry& registry);
+// Nothing if the name is free. A run that is over, or whose launch died, does not hold its name.
+std::optional<FlagError> busy_name(const Registry& registry, const std::string& name);
+
+// data_sources.cc
+// Checks --data, --val-data and --template-arg.
+void check_sources(FlagValues& values, std::vector<FlagError>& errors);
+// Pins Hub models and datasets to the checked commits, so that a restarted island reads the same.
+void pin_sources(FlagValues& values, const LearnerCheck& check);
+
+// learner_check.cc
+// Runs the learner with --check, which also builds the token cache, and stores what it reports.
+Checked run_learner_check(Launch& launch, const Context& context);
+
+// placement.cc
+// What is wrong with the flags about machines. Uses no network.
+std::vector<FlagError> machine_conflicts(FlagValues& flags);
+// Chooses the islands' offers and the controller's place, and checks access to clouds and hosts.
+Checked place_islands(Launch& launch, const Context& context);
+bool costs_money(const RunRecord& record);
+// The part of --max-cost that the controller reserves for ending the run, at the lowest prices.
+double reserve_usd(const RunRecord& record);
+
+// parent.cc
+// Fetches and verifies what --resume-from or --branch-from names, and sets `launch.start`.
+Status find_parent(Launch& launch, const Registry& registry);
+// Fails with each difference from the parent that is not allowed. The others become notes.
+Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
+                            const LearnerCheck& check, Notes& notes);
+// Copies the parent into the run's folder, where restarted islands find it.
+Status keep_parent(const StartingPoint& begin, const RunPaths& paths, FlagValues& flags);
+
+// resume.cc
+Outcome<Launch> prepare_resume(const ParsedLine& line, const Context& context);
+// Writes the resumed record and a state that is not over. The caller has claimed the name.
+Status reopen_run(const Launch& launch, const Registry& registry);
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,129 @@
+// SPDX-License-Identifier: Apache-2.0
+// Runs the learner's check of the model and the data, and parses its report.
+#include "yeto/base/capture.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/base/process.h"
+#include "yeto/data/build/report.h"
+#include "yeto/fleet/ops/launch_steps.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+Json member(const Json& object, const char* key) {
+  return object.is_object() ? object.value(key, Json()) : Json();
+}
+
+std::string text_of(const Json& value) {
+  return value.is_string() ? value.get<std::string>() : value.is_null() ? "" : value.dump();
+}
+
+// The elements of a list as texts, or with `key` that member of each element.
+std::vector<std::string> texts_of(const Json& list, const char* key = nullptr) {
+  std::vector<std::string> out;
+  for (const Json& one : list.is_array() ? list : Json::array()) {
+    out.push_back(text_of(key != nullptr ? member(one, key) : one));
+  }
+  return out;
+}
+
+// The code that an error of the learner begins with: "error[E_DATA]: …".
+ErrorCode code_of_refusal(std::string_view text) {
+  for (const ErrorCode code :
+       {ErrorCode::kData, ErrorCode::kModel, ErrorCode::kConfig, ErrorCode::kNotFound,
+        ErrorCode::kConflict, ErrorCode::kRange, ErrorCode::kType, ErrorCode::kNotInBuild,
+        ErrorCode::kUnreachable, ErrorCode::kTimeout, ErrorCode::kPermission, ErrorCode::kIo}) {
+    if (text.starts_with(strf("error[{}]", error_name(code)))) {
+      return code;
+    }
+  }
+  return ErrorCode::kSetup;
+}
+
+Failure failure_of_check(const Captured& ran, const std::string& python) {
+  const std::string err = ran.err.substr(0, ran.err.find_last_not_of('\n') + 1);
+  const std::size_t begin = err.find("error[E_");
+  if (begin == err.npos) {
+    FlagError error = flag_error(
+        "", {ErrorCode::kSetup,
+             strf("the learner cannot run: {} exited with code {}", python, ran.exit),
+             err.substr(err.rfind('\n') + 1),
+             "install yeto with its train extra into that Python: pip install 'yeto[train]'"});
+    error.hints.emplace_back("or set YETO_PYTHON to a Python that has it");
+    return error;
+  }
+  const std::size_t colon = err.find("]: ", begin);
+  Failure out(Error{code_of_refusal(err.substr(begin)),
+                    err.substr(colon == err.npos ? begin : colon + 3), "", ""});
+  out.learner_text = ran.err.substr(begin);
+  out.exit = ran.exit != 0 ? ran.exit : out.exit;
+  return out;
+}
+
+}  // namespace
+
+LearnerCheck parse_learner_check(const std::string& text) {
+  const Json json = Json::parse(text, nullptr, false);
+  const auto word = [&](const char* key) { return text_of(member(json, key)); };
+  const auto count = [&](const char* key) { return whole_number<std::int64_t>(member(json, key)); };
+  LearnerCheck out{.model_type = word("model_type"),
+                   .mask_method = word("mask_method"),
+                   .parameters = count("model_parameters"),
+                   .vocabulary = count("vocabulary"),
+                   .rows = count("rows"),
+                   .trainable_rows = count("trainable_rows"),
+                   .tokens = count("tokens"),
+                   .targets = count("targets"),
+                   .heldout_rows = count("heldout_rows"),
+                   .heldout_targets = count("heldout_targets"),
+                   .steps = count("steps"),
+                   .tokenizer_digest = word("tokenizer"),
+                   .template_digest = word("template"),
+                   .cache_digest = word("cache"),
+                   .model_revision = word("model_revision"),
+                   .source_revisions = texts_of(member(json, "sources"), "revision"),
+                   .recipe_json = member(json, "recipe").dump(),
+                   .mixture = texts_of(member(json, "mixture")),
+                   .warnings = texts_of(member(json, "warnings"))};
+  if (const std::int64_t without = count("rows_without_target").value_or(0); without > 0) {
+    std::string places;
+    for (const std::string& place : texts_of(member(json, "rows_without_target_listed"))) {
+      places += (places.empty() ? "" : ", ") + place;
+    }
+    out.warnings.insert(
+        out.warnings.begin(),
+        strf("{} rows have no trained tokens and are skipped: {}", without, places));
+  }
+  return out;
+}
+
+Checked run_learner_check(Launch& launch, const Context& context) {
+  RunRecord& record = launch.record;
+  std::vector<std::string> argv = record.programs.learner;
+  argv.emplace_back("--check");
+  std::ranges::move(forward_argv(record.flags, kToLearner), std::back_inserter(argv));
+  argv.push_back(strf("--seats={}", record.seats()));
+  context.say("checking model and data\n");
+  std::string pending;
+  const Result<Captured> ran = run_captured(argv, [&](std::string_view piece) {
+    pending += piece;
+    for (std::size_t end = pending.find('\n'); end != pending.npos; end = pending.find('\n')) {
+      if (const auto progress = data::parse_progress(std::string_view(pending).substr(0, end))) {
+        context.tokenizing(*progress);
+      }
+      pending.erase(0, end + 1);
+    }
+  });
+  if (!ran) {
+    return fail(ErrorCode::kSetup, ran.error().what, "", kPythonHint);
+  }
+  if (ran->exit != 0 || !ran->out.starts_with('{')) {
+    return fail(failure_of_check(*ran, argv.front()));
+  }
+  record.check_json = ran->out;
+  launch.check = parse_learner_check(ran->out);
+  return Unit{};
+}
+
+}  // namespace yeto::fleet::ops

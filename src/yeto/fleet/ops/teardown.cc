@@ -1,0 +1,335 @@
+// SPDX-License-Identifier: Apache-2.0
+// `yeto down`: ends every process and machine of a run, in any state, any number of times. The
+// controller does it if it lives; else this command takes the run's lock and does it from the
+// journal. The run folder is kept.
+#include <signal.h>
+
+#include <algorithm>
+#include <map>
+
+#include "yeto/base/clock.h"
+#include "yeto/base/format.h"
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/run_machines.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/ops/follow.h"
+#include "yeto/fleet/ops/stop.h"
+#include "yeto/fleet/providers/local.h"
+#include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/journal.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+constexpr double kGraceS = 10;       // from TERM to KILL
+constexpr double kControllerS = 25;  // the controller's own grace, and time to write its end
+
+struct Target {
+  std::string label;
+  Handle handle;
+};
+
+class Teardown {
+ public:
+  Teardown(RunLook look, const DownOptions& options, const Context& context)
+      : look_(std::move(look)),
+        options_(options),
+        context_(context),
+        end_(monotonic_now() + from_seconds(options.timeout_s)) {}
+
+  // What still lives at the end of the time.
+  Result<std::vector<std::string>> run() {
+    end_controller();
+    YETO_ASSIGN(const FileHandle lock, lock_run(look_.paths, time_left()));
+    if (const Status asked = ask_head();
+        !asked && asked.error().code == ErrorCode::kDelivery && !options_.discard_artifact) {
+      return fail(asked.error());
+    }
+    const RunLook now = look_at(look_.paths);
+    const bool forgotten =
+        now.state && now.state->state == RunState::kDown && !now.state->error.empty();
+    const bool by_hand = look_.record && (!now.is_over() || forgotten);
+    if (by_hand && only_head_has_result() && !options_.discard_artifact) {
+      return fail(
+          ErrorCode::kDelivery,
+          "the trained weights exist only on the head node and could not be downloaded",
+          look_.paths.root.string(),
+          strf("its machines are still billed: try again, or discard the weights with yeto down {} "
+               "--discard-artifact",
+               look_.name));
+    }
+    const std::unique_ptr<ControlStore> store = look_.record ? fence() : nullptr;
+    std::vector<Target> targets = look_.far ? std::vector<Target>() : find_targets();
+    if (!options_.force) {
+      end_targets(targets, Force::kAsk, std::min(end_, monotonic_now() + from_seconds(kGraceS)));
+    }
+    // At least a moment for KILL, also where TERM used the time up.
+    end_targets(targets, Force::kKill, std::max(end_, monotonic_now() + 2 * kSecond));
+    std::vector<std::string> left;
+    for (const Target& target : targets) {
+      left.push_back(strf("pid {} ({})", target.handle.pid, target.label));
+    }
+    if (by_hand && !look_.record->offers.empty()) {
+      YETO_TRY(end_machines(left));
+    }
+    YETO_TRY(write_end(left));
+    if (store) {
+      YETO_TRY(store->push(ControlStore::Depth::kState));
+    }
+    return left;
+  }
+
+ private:
+  Nanos time_left() const { return std::max(end_ - monotonic_now(), 5 * kSecond); }
+
+  // A head that answers ends its islands itself, and is ended when its result is here.
+  Status ask_head() const {
+    if (!look_.far || !look_.record) {
+      return Unit{};
+    }
+    Follower follower(look_.paths, *look_.record);
+    const bool waits = !options_.force || (only_head_has_result() && !options_.discard_artifact);
+    const Nanos limit = monotonic_now() + time_left() / 2;
+    do {
+      context_.sleep(0.5);
+      YETO_TRY(follower.follow(ControlStore::Depth::kState));
+    } while (waits && monotonic_now() < limit && follower.ask_down());
+    return Unit{};
+  }
+
+  // So that no controller anywhere replaces what is ended. A store that is away keeps no machine.
+  std::unique_ptr<ControlStore> fence() const {
+    auto store = ControlStore::of(look_.paths, *look_.record);
+    const Status taken = !store ? fail(store.error()) : *store ? (*store)->take() : Status(Unit{});
+    if (!taken) {
+      context_.say(strf("warning: control store: {}\n", taken.error().what));
+      return nullptr;
+    }
+    return std::move(*store);
+  }
+
+  bool only_head_has_result() const {
+    return look_.far && !look_.record->flags.has("control-store") && last_heard(look_.paths) > 0 &&
+           !read_text_file(look_.paths.fetched()) &&
+           Follower(look_.paths, *look_.record).relay_address();
+  }
+
+  bool never_had_head() const {
+    const auto entries = read_journal(look_.paths.far().journal());
+    return entries && !entries->empty() &&
+           std::ranges::count(*entries, "rented", &JournalEntry::kind) == 0;
+  }
+
+  // The head first: it might rent again. What is known here of a far journal may not be all of it.
+  Status end_machines(std::vector<std::string>& left) {
+    const RunRecord& record = *look_.record;
+    RentConfig config = rent_config(record);
+    if (record.has_head()) {
+      YETO_ASSIGN(left, Follower(look_.paths, record).end_head(time_left() / 2));
+      config.offers[kHeadSeat] = {head_offer(record)};
+    }
+    const auto entries = read_journal(look_.paths.journal());
+    const auto journal =
+        entries ? look_.paths.journal() : look_.paths.root / "journal-of-down.jsonl";
+    config.search = !entries || (look_.far && !never_had_head());
+    config.teardown = time_left();
+    YETO_ASSIGN(const auto more,
+                give_back(look_.paths, record, config, journal, context_.provider));
+    left.insert(left.end(), more.begin(), more.end());
+    YETO_ASSIGN(auto all, read_journal(journal));
+    YETO_ASSIGN(const auto of_head, read_journal(look_.paths.far().journal()));
+    all.insert(all.end(), of_head.begin(), of_head.end());
+    ledger_.emplace(all);
+    return Unit{};
+  }
+
+  // TERM lets it end the others in order; what does not end is killed, its children are found
+  // below.
+  void end_controller() {
+    if (!look_.controller || !look_.controller_alive) {
+      return;
+    }
+    // One that only keeps machines is given time: it alone knows how the run has ended.
+    const bool done = look_.phase_text() == run_phase_name(RunPhase::kKept);
+    const Nanos limit =
+        std::min(end_, monotonic_now() + (done ? time_left() / 2 : from_seconds(kControllerS)));
+    ::kill(static_cast<pid_t>(look_.controller->pid), options_.force ? SIGKILL : SIGTERM);
+    while (is_alive(*look_.controller) && monotonic_now() < limit) {
+      context_.sleep(0.05);
+    }
+    if (is_alive(*look_.controller)) {
+      ::kill(static_cast<pid_t>(look_.controller->pid), SIGKILL);
+    }
+  }
+
+  std::vector<Target> find_targets() {
+    std::map<std::pair<std::int64_t, std::uint64_t>, Target> found;
+    const auto add = [&](const std::string& label, const Handle& handle) {
+      if (handle.pid > 0) {
+        found.emplace(std::pair(handle.pid, handle.start_time), Target{label, handle});
+      }
+    };
+    const auto entries = read_journal(look_.paths.journal());
+    if (entries) {
+      for (const Recorded& one : recorded_processes(*entries)) {
+        add(one.token, one.handle);
+        if (one.handle.pid == 0) {
+          spawner_.find(one.token, [&](const Result<std::vector<Handle>>& list) {
+            for (const Handle& handle : list.value_or(std::vector<Handle>{})) {
+              add(one.token, handle);
+            }
+          });
+        }
+      }
+    }
+    // A damaged journal must not keep processes alive: the state names the newest ones too.
+    if (look_.state) {
+      for (const StoredIsland& island : look_.state->islands) {
+        add(strf("island {}", island.id), island.handle.value_or(Handle{}));
+      }
+      add("syncer", look_.state->syncer.handle.value_or(Handle{}));
+    }
+    std::vector<Target> out;
+    for (auto& [key, target] : found) {
+      out.push_back(std::move(target));
+    }
+    drop_gone(out);
+    return out;
+  }
+
+  void drop_gone(std::vector<Target>& targets) {
+    std::erase_if(targets, [&](const Target& target) {
+      bool gone = false;
+      spawner_.verify_gone(target.handle, [&](Result<GoneVerdict> verdict) {
+        gone = verdict && *verdict == GoneVerdict::kGone;
+      });
+      return gone;
+    });
+  }
+
+  void end_targets(std::vector<Target>& targets, Force force, Nanos limit) {
+    for (const Target& target : targets) {
+      spawner_.terminate(target.handle, force, [](const Result<Unit>&) {});
+    }
+    while (!targets.empty() && monotonic_now() < limit) {
+      context_.sleep(0.05);
+      drop_gone(targets);
+    }
+  }
+
+  Status write_end(const std::vector<std::string>& left) {
+    const bool over = left.empty() || options_.forget;
+    StoredState state = read_state(look_.paths).value_or(StoredState{});
+    if (!is_terminal(state.state) || !left.empty() || ledger_) {
+      state.name = look_.name;
+      state.run_id = look_.run_id;
+      state.state = over ? RunState::kDown : RunState::kTeardownIncomplete;
+      state.phase = over ? "" : run_phase_name(RunPhase::kTeardown);
+      state.exit = over ? std::optional<int>() : 5;
+      state.error = left_text(left);
+      if (ledger_) {
+        state.usd_h = ledger_->usd_h();
+        state.spent_usd = std::max(state.spent_usd, ledger_->spent_usd(from_seconds(wall_now())));
+      }
+      if (over) {
+        for (StoredIsland& island : state.islands) {
+          island.handle.reset();
+        }
+        state.syncer.handle.reset();
+      }
+      YETO_TRY(write_next_state(look_.paths, state));
+    }
+    if (over) {
+      YETO_TRY(Registry(look_.paths.root.parent_path()).release(look_.name, look_.run_id));
+    }
+    return Unit{};
+  }
+
+  const RunLook look_;
+  const DownOptions options_;
+  const Context& context_;
+  const Nanos end_;
+  LocalSpawner spawner_;
+  std::optional<Ledger> ledger_;
+};
+
+Status check_dispensable(const RunLook& run, int seat) {
+  if (!run.record || !run.state || run.is_over() || seat >= std::ssize(run.state->islands)) {
+    return fail(ErrorCode::kNotFound, strf("run {} has no island {} to terminate", run.name, seat),
+                "--only", "yeto status " + run.name);
+  }
+  const FlagValues& flags = run.record->flags;
+  const auto others = std::ranges::count_if(run.state->islands, [&](const StoredIsland& one) {
+    return one.id != seat && one.state != "ABANDONED" && !one.state.ends_with("FAILED");
+  });
+  const bool waits = run.state->state == RunState::kPending;
+  if (others < flags.integer("min-islands", 1) ||
+      (waits && others < flags.integer("start-quorum")) || flags.on("lockstep") ||
+      flags.text("roster") == "fixed") {
+    return fail(ErrorCode::kConflict,
+                strf("run {} cannot continue without island {} (--min-islands, --start-quorum, "
+                     "--roster or --lockstep)",
+                     run.name, seat),
+                "--only", "stop the whole run: yeto stop-run " + run.name);
+  }
+  return Unit{};
+}
+
+// Only the controller can end an island so that it is not replaced.
+Status end_island(const RunPaths& paths, int seat, double timeout_s, const Context& context) {
+  refresh_run(paths, context);
+  YETO_TRY(check_dispensable(look_at(paths), seat));
+  const Nanos end = monotonic_now() + from_seconds(timeout_s);
+  YETO_TRY(ask_controller(
+      paths,
+      {.mode = StopMode::kNoRelaunch, .reason = strf("down --only {}", seat), .island = seat},
+      std::min(timeout_s, 2 * kControllerS), context));
+  do {
+    context.sleep(0.5);
+    refresh_run(paths, context);
+    YETO_ASSIGN(const StoredState state, read_state(paths));
+    YETO_ASSIGN(const auto entries, read_journal(paths.journal()));
+    const Ledger ledger(entries);
+    const Rental* machine = ledger.newest(seat);
+    if (machine != nullptr ? machine->gone.has_value()
+                           : !state.islands.at(static_cast<std::size_t>(seat)).handle) {
+      return Unit{};
+    }
+  } while (monotonic_now() < end);
+  return fail(ErrorCode::kTeardown, strf("island {} is not confirmed as terminated yet", seat),
+              paths.root.string(), "the controller keeps trying");
+}
+
+}  // namespace
+
+Status tear_down(const RunPaths& paths, const DownOptions& options, const Context& context) {
+  const RunLook look = look_at(paths);
+  YETO_ASSIGN(const std::vector<std::string> left, Teardown(look, options, context).run());
+  if (!left.empty() && options.forget) {
+    context.say(
+        strf("warning: {}\nyeto sweep --terminate removes what is left\n", left_text(left)));
+  } else if (!left.empty()) {
+    return fail(ErrorCode::kTeardown, left_text(left), paths.root.string(),
+                strf("run it again: yeto down {}", look.name));
+  }
+  return Unit{};
+}
+
+Status down(const RunLook& run, const FlagValues& flags, const Context& context) {
+  const DownOptions options{flags.number("timeout"), flags.on("discard-artifact"),
+                            flags.on("force"), flags.has("forget")};
+  if (options.forget && flags.text("forget") != run.name) {
+    return fail(ErrorCode::kConfirm, "--forget must repeat the run's name", "",
+                "--forget " + run.name);
+  }
+  if (!flags.has("only")) {
+    return tear_down(run.paths, options, context);
+  }
+  if (options.discard_artifact || options.force || options.forget) {
+    return fail(ErrorCode::kConflict, "--only excludes --force, --forget and --discard-artifact",
+                "", "those flags apply to the whole run: remove them");
+  }
+  return end_island(run.paths, static_cast<int>(flags.integer("only")), options.timeout_s, context);
+}
+
+}  // namespace yeto::fleet::ops
