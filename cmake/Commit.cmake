@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-# Writes the header OUT with the commit of the sources in SOURCE, if it is another one than before.
+# Writes the source file OUT with the commit of the sources in SOURCE, if it is another one than before.
 execute_process(COMMAND git -C "${SOURCE}" describe --always --dirty --abbrev=12
   OUTPUT_VARIABLE commit OUTPUT_STRIP_TRAILING_WHITESPACE ERROR_QUIET RESULT_VARIABLE failed)
 if(failed)
   set(commit "unknown")
 endif()
-set(text "// SPDX-License-Identifier: Apache-2.0\n#pragma once\n#define YETO_COMMIT \"${commit}\"\n")
+set(text "namespace yeto::apps {\nextern const char* const kCommit = \"${commit}\";\n}\n")
 set(before "")
 if(EXISTS "${OUT}")
   file(READ "${OUT}" before)

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-# yeto_room(NAME SOURCES … [DEPS rooms …] [LIBS yeto::dep::… …] [PRIVATE_LIBS …] [TESTS *_test.cc …]
-#           [TEST_DEPS rooms …] [FUZZ *_fuzz.cc …])
-#   One folder is one room. DEPS are its arrows: the rooms whose headers it may include (base is implied).
-#   tests/arrows checks includes against build/arrows.txt, which is written here.
-#   TEST_DEPS are rooms that only the tests use.
-#   PRIVATE_LIBS are third parties seen by the .cc files only.
+# yeto_room(NAME SOURCES … [SPEED kernels|hot] [DEPS modules …] [LIBS yeto::dep::… …]
+#           [PRIVATE_LIBS …] [TESTS *_test.cc …] [TEST_DEPS modules …] [FUZZ *_fuzz.cc …])
+#   One folder is one module: the library yeto_NAME, and the program NAME_tests with all its tests
+#   (a slash in NAME becomes an underscore).
+#   SPEED says how far it is optimised (CompileTime.cmake); the default is cold.
+#   DEPS are the modules whose headers it may include (base is implied). tests/arrows checks the
+#   includes against build/arrows.txt, which is written here.
+#   TEST_DEPS are modules that only the tests use.
+#   PRIVATE_LIBS are third parties that only its .cc files see, tests included.
 include_guard()
 
 add_library(yeto_options INTERFACE)
@@ -44,17 +47,20 @@ function(yeto_target_name room out)
 endfunction()
 
 function(yeto_room room)
-  cmake_parse_arguments(R "" "" "SOURCES;DEPS;LIBS;PRIVATE_LIBS;TESTS;TEST_DEPS;FUZZ" ${ARGN})
+  cmake_parse_arguments(R "" "SPEED" "SOURCES;DEPS;LIBS;PRIVATE_LIBS;TESTS;TEST_DEPS;FUZZ" ${ARGN})
   yeto_target_name(${room} target)
   set(kind PUBLIC)
   if(R_SOURCES)
+    set(speed cold)
+    if(R_SPEED)
+      set(speed ${R_SPEED})
+      # JSON is never hot, and slow to optimise: those files form a library of their own.
+      set(json_sources ${R_SOURCES})
+      list(FILTER json_sources INCLUDE REGEX "_json\\.cc$")
+      list(FILTER R_SOURCES EXCLUDE REGEX "_json\\.cc$")
+    endif()
     add_library(${target} STATIC ${R_SOURCES})
-    # JSON texts are never hot, and their files are the slowest to optimise.
-    set(json_sources ${R_SOURCES})
-    list(FILTER json_sources INCLUDE REGEX "_json\\.cc$")
-    set_source_files_properties(${json_sources} PROPERTIES COMPILE_OPTIONS "${YETO_COLD_CODE}"
-      SKIP_PRECOMPILE_HEADERS ON)
-    yeto_compile_fast(${target} rooms)
+    yeto_compile_fast(${target} ${speed})
     target_link_libraries(${target} PRIVATE yeto_options)
     target_include_directories(${target} PUBLIC "${PROJECT_SOURCE_DIR}/src")
   else()
@@ -73,32 +79,36 @@ function(yeto_room room)
   if(R_PRIVATE_LIBS)
     target_link_libraries(${target} PRIVATE ${R_PRIVATE_LIBS})
   endif()
+  if(json_sources)
+    get_target_property(libraries ${target} LINK_LIBRARIES)
+    add_library(${target}_json OBJECT ${json_sources})
+    yeto_compile_fast(${target}_json cold)
+    target_link_libraries(${target}_json PRIVATE ${libraries})
+    target_sources(${target} PRIVATE $<TARGET_OBJECTS:${target}_json>)
+  endif()
   list(JOIN R_DEPS " " arrows)
   list(JOIN R_TEST_DEPS " " test_arrows)
   set_property(GLOBAL APPEND PROPERTY YETO_ARROWS "${room}: ${arrows} | ${test_arrows}")
 
-  if(YETO_TESTS)
-    foreach(source IN LISTS R_TESTS)
-      get_filename_component(name ${source} NAME_WE)
-      add_executable(${name} ${source})
-      target_link_libraries(${name} PRIVATE ${target} yeto_options yeto::dep::gtest)
-      # The tests' own code need not be fast, and -O3 doubles its time to compile.
-      target_compile_options(${name} PRIVATE ${YETO_COLD_CODE})
-      yeto_compile_fast(${name} tests)
-      foreach(dep IN LISTS R_TEST_DEPS)
-        yeto_target_name(${dep} dep_target)
-        target_link_libraries(${name} PRIVATE ${dep_target})
-      endforeach()
-      gtest_discover_tests(${name} DISCOVERY_TIMEOUT 60 PROPERTIES TIMEOUT 300 LABELS "cpp;${room}")
+  if(YETO_TESTS AND R_TESTS)
+    string(REPLACE "/" "_" name "${room}_tests")
+    add_executable(${name} ${R_TESTS})
+    target_link_libraries(${name} PRIVATE ${target} ${R_PRIVATE_LIBS} yeto_options yeto::dep::gtest)
+    yeto_compile_fast(${name} tests)
+    foreach(dep IN LISTS R_TEST_DEPS)
+      yeto_target_name(${dep} dep_target)
+      target_link_libraries(${name} PRIVATE ${dep_target})
     endforeach()
+    gtest_discover_tests(${name} DISCOVERY_MODE PRE_TEST DISCOVERY_TIMEOUT 60
+      PROPERTIES TIMEOUT 300 LABELS "${room}")
   endif()
   if(YETO_FUZZ)
     foreach(source IN LISTS R_FUZZ)
       get_filename_component(name ${source} NAME_WE)
       add_executable(${name} ${source})
-      target_link_libraries(${name} PRIVATE ${target} yeto_options)
+      target_link_libraries(${name} PRIVATE ${target} ${R_PRIVATE_LIBS} yeto_options)
       target_link_options(${name} PRIVATE -fsanitize=fuzzer)
-      yeto_compile_fast(${name} programs)
+      yeto_compile_fast(${name} cold)
     endforeach()
   endif()
 endfunction()

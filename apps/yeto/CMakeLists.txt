@@ -7,20 +7,22 @@ add_executable(yeto
   merge_json.cc plot.cc send.cc shape.cc
   sign.cc sim.cc status.cc status_json.cc
   sweep.cc syncer.cc table_json.cc verify.cc verify_json.cc)
-target_compile_options(yeto PRIVATE ${YETO_COLD_CODE})
 target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 target_compile_definitions(yeto PRIVATE "YETO_VERSION=\"${PROJECT_VERSION}\"")
 target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_ops yeto_fleet_shape yeto_fleet_view yeto_fleet_control yeto_fleet_node
   yeto_fleet_providers yeto_fleet_run yeto_fleet_plan yeto_fleet_spec
   yeto_adapter yeto_artifact yeto_export yeto_lineage yeto_data_build yeto_data_plan yeto_data_traces yeto_sync_server yeto_sync_jobs yeto_sync_sim yeto_sync_link yeto_net yeto_store yeto_wire yeto_base yeto::dep::json)
-yeto_compile_fast(yeto programs)
-# `yeto sim` names the commit that a seed belongs to. Only sim.cc is compiled again when it changes.
+yeto_compile_fast(yeto cold)
+set_source_files_properties(finish.cc flags_syncer.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
+# `yeto sim` names the commit that a seed belongs to. Only commit.cc is compiled again when it changes.
 add_custom_target(yeto_commit
-  COMMAND "${CMAKE_COMMAND}" -DOUT=${CMAKE_CURRENT_BINARY_DIR}/commit.h -DSOURCE=${PROJECT_SOURCE_DIR}
+  COMMAND "${CMAKE_COMMAND}" -DOUT=${CMAKE_CURRENT_BINARY_DIR}/commit.cc -DSOURCE=${PROJECT_SOURCE_DIR}
     -P "${PROJECT_SOURCE_DIR}/cmake/Commit.cmake"
-  BYPRODUCTS "${CMAKE_CURRENT_BINARY_DIR}/commit.h" VERBATIM)
+  BYPRODUCTS "${CMAKE_CURRENT_BINARY_DIR}/commit.cc" VERBATIM)
 add_dependencies(yeto yeto_commit)
-target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_BINARY_DIR}")
+target_sources(yeto PRIVATE "${CMAKE_CURRENT_BINARY_DIR}/commit.cc")
+set_source_files_properties("${CMAKE_CURRENT_BINARY_DIR}/commit.cc" PROPERTIES
+  SKIP_UNITY_BUILD_INCLUSION ON SKIP_PRECOMPILE_HEADERS ON)
 if(YETO_STATIC_RUNTIME AND CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
   # Unused parts of libstdc++ would need glibc 2.36, and the usual images of clouds have 2.35.
   target_link_options(yeto PRIVATE -static-libstdc++ -static-libgcc LINKER:--gc-sections)

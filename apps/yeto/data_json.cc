@@ -4,9 +4,11 @@
 
 namespace yeto::apps {
 
+using Json = nlohmann::ordered_json;
+
 std::string with_lengths(const std::string& summary, const data::LengthReport& report,
                          const data::SampleOptions& options) {
-  using Json = nlohmann::ordered_json;
+
   Json lost = Json::object();
   for (std::size_t i = 0; i < data::kLosses; ++i) {
     if (report.lost[i] > 0) {

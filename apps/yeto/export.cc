@@ -115,7 +115,7 @@ Status make(const VerbLine& line, ExportReport& report) {
   return Unit{};
 }
 
-std::string text_of(const ExportReport& report) {
+std::string export_text(const ExportReport& report) {
   std::string out;
   for (const std::string& note : report.notes) {
     out += strf("note: {}\n", note);
@@ -144,7 +144,7 @@ int run_export(int argc, char** argv) {
     const int exit = report(made.error(), line.json);
     return interrupted() ? kInterrupted : exit;
   }
-  print_answer(line.json ? export_json(done) : text_of(done));
+  print_answer(line.json ? export_json(done) : export_text(done));
   return 0;
 }
 

@@ -4,8 +4,10 @@
 
 namespace yeto::apps {
 
+using Json = nlohmann::ordered_json;
+
 std::string export_json(const ExportReport& report) {
-  using Json = nlohmann::ordered_json;
+
   const auto text_or_null = [](const std::string& text) {
     return text.empty() ? Json() : Json(text);
   };

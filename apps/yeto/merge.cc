@@ -72,7 +72,7 @@ Result<LogitCheck> check_logits(const std::string& python, const adapter::MergeJ
   return parse_check(run.out);
 }
 
-std::string text_of(const MergeReport& report) {
+std::string merge_text(const MergeReport& report) {
   const adapter::MergeJob& job = *report.job;
   std::string out;
   for (const std::string& note : job.notes) {
@@ -168,7 +168,7 @@ int run_merge(int argc, char** argv) {
     const int exit = apps::report(report.error(), line.json);
     return interrupted() ? kInterrupted : exit;
   }
-  print_answer(line.json ? merge_json(*report) : text_of(*report));
+  print_answer(line.json ? merge_json(*report) : merge_text(*report));
   return 0;
 }
 

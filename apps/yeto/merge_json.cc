@@ -7,7 +7,6 @@ namespace {
 
 using Json = nlohmann::ordered_json;
 
-Json or_null(const artifact::Text& text) { return text ? Json(*text) : Json(); }
 
 }  // namespace
 

@@ -18,7 +18,7 @@ using fleet::FlagError;
 using fleet::FlagValues;
 
 std::vector<FlagError> refusals(const FlagValues& flags) {
-  std::vector<FlagError> out = plan_conflicts(flags);
+  std::vector<FlagError> out = fleet::plan_conflicts(flags);
   const auto refuse = [&](std::string what, std::string why, std::string hint) {
     out.push_back(
         fleet::plan_error(ErrorCode::kConflict, std::move(what), std::move(why), std::move(hint)));
@@ -84,7 +84,7 @@ int run_shape(int argc, char** argv) {
   if (flags.on("apply") && flags.has("gpu")) {
     return launch_with(flags);
   }
-  const Result<fleet::ShapeAnswer> answer = make_plan(flags);
+  const Result<fleet::ShapeAnswer> answer = fleet::make_plan(flags);
   if (!answer) {
     return report(answer.error(), line.json);
   }

@@ -6,7 +6,6 @@
 #include <span>
 
 #include "cli.h"
-#include "commit.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
@@ -19,6 +18,9 @@
 #include "yeto/sync/sim/seeds.h"
 
 namespace yeto::apps {
+
+extern const char* const kCommit;  // written by cmake/Commit.cmake
+
 namespace {
 
 using fleet::FlagValues;
@@ -77,7 +79,7 @@ void print_failure(const sim::SeedFailure& failure) {
   std::printf(
       "seed %llu of commit %s: %s\nsmallest plan that breaks it:\n%s"
       "again: yeto sim --seeds %llu --trace round,world\n\n",
-      static_cast<unsigned long long>(failure.seed), YETO_COMMIT, failure.violation.c_str(),
+      static_cast<unsigned long long>(failure.seed), kCommit, failure.violation.c_str(),
       sim::describe(failure.smallest).c_str(), static_cast<unsigned long long>(failure.seed));
 }
 
@@ -99,7 +101,7 @@ std::string search_json(const SeedRange& range, const sim::SeedReport& report, d
       R"("tape_hash": "{:016x}", )"
       R"("failed": {}, "failures": [{}]}})"
       "\n",
-      YETO_COMMIT, range.first, range.last, report.worlds, report.events, report.commits,
+      kCommit, range.first, range.last, report.worlds, report.events, report.commits,
       report.virtual_s, took_s, report.tape_hash, report.failed, failures);
 }
 

@@ -7,7 +7,7 @@ namespace {
 
 using Json = nlohmann::ordered_json;
 
-std::string text_of(const Json& json) {
+std::string verify_text(const Json& json) {
   return json.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
 }
 
@@ -21,11 +21,11 @@ std::string links_json(const std::vector<lineage::Link>& links) {
                     {"verdict", wrong ? "mismatch" : lineage::verdict_name(link.verdict)},
                     {"text", link.text}});
   }
-  return text_of({{"schema", "yeto.verify/1"}, {"links", std::move(list)}});
+  return verify_text({{"schema", "yeto.verify/1"}, {"links", std::move(list)}});
 }
 
 std::string signed_json(const std::string& folder, const std::string& signer) {
-  return text_of({{"schema", "yeto.sign/1"}, {"folder", folder}, {"signer", signer}});
+  return verify_text({{"schema", "yeto.sign/1"}, {"folder", folder}, {"signer", signer}});
 }
 
 }  // namespace yeto::apps

@@ -37,7 +37,7 @@ using namespace data;
 PyObject* data_error_type = nullptr;
 
 template <class T>
-T value_or_raise(Result<T> result) {
+T or_data_error(Result<T> result) {
   if (!result) {
     raise_error(data_error_type, result.error());
   }
@@ -82,7 +82,7 @@ void bind_writer(nb::module_& module) {
             CacheOptions options;
             options.vocabulary = vocabulary;
             options.begin_id = begin_id;
-            return value_or_raise(TokenCacheWriter::create(path, std::move(options)));
+            return or_data_error(TokenCacheWriter::create(path, std::move(options)));
           },
           nb::arg("path"), nb::arg("vocabulary"), nb::arg("begin_id").none() = nb::none())
       .def(
@@ -94,14 +94,14 @@ void bind_writer(nb::module_& module) {
             for (const auto& [begin, end, weight] : spans) {
               list.push_back({begin, end, weight});
             }
-            value_or_raise(self.add({ids, list, source, {0, row}, validation, completion}));
+            or_data_error(self.add({ids, list, source, {0, row}, validation, completion}));
           },
           nb::arg("ids"), nb::arg("spans"), nb::kw_only(), nb::arg("source") = 0,
           nb::arg("row") = 0, nb::arg("validation") = false, nb::arg("completion") = false)
       .def(
           "publish",
           [](TokenCacheWriter& self, const std::string& meta) {
-            return value_or_raise(self.publish(meta));
+            return or_data_error(self.publish(meta));
           },
           nb::arg("meta") = "{}");
 }
@@ -115,7 +115,7 @@ void bind_cache(nb::module_& module) {
               const nb::gil_scoped_release released;
               return TokenCache::open(path);
             }();
-            new (self) PyCache{value_or_raise(std::move(opened))};
+            new (self) PyCache{or_data_error(std::move(opened))};
           },
           nb::arg("path"))
       .def_prop_ro("rows", [](const PyCache& self) { return self.cache->counts().rows; })
@@ -159,14 +159,14 @@ class PyBin {
 
   std::vector<std::uint32_t> rows() const {
     std::vector<std::uint32_t> out;
-    for (const Piece& piece : bin_.pieces) {
+    for (const data::Piece& piece : bin_.pieces) {
       out.push_back(samples_->all()[piece.sample].row);
     }
     return out;
   }
   std::uint32_t longest() const {
     std::uint32_t out = 0;
-    for (const Piece& piece : bin_.pieces) {
+    for (const data::Piece& piece : bin_.pieces) {
       out = std::max(out, samples_->all()[piece.sample].tokens);
     }
     return out;
@@ -247,7 +247,7 @@ class PyPlan {
  public:
   PyPlan(const PyCache& cache, const SampleOptions& sample_options, PlanOptions options,
          nb::object next_rows)
-      : samples_(value_or_raise(Samples::make(cache.cache, sample_options))) {
+      : samples_(or_data_error(Samples::make(cache.cache, sample_options))) {
     NextPositions leases;
     if (!next_rows.is_none()) {
       leases = [this, next_rows = std::move(next_rows)](std::uint64_t rows,
@@ -261,7 +261,7 @@ class PyPlan {
         }
       };
     }
-    plan_ = value_or_raise(Plan::make(samples_, std::move(options), std::move(leases)));
+    plan_ = or_data_error(Plan::make(samples_, std::move(options), std::move(leases)));
   }
 
   nb::list next(std::size_t bins) {
@@ -272,7 +272,7 @@ class PyPlan {
       throw error;
     }
     nb::list out;
-    for (Bin& bin : value_or_raise(std::move(made))) {
+    for (Bin& bin : or_data_error(std::move(made))) {
       out.append(nb::cast(std::make_unique<PyBin>(samples_, std::move(bin))));
     }
     return out;
@@ -280,7 +280,7 @@ class PyPlan {
 
   std::vector<RowTuple> done(std::size_t bins, bool skipped) {
     std::vector<RowTuple> out;
-    for (const Positions& it : value_or_raise(plan_->done(bins, skipped))) {
+    for (const Positions& it : or_data_error(plan_->done(bins, skipped))) {
       out.emplace_back(it.epoch, it.first, it.count, it.stride);
     }
     return out;
@@ -291,7 +291,7 @@ class PyPlan {
     return nb::bytes(bytes.data(), bytes.size());
   }
   void restore(const nb::bytes& state, bool positions) {
-    value_or_raise(
+    or_data_error(
         plan_->restore({static_cast<const std::uint8_t*>(state.data()), state.size()}, positions));
   }
 
@@ -355,7 +355,7 @@ nb::dict PyPlan::lengths() const {
   return out;
 }
 
-void construct(PyPlan* self, const PyCache& cache, std::uint64_t seed, std::uint32_t seq_len,
+void construct_plan(PyPlan* self, const PyCache& cache, std::uint64_t seed, std::uint32_t seq_len,
                const std::string& overlong, bool packing, std::uint32_t lookahead,
                std::uint32_t batch, std::optional<std::vector<double>> weights,
                std::optional<std::vector<std::uint32_t>> repeats, std::uint64_t epoch_rows,
@@ -384,7 +384,7 @@ void construct(PyPlan* self, const PyCache& cache, std::uint64_t seed, std::uint
 
 void bind_plan(nb::module_& module) {
   nb::class_<PyPlan>(module, "Plan")
-      .def("__init__", &construct, nb::arg("cache"), nb::kw_only(), nb::arg("seed"),
+      .def("__init__", &construct_plan, nb::arg("cache"), nb::kw_only(), nb::arg("seed"),
            nb::arg("seq_len"), nb::arg("overlong") = "drop", nb::arg("packing") = true,
            nb::arg("lookahead") = 64, nb::arg("batch") = 1, nb::arg("weights").none() = nb::none(),
            nb::arg("repeats").none() = nb::none(), nb::arg("epoch_rows") = 0, nb::arg("seat") = 0,

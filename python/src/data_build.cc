@@ -63,7 +63,7 @@ Result<data::BuiltCache> build(const data::FlagTexts& flags, bool publish = true
 }
 
 template <class T>
-T value_or_raise(Result<T> result, const nb::module_& module) {
+T or_build_error(Result<T> result, const nb::module_& module) {
   if (PyErr_Occurred() != nullptr) {
     throw nb::python_error();  // of the signal's handler
   }
@@ -80,14 +80,14 @@ void bind_data_build(nb::module_& module) {
   data.def(
       "build",
       [data](const nb::dict& recipe) {
-        return value_or_raise(build(flags_of(recipe)), data).path.string();
+        return or_build_error(build(flags_of(recipe)), data).path.string();
       },
       nb::arg("recipe"));
   data.def(
       "summary",
       [data](const nb::dict& recipe, bool publish) {
-        const data::BuiltCache built = value_or_raise(build(flags_of(recipe), publish), data);
-        return data::summary_json(value_or_raise(data::summary_of(built), data));
+        const data::BuiltCache built = or_build_error(build(flags_of(recipe), publish), data);
+        return data::summary_json(or_build_error(data::summary_of(built), data));
       },
       nb::arg("recipe"), nb::arg("publish") = true);
 }

@@ -31,11 +31,11 @@ using sync::sim::Plan;
 using sync::sim::World;
 
 using Values = std::vector<float>;
-using Array = nb::ndarray<nb::numpy, float, nb::ndim<1>, nb::c_contig>;
+using FloatArray = nb::ndarray<nb::numpy, float, nb::ndim<1>, nb::c_contig>;
 using OnStep = std::function<void(std::uint32_t, std::uint64_t, nb::list)>;
 
 template <class T>
-T value_or_raise(Result<T> result) {
+T or_value_error(Result<T> result) {
   if (!result) {
     throw nb::value_error(result.error().text().c_str());
   }
@@ -50,16 +50,16 @@ Plan plan_of(const nb::dict& settings, std::vector<TensorSpec> tensors) {
   LayoutOptions layout;
   layout.fragments = static_cast<std::uint32_t>(number("fragments"));
   layout.matrix_merge = text("matrix_merge") == "avg" ? MergeMode::kAvg : MergeMode::kRda;
-  plan.layout = value_or_raise(make_layout(std::move(tensors), layout));
-  plan.outer = merge::OuterRule::of(value_or_raise(merge::outer_kind_from_name(text("outer"))));
-  plan.correction = value_or_raise(merge::correction_from_name(text("correction")));
+  plan.layout = or_value_error(make_layout(std::move(tensors), layout));
+  plan.outer = merge::OuterRule::of(or_value_error(merge::outer_kind_from_name(text("outer"))));
+  plan.correction = or_value_error(merge::correction_from_name(text("correction")));
   const auto islands = static_cast<std::uint32_t>(number("islands"));
   plan.core.learners = islands;
   plan.core.quorum = static_cast<std::uint32_t>(number("quorum"));
   plan.core.sync_interval_steps = static_cast<std::uint32_t>(number("sync_interval_steps"));
   plan.core.merge_alpha = nb::cast<double>(settings["merge_alpha"]);
   plan.core.delta_blended = text("delta_reference") == "blended";
-  plan.core.push_codec = value_or_raise(codec::codec_from_name(text("codec")));
+  plan.core.push_codec = or_value_error(codec::codec_from_name(text("codec")));
   plan.core.broadcast_codec = plan.core.push_codec;
   plan.core.durability = sync::Durability::kInterval;
   const bool uneven = nb::cast<bool>(settings["uneven_links"]);
@@ -89,7 +89,7 @@ class Trainer final : public sync::sim::Observer {
       nb::list arrays;
       for (Values& values : island) {
         // The memory is the trainer's, which outlives the call that sees it.
-        arrays.append(nb::cast(Array(values.data(), {values.size()}), nb::rv_policy::reference));
+        arrays.append(nb::cast(FloatArray(values.data(), {values.size()}), nb::rv_policy::reference));
       }
       views_.append(arrays);
     }
@@ -113,11 +113,11 @@ class Trainer final : public sync::sim::Observer {
     return tensors_[island];
   }
 
-  std::vector<Values> fragments_of(const std::vector<Array>& initial) const {
+  std::vector<Values> fragments_of(const std::vector<FloatArray>& initial) const {
     std::vector<Values> out;
     for (const Fragment& fragment : layout_.fragments) {
       Values& values = out.emplace_back(fragment.values);
-      for (const Piece& piece : fragment.pieces) {
+      for (const yeto::Piece& piece : fragment.pieces) {
         std::copy_n(initial[piece.tensor].data() + piece.first, piece.count,
                     values.data() + piece.offset);
       }
@@ -129,7 +129,7 @@ class Trainer final : public sync::sim::Observer {
   using Spans = std::vector<std::span<float>>;
   void gather(const Spans& fragments, std::vector<Values>& tensors) const {
     for (std::size_t f = 0; f < fragments.size(); ++f) {
-      for (const Piece& piece : layout_.fragments[f].pieces) {
+      for (const yeto::Piece& piece : layout_.fragments[f].pieces) {
         std::copy_n(fragments[f].data() + piece.offset, piece.count,
                     tensors[piece.tensor].data() + piece.first);
       }
@@ -137,7 +137,7 @@ class Trainer final : public sync::sim::Observer {
   }
   void scatter(const std::vector<Values>& tensors, const Spans& fragments) const {
     for (std::size_t f = 0; f < fragments.size(); ++f) {
-      for (const Piece& piece : layout_.fragments[f].pieces) {
+      for (const yeto::Piece& piece : layout_.fragments[f].pieces) {
         std::copy_n(tensors[piece.tensor].data() + piece.first, piece.count,
                     fragments[f].data() + piece.offset);
       }
@@ -152,7 +152,7 @@ class Trainer final : public sync::sim::Observer {
   nb::list views_;
 };
 
-void check_initial(const Layout& layout, const std::vector<Array>& initial) {
+void check_initial(const Layout& layout, const std::vector<FloatArray>& initial) {
   if (initial.size() != layout.tensors.size()) {
     throw nb::value_error("exactly one array of initial values is needed for each tensor");
   }
@@ -168,7 +168,7 @@ void check_initial(const Layout& layout, const std::vector<Array>& initial) {
 
 nb::dict simulate(const nb::dict& settings,
                   const std::vector<std::pair<std::string, std::vector<std::uint64_t>>>& tensors,
-                  const std::vector<Array>& initial, OnStep on_step) {
+                  const std::vector<FloatArray>& initial, OnStep on_step) {
   std::vector<TensorSpec> specs;
   for (const auto& [name, shape] : tensors) {
     TensorSpec spec;
@@ -191,7 +191,7 @@ nb::dict simulate(const nb::dict& settings,
   for (const Values& tensor : trainer.read(0)) {
     auto* copy = new Values(tensor);
     const nb::capsule owner(copy, [](void* it) noexcept { delete static_cast<Values*>(it); });
-    values.append(Array(copy->data(), {copy->size()}, owner));
+    values.append(FloatArray(copy->data(), {copy->size()}, owner));
   }
   const auto& totals = outcome.totals;
   nb::dict report;

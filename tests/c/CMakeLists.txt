@@ -14,7 +14,8 @@ target_link_libraries(c_learner PRIVATE m)
 add_executable(c_abi_test c_abi_test.cc)
 target_link_libraries(c_abi_test PRIVATE c_checks yeto_c yeto_sync_server yeto_store yeto_options
   yeto::dep::gtest)
-gtest_discover_tests(c_abi_test DISCOVERY_TIMEOUT 60 PROPERTIES TIMEOUT 300 LABELS "cpp;c")
+yeto_compile_fast(c_abi_test tests)
+gtest_discover_tests(c_abi_test DISCOVERY_TIMEOUT 60 PROPERTIES TIMEOUT 300 LABELS "c")
 
 if(NOT APPLE)
   add_test(NAME c.exports COMMAND "${CMAKE_COMMAND}" "-DNM=${CMAKE_NM}" "-DLIBRARY=$<TARGET_FILE:yeto_c>"

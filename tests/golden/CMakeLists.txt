@@ -5,6 +5,6 @@ target_link_libraries(protocol_vectors_json_test PRIVATE yeto_wire yeto_codec ye
   yeto::dep::json yeto::dep::gtest)
 target_compile_definitions(protocol_vectors_json_test PRIVATE
   YETO_VECTORS="${CMAKE_CURRENT_SOURCE_DIR}/protocol_vectors.json")
-target_compile_options(protocol_vectors_json_test PRIVATE ${YETO_COLD_CODE})
+yeto_compile_fast(protocol_vectors_json_test tests)
 gtest_discover_tests(protocol_vectors_json_test DISCOVERY_TIMEOUT 60
-  PROPERTIES TIMEOUT 120 LABELS "cpp;wire")
+  PROPERTIES TIMEOUT 120 LABELS "wire")

@@ -9,7 +9,7 @@ namespace yeto::adapter {
 namespace {
 
 namespace fs = std::filesystem;
-using Json = nlohmann::json;
+using Json = nlohmann::ordered_json;
 
 constexpr Nanos kTimeout = 24 * (3600 * kSecond);  // for a large model on a slow line
 

@@ -77,7 +77,7 @@ bool take_hex(std::string_view text, std::array<std::uint8_t, kBytes>& out) {
   return true;
 }
 
-std::optional<Signature> parse(std::string_view text) {
+std::optional<Signature> parse_signature(std::string_view text) {
   Signature out;
   const std::size_t end = text.find('\n');
   if (!text.starts_with(kAlgorithm) || end == text.npos || !text.ends_with('\n') ||
@@ -153,7 +153,7 @@ Result<std::optional<PublicKey>> signer_of(const fs::path& folder) {
   }
   YETO_TRY(text);
   YETO_ASSIGN(const std::string manifest, read_manifest_text(folder));
-  const std::optional<Signature> signature = parse(*text);
+  const std::optional<Signature> signature = parse_signature(*text);
   if (!signature || !is_valid(*signature, as_bytes_view(manifest))) {
     return fail(
         ErrorCode::kDamaged,

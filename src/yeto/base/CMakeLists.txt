@@ -6,11 +6,14 @@ else()
   set(own_program_source own_program_linux.cc)
 endif()
 yeto_room(base
+  SPEED hot
   SOURCES bytes.cc capture.cc child_process.cc clock.cc digest.cc files.cc format.cc log.cc process.cc
     result.cc rng.cc words.cc ${own_program_source}
   LIBS yeto::dep::expected yeto::dep::fmt yeto::dep::threads
   PRIVATE_LIBS yeto::dep::ssl yeto::dep::xxhash
   TESTS base_test.cc child_process_test.cc whole_json_test.cc)
 if(YETO_TESTS)
-  target_link_libraries(whole_json_test PRIVATE yeto::dep::json)
+  target_link_libraries(base_tests PRIVATE yeto::dep::json)
 endif()
+# fmt is compiled here, with a macro that must come before its first include.
+set_source_files_properties(format.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON SKIP_UNITY_BUILD_INCLUSION ON)

@@ -41,6 +41,12 @@ std::optional<T> whole_number(const Json& json) {
   return std::nullopt;
 }
 
+// The value, or null if there is none.
+template <class T>
+nlohmann::ordered_json or_null(const std::optional<T>& value) {
+  return value ? nlohmann::ordered_json(*value) : nlohmann::ordered_json(nullptr);
+}
+
 }  // namespace yeto
 
 template <yeto::WholeNumber T>

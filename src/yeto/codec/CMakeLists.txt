@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(codec
+  SPEED kernels
   SOURCES codec.cc
   DEPS tensor
   TESTS codec_test.cc q4_test.cc

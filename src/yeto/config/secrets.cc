@@ -13,7 +13,7 @@ namespace {
 constexpr std::size_t kValueMin = 8;  // shorter ones stand in every text
 constexpr std::size_t kTokenMin = 16;
 
-bool is_alnum(char c) { return std::isalnum(static_cast<unsigned char>(c)) != 0; }
+bool is_letter_or_digit(char c) { return std::isalnum(static_cast<unsigned char>(c)) != 0; }
 
 bool has_word_of_secrets(const std::string& name) {
   static const std::set<std::string> words = {"token",    "secret",      "secrets",
@@ -35,9 +35,9 @@ void mask_secrets(std::string& text, std::span<const std::string> secrets) {
   for (const std::string_view mark : {"hf_", "AKIA", "ASIA", "ghp_", "sk-", "yeto1."}) {
     for (std::size_t at = text.find(mark); at != text.npos; at = text.find(mark, at + 1)) {
       const auto begin = text.begin() + static_cast<std::ptrdiff_t>(at + mark.size());
-      const auto end = std::find_if_not(begin, text.end(), is_alnum);
+      const auto end = std::find_if_not(begin, text.end(), is_letter_or_digit);
       if (static_cast<std::size_t>(end - begin) >= kTokenMin &&
-          (at == 0 || !is_alnum(text[at - 1]))) {
+          (at == 0 || !is_letter_or_digit(text[at - 1]))) {
         std::fill(begin, end, '*');
       }
     }

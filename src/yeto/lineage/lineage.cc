@@ -29,7 +29,7 @@ std::string differs(std::string_view what, const std::optional<Sha256>& expected
               where.string());
 }
 
-std::string text_of(const Error& error) { return strf("{} ({})", error.what, error.where); }
+std::string error_text(const Error& error) { return strf("{} ({})", error.what, error.where); }
 
 // A loader would take an added model.safetensors in place of signed shards. What the Hub and git
 // add does no harm, and only an artifact's own manifest claims to name all files.
@@ -60,7 +60,7 @@ Status check_folder(const fs::path& folder, const Manifest& manifest, bool deep)
 
 Link files_link(std::string name, const fs::path& folder, const Manifest& manifest, bool deep) {
   if (const Status checked = check_folder(folder, manifest, deep); !checked) {
-    return {std::move(name), Verdict::kMismatch, text_of(checked.error())};
+    return {std::move(name), Verdict::kMismatch, error_text(checked.error())};
   }
   return {std::move(name), Verdict::kOk,
           strf("{} of {} files in {}{}", manifest.kind, manifest.files.size(), folder.string(),
@@ -70,7 +70,7 @@ Link files_link(std::string name, const fs::path& folder, const Manifest& manife
 Link signature_link(const fs::path& folder, const Places& places) {
   const auto signer = artifact::signer_of(folder);
   if (!signer) {
-    return {"signature", Verdict::kMismatch, text_of(signer.error())};
+    return {"signature", Verdict::kMismatch, error_text(signer.error())};
   }
   const std::vector<artifact::PublicKey>& wanted = places.signers;
   if (!*signer) {
@@ -173,7 +173,7 @@ void add_parents(const Manifest& manifest, const Places& places, std::vector<Lin
   }
   for (const Candidate& candidate : candidates) {
     if (!candidate.manifest) {
-      links.push_back({"adapter", Verdict::kMismatch, text_of(candidate.manifest.error())});
+      links.push_back({"adapter", Verdict::kMismatch, error_text(candidate.manifest.error())});
     } else if (!candidate.used) {
       const Sha256 found = candidate.manifest->tree_sha256.value_or(Sha256{});
       links.push_back(
@@ -220,7 +220,7 @@ Link base_link(const Manifest& manifest, const Places& places) {
       model ? artifact::base_digest(folder, model->files(), artifact::ran_base_code(manifest))
             : Result<Sha256>(fail(model.error()));
   if (!found) {
-    return {"base", Verdict::kMismatch, text_of(found.error())};
+    return {"base", Verdict::kMismatch, error_text(found.error())};
   }
   return *found == *base.tree_sha256
              ? Link{"base", Verdict::kOk, strf("{} in {}", label, folder.string())}
@@ -243,7 +243,7 @@ void add_data(const Manifest& manifest, const Places& places, std::vector<Link>&
     if (source) {
       unused.emplace_back(text, source->digest);
     } else {
-      links.push_back({"data", Verdict::kMismatch, text_of(source.error())});
+      links.push_back({"data", Verdict::kMismatch, error_text(source.error())});
     }
   }
   std::vector<const artifact::SourcePart*> missing;

@@ -1,15 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(merge
+  SPEED kernels
   SOURCES merge.cc pushes.cc rules.cc
   DEPS tensor
   TESTS merge_limits_test.cc merge_test.cc worked_values_test.cc
   TEST_DEPS codec)
 # The same bits on every machine: no fused multiply-add anywhere in this room.
-set_source_files_properties(merge.cc pushes.cc rules.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-ffp-contract=off")
+target_compile_options(yeto_merge PRIVATE -ffp-contract=off)
 
 if(YETO_TESTS)
   # The same bits with the loops of the oldest machine.
-  add_test(NAME Merge.Base COMMAND merge_test --gtest_filter=Merge.TheBits*:Merge.EqualsTheReference*)
-  set_tests_properties(Merge.Base PROPERTIES TIMEOUT 300 LABELS "cpp;merge" ENVIRONMENT "YETO_ISA=base")
+  add_test(NAME Merge.Base COMMAND merge_tests --gtest_filter=Merge.TheBits*:Merge.EqualsTheReference*)
+  set_tests_properties(Merge.Base PROPERTIES TIMEOUT 300 LABELS "merge" ENVIRONMENT "YETO_ISA=base")
 endif()

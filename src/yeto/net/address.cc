@@ -11,7 +11,7 @@ namespace {
 
 constexpr std::string_view kForm = "write host:port, for IPv6 [::1]:port";
 
-tl::unexpected<Error> wrong(std::string_view text, std::string what, std::size_t position) {
+tl::unexpected<Error> bad_address(std::string_view text, std::string what, std::size_t position) {
   return fail(ErrorCode::kUsage, std::move(what), strf("\"{}\" position {}", text, position + 1),
               std::string(kForm));
 }
@@ -29,33 +29,33 @@ Result<Address> parse_address(std::string_view text) {
   if (text.starts_with('[')) {
     const std::size_t end = text.find(']');
     if (end == std::string_view::npos) {
-      return wrong(text, "the bracket of an IPv6 address is not closed", 0);
+      return bad_address(text, "the bracket of an IPv6 address is not closed", 0);
     }
     host = text.substr(1, end - 1);
     colon = end + 1;
     asio::error_code ec;
     asio::ip::make_address_v6(std::string(host), ec);
     if (ec) {
-      return wrong(text, "not an IPv6 address in the brackets", 1);
+      return bad_address(text, "not an IPv6 address in the brackets", 1);
     }
   } else {
     colon = std::min(text.find(':'), text.size());
     host = text.substr(0, colon);
     if (text.find(':', colon + 1) != std::string_view::npos) {
-      return wrong(text, "more than one colon outside brackets", colon);
+      return bad_address(text, "more than one colon outside brackets", colon);
     }
   }
   if (host.empty()) {
-    return wrong(text, "the host is missing", 0);
+    return bad_address(text, "the host is missing", 0);
   }
   if (colon >= text.size() || text[colon] != ':') {
-    return wrong(text, "the port is missing", colon);
+    return bad_address(text, "the port is missing", colon);
   }
   const std::string_view digits = text.substr(colon + 1);
   std::uint16_t port = 0;
   const auto [end, ec] = std::from_chars(digits.data(), digits.data() + digits.size(), port);
   if (digits.empty() || ec != std::errc() || end != digits.data() + digits.size()) {
-    return wrong(text, "the port is not a number from 0 to 65535", colon + 1);
+    return bad_address(text, "the port is not a number from 0 to 65535", colon + 1);
   }
   return Address{std::string(host), port};
 }

@@ -13,7 +13,7 @@
 #include "yeto/net/loop.h"
 
 namespace yeto::net {
-namespace {
+namespace http_server_test {
 
 constexpr Nanos kLimit = 20 * kSecond;
 
@@ -164,5 +164,5 @@ TEST_F(HttpTest, AnyBytesAreParsed) {
   }
 }
 
-}  // namespace
+}  // namespace http_server_test
 }  // namespace yeto::net

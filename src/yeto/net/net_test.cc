@@ -18,7 +18,7 @@
 #include "yeto/net/loop.h"
 
 namespace yeto::net {
-namespace {
+namespace net_test {
 
 constexpr Nanos kLimit = 20 * kSecond;
 
@@ -478,5 +478,5 @@ TEST_F(NetTest, AGracefulCloseThatTheLoopDoesNotLiveToSeeLeavesNothing) {
   EXPECT_TRUE(left[1].expired());
 }
 
-}  // namespace
+}  // namespace net_test
 }  // namespace yeto::net

@@ -11,7 +11,7 @@
 #include "yeto/net/loop.h"
 
 namespace yeto::net {
-namespace {
+namespace pressure_test {
 
 constexpr Nanos kLimit = 60 * kSecond;
 constexpr std::size_t kMiB = std::size_t{1} << 20;
@@ -118,5 +118,5 @@ TEST_F(PressureTest, LinuxSaysHowLongARoundTripTakes) {
 }
 #endif
 
-}  // namespace
+}  // namespace pressure_test
 }  // namespace yeto::net

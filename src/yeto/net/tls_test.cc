@@ -19,7 +19,7 @@
 #include "yeto/net/loop.h"
 
 namespace yeto::net {
-namespace {
+namespace tls_test {
 
 namespace fs = std::filesystem;
 
@@ -331,5 +331,5 @@ TEST_F(TlsTest, FilesThatCannotBeUsedAreNamedWithTheReason) {
   expect(refusal(open), {"E_CREDENTIALS", "can be read by others", "chmod 600"});
 }
 
-}  // namespace
+}  // namespace tls_test
 }  // namespace yeto::net

@@ -5,6 +5,7 @@ if(CMAKE_SYSTEM_PROCESSOR MATCHES "x86_64|AMD64|amd64")
   set(kernels_v3 kernels_v3.cc)
 endif()
 yeto_room(tensor
+  SPEED kernels
   SOURCES bf16.cc dtype.cc image.cc kernels.cc kernels_base.cc ${kernels_v3} layout.cc layout_make.cc
     values.cc
   TESTS bf16_test.cc kernels_test.cc layout_test.cc values_test.cc
@@ -20,11 +21,11 @@ set_source_files_properties(kernels.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON COM
 if(YETO_TESTS)
   # The same tests with the loops of the oldest machine, and with a name that is none: the best ones
   # are taken and the line on stderr says so.
-  add_test(NAME Kernels.Base COMMAND kernels_test --gtest_filter=Kernels.*)
-  set_tests_properties(Kernels.Base PROPERTIES TIMEOUT 300 LABELS "cpp;tensor"
+  add_test(NAME Kernels.Base COMMAND tensor_tests --gtest_filter=Kernels.*)
+  set_tests_properties(Kernels.Base PROPERTIES TIMEOUT 300 LABELS "tensor"
     ENVIRONMENT "YETO_ISA=base" FAIL_REGULAR_EXPRESSION "is no instruction set")
-  add_test(NAME Kernels.UnknownName COMMAND kernels_test --gtest_filter=Kernels.AreChosen*)
-  set_tests_properties(Kernels.UnknownName PROPERTIES TIMEOUT 300 LABELS "cpp;tensor"
+  add_test(NAME Kernels.UnknownName COMMAND tensor_tests --gtest_filter=Kernels.AreChosen*)
+  set_tests_properties(Kernels.UnknownName PROPERTIES TIMEOUT 300 LABELS "tensor"
     ENVIRONMENT "YETO_ISA=v9"
     PASS_REGULAR_EXPRESSION "YETO_ISA=v9 is no instruction set[^\n]*\\(base")
   # Sanitizers add functions of their own.
@@ -32,6 +33,6 @@ if(YETO_TESTS)
     add_test(NAME Kernels.V3SharesNoCode
       COMMAND ${CMAKE_COMMAND} -DNM=${CMAKE_NM} -DARCHIVE=$<TARGET_FILE:yeto_tensor>
         -P ${CMAKE_CURRENT_SOURCE_DIR}/kernels_symbols.cmake)
-    set_tests_properties(Kernels.V3SharesNoCode PROPERTIES TIMEOUT 60 LABELS "cpp;tensor")
+    set_tests_properties(Kernels.V3SharesNoCode PROPERTIES TIMEOUT 60 LABELS "tensor")
   endif()
 endif()

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(weights
+  SPEED hot
   SOURCES header_json.cc lora_init.cc model_folder.cc model_index_json.cc nf4.cc piece_file.cc
     safetensors.cc writer.cc
   DEPS tensor store

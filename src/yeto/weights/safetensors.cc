@@ -17,7 +17,7 @@ namespace {
 
 constexpr std::size_t kLengthBytes = 8;
 
-tl::unexpected<Error> bad(std::string_view where, std::string what) {
+tl::unexpected<Error> bad_file(std::string_view where, std::string what) {
   return fail(ErrorCode::kData, "invalid safetensors file: " + std::move(what), std::string(where),
               "the file is damaged or was not written as safetensors");
 }
@@ -35,15 +35,15 @@ Result<SafetensorsView> SafetensorsView::parse(ByteView file, std::string_view w
   std::uint64_t header_bytes = 0;
   ByteReader reader(file);
   if (!reader.number(header_bytes)) {
-    return bad(where, strf("it has {} bytes, too few for a header", file.size()));
+    return bad_file(where, strf("it has {} bytes, too few for a header", file.size()));
   }
   if (header_bytes > kMaxHeaderBytes) {
-    return bad(where, strf("its header has {} bytes, at most {} are allowed", header_bytes,
+    return bad_file(where, strf("its header has {} bytes, at most {} are allowed", header_bytes,
                            kMaxHeaderBytes));
   }
   ByteView json;
   if (!reader.raw(static_cast<std::size_t>(header_bytes), json)) {
-    return bad(where, strf("its header needs {} bytes, but the file has {}", header_bytes,
+    return bad_file(where, strf("its header needs {} bytes, but the file has {}", header_bytes,
                            file.size() - kLengthBytes));
   }
   YETO_ASSIGN(Header header, parse_header(json, reader.left(), where));
@@ -66,14 +66,14 @@ Result<std::vector<float>> SafetensorsView::read_f32(std::string_view name,
                                                      std::uint64_t values) const {
   const TensorInfo* tensor = find(name);
   if (tensor == nullptr) {
-    return bad(where_, strf("it has no tensor {}", name));
+    return bad_file(where_, strf("it has no tensor {}", name));
   }
   if (tensor->dtype != DType::kF32) {
-    return bad(where_, strf("tensor {} is {}, not F32", name, dtype_name(tensor->dtype)));
+    return bad_file(where_, strf("tensor {} is {}, not F32", name, dtype_name(tensor->dtype)));
   }
   const ByteView raw = bytes(*tensor);
   if (raw.size() != values * sizeof(float)) {
-    return bad(where_,
+    return bad_file(where_,
                strf("tensor {} has {} values, not {}", name, raw.size() / sizeof(float), values));
   }
   std::vector<float> out(values);

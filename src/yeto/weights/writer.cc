@@ -10,7 +10,7 @@
 namespace yeto::weights {
 namespace {
 
-constexpr std::string_view kMetadataKey = "__metadata__";
+constexpr std::string_view kReservedName = "__metadata__";
 constexpr std::size_t kAlignment = 8;  // of the data section
 
 // Order of the file: large elements first, so that all stay aligned; then dtype and name.
@@ -23,7 +23,7 @@ bool before(const TensorInfo& a, const TensorInfo& b) {
 }
 
 std::string metadata_json(const Metadata& metadata) {
-  std::string out = json_text::quoted(kMetadataKey) + ":{";
+  std::string out = json_text::quoted(kReservedName) + ":{";
   for (const auto& [key, value] : metadata) {
     out += strf("{}{}:{}", out.back() == '{' ? "" : ",", json_text::quoted(key),
                 json_text::quoted(value));
@@ -61,7 +61,7 @@ std::uint64_t FileParts::bytes() const {
 
 Result<FileHead> layout_head(std::vector<TensorInfo> tensors, const Metadata& metadata) {
   std::sort(tensors.begin(), tensors.end(), before);
-  std::set<std::string_view> names{kMetadataKey};
+  std::set<std::string_view> names{kReservedName};
   std::string json = "{";
   if (!metadata.empty()) {
     json += metadata_json(metadata);

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(wire
+  SPEED hot
   SOURCES codec.cc frame.cc identity.cc random.cc transfer.cc
   DEPS tensor
   TESTS wire_codec_test.cc wire_frame_test.cc wire_identity_test.cc wire_transfer_test.cc

@@ -9,13 +9,13 @@
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::json;  // sorted keys: dump() is canonical
+using Json = nlohmann::json;  // sorted keys: dump() is meta_text
 
-std::string canonical(const Json& json) {
+std::string meta_text(const Json& json) {
   return json.dump(-1, ' ', false, Json::error_handler_t::replace);
 }
 
-Json rules_json(const RuleReport& rules) {
+Json rule_counts_json(const RuleReport& rules) {
   Json out = Json::object();
   for (std::size_t i = 0; i < kRules; ++i) {
     const auto rule = static_cast<Rule>(i);
@@ -90,14 +90,14 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
   for (const SelfTest& test : greeting.self_test) {
     self_test.push_back({{"name", test.name}, {"ok", test.ok}, {"text", test.text}});
   }
-  return canonical({{"recipe", Json::parse(recipe_json)},
+  return meta_text({{"recipe", Json::parse(recipe_json)},
                     {"mask_method", greeting.method},
                     {"begin_id", greeting.begin_id ? Json(*greeting.begin_id) : Json(nullptr)},
                     {"stop_ids", greeting.stop_ids},
                     {"self_test", std::move(self_test)},
                     {"rows_read", rules.read()},
                     {"source_rows", tally.source_rows},
-                    {"rules", rules_json(rules)},
+                    {"rules", rule_counts_json(rules)},
                     {"differing_turns", tally.differing_turns},
                     {"straddling_tokens", tally.straddling},
                     {"unexpanded_tokens", tally.unexpanded_tokens},
@@ -147,7 +147,7 @@ std::string names_json(const std::vector<Source>& sources) {
     }
     list.push_back({{"files", std::move(files)}});
   }
-  return canonical({{"sources", std::move(list)}});
+  return meta_text({{"sources", std::move(list)}});
 }
 
 }  // namespace yeto::data

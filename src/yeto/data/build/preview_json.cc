@@ -7,7 +7,7 @@
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::ordered_json;
+using OrderedJson = nlohmann::ordered_json;
 
 constexpr std::string_view kPageHead = R"(<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><title>%</title><style>
@@ -47,18 +47,18 @@ std::string_view css_class(SpanRole role) {
   return role == SpanRole::kCall ? "call" : role == SpanRole::kAnswer ? "answer" : role_words(role);
 }
 
-Json notes_json(const std::vector<RuleNote>& notes) {
-  Json out = Json::array();
+OrderedJson notes_json(const std::vector<RuleNote>& notes) {
+  OrderedJson out = OrderedJson::array();
   for (const RuleNote& note : notes) {
     out.push_back({{"rule", note.rule}, {"text", note.text}});
   }
   return out;
 }
 
-Json row_json(const PreviewRow& row) {
-  Json pieces = Json::array();
+OrderedJson row_json(const PreviewRow& row) {
+  OrderedJson pieces = OrderedJson::array();
   for (const PreviewPiece& piece : row.pieces) {
-    Json one{{"text", piece.text}, {"tokens", piece.tokens}, {"trained", piece.trained}};
+    OrderedJson one{{"text", piece.text}, {"tokens", piece.tokens}, {"trained", piece.trained}};
     if (piece.trained) {
       one["role"] = role_words(piece.role);
     }
@@ -67,7 +67,7 @@ Json row_json(const PreviewRow& row) {
     }
     pieces.push_back(std::move(one));
   }
-  Json spans = Json::array();
+  OrderedJson spans = OrderedJson::array();
   for (const PreviewSpan& span : row.spans) {
     spans.push_back({{"role", role_words(span.role)},
                      {"message", span.message},
@@ -80,7 +80,7 @@ Json row_json(const PreviewRow& row) {
           {"pieces", std::move(pieces)},
           {"spans", std::move(spans)},
           {"notes", notes_json(row.notes)},
-          {"dropped", row.dropped ? notes_json({*row.dropped}).front() : Json(nullptr)}};
+          {"dropped", row.dropped ? notes_json({*row.dropped}).front() : OrderedJson(nullptr)}};
 }
 
 }  // namespace
@@ -112,12 +112,12 @@ std::string preview_html(const std::vector<PreviewRow>& rows, const std::string&
 }
 
 std::string preview_json(const std::vector<PreviewRow>& rows, const std::string& method) {
-  Json list = Json::array();
+  OrderedJson list = OrderedJson::array();
   for (const PreviewRow& row : rows) {
     list.push_back(row_json(row));
   }
-  return Json{{"schema", "yeto.data-preview/1"}, {"mask_method", method}, {"rows", std::move(list)}}
-             .dump(2, ' ', false, Json::error_handler_t::replace) +
+  return OrderedJson{{"schema", "yeto.data-preview/1"}, {"mask_method", method}, {"rows", std::move(list)}}
+             .dump(2, ' ', false, OrderedJson::error_handler_t::replace) +
          "\n";
 }
 

@@ -7,16 +7,16 @@
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::ordered_json;
+using OrderedJson = nlohmann::ordered_json;
 
-Json rules_json(const RuleReport& rules) {
-  Json out = Json::array();
+OrderedJson rules_json(const RuleReport& rules) {
+  OrderedJson out = OrderedJson::array();
   for (std::size_t i = 0; i < kRules; ++i) {
     const RuleCount& count = rules.of(static_cast<Rule>(i));
     if (count.noted + count.dropped == 0) {
       continue;
     }
-    Json first = Json::array();
+    OrderedJson first = OrderedJson::array();
     for (const RuleEntry& entry : count.first) {
       first.push_back({{"row", entry.place.text},
                        {"verdict", entry.verdict == Verdict::kDrop ? "drop" : "note"},
@@ -30,38 +30,38 @@ Json rules_json(const RuleReport& rules) {
   return out;
 }
 
-Json fetched_json(const std::vector<SourceFile>& files) {
-  Json out = Json::array();
+OrderedJson fetched_json(const std::vector<SourceFile>& files) {
+  OrderedJson out = OrderedJson::array();
   for (const SourceFile& file : files) {
     out.push_back({{"name", file.name},
                    {"bytes", file.bytes},
-                   {"etag", file.tag.empty() ? Json() : Json(file.tag)},
+                   {"etag", file.tag.empty() ? OrderedJson() : OrderedJson(file.tag)},
                    {"sha256", hex(file.digest)}});
   }
-  return out.empty() ? Json() : out;
+  return out.empty() ? OrderedJson() : out;
 }
 
 }  // namespace
 
 std::string summary_json(const DataSummary& summary) {
-  Json sources = Json::array();
+  OrderedJson sources = OrderedJson::array();
   for (const SourceSums& source : summary.sources) {
     const SourceWord& word = source.word;
     const EpochShare& share = source.share;
     sources.push_back(
         {{"source", word.text},
          {"format", source.format},
-         {"revision", source.revision.empty() ? Json() : Json(source.revision)},
+         {"revision", source.revision.empty() ? OrderedJson() : OrderedJson(source.revision)},
          {"files", fetched_json(source.fetched)},
          {"held_out", word.held_out},
-         {"weight", word.weight ? Json(*word.weight) : Json()},
+         {"weight", word.weight ? OrderedJson(*word.weight) : OrderedJson()},
          {"repeat", word.repeat},
          {"rows", source.rows},
          {"tokens", source.tokens},
          {"targets", source.targets},
          {"share", {{"rows", share.rows}, {"tokens", share.tokens}, {"targets", share.targets}}}});
   }
-  const Json out{{"schema", "yeto.data/1"},
+  const OrderedJson out{{"schema", "yeto.data/1"},
                  {"cache", summary.cache},
                  {"found", summary.found},
                  {"digest", summary.digest},
@@ -85,23 +85,23 @@ std::string summary_json(const DataSummary& summary) {
                  {"mixture", summary.mixture},
                  {"rules", rules_json(summary.meta.rules)},
                  {"warnings", summary.warnings}};
-  return out.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
+  return out.dump(2, ' ', false, OrderedJson::error_handler_t::replace) + "\n";
 }
 
 std::optional<BuildProgress> parse_progress(std::string_view line) {
-  const Json json = Json::parse(line, nullptr, false);
-  if (!json.is_object() || json.value("event", Json()) != "data") {
+  const OrderedJson json = OrderedJson::parse(line, nullptr, false);
+  if (!json.is_object() || json.value("event", OrderedJson()) != "data") {
     return std::nullopt;
   }
   const auto number = [&](const char* key) {
-    const Json value = json.value(key, Json());
+    const OrderedJson value = json.value(key, OrderedJson());
     return value.is_number() ? value.get<double>() : 0.0;
   };
   const auto count = [&](const char* key) {
-    return whole_number<std::uint64_t>(json.value(key, Json())).value_or(0);
+    return whole_number<std::uint64_t>(json.value(key, OrderedJson())).value_or(0);
   };
   BuildProgress out;
-  out.waiting = json.value("waiting", Json()) == true;
+  out.waiting = json.value("waiting", OrderedJson()) == true;
   out.bytes = count("bytes");
   out.bytes_total = count("bytes_total");
   out.rows = count("rows");
@@ -112,7 +112,7 @@ std::optional<BuildProgress> parse_progress(std::string_view line) {
 }
 
 std::string files_json(const std::vector<CacheFile>& files) {
-  Json list = Json::array();
+  OrderedJson list = OrderedJson::array();
   for (const CacheFile& file : files) {
     list.push_back({{"path", file.path.string()},
                     {"bytes", file.bytes},
@@ -120,19 +120,19 @@ std::string files_json(const std::vector<CacheFile>& files) {
                     {"in_use", file.in_use},
                     {"sources", source_names(file.path)}});
   }
-  return Json{{"schema", "yeto.data-caches/1"}, {"caches", std::move(list)}}.dump(
-             2, ' ', false, Json::error_handler_t::replace) +
+  return OrderedJson{{"schema", "yeto.data-caches/1"}, {"caches", std::move(list)}}.dump(
+             2, ' ', false, OrderedJson::error_handler_t::replace) +
          "\n";
 }
 
 std::string source_names(const std::filesystem::path& cache) {
   constexpr std::size_t kNamed = 3;
-  const Json json = Json::parse(read_text_file(names_file(cache)).value_or(""), nullptr, false);
+  const OrderedJson json = OrderedJson::parse(read_text_file(names_file(cache)).value_or(""), nullptr, false);
   std::vector<std::string> names;
-  for (const Json& source :
-       json.is_object() ? json.value("sources", Json::array()) : Json::array()) {
-    for (const Json& name :
-         source.is_object() ? source.value("files", Json::array()) : Json::array()) {
+  for (const OrderedJson& source :
+       json.is_object() ? json.value("sources", OrderedJson::array()) : OrderedJson::array()) {
+    for (const OrderedJson& name :
+         source.is_object() ? source.value("files", OrderedJson::array()) : OrderedJson::array()) {
       names.push_back(name.is_string() ? name.get<std::string>() : "?");
     }
   }

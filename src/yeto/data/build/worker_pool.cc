@@ -12,7 +12,7 @@
 namespace yeto::data {
 namespace {
 
-constexpr const char* kWho = "tokenizer workers";
+constexpr const char* kPoolLog = "tokenizer workers";
 constexpr int kSilentDeathsMax = 3;
 constexpr Nanos kLastWords = kSecond;  // from the end of a worker's answers to that of its process
 
@@ -115,7 +115,7 @@ Status WorkerPool::poll_once(Nanos until) {
   if (::poll(files.data(), files.size(),
              static_cast<int>((left + kMillisecond - 1) / kMillisecond)) < 0 &&
       errno != EINTR) {
-    return fail(io_error("cannot wait for the tokenizer workers", kWho, errno));
+    return fail(io_error("cannot wait for the tokenizer workers", kPoolLog, errno));
   }
   for (std::size_t i = workers_.size(); i-- > 0;) {
     Worker& worker = workers_[i];
@@ -142,7 +142,7 @@ Status WorkerPool::serve(Worker& worker) {
 Status WorkerPool::greet(Worker& worker, const std::string& frame) {
   YETO_ASSIGN(Greeting greeting, parse_greeting(frame));
   if (greeting_ && greeting_text_ != frame) {
-    return fail(ErrorCode::kModel, "the model's tokenizer files changed while rows were read", kWho,
+    return fail(ErrorCode::kModel, "the model's tokenizer files changed while rows were read", kPoolLog,
                 "run the command again when nothing is writing to the model folder");
   }
   greeting_ = std::move(greeting);
@@ -154,7 +154,7 @@ Status WorkerPool::greet(Worker& worker, const std::string& frame) {
 
 Status WorkerPool::take_answer(Worker& worker, const std::string& frame) {
   if (worker.at_work.empty()) {
-    return fail(ErrorCode::kProtocol, "a tokenizer worker sent an unexpected response", kWho);
+    return fail(ErrorCode::kProtocol, "a tokenizer worker sent an unexpected response", kPoolLog);
   }
   const Piece piece = worker.at_work.front();
   worker.at_work.pop_front();
@@ -176,7 +176,7 @@ Status WorkerPool::bury(std::size_t index, Nanos grace) {
   ++deaths_;
   if (!greeted && ++silent_deaths_ >= kSilentDeathsMax) {
     if (!workers_.empty()) {  // as where memory does not suffice for one more
-      log(LogLevel::kWarn, kWho, "cannot start another worker ({}); continuing with {}", how,
+      log(LogLevel::kWarn, kPoolLog, "cannot start another worker ({}); continuing with {}", how,
           workers_.size());
       return Unit{};
     }
@@ -184,7 +184,7 @@ Status WorkerPool::bury(std::size_t index, Nanos grace) {
                 "to see why, run `python -m yeto.text worker --help` with the Python that "
                 "YETO_PYTHON points to");
   }
-  log(LogLevel::kWarn, kWho, "a worker exited ({}); starting a replacement", how);
+  log(LogLevel::kWarn, kPoolLog, "a worker exited ({}); starting a replacement", how);
   while (left.size() > 1) {
     waiting_.push_front(left.back());
     left.pop_back();

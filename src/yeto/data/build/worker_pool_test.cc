@@ -219,5 +219,3 @@ TEST(WorkerFrames, DamagedAnswersAreRefused) {
 
 }  // namespace
 }  // namespace yeto::data
-
-int main(int argc, char** argv) { return yeto::data::main_with_fake_worker(argc, argv); }

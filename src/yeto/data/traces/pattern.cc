@@ -11,7 +11,7 @@ namespace {
 
 constexpr std::uint32_t kGroups = 2;  // the match and its first group
 
-const std::uint8_t* bytes_of(std::string_view text) {
+const std::uint8_t* subject_of(std::string_view text) {
   return reinterpret_cast<const std::uint8_t*>(text.data());
 }
 
@@ -29,7 +29,7 @@ Result<Pattern> Pattern::compile(std::string_view text, At at) {
   // PCRE2 looks ahead for what a match must hold; that takes longer than a try at one place.
   const std::uint32_t here = PCRE2_ANCHORED | PCRE2_NO_START_OPTIMIZE;
   pcre2_code_8* const code = ::pcre2_compile_8(
-      bytes_of(text), text.size(), at == At::kHere ? here : 0, &problem, &where, nullptr);
+      subject_of(text), text.size(), at == At::kHere ? here : 0, &problem, &where, nullptr);
   if (code == nullptr) {
     char words[256] = "";
     ::pcre2_get_error_message_8(problem, reinterpret_cast<std::uint8_t*>(words), sizeof words);
@@ -49,9 +49,9 @@ std::optional<Match> Pattern::find(std::string_view text, std::size_t from,
                                    MatchSpace& space) const {
   const auto* const code = static_cast<const pcre2_code_8*>(code_.get());
   auto* const data = static_cast<pcre2_match_data_8*>(space.data_.get());
-  int found = ::pcre2_match_8(code, bytes_of(text), text.size(), from, 0, data, nullptr);
+  int found = ::pcre2_match_8(code, subject_of(text), text.size(), from, 0, data, nullptr);
   if (found == PCRE2_ERROR_JIT_STACKLIMIT) {
-    found = ::pcre2_match_8(code, bytes_of(text), text.size(), from, PCRE2_NO_JIT, data, nullptr);
+    found = ::pcre2_match_8(code, subject_of(text), text.size(), from, PCRE2_NO_JIT, data, nullptr);
   }
   if (found < 0) {
     space.gave_up_ = space.gave_up_ || found != PCRE2_ERROR_NOMATCH;

@@ -9,7 +9,7 @@
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::json;
+using Json = nlohmann::ordered_json;
 
 constexpr std::size_t kSeenMax = 24'000;       // bytes of the conversation's end
 constexpr Nanos kCallTimeout = 600 * kSecond;  // with the repetitions of the far side

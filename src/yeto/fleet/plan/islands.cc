@@ -12,7 +12,6 @@ namespace yeto::fleet {
 namespace {
 
 constexpr double kTera = 1e12;
-constexpr double kHour = 3600;
 constexpr double kMib = 1048576;
 // Of a host's memory, and of a Mac's, which the screen uses too.
 constexpr double kHostShare = 0.85;

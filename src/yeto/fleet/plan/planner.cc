@@ -13,7 +13,6 @@
 namespace yeto::fleet {
 namespace {
 
-constexpr double kHour = 3600;
 constexpr double kUsdMin = 1e-6;  // the solver divides by prices
 
 bool holds(const std::vector<std::string>& list, const std::string& word) {

@@ -11,7 +11,6 @@ namespace yeto::fleet {
 namespace {
 
 constexpr double kBits = 8;
-constexpr double kHour = 3600;
 constexpr double kWorthMin = 0.5;
 
 double kth_smallest(std::vector<double> values, int k) {

@@ -11,6 +11,8 @@
 
 namespace yeto::fleet {
 
+inline constexpr double kHour = 3600;
+
 struct Priors {
 #define YETO_PRIOR(name, value, meaning) double name = value;
 #include "yeto/fleet/plan/priors.def"

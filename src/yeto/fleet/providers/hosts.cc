@@ -16,7 +16,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr Nanos kScriptLimit = 60 * kSecond;
-constexpr Nanos kCopyLimit = 86400 * kSecond;  // rsync itself ends a copy that stands still
+constexpr Nanos kRsyncLimit = 86400 * kSecond;  // rsync itself ends a copy that stands still
 constexpr int kConnectTries = 5;
 constexpr std::string_view kMark = "--yeto--\n";  // what a login prints comes before it
 
@@ -260,7 +260,7 @@ Status HostProvider::copy(const Machine& machine, int rank, const fs::path& fold
             (folder / "").string(),
             login_of(host).target + ":" + dir};
   }
-  if (const auto copied = execute(std::move(argv), host, kCopyLimit); !copied) {
+  if (const auto copied = execute(std::move(argv), host, kRsyncLimit); !copied) {
     return fail(ErrorCode::kUnreachable, copied.error().what);
   }
   return Unit{};

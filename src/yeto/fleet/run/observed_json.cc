@@ -11,7 +11,7 @@
 namespace yeto::fleet {
 namespace {
 
-using Json = nlohmann::json;
+using Json = nlohmann::ordered_json;
 
 template <class T>
 std::optional<T> number(const Json& json, const char* key) {

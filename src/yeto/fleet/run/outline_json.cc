@@ -10,7 +10,6 @@
 namespace yeto::fleet {
 namespace {
 
-using Json = nlohmann::json;
 
 // The text of the key or value that begins at `from`, up to its separator; empty if it is cut off.
 // Nothing inside is decoded: that is where the time of a whole record goes.
@@ -40,7 +39,7 @@ std::map<std::string, std::string_view> members_of(std::string_view object) {
   for (std::size_t at = object.find('{'); at < object.size() && object[at] != '}';) {
     const std::string_view key = value_at(object, at + 1);
     const std::string_view value = value_at(object, at + key.size() + 2);
-    out[Json::parse(key).get<std::string>()] = value;
+    out[nlohmann::json::parse(key).get<std::string>()] = value;
     at += key.size() + value.size() + 2;
   }
   return out;
@@ -53,8 +52,8 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
   RunOutline out;
   try {
     auto members = members_of(text);
-    out.created_at = Json::parse(members["created_at"]).get<double>();
-    for (const Json& island : Json::parse(members["islands"])) {
+    out.created_at = nlohmann::json::parse(members["created_at"]).get<double>();
+    for (const nlohmann::json& island : nlohmann::json::parse(members["islands"])) {
       const FleetSpec fleet = parse_fleet(island.at("slot").get<std::string>()).fleet;
       out.names.push_back(fleet.slots.empty() ? "" : fleet.slots.front().option("name"));
     }
@@ -62,10 +61,10 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
     constexpr std::string_view kSeats = R"("external-learners":)";
     if (const std::size_t at = members["flags"].find(kSeats); at != kSeats.npos) {
       const std::string_view seats = value_at(members["flags"], at + kSeats.size());
-      const Json count = Json::parse(Json::parse(seats).at("text").get<std::string>());
+      const nlohmann::json count = nlohmann::json::parse(nlohmann::json::parse(seats).at("text").get<std::string>());
       out.external_seats = static_cast<int>(std::clamp<double>(count.get<double>(), 0, kSlotsMax));
     }
-  } catch (const Json::exception& problem) {
+  } catch (const nlohmann::json::exception& problem) {
     return fail(ErrorCode::kDamaged, problem.what(), paths.run_json().string(),
                 "the file was changed or cut; restore it");
   }

@@ -45,11 +45,6 @@ Status read_object(const std::filesystem::path& path, const std::string& kind, F
   return Unit{};
 }
 
-template <class T>
-Json or_null(const std::optional<T>& value) {
-  return value ? Json(*value) : Json(nullptr);
-}
-
 Json text_or_null(const std::string& text) { return text.empty() ? Json(nullptr) : Json(text); }
 
 std::string text_of(const Json& json, const char* key) {

@@ -71,11 +71,6 @@ Json value_of(const std::map<std::string, Json>& from, const char* key) {
   return found == from.end() ? Json() : found->second;
 }
 
-template <class T>
-Json or_null(const std::optional<T>& value) {
-  return value ? Json(*value) : Json();
-}
-
 Json island_json(int seat, const SyncerStatus* status, const RunView& view) {
   SeatStatus found;
   if (status != nullptr) {

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/boundary
+  SPEED hot
   SOURCES boundary.cc boundary_io.cc boundary_open.cc boundary_rows.cc boundary_slices.cc boundary_worker.cc
     courier.cc dial.cc endpoint_json.cc flat_values.cc fragment_values.cc rank_slices.cc residuals.cc
     row_source.cc saved_state.cc tensors.cc
@@ -9,9 +10,6 @@ yeto_room(sync/boundary
     saved_state_test.cc
   TEST_DEPS sync/server store
   FUZZ endpoint_fuzz.cc saved_state_fuzz.cc)
-if(TARGET digests_test)
-  target_link_libraries(digests_test PRIVATE yeto::dep::json)
-endif()
 
 # libyeto: the C ABI of include/yeto.h, for programs that do not know CMake's rooms. The wheel has
 # yeto._core instead.

@@ -12,7 +12,7 @@ namespace yeto::sync {
 
 namespace {
 
-constexpr const char* kWho = "boundary";
+constexpr const char* kIoLog = "boundary";
 
 }  // namespace
 
@@ -87,7 +87,7 @@ void Boundary::Impl::note(const client::Event& event) {
     if (client_.connected()) {
       alone_since_.reset();
       failed_attempts_ = 0;
-      log(LogLevel::kInfo, kWho, "island {} {} session with the syncer (term {}, global step {})",
+      log(LogLevel::kInfo, kIoLog, "island {} {} session with the syncer (term {}, global step {})",
           admitted->welcome.seat, admitted->welcome.resumed != 0 ? "resumed its" : "started a new",
           admitted->welcome.term, admitted->welcome.global_step);
     }
@@ -97,7 +97,7 @@ void Boundary::Impl::note(const client::Event& event) {
       alone_since_ = monotonic_now();
     }
     if (!client_.ended()) {
-      log(LogLevel::kWarn, kWho, "lost the connection to the syncer: {}", lost->reason);
+      log(LogLevel::kWarn, kIoLog, "lost the connection to the syncer: {}", lost->reason);
     }
   }
 }
@@ -108,7 +108,7 @@ void Boundary::Impl::on_attempt_failed(const Error& why) {
   const std::string text =
       why.where.empty() ? why.what + hint : strf("{} ({}){}", why.what, why.where, hint);
   if (text != last_trouble_) {
-    log(LogLevel::kInfo, kWho, "not connected to the syncer yet: {}", text);
+    log(LogLevel::kInfo, kIoLog, "not connected to the syncer yet: {}", text);
   }
   last_trouble_ = text;
   ++failed_attempts_;

@@ -32,7 +32,7 @@
 #include "yeto/sync/server/server.h"
 
 namespace yeto::sync {
-namespace {
+namespace digests_test {
 
 namespace fs = std::filesystem;
 
@@ -320,5 +320,5 @@ INSTANTIATE_TEST_SUITE_P(Codecs, DigestsTest,
                                          Case{"Q4Slices", CodecId::kQ4, true}),
                          [](const auto& which) { return std::string(which.param.name); });
 
-}  // namespace
+}  // namespace digests_test
 }  // namespace yeto::sync

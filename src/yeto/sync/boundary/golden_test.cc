@@ -28,7 +28,7 @@
 #include "yeto/tensor/bf16.h"
 
 namespace yeto::sync {
-namespace {
+namespace golden_test {
 
 using Floats = std::vector<float>;
 
@@ -481,5 +481,5 @@ INSTANTIATE_TEST_SUITE_P(
                     Case{"F32RdaByLimit", CodecId::kF32, MergeMode::kRda, 4, 3, 0, 10, 4}),
     [](const testing::TestParamInfo<Case>& which) { return std::string(which.param.name); });
 
-}  // namespace
+}  // namespace golden_test
 }  // namespace yeto::sync

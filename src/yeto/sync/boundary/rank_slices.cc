@@ -11,10 +11,12 @@
 #include "yeto/tensor/bf16.h"
 
 namespace yeto::sync {
+
+using Kind = SliceOrder::Kind;
 namespace {
 
 // An image, a snapshot and a residual come and go.
-constexpr std::size_t kKeptBuffers = 4;
+constexpr std::size_t kKeptSliceBuffers = 4;
 
 // Calls use(first, values) for tiles of f32 bytes; what is in `values` afterwards is what they
 // hold.
@@ -82,7 +84,7 @@ RankSlices::RankSlices(Layout own, std::vector<std::vector<Place>> places,
                        std::vector<TensorView> slices)
     : own_(std::move(own)),
       places_(std::move(places)),
-      pool_(kKeptBuffers),
+      pool_(kKeptSliceBuffers),
       values_(std::move(slices), own_, pool_),
       anchors_(own_.fragments.size()) {}
 
@@ -95,7 +97,6 @@ client::FlatValues RankSlices::take_kept(std::uint64_t key) {
 }
 
 void RankSlices::carry(const SliceOrder& order, ByteView given, MutableByteView wanted) {
-  using Kind = SliceOrder::Kind;
   switch (order.kind) {
     case Kind::kTakePush: {
       const client::DeltaSource delta = values_.take_push(order.fragment, order.again);

@@ -1,14 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/jobs
+  SPEED hot
   SOURCES checkpoint.cc checkpoint_copy.cc checkpoint_writer.cc jobs.cc jobs_checkpoint.cc
           manifest_json.cc memory_pool.cc parallel.cc
   DEPS merge codec tensor weights store sync/core
   PRIVATE_LIBS yeto::dep::json
   TESTS checkpoint_copy_test.cc checkpoint_test.cc jobs_test.cc memory_pool_test.cc
   FUZZ manifest_fuzz.cc)
-if(TARGET manifest_fuzz)
-  target_link_libraries(manifest_fuzz PRIVATE yeto::dep::json)
-endif()
-if(YETO_TESTS)
-  target_link_libraries(checkpoint_test PRIVATE yeto::dep::json)
-endif()

@@ -9,7 +9,7 @@
 #include "yeto/sync/link/chunk_crcs.h"
 
 namespace yeto::sync {
-namespace {
+namespace pace_test {
 
 constexpr std::uint64_t kMiB = 1 << 20;
 
@@ -109,5 +109,5 @@ TEST(ChunkCrcs, AreOfTheBodyThatIsThereNow) {
   EXPECT_EQ(crcs.bodies(), 1u) << "what nobody owns any more is forgotten";
 }
 
-}  // namespace
+}  // namespace pace_test
 }  // namespace yeto::sync

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/server
+  SPEED hot
   SOURCES door.cc hub.cc metrics_text.cc opening.cc records_json.cc server.cc
     status_pages.cc tape.cc tape_repair.cc watchdog.cc worker.cc
   DEPS sync/core sync/jobs sync/link net store wire merge codec tensor
@@ -9,8 +10,5 @@ yeto_room(sync/server
   TEST_DEPS sync/boundary
   FUZZ endpoint_text_fuzz.cc server_input_fuzz.cc tape_fuzz.cc)
 if(YETO_TESTS)
-  target_link_libraries(security_test PRIVATE yeto::dep::tls)
-  foreach(test server_test tape_test learners_test)
-    target_link_libraries(${test} PRIVATE yeto::dep::json)
-  endforeach()
+  target_link_libraries(sync_server_tests PRIVATE yeto::dep::tls)
 endif()

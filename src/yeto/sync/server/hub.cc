@@ -11,7 +11,7 @@
 namespace yeto::sync {
 namespace {
 
-constexpr Nanos kFarewellLimit = 2 * kSecond;
+constexpr Nanos kCloseLimit = 2 * kSecond;
 
 }  // namespace
 
@@ -180,7 +180,7 @@ void Hub::carry_out(const Admit& action) {
 void Hub::carry_out(const Refuse& action) {
   if (Session* session = find(action.conn)) {
     session->link.send(action.refused);
-    say_farewell(take(action.conn), kFarewellLimit);
+    say_farewell(take(action.conn), kCloseLimit);
     feed_(ConnClosed{action.conn, action.refused.text});
     return;
   }
@@ -196,7 +196,7 @@ void Hub::carry_out(const Send& action) {
 void Hub::carry_out(const Close& action) {
   if (std::unique_ptr<Session> session = take(action.conn)) {
     log(LogLevel::kDebug, "syncer", "closing connection {}: {}", action.conn, action.reason);
-    say_farewell(std::move(session), kFarewellLimit);
+    say_farewell(std::move(session), kCloseLimit);
     feed_(ConnClosed{action.conn, action.reason});
   }
 }

@@ -31,7 +31,7 @@
 #include "yeto/sync/server/server.h"
 
 namespace yeto::sync {
-namespace {
+namespace learners_test {
 
 namespace fs = std::filesystem;
 using Json = nlohmann::json;
@@ -419,5 +419,5 @@ TEST_F(LearnersTest, KilledSyncerIsResumedFromItsCheckpoint) {
   EXPECT_EQ(runs[1]["resumed"], true);
 }
 
-}  // namespace
+}  // namespace learners_test
 }  // namespace yeto::sync

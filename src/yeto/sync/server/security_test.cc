@@ -20,7 +20,7 @@
 #include "yeto/wire/identity.h"
 
 namespace yeto::sync {
-namespace {
+namespace security_test {
 
 namespace fs = std::filesystem;
 
@@ -484,5 +484,5 @@ TEST_F(SecurityTest, AFloodOfStrangersDoesNotKeepLearnersOut) {
   }
 }
 
-}  // namespace
+}  // namespace security_test
 }  // namespace yeto::sync

@@ -21,7 +21,7 @@
 #include "yeto/sync/server/scripted_learner_testing.h"
 
 namespace yeto::sync {
-namespace {
+namespace server_test {
 
 namespace fs = std::filesystem;
 using Json = nlohmann::json;
@@ -779,5 +779,5 @@ TEST_F(ServerTest, TokenFileMustBePrivateAndWhole) {
   }
 }
 
-}  // namespace
+}  // namespace server_test
 }  // namespace yeto::sync

@@ -18,7 +18,7 @@
 #include "yeto/net/loop.h"
 
 namespace yeto::sync {
-namespace {
+namespace status_pages_test {
 
 constexpr Nanos kWait = 20 * kSecond;
 
@@ -206,5 +206,5 @@ TEST_F(StatusPagesTest, PagesShowTheNewestSnapshot) {
   EXPECT_NE(metrics.find("\nyeto_run_rounds_total 7\n"), metrics.npos);
 }
 
-}  // namespace
+}  // namespace status_pages_test
 }  // namespace yeto::sync

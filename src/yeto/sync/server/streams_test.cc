@@ -20,7 +20,7 @@
 #include "yeto/sync/server/server.h"
 
 namespace yeto::sync {
-namespace {
+namespace streams_test {
 
 constexpr Nanos kWait = 60 * kSecond;
 constexpr std::uint64_t kReconnects = kSanitized ? 1'000 : 10'000;
@@ -149,5 +149,5 @@ TEST_F(StreamsTest, ReconnectsLeaveNoDescriptorBehind) {
   EXPECT_GT(open_descriptors(), before + 16);
 }
 
-}  // namespace
+}  // namespace streams_test
 }  // namespace yeto::sync

@@ -21,7 +21,7 @@
 #include "yeto/sync/server/tape_repair.h"
 
 namespace yeto::sync {
-namespace {
+namespace tape_test {
 
 namespace fs = std::filesystem;
 using Json = nlohmann::json;
@@ -422,5 +422,5 @@ TEST_F(TapeTest, ThePositionLiesBehindEveryLineGivenBefore) {
   EXPECT_FALSE(without.position());
 }
 
-}  // namespace
+}  // namespace tape_test
 }  // namespace yeto::sync

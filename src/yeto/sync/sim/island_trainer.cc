@@ -11,7 +11,7 @@ namespace yeto::sync::sim {
 namespace {
 
 constexpr std::uint32_t kAttemptsAfterFinal = 2;
-constexpr Nanos kForever = Nanos{1} << 62;
+constexpr Nanos kNoDeadline = Nanos{1} << 62;
 
 }  // namespace
 
@@ -61,7 +61,7 @@ void Island::begin_step(Nanos at) {
       return finish(true);
     }
     if (nothing_left) {
-      world_.checks().touched(shape_.seat, kForever);  // from now on it may have nothing to push
+      world_.checks().touched(shape_.seat, kNoDeadline);  // from now on it may have nothing to push
     }
     state_ = State::kWaiting;
     return;
@@ -244,7 +244,7 @@ void Island::try_ready() {
 void Island::finish(bool limit) {
   state_ = State::kFinishing;
   boundary_at_ = 0;
-  world_.checks().touched(shape_.seat, kForever);
+  world_.checks().touched(shape_.seat, kNoDeadline);
   client::Actions actions = client_->finalize(limit);
   carry(actions);
   turn();
