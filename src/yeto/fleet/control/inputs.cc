@@ -211,14 +211,17 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
     flags.set("resume-from", {there.parent().string(), "", "rule"});
   }
   flags.set("cache-dir", {"./cache", "", "rule"});  // no rows stay on a host
+  const IslandSpec island = record.spec(seat);
   NodeSpec out{.seat = seat,
-               .ranks = ranks_per_node(flags, slot),
+               .ranks = ranks_per_node(flags, slot, island),
                .slot = slot.text(),
-               .version = record.version};
-  out.extras = strf("train,data,object-store{}{}", slot.gpu != "cpu" ? ",qlora" : "",
+               .version = record.version,
+               .island = island};
+  const std::string_view for_device = island.device_on(slot).extras;
+  out.extras = strf("train,data,object-store{}{}{}", for_device.empty() ? "" : ",", for_device,
                     flags.text("kernel-backend") == "liger" ? ",a100-liger" : "");
   out.flags = island_flags(copy, there, seat, slot);
-  out.env = island_env(record, slot);
+  out.env = island_env(record, slot, island);
   out.env.push_back("YETO_BASE_FOLDER=" + record.flags.text("model"));
   out.env.emplace_back("YETO_FIRST_CARD=0");
   if (const std::string store = flags.text("model-store"); !store.empty()) {

@@ -95,6 +95,9 @@ void RunMachines::step(const Feed& feed) {
     renter_->rentals().hear({node.seat, node.attempt, node.rank,
                              beat.exit < 0 ? std::nullopt : std::optional(beat.exit), beat.unfit,
                              beat.noticed});
+    if (beat.heartbeat != 0 && node.rank == 0 && record_.offers.contains(node.seat)) {
+      feed(event::HeartbeatSeen{node.seat, node.attempt, beat.heartbeat});
+    }
   }
   if (monotonic_now() >= next_traffic_) {
     count_traffic();

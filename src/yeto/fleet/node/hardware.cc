@@ -44,10 +44,12 @@ double major_of(const std::string& version) {
 
 Status check_cards(const Hardware& hardware, const Slot& slot) {
   if (std::ssize(hardware.gpus) < slot.count) {
+    const std::string_view probe = slot_device(slot).probe;
+    const std::string_view tool = probe.substr(0, probe.find(' '));
     return fail(
         ErrorCode::kNodeUnfit,
-        strf("nvidia-smi shows {} cards, the island needs {}", hardware.gpus.size(), slot.count),
-        "", "nvidia-smi");
+        strf("{} shows {} GPUs, but the island needs {}", tool, hardware.gpus.size(), slot.count),
+        "", strf("run {} on that machine", tool));
   }
   const Card& card = *catalogue().card(slot.gpu);
   for (const Hardware::Gpu& gpu :
@@ -115,7 +117,7 @@ Status preflight(const Hardware& hardware, const Slot& slot, double input_bytes,
                      human_bytes(input_bytes + kSpareBytes)),
                 "", "make room, or raise --disk-size");
   }
-  return slot.gpu == "cpu" ? Unit{} : check_cards(hardware, slot);
+  return slot_device(slot).accelerator ? check_cards(hardware, slot) : Unit{};
 }
 
 }  // namespace yeto::fleet

@@ -5,15 +5,18 @@
 #include <string>
 #include <vector>
 
-#include "yeto/fleet/spec/gpu.h"
+#include "yeto/fleet/run/island_spec.h"
 
 namespace yeto::fleet {
 
 // For sh, on this machine or another; parse_hardware reads what it prints.
-inline constexpr const char* kProbeScript =
-    "date +%s; getconf _NPROCESSORS_ONLN; df -Pk . | awk 'NR == 2 { print $4 }'; "
-    "nvidia-smi --query-gpu=name,memory.total,driver_version --format=csv,noheader,nounits "
-    "2>/dev/null; true";
+inline const std::string kProbeScript = [] {
+  std::string out = "date +%s; getconf _NPROCESSORS_ONLN; df -Pk . | awk 'NR == 2 { print $4 }'; ";
+  for (const Device& device : kDevices) {
+    out += device.probe.empty() ? "" : std::string(device.probe) + " 2>/dev/null; ";
+  }
+  return out + "true";
+}();
 
 struct Hardware {
   struct Gpu {

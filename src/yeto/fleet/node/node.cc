@@ -66,21 +66,32 @@ class Node {
     if (spec_.rank == 0) {
       probe_link();
     }
-    YETO_ASSIGN(const std::string python, find_python());
-    if (options_.install) {
-      YETO_ASSIGN(const int exit, supervise({python, "-m", "pip", "install", "--progress-bar=off",
-                                             "--constraint=wheels/constraints.txt",
-                                             strf("yeto[{}]=={}", spec_.extras, spec_.version)}));
+    const IslandSpec& island = spec_.island;
+    YETO_ASSIGN(const std::string python, island.python.empty() ? find_python() : island.python);
+    if (options_.install && island.python.empty()) {
+      YETO_ASSIGN(const int exit,
+                  supervise("pip", {python, "-m", "pip", "install", "--progress-bar=off",
+                                    "--constraint=wheels/constraints.txt",
+                                    strf("yeto[{}]=={}", spec_.extras, spec_.version)}));
       if (exit != 0) {
         return fail(ErrorCode::kSetup, strf("pip ended with {}", exit));
       }
     }
-    YETO_TRY(ask_python_if_fit(python));
+    if (island.trains()) {
+      YETO_TRY(ask_python_if_fit(python));
+    }
     for (const FileEntry& input : spec_.inputs) {
       YETO_TRY(fetch(input));
     }
-    YETO_ASSIGN(std::vector<std::string> argv, learner_argv(python));
-    return supervise(std::move(argv));
+    YETO_ASSIGN(std::vector<std::string> argv, program_argv(python));
+    std::error_code problem;
+    fs::create_directories(paths_.island(spec_.seat), problem);
+    if (island.heartbeat == HeartbeatSource::kFile) {
+      spec_.env.push_back(heartbeat_variable(paths_.heartbeat(spec_.seat)));
+    }
+    YETO_ASSIGN(const int exit, supervise(island.program.back(), std::move(argv)));
+    // Only a trainer that is told to leave may still have finished its work.
+    return leaving_ && !island.trains() ? kPreempted : exit;
   }
 
   // --- getting in
@@ -152,15 +163,16 @@ class Node {
       weights_bytes += of_model ? input.bytes : 0;
     }
     const fs::path verdict = "./unfit";
-    std::vector<std::string> argv = {python,
-                                     "-m",
-                                     "yeto.preflight",
-                                     strf("--cards={}", slot_.gpu == "cpu" ? 0 : slot_.count),
-                                     strf("--ranks-here={}", spec_.ranks),
-                                     strf("--weights-bytes={}", weights_bytes),
-                                     "--verdict=" + verdict.string()};
+    std::vector<std::string> argv = {
+        python,
+        "-m",
+        "yeto.preflight",
+        strf("--cards={}", spec_.island.device_on(slot_).accelerator ? slot_.count : 0),
+        strf("--ranks-here={}", spec_.ranks),
+        strf("--weights-bytes={}", weights_bytes),
+        "--verdict=" + verdict.string()};
     argv.insert(argv.end(), spec_.flags.begin(), spec_.flags.end());
-    YETO_ASSIGN(const int exit, supervise(std::move(argv)));
+    YETO_ASSIGN(const int exit, supervise("yeto.preflight", std::move(argv)));
     if (exit == error_exit_code(ErrorCode::kNodeUnfit)) {
       return fail(ErrorCode::kNodeUnfit, read_text_file(verdict).value_or("its log says why"));
     }
@@ -227,9 +239,9 @@ class Node {
     return Unit{};
   }
 
-  // --- the learner
+  // --- the island's program
 
-  Result<std::vector<std::string>> learner_argv(const std::string& python) {
+  Result<std::vector<std::string>> program_argv(const std::string& python) {
     const bool several = slot_.nodes > 1;
     if (several && spec_.rank == 0) {
       YETO_ASSIGN(const net::Address master, free_port(own_host_));
@@ -249,18 +261,18 @@ class Node {
       // first.
       spec_.env.push_back("GLOO_SOCKET_IFNAME=" + interface_of(own_host_));
     }
-    out.insert(out.end(), {"-m", "yeto.learner"});
+    out.insert(out.end(), spec_.island.program.begin(), spec_.island.program.end());
     out.insert(out.end(), spec_.flags.begin(), spec_.flags.end());
     return out;
   }
 
   // Runs a program to its end, with heartbeats meanwhile.
-  Result<int> supervise(std::vector<std::string> argv) {
+  Result<int> supervise(const std::string& name, std::vector<std::string> argv) {
     if (leaving_) {
       return kPreempted;
     }
-    say("starting " + argv.at(2));
-    Intent intent{argv.at(2), std::move(argv), spec_.env, log_};
+    say("starting " + name);
+    Intent intent{name, std::move(argv), spec_.env, log_};
     intent.env.insert(intent.env.end(), spec_.secrets.begin(), spec_.secrets.end());
     Result<Handle> child = Handle{};
     spawner_.create(std::move(intent), [&](Result<Handle> made) { child = std::move(made); });
@@ -316,6 +328,7 @@ class Node {
   }
 
   Status beat() {
+    beat_.heartbeat = heartbeat_stamp(paths_.heartbeat(spec_.seat));
     beat_.finish = size_of(paths_.stop()) > 0;
     const Result<Reply> reply = call({.method = "beat", .beat = beat_});
     if (!reply) {

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/fleet/run/island_spec.h"
 
 namespace yeto::fleet {
 
@@ -30,7 +31,8 @@ struct Beat {
   std::string master = {};  // of rank 0: HOST:PORT, where the island's processes meet
   bool finish = false;      // its learner asks for the end of the run
   LinkRates link = {};
-  bool noticed = false;  // its machine is about to be taken away
+  bool noticed = false;        // its machine is about to be taken away
+  std::int64_t heartbeat = 0;  // the heartbeat_stamp() of an island with HeartbeatSource::kFile
 };
 
 struct Orders {
@@ -55,6 +57,7 @@ struct NodeSpec {
   std::vector<FileEntry> inputs = {};
   double orphan_s = 3600;
   bool stays = false;  // after its learner, for as long as it has its seat
+  IslandSpec island = {};
 };
 
 struct Request {

@@ -8,10 +8,11 @@ namespace yeto::fleet {
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(FileEntry, name, bytes, sha256)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(LinkRates, up_kbit, down_kbit, rtt_us)
 // Nodes outlive an upgrade of their controller, and lack its newer keys.
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Beat, exit, unfit, master, finish, link, noticed)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Beat, exit, unfit, master, finish, link, noticed,
+                                                heartbeat)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Orders, drain, epoch, time, syncer_port, master, signpost)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env,
-                                   secrets, inputs, orphan_s, stays)
+                                   secrets, inputs, orphan_s, stays, island)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Request, method, name, offset, last, beat)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Reply, spec, orders, files, size)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Ticket, relay, run_id, ca, certificate, private_key)
@@ -41,10 +42,13 @@ template <class Message>
 Result<Message> decode(std::string_view message) {
   const std::size_t end = std::min(message.find('\n'), message.size());
   try {
-    const Json json = Json::parse(message.substr(0, end));
+    Json json = Json::parse(message.substr(0, end));
     if (json.contains("error")) {
       return fail(code_of(json.value("error", "")), json.value("what", ""), "the relay",
                   json.value("hint", ""));
+    }
+    if (json.contains("spec")) {  // A spec without this key means a trainer.
+      json["spec"].emplace("island", IslandSpec{});
     }
     auto out = json.get<Message>();
     out.bytes = message.substr(std::min(end + 1, message.size()));

@@ -143,6 +143,22 @@ TEST(Relay, S1OnlyANodeThatHasItsSeatGetsANewCertificate) {
   EXPECT_EQ(code_of(run.client("next").call(renew)), ErrorCode::kRefused);
 }
 
+TEST(Relay, MessagesWithoutAnIslandSpecOrHeartbeatMeanATrainer) {
+  const Reply reply =
+      decode_reply(
+          R"({"files":[],"size":0,"orders":{"drain":false,"epoch":0,"master":"","signpost":"",)"
+          R"("syncer_port":0,"time":0},"spec":{"env":[],"extras":"","flags":[],"inputs":[],)"
+          R"("orphan_s":1,"rank":0,"ranks":1,"seat":3,"secrets":[],"slot":"","stays":false,"version":""}})")
+          .value();
+  EXPECT_EQ(reply.spec.seat, 3);
+  EXPECT_EQ(reply.spec.island, IslandSpec{});
+  const Request request =
+      decode_request(R"({"method":"beat","name":"","offset":0,"last":false,"beat":{"exit":-1}})"
+                     "\n")
+          .value();
+  EXPECT_EQ(request.beat.heartbeat, 0);
+}
+
 TEST(Relay, AnEarlyStopOfANodeBecomesTheRuns) {
   const Served run;
   ASSERT_TRUE(run.node({}).call({.method = "beat", .beat = {.finish = true}}));

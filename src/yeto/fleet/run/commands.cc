@@ -54,8 +54,10 @@ net::Address listen_address(const RunRecord& record) {
 
 std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& paths, bool resume) {
   std::vector<std::string> out = record.programs.syncer;
-  const auto awaited =
-      std::ranges::count_if(record.islands, [](const Slot& slot) { return !slot.has("optional"); });
+  int awaited = 0;
+  for (int seat = 0; const Slot& slot : record.islands) {
+    awaited += record.spec(seat++).trains() && !slot.has("optional") ? 1 : 0;
+  }
   append(out, proof_of(record, paths, "syncer", paths.run_token()));
   append(out, {"--bind=" + listen_address(record).text(), "--run-id=" + record.run_id,
                strf("--learners={}", awaited), "--checkpoint=" + paths.checkpoint().string(),
@@ -85,18 +87,32 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
 
 std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& paths, int seat) {
   std::vector<std::string> out = record.programs.learner;
+  const IslandSpec spec = record.spec(seat);
+  if (spec.program != IslandSpec{}.program) {
+    out.resize(1);
+    append(out, spec.program);
+  }
+  if (!spec.python.empty()) {
+    out.front() = spec.python;
+  }
   append(out, island_flags(record, paths, seat, record.islands[static_cast<std::size_t>(seat)]));
   return out;
 }
 
-int ranks_per_node(const FlagValues& flags, const Slot& slot) {
-  return slot.gpu != "cpu"      ? slot.count
-         : flags.given("ranks") ? static_cast<int>(flags.integer("ranks"))
-                                : 1;
+int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& spec) {
+  return spec.device_on(slot).accelerator ? slot.count
+         : flags.given("ranks")           ? static_cast<int>(flags.integer("ranks"))
+                                          : 1;
 }
 
 std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& paths, int seat,
                                       const Slot& slot) {
+  const IslandSpec spec = record.spec(seat);
+  const Device& device = spec.device_on(slot);
+  if (!spec.trains()) {  // It finds the run's flags in run.json.
+    return {"--run-id=" + record.run_id, strf("--seat={}", seat), strf("--device={}", device.name),
+            "--run-dir=" + paths.root.string(), "--out-dir=" + paths.island(seat).string()};
+  }
   FlagValues flags = record.flags;
   const auto set = [&](const char* flag, std::string text) {
     flags.set(flag, {std::move(text), "", "rule"});
@@ -107,27 +123,28 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
       flags.forget(flag);
     }
   }
-  if (joins || slot.nodes > 1 || slot.gpu != "cpu") {
-    set("ranks", std::to_string(slot.nodes * ranks_per_node(flags, slot)));
-    set("device", slot.gpu == "cpu" ? "cpu" : "cuda");
+  if (joins || slot.nodes > 1 || device.accelerator || !spec.device.empty()) {
+    set("ranks", std::to_string(slot.nodes * ranks_per_node(flags, slot, spec)));
+    set("device", std::string(device.name));
   }
   if (slot.has("micro-batch")) {
     set("micro-batch-size", slot.option("micro-batch"));
   }
   std::vector<std::string> out = forward_argv(flags, kToLearner);
   append(out, {"--syncer=@" + paths.endpoint_json().string(), "--run-id=" + record.run_id,
-               strf("--seat={}", seat), strf("--seats={}", record.seats())});
+               strf("--seat={}", seat), strf("--seats={}", record.trainer_seats())});
   append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));
   append(out, {"--run-dir=" + paths.root.string(), "--out-dir=" + paths.island(seat).string()});
-  if (slot.gpu == "cpu") {
+  if (!device.accelerator) {
     out.push_back(strf("--threads={}", slot.nodes * std::stoll(threads_of(slot))));
   }
   return out;
 }
 
-std::vector<std::string> island_env(const RunRecord& record, const Slot& slot) {
+std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
+                                    const IslandSpec& spec) {
   std::vector<std::string> out = record.flags.list("env");
-  if (slot.gpu == "cpu") {
+  if (!spec.device_on(slot).accelerator) {
     out.push_back("OMP_NUM_THREADS=" + threads_of(slot));
   }
   append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false", "YETO_LOG_TIMES=1"});

@@ -13,13 +13,14 @@ namespace yeto::fleet {
 std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& paths, bool resume);
 // Of an island on the controller's machine.
 std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& paths, int seat);
-// The learner's flags alone, for the seat on machines like `slot`.
+// The flags of the island's program, on machines like `slot`.
 std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& paths, int seat,
                                       const Slot& slot);
 // Variables set for an island besides those inherited.
-std::vector<std::string> island_env(const RunRecord& record, const Slot& slot);
+std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
+                                    const IslandSpec& spec = {});
 // Processes on each node: one for each card; on cores as many as --ranks says.
-int ranks_per_node(const FlagValues& flags, const Slot& slot);
+int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& spec = {});
 // Where the syncer listens; the relay takes the next port. Port 0: any, for both.
 net::Address listen_address(const RunRecord& record);
 // Makes exported/ of the checkpoint.

@@ -254,7 +254,11 @@ Intent Controller::intent_of(const action::Start& start) const {
     intent.log_file = paths_.syncer_log();
   } else {
     intent.argv = island_argv(record_, paths_, start.who);
-    intent.env = island_env(record_, record_.islands[static_cast<std::size_t>(start.who)]);
+    const IslandSpec spec = record_.spec(start.who);
+    intent.env = island_env(record_, record_.islands[static_cast<std::size_t>(start.who)], spec);
+    if (spec.heartbeat == HeartbeatSource::kFile) {
+      intent.env.push_back(heartbeat_variable(paths_.heartbeat(start.who)));
+    }
     intent.log_file = paths_.learner_log(start.who, start.attempt);
   }
   return intent;
@@ -265,6 +269,7 @@ Status Controller::start_process(const action::Start& start) {
   if (start.who != kSyncerSeat) {
     std::error_code problem;
     std::filesystem::create_directories(paths_.island(start.who), problem);
+    std::filesystem::remove(paths_.heartbeat(start.who), problem);  // of the previous attempt
   }
   JournalEntry entry{
       .kind = "intent", .who = start.who, .attempt = start.attempt, .token = intent.token};
@@ -338,6 +343,8 @@ void Controller::watch_processes() {
     const SpawnReport report = observe(live.handle);
     if (report.state == SpawnState::kGone) {
       process_gone(who, report);
+    } else if (record_.spec(who).heartbeat == HeartbeatSource::kFile) {
+      feed(event::HeartbeatSeen{who, live.attempt, heartbeat_stamp(paths_.heartbeat(who))});
     }
   }
 }

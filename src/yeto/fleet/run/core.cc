@@ -55,13 +55,24 @@ std::string ended_text(const event::Exited& e) {
 
 }  // namespace
 
-FleetCore::FleetCore(CoreConfig config) : config_(config) {
-  YETO_CHECK(config.islands >= 1, "a run has an island");
-  islands_.resize(static_cast<std::size_t>(config.islands));
+FleetCore::FleetCore(CoreConfig config) : config_(std::move(config)) {
+  YETO_CHECK(config_.islands >= 1, "a run has an island");
+  islands_.resize(static_cast<std::size_t>(config_.islands));
+  for (const auto& [seat, spec] : config_.specs) {
+    Island& island = islands_.at(static_cast<std::size_t>(seat));
+    island.trains = spec.trains();
+    island.own_heartbeat = spec.heartbeat == HeartbeatSource::kFile;
+  }
 }
 
 std::vector<Action> FleetCore::on(const Event& event, Nanos now) {
   actions_.clear();
+  if (now - std::exchange(last_event_, now) > kReportGap) {
+    // This process was suspended and could see no heartbeat, which is no island's fault.
+    for (Island& island : islands_) {
+      island.last_progress = island.own_heartbeat ? now : island.last_progress;
+    }
+  }
   if (stage_ != Stage::kOver) {
     std::visit([&](const auto& e) { handle(e, now); }, event);
     advance(now);
@@ -91,6 +102,7 @@ void FleetCore::start(int who) {
     island.joined = false;
     island.phase.clear();
     island.local_step = -1;
+    island.heartbeat_stamp = 0;
   }
   actions_.emplace_back(action::Start{who, p.attempt});
 }
@@ -246,10 +258,20 @@ void FleetCore::syncer_exited(const event::Exited& e, Nanos now) {
   decide(kSyncerSeat, "restart", "from its checkpoint; islands go on and rejoin");
 }
 
+bool FleetCore::finished(const Island& island, const event::Exited& e) const {
+  if (island.trains) {
+    return e.exit == 0 || e.artifact;
+  }
+  // A clean exit after SIGTERM does not mean that the work of a stalled island is done.
+  const bool interrupted = island.state == IslandState::kRecovering ||
+                           island.state == IslandState::kNoticed || settled(island);
+  return !interrupted && (e.exit == 0 || syncer_exit_);
+}
+
 void FleetCore::island_exited(int seat, const event::Exited& e, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(seat)];
   island.dead_incarnation = island.incarnation;
-  if (e.exit == 0 || e.artifact) {
+  if (finished(island, e)) {
     island.state = IslandState::kDone;
     return;
   }
@@ -329,7 +351,7 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
   if (now - last_report_ > kReportGap) {
     // The syncer was away: nobody could see progress, so nobody is blamed for it.
     for (Island& island : islands_) {
-      island.last_progress = now;
+      island.last_progress = island.own_heartbeat ? island.last_progress : now;
     }
   }
   last_report_ = now;
@@ -343,7 +365,7 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
 void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(report.seat)];
   const bool of_dead = !report.incarnation.empty() && report.incarnation == island.dead_incarnation;
-  if (!island.up || lacks_machine(island.state) || of_dead) {
+  if (!island.up || lacks_machine(island.state) || of_dead || island.own_heartbeat) {
     return;
   }
   if (!report.joined) {
@@ -367,6 +389,21 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   if (report.live) {
     island_healthy(island, now);
   }
+}
+
+void FleetCore::handle(const event::HeartbeatSeen& e, Nanos now) {
+  Island& island = islands_[static_cast<std::size_t>(e.who)];
+  if (!island.own_heartbeat || e.attempt != island.attempt || !island.up || island.ending ||
+      lacks_machine(island.state) || e.stamp == 0 || e.stamp == island.heartbeat_stamp) {
+    return;
+  }
+  island.heartbeat_stamp = e.stamp;
+  island.last_progress = now;
+  island.joined = island.ever_joined = true;
+  if (island.state != IslandState::kNoticed) {
+    island.state = IslandState::kRunning;
+  }
+  island_healthy(island, now);
 }
 
 void FleetCore::island_healthy(Island& island, Nanos now) {
@@ -514,10 +551,14 @@ void FleetCore::advance_island(int seat, Nanos now) {
     terminate(seat, now, "it did not join in time");
   }
   const bool heard = now - last_report_ <= kReportGap;
-  if (island.joined && heard && syncer_phase_ == "training" && island.phase == "train" &&
-      now - island.last_progress >= config_.stall_timeout) {
+  const bool watched =
+      island.own_heartbeat || (heard && syncer_phase_ == "training" && island.phase == "train");
+  if (island.joined && watched && now - island.last_progress >= config_.stall_timeout) {
     island.state = IslandState::kRecovering;
-    terminate(seat, now, strf("no step for {} s", config_.stall_timeout / kSecond));
+    terminate(seat, now,
+              strf("no {} for {} s (--stall-timeout)",
+                   island.own_heartbeat ? "heartbeat" : "training step",
+                   config_.stall_timeout / kSecond));
   }
 }
 
@@ -542,12 +583,14 @@ bool FleetCore::settled(const Island& island) const {
 // Without a live island the syncer has nothing to do; with a finished one it may still write its
 // end.
 void FleetCore::check_settled(Nanos now) {
-  if (!std::all_of(islands_.begin(), islands_.end(), [&](const Island& i) { return settled(i); })) {
+  if (!std::all_of(islands_.begin(), islands_.end(),
+                   [&](const Island& i) { return !i.trains || settled(i); })) {
     settled_since_.reset();
     return;
   }
-  const bool any_done = std::any_of(islands_.begin(), islands_.end(),
-                                    [](const Island& i) { return i.state == IslandState::kDone; });
+  const bool any_done = std::any_of(islands_.begin(), islands_.end(), [](const Island& i) {
+    return i.trains && i.state == IslandState::kDone;
+  });
   if (!any_done) {
     if (!stop_) {
       failure_ = failure_exit();
@@ -569,7 +612,7 @@ void FleetCore::check_enough(Nanos now) {
   const bool waits = !training_seen_ && syncer_phase_ == "waiting" && global_step_ == 0;
   const int wanted = std::max(config_.islands_min, waits ? config_.start_quorum : 1);
   const auto left = std::count_if(islands_.begin(), islands_.end(), [&](const Island& island) {
-    return !settled(island) || island.state == IslandState::kDone;
+    return island.trains && (!settled(island) || island.state == IslandState::kDone);
   });
   if (left < wanted) {
     failure_ = training_seen_ ? 4 : failure_exit();
@@ -581,7 +624,7 @@ void FleetCore::check_enough(Nanos now) {
 int FleetCore::failure_exit() const {
   std::optional<int> common;
   for (const Island& island : islands_) {
-    if (!settled(island)) {
+    if (!island.trains || !settled(island)) {
       continue;
     }
     const int code = island.state == IslandState::kSetupFailed             ? 11
@@ -614,6 +657,8 @@ void FleetCore::syncer_ended(Nanos now) {
     Island& island = islands_[static_cast<std::size_t>(seat)];
     if (island.waiting) {
       give_up(seat, IslandState::kAbandoned, "not replaced: the run has ended");
+    } else if (!island.trains) {
+      terminate(seat, now, "training has ended");
     } else if (island.up && !island.joined) {
       terminate(seat, now, "the run ended before it joined");
     } else if (island.up && island.state == IslandState::kSuspect) {
@@ -636,7 +681,8 @@ void FleetCore::stop_all(Nanos now, const std::string& why) {
 void FleetCore::deliver(Nanos now) {
   std::vector<int> seats;
   for (int seat = 0; seat < config_.islands; ++seat) {
-    if (islands_[static_cast<std::size_t>(seat)].state == IslandState::kDone) {
+    const Island& island = islands_[static_cast<std::size_t>(seat)];
+    if (island.trains && island.state == IslandState::kDone) {
       seats.push_back(seat);
     }
   }

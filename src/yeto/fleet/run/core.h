@@ -10,12 +10,14 @@
 
 #include <cstdint>
 #include <deque>
+#include <map>
 #include <optional>
 #include <string>
 #include <variant>
 #include <vector>
 
 #include "yeto/base/clock.h"
+#include "yeto/fleet/run/island_spec.h"
 #include "yeto/fleet/run/states.h"
 
 namespace yeto::fleet {
@@ -29,20 +31,21 @@ inline constexpr int kExitLimit = 8;  // stopped by --max-cost, --max-hours or -
 
 struct CoreConfig {
   int islands = 1;
-  int islands_min = 1;   // with fewer left the run fails
+  int islands_min = 1;   // with fewer trainers left the run fails
   int start_quorum = 1;  // the same before training has begun
   bool exports = false;  // the result can be made of the syncer's checkpoint, without any island
   bool relaunch = true;
   int max_recoveries = 10;  // of one island in an hour
   Nanos recover_timeout =
       1200 * kSecond;                    // an island may spend on being restarted; 0: never restart
-  Nanos stall_timeout = 900 * kSecond;   // without a step
+  Nanos stall_timeout = 900 * kSecond;   // without a step or heartbeat
   Nanos final_timeout = 300 * kSecond;   // of the syncer, for the last acknowledgement
   Nanos setup_timeout = 7200 * kSecond;  // from process start to joining
   Nanos save_timeout = 900 * kSecond;    // from the syncer's end to the island's
   Nanos stop_now_timeout = 30 * kSecond;  // for `stop-run --mode now`
   Nanos kill_grace = 10 * kSecond;        // from TERM to KILL
   int delivery_tries = 3;
+  std::map<int, IslandSpec> specs = {};  // by seat; islands without an entry are trainers
 };
 
 // What the syncer says about a seat, as far as decisions need it.
@@ -98,6 +101,13 @@ struct Report {
   std::int64_t global_step = 0;
   std::vector<SeatReport> seats = {};
 };
+// The heartbeat_stamp() of an island with HeartbeatSource::kFile. Only a changed one is a
+// heartbeat.
+struct HeartbeatSeen {
+  int who = 0;
+  int attempt = 0;
+  std::int64_t stamp = 0;
+};
 struct Stop {
   StopMode mode = StopMode::kFinish;
   std::string limit = {};  // the one that is reached; empty: somebody has asked
@@ -128,10 +138,10 @@ struct Restored {
   std::vector<Process> processes = {};
 };
 }  // namespace event
-using Event =
-    std::variant<event::Begin, event::ProcessUp, event::SpawnFailed, event::Exited, event::Report,
-                 event::Stop, event::FinishSent, event::Delivered, event::Down, event::Tick,
-                 event::Restored, event::Renting, event::NoMachine, event::Drop, event::Noticed>;
+using Event = std::variant<event::Begin, event::ProcessUp, event::SpawnFailed, event::Exited,
+                           event::Report, event::Stop, event::FinishSent, event::Delivered,
+                           event::Down, event::Tick, event::Restored, event::Renting,
+                           event::NoMachine, event::Drop, event::Noticed, event::HeartbeatSeen>;
 
 namespace action {
 struct Start {
@@ -203,6 +213,9 @@ class FleetCore {
   };
   struct Island : Process {
     IslandState state = IslandState::kPlanned;
+    bool trains = true;
+    bool own_heartbeat = false;  // its first heartbeat counts as joining
+    std::int64_t heartbeat_stamp = 0;
     bool joined = false;  // in this attempt
     bool ever_joined = false;
     bool dropped = false;
@@ -227,6 +240,7 @@ class FleetCore {
   void handle(const event::SpawnFailed& e, Nanos now);
   void handle(const event::Exited& e, Nanos now);
   void handle(const event::Report& e, Nanos now);
+  void handle(const event::HeartbeatSeen& e, Nanos now);
   void handle(const event::Stop& e, Nanos now);
   void handle(const event::FinishSent& e, Nanos now);
   void handle(const event::Delivered& e, Nanos now);
@@ -260,6 +274,7 @@ class FleetCore {
   void conclude();
   void decide(int who, std::string what, std::string reason);
   Nanos recovery_time(const Island& island, Nanos now) const;
+  bool finished(const Island& island, const event::Exited& e) const;
   bool settled(const Island& island) const;
   bool anything_up() const;
   int failure_exit() const;
@@ -272,6 +287,7 @@ class FleetCore {
   std::string syncer_phase_;
   std::int64_t global_step_ = 0;
   Nanos last_report_ = 0;
+  Nanos last_event_ = 0;
   std::optional<int> syncer_exit_;  // 0 or 4: the syncer reported the end
   std::optional<StopMode> stop_;
   std::string limit_;

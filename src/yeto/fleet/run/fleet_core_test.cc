@@ -106,6 +106,75 @@ class Harness {
   FleetCore core;
 };
 
+// Island 0 trains. Island 1 is a rollout island whose heartbeat comes from a file.
+Harness with_rollout(CoreConfig config = {}) {
+  config.stall_timeout = 10 * kSecond;
+  config.specs[1] = {.role = IslandRole::kRollout, .heartbeat = HeartbeatSource::kFile};
+  Harness h(2, config);
+  h.feed(event::Begin{});
+  return h;
+}
+
+TEST(FleetCore, ARolloutIslandIsRestartedWhenItsHeartbeatStopsEvenIfItExitsCleanly) {
+  Harness h = with_rollout();
+  h.train();
+  EXPECT_EQ(h.state(1), IslandState::kSetup) << "the syncer's word does not count for it";
+  for (int stamp = 1; stamp <= 30; ++stamp) {
+    h.train();
+    h.feed(event::HeartbeatSeen{1, 0, stamp});
+  }
+  EXPECT_EQ(h.phase(), "TRAINING");
+  for (int second = 0; second < 10; ++second) {
+    EXPECT_EQ(h.terms[1], 0);
+    h.train();
+    h.feed(event::HeartbeatSeen{1, 0, 30});
+  }
+  EXPECT_EQ(h.terms[1], 1);
+  h.exit(1, 0);
+  h.train(2);
+  EXPECT_EQ(h.starts[1], 2);
+  h.feed(event::HeartbeatSeen{1, 0, 31});
+  EXPECT_EQ(h.state(1), IslandState::kSetup) << "that heartbeat was of the previous attempt";
+  h.feed(event::HeartbeatSeen{1, 1, 32});
+  EXPECT_EQ(h.state(1), IslandState::kRunning);
+}
+
+TEST(FleetCore, ASuspendedControllerDoesNotBlameARolloutIsland) {
+  Harness h = with_rollout();
+  h.feed(event::HeartbeatSeen{1, 0, 1});
+  h.tick(3600);
+  EXPECT_EQ(h.terms[1], 0);
+}
+
+TEST(FleetCore, ARolloutIslandEndsWithTheRunAndDeliversNothing) {
+  Harness h = with_rollout();
+  h.train();
+  h.feed(event::HeartbeatSeen{1, 0, 1});
+  h.exit(kSyncerSeat, 0);
+  EXPECT_EQ(h.terms, (std::map<int, int>{{1, 1}}));
+  h.exit(1, std::nullopt, 15);
+  h.exit(0, 0, 0, true);
+  EXPECT_EQ(h.state(1), IslandState::kDone);
+  EXPECT_EQ(h.deliveries, (std::vector<std::vector<int>>{{0}}));
+}
+
+TEST(FleetCore, OnlyTrainersKeepARunAlive) {
+  Harness h = with_rollout();
+  h.train();
+  h.exit(1, 64);
+  h.train();
+  EXPECT_EQ(h.phase(), "DEGRADED");
+
+  Harness alone = with_rollout();
+  alone.exit(0, 65);
+  alone.exit(1, 81);
+  alone.exit(kSyncerSeat, 81);
+  EXPECT_EQ(alone.core.view().exit, 65);
+
+  Harness too_few = with_rollout({.islands_min = 2});
+  EXPECT_EQ(too_few.phase(), "TEARDOWN");
+}
+
 TEST(FleetCore, AnIslandIsJoiningUntilItHasTheWeightsButNotForEver) {
   Harness h(2, {.setup_timeout = 100 * kSecond});
   h.feed(event::Begin{});

@@ -107,6 +107,42 @@ TEST_F(FleetFiles, RunRecordComesBackEqual) {
   EXPECT_EQ(core_config(*back).islands, 2);
 }
 
+TEST_F(FleetFiles, ARolloutIslandRunsItsOwnProgramAndIsNotAwaitedByTheSyncer) {
+  const RunPaths paths{dir_};
+  RunRecord record = sample_record();
+  record.specs[1] = {
+      IslandRole::kRollout, {"-m", "engine"}, "/env/python", "cuda", HeartbeatSource::kFile};
+  ASSERT_TRUE(write_run_record(paths, record));
+  const RunRecord back = read_run_record(paths).value();
+  EXPECT_EQ(back.specs, record.specs);
+  EXPECT_EQ(island_argv(back, paths, 1),
+            (std::vector<std::string>{"/env/python", "-m", "engine", "--run-id=" + record.run_id,
+                                      "--seat=1", "--device=cuda", "--run-dir=" + dir_.string(),
+                                      "--out-dir=" + paths.island(1).string()}));
+  EXPECT_EQ(std::ranges::count(syncer_argv(back, paths, false), "--learners=1"), 1);
+  EXPECT_EQ(std::ranges::count(island_argv(back, paths, 0), "--seats=1"), 1);
+}
+
+TEST_F(FleetFiles, IslandSpecsThatCannotRunAreRefused) {
+  const RunPaths paths{dir_};
+  const IslandSpec rollout{.role = IslandRole::kRollout, .heartbeat = HeartbeatSource::kFile};
+  const std::map<int, IslandSpec> cases[] = {{{0, rollout}},
+                                             {{0, rollout}, {1, rollout}},
+                                             {{1, {.role = IslandRole::kRollout}}},
+                                             {{1, {.program = {}}}},
+                                             {{1, {.device = "abacus"}}}};
+  RunRecord record = sample_record();
+  for (const auto& specs : cases) {
+    record.specs = specs;
+    ASSERT_TRUE(write_run_record(paths, record));
+    EXPECT_FALSE(read_run_record(paths)) << run_record_json(record);
+  }
+  record.specs = {{1, rollout}};
+  std::string text = run_record_json(record);
+  put(paths.run_json(), text.replace(text.find("\"rollout\""), 9, "\"critic\""));
+  EXPECT_FALSE(read_run_record(paths));
+}
+
 TEST_F(FleetFiles, AResumedRunHasARecordOfItsOwn) {
   const RunPaths paths{dir_};
   RunRecord record = sample_record();

@@ -53,7 +53,18 @@ struct RunRecord {
       {};           // what the learner said about model and data; one JSON object or empty
   int resumed = 0;  // how often the run was resumed after its end
   std::uint64_t ended_term = 0;  // the syncer's, in which it had ended; 0: that end still holds
+  // By seat. Islands without an entry are trainers. Trainers have the lowest seats.
+  std::map<int, IslandSpec> specs = {};
 
+  IslandSpec spec(int seat) const { return specs.contains(seat) ? specs.at(seat) : IslandSpec{}; }
+  // The number of seats that share the training data.
+  int trainer_seats() const {
+    int out = 0;
+    while (out < seats() && spec(out).trains()) {
+      ++out;
+    }
+    return out;
+  }
   // Slots, then those for `yeto join`.
   int seats() const {
     return static_cast<int>(std::ssize(islands) + flags.integer("external-learners"));

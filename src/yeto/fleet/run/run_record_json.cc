@@ -124,6 +124,9 @@ void fill_record(const Json& json, RunRecord& out) {
       out.offers[static_cast<int>(out.islands.size())].push_back(
           {slot_from(offer), offer.at("usd_h").get<double>()});
     }
+    if (const IslandSpec spec = island.value("spec", IslandSpec{}); spec != IslandSpec{}) {
+      out.specs[static_cast<int>(out.islands.size())] = spec;
+    }
     out.islands.push_back(slot_from(island));
   }
   const Json& programs = json.at("programs");
@@ -156,7 +159,8 @@ std::string run_record_json(const RunRecord& record) {
   for (std::size_t seat = 0; seat < record.islands.size(); ++seat) {
     islands.push_back({{"seat", seat},
                        {"slot", record.islands[seat].text()},
-                       {"threads", record.islands[seat].count}});
+                       {"threads", record.islands[seat].count},
+                       {"spec", record.spec(static_cast<int>(seat))}});
   }
   for (const auto& [seat, offers] : record.offers) {
     for (const PricedSlot& offer : offers) {
@@ -205,7 +209,16 @@ Result<RunRecord> read_run_record(const RunPaths& paths) {
   const std::filesystem::path path = resumed ? paths.resumed_json() : paths.run_json();
   YETO_TRY(read_object(path, "run", [&](const Json& json) { fill_record(json, out); }));
   if (out.islands.empty() || out.programs.syncer.empty() || out.programs.learner.empty()) {
-    return fail(ErrorCode::kDamaged, "names no island or no program", path.string());
+    return fail(ErrorCode::kDamaged, "the run record lists no island or no program", path.string());
+  }
+  // Data is sharded by seat, so the seats of trainers, including those that join, have no gap.
+  const int trainers = out.trainer_seats();
+  const auto others =
+      std::ranges::count_if(out.specs, [](const auto& one) { return !one.second.trains(); });
+  if (others > 0 && (trainers == 0 || trainers + others != out.seats())) {
+    return fail(ErrorCode::kDamaged,
+                "a run needs a trainer, and its trainers must come before all other islands",
+                path.string());
   }
   return out;
 }
@@ -217,6 +230,7 @@ CoreConfig core_config(const RunRecord& record) {
   const auto external = flags.integer("external-learners");
   out.islands_min = static_cast<int>(flags.integer("min-islands", 1));
   out.start_quorum = static_cast<int>(flags.integer("start-quorum", 1) - external);
+  out.specs = record.specs;
   out.exports = record.has_nodes();
   out.relaunch = flags.text("island-relaunch", "true") == "true";
   out.max_recoveries = static_cast<int>(flags.integer("max-recoveries", out.max_recoveries));

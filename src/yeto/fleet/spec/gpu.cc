@@ -10,6 +10,7 @@
 #include "yeto/base/words.h"
 #include "yeto/config/nearest.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/catalogue/device.h"
 #include "yeto/fleet/spec/slot_rules.h"
 
 namespace yeto::fleet {
@@ -489,7 +490,7 @@ std::vector<FlagError> launch_refusals(const FleetSpec& fleet, std::string_view 
   };
   const auto check = [&](const Slot& slot) {
     const Card* card = catalogue().card(slot.gpu);
-    if (card != nullptr && card->device != "cpu" && card->device != "cuda") {
+    if (card != nullptr && find_device(card->device) == nullptr) {
       refuse(slot.at_gpu, "card " + slot.gpu, "take cpu, or a card of NVIDIA");
     } else if (slot.nodes > 1 &&
                (slot.cloud == "modal" || (slot.cloud == "local" && slot.gpu != "cpu"))) {
