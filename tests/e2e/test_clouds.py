@@ -63,7 +63,7 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     assert "E_CLOUD_RULE" in lab(*line, "--controller", "local").stderr
     assert "neither an island" in lab(*line, "--learner-image=1=ami-1").stderr
     assert "no island can mount" in lab(*line, "--model-store=modal://weights").stderr
-    assert "does not fit into" in lab(*line, "--offer-timeout=5000").stderr, "K-9"
+    assert "must not exceed" in lab(*line, "--offer-timeout=5000").stderr, "K-9"
     assert "cannot log in to ssh: islands" in lab(*LAUNCH, "--gpu=aws:1xl4,ssh:1xcpu@box1").stderr
     beside = json.loads(lab(*line, f"--output=file://{lab.folder}/far/result", "--dry-run").stdout)
     assert beside["flags"]["control-store"]["text"] == f"file://{lab.folder}/far/yeto-runs"
@@ -97,7 +97,7 @@ def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: 
 
     (cloud / "notice").touch()
     run.until(lambda: (one := run.island(0))["attempt"] == 2 and one["state"] == "RUNNING", "back")
-    assert "the cloud takes the machine back" in lab("logs", "paid", "--attempt", "1").stdout
+    assert "the spot instance is being preempted" in lab("logs", "paid", "--attempt", "1").stdout
     assert lab("stop-run", "paid").returncode == 0
     run.expect_end("STOPPED")
     assert not machines(cloud) and run.status()["spent_usd"] > 0

@@ -34,13 +34,17 @@ def test_a_machine_joins_by_a_ticket_once_trains_and_leaves(lab: Lab) -> None:
     guest = lab.spawn("hub", lab.native, "join", ticket, "--gpu", "1xcpu", *own)
     run.until(lambda: run.island(1)["participation"], "a push of the guest")
     assert ticket[:40] not in Path(f"/proc/{guest.pid}/cmdline").read_text()
-    for word, why in (("@ticket", "has been used"), (expired, "expired"), (ticket[:-8], "not all")):
+    for word, why in (
+        ("@ticket", "already been used"),
+        (expired, "expired"),
+        (ticket[:-8], "incomplete"),
+    ):
         refused = lab("join", word)
         assert refused.returncode == 77 and why in refused.stderr, refused.stderr
     guest.terminate()
     assert guest.wait(120) == 0 and not any((lab.folder / "guest").iterdir())
     said = lab("logs", "open", "--island=1").stdout
-    assert "this is attic" in said and f"is {lab.rows}" in said and lab.rows.exists()
+    assert "node name: attic" in said and f"local copy {lab.rows}" in said and lab.rows.exists()
     run.wait_for_step(run.step() + 2)
     assert run.island(1)["state"] == "LEFT"
     assert lab("stop-run", "open").returncode == 0

@@ -166,7 +166,7 @@ def test_a_host_serves_one_run_and_a_node_without_anybody_ends(lab: Lab) -> None
     first.until(lambda: first.island(0)["state"] == "SETUP", "the node")
     second = lab.launch("second", "ssh:1xcpu@box1", "--recover-timeout", "0")
     assert second.wait_for_end()["exit"] == 10
-    assert "box1 is held by first-" in second.json("state.json")["error"]
+    assert "box1 is in use by first-" in second.json("state.json")["error"]
     assert "live" in lab("sweep", "--clouds", "ssh", "--terminate", "--older-than=0", "-y").stdout
 
     os.kill(first.json("controller.json")["pid"], signal.SIGKILL)

@@ -6,7 +6,7 @@
 
 namespace yeto::fleet {
 
-struct Device {
+struct DeviceKind {
   std::string_view name;  // the `device` column of gpus.csv, and the learner's --device
   // An island runs one process on each accelerator. Otherwise it counts cores, which are threads.
   bool accelerator = false;
@@ -15,7 +15,7 @@ struct Device {
   std::string_view extras = {};  // of the yeto package, which a node installs for this device
 };
 
-inline constexpr Device kDevices[] = {
+inline constexpr DeviceKind kDevices[] = {
     {.name = "cpu"},
     {.name = "cuda",
      .accelerator = true,
@@ -25,8 +25,8 @@ inline constexpr Device kDevices[] = {
 };
 
 // Returns null for a kind of device that this build cannot run on.
-constexpr const Device* find_device(std::string_view name) {
-  for (const Device& device : kDevices) {
+constexpr const DeviceKind* find_device(std::string_view name) {
+  for (const DeviceKind& device : kDevices) {
     if (device.name == name) {
       return &device;
     }

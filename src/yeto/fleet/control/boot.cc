@@ -30,7 +30,7 @@ if [ "$(yeto --version 2>/dev/null)" != "yeto $version" ]; then
     "python$python" -m venv --clear "$venv" || {
       rm -rf "$venv"
       PATH=$PATH:$HOME/.local/bin uv venv --seed --python "$python" "$venv"
-    } || { echo "yeto needs Python $python with venv here, or uv"; exit 11; }
+    } || { echo "yeto needs Python $python with venv, or uv, on this machine"; exit 11; }
     "$venv/bin/python" -m pip install --no-index --find-links wheels "yeto==$version"
     "$venv/bin/yeto" --version
     touch "$venv/ready"
@@ -99,8 +99,8 @@ Status make_wheels(const RunPaths& paths) {
   YETO_ASSIGN(const Captured ran,
               run_captured({python, "-m", "yeto.wheel", paths.wheels().string()}));
   if (ran.exit != 0) {
-    return fail(ErrorCode::kSetup, "yeto cannot be packed for other machines: " + ran.err, python,
-                "install it from its clone: pip install .");
+    return fail(ErrorCode::kSetup, "cannot build the yeto wheel for other machines: " + ran.err,
+                python, "install yeto from a source checkout: pip install .");
   }
   return Unit{};
 }

@@ -100,7 +100,7 @@ Status check_free(const std::string& place, const std::string& name, const Claim
   return fail(
       ErrorCode::kNameTaken,
       strf("the name {} is in use by run {}, which is {}", name, claims.newest, state), place,
-      strf("yeto down {} --control-store {}; or take another --cluster-prefix", name, place));
+      strf("yeto down {} --control-store {}; or choose another --cluster-prefix", name, place));
 }
 
 }  // namespace
@@ -119,7 +119,8 @@ Status ControlStore::take() {
   YETO_ASSIGN(const bool won, store_->put(numbered("epoch-", before.epoch + 1),
                                           utc_text(wall_now()), PutMode::kCreate));
   if (!won) {
-    return fail(ErrorCode::kFenced, "another controller has just taken the run", store_->place());
+    return fail(ErrorCode::kFenced, "another controller has just taken over the run",
+                store_->place());
   }
   epoch_ = before.epoch + 1;
   // Read only now: for what the one before writes from here on, it creates nothing.
@@ -165,7 +166,8 @@ Status ControlStore::push(Depth depth, bool last) {
   YETO_TRY(put("lease", strf("{:.0f} {}", wall_now(), run_state_name(now))));
   YETO_ASSIGN(const Listing listing, list(*store_));
   fenced_ = listing.epoch > epoch_;
-  return fenced_ ? fail(ErrorCode::kFenced, "a newer controller has the run", store_->place())
+  return fenced_ ? fail(ErrorCode::kFenced, "a newer controller has taken over the run",
+                        store_->place())
                  : Status(Unit{});
 }
 
@@ -223,7 +225,7 @@ Status claim_name(const RunRecord& record) {
   return won ? Status(Unit{})
              : fail(ErrorCode::kNameTaken,
                     strf("another launch has just taken the name {}", record.name), place,
-                    "take another --cluster-prefix");
+                    "choose another --cluster-prefix");
 }
 
 Result<std::pair<std::string, std::string>> find_in_store(const std::string& place,

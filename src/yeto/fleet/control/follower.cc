@@ -46,10 +46,10 @@ Status Follower::start_head(const std::function<bool()>& go_on) {
   Status going = Unit{};
   const Feed feed = [&](const Event& event) {
     if (const auto* none = std::get_if<event::NoMachine>(&event)) {
-      going = fail(ErrorCode::kNoCapacity, "the head has " + none->why, "",
-                   "name another place with --syncer-region");
+      going = fail(ErrorCode::kNoCapacity, "cannot start the head node: " + none->why, "",
+                   "choose another location with --syncer-region");
     } else if (std::holds_alternative<event::Exited>(event)) {
-      going = fail(ErrorCode::kSetup, "the head did not start", "",
+      going = fail(ErrorCode::kSetup, "the head node did not start", "",
                    strf("yeto logs {} --stream provision", record_.name));
     }
   };
@@ -74,7 +74,8 @@ Result<net::Address> Follower::relay_address() const {
   const Ledger ledger(entries);
   const Rental* head = ledger.newest(kHeadSeat);
   if (head == nullptr || !head->id || head->ending) {
-    return fail(ErrorCode::kNotFound, "no head of the run is known here", paths_.root.string());
+    return fail(ErrorCode::kNotFound, "this machine has no record of the run's head node",
+                paths_.root.string());
   }
   const auto named = net::parse_address(record_.flags.text("syncer-public-addr"));
   return net::Address{named ? named->host : head->address,
@@ -113,11 +114,11 @@ Status Follower::follow(ControlStore::Depth depth) {
   }
   if (submitter && (has_ended(state) || state->phase == run_phase_name(RunPhase::kKept))) {
     if (const Status fetched = fetch_result(*state, has_ended(state)); !fetched) {
-      return fail(ErrorCode::kDelivery,
-                  "the result of the run is not here: " + fetched.error().what,
-                  fetched.error().where,
-                  strf("yeto status {0} tries again; yeto down {0} --discard-artifact gives it up",
-                       record_.name));
+      return fail(
+          ErrorCode::kDelivery, "cannot download the result of the run: " + fetched.error().what,
+          fetched.error().where,
+          strf("yeto status {0} retries; yeto down {0} --discard-artifact discards the result",
+               record_.name));
     }
   } else if (state->artifact.empty() && size_of(paths_.fetched()) > 0) {  // it delivers anew
     discard(paths_.fetched());

@@ -117,10 +117,11 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
       continue;
     }
     if (looks_like_key_file(entry.path().filename())) {
-      return fail(ErrorCode::kUnsafe,
-                  "a file of the model's folder looks like a key, and every node would get it",
-                  entry.path().string(),
-                  "move it out of the folder, or name it in a .yetoignore there");
+      return fail(
+          ErrorCode::kUnsafe,
+          "a file in the model folder looks like a private key and would be copied to every node",
+          entry.path().string(),
+          "move it out of the folder, or list it in a .yetoignore file there");
     }
     out.insert(entry.path());
   }
@@ -143,7 +144,7 @@ Status stage_inputs(const RunPaths& paths, const RunRecord& record) {
     fs::create_directories(link.parent_path(), problem);
     fs::create_symlink(file, link, problem);
     if (problem) {
-      return fail(io_error("cannot link an input", link.string(), problem.value()));
+      return fail(io_error("cannot link an input file", link.string(), problem.value()));
     }
   }
   std::string list;  // as sha256sum writes it

@@ -205,7 +205,9 @@ void RunMachines::keep_store() {
     }
     due = monotonic_now() + period;
     if (const Status kept = keep_signpost(); !kept) {  // first: logs may take minutes
-      log(LogLevel::kWarn, kWho, "rented islands would not find another head: {}",
+      log(LogLevel::kWarn, kWho,
+          "cannot publish the relay address, so islands could not reconnect to a replacement head "
+          "node: {}",
           kept.error().what);
     }
     if (const Status pushed = store_->push(store_depth()); !pushed) {

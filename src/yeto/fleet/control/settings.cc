@@ -122,8 +122,8 @@ Status check_timeouts(const RunRecord& record) {
     const bool counts = outer != std::string_view("recover-timeout") || !clouds_of(record).empty();
     if (counts && time_of(outer) > 0 && time_of(inner) > time_of(outer)) {
       return fail(ErrorCode::kConflict,
-                  strf("--{} ({:g} s) does not fit into --{} ({:g} s)", inner, time_of(inner),
-                       outer, time_of(outer)),
+                  strf("--{} ({:g} s) must not exceed --{} ({:g} s)", inner, time_of(inner), outer,
+                       time_of(outer)),
                   "", "lower the first or raise the second");
     }
   }

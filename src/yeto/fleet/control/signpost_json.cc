@@ -18,7 +18,7 @@ Result<std::string> signpost_url(const RunRecord& record) {
   try {
     return Json::parse(answer).at("url").get<std::string>();
   } catch (const Json::exception&) {
-    return fail(ErrorCode::kProtocol, "the bridge has signed no URL", folder);
+    return fail(ErrorCode::kProtocol, "the control store returned no signed URL", folder);
   }
 }
 

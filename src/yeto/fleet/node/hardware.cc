@@ -57,13 +57,14 @@ Status check_cards(const Hardware& hardware, const Slot& slot) {
     const bool upgraded = slot.cloud == "modal" && !slot.has("exact") &&
                           gpu.memory_gib >= 0.9 * card.memory_gb.value_or(0);
     if (gpu.card != card.name && !upgraded) {
-      return fail(ErrorCode::kNodeUnfit, strf("the card is {}, not {}", described(gpu), card.name),
-                  "", "name that card in --gpu");
+      return fail(ErrorCode::kNodeUnfit, strf("the GPU is {}, not {}", described(gpu), card.name),
+                  "", "pass that GPU type in --gpu");
     }
     if (major_of(gpu.driver) < major_of(card.min_driver)) {
       return fail(ErrorCode::kNodeUnfit,
-                  strf("the driver is {}, {} needs {}", gpu.driver, card.name, card.min_driver), "",
-                  "install a newer driver");
+                  strf("the driver version is {}, but {} needs {} or newer", gpu.driver, card.name,
+                       card.min_driver),
+                  "", "install a newer driver");
     }
   }
   return Unit{};
@@ -74,7 +75,7 @@ Status check_cards(const Hardware& hardware, const Slot& slot) {
 Result<Hardware> parse_hardware(const std::string& text) {
   const std::vector<std::string> lines = split(text, '\n');
   if (lines.size() < 3 || !number_of(lines[0]) || !number_of(lines[1]) || !number_of(lines[2])) {
-    return fail(ErrorCode::kNodeUnfit, "date, getconf or df do not answer as expected: " + text);
+    return fail(ErrorCode::kNodeUnfit, "unexpected output from date, getconf or df: " + text);
   }
   Hardware out{*number_of(lines[0]),
                static_cast<int>(std::clamp(*number_of(lines[1]), 1.0, 1e6)),
@@ -95,7 +96,7 @@ Result<Slot> slot_of(const Hardware& hardware) {
   for (const Hardware::Gpu& gpu : hardware.gpus) {
     if (gpu.card.empty() || gpu.card != hardware.gpus.front().card) {
       return fail(ErrorCode::kGpuUnknown, strf("the machine has {}", described(gpu)), "",
-                  "say in --gpu what of it is to train");
+                  "pass --gpu to say which GPUs to train on");
     }
   }
   Slot out;
@@ -108,14 +109,14 @@ Result<Slot> slot_of(const Hardware& hardware) {
 
 Status preflight(const Hardware& hardware, const Slot& slot, double input_bytes, double ahead_s) {
   if (std::abs(ahead_s) > kSkewMaxS) {
-    return fail(ErrorCode::kNodeUnfit, strf("its clock is off by {:.0f} s", ahead_s), "",
+    return fail(ErrorCode::kNodeUnfit, strf("the machine's clock is off by {:.0f} s", ahead_s), "",
                 "timedatectl set-ntp true");
   }
   if (hardware.disk_free_bytes < input_bytes + kSpareBytes) {
     return fail(ErrorCode::kNodeUnfit,
-                strf("its disk has {} free, {} are needed", human_bytes(hardware.disk_free_bytes),
-                     human_bytes(input_bytes + kSpareBytes)),
-                "", "make room, or raise --disk-size");
+                strf("the disk has {} free, but {} are needed",
+                     human_bytes(hardware.disk_free_bytes), human_bytes(input_bytes + kSpareBytes)),
+                "", "free some space, or raise --disk-size");
   }
   return slot_device(slot).accelerator ? check_cards(hardware, slot) : Unit{};
 }

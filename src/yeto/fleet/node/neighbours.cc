@@ -52,7 +52,7 @@ Result<net::Address> read_signpost(const std::filesystem::path& url_file) {
   YETO_ASSIGN(const Captured read, run_captured({python, "-c", kFetch, url_file.string()}, {},
                                                 [&] { return monotonic_now() < end; }));
   return read.exit == 0 ? net::parse_address(read.out)
-                        : fail(ErrorCode::kUnreachable, "the control store does not answer");
+                        : fail(ErrorCode::kUnreachable, "the control store does not respond");
 }
 
 Result<LinkRates> measure_link(const std::function<Status(std::size_t, std::size_t)>& probe,

@@ -74,7 +74,7 @@ class Node {
                                     "--constraint=wheels/constraints.txt",
                                     strf("yeto[{}]=={}", spec_.extras, spec_.version)}));
       if (exit != 0) {
-        return fail(ErrorCode::kSetup, strf("pip ended with {}", exit));
+        return fail(ErrorCode::kSetup, strf("pip install failed with exit code {}", exit));
       }
     }
     if (island.trains()) {
@@ -104,8 +104,8 @@ class Node {
     if (!tls) {
       const std::string& what = tls.error().what;
       return fail(ErrorCode::kTicket,
-                  "the ticket is of no use" + what.substr(std::min(what.find(':'), what.size())),
-                  "", "ask for another, and check this machine's clock");
+                  "the ticket cannot be used" + what.substr(std::min(what.find(':'), what.size())),
+                  "", "get a new ticket, and check this machine's clock");
     }
     tls_ = *tls;
     return Unit{};
@@ -114,7 +114,7 @@ class Node {
   Status enrol() {
     YETO_ASSIGN(const Reply reply, insist({.method = "enrol", .bytes = key_.public_key}));
     if (!options_.name.empty()) {
-      say("this is " + options_.name);
+      say("node name: " + options_.name);
     }
     return take_certificate(reply.bytes);
   }
@@ -136,9 +136,10 @@ class Node {
     spec_ = std::move(reply.spec);
     const FleetParse parsed = parse_fleet(spec_.slot);
     if (spec_.version != options_.version || !parsed.errors.empty()) {
-      return fail(ErrorCode::kNodeUnfit,
-                  strf("the run is of yeto {}, this is {}", spec_.version, options_.version), "",
-                  "install the run's version");
+      return fail(
+          ErrorCode::kNodeUnfit,
+          strf("the run uses yeto {}, but this machine has {}", spec_.version, options_.version),
+          "", "install the run's version");
     }
     slot_ = parsed.fleet.slots.front();
     double bytes = 0;
@@ -149,7 +150,7 @@ class Node {
     YETO_ASSIGN(const Captured probed, run_captured({"sh", "-c", kProbeScript}, {},
                                                     [&] { return monotonic_now() < end; }));
     YETO_ASSIGN(const Hardware hardware, parse_hardware(probed.out));
-    say(strf("seat {}, node {} of {}; {} of inputs", spec_.seat, spec_.rank, spec_.slot,
+    say(strf("island {}, node {} of {}; {} of input files", spec_.seat, spec_.rank, spec_.slot,
              human_bytes(bytes)));
     return preflight(hardware, slot_, bytes, ahead_s);
   }
@@ -174,7 +175,8 @@ class Node {
     argv.insert(argv.end(), spec_.flags.begin(), spec_.flags.end());
     YETO_ASSIGN(const int exit, supervise("yeto.preflight", std::move(argv)));
     if (exit == error_exit_code(ErrorCode::kNodeUnfit)) {
-      return fail(ErrorCode::kNodeUnfit, read_text_file(verdict).value_or("its log says why"));
+      return fail(ErrorCode::kNodeUnfit, read_text_file(verdict).value_or(
+                                             "the preflight check failed; see the node's log"));
     }
     return Unit{};
   }
@@ -187,7 +189,7 @@ class Node {
     });
     if (link) {
       beat_.link = *link;
-      say(strf("link to the syncer: {} kbit/s up, {} down, {} us there and back", link->up_kbit,
+      say(strf("link to the syncer: {} kbit/s up, {} kbit/s down, round trip {} us", link->up_kbit,
                link->down_kbit, link->rtt_us));
     }
   }
@@ -204,7 +206,7 @@ class Node {
     for (const FileEntry& file : files_in("/", options_.copies)) {
       const fs::path copy = "/" + file.name;
       if (file.bytes == input.bytes && has_content_of(copy, input)) {
-        say(strf("{} is {}", input.name, copy.string()));
+        say(strf("{}: using the local copy {}", input.name, copy.string()));
         std::error_code problem;
         fs::create_directories((paths_.root / input.name).parent_path(), problem);
         fs::create_symlink(copy, paths_.root / input.name, problem);
@@ -216,7 +218,7 @@ class Node {
 
   Status fetch(const FileEntry& input) {
     if (!is_plain_name(input.name)) {
-      return fail(ErrorCode::kProtocol, "an input lies outside the run's folder", input.name);
+      return fail(ErrorCode::kProtocol, "an input file is outside the run folder", input.name);
     }
     if (input.name.starts_with("inputs/") && take_copy(input)) {
       return Unit{};
@@ -224,7 +226,7 @@ class Node {
     Sha256Stream digest;
     for (bool more = true; more;) {
       if (!pulse()) {
-        return fail(ErrorCode::kClosed, "the download was broken off");
+        return fail(ErrorCode::kClosed, "the download was interrupted");
       }
       YETO_ASSIGN(const Reply reply,
                   insist({"get", input.name, size_of(paths_.root / input.name)}));
@@ -233,8 +235,8 @@ class Node {
       more = reply.bytes.size() == kChunkBytes;
     }
     if (hex(digest.finish()) != input.sha256) {
-      return fail(ErrorCode::kDamaged, "the file is not what it was at the launch", input.name,
-                  "bring it back, or begin a new run");
+      return fail(ErrorCode::kDamaged, "the file has changed since the run was launched",
+                  input.name, "restore the file, or start a new run");
     }
     return Unit{};
   }
@@ -247,7 +249,9 @@ class Node {
       YETO_ASSIGN(const net::Address master, free_port(own_host_));
       beat_.master = master.text();
     }
-    while (pulse() && (orders_.syncer_port == 0 || (several && orders_.master.empty()))) {
+    const bool needs_syncer = spec_.island.trains();
+    while (pulse() &&
+           ((needs_syncer && orders_.syncer_port == 0) || (several && orders_.master.empty()))) {
       nap();
     }
     std::vector<std::string> out = {python};
@@ -301,13 +305,13 @@ class Node {
     const Nanos now = monotonic_now();
     if (options_.must_leave()) {
       beat_.noticed = true;  // a signal is all the notice that Modal gives
-      leave("it was asked to");
+      leave("received a termination signal");
     }
     if (slot_.cloud == "aws" && slot_.has("spot") && now >= next_notice_ && !leaving_) {
       next_notice_ = now + kNoticePoll;
       if (aws_gives_notice()) {
         beat_.noticed = true;
-        leave("the cloud takes the machine back");
+        leave("the spot instance is being preempted");
       }
     }
     // A learner that steps has heard the syncer lately: alone it pauses.
@@ -316,7 +320,7 @@ class Node {
       heard_ = now;
     }
     if (now - heard_ > from_seconds(spec_.orphan_s)) {
-      leave("it hears neither relay nor syncer (--orphan-timeout)");
+      leave("no contact with the relay or the syncer (--orphan-timeout)");
     }
     // The syncer needs the description for its checkpoint, however short the run is.
     if (now >= next_beat_ ||
@@ -338,12 +342,12 @@ class Node {
       return fail(reply.error());
     }
     if (reply->orders.epoch < orders_.epoch) {
-      return fail(ErrorCode::kFenced, "that controller has been replaced");
+      return fail(ErrorCode::kFenced, "the reply came from a controller that has been replaced");
     }
     orders_ = reply->orders;
     signpost_ = orders_.signpost.empty() ? signpost_ : orders_.signpost;
     if (orders_.drain) {
-      leave("the controller says so");
+      leave("requested by the controller");
     }
     const std::string endpoint =
         endpoint_json(options_.ticket.run_id, client_->address().host, orders_.syncer_port);
@@ -487,7 +491,7 @@ class Node {
 
   void leave(const std::string& why) {
     if (!std::exchange(leaving_, true)) {
-      say("leaving: " + why);
+      say("shutting down: " + why);
     }
   }
   void say(const std::string& text) const {

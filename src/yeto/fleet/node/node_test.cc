@@ -43,13 +43,14 @@ TEST(Hardware, FB18CardsAreKnownByNameAndMemoryOrNotAtAll) {
 TEST(Hardware, FB17H2PreflightSaysWhatItHasMeasured) {
   const std::string h200 = "NVIDIA H200, 143771, 570.86.10\n";
   EXPECT_EQ(unfit(h200 + h200, "aws:2xh200"), "");
-  EXPECT_EQ(unfit(h200, "aws:2xh200"), "nvidia-smi shows 1 cards, the island needs 2");
+  EXPECT_EQ(unfit(h200, "aws:2xh200"), "nvidia-smi shows 1 GPUs, but the island needs 2");
   EXPECT_EQ(unfit(h200, "modal:1xh100"), "");
   EXPECT_EQ(unfit(h200, "modal:1xh100[exact]"),
-            "the card is NVIDIA H200 with 140 GiB (h200), not h100");
-  EXPECT_EQ(unfit("Tesla T4, 15360, 470.82", "aws:1xt4"), "the driver is 470.82, t4 needs 525");
-  EXPECT_EQ(unfit("", "local:1xcpu", 0, -31), "its clock is off by -31 s");
-  EXPECT_TRUE(unfit("", "local:1xcpu", 1e9).starts_with("its disk has"));
+            "the GPU is NVIDIA H200 with 140 GiB (h200), not h100");
+  EXPECT_EQ(unfit("Tesla T4, 15360, 470.82", "aws:1xt4"),
+            "the driver version is 470.82, but t4 needs 525 or newer");
+  EXPECT_EQ(unfit("", "local:1xcpu", 0, -31), "the machine's clock is off by -31 s");
+  EXPECT_TRUE(unfit("", "local:1xcpu", 1e9).starts_with("the disk has"));
 }
 
 TEST(Link, RatesAreFoundSoonEvenIfOneDirectionIsSlow) {

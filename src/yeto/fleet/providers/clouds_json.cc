@@ -63,7 +63,8 @@ auto read(const Result<std::string>& answer, Read fields) -> Result<decltype(fie
   try {
     return fields(Json::parse(*answer));
   } catch (const Json::exception& problem) {
-    return fail(ErrorCode::kProtocol, strf("the bridge's answer: {}", problem.what()));
+    return fail(ErrorCode::kProtocol,
+                strf("invalid reply from the cloud helper process: {}", problem.what()));
   }
 }
 

@@ -28,8 +28,8 @@ held() { [ "$(readlink "$lease")" = "$name" ]; }
 echo --yeto--
 )sh";
 constexpr const char* kCheck = R"sh(
-[ -e /proc/self/environ ] || { echo "it does not run Linux; let it take part by yeto join" >&2; exit 1; }
-[ -n "$node" ] || command -v rsync || { echo "it has no rsync: apt-get install rsync" >&2; exit 1; }
+[ -e /proc/self/environ ] || { echo "the host does not run Linux; add it with yeto join instead" >&2; exit 1; }
+[ -n "$node" ] || command -v rsync || { echo "rsync is not installed on the host: apt-get install rsync" >&2; exit 1; }
 )sh";
 constexpr const char* kLease = R"sh(
 mkdir -p "$home/nodes" || exit 1
@@ -130,12 +130,12 @@ Result<std::string> HostProvider::execute(std::vector<std::string> argv, const s
   }
   const std::string last = split(trimmed(ran.err), '\n').back();
   const std::string what =
-      strf("{}: {}", host.empty() ? "local" : host, last.empty() ? "no answer" : last);
+      strf("{}: {}", host.empty() ? "local" : host, last.empty() ? "no response" : last);
   if (ran.exit <= 128) {
     return fail(ErrorCode::kSetup, what);
   }
   if (ran.err.find("Host key verification failed") != std::string::npos) {
-    return fail(ErrorCode::kPermission, strf("{}: its host key has changed", host), "",
+    return fail(ErrorCode::kPermission, strf("{}: the SSH host key has changed", host), "",
                 strf("if that is expected: ssh-keygen -R {}", address_of(host)));
   }
   if (ran.err.find("Permission denied") != std::string::npos) {
@@ -165,7 +165,7 @@ Result<std::string> HostProvider::run(const Machine& machine, int rank,
   YETO_ASSIGN(const std::string out, execute(std::move(argv), host, kScriptLimit));
   const std::size_t mark = out.find(kMark);
   if (mark == out.npos) {
-    return fail(ErrorCode::kSetup, strf("{}: its login does not run commands", host));
+    return fail(ErrorCode::kSetup, strf("{}: the SSH login cannot run commands", host));
   }
   return trimmed(out.substr(mark + kMark.size()));
 }
@@ -184,7 +184,8 @@ std::string HostProvider::address_of(const std::string& host) const {
 
 Status HostProvider::check(const Slot& slot) {
   if (!slot.hosts.empty() && !run_captured({"rsync", "--version"})) {
-    return fail(ErrorCode::kSetup, "this machine has no rsync", "", "apt-get install rsync");
+    return fail(ErrorCode::kSetup, "rsync is not installed on this machine", "",
+                "apt-get install rsync");
   }
   for (int rank = 0; rank < slot.nodes; ++rank) {
     const Nanos end = monotonic_now() + 10 * kSecond;
@@ -204,7 +205,7 @@ Status HostProvider::check(const Slot& slot) {
 Status HostProvider::lease(const Machine& machine, int rank) const {
   YETO_ASSIGN(const std::string holder, run(machine, rank, kLease));
   if (holder != machine.name) {
-    return fail(ErrorCode::kNoCapacity, strf("{} is held by {}", host_of(machine, rank), holder));
+    return fail(ErrorCode::kNoCapacity, strf("{} is in use by {}", host_of(machine, rank), holder));
   }
   return Unit{};
 }

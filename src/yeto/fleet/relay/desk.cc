@@ -20,7 +20,7 @@ constexpr std::uint64_t kLogBytesMax = std::uint64_t{512}
                                        << 20;  // of one node; the rest is dropped
 
 tl::unexpected<Error> not_allowed(const Request& request) {
-  return fail(ErrorCode::kRefused, strf("this certificate may not ask for {:.20} {:.200}",
+  return fail(ErrorCode::kRefused, strf("this certificate is not authorized for {:.20} {:.200}",
                                         request.method, request.name));
 }
 
@@ -81,7 +81,7 @@ Result<Reply> Desk::answer_owner(const Request& request) {
 Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
   if (!holds_seat(node)) {
     return fail(ErrorCode::kRefused,
-                strf("attempt {} of seat {} is over", node.attempt, node.seat));
+                strf("attempt {} of island {} has ended", node.attempt, node.seat));
   }
   if (request.method == "beat") {
     return beat(node, request.beat);
@@ -120,16 +120,15 @@ Result<Reply> Desk::enrol(NodePlace ticket, const std::string& public_key) {
     }
   }
   if (use.rank > ticket.rank) {
-    log(LogLevel::kWarn, "relay", "ticket {} was shown a second time, by somebody else",
-        ticket.text());
-    return fail(ErrorCode::kTicket, "the ticket has been used", "",
-                "ask for another: yeto join RUN --issue");
+    log(LogLevel::kWarn, "relay", "ticket {} was reused by another machine", ticket.text());
+    return fail(ErrorCode::kTicket, "the ticket has already been used", "",
+                "get a new one with: yeto join RUN --issue");
   }
   NodePlace node = ticket;
   if (ticket.seat == kAnySeat) {
     YETO_ASSIGN(node, free_seat());
   } else if (!holds_seat(node)) {
-    return fail(ErrorCode::kTicket, "the ticket is for an attempt that is over");
+    return fail(ErrorCode::kTicket, "the ticket is for an attempt that has ended");
   }
   YETO_ASSIGN(std::string certificate, issue_node(paths_, run_id_, node, public_key));
   YETO_TRY(put_file(paths_.used_ticket(use.text()), digest + certificate));
@@ -158,8 +157,8 @@ Result<NodePlace> Desk::free_seat() const {
       return NodePlace{seat, newest_attempt(seat) + 1, 0};
     }
   }
-  return fail(ErrorCode::kTicket, "the run has no free seat", "",
-              "the ticket stays good; try again when somebody has left");
+  return fail(ErrorCode::kTicket, "the run has no room for another island", "",
+              "the ticket is still valid; try again after an island has left");
 }
 
 bool Desk::holds_seat(NodePlace node) const {

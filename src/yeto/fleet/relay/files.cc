@@ -38,7 +38,7 @@ std::uint64_t size_of(const fs::path& file) {
 Result<std::string> read_chunk(const fs::path& file, std::uint64_t offset) {
   const FileHandle in(::open(file.c_str(), O_RDONLY | O_CLOEXEC));
   if (!in) {
-    return fail(ErrorCode::kNotFound, strf("{} cannot be opened", file.string()));
+    return fail(ErrorCode::kNotFound, strf("cannot open {}", file.string()));
   }
   const auto size = static_cast<std::uint64_t>(::lseek(in.get(), 0, SEEK_END));
   std::string out(std::min<std::uint64_t>(size - std::min(size, offset), kChunkBytes), '\0');

@@ -54,8 +54,8 @@ Result<Message> decode(std::string_view message) {
     out.bytes = message.substr(std::min(end + 1, message.size()));
     return out;
   } catch (const Json::exception&) {
-    return fail(ErrorCode::kProtocol, "that is no message of the relay", "",
-                "use one version of yeto on all machines");
+    return fail(ErrorCode::kProtocol, "invalid relay message", "",
+                "use the same version of yeto on all machines");
   }
 }
 
@@ -86,8 +86,8 @@ Result<Ticket> decode_ticket(std::string_view text) {
   try {
     return Json::parse(bytes.value_or(Bytes())).get<Ticket>();
   } catch (const Json::exception&) {
-    return fail(ErrorCode::kTicket, "that is no ticket, or not all of one", "",
-                "yeto join RUN --issue > FILE makes one, yeto join @FILE uses it");
+    return fail(ErrorCode::kTicket, "the ticket is invalid or incomplete", "",
+                "create one with yeto join RUN --issue > FILE, and use it with yeto join @FILE");
   }
 }
 

@@ -38,8 +38,8 @@ class Channel {
     connection_->read_exactly(length_, [this, done] {
       const auto length = std::bit_cast<std::uint32_t>(length_);
       if (length == 0 || length > kMessageBytesMax) {
-        std::exchange(lost_,
-                      {})({ErrorCode::kProtocol, strf("a message of {} bytes", length), "", ""});
+        std::exchange(lost_, {})(
+            {ErrorCode::kProtocol, strf("invalid message length of {} bytes", length), "", ""});
         return;
       }
       message_.resize(length);
@@ -110,7 +110,7 @@ RelayClient::~RelayClient() = default;
 
 Status RelayClient::connect() {
   Result<std::unique_ptr<net::Connection>> made =
-      fail(ErrorCode::kTimeout, "the relay does not answer", address_.text());
+      fail(ErrorCode::kTimeout, "the relay does not respond", address_.text());
   bool answered = false;
   const auto connecting = net::connect(
       loop_, address_, kGreeting / 2,
@@ -151,7 +151,7 @@ Result<Reply> RelayClient::call(const Request& request) {
   }
   channel_.reset();
   return received_ ? fail(received_->error())
-                   : fail(ErrorCode::kTimeout, "the relay does not answer", address_.text());
+                   : fail(ErrorCode::kTimeout, "the relay does not respond", address_.text());
 }
 
 Status RelayClient::download(const std::string& name, const std::filesystem::path& file) {

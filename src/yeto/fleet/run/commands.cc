@@ -108,7 +108,7 @@ int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& 
 std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& paths, int seat,
                                       const Slot& slot) {
   const IslandSpec spec = record.spec(seat);
-  const Device& device = spec.device_on(slot);
+  const DeviceKind& device = spec.device_on(slot);
   if (!spec.trains()) {  // It finds the run's flags in run.json.
     return {"--run-id=" + record.run_id, strf("--seat={}", seat), strf("--device={}", device.name),
             "--run-dir=" + paths.root.string(), "--out-dir=" + paths.island(seat).string()};

@@ -55,7 +55,7 @@ Controller::Controller(RunPaths paths, RunRecord record, Spawner& spawner, Machi
 Result<int> Controller::run() {
   const Result<StoredState> before = read_state(paths_);
   if (before && is_terminal(before->state)) {
-    say(LogLevel::kInfo, "the run is over: {}", run_state_name(before->state));
+    say(LogLevel::kInfo, "the run has already ended: {}", run_state_name(before->state));
     return before->exit.value_or(0);
   }
   Status taken = take_run();
@@ -79,7 +79,7 @@ Result<int> Controller::run() {
   };
   for (step(); !core_.over() || !machines_.close(down()); step()) {
     if (machines_.fenced()) {
-      say(LogLevel::kError, "a newer controller has the run");
+      say(LogLevel::kError, "a newer controller has taken over the run");
       survivors();
       return kExitFenced;
     }
@@ -125,8 +125,8 @@ Status Controller::begin_or_restore() {
   }
   say(LogLevel::kInfo, "{} run {} ({}): {} islands",
       !newest.empty()  ? "taking over"
-      : before.empty() ? "beginning"
-                       : "going on with",
+      : before.empty() ? "starting"
+                       : "resuming",
       record_.name, record_.run_id, record_.islands.size());
   YETO_ASSIGN(event::Restored restored, machines_.open(*journal_, entries));
   for (const auto& [who, one] : before) {
@@ -286,7 +286,8 @@ Status Controller::start_process(const action::Start& start) {
     entry.handle = *made;
     live_[start.who] = Live{start.attempt, entry.token, *made};
     note(entry);
-    say(LogLevel::kInfo, "{}: attempt {} is pid {}", who_text(start.who), start.attempt, made->pid);
+    say(LogLevel::kInfo, "{}: started attempt {}, pid {}", who_text(start.who), start.attempt,
+        made->pid);
     feed(event::ProcessUp{start.who, start.attempt});
   });
   return Unit{};
@@ -299,7 +300,8 @@ void Controller::apply_start(const action::Start& start) {
   }
   const Status recorded = start_process(start);
   if (!recorded) {
-    say(LogLevel::kError, "{} is not started yet: {}", who_text(start.who), recorded.error().what);
+    say(LogLevel::kError, "cannot start {} yet, will retry: {}", who_text(start.who),
+        recorded.error().what);
     pending_starts_.push_back({start, monotonic_now() + kStartRetry});
   }
 }
@@ -416,7 +418,7 @@ void Controller::watch_helpers() {
     const SpawnReport report = observe(*plot_);
     if (report.state == SpawnState::kGone) {
       if (report.exit != 0) {
-        say(LogLevel::kWarn, "the plot was not made: see the lines above");
+        say(LogLevel::kWarn, "could not draw the loss plot; see the output above");
       }
       plot_.reset();
       finish_delivery();
@@ -432,7 +434,7 @@ void Controller::watch_helpers() {
         end_delivery(record_.output);
       } else {
         feed(event::Delivered{
-            false, strf("it was not sent to {}: see {}; the artifact is in {}", record_.output,
+            false, strf("the upload to {} failed, see {}; the artifact is in {}", record_.output,
                         paths_.controller_log().string(), paths_.artifacts().string())});
       }
     } else if (hooks_.down_requested()) {
@@ -505,7 +507,7 @@ void Controller::watch_export() {
 }
 
 void Controller::stage(const std::vector<std::filesystem::path>& results) {
-  std::string problem = "no island has saved what it trained";
+  std::string problem = "no island saved a result";
   staged_.clear();
   for (const std::filesystem::path& result : results) {
     const std::string name = result.lexically_relative(paths_.root).string();
@@ -547,7 +549,7 @@ void Controller::finish_delivery() {
       key = std::move(*read);
     } else {
       // What was trained is not given up for it.
-      say(LogLevel::kWarn, "delivered without a signature (yeto sign makes one): {}: {}", file,
+      say(LogLevel::kWarn, "delivering without a signature (add one with yeto sign): {}: {}", file,
           read.error().what);
     }
   }
@@ -562,7 +564,7 @@ void Controller::finish_delivery() {
   } else {
     send_ = spawn_helper("send", send_argv(record_, paths_));
     if (!send_) {
-      feed(event::Delivered{false, "the program that sends the artifact cannot be started"});
+      feed(event::Delivered{false, "cannot start the upload process"});
     }
   }
 }
@@ -652,7 +654,7 @@ int Controller::close_run() {
     left.push_back(std::move(machine));
   }
   if (!left.empty()) {
-    say(LogLevel::kError, "still alive: {}", left.front());
+    say(LogLevel::kError, "still running: {}", left.front());
     StoredState state = read_state(paths_).value_or(StoredState{});
     state.name = record_.name;
     state.run_id = record_.run_id;

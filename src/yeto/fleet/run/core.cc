@@ -48,9 +48,9 @@ bool sets_up(IslandState state) {
 
 std::string ended_text(const event::Exited& e) {
   if (e.signal != 0) {
-    return strf("ended by signal {}", e.signal);
+    return strf("killed by signal {}", e.signal);
   }
-  return e.exit ? strf("exit {}", *e.exit) : std::string("gone, exit unknown");
+  return e.exit ? strf("exit {}", *e.exit) : std::string("exited with an unknown status");
 }
 
 }  // namespace
@@ -123,7 +123,7 @@ void FleetCore::terminate(int who, Nanos now, std::string why) {
 void FleetCore::escalate(int who, Process& p, Nanos now) {
   if (p.up && p.ending && !p.rented && now >= p.kill_at) {
     p.kill_at = now + config_.kill_grace;
-    decide(who, "kill", "it did not end after TERM");
+    decide(who, "kill", "it did not exit after SIGTERM");
     actions_.emplace_back(action::Terminate{who, true});
   }
 }
@@ -246,7 +246,7 @@ void FleetCore::syncer_exited(const event::Exited& e, Nanos now) {
   }
   if (is_one_of(kSyncerFinal, e.exit)) {
     failure_ = e.exit;
-    error_ = strf("the syncer refused to run: exit {}", *e.exit);
+    error_ = strf("the syncer failed with exit code {}; see logs/syncer.log", *e.exit);
     stop_all(now, error_);
     return;
   }
@@ -255,7 +255,8 @@ void FleetCore::syncer_exited(const event::Exited& e, Nanos now) {
   syncer_.waiting = true;
   syncer_.next_start = now + pause(syncer_.failures, kSecond / 4);
   finish_accepted_ = false;  // a new syncer has not heard of it
-  decide(kSyncerSeat, "restart", "from its checkpoint; islands go on and rejoin");
+  decide(kSyncerSeat, "restart",
+         "resuming from its checkpoint; islands keep running and reconnect");
 }
 
 bool FleetCore::finished(const Island& island, const event::Exited& e) const {
@@ -279,7 +280,8 @@ void FleetCore::island_exited(int seat, const event::Exited& e, Nanos now) {
     return;  // given up before; it only ended now
   }
   if (is_one_of(kIslandFinal, e.exit)) {
-    give_up(seat, IslandState::kFailed, strf("exit {} is not worth another start", *e.exit));
+    give_up(seat, IslandState::kFailed,
+            strf("exit {}; a restart would fail in the same way", *e.exit));
     return;
   }
   if (stage_ != Stage::kRunning || stop_ || no_relaunch_) {
@@ -304,7 +306,8 @@ Nanos FleetCore::recovery_time(const Island& island, Nanos now) const {
 void FleetCore::recover(int seat, Nanos now, const std::string& why) {
   Island& island = islands_[static_cast<std::size_t>(seat)];
   if (!config_.relaunch || config_.recover_timeout == 0) {
-    give_up(seat, IslandState::kAbandoned, why + "; islands are not started again (by flag)");
+    give_up(seat, IslandState::kAbandoned,
+            why + "; restarts are disabled by --no-island-relaunch or --recover-timeout 0");
     return;
   }
   while (!island.recoveries.empty() && now - island.recoveries.front() >= kHour) {
@@ -312,7 +315,8 @@ void FleetCore::recover(int seat, Nanos now, const std::string& why) {
   }
   if (static_cast<int>(island.recoveries.size()) >= config_.max_recoveries) {
     give_up(seat, IslandState::kAbandoned,
-            strf("{}; {} restarts in an hour are the limit", why, config_.max_recoveries));
+            strf("{}; reached the limit of {} restarts per hour (--max-recoveries)", why,
+                 config_.max_recoveries));
     return;
   }
   if (!island.recovering) {
@@ -423,7 +427,7 @@ void FleetCore::handle(const event::Stop& e, Nanos now) {
   }
   if (e.mode == StopMode::kNoRelaunch) {
     no_relaunch_ = true;
-    decide(kWholeRun, "no_relaunch", "asked by stop-run");
+    decide(kWholeRun, "no_relaunch", "requested by stop-run");
     start_no_more(now, "stop-run --mode no-relaunch");
     return;
   }
@@ -435,7 +439,7 @@ void FleetCore::handle(const event::Stop& e, Nanos now) {
   finish_deadline_ =
       now + (e.mode == StopMode::kNow ? config_.stop_now_timeout : config_.stall_timeout);
   decide(kWholeRun, e.mode == StopMode::kNow ? "stop_now" : "finish",
-         limit_.empty() ? "asked by stop-run" : limit_);
+         limit_.empty() ? "requested by stop-run" : limit_);
   start_no_more(now, "the run is ending");
 }
 
@@ -491,7 +495,7 @@ void FleetCore::advance(Nanos now) {
     advance_running(now);
   }
   if (stage_ == Stage::kSaving && now >= save_deadline_ && anything_up()) {
-    stop_all(now, "islands did not save in time after the end");
+    stop_all(now, "islands did not save their results in time");
   }
   if ((stage_ == Stage::kSaving || stage_ == Stage::kStopping) && !anything_up()) {
     stage_ = Stage::kDelivering;
@@ -534,9 +538,10 @@ void FleetCore::advance_island(int seat, Nanos now) {
     island.recovery_spent += sets_up(island.state) && island.up ? 0 : passed;
   }
   if (island.recovering && recovery_time(island, now) > config_.recover_timeout) {
-    terminate(seat, now, "recovery budget spent");
-    give_up(seat, IslandState::kAbandoned,
-            strf("not back within {} s", config_.recover_timeout / kSecond));
+    terminate(seat, now, "--recover-timeout expired");
+    give_up(
+        seat, IslandState::kAbandoned,
+        strf("did not recover within {} s (--recover-timeout)", config_.recover_timeout / kSecond));
     return;
   }
   if (island.waiting && now >= island.next_start) {
@@ -565,7 +570,7 @@ void FleetCore::advance_island(int seat, Nanos now) {
 void FleetCore::advance_finish(Nanos now) {
   if (now >= finish_deadline_) {
     stop_all(now,
-             *stop_ == StopMode::kNow ? "stop-run --mode now" : "the last sweep makes no progress");
+             *stop_ == StopMode::kNow ? "stop-run --mode now" : "the final sync makes no progress");
     return;
   }
   if (syncer_.up && !finish_accepted_ && !finish_in_flight_ && now >= finish_next_) {
@@ -616,7 +621,7 @@ void FleetCore::check_enough(Nanos now) {
   });
   if (left < wanted) {
     failure_ = training_seen_ ? 4 : failure_exit();
-    stop_all(now, strf("{} islands are left, {} are needed", left, wanted));
+    stop_all(now, strf("only {} islands are left, but {} are required", left, wanted));
   }
 }
 
@@ -651,7 +656,7 @@ void FleetCore::syncer_ended(Nanos now) {
   save_deadline_ =
       now + (stop_ == StopMode::kNow ? config_.stop_now_timeout : config_.save_timeout);
   if (*syncer_exit_ == 4) {
-    error_ = "the syncer ended with a lost quorum or final acknowledgement";
+    error_ = "the syncer lost its quorum or did not get the final acknowledgement";
   }
   for (int seat = 0; seat < config_.islands; ++seat) {
     Island& island = islands_[static_cast<std::size_t>(seat)];
@@ -662,7 +667,8 @@ void FleetCore::syncer_ended(Nanos now) {
     } else if (island.up && !island.joined) {
       terminate(seat, now, "the run ended before it joined");
     } else if (island.up && island.state == IslandState::kSuspect) {
-      terminate(seat, now, "the run ended while it was lost");  // nobody has final values for it
+      terminate(seat, now,
+                "the run ended while it was disconnected");  // nobody has final values for it
     }
   }
 }

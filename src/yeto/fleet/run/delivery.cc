@@ -37,7 +37,8 @@ Status seal_artifacts(const RunPaths& paths, const artifact::SigningKey* key) {
 Status clear_away(const fs::path& path) {
   std::error_code problem;
   fs::remove_all(path, problem);
-  return problem ? Status(fail(ErrorCode::kIo, "cannot be removed: " + problem.message(),
+  return problem ? Status(fail(ErrorCode::kIo,
+                               "cannot remove the previous result: " + problem.message(),
                                path.string(), "remove it by hand, then resume the run again"))
                  : Unit{};
 }
@@ -80,7 +81,7 @@ Status set_end_aside(const RunPaths& paths, int seats, int n) {
   if (fs::exists(paths.artifacts(), problem)) {
     fs::rename(paths.artifacts(), paths.artifacts_before(n), problem);
     if (problem) {
-      return fail(ErrorCode::kIo, "cannot be renamed: " + problem.message(),
+      return fail(ErrorCode::kIo, "cannot rename the previous artifacts: " + problem.message(),
                   paths.artifacts().string(), "move it away, then resume the run again");
     }
   }
@@ -125,7 +126,7 @@ Result<fs::path> publish_artifact(const RunPaths& paths, const fs::path& staged,
   const Status copied = artifact::copy_artifact(paths.artifacts(), output,
                                                 {.replace = is_own_delivery(paths, output)});
   if (!copied) {
-    return fail(ErrorCode::kDelivery, "the output folder: " + copied.error().what,
+    return fail(ErrorCode::kDelivery, "cannot write the output folder: " + copied.error().what,
                 copied.error().where, strf("the artifact is in {}", paths.artifacts().string()));
   }
   return output;

@@ -7,14 +7,14 @@
 
 namespace yeto::fleet {
 
-const Device& slot_device(const Slot& slot) {
+const DeviceKind& slot_device(const Slot& slot) {
   const Card* card = catalogue().card(slot.gpu);
-  const Device* device = card != nullptr ? find_device(card->device) : nullptr;
+  const DeviceKind* device = card != nullptr ? find_device(card->device) : nullptr;
   return device != nullptr ? *device : *find_device("cuda");
 }
 
-const Device& IslandSpec::device_on(const Slot& slot) const {
-  const Device* own = find_device(device);
+const DeviceKind& IslandSpec::device_on(const Slot& slot) const {
+  const DeviceKind* own = find_device(device);
   return own != nullptr ? *own : slot_device(slot);
 }
 

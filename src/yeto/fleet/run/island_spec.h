@@ -37,13 +37,13 @@ struct IslandSpec {
   bool operator==(const IslandSpec&) const = default;
   bool trains() const { return role == IslandRole::kTrainer; }
   // The device that the island uses on machines like `slot`.
-  const Device& device_on(const Slot& slot) const;
+  const DeviceKind& device_on(const Slot& slot) const;
   // Says why no island can be run from this spec; empty if it can.
   std::string problem() const;
 };
 
 // The device of a slot's GPU type. A type that is not known counts as CUDA.
-const Device& slot_device(const Slot& slot);
+const DeviceKind& slot_device(const Slot& slot);
 
 // "YETO_HEARTBEAT_FILE=<absolute path>".
 std::string heartbeat_variable(const std::filesystem::path& file);

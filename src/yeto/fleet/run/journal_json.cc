@@ -95,7 +95,7 @@ Result<Scan> scan(const std::filesystem::path& path) {
       if (last) {
         break;
       }
-      return fail(ErrorCode::kDamaged, strf("journal line {} is damaged", out.entries.size() + 1),
+      return fail(ErrorCode::kDamaged, strf("journal line {} is corrupt", out.entries.size() + 1),
                   path.string(), "end the run with: yeto down");
     }
     out.entries.push_back(std::move(*entry));

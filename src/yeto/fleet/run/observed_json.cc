@@ -75,7 +75,7 @@ Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
   YETO_ASSIGN(const std::string body, read_text_file(path, std::size_t{1} << 26));
   const Json json = Json::parse(body, nullptr, false);
   if (!json.is_object()) {
-    return fail(ErrorCode::kDamaged, "is not a JSON object", path.string());
+    return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string());
   }
   SyncerStatus out;
   out.phase = text(json, "phase");

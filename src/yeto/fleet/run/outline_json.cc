@@ -10,7 +10,6 @@
 namespace yeto::fleet {
 namespace {
 
-
 // The text of the key or value that begins at `from`, up to its separator; empty if it is cut off.
 // Nothing inside is decoded: that is where the time of a whole record goes.
 std::string_view value_at(std::string_view text, std::size_t from) {
@@ -61,12 +60,13 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
     constexpr std::string_view kSeats = R"("external-learners":)";
     if (const std::size_t at = members["flags"].find(kSeats); at != kSeats.npos) {
       const std::string_view seats = value_at(members["flags"], at + kSeats.size());
-      const nlohmann::json count = nlohmann::json::parse(nlohmann::json::parse(seats).at("text").get<std::string>());
+      const nlohmann::json count =
+          nlohmann::json::parse(nlohmann::json::parse(seats).at("text").get<std::string>());
       out.external_seats = static_cast<int>(std::clamp<double>(count.get<double>(), 0, kSlotsMax));
     }
   } catch (const nlohmann::json::exception& problem) {
     return fail(ErrorCode::kDamaged, problem.what(), paths.run_json().string(),
-                "the file was changed or cut; restore it");
+                "the file is corrupt or truncated; restore it from a backup");
   }
   return out;
 }

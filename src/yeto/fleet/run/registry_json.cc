@@ -39,7 +39,7 @@ Status make_parents(const fs::path& path) {
   fs::create_directories(path, problem);
   if (problem) {
     return fail(ErrorCode::kIo, "cannot create folder: " + problem.message(), path.string(),
-                "set YETO_HOME to a folder that can be written");
+                "set YETO_HOME to a writable folder");
   }
   return Unit{};
 }
@@ -64,7 +64,7 @@ Result<FileHandle> Registry::lock_claims() const {
   const fs::path path = dir_ / "claims" / ".lock";
   FileHandle file(::open(path.c_str(), O_RDWR | O_CREAT | O_CLOEXEC, 0644));
   if (!file || ::flock(file.get(), LOCK_EX) != 0) {
-    return fail(io_error("cannot lock the claims", path.string(), errno));
+    return fail(io_error("cannot lock the run registry", path.string(), errno));
   }
   return file;
 }
@@ -96,7 +96,7 @@ Status Registry::claim(const std::string& name, const Claim& claim) const {
     if (errno == EEXIST) {
       return fail(ErrorCode::kNameTaken, strf("the name {} is in use", name), path.string());
     }
-    return fail(io_error("cannot claim the name", path.string(), errno));
+    return fail(io_error("cannot reserve the run name", path.string(), errno));
   }
   const nlohmann::ordered_json json = {{"schema", "yeto.claim/1"},
                                        {"run_id", claim.run_id},
@@ -107,7 +107,7 @@ Status Registry::claim(const std::string& name, const Claim& claim) const {
   const std::string text = json.dump() + "\n";
   YETO_TRY(write_all(file.get(), as_bytes_view(std::string_view(text)), path));
   if (::fsync(file.get()) != 0) {
-    return fail(io_error("cannot sync the claim", path.string(), errno));
+    return fail(io_error("cannot save the reservation of the run name", path.string(), errno));
   }
   return sync_directory(path.parent_path());
 }
@@ -119,7 +119,7 @@ Status Registry::release(const std::string& name, const std::string& run_id) con
   }
   const fs::path path = dir_ / "claims" / name;
   if (::unlink(path.c_str()) != 0 && errno != ENOENT) {
-    return fail(io_error("cannot release the name", path.string(), errno));
+    return fail(io_error("cannot release the run name", path.string(), errno));
   }
   return sync_directory(path.parent_path());
 }
@@ -154,8 +154,9 @@ Status Registry::link_newest(const std::string& name, const RunPaths& paths) con
 
 Result<RunPaths> Registry::find(const std::string& name) const {
   const auto missing = [&] {
-    return fail(ErrorCode::kNotFound, strf("there is no run \"{}\"", name), dir_.string(),
-                "yeto status lists the runs; YETO_HOME or YETO_RUNS_DIR says where they are");
+    return fail(
+        ErrorCode::kNotFound, strf("there is no run \"{}\"", name), dir_.string(),
+        "yeto status lists the runs; YETO_HOME or YETO_RUNS_DIR sets where they are stored");
   };
   if (name.empty() || name.front() == '.' || name.find('/') != std::string::npos) {
     return missing();
@@ -196,7 +197,7 @@ Result<FileHandle> lock_run(const RunPaths& paths, Nanos patience) {
   for (const Nanos end = monotonic_now() + patience; ::flock(lock.get(), LOCK_EX | LOCK_NB) != 0;
        ::poll(nullptr, 0, 20)) {
     if (monotonic_now() >= end) {
-      return fail(ErrorCode::kNameTaken, "another controller or command has this run",
+      return fail(ErrorCode::kNameTaken, "the run is locked by another controller or command",
                   paths.lock().string(), "try again");
     }
   }

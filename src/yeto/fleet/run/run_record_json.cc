@@ -26,17 +26,17 @@ Status read_object(const std::filesystem::path& path, const std::string& kind, F
   const Json json = Json::parse(text, nullptr, false);
   const auto damaged = [&](const std::string& what) {
     return fail(ErrorCode::kDamaged, what, path.string(),
-                "the file was changed or cut; restore it");
+                "the file is corrupt or truncated; restore it from a backup");
   };
   if (!json.is_object()) {
-    return damaged("is not a JSON object");
+    return damaged("the file is not a JSON object");
   }
   try {
     const std::string schema = json.value("schema", "");
     if (schema != strf("yeto.{}/1", kind)) {
       return fail(ErrorCode::kDamaged,
-                  strf("has schema \"{}\", expected \"yeto.{}/1\"", schema, kind), path.string(),
-                  "use the version of yeto that wrote it");
+                  strf("the file has schema \"{}\", expected \"yeto.{}/1\"", schema, kind),
+                  path.string(), "use the version of yeto that wrote it");
     }
     fill(json);
   } catch (const nlohmann::json::exception& problem) {
@@ -276,7 +276,7 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
   if (!all.is_object()) {
     all = Json::object();
   } else if (all.contains("schema") && all["schema"] != "yeto.state/1") {
-    return fail(ErrorCode::kConflict, "a newer yeto has written this run",
+    return fail(ErrorCode::kConflict, "this run was written by a newer version of yeto",
                 paths.state_json().string(), "use that version");
   }
   all.update(Json{{"schema", "yeto.state/1"},
@@ -331,7 +331,7 @@ Result<StoredState> read_state(const RunPaths& paths) {
   }));
   const std::optional<RunState> state = run_state_of(state_name);
   if (!state) {
-    return fail(ErrorCode::kDamaged, strf("knows no state \"{}\"", state_name),
+    return fail(ErrorCode::kDamaged, strf("unknown run state \"{}\"", state_name),
                 paths.state_json().string());
   }
   out.state = *state;

@@ -40,7 +40,7 @@ std::optional<RunState> run_state_of(std::string_view name) {
 std::string left_text(const std::vector<std::string>& left) {
   std::string out;
   for (const std::string& one : left) {
-    out += (out.empty() ? "still alive, or not seen to be gone: " : ", ") + one;
+    out += (out.empty() ? "still running, or not confirmed terminated: " : ", ") + one;
   }
   return out;
 }
