@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "cli.h"
 
-#include <poll.h>
 #include <signal.h>
 #include <unistd.h>
 
@@ -68,28 +67,22 @@ Result<bool> confirm() {
 }  // namespace
 
 int report(const std::vector<fleet::FlagError>& errors, bool json) {
-  if (json) {
-    print_answer(fleet::errors_as_json(errors) + "\n");
-  } else {
-    for (const fleet::FlagError& error : errors) {
-      std::fputs(error.text().c_str(), stderr);
-    }
-  }
-  return fleet::exit_code_of(errors);
+  return exit_code(fail(errors), json);
 }
 
-int report(const Error& error, bool json) { return report({fleet::flag_error_of(error)}, json); }
+int report(const Error& error, bool json) { return exit_code(fail(error), json); }
 
 int exit_code(const ops::Outcome<int>& outcome, bool json) {
   if (outcome) {
     return *outcome;
   }
-  if (json || outcome.error().learner_text.empty()) {
-    report(outcome.error().errors, json);
+  const ops::Failure& failure = outcome.error();
+  if (json) {
+    print_answer(fleet::errors_as_json(failure.errors) + "\n");
   } else {
-    std::fputs(outcome.error().learner_text.c_str(), stderr);
+    std::fputs(failure.text.c_str(), stderr);
   }
-  return outcome.error().exit;
+  return failure.exit;
 }
 
 void print_answer(const std::string& text) {
@@ -168,7 +161,7 @@ int become(std::vector<std::string> words) {
   std::vector<char*> pointers = exec_pointers(words);
   ::execvp(pointers[0], pointers.data());
   return report(Error{ErrorCode::kSetup, strf("cannot start {}: {}", program, std::strerror(errno)),
-                      "", "set YETO_PYTHON to a Python that has yeto"},
+                      "", kPythonHint},
                 false);
 }
 
@@ -187,7 +180,7 @@ bool interrupted() { return interrupt_seen; }
 void wait_seconds(double duration) {
   const Nanos end = monotonic_now() + from_seconds(duration);
   for (Nanos now = monotonic_now(); now < end && !interrupted(); now = monotonic_now()) {
-    ::poll(nullptr, 0, static_cast<int>(std::min<Nanos>((end - now) / kMillisecond + 1, 200)));
+    ops::sleep_seconds(std::min(seconds(end - now) + 0.001, 0.2));
   }
 }
 

@@ -2,7 +2,7 @@
 yeto_room(fleet/ops
   SOURCES context.cc controller.cc data_sources.cc doctor.cc follow.cc input_checks.cc join.cc launch.cc
     launch_report.cc learner_check.cc parent.cc placement.cc resume.cc stop.cc sweep.cc teardown.cc
-  DEPS adapter artifact config data/build data/rows fleet/catalogue fleet/control fleet/node fleet/providers
+  DEPS adapter artifact config data/build data/rows export fleet/catalogue fleet/control fleet/node fleet/providers
     fleet/relay fleet/rent fleet/run fleet/shape fleet/spec fleet/view lineage net store sync/jobs weights
   PRIVATE_LIBS yeto::dep::json
   TESTS doctor_test.cc launch_test.cc max_cost_test.cc resume_test.cc stop_test.cc sweep_test.cc)

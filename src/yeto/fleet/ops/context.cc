@@ -21,13 +21,6 @@ Checked fail_if_any(std::initializer_list<std::vector<FlagError>> lists) {
   return all.empty() ? Checked() : fail(std::move(all));
 }
 
-FlagError flag_error(std::string flag, const Error& error) {
-  FlagError out = flag_error_of(error);
-  out.flag = std::move(flag);
-  out.why = error.where;
-  return out;
-}
-
 Result<std::vector<std::string>> named_clouds(const FlagValues& flags) {
   std::vector<std::string> all;
   std::ranges::transform(catalogue().clouds, std::back_inserter(all), &Cloud::name);

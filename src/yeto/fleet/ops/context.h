@@ -16,6 +16,7 @@
 
 namespace yeto::fleet::ops {
 
+// Returns early when a signal arrives.
 void sleep_seconds(double duration);
 
 // The caller's side of an operation. The functions are called on the caller's thread.
@@ -42,13 +43,17 @@ struct Context {
 
 // Everything that made an operation fail. The conversions let YETO_TRY pass an Error on.
 struct Failure {
-  Failure(std::vector<FlagError> all) : errors(std::move(all)), exit(exit_code_of(errors)) {}
+  Failure(std::vector<FlagError> all) : errors(std::move(all)), exit(exit_code_of(errors)) {
+    for (const FlagError& error : errors) {
+      text += error.text();
+    }
+  }
   Failure(const FlagError& error) : Failure(std::vector{error}) {}
   Failure(const Error& error) : Failure(flag_error_of(error)) {}
 
   std::vector<FlagError> errors;
   int exit;
-  std::string learner_text;  // If the learner refused, its message as it printed it.
+  std::string text;  // For people. A message of the learner is kept as it printed it.
 };
 template <class T>
 using Outcome = tl::expected<T, Failure>;
@@ -56,8 +61,6 @@ using Checked = Outcome<Unit>;
 
 // Fails with the errors of all lists, if there are any.
 Checked fail_if_any(std::initializer_list<std::vector<FlagError>> lists);
-// An error that belongs to a flag, given with dashes. `error.where` becomes its reason.
-FlagError flag_error(std::string flag, const Error& error);
 
 // The clouds of --clouds, or all. Fails with kCloudUnknown.
 Result<std::vector<std::string>> named_clouds(const FlagValues& flags);

@@ -4,6 +4,8 @@
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/providers/local.h"
+#include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/controller.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::fleet::ops {
@@ -12,16 +14,16 @@ namespace {
 // The submitter terminates a head when it has fetched the result. A rented head leaves by itself,
 // unless something would be lost with it, if only the record of how the run ended.
 void wait_for_submitter(const RunPaths& paths, const RunRecord& record, RunMachines& machines,
-                        const ControllerHooks& hooks) {
+                        const Context& context) {
   std::error_code problem;
   const bool untrained = !std::filesystem::exists(paths.description(), problem) &&
                          !std::filesystem::exists(paths.artifacts(), problem);
   bool stored = machines.store_end();
   const auto leaves = [&] { return (stored || untrained) && head_offer(record).slot.is_rented(); };
   const Nanos end = monotonic_now() + 300 * kSecond;
-  while (!hooks.down_requested() && !machines.fenced() && !(leaves() && monotonic_now() > end) &&
+  while (!context.interrupted() && !machines.fenced() && !(leaves() && monotonic_now() > end) &&
          machines.listen()) {
-    hooks.wait(5 * kSecond);
+    context.sleep(5);
     stored = stored || machines.store_end();
   }
 }
@@ -41,15 +43,15 @@ Result<RunRecord> controller_record(const RunPaths& paths) {
   return record;
 }
 
-Result<int> control_run(const RunPaths& paths, const RunRecord& record,
-                        const ControllerHooks& hooks, const Context& context) {
+Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Context& context) {
   LocalSpawner spawner;
   RunMachines machines(paths, record, context.provider);
-  const auto must_end = [&] { return hooks.down_requested() || machines.down_requested(); };
-  Controller controller(paths, record, spawner, machines, {hooks.self, must_end, hooks.wait});
+  const auto must_end = [&] { return context.interrupted() || machines.down_requested(); };
+  const auto wait = [&](Nanos limit) { context.sleep(seconds(limit)); };
+  Controller controller(paths, record, spawner, machines, {own_handle(), must_end, wait});
   YETO_ASSIGN(const int exit, controller.run());
   if (record.has_head()) {
-    wait_for_submitter(paths, record, machines, hooks);
+    wait_for_submitter(paths, record, machines, context);
   } else {
     machines.store_end();
   }

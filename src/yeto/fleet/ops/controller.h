@@ -3,7 +3,6 @@
 #pragma once
 
 #include "yeto/fleet/ops/context.h"
-#include "yeto/fleet/run/controller.h"
 
 namespace yeto::fleet::ops {
 
@@ -11,7 +10,7 @@ namespace yeto::fleet::ops {
 // controller belongs on another machine.
 Result<RunRecord> controller_record(const RunPaths& paths);
 // Returns the run's exit code when the run is over and, on a head node, its result is fetched.
-Result<int> control_run(const RunPaths& paths, const RunRecord& record,
-                        const ControllerHooks& hooks, const Context& context);
+// An interruption means `yeto down`.
+Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Context& context);
 
 }  // namespace yeto::fleet::ops

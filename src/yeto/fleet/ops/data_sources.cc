@@ -7,7 +7,6 @@
 #include <filesystem>
 #include <span>
 
-#include "yeto/base/format.h"
 #include "yeto/data/build/build_recipe.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/ops/launch_steps.h"
@@ -15,12 +14,8 @@
 namespace yeto::fleet::ops {
 namespace {
 
-// Flags that name sources, in the order in which the learner reads them.
-struct SourceFlag {
-  const char* name;
-  bool held_out;
-};
-constexpr SourceFlag kSourceFlags[] = {{"data", false}, {"val-data", true}};
+// The flags that name sources, in the order in which the learner reads them.
+constexpr std::string_view kSourceFlags[] = {"data", "val-data"};
 
 FlagError about_word(std::string_view flag, const std::string& word, Error error) {
   // A source that does not exist is a data error, like everything else that is wrong with one.
@@ -30,6 +25,9 @@ FlagError about_word(std::string_view flag, const std::string& word, Error error
 }
 
 void set_list(FlagValues& values, std::string_view flag, std::span<const std::string> words) {
+  if (words.empty()) {
+    return;
+  }
   Setting setting = *values.find(flag);
   setting.text.clear();
   for (const std::string& word : words) {
@@ -74,27 +72,25 @@ void check_template_args(const FlagValues& values, std::vector<FlagError>& error
 
 void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
   std::vector<data::SourceWord> all;
-  for (const SourceFlag& flag : kSourceFlags) {
-    std::vector<std::string> words = values.list(flag.name);
+  for (const std::string_view flag : kSourceFlags) {
+    std::vector<std::string> words = values.list(flag);
     for (std::string& text : words) {
       Result<data::SourceWord> word = data::parse_source(text);
       if (!word) {
-        errors.push_back(about_word(flag.name, text, word.error()));
+        errors.push_back(about_word(flag, text, word.error()));
         continue;
       }
       Result<std::string> found = settled(*word);
       if (!found) {
-        errors.push_back(about_word(flag.name, text, found.error()));
+        errors.push_back(about_word(flag, text, found.error()));
         errors.back().why = looked_at(*word);
         continue;
       }
       text = *std::move(found);
-      word->held_out = flag.held_out;
+      word->held_out = flag == "val-data";
       all.push_back(*std::move(word));
     }
-    if (!words.empty()) {
-      set_list(values, flag.name, words);
-    }
+    set_list(values, flag, words);
   }
   if (const Status even = data::check_weights(all); !even) {
     errors.push_back(about_word("data", even.error().where, even.error()));
@@ -111,8 +107,8 @@ void pin_sources(FlagValues& values, const LearnerCheck& check) {
   }
   const std::vector<std::string>& commits = check.source_revisions;
   std::size_t source = 0;
-  for (const SourceFlag& flag : kSourceFlags) {
-    std::vector<std::string> words = values.list(flag.name);
+  for (const std::string_view flag : kSourceFlags) {
+    std::vector<std::string> words = values.list(flag);
     for (std::string& text : words) {
       const std::string commit = source < commits.size() ? commits[source] : "";
       ++source;
@@ -125,9 +121,7 @@ void pin_sources(FlagValues& values, const LearnerCheck& check) {
         text = data::text_at_commit(*word, commit);
       }
     }
-    if (!words.empty()) {
-      set_list(values, flag.name, words);
-    }
+    set_list(values, flag, words);
   }
 }
 

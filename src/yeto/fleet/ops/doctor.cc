@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/ops/doctor.h"
-#include "yeto/base/json_impl.h"
 
+#include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
 #include "yeto/base/rng.h"
 #include "yeto/base/words.h"
@@ -16,28 +16,29 @@
 namespace yeto::fleet::ops {
 namespace {
 
+using Json = nlohmann::ordered_json;
 using Finding = Result<std::string>;
 
 // Calls a diagnostic method of the bridge to SkyPilot. A failed check has the verdict "bad".
 Result<std::vector<Diagnosis>> ask_skypilot(bridge::Bridge& sky, const char* method,
-                                            const nlohmann::json& params) {
+                                            const Json& params) {
   YETO_ASSIGN(const std::string answer, sky.call(method, params.dump(), 300 * kSecond));
   std::vector<Diagnosis> out;
   try {
-    const auto json = nlohmann::json::parse(answer);
+    const auto json = Json::parse(answer);
     for (const auto& one : json.at("findings")) {
       const auto text = [&](const char* key) { return one.at(key).get<std::string>(); };
       out.push_back({text("check"), text("verdict"), text("found"), text("next")});
     }
-  } catch (const nlohmann::json::exception& problem) {
+  } catch (const Json::exception& problem) {
     return fail(ErrorCode::kProtocol, strf("invalid answer from SkyPilot: {}", problem.what()));
   }
   return out;
 }
 
 // The machines on one cloud whose quotas SkyPilot is to check.
-nlohmann::json quota_request(const std::string& cloud, const std::vector<Slot>& choices) {
-  auto wanted = nlohmann::json::array();
+Json quota_request(const std::string& cloud, const std::vector<Slot>& choices) {
+  auto wanted = Json::array();
   for (const Slot& slot : choices) {
     if (slot.cloud == cloud) {
       wanted.push_back({{"region", slot.region},
@@ -208,11 +209,9 @@ class Doctor {
   }
 
   void add_all(const std::string& name, const Result<std::vector<Diagnosis>>& all, bool needed) {
-    if (!all) {
-      add({name, "unknown", all.error().what, all.error().hint}, needed);
-      return;
-    }
-    for (const Diagnosis& one : *all) {
+    for (const Diagnosis& one :
+         all ? *all
+             : std::vector<Diagnosis>{{name, "unknown", all.error().what, all.error().hint}}) {
       add(one, needed);
     }
   }

@@ -48,7 +48,7 @@ TEST_F(DoctorTest, AStoreIsTestedAndLeftEmpty) {
 
 TEST_F(DoctorTest, BadFlagsAndUnknownHostsAreReported) {
   EXPECT_FALSE(diagnose(flags(kDoctor, "--clouds nowhere"), context_));
-  EXPECT_EQ(verdict("--gpu ssh:8xh100", "ssh:8xh100"), "FAILED, exit 1");
+  EXPECT_EQ(verdict("--gpu ssh:8xh100", "ssh:1x8xh100"), "FAILED, exit 1");
 }
 
 }  // namespace

@@ -87,12 +87,15 @@ bool anything_alive(const RunPaths& paths) {
 }  // namespace
 
 FlagError value_error(std::string_view flag, const std::string& value, const Error& error) {
-  FlagError out = flag_error(strf("--{}", flag), error);
-  out.value = value;
-  out.length = value.size();
-  out.what = error.what.starts_with(out.flag) ? error.what : strf("{}: {}", out.flag, error.what);
-  out.why = error.where.empty() ? "" : "looked at " + error.where;
-  return out;
+  const std::string name = strf("--{}", flag);
+  return {error.code,
+          error.what.starts_with(name) ? error.what : strf("{}: {}", name, error.what),
+          name,
+          value,
+          0,
+          value.size(),
+          error.where.empty() ? "" : "looked at " + error.where,
+          flag_error_of(error).hints};
 }
 
 std::optional<FlagError> busy_name(const Registry& registry, const std::string& name) {

@@ -259,7 +259,7 @@ Status start_run(const Launch& launch, const Context& context) {
     return started;
   }
   if (const Status ended = tear_down(launch.paths, {}, context); !ended) {
-    context.say(flag_error_of(ended.error()).text());
+    context.say(ended.error().text());
     return started;
   }
   StoredState state = read_state(launch.paths).value_or(StoredState{});

@@ -6,6 +6,7 @@
 #include <memory>
 #include <optional>
 
+#include "yeto/export/temporary_folder.h"
 #include "yeto/fleet/ops/context.h"
 #include "yeto/lineage/parent.h"
 
@@ -32,8 +33,8 @@ LearnerCheck parse_learner_check(const std::string& text);
 struct StartingPoint {
   std::string mode;  // "resume" or "branch"
   lineage::Parent parent;
-  artifact::Manifest child;                              // The lineage of the run's result.
-  std::shared_ptr<const std::filesystem::path> scratch;  // Removed with its last owner.
+  artifact::Manifest child;                             // The lineage of the run's result.
+  std::shared_ptr<exporting::TemporaryFolder> scratch;  // Holds a downloaded parent.
 };
 
 struct Launch {

@@ -55,7 +55,7 @@ TEST_F(LaunchTest, TheLearnersErrorKeepsItsTextAndCodes) {
   const Outcome<Launch> launch = prepare("--gpu local:1xcpu");
   ASSERT_FALSE(launch);
   EXPECT_EQ(launch.error().exit, 65);
-  EXPECT_EQ(launch.error().learner_text, "error[E_DATA]: row 3 is empty\n");
+  EXPECT_EQ(launch.error().text, "error[E_DATA]: row 3 is empty\n");
   EXPECT_EQ(launch.error().errors.at(0).code, ErrorCode::kData);
   EXPECT_EQ(launch.error().errors.at(0).what, "row 3 is empty");
 }
@@ -154,7 +154,7 @@ TEST_F(PlacementTest, AnUnreachableHostIsANoteUnlessAllAreUnreachable) {
   provider_.errors["box2"] = ErrorCode::kUnreachable;
   EXPECT_TRUE(has(refusal(both), "[E_UNREACHABLE]"));
   provider_.errors = {{"box2", ErrorCode::kPermission}};
-  EXPECT_TRUE(has(refusal(both), "[E_PERMISSION]"));
+  EXPECT_TRUE(has(refusal(both), "[E_CREDENTIALS]"));
 }
 
 }  // namespace

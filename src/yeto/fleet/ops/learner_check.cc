@@ -45,18 +45,17 @@ Failure failure_of_check(const Captured& ran, const std::string& python) {
   const std::string err = ran.err.substr(0, ran.err.find_last_not_of('\n') + 1);
   const std::size_t begin = err.find("error[E_");
   if (begin == err.npos) {
-    FlagError error = flag_error(
-        "", {ErrorCode::kSetup,
-             strf("the learner cannot run: {} exited with code {}", python, ran.exit),
-             err.substr(err.rfind('\n') + 1),
-             "install yeto with its train extra into that Python: pip install 'yeto[train]'"});
-    error.hints.emplace_back("or set YETO_PYTHON to a Python that has it");
-    return error;
+    return flag_error(
+        ErrorCode::kSetup, "",
+        strf("the learner cannot run: {} exited with code {}", python, ran.exit),
+        err.substr(err.rfind('\n') + 1),
+        {"install yeto with its train extra into that Python: pip install 'yeto[train]'",
+         "or set YETO_PYTHON to a Python that has it"});
   }
   const std::size_t colon = err.find("]: ", begin);
   Failure out(Error{code_of_refusal(err.substr(begin)),
                     err.substr(colon == err.npos ? begin : colon + 3), "", ""});
-  out.learner_text = ran.err.substr(begin);
+  out.text = ran.err.substr(begin);
   out.exit = ran.exit != 0 ? ran.exit : out.exit;
   return out;
 }

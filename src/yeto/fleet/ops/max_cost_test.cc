@@ -3,7 +3,7 @@
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/controller.h"
 #include "yeto/fleet/ops/ops_testing.h"
-#include "yeto/fleet/providers/process.h"
+
 #include "yeto/fleet/rent/world_testing.h"
 
 namespace yeto::fleet::ops {
@@ -18,9 +18,8 @@ class MaxCostTest : public OpsTest {
     launch.record.programs.finish = {put("finish", "#!/bin/sh")};
     EXPECT_TRUE(write_run(launch, context_));
     const Nanos give_up = monotonic_now() + 120 * kSecond;
-    const ControllerHooks hooks{own_handle(), [&] { return monotonic_now() > give_up; },
-                                [](Nanos) { sleep_seconds(0.02); }};
-    EXPECT_EQ(control_run(launch.paths, controller_record(launch.paths).value(), hooks, context_),
+    context_.interrupted = [give_up] { return monotonic_now() > give_up; };
+    EXPECT_EQ(control_run(launch.paths, controller_record(launch.paths).value(), context_),
               kExitLimit);
     EXPECT_EQ(provider_.alive(), 0U);
     return read_state(launch.paths).value();

@@ -120,7 +120,7 @@ esac
   }
   Launch prepared(const std::string& words) {
     const Outcome<Launch> launch = prepare(words);
-    EXPECT_TRUE(launch) << launch.error().errors.front().text();
+    EXPECT_TRUE(launch) << launch.error().text;
     return launch.value();
   }
   Launch written(const std::string& words) {
@@ -132,11 +132,7 @@ esac
   // The text of every error of a launch that must fail.
   std::string refusal(const std::string& words) {
     const Outcome<Launch> launch = prepare(words);
-    std::string out;
-    for (const FlagError& error : launch ? std::vector<FlagError>() : launch.error().errors) {
-      out += error.text();
-    }
-    return launch ? "accepted" : out;
+    return launch ? "accepted" : launch.error().text;
   }
   // Leaves the run as a controller would that has written this state and exited.
   void leave(const Launch& launch, StoredState state) const {

@@ -8,8 +8,6 @@
 #include "yeto/adapter/base_model.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
-#include "yeto/base/format.h"
-#include "yeto/base/rng.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/weights/model_folder.h"
 
@@ -17,20 +15,6 @@ namespace yeto::fleet::ops {
 namespace {
 
 namespace fs = std::filesystem;
-
-Result<std::shared_ptr<const fs::path>> make_scratch() {
-  std::error_code problem;
-  const fs::path folder =
-      fs::temp_directory_path(problem) / strf("yeto-parent-{:016x}", random_u64());
-  if (!fs::create_directories(folder, problem)) {
-    return fail(io_error("cannot create folder", folder.string(), problem.value()));
-  }
-  return std::shared_ptr<const fs::path>(new fs::path(folder), [](const fs::path* path) {
-    std::error_code ignored;
-    fs::remove_all(*path, ignored);
-    delete path;
-  });
-}
 
 Result<lineage::ParentTrust> trust_of(const FlagValues& flags) {
   lineage::ParentTrust out;
@@ -130,8 +114,8 @@ FlagError refusal_of(lineage::Change change) {
   if (is_flag) {
     change.field = "--" + flag;
   }
-  return flag_error(is_flag ? change.field : "--resume-from",
-                    {ErrorCode::kConflict, change.text(), "", hint});
+  return flag_error(ErrorCode::kConflict, is_flag ? change.field : "--resume-from", change.text(),
+                    "", {hint});
 }
 
 }  // namespace
@@ -150,9 +134,10 @@ Status find_parent(Launch& launch, const Registry& registry) {
   }
   StartingPoint& out = launch.start.emplace();
   out.mode = branch ? "branch" : "resume";
-  YETO_ASSIGN(out.scratch, make_scratch());
+  YETO_ASSIGN(auto scratch, exporting::TemporaryFolder::make());
+  out.scratch = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
   YETO_ASSIGN(const lineage::ParentTrust trust, trust_of(flags));
-  YETO_ASSIGN(out.parent, lineage::open_parent(place, trust, *out.scratch));
+  YETO_ASSIGN(out.parent, lineage::open_parent(place, trust, out.scratch->path()));
   YETO_TRY(branch ? take_form(out.parent, flags)
                   : check_resume(out.parent, flags, launch.record.islands.size()));
   if (out.parent.snapshot) {

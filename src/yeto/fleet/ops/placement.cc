@@ -5,17 +5,16 @@
 #include <cstdlib>
 
 #include "yeto/base/words.h"
+#include "yeto/config/secrets.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
-#include "yeto/fleet/shape/shape.h"
-
-#include "yeto/config/secrets.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/hosts.h"
 #include "yeto/store/remote_store.h"
 
@@ -221,10 +220,8 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
 void add_warnings(const RunRecord& record, Notes& notes) {
   for (const std::string& cloud : clouds_of(record)) {
     if (!catalogue().cloud(cloud)->dead_man) {
-      notes.push_back(
-          strf("{} has no automatic shutdown: if the controller is lost, only yeto down terminates "
-               "its machines",
-               cloud));
+      notes.push_back(cloud +
+                      " has no automatic shutdown: if the controller is lost, run yeto down");
     }
   }
   if (const auto end = rent_config(record).credentials_end) {

@@ -6,12 +6,9 @@
 #include <filesystem>
 
 #include "yeto/artifact/send.h"
-#include "yeto/base/clock.h"
-#include "yeto/base/format.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
-#include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/store/object_store.h"
 #include "yeto/sync/jobs/checkpoint.h"
@@ -21,11 +18,9 @@ namespace {
 
 namespace fs = std::filesystem;
 
-FlagError cannot_resume(std::string what, std::string why, std::vector<std::string> hints,
+FlagError cannot_resume(std::string what, std::string why, Notes hints,
                         ErrorCode code = ErrorCode::kConflict) {
-  FlagError error = flag_error("--resume-run", {code, std::move(what), std::move(why), ""});
-  error.hints = std::move(hints);
-  return error;
+  return flag_error(code, "--resume-run", std::move(what), std::move(why), std::move(hints));
 }
 
 bool is_limit(std::string_view flag) { return find_flag(kLaunch, flag)->section == "limits"; }
@@ -42,14 +37,11 @@ std::vector<FlagError> flags_that_are_recorded(const FlagValues& given) {
                                                   "o",          "max-cost", "max-hours"};
   std::vector<FlagError> out;
   for (const auto& [name, setting] : given.all()) {
-    const bool allowed = is_limit(name) || std::find(std::begin(kAllowed), std::end(kAllowed),
-                                                     name) != std::end(kAllowed);
-    if (setting.origin == "argv" && !allowed) {
+    if (setting.origin == "argv" && !is_limit(name) && std::ranges::count(kAllowed, name) == 0) {
       out.push_back(flag_error(
-          "--" + name,
-          {ErrorCode::kConflict, strf("--{} and --resume-run exclude each other", name),
-           "a resumed run keeps its recorded flags; only its limits and --output can change",
-           "remove the flag, or start a new run without --resume-run"}));
+          ErrorCode::kConflict, "--" + name, strf("--{} and --resume-run exclude each other", name),
+          "a resumed run keeps its recorded flags; only its limits and --output can change",
+          {"remove the flag, or start a new run without --resume-run"}));
     }
   }
   return out;
@@ -82,11 +74,10 @@ Result<Reached> find_reached(const RunLook& run) {
   if (manifest) {
     out.state = std::move(manifest->state);
     out.rounds = static_cast<std::int64_t>(out.state->global_step);
-    std::uint64_t tokens = 0;
+    out.tokens = 0;
     for (const sync::SeatTokens& seat : out.state->seats) {
-      tokens += seat.tokens;
+      *out.tokens += static_cast<std::int64_t>(seat.tokens);
     }
-    out.tokens = static_cast<std::int64_t>(tokens);
   }
   const RunRecord& record = *run.record;
   for (std::size_t seat = 0; seat < record.islands.size(); ++seat) {
@@ -106,29 +97,24 @@ std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reach
   const auto refuse_low = [&](const char* flag, const std::optional<std::int64_t>& done) {
     if (given.given(flag) && done && given.integer(flag) <= *done) {
       out.push_back(flag_error(
-          strf("--{}", flag),
-          {ErrorCode::kRange,
-           strf("--{} {}: the run has already reached {}", flag, given.text(flag), *done),
-           "limits count from the start of the run", strf("use a value above {}", *done)}));
+          ErrorCode::kRange, strf("--{}", flag),
+          strf("--{} {}: the run has already reached {}", flag, given.text(flag), *done),
+          "limits count from the start of the run", {strf("use a value above {}", *done)}));
     }
   };
   refuse_low("total-steps", reached.rounds);
   refuse_low("tokens", reached.tokens);
   refuse_low("epochs", reached.epochs);
   refuse_low("local-steps", *std::max_element(reached.steps.begin(), reached.steps.end()));
-  for (const char* flag : {"max-cost", "max-hours"}) {
-    if (given.given(flag)) {
-      flags.set(flag, *given.find(flag));
+  for (const FlagSpec& spec : flag_table()) {
+    const bool replaced =
+        (spec.verbs & kLaunch) != 0 && spec.section == "limits" && any_limit(given);
+    if (replaced) {
+      flags.forget(spec.name);
     }
-  }
-  if (any_limit(given)) {
-    for (const FlagSpec& spec : flag_table()) {
-      if ((spec.verbs & kLaunch) != 0 && spec.section == "limits") {
-        flags.forget(spec.name);
-        if (given.given(spec.name)) {
-          flags.set(spec.name, *given.find(spec.name));
-        }
-      }
+    if (given.given(spec.name) &&
+        (replaced || spec.name == "max-cost" || spec.name == "max-hours")) {
+      flags.set(spec.name, *given.find(spec.name));
     }
   }
   return out;
@@ -157,13 +143,11 @@ std::vector<FlagError> refuse_spent_cost(const RunLook& run, const RunRecord& re
   if (!record.flags.has("max-cost") || record.flags.number("max-cost") > least) {
     return {};
   }
-  return {flag_error(
-      "--max-cost",
-      {ErrorCode::kRange,
-       strf("--max-cost {}: the run has already cost {:.2f} $", record.flags.text("max-cost"),
-            run.state->spent_usd),
-       "the limit counts from the start of the run, and includes a reserve for the teardown",
-       strf("set --max-cost above {:.2f}", least)})};
+  return {flag_error(ErrorCode::kRange, "--max-cost",
+                     strf("--max-cost {}: the run has already cost {:.2f} $",
+                          record.flags.text("max-cost"), run.state->spent_usd),
+                     "the limit counts from the start of the run, with a reserve for the teardown",
+                     {strf("set --max-cost above {:.2f}", least)})};
 }
 
 // Places may have gone since, and the output folder holds what the run has delivered, or something

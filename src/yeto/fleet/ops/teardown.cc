@@ -5,10 +5,7 @@
 #include <signal.h>
 
 #include <algorithm>
-#include <map>
 
-#include "yeto/base/clock.h"
-#include "yeto/base/format.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
@@ -32,10 +29,7 @@ struct Target {
 class Teardown {
  public:
   Teardown(RunLook look, const DownOptions& options, const Context& context)
-      : look_(std::move(look)),
-        options_(options),
-        context_(context),
-        end_(monotonic_now() + from_seconds(options.timeout_s)) {}
+      : look_(std::move(look)), options_(options), context_(context) {}
 
   // What still lives at the end of the time.
   Result<std::vector<std::string>> run() {
@@ -49,13 +43,12 @@ class Teardown {
     const bool forgotten =
         now.state && now.state->state == RunState::kDown && !now.state->error.empty();
     const bool by_hand = look_.record && (!now.is_over() || forgotten);
-    if (by_hand && only_head_has_result() && !options_.discard_artifact) {
+    if (by_hand && would_lose_result()) {
       return fail(
           ErrorCode::kDelivery,
           "the trained weights exist only on the head node and could not be downloaded",
           look_.paths.root.string(),
-          strf("its machines are still billed: try again, or discard the weights with yeto down {} "
-               "--discard-artifact",
+          strf("its machines are still billed: try again, or yeto down {} --discard-artifact",
                look_.name));
     }
     const std::unique_ptr<ControlStore> store = look_.record ? fence() : nullptr;
@@ -88,7 +81,7 @@ class Teardown {
       return Unit{};
     }
     Follower follower(look_.paths, *look_.record);
-    const bool waits = !options_.force || (only_head_has_result() && !options_.discard_artifact);
+    const bool waits = !options_.force || would_lose_result();
     const Nanos limit = monotonic_now() + time_left() / 2;
     do {
       context_.sleep(0.5);
@@ -108,9 +101,10 @@ class Teardown {
     return std::move(*store);
   }
 
-  bool only_head_has_result() const {
-    return look_.far && !look_.record->flags.has("control-store") && last_heard(look_.paths) > 0 &&
-           !read_text_file(look_.paths.fetched()) &&
+  // Only the head has the result, and it may not be discarded.
+  bool would_lose_result() const {
+    return !options_.discard_artifact && look_.far && !look_.record->flags.has("control-store") &&
+           last_heard(look_.paths) > 0 && !read_text_file(look_.paths.fetched()) &&
            Follower(look_.paths, *look_.record).relay_address();
   }
 
@@ -163,23 +157,21 @@ class Teardown {
   }
 
   std::vector<Target> find_targets() {
-    std::map<std::pair<std::int64_t, std::uint64_t>, Target> found;
+    std::vector<Target> out;
     const auto add = [&](const std::string& label, const Handle& handle) {
-      if (handle.pid > 0) {
-        found.emplace(std::pair(handle.pid, handle.start_time), Target{label, handle});
+      if (handle.pid > 0 && std::ranges::count(out, handle, &Target::handle) == 0) {
+        out.push_back({label, handle});
       }
     };
-    const auto entries = read_journal(look_.paths.journal());
-    if (entries) {
-      for (const Recorded& one : recorded_processes(*entries)) {
-        add(one.token, one.handle);
-        if (one.handle.pid == 0) {
-          spawner_.find(one.token, [&](const Result<std::vector<Handle>>& list) {
-            for (const Handle& handle : list.value_or(std::vector<Handle>{})) {
-              add(one.token, handle);
-            }
-          });
-        }
+    const auto entries = read_journal(look_.paths.journal()).value_or(std::vector<JournalEntry>());
+    for (const Recorded& one : recorded_processes(entries)) {
+      add(one.token, one.handle);
+      if (one.handle.pid == 0) {
+        spawner_.find(one.token, [&](const Result<std::vector<Handle>>& list) {
+          for (const Handle& handle : list.value_or(std::vector<Handle>{})) {
+            add(one.token, handle);
+          }
+        });
       }
     }
     // A damaged journal must not keep processes alive: the state names the newest ones too.
@@ -189,10 +181,7 @@ class Teardown {
       }
       add("syncer", look_.state->syncer.handle.value_or(Handle{}));
     }
-    std::vector<Target> out;
-    for (auto& [key, target] : found) {
-      out.push_back(std::move(target));
-    }
+
     drop_gone(out);
     return out;
   }
@@ -248,7 +237,7 @@ class Teardown {
   const RunLook look_;
   const DownOptions options_;
   const Context& context_;
-  const Nanos end_;
+  const Nanos end_ = monotonic_now() + from_seconds(options_.timeout_s);
   LocalSpawner spawner_;
   std::optional<Ledger> ledger_;
 };
