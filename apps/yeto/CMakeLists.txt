@@ -2,7 +2,7 @@
 # The `yeto` executable: main.cc dispatches, each verb has its own file.
 add_executable(yeto
   cli.cc codex_traces.cc controller.cc data.cc data_json.cc data_preview.cc doctor.cc down.cc export.cc
-  export_json.cc finish.cc flags_syncer.cc join.cc launch.cc
+  export_json.cc finish.cc join.cc launch.cc
   learner.cc logs.cc main.cc merge.cc
   merge_json.cc plot.cc send.cc shape.cc
   sign.cc sim.cc status.cc status_json.cc
@@ -13,7 +13,6 @@ target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_ops yeto_fleet_shape 
   yeto_fleet_providers yeto_fleet_run yeto_fleet_plan yeto_fleet_spec
   yeto_adapter yeto_artifact yeto_export yeto_lineage yeto_data_build yeto_data_plan yeto_data_traces yeto_sync_server yeto_sync_jobs yeto_sync_sim yeto_sync_link yeto_net yeto_store yeto_wire yeto_base yeto::dep::json)
 yeto_compile_fast(yeto cold)
-set_source_files_properties(finish.cc flags_syncer.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 # `yeto sim` names the commit that a seed belongs to. Only commit.cc is compiled again when it changes.
 add_custom_target(yeto_commit
   COMMAND "${CMAKE_COMMAND}" -DOUT=${CMAKE_CURRENT_BINARY_DIR}/commit.cc -DSOURCE=${PROJECT_SOURCE_DIR}

@@ -10,13 +10,12 @@
 #include <thread>
 #include <vector>
 
-#include "flags_syncer.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
 #include "yeto/base/thread.h"
 #include "yeto/store/remote_store.h"
-#include "yeto/sync/server/server.h"
+#include "yeto/sync/server/server_flags.h"
 
 namespace yeto::apps {
 namespace {
@@ -76,7 +75,7 @@ int report(const Error& error) {
   return error_exit_code(error.code);
 }
 
-void say_hello(const sync::Server& server, const SyncerRequest& request) {
+void say_hello(const sync::Server& server, const sync::SyncerRequest& request) {
   const sync::ServerOptions& options = request.options;
   log(LogLevel::kInfo, "syncer", "run {} on {}, term {}{}, checkpoint {}", options.core.run_id,
       server.address().text(), server.term(), server.resumed() ? " (resumed)" : "",
@@ -90,12 +89,12 @@ void say_hello(const sync::Server& server, const SyncerRequest& request) {
         options.tls->valid_until());
   }
   log_line(LogLevel::kInfo, "syncer", "effective limits:");
-  for (const std::string& line : limit_lines(options)) {
+  for (const std::string& line : sync::limit_lines(options)) {
     log(LogLevel::kInfo, "syncer", "  {}", line);
   }
 }
 
-Result<std::unique_ptr<sync::Server>> open_server(SyncerRequest& request) {
+Result<std::unique_ptr<sync::Server>> open_server(sync::SyncerRequest& request) {
   YETO_ASSIGN(request.options.checkpoint, store::open_checkpoint_store(request.checkpoint));
   if (!request.checkpoint_copy.empty()) {
     YETO_ASSIGN(request.options.checkpoint_copy,
@@ -104,7 +103,7 @@ Result<std::unique_ptr<sync::Server>> open_server(SyncerRequest& request) {
   return sync::Server::open(request.options);
 }
 
-int serve(SyncerRequest& request) {
+int serve(sync::SyncerRequest& request) {
   std::unique_ptr<sync::Server> owner;  // outlives the watch
   SignalWatch signals;
   Result<std::unique_ptr<sync::Server>> server = open_server(request);
@@ -127,16 +126,16 @@ int serve(SyncerRequest& request) {
 
 int run_syncer(int argc, char** argv) {
   const std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
-  SyncerRequest request = read_syncer_flags(args);
+  sync::SyncerRequest request = sync::read_syncer_flags(args);
   if (request.help) {
-    std::fputs(fleet::help_text(fleet::kSyncer).c_str(), stdout);
+    std::fputs(config::help_text(config::kSyncer).c_str(), stdout);
     return 0;
   }
-  for (const fleet::FlagError& error : request.errors) {
+  for (const config::FlagError& error : request.errors) {
     std::fputs(error.text().c_str(), stderr);
   }
   if (!request.errors.empty()) {
-    return fleet::exit_code_of(request.errors);
+    return config::exit_code_of(request.errors);
   }
   return serve(request);
 }

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # yeto._core; the wheel installs it into the package.
 nanobind_add_module(_core NB_STATIC NB_SUPPRESS_WARNINGS module.cc artifact.cc boundary.cc data.cc data_build.cc lineage.cc sim.cc
-  mem.cc weights.cc)
+  flags.cc mem.cc weights.cc)
 target_link_libraries(_core PRIVATE yeto_artifact yeto_data_build yeto_data_plan yeto_sync_boundary yeto_sync_sim yeto_lineage yeto_weights
   yeto_fleet_plan yeto_options)
 set_target_properties(_core PROPERTIES UNITY_BUILD ${YETO_UNITY} UNITY_BUILD_BATCH_SIZE 0)

@@ -1,13 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // artifact as Python sees it: what the learner has saved gets its manifest as all else does.
 #include <nanobind/nanobind.h>
+#include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
+#include <nanobind/stl/vector.h>
 
+#include <algorithm>
 #include <string>
 #include <utility>
 
 #include "bindings.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/trained.h"
 
 namespace nb = nanobind;
 
@@ -16,16 +20,88 @@ namespace {
 
 PyObject* artifact_error_type = nullptr;
 
-void seal(const std::string& folder, const std::string& manifest) {
-  const Status sealed = [&]() -> Status {
+void seal_or_raise(const std::string& folder, Result<artifact::Manifest> manifest) {
+  if (manifest) {
     const nb::gil_scoped_release unlocked;
-    YETO_ASSIGN(artifact::Manifest read, artifact::manifest_from_json(manifest, folder));
-    YETO_TRY(artifact::seal(folder, std::move(read)));
-    return Unit{};
-  }();
-  if (!sealed) {
-    raise_error(artifact_error_type, sealed.error());
+    manifest = artifact::seal(folder, std::move(*manifest));
   }
+  if (!manifest) {
+    raise_error(artifact_error_type, manifest.error());
+  }
+}
+
+void seal(const std::string& folder, const std::string& manifest) {
+  seal_or_raise(folder, artifact::manifest_from_json(manifest, folder));
+}
+
+template <class T>
+void assign(T& out, nb::handle value) {
+  out = nb::cast<T>(value);
+}
+void assign(artifact::Json& out, nb::handle value) {
+  assign(out.text, nb::module_::import_("json").attr("dumps")(value));
+}
+void assign(artifact::Digest& out, nb::handle value) {
+  if (value.is_none()) {
+    return;
+  }
+  const auto bytes = from_hex(nb::cast<std::string>(value));
+  if (!bytes || bytes->size() != Sha256{}.size()) {
+    throw nb::value_error("a SHA-256 has 64 hex digits");
+  }
+  std::ranges::copy(*bytes, out.emplace().begin());
+}
+
+artifact::SourcePart source_part(nb::handle source) {
+  artifact::SourcePart out;
+  assign(out.source, source["source"]);
+  assign(out.id, source["id"]);
+  assign(out.revision, source["revision"]);
+  assign(out.content_sha256, source["content_sha256"]);
+  assign(out.format, source["format"]);
+  assign(out.rows, source["rows"]);
+  assign(out.weight, source["weight"]);
+  assign(out.others["files"], source["files"]);
+  return out;
+}
+
+// The arguments are the dataclasses of yeto.learner.manifest.
+void seal_trained(const std::string& folder, nb::handle setup, nb::handle provenance,
+                  nb::handle contents) {
+  artifact::Manifest out;
+  for (const auto& [field, value] : nb::cast<nb::dict>(setup.attr("recipe"))) {
+    assign(out.recipe[nb::cast<std::string>(field)], value);
+  }
+  assign(out.run.id, setup.attr("run_id"));
+  assign(out.run.global_step, provenance.attr("global_step"));
+  assign(out.run.tokens, provenance.attr("run_tokens"));
+  assign(out.run.targets, provenance.attr("run_targets"));
+  assign(out.base.source, provenance.attr("base").attr("source"));
+  assign(out.base.id, setup.attr("base_id"));
+  assign(out.base.revision, provenance.attr("base").attr("revision"));
+  assign(out.base.tree_sha256, provenance.attr("base_sha256"));
+  assign(out.base.tokenizer_sha256, setup.attr("tokenizer_sha256"));
+  assign(out.base.template_sha256, provenance.attr("template_sha256"));
+  assign(out.base.tied_head, contents.attr("tied_head"));
+  artifact::AdapterPart& adapter = out.adapter.emplace();
+  assign(adapter.targets, contents.attr("targets"));
+  assign(adapter.tensors, contents.attr("tensors"));
+  assign(adapter.values, contents.attr("values"));
+  for (const nb::handle source : provenance.attr("data")) {
+    out.data.push_back(source_part(source));
+  }
+  assign(out.cache_sha256, provenance.attr("cache_sha256"));
+  if (const nb::object score = provenance.attr("score"); !score.is_none()) {
+    assign(out.score.eval_loss, score[0]);  // JSON has null for a loss that is not finite.
+    assign(out.score.eval_targets, score[1]);
+  }
+  assign(out.code.source_sha256, setup.attr("source_sha256"));
+  const nb::object version_of = setup.attr("libraries").attr("get");
+  assign(out.code.torch, version_of("torch"));
+  assign(out.code.transformers, version_of("transformers"));
+  assign(out.code.tokenizers, version_of("tokenizers"));
+  const auto run_dir = nb::cast<artifact::Text>(setup.attr("run_dir"));
+  seal_or_raise(folder, artifact::complete_trained(std::move(out), run_dir.value_or("")));
 }
 
 }  // namespace
@@ -34,6 +110,7 @@ void bind_artifact(nb::module_& module) {
   artifact_error_type =
       make_error_type(module, "ArtifactError", "An artifact cannot be written or verified.");
   module.def("seal", &seal, nb::arg("folder"), nb::arg("manifest"));
+  module.def("seal_trained", &seal_trained);
 }
 
 }  // namespace yeto::python

@@ -37,6 +37,7 @@ NB_MODULE(_core, module) {
   yeto::python::bind_boundary(module);
   yeto::python::bind_data(module);
   yeto::python::bind_data_build(module);
+  yeto::python::bind_flags(module);
   yeto::python::bind_lineage(module);
   yeto::python::bind_mem(module);
   yeto::python::bind_sim(module);

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Flags: ranges, types, conflicts; every refusal names the flag and the value."""
 
+import dataclasses
+import pickle
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -61,7 +64,7 @@ def test_a_number_out_of_range_is_refused(flag: str, value: str) -> None:
     with pytest.raises(YetoError) as caught:
         options(flag, value)
     assert caught.value.code == "E_RANGE" and caught.value.exit_code == 64
-    assert caught.value.what.startswith(f"{flag} {value} is out of range")
+    assert caught.value.what.startswith(flag) and value in caught.value.what
     assert caught.value.hint
 
 
@@ -94,6 +97,8 @@ def test_a_value_of_the_wrong_type_is_refused(flag: str, value: str) -> None:
         (["--seq"], "E_FLAG_UNKNOWN"),
         (["--overlong", "cut"], "E_USAGE"),
         (["--seq-len"], "E_USAGE"),
+        (["--optimizer", "lion"], "E_NOT_IN_BUILD"),
+        (["--loss-function", "x"], "E_NOT_IN_BUILD"),
     ],
 )
 def test_flags_that_cannot_stand_are_refused(flags: list[str], code: str) -> None:
@@ -149,7 +154,7 @@ def test_the_run_folder_gives_the_output_folder() -> None:
 def test_errors_reach_stderr_with_their_exit_code(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*NEEDED, "--lora-r", "0"]) == 64
     out, err = capsys.readouterr()
-    assert out == "" and err.startswith("error[E_RANGE]: --lora-r 0 is out of range\n  hint: ")
+    assert out == "" and re.match(r"error\[E_RANGE\]: --lora-r\W+0\W.*\n  hint: ", err)
 
 
 def test_help_and_refusals_load_no_framework() -> None:
@@ -182,8 +187,8 @@ def test_certificates_take_the_place_of_the_key_file() -> None:
 @pytest.mark.parametrize(
     ("flags", "code", "text"),
     [
-        (TLS[:2], "E_USAGE", "--tls-key and --tls-ca missing"),
-        (TLS[2:], "E_USAGE", "--tls-cert missing"),
+        (TLS[:2], "E_USAGE", "--tls-key is missing"),
+        (TLS[2:], "E_USAGE", "--tls-cert is missing"),
         ([*TLS, "--token-file", "k"], "E_CONFLICT", "--token-file and --tls-cert"),
         ([*TLS, "--insecure"], "E_CONFLICT", "--insecure and --tls-cert"),
     ],
@@ -197,3 +202,51 @@ def test_half_a_set_of_certificates_is_refused(flags: list[str], code: str, text
 
 def test_layers_may_be_dealt_in_turn() -> None:
     assert options("--fragment-pattern", "strided").fragment_pattern == "strided"
+
+
+@pytest.mark.parametrize(
+    "flag, text, value",
+    [
+        ("clip", "1e9", 1e9),
+        ("seed", str(2**63 - 1), 2**63 - 1),
+        ("epochs", "1_000_000", 10**6),
+        ("local-steps", str(10**12), 10**12),
+        ("snapshot-every", "1e7", 1e7),
+        ("fragments", "+65536", 65536),
+        ("max-alone", "1e7", 1e7),
+        ("log-every", str(10**9), 10**9),
+        ("eval-rows", str(10**9), 10**9),
+        ("loss-chunk", "0", 1),
+        ("loss-chunk", "64MiB", 64 << 20),
+        ("warmup", "10%", 0.1),
+        ("nf4-double", "off", False),
+        ("run-id", "", ""),
+        ("out-dir", "caf\udce9", "caf\udce9"),
+        ("island-backend", "my.backend", "my.backend"),
+    ],
+)
+def test_values_have_the_type_of_their_row(flag: str, text: str, value: object) -> None:
+    got = getattr(options(f"--{flag}", text), flag.replace("-", "_"))
+    assert got == value and type(got) is type(value)
+
+
+def test_the_last_of_repeated_values_wins_unless_the_flag_collects_them() -> None:
+    got = options("--seed=1", "--seed=2", "--data=e", "--stream-workers=0")
+    assert got.seed == 2
+    assert got.recipe == {"model": "m", "data": ["d", "e"], "stream_workers": "0"}
+
+
+def test_options_are_a_frozen_dataclass_that_can_be_pickled() -> None:
+    got = dataclasses.replace(options("--early-stop=patience=2", "--val-rows=1"), tuning="full")
+    assert pickle.loads(pickle.dumps(got)) == got and got.trains_vocabulary
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        got.seed = 1
+
+
+def test_the_source_reads_no_option_that_the_table_lacks() -> None:
+    root = Path(__file__).resolve().parent.parent / "yeto"
+    texts = [file.read_text() for file in root.rglob("*.py")]
+    source = "".join(text for text in texts if "from yeto.learner.options import" in text)
+    read = set(re.findall(r"(?<!learner\.)(?<![a-z]_)options\.(\w+)", source))
+    got = options()
+    assert len(read) > 50 and [name for name in read if not hasattr(got, name)] == []

@@ -364,14 +364,14 @@ def test_every_flag_of_the_learner_stands_on_launch(yeto: Yeto) -> None:
     sys.path.insert(0, str(ROOT / "python"))
     from yeto.learner import options
 
-    known = {word for action in options.parser()._actions for word in action.option_strings}
+    known = {"--" + flag.name.replace("_", "-") for flag in options.FLAGS}
     wiring = {
         "--check", "--syncer", "--run-id", "--seat", "--seats", "--token-file", "--tls-cert",
         "--tls-key", "--tls-ca", "--insecure", "--device-text", "--run-dir", "--out-dir",
         "--threads", "--resume-from", "--allow-weights-only",
     }  # fmt: skip
     on_launch = set(re.findall(r"^  (?:-\w, )?(--[\w-]+)", yeto("launch", "--help").stdout, re.M))
-    assert known - wiring - {"-h", "--help"} <= on_launch
+    assert known - wiring <= on_launch
     assert wiring <= known
 
 

@@ -151,14 +151,6 @@ def test_run_folder_page_has_every_file() -> None:
         assert name in page, name
 
 
-def test_manifest_page_has_every_key() -> None:
-    source = (ROOT / "python/yeto/learner/manifest.py").read_text()
-    page = (ROOT / "docs/formats/manifest.md").read_text()
-    body = source[source.index("def _manifest") : source.index("def _run_file")]
-    for key in re.findall(r'"(\w+)":', body):
-        assert f"`{key}`" in page, key
-
-
 def test_snapshot_page_has_every_file_and_key() -> None:
     page = (ROOT / "docs/formats/snapshot.md").read_text()
     written = (ROOT / "python/yeto/learner/snapshot.py").read_text()

@@ -251,6 +251,10 @@ def seal(folder: str, manifest: str) -> None:
     """Makes a folder an artifact: checks its weights, writes `manifest` (JSON) with the digests of
     all files, the date and this version, and syncs everything. Raises ArtifactError."""
 
+def seal_trained(folder: str, setup: object, provenance: object, contents: object, /) -> None:
+    """Like `seal`, with a manifest that is made from the three dataclasses of
+    `yeto.learner.manifest`. Raises ArtifactError."""
+
 def recipe_changes(before: str, now: str) -> list[str]:
     """Why a training cannot go on: `field: old → new (reason)` for each difference of two recipes
     that counts. Both are JSON objects; what only one of them tells is not compared."""

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(artifact
-  SOURCES description.cc draft.cc manifest.cc manifest_json.cc send_json.cc signature.cc weights_check.cc
-  DEPS bridge tensor store weights
+  SOURCES description.cc draft.cc manifest.cc manifest_json.cc send_json.cc signature.cc trained.cc
+    weights_check.cc
+  DEPS bridge config tensor store weights
   PRIVATE_LIBS yeto::dep::json yeto::dep::ssl
   TESTS artifact_test.cc
   FUZZ artifact_manifest_fuzz.cc)

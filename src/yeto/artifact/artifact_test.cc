@@ -16,6 +16,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/kill_testing.h"
 #include "yeto/base/rng.h"
+#include "yeto/config/flags.h"
 #include "yeto/weights/safetensors.h"
 
 namespace yeto::artifact {
@@ -414,6 +415,23 @@ TEST_F(SignatureTest, OnlyAnOwnEd25519KeySigns) {
   ::chmod(open.c_str(), 0644);
   EXPECT_EQ(SigningKey::read(open).error().code, ErrorCode::kPermission);
   EXPECT_EQ(SigningKey::read(dir_ / "none").error().code, ErrorCode::kNotFound);
+}
+
+TEST_F(Folders, SealingDropsTheInheritedPathsOfKeys) {
+  put_adapter(dir_);
+  Manifest parent;
+  parent.recipe["seed"].text = "7";
+  for (const config::FlagSpec& flag : config::flag_table()) {
+    if (flag.role == config::Role::kSecret) {
+      parent.recipe[flag.field()].text = R"("/home/me/private.pem")";
+    }
+  }
+  ASSERT_TRUE(parent.recipe.contains("tls_key"));
+  Manifest child = child_of(parent, "merge");
+  child.kind = "adapter";
+  ASSERT_TRUE(seal(dir_, child));
+  EXPECT_EQ(read_manifest_text(dir_)->find("private.pem"), std::string::npos);
+  EXPECT_EQ(read_manifest(dir_)->recipe.at("seed").text, "7");
 }
 
 }  // namespace

@@ -14,6 +14,7 @@
 
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
+#include "yeto/config/flags.h"
 
 namespace yeto::artifact {
 namespace {
@@ -203,6 +204,12 @@ Status check_room(const fs::path& target, std::uint64_t bytes) {
 
 Result<Manifest> seal(const fs::path& folder, Manifest manifest, const SealOptions& options) {
   YETO_ASSIGN(manifest.files, digest_new_files(folder, options));
+  // A recipe that is inherited from a manifest of release 0.1.0 may hold the paths of TLS files.
+  for (const config::FlagSpec& flag : config::flag_table()) {
+    if (flag.role == config::Role::kSecret) {
+      manifest.recipe.erase(flag.field());
+    }
+  }
   manifest.tree_sha256 = tree_digest(manifest.files);
   manifest.created_utc = utc_text(wall_now());
   manifest.code.yeto = YETO_VERSION;

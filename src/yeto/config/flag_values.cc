@@ -229,6 +229,12 @@ Result<std::string> check_learner_value(const FlagSpec& spec, std::string_view t
   return checked;
 }
 
+std::string FlagSpec::field() const {
+  std::string out(name);
+  std::ranges::replace(out, '-', '_');
+  return out;
+}
+
 const Setting* FlagValues::find(std::string_view name) const {
   const auto found = values_.find(name);
   return found == values_.end() ? nullptr : &found->second;

@@ -120,6 +120,7 @@ struct FlagSpec {
   std::string_view help = {};
 
   bool has_name(std::string_view word) const;  // its name or one of its aliases
+  std::string field() const;                   // its key in a recipe and its Python name: "lora_r"
   bool in_recipe() const { return role == Role::kRecipe || role == Role::kContract; }
 };
 

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(lineage
   SOURCES lineage.cc parent_json.cc recipe_json.cc
-  DEPS bridge data/rows store weights artifact
+  DEPS bridge config data/rows store weights artifact
   PRIVATE_LIBS yeto::dep::json
   TESTS lineage_test.cc parent_test.cc)

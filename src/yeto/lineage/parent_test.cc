@@ -159,6 +159,17 @@ TEST(Recipe, EachDifferenceIsNamedWithBothValues) {
             "free micro_batch_size: 1 → 2");
 }
 
+TEST(Recipe, AFlagThatAStoredRecipeLacksHadItsDefault) {
+  const char* const stored = R"({"seed": 0})";
+  EXPECT_EQ(changes(stored, R"({"seed": 0, "island_backend": "torch", "dora": false,
+                                "lora_r": 16, "warmup": 0.03})",
+                    true),
+            "");
+  EXPECT_EQ(changes(stored, R"({"seed": 0, "island_backend": "other"})", true),
+            "island_backend: null → other");
+  EXPECT_EQ(changes("{}", R"({"lora_r": 16})", true), "lora_r: null → 16") << "not made by Yeto";
+}
+
 TEST(Recipe, WhatIsNotToldIsNoDifference) {
   EXPECT_EQ(changes("{}", R"({"dedup": "row"})", true), "dedup: null → row");
   EXPECT_EQ(changes("{}", R"({"dedup": "row"})", false), "");

@@ -30,8 +30,8 @@ struct Change {
   std::string reason;        // why training cannot go on with it; empty: it can
   std::string text() const;  // "lora_r: 16 → 8 (…)"
 };
-// By the order of the table in recipe_json.cc, which says what counts. A field that is not in it
-// may change without a word.
+// Compares digests and library versions, then the flags whose row in the flag table says what they
+// affect. Any other field may change silently.
 std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now);
 
 }  // namespace yeto::lineage

@@ -5,104 +5,76 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/words.h"
+#include "yeto/config/flags.h"
 
 namespace yeto::lineage {
 namespace {
 
 using Json = nlohmann::json;
 
-constexpr std::string_view kModel = "the trained values belong to that model";
-constexpr std::string_view kForm = "the trained tensors would be others";
-constexpr std::string_view kRows = "the rows and their order would be others";
-constexpr std::string_view kTargets = "other tokens would be trained";
-constexpr std::string_view kPace = "optimizer and learning rate go on where they stopped";
-constexpr std::string_view kLength = "the learning rate follows the length of the run";
-constexpr std::string_view kMerges = "the merges go on as they began";
-constexpr std::string_view kFree = "";
+using config::Affects;
+
+// Why a resumed run cannot change a value; empty if it can.
+std::string_view reason_of(Affects affects) {
+  switch (affects) {
+    case Affects::kTensors:
+      return "it changes the trainable tensors";
+    case Affects::kOrder:
+      return "it changes the examples or their order";
+    case Affects::kTargets:
+      return "it changes which tokens are trained";
+    case Affects::kOptimization:
+      return "the optimizer and the learning rate continue where they stopped";
+    case Affects::kLength:
+      return "the learning rate schedule depends on the length of the run";
+    case Affects::kMerges:
+      return "the merge settings are fixed when a run starts";
+    case Affects::kNothing:
+    case Affects::kRounding:
+      break;
+  }
+  return "";
+}
 
 struct Rule {
-  std::string_view field;
+  std::string field;
   std::string_view reason;
-  bool found = false;  // by looking, not by a flag: compared only where both sides tell it
+  const config::FlagSpec* flag = nullptr;  // Null for a digest or a version.
 };
-constexpr Rule kRules[] = {
-    {"base", kModel, true},
-    {"tokenizer", kModel, true},
-    {"tokenizer_sha256", kModel, true},
-    {"template_sha256", kTargets, true},
-    {"template_arg", kTargets},
-    {"tuning", kForm},
-    {"base_quantization", kForm},
-    {"nf4_double", kForm},
-    {"lora_r", kForm},
-    {"lora_alpha", kForm},
-    {"lora_dropout", kPace},
-    {"lora_targets", kForm},
-    {"targets", kForm, true},
-    {"rslora", kForm},
-    {"dora", kForm},
-    {"train_modules", kForm},
-    {"untie", kForm},
-    {"data", kRows, true},
-    {"data_format", kRows},
-    {"max_rows", kRows},
-    {"epoch_rows", kRows},
-    {"mixture", kRows, true},
-    {"dedup", kRows},
-    {"val_rows", kRows},
-    {"val_fraction", kRows},
-    {"val_seed", kRows},
-    {"seed", kRows},
-    {"train_on", kTargets},
-    {"reasoning", kTargets},
-    {"train_reasoning", kTargets},
-    {"train_tool_calls", kTargets},
-    {"seq_len", kRows},
-    {"overlong", kRows},
-    {"packing", kRows},
-    {"pack_lookahead", kRows},
-    {"grad_accum", kPace},
-    {"batch_tokens", kPace},
-    {"optimizer", kPace},
-    {"inner_lr", kPace},
-    {"weight_decay", kPace},
-    {"betas", kPace},
-    {"clip", kPace},
-    {"schedule", kPace},
-    {"warmup", kPace},
-    {"min_lr_ratio", kPace},
-    {"decay_share", kPace},
-    {"epochs", kLength},
-    {"tokens", kLength},
-    {"local_steps", kLength},
-    {"total_steps", kLength},
-    {"fragments", kMerges},
-    {"fragment_pattern", kMerges},
-    {"matrix_merge", kMerges},
-    {"sync_interval_steps", kMerges},
-    {"outer", kMerges},
-    {"outer_lr", kMerges},
-    {"outer_momentum", kMerges},
-    {"merge_alpha", kMerges},
-    {"delta_reference", kMerges},
-    {"correction", kMerges},
-    {"weights", kMerges},
-    {"wire_dtype", kMerges},
-    {"push_dtype", kMerges},
-    {"bcast_dtype", kMerges},
-    {"max_lag", kMerges},
-    {"lockstep", kMerges},
-    {"micro_batch_size", kFree},
-    {"gradient_checkpointing", kFree},
-    {"attention_backend", kFree},
-    {"kernel_backend", kFree},
-    {"dtype", kFree},
-    {"device", kFree},
-    {"seats", kFree},
-    {"torch", kFree, true},
-    {"transformers", kFree, true},
-    {"tokenizers", kFree, true},
-};
+
+std::vector<Rule> recipe_rules() {
+  constexpr std::string_view kModel = "the trained weights belong to that model";
+  std::vector<Rule> out = {{"base", kModel},
+                           {"tokenizer", kModel},
+                           {"tokenizer_sha256", kModel},
+                           {"template_sha256", reason_of(Affects::kTargets)},
+                           {"targets", reason_of(Affects::kTensors)},
+                           {"data", reason_of(Affects::kOrder)},
+                           {"mixture", reason_of(Affects::kOrder)},
+                           {"torch", ""},
+                           {"transformers", ""},
+                           {"tokenizers", ""}};
+  for (const config::FlagSpec& flag : config::flag_table()) {
+    if (flag.affects != Affects::kNothing) {
+      out.push_back({flag.field(), reason_of(flag.affects), &flag});
+    }
+  }
+  return out;
+}
+
+// Whether `value` is how the learner records the default of the flag.
+bool is_learner_default(const config::FlagSpec& flag, const Json& value) {
+  if ((flag.verbs & config::kLearner) == 0) {
+    return false;
+  }
+  if (value.is_boolean()) {
+    return value == (flag.preset == "true");
+  }
+  const double unit = flag.type == config::FlagType::kPercent ? 100 : 1;
+  const std::optional<double> number = number_of(flag.preset);
+  return value.is_number() ? number && value == *number / unit : value == std::string(flag.preset);
+}
 
 std::string text_of(const Json& value) {
   return value.dump(-1, ' ', false, Json::error_handler_t::replace);
@@ -116,9 +88,9 @@ std::string shown(const artifact::Json& value) {
 
 // Nothing if the recipe does not tell the field.
 std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
-  const auto found = recipe.fields.find(std::string(rule.field));
+  const auto found = recipe.fields.find(rule.field);
   if (found == recipe.fields.end()) {
-    return recipe.whole && !rule.found ? std::optional(Json(nullptr)) : std::nullopt;
+    return recipe.whole && rule.flag != nullptr ? std::optional(Json(nullptr)) : std::nullopt;
   }
   Json value = Json::parse(found->second.text, nullptr, false);
   return value.is_discarded() ? Json(nullptr) : value;
@@ -145,12 +117,16 @@ std::string Change::text() const {
 
 std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now) {
   std::vector<Change> out;
-  for (const Rule& rule : kRules) {
+  for (const Rule& rule : recipe_rules()) {
     const std::optional<Json> old = value_of(before, rule);
     const std::optional<Json> fresh = value_of(now, rule);
-    if (old && fresh && *old != *fresh) {
-      out.push_back(
-          {std::string(rule.field), {text_of(*old)}, {text_of(*fresh)}, std::string(rule.reason)});
+    if (!old || !fresh || *old == *fresh) {
+      continue;
+    }
+    // A recipe that was written before a flag existed had its default.
+    const bool predates = !before.fields.empty() && !before.fields.contains(rule.field);
+    if (!predates || rule.flag == nullptr || !is_learner_default(*rule.flag, *fresh)) {
+      out.push_back({rule.field, {text_of(*old)}, {text_of(*fresh)}, std::string(rule.reason)});
     }
   }
   return out;

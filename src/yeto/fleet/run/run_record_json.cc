@@ -245,16 +245,13 @@ CoreConfig core_config(const RunRecord& record) {
 
 std::map<std::string, std::string> merge_recipe(const FlagValues& flags) {
   std::map<std::string, std::string> out;
-  for (const char* name :
-       {"total-steps", "sync-interval-steps", "outer", "outer-lr", "outer-momentum", "merge-alpha",
-        "delta-reference", "correction", "weights", "wire-dtype", "push-dtype", "bcast-dtype",
-        "max-lag", "lockstep"}) {
-    const Setting* setting = flags.find(name);
-    std::string field = name;
-    std::replace(field.begin(), field.end(), '-', '_');
-    // What a preset has filled is said by its name.
-    const bool own = setting != nullptr && setting->origin != "preset";
-    out[field] = own ? typed(flags, name, *setting).dump() : "null";
+  for (const config::FlagSpec& spec : config::flag_table()) {
+    if ((spec.to & config::kToSyncer) != 0 && spec.in_recipe()) {
+      const config::Setting* setting = flags.find(spec.name);
+      // What a preset has filled is said by its name.
+      const bool own = setting != nullptr && setting->origin != "preset";
+      out[spec.field()] = own ? typed(flags, spec.name, *setting).dump() : "null";
+    }
   }
   return out;
 }

@@ -2,9 +2,11 @@
 #include "yeto/fleet/spec/conflicts.h"
 
 #include <algorithm>
+#include <iterator>
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/config/shared_rules.h"
 
 namespace yeto::fleet {
 namespace {
@@ -24,17 +26,6 @@ bool has_single_process(const FlagValues& values) {
          any_choice(parse_fleet(values.text("gpu")).fleet, [](const Slot& slot) {
            return slot.nodes == 1 && (slot.gpu == "cpu" || (!slot.gpu.empty() && slot.count == 1));
          });
-}
-
-FlagError conflict(ErrorCode code, const FlagValues& values, std::string_view flag,
-                   std::string what) {
-  FlagError error;
-  error.code = code;
-  error.flag = strf("--{}", flag);
-  error.value = values.text(flag);
-  error.length = error.value.size();
-  error.what = std::move(what);
-  return error;
 }
 
 // Flags that the machines of the run would pass over, or fail at when they are paid for.
@@ -66,8 +57,9 @@ std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
   for (const auto& [flag, value] :
        {std::pair("kernel-backend", "liger"), {"attention-backend", "flash-attn-2"}}) {
     if (on_cpu && values.text(flag) == value) {
-      out.push_back(conflict(ErrorCode::kConflict, values, flag,
-                             strf("--{} {} and a cpu in --gpu exclude each other", flag, value)));
+      out.push_back(
+          config::error_at(ErrorCode::kConflict, values, flag,
+                           strf("--{} {} and a cpu in --gpu exclude each other", flag, value)));
       out.back().why = "these kernels need CUDA";
       out.back().hints = {strf("leave --{} out", flag)};
     }
@@ -81,7 +73,7 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
   std::vector<FlagError> out = unfit_for_fleet(values);
   const auto refuse = [&](std::string_view flag, std::string what, std::string why,
                           std::string hint) {
-    FlagError error = conflict(ErrorCode::kConflict, values, flag, std::move(what));
+    FlagError error = config::error_at(ErrorCode::kConflict, values, flag, std::move(what));
     error.why = std::move(why);
     error.hints.push_back(std::move(hint));
     out.push_back(std::move(error));
@@ -125,22 +117,7 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
              "add --resume-from PARENT, or leave it out");
     }
   }
-  const std::string quorum = values.text("quorum", "auto");
-  if (values.on("lockstep") && quorum != "all" && quorum != "auto") {
-    refuse("quorum", strf("--lockstep and --quorum {} exclude each other", quorum),
-           "in lockstep every merge waits for every island",
-           "leave --quorum out, or give --quorum all");
-  }
-  const std::string outer = values.text("outer");
-  if (outer == "direct" && values.has("outer-lr")) {
-    refuse("outer-lr", "--outer direct and --outer-lr exclude each other",
-           "direct takes the merged delta as it is, at rate 1",
-           "leave --outer-lr out, or give --outer sgd");
-  }
-  if (outer != "nesterov" && values.has("outer-momentum")) {
-    refuse("outer-momentum", strf("--outer {} and --outer-momentum exclude each other", outer),
-           "only nesterov takes a momentum", "add --outer nesterov, or leave --outer-momentum out");
-  }
+  std::ranges::move(config::merge_conflicts(values), std::back_inserter(out));
   return out;
 }
 

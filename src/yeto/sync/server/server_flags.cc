@@ -1,28 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "flags_syncer.h"
+#include "yeto/sync/server/server_flags.h"
 
 #include <algorithm>
 #include <charconv>
+#include <iterator>
 #include <set>
 #include <thread>
 
 #include "yeto/base/format.h"
+#include "yeto/codec/codec.h"
+#include "yeto/config/shared_rules.h"
 
-namespace yeto::apps {
+namespace yeto::sync {
 namespace {
 
-using fleet::FlagError;
-using fleet::FlagValues;
-
-FlagError refusal(ErrorCode code, std::string what, std::string flag, std::string value) {
-  FlagError error;
-  error.code = code;
-  error.what = std::move(what);
-  error.flag = "--" + flag;
-  error.value = std::move(value);
-  error.length = error.value.size();
-  return error;
-}
+using config::error_at;
+using config::FlagError;
+using config::FlagValues;
 
 bool is_run_id(const std::string& text) {
   return !text.empty() && text.size() <= 64 && std::all_of(text.begin(), text.end(), [](char c) {
@@ -31,7 +25,7 @@ bool is_run_id(const std::string& text) {
   });
 }
 
-void read_rounds(const FlagValues& flags, sync::CoreOptions& core) {
+void read_rounds(const FlagValues& flags, CoreOptions& core) {
   core.total_steps = static_cast<std::uint64_t>(flags.integer("total-steps"));
   core.ended_term = static_cast<std::uint64_t>(flags.integer("ended-term"));
   core.pipeline = static_cast<std::uint32_t>(flags.integer("pipeline"));
@@ -58,9 +52,10 @@ void read_rounds(const FlagValues& flags, sync::CoreOptions& core) {
 }
 
 // "0,2,5-7" as ascending seats; each item that is wrong is told with its place.
-std::vector<sync::Seat> read_seats(const std::string& text, std::vector<FlagError>& errors) {
+std::vector<Seat> read_seats(const FlagValues& flags, std::vector<FlagError>& errors) {
+  const std::string text = flags.text("seats");
   constexpr std::uint32_t kHighest = 65535;
-  std::set<sync::Seat> seats;
+  std::set<Seat> seats;
   for (std::size_t from = 0; from <= text.size();) {
     const std::size_t to = std::min(text.find(',', from), text.size());
     const char* const end = text.data() + to;
@@ -71,18 +66,18 @@ std::vector<sync::Seat> read_seats(const std::string& text, std::vector<FlagErro
       read = std::from_chars(read.ptr + 1, end, last);
     }
     const auto tell = [&](ErrorCode code, std::string what) {
-      errors.push_back(refusal(code, std::move(what), "seats", text));
+      errors.push_back(error_at(code, flags, "seats", std::move(what)));
       errors.back().offset = from;
       errors.back().length = std::max<std::size_t>(to - from, 1);
-      return std::vector<sync::Seat>{};
+      return std::vector<Seat>{};
     };
     if (read.ec != std::errc() || read.ptr != end || first > last || last > kHighest) {
       return tell(ErrorCode::kType,
                   strf("--seats takes seats from 0 to {} and ranges, such as 0,2,5-7", kHighest));
     }
-    for (sync::Seat seat = first; seat <= last; ++seat) {
+    for (Seat seat = first; seat <= last; ++seat) {
       if (!seats.insert(seat).second) {
-        return tell(ErrorCode::kConflict, strf("--seats: seat {} stands there twice", seat));
+        return tell(ErrorCode::kConflict, strf("--seats: seat {} is listed twice", seat));
       }
     }
     from = to + 1;
@@ -91,32 +86,30 @@ std::vector<sync::Seat> read_seats(const std::string& text, std::vector<FlagErro
 }
 
 void read_fixed_roster(const FlagValues& flags, SyncerRequest& request) {
-  sync::CoreOptions& core = request.options.core;
+  CoreOptions& core = request.options.core;
   if (flags.text("roster") != "fixed") {
     for (const char* flag : {"seats", "recover-timeout"}) {
       if (flags.given(flag)) {
-        request.errors.push_back(refusal(ErrorCode::kConflict,
-                                         strf("--{} belongs to --roster fixed", flag), flag,
-                                         flags.text(flag)));
-        request.errors.back().hints.push_back(strf("add --roster fixed, or leave --{} out", flag));
+        request.errors.push_back(error_at(ErrorCode::kConflict, flags, flag,
+                                          strf("--{} requires --roster fixed", flag),
+                                          strf("add --roster fixed, or remove --{}", flag)));
       }
     }
     return;
   }
   core.recover_timeout = from_seconds(flags.number("recover-timeout"));
   if (!flags.has("seats")) {
-    for (sync::Seat seat = 0; seat < core.learners; ++seat) {
+    for (Seat seat = 0; seat < core.learners; ++seat) {
       core.fixed_roster.push_back(seat);
     }
     return;
   }
-  core.fixed_roster = read_seats(flags.text("seats"), request.errors);
+  core.fixed_roster = read_seats(flags, request.errors);
   if (!core.fixed_roster.empty() && core.fixed_roster.size() != core.learners) {
-    request.errors.push_back(refusal(
-        ErrorCode::kConflict,
+    request.errors.push_back(error_at(
+        ErrorCode::kConflict, flags, "seats",
         strf("--seats names {} seats, --learners {}", core.fixed_roster.size(), core.learners),
-        "seats", flags.text("seats")));
-    request.errors.back().hints.push_back("give as many seats as --learners says");
+        "list as many seats as --learners"));
   }
 }
 
@@ -124,13 +117,13 @@ void read_data_leases(const FlagValues& flags, SyncerRequest& request) {
   request.options.core.data_leases = flags.on("data-leases");
   request.options.core.epochs = static_cast<std::uint64_t>(flags.integer("data-epochs"));
   if (flags.has("data-epochs") && !flags.on("data-leases")) {
-    request.errors.push_back(refusal(ErrorCode::kConflict, "--data-epochs belongs to --data-leases",
-                                     "data-epochs", flags.text("data-epochs")));
-    request.errors.back().hints.push_back("add --data-leases, or leave --data-epochs out");
+    request.errors.push_back(error_at(ErrorCode::kConflict, flags, "data-epochs",
+                                      "--data-epochs requires --data-leases",
+                                      "add --data-leases, or remove --data-epochs"));
   }
 }
 
-void read_roster(const FlagValues& flags, sync::CoreOptions& core) {
+void read_roster(const FlagValues& flags, CoreOptions& core) {
   core.run_id = flags.text("run-id");
   core.learners = static_cast<std::uint32_t>(flags.integer("learners"));
   core.start_quorum = static_cast<std::uint32_t>(flags.integer("start-quorum"));
@@ -142,25 +135,18 @@ void read_roster(const FlagValues& flags, sync::CoreOptions& core) {
 }
 
 // Nothing for "auto".
-std::optional<CodecId> codec_of(const std::string& name) {
-  if (name == "f32") {
-    return CodecId::kF32;
-  }
-  if (name == "bf16") {
-    return CodecId::kBf16;
-  }
-  return name == "q4" ? std::optional(CodecId::kQ4) : std::nullopt;
+std::optional<CodecId> chosen_codec(const std::string& name) {
+  return name == "auto" ? std::nullopt : std::optional(codec::codec_from_name(name).value());
 }
 
-void read_values(const FlagValues& flags, sync::ServerOptions& options) {
-  sync::CoreOptions& core = options.core;
+void read_values(const FlagValues& flags, ServerOptions& options) {
+  CoreOptions& core = options.core;
   const std::string wire_dtype = flags.text("wire-dtype");
-  core.push_codec = codec_of(flags.text("push-dtype", wire_dtype));
-  core.broadcast_codec = codec_of(flags.text("bcast-dtype", wire_dtype));
+  core.push_codec = chosen_codec(flags.text("push-dtype", wire_dtype));
+  core.broadcast_codec = chosen_codec(flags.text("bcast-dtype", wire_dtype));
   const std::string durability = flags.text("durability");
   if (durability == "commit" || durability == "interval") {
-    core.durability =
-        durability == "commit" ? sync::Durability::kCommit : sync::Durability::kInterval;
+    core.durability = durability == "commit" ? Durability::kCommit : Durability::kInterval;
   }
   core.checkpoint_every = from_seconds(flags.number("checkpoint-every"));
   // The table of flags lists exactly these names, so both look-ups succeed.
@@ -180,31 +166,16 @@ void read_values(const FlagValues& flags, sync::ServerOptions& options) {
 }
 
 void check_together(const FlagValues& flags, std::vector<FlagError>& errors) {
-  const std::string run_id = flags.text("run-id");
-  if (!is_run_id(run_id)) {
+  if (!is_run_id(flags.text("run-id"))) {
+    errors.push_back(error_at(ErrorCode::kType, flags, "run-id",
+                              "a run ID has 1 to 64 characters of A-Z a-z 0-9 . _ -"));
+  }
+  if (flags.integer("start-quorum") > flags.integer("learners")) {
     errors.push_back(
-        refusal(ErrorCode::kType, "a run id has 1 to 64 of A-Z a-z 0-9 . _ -", "run-id", run_id));
+        error_at(ErrorCode::kRange, flags, "start-quorum",
+                 strf("--start-quorum is above --learners {}", flags.integer("learners"))));
   }
-  if (flags.has("start-quorum") && flags.integer("start-quorum") > flags.integer("learners")) {
-    errors.push_back(refusal(
-        ErrorCode::kRange, strf("--start-quorum is above --learners {}", flags.integer("learners")),
-        "start-quorum", flags.text("start-quorum")));
-  }
-  const std::string quorum = flags.text("quorum");
-  if (flags.on("lockstep") && quorum != "all" && quorum != "auto") {
-    errors.push_back(
-        refusal(ErrorCode::kConflict, "--lockstep waits for every island", "quorum", quorum));
-    errors.back().hints.push_back("leave --quorum out, or give --quorum all");
-  }
-  const std::string outer = flags.text("outer");
-  if (flags.has("outer-lr") && outer == "direct") {
-    errors.push_back(refusal(ErrorCode::kConflict, "--outer direct has no learning rate",
-                             "outer-lr", flags.text("outer-lr")));
-  }
-  if (flags.has("outer-momentum") && outer != "nesterov") {
-    errors.push_back(refusal(ErrorCode::kConflict, strf("--outer {} takes no momentum", outer),
-                             "outer-momentum", flags.text("outer-momentum")));
-  }
+  std::ranges::move(config::merge_conflicts(flags), std::back_inserter(errors));
 }
 
 // The address of a flag; nothing if it is refused.
@@ -214,53 +185,33 @@ std::optional<net::Address> read_address(const FlagValues& flags, const char* fl
   if (address) {
     return *address;
   }
-  errors.push_back(refusal(address.error().code, strf("--{}: {}", flag, address.error().what), flag,
-                           flags.text(flag)));
-  errors.back().hints.push_back(address.error().hint);
+  errors.push_back(error_at(address.error().code, flags, flag,
+                            strf("--{}: {}", flag, address.error().what), address.error().hint));
   return std::nullopt;
 }
 
 // By what learners are known: the run token, or certificates.
 void read_credentials(const FlagValues& flags, SyncerRequest& request) {
-  constexpr const char* kTlsFlags[] = {"tls-cert", "tls-key", "tls-ca"};
   std::vector<FlagError>& errors = request.errors;
-  const auto given = [&](const char* flag) { return flags.has(flag); };
-  const bool tls = std::any_of(std::begin(kTlsFlags), std::end(kTlsFlags), given);
   request.options.insecure = flags.on("insecure");
-  if (!tls) {
-    if (!flags.has("token-file")) {
-      errors.push_back(refusal(ErrorCode::kUsage, "--token-file is missing", "token-file", ""));
-      errors.back().why = "learners prove by the run's secret, or by certificates, who they are";
-      errors.back().hints = {"add --token-file FILE, or --tls-cert, --tls-key and --tls-ca"};
-    } else if (const auto token = sync::read_token_file(flags.text("token-file"))) {
-      request.options.run_token = *token;
+  if (const std::vector<FlagError> conflicts = config::tls_conflicts(flags); !conflicts.empty()) {
+    errors.insert(errors.end(), conflicts.begin(), conflicts.end());
+  } else if (config::uses_tls(flags)) {
+    auto loaded =
+        net::Tls::load({flags.text("tls-cert"), flags.text("tls-key"), flags.text("tls-ca")});
+    if (loaded) {
+      request.options.tls = std::move(*loaded);
     } else {
-      errors.push_back(fleet::flag_error_of(token.error()));
+      errors.push_back(config::flag_error_of(loaded.error()));
     }
-    return;
-  }
-  for (const char* flag : kTlsFlags) {
-    if (!flags.has(flag)) {
-      errors.push_back(refusal(ErrorCode::kUsage, strf("--{} is missing", flag), flag, ""));
-      errors.back().hints = {"TLS needs --tls-cert, --tls-key and --tls-ca together"};
-      return;
-    }
-  }
-  for (const char* flag : {"token-file", "insecure"}) {
-    if (flags.given(flag)) {
-      errors.push_back(refusal(ErrorCode::kConflict,
-                               strf("--{} and --tls-cert exclude each other", flag), flag,
-                               flags.text(flag)));
-      errors.back().hints = {
-          strf("with TLS the certificates say who is who: leave --{} out", flag)};
-    }
-  }
-  auto loaded =
-      net::Tls::load({flags.text("tls-cert"), flags.text("tls-key"), flags.text("tls-ca")});
-  if (loaded) {
-    request.options.tls = std::move(*loaded);
+  } else if (!flags.has("token-file")) {
+    errors.push_back(error_at(ErrorCode::kUsage, flags, "token-file", "--token-file is missing",
+                              "add --token-file FILE, or --tls-cert, --tls-key and --tls-ca"));
+    errors.back().why = "learners authenticate with the run token or with certificates";
+  } else if (const auto token = read_token_file(flags.text("token-file"))) {
+    request.options.run_token = *token;
   } else {
-    errors.push_back(fleet::flag_error_of(loaded.error()));
+    errors.push_back(config::flag_error_of(token.error()));
   }
 }
 
@@ -270,16 +221,14 @@ void read_http(const FlagValues& flags, SyncerRequest& request) {
   }
   request.options.http = read_address(flags, "http", request.errors);
   if (request.options.http && !net::is_loopback(*request.options.http)) {
-    request.errors.push_back(refusal(ErrorCode::kPermission,
-                                     "--http: status pages are served on loopback only", "http",
-                                     flags.text("http")));
-    request.errors.back().hints = {
-        "give 127.0.0.1:PORT or [::1]:PORT; from another machine, forward that port (ssh -L)"};
+    request.errors.push_back(error_at(
+        ErrorCode::kPermission, flags, "http", "--http: status pages are served on loopback only",
+        "use 127.0.0.1:PORT or [::1]:PORT; from another machine, forward that port (ssh -L)"));
   }
 }
 
 void read_wiring(const FlagValues& flags, SyncerRequest& request) {
-  sync::ServerOptions& options = request.options;
+  ServerOptions& options = request.options;
   options.bind = read_address(flags, "bind", request.errors).value_or(options.bind);
   read_credentials(flags, request);
   read_http(flags, request);
@@ -293,11 +242,12 @@ void read_wiring(const FlagValues& flags, SyncerRequest& request) {
 }
 
 // The recipe of the run: what the checkpoint's manifest and the tape tell.
-sync::TextPairs settings_of(const FlagValues& flags) {
-  sync::TextPairs settings{{"learners", flags.text("learners")}};
-  for (const fleet::FlagSpec& spec : fleet::flag_table()) {
-    const bool recipe = spec.section != "wiring" && spec.section != "common";
-    if (recipe && (spec.verbs & fleet::kSyncer) != 0 && flags.has(spec.name)) {
+TextPairs settings_of(const FlagValues& flags) {
+  TextPairs settings{{"learners", flags.text("learners")}};
+  for (const config::FlagSpec& spec : config::flag_table()) {
+    const bool recipe =
+        spec.section != "wiring" && spec.section != "common" && spec.role != config::Role::kSecret;
+    if (recipe && (spec.verbs & config::kSyncer) != 0 && flags.has(spec.name)) {
       settings.emplace_back(spec.name, flags.text(spec.name));
     }
   }
@@ -308,16 +258,11 @@ sync::TextPairs settings_of(const FlagValues& flags) {
 
 SyncerRequest read_syncer_flags(std::span<const std::string> args) {
   SyncerRequest request;
-  fleet::ParsedLine line = fleet::parse_line(fleet::kSyncer, args);
+  config::ParsedLine line = config::parse_line(config::kSyncer, args);
   request.help = line.help;
   request.errors = std::move(line.errors);
   if (request.help || !request.errors.empty()) {
     return request;
-  }
-  if (!line.positionals.empty()) {
-    FlagError error;
-    error.what = strf("`yeto syncer` takes flags only, not '{}'", line.positionals.front());
-    request.errors.push_back(std::move(error));
   }
   check_together(line.values, request.errors);
   read_roster(line.values, request.options.core);
@@ -330,20 +275,21 @@ SyncerRequest read_syncer_flags(std::span<const std::string> args) {
   return request;
 }
 
-std::vector<std::string> limit_lines(const sync::ServerOptions& options) {
-  const sync::CoreOptions& core = options.core;
+std::vector<std::string> limit_lines(const ServerOptions& options) {
+  const CoreOptions& core = options.core;
   const auto of = [](Nanos time) { return strf("{:g} s", seconds(time)); };
   std::vector<std::string> lines = {
       strf("start {}, final acknowledgement {}, leave {}", of(core.start_timeout),
            of(core.final_timeout), of(options.leave_limit)),
-      strf("first round waits {} for members that load, a restart {} for those of before",
-           of(sync::kFirstRoundPatience), of(sync::restart_patience(core))),
+      strf("the first round waits {} for islands to load, and a restart {} for them to reconnect",
+           of(kFirstRoundPatience), of(restart_patience(core))),
       strf("round {}, shortest round {} ms, grace {}", of(core.round_timeout),
            core.min_round / kMillisecond,
            core.grace_cap ? strf("at most {} ms", *core.grace_cap / kMillisecond) : "auto"),
       strf("lease {} ms, heartbeat {} ms, stall at least 60 s or 10 step times",
            core.lease / kMillisecond, core.heartbeat / kMillisecond),
-      strf("strangers: {} at once, first frame {} bytes within {}, handshake included",
+      strf("unauthenticated connections: {} at once, first frame {} bytes within {}, handshake "
+           "included",
            options.max_unadmitted, wire::kMaxUnadmittedBytes, of(options.first_frame_timeout)),
       strf("checkpoint every {}, status every {}, watchdog {}", of(core.checkpoint_every),
            of(options.status_interval), of(options.watchdog_limit)),
@@ -356,4 +302,4 @@ std::vector<std::string> limit_lines(const sync::ServerOptions& options) {
   return lines;
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::sync

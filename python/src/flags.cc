@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+// The flag table as yeto._core.flags: the rows of `yeto learner`, and its typed values.
+#include <nanobind/nanobind.h>
+#include <nanobind/stl/optional.h>
+#include <nanobind/stl/string.h>
+#include <nanobind/stl/vector.h>
+
+#include <string>
+#include <vector>
+
+#include "bindings.h"
+#include "yeto/base/words.h"
+#include "yeto/config/shared_rules.h"
+
+namespace nb = nanobind;
+
+namespace yeto::python {
+namespace {
+
+using config::FlagSpec;
+using config::FlagType;
+
+bool is_learner_flag(const FlagSpec& flag) {
+  return (flag.verbs & config::kLearner) != 0 && flag.name != "help";
+}
+
+bool builds_token_cache(const FlagSpec& flag) {
+  return config::find_flag(config::kDataBuild, flag.name) != nullptr;
+}
+
+nb::list learner_flags() {
+  constexpr const char* kRoles[] = {"runtime", "recipe", "contract", "secret"};
+  nb::list out;
+  for (const FlagSpec& flag : config::flag_table()) {
+    if (is_learner_flag(flag)) {
+      const bool shapes_snapshot = flag.affects >= config::Affects::kTensors &&
+                                   flag.affects <= config::Affects::kOptimization;
+      out.append(nb::make_tuple(flag.field(), kRoles[static_cast<int>(flag.role)], shapes_snapshot,
+                                builds_token_cache(flag)));
+    }
+  }
+  return out;
+}
+
+// Like os.fsdecode, because an argument may be a path that is not UTF-8.
+nb::object decoded(const std::string& text) {
+  return nb::steal(PyUnicode_DecodeFSDefault(text.c_str()));
+}
+
+nb::object typed_value(const FlagSpec& flag, const config::FlagValues& values) {
+  const std::string text = values.text(flag.name);
+  if (flag.type == FlagType::kBool) {
+    return nb::bool_(values.on(flag.name));
+  }
+  // The token cache is built from the texts of the flags that were given.
+  if (builds_token_cache(flag) ? !values.given(flag.name) : !values.has(flag.name)) {
+    return nb::none();
+  }
+  if (flag.repeats) {
+    nb::list all;
+    for (const std::string& one : values.list(flag.name)) {
+      all.append(decoded(one));
+    }
+    return all;
+  }
+  switch (builds_token_cache(flag) ? FlagType::kText : flag.type) {
+    case FlagType::kText:
+    case FlagType::kName:
+    case FlagType::kChoice:
+    case FlagType::kChoices:
+      return decoded(text);
+    case FlagType::kPair: {
+      const std::vector<std::string> parts = split(text, ',');
+      return nb::make_tuple(number_of(parts.at(0)), number_of(parts.at(1)));
+    }
+    case FlagType::kPercent:
+      return nb::cast(values.number(flag.name) / 100);
+    default:
+      break;
+  }
+  if (!number_of(text)) {
+    return text == "auto" ? nb::none() : nb::cast(text);
+  }
+  const bool whole = flag.type == FlagType::kInt || flag.type == FlagType::kIntOr ||
+                     flag.type == FlagType::kCount || flag.type == FlagType::kBytesOr;
+  return whole ? nb::cast(values.integer(flag.name)) : nb::cast(values.number(flag.name));
+}
+
+nb::dict parse_learner(const std::vector<nb::bytes>& words) {
+  std::vector<std::string> argv;
+  argv.reserve(words.size());
+  for (const nb::bytes& word : words) {
+    argv.emplace_back(word.c_str(), word.size());
+  }
+  const config::ParsedLine line = config::parse_line(config::kLearner, argv);
+  nb::dict values;
+  nb::list errors;
+  for (const config::FlagError& error :
+       line.errors.empty() ? config::tls_conflicts(line.values) : line.errors) {
+    errors.append(nb::make_tuple(std::string(error_name(error.code)), decoded(error.what),
+                                 error.hints.empty() ? error.why : error.hints.front()));
+  }
+  for (const FlagSpec& flag : config::flag_table()) {
+    if (line.errors.empty() && is_learner_flag(flag)) {
+      values[flag.field().c_str()] = typed_value(flag, line.values);
+    }
+  }
+  nb::dict out;
+  out["help"] = line.help ? config::help_text(config::kLearner) : "";
+  out["errors"] = errors;
+  out["values"] = values;
+  return out;
+}
+
+}  // namespace
+
+void bind_flags(nb::module_& module) {
+  nb::module_ flags = module.def_submodule("flags", "The flag table.");
+  flags.def("learner_flags", &learner_flags);
+  flags.def("parse_learner", &parse_learner, nb::arg("argv"));
+}
+
+}  // namespace yeto::python

@@ -1,0 +1,18 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rows of `yeto learner` in the flag table (src/yeto/config/flags)."""
+
+from collections.abc import Sequence
+from typing import Any, TypedDict
+
+class _Line(TypedDict):
+    help: str  # The help text if --help was given, else empty.
+    errors: list[tuple[str, str, str]]  # Code, message and hint.
+    values: dict[str, Any]  # By flag name, with underscores. Only valid without errors.
+
+def learner_flags() -> list[tuple[str, str, bool, bool]]:
+    """The fields of `yeto.learner.options.Flag` for each row."""
+
+def parse_learner(argv: Sequence[bytes]) -> _Line:
+    """Checks a command line and fills in the defaults. A value has the type of its row; a
+    percentage becomes a fraction; None stands for no value, or for `auto` in place of a number.
+    Flags of the token cache stay text and get no default."""

@@ -1,0 +1,16 @@
+// SPDX-License-Identifier: Apache-2.0
+// The manifest of what a learner has trained. Thread-safe.
+#pragma once
+
+#include <filesystem>
+
+#include "yeto/artifact/manifest.h"
+
+namespace yeto::artifact {
+
+// Fills in what follows from `manifest.recipe`: the kind, the number of islands and the LoRA
+// settings. The caller has set targets, tensors and values of `manifest.adapter`. The run's name
+// and the lineage are read from `run_dir`, which is empty for a learner that was started by hand.
+Manifest complete_trained(Manifest manifest, const std::filesystem::path& run_dir);
+
+}  // namespace yeto::artifact
