@@ -75,7 +75,7 @@ def test_splits_are_found_by_name(hub: Hub, tmp_path: Path) -> None:
     assert names(resolve(env, "org/set", split="test", revision=commit)) == ["data/test.parquet"]
     with pytest.raises(YetoError, match="there is no split dev") as missing:
         resolve(env, "org/set", split="dev")
-    assert missing.value.hint == "splits: test, train"
+    assert missing.value.hint == "available splits: test, train"
 
 
 def test_the_card_of_a_data_set_has_the_last_word(hub: Hub, tmp_path: Path) -> None:
@@ -146,7 +146,7 @@ def test_an_artifact_comes_whole_into_a_folder(hub: Hub, tmp_path: Path) -> None
 
 def test_what_is_missing_is_said_in_words(hub: Hub, tmp_path: Path) -> None:
     env = hub.environment(tmp_path)
-    with pytest.raises(YetoError, match="no such data set") as missing:
+    with pytest.raises(YetoError, match="no such dataset") as missing:
         resolve(env, "org/none")
     assert missing.value.code == "E_NOT_FOUND"
     hub.add("org/scripts", {"loader.py": b"x"})

@@ -388,7 +388,7 @@ TEST_F(MergeTest, TwoAdaptersOnAModuleAreRefused) {
   EXPECT_NE(refusal().what.find("more than one adapter"), std::string::npos);
   trained_.resize(1);
   put_adapter();
-  EXPECT_NE(refusal().what.find("factor B is missing"), std::string::npos);
+  EXPECT_NE(refusal().what.find("LoRA matrix B is missing"), std::string::npos);
 }
 
 TEST_F(MergeTest, DoraOnExpertsAndLoraOnFusedOnesAreRefused) {

@@ -329,7 +329,7 @@ TEST_F(WeightsCheckTest, NamesShapesAndValuesAreTheWantedOnes) {
   wanted["m.q.lora_A.weight"].bytes = as_bytes_view(std::span(other));
   EXPECT_NE(problem().find("differ from the trained values"), std::string::npos);
   wanted["m.q.lora_A.weight"] = {{4, 1}};
-  EXPECT_NE(problem().find("with shape (2, 2)"), std::string::npos);
+  EXPECT_NE(problem().find("with the unexpected shape (2, 2)"), std::string::npos);
   wanted["m.q.lora_A.weight"] = {{2, 2}};
   wanted["m.k.lora_B.weight"] = {{2, 2}};
   EXPECT_NE(problem().find("1 of 3 tensors"), std::string::npos);

@@ -226,7 +226,7 @@ TEST(Sources, ASavedDataSetIsReadInItsOwnOrder) {
   const Result<std::vector<Source>> missing =
       find_sources(recipe_of({(folder / "d") + "#split=dev"}));
   ASSERT_FALSE(missing);
-  EXPECT_EQ(missing.error().hint, "splits: train, test");
+  EXPECT_EQ(missing.error().hint, "available splits: train, test");
 
   folder.write("s/state.json", R"({"_data_files":[{"filename":"../../etc/x.arrow"}]})");
   EXPECT_NE(refusal(folder / "s").find("invalid file name"), std::string::npos);
