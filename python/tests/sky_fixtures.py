@@ -37,6 +37,15 @@ IMAGES = {
     "azure": ("/CommunityGalleries/g/Images/i", ["gpu-ubuntu-v2"]),
 }
 
+# SkyPilot's server starts about ten worker processes, and each would import SkyPilot for seconds.
+# A fork server imports it once. Workers still load the plugins themselves.
+SITECUSTOMIZE = """
+import multiprocessing
+set_start_method = multiprocessing.set_start_method
+multiprocessing.set_start_method = lambda method, force=False: set_start_method("forkserver", True)
+multiprocessing.set_forkserver_preload(["sky.server.requests.executor"])
+"""
+
 
 def catalogue() -> dict[str, list[str]]:
     """Files that have no checksum beside them are never fetched again."""
@@ -91,13 +100,14 @@ def make_home(home: Path, aws_url: str) -> dict[str, str]:
     aws = {"ssh_proxy_command": "/bin/false"}
     config = {"allowed_clouds": list(ROWS), "nebius": nebius, "aws": aws}
     files[".sky/config.yaml"] = [json.dumps(config)]
+    files["site/sitecustomize.py"] = [SITECUSTOMIZE]
     for name, lines in files.items():
         (home / name).parent.mkdir(parents=True, exist_ok=True)
         (home / name).write_text("\n".join(lines) + "\n")
     return {
         "HOME": str(home),
         "PATH": os.environ["PATH"],
-        "PYTHONPATH": str(SOURCES),
+        "PYTHONPATH": f"{SOURCES}{os.pathsep}{home}/site",
         "YETO_SKY_PORT": str(free_port()),
         "AWS_ENDPOINT_URL": aws_url,
         "AWS_DEFAULT_REGION": "us-east-1",
@@ -112,6 +122,7 @@ def make_home(home: Path, aws_url: str) -> dict[str, str]:
 def with_sdk(environment: dict[str, str], code: str) -> Any:
     """Runs code where SkyPilot is installed; gives what it has put into `result`."""
     text = f"import json, yeto.bridge.sky, sky\nresult = None\n{code}\nprint(json.dumps(result))"
+    text = f"import gc\ngc.disable()\n{text}\ngc.freeze()"  # a short process need not collect
     output = subprocess.check_output([PYTHON, "-c", text], env=environment, timeout=120)
     return json.loads(output.splitlines()[-1])
 
