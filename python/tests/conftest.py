@@ -9,6 +9,7 @@ from pathlib import Path
 os.environ["HF_HUB_OFFLINE"] = "1"
 os.environ["YETO_HOME"] = tempfile.mkdtemp(prefix="yeto-tests-")  # token caches
 os.environ["TOKENIZERS_PARALLELISM"] = "false"
+os.environ["OPENBLAS_NUM_THREADS"] = "1"  # else every process that imports NumPy starts a pool
 os.environ["TRITON_INTERPRET"] = "1"  # read at its import, where it is installed
 _HERE = Path(__file__).resolve().parent
 for _folder in (_HERE, _HERE.parent):

@@ -2,7 +2,7 @@
 """Other kernels are taken only where they compute the same. Where liger-kernel is installed, its
 own kernels run too, in Triton's interpreter."""
 
-import importlib.util
+import importlib
 import sys
 from pathlib import Path
 from typing import Any
@@ -61,24 +61,21 @@ def test_a_kernel_that_computes_something_else_is_found(
         switch(tmp_path)
 
 
-if importlib.util.find_spec("liger_kernel") is not None:
+@pytest.mark.parametrize("family", ["llama", "qwen3", "mistral"])
+def test_ligers_kernels_agree(tmp_path: Path, any_device: pytest.MonkeyPatch, family: str) -> None:
+    pytest.importorskip("liger_kernel", reason="liger-kernel is not installed")
+    from triton import language
+    from triton.runtime import interpreter
 
-    @pytest.mark.parametrize("family", ["llama", "qwen3", "mistral"])
-    def test_ligers_kernels_agree(
-        tmp_path: Path, any_device: pytest.MonkeyPatch, family: str
-    ) -> None:
-        from triton import language
-        from triton.runtime import interpreter
+    def convert(value: Any, others: Any = interpreter._implicit_cvt) -> Any:
+        """The compiler makes tensors of arguments that are floats; the interpreter does not."""
+        if not isinstance(value, float):
+            return others(value)
+        handle = interpreter.TensorHandle(np.array([value], np.float32), language.float32)
+        return language.tensor(handle, language.float32)
 
-        def convert(value: Any, others: Any = interpreter._implicit_cvt) -> Any:
-            """The compiler makes tensors of arguments that are floats; the interpreter does not."""
-            if not isinstance(value, float):
-                return others(value)
-            handle = interpreter.TensorHandle(np.array([value], np.float32), language.float32)
-            return language.tensor(handle, language.float32)
-
-        any_device.setattr(interpreter, "_implicit_cvt", convert)
-        code = importlib.import_module(f"transformers.models.{family}.modeling_{family}")
-        for name, value in list(vars(code).items()):  # so that Liger's changes are taken back
-            any_device.setattr(code, name, value)
-        assert "LigerRMSNorm" in repr(switch(tmp_path, family).base)
+    any_device.setattr(interpreter, "_implicit_cvt", convert)
+    code = importlib.import_module(f"transformers.models.{family}.modeling_{family}")
+    for name, value in list(vars(code).items()):  # so that Liger's changes are taken back
+        any_device.setattr(code, name, value)
+    assert "LigerRMSNorm" in repr(switch(tmp_path, family).base)

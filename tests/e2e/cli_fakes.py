@@ -99,14 +99,18 @@ def write_program(path: Path, text: str) -> Path:
 
 
 def until(condition: Callable[[], Any], what: str, limit_s: float = LIMIT_S) -> Any:
-    """Waits for a true value. The limit only bounds a failure."""
-    end = time.monotonic() + limit_s
+    """Waits for a true value. The limit only bounds a failure.
+
+    Many conditions start a process, so a long wait polls less often and leaves the CPU to the run.
+    """
+    end, pause_s = time.monotonic() + limit_s, 0.02
     while True:
         value = condition()
         if value:
             return value
         assert time.monotonic() < end, f"not within {limit_s} s: {what}"
-        time.sleep(0.02)
+        time.sleep(pause_s)
+        pause_s = min(1.25 * pause_s, 0.25)
 
 
 def is_alive(pid: int) -> bool:

@@ -8,6 +8,7 @@ network. Without root a user namespace is made first.
 import contextlib
 import os
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -19,6 +20,8 @@ from cli_fakes import until, write_program
 from test_islands import Islands
 
 ROOT_USER = os.geteuid() == 0
+UNSHARE = ["unshare", "-n" if ROOT_USER else "-rn"]
+SSHD = "/usr/sbin/sshd"
 ENDLESS = ("--epochs", "100000", "--min-round-ms", "300", "--controller-poll", "1")
 
 
@@ -46,7 +49,7 @@ class Lab(Islands):
         self._children: list[subprocess.Popen[bytes]] = []
         self._spaces: dict[str, int] = {}
         self.native = self.program
-        self._hold("hub", ["unshare", "-n" if ROOT_USER else "-rn"])
+        self._hold("hub", UNSHARE)
         self.shell("hub", "ip link add lan type bridge; ip addr add 10.7.0.1/24 dev lan")
         self.shell("hub", "ip link set lan up")
         inside = shlex.join([*self.enter("hub"), self.native])
@@ -94,7 +97,7 @@ class Lab(Islands):
             if ROOT_USER
             else ["unshare", f"--map-user={os.getuid()}", f"--map-group={os.getgid()}"]
         )
-        self.spawn(name, *as_user, "/usr/sbin/sshd", "-Dep2222", "-f", str(home / "sshd_config"))
+        self.spawn(name, *as_user, SSHD, "-Dep2222", "-f", str(home / "sshd_config"))
         until((home / "pid").exists, f"sshd of {name}")
 
     def nodes(self, host: str) -> Path:
@@ -131,6 +134,11 @@ class Lab(Islands):
 
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[Lab]:
+    for program in ("unshare", "nsenter", "ip", "ssh-keygen", SSHD, "rsync", "curl"):
+        if not shutil.which(program):
+            pytest.skip(f"{program} is not installed")
+    if subprocess.run([*UNSHARE, "true"], capture_output=True).returncode != 0:
+        pytest.skip("this user may not create network namespaces")
     made = Lab(tmp_path)
     yield made
     made.close()

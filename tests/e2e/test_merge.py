@@ -6,7 +6,6 @@ Method: the real executable ($YETO_BIN) on tiny random models of several familie
 model of the demo, with every kind of adapter that can be merged.
 """
 
-import importlib.util
 import json
 import os
 import shutil
@@ -21,7 +20,7 @@ import torch
 from safetensors.torch import load_file, save_file
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-sys.path[:0] = [str(ROOT / name) for name in ("python/tests", "python", "scripts")]
+sys.path[:0] = [str(ROOT / name) for name in ("python/tests", "python")]
 
 from model_fixtures import load, make_family, make_options, stir  # noqa: E402
 from test_families import provenance  # noqa: E402
@@ -118,9 +117,15 @@ def bases(tmp_path_factory: pytest.TempPathFactory) -> Any:
     return get
 
 
+def merge_case(family: str, form: str) -> Any:
+    """`make test` merges LoRA into every family, and every form into both layouts of a layer."""
+    quick = form == "lora" or family in ("llama", "gpt2")
+    marks = [] if quick else [pytest.mark.slow(reason="the rest of a wide matrix")]
+    return pytest.param(family, form, marks=marks)
+
+
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16], ids=["fp32", "bf16"])
-@pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.parametrize(("family", "form"), [merge_case(a, b) for a in FAMILIES for b in FORMS])
 def test_every_tensor_is_pefts(
     bases: Any, family: str, form: str, dtype: torch.dtype, tmp_path: Path
 ) -> None:
@@ -322,10 +327,16 @@ def test_memory_does_not_grow_with_the_model(tmp_path: Path) -> None:
     assert torch.equal(merged, torch.full((1000, 25_000), 9.0))
 
 
-def test_the_demos_model_is_merged_as_by_peft(tmp_path: Path) -> None:
-    import demo_model
+def demo_model() -> Path:
+    """Downloads the demo's model if need be. The test process itself is offline."""
+    command = [sys.executable, str(ROOT / "scripts" / "demo_model.py")]
+    online = os.environ | {"HF_HUB_OFFLINE": "0"}
+    return Path(subprocess.check_output(command, env=online, text=True).strip())
 
-    base = demo_model.fetch()
+
+@pytest.mark.slow(reason="repeats the llama case with a downloaded model of 135M parameters")
+def test_the_demos_model_is_merged_as_by_peft(tmp_path: Path) -> None:
+    base = demo_model()
     model = adapted(base, tmp_path / "adapter", torch.float32, r=16, lora_alpha=32)
     prompts = [torch.arange(i, i + 12)[None] * 7 for i in range(8)]
     wanted = [logits(model, ids) for ids in prompts]
@@ -341,17 +352,13 @@ def test_the_demos_model_is_merged_as_by_peft(tmp_path: Path) -> None:
         torch.testing.assert_close(logits(merged, ids), before, rtol=1e-3, atol=1e-3)
 
 
-# vLLM is none of the packages of `make test`: its makers publish no CPU build on PyPI.
-if importlib.util.find_spec("vllm") is not None:
+def test_vllm_answers_with_a_merged_model_as_base_and_adapter_do(tmp_path: Path) -> None:
+    pytest.importorskip("vllm", reason="vllm is not installed (PyPI has no CPU build)")
+    from vllm import LLM, SamplingParams
 
-    def test_vllm_answers_with_a_merged_model_as_base_and_adapter_do(tmp_path: Path) -> None:
-        from vllm import LLM, SamplingParams
-
-        import demo_model
-
-        model = adapted(demo_model.fetch(), tmp_path / "adapter", torch.float32)
-        yeto("--adapter", tmp_path / "adapter", "--out", tmp_path / "out", "--dtype", "fp32")
-        served = LLM(str(tmp_path / "out"), dtype="float32", max_model_len=64, enforce_eager=True)
-        greedy = SamplingParams(temperature=0, max_tokens=1)
-        (answer,) = served.generate({"prompt_token_ids": IDS[0].tolist()}, greedy)
-        assert list(answer.outputs[0].token_ids) == [int(logits(model)[0, -1].argmax())]
+    model = adapted(demo_model(), tmp_path / "adapter", torch.float32)
+    yeto("--adapter", tmp_path / "adapter", "--out", tmp_path / "out", "--dtype", "fp32")
+    served = LLM(str(tmp_path / "out"), dtype="float32", max_model_len=64, enforce_eager=True)
+    greedy = SamplingParams(temperature=0, max_tokens=1)
+    (answer,) = served.generate({"prompt_token_ids": IDS[0].tolist()}, greedy)
+    assert list(answer.outputs[0].token_ids) == [int(logits(model)[0, -1].argmax())]
