@@ -9,9 +9,10 @@ import numpy as np
 import torch
 from chat_fixtures import make_tokenizer
 
+from yeto.backends.torch.model import TrainableModel
 from yeto.learner.base import open_base
 from yeto.learner.options import Options, parse
-from yeto.tasks.causal_lm.model import Adapted, load_adapted
+from yeto.tasks.causal_lm.model import load_adapted
 
 VOCABULARY = 320
 _COMMON: dict[str, Any] = dict(
@@ -71,12 +72,12 @@ def make_options(model: Path, *flags: str) -> Options:
     return parse(["--model", str(model), *fixed, *flags])
 
 
-def load(model: Path, *flags: str) -> Adapted:
+def load(model: Path, *flags: str) -> TrainableModel:
     options = make_options(model, *flags)
     return load_adapted(options, open_base(options.model, fetch_weights=True))
 
 
-def stir(adapted: Adapted, size: float = 0.05) -> None:
+def stir(adapted: TrainableModel, size: float = 0.05) -> None:
     """B is zero at first, which would hide half of the gradients."""
     generator = torch.Generator().manual_seed(5)
     with torch.no_grad():

@@ -139,7 +139,7 @@ def test_more_islands_than_rows_is_refused(
 ) -> None:
     data = write_rows(tmp_path / "d.jsonl", [talk("a", "b")])
     code, _, err = check(capsys, llama_folder, data, "--seats", "2")
-    assert code == 65 and "1 trainable rows for 2 islands" in err
+    assert code == 65 and "1 trainable rows are too few for 2 islands" in err
 
 
 def refused(
@@ -188,10 +188,10 @@ def test_unfit_configurations(
 ) -> None:
     config = json.loads((folder / "config.json").read_text())
     for change, what in (
-        ({"model_type": "t5"}, "no causal language model"),
-        ({"model_type": "no-such-type"}, "is not understood"),
-        ({"vocab_size": 100}, "the embedding 100 rows"),
-        ({"quantization_config": {}}, "stored quantised"),
+        ({"model_type": "t5"}, "not a causal language model"),
+        ({"model_type": "no-such-type"}, "configuration cannot be loaded"),
+        ({"vocab_size": 100}, "the embedding has only 100 rows"),
+        ({"quantization_config": {}}, "pre-quantized"),
     ):
         (folder / "config.json").write_text(json.dumps({**config, **change}))
         refused(capsys, folder, rows_file, what)

@@ -12,13 +12,16 @@ import pytest
 import torch
 from model_fixtures import FAMILIES, load, make_bin, make_family, make_options, split_bin, stir
 
-from yeto.learner.base import load_tokenizer, open_base
+from yeto.backends.torch.model import TrainableModel
+from yeto.learner.base import open_base
 from yeto.learner.cli import main
-from yeto.tasks.causal_lm.artifact import Provenance, publish
+from yeto.learner.manifest import Provenance
+from yeto.legacy.training import publish
 from yeto.tasks.causal_lm.attention import OWN
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss
-from yeto.tasks.causal_lm.model import Adapted, load_adapted
+from yeto.tasks.causal_lm.model import load_adapted
+from yeto.tasks.causal_lm.pretrained import load_tokenizer
 
 PROVEN = [name for name in FAMILIES if name != "mamba"]
 ROWS = (23, 11, 30)
@@ -31,7 +34,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Any:
     root = tmp_path_factory.mktemp("families")
 
     @cache
-    def make(family: str) -> tuple[Path, Adapted]:
+    def make(family: str) -> tuple[Path, TrainableModel]:
         folder = make_family(root / family, family)
         adapted = load(folder)
         stir(adapted)
@@ -41,7 +44,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Any:
     return make
 
 
-def gradients(adapted: Adapted, loss: TargetLoss, batches: list[Batch]) -> tuple[float, Any]:
+def gradients(adapted: TrainableModel, loss: TargetLoss, batches: list[Batch]) -> tuple[float, Any]:
     adapted.model.zero_grad()
     total = 0.0
     for batch in batches:
@@ -114,9 +117,9 @@ def test_packing_is_refused_where_rows_would_mix(
     line = ["--model", str(folder), "--data", str(rows_file), "--lora-targets", "in_proj,x_proj"]
     line += ["--local-steps", "1", "--out-dir", str(tmp_path / "out"), "--packing"]
     assert main([*line, "on"]) == 65
-    assert "would see each other" in capsys.readouterr().err
+    assert "would attend to each other" in capsys.readouterr().err
     assert main([*line, "auto"]) == 0
-    assert "rows are not packed" in capsys.readouterr().out
+    assert "packing is disabled" in capsys.readouterr().out
 
 
 def test_a_model_whose_rows_mix_is_found(tmp_path: Path) -> None:

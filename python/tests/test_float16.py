@@ -12,7 +12,8 @@ from test_island import flags, metrics_of
 from test_snapshot import counts, last_digests
 
 from yeto.backends.torch import optimizer as optimize
-from yeto.backends.torch.optimizer import FIRST_SCALE, STEPS_TO_GROW, LossScale, Optimizer, Work
+from yeto.backends.torch.optimizer import FIRST_SCALE, STEPS_TO_GROW, LossScale, Optimizer
+from yeto.learner.batches import Work
 from yeto.learner.cli import main
 from yeto.tasks.causal_lm.batch import Batch, pack
 from yeto.tasks.causal_lm.loss import TargetLoss

@@ -21,22 +21,26 @@ from safetensors.numpy import load_file
 from test_optimize import train
 from test_training import collate, rows_of
 
+from yeto.backends.torch.mirrors import Mirrors
 from yeto.backends.torch.optimizer import Optimizer
+from yeto.backends.torch.trainer import heldout_loss
 from yeto.errors import YetoError
 from yeto.learner import island
-from yeto.learner.base import load_tokenizer, open_base
+from yeto.learner.base import open_base
 from yeto.learner.cli import main
 from yeto.learner.dataset import open_dataset
-from yeto.learner.exchange import METRIC_BYTES_MAX, Mirrors, host_views
+from yeto.learner.exchange import METRIC_BYTES_MAX
 from yeto.learner.loop import Loop
+from yeto.learner.manifest import Provenance
 from yeto.learner.metrics import Metrics, Progress, log_interval, read_metrics
 from yeto.learner.options import Options, parse
 from yeto.learner.recipe import contract
 from yeto.learner.signals import SIGNALS
-from yeto.tasks.causal_lm.artifact import Provenance, publish
-from yeto.tasks.causal_lm.evaluate import Speaker, heldout_loss
+from yeto.legacy.training import publish
 from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import load_adapted
+from yeto.tasks.causal_lm.pretrained import load_tokenizer
+from yeto.tasks.causal_lm.sample import Speaker
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -87,7 +91,7 @@ def scripted(monkeypatch: pytest.MonkeyPatch, **script: Any) -> list[FakeBoundar
     made: list[FakeBoundary] = []
 
     def connect(options: Options, adapted: Any, *rest: Any) -> FakeBoundary:
-        views, _ = host_views(adapted)
+        views, _ = adapted.host_views()
         made.append(FakeBoundary(views, **script))
         return made[-1]
 
@@ -147,9 +151,9 @@ def test_an_island_alone_trains_scores_and_publishes(
     samples = {row["when"]: row for row in rows if row.get("event") == "sample"}
     assert set(samples) == {"before", "after"} and samples["after"]["prompt"] == "say 3"
     assert "step 26/26 100%" in out and "adapter saved in" in out
-    assert "steps: 26 of 2 sequences, a snapshot every 300 s" in out
-    assert "rate 0.01, weight decay 0, adapters on down_proj, " in out
-    assert "16 bytes for each value that is trained" in out
+    assert "optimizer steps: 26, batch size 2, a snapshot every 300 s" in out
+    assert "learning rate 0.01, weight decay 0, LoRA target modules: down_proj, " in out
+    assert "16 bytes per trainable parameter" in out
     assert (lab.model / "model.safetensors").read_bytes() == base_bytes
     assert lab.manifest()["score"] == {
         "eval_loss": evals["after"]["loss"],
@@ -168,7 +172,7 @@ def test_estimate_and_peak_of_memory_are_told(
 ) -> None:
     assert main(flags(llama_folder, rows_file, tmp_path, "--local-steps", "1")) == 0
     out = capsys.readouterr().out
-    assert "GB of tensors (weights " in out and "memory peak: " in out
+    assert "GB of tensors (weights " in out and "peak memory: " in out
 
 
 def test_deterministic_takes_the_librarys_slower_ways(lab: Lab) -> None:
@@ -442,7 +446,7 @@ def test_a_skipped_step_is_counted_and_not_told_as_a_step(
     assert [row["step"] for row in rows] == [1, 2, 3, 4]
     assert [row["nan_steps"] for row in rows] == [0, 2, 2, 2]
     out = capsys.readouterr().out
-    assert out.count("step left out: the loss is not finite; rows ") == 2
+    assert out.count("skipped a step: the loss is not finite; rows ") == 2
     assert f"{lab.rows}:" in out
 
 
@@ -787,7 +791,7 @@ def test_host_views_share_memory_with_the_parameters(
     llama_folder: Path, rows_file: Path, tmp_path: Path
 ) -> None:
     _, _, adapted, _ = trained_adapter(llama_folder, rows_file, tmp_path)
-    views, mirrors = host_views(adapted)
+    views, mirrors = adapted.host_views()
     assert mirrors is None
     views[0][...] = 3.0
     assert bool((adapted.tensors[0] == 3.0).all())
@@ -859,7 +863,7 @@ def test_unfit_devices_are_refused(
 ) -> None:
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     code = main(flags(llama_folder, rows_file, tmp_path, "--device", "cuda"))
-    assert code == 64 and "shows no CUDA device" in capsys.readouterr().err
+    assert code == 64 and "finds no CUDA device" in capsys.readouterr().err
 
 
 def test_a_missing_weight_is_refused(
@@ -875,7 +879,7 @@ def test_a_missing_weight_is_refused(
     del tensors[gone]
     save_file(tensors, model / "model.safetensors", metadata={"format": "pt"})
     assert main(flags(model, rows_file, tmp_path / "out")) == 65
-    assert f"1 weights are missing, first {gone}" in capsys.readouterr().err
+    assert f"1 weights are missing, starting with {gone}" in capsys.readouterr().err
 
 
 def test_data_without_targets_leaves_no_adapter(llama_folder: Path, tmp_path: Path) -> None:

@@ -14,11 +14,13 @@ from test_training import collate, load, make_options, random_adapter
 
 from yeto._core import data
 from yeto.backends.torch.autoscale import MicroBatches
-from yeto.backends.torch.optimizer import NonFiniteGuard, Optimizer, StepResult
+from yeto.backends.torch.optimizer import Optimizer
 from yeto.errors import YetoError
 from yeto.learner.batches import Feed, Step
+from yeto.learner.non_finite import NonFiniteGuard
 from yeto.learner.options import parse
 from yeto.learner.schedule import RAMP_STEPS, Budget, Curve, Schedule
+from yeto.learner.trainer import StepResult
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
 
 
@@ -382,7 +384,7 @@ def test_out_of_memory_halves_the_micro_batch_and_repeats_the_step(
     assert updates[0][0] == updates[1][0], "dropout was drawn again, the same"
     assert all(torch.equal(a, b) for a, b in zip(updates[0][1], updates[1][1], strict=True))
     Small.most = 0
-    with pytest.raises(YetoError, match="one row at a time does not fit"):
+    with pytest.raises(YetoError, match="out of memory with micro-batch size 1"):
         passes.run(optimizer, rows[:5])
 
 
@@ -423,7 +425,7 @@ def test_the_micro_batch_is_what_fits_with_the_longest_rows(
     assert not now["light"]
     assert passes.find_size(optimizer, longest, lambda rows: now["light"] and rows <= 2) == 2
     now.update(room=1, light=False)
-    with pytest.raises(YetoError, match="one row at a time does not fit"):
+    with pytest.raises(YetoError, match="out of memory with micro-batch size 1"):
         passes.find_size(optimizer, longest)
     assert torch.equal(state, torch.get_rng_state()) and not optimizer.inner.state
     for before, tensor in zip(values, adapted.tensors, strict=True):

@@ -57,7 +57,7 @@ def test_memory_must_hold_what_training_keeps_there(
     flags: str, least: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert preflight.host_bytes() > 1e8
-    monkeypatch.setattr(preflight, "card_trouble", lambda _: None)
+    monkeypatch.setattr(preflight, "card_trouble", lambda *_: None)
     line = ["--model=./inputs/model", "--weights-bytes=4000", *flags.split()]
     for has, code in ((least, 0), (least - 1, 11)):
         monkeypatch.setattr(preflight, "host_bytes", lambda has=has: has)

@@ -81,7 +81,7 @@ def test_a_signal_in_the_middle_of_a_step_finds_all_ranks_in_it(
     llama_folder: Path, rows_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def session(options: Any, adapted: Any, *rest: Any, **more: Any) -> FakeBoundary:
-        return FakeBoundary(exchange.host_views(adapted)[0])
+        return FakeBoundary(adapted.host_views()[0])
 
     def train(self: Loop, step: Any) -> Any:
         if self._tools.ranks.rank == 0 and self.counts.steps == 2:
@@ -133,18 +133,18 @@ def test_what_the_first_rank_receives_all_apply_at_the_same_boundary(
             return report
 
     def session(options: Any, adapted: Any, contract: Any, on_write: Any, **rest: Any) -> Session:
-        made = Session(exchange.host_views(adapted)[0], drain_after=7)
+        made = Session(adapted.host_views()[0], drain_after=7)
         made.on_write = on_write
         return made
 
     def heed(self: Loop, *rest: Any) -> None:
         honest(self, *rest)
         own = hashlib.sha256()
-        for tensor in self._tools.adapted.tensors:
+        for tensor in self._tools.trainer.parameters().tensors:
             own.update(tensor.detach().numpy().tobytes())
         assert len(set(self._tools.ranks.gather(own.hexdigest()))) == 1
         if self.counts.steps >= 6:
-            assert (self._tools.adapted.tensors[2] != 0).any()
+            assert (self._tools.trainer.parameters().tensors[2] != 0).any()
 
     honest = Loop._heed
     monkeypatch.setattr(Loop, "_heed", heed)

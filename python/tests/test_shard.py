@@ -16,10 +16,10 @@ from test_island import flags, metrics_of, poison
 from test_ranks import together
 from test_snapshot import losses
 
-from yeto.backends.torch.distributed import Ranks
-from yeto.backends.torch.shard import Slice
 from yeto.errors import YetoError
 from yeto.learner import exchange
+from yeto.learner.parameters import Slice
+from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import State, Writer, newest
 
 importlib.import_module("torch.distributed.fsdp")  # here, and not again in every forked rank
@@ -106,7 +106,7 @@ def test_all_ranks_judge_what_the_first_has_received(
     """The run's values in this script are zeros: an adapter that does nothing."""
 
     def session(options: Any, adapted: Any, *rest: Any, **more: Any) -> FakeBoundary:
-        return FakeBoundary(exchange.host_views(adapted)[0], drain_after=6)
+        return FakeBoundary(adapted.host_views()[0], drain_after=6)
 
     monkeypatch.setattr(exchange, "_session", session)
     more = ["--val-data", str(heldout_file), "--eval-every", "40", "--epochs", "2"]
@@ -209,4 +209,4 @@ def test_each_rank_reads_its_rows_of_a_snapshot(tmp_path: Path) -> None:
     assert found is not None
     with pytest.raises(YetoError) as caught:
         found.load({"a": Slice((7, 3), 0, 3)}, Three())
-    assert "go on with 2 ranks" in caught.value.text()
+    assert "resume with 2 ranks" in caught.value.text()

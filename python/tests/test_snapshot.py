@@ -25,13 +25,13 @@ from safetensors.torch import load_file
 from test_island import flags, metrics_of
 from test_training import make_options
 
-from yeto.backends.torch.distributed import Ranks
 from yeto.errors import YetoError
+from yeto.learner import checkpointer, snapshot
 from yeto.learner import island as island_module
-from yeto.learner import resume, snapshot
 from yeto.learner.cli import main
 from yeto.learner.exchange import Alone
 from yeto.learner.loop import Loop
+from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import State, Writer, check, folders, newest
 
 KILLED = -signal.SIGKILL
@@ -125,9 +125,9 @@ def damage(path: Path, how: str) -> None:
     "how, why",
     [
         ("no manifest", "MANIFEST.json is missing"),
-        ("cut off", "params-0.safetensors is cut off"),
+        ("cut off", "params-0.safetensors is truncated"),
         ("missing", "state.json is missing"),
-        ("flipped", "params-0.safetensors has changed"),
+        ("flipped", "params-0.safetensors does not match its checksum"),
     ],
 )
 def test_the_newest_complete_one_is_taken(tmp_path: Path, how: str, why: str) -> None:
@@ -207,8 +207,8 @@ def island(line: list[str], *, kill: int = 0, life: int = 0, end: int = 0, keep:
             honest(self, *rest)
             if steps and steps % keep == 0:
                 self.keep()
-                self._tools.keeper.finish()
-                assert self._tools.keeper.copied(60)
+                self._tools.checkpointer.finish()
+                assert self._tools.checkpointer.copied(60)
 
         Loop._heed = heed  # type: ignore[method-assign,assignment]
         return main(line)
@@ -273,7 +273,8 @@ def test_what_is_lost_is_said_and_totals_stay_exact(
     assert island(line, keep=100) == 0
     out = capfd.readouterr().out
     lost = before[8] - before[5]
-    assert f"goes on from step-000000005: 5 steps, {before[5]:,} tokens; 3 steps, {lost:,}" in out
+    resumed = f"resuming from step-000000005: 5 steps, {before[5]:,} tokens"
+    assert f"{resumed}; 3 later steps ({lost:,} tokens)" in out
     rows = [row for row in metrics_of(tmp_path) if row.get("event") != "resume"]
     assert [row["step"] for row in rows] == [*range(1, 9), *range(6, 10)]
     assert {row["step"]: row["tokens"] for row in rows if row["step"] < 9} == before
@@ -286,9 +287,9 @@ def test_a_signal_leaves_a_snapshot_of_the_last_step(
 ) -> None:
     line = flags(llama_folder, rows_file, tmp_path, "--local-steps", "6")
     assert island(line, end=4, keep=100) == 81
-    assert "snapshot step-000000004 is durable" in capfd.readouterr().out
+    assert "snapshot step-000000004 saved" in capfd.readouterr().out
     assert island(line, keep=100) == 0
-    assert "4 steps" in (out := capfd.readouterr().out) and "; 0 steps, 0 tokens" in out
+    assert "4 steps" in (out := capfd.readouterr().out) and "; 0 later steps (0 tokens)" in out
     assert list(losses(tmp_path)) == [1, 2, 3, 4, 5, 6]
 
 
@@ -340,7 +341,7 @@ def test_a_fresh_snapshot_that_does_not_fit_into_the_grace_is_dropped(
     monkeypatch.setattr(Writer, "_run", run)
     line = flags(llama_folder, rows_file, tmp_path, "--local-steps", "9", "--preempt-grace", "30")
     assert island(line, end=3, keep=2) == 81
-    assert "snapshot step-000000002 is durable" in capfd.readouterr().out
+    assert "snapshot step-000000002 saved" in capfd.readouterr().out
     assert [number for number, _ in folders(tmp_path / "snapshots")] == [2]
 
 
@@ -366,9 +367,9 @@ def test_snapshots_are_as_far_apart_as_asked_and_at_least_30_s(
     llama_folder: Path, rows_file: Path, monkeypatch: pytest.MonkeyPatch, asked: str, apart: int
 ) -> None:
     clock = [0.0]
-    monkeypatch.setattr(resume, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+    monkeypatch.setattr(checkpointer, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     options = make_options(llama_folder, rows_file, "--snapshot-every", asked)
-    keeper = resume.Keeper(options, Ranks(), {})
+    keeper = checkpointer.Checkpointer(options, Ranks(), {})
     due = []
     for clock[0] in range(200):
         due.append(keeper.due())
@@ -411,7 +412,7 @@ def test_another_recipe_is_refused_by_name(
     assert island(line) == 0
     assert island([*line, "--inner-lr", "0.5", "--seed", "4"]) == 64
     err = capfd.readouterr().err
-    assert "began with another recipe" in err
+    assert "the training settings differ" in err
     assert "inner_lr: 0.01 → 0.5" in err and "seed: 0 → 4" in err
 
 
@@ -448,9 +449,9 @@ def test_weights_alone_are_no_snapshot_unless_allowed(
         line = flags(llama_folder, rows_file, tmp_path / f"next-{number}", *more)
         capfd.readouterr()
         assert island(line) == 64
-        assert "this holds weights alone" in capfd.readouterr().err
+        assert "cannot resume from weights without optimizer state" in capfd.readouterr().err
         assert island([*line, "--allow-weights-only"]) == 0
-        assert f"begins with the weights of {path}" in capfd.readouterr().out
+        assert f"loading only the weights of {path}" in capfd.readouterr().out
         name = "adapter_model.safetensors"
         begun = load_file(tmp_path / f"next-{number}" / "adapter" / name)
         ended = load_file(first / "adapter" / name)
@@ -466,9 +467,9 @@ def test_an_island_of_a_run_returns_to_its_parent_only_once(
     more = ["--local-steps", "8", "--resume-from", str(parent.path), "--run-dir", str(tmp_path)]
     line = flags(llama_folder, rows_file, tmp_path / "b", *more)
     assert island(line, kill=6, keep=5) == KILLED
-    assert f"goes on from {parent.path}: 3 steps" in capfd.readouterr().out
+    assert f"resuming from {parent.path}: 3 steps" in capfd.readouterr().out
     assert island(line, keep=100) == 0
-    assert "goes on from step-000000005: 5 steps" in capfd.readouterr().out
+    assert "resuming from step-000000005: 5 steps" in capfd.readouterr().out
     assert list(losses(tmp_path / "b")) == [4, 5, 6, 7, 8]
 
 
@@ -479,7 +480,7 @@ def test_going_back_in_a_run_leaves_its_newer_snapshots_aside(
     assert island([*line, "4"]) == 0
     back = ["--resume-from", str(tmp_path / "snapshots" / "step-000000002")]
     assert island([*line, "3", *back], keep=100) == 0
-    assert "step-000000004 is left aside" in capfd.readouterr().out
+    assert "renamed the newer snapshot step-000000004" in capfd.readouterr().out
     assert [number for number, _ in folders(tmp_path / "snapshots")] == [3, 2, 1]
 
 
@@ -501,4 +502,4 @@ def test_three_bad_steps_name_the_last_good_snapshot(
     assert island(flags(llama_folder, rows_file, tmp_path, "--epochs", "1")) == 80
     assert "last good snapshot: " in (err := capfd.readouterr().err)
     assert "step-000000003" in err
-    assert resume.FOLDER in err and not (tmp_path / "adapter").exists()
+    assert checkpointer.FOLDER in err and not (tmp_path / "adapter").exists()

@@ -169,7 +169,7 @@ def test_an_island_goes_on_from_the_store_when_its_disk_is_gone(
     assert island(line, keep=100) == 0
     out = capfd.readouterr().out
     assert "snapshot step-000000004 fetched from s3://runs/alone" in out
-    assert "what was trained after it is lost" in out, "nobody knows how much"
+    assert "the number of later steps is unknown" in out, "nobody knows how much"
     assert "snapshot step-000000009 saved in s3://runs/alone" in out
     resumed = metrics_of(broken)[0]
     assert resumed["from_step"] == 4 and "lost_steps" not in resumed
@@ -190,7 +190,7 @@ def test_a_signal_drops_the_copy_before_the_snapshot(
     monkeypatch.setattr(Copies, "__init__", _slow(Copies.__init__))
     assert island(flags(llama_folder, rows_file, tmp_path, *more), end=3, keep=100) == 81
     out = capfd.readouterr().out
-    assert out.index("snapshot step-000000003 is durable") < out.index("does not fit")
+    assert out.index("snapshot step-000000003 saved") < out.index("was not uploaded")
     assert not place.exists() or "step-000000003.MANIFEST.json" not in names(place)
 
 

@@ -15,13 +15,14 @@ import torch
 from chat_fixtures import make_model
 from torch.nn import functional
 
+from yeto.backends.torch.model import TrainableModel
 from yeto.learner.base import open_base
 from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.lora_init import initial_values
 from yeto.learner.options import Options, parse
 from yeto.tasks.causal_lm.batch import Batch, pad
 from yeto.tasks.causal_lm.loss import TargetLoss
-from yeto.tasks.causal_lm.model import Adapted, load_adapted
+from yeto.tasks.causal_lm.model import load_adapted
 
 
 def make_options(model: Path, data: Path, *flags: str) -> Options:
@@ -51,13 +52,13 @@ def collate(rows: Sequence[Any]) -> Batch:
     return pad(rows)
 
 
-def load(options: Options) -> tuple[Adapted, TargetLoss, list[Any]]:
+def load(options: Options) -> tuple[TrainableModel, TargetLoss, list[Any]]:
     base = open_base(options.model, fetch_weights=True)
     adapted = load_adapted(options, base)
     return adapted, TargetLoss(adapted.model), rows_of(options)
 
 
-def random_adapter(adapted: Adapted) -> None:
+def random_adapter(adapted: TrainableModel) -> None:
     """B is zero at first, which would hide half of the gradients."""
     torch.manual_seed(5)
     with torch.no_grad():

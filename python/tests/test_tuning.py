@@ -12,21 +12,24 @@ from model_fixtures import load, make_bin, make_family, make_options, stir
 from test_families import provenance
 from torch.nn import functional
 
+from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.learner import targets
-from yeto.learner.base import load_tokenizer, open_base, token_count
+from yeto.learner.base import open_base
 from yeto.learner.cli import main
 from yeto.learner.options import parse
+from yeto.legacy.training import publish
 from yeto.tasks.causal_lm import artifact
 from yeto.tasks.causal_lm.batch import pack
 from yeto.tasks.causal_lm.loss import TargetLoss
-from yeto.tasks.causal_lm.model import Adapted, load_adapted
+from yeto.tasks.causal_lm.model import load_adapted
+from yeto.tasks.causal_lm.pretrained import load_tokenizer, token_count
 
 BOTH = ("--train-modules", "embed_tokens,lm_head")
 IDS = torch.arange(40, 60)[None]
 
 
-def train(adapted: Adapted, steps: int = 3, rate: float = 0.01) -> float:
+def train(adapted: TrainableModel, steps: int = 3, rate: float = 0.01) -> float:
     loss, batch = TargetLoss(adapted.model, compute=adapted.compute), pack([make_bin((20, 30))])
     assert loss.agrees(batch)
     optimizer = torch.optim.AdamW(adapted.tensors, lr=rate, weight_decay=0)
@@ -64,7 +67,7 @@ def test_untie_makes_two_parameters(tmp_path: Path) -> None:
     assert kinds["lm_head.weight"] == "head" and kinds["model.embed_tokens.weight"] == "embedding"
     train(adapted)
     assert not torch.equal(adapted.model.lm_head.weight, adapted.model.model.embed_tokens.weight)
-    saved = artifact.publish(tmp_path, adapted, options, provenance(folder))
+    saved = publish(tmp_path, adapted, options, provenance(folder))
     from transformers import AutoModelForCausalLM
 
     opened = AutoModelForCausalLM.from_pretrained(saved)
@@ -74,7 +77,7 @@ def test_untie_makes_two_parameters(tmp_path: Path) -> None:
 
 def test_training_the_head_of_a_tied_model_needs_untie(tmp_path: Path) -> None:
     folder = make_family(tmp_path / "m", "llama", tie_word_embeddings=True)
-    with pytest.raises(YetoError, match="one parameter") as caught:
+    with pytest.raises(YetoError, match="ties its head") as caught:
         load(folder, "--train-modules", "lm_head")
     assert "--untie" in caught.value.hint
     adapted = load(folder, "--train-modules", "lm_head", "--untie")
@@ -111,7 +114,7 @@ def test_every_form_of_adapter_trains_and_opens_in_peft(
     first = train(adapted, 1)
     assert train(adapted, 8) < 0.95 * first
     adapted.model.eval()
-    saved = artifact.publish(tmp_path, adapted, options, provenance(folder))
+    saved = publish(tmp_path, adapted, options, provenance(folder))
     with torch.no_grad():
         ours, theirs = (m(input_ids=IDS).logits for m in (adapted.model, reopened(folder, saved)))
     torch.testing.assert_close(ours, theirs, rtol=1e-4, atol=1e-4)
@@ -170,7 +173,7 @@ def test_checkpointing_changes_no_gradient(tmp_path: Path, family: str) -> None:
 def test_new_tokens_are_refused_or_get_trained_rows(tmp_path: Path) -> None:
     folder = make_family(tmp_path / "m", "llama", vocab_size=268, tie_word_embeddings=False)
     base = open_base(str(folder), fetch_weights=True)
-    with pytest.raises(YetoError, match="270 entries, the embedding 268 rows") as caught:
+    with pytest.raises(YetoError, match="270 tokens, .* only 268 rows") as caught:
         load_tokenizer(base)
     assert "--train-modules" in caught.value.hint
     options = make_options(folder, *BOTH)
@@ -179,7 +182,7 @@ def test_new_tokens_are_refused_or_get_trained_rows(tmp_path: Path) -> None:
     stir(adapted)
     adapted.model.eval()
     given = provenance(make_family(tmp_path / "other", "llama"))
-    saved = artifact.publish(tmp_path, adapted, options, given)
+    saved = publish(tmp_path, adapted, options, given)
     ids = torch.tensor([[268, 269, 5]])
     with torch.no_grad():
         ours = adapted.model(input_ids=ids).logits
@@ -197,7 +200,7 @@ def test_a_padded_embedding_keeps_its_rows(tmp_path: Path) -> None:
 def test_experts_take_no_adapter(tmp_path: Path) -> None:
     folder = make_family(tmp_path / "m", "mixtral")
     for flags in ((), ("--dora",)):
-        with pytest.raises(YetoError, match="names no linear layer") as caught:
+        with pytest.raises(YetoError, match="matches no linear layer") as caught:
             load(folder, "--lora-targets", "gate_up_proj", *flags)
         assert "experts" in caught.value.hint
 
@@ -215,12 +218,12 @@ def test_targets_are_found_by_flag() -> None:
         "transformer.h.0.attn.c_attn",
         "transformer.h.0.attn.c_proj",
     ]
-    with pytest.raises(YetoError, match="names no linear layer") as caught:
+    with pytest.raises(YetoError, match="matches no linear layer") as caught:
         targets.resolve("q_proj", names)
     assert "c_attn (2), c_fc (2), c_proj (4), lm_head (1)" in caught.value.where
 
 
-def frozen_digest(adapted: Adapted) -> str:
+def frozen_digest(adapted: TrainableModel) -> str:
     digest = hashlib.sha256()
     for name, parameter in adapted.model.named_parameters():
         if not parameter.requires_grad:
@@ -256,7 +259,7 @@ def test_empty_tensors_are_never_published(tmp_path: Path, monkeypatch: pytest.M
 
     monkeypatch.setattr(artifact, "_write_adapter", broken)
     with pytest.raises(YetoError, match="saved with the unexpected shape") as caught:
-        artifact.publish(tmp_path / "out", adapted, options, provenance(folder))
+        publish(tmp_path / "out", adapted, options, provenance(folder))
     assert caught.value.exit_code == 82 and not list((tmp_path / "out").iterdir())
 
 
@@ -294,8 +297,8 @@ def test_a_model_that_training_left_as_it_was_is_not_published(tmp_path: Path) -
     folder = make_family(tmp_path / "m", "llama")
     options = make_options(folder, "--tuning", "full")
     adapted = load_adapted(options, open_base(str(folder), fetch_weights=True))
-    with pytest.raises(YetoError, match="the saved model is the base"):
-        artifact.publish(tmp_path / "out", adapted, options, provenance(folder))
+    with pytest.raises(YetoError, match="the saved model equals the base"):
+        publish(tmp_path / "out", adapted, options, provenance(folder))
 
 
 @pytest.mark.parametrize(

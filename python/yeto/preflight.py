@@ -27,22 +27,13 @@ class Weights:
     to_fetch: int = 0  # of the Hub; what its cache has is left out
 
 
-def card_trouble(cards: int) -> str | None:
-    """What keeps one of the first `cards` from multiplying in bf16. nvidia-smi cannot tell: which
-    driver is needed depends on the build of PyTorch."""
+def card_trouble(cards: int, backend: str = "torch", device: str = "auto") -> str | None:
+    """Why the backend cannot train on the first `cards` accelerators, if it cannot."""
     if cards == 0:
         return None
-    import torch
+    from yeto.learner.backend import find_backend
 
-    build = f"PyTorch {torch.__version__} for CUDA {torch.version.cuda}"
-    for index in range(cards):
-        try:
-            ones = torch.ones(64, 64, dtype=torch.bfloat16, device=f"cuda:{index}")
-            if not bool((ones @ ones == 64).all()):
-                return f"{build} multiplies wrongly on card {index}"
-        except (RuntimeError, AssertionError) as error:  # the second: a build without CUDA
-            return f"{build} cannot train on card {index}: {error}"
-    return None
+    return find_backend(backend).device_problem(device, cards)
 
 
 def hub_weights(model: str, revision: str | None) -> Weights | None:
@@ -74,8 +65,8 @@ def disk_trouble(weights: Weights) -> str | None:
     if free >= weights.to_fetch:
         return None
     return (
-        f"the disk of {cache} has {free / 1e9:.1f} GB free, the weights need "
-        f"{weights.to_fetch / 1e9:.1f}: make room, raise --disk-size, or set HF_HOME by --env"
+        f"the disk of {cache} has {free / 1e9:.1f} GB free, but the weights need "
+        f"{weights.to_fetch / 1e9:.1f} GB: free space, raise --disk-size, or set HF_HOME with --env"
     )
 
 
@@ -104,13 +95,13 @@ def memory_trouble(flags: argparse.Namespace, weights: Weights) -> str | None:
     if need <= has:
         return None
     return (
-        f"it has {has / 1e9:.1f} GB of memory, the model needs more than {need / 1e9:.1f}: "
-        "take larger machines, or a smaller model"
+        f"the machine has {has / 1e9:.1f} GB of RAM, but the model needs more than "
+        f"{need / 1e9:.1f} GB: use a larger machine or a smaller model"
     )
 
 
 def trouble(flags: argparse.Namespace) -> str | None:
-    if found := card_trouble(flags.cards):
+    if found := card_trouble(flags.cards, flags.island_backend, flags.device):
         return found
     sent = flags.weights_bytes > 0
     weights = Weights(flags.weights_bytes) if sent else hub_weights(flags.model, flags.revision)
@@ -121,17 +112,19 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m yeto.preflight", allow_abbrev=False)
     parser.add_argument("--cards", type=int, default=0)
     parser.add_argument("--ranks-here", type=int, default=1, help="processes on this node")
-    parser.add_argument("--weights-bytes", type=int, default=0, help="of a model that is a folder")
-    parser.add_argument("--verdict", type=Path, help="gets what makes the machine unfit")
-    learner = parser.add_argument_group("of the learner; its other flags are passed over")
+    parser.add_argument("--weights-bytes", type=int, default=0, help="size of a local model")
+    parser.add_argument("--verdict", type=Path, help="file that receives the reason for a failure")
+    learner = parser.add_argument_group("learner flags (the others are ignored)")
     learner.add_argument("--model", required=True)
     learner.add_argument("--model-revision", dest="revision")
     learner.add_argument("--ranks", type=int, default=1)
+    learner.add_argument("--island-backend", default="torch")
+    learner.add_argument("--device", default="auto")
     for name in ("--tuning", "--base-quantization", "--shard"):
         learner.add_argument(name)
     flags = parser.parse_known_args(arguments)[0]
     found = trouble(flags)
-    print(f"preflight: {found or 'fit'}")
+    print(f"preflight: {found or 'passed'}")
     if found and flags.verdict:
         flags.verdict.write_text(found, encoding="utf-8")
     return UNFIT if found else 0

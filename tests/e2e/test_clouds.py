@@ -182,7 +182,7 @@ def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Pat
     (cloud / "no-cards").touch()
     run = lab.launch("blind", "local:1xl4|local:1xa10", "--env=CUDA_VISIBLE_DEVICES=")
     assert run.wait_for_end()["exit"] == 11
-    assert "cannot train on card 0" in run.json("state.json")["error"]
+    assert "cannot train on GPU 0" in run.json("state.json")["error"]
 
 
 @pytest.mark.parametrize("head_lives", [True, False])

@@ -225,7 +225,7 @@ def stir_all(model: Any) -> None:
 
 def test_an_adapter_that_was_trained_on_nf4_goes_into_either_base(tmp_path: Path) -> None:
     from yeto.learner.base import open_base
-    from yeto.tasks.causal_lm import artifact
+    from yeto.legacy.training import publish
 
     base = make_family(tmp_path / "base", "llama", tie_word_embeddings=False)
     flags = ("--base-quantization", "nf4", "--lora-targets", "attention")
@@ -233,7 +233,7 @@ def test_an_adapter_that_was_trained_on_nf4_goes_into_either_base(tmp_path: Path
     stir(trained)
     digest = open_base(str(base), fetch_weights=True).digest()
     given = replace(provenance(base), base_sha256=digest)
-    saved = artifact.publish(tmp_path, trained, make_options(base, *flags), given)
+    saved = publish(tmp_path, trained, make_options(base, *flags), given)
     trained.model.eval()
     whole = yeto("--adapter", saved, "--out", tmp_path / "whole", "--check", "3")
     packed = yeto("--adapter", saved, "--out", tmp_path / "packed", "--check", "3", "--nf4-base")

@@ -22,7 +22,8 @@ from test_snapshot import counts  # noqa: E402
 from test_syncer import Syncer  # noqa: E402
 from wire import key_of  # noqa: E402
 
-from yeto.learner import exchange  # noqa: E402
+from yeto.backends.torch.mirrors import Mirrors  # noqa: E402
+from yeto.backends.torch.model import TrainableModel  # noqa: E402
 
 
 def line(folder: Path, seat: int, ranks: int, *more: str) -> list[str]:
@@ -88,12 +89,12 @@ def test_an_island_behind_mirrors_ends_with_the_same_bits(
 ) -> None:
     """The way that values take from and to a device, with the CPU as that device."""
 
-    class Watched(exchange.Mirrors):
+    class Watched(Mirrors):
         def read_staged(self, indices: list[int]) -> None:
             (tmp_path / "staged").touch()
             super().read_staged(indices)
 
-    def mirrored(adapted: Any) -> tuple[list[Any], exchange.Mirrors]:
+    def mirrored(adapted: Any) -> tuple[list[Any], Mirrors]:
         host = [tensor.detach().clone() for tensor in adapted.tensors]
         return [tensor.numpy() for tensor in host], Watched(adapted.tensors, host)
 
@@ -112,5 +113,5 @@ def test_an_island_behind_mirrors_ends_with_the_same_bits(
         return (folder / "0" / "model" / "model.safetensors").read_bytes()
 
     plain = train(tmp_path / "plain")
-    monkeypatch.setattr(exchange, "host_views", mirrored)
+    monkeypatch.setattr(TrainableModel, "host_views", mirrored)
     assert train(tmp_path / "mirrored") == plain and (tmp_path / "staged").exists()

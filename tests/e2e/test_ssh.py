@@ -62,7 +62,9 @@ def test_an_island_of_two_hosts_trains_under_torchrun_and_recovers_as_one(lab: L
     run = lab.launch("pair", "ssh:2x1xcpu@box1+box2", *ENDLESS)
     run.wait_for_step(2)
     assert "torch.distributed.run" in lab("logs", "pair", "--node", "1").stdout
-    assert "2 ranks sum" in lab("logs", "pair", "--node", "0").stdout, "FB-17: their bandwidth"
+    assert "bandwidth of 2 ranks" in lab("logs", "pair", "--node", "0").stdout, (
+        "FB-17: their bandwidth"
+    )
     kill_all(f"YETO_NODE={lab.nodes('box2')}")
     run.until(lambda: (one := run.island(0))["attempt"] == 1 and one["state"] == "RUNNING", "back")
     run.wait_for_step(run.step() + 2)

@@ -8,5 +8,7 @@ from yeto.learner.cli import main
 
 if __name__ == "__main__":
     code = main()
-    gc.freeze()  # else the interpreter collects what the exit frees anyway
+    # Native objects in reference cycles must be destroyed before the freeze, or they never are.
+    gc.collect()
+    gc.freeze()  # saves the interpreter from collecting the libraries' objects at exit
     sys.exit(code)

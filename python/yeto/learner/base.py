@@ -6,14 +6,15 @@ import json
 import math
 import os
 import struct
-import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.log import log
+from yeto.learner.options import Options
 from yeto.text.tokenizer import FILES as TOKENIZER_FILES
-from yeto.text.tokenizer import cut_as_in_file, tree_digest
+from yeto.text.tokenizer import tree_digest
 
 _CONFIG_FILES = ("config.json", "generation_config.json")
 _INDEX = "model.safetensors.index.json"
@@ -46,6 +47,14 @@ class BaseFolder:
         text_config = self.config.get("text_config", {})
         return self.config.get("vocab_size") or text_config.get("vocab_size")
 
+    @property
+    def reference(self) -> str:
+        """How an adapter names this base. A node has only a copy of a local folder, and the adapter
+        is used on the machine that launched the run."""
+        if self.source == "hub":
+            return self.id
+        return str(Path(os.environ.get("YETO_BASE_FOLDER") or self.path.resolve()))
+
     def tokenizer_digest(self) -> str:
         return tree_digest(self.path, [n for n in TOKENIZER_FILES if (self.path / n).is_file()])
 
@@ -62,6 +71,12 @@ class BaseFolder:
         return tree_digest(self.path, [*small, *self.weight_files])
 
 
+def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
+    """The base model that the options name."""
+    code, revision = options.trust_remote_code, options.model_revision
+    return open_base(options.model, fetch_weights=fetch_weights, code=code, revision=revision)
+
+
 def open_base(
     model: str, *, fetch_weights: bool, code: bool = False, revision: str | None = None
 ) -> BaseFolder:
@@ -73,8 +88,8 @@ def open_base(
     if path.is_dir() and revision is not None:
         raise YetoError(
             "E_CONFLICT",
-            "--model-revision and a folder as --model exclude each other",
-            hint="only a model of the Hub has revisions",
+            "--model-revision cannot be used when --model is a local folder",
+            hint="remove --model-revision; only models on the Hugging Face Hub have revisions",
         )
     if not path.is_dir():
         if model.startswith(("/", "./", "../", "~")) or model.count("/") != 1 or path.exists():
@@ -87,7 +102,7 @@ def open_base(
         path = stored_commit(model, revision) or _fetch(model, revision, fetch_weights, code)
         source, revision = "hub", path.name
         weights_fetched = fetch_weights or any(path.glob("*.safetensors"))
-    config = _read_json(path / "config.json")
+    config = read_json(path / "config.json")
     files: tuple[str, ...] = ()
     tensors: dict[str, tuple[int, ...]] = {}
     if weights_fetched:
@@ -95,9 +110,9 @@ def open_base(
     if "quantization_config" in config:
         raise YetoError(
             "E_MODEL",
-            "the weights are stored quantised",
+            "pre-quantized weights are not supported",
             str(path / "config.json"),
-            "take the 16- or 32-bit form of the model",
+            "use the 16- or 32-bit model; --base-quantization nf4 quantizes it while loading",
         )
     return BaseFolder(path, source, model, revision, config, files, tensors, code)
 
@@ -114,7 +129,7 @@ def stored_commit(model: str, revision: str | None) -> Path | None:
         with contextlib.suppress(YetoError):
             _weights(Path(config).parent)
             return Path(config).parent
-    print(f"{store} lacks {model} at {revision}: it is fetched", file=sys.stderr)
+    log.warning(f"{model} at revision {revision} is not in {store}; downloading it")
     return None
 
 
@@ -128,14 +143,14 @@ def _fetch(model: str, revision: str | None, weights: bool, code: bool) -> Path:
         reason = str(error).strip().splitlines()[0] if str(error).strip() else type(error).__name__
         raise YetoError(
             "E_MODEL",
-            f"the model {model} is not in the local cache and cannot be fetched",
+            f"the model {model} is not in the local cache and cannot be downloaded",
             reason,
-            "check id, revision and network, or give a local folder; HF_HUB_OFFLINE=1 uses "
+            "check the id, revision and network, or give a local folder; HF_HUB_OFFLINE=1 uses "
             "only what is cached",
         ) from error
 
 
-def _read_json(path: Path) -> dict[str, Any]:
+def read_json(path: Path) -> dict[str, Any]:
     try:
         value = json.loads(path.read_text(encoding="utf-8"))
     except FileNotFoundError as error:
@@ -148,16 +163,16 @@ def _read_json(path: Path) -> dict[str, Any]:
     except (OSError, ValueError) as error:
         raise YetoError("E_MODEL", f"{path.name} cannot be read: {error}", str(path)) from error
     if not isinstance(value, dict):
-        raise YetoError("E_MODEL", f"{path.name} is no JSON object", str(path))
+        raise YetoError("E_MODEL", f"{path.name} is not a JSON object", str(path))
     return value
 
 
 def _weights(folder: Path) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]:
     """The weight files and the shapes of their tensors. An index is the only authority."""
     if (folder / _INDEX).is_file():
-        weight_map = _read_json(folder / _INDEX).get("weight_map")
+        weight_map = read_json(folder / _INDEX).get("weight_map")
         if not isinstance(weight_map, dict) or not weight_map:
-            raise YetoError("E_MODEL", "the index names no weights", str(folder / _INDEX))
+            raise YetoError("E_MODEL", "the index lists no weight files", str(folder / _INDEX))
         names = sorted(set(weight_map.values()))
     else:
         names = sorted(path.name for path in folder.glob("*.safetensors"))
@@ -166,7 +181,7 @@ def _weights(folder: Path) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]
                 "E_MODEL",
                 f"{len(names)} weight files and no {_INDEX}",
                 str(folder),
-                "a model in shards needs its index",
+                "a sharded model needs its index file",
             )
     if not names:
         others = sorted({p.suffix for p in folder.iterdir()} & {".bin", ".pt", ".pth", ".gguf"})
@@ -195,14 +210,14 @@ def _header(path: Path) -> dict[str, tuple[int, ...]]:
         header.pop("__metadata__", None)
         end = max((entry["data_offsets"][1] for entry in header.values()), default=0)
         if 8 + length + end != size:
-            raise ValueError(f"{size} bytes, but the header speaks of {8 + length + end}")
+            raise ValueError(f"{size} bytes, but the header expects {8 + length + end}")
         return {name: tuple(entry["shape"]) for name, entry in header.items()}
     except FileNotFoundError as error:
         raise YetoError(
             "E_MODEL",
             f"the weight file {path.name} is missing",
             str(path.parent),
-            "fetch the model again",
+            "download the model again",
         ) from error
     except OSError as error:
         raise YetoError(
@@ -210,89 +225,5 @@ def _header(path: Path) -> dict[str, tuple[int, ...]]:
         ) from error
     except (ValueError, KeyError, TypeError, struct.error, AttributeError) as error:
         raise YetoError(
-            "E_MODEL", f"the weight file is damaged: {error}", str(path), "fetch the model again"
+            "E_MODEL", f"the weight file is damaged: {error}", str(path), "download the model again"
         ) from error
-
-
-def token_count(tokenizer: Any) -> int:
-    """How many rows an embedding needs for every token."""
-    return max(tokenizer.get_vocab().values()) + 1
-
-
-def load_tokenizer(base: BaseFolder, grows: bool = False) -> Any:
-    """The model's tokenizer. Raises YetoError (E_MODEL), also if it has tokens that the embedding
-    lacks, unless that `grows` with them."""
-    from transformers import AutoTokenizer
-
-    try:
-        tokenizer = AutoTokenizer.from_pretrained(base.path, trust_remote_code=base.code)
-    except Exception as error:  # the library raises many kinds
-        raise YetoError(
-            "E_MODEL",
-            f"the tokenizer cannot be loaded: {_first_line(error)}",
-            str(base.path),
-            "the folder needs tokenizer.json and tokenizer_config.json",
-        ) from error
-    if not tokenizer.is_fast:
-        raise YetoError(
-            "E_MODEL",
-            "the tokenizer has no fast form, so no character offsets",
-            str(base.path),
-            "save it with a tokenizer.json",
-        )
-    if (base.path / "tokenizer.json").is_file():
-        cut_as_in_file(tokenizer.backend_tokenizer, base.path / "tokenizer.json")
-    if not grows and base.vocabulary is not None and token_count(tokenizer) > base.vocabulary:
-        raise YetoError(
-            "E_MODEL",
-            f"the tokenizer has {token_count(tokenizer)} entries, the embedding "
-            f"{base.vocabulary} rows",
-            str(base.path),
-            "take the tokenizer that belongs to the model, or train the new rows with "
-            "--train-modules embed_tokens,lm_head",
-        )
-    return tokenizer
-
-
-def load_config(base: BaseFolder) -> Any:
-    """The model's configuration object; its kind must be a causal language model."""
-    from transformers import AutoConfig
-    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING_NAMES
-
-    try:
-        config = AutoConfig.from_pretrained(base.path, trust_remote_code=base.code)
-    except Exception as error:  # as in load_tokenizer
-        raise YetoError(
-            "E_MODEL",
-            f"the configuration is not understood: {_first_line(error)}",
-            str(base.path / "config.json"),
-            "a model with code of its own needs --trust-remote-code",
-        ) from error
-    own = base.code and "AutoModelForCausalLM" in getattr(config, "auto_map", {})
-    if not own and config.model_type not in MODEL_FOR_CAUSAL_LM_MAPPING_NAMES:
-        raise YetoError(
-            "E_MODEL",
-            f"a model of type {config.model_type} is no causal language model",
-            str(base.path / "config.json"),
-            "take a text model with a language-model head",
-        )
-    return config
-
-
-def stop_ids(base: BaseFolder, tokenizer: Any) -> set[int]:
-    """End tokens named by the generation config, the config and the tokenizer."""
-    found: set[int] = set()
-    sources = [base.config]
-    if (base.path / "generation_config.json").is_file():
-        sources.append(_read_json(base.path / "generation_config.json"))
-    for source in sources:
-        ids = source.get("eos_token_id")
-        found.update(i for i in (ids if isinstance(ids, list) else [ids]) if isinstance(i, int))
-    if tokenizer.eos_token_id is not None:
-        found.add(tokenizer.eos_token_id)
-    return {token_id for token_id in found if 0 <= token_id < len(tokenizer)}
-
-
-def _first_line(error: Exception) -> str:
-    text = str(error).strip()
-    return text.splitlines()[0] if text else type(error).__name__

@@ -3,11 +3,22 @@
 
 import base64
 from collections import deque
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-from yeto.backends.torch.optimizer import Work
+# `Boundary.request_rows`: the syncer leases the rows that an island trains.
+Leases = Callable[[int, int], tuple[int, int, int, int]]
+
+
+@dataclass(frozen=True)
+class Work:
+    """What a step trains on all ranks together. `weight` is the sum of the targets' weights."""
+
+    tokens: int
+    targets: int
+    weight: float
 
 
 @dataclass(frozen=True)

@@ -2,15 +2,15 @@
 """Entry point of the learner: flags, then a check or an island; errors become exit codes."""
 
 import gc
+import json
 import os
 import sys
-import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from yeto.errors import EXIT_CODES, YetoError
 from yeto.learner.log_times import add_times
-from yeto.learner.options import parse
+from yeto.learner.options import Options, parse
 
 # What the wheel does not bring along (the extra `train` of pyproject.toml).
 _TRAIN_EXTRA = frozenset({"numpy", "peft", "safetensors", "tokenizers", "torch", "transformers"})
@@ -20,15 +20,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Returns the process exit code; the error's text goes to stderr."""
     try:
         options = parse(argv)
+        os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
+        with _importing():  # after parsing, so that --help and usage errors need no NumPy
+            from yeto.learner.backend import load_backend
+            from yeto.learner.island import run_island
+
+            load_backend(options).import_libraries(options)
         if options.check:
-            with _importing():
-                from yeto.tasks.causal_lm.check import run_check
             print(run_check(options))
             return 0
-        with _importing():
-            import transformers.modeling_utils  # noqa: F401  most of what loading a model imports
-
-            from yeto.learner.island import run_island
         add_times()
         return run_island(options, sys.argv[1:] if argv is None else argv)
     except YetoError as error:
@@ -53,13 +53,19 @@ def main(argv: Sequence[str] | None = None) -> int:
         return int(exit_code)
 
 
+def run_check(options: Options) -> str:
+    """What --check prints: the backend's report as one JSON object."""
+    from yeto.learner.backend import load_backend
+
+    return json.dumps(load_backend(options).check(options), ensure_ascii=False)
+
+
 @contextmanager
 def _importing() -> Iterator[None]:
     """Libraries make many objects that stay, and the collector would look through them again
     and again while they come."""
     gc.disable()
     try:
-        quiet_libraries()
         yield
         gc.freeze()
     finally:
@@ -69,20 +75,7 @@ def _importing() -> Iterator[None]:
 def _missing_extra(module: str) -> YetoError:
     return YetoError(
         "E_SETUP",
-        f"this Python has no module {module}",
+        f"the Python module {module} is not installed",
         sys.executable,
-        "install what training needs: pip install 'yeto[train]'",
+        "install the training dependencies: pip install 'yeto[train]'",
     )
-
-
-def quiet_libraries() -> None:
-    """Libraries print bars and advice of their own; a log should hold the run's lines only."""
-    os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
-    os.environ.setdefault("TRANSFORMERS_NO_ADVISORY_WARNINGS", "1")
-    os.environ.setdefault("TOKENIZERS_PARALLELISM", "false")
-    warnings.filterwarnings("ignore", category=FutureWarning)
-    warnings.filterwarnings("ignore", category=UserWarning, module=r"(peft|transformers)\.")
-    from transformers.utils import logging
-
-    logging.set_verbosity_error()
-    logging.disable_progress_bar()

@@ -47,9 +47,18 @@ class Dataset:
             raise YetoError(
                 "E_CONFLICT",
                 "--epoch-rows needs sources with weights",
-                hint="without them an epoch visits each row; rows=N behind a source takes fewer",
+                hint="without weights an epoch uses every row; add rows=N to a source to use fewer",
             )
         return {"repeats": [one["repeat"] for one in mixed]}
+
+    def digests(self, epoch_rows: int | None) -> dict[str, str]:
+        """What identifies the data, by its names in snapshots."""
+        return {
+            "tokenizer": self.tokenizer_digest,
+            "template_sha256": self.template_digest,
+            "data": self.cache.digest,
+            "mixture": json.dumps(self.mixture(epoch_rows), sort_keys=True),
+        }
 
     def sources(self) -> list[dict[str, Any]]:
         """For the record: what the rows came from, by content."""
@@ -77,7 +86,8 @@ class Dataset:
         """What the rules did, with the first rows of each."""
         out = []
         for rule in self.summary["rules"]:
-            out.append(f"rule {rule['rule']}: {rule['dropped']} dropped, {rule['noted']} noted")
+            counts = f"{rule['dropped']} rows dropped, {rule['noted']} flagged"
+            out.append(f"data check {rule['rule']}: {counts}")
             out += [f"  {row['row']}: {row['text']}" for row in rule["first"][:_LISTED]]
         return out
 
@@ -176,7 +186,7 @@ def check_share(options: Options, rows: int) -> None:
     if rows < options.seats:
         raise YetoError(
             "E_DATA",
-            f"{rows} trainable rows for {options.seats} islands",
+            f"{rows} trainable rows are too few for {options.seats} islands",
             ", ".join(options.recipe["data"]),
             "use fewer islands or more rows",
         )

@@ -14,27 +14,28 @@ from contextlib import redirect_stdout, suppress
 from dataclasses import replace
 from typing import Any
 
-import torch
+import numpy as np
 
-from yeto.backends.torch.distributed import Ranks, choose_card
 from yeto.bridge.rpc import take_stdout
-from yeto.learner.cli import quiet_libraries
+from yeto.learner.backend import find_backend
+from yeto.learner.log import log
 from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
 
 
 class EvalWorker:
     """The island's end, for the trainer's thread. The process starts with the first score, so only
-    an island that judges has one."""
+    an island that evaluates has one."""
 
     def __init__(self, options: Options) -> None:
         self._options = options
         self._process: Any = None
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="eval")
 
-    def score(self, values: list[torch.Tensor]) -> "Future[Any]":
-        """The judge.Score of the trained tensors with these values: float32, on the host, and left
+    def score(self, values: list[np.ndarray]) -> "Future[Any]":
+        """The Score of the trained tensors with these values: float32, on the host, and left
         as they are until then. None if the process has died or cannot be started."""
-        messages: list[Any] = [[tensor.numpy() for tensor in values]]
+        messages: list[Any] = [values]
         if self._process is None:
             command = [sys.executable, "-m", __name__]
             try:
@@ -63,33 +64,31 @@ class EvalWorker:
             return None
 
 
-def worker_for(options: Options, device: torch.device) -> EvalWorker | None:
-    """None where it would take the memory of a card that trains."""
-    if device.type == "cuda" and _card(options) >= torch.cuda.device_count():
-        sys.stderr.write("warning: no card is free for the --eval-worker; the island evaluates\n")
+def worker_for(options: Options, device: Any) -> EvalWorker | None:
+    """None if the worker would have to share a GPU with training."""
+    if not find_backend(options.island_backend).has_device(device, _spare_device(options)):
+        log.warning("no GPU is free for --eval-worker; evaluating in the training process")
         return None
     return EvalWorker(options)
 
 
-def _card(options: Options) -> int:
-    """The first that no island has, even if all are on this machine."""
+def _spare_device(options: Options) -> int:
+    """The first device that no island uses, even if all islands are on this machine."""
     return options.seats * options.ranks
 
 
 def _serve() -> None:
-    from yeto.learner.island import load_parts
-
     requests, replies = sys.stdin.buffer, take_stdout()
     options: Options = pickle.load(requests)
-    choose_card(_card(options))
     options.recipe.pop("cache_store", None)  # the island has the cache on this disk
-    quiet_libraries()
-    with ThreadPoolExecutor(1) as pool, redirect_stdout(io.StringIO()):  # the island has said it
-        parts = load_parts(replace(options, ranks=1), pool, Ranks())
+    backend = find_backend(options.island_backend)
+    backend.import_libraries(options)
+    backend.use_device(_spare_device(options))
+    with redirect_stdout(io.StringIO()):  # the island has logged the same
+        trainer = backend(replace(options, ranks=1), Ranks())
     while True:
-        for tensor, value in zip(parts.adapted.tensors, pickle.load(requests), strict=True):
-            tensor.detach().copy_(torch.from_numpy(value))
-        pickle.dump(parts.score(), replies)
+        trainer.parameters().assign(pickle.load(requests))
+        pickle.dump(trainer.score(), replies)
         replies.flush()
 
 

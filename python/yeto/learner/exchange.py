@@ -11,12 +11,11 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import numpy as np
-import torch
 
-from yeto.backends.torch.distributed import Ranks
 from yeto.learner.options import Options
+from yeto.learner.parameters import Parameters
+from yeto.learner.ranks import Ranks
 from yeto.learner.signals import Preempted
-from yeto.tasks.causal_lm.model import Adapted
 
 METRIC_BYTES_MAX = 8 << 10
 _NOTHING = np.empty(0, np.uint8)
@@ -50,7 +49,7 @@ class Exchange:
     values that its rows were trained from."""
 
     session: Any = None
-    rows: Mapping[str, torch.Tensor] = field(default_factory=dict)
+    rows: Mapping[str, Any] = field(default_factory=dict)
 
 
 def exchange_of(boundary: Boundary | None) -> Exchange:
@@ -111,7 +110,7 @@ class Alone:
         pass
 
     def request_rows(self, rows: int, count: int) -> tuple[int, int, int, int]:
-        raise RuntimeError("an island that trains alone splits its rows itself")
+        raise RuntimeError("an island without a syncer cannot lease rows")
 
     def finalize(self, reason: str = "drain", timeout_s: float = 0.0) -> dict[str, Any]:
         return {"global_step": 0, "versions": [], "live": [self._seat], "lowest": True}
@@ -123,71 +122,14 @@ class Alone:
         pass
 
 
-class Mirrors:
-    """Pinned host copies of device tensors, kept equal by the callbacks of the boundary.
-
-    They are called one at a time, and but for `read_staged` between two steps on the trainer's
-    thread.
-    """
-
-    def __init__(self, device: list[torch.nn.Parameter], host: list[torch.Tensor]) -> None:
-        self.device, self.host = device, host
-        self._runtime = torch.get_device_module(device[0].device)
-        self._side = self._runtime.Stream()
-        self._staged: dict[int, torch.Tensor] = {}
-
-    def stage(self, indices: list[int]) -> None:
-        """Orders a copy inside the device, which is all that the next step waits for."""
-        self._staged = {index: self.device[index].detach().clone() for index in indices}
-        self._side.wait_stream(self._runtime.current_stream())
-
-    def read_staged(self, indices: list[int]) -> None:
-        """That copy to the host, on a stream of its own while training goes on."""
-        with self._runtime.stream(self._side):
-            for index in indices:
-                # It returns when it is done, so the staged memory is free for the other stream.
-                self.host[index].copy_(self._staged.pop(index))
-
-    def refresh(self, indices: list[int]) -> None:
-        """Device to host, before the boundary reads."""
-        for index in indices:
-            self.host[index].copy_(self.device[index].detach(), non_blocking=True)
-        self._runtime.synchronize()
-
-    def push(self, indices: list[int]) -> None:
-        """Host to device, after the boundary has written."""
-        with torch.no_grad():
-            for index in indices:
-                self.device[index].copy_(self.host[index], non_blocking=True)
-        # The host copy may be written again as soon as this returns.
-        self._runtime.synchronize()
-
-
-def host_views(adapted: Adapted) -> tuple[list[Any], Mirrors | None]:
-    """Arrays the native side may read and write in place, and the mirrors behind them.
-
-    On the CPU they are the parameters' own memory, so an applied broadcast needs no copy.
-    """
-    if adapted.device.type == "cpu":
-        return [tensor.detach().numpy() for tensor in adapted.tensors], None
-    host = [
-        torch.empty(tensor.shape, dtype=torch.float32, pin_memory=True)
-        for tensor in adapted.tensors
-    ]
-    mirrors = Mirrors(adapted.tensors, host)
-    mirrors.refresh(list(range(len(host))))
-    return [tensor.numpy() for tensor in host], mirrors
-
-
 class Shared:
     """The boundary of an island of several ranks. Rank 0 has the session; what it got, report and
     values, all ranks get in the same call, so that they always apply the same."""
 
-    def __init__(self, ranks: Ranks, adapted: Adapted) -> None:
+    def __init__(self, ranks: Ranks, adapted: Parameters) -> None:
         self._ranks = ranks
         self._inner: Boundary | None = None
-        self._tensors = adapted.tensors
-        self._all_judge = adapted.shards is not None
+        self._parameters = adapted
         self.written: set[int] = set()  # tensors that the session has changed since the last call
 
     def attach(self, inner: Boundary) -> None:
@@ -214,11 +156,11 @@ class Shared:
             assert self._inner is not None
             return self._inner.public_values(into)
 
-        if not self._all_judge:
+        if not self._parameters.sharded:
             return on_first()
         versions: list[int] = self._ranks.first(on_first)
         for values in into:
-            self._ranks.copy_(torch.from_numpy(values))
+            self._ranks.copy_(values)
         return versions
 
     def state(self) -> Any:
@@ -240,6 +182,7 @@ class Shared:
     def close(self) -> None:
         if self._inner is not None:
             self._inner.close()
+            self._inner = None  # its callbacks refer to this object, unseen by the collector
 
     def _on_all(self, call: Callable[[Boundary], Any]) -> Any:
         def on_first() -> tuple[Any, list[int]]:
@@ -250,18 +193,8 @@ class Shared:
 
         report, written = self._ranks.first(on_first)
         if written:
-            self._copy([self._tensors[index] for index in written])
+            self._parameters.broadcast(written, self._ranks)
         return report
-
-    def _copy(self, tensors: list[torch.nn.Parameter]) -> None:
-        with torch.no_grad():
-            flat = torch.cat([tensor.flatten() for tensor in tensors])
-            self._ranks.copy_(flat)
-            if self._inner is None:
-                for tensor, part in zip(
-                    tensors, flat.split([tensor.numel() for tensor in tensors]), strict=True
-                ):
-                    tensor.copy_(part.view_as(tensor))
 
 
 class Sliced(Shared):
@@ -269,14 +202,14 @@ class Sliced(Shared):
     wait for its orders; all carry each one out on their rows."""
 
     def __init__(
-        self, ranks: Ranks, adapted: Adapted, options: Options, rows: Mapping[str, torch.Tensor]
+        self, ranks: Ranks, adapted: Parameters, options: Options, rows: Mapping[str, Any]
     ) -> None:
         """`rows`: of the snapshot that the tensors come from."""
         from yeto._core import RankSlices
 
         super().__init__(ranks, adapted)
         self._names = adapted.names
-        views, self._mirrors = host_views(adapted)
+        views, self._mirrors = adapted.host_views()
         self._slices = RankSlices(
             names=adapted.names,
             shapes=[piece.shape for piece in adapted.slices],
@@ -294,26 +227,25 @@ class Sliced(Shared):
         """On all ranks, each with its own rows."""
         return self._slices.public_values(into)
 
-    def rows(self) -> dict[str, torch.Tensor]:
-        """For the `Exchange` of a snapshot. Values of bf16 are kept as such."""
-        found: dict[str, torch.Tensor] = {}
+    def rows(self) -> dict[str, Any]:
+        """For the `Exchange` of a snapshot."""
+        found: dict[str, Any] = {}
 
         def keep(part: str, copy: Callable[[list[Any]], Any]) -> Any:
-            values = [torch.zeros(tensor.shape) for tensor in self._tensors]
-            outcome = copy([tensor.numpy() for tensor in values])
+            values = [np.zeros(tensor.shape, np.float32) for tensor in self._parameters.tensors]
+            outcome = copy(values)
             if outcome:
                 for name, wide in zip(self._names, values, strict=True):
-                    half = wide.bfloat16()
-                    found[f"{name}/{part}"] = half if torch.equal(half.float(), wide) else wide
+                    found[f"{name}/{part}"] = self._parameters.compress(wide)
             return outcome
 
         for fragment, version in enumerate(keep("anchor", self._slices.public_values)):
-            found[f"{fragment}/version"] = torch.tensor(version)
+            found[f"{fragment}/version"] = np.array(version, np.int64)
         keep("reference", self._slices.references)
         keep("residual", self._slices.residuals)
         return found
 
-    def _restore(self, rows: Mapping[str, torch.Tensor]) -> bool:
+    def _restore(self, rows: Mapping[str, Any]) -> bool:
         """False if there are none, or they are of other fragments."""
         versions = {
             int(name.partition("/")[0]): int(rows[name])
@@ -324,7 +256,7 @@ class Sliced(Shared):
             return False
 
         def arrays(part: str) -> list[Any]:
-            return [rows[f"{name}/{part}"].float().numpy() for name in self._names]
+            return [self._parameters.decompress(rows[f"{name}/{part}"]) for name in self._names]
 
         more = {
             f"{part}s": arrays(part)
@@ -376,7 +308,7 @@ class Sliced(Shared):
     def _deal(self, whole: np.ndarray, part: np.ndarray, fragment: int, size: int) -> None:
         """Each rank's part of the bytes of a fragment, from rank 0."""
         if self._ranks.rank != 0:
-            self._ranks.receive_(torch.from_numpy(part), 0)
+            self._ranks.receive_(part, 0)
             return
         for rank, places in enumerate(self._places):
             pieces = [whole[size * at : size * (at + count)] for at, count in places[fragment]]
@@ -384,18 +316,18 @@ class Sliced(Shared):
             if rank == 0:
                 part[:] = piece
             else:
-                self._ranks.send(torch.from_numpy(piece), rank)
+                self._ranks.send(piece, rank)
 
     def _collect(self, part: np.ndarray, whole: np.ndarray, fragment: int, size: int) -> None:
         """The opposite of _deal."""
         if self._ranks.rank != 0:
-            self._ranks.send(torch.from_numpy(part), 0)
+            self._ranks.send(part, 0)
             return
         for rank, places in enumerate(self._places):
             piece = part
             if rank != 0:
                 piece = np.empty(size * sum(count for _, count in places[fragment]), np.uint8)
-                self._ranks.receive_(torch.from_numpy(piece), rank)
+                self._ranks.receive_(piece, rank)
             begin = 0
             for at, count in places[fragment]:
                 whole[size * at : size * (at + count)] = piece[begin : begin + size * count]
@@ -404,7 +336,7 @@ class Sliced(Shared):
 
 def connect(
     options: Options,
-    adapted: Adapted,
+    adapted: Parameters,
     contract: dict[str, str],
     ranks: Ranks,
     before: Exchange,
@@ -428,7 +360,7 @@ def connect(
 
 def _session(
     options: Options,
-    adapted: Adapted,
+    adapted: Parameters,
     contract: dict[str, str],
     on_write: Callable[[list[int]], None] | None,
     on_order: Callable[[Order, np.ndarray, np.ndarray], None] | None = None,
@@ -439,7 +371,7 @@ def _session(
     from yeto._core import Boundary as NativeBoundary
 
     assert options.syncer is not None
-    views, mirrors = ([], None) if on_order else host_views(adapted)
+    views, mirrors = ([], None) if on_order else adapted.host_views()
     shapes = [piece.shape for piece in adapted.slices]
     slices: dict[str, Any] = {"shapes": shapes, "on_order": on_order} if on_order else {}
 

@@ -6,19 +6,18 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
-from yeto.backends.torch.autoscale import MicroBatches
-from yeto.backends.torch.distributed import Ranks
-from yeto.backends.torch.memory import Memory
-from yeto.backends.torch.optimizer import NonFiniteGuard, Optimizer, StepResult
 from yeto.learner.batches import Feed, Step
+from yeto.learner.checkpointer import Checkpointer
+from yeto.learner.evaluator import Evaluator, ask_to_finish
 from yeto.learner.exchange import Boundary, exchange_of
-from yeto.learner.judge import Judge, ask_to_finish
-from yeto.learner.metrics import Metrics, Progress, Window, memory_bytes
+from yeto.learner.log import log
+from yeto.learner.metrics import Metrics, Progress, Window, resident_bytes
+from yeto.learner.non_finite import NonFiniteGuard
 from yeto.learner.options import Options
-from yeto.learner.resume import Keeper
+from yeto.learner.ranks import Ranks
 from yeto.learner.schedule import Schedule
 from yeto.learner.signals import Preempted, StopRequest
-from yeto.tasks.causal_lm.model import Adapted
+from yeto.learner.trainer import StepResult, Trainer
 
 
 @dataclass(frozen=True)
@@ -49,14 +48,11 @@ class Counts:
 class Tools:
     """What the loop works with."""
 
-    adapted: Adapted
-    optimizer: Optimizer
-    passes: MicroBatches
+    trainer: Trainer
     schedule: Schedule
-    keeper: Keeper
+    checkpointer: Checkpointer
     ranks: Ranks
-    judge: Judge | None  # None: nothing is held out
-    memory: Memory
+    evaluator: Evaluator | None  # None: nothing is held out
 
 
 class Loop:
@@ -85,10 +81,8 @@ class Loop:
             "guard": self._guard.state(),
             "schedule": self._tools.schedule.state(),
             "window": self._window.state(),
-            "micro_batch": self._tools.passes.size,
             "loss": self._loss,
-            "loss_scale": self._tools.optimizer.scale.state(),
-            "judge": self._tools.judge.state() if self._tools.judge else None,
+            "judge": self._tools.evaluator.state() if self._tools.evaluator else None,
             "cursor": self._feed.cursor() if self._feed else None,
             "bins_per_step": self._feed.size if self._feed else None,
         }
@@ -99,12 +93,10 @@ class Loop:
         self._guard.restore(state["guard"])
         self._tools.schedule.restore(state["schedule"])
         self._window = Window.restored(state["window"])
-        self._tools.passes.size = min(self._tools.passes.size, int(state["micro_batch"]))
         self._loss = float(state["loss"])
-        self._tools.optimizer.scale.restore(state["loss_scale"])
         self.step_bins = state.get("bins_per_step")
-        if self._tools.judge and state["judge"]:
-            self._tools.judge.restore(state["judge"])
+        if self._tools.evaluator and state["judge"]:
+            self._tools.evaluator.restore(state["judge"])
 
     def run(self, feed: Feed, boundary: Boundary, metrics: Metrics, progress: Progress) -> End:
         """Trains. After a signal the running step is finished, and Preempted is raised."""
@@ -155,7 +147,7 @@ class Loop:
             return
         self._kept = replace(self.counts)
         tools, exchange = self._tools, exchange_of(self._boundary)
-        tools.keeper.take(tools.adapted, tools.optimizer, self.state(), exchange)
+        tools.checkpointer.save(tools.trainer.state_dict(), self.state(), exchange)
 
     def _heed(self, boundary: Boundary, metrics: Metrics) -> None:
         """Between steps: what rank 0 decides for all, a signal, a snapshot or a score."""
@@ -165,10 +157,12 @@ class Loop:
         if wish == "keep":
             boundary.set_phase("snapshot")
             self.keep()
-        elif wish == "judge":
+        elif wish == "evaluate":
             boundary.set_phase("eval")
             tools = self._tools
-            self._enough = tools.adapted.once(tools.ranks, lambda: self._judge(boundary, metrics))
+            self._enough = tools.trainer.parameters().once(
+                tools.ranks, lambda: self._evaluate(boundary, metrics)
+            )
         if wish:
             boundary.set_phase("train")
 
@@ -176,39 +170,40 @@ class Loop:
         tools = self._tools
         if self._stop.requested:
             return "stop"
-        if tools.keeper.due():
+        if tools.checkpointer.due():
             return "keep"
         progress, seat = tools.schedule.progress, self._options.seat or 0
-        return "judge" if tools.judge and tools.judge.due(progress, self._live, seat) else ""
+        due = tools.evaluator and tools.evaluator.due(progress, self._live, seat)
+        return "evaluate" if due else ""
 
-    def _judge(self, boundary: Boundary, metrics: Metrics, ended: bool = False) -> bool:
+    def _evaluate(self, boundary: Boundary, metrics: Metrics, ended: bool = False) -> bool:
         """Scores the run's values. True if this island shall end by itself."""
-        assert self._tools.judge is not None
-        event = self._tools.judge.judge(boundary, self._loss, self._run_tokens)
+        assert self._tools.evaluator is not None
+        event = self._tools.evaluator.evaluate(boundary, self._loss, self._run_tokens)
         if not event:
             return False
         enough = event.pop("enough")
         metrics.emit(event)
-        print(f"held-out loss {event['loss']:.4f} over {event['targets']} targets", flush=True)
+        log.info(f"held-out loss {event['loss']:.4f} over {event['targets']} target tokens")
         if "hint" in event:
-            print(f"hint: {event['hint']}", flush=True)
+            log.info(f"hint: {event['hint']}")
         if ended or not enough:
             return False
-        print("the held-out loss gets no better: the run ends early", flush=True)
+        log.info("stopping early: the held-out loss has stopped improving")
         if self._options.syncer is None or self._options.run_dir is None:
             return True
         if self._tools.ranks.rank == 0:
-            ask_to_finish(Path(self._options.run_dir), "the held-out loss gets no better")
+            ask_to_finish(Path(self._options.run_dir), "the held-out loss has stopped improving")
         return False
 
     def _await_score(self, boundary: Boundary, metrics: Metrics) -> None:
         """The values that the --eval-worker still has may be the best."""
-        judge, ranks = self._tools.judge, self._tools.ranks
-        if judge is None or not self._options.eval_worker:
+        evaluator, ranks = self._tools.evaluator, self._tools.ranks
+        if evaluator is None or not self._options.eval_worker:
             return
         boundary.set_phase("eval")
-        if ranks.share(judge.await_worker(lambda: self._stop.requested)):
-            ranks.first(lambda: self._judge(boundary, metrics, ended=True))
+        if ranks.share(evaluator.await_worker(lambda: self._stop.requested)):
+            ranks.first(lambda: self._evaluate(boundary, metrics, ended=True))
 
     def _next(self, feed: Feed) -> Step | None:
         begun = time.monotonic()
@@ -220,7 +215,7 @@ class Loop:
         """One optimizer step with everything that counts it, so that it is whole afterwards."""
         tools, counts = self._tools, self.counts
         rate = tools.schedule.rate(step.work.tokens)
-        result, computed = tools.passes.step(tools.optimizer, step, tools.ranks, rate)
+        result = tools.trainer.step(step, rate)
         if not result.applied:
             counts.skipped += 1
             return result
@@ -229,8 +224,8 @@ class Loop:
         counts.targets += result.targets
         counts.rate_was_positive = counts.rate_was_positive or result.lr > 0
         tools.schedule.trained(result.tokens)
-        tools.keeper.stepped(counts.steps, counts.tokens)
-        self._window.add(result, computed)
+        tools.checkpointer.stepped(counts.steps, counts.tokens)
+        self._window.add(result, result.computed or (result.tokens, result.tokens))
         self._loss = result.loss if counts.steps == 1 else 0.9 * self._loss + 0.1 * result.loss
         return result
 
@@ -286,12 +281,11 @@ class Loop:
             "step_s": window.seconds / window.steps,
             "data_wait_s": window.data_seconds,
             "boundary_ms": window.boundary_ms,
-            "mem_bytes": memory_bytes(self._tools.adapted.device.type),
+            "mem_bytes": resident_bytes(),
             "fill": window.own_tokens / window.padded,
             "epoch": self._feed.epoch if self._feed else 0,
             "nan_steps": self._guard.skipped,
-            "micro_batch": self._tools.passes.size,
-            **self._tools.memory.speed(window.tokens / max(1e-9, window.seconds)),
+            **self._tools.trainer.step_metrics(window.tokens / max(1e-9, window.seconds)),
         }
         if window.pushes or window.applied:
             line.update(

@@ -6,77 +6,102 @@ import math
 import os
 import sys
 import time
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any, TextIO
+from typing import Any, Protocol, TextIO
 
-from yeto.backends.torch.optimizer import StepResult
 from yeto.learner.exchange import METRIC_BYTES_MAX, Boundary
+from yeto.learner.log import log
+from yeto.learner.trainer import StepResult
 from yeto.report.records import clock_text as clock_text
 from yeto.report.records import read_metrics as read_metrics
 
 NAME = "metrics.jsonl"
 
 
-class Metrics:
-    """Appends objects to metrics.jsonl and sends them to the tape, in that order.
+class MetricSink(Protocol):
+    """A destination for metrics. It reports its own failures and never raises them."""
 
-    Objects emitted before `attach` are sent when the boundary is there.
-    """
+    def write(self, line: str) -> None:
+        """Takes one JSON object, without a line break."""
 
-    def __init__(self, folder: Path | None) -> None:
-        """`folder` None: nothing is written, as on all ranks but the first."""
-        self._file: TextIO | None = None
-        if folder is not None:
-            folder.mkdir(parents=True, exist_ok=True)
-            _repair_tail(folder / NAME)
-            self._file = open(folder / NAME, "a", encoding="utf-8")
+    def close(self) -> None: ...
+
+
+class FileSink:
+    """metrics.jsonl in a folder. The constructor raises OSError."""
+
+    def __init__(self, folder: Path) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        _repair_tail(folder / NAME)
+        self._file = open(folder / NAME, "a", encoding="utf-8")
+
+    def write(self, line: str) -> None:
+        if self._file.closed:
+            return
+        try:
+            self._file.write(line + "\n")
+            self._file.flush()
+        except OSError as error:
+            log.warning(f"cannot write {NAME}; later metrics go only to the tape: {error}")
+            self.close()
+
+    def close(self) -> None:
+        with suppress(OSError):
+            self._file.close()
+
+
+class TapeSink:
+    """The run's tape. Lines wait here until the island has joined the run."""
+
+    def __init__(self) -> None:
         self._boundary: Boundary | None = None
         self._waiting: list[str] = []
 
     def attach(self, boundary: Boundary) -> None:
         self._boundary = boundary
-        for line in self._waiting:
-            self._send(line)
-        self._waiting.clear()
+        while self._waiting:
+            self.write(self._waiting.pop(0))
+
+    def write(self, line: str) -> None:
+        if self._boundary is None:
+            self._waiting.append(line)
+        elif len(line.encode()) <= METRIC_BYTES_MAX:
+            try:
+                self._boundary.metric(line)
+            except RuntimeError as error:  # the session may be over; the file has the object
+                log.warning(f"a metric did not reach the tape: {error}")
+
+    def close(self) -> None:
+        self._boundary = None
+
+
+class Metrics:
+    """Sends each object to all `sinks`, in their order."""
+
+    def __init__(self, folder: Path | None) -> None:
+        """`folder` None: no file is written, as on all ranks but the first."""
+        self._tape = TapeSink()
+        self.sinks: list[MetricSink] = [FileSink(folder), self._tape] if folder else [self._tape]
+
+    def attach(self, boundary: Boundary) -> None:
+        self._tape.attach(boundary)
 
     def emit(self, values: dict[str, Any]) -> None:
         """Writes one object; None and non-finite numbers are left out, as absent values are."""
         clean = {
             key: value
             for key, value in {"ts": round(time.time(), 3), **values}.items()
-            if value is not None and not (isinstance(value, float) and not _finite(value))
+            if value is not None and not (isinstance(value, float) and not math.isfinite(value))
         }
         line = json.dumps(clean, ensure_ascii=False, separators=(",", ":"))
-        if self._file is not None:
-            try:
-                self._file.write(line + "\n")
-                self._file.flush()
-            except OSError as error:
-                sys.stderr.write(f"warning: {NAME} cannot be written any more: {error}\n")
-                self._file = None
-        if self._boundary is None:
-            self._waiting.append(line)
-        else:
-            self._send(line)
+        for sink in self.sinks:
+            sink.write(line)
 
     def close(self) -> None:
-        if self._file is not None:
-            self._file.close()
-            self._file = None
-
-    def _send(self, line: str) -> None:
-        assert self._boundary is not None
-        if len(line.encode()) > METRIC_BYTES_MAX:
-            return
-        try:
-            self._boundary.metric(line)
-        except RuntimeError as error:  # the session may be over; the file has the object
-            sys.stderr.write(f"note: a metric did not reach the tape: {error}\n")
-
-
-def _finite(value: float) -> bool:
-    return math.isfinite(value)
+        for sink in self.sinks:
+            sink.close()
 
 
 def _repair_tail(path: Path) -> None:
@@ -129,12 +154,8 @@ class Window:
         return Window(**{**state, "started": time.monotonic() - state["started"]})
 
 
-def memory_bytes(device_type: str) -> int | None:
-    """Resident bytes of this process, or peak allocated bytes of the device."""
-    if device_type == "cuda":
-        import torch
-
-        return int(torch.cuda.max_memory_allocated())
+def resident_bytes() -> int | None:
+    """The resident memory of this process, if the system tells it."""
     try:
         with open("/proc/self/statm", encoding="ascii") as handle:
             return int(handle.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
@@ -194,8 +215,8 @@ class Progress:
         if line.get("mem_bytes"):
             tail.insert(0, f"memory {line['mem_bytes'] / 2**30:.1f} GiB")
         if versions:
-            tail.append(f"global {line['global_step']}")
-            tail.append("versions " + ",".join(str(version) for version in versions))
+            tail.append(f"global step {line['global_step']}")
+            tail.append("fragment versions " + ",".join(str(version) for version in versions))
         if self._bar is not None:
             self._bar.n = step
             self._bar.set_postfix_str(" ".join(parts + tail))
@@ -203,7 +224,7 @@ class Progress:
         elapsed = time.monotonic() - self._begun
         head = f"step {step}"
         clock = [f"elapsed {clock_text(elapsed)}"]
-        if self._total:
+        if self._total and step <= self._total:  # with leased rows the total is an estimate
             head += f"/{self._total} {100 * step // self._total}%"
             left = elapsed / max(1, step - self._done) * (self._total - step)
             clock.append(f"eta {clock_text(left)}")

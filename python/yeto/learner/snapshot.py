@@ -3,6 +3,7 @@
 
 `take` copies the tensors into staging buffers and returns; a thread writes, syncs and renames. A
 folder is complete if its MANIFEST.json, written last, names every file with its size and SHA-256.
+Tensors are NumPy arrays or a backend's own: this file uses only what both have in common.
 Format page: docs/formats/snapshot.md.
 """
 
@@ -18,16 +19,14 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
-import torch
+import numpy as np
 
-from yeto.backends.torch.distributed import Ranks
-from yeto.backends.torch.shard import Slice
 from yeto.errors import YetoError
-
-if TYPE_CHECKING:
-    from yeto.learner.snapshot_store import Copies
+from yeto.learner.log import log
+from yeto.learner.parameters import Slice
+from yeto.learner.ranks import Ranks
 
 SCHEMA = "yeto.snapshot/1"
 MANIFEST = "MANIFEST.json"
@@ -42,14 +41,22 @@ _BY_VALUE = frozenset(
 _PIECE = 4 << 20
 # The names safetensors has for element types.
 _TYPES = {
-    torch.float32: "F32",
-    torch.float64: "F64",
-    torch.bfloat16: "BF16",
-    torch.float16: "F16",
-    torch.int64: "I64",
-    torch.int32: "I32",
-    torch.uint8: "U8",
+    "float32": "F32",
+    "float64": "F64",
+    "bfloat16": "BF16",
+    "float16": "F16",
+    "int64": "I64",
+    "int32": "I32",
+    "uint8": "U8",
 }
+
+
+class Uploader(Protocol):
+    """Copies finished snapshots elsewhere; see snapshot_store.py."""
+
+    current: Path | None  # the one that is being copied, which must not be deleted
+
+    def offer(self, path: Path) -> None: ...
 
 
 @dataclass
@@ -58,7 +65,7 @@ class State:
 
     step: int
     tokens: int
-    tensors: dict[str, dict[str, torch.Tensor]]
+    tensors: dict[str, dict[str, Any]]
     facts: dict[str, Any]
     blobs: dict[str, Any] = field(default_factory=dict)  # bytes, or what gives them
 
@@ -71,15 +78,19 @@ class Found:
     manifest: dict[str, Any]
     skipped: list[str]
 
-    def load(self, slices: Mapping[str, Slice] | None = None, ranks: Ranks | None = None) -> State:
-        """Reads it into memory. Its digests were compared when it was found.
+    def load(
+        self,
+        slices: Mapping[str, Slice] | None = None,
+        ranks: Ranks | None = None,
+        framework: str = "pt",
+    ) -> State:
+        """Reads it into tensors of the type that safetensors calls `framework`. Its digests were
+        compared when it was found.
 
         What is trained is in `params-0` and `optimizer-0` afterwards: all of it, or the rows that
         `slices` names for this one of `ranks`, from whichever rank's files have them.
         """
-        from safetensors.torch import load_file
-
-        tensors: dict[str, dict[str, torch.Tensor]] = {}
+        tensors: dict[str, dict[str, Any]] = {}
         blobs: dict[str, bytes] = {}
         facts: dict[str, Any] = {}
         trained: dict[str, dict[int, Path]] = {}
@@ -89,7 +100,7 @@ class Found:
             elif name == "state.json":
                 facts = json.loads((self.path / name).read_text(encoding="utf-8"))
             elif name.endswith(".safetensors") or name.startswith("rng-"):
-                tensors[name] = load_file(self.path / name)
+                tensors[name] = read_tensors(self.path / name, framework)
             else:
                 blobs[name] = (self.path / name).read_bytes()
         for kind, by_rank in trained.items():
@@ -97,23 +108,32 @@ class Found:
             if kind == "exchange" and not slices:
                 continue  # nobody here could use it
             if len(files) == 1 and not slices:
-                found = load_file(files[0])
+                found = read_tensors(files[0], framework)
             elif slices and ranks and len(files) == ranks.size:  # cut as it is now
-                found = load_file(files[ranks.rank])
+                found = read_tensors(files[ranks.rank], framework)
             else:
-                found = _read_rows(files, slices or {})
+                found = _read_rows(files, slices or {}, framework)
             tensors[f"{kind}-0.safetensors"] = found
         manifest = self.manifest
         return State(manifest["step"], manifest["tokens"], tensors, facts, blobs)
 
 
-def _read_rows(files: Sequence[Path], slices: Mapping[str, Slice]) -> dict[str, torch.Tensor]:
+def read_tensors(file: Path, framework: str) -> dict[str, Any]:
+    from safetensors import safe_open
+
+    with safe_open(file, framework=framework) as handle:
+        return {name: handle.get_tensor(name) for name in handle.keys()}
+
+
+def _read_rows(
+    files: Sequence[Path], slices: Mapping[str, Slice], framework: str
+) -> dict[str, Any]:
     """The named rows of all tensors, or all rows. The rows in a file follow those of the one before
     it."""
     from safetensors import safe_open
 
-    handles: list[Any] = [safe_open(file, framework="pt") for file in files]
-    found: dict[str, torch.Tensor] = {}
+    handles: list[Any] = [safe_open(file, framework=framework) for file in files]
+    found: dict[str, Any] = {}
     for name in handles[0].keys():
         parts = [handle.get_slice(name) for handle in handles]
         counts = [part.get_shape()[:1] for part in parts]
@@ -124,9 +144,9 @@ def _read_rows(files: Sequence[Path], slices: Mapping[str, Slice]) -> dict[str, 
         if owner and kind not in _BY_VALUE:
             raise YetoError(
                 "E_CONFLICT",
-                f"this optimizer's {kind} cannot be dealt anew over other ranks",
+                f"the optimizer state {kind} cannot be resharded for another number of ranks",
                 str(files[0].parent),
-                f"go on with {len(files)} ranks, as before",
+                f"resume with {len(files)} ranks, as before",
             )
         wanted = slices.get(owner or name)
         rows = sum(count for (count,) in counts)
@@ -135,7 +155,7 @@ def _read_rows(files: Sequence[Path], slices: Mapping[str, Slice]) -> dict[str, 
         for part, (count,) in zip(parts, counts, strict=True):
             pieces.append(part[max(0, min(begin - at, count)) : max(0, min(end - at, count))])
             at += count
-        found[name] = torch.cat(pieces)
+        found[name] = _library(pieces[0]).concatenate(pieces)
     return found
 
 
@@ -169,16 +189,16 @@ def check(path: Path) -> dict[str, Any]:
             raise ValueError(f"its schema is {manifest['schema']}")
         for name, entry in files:
             if "/" in name or (path / name).stat().st_size != entry["bytes"]:
-                raise ValueError(f"{name} is cut off")
+                raise ValueError(f"{name} is truncated")
             if _digest(path / name) != entry["sha256"]:
-                raise ValueError(f"{name} has changed")
+                raise ValueError(f"{name} does not match its checksum")
     except FileNotFoundError as error:
         what = f"{Path(str(error.filename)).name} is missing"
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         what = str(error)
     else:
         return dict(manifest)
-    raise YetoError("E_DAMAGED", what, str(path), "take an older snapshot")
+    raise YetoError("E_DAMAGED", what, str(path), "use an older snapshot")
 
 
 def _digest(path: Path) -> str:
@@ -206,11 +226,11 @@ class Writer:
         self._recipe = dict(recipe)
         self._ranks = ranks.size if ranks else 1
         self._writers = ranks.apart() if ranks and all_write else Ranks()
-        self._staged: dict[str, dict[str, torch.Tensor]] = {}
+        self._staged: dict[str, dict[str, Any]] = {}
         self._thread: threading.Thread | None = None
         self._failure: OSError | None = None
         self.flags: dict[str, Any] = {}  # for a run that begins from a snapshot to compare
-        self.copies: Copies | None = None
+        self.copies: Uploader | None = None
         self.newest: Path | None = None  # the newest that is durable
         self.seconds = 0.0  # how long the last one took to write
 
@@ -226,7 +246,7 @@ class Writer:
             for key in staged.keys() - tensors.keys():
                 del staged[key]
             for key, tensor in tensors.items():
-                staged[key] = _stage(tensor.detach(), staged.get(key))
+                staged[key] = _stage(tensor, staged.get(key))
         copied = State(state.step, state.tokens, self._staged, state.facts, state.blobs)
         # A thread that waits for other ranks must not keep a process that has failed.
         alone = self._writers.size == 1
@@ -243,7 +263,7 @@ class Writer:
         failure, self._failure = self._failure, None
         if failure is not None:
             what = failure.strerror or str(failure)
-            sys.stderr.write(f"warning: no snapshot was written to {self._root}: {what}\n")
+            log.warning(f"cannot write a snapshot to {self._root}: {what}")
         return failure is None
 
     def _run(self, state: State) -> None:
@@ -307,12 +327,12 @@ class Writer:
             "flags": self.flags,
             "files": files,
         }
-        _sync(folder)
+        sync_folder(folder)
         _write_file(folder / MANIFEST, [json.dumps(manifest, indent=1).encode()])
-        _sync(folder)
+        sync_folder(folder)
         shutil.rmtree(final, ignore_errors=True)
         folder.rename(final)
-        _sync(self._root)
+        sync_folder(self._root)
 
     def _prune(self) -> None:
         copied = self.copies.current if self.copies is not None else None
@@ -335,26 +355,35 @@ def _write_files(folder: Path, state: State, with_facts: bool) -> dict[str, Any]
     return files
 
 
-def _stage(tensor: torch.Tensor, into: torch.Tensor | None) -> torch.Tensor:
+def _library(tensor: Any) -> Any:
+    """The array library that made a tensor."""
+    return sys.modules[type(tensor).__module__.partition(".")[0]]
+
+
+def _stage(tensor: Any, into: Any) -> Any:
+    """A contiguous copy on the host, in the buffer of the last snapshot if that fits."""
     if into is None or into.shape != tensor.shape or into.dtype != tensor.dtype:
-        into = torch.empty_like(tensor, device="cpu", memory_format=torch.contiguous_format)
-    return into.copy_(tensor)
+        into = _library(tensor).empty(tensor.shape, dtype=tensor.dtype)
+    into[...] = tensor
+    return into
 
 
-def _safetensors(tensors: Mapping[str, torch.Tensor]) -> list[Any]:
+def _safetensors(tensors: Mapping[str, Any]) -> list[Any]:
     """The parts of a safetensors file of contiguous CPU tensors, without copying them."""
     header: dict[str, Any] = {}
     parts: list[Any] = []
     at = 0
     for name, tensor in sorted(tensors.items(), key=lambda item: (-item[1].itemsize, item[0])):
-        size = tensor.numel() * tensor.itemsize
+        size = tensor.nbytes
         shape = list(tensor.shape)
         header[name] = {
-            "dtype": _TYPES[tensor.dtype],
+            "dtype": _TYPES[str(tensor.dtype).rpartition(".")[2]],
             "shape": shape,
             "data_offsets": [at, at + size],
         }
-        parts.append(tensor.reshape(-1).view(torch.uint8).numpy().data if size else b"")
+        parts.append(
+            np.asarray(tensor.reshape(-1).view(_library(tensor).uint8)).data if size else b""
+        )
         at += size
     text = json.dumps(header, separators=(",", ":")).encode()
     text += b" " * (-len(text) % 8)
@@ -377,7 +406,7 @@ def _write_file(path: Path, parts: list[Any]) -> dict[str, Any]:
     return {"bytes": size, "sha256": digest.hexdigest()}
 
 
-def _sync(folder: Path) -> None:
+def sync_folder(folder: Path) -> None:
     handle = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(handle)

@@ -9,13 +9,13 @@ import json
 import os
 import re
 import shutil
-import sys
 import threading
 import time
 from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.log import log
 from yeto.learner.snapshot import MANIFEST, check
 
 _KEY = re.compile(r"(step-\d+)\.([\w.-]+)")
@@ -71,7 +71,7 @@ class Copies:
             except YetoError as error:
                 if error.code not in _DAMAGE:
                     raise
-                print(f"snapshot passed over: {name} in {self._url}: {error.what}")
+                log.info(f"skipping a damaged snapshot: {name} in {self._url}: {error.what}")
         return None
 
     def _run(self) -> None:
@@ -81,10 +81,10 @@ class Copies:
                 self._copy(path)
             except Exception as error:  # whatever an SDK does, training goes on
                 what = error.what if isinstance(error, YetoError) else repr(error)
-                sys.stderr.write(f"warning: {path.name} was not copied to {self._url}: {what}\n")
+                log.warning(f"{path.name} was not copied to {self._url}: {what}")
                 continue
             self.seconds = time.monotonic() - begun
-            print(f"snapshot {path.name} saved in {self._url}", flush=True)
+            log.info(f"snapshot {path.name} saved in {self._url}")
 
     def _take(self) -> Path | None:
         with self._changed:
@@ -130,7 +130,7 @@ class Copies:
             folder.rename(final)
         finally:
             shutil.rmtree(folder, ignore_errors=True)
-        print(f"snapshot {name} fetched from {self._url}", flush=True)
+        log.info(f"snapshot {name} fetched from {self._url}")
         return final
 
     def _get(self, name: str, file: str, folder: Path, size: int) -> None:
@@ -149,5 +149,5 @@ def _sizes(manifest: Path) -> dict[str, int]:
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise YetoError("E_DAMAGED", f"its manifest cannot be read: {error}") from error
     if not all(_KEY.fullmatch(f"step-0.{name}") for name in sizes):
-        raise YetoError("E_DAMAGED", "its manifest names files of other places")
+        raise YetoError("E_DAMAGED", "its manifest lists files outside the snapshot")
     return sizes

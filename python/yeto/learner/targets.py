@@ -82,10 +82,10 @@ def _no_match(flag: str, missing: set[str], counts: Mapping[str, int], experts: 
     what = f"{', '.join(sorted(missing))} of " if missing else ""
     hint = "choose among these, or use all-linear"
     if experts:
-        hint += "; experts are one fused tensor for many and take no adapter"
+        hint += "; fused MoE experts cannot have an adapter"
     return YetoError(
         "E_MODEL",
-        f"{what}--lora-targets {flag} names no linear layer of the model",
+        f"{what}--lora-targets {flag} matches no linear layer of the model",
         f"linear layers: {known or 'none'}",
         hint,
     )

@@ -9,11 +9,14 @@ from typing import Any
 
 import torch
 
-from yeto.backends.torch.distributed import Ranks
-from yeto.backends.torch.optimizer import Optimizer, StepResult
+from yeto.backends.torch.devices import device_kind
+from yeto.backends.torch.optimizer import Optimizer
+from yeto.backends.torch.task import MicroBatch
 from yeto.errors import YetoError
 from yeto.learner.batches import Step
-from yeto.tasks.causal_lm.loss import Batch
+from yeto.learner.log import log
+from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import StepResult
 
 # On a host memory ends by killing a process, so it is not tried out there: short rows go together
 # up to so many positions, which is where larger batches stop being faster.
@@ -29,7 +32,7 @@ class MicroBatches:
     def __init__(
         self,
         size: int,
-        collate: Callable[[Sequence[Any]], Batch],
+        collate: Callable[[Sequence[Any]], MicroBatch],
         together: bool = False,
         lighten: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -38,6 +41,7 @@ class MicroBatches:
         self._collate = collate
         self._together = together
         self._lighten = lighten
+        self._device = device_kind()
 
     def step(
         self, optimizer: Optimizer, step: Step, ranks: Ranks, rate: float
@@ -45,13 +49,13 @@ class MicroBatches:
         """An optimizer step of all ranks, and what this one has computed, as `run` says it."""
         own = step.bins[ranks.rank :: ranks.size]
         most = step.bins[:: ranks.size] if self._together else ()
-        generator = _generator_state()
+        generator = self._device.rng_state()
         while True:
             computed = self.run(optimizer, own, most)
             result = optimizer.apply(step.work, rate)
             if not result.again:
                 return result, computed
-            _set_generator_state(generator)
+            self._device.set_rng_state(generator)
 
     def run(
         self, optimizer: Optimizer, rows: Sequence[Any], most: Sequence[Any] = ()
@@ -62,7 +66,7 @@ class MicroBatches:
         the rows of the rank that has most; a pass for which there are no own ones is of these, and
         trains nothing.
         """
-        generator = _generator_state()
+        generator = self._device.rng_state()
         while True:
             padded = 0
 
@@ -71,7 +75,7 @@ class MicroBatches:
                 for begin in range(0, max(len(rows), len(most)), self.size):
                     part = rows[begin : begin + self.size]
                     batch = self._collate(part) if part else _idle(self._collate, most)
-                    padded += batch.ids.numel()
+                    padded += batch.padded_tokens
                     yield batch
 
             try:
@@ -79,7 +83,7 @@ class MicroBatches:
                 return sum(row.tokens for row in rows), padded
             except torch.OutOfMemoryError as error:
                 self._halve(error)
-            _set_generator_state(generator)
+            self._device.set_rng_state(generator)
 
     def find_size(
         self,
@@ -106,9 +110,8 @@ class MicroBatches:
 
     def _try(self, optimizer: Optimizer, rows: Sequence[Any]) -> str | None:
         """Real passes, with room for the moments that the first update will make."""
-        generator = _generator_state()
-        if torch.cuda.is_available():
-            torch.cuda.reset_peak_memory_stats()
+        generator = self._device.rng_state()
+        self._device.reset_peak_memory()
         try:
             room = optimizer.missing_moments()
             for _ in range(_TRIES):
@@ -118,30 +121,28 @@ class MicroBatches:
         except torch.OutOfMemoryError as error:
             return str(error)  # the error itself would keep the failed pass in memory
         finally:
-            _set_generator_state(generator)
+            self._device.set_rng_state(generator)
             optimizer.discard()
-            if torch.cuda.is_available():
-                torch.cuda.empty_cache()
+            self._device.empty_cache()
 
     def _halve(self, error: Exception) -> None:
         if self._together:
             raise YetoError(
                 "E_CONFLICT",
-                "memory ended in a pass that all ranks do together, so that it cannot be repeated",
+                "out of memory, and FSDP cannot retry the step",
                 str(error).splitlines()[0] if str(error) else "",
                 "lower --micro-batch-size or --seq-len, or add --gradient-checkpointing on",
             ) from error
         if self.size > 1:
             self.size //= 2
             self.halved += 1
-            print(f"memory ended ({self.halved}×): the step is repeated, {self.size} at a time")
+            log.info(f"out of memory: retrying the step with micro-batch size {self.size}")
         elif not self._lighten():
             raise _too_small(str(error)) from error
-        if torch.cuda.is_available():
-            torch.cuda.empty_cache()
+        self._device.empty_cache()
 
 
-def _idle(collate: Callable[[Sequence[Any]], Batch], rows: Sequence[Any]) -> Batch:
+def _idle(collate: Callable[[Sequence[Any]], MicroBatch], rows: Sequence[Any]) -> MicroBatch:
     """The shortest of `rows`, without its targets."""
     return collate([min(rows, key=lambda row: row.tokens)]).without_targets()
 
@@ -150,24 +151,13 @@ def _too_small(problem: str) -> YetoError:
     """The library's text says how many bytes were wanted and how many are free."""
     return YetoError(
         "E_CONFLICT",
-        "one row at a time does not fit into memory",
+        "out of memory with micro-batch size 1",
         problem.partition("\n")[0],
-        "shorten rows with --seq-len, try --gradient-checkpointing on or --base-quantization nf4, "
-        "or take a smaller model",
+        "lower --seq-len, try --gradient-checkpointing on or --base-quantization nf4, "
+        "or use a smaller model",
     )
 
 
 def _power(size: int) -> int:
     """The largest power of two that is not above `size`."""
     return 1 << (size.bit_length() - 1)
-
-
-def _generator_state() -> list[torch.Tensor]:
-    states = [torch.get_rng_state()]
-    return states + ([torch.cuda.get_rng_state()] if torch.cuda.is_available() else [])
-
-
-def _set_generator_state(states: list[torch.Tensor]) -> None:
-    torch.set_rng_state(states[0])
-    if len(states) > 1:
-        torch.cuda.set_rng_state(states[1])

@@ -12,6 +12,9 @@ import torch
 
 from yeto import home
 from yeto._core import mem
+from yeto.backends.torch.devices import device_kind
+from yeto.backends.torch.model import TrainableModel
+from yeto.learner.log import log
 from yeto.learner.options import Options
 
 # What the optimizer keeps of each trained value.
@@ -32,8 +35,8 @@ class Memory:
     ) -> None:
         self._options = options
         self._model = mem.model_shape(json.dumps(config))
-        on_card = device.type == "cuda"
-        self._card = torch.cuda.get_device_properties(device) if on_card else None
+        self._kind = device_kind(device.type)
+        self._card = self._kind.properties(device)
         self._file = Path(home()) / "calibration.jsonl"
         self._lines = ""
         with suppress(OSError):
@@ -50,7 +53,7 @@ class Memory:
         train.cards = options.ranks
         train.value_bytes = dtype.itemsize
         train.moment_bytes = MOMENT_BYTES[options.optimizer]
-        train.loss_chunk_bytes = options.loss_chunk or (256 if on_card else 64) << 20
+        train.loss_chunk_bytes = options.loss_chunk or self._kind.loss_chunk_bytes
 
     def estimate(self, rows: int, length: float | None = None) -> dict[str, Any] | None:
         """As `mem.estimate`, for a pass of so many rows of `length`, or of --seq-len."""
@@ -82,16 +85,17 @@ class Memory:
         """Keeps the peak of the pass that was just tried on a card. The event takes it to the
         run's folder, where plans on another machine find it."""
         found = self.estimate(rows, positions / rows)
-        if found is None or self._card is None:
+        measured = self._kind.peak_memory()
+        if found is None or measured is None:
             return None
-        estimate, measured = round(sum(found["terms"].values())), torch.cuda.max_memory_allocated()
+        estimate = round(sum(found["terms"].values()))
         line = {"key": found["key"], "estimate": estimate, "measured": measured}
         try:
             self._file.parent.mkdir(parents=True, exist_ok=True)
             with self._file.open("a", encoding="utf-8") as file:
                 file.write(json.dumps(line) + "\n")
         except OSError as error:
-            sys.stderr.write(f"warning: {self._file} cannot be written: {error.strerror}\n")
+            log.warning(f"cannot write {self._file}: {error.strerror}")
         low, high = _EXPECTED
         return {"event": "memory", **line, "far_off": not low <= measured / estimate <= high}
 
@@ -111,12 +115,22 @@ class Memory:
         parts = ", ".join(f"{name} {size / 1e9:.2f}" for name, size in terms.items() if size)
         return (
             f"memory estimate: {sum(terms.values()) / 1e9:.2f} GB of tensors ({parts}); "
-            f"{found['total'] / 1e9:.2f} with margin, runtime and kappa {found['kappa']:.2f}"
+            f"{found['total'] / 1e9:.2f} GB with runtime overhead and safety margin "
+            f"(calibration factor {found['kappa']:.2f})"
         )
 
     def peak_text(self) -> str:
-        if self._card is not None:
-            return f"memory peak: {torch.cuda.max_memory_allocated() / 1e9:.2f} GB of tensors"
+        if (peak := self._kind.peak_memory()) is not None:
+            return f"peak memory: {peak / 1e9:.2f} GB allocated on the device"
         unit = 1 if sys.platform == "darwin" else 1024
         peak = unit * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return f"memory peak: {peak / 1e9:.2f} GB of the whole process"
+        return f"peak memory: {peak / 1e9:.2f} GB resident"
+
+
+def memory_needed(adapted: TrainableModel, optimizer: str) -> tuple[int, int]:
+    """Bytes on this rank that do not depend on the rows, and those of each trained value."""
+    kept = [*adapted.model.parameters(), *adapted.model.buffers()]
+    own = (one.to_local() if hasattr(one, "to_local") else one for one in kept)
+    trained = sum(tensor.numel() for tensor in adapted.tensors)
+    step = 4 + MOMENT_BYTES[optimizer]  # with its gradient
+    return sum(one.nbytes for one in own) + step * trained, 4 + step

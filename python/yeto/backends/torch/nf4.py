@@ -155,7 +155,7 @@ def _on_cuda(layer: torch.nn.Linear, doubled: bool) -> Any:
         raise YetoError(
             "E_SETUP",
             f"--base-quantization nf4 needs the package bitsandbytes on CUDA: {error}",
-            hint="pip install 'yeto[qlora]', or bitsandbytes",
+            hint="pip install 'yeto[qlora]'",
         ) from error
     packed = Linear4bit(
         layer.in_features,

@@ -8,49 +8,22 @@ gradient norm is not finite changes no parameter and no moment.
 """
 
 import math
-from collections import deque
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 import torch
 
-from yeto.backends.torch.distributed import Ranks
+from yeto.backends.torch.model import TrainableModel
+from yeto.backends.torch.task import Loss, MicroBatch
 from yeto.errors import YetoError
+from yeto.learner.batches import Work
 from yeto.learner.options import Options
-from yeto.tasks.causal_lm.loss import Batch, TargetLoss
-from yeto.tasks.causal_lm.model import Adapted
+from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import StepResult
 
-SKIPS_IN_A_ROW = 3
-SKIPS_IN_WINDOW = 10
-SKIP_WINDOW = 1000
 # Gradients are of sums, not of means, so that this is more than it looks.
 FIRST_SCALE = 1024.0
 STEPS_TO_GROW = 2000
-
-
-@dataclass(frozen=True)
-class Work:
-    """What a step trains on all ranks together. `weight` is the sum of the targets' weights."""
-
-    tokens: int
-    targets: int
-    weight: float
-
-
-@dataclass(frozen=True)
-class StepResult:
-    """`loss` is the mean by weight; `applied` is False for a step left out as non-finite. `again`:
-    it was too much for float16, and is to be accumulated once more at the lower scale."""
-
-    applied: bool
-    loss: float
-    grad_norm: float
-    clipped: bool
-    lr: float
-    tokens: int
-    targets: int
-    again: bool = False
 
 
 class LossScale:
@@ -127,7 +100,7 @@ class SlicedGradients:
     """The gradients of a model whose ranks train slices. Backward passes add them up over the ranks
     (a whole gradient is what no rank has room for), so that only two numbers are left to add."""
 
-    def __init__(self, adapted: Adapted, ranks: Ranks) -> None:
+    def __init__(self, adapted: TrainableModel, ranks: Ranks) -> None:
         self._parameters = adapted.parameters
         self._tensors = adapted.tensors
         self._ranks = ranks
@@ -161,7 +134,7 @@ class Optimizer:
     """The trainable tensors' optimizer. A step is `accumulate` on each rank, then `apply`."""
 
     def __init__(
-        self, adapted: Adapted, loss: TargetLoss, options: Options, ranks: Ranks | None = None
+        self, adapted: TrainableModel, loss: Loss, options: Options, ranks: Ranks | None = None
     ) -> None:
         self._adapted = adapted
         self._loss = loss
@@ -174,12 +147,12 @@ class Optimizer:
         self.inner = _make(adapted, options)
         self.steps = 0
 
-    def accumulate(self, batches: Iterable[Batch]) -> None:
+    def accumulate(self, batches: Iterable[MicroBatch]) -> None:
         """Forward and backward of this rank's micro-batches. May be begun again."""
         self._gradients.clear()
         self._loss.scale_gradients(self.scale.value)
         for batch in batches:
-            if len(batch.labels) == 0 and self._adapted.shards is None:
+            if batch.targets == 0 and self._adapted.shards is None:
                 continue  # ranks that share a model all do the same passes
             loss = self._loss(batch.to(self._adapted.device))
             loss.backward()
@@ -222,7 +195,7 @@ class Optimizer:
         return StepResult(True, mean, norm, clipped, rate, work.tokens, work.targets)
 
 
-def _make(adapted: Adapted, options: Options) -> torch.optim.Optimizer:
+def _make(adapted: TrainableModel, options: Options) -> torch.optim.Optimizer:
     groups = _groups(adapted, options.weight_decay)
     if options.optimizer == "sgd":
         return torch.optim.SGD(groups, lr=0.0, momentum=options.betas[0], foreach=True)
@@ -231,9 +204,9 @@ def _make(adapted: Adapted, options: Options) -> torch.optim.Optimizer:
     if adapted.device.type != "cuda":
         raise YetoError(
             "E_CONFLICT",
-            f"--optimizer {options.optimizer} needs a CUDA device, this island is on the "
+            f"--optimizer {options.optimizer} needs a CUDA device, but this island uses "
             f"{adapted.device.type}",
-            hint="take --optimizer adamw",
+            hint="use --optimizer adamw",
         )
     try:
         from bitsandbytes.optim import AdamW8bit
@@ -241,12 +214,12 @@ def _make(adapted: Adapted, options: Options) -> torch.optim.Optimizer:
         raise YetoError(
             "E_SETUP",
             f"--optimizer {options.optimizer} needs the package bitsandbytes: {error}",
-            hint="pip install bitsandbytes, or take --optimizer adamw",
+            hint="pip install bitsandbytes, or use --optimizer adamw",
         ) from error
     return AdamW8bit(groups, lr=0.0, betas=options.betas)
 
 
-def _groups(adapted: Adapted, decay: float) -> list[dict[str, Any]]:
+def _groups(adapted: TrainableModel, decay: float) -> list[dict[str, Any]]:
     """Weights decay; norms, biases, magnitudes and embeddings do not."""
     embeddings = {
         id(parameter)
@@ -263,55 +236,3 @@ def _groups(adapted: Adapted, decay: float) -> list[dict[str, Any]]:
         (decayed if decays else plain).append(tensor)
     groups = [{"params": decayed, "weight_decay": decay}, {"params": plain, "weight_decay": 0.0}]
     return [group for group in groups if group["params"]]
-
-
-class NonFiniteGuard:
-    """Counts steps left out and says when there are too many. Holds the places of their rows."""
-
-    def __init__(self, policy: str) -> None:
-        self._policy = policy
-        self._in_a_row: list[tuple[str, ...]] = []
-        self._recent: deque[int] = deque()
-        self._seen = 0
-        self.skipped = 0
-
-    def good(self) -> None:
-        self._seen += 1
-        self._in_a_row.clear()
-
-    def bad(self, result: StepResult, places: tuple[str, ...]) -> str:
-        """The line to log for a step left out. Raises YetoError (E_NON_FINITE) at the limit."""
-        self._seen += 1
-        self.skipped += 1
-        self._in_a_row.append(places)
-        self._recent.append(self._seen)
-        while self._recent[0] <= self._seen - SKIP_WINDOW:
-            self._recent.popleft()
-        what = "loss" if not math.isfinite(result.loss) else "gradient norm"
-        rows = ", ".join(places)
-        stop = self._policy == "stop" or len(self._in_a_row) >= SKIPS_IN_A_ROW
-        if stop or len(self._recent) >= SKIPS_IN_WINDOW:
-            listed = ", ".join(place for step in self._in_a_row for place in step)
-            count = len(self._in_a_row)
-            raise YetoError(
-                "E_NON_FINITE",
-                f"the {what} is not finite in {count} step{'s' if count > 1 else ''} in a row "
-                f"({self.skipped} in all)",
-                f"rows {listed}",
-                "lower --inner-lr, look at these rows, or use --dtype fp32",
-            )
-        return f"step left out: the {what} is not finite; rows {rows}"
-
-    def state(self) -> dict[str, Any]:
-        return {
-            "in_a_row": [list(places) for places in self._in_a_row],
-            "recent": list(self._recent),
-            "seen": self._seen,
-            "skipped": self.skipped,
-        }
-
-    def restore(self, state: dict[str, Any]) -> None:
-        self._in_a_row = [tuple(places) for places in state["in_a_row"]]
-        self._recent = deque(state["recent"])
-        self._seen = int(state["seen"])
-        self.skipped = int(state["skipped"])

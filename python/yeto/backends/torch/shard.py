@@ -8,29 +8,15 @@ rank holds all adapters; a model that is trained is shared out with its gradient
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
 import torch
 
-from yeto.backends.torch.distributed import Ranks
+from yeto.learner.parameters import Slice
+from yeto.learner.ranks import Ranks
 
 T = TypeVar("T")
-
-
-@dataclass(frozen=True)
-class Slice:
-    """Rows [first, first + rows) of a tensor of `shape`."""
-
-    shape: tuple[int, ...]
-    first: int
-    rows: int
-
-    @property
-    def width(self) -> int:
-        """Values of a row."""
-        return math.prod(self.shape[1:])
 
 
 class _Pass(torch.nn.Module):

@@ -1,111 +1,65 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What was trained as a folder: written beside its place, opened again, checked, renamed.
-
-An adapter in PEFT's layout is `adapter/`, a whole model in the Hub's layout `model/`.
-Its files and the keys of yeto_manifest.json: docs/formats/manifest.md.
-"""
+"""Saves an adapter in PEFT's layout or a whole model in the Hub's, and checks what was saved."""
 
 import json
 import os
-import shutil
-import tempfile
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
-import numpy as np
 import torch
 
+from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
-from yeto.learner.manifest import Contents, Provenance, seal
+from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
-from yeto.tasks.causal_lm.model import ADAPTER, Adapted
+from yeto.tasks.causal_lm.model import ADAPTER
 
 WEIGHTS = "adapter_model.safetensors"
 SHARD_BYTES = "5GB"
 
 
-def publish(
-    out_dir: Path,
-    adapted: Adapted,
-    options: Options,
-    provenance: Provenance,
-    gathered: Mapping[str, torch.Tensor] | None = None,
-) -> Path:
-    """Writes, checks and publishes the result in `out_dir`. `gathered`: the parameters of a model
-    whose ranks have a share each. Raises YetoError (E_DAMAGED, E_IO)."""
-    name = "model" if options.tuning == "full" else "adapter"
-    final = out_dir / name
-    for stale in out_dir.glob(f"{name}.tmp-*"):
-        shutil.rmtree(stale, ignore_errors=True)
-    folder = out_dir / f"{name}.tmp-{os.getpid()}"
-    try:
-        folder.mkdir(parents=True)
-        if options.tuning == "full":
-            trained = gathered or dict(zip(adapted.names, adapted.tensors, strict=True))
-            _write_model(folder, adapted, provenance.base, gathered or {})
-            _check_model(folder, trained, adapted.trainable, provenance)
+@dataclass(frozen=True)
+class Saver:
+    """Implements the `Task` methods of the same names."""
+
+    adapted: TrainableModel
+    options: Options
+    base: BaseFolder
+    tokenizer: Any
+
+    def contents(self) -> Contents:
+        adapted = self.adapted
+        tied = bool(adapted.base.config.get_text_config().tie_word_embeddings)
+        return Contents(adapted.targets, len(adapted.names), adapted.trainable, tied)
+
+    def save(self, folder: Path, trained: bool, gathered: Mapping[str, torch.Tensor]) -> None:
+        adapted = self.adapted
+        if self.options.tuning == "full":
+            tensors = gathered or dict(zip(adapted.names, adapted.tensors, strict=True))
+            _write_model(folder, adapted, self.base, gathered)
+            _check_model(folder, tensors, adapted.trainable, self.base if trained else None)
         else:
-            _write_adapter(folder, adapted, provenance.base)
-            _check_adapter(folder / WEIGHTS, adapted, provenance.trained)
-        provenance.tokenizer.save_pretrained(folder)
-        seal(folder, options, provenance, _contents(adapted))
-        if final.exists():
-            old = out_dir / f"{name}.tmp-{os.getpid()}-old"
-            final.rename(old)
-            folder.rename(final)
-            shutil.rmtree(old)
+            _write_adapter(folder, adapted, self.base)
+            _check_adapter(folder / WEIGHTS, adapted, trained)
+        self.tokenizer.save_pretrained(folder)
+
+    def save_config(self, folder: Path) -> bool:
+        if self.options.tuning != "full":
+            _write_adapter(folder, self.adapted, self.base)
+            (folder / WEIGHTS).unlink()
+        elif _is_saved_as_trained(self.adapted):
+            _write_config(folder, self.adapted, stored_dtype(self.base))
         else:
-            folder.rename(final)
-        _sync_path(out_dir)
-    except OSError as error:
-        raise YetoError(
-            "E_IO",
-            f"the {name} cannot be written: {error.strerror or error}",
-            str(out_dir),
-            "free space or choose another --out-dir; the run's checkpoint holds the same values",
-        ) from error
-    finally:
-        shutil.rmtree(folder, ignore_errors=True)
-    return final
+            return False
+        self.tokenizer.save_pretrained(folder)
+        return True
 
 
-def save_description(
-    path: Path, adapted: Adapted, options: Options, provenance: Provenance
-) -> None:
-    """Writes what an artifact has beside its weights, so that the syncer's checkpoint can become
-    one without the run's flags. Nothing for a model that is saved in another form than it is
-    trained in. Raises YetoError (E_DAMAGED, E_IO)."""
-    from safetensors.numpy import save_file
-
-    full = options.tuning == "full"
-    if full and not _is_saved_as_trained(adapted):
-        return
-    try:
-        with tempfile.TemporaryDirectory() as temporary:
-            folder = Path(temporary)
-            if full:
-                _write_config(folder, adapted, stored_dtype(provenance.base))
-            else:
-                _write_adapter(folder, adapted, provenance.base)
-                (folder / WEIGHTS).unlink()
-            provenance.tokenizer.save_pretrained(folder)
-            seal(folder, options, provenance, _contents(adapted))
-            files = {
-                file.relative_to(folder).as_posix(): np.fromfile(file, dtype=np.uint8)
-                for file in folder.rglob("*")
-                if file.is_file()
-            }
-            fresh = path.with_name(f"{path.name}.tmp-{os.getpid()}")
-            save_file(files, fresh, {"schema": "yeto.description/1"})
-            fresh.replace(path)
-    except OSError as error:
-        text = f"the description of the run cannot be written: {error}"
-        raise YetoError("E_IO", text, str(path), "free space") from error
-
-
-def _is_saved_as_trained(adapted: Adapted) -> bool:
+def _is_saved_as_trained(adapted: TrainableModel) -> bool:
     """Some models are stored with the weights of their experts apart and trained with them in one
     tensor."""
     from transformers.core_model_loading import revert_weight_conversion
@@ -119,11 +73,9 @@ def _is_saved_as_trained(adapted: Adapted) -> bool:
     return {n: t.shape for n, t in saved.items()} == {n: t.shape for n, t in trained.items()}
 
 
-def _write_adapter(folder: Path, adapted: Adapted, base: BaseFolder) -> None:
+def _write_adapter(folder: Path, adapted: TrainableModel, base: BaseFolder) -> None:
     config = adapted.model.peft_config[ADAPTER]
-    # A node has a copy of the folder; the adapter is used where the run was launched.
-    place = Path(os.environ.get("YETO_BASE_FOLDER") or base.path.resolve())
-    config.base_model_name_or_path = base.id if base.source == "hub" else str(place)
+    config.base_model_name_or_path = base.reference
     # PEFT made a set of it, whose order is another one in each process.
     config.target_modules = adapted.targets
     # Trained copies of embedding and head are saved as such; those of the base stay out.
@@ -134,7 +86,7 @@ def _write_adapter(folder: Path, adapted: Adapted, base: BaseFolder) -> None:
 
 
 def _write_model(
-    folder: Path, adapted: Adapted, base: BaseFolder, gathered: Mapping[str, torch.Tensor]
+    folder: Path, adapted: TrainableModel, base: BaseFolder, gathered: Mapping[str, torch.Tensor]
 ) -> None:
     """The whole model in the precision that the base is stored in."""
     stored = stored_dtype(base)
@@ -155,7 +107,7 @@ def _write_model(
         os.chmod(path, mode)
 
 
-def _write_config(folder: Path, adapted: Adapted, stored: torch.dtype) -> None:
+def _write_config(folder: Path, adapted: TrainableModel, stored: torch.dtype) -> None:
     """What says how a whole model's weights are to be read."""
     model = adapted.model
     model.config.architectures = [type(model).__name__.removeprefix("FSDP")]
@@ -175,48 +127,55 @@ def stored_dtype(base: BaseFolder) -> torch.dtype:
     return stored if isinstance(stored, torch.dtype) else torch.float32
 
 
-def _check_adapter(path: Path, adapted: Adapted, trained: bool) -> None:
+def _check_adapter(path: Path, adapted: TrainableModel, trained: bool) -> None:
     """What was saved is what was trained: names, shapes, finite values, and some change."""
     from safetensors.torch import load_file
 
     saved = load_file(path)
     if sorted(saved) != adapted.names:
         odd = sorted(set(saved) ^ set(adapted.names))
-        raise YetoError("E_DAMAGED", f"saved and trained tensors differ, first {odd[0]}", str(path))
+        raise YetoError(
+            "E_DAMAGED", f"saved and trained tensors differ, starting with {odd[0]}", str(path)
+        )
     for name, parameter in zip(adapted.names, adapted.tensors, strict=True):
         _check_tensor(path, name, saved[name], parameter)
     if trained and not any(".lora_B." in n and bool(t.any()) for n, t in saved.items()):
         raise YetoError(
             "E_DAMAGED",
-            "every B matrix is zero after training: the adapter does nothing",
+            "every LoRA B matrix is zero after training, so the adapter has no effect",
             str(path),
-            "look at --inner-lr and at the loss in metrics.jsonl",
+            "check --inner-lr and the loss in metrics.jsonl",
         )
 
 
 def _check_tensor(path: Path, name: str, saved: torch.Tensor, trained: torch.Tensor | None) -> None:
     """`trained` is None where the layout on disk has tensors that the model holds otherwise."""
     if saved.numel() == 0 or (trained is not None and saved.shape != trained.shape):
-        raise YetoError("E_DAMAGED", f"{name} is saved with shape {tuple(saved.shape)}", str(path))
+        raise YetoError(
+            "E_DAMAGED",
+            f"{name} was saved with the unexpected shape {tuple(saved.shape)}",
+            str(path),
+        )
     if not torch.isfinite(saved).all():
         raise YetoError(
             "E_DAMAGED",
-            f"{name} holds values that are not finite",
+            f"{name} has NaN or infinite values",
             str(path),
             "lower --inner-lr and train again",
         )
     if trained is not None and not torch.equal(saved, trained.detach().cpu().to(saved.dtype)):
-        raise YetoError("E_DAMAGED", f"{name} is not saved as it was trained", str(path))
+        raise YetoError(
+            "E_DAMAGED", f"{name} differs from the trained tensor after saving", str(path)
+        )
 
 
 def _check_model(
-    folder: Path, trained: Mapping[str, torch.Tensor], expected: int, provenance: Provenance
+    folder: Path, trained: Mapping[str, torch.Tensor], expected: int, base: BaseFolder | None
 ) -> None:
-    """The same for a whole model of `expected` values, tensor by tensor; and some tensor is not the
-    base's."""
+    """The same for a whole model of `expected` values, tensor by tensor. Some tensor must differ
+    from `base`, if that is given."""
     values, changed = 0, False
-    before = _tensors(provenance.base.path, list(provenance.base.weight_files))
-    earlier = dict(before) if provenance.trained else {}
+    earlier = dict(_tensors(base.path, list(base.weight_files))) if base else {}
     for name, read in _tensors(folder, [path.name for path in folder.glob("*.safetensors")]):
         saved = read()
         _check_tensor(folder, name, saved, trained.get(name))
@@ -225,14 +184,14 @@ def _check_model(
             changed = not torch.equal(earlier[name](), saved)
     if values != expected:
         raise YetoError(
-            "E_DAMAGED", f"{values} values are saved, {expected} were trained", str(folder)
+            "E_DAMAGED", f"{values} parameters were saved, but {expected} were trained", str(folder)
         )
     if earlier and not changed:
         raise YetoError(
             "E_DAMAGED",
-            "the saved model is the base: training changed nothing that its precision can hold",
+            "the saved model equals the base model: the updates are too small for its precision",
             str(folder),
-            "look at --inner-lr and at the loss in metrics.jsonl",
+            "check --inner-lr and the loss in metrics.jsonl",
         )
 
 
@@ -244,16 +203,3 @@ def _tensors(folder: Path, files: list[str]) -> Iterator[tuple[str, Callable[[],
         handle = safe_open(folder / file, framework="pt")
         for name in handle.keys():
             yield name, partial(handle.get_tensor, name)
-
-
-def _contents(adapted: Adapted) -> Contents:
-    tied = bool(adapted.base.config.get_text_config().tie_word_embeddings)
-    return Contents(adapted.targets, len(adapted.names), adapted.trainable, tied)
-
-
-def _sync_path(path: Path) -> None:
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

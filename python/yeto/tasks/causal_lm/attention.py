@@ -196,7 +196,7 @@ def _wanted(model: Any, flag: str, device: torch.device) -> str:
         "E_CONFLICT",
         f"--attention-backend {flag} needs {needs}",
         f"device {device.type}, {str(model.dtype).removeprefix('torch.')}",
-        "use --attention-backend sdpa, which needs none of these",
+        "use --attention-backend sdpa, which works everywhere",
     )
 
 

@@ -36,6 +36,14 @@ class Batch:
             total = len(self.labels) if self.weights is None else float(self.weights.double().sum())
             object.__setattr__(self, "weight_sum", float(total))
 
+    @property
+    def targets(self) -> int:
+        return len(self.labels)
+
+    @property
+    def padded_tokens(self) -> int:
+        return int(self.ids.numel())
+
     def to(self, device: torch.device) -> "Batch":
         def moved(tensor: torch.Tensor | None) -> Any:
             return None if tensor is None else tensor.to(device, non_blocking=True)

@@ -4,16 +4,16 @@
 
 import torch
 
+from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
-from yeto.tasks.causal_lm.model import Adapted
 
 _WAY_OUT = "use --kernel-backend native"
 # Relative, of loss and gradient. The gradient has been rounded in every layer.
 _EXACT, _HALF = (1e-5, 1e-4), (1e-2, 1e-1)
 
 
-def switch(adapted: Adapted, loss: TargetLoss, probe: Batch) -> None:
+def switch(adapted: TrainableModel, loss: TargetLoss, probe: Batch) -> None:
     """Gives the model Liger's kernels, and compares loss and gradients on `probe` with those of
     before. Raises YetoError: E_CONFLICT without CUDA, E_SETUP without the package, E_MODEL where
     Liger does not know the model or computes something else; its changes cannot be taken back."""
@@ -39,7 +39,7 @@ def _check_device(device: torch.device) -> None:
         raise YetoError("E_CONFLICT", what, f"device {device.type}", _WAY_OUT)
 
 
-def _patch(adapted: Adapted) -> None:
+def _patch(adapted: TrainableModel) -> None:
     try:
         from liger_kernel.transformers import monkey_patch
     except ImportError as error:
@@ -47,7 +47,7 @@ def _patch(adapted: Adapted) -> None:
         raise YetoError("E_SETUP", what, str(error), "pip install 'yeto[a100-liger]'") from error
     kind = adapted.base.config.model_type
     if kind not in monkey_patch.MODEL_TYPE_TO_APPLY_LIGER_FN:
-        raise YetoError("E_MODEL", "Liger has no kernels for this kind of model", kind, _WAY_OUT)
+        raise YetoError("E_MODEL", "Liger has no kernels for this model type", kind, _WAY_OUT)
     # The entry that Transformers' Trainer uses too.
     monkey_patch._apply_liger_kernel_to_instance(
         adapted.base, cross_entropy=False, fused_linear_cross_entropy=False
@@ -55,7 +55,7 @@ def _patch(adapted: Adapted) -> None:
 
 
 def _loss_and_gradient(
-    adapted: Adapted, loss: TargetLoss, probe: Batch
+    adapted: TrainableModel, loss: TargetLoss, probe: Batch
 ) -> tuple[torch.Tensor, torch.Tensor]:
     """A scalar, and the gradient to all that is trained as one vector; without dropout."""
     adapted.model.eval()

@@ -15,12 +15,12 @@ from typing import Any
 import torch
 from torch.nn import functional
 
+from yeto.backends.torch.devices import device_kind
 from yeto.tasks.causal_lm import attention
 from yeto.tasks.causal_lm.batch import Batch
 
 __all__ = ["Batch", "TargetLoss", "probe_of"]
 
-CHUNK_BYTES = {"cpu": 64 << 20, "cuda": 256 << 20}
 _PROBE_TARGETS = 64
 
 
@@ -151,7 +151,7 @@ class TargetLoss:
         self._form = _Form(
             _logit_scale(config),
             getattr(config, "final_logit_softcapping", None),
-            chunk_bytes or CHUNK_BYTES.get(device, CHUNK_BYTES["cuda"]),
+            chunk_bytes or device_kind(device).loss_chunk_bytes,
         )
         self.selective = self._decoder is not None and self._decoder is not base
         self.selective = self.selective and hasattr(self._head, "weight")

@@ -1,115 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model with what is trained of it, and the trained tensors by canonical name."""
 
-import math
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 
 from yeto.backends.torch import nf4
-from yeto.backends.torch.distributed import Ranks
-from yeto.backends.torch.memory import MOMENT_BYTES, Memory
-from yeto.backends.torch.shard import Shards, Slice, own_rows
+from yeto.backends.torch.devices import choose_device
+from yeto.backends.torch.memory import Memory
+from yeto.backends.torch.model import TrainableModel, base_of
+from yeto.backends.torch.shard import Shards, own_rows
 from yeto.errors import YetoError
 from yeto.learner import lora_init, targets
-from yeto.learner.base import BaseFolder, load_tokenizer, token_count
+from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention
+from yeto.tasks.causal_lm.pretrained import load_tokenizer, token_count
 
 ADAPTER = "default"
-_DTYPES = {"fp32": torch.float32, "bf16": torch.bfloat16, "fp16": torch.float16}
-
-T = TypeVar("T")
 
 
-@dataclass(frozen=True)
-class Adapted:
-    """`model` is the PEFT model, or under --tuning full the model itself.
-
-    `names` are the trained tensors' names as PEFT or the Hub layout saves them, sorted; `tensors`
-    are the parameters in that order, float32 and contiguous; `kinds` say what each one is: lora_a,
-    lora_b, magnitude, embedding, head or dense. `dtype` is what the model computes in; `compute` is
-    the same where parameters are kept in float32 for it by autocast, else None. `packs`: rows may
-    share a sequence.
-
-    With `shards` every rank has a share of the model, and all pass data through it together. If
-    what is trained is shared out too, `tensors` are this rank's rows, `slices` say which, and
-    `parameters` are what the model has in their place.
-    """
-
-    model: Any
-    names: list[str]
-    tensors: list[torch.nn.Parameter]
-    kinds: list[str]
-    targets: list[str]
-    device: torch.device
-    dtype: torch.dtype
-    compute: torch.dtype | None
-    packs: bool
-    shards: Shards | None = None
-    slices: list[Slice] = field(default_factory=list)
-    parameters: list[Any] = field(default_factory=list)
-
-    @property
-    def trainable(self) -> int:
-        if self.slices:
-            return sum(math.prod(piece.shape) for piece in self.slices)
-        return sum(tensor.numel() for tensor in self.tensors)
-
-    @property
-    def rows(self) -> dict[str, tuple[torch.Tensor, Slice]]:
-        """What this rank has of tensors that are shared out, by name; else nothing."""
-        return dict(zip(self.names, zip(self.tensors, self.slices, strict=False), strict=False))
-
-    def run(self, call: Callable[[], T]) -> T:
-        """What `call` gives, which passes data through the model."""
-        return call() if self.shards is None else self.shards.run(call)
-
-    def once(self, ranks: Ranks, call: Callable[[], T]) -> T:
-        """What `call` gives, which uses the model, on all ranks: the first computes it, or all do
-        where each has a share of the model."""
-        return ranks.first(call) if self.shards is None else call()
-
-    @property
-    def base(self) -> Any:
-        """The transformers model inside."""
-        return base_of(self.model)
-
-    def set_checkpointing(self, on: bool) -> None:
-        """Whether blocks are computed again in the backward pass, in place of being kept."""
-        verb = "enable" if on else "disable"
-        old = f"gradient_checkpointing_{verb}"  # what older releases call it
-        switch = getattr(self.base, f"activation_checkpointing_{verb}", None)
-        (switch or getattr(self.base, old))(*[{"use_reentrant": False}] * on)
-
-
-def base_of(model: Any) -> Any:
-    return model.get_base_model() if hasattr(model, "get_base_model") else model
-
-
-def choose_device(options: Options) -> tuple[torch.device, torch.dtype]:
-    """Device and base precision. Raises YetoError where the machine lacks what is asked for."""
-    has_cuda = torch.cuda.is_available()
-    if options.device == "cuda" and not has_cuda:
-        raise YetoError(
-            "E_CONFLICT",
-            "--device cuda, but this machine shows no CUDA device",
-            hint="use --device cpu, or install a CUDA build of PyTorch",
-        )
-    kind = "cuda" if options.device == "cuda" or (options.device == "auto" and has_cuda) else "cpu"
-    if options.dtype != "auto":
-        dtype = _DTYPES[options.dtype]
-    elif kind == "cpu":
-        dtype = torch.float32
-    else:
-        native = torch.cuda.is_bf16_supported(including_emulation=False)
-        dtype = torch.bfloat16 if native else torch.float16
-    return torch.device(kind), dtype
-
-
-def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None) -> Adapted:
+def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None) -> TrainableModel:
     """Loads the base and makes trainable what the flags name, with its seeded first values."""
     device, dtype = choose_device(options)
     full = options.tuning == "full"
@@ -138,7 +50,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         _set_first_values(named, options.seed, device)
     run = shards.run if shards else None
     packs = attention.choose(base_of(model), options.attention_backend, device, run)
-    adapted = Adapted(
+    adapted = TrainableModel(
         model,
         names,
         tensors,
@@ -176,8 +88,8 @@ def _is_shared_out(
     if options.shard == "fsdp" and options.ranks == 1:
         raise YetoError(
             "E_CONFLICT",
-            "--shard fsdp shares the model out to the ranks of the island, and there is only one",
-            hint="add --ranks N or start with torchrun, or leave --shard out",
+            "--shard fsdp needs several ranks, but this island has one",
+            hint="add --ranks N or start with torchrun, or remove --shard",
         )
     fixed = options.ranks == 1 or options.base_quantization != "none" or device.type == "cpu"
     if options.shard != "auto" or fixed or options.eval_worker or options.kernel_backend == "liger":
@@ -202,16 +114,16 @@ def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
             "E_MODEL",
             f"the model cannot be loaded: {text[0] if text else type(error).__name__}",
             str(base.path),
-            "its weights and config.json must belong together",
+            "check that the weights match config.json",
         ) from error
     model, info = loaded
     missing = sorted(info.get("missing_keys", ()))
     if missing:  # the library would go on with random numbers in their place
         raise YetoError(
             "E_MODEL",
-            f"{len(missing)} weights are missing, first {missing[0]}",
+            f"{len(missing)} weights are missing, starting with {missing[0]}",
             str(base.path),
-            "fetch the model again",
+            "download the model again",
         )
     return model
 
@@ -219,7 +131,7 @@ def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
 def _fit_vocabulary(model: Any, options: Options, base: BaseFolder) -> None:
     """Adds rows for tokens that the embedding lacks, where they will be trained; never removes any.
 
-    base.load_tokenizer has refused the other cases. New rows begin as the mean of the old ones.
+    load_tokenizer has refused the other cases. New rows begin as the mean of the old ones.
     """
     rows = model.get_input_embeddings().num_embeddings
     if not options.trains_vocabulary:
@@ -245,10 +157,10 @@ def _settle_ties(model: Any, options: Options) -> None:
     elif options.train_modules:
         raise YetoError(
             "E_CONFLICT",
-            f"--train-modules {','.join(options.train_modules)}: head and embedding of this model "
-            "are one parameter",
+            f"--train-modules {','.join(options.train_modules)}: this model ties its head to its "
+            "embedding",
             options.model,
-            "add --untie to train them as two, or use --tuning full, which trains the one",
+            "add --untie to train them separately, or use --tuning full to train them tied",
         )
 
 
@@ -284,9 +196,9 @@ def _add_adapter(model: Any, options: Options, device: torch.device) -> tuple[An
         if not blocks or Conv1D in {kinds[name] for name in blocks}:
             raise YetoError(
                 "E_MODEL",
-                f"--base-quantization nf4 does not know the layers of {model.config.model_type}",
+                f"--base-quantization nf4 does not support {model.config.model_type} models",
                 options.model,
-                "leave it out for this model",
+                "remove --base-quantization",
             )
         nf4.quantize_model(model, blocks, options.nf4_double, device)
     full = {"embed_tokens": model.get_input_embeddings(), "lm_head": model.get_output_embeddings()}
@@ -345,27 +257,17 @@ def _kind(name: str) -> str:
     return "embedding" if len(parts) > 1 and parts[-2] in targets.EMBEDDINGS else "dense"
 
 
-def describe(adapted: Adapted, base: BaseFolder) -> str:
+def describe(adapted: TrainableModel, base: BaseFolder) -> str:
     """One line of facts about the model for the log."""
     total = base.parameters or sum(p.numel() for p in adapted.model.parameters())
     share = 100 * adapted.trainable / total
     precision = str(adapted.dtype).removeprefix("torch.")
     if adapted.compute is not None:
-        precision += " with float32 masters"
+        precision += " with float32 master weights"
     if adapted.shards is not None:
-        precision += ", shared out to the ranks"
-    packing = "" if adapted.packs else "; its rows cannot be packed"
+        precision += ", sharded with FSDP"
     return (
         f"model {base.id}: {base.config.get('model_type')}, {total:,} parameters, "
         f"{adapted.trainable:,} trainable ({share:.2f} %) in {len(adapted.names)} tensors, "
-        f"base {precision} on {adapted.device}{packing}"
+        f"{precision} on {adapted.device}"
     )
-
-
-def memory_needed(adapted: Adapted, optimizer: str) -> tuple[int, int]:
-    """Bytes on this rank that do not depend on the rows, and those of each trained value."""
-    kept = [*adapted.model.parameters(), *adapted.model.buffers()]
-    own = (one.to_local() if hasattr(one, "to_local") else one for one in kept)
-    trained = sum(tensor.numel() for tensor in adapted.tensors)
-    step = 4 + MOMENT_BYTES[optimizer]  # with its gradient
-    return sum(one.nbytes for one in own) + step * trained, 4 + step

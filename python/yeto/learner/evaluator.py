@@ -2,54 +2,35 @@
 """Scores of the held-out rows while a run trains: what they are of, when they are due, and when the
 run should end because they get no better.
 
-With a syncer the run's own values are judged, those of the last broadcasts, since they are what
+With a syncer the run's own values are evaluated, those of the last broadcasts, since they are what
 will be exported; one island does it, the lowest that lives.
 """
 
 import json
 import os
-import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
-import torch
+import numpy as np
 
 from yeto.learner.eval_worker import worker_for
 from yeto.learner.exchange import Boundary
+from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.tasks.causal_lm.model import Adapted
+from yeto.learner.parameters import Parameters
+from yeto.learner.trainer import Score
 
-# In one event: more of the longest file names would not fit into a metric of the tape.
-SOURCES_NAMED = 20
 # For the worker's last score; well below the time that the syncer gives an island to finish.
 LAST_WAIT_S = 120
 HINT = (
-    "the run's held-out loss rises while this island's training loss falls: the merges may step "
-    "too far; try a smaller --outer-lr, --outer sgd, or fewer --sync-interval-steps"
+    "the held-out loss is rising while this island's training loss falls; the outer step may be "
+    "too large: try a smaller --outer-lr, --outer sgd, or fewer --sync-interval-steps"
 )
-
-
-@dataclass(frozen=True)
-class Score:
-    """Mean loss by weight over the held-out rows, together and of each source."""
-
-    loss: float
-    targets: int
-    sources: dict[str, tuple[float, int]] = field(default_factory=dict)
-    run_tokens: int | None = None  # trained into the values that it is of
-
-    def facts(self) -> dict[str, Any]:
-        """For an event. Sources are named where there are several, those with most targets."""
-        named = sorted(self.sources.items(), key=lambda item: -item[1][1])[:SOURCES_NAMED]
-        told = {name: {"loss": loss, "targets": targets} for name, (loss, targets) in named}
-        return {
-            "loss": self.loss, "targets": self.targets, "sources": told if len(told) > 1 else None
-        }  # fmt: skip
 
 
 @dataclass
@@ -68,25 +49,25 @@ class _History:
 class _Moment:
     """What a score is of. `values` are on the host; None: those in the tensors."""
 
-    values: list[torch.Tensor] | None
+    values: list[np.ndarray] | None
     versions: list[int]  # none without a syncer
     training_loss: float
     run_tokens: int
 
 
-class Judge:
+class Evaluator:
     """For rank 0. `score` computes the held-out loss of the values in the tensors, `keep_best`
     saves them."""
 
     def __init__(
         self,
         options: Options,
-        adapted: Adapted,
+        adapted: Parameters,
         score: Callable[[], Score],
         keep_best: Callable[[Score], None],
     ) -> None:
         self._options = options
-        self._adapted = adapted
+        self._parameters = adapted
         self._score = score
         self._keep_best = keep_best
         self._history = _History()
@@ -94,7 +75,7 @@ class Judge:
         self._asked: tuple[_Moment, Future[Score | None]] | None = None
 
     def await_worker(self, give_up: Callable[[], bool]) -> bool:
-        """Waits for a score that is under way; whether there is one now for `judge` to tell."""
+        """Waits for a score that is under way; whether `evaluate` has one to report now."""
         deadline = time.monotonic() + LAST_WAIT_S
         while self._asked is not None and not give_up() and time.monotonic() < deadline:
             if wait([self._asked[1]], timeout=0.1).done:
@@ -126,7 +107,7 @@ class Judge:
         before, self._history.judged = self._history.judged, share
         return share > before and seat == min(live, default=seat)
 
-    def judge(
+    def evaluate(
         self, boundary: Boundary, training_loss: float, run_tokens: int = 0
     ) -> dict[str, Any]:
         """Scores the run's values. The event for metrics and tape; `enough` says that the run
@@ -135,22 +116,22 @@ class Judge:
         if self._asked is not None:
             (moment, answer), self._asked = self._asked, None
             if answer.result() is None:
-                sys.stderr.write("warning: the --eval-worker has ended; the island evaluates\n")
+                log.warning("the --eval-worker has exited; evaluating in the training process")
                 self.close()
             return self._verdict(moment, answer.result())
-        fresh = [torch.empty(t.shape, dtype=torch.float32) for t in self._adapted.tensors]
-        versions = boundary.public_values([tensor.numpy() for tensor in fresh])
+        fresh = [np.empty(t.shape, np.float32) for t in self._parameters.tensors]
+        versions = boundary.public_values(fresh)
         if self._worker is None:
             return self._verdict(
                 _Moment(fresh if versions else None, versions, training_loss, run_tokens)
             )
         if not versions:
-            _copy(self._adapted.tensors, fresh)
+            self._parameters.copy_to(fresh)
         self._asked = _Moment(fresh, versions, training_loss, run_tokens), self._worker.score(fresh)
         return {}
 
     def _verdict(self, moment: _Moment, score: Score | None = None) -> dict[str, Any]:
-        with _holding(self._adapted, moment.values):
+        with _holding(self._parameters, moment.values):
             score = score or self._score()
             self.consider(replace(score, run_tokens=moment.run_tokens))
         history, versions, training_loss = self._history, moment.versions, moment.training_loss
@@ -184,23 +165,17 @@ class Judge:
 
 
 @contextmanager
-def _holding(adapted: Adapted, values: list[torch.Tensor] | None) -> Iterator[None]:
+def _holding(adapted: Parameters, values: list[np.ndarray] | None) -> Iterator[None]:
     """Puts the values into the tensors for a while."""
     if values is None:
         yield
         return
-    own = [tensor.detach().clone() for tensor in adapted.tensors]
-    _copy(values, adapted.tensors)
+    own = adapted.clone()
+    adapted.assign(values)
     try:
         yield
     finally:
-        _copy(own, adapted.tensors)
-
-
-def _copy(sources: Sequence[torch.Tensor], targets: Sequence[torch.Tensor]) -> None:
-    with torch.no_grad():
-        for source, target in zip(sources, targets, strict=True):
-            target.copy_(source)
+        adapted.assign(own)
 
 
 def ask_to_finish(run_dir: Path, reason: str) -> None:

@@ -1,45 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loss over held-out rows, and one sampled answer, with the values the adapter holds now."""
+"""One sampled answer, with the values that the adapter holds now."""
 
-from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import torch
 
+from yeto.backends.torch.model import TrainableModel
 from yeto.learner.base import BaseFolder
-from yeto.tasks.causal_lm.batch import Batch
-from yeto.tasks.causal_lm.loss import TargetLoss
-from yeto.tasks.causal_lm.model import Adapted
 from yeto.text.template import ChatTemplate, TemplateOptions
 from yeto.text.tokenizer import open_tokenizer
 
 NEW_TOKENS_MAX = 64
 REPETITION_PENALTY = 1.1
-
-
-def heldout_loss(
-    adapted: Adapted,
-    loss: TargetLoss,
-    batches: Sequence[Batch],
-    between: Callable[[], None] = lambda: None,
-) -> tuple[float, int]:
-    """(mean negative log-likelihood by weight, targets) over `batches`, without dropout.
-
-    `between` is called before each batch and may raise to end the evaluation.
-    """
-    adapted.model.eval()
-    total, weight, targets = 0.0, 0.0, 0
-    try:
-        with torch.no_grad():
-            for batch in batches:
-                between()
-                total += float(loss(batch.to(adapted.device)))
-                weight += batch.weight_sum
-                targets += len(batch.labels)
-    finally:
-        adapted.model.train()
-    return total / max(weight, 1e-9), targets
 
 
 class Speaker:
@@ -53,7 +26,7 @@ class Speaker:
             self._tokenizer, TemplateOptions(source=source, turns_needed=False)
         )
 
-    def answer(self, adapted: Adapted, prompt: str) -> str:
+    def answer(self, adapted: TrainableModel, prompt: str) -> str:
         """The answer to `prompt` without randomness, at most NEW_TOKENS_MAX tokens.
 
         Small models fall into loops under plain greedy decoding: what was said is made less likely.

@@ -16,8 +16,9 @@ from test_optimize import load, make_options
 from yeto.errors import YetoError
 from yeto.learner.cli import main
 from yeto.learner.eval_worker import worker_for
+from yeto.learner.evaluator import HINT, Evaluator
 from yeto.learner.exchange import Alone
-from yeto.learner.judge import HINT, Judge, Score
+from yeto.learner.trainer import Score
 
 assert handlers and lab  # fixtures
 
@@ -33,10 +34,10 @@ class Global(FakeBoundary):
         return [3, 4]
 
 
-def judge_of(adapted: Any, options: Any, losses: list[float]) -> tuple[Judge, list[float]]:
+def judge_of(adapted: Any, options: Any, losses: list[float]) -> tuple[Evaluator, list[float]]:
     kept: list[float] = []
     left = iter(losses)
-    return Judge(
+    return Evaluator(
         options, adapted, lambda: Score(next(left), 9), lambda best: kept.append(best.loss)
     ), kept
 
@@ -52,11 +53,11 @@ def test_the_runs_values_are_judged_and_the_islands_own_come_back(
         seen[:] = [tensor.detach().clone() for tensor in adapted.tensors]
         return Score(1.0, 9)
 
-    judge = Judge(make_options(llama_folder, rows_file), adapted, score, lambda _: None)
-    assert judge.judge(Global([]), 1.0)["versions"] == [3, 4]
+    judge = Evaluator(make_options(llama_folder, rows_file), adapted, score, lambda _: None)
+    assert judge.evaluate(Global([]), 1.0)["versions"] == [3, 4]
     assert all(bool((tensor == 0.5).all()) for tensor in seen)
     assert all(map(torch.equal, own, adapted.tensors))
-    assert judge.judge(Alone(0), 1.0)["versions"] is None and all(map(torch.equal, own, seen))
+    assert judge.evaluate(Alone(0), 1.0)["versions"] is None and all(map(torch.equal, own, seen))
 
 
 @pytest.mark.parametrize("dies", [False, True])
@@ -72,7 +73,7 @@ def test_a_worker_gives_the_score_of_then_while_the_island_trains_on(
     assert found["loss"] == pytest.approx(wanted["loss"], rel=1e-6)
     assert found["tokens_global"] == wanted["tokens_global"]
     assert rows[rows.index(found) - 1]["tokens"] > found["tokens_global"], "steps went on meanwhile"
-    assert ("--eval-worker has ended" in capsys.readouterr().err) == dies
+    assert ("--eval-worker has exited" in capsys.readouterr().err) == dies
     weights = "adapter/adapter_model.safetensors"
     assert (lab.out / weights).read_bytes() == (lab.out / "inside" / weights).read_bytes()
 
@@ -94,11 +95,11 @@ def test_a_score_is_not_lost_to_a_snapshot_or_a_worker_that_cannot_start(lab: La
     adapted, _, _ = load(options)
     (judge, kept), (resumed, _) = judge_of(adapted, options, [2.0]), judge_of(adapted, options, [])
     lab.patch.setattr("sys.executable", str(lab.out / "no-python"))
-    assert judge.due(0.5, [0], 0) and judge.judge(Alone(0), 1.0) == {}
+    assert judge.due(0.5, [0], 0) and judge.evaluate(Alone(0), 1.0) == {}
     resumed.restore(judge.state())
     assert resumed.due(0.5, [0], 0)
     assert not judge.await_worker(lambda: True) and judge.await_worker(lambda: False)
-    assert judge.judge(Alone(0), 1.0)["loss"] == 2.0 and kept == [2.0]
+    assert judge.evaluate(Alone(0), 1.0)["loss"] == 2.0 and kept == [2.0]
 
 
 def test_a_score_is_due_by_the_runs_progress_on_the_lowest_island(
@@ -129,7 +130,7 @@ def test_the_best_is_kept_and_patience_ends(llama_folder: Path, rows_file: Path)
     options = make_options(llama_folder, rows_file, *more)
     adapted, _, _ = load(options)
     judge, kept = judge_of(adapted, options, [3.0, 2.5, 2.45, 2.0, 2.2, 1.95])
-    enough = [judge.judge(Alone(0), 1.0)["enough"] for _ in range(6)]
+    enough = [judge.evaluate(Alone(0), 1.0)["enough"] for _ in range(6)]
     assert kept == [3.0, 2.5, 2.45, 2.0, 1.95], "min-delta is for patience alone"
     assert enough == [False, False, False, False, False, True]
 
@@ -140,7 +141,7 @@ def test_a_run_that_gets_worse_while_islands_get_better_has_a_hint(
     options = make_options(llama_folder, rows_file)
     adapted, _, _ = load(options)
     judge, _ = judge_of(adapted, options, [2.0, 2.2, 2.4, 2.3])
-    events = [judge.judge(Global([]), training) for training in (1.0, 0.9, 1.1, 0.5)]
+    events = [judge.evaluate(Global([]), training) for training in (1.0, 0.9, 1.1, 0.5)]
     assert [event.get("hint") for event in events] == [None, HINT, None, None]
 
 
@@ -167,7 +168,7 @@ def test_an_island_alone_ends_early_and_keeps_its_best(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     losses = iter([9.0, 5.0, 4.0, 6.0, 6.0])  # before, three times during, after
-    monkeypatch.setattr("yeto.learner.island.heldout_loss", lambda *_: (next(losses), 75))
+    monkeypatch.setattr("yeto.backends.torch.trainer.heldout_loss", lambda *_: (next(losses), 75))
     more = ["--val-data", str(heldout_file), "--epochs", "9", "--eval-every", "10", "--inner-lr"]
     stop = ["--early-stop", "patience=2,min-delta=100"]
     assert main(flags(llama_folder, rows_file, tmp_path, *more, "0.02", *stop)) == 0

@@ -1,29 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """`--check`: model and data are validated from config, tokenizer and rows alone."""
 
-import json
 from typing import Any
 
-from yeto.learner.base import load_config, load_tokenizer, open_base
-from yeto.learner.dataset import Dataset, check_share, open_dataset, plan, planned_steps, step_bins
+from yeto.learner.base import BaseFolder
+from yeto.learner.dataset import check_share, open_dataset, plan, planned_steps, step_bins
+from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
-from yeto.learner.targets import check_suffixes
 
 LISTED = 20
 
 
-def run_check(options: Options) -> str:
-    """The findings as one JSON object. Raises YetoError where a run would be refused. The token
-    cache that it makes is the one that the islands will train from."""
-    base = open_base(
-        options.model,
-        fetch_weights=False,
-        code=options.trust_remote_code,
-        revision=options.model_revision,
-    )
-    config = load_config(base)
-    check_suffixes(options.lora_targets, base.tensors)
-    load_tokenizer(base, options.trains_vocabulary)
+def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
+    """The yeto.check/1 report of a text model and its data. Raises YetoError if a run would be
+    refused. The token cache that it builds is the one that the islands will train from."""
     data = open_dataset(options, base.path)
     trained = plan(options, data, options.packing != "off")
     lengths = trained.lengths
@@ -53,31 +43,21 @@ def run_check(options: Options) -> str:
         "template": data.template_digest,
         "sources": data.sources(),
         "mixture": data.summary["mixture"],
-        "model_type": config.model_type,
+        "model_type": base.config.get("model_type"),
         "model_revision": base.revision,
         "model_parameters": base.parameters,
         "vocabulary": base.vocabulary,
         "max_length": base.config.get("max_position_embeddings"),
         "warnings": data.summary["warnings"],
     }
-    if options.resume_from is not None:
-        findings["recipe"] = _recipe(options, data) | {"tokenizer_sha256": base.tokenizer_digest()}
-    return json.dumps(findings, ensure_ascii=False)
-
-
-def _recipe(options: Options, data: Dataset) -> dict[str, Any]:
-    """What a parent is compared with: flags and digests, by the names of manifests and
-    snapshots."""
-    from yeto.learner.manifest import library_versions, trained_by
-
-    mixture = json.dumps(data.mixture(options.epoch_rows), sort_keys=True)
-    return trained_by(options) | {
-        **library_versions(),
-        "tokenizer": data.tokenizer_digest,
-        "template_sha256": data.template_digest,
-        "data": data.cache.digest,
-        "mixture": mixture,
-    }
+    if options.resume_from is not None:  # launch compares this with the parent's manifest
+        findings["recipe"] = {
+            **trained_by(options),
+            **library_versions(),
+            **data.digests(options.epoch_rows),
+            "tokenizer_sha256": base.tokenizer_digest(),
+        }
+    return findings
 
 
 def _without_target(summary: dict[str, Any], lengths: dict[str, Any]) -> tuple[int, list[str]]:

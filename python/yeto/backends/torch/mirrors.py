@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Host copies of the trained tensors on an accelerator, for the boundary."""
+
+import torch
+
+from yeto.backends.torch.devices import device_kind
+
+
+class Mirrors:
+    """Pinned host copies of device tensors, kept equal by the callbacks of the boundary.
+
+    They are called one at a time, and but for `read_staged` between two steps on the trainer's
+    thread.
+    """
+
+    def __init__(self, device: list[torch.nn.Parameter], host: list[torch.Tensor]) -> None:
+        self.device, self.host = device, host
+        self._runtime = device_kind(device[0].device.type).module
+        self._side = self._runtime.Stream()
+        self._staged: dict[int, torch.Tensor] = {}
+
+    def stage(self, indices: list[int]) -> None:
+        """Orders a copy inside the device, which is all that the next step waits for."""
+        self._staged = {index: self.device[index].detach().clone() for index in indices}
+        self._side.wait_stream(self._runtime.current_stream())
+
+    def read_staged(self, indices: list[int]) -> None:
+        """That copy to the host, on a stream of its own while training goes on."""
+        with self._runtime.stream(self._side):
+            for index in indices:
+                # It returns when it is done, so the staged memory is free for the other stream.
+                self.host[index].copy_(self._staged.pop(index))
+
+    def refresh(self, indices: list[int]) -> None:
+        """Device to host, before the boundary reads."""
+        for index in indices:
+            self.host[index].copy_(self.device[index].detach(), non_blocking=True)
+        self._runtime.synchronize()
+
+    def push(self, indices: list[int]) -> None:
+        """Host to device, after the boundary has written."""
+        with torch.no_grad():
+            for index in indices:
+                self.device[index].copy_(self.host[index], non_blocking=True)
+        # The host copy may be written again as soon as this returns.
+        self._runtime.synchronize()

@@ -1,0 +1,117 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A PyTorch model and its trained tensors."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+import numpy as np
+import torch
+
+from yeto.backends.torch.mirrors import Mirrors
+from yeto.backends.torch.shard import Shards
+from yeto.learner.parameters import Parameters, Slice
+from yeto.learner.ranks import Ranks
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class TrainableModel(Parameters):
+    """`model` is the PEFT model, or under --tuning full the model itself.
+
+    `names` are the trained tensors' names as PEFT or the Hub layout saves them, sorted; `tensors`
+    are the parameters in that order, float32 and contiguous; `kinds` say what each one is: lora_a,
+    lora_b, magnitude, embedding, head or dense. `dtype` is what the model computes in; `compute` is
+    the same where parameters are kept in float32 for it by autocast, else None. `packs`: rows may
+    share a sequence.
+
+    With `shards` every rank has a share of the model, and all pass data through it together. If
+    what is trained is shared out too, `tensors` are this rank's rows, `slices` say which, and
+    `parameters` are what the model has in their place.
+    """
+
+    model: Any
+    names: list[str]
+    tensors: list[torch.nn.Parameter]
+    kinds: list[str]
+    targets: list[str]
+    device: torch.device
+    dtype: torch.dtype
+    compute: torch.dtype | None
+    packs: bool
+    shards: Shards | None = None
+    slices: list[Slice] = field(default_factory=list)
+    parameters: list[Any] = field(default_factory=list)
+
+    @property
+    def framework(self) -> str:
+        return "pt"
+
+    @property
+    def sharded(self) -> bool:
+        return self.shards is not None
+
+    @property
+    def rows(self) -> dict[str, tuple[torch.Tensor, Slice]]:
+        """What this rank has of tensors that are shared out, by name; else nothing."""
+        return dict(zip(self.names, zip(self.tensors, self.slices, strict=False), strict=False))
+
+    def run(self, call: Callable[[], T]) -> T:
+        """What `call` gives, which passes data through the model."""
+        return call() if self.shards is None else self.shards.run(call)
+
+    def host_views(self) -> tuple[list[np.ndarray], Mirrors | None]:
+        """On the CPU they are the parameters' own memory, so an applied broadcast needs no copy."""
+        if self.device.type == "cpu":
+            return [tensor.detach().numpy() for tensor in self.tensors], None
+        host = [torch.empty(t.shape, dtype=torch.float32, pin_memory=True) for t in self.tensors]
+        mirrors = Mirrors(self.tensors, host)
+        mirrors.refresh(list(range(len(host))))
+        return [tensor.numpy() for tensor in host], mirrors
+
+    def clone(self) -> list[torch.Tensor]:
+        return [tensor.detach().clone() for tensor in self.tensors]
+
+    def copy_to(self, arrays: Sequence[np.ndarray]) -> None:
+        for tensor, array in zip(self.tensors, arrays, strict=True):
+            torch.from_numpy(array).copy_(tensor.detach())
+
+    def assign(self, values: Sequence[Any]) -> None:
+        with torch.no_grad():
+            for tensor, value in zip(self.tensors, values, strict=True):
+                tensor.copy_(torch.as_tensor(value))
+
+    def broadcast(self, indices: Sequence[int], ranks: Ranks) -> None:
+        tensors = [self.tensors[index] for index in indices]
+        with torch.no_grad():
+            flat = torch.cat([tensor.flatten() for tensor in tensors])
+            ranks.copy_(flat)
+            if ranks.rank != 0:
+                parts = flat.split([tensor.numel() for tensor in tensors])
+                for tensor, part in zip(tensors, parts, strict=True):
+                    tensor.copy_(part.view_as(tensor))
+
+    def compress(self, values: np.ndarray) -> torch.Tensor:
+        wide = torch.from_numpy(values)
+        half = wide.bfloat16()
+        return half if torch.equal(half.float(), wide) else wide
+
+    def decompress(self, values: torch.Tensor) -> np.ndarray:
+        return np.asarray(values.float())
+
+    @property
+    def base(self) -> Any:
+        """The transformers model inside."""
+        return base_of(self.model)
+
+    def set_checkpointing(self, on: bool) -> None:
+        """Whether blocks are computed again in the backward pass, in place of being kept."""
+        verb = "enable" if on else "disable"
+        old = f"gradient_checkpointing_{verb}"  # what older releases call it
+        switch = getattr(self.base, f"activation_checkpointing_{verb}", None)
+        (switch or getattr(self.base, old))(*[{"use_reentrant": False}] * on)
+
+
+def base_of(model: Any) -> Any:
+    return model.get_base_model() if hasattr(model, "get_base_model") else model

@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a kind of model implements to be trained by the PyTorch backend. A task is a folder in
+yeto/tasks whose task.py sets `TASK` to a subclass of `Task`."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Protocol
+
+import torch
+
+from yeto.backends.torch.model import TrainableModel
+from yeto.learner.base import BaseFolder
+from yeto.learner.manifest import Contents
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import Data
+
+
+class MicroBatch(Protocol):
+    """The input of one forward pass."""
+
+    @property
+    def targets(self) -> int:
+        """The number of terms in the loss."""
+
+    @property
+    def weight_sum(self) -> float:
+        """The sum of the targets' weights."""
+
+    @property
+    def padded_tokens(self) -> int:
+        """The number of positions that the model computes, padding included."""
+
+    def to(self, device: torch.device) -> "MicroBatch": ...
+
+    def without_targets(self) -> "MicroBatch":
+        """The same input with a loss of zero, for a rank that has no data in this pass."""
+
+
+class Loss(Protocol):
+    def __call__(self, batch: Any) -> torch.Tensor:
+        """A float32 scalar: the weighted sum, not the mean, of the loss over a micro-batch."""
+
+    def scale_gradients(self, factor: float) -> None:
+        """Multiplies later gradients, but not the loss, by the fp16 loss scale."""
+
+
+class Task(ABC):
+    """Loads a model and its data, and says how to batch, score, sample and save."""
+
+    model: TrainableModel
+    data: Data
+    loss: Loss
+    longest: Sequence[Any]  # training sequences, longest first, for probing what fits into memory
+
+    @classmethod  # noqa: B027
+    def import_libraries(cls, options: Options) -> None:
+        """As `Trainer.import_libraries`."""
+
+    @classmethod
+    @abstractmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        """As `Trainer.check`."""
+
+    @classmethod
+    @abstractmethod
+    def fetch(cls, options: Options) -> BaseFolder:
+        """Finds or downloads the base model's files."""
+
+    @abstractmethod
+    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
+        """Loads the model and the data, and sets the attributes above."""
+
+    @abstractmethod
+    def collate(self, sequences: Sequence[Any]) -> MicroBatch:
+        """A micro-batch, on the host, of some sequences of a step."""
+
+    @abstractmethod
+    def sample(self, prompt: str) -> str:
+        """As `Trainer.sample`."""
+
+    @abstractmethod
+    def contents(self) -> Contents:
+        """As `Trainer.contents`."""
+
+    @property
+    def saved_dtype(self) -> torch.dtype:
+        """The type in which the weights of a sharded model are gathered for `save`."""
+        return torch.float32
+
+    @abstractmethod
+    def save(self, folder: Path, trained: bool, gathered: Mapping[str, torch.Tensor]) -> None:
+        """As `Trainer.save`. `gathered` has the whole tensors if the trained ones are sharded."""
+
+    @abstractmethod
+    def save_config(self, folder: Path) -> bool:
+        """As `Trainer.save_config`."""
+
+
+def find_task(name: str = "causal_lm") -> type[Task]:
+    """A task is imported by name, because it depends on this backend and not the reverse."""
+    task: type[Task] = import_module(f"yeto.tasks.{name}.task").TASK
+    return task

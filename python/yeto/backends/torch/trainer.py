@@ -1,0 +1,194 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The PyTorch `Trainer`: optimizer, micro-batches, ranks and devices around a `Task`."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from yeto.backends.torch import distributed, state
+from yeto.backends.torch.autoscale import MicroBatches
+from yeto.backends.torch.devices import DEVICES, device_kind
+from yeto.backends.torch.memory import Memory, memory_needed
+from yeto.backends.torch.model import TrainableModel
+from yeto.backends.torch.optimizer import Optimizer
+from yeto.backends.torch.shard import gather_rows
+from yeto.backends.torch.task import Loss, MicroBatch, find_task
+from yeto.learner.batches import Step
+from yeto.learner.log import log
+from yeto.learner.manifest import Contents
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import StepResult, Trainer, TrainerState
+
+
+class TorchTrainer(Trainer):
+    supports = {}
+
+    @classmethod
+    def import_libraries(cls, options: Options) -> None:
+        find_task().import_libraries(options)
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        return find_task().check(options)
+
+    @classmethod
+    def start_ranks(cls, options: Options, arguments: Sequence[str]) -> Ranks:
+        return distributed.start(options.ranks, arguments, options.seat or 0)
+
+    @classmethod
+    def device_problem(cls, device: str, count: int) -> str | None:
+        kind = device_kind(device)
+        # The machine was rented for its accelerators, so finding none is a problem too.
+        return (DEVICES[0] if kind.is_host else kind).problem(count)
+
+    @classmethod
+    def has_device(cls, device: torch.device, index: int) -> bool:
+        kind = device_kind(device.type)
+        return kind.is_host or index < kind.count()
+
+    @classmethod
+    def use_device(cls, index: int) -> None:
+        distributed.choose_card(index)
+
+    def __init__(self, options: Options, ranks: Ranks) -> None:
+        if options.threads is not None:
+            torch.set_num_threads(max(1, options.threads // options.ranks))
+        if options.deterministic:
+            from transformers.trainer_utils import enable_full_determinism
+
+            enable_full_determinism(options.seed)
+        task = find_task()
+        self.open(task.fetch(options))
+        self._options = options
+        self._ranks = ranks
+        self._task = task(options, self.base, ranks)
+        self._model = self._task.model
+        self._kind = device_kind(self._model.device.type)
+        self._gathered: dict[str, torch.Tensor] = {}
+        self.data = self._task.data
+
+    def prepare(self, emit: Callable[[dict[str, Any]], None]) -> None:
+        options, model = self._options, self._model
+        whole, each = memory_needed(model, options.optimizer)
+        log.info(
+            f"memory for weights, gradients and optimizer state: {whole / 2**20:,.0f} MiB "
+            f"({each} bytes per trainable parameter), without activations"
+        )
+        self._optimizer = Optimizer(model, self._task.loss, options, self._ranks)
+        self._memory = Memory(options, self.base.config, model.device, model.dtype)
+        self._memory.train.sharded = model.sharded
+        if model.sharded and not self._kind.is_host:
+            self._enable_activation_checkpointing()  # FSDP cannot retry a step after an OOM
+        self._passes = MicroBatches(
+            options.micro_batch_size or 1,
+            self._task.collate,
+            model.sharded,
+            self._enable_activation_checkpointing,
+        )
+        if options.micro_batch_size is None:
+            self._passes.size = self._find_micro_batch_size(emit)
+        log.info(self._memory.estimate_text(self._passes.size))
+        state.seed_generators(options.seed, options.seat or 0, self._ranks.rank)
+
+    def parameters(self) -> TrainableModel:
+        return self._model
+
+    def step(self, batch: Step, lr: float) -> StepResult:
+        result, computed = self._passes.step(self._optimizer, batch, self._ranks, lr)
+        return replace(result, computed=computed)
+
+    def evaluate(self, batches: Iterable[Step]) -> float:
+        collated = (self._task.collate(batch.bins) for batch in batches)
+        return heldout_loss(self._model, self._task.loss, collated)[0]
+
+    def sample(self, prompt: str) -> str:
+        return self._task.sample(prompt)
+
+    def step_metrics(self, tokens_per_s: float) -> dict[str, Any]:
+        metrics = {"micro_batch": self._passes.size, **self._memory.speed(tokens_per_s)}
+        peak = self._kind.peak_memory()
+        return metrics if peak is None else {**metrics, "mem_bytes": peak}
+
+    def describe_memory_peak(self) -> str:
+        return self._memory.peak_text()
+
+    def state_dict(self) -> TrainerState:
+        saved = state.capture(self._model, self._optimizer)
+        more = {"micro_batch": self._passes.size, "loss_scale": self._optimizer.scale.state()}
+        return replace(saved, values={**saved.values, **more})
+
+    def load_state_dict(self, saved: TrainerState) -> None:
+        state.load(saved, self._model, self._optimizer)
+        if saved.values:
+            self._passes.size = min(self._passes.size, int(saved.values["micro_batch"]))
+            self._optimizer.scale.restore(saved.values["loss_scale"])
+
+    def contents(self) -> Contents:
+        return self._task.contents()
+
+    @contextmanager
+    def gathered(self, scratch: Path) -> Iterator[None]:
+        self._gathered = gather_rows(self._model.rows, self._ranks, scratch, self._task.saved_dtype)
+        try:
+            yield
+        finally:
+            self._gathered = {}
+
+    def save(self, folder: Path, trained: bool) -> None:
+        self._task.save(folder, trained, self._gathered)
+
+    def save_config(self, folder: Path) -> bool:
+        return self._task.save_config(folder)
+
+    def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
+        """Tries the longest sequences. All ranks get the same size."""
+        if self._model.sharded and not self._kind.is_host:
+            log.info("automatic micro-batch size is not supported with FSDP; using 1")
+            return 1
+        longest = self._task.longest[: self._options.grad_accum]
+        size = self._passes.find_size(self._optimizer, longest, self._memory.fits)
+        positions = self._task.collate(longest[:size]).padded_tokens
+        if self._ranks.rank == 0 and (event := self._memory.calibrate(size, positions)):
+            emit(event)
+        return int(min(self._ranks.gather(size)))
+
+    def _enable_activation_checkpointing(self) -> bool:
+        """What --gradient-checkpointing auto does when memory is short. False if it cannot help."""
+        if self._options.gradient_checkpointing != "auto" or self._memory.train.checkpointing:
+            return False
+        self._model.set_checkpointing(True)
+        self._memory.train.checkpointing = True
+        log.info("gradient checkpointing is enabled to save memory")
+        return True
+
+
+def heldout_loss(
+    adapted: TrainableModel,
+    loss: Loss,
+    batches: Iterable[MicroBatch],
+    between: Callable[[], None] = lambda: None,
+) -> tuple[float, int]:
+    """(mean loss by weight, targets) over `batches`, without dropout.
+
+    `between` is called before each batch and may raise to end the evaluation.
+    """
+    adapted.model.eval()
+    total, weight, targets = 0.0, 0.0, 0
+    try:
+        with torch.no_grad():
+            for batch in batches:
+                between()
+                total += float(loss(batch.to(adapted.device)))
+                weight += batch.weight_sum
+                targets += batch.targets
+    finally:
+        adapted.model.train()
+    return total / max(weight, 1e-9), targets
+
+
+TRAINER = TorchTrainer

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Old import paths. A moved name is imported only when it is used, so this loads no framework."""
+
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import ModuleType
+from typing import Any
+
+_TORCH, _LM = "yeto.backends.torch", "yeto.tasks.causal_lm"
+_LEGACY, _FLAGS = "yeto.legacy.training", "yeto.legacy.flags"
+
+# Old modules of yeto.learner, and the modules that have their names.
+MODULES = {
+    "artifact": [f"{_LM}.artifact", "yeto.learner.manifest", _LEGACY],
+    "attention": [f"{_LM}.attention"],
+    "autoscale": [f"{_TORCH}.autoscale"],
+    "batch": [f"{_LM}.batch"],
+    "data_flags": [_FLAGS],
+    "evaluate": [f"{_LM}.sample", f"{_TORCH}.trainer"],
+    "help": [_FLAGS],
+    "judge": ["yeto.learner.evaluator", "yeto.learner.trainer", _LEGACY],
+    "liger": [f"{_LM}.liger"],
+    "lora": [f"{_TORCH}.lora"],
+    "loss": [f"{_LM}.loss"],
+    "memory": [f"{_TORCH}.memory"],
+    "model": [f"{_LM}.model", f"{_TORCH}.memory", _LEGACY],
+    "nf4": [f"{_TORCH}.nf4"],
+    "optimize": [f"{_TORCH}.optimizer", "yeto.learner.non_finite"],
+    "resume": ["yeto.learner.checkpointer", "yeto.learner.recipe", f"{_TORCH}.state", _LEGACY],
+    "shard": [f"{_TORCH}.shard"],
+}
+# Names that left a module which still exists.
+NAMES = {
+    "base": {f"{_LM}.pretrained": "load_config load_tokenizer stop_ids token_count"},
+    "check": {"yeto.learner.cli": "run_check"},
+    "cli": {f"{_LM}.task": "quiet_libraries"},
+    "compare": {f"{_LM}.compare": "PROMPTS as_trained compare logits_of main"},
+    "exchange": {
+        f"{_TORCH}.mirrors": "Mirrors",
+        "yeto.learner.recipe": "contract",
+        _LEGACY: "host_views",
+    },
+    "island": {_LEGACY: "Parts load_parts"},
+    "metrics": {_LEGACY: "memory_bytes"},
+    "options": {_FLAGS: "parser"},
+    "ranks": {f"{_TORCH}.distributed": "Group choose_card start"},
+}
+
+
+class _Forwarding(ModuleType):
+    def __getattr__(self, name: str) -> Any:
+        old = self.__name__.rpartition(".")[2]
+        homes = [home for home, names in NAMES.get(old, {}).items() if name in names.split()]
+        if name == "__all__" and old in MODULES:
+            return [n for home in MODULES[old] for n in dir(import_module(home)) if n[0] != "_"]
+        for home in homes or ([] if name.startswith("__") else MODULES.get(old, [])):
+            if hasattr(import_module(home), name):
+                return getattr(import_module(home), name)
+        raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
+
+
+class _Loader(SourceFileLoader):
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return _Forwarding(spec.name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        if self.path:
+            super().exec_module(module)
+
+
+class _Finder:
+    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
+        package, _, old = name.rpartition(".")
+        if package != __package__ or not (old in MODULES or old in NAMES):
+            return None
+        spec = PathFinder.find_spec(name, path) or ModuleSpec(name, None)
+        spec.loader = _Loader(name, spec.origin or "")
+        return spec
+
+
+def install() -> None:
+    sys.meta_path.insert(0, _Finder())

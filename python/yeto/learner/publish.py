@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Turns the files that a trainer saves into an artifact: written beside its place, sealed, and
+renamed. An adapter is `adapter/` and a whole model `model/`; see docs/formats/manifest.md."""
+
+import os
+import shutil
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+import numpy as np
+
+from yeto.errors import YetoError
+from yeto.learner.manifest import Contents, Provenance, seal
+from yeto.learner.options import Options
+from yeto.learner.snapshot import sync_folder
+
+
+def publish_artifact(
+    out_dir: Path,
+    options: Options,
+    provenance: Provenance,
+    contents: Contents,
+    save: Callable[[Path, bool], None],
+) -> Path:
+    """Publishes in `out_dir` what `save` (a `Trainer.save`) writes, and returns the folder.
+    Raises YetoError (E_DAMAGED, E_IO)."""
+    name = "model" if options.tuning == "full" else "adapter"
+    final = out_dir / name
+    for stale in out_dir.glob(f"{name}.tmp-*"):
+        shutil.rmtree(stale, ignore_errors=True)
+    folder = out_dir / f"{name}.tmp-{os.getpid()}"
+    try:
+        folder.mkdir(parents=True)
+        save(folder, provenance.trained)
+        seal(folder, options, provenance, contents)
+        if final.exists():
+            old = out_dir / f"{name}.tmp-{os.getpid()}-old"
+            final.rename(old)
+            folder.rename(final)
+            shutil.rmtree(old)
+        else:
+            folder.rename(final)
+        sync_folder(out_dir)
+    except OSError as error:
+        raise YetoError(
+            "E_IO",
+            f"the {name} cannot be written: {error.strerror or error}",
+            str(out_dir),
+            "free disk space or choose another --out-dir; yeto export can recover the weights "
+            "from the run's checkpoint",
+        ) from error
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+    return final
+
+
+def publish_description(
+    path: Path,
+    options: Options,
+    provenance: Provenance,
+    contents: Contents,
+    save_config: Callable[[Path], bool],
+) -> None:
+    """Packs an artifact's files other than its weights into one file, with which `yeto export`
+    turns the syncer's checkpoint into an artifact. Raises YetoError (E_DAMAGED, E_IO)."""
+    from safetensors.numpy import save_file
+
+    try:
+        with tempfile.TemporaryDirectory() as temporary:
+            folder = Path(temporary)
+            if not save_config(folder):
+                return
+            seal(folder, options, provenance, contents)
+            files = {
+                file.relative_to(folder).as_posix(): np.fromfile(file, dtype=np.uint8)
+                for file in folder.rglob("*")
+                if file.is_file()
+            }
+            fresh = path.with_name(f"{path.name}.tmp-{os.getpid()}")
+            save_file(files, fresh, {"schema": "yeto.description/1"})
+            fresh.replace(path)
+    except OSError as error:
+        text = f"the run's model description cannot be written: {error}"
+        raise YetoError("E_IO", text, str(path), "free disk space") from error

@@ -1,0 +1,74 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The processes of one island. A backend that supports several ranks subclasses `Ranks`."""
+
+import os
+from collections.abc import Callable
+from typing import Any
+
+from yeto.learner.signals import Preempted
+
+# Rank 0 sets this for the ranks that it starts itself.
+RANK_STORE = "YETO_RANK_STORE"
+
+
+class Ranks:
+    """An island of one process. All ranks call the same methods in the same order. `values` are
+    NumPy arrays or the backend's tensors."""
+
+    rank = 0
+    size = 1
+
+    def sum_(self, values: Any) -> None:
+        """Adds `values` up over the ranks, in place; all get the same bits."""
+
+    def share(self, value: Any) -> Any:
+        """Rank 0's `value`, a plain object, on all ranks."""
+        return value
+
+    def first(self, call: Callable[[], Any]) -> Any:
+        """What `call` gives on rank 0, on all ranks. If it fails there the others are Preempted:
+        rank 0 says why."""
+        if self.size == 1:
+            return call()
+        outcome = None
+        if self.rank == 0:
+            try:
+                outcome = (call(),)
+            except BaseException:
+                self.share(None)
+                raise
+        outcome = self.share(outcome)
+        if outcome is None:
+            raise Preempted
+        return outcome[0]
+
+    def copy_(self, values: Any) -> None:
+        """Rank 0's `values` on all ranks, in place."""
+
+    def gather(self, value: Any) -> list[Any]:
+        """The `value` of each rank."""
+        return [value]
+
+    def send(self, values: Any, to: int) -> None:
+        """Contiguous values in host memory, for `receive_` of that rank."""
+        raise RuntimeError("there is no other rank")
+
+    def receive_(self, values: Any, of: int) -> None:
+        """Fills `values` with what that rank has sent."""
+        raise RuntimeError("there is no other rank")
+
+    def bandwidth(self, device: str) -> float | None:
+        """All-reduce bandwidth in bytes per second on this --device; None for a single rank."""
+        return None
+
+    def apart(self) -> "Ranks":
+        """The same ranks for another thread, whose calls have an order of their own."""
+        return self
+
+    def close(self, failed: bool) -> None:
+        """Waits for the other ranks, or ends them if this one has failed."""
+
+
+def follows() -> bool:
+    """Whether this process is another rank than 0. Known before anything is started."""
+    return RANK_STORE in os.environ or int(os.environ.get("RANK", "0")) > 0

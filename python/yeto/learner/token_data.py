@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Text as a trainer's `Data`: the token cache with the length policy and packing applied."""
+
+from typing import Any
+
+from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.dataset import Dataset, check_share, plan, planned_steps, step_bins
+from yeto.learner.options import Options
+
+_SEEN = 64  # sequences that are searched for the longest ones
+
+
+class TokenData:
+    """The sequences of a `Step` are `yeto._core.data.Bin` objects. With `packing` each holds
+    several examples, and otherwise one. Raises YetoError if an island would get no example."""
+
+    def __init__(self, options: Options, dataset: Dataset, packing: bool) -> None:
+        self._options = options
+        self._dataset = dataset
+        self._packing = packing
+        training = plan(options, dataset, packing)
+        self.lengths = training.lengths
+        check_share(options, self.lengths["samples"])
+        self.survey = training.survey()
+        self.epoch_tokens: int = self.survey["tokens"]
+        self.step_size = step_bins(options, self.survey)
+        # Longest first, for probing how much fits into memory.
+        self.longest = sorted(training.next(_SEEN), key=lambda one: one.tokens, reverse=True)
+        self.heldout = self._heldout() if dataset.heldout_rows else {}
+
+    def planned_steps(self, size: int) -> int | None:
+        return planned_steps(self._options, self.survey, size)
+
+    def feed(self, size: int, share: tuple[int, int], leases: Leases | None) -> Feed:
+        options, dataset = self._options, self._dataset
+        rows = plan(options, dataset, self._packing, batch=size, share=share, leases=leases)
+        return Feed(dataset.cache, rows, size, options.loader_threads, leased=leases is not None)
+
+    def digests(self) -> dict[str, str]:
+        return self._dataset.digests(self._options.epoch_rows)
+
+    def sources(self) -> list[dict[str, Any]]:
+        return self._dataset.sources()
+
+    def describe(self) -> list[str]:
+        lengths, survey, summary = self.lengths, self.survey, self._dataset.summary
+        share = 100 * lengths["sample_targets"] / lengths["sample_tokens"]
+        warning = "; below 1 %, check the loss masks with yeto data preview" if share < 1 else ""
+        lost = [f"{rows:,} {rule}" for rule, (rows, _) in lengths["lost"].items() if rows]
+        return [
+            *self._dataset.lines(),
+            f"data: {lengths['samples']:,} training examples from {summary['rows_read']:,} rows, "
+            f"{self._dataset.heldout_rows:,} held out; {lengths['sample_tokens']:,} tokens, "
+            f"{lengths['sample_targets']:,} with loss ({share:.1f} %{warning}); "
+            f"loss mask method: {summary['mask_method']}",
+            f"example lengths in tokens: median {lengths['p50']}, p90 {lengths['p90']}, "
+            f"p99 {lengths['p99']}, max {lengths['longest']}; dropped: {', '.join(lost) or 'none'}",
+            f"{survey['bins']:,} packed sequences per epoch, {100 * survey['fill']:.1f} % full, "
+            f"median {survey['samples_median']} examples each"
+            if self._packing
+            else f"{survey['bins']:,} sequences per epoch, not packed",
+            *(f"mixture per epoch: {line}" for line in summary["mixture"]),
+        ]
+
+    def _heldout(self) -> dict[str, list[Step]]:
+        """At most --eval-rows held-out rows, of each source by its share; always the same ones in
+        the same batches."""
+        options, dataset, packing = self._options, self._dataset, self._packing
+        whole = plan(options, dataset, packing, validation=True)
+        wanted, before = min(options.eval_rows, whole.rows), 0
+        out: dict[str, list[Step]] = {}
+        for source, count in enumerate(whole.sources):
+            upto = before + count
+            most = wanted * upto // whole.rows - wanted * before // whole.rows
+            before = upto
+            if most == 0:
+                continue
+            rows = whole
+            if count < whole.rows:
+                rows = plan(options, dataset, packing, validation=True, source=source)
+            bins: list[Any] = []
+            while sum(len(one.rows) for one in bins) < most and (more := rows.next(1)):
+                bins += more
+            size = 1 if packing else 4
+            batches = [Step(bins[begin : begin + size]) for begin in range(0, len(bins), size)]
+            out[dataset.source_name(source)] = batches
+        return out

@@ -1,0 +1,220 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a backend implements: a `Trainer`, and the `Data` that it trains on.
+
+examples/numpy_backend is a complete backend of about 100 lines.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, ClassVar, Protocol
+
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder, open_model
+from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.check import check_inputs
+from yeto.learner.manifest import Contents
+from yeto.learner.options import Options
+from yeto.learner.parameters import Parameters
+from yeto.learner.ranks import Ranks
+
+# In one event: more of the longest file names would not fit into a metric of the tape.
+SOURCES_NAMED = 20
+
+
+@dataclass(frozen=True)
+class StepResult:
+    """The outcome of one optimizer step on all ranks."""
+
+    applied: bool  # False: loss or gradient was not finite, and nothing was changed
+    loss: float  # the weighted mean over the targets
+    grad_norm: float  # before clipping
+    clipped: bool
+    lr: float
+    tokens: int
+    targets: int
+    again: bool = False  # fp16 overflowed, and the backend repeats the step at a lower loss scale
+    computed: tuple[int, int] | None = None  # this rank's tokens without and with padding
+
+
+@dataclass(frozen=True)
+class TrainerState:
+    """A trainer's part of a snapshot, on one rank. Tensors are NumPy arrays or of the type that
+    `Parameters.framework` names. They need not be copies, and they may be on a device."""
+
+    parameters: Mapping[str, Any]
+    optimizer: Mapping[str, Any] | None  # by "<tensor>/<part>"; None if only weights are loaded
+    values: Mapping[str, Any] = field(default_factory=dict)  # JSON values, the same on all ranks
+    generators: Mapping[str, Any] = field(default_factory=dict)  # random number generator states
+
+
+@dataclass(frozen=True)
+class Score:
+    """Mean loss by weight over the held-out rows, together and of each source."""
+
+    loss: float
+    targets: int
+    sources: dict[str, tuple[float, int]] = field(default_factory=dict)
+    run_tokens: int | None = None  # trained into the values that it is of
+
+    def facts(self) -> dict[str, Any]:
+        """For an event. Sources are named where there are several, those with most targets."""
+        named = sorted(self.sources.items(), key=lambda item: -item[1][1])[:SOURCES_NAMED]
+        told = {name: {"loss": loss, "targets": targets} for name, (loss, targets) in named}
+        return {
+            "loss": self.loss, "targets": self.targets, "sources": told if len(told) > 1 else None
+        }  # fmt: skip
+
+
+class Data(Protocol):
+    """The training and held-out data of an island. `TokenData` implements it for text."""
+
+    heldout: dict[str, list[Step]]  # evaluation micro-batches by source; empty if there are none
+    epoch_tokens: int
+    step_size: int  # sequences per optimizer step, on all ranks together
+
+    def planned_steps(self, size: int) -> int | None:
+        """The expected number of steps of `size` sequences; None if the syncer ends the run."""
+
+    def feed(self, size: int, share: tuple[int, int], leases: Leases | None) -> Feed:
+        """The steps of island `share[0]` out of `share[1]`, or those of the leased rows."""
+
+    def digests(self) -> dict[str, str]:
+        """What identifies the data: tokenizer, template_sha256, data and mixture."""
+
+    def sources(self) -> list[dict[str, Any]]:
+        """The manifest's `data` list."""
+
+    def describe(self) -> list[str]:
+        """Lines for the log."""
+
+
+class Trainer(ABC):
+    """Trains one model on one island. A backend is a module whose `TRAINER` is a subclass.
+
+    The subclass's `__init__(options, ranks)` calls `open`, loads the model and sets `data`. Every
+    rank calls the same methods in the same order, except that only rank 0 evaluates and samples
+    if the model is not sharded. Errors that a user can fix are raised as YetoError.
+    """
+
+    # Options that the backend limits, with the values that it supports.
+    supports: ClassVar[Mapping[str, Sequence[Any]]] = {"ranks": [1], "sample_prompt": [None]}
+
+    data: Data
+
+    @abstractmethod
+    def __init__(self, options: Options, ranks: Ranks) -> None: ...
+
+    @abstractmethod
+    def parameters(self) -> Parameters:
+        """The trained tensors. The boundary changes them in place between two steps."""
+
+    @abstractmethod
+    def step(self, batch: Step, lr: float) -> StepResult:
+        """One optimizer step on the loss summed over `batch` and divided by `batch.work.weight`.
+        If the loss or the gradient is not finite, it changes nothing."""
+
+    @abstractmethod
+    def evaluate(self, batches: Iterable[Step]) -> float:
+        """The weighted mean loss over these micro-batches, without dropout."""
+
+    @abstractmethod
+    def state_dict(self) -> TrainerState: ...
+
+    @abstractmethod
+    def load_state_dict(self, state: TrainerState) -> None:
+        """Restores a state. The names of its parameters have been checked."""
+
+    @abstractmethod
+    def contents(self) -> Contents:
+        """What the manifest says about the trained tensors."""
+
+    @abstractmethod
+    def save(self, folder: Path, trained: bool) -> None:
+        """Writes the adapter or model and its tokenizer into an empty folder, on rank 0. `trained`
+        says that the weights must differ from their initial values."""
+
+    # A backend overrides the rest only if it needs to.
+
+    @classmethod  # noqa: B027
+    def import_libraries(cls, options: Options) -> None:
+        """Imports and configures large libraries. Garbage collection is paused meanwhile."""
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        """Validates model and data before launch without loading weights. Returns yeto.check/1."""
+        return check_inputs(options, open_model(options, fetch_weights=False))
+
+    @classmethod
+    def start_ranks(cls, options: Options, arguments: Sequence[str]) -> Ranks:
+        """Joins or starts the island's processes. `arguments` are this process's command line."""
+        return Ranks()
+
+    @classmethod
+    def device_problem(cls, device: str, count: int) -> str | None:
+        """Why this machine cannot train on `count` accelerators of this --device, if it cannot."""
+        return None
+
+    @classmethod
+    def has_device(cls, device: Any, index: int) -> bool:
+        """Whether this machine has a device number `index` of the same kind as `device`."""
+        return True
+
+    @classmethod  # noqa: B027
+    def use_device(cls, index: int) -> None:
+        """Selects the device of this process, before the trainer is constructed."""
+
+    def prepare(self, emit: Callable[[dict[str, Any]], None]) -> None:  # noqa: B027
+        """Sets up what only training needs; the evaluation worker skips it. `emit` logs events."""
+
+    def step_metrics(self, tokens_per_s: float) -> dict[str, Any]:
+        """Additional keys for a step's line in metrics.jsonl."""
+        return {}
+
+    def describe_memory_peak(self) -> str | None:
+        return None
+
+    def sample(self, prompt: str) -> str:
+        """The model's answer to --sample-prompt."""
+        raise YetoError("E_CONFLICT", "this backend cannot sample", hint="remove --sample-prompt")
+
+    def gathered(self, scratch: Path) -> AbstractContextManager[None]:
+        """All ranks of a sharded model enter this, so that rank 0 can `save` inside it."""
+        return nullcontext()
+
+    def save_config(self, folder: Path) -> bool:
+        """Writes what `save` writes except the weights, for `yeto export`. Returns False if an
+        artifact cannot be made by adding the trained tensors to these files."""
+        self.save(folder, trained=False)
+        for weights in folder.glob("*.safetensors"):
+            weights.unlink()
+        return True
+
+    # Shared by all backends.
+
+    def open(self, base: BaseFolder) -> None:
+        """Sets the base model, and hashes its files in the background while the model loads."""
+        self.base = base
+        pool = ThreadPoolExecutor(1, thread_name_prefix="digest")
+        self.base_digest = pool.submit(base.digest)
+        pool.shutdown(wait=False)
+
+    def score(self, between: Callable[[], None] = lambda: None) -> Score:
+        """Evaluates all held-out sources. `between` is called before each batch and may raise."""
+
+        def checked(batches: list[Step]) -> Iterator[Step]:
+            for batch in batches:
+                between()
+                yield batch
+
+        sources: dict[str, tuple[float, int]] = {}
+        total = weight = 0.0
+        for name, batches in self.data.heldout.items():
+            loss = self.evaluate(checked(batches))
+            work = Step([one for batch in batches for one in batch.bins]).work
+            total, weight = total + work.weight * loss, weight + work.weight
+            sources[name] = loss, work.targets
+        return Score(total / weight, sum(targets for _, targets in sources.values()), sources)

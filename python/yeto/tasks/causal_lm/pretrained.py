@@ -1,0 +1,92 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A base model's tokenizer and configuration as objects of Transformers."""
+
+from typing import Any
+
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder, read_json
+from yeto.text.tokenizer import cut_as_in_file
+
+
+def token_count(tokenizer: Any) -> int:
+    """How many rows an embedding needs for every token."""
+    return max(tokenizer.get_vocab().values()) + 1
+
+
+def load_tokenizer(base: BaseFolder, grows: bool = False) -> Any:
+    """The model's tokenizer. Raises YetoError (E_MODEL), also if it has tokens that the embedding
+    lacks, unless that `grows` with them."""
+    from transformers import AutoTokenizer
+
+    try:
+        tokenizer = AutoTokenizer.from_pretrained(base.path, trust_remote_code=base.code)
+    except Exception as error:  # the library raises many kinds
+        raise YetoError(
+            "E_MODEL",
+            f"the tokenizer cannot be loaded: {_first_line(error)}",
+            str(base.path),
+            "the folder needs tokenizer.json and tokenizer_config.json",
+        ) from error
+    if not tokenizer.is_fast:
+        raise YetoError(
+            "E_MODEL",
+            "a fast tokenizer is required, because loss masks need character offsets",
+            str(base.path),
+            "save it with a tokenizer.json",
+        )
+    if (base.path / "tokenizer.json").is_file():
+        cut_as_in_file(tokenizer.backend_tokenizer, base.path / "tokenizer.json")
+    if not grows and base.vocabulary is not None and token_count(tokenizer) > base.vocabulary:
+        raise YetoError(
+            "E_MODEL",
+            f"the tokenizer has {token_count(tokenizer)} tokens, but the embedding has only "
+            f"{base.vocabulary} rows",
+            str(base.path),
+            "use the tokenizer that belongs to the model, or train the new rows with "
+            "--train-modules embed_tokens,lm_head",
+        )
+    return tokenizer
+
+
+def load_config(base: BaseFolder) -> Any:
+    """The model's configuration object; its kind must be a causal language model."""
+    from transformers import AutoConfig
+    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING_NAMES
+
+    try:
+        config = AutoConfig.from_pretrained(base.path, trust_remote_code=base.code)
+    except Exception as error:  # as in load_tokenizer
+        raise YetoError(
+            "E_MODEL",
+            f"the model configuration cannot be loaded: {_first_line(error)}",
+            str(base.path / "config.json"),
+            "a model with custom code needs --trust-remote-code",
+        ) from error
+    own = base.code and "AutoModelForCausalLM" in getattr(config, "auto_map", {})
+    if not own and config.model_type not in MODEL_FOR_CAUSAL_LM_MAPPING_NAMES:
+        raise YetoError(
+            "E_MODEL",
+            f"a model of type {config.model_type} is not a causal language model",
+            str(base.path / "config.json"),
+            "use a text model with a language-model head",
+        )
+    return config
+
+
+def stop_ids(base: BaseFolder, tokenizer: Any) -> set[int]:
+    """End tokens named by the generation config, the config and the tokenizer."""
+    found: set[int] = set()
+    sources = [base.config]
+    if (base.path / "generation_config.json").is_file():
+        sources.append(read_json(base.path / "generation_config.json"))
+    for source in sources:
+        ids = source.get("eos_token_id")
+        found.update(i for i in (ids if isinstance(ids, list) else [ids]) if isinstance(i, int))
+    if tokenizer.eos_token_id is not None:
+        found.add(tokenizer.eos_token_id)
+    return {token_id for token_id in found if 0 <= token_id < len(tokenizer)}
+
+
+def _first_line(error: Exception) -> str:
+    text = str(error).strip()
+    return text.splitlines()[0] if text else type(error).__name__

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `Task` that fine-tunes a causal language model of Transformers."""
+
+import os
+import warnings
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from yeto.backends.torch.task import Task
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder, open_model
+from yeto.learner.check import check_inputs
+from yeto.learner.dataset import open_dataset
+from yeto.learner.log import log
+from yeto.learner.manifest import Contents
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.learner.targets import check_suffixes
+from yeto.learner.token_data import TokenData
+from yeto.tasks.causal_lm import artifact, liger
+from yeto.tasks.causal_lm.batch import Batch, pack, pad
+from yeto.tasks.causal_lm.loss import TargetLoss, probe_of
+from yeto.tasks.causal_lm.model import describe, load_adapted
+from yeto.tasks.causal_lm.pretrained import load_config, load_tokenizer
+from yeto.tasks.causal_lm.sample import Speaker
+
+
+class CausalLM(Task):
+    @classmethod
+    def import_libraries(cls, options: Options) -> None:
+        quiet_libraries()
+        if not options.check:
+            import transformers.modeling_utils  # noqa: F401  most of what loading a model imports
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        base = open_model(options, fetch_weights=False)
+        config = load_config(base)
+        check_suffixes(options.lora_targets, base.tensors)
+        load_tokenizer(base, options.trains_vocabulary)
+        return check_inputs(options, base) | {"model_type": config.model_type}
+
+    @classmethod
+    def fetch(cls, options: Options) -> BaseFolder:
+        base = open_model(options, fetch_weights=True)
+        load_config(base)
+        return base
+
+    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
+        self._options = options
+        self._base = base
+        tokenizer = load_tokenizer(base, options.trains_vocabulary)
+        dataset = open_dataset(options, base.path)
+        if template := options.recipe.get("chat_template"):  # it is saved with the result
+            tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
+        model = load_adapted(options, base, ranks)
+        log.info(describe(model, base))
+        self.model = model
+        self._saver = artifact.Saver(model, options, base, tokenizer)
+        self._packing = self._can_pack()
+        data = TokenData(options, dataset, self._packing)
+        loss = TargetLoss(model.model, options.loss_chunk, model.compute, model.run)
+        self.data, self.longest, self.loss = data, data.longest, loss
+        probe = self.collate(self.longest[-1:]).to(model.device)
+        if not loss.agrees(probe):
+            log.info("chunked cross-entropy does not match this model's head; using full logits")
+        if options.kernel_backend == "liger":
+            liger.switch(model, loss, probe_of(probe))
+
+    def collate(self, sequences: Sequence[Any]) -> Batch:
+        return pack(sequences) if self._packing else pad(sequences)
+
+    def sample(self, prompt: str) -> str:
+        return Speaker(self._base, self._options.recipe).answer(self.model, prompt)
+
+    def contents(self) -> Contents:
+        return self._saver.contents()
+
+    @property
+    def saved_dtype(self) -> torch.dtype:
+        return artifact.stored_dtype(self._base)
+
+    def save(self, folder: Path, trained: bool, gathered: Mapping[str, torch.Tensor]) -> None:
+        self._saver.save(folder, trained, gathered)
+
+    def save_config(self, folder: Path) -> bool:
+        return self._saver.save_config(folder)
+
+    def _can_pack(self) -> bool:
+        if self._options.packing == "off":
+            return False
+        if self.model.packs:
+            return True
+        reason = "packed examples would attend to each other in this model"
+        if self._options.packing == "on":
+            raise YetoError("E_MODEL", reason, "--packing on", "use --packing off")
+        log.info(f"packing is disabled: {reason}")
+        return False
+
+
+def quiet_libraries() -> None:
+    """Libraries print bars and advice of their own; a log should hold the run's lines only."""
+    os.environ.setdefault("TRANSFORMERS_NO_ADVISORY_WARNINGS", "1")
+    os.environ.setdefault("TOKENIZERS_PARALLELISM", "false")
+    warnings.filterwarnings("ignore", category=FutureWarning)
+    warnings.filterwarnings("ignore", category=UserWarning, module=r"(peft|transformers)\.")
+    from transformers.utils import logging
+
+    logging.set_verbosity_error()
+    logging.disable_progress_bar()
+
+
+TASK = CausalLM
