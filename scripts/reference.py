@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes the pages of docs/reference that follow from the program itself.
+"""Generates docs/CLI_REFERENCE.md from the program and docs/reference/errors.md from errors.def.
 
     .venv/bin/python scripts/reference.py [--write]
 
-CLI_REFERENCE.md is the help of every verb, errors.md the table src/yeto/base/errors.def.
-Without --write it
-says which page differs and exits with 1.
+Without --write it lists the pages that are out of date and exits with 1.
 """
 
 from __future__ import annotations
@@ -19,41 +17,34 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = ROOT / "docs"
-# In the order in which a user meets them; `syncer` and `learner` are started by launch.
-VERBS = [
-    *("launch", "status", "logs", "stop-run", "down", "join", "sweep", "doctor"),
-    *("syncer", "learner", "sim"),
-    *("data check", "data stats", "data preview", "data build", "data ls", "data gc"),
-    *("merge", "sign", "verify", "plot", "shape", "export", "codex-traces"),
-]
 
 CLI_HEAD = """\
 # Command line
 
-Made from `yeto … --help` by `make docs`; a test keeps it true. Exit codes are in
+Generated from `yeto COMMAND --help all` by `make docs`. Exit codes are in
 [errors.md](reference/errors.md).
 """
 ERRORS_HEAD = """\
 # Errors and exit codes
 
-Made from `src/yeto/base/errors.def` by `make docs`; a test keeps it true.
+Generated from `src/yeto/base/errors.def` by `make docs`.
 
-A refusal says what, where, why and what to do:
+An error says what is wrong, where, why, and what to do:
 
 ```
-error[E_GPU_UNKNOWN]: no card of the name "gpu"
-  local:1xgpu
-          ^^^
-why: …
-hint: …
+error[E_CLOUD_UNKNOWN]: --gpu: unknown cloud "awz"
+  --gpu awz:8xh100
+        ^^^
+  why: known clouds: …
+  hint: did you mean aws:
 ```
 
 | exit | when |
 |---:|---|
-| 0 | success; answered "no"; detached from a log |
+| 0 | success, a declined confirmation, or detaching from a log |
 | 1 | the run failed, or the operating system reported an error |
 | 8 | stopped cleanly by `--max-cost` or `--max-hours` |
-| 130 | interrupted before anything was made |
+| 130 | interrupted before anything was created |
 
 The others follow from the error code:
 
@@ -61,8 +52,8 @@ The others follow from the error code:
 |---|---:|---|
 """
 ERRORS_FOOT = """
-A learner also ends with 81: it was asked to end (TERM), finished its step and left; start it again
-to continue. The controller does not start an island again after 64, 65, 80 or 82.
+A learner also exits with 81 when it received SIGTERM, finished its step and left; restart it to
+continue. The controller does not restart an island that exited with 64, 65, 80 or 82.
 """
 
 
@@ -74,23 +65,27 @@ def program() -> str:
     return os.environ.get("YETO_BIN") or str(ROOT / ".venv" / "bin" / "yeto")
 
 
-def help_of(*verb: str) -> str:
-    env = dict(os.environ, COLUMNS="100", NO_COLOR="1")
+def help_of(command: str, *topic: str) -> str:
     done = subprocess.run(
-        [program(), *" ".join(verb).split(), "--help"],
-        env=env,
-        capture_output=True,
-        text=True,
-        check=False,
+        [program(), *command.split(), "--help", *topic], capture_output=True, text=True, check=False
     )
     if done.returncode != 0:
-        raise PageError(f"`yeto {' '.join(verb)} --help` ended with {done.returncode}")
+        raise PageError(f"`yeto {command} --help` exited with {done.returncode}")
     return "\n".join(line.rstrip() for line in done.stdout.strip().splitlines())
 
 
+def commands() -> list[str]:
+    """The commands that `yeto --help` lists."""
+    listed = help_of("").split("commands:\n")[1].split("\n\n")[0]
+    return [line[2:15].strip() for line in listed.splitlines()]
+
+
 def cli_page() -> str:
-    parts = [CLI_HEAD, f"```\n{help_of()}\n```\n"]
-    parts += [f"## yeto {verb}\n\n```\n{help_of(verb)}\n```\n" for verb in VERBS]
+    parts = [CLI_HEAD, f"```\n{help_of('')}\n```\n"]
+    for command in commands():
+        # The full help of `yeto shape` would repeat every flag of `yeto launch`.
+        text = help_of(command) if command == "shape" else help_of(command, "all")
+        parts.append(f"## yeto {command}\n\n```\n{text}\n```\n")
     return "\n".join(parts)
 
 
@@ -131,7 +126,7 @@ def main() -> int:
         print(f"reference: {error}", file=sys.stderr)
         return 1
     for name in old:
-        print(f"docs/{name} differs from the program; write it again: make docs")
+        print(f"docs/{name} is out of date; run make docs")
     return 1 if old else 0
 
 

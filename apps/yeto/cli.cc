@@ -17,6 +17,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
 #include "yeto/base/words.h"
+#include "yeto/config/aliases.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/spec/config.h"
 #include "yeto/merge/merge.h"
@@ -30,7 +31,8 @@ std::atomic<bool> interrupt_seen = false;  // workers read it too
 
 void on_interrupt(int) { interrupt_seen = true; }
 
-bool answers_in_lines = false;  // of the process, as stdout is
+bool answers_in_lines = false;   // of the process, as stdout is
+fleet::FlagValues parsed_flags;  // so that errors can name the aliases that were typed
 
 std::string variable(const std::string& name) {
   const char* const value = std::getenv(name.c_str());
@@ -76,7 +78,13 @@ int exit_code(const ops::Outcome<int>& outcome, bool json) {
   if (outcome) {
     return *outcome;
   }
-  const ops::Failure& failure = outcome.error();
+  ops::Failure failure = outcome.error();
+  for (fleet::FlagError& error : failure.errors) {
+    for (const std::string& hint : config::alias_hints(error.what, parsed_flags)) {
+      error.hints.push_back(hint);
+      failure.text += strf("  hint: {}\n", hint);
+    }
+  }
   if (json) {
     print_answer(fleet::errors_as_json(failure.errors) + "\n");
   } else {
@@ -95,6 +103,10 @@ fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv) {
       verb, args, [](const std::string& file) { return read_text_file(file, kConfigBytesMax); },
       variable);
   apply_outer_preset(line.values);
+  if (verb == fleet::kLaunch || verb == fleet::kShape) {
+    std::ranges::move(fleet::fleet_warnings(verb, line.values), std::back_inserter(line.warnings));
+  }
+  parsed_flags = line.values;
   answers_in_lines = line.values.text("o") == "jsonl";
   return line;
 }
@@ -108,7 +120,7 @@ std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& li
   if (!line.help && !line.errors.empty()) {
     return report(line.errors, line.values.wants_json());
   }
-  const std::string text = line.help                  ? fleet::help_text(verb)
+  const std::string text = line.help                  ? fleet::help_text(verb, line.help_topic)
                            : line.values.on("schema") ? fleet::config_schema(verb)
                            : explains                 ? fleet::explain_flags(verb, line.values)
                                                       : fleet::print_config(verb, line.values);
@@ -123,6 +135,13 @@ VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv) {
   out.exit = answer_question(verb, line);
   if (!out.exit && !line.errors.empty()) {
     out.exit = report(line.errors, out.json);
+  }
+  if (verb == fleet::kShape) {
+    out.warnings = std::move(line.warnings);
+  } else if (!out.exit) {
+    for (const std::string& warning : line.warnings) {
+      std::fprintf(stderr, "warning: %s\n", warning.c_str());
+    }
   }
   out.values = std::move(line.values);
   if (!line.positionals.empty()) {

@@ -37,8 +37,9 @@ std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& li
 // Reads the line of a verb. Where it must go no further (help, refusals), `exit` is set.
 struct VerbLine {
   fleet::FlagValues values;
-  std::string name;                // the first positional, or empty
-  std::vector<std::string> words;  // all positionals
+  std::string name;                   // the first positional, or empty
+  std::vector<std::string> words;     // all positionals
+  std::vector<std::string> warnings;  // for the answer of shape; other commands have printed theirs
   bool json = false;
   std::optional<int> exit;
 };

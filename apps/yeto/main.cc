@@ -11,8 +11,8 @@
 #include "cli.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
+#include "yeto/config/hints.h"
 #include "yeto/fleet/spec/flags.h"
-#include "yeto/fleet/spec/nearest.h"
 
 namespace yeto::apps {
 namespace {
@@ -22,7 +22,7 @@ int run_complete(int, char**) {
   const char* const line = std::getenv("COMP_LINE");
   const char* const point = std::getenv("COMP_POINT");
   if (line == nullptr || point == nullptr) {
-    return report(Error{ErrorCode::kUsage, "a shell calls this", "",
+    return report(Error{ErrorCode::kUsage, "this command is for shell completion", "",
                         "complete -o default -C 'yeto _complete' yeto"},
                   false);
   }
@@ -36,23 +36,22 @@ int run_complete(int, char**) {
 struct VerbRow {
   std::string_view name;
   int (*run)(int argc, char** argv);
-  bool shown;
 };
 
 constexpr VerbRow kVerbs[] = {
-    {"launch", run_launch, true},       {"status", run_status, true},
-    {"logs", run_logs, true},           {"stop-run", run_stop_run, true},
-    {"down", run_down, true},           {"syncer", run_syncer, true},
-    {"learner", run_learner, true},     {"sim", run_sim, true},
-    {"data", run_data, true},           {"merge", run_merge, true},
-    {"sign", run_sign, true},           {"verify", run_verify, true},
-    {"plot", run_plot, true},           {"shape", run_shape, true},
-    {"export", run_export, true},       {"codex-traces", run_codex_traces, true},
-    {"_complete", run_complete, false}, {"_controller", run_controller, false},
-    {"_finish", run_finish, false},     {"_send", run_send, false},
-    {"_node", run_node, false},         {"_follow", run_follow, false},
-    {"join", run_join, true},           {"sweep", run_sweep, true},
-    {"doctor", run_doctor, true},
+    {"launch", run_launch},      {"status", run_status},
+    {"logs", run_logs},          {"stop-run", run_stop_run},
+    {"down", run_down},          {"syncer", run_syncer},
+    {"learner", run_learner},    {"sim", run_sim},
+    {"data", run_data},          {"merge", run_merge},
+    {"sign", run_sign},          {"verify", run_verify},
+    {"plot", run_plot},          {"shape", run_shape},
+    {"export", run_export},      {"codex-traces", run_codex_traces},
+    {"_complete", run_complete}, {"_controller", run_controller},
+    {"_finish", run_finish},     {"_send", run_send},
+    {"_node", run_node},         {"_follow", run_follow},
+    {"join", run_join},          {"sweep", run_sweep},
+    {"doctor", run_doctor},
 };
 
 constexpr std::string_view kLaterVerbs[] = {"diffusion"};
@@ -66,29 +65,21 @@ const VerbRow* find_verb(std::string_view name) {
 int unknown_verb(int argc, char** argv) {
   const std::string word = argv[1];
   fleet::FlagError error;
-  std::vector<std::string> names;
-  for (const VerbRow& row : kVerbs) {
-    if (row.shown) {
-      names.emplace_back(row.name);
-    }
-  }
   if (word.starts_with("-")) {
-    error.what = "the verb is missing";
+    error.what = "the command is missing";
     std::string line = "yeto launch";
     for (int i = 1; i < argc; ++i) {
       line += std::string(" ") + argv[i];
     }
-    error.hints = {"write: " + line, "yeto --help lists the verbs"};
+    error.hints = {"did you mean " + line, "yeto --help lists the commands"};
   } else if (std::find(std::begin(kLaterVerbs), std::end(kLaterVerbs), word) !=
              std::end(kLaterVerbs)) {
     error.code = ErrorCode::kNotInBuild;
     error.what = strf("yeto {} is not in this build", word);
-    error.hints = {strf("verbs of this build: {}", fleet::or_list(names))};
+    error.hints = {"yeto --help lists the commands"};
   } else {
-    error.what = strf("yeto has no verb \"{}\"", word);
-    const std::vector<std::string> near = fleet::nearest(word, names, 1);
-    error.hints = {near.empty() ? "yeto --help lists the verbs"
-                                : strf("did you mean yeto {}", near.front())};
+    error.what = strf("yeto has no command \"{}\"", word);
+    error.hints = {config::hint_for_command(word)};
   }
   return report({error}, false);
 }

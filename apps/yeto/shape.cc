@@ -84,10 +84,11 @@ int run_shape(int argc, char** argv) {
   if (flags.on("apply") && flags.has("gpu")) {
     return launch_with(flags);
   }
-  const Result<fleet::ShapeAnswer> answer = fleet::make_plan(flags);
+  Result<fleet::ShapeAnswer> answer = fleet::make_plan(flags);
   if (!answer) {
     return report(answer.error(), line.json);
   }
+  std::ranges::move(line.warnings, std::back_inserter(answer->chosen.notes));
   const std::vector<FlagError>& errors = answer->chosen.errors;
   if (flags.on("apply")) {
     return errors.empty() ? launch_with(answer->launch) : report(errors, line.json);

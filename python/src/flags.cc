@@ -106,8 +106,9 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
     }
   }
   nb::dict out;
-  out["help"] = line.help ? config::help_text(config::kLearner) : "";
+  out["help"] = line.help ? config::help_text(config::kLearner, line.help_topic) : "";
   out["errors"] = errors;
+  out["warnings"] = line.warnings;
   out["values"] = values;
   return out;
 }

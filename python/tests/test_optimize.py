@@ -186,6 +186,36 @@ def test_moments_that_begin_anew_get_a_ramp() -> None:
     assert rates == pytest.approx([min(1.0, (i + 1) / RAMP_STEPS) for i in range(RAMP_STEPS + 2)])
 
 
+def rates_of(made: Schedule, steps: int) -> list[float]:
+    rates = []
+    for _ in range(steps):
+        rates.append(made.rate(10))
+        made.trained(10)
+    return rates
+
+
+def with_warmup_steps(steps: int, budget: Budget) -> Schedule:
+    line = "--model m --data d --out-dir o --lr 1 --schedule linear --min-lr-ratio 0"
+    return Schedule(parse([*line.split(), f"--warmup-steps={steps}"]), budget)
+
+
+def test_warmup_steps_reach_the_peak_and_the_decay_starts_there() -> None:
+    whole = rates_of(with_warmup_steps(4, Budget(tokens=100)), 10)
+    assert whole == pytest.approx([0.25, 0.5, 0.75, 1, *((6.5 - i) / 6.5 for i in range(1, 7))])
+    assert rates_of(with_warmup_steps(0, Budget()), 2) == [1, 1]
+    for stop in (2, 6):
+        before, after = (with_warmup_steps(4, Budget(tokens=100)) for _ in range(2))
+        rates_of(before, stop)
+        after.restore(before.state())
+        assert rates_of(after, 10 - stop) == whole[stop:]
+
+
+def test_a_late_island_warms_up_to_the_rate_of_the_others() -> None:
+    early, late = (with_warmup_steps(4, Budget(tokens=200)) for _ in range(2))
+    late.join(100, 0, 0)
+    assert rates_of(late, 10)[3:] == pytest.approx(rates_of(early, 20)[13:])
+
+
 def test_a_schedule_goes_on_where_it_was() -> None:
     one = schedule(Budget(tokens=900, local_steps=50))
     for _ in range(7):

@@ -250,3 +250,11 @@ def test_the_source_reads_no_option_that_the_table_lacks() -> None:
     read = set(re.findall(r"(?<!learner\.)(?<![a-z]_)options\.(\w+)", source))
     got = options()
     assert len(read) > 50 and [name for name in read if not hasattr(got, name)] == []
+
+
+def test_a_flag_without_effect_gets_a_warning_unless_launch_passed_it(capsys) -> None:
+    line = ["--model=m", "--data=d", "--out-dir=o", "--tuning=full", "--lora-rank=8"]
+    assert parse(line).lora_r == 8
+    assert capsys.readouterr().err == "warning: --lora-rank has no effect with --tuning full\n"
+    parse([*line, "--run-dir=run"])
+    assert capsys.readouterr().err == ""

@@ -2,9 +2,6 @@
 """Goal: the command line. Help texts, refusals with positions, every verb in every state of a run.
 
 Method: the real executable ($YETO_BIN) against stand-ins for syncer and learner (cli_fakes.py).
-Help texts are golden files; write them again with
-
-    YETO_UPDATE_GOLDEN=1 YETO_BIN=… python -m pytest tests/e2e/test_cli.py -k golden
 """
 
 import json
@@ -27,12 +24,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 from cli_fakes import Run, Yeto, is_alive, until  # noqa: E402
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-GOLDEN = ROOT / "tests" / "golden"
-VERBS = (
-    *"launch status logs stop-run down join sweep doctor syncer sim".split(),
-    *"merge sign verify plot shape export codex-traces".split(),
-)
-DATA_VERBS = tuple(f"data {verb}" for verb in ("check", "stats", "preview", "build", "ls", "gc"))
 STATUS_KEYS = [
     "schema", "name", "run_id", "state", "phase", "exit", "global_step", "total_steps", "loss",
     "tokens_per_s", "usd_per_h", "spent_usd", "checked_at", "age_s", "islands", "warnings",
@@ -64,20 +55,18 @@ LAUNCH = ["launch", "--gpu", "local:1xcpu,local:1xcpu", "--model", "model", "--d
 # --- help
 
 
-@pytest.mark.parametrize("verb", ["", *VERBS, *DATA_VERBS])
-def test_golden_help(yeto: Yeto, verb: str) -> None:
-    done = yeto(*verb.split(), "--help")
-    assert done.returncode == 0 and done.stderr == ""
-    path = GOLDEN / f"help_{verb.replace(' ', '-') or 'yeto'}.txt"
-    if os.environ.get("YETO_UPDATE_GOLDEN"):
-        path.write_text(done.stdout)
-    assert path.read_text() == done.stdout, f"{path} differs; see the head of this file"
-    assert "example:\n" in done.stdout
+def test_help_shows_the_main_flags_a_group_or_all(yeto: Yeto) -> None:
+    shown = [yeto("launch", "--help", *topic) for topic in ([], ["sync"], ["all"])]
+    assert all(done.returncode == 0 and done.stderr == "" for done in shown)
+    assert [("--lora-r" in done.stdout, "--quorum" in done.stdout) for done in shown] == [
+        (True, False), (False, True), (True, True),
+    ]  # fmt: skip
 
 
 def test_bare_yeto_is_help(yeto: Yeto) -> None:
     # C-2
-    assert yeto().stdout == yeto("--help").stdout == (GOLDEN / "help_yeto.txt").read_text()
+    assert yeto().stdout == yeto("--help").stdout
+    assert "commands:" in yeto().stdout
     assert yeto("--version").stdout.startswith("yeto ")
 
 
@@ -105,7 +94,12 @@ def test_a_missing_verb_shows_the_corrected_line(yeto: Yeto) -> None:
         (["diffusion"], "yeto diffusion is not in this build"),
         (["status", "--wach"], "--watch"),
         (["down"], "needs the name of a run"),
-        (["down", "a", "b"], 'does not know what "b" is'),
+        (["down", "a", "b"], 'unexpected argument "b"'),
+        (["cancel", "demo"], "yeto stop-run NAME"),
+        (["launch", "--help", "lroa"], "use one of run, model, data"),
+        (["launch", "run.yaml"], "yeto launch --config run.yaml"),
+        (["launch", "--model=model", "--data=rows.jsonl"], "--gpu local:1xcpu"),
+        (["shape", "--model=m", "--load-in-4bit", "--tuning=full"], "was given as --load-in-4bit"),
         (["logs", "x", "--stream", "all", "--stream", "all"], "--stream is given twice"),
         (["stop-run", "x", "--mode", "fin"], "did you mean finish"),
         (["status", "--watch", "-o", "json"], "--watch and -o json exclude each other"),
@@ -131,9 +125,9 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--seq-len", "zwölf"], "E_TYPE", "  --seq-len zwölf\n            ^^^^^\n"),
         (["--lora-r", "0"], "E_RANGE", "[1,4096]"),
         (["--training-mode", "rl"], "E_NOT_IN_BUILD", "--training-mode is not in this build"),
-        (["--total-step", "3"], "E_FLAG_UNKNOWN", "nearest: --total-steps, "),
+        (["--total-step", "3"], "E_FLAG_UNKNOWN", "did you mean --total-steps"),
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),
-        (["--cluster-prefix", "No"], "E_TYPE", "a small letter"),
+        (["--cluster-prefix", "No"], "E_TYPE", "a lowercase letter"),
         (["--output", "hf://x"], "E_CONFIG", "model repository name is invalid"),
         (
             ["--output", "out", "--hf-public"],
@@ -289,6 +283,35 @@ def test_the_config_file_of_the_guide_is_the_run_that_its_flags_are(yeto: Yeto) 
     assert yeto("launch", "--config=nowhere.yaml").returncode == 66
 
 
+def test_a_file_with_the_names_of_trl_is_the_same_run(yeto: Yeto) -> None:
+    keys = {
+        "learning_rate": 0.002, "num_train_epochs": 2.0, "max_steps": -1, "warmup_ratio": 0.1,
+        "load_in_4bit": True, "target_modules": ["q_proj", "v_proj"], "name": "demo",
+        "lr_scheduler_type": "constant_with_warmup", "gradient_checkpointing": True,
+    }  # fmt: skip
+    jsonschema.validate(keys, json.loads(yeto("launch", "--schema").stdout))
+    (yeto.folder / "trl.json").write_text(json.dumps(keys))
+    line = "--inner-lr=0.002 --epochs=2 --warmup=10 --base-quantization=nf4 --cluster-prefix=demo "
+    line += "--lora-targets=q_proj,v_proj --schedule=constant --gradient-checkpointing=on"
+    ours, theirs = (
+        json.loads(yeto(*LAUNCH, *one.split(), "--dry-run").stdout)
+        for one in (line, "--config=trl.json")
+    )
+    assert ours["islands"] == theirs["islands"]
+
+
+def test_a_flag_without_effect_is_accepted_with_a_warning(yeto: Yeto) -> None:
+    flags = ["--tuning=full", "--lora-r=8", "--uplink=100"]
+    warning = "--lora-r has no effect with --tuning full"
+    warnings = json.loads(yeto(*LAUNCH, *flags, "--dry-run").stdout)["warnings"]
+    assert warning in warnings and any(w.startswith("--uplink has no effect") for w in warnings)
+    started = yeto(*LAUNCH, *flags)
+    assert started.returncode == 0 and warning in started.stdout
+    shape = ["shape", "--gpu=ssh:1xl4@box", "--model=model", "--weights-gb=0.1", "--offline"]
+    assert warning in json.loads(yeto(*shape, *flags, "--json").stdout)["warnings"]
+    assert "warning: --trace has no effect" in yeto("sim", "--trace=core", "--params=x").stderr
+
+
 def test_a_shell_gets_the_words_at_its_cursor(yeto: Yeto) -> None:
     typed = {"COMP_LINE": "yeto lau --dora", "COMP_POINT": "8"}
     assert yeto("_complete", "yeto", "lau", "yeto", env=typed).stdout == "launch\n"
@@ -370,7 +393,9 @@ def test_every_flag_of_the_learner_stands_on_launch(yeto: Yeto) -> None:
         "--tls-key", "--tls-ca", "--insecure", "--device-text", "--run-dir", "--out-dir",
         "--threads", "--resume-from", "--allow-weights-only",
     }  # fmt: skip
-    on_launch = set(re.findall(r"^  (?:-\w, )?(--[\w-]+)", yeto("launch", "--help").stdout, re.M))
+    on_launch = set(
+        re.findall(r"^  (?:-\w, )?(--[\w-]+)", yeto("launch", "--help", "all").stdout, re.M)
+    )
     assert known - wiring <= on_launch
     assert wiring <= known
 

@@ -142,7 +142,7 @@ def test_keys_that_cannot_sign_are_refused(page: DocPage) -> None:
         text=True,
         check=False,
     )
-    assert done.returncode == 64 and "private key stands on the command line" in done.stderr
+    assert done.returncode == 64 and "command line contains a private key" in done.stderr
     assert "MC4" not in done.stdout + done.stderr
 
 

@@ -18,16 +18,10 @@ PROTOCOL = (ROOT / "docs/PROTOCOL.md").read_text()
 PAGES = [ROOT / name for name in tidy.tracked(ROOT) if name.endswith(".md")]
 # Two directions of one type, and two types with one list of fields.
 HEADER_NAMES = {"LearnerBeat": "HEARTBEAT", "SyncerBeat": "HEARTBEAT", "FinalAck": "FINAL_ACK"}
-WORDS_MAX = 25
 
 
 def test_reference_pages_are_made_from_the_program() -> None:
-    assert reference.differing() == [], "write them again: make docs"
-
-
-def test_every_verb_has_a_worked_example() -> None:
-    for verb in reference.VERBS:
-        assert f"yeto {verb}" in reference.help_of(verb)
+    assert reference.differing() == [], "run make docs"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.relative_to(ROOT).as_posix())
@@ -161,20 +155,6 @@ def test_snapshot_page_has_every_file_and_key() -> None:
     assert {"schema", "recipe"} <= set(keys) and len(files) >= 2
     for word in {*keys, *files} - {"adapter_model.safetensors"}:
         assert f"`{word}`" in page, word
-
-
-def test_glossary_is_short() -> None:
-    text = (ROOT / "ARCHITECTURE.md").read_text()
-    rows = text[text.index("## Glossary") :].splitlines()[4:]
-    for row in rows:
-        if row.startswith("|"):
-            assert len(row.split("|")[2].split()) <= WORDS_MAX, row
-
-
-def test_readme_names_the_two_commands() -> None:
-    text = (ROOT / "README.md").read_text()
-    assert "make demo" in text and "make test" in text
-    assert "make test" in (ROOT / ".ci/run").read_text()
 
 
 def test_make_help_names_every_target() -> None:

@@ -7,6 +7,7 @@ from typing import Any, TypedDict
 class _Line(TypedDict):
     help: str  # The help text if --help was given, else empty.
     errors: list[tuple[str, str, str]]  # Code, message and hint.
+    warnings: list[str]
     values: dict[str, Any]  # By flag name, with underscores. Only valid without errors.
 
 def learner_flags() -> list[tuple[str, str, bool, bool]]:

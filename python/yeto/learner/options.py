@@ -226,6 +226,8 @@ def parse(argv: Sequence[str] | None = None) -> Options:
         raise SystemExit(0)
     for code, what, hint in line["errors"]:
         raise YetoError(code, what, hint=hint)
+    if os.environ.get("RANK", "0") == "0":  # Every rank parses the same line.
+        sys.stderr.writelines(f"warning: {warning}\n" for warning in line["warnings"])
     values = line["values"]
     _derive(values)
     _check_targets(values["lora_targets"])

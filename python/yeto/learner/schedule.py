@@ -12,7 +12,8 @@ from typing import Any
 
 from yeto.learner.options import Options
 
-# Without moments of earlier steps the first updates of AdamW are as long as they can be.
+# AdamW's first updates are as large as they can be, because its moments start at zero. So every
+# island ramps the rate up over its first steps. --warmup-steps replaces this number.
 RAMP_STEPS = 20
 
 
@@ -57,9 +58,14 @@ class Schedule:
     """Rates for one island. Tell it what was trained and heard; it never goes back."""
 
     def __init__(self, options: Options, budget: Budget) -> None:
-        self._curve = Curve(
-            options.schedule, options.warmup, options.min_lr_ratio, options.decay_share
-        )
+        self._warmup_steps: int = options.warmup_steps or 0
+        self._ramp_steps = RAMP_STEPS if options.warmup_steps is None else self._warmup_steps or 1
+        warmup = 0.0 if self._warmup_steps else options.warmup
+        self._curve = Curve(options.schedule, warmup, options.min_lr_ratio, options.decay_share)
+        # The share of the run that --warmup-steps took, after which the decay begins. It is
+        # measured from the island's first step, so that a late island gets the others' curve.
+        self._first_progress = 0.0
+        self._warmup_share = 0.0
         self._peak = options.inner_lr
         self._budget = budget
         self._heard_tokens = 0  # of the run, as last heard
@@ -79,9 +85,15 @@ class Schedule:
     def rate(self, tokens: int) -> float:
         """The rate of the next step, which has this many tokens: that of the step's middle, so
         neither the first nor the last step of a run is for nothing."""
-        ramp = min(1.0, (self._fresh_steps + 1) / RAMP_STEPS)
-        share = self._curve.share(self._at(tokens / 2, 0.5)) if self._budget.known else 1.0
-        return self._peak * share * ramp
+        ramp = min(1.0, (self._fresh_steps + 1) / self._ramp_steps)
+        curve, progress = self._curve, self._at(tokens / 2, 0.5)
+        if self._warmup_steps:
+            if self._fresh_steps == 0:
+                self._first_progress = self._progress
+            if self._fresh_steps < self._warmup_steps:
+                self._warmup_share = max(0.0, progress - self._first_progress)
+            curve = replace(curve, warmup=min(progress, self._warmup_share))
+        return self._peak * (curve.share(progress) if self._budget.known else 1.0) * ramp
 
     def trained(self, tokens: int) -> None:
         self._own_tokens += tokens
@@ -109,6 +121,8 @@ class Schedule:
             "rounds": self._rounds,
             "steps": self._steps,
             "fresh_steps": self._fresh_steps,
+            "first_progress": self._first_progress,
+            "warmup_share": self._warmup_share,
         }
 
     def restore(self, state: dict[str, Any]) -> None:
@@ -119,6 +133,8 @@ class Schedule:
         self._rounds = int(state["rounds"])
         self._steps = int(state["steps"])
         self._fresh_steps = int(state["fresh_steps"])
+        self._first_progress = float(state.get("first_progress", 0))  # Absent in release 0.1.0.
+        self._warmup_share = float(state.get("warmup_share", 0))
         before = Budget(**state["budget"])
         self._budget = replace(self._budget, rounds=before.rounds)  # until the syncer tells them
         same = before == self._budget

@@ -8,14 +8,13 @@ namespace yeto::config {
 namespace {
 
 std::string_view origin_text(const Setting* setting) {
-  return setting == nullptr            ? "give it on the command line or in --config"
-         : setting->origin == "argv"   ? "argv: the command line wins over all else"
-         : setting->origin == "config" ? "config: the command line or a later file changes it"
-         : setting->origin == "env"
-             ? "env: from a variable; the command line or --config changes it"
-         : setting->origin == "preset" ? "preset: that of --outer, unless it is given"
-         : setting->origin == "rule"   ? "rule: follows from other flags, unless it is given"
-                                       : "default: the command line or --config changes it";
+  return setting == nullptr            ? "set it on the command line or in --config"
+         : setting->origin == "argv"   ? "argv: the command line overrides everything else"
+         : setting->origin == "config" ? "config: the command line or a later file overrides it"
+         : setting->origin == "env"    ? "env: the command line or --config overrides it"
+         : setting->origin == "preset" ? "preset: set by --outer unless it is given"
+         : setting->origin == "rule"   ? "rule: derived from other flags unless it is given"
+                                       : "default: the command line or --config overrides it";
 }
 
 }  // namespace
@@ -45,7 +44,7 @@ std::string explain_flags(Verb verb, const FlagValues& values) {
     const bool effective = (spec.verbs & verb) != 0 && is_config_key(spec) && setting != nullptr;
     if (asked == "all" ? effective : &spec == find_flag(verb, asked)) {
       out += strf("--{} {}  ({})\n    {}{}\n", spec.name,
-                  setting == nullptr ? "has no value" : joined(values.list(spec.name)),
+                  setting == nullptr ? "is not set" : joined(values.list(spec.name)),
                   origin_text(setting), spec.preset == "true" ? "if false: " : "", spec.help);
     }
   }

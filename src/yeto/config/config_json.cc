@@ -2,6 +2,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
+#include "yeto/config/aliases.h"
 #include "yeto/config/config.h"
 
 namespace yeto::config {
@@ -49,7 +50,10 @@ Json schema_of(const FlagSpec& spec) {
   if (!spec.choices.empty()) {
     forms.push_back(Json::object({{"enum", split(spec.choices, '|')}}));
   }
-  if (spec.repeats) {
+  if (spec.choices.ends_with("on|off")) {
+    forms.push_back(of_type("boolean"));
+  }
+  if (spec.repeats || takes_word_list(spec)) {
     forms.push_back({{"type", "array"}, {"items", Json::object({{"anyOf", forms}})}});
   }
   forms.push_back(Json::object({{"$ref", "#"}}));  // a group may have a flag's name
@@ -70,12 +74,14 @@ std::string config_schema(Verb verb) {
     if ((spec.verbs & verb) == 0 || !is_config_key(spec)) {
       continue;
     }
-    properties[std::string(spec.name)] = schema_of(spec);
-    std::string pattern;
-    for (const char c : strf("{}{}{}", spec.name, spec.aliases.empty() ? "" : "|", spec.aliases)) {
-      pattern += c == '-' ? "[-_]" : std::string(1, c);
+    for (const std::string& name : names_of(spec)) {
+      properties[name] = schema_of(syntax_of(spec, name));
+      std::string pattern;
+      for (const char c : name) {
+        pattern += c == '-' ? "[-_]" : std::string(1, c);
+      }
+      spellings[strf("^{}$", pattern)]["$ref"] = strf("#/properties/{}", name);
     }
-    spellings[strf("^({})$", pattern)]["$ref"] = strf("#/properties/{}", spec.name);
   }
   const Json out{{"$schema", "https://json-schema.org/draft/2020-12/schema"},
                  {"title", strf("yeto {} --config", verb_name(verb))},

@@ -64,22 +64,22 @@ TEST(Config, C4NoFileEndsAnything) {
 
 TEST(Config, C4EachMistakeHasItsPlaceAndNoSecretIsRepeated) {
   const std::vector<Words> cases = {
-      {"seed: 1|lora-rr: 8", "f:2:1", "nearest: lora-r"},
-      {"lora-r: 1|group:|  lora_r: 2", "f:3:3", "first in line 1"},
+      {"seed: 1|lora-rr: 8", "f:2:1", "did you mean lora-r"},
+      {"lora-r: 1|group:|  lora_r: 2", "f:3:3", "first on line 1"},
       {"seed: many", "f:1:7", "not a whole number"},
-      {"lora-r: 0", "f:1:9", "is outside"},
+      {"lora-r: 0", "f:1:9", "is out of range"},
       {"dora: 2", "f:1:7", "neither true nor false"},
       {"seed: [1, 2]", "f:1:1", "takes one value"},
       {"seed:", "f:1:1", "has no value"},
       {"yes: true", "f:1:1", "on the command line"},
       {"config: other.yaml", "f:1:1", "on the command line"},
-      {"hf_token: hunter2", "f:1:1", "secrets stay out"},
+      {"hf_token: hunter2", "f:1:1", "keep secrets out"},
       {"seed: BEGIN PRIVATE KEY hunter2", "f:1:7", "a private key"},
       {"a: &x|  b: *x", "f:2:6", "aliases"},
       {"seed: 1|---|seed: 2", "f:2:1", "second document"},
-      {"data: [[a]]", "f:1:8", "a list cannot"},
-      {"data: [{a: b}]", "f:1:8", "a map cannot"},
-      {"--seed 1", "f:1:1", "no map"},
+      {"data: [[a]]", "f:1:8", "cannot be lists or maps"},
+      {"data: [{a: b}]", "f:1:8", "cannot be lists or maps"},
+      {"--seed 1", "f:1:1", "not a map"},
       {",", "f:1:1", "NAME: VALUE"},
   };
   for (const Words& one : cases) {

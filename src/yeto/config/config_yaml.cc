@@ -4,11 +4,14 @@
 
 #include <algorithm>
 #include <map>
+#include <optional>
 #include <sstream>
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/config/aliases.h"
 #include "yeto/config/config.h"
+#include "yeto/config/hints.h"
 #include "yeto/config/nearest.h"
 
 namespace yeto::config {
@@ -22,6 +25,7 @@ struct Scalar {
 struct Entry {
   Scalar key;
   std::vector<Scalar> values = {};
+  std::optional<YAML::Mark> nested = {};  // The first list item that is a list or map itself.
 };
 
 // Flattens a document. By events: a tree would hide repeated keys, and aliases could make it
@@ -31,34 +35,48 @@ class Entries final : public YAML::EventHandler {
   const std::vector<Entry>& all() const { return all_; }
 
   void OnDocumentStart(const YAML::Mark& at) override {
-    expect(!std::exchange(begun_, true), at, "a second document begins");
+    expect(!std::exchange(begun_, true), at, "the file contains a second document");
   }
   void OnDocumentEnd() override {}
   void OnAlias(const YAML::Mark& at, YAML::anchor_t) override {
-    expect(false, at, "aliases are not read");
+    expect(false, at, "YAML aliases are not supported");
   }
   void OnMapStart(const YAML::Mark& at, const std::string&, YAML::anchor_t,
                   YAML::EmitterStyle::value) override {
-    expect(next_ == Next::kRoot || next_ == Next::kValue, at, "a map cannot stand here");
+    if (skips_nested(at)) {
+      return;
+    }
+    expect(next_ != Next::kKey, at, "a key cannot be a map");
     if (std::exchange(next_, Next::kKey) == Next::kValue) {
       all_.pop_back();  // the name of a group
     }
   }
-  void OnMapEnd() override {}
+  void OnMapEnd() override { skipped_ = std::max(0, skipped_ - 1); }
   void OnSequenceStart(const YAML::Mark& at, const std::string&, YAML::anchor_t,
                        YAML::EmitterStyle::value) override {
-    expect(std::exchange(next_, Next::kItem) == Next::kValue, at, "a list cannot stand here");
+    if (!skips_nested(at)) {
+      expect(std::exchange(next_, Next::kItem) == Next::kValue, at, "a list needs a key");
+    }
   }
-  void OnSequenceEnd() override { next_ = Next::kKey; }
+  void OnSequenceEnd() override {
+    next_ = skipped_ > 0 ? next_ : Next::kKey;
+    OnMapEnd();
+  }
   void OnNull(const YAML::Mark& at, YAML::anchor_t) override {
-    expect(next_ == Next::kRoot || next_ == Next::kValue, at, "a key or an item is empty");
+    if (skipped_ > 0) {
+      return;
+    }
+    expect(next_ == Next::kRoot || next_ == Next::kValue, at, "a key or list item is empty");
     next_ = Next::kKey;
   }
   void OnScalar(const YAML::Mark& at, const std::string&, YAML::anchor_t,
                 const std::string& text) override {
-    expect(next_ != Next::kRoot, at, "this is no map of keys");
+    expect(next_ != Next::kRoot, at, "the file is not a map of keys and values");
     // A refusal repeats what it refuses, and ends in logs.
-    expect(text.find("PRIVATE KEY") == std::string::npos, at, "a private key stands here");
+    expect(text.find("PRIVATE KEY") == std::string::npos, at, "the file contains a private key");
+    if (skipped_ > 0) {
+      return;
+    }
     if (next_ == Next::kKey) {
       all_.push_back({{text, at}});
       next_ = Next::kValue;
@@ -75,37 +93,54 @@ class Entries final : public YAML::EventHandler {
       throw YAML::ParserException(at, otherwise);
     }
   }
+  // Skips lists and maps inside a list, so that the other keys of an Axolotl file get their hints.
+  bool skips_nested(const YAML::Mark& at) {
+    if (next_ != Next::kItem) {
+      return false;
+    }
+    all_.back().nested = all_.back().nested.value_or(at);
+    ++skipped_;
+    return true;
+  }
   std::vector<Entry> all_;
+  int skipped_ = 0;  // The depth inside what is skipped.
   Next next_ = Next::kRoot;
   bool begun_ = false;
 };
 
 std::string hint_for_unknown(Verb verb, const std::string& name) {
+  for (const Verb reader : {verb, kLaunch}) {
+    if (std::string equivalent = hint_for_flag(reader, name); !equivalent.empty()) {
+      return equivalent;
+    }
+  }
   for (const char* ending : {"token", "password", "secret", "api-key", "access-key"}) {
     if (name.ends_with(ending)) {
-      return "secrets stay out of this file: give them by their service's own variables";
+      return "keep secrets out of this file; use the service's own environment variable";
     }
   }
-  std::vector<std::string> keys;
-  for (const FlagSpec& spec : flag_table()) {
-    if ((spec.verbs & verb) != 0 && is_config_key(spec)) {
-      keys.emplace_back(spec.name);
-    }
-  }
-  const std::vector<std::string> near = nearest(name, keys, 3);
-  return near.empty() ? strf("yeto {} --help lists all flags", verb_name(verb))
-                      : strf("nearest: {}", or_list(near));
+  std::vector<std::string> similar = similar_flags(verb, name);
+  std::erase_if(similar,
+                [&](const std::string& key) { return !is_config_key(*find_flag(verb, key)); });
+  return similar.empty() ? all_flags_hint(verb) : strf("did you mean {}", or_list(similar));
 }
 
-Result<std::string> check_scalar(const FlagSpec& spec, const std::string& text) {
+std::string flag_name_of(const Scalar& key) {
+  std::string name = key.text;
+  std::ranges::replace(name, '_', '-');
+  return name;
+}
+
+Result<std::string> check_scalar(const FlagSpec& spec, const std::string& name,
+                                 const std::string& text) {
   bool on = false;
-  if (spec.type != FlagType::kBool) {
-    return check_value(spec, text);
+  if (syntax_of(spec, name).type != FlagType::kBool) {
+    return read_value(kLaunch, spec, name, text);
   }
   if (!YAML::convert<bool>::decode(YAML::Node(text), on)) {
     return fail(ErrorCode::kType, "is neither true nor false");
   }
-  return std::string(on ? "true" : "false");
+  return read_value(kLaunch, spec, name, on ? "true" : "false");
 }
 
 class ConfigReader {
@@ -120,7 +155,7 @@ class ConfigReader {
       while (parser.HandleNextDocument(entries)) {
       }
     } catch (const YAML::Exception& problem) {
-      refuse(problem.mark, problem.msg, "write NAME: VALUE, one on each line");
+      refuse(problem.mark, problem.msg, "write one NAME: VALUE per line");
       return std::move(out_);
     }
     for (const Entry& entry : entries.all()) {
@@ -134,18 +169,18 @@ class ConfigReader {
  private:
   // Null if the key is refused.
   const FlagSpec* spec_of(const Scalar& key) {
-    std::string name = key.text;
-    std::replace(name.begin(), name.end(), '_', '-');
+    const std::string name = flag_name_of(key);
     const FlagSpec* spec = find_flag(verb_, name);
     spec = spec == nullptr ? find_flag(kLaunch, name) : spec;
     if (spec == nullptr) {
       refuse(key.at, strf("yeto {} has no flag {}", verb_name(verb_), key.text),
              hint_for_unknown(verb_, name));
     } else if (!is_config_key(*spec)) {
-      refuse(key.at, strf("{} is no part of a run", key.text), "give it on the command line");
+      refuse(key.at, strf("{} is not allowed in a config file", key.text),
+             "pass it on the command line");
     } else if (const auto [first, fresh] = lines_.emplace(spec->name, key.at.line + 1); !fresh) {
-      refuse(key.at, strf("{} is given twice, first in line {}", key.text, first->second),
-             spec->repeats ? "make one list of them" : "leave one of them out");
+      refuse(key.at, strf("{} is given twice, first on line {}", key.text, first->second),
+             spec->repeats ? "combine them in one list" : "remove one of them");
     } else {
       return spec;
     }
@@ -154,20 +189,26 @@ class ConfigReader {
 
   void take(const FlagSpec& spec, const Entry& entry) {
     const Scalar& key = entry.key;
-    if (entry.values.empty()) {
-      refuse(key.at, strf("{} has no value", key.text), "give one, or leave the key out");
-    } else if (entry.values.size() > 1 && !spec.repeats) {
+    const std::string name = flag_name_of(key);
+    const char separator = takes_word_list(spec) ? ',' : '\n';
+    if (entry.nested) {
+      refuse(*entry.nested, strf("the items of {} cannot be lists or maps", key.text),
+             "write each item as on the command line");
+    } else if (entry.values.empty()) {
+      refuse(key.at, strf("{} has no value", key.text), "set a value, or remove the key");
+    } else if (entry.values.size() > 1 && !spec.repeats && !takes_word_list(spec)) {
       refuse(key.at, strf("{} takes one value", key.text), "write it as on the command line");
     }
-    Setting setting{"", "", "config"};
+    Setting setting{"", "", "config", name};
     for (const Scalar& value : entry.values) {
-      const Result<std::string> checked = check_scalar(spec, value.text);
+      const Result<std::string> checked = check_scalar(spec, name, value.text);
       if (!checked) {
         refuse(value.at, strf("{}: \"{}\" {}", key.text, value.text, checked.error().what),
-               checked.error().hint.empty() ? std::string(spec.help) : checked.error().hint);
+               checked.error().hint.empty() ? std::string(syntax_of(spec, name).help)
+                                            : checked.error().hint);
         return;
       }
-      setting.text += (setting.text.empty() ? "" : "\n") + *checked;
+      setting.text += setting.text.empty() ? *checked : separator + *checked;
       setting.given = value.text;
     }
     if ((spec.verbs & verb_) != 0) {

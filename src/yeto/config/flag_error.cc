@@ -30,7 +30,8 @@ std::string FlagError::text() const {
     }
   }
   if (!why.empty()) {
-    out += strf("  why: {}\n", why);
+    const bool is_place = why_is_place && why.starts_with("at ");
+    out += is_place ? strf("  where: {}\n", why.substr(3)) : strf("  why: {}\n", why);
   }
   for (const std::string& hint : hints) {
     out += strf("  hint: {}\n", hint);
@@ -52,6 +53,7 @@ FlagError flag_error_of(const Error& error) {
   out.code = error.code;
   out.what = error.what;
   out.why = error.where.empty() ? "" : "at " + error.where;
+  out.why_is_place = !error.where.empty();
   if (!error.hint.empty()) {
     out.hints.push_back(error.hint);
   }

@@ -28,6 +28,7 @@ struct FlagError {
   std::string why;
   std::vector<std::string> hints;
   std::optional<FilePlace> place = {};  // in a config file
+  bool why_is_place = false;  // `why` is "at PLACE", which text() prints as "where: PLACE"
 
   // One line "error[E_…]: what", the value with carets under the bytes meant, why and hints.
   std::string text() const;

@@ -28,7 +28,7 @@ tl::unexpected<Error> wrong_type(const char* expected) {
 
 Result<std::string> in_range(const FlagSpec& spec, double value, std::string text) {
   if (!range_of(spec.range).holds(value)) {
-    return fail(ErrorCode::kRange, strf("is outside {}", spec.range), {},
+    return fail(ErrorCode::kRange, "is out of range", {},
                 strf("the allowed range is {}", spec.range));
   }
   return text;
@@ -56,7 +56,7 @@ Result<std::string> check_count(const FlagSpec& spec, std::string_view text) {
   const std::optional<double> value = number_of(digits);
   const double scaled = value ? *value * scale : 0.5;
   if (!value || scaled != std::floor(scaled) || std::abs(scaled) > 9e15) {
-    return wrong_type("a whole number, with k, M, B or T allowed after it");
+    return wrong_type("a whole number, optionally followed by k, M, B or T");
   }
   return in_range(spec, scaled, strf("{}", static_cast<std::int64_t>(scaled)));
 }
@@ -76,7 +76,7 @@ Result<std::string> check_bytes(const FlagSpec& spec, std::string_view text) {
   const auto scale = kScale.find(text.substr(end));
   if (!value || scale == kScale.end() ||
       std::floor(*value * scale->second) != *value * scale->second) {
-    return wrong_type("a number of bytes, alone or with kB … TB or KiB … TiB");
+    return wrong_type("a size in bytes, such as 4096, 500MB or 2GiB");
   }
   const double bytes = *value * scale->second;
   YETO_TRY(in_range(spec, bytes, ""));
@@ -97,7 +97,7 @@ Result<std::string> check_duration(const FlagSpec& spec, std::string_view text) 
   const bool bare = unit == kScale.end();
   const std::optional<double> value = number_of(bare ? text : text.substr(0, text.size() - 1));
   if (!value) {
-    return wrong_type("a time such as 90s, 15m, 2h or 1d");
+    return wrong_type("a duration such as 90s, 15m, 2h or 1d");
   }
   return check_float(spec, strf("{}", *value * (bare ? 1 : unit->second)));
 }
@@ -111,7 +111,8 @@ Result<std::string> check_choice(const FlagSpec& spec, std::string_view text) {
   if (is_choice(spec, text)) {
     return std::string(text);
   }
-  for (const auto& [other, choice] : {std::pair("legacy", "spans"), {"dynamic", "open"}}) {
+  for (const auto& [other, choice] :
+       {std::pair("legacy", "spans"), {"dynamic", "open"}, {"true", "on"}, {"false", "off"}}) {
     if (text == other && is_choice(spec, choice)) {
       return std::string(choice);
     }
@@ -125,7 +126,7 @@ Result<std::string> check_choice(const FlagSpec& spec, std::string_view text) {
 Result<std::string> check_pair(const FlagSpec& spec, std::string_view text) {
   const std::vector<std::string> parts = split(text, ',');
   if (parts.size() != 2 || !number_of(parts[0]) || !number_of(parts[1])) {
-    return wrong_type("two numbers joined by a comma");
+    return wrong_type("two numbers separated by a comma");
   }
   YETO_TRY(in_range(spec, *number_of(parts[0]), parts[0]));
   YETO_TRY(in_range(spec, *number_of(parts[1]), parts[1]));
@@ -138,7 +139,8 @@ Result<std::string> check_name(std::string_view text) {
                        return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') || c == '-';
                      });
   if (!shape) {
-    return fail(ErrorCode::kType, "is no name: a small letter, then up to 19 of a-z 0-9 -");
+    return fail(ErrorCode::kType, "is not a valid run name", {},
+                "use a lowercase letter followed by up to 19 of a-z, 0-9 and -");
   }
   return std::string(text);
 }
@@ -166,7 +168,7 @@ Result<std::string> check_value(const FlagSpec& spec, std::string_view text) {
         return fail(ErrorCode::kType, "is empty");
       }
       if (spec.repeats && text.find('\n') != std::string_view::npos) {
-        return fail(ErrorCode::kType, "has an end of line in it");
+        return fail(ErrorCode::kType, "contains a line break");
       }
       return std::string(text);
     case FlagType::kInt:
@@ -202,7 +204,7 @@ Result<std::string> check_value(const FlagSpec& spec, std::string_view text) {
     case FlagType::kName:
       return check_name(text);
   }
-  return fail(ErrorCode::kInternal, "has a type without a check");
+  return fail(ErrorCode::kInternal, "has a type that is not checked");
 }
 
 Result<std::string> check_learner_value(const FlagSpec& spec, std::string_view text) {
@@ -243,6 +245,11 @@ const Setting* FlagValues::find(std::string_view name) const {
 bool FlagValues::given(std::string_view name) const {
   const Setting* setting = find(name);
   return setting != nullptr && (setting->origin == "argv" || setting->origin == "config");
+}
+
+std::string FlagValues::typed_name(std::string_view name) const {
+  const Setting* setting = find(name);
+  return setting == nullptr || setting->typed.empty() ? std::string(name) : setting->typed;
 }
 
 std::string FlagValues::text(std::string_view name, std::string_view fallback) const {

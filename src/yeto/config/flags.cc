@@ -7,7 +7,11 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/aliases.h"
+#include "yeto/config/commands.h"
+#include "yeto/config/conditions.h"
 #include "yeto/config/config.h"
+#include "yeto/config/hints.h"
 #include "yeto/config/nearest.h"
 
 namespace yeto::config {
@@ -46,34 +50,18 @@ bool is_later(Verb verb, const std::string& name) {
          (later_names().contains(name) || name.starts_with("rl-"));
 }
 
-std::string dashed(std::string_view name) {
-  return (name.size() == 1 ? "-" : "--") + std::string(name);
-}
-
-bool takes_value(const FlagSpec& spec) { return spec.type != FlagType::kBool; }
-
-std::vector<std::string> names_on(Verb verb) {
-  std::vector<std::string> out;
-  for (const FlagSpec& spec : kTable) {
-    if ((spec.verbs & verb) != 0 && spec.name.size() > 1) {
-      out.emplace_back(spec.name);
-    }
-  }
-  return out;
-}
-
-std::string verbs_text(unsigned verbs) {
+std::string commands_text(unsigned verbs) {
   std::vector<std::string> words;
-  for (const Verb verb :
-       {kLaunch,    kStatus,    kLogs,        kStopRun,   kDown,   kSyncer,      kSim,
-        kDataCheck, kDataStats, kDataPreview, kDataBuild, kDataLs, kDataGc,      kMerge,
-        kVerify,    kPlot,      kShape,       kSign,      kExport, kCodexTraces, kJoin,
-        kSweep,     kDoctor,    kLearner,     kFinish}) {
-    if ((verbs & verb) != 0) {
-      words.push_back("yeto " + std::string(verb_name(verb)));
+  for (const Command& command : commands()) {
+    if ((verbs & command.verb) != 0) {
+      words.push_back(strf("yeto {}", command.name));
     }
   }
   return or_list(words);
+}
+
+bool is_config_file_name(std::string_view word) {
+  return word.ends_with(".yaml") || word.ends_with(".yml") || word.ends_with(".json");
 }
 
 // One pass over the arguments after the verb.
@@ -111,141 +99,157 @@ class LineReader {
     return out_.errors.back();
   }
 
+  // The next argument if it is not a flag; otherwise an empty text.
+  std::string_view next_word() const {
+    const bool is_word = at_ + 1 < args_.size() && !args_[at_ + 1].starts_with('-');
+    return is_word ? std::string_view(args_[at_ + 1]) : std::string_view();
+  }
+
+  // A flag as the user typed it.
+  struct Typed {
+    const FlagSpec* spec = nullptr;
+    std::string shown;  // "--no-load_in_4bit"
+    std::string name;   // "load-in-4bit"
+  };
+
   void read_flag(const std::string& arg) {
     const bool is_long = arg.starts_with("--");
     const std::size_t equals = is_long ? arg.find('=') : std::string::npos;
-    const std::string shown = arg.substr(0, equals);
-    const std::string name = shown.substr(is_long ? 2 : 1);
-    const FlagSpec* spec = name.size() == 1 && is_long ? nullptr : find_flag(verb_, name);
-    spec = name == "confirm" ? find_flag(verb_, "yes") : spec;
-    bool negated = false;
-    if (spec == nullptr && name.starts_with("no-")) {
-      spec = find_flag(verb_, name.substr(3));
-      negated = spec != nullptr && spec->type == FlagType::kBool;
-      spec = negated ? spec : nullptr;
-    }
+    Typed flag{nullptr, arg.substr(0, equals), ""};
+    std::string name = flag.shown.substr(is_long ? 2 : 1);
+    std::ranges::replace(name, '_', '-');
     // "--json" is the long way to say "-o json".
-    if (spec == nullptr && name == "json" && find_flag(verb_, "o") != nullptr) {
-      store(*find_flag(verb_, "o"), "--json", "json");
+    if (const FlagSpec* const format = find_flag(verb_, "o"); format != nullptr && name == "json") {
+      store({format, flag.shown, "o"}, "json");
       return;
     }
-    if (spec == nullptr) {
-      unknown(shown, name);
-      return;
+    const bool negated = name.starts_with("no-");
+    flag.name = name == "confirm" ? "yes" : name.substr(negated ? 3 : 0);
+    flag.spec = name.size() == 1 && is_long ? nullptr : find_flag(verb_, flag.name);
+    const bool is_switch =
+        flag.spec != nullptr && syntax_of(*flag.spec, flag.name).type == FlagType::kBool;
+    if (flag.spec == nullptr || (negated && !is_switch)) {
+      unknown(flag.shown, name);
+    } else if (is_switch && equals == std::string::npos) {
+      read_switch(flag, negated);
+    } else if (is_switch) {
+      refuse(ErrorCode::kUsage, flag.shown, strf("{} takes no value", flag.shown)).hints = {
+          strf("use {} or --no-{}", dashed(flag.name), flag.name)};
+    } else if (equals != std::string::npos) {
+      store(flag, arg.substr(equals + 1));
+    } else {
+      value_follows(flag);
     }
-    if (!takes_value(*spec)) {
-      if (equals != std::string::npos) {
-        refuse(ErrorCode::kUsage, shown, strf("{} takes no value", shown)).hints = {
-            strf("write {} or --no-{}", dashed(spec->name), spec->name)};
-        return;
-      }
-      store(*spec, shown, negated ? "false" : "true");
-      return;
+  }
+
+  void read_switch(const Typed& flag, bool negated) {
+    const std::string word = plain_name(next_word());
+    if (flag.spec->name == "help" && !word.empty()) {
+      out_.help_topic = args_[++at_];
+    } else if (flag.spec->type != FlagType::kBool && (word == "true" || word == "false")) {
+      negated = negated != (word == "false");  // TRL scripts write "--load_in_4bit True".
+      ++at_;
     }
-    if (equals != std::string::npos) {
-      store(*spec, shown, arg.substr(equals + 1));
-      return;
-    }
-    value_follows(*spec, shown);
+    store(flag, negated ? "false" : "true");
   }
 
   // The value is the next argument. A next argument that looks like a flag means the value was
   // forgotten.
-  void value_follows(const FlagSpec& spec, const std::string& shown) {
+  void value_follows(const Typed& flag) {
+    const FlagSpec& syntax = syntax_of(*flag.spec, flag.name);
     const bool at_end = at_ + 1 >= args_.size();
-    if (spec.type == FlagType::kSeconds) {
-      const bool number =
-          !at_end && check_value({.type = FlagType::kFloat}, args_[at_ + 1]).has_value();
-      store(spec, shown, number ? args_[++at_] : "2");
+    if (syntax.type == FlagType::kSeconds) {
+      store(flag, !at_end && number_of(args_[at_ + 1]) ? args_[++at_] : "2");
       return;
     }
     // Where a run or a ticket may follow, only the name of a flag belongs to --explain.
-    if (spec.name == "explain" &&
-        (at_end || args_[at_ + 1].starts_with("-") ||
-         ((verb_ & kCare) != 0 && find_flag(verb_, args_[at_ + 1]) == nullptr))) {
-      store(spec, shown, "all");
+    if (flag.name == "explain" &&
+        (next_word().empty() ||
+         ((verb_ & kCare) != 0 && find_flag(verb_, next_word()) == nullptr))) {
+      store(flag, "all");
       return;
     }
     if (at_end || args_[at_ + 1].starts_with("--")) {
-      refuse(ErrorCode::kUsage, shown, strf("{} needs a value", shown)).hints = {
-          strf("write {} {}", shown, spec.value_name.empty() ? spec.choices : spec.value_name),
-          strf("write {}=VALUE if the value begins with dashes", shown)};
+      refuse(ErrorCode::kUsage, flag.shown, strf("{} needs a value", flag.shown)).hints = {
+          strf("use {} {}", flag.shown,
+               syntax.value_name.empty() ? syntax.choices : syntax.value_name),
+          strf("if the value starts with dashes, use {}=VALUE", flag.shown)};
       return;
     }
-    store(spec, shown, args_[++at_]);
+    std::string text = args_[++at_];
+    while (takes_word_list(*flag.spec) && !next_word().empty()) {
+      text += "," + args_[++at_];
+    }
+    store(flag, text);
   }
 
-  void store(const FlagSpec& spec, const std::string& shown, const std::string& text) {
+  void store(const Typed& flag, const std::string& text) {
+    const FlagSpec& spec = *flag.spec;
     // The learner takes the last value, so that a script can append overrides.
     if (out_.values.given(spec.name) && !spec.repeats && verb_ != kLearner) {
-      FlagError& error = refuse(ErrorCode::kUsage, shown, strf("{} is given twice", shown));
+      const std::string first = out_.values.typed_name(spec.name);
+      FlagError& error =
+          refuse(ErrorCode::kUsage, flag.shown, strf("{} is given twice", flag.shown));
       error.value = text;
-      error.why = strf("the first value is {}", out_.values.find(spec.name)->given);
-      error.hints = {"leave one of them out"};
+      error.why = first == flag.name
+                      ? strf("the first value is {}", out_.values.find(spec.name)->given)
+                      : strf("{} is another name for the same flag", dashed(first));
+      error.hints = {"remove one of them"};
       return;
     }
-    Result<std::string> checked =
-        verb_ == kLearner ? check_learner_value(spec, text) : check_value(spec, text);
+    const Result<std::string> checked = read_value(verb_, spec, flag.name, text);
     if (!checked) {
-      FlagError& error = refuse(checked.error().code, shown,
-                                strf("{}: \"{}\" {}", shown, text, checked.error().what));
+      FlagError& error = refuse(checked.error().code, flag.shown,
+                                strf("{}: \"{}\" {}", flag.shown, text, checked.error().what));
       error.value = text;
       error.length = text.size();
-      error.why = std::string(spec.help);
+      error.why = strf("{}: {}", flag.shown, syntax_of(spec, flag.name).help);
       if (!checked.error().hint.empty()) {
         error.hints.push_back(checked.error().hint);
       }
-      // Taken as given, so that a second error about a missing flag does not follow.
-      out_.values.set(spec.name, Setting{text, text, "argv"});
-      return;
     }
-    std::string all = spec.repeats ? out_.values.text(spec.name) : "";
-    all += (all.empty() ? "" : "\n") + *checked;
-    out_.values.set(spec.name, Setting{std::move(all), text, "argv"});
+    // An invalid value counts as given too, so that no error about a missing flag follows.
+    std::string all = spec.repeats && checked ? out_.values.text(spec.name) : "";
+    all += (all.empty() ? "" : "\n") + checked.value_or(text);
+    out_.values.set(spec.name, Setting{std::move(all), text, "argv", flag.name});
   }
 
   void unknown(const std::string& shown, const std::string& name) {
-    const std::string bare = name.starts_with("no-") ? name.substr(3) : name;
     if (name == "allow-unsafe-pickled-loss") {
-      FlagError& error = refuse(ErrorCode::kUnsafe, shown, shown + " is never taken");
-      error.why = "reading a pickle runs code that nobody can look at";
-      error.hints = {"leave it out; a later version takes --loss-function custom:FILE.py"};
+      FlagError& error = refuse(ErrorCode::kUnsafe, shown, shown + " is not supported");
+      error.why = "loading a pickle runs arbitrary code";
+      error.hints = {"remove it; a later version will accept --loss-function custom:FILE.py"};
       return;
     }
-    if (is_later(verb_, bare)) {
+    const std::string equivalent = hint_for_flag(verb_, name);
+    // A word after an unknown flag is taken for its value, so that it is not reported as well.
+    if (args_[at_].find('=') == std::string::npos && !next_word().empty() &&
+        (!equivalent.empty() || (verb_ & (kLaunch | kShape | kLearner)) != 0)) {
+      ++at_;
+    }
+    if (is_later(verb_, name.substr(name.starts_with("no-") ? 3 : 0))) {
       FlagError& error =
           refuse(ErrorCode::kNotInBuild, shown, strf("{} is not in this build", shown));
-      error.why = "the flag belongs to a part that this version does not have";
-      error.hints = {"leave it out"};
-      skip_value();
+      error.why = "it belongs to a feature that this version does not have";
+      error.hints = {"remove it"};
       return;
     }
     FlagError& error = refuse(ErrorCode::kFlagUnknown, shown,
                               strf("yeto {} has no flag {}", verb_name(verb_), shown));
-    for (const FlagSpec& spec : flag_table()) {
-      if (spec.has_name(name) && error.why.empty()) {
-        error.why = strf("it is a flag of {}", verbs_text(spec.verbs));
-      }
+    if (!equivalent.empty()) {
+      error.hints = {equivalent};
+      return;
     }
-    const std::vector<std::string> near = nearest(name, names_on(verb_), 3);
-    if (!near.empty() && error.why.empty()) {
-      std::vector<std::string> with_dashes;
-      for (const std::string& one : near) {
-        with_dashes.push_back("--" + one);
-      }
-      error.hints = {strf("nearest: {}", or_list(with_dashes))};
+    std::vector<std::string> similar = similar_flags(verb_, name);
+    if (const FlagSpec* const elsewhere =
+            std::ranges::find_if(kTable, [&](const FlagSpec& spec) { return spec.has_name(name); });
+        elsewhere != std::end(kTable)) {
+      error.why = strf("it is a flag of {}", commands_text(elsewhere->verbs));
+    } else if (!similar.empty()) {
+      std::ranges::transform(similar, similar.begin(), dashed);
+      error.hints = {strf("did you mean {}", or_list(similar))};
     }
-    error.hints.push_back(strf("yeto {} --help lists all flags", verb_name(verb_)));
-    skip_value();
-  }
-
-  // Without a row it is not known whether a value follows; a word there is taken for one, so that
-  // it is not reported as a stray word too.
-  void skip_value() {
-    if (args_[at_].find('=') == std::string::npos && at_ + 1 < args_.size() &&
-        !args_[at_ + 1].starts_with("-") && (verb_ & (kLaunch | kShape | kLearner)) != 0) {
-      ++at_;
-    }
+    error.hints.push_back(all_flags_hint(verb_));
   }
 
   // Fills in what the line has not said. False if a file is refused.
@@ -253,9 +257,9 @@ class LineReader {
     const FlagValues of_line = out_.values;
     const std::size_t errors = out_.errors.size();
     for (const std::string& file : of_line.list("config")) {
-      const Result<std::string> text = read_config != nullptr
-                                           ? read_config(file)
-                                           : fail(ErrorCode::kUsage, "no file is read here");
+      const Result<std::string> text =
+          read_config != nullptr ? read_config(file)
+                                 : fail(ErrorCode::kUsage, "config files are not supported here");
       if (!text) {
         refuse(text.error().code, "--config", "--config: " + text.error().what).value = file;
         continue;
@@ -289,10 +293,11 @@ class LineReader {
                              (verb_ == kLaunch && out_.values.has("explain"));
     const bool only_plans = verb_ == kShape && !out_.values.on("apply");
     // What is required may stand in a file that was refused, and does in the record of a run.
-    const bool elsewhere = !configs_read || out_.values.has("resume-run");
+    const bool elsewhere = !configs_read || out_.values.has("resume-run") || refuse_bare_config();
     if (out_.values.on("print-config") && out_.values.wants_json()) {
-      refuse(ErrorCode::kConflict, "-o", "--print-config prints YAML").hints = {"leave -o out"};
+      refuse(ErrorCode::kConflict, "-o", "--print-config always prints YAML").hints = {"remove -o"};
     }
+    out_.warnings = reconcile_aliases(verb_, out_.values);
     for (const FlagSpec& spec : kTable) {
       if ((spec.verbs & verb_) == 0 || out_.values.has(spec.name)) {
         continue;
@@ -311,31 +316,66 @@ class LineReader {
     if (!out_.values.has("explain") || !out_.positionals.empty()) {
       check_words();
     }
+    check_help_topic();
+    std::ranges::move(ineffective_flags(verb_, out_.values), std::back_inserter(out_.warnings));
+    // yeto launch passes every value on to its learners, defaults included, and has warned already.
+    if (out_.values.has("run-dir")) {
+      out_.warnings.clear();
+    }
+  }
+
+  // Handles "yeto launch run.yaml". Returns whether there was such an argument.
+  bool refuse_bare_config() {
+    const auto file = std::ranges::find_if(out_.positionals, is_config_file_name);
+    if (file == out_.positionals.end() || (verb_ & (kRows | kShape)) == 0) {
+      return false;
+    }
+    refuse(ErrorCode::kUsage, "", strf("unexpected argument \"{}\"", *file)).hints = {
+        strf("to read flags from this file, use yeto {} --config {}", verb_name(verb_), *file)};
+    out_.values.set("config", {*file, *file, "argv"});  // It counts as a file that was rejected.
+    out_.positionals.erase(file);
+    return true;
+  }
+
+  void check_help_topic() {
+    const std::vector<std::string> topics = help_topics(verb_);
+    if (out_.help_topic.empty() || std::ranges::count(topics, out_.help_topic) > 0) {
+      return;
+    }
+    // Where --help shows all flags anyway, the word may be the name of a run or a ticket.
+    const std::string word = std::exchange(out_.help_topic, "");
+    if (!command_of(verb_).main_flags.empty()) {
+      out_.help = false;
+      out_.errors.clear();
+      const FlagSpec* const spec = find_flag(verb_, word);
+      refuse(ErrorCode::kUsage, "--help", strf("--help: there is no group of flags \"{}\"", word))
+          .hints = {spec != nullptr ? strf("--{} is in the group {}", word, spec->section)
+                                    : strf("use one of {}", or_list(topics))};
+    }
   }
 
   void check_explain() {
     const std::string name = out_.values.text("explain", "all");
     if (name != "all" && find_flag(verb_, name) == nullptr) {
       refuse(ErrorCode::kFlagUnknown, "--explain", strf("--explain: there is no flag {}", name))
-          .hints = {"write its name without dashes in front: --explain lora-r"};
+          .hints = {"give the name without leading dashes, such as --explain lora-r"};
     }
     if (out_.values.has("explain") && out_.values.wants_json()) {
-      refuse(ErrorCode::kConflict, "-o", "--explain prints text").hints = {"leave -o out"};
+      refuse(ErrorCode::kConflict, "-o", "--explain always prints text").hints = {"remove -o"};
     }
   }
 
   void check_words() {
     if (verb_ == kCodexTraces) {
       if (out_.positionals.empty() && !out_.help) {
-        refuse(ErrorCode::kUsage, "", "yeto codex-traces needs a log, or a folder of logs")
+        refuse(ErrorCode::kUsage, "", "yeto codex-traces needs a log file or a directory of logs")
             .hints = {"Codex keeps them in ~/.codex/sessions"};
       }
       return;
     }
     if (verb_ == kJoin) {  // a ticket is never repeated in a refusal
       if (out_.positionals.size() != 1 && !out_.help) {
-        refuse(ErrorCode::kUsage, "",
-               "yeto join needs one ticket, or with --issue the name of a run")
+        refuse(ErrorCode::kUsage, "", "yeto join needs one ticket, or a run name with --issue")
             .hints = {"yeto join @FILE"};
       }
       return;
@@ -345,12 +385,11 @@ class LineReader {
     const std::size_t most = needs_run || verb_ == kStatus || verb_ == kExport || folder ? 1 : 0;
     for (std::size_t i = most; i < out_.positionals.size(); ++i) {
       const std::string& word = out_.positionals[i];
-      FlagError& error =
-          refuse(ErrorCode::kUsage, "",
-                 strf("yeto {} does not know what \"{}\" is", verb_name(verb_), word));
-      error.why = most == 0 ? "this verb takes flags only"
-                  : folder  ? "this verb takes one folder"
-                            : "this verb takes one run name";
+      FlagError& error = refuse(ErrorCode::kUsage, "", strf("unexpected argument \"{}\"", word));
+      error.why = strf("yeto {} takes {}", verb_name(verb_),
+                       most == 0 ? "only flags"
+                       : folder  ? "one directory"
+                                 : "one run name");
       if (find_flag(verb_, word) != nullptr) {
         error.hints = {strf("did you mean --{}", word)};
       }
@@ -358,7 +397,7 @@ class LineReader {
     if ((needs_run || folder) && out_.positionals.empty() && !out_.help) {
       refuse(ErrorCode::kUsage, "",
              strf("yeto {} needs {}", verb_name(verb_),
-                  needs_run ? "the name of a run" : "the folder of an artifact"))
+                  needs_run ? "the name of a run" : "the directory of an adapter or model"))
           .hints = {needs_run ? "yeto status lists the runs"
                               : strf("yeto {} ./adapter", verb_name(verb_))};
     }
@@ -373,7 +412,8 @@ class LineReader {
 }  // namespace
 
 bool FlagSpec::has_name(std::string_view word) const {
-  return name == word || (!aliases.empty() && std::ranges::count(split(aliases, '|'), word) > 0);
+  return name == word || (!word.empty() && aliases.find(word) != aliases.npos &&
+                          std::ranges::count(split(aliases, '|'), word) > 0);
 }
 
 std::span<const FlagSpec> flag_table() { return kTable; }
@@ -387,62 +427,8 @@ const FlagSpec* find_flag(Verb verb, std::string_view name) {
   return nullptr;
 }
 
-std::string_view verb_name(Verb verb) {
-  switch (verb) {
-    case kLaunch:
-      return "launch";
-    case kStatus:
-      return "status";
-    case kLogs:
-      return "logs";
-    case kStopRun:
-      return "stop-run";
-    case kDown:
-      return "down";
-    case kSyncer:
-      return "syncer";
-    case kLearner:
-      return "learner";
-    case kController:
-      return "_controller";
-    case kSim:
-      return "sim";
-    case kDataCheck:
-      return "data check";
-    case kDataStats:
-      return "data stats";
-    case kDataPreview:
-      return "data preview";
-    case kDataBuild:
-      return "data build";
-    case kDataLs:
-      return "data ls";
-    case kDataGc:
-      return "data gc";
-    case kMerge:
-      return "merge";
-    case kVerify:
-      return "verify";
-    case kPlot:
-      return "plot";
-    case kShape:
-      return "shape";
-    case kSign:
-      return "sign";
-    case kExport:
-      return "export";
-    case kCodexTraces:
-      return "codex-traces";
-    case kJoin:
-      return "join";
-    case kSweep:
-      return "sweep";
-    case kDoctor:
-      return "doctor";
-    case kFinish:
-      return "_finish";
-  }
-  return "";
+std::string dashed(std::string_view name) {
+  return (name.size() == 1 ? "-" : "--") + std::string(name);
 }
 
 ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read,
@@ -453,9 +439,9 @@ ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig r
       })) {
     ParsedLine out;
     FlagError& error = out.errors.emplace_back();
-    error.what = "a private key stands on the command line";
-    error.why = "everybody on this machine could read it there";
-    error.hints = {"make another key, and give the name of its file"};
+    error.what = "the command line contains a private key";
+    error.why = "other users of this machine can read command lines";
+    error.hints = {"generate a new key and pass the path of its file"};
     return out;
   }
   return LineReader(verb, args).read(read, environment);

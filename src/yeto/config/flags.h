@@ -116,8 +116,8 @@ struct FlagSpec {
   std::string_view variable = {};  // of the environment, below line and files; for kText only
   Role role = Role::kRuntime;
   Affects affects = Affects::kNothing;
-  std::string_view only_with = {};  // what the flag requires to have any effect: "tuning=lora"
-  std::string_view help = {};
+  std::string_view only_with = {};  // what it requires to have an effect; see conditions.h
+  std::string_view help = {};       // the part before the first "; " must make sense alone
 
   bool has_name(std::string_view word) const;  // its name or one of its aliases
   std::string field() const;                   // its key in a recipe and its Python name: "lora_r"
@@ -141,6 +141,9 @@ std::span<const FlagSpec> flag_table();
 // The row of a name or alias on a verb, or null.
 const FlagSpec* find_flag(Verb verb, std::string_view name);
 
+// "--lora-r", or "-o" for one letter.
+std::string dashed(std::string_view name);
+
 // "launch" of kLaunch, "data check" of kDataCheck.
 std::string_view verb_name(Verb verb);
 
@@ -149,8 +152,9 @@ struct Setting {
   // Canonical: counts expanded, booleans "true" or "false". Values of a flag that repeats stand one
   // on each line.
   std::string text;
-  std::string given;   // as written; empty unless the user gave it
-  std::string origin;  // "argv", "config", "env", "preset", "default" or "rule"
+  std::string given;       // as written; empty unless the user gave it
+  std::string origin;      // "argv", "config", "env", "preset", "default" or "rule"
+  std::string typed = {};  // the name or alias that it was given under, without dashes
 };
 
 class FlagValues {
@@ -159,6 +163,8 @@ class FlagValues {
   const Setting* find(std::string_view name) const;
   bool given(std::string_view name) const;  // on the line or in a config file
   bool has(std::string_view name) const { return find(name) != nullptr; }
+  // The name or alias that the user gave the flag under; `name` if it was not given.
+  std::string typed_name(std::string_view name) const;
   // The value; `fallback` if the flag has none.
   std::string text(std::string_view name, std::string_view fallback = {}) const;
   // The values of a flag that repeats; empty if it has none.
@@ -179,7 +185,9 @@ struct ParsedLine {
   FlagValues values;  // flags given and defaults of the rest
   std::vector<std::string> positionals;
   bool help = false;
-  std::vector<FlagError> errors;  // all that is wrong with the line
+  std::string help_topic;             // the word after --help: one of help_topics(), or empty
+  std::vector<std::string> warnings;  // about flags that are accepted but may not do what is meant
+  std::vector<FlagError> errors;      // all that is wrong with the line
 };
 
 using ReadConfig = Result<std::string> (*)(const std::string& file);
@@ -201,8 +209,10 @@ bool apply_limit_rule(FlagValues& values);
 // "--name=value" for every flag of the receiver that has a value (booleans: "--name" where true).
 std::vector<std::string> forward_argv(const FlagValues& values, Receiver receiver);
 
-// The text of `yeto VERB --help`.
-std::string help_text(Verb verb);
+// The words that may follow --help: the command's groups of flags, then "all".
+std::vector<std::string> help_topics(Verb verb);
+// The text of `yeto COMMAND --help [TOPIC]`.
+std::string help_text(Verb verb, std::string_view topic = {});
 // The text of `yeto data --help`.
 std::string data_overview_text();
 // The text of `yeto --help`.

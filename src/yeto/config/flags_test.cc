@@ -7,8 +7,11 @@
 
 #include <algorithm>
 #include <set>
+#include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/config/aliases.h"
+#include "yeto/config/commands.h"
 #include "yeto/config/nearest.h"
 
 namespace yeto::config {
@@ -152,9 +155,10 @@ TEST(Flags, NamesMatchWholeOnly) {
 
 // C-2
 TEST(Flags, UnknownFlagNamesThreeNearest) {
-  const ParsedLine line = launch(plus({"--total-step", "8"}));
+  const ParsedLine line = launch(plus({"--snapshot", "8"}));
   ASSERT_EQ(line.errors.size(), 1u);
-  EXPECT_NE(line.errors[0].text().find("nearest: --total-steps, "), std::string::npos)
+  EXPECT_NE(line.errors[0].text().find("--snapshot-every, --snapshot-keep or --snapshot-store"),
+            std::string::npos)
       << line.errors[0].text();
 }
 
@@ -366,17 +370,71 @@ TEST(Flags, WordsOfOtherVerbs) {
   EXPECT_EQ(parse_line(kLogs, Args{"demo", "-f", "--tail", "3"}).values.on("follow"), true);
 }
 
-TEST(Flags, HelpHasNoLongLinesAndAnExample) {
-  for (const Verb verb : {kLaunch, kStatus, kLogs, kStopRun, kDown, kSyncer}) {
-    const std::string text = help_text(verb);
-    EXPECT_NE(text.find("example:\n"), std::string::npos);
-    for (std::size_t from = 0; from < text.size();) {
-      const std::size_t to = text.find('\n', from);
-      ASSERT_NE(to, std::string::npos);
-      EXPECT_LE(to - from, 100u) << text.substr(from, to - from);
-      from = to + 1;
+TEST(Help, EveryCommandHasAnExampleAndNoLongLine) {
+  for (const Command& command : commands()) {
+    for (const char* topic : {"", "all"}) {
+      const std::string text = help_text(command.verb, topic);
+      const std::string example = strf("  yeto {}", command.name);
+      EXPECT_EQ(text.find(example, text.find("example:\n")) == text.npos, command.purpose.empty())
+          << command.name;
+      for (const std::string& line : split(text, '\n')) {
+        EXPECT_LE(line.size(), 100U) << line;
+      }
     }
   }
+}
+
+TEST(Help, TheExamplesAreValidCommandLines) {
+  for (const Command& command : commands()) {
+    const std::string start = strf("  yeto {} ", command.name);
+    std::string pending;
+    for (const std::string& line : split(command.example, '\n')) {
+      pending += line.substr(0, line.find_first_of("\\>"));
+      if (line.ends_with('\\')) {
+        continue;
+      }
+      if (const std::string whole = std::exchange(pending, ""); whole.starts_with(start)) {
+        Args words = split(whole.substr(start.size()), ' ');
+        std::erase(words, "");
+        const ParsedLine parsed = parse_line(command.verb, words);
+        EXPECT_EQ(codes(parsed) + joined(parsed.warnings), "") << whole;
+      }
+    }
+  }
+}
+
+TEST(Help, LaunchAndShapeFitOneScreenAndNameEveryGroup) {
+  for (const Verb verb : {kLaunch, kShape}) {
+    const std::string text = help_text(verb);
+    EXPECT_LE(std::ranges::count(text, '\n'), 40);
+    for (const std::string& topic : help_topics(verb)) {
+      EXPECT_NE(text.find(" " + topic, text.find("  --help")), text.npos) << topic;
+    }
+  }
+}
+
+TEST(Help, EveryNameIsInTheFullHelpAndInItsGroup) {
+  for (const Verb verb : {kLaunch, kShape, kLearner}) {
+    const std::string all = help_text(verb, verb == kLearner ? "" : "all");
+    for (const FlagSpec& spec : flag_table()) {
+      const std::string group = (spec.verbs & verb) != 0 ? help_text(verb, spec.section) : "";
+      EXPECT_NE(all.find(group), all.npos) << spec.section;
+      for (const std::string& name : group.empty() ? Args{} : names_of(spec)) {
+        EXPECT_NE(group.find("-" + name), group.npos) << name;
+      }
+    }
+  }
+  EXPECT_EQ(help_text(kLaunch, "lora").find("--quorum"), std::string::npos);
+}
+
+TEST(Help, AnUnknownGroupIsTheOnlyError) {
+  EXPECT_EQ(launch({"--help", "lora"}).help_topic, "lora");
+  const ParsedLine line = launch({"--help", "lroa"});
+  EXPECT_FALSE(line.help);
+  ASSERT_EQ(codes(line), "E_USAGE--help");
+  EXPECT_TRUE(line.errors[0].hints.at(0).starts_with("use one of run, model, data"));
+  EXPECT_EQ(launch({"-h", "lr"}).errors.at(0).hints.at(0), "--lr is in the group training");
+  EXPECT_TRUE(parse_line(kLogs, Args{"--help", "demo"}).help);
 }
 
 TEST(Flags, EditDistanceCountsSwaps) {

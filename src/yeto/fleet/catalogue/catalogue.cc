@@ -54,11 +54,11 @@ Card read_card(Row& row, std::set<std::string>& names) {
   all.push_back(out.name);
   for (const std::string& name : all) {
     if (name != plain_name(name) || !names.insert(name).second) {
-      row.refuse(strf("the name {} is taken, or has capitals or _", name));
+      row.refuse(strf("the name {} is already used, or contains capitals or _", name));
     }
   }
   if (out.per_node_max_at("") < 1) {
-    row.refuse("max_per_node is no count");
+    row.refuse("max_per_node is not a valid count");
   }
   return out;
 }
@@ -73,13 +73,13 @@ Cloud read_cloud(Row& row, const Catalogue& known) {
   }
   for (const std::string& card : out.whole_nodes) {
     if (known.card(card) == nullptr) {
-      row.refuse(strf("there is no card {}", card));
+      row.refuse(strf("unknown GPU type {}", card));
     }
   }
   out.fast_network = row.yes("fast_network");
   out.spot = row.name("spot");
   if (out.spot != "yes" && out.spot != "no" && out.spot != "always") {
-    row.refuse("spot is yes, no or always");
+    row.refuse("spot must be yes, no or always");
   }
   out.stock = row.number("stock");
   out.image = row.yes("image");
@@ -106,10 +106,10 @@ KnownModel read_model(Row& row, std::set<std::string>& aliases) {
   out.trainable_copy = row.text("trainable_copy");
   out.notes = row.text("notes");
   if (!aliases.insert(out.alias).second) {
-    row.refuse(strf("the alias {} is taken", out.alias));
+    row.refuse(strf("the alias {} is already used", out.alias));
   }
   if (out.active && out.parameters && *out.active > *out.parameters) {
-    row.refuse("more parameters are active than there are");
+    row.refuse("active parameters exceed total parameters");
   }
   return out;
 }
@@ -121,7 +121,7 @@ Status check_copies(const std::vector<KnownModel>& models) {
     if (!model.trainable_copy.empty() && (copy == nullptr || !copy->stored.empty())) {
       return fail(ErrorCode::kConfig,
                   strf("{} names {} as its trainable copy", model.alias, model.trainable_copy),
-                  "models.csv", "name the alias of a model in bf16");
+                  "models.csv", "use the alias of a bf16 model");
     }
   }
   return Unit{};
@@ -143,11 +143,11 @@ std::vector<Offer> read_price(Row& row, const Catalogue& known) {
   const Card* const card = known.card(common.card);
   const Cloud* const cloud = known.cloud(common.cloud);
   if (card == nullptr || cloud == nullptr || card->rented_as.of(common.cloud).empty()) {
-    row.refuse(strf("{} does not rent out {}", common.cloud, common.card));
+    row.refuse(strf("{} does not offer {}", common.cloud, common.card));
     return {};
   }
   if (common.cards < 1 || common.cards > card->per_node_max_at(common.cloud)) {
-    row.refuse(strf("{} cards in one machine", common.cards));
+    row.refuse(strf("{} is not a valid number of GPUs per node", common.cards));
   }
   const std::string marked = row.text("suspect");
   std::vector<Offer> out;
@@ -158,12 +158,12 @@ std::vector<Offer> read_price(Row& row, const Catalogue& known) {
       out.back().spot = spot;
       out.back().usd_h = *price;
       if (marked == (spot ? "spot" : "on-demand")) {
-        out.back().doubt = "far from the same card's price elsewhere in its source";
+        out.back().doubt = "far from other prices of this GPU in the same source";
       }
     }
   }
   if (out.empty()) {
-    row.refuse("there is no price");
+    row.refuse("the price is missing");
   }
   return out;
 }
@@ -177,7 +177,7 @@ Egress read_egress(Row& row, const Catalogue& known) {
                                       : Reach::kInternet;
   out.usd_gb = row.number("usd_per_gb");
   if (known.cloud(out.cloud) == nullptr || (out.reach == Reach::kInternet && scope != "internet")) {
-    row.refuse(strf("there is no {} of {}", scope, out.cloud));
+    row.refuse(strf("unknown scope {} or cloud {}", scope, out.cloud));
   }
   return out;
 }
@@ -223,14 +223,14 @@ Result<std::string> trainable_id(const Catalogue& catalogue, std::string_view na
   }
   if (known->kind != "causal-lm") {
     return fail(ErrorCode::kNotInBuild, strf("{} models are not in this build", known->kind),
-                known->alias, "name a causal language model");
+                known->alias, "use a causal language model");
   }
   if (!known->stored.empty()) {
     return fail(ErrorCode::kModel,
                 strf("{} is stored as {}, which cannot be trained", known->alias, known->stored),
                 known->alias,
-                known->trainable_copy.empty() ? "no copy in 16 bits is known"
-                                              : strf("take --model {}", known->trainable_copy));
+                known->trainable_copy.empty() ? "no 16-bit version of it is known"
+                                              : strf("use --model {}", known->trainable_copy));
   }
   return known->hub_id;
 }
@@ -262,7 +262,7 @@ Result<Catalogue> read_catalogue(const CatalogueTexts& texts) {
 const Catalogue& catalogue() {
   static const Catalogue tables = [] {
     Result<Catalogue> read = read_catalogue(catalogue_texts());
-    YETO_CHECK(read, "the tables of this build are broken");
+    YETO_CHECK(read, "the built-in tables are invalid");
     return std::move(*read);
   }();
   return tables;

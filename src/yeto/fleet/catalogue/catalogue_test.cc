@@ -56,7 +56,7 @@ TEST(Catalogue, AShortNameIsAModelThatCanBeTrained) {
   const auto id = [](const char* name) { return trainable_id(catalogue(), name); };
   EXPECT_EQ(id("llama31-8b").value(), "meta-llama/Llama-3.1-8B");
   EXPECT_EQ(id("org/other").value(), "org/other");
-  EXPECT_EQ(id("gptoss-20b").error().hint, "take --model gptoss-20b-bf16");
+  EXPECT_EQ(id("gptoss-20b").error().hint, "use --model gptoss-20b-bf16");
   EXPECT_EQ(id("flux").error().code, ErrorCode::kNotInBuild);
 }
 
@@ -89,17 +89,19 @@ TEST(Catalogue, BrokenTablesAreRefusedWithTheirLine) {
   const std::string good = std::string(kPrices) + "sky,r,,m8,fast,8,64,512,20,8,,a page,\n";
   EXPECT_EQ(refusal(texts_with(good)), "");
   EXPECT_EQ(refusal(texts_with(good + "sky,r,,m8,slow,8,64,512,20,8,,a page,\n")),
-            "prices.csv:3: sky does not rent out slow");
+            "prices.csv:3: sky does not offer slow");
   EXPECT_EQ(refusal(texts_with(good + "sky,r,,m9,fast,9,64,512,20,8,,a page,\n")),
-            "prices.csv:3: 9 cards in one machine");
+            "prices.csv:3: 9 is not a valid number of GPUs per node");
   EXPECT_EQ(refusal(texts_with(good + "sky,r,,m8,fast,8,64,512,cheap,8,,a page,\n")),
-            "prices.csv:3: on_demand_usd_h is no number from 0 on: cheap");
-  EXPECT_EQ(refusal(texts_with(good + "sky,r\n")), "prices.csv:3: 2 cells under 13 columns");
+            "prices.csv:3: on_demand_usd_h is not a non-negative number: cheap");
+  EXPECT_EQ(refusal(texts_with(good + "sky,r\n")),
+            "prices.csv:3: the row has 2 cells for 13 columns");
   EXPECT_EQ(refusal(texts_with(kPrices)), "prices.csv: the table has no rows");
   const std::string twice = std::string(kCards) + "slow,quick,cuda,1,1,1,pcie,8,,,yes,yes,,x,\n";
   CatalogueTexts texts = texts_with(good);
   texts.cards = twice;
-  EXPECT_EQ(refusal(texts), "gpus.csv:3: the name quick is taken, or has capitals or _");
+  EXPECT_EQ(refusal(texts),
+            "gpus.csv:3: the name quick is already used, or contains capitals or _");
 }
 
 std::string doubt_of(const std::string& rows, std::size_t offer) {
@@ -114,12 +116,12 @@ TEST(Catalogue, PricesThatCannotBeRightSayWhy) {
   };
   const std::string usual = row("a", 20, "") + row("b", 22, "") + row("c", 24, "");
   EXPECT_EQ(doubt_of(usual, 0), "");
-  EXPECT_EQ(doubt_of(usual + row("d", 5, ""), 3), "0.23 times the usual price of such a card");
-  EXPECT_EQ(doubt_of(usual + row("d", 150, ""), 3), "6.2 times the usual price of such a card");
-  EXPECT_EQ(doubt_of(usual + row("d", 0, ""), 3), "no machine is free");
-  EXPECT_EQ(doubt_of(row("a", 20, "21"), 1), "costs more than the same machine on demand");
+  EXPECT_EQ(doubt_of(usual + row("d", 5, ""), 3), "0.23 times the usual price of such a GPU");
+  EXPECT_EQ(doubt_of(usual + row("d", 150, ""), 3), "6.2 times the usual price of such a GPU");
+  EXPECT_EQ(doubt_of(usual + row("d", 0, ""), 3), "the listed price is zero");
+  EXPECT_EQ(doubt_of(row("a", 20, "21"), 1), "the spot price exceeds the on-demand price");
   EXPECT_EQ(doubt_of(row("a", 20, "") + row("a", 25, ""), 0),
-            "the same machine has a higher price too");
+            "the same instance is also listed at a higher price");
   EXPECT_EQ(doubt_of(row("a", 20, "") + row("a", 25, ""), 1), "");
 }
 

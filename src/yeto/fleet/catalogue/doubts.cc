@@ -48,13 +48,13 @@ void compare_with_equals(std::vector<Offer>& offers) {
     Offer*& same = offer.spot ? spot : on_demand;
     if (same != nullptr && same->usd_h != offer.usd_h) {
       Offer& cheaper = offer.usd_h < same->usd_h ? offer : *same;
-      doubt(cheaper, "the same machine has a higher price too");
+      doubt(cheaper, "the same instance is also listed at a higher price");
       same = &cheaper == &offer ? same : &offer;
     } else {
       same = &offer;
     }
     if (on_demand != nullptr && spot != nullptr && spot->usd_h > on_demand->usd_h) {
-      doubt(*spot, "costs more than the same machine on demand");
+      doubt(*spot, "the spot price exceeds the on-demand price");
     }
   }
 }
@@ -80,9 +80,9 @@ void mark_doubts(Catalogue& catalogue) {
                    : by_class[{bandwidth_class(*catalogue.card(offer.card)), offer.spot}]);
     const double ratio = usual > 0 ? usd_per_tflop(offer) / usual : 1;
     if (offer.usd_h <= 0) {
-      doubt(offer, "no machine is free");
+      doubt(offer, "the listed price is zero");
     } else if (ratio < kLowest || ratio > kHighest) {
-      doubt(offer, strf("{:.2g} times the usual price of such a card", ratio));
+      doubt(offer, strf("{:.2g} times the usual price of such a GPU", ratio));
     }
   }
   if (!catalogue.offers.empty()) {

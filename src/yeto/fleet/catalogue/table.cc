@@ -32,7 +32,7 @@ std::string ByCloud::of(std::string_view cloud) const {
 std::string Row::text(std::string_view column) {
   const auto found = std::find(columns_->begin(), columns_->end(), column);
   if (found == columns_->end()) {
-    refuse(strf("there is no column {}", column));
+    refuse(strf("the column {} is missing", column));
     return "";
   }
   return cells_[static_cast<std::size_t>(found - columns_->begin())];
@@ -53,7 +53,7 @@ std::optional<double> Row::number(std::string_view column) {
   }
   const std::optional<double> value = number_of(cell);
   if (!value || *value < 0) {
-    refuse(strf("{} is no number from 0 on: {}", column, cell));
+    refuse(strf("{} is not a non-negative number: {}", column, cell));
   }
   return value;
 }
@@ -96,12 +96,13 @@ Result<std::vector<Row>> read_table(std::string_view text, std::string_view file
     std::vector<std::string> cells = split(line, ',');
     const std::string where = strf("{}:{}", file, number);
     if (line.find('"') != std::string::npos) {
-      return fail(ErrorCode::kConfig, "a cell is quoted", where, "write it without a comma");
+      return fail(ErrorCode::kConfig, "a cell is quoted", where,
+                  "remove the quotes and any commas inside them");
     }
     if (columns && cells.size() != columns->size()) {
       return fail(ErrorCode::kConfig,
-                  strf("{} cells under {} columns", cells.size(), columns->size()), where,
-                  "cells have no comma");
+                  strf("the row has {} cells for {} columns", cells.size(), columns->size()), where,
+                  "cells must not contain commas");
     }
     if (!columns) {
       columns = std::make_shared<const std::vector<std::string>>(std::move(cells));

@@ -30,7 +30,7 @@ Notes flag_notes(const FlagValues& flags) {
     const FlagSpec* const spec = find_flag(kLaunch, name);
     if (setting.origin == "preset") {
       out.push_back(strf("preset {}: --{} unset -> {}", flags.text("outer"), name, setting.text));
-    } else if (spec != nullptr && spec->type == FlagType::kChoice && flags.given(name) &&
+    } else if (spec != nullptr && spec->type == FlagType::kChoice && setting.typed == name &&
                setting.given != setting.text) {
       out.push_back(strf("--{} {} is taken as {}", name, setting.given, setting.text));
     }
@@ -42,6 +42,7 @@ Notes flag_notes(const FlagValues& flags) {
 Checked check_line(ParsedLine line, Launch& launch, const Registry& registry) {
   FlagValues& flags = launch.record.flags = std::move(line.values);
   launch.notes = flag_notes(flags);
+  std::ranges::move(line.warnings, std::back_inserter(launch.notes));
   if (!line.errors.empty() && flags.has("config") && !flags.has("gpu")) {
     return fail(line.errors);  // The fleet may be in the file that was refused.
   }

@@ -346,14 +346,6 @@ FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
 Names doubts_of_own_cards(FlagValues flags, const std::vector<Slot>& slots) {
   Names out;
   if (std::ranges::count(slots, "cpu", &Slot::gpu) == std::ssize(slots)) {
-    for (const char* name : {"uplink", "downlink", "rtt"}) {
-      if (flags.given(name)) {
-        out.push_back(
-            strf("--{} changes nothing here: it is for a plan, and a fleet of your own "
-                 "CPUs starts without one",
-                 name));
-      }
-    }
     return out;
   }
   const Result<ShapeAnswer> answer = make_plan(flags);

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
 
 namespace yeto::fleet {
@@ -28,15 +29,27 @@ bool has_single_process(const FlagValues& values) {
          });
 }
 
-// Flags that the machines of the run would pass over, or fail at when they are paid for.
-std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
-  const FleetParse parse = parse_fleet(values.text("gpu"));
-  // A fleet that is looked for is rented; of one that is refused nothing more is said.
-  const bool island = !parse.errors.empty() ||
-                      any_choice(parse.fleet, [](const Slot& slot) { return slot.is_rented(); });
+// Whether an island may run on such a slot. A fleet that is yet to be chosen, or invalid, may.
+template <class Holds>
+bool may_have(const FleetParse& parse, Holds holds) {
+  return !parse.errors.empty() || any_choice(parse.fleet, holds);
+}
+
+bool rents_island(const FleetParse& parse) {
+  return may_have(parse, [](const Slot& slot) { return slot.is_rented(); });
+}
+
+bool rents_head(const FlagValues& values, const FleetParse& parse) {
   const std::string place = values.text("syncer-region", "auto");
-  const bool head = values.text("controller") != "local" &&
-                    (place == "auto" ? island : place != "local" && !place.starts_with("ssh:"));
+  return values.text("controller") != "local" &&
+         (place == "auto" ? rents_island(parse) : place != "local" && !place.starts_with("ssh:"));
+}
+
+// Flags that are given for machines that the run does not rent.
+std::vector<FlagError> rental_flags_without_rentals(const FlagValues& values,
+                                                    const FleetParse& parse) {
+  const bool island = rents_island(parse);
+  const bool head = rents_head(values, parse);
   std::vector<FlagError> out;
   for (const config::FlagSpec& spec : config::flag_table()) {
     const bool met = spec.needs == Rented::kNothing || (island && spec.needs != Rented::kHead) ||
@@ -45,23 +58,29 @@ std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
       FlagError& error = out.emplace_back();
       error.code = ErrorCode::kConflict;
       error.flag = strf("--{}{}", values.text(spec.name) == "false" ? "no-" : "", spec.name);
-      error.what = error.flag + " is about rented machines";
+      error.what = error.flag + " applies only to rented machines";
       error.why = spec.needs == Rented::kHead
-                      ? "by --gpu, --controller and --syncer-region no head is rented"
-                      : "--gpu rents none";
-      error.hints = {"leave it out"};
+                      ? "with this --gpu, --controller and --syncer-region, no head node is rented"
+                      : "--gpu names no rented machine";
+      error.hints = {"remove it"};
     }
   }
+  return out;
+}
+
+// Flags that the machines of the run would pass over, or fail at when they are paid for.
+std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
+  const FleetParse parse = parse_fleet(values.text("gpu"));
+  std::vector<FlagError> out = rental_flags_without_rentals(values, parse);
   const bool on_cpu = parse.errors.empty() && values.text("device") != "cuda" &&
                       any_choice(parse.fleet, [](const Slot& slot) { return slot.gpu == "cpu"; });
   for (const auto& [flag, value] :
        {std::pair("kernel-backend", "liger"), {"attention-backend", "flash-attn-2"}}) {
     if (on_cpu && values.text(flag) == value) {
-      out.push_back(
-          config::error_at(ErrorCode::kConflict, values, flag,
-                           strf("--{} {} and a cpu in --gpu exclude each other", flag, value)));
+      out.push_back(config::error_at(ErrorCode::kConflict, values, flag,
+                                     strf("--{} {} cannot be used on a CPU island", flag, value)));
       out.back().why = "these kernels need CUDA";
-      out.back().hints = {strf("leave --{} out", flag)};
+      out.back().hints = {strf("remove --{}", flag)};
     }
   }
   return out;
@@ -80,44 +99,79 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
   };
   for (const char* flag : {"quorum", "start-quorum", "min-islands"}) {
     if (islands > 0 && values.integer(flag) > static_cast<std::int64_t>(islands)) {
-      refuse(flag, strf("--{} {} is above the number of islands", flag, values.text(flag)),
+      refuse(flag, strf("--{} {} exceeds the number of islands", flag, values.text(flag)),
              strf("--gpu names {} island{}", islands, islands == 1 ? "" : "s"),
-             strf("give 1 to {}, or leave it out", islands));
+             strf("use 1 to {}, or remove it", islands));
       out.back().code = ErrorCode::kRange;
     }
   }
   if (values.given("recover-timeout") && values.number("recover-timeout") > 0 &&
       values.given("island-relaunch") && !values.on("island-relaunch")) {
     refuse("recover-timeout", "--recover-timeout and --no-island-relaunch exclude each other",
-           "one asks for restarts, the other forbids them", "leave one of them out");
+           "--recover-timeout asks for restarts, which --no-island-relaunch turns off",
+           "remove one of them");
   }
   if (values.text("shard") == "fsdp" && has_single_process(values)) {
     refuse("shard", "--shard fsdp needs --ranks",
-           "it shares the model out to the processes of an island, and there is only one",
-           "add --ranks 2 or more, or leave --shard out");
+           "FSDP shards the model over the processes of an island, and an island has only one",
+           "add --ranks 2 or more, or remove --shard");
   }
   std::string held_out = values.has("val-data") ? "val-data" : "";
   for (const char* flag : {"val-rows", "val-fraction"}) {
     if (values.number(flag) > 0 && !held_out.empty()) {
       refuse(flag, strf("--{} and --{} exclude each other", held_out, flag),
-             "held-out rows come from one place",
-             "leave one of them out; --eval-rows limits how many held-out rows are used");
+             "validation data comes from a single source",
+             "remove one of them; --eval-rows limits the number of rows that are evaluated");
     } else if (values.number(flag) > 0) {
       held_out = flag;
     }
   }
   if (values.has("resume-from") && values.has("branch-from")) {
     refuse("branch-from", "--resume-from and --branch-from exclude each other",
-           "one goes on with a training, the other begins a new one", "leave one of them out");
+           "--resume-from continues a run, and --branch-from starts a new one",
+           "remove one of them");
   }
   for (const char* flag : {"allow-weights-only", "adapter-sha256", "adapter-signer"}) {
     const bool branch = values.has("branch-from") && flag != std::string_view("allow-weights-only");
     if (values.given(flag) && !values.has("resume-from") && !branch) {
-      refuse(flag, strf("--{} belongs to --resume-from", flag), "there is nothing to begin from",
-             "add --resume-from PARENT, or leave it out");
+      refuse(flag, strf("--{} needs --resume-from", flag),
+             "no snapshot or adapter is given to start from",
+             "add --resume-from SOURCE, or remove it");
     }
   }
   std::ranges::move(config::merge_conflicts(values), std::back_inserter(out));
+  return out;
+}
+
+std::vector<std::string> fleet_warnings(config::Verb verb, const FlagValues& values) {
+  const FleetParse parse = parse_fleet(values.text("gpu"));
+  const std::string place = values.text("syncer-region", "auto");
+  config::MissingFacts missing;
+  if (!rents_island(parse) && !rents_head(values, parse)) {
+    missing["@rented"] = "when no machine is rented";
+  }
+  if (!may_have(parse, [](const Slot& slot) { return slot.cloud == "modal"; })) {
+    missing["@modal"] = "when no island is on Modal";
+  }
+  if ((place == "auto" || place == "local") && values.integer("external-learners") == 0 &&
+      !may_have(parse, [](const Slot& slot) {
+        return slot.cloud != "local" || slot.nodes > 1 || !slot.others.empty();
+      })) {
+    missing["@remote"] = "when all islands run on this machine";
+  }
+  if (verb == config::kLaunch &&
+      !may_have(parse, [](const Slot& slot) { return slot.is_rented() || slot.gpu != "cpu"; })) {
+    missing["@planned"] = "on your own CPUs, for which no plan is made";
+  }
+  std::vector<std::string> out = config::ineffective_flags(verb, values, missing);
+  for (const std::string& warning : config::ineffective_flags(verb, values)) {
+    std::erase(out, warning);  // The parser has reported these.
+  }
+  if (verb == config::kShape) {  // A launch rejects these.
+    for (const FlagError& error : rental_flags_without_rentals(values, parse)) {
+      out.push_back(strf("{} has no effect: {}", error.flag, error.why));
+    }
+  }
   return out;
 }
 

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstddef>
+#include <string>
 #include <vector>
 
 #include "yeto/fleet/spec/gpu.h"
@@ -11,5 +12,13 @@ namespace yeto::fleet {
 
 // All errors that involve more than one flag or the number of islands (0 if it is not known yet).
 std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t islands);
+
+// A warning for each flag of `yeto launch` or `yeto shape` that has no effect on this fleet. The
+// facts that FlagSpec::only_with may name are:
+//   @rented   an island or the head node is rented
+//   @modal    an island is on Modal
+//   @remote   the run has more than plain islands on this machine
+//   @planned  the planner runs; a launch on the user's own CPUs skips it
+std::vector<std::string> fleet_warnings(config::Verb verb, const FlagValues& values);
 
 }  // namespace yeto::fleet

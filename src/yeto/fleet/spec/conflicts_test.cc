@@ -4,6 +4,10 @@
 
 #include <gtest/gtest.h>
 
+#include <algorithm>
+
+#include "yeto/base/words.h"
+
 namespace yeto::fleet {
 namespace {
 
@@ -98,6 +102,48 @@ TEST(Conflicts, ARunHasOneParent) {
   EXPECT_EQ(refused({"--branch-from=a", "--allow-weights-only"}), "--allow-weights-only");
   EXPECT_EQ(refused({"--adapter-sha256=00", "--adapter-signer=k"}),
             "--adapter-sha256--adapter-signer");
+}
+
+TEST(Conflicts, AFlagThatThisFleetDoesNotUseGetsAWarning) {
+  struct Case {
+    const char* flag;
+    const char* unused_on;
+    const char* used_on;
+  };
+  const Case cases[] = {
+      {"--uplink=100", "ssh:1xcpu@a", "local:1xl4"},
+      {"--downlink=100", "local:1xcpu", "aws:1xl4"},
+      {"--rtt=20", "local:1xcpu", "ssh:box"},
+      {"--weights-gb=2", "local:1xcpu", "local:1xl4"},
+      {"--offline", "local:1xcpu", "aws:1xl4"},
+      {"--strict-capacity-check", "local:1xcpu", "aws:1xl4"},
+      {"--budget=9", "local:1xl4", "ssh:box"},
+      {"--max-cost=9", "local:1xcpu", "aws:1xl4"},
+      {"--retry-until-up", "local:1xcpu", "ssh:box"},
+      {"--controller-poll=5", "local:1xcpu", "local:2x1xcpu"},
+      {"--orphan-timeout=50", "local:1xcpu", "ssh:box"},
+      {"--offer-timeout=50", "ssh:box", "ssh:box|aws:1xl4"},
+      {"--modal-gpu-exact", "aws:1xl4", "modal:1xl4"},
+      {"--modal-retries=1", "aws:1xl4", "modal:1xl4"},
+      {"--modal-timeout-s=900", "aws:1xl4", "modal:1xl4"},
+  };
+  const auto warnings = [](config::Verb verb, const Args& args) {
+    return fleet_warnings(verb, config::parse_line(verb, args).values);
+  };
+  for (const Case& one : cases) {
+    const Args found = warnings(config::kLaunch, {"--gpu", one.unused_on, one.flag});
+    ASSERT_EQ(found.size(), 1U) << one.flag;
+    EXPECT_TRUE(found[0].starts_with(split(one.flag, '=')[0] + " has no effect ")) << found[0];
+    EXPECT_EQ(warnings(config::kLaunch, {"--gpu", one.used_on, one.flag}), Args{}) << one.flag;
+    EXPECT_EQ(warnings(config::kLaunch, {one.flag}), Args{}) << "the fleet is yet to be chosen";
+  }
+  EXPECT_EQ(std::ranges::count_if(
+                config::flag_table(),
+                [](const config::FlagSpec& spec) { return spec.only_with.starts_with('@'); }),
+            std::ssize(cases));
+  EXPECT_EQ(warnings(config::kShape,
+                     {"--gpu=local:1xcpu", "--uplink=1", "--tuning=full", "--lora-r=8", "--spot"}),
+            Args{"--spot has no effect: --gpu names no rented machine"});
 }
 
 TEST(Conflicts, JsonErrorsKeepOffsets) {

@@ -17,7 +17,8 @@ namespace yeto::fleet {
 namespace {
 
 constexpr const char* kForm =
-    "the form is [k*]CLOUD:[NODESx]COUNTxCARD[@REGION], for example aws:8xh100 or local:1xcpu";
+    "the format is [COPIES*]CLOUD:[NODESx]COUNTxGPU[@REGION], for example aws:8xh100 or "
+    "local:1xcpu";
 constexpr int kNumberMax = 1'000'000;  // larger ones are read as this
 
 bool is_blank(char c) { return c == ' ' || c == '\t' || c == '\n' || c == '\r'; }
@@ -53,9 +54,9 @@ class SlotReader {
     }
     if (at_ != end_) {
       refuse({.at = {at_, end_ - at_},
-              .what = "text after the slot",
+              .what = "unexpected text after the island",
               .why = kForm,
-              .hint = "separate islands by commas"});
+              .hint = "separate islands with commas"});
       return std::nullopt;
     }
     return std::make_pair(copies, std::move(slot));
@@ -93,7 +94,7 @@ class SlotReader {
       return refuse({.at = {at_, 1},
                      .what = strf("expected {}", name),
                      .why = kForm,
-                     .hint = "names begin with a letter or digit"});
+                     .hint = "names start with a letter or digit"});
     }
     out = take_all(is);
     return true;
@@ -113,8 +114,8 @@ class SlotReader {
       return true;
     }
     return refuse({.at = at,
-                   .what = "a number begins with a zero",
-                   .why = "numbers have no leading zero",
+                   .what = "a number has a leading zero",
+                   .why = "leading zeros are not allowed",
                    .hint = strf("write {}", number)});
   }
 
@@ -123,7 +124,7 @@ class SlotReader {
     if (star == std::string_view::npos || star > rest().find(':')) {
       return true;
     }
-    const char* const example = "write 2*local:1xcpu for two equal islands";
+    const char* const example = "write 2*local:1xcpu for two identical islands";
     if (!is_digit(peek())) {
       return refuse({.at = {at_, star + 1},
                      .what = "\"*\" needs a number before it",
@@ -139,8 +140,8 @@ class SlotReader {
                      .at = at,
                      .what = copies < 1 ? "the number of copies is zero"
                                         : strf("the number of copies is above {}", kRepeatMax),
-                     .why = strf("the number of copies is 1 to {}", kRepeatMax),
-                     .hint = strf("write 1 to {} there, or leave the slot out", kRepeatMax)});
+                     .why = strf("the number of copies must be 1 to {}", kRepeatMax),
+                     .hint = strf("use 1 to {}, or remove the island", kRepeatMax)});
     }
     return take('*') || refuse({.at = {at_, 1},
                                 .what = "expected \"*\" after the number of copies",
@@ -163,9 +164,9 @@ class SlotReader {
     const std::size_t colon = rest().find(':');
     if (colon == std::string_view::npos) {
       return refuse({.at = {at_, std::max<std::size_t>(end_ - at_, 1)},
-                     .what = "the slot names no cloud",
+                     .what = "the cloud is missing",
                      .why = kForm,
-                     .hint = "write aws: before the shape, or local:"});
+                     .hint = "start with a cloud such as aws:, or with local: for this machine"});
     }
     slot.cloud = plain_name(rest().substr(0, colon));
     slot.at_cloud = {at_, colon};
@@ -175,12 +176,14 @@ class SlotReader {
         names.push_back(cloud.name);
       }
       const std::vector<std::string> near = config::nearest(slot.cloud, names, 1);
-      return refuse(
-          {.code = ErrorCode::kCloudUnknown,
-           .at = slot.at_cloud,
-           .what = strf("cloud \"{}\" is not known", slot.cloud),
-           .why = strf("known clouds: {}", joined(names)),
-           .hint = near.empty() ? "use one of them" : strf("did you mean {}:", near.front())});
+      return refuse({.code = ErrorCode::kCloudUnknown,
+                     .at = slot.at_cloud,
+                     .what = strf("unknown cloud \"{}\"", slot.cloud),
+                     .why = strf("known clouds: {}", joined(names)),
+                     .hint = catalogue().card(slot.cloud) != nullptr
+                                 ? strf("the GPU type comes last, as in aws:8x{}", slot.cloud)
+                             : near.empty() ? "use one of them"
+                                            : strf("did you mean {}:", near.front())});
     }
     at_ += colon + 1;
     return true;
@@ -195,7 +198,7 @@ class SlotReader {
   }
 
   bool read_shape(Slot& slot) {
-    const char* const noun = slot.cloud == "local" ? "cores" : "cards";
+    const char* const noun = slot.cloud == "local" ? "cores" : "GPUs";
     if (!is_digit(peek())) {
       const std::string card = plain_name(rest().substr(0, rest().find_first_of("@[|")));
       return refuse({.at = {at_, 1},
@@ -217,7 +220,7 @@ class SlotReader {
       ++at_;
     }
     const std::size_t from = at_;
-    if (!take_word(is_name, "the name of a card", slot.gpu)) {
+    if (!take_word(is_name, "a GPU type", slot.gpu)) {
       return false;
     }
     slot.at_gpu = span_from(from);
@@ -237,7 +240,7 @@ class SlotReader {
     const std::string card = plain_name(take_all(is_name));
     return refuse(
         {.at = at,
-         .what = "expected \"x\" between count and card",
+         .what = "expected \"x\" between count and GPU type",
          .why = kForm,
          .hint = strf("write {}:{}x{}", slot.cloud, digits, card.empty() ? "cpu" : card)});
   }
@@ -256,9 +259,9 @@ class SlotReader {
     }
     slot.at_place = span_from(from);
     return peek() != '/' || refuse({.at = {at_, 1},
-                                    .what = "a place has one \"/\"",
-                                    .why = "a place is REGION or REGION/ZONE",
-                                    .hint = "end it before the second \"/\""});
+                                    .what = "the location has more than one \"/\"",
+                                    .why = "a location is REGION or REGION/ZONE",
+                                    .hint = "remove the second \"/\" and what follows it"});
   }
 
   // Without a number of nodes there are as many as hosts.
@@ -298,7 +301,7 @@ class SlotReader {
     const Span bracket{at_, 1};
     if (take('[') && (take_all(is_address).find(':') == std::string_view::npos || !take(']'))) {
       return refuse({.at = bracket,
-                     .what = "an address of IPv6 stands in brackets",
+                     .what = "expected an IPv6 address in brackets",
                      .why = kForm,
                      .hint = "write ssh:[fe80::1]"});
     }
@@ -310,9 +313,9 @@ class SlotReader {
       }
       if (port < 1 || port > 65535) {
         return refuse({.at = {at.offset, std::max<std::size_t>(at.length, 1)},
-                       .what = "a port is 1 to 65535",
+                       .what = "the port must be 1 to 65535",
                        .why = "a host is [USER@]HOST[:PORT]",
-                       .hint = "leave :PORT out for 22"});
+                       .hint = "omit :PORT to use port 22"});
       }
     }
     slot.hosts.emplace_back(value_.substr(from, at_ - from));
@@ -336,16 +339,18 @@ class SlotReader {
       if (!slot.options.emplace(name, option).second) {
         return refuse({.at = option.at,
                        .what = strf("{} is given twice", name),
-                       .why = "an option has one value",
-                       .hint = "leave one of them out"});
+                       .why = "each option may appear only once",
+                       .hint = "remove one of them"});
       }
     } while (take(','));
     slot.at_options = {from, at_ + 1 - from};
-    return take(']') || refuse({.at = {at_, 1},
-                                .what = "expected \"]\" after the options",
-                                .why = "options are [NAME,NAME=VALUE]; a value with blanks or "
-                                       "commas stands in quotes",
-                                .hint = "close the bracket"});
+    return take(']') ||
+           refuse(
+               {.at = {at_, 1},
+                .what = "expected \"]\" after the options",
+                .why =
+                    "options are [NAME,NAME=VALUE]; quote a value that contains spaces or commas",
+                .hint = "close the bracket"});
   }
 
   bool read_value(std::string& out) {
@@ -354,13 +359,13 @@ class SlotReader {
       return !out.empty() || refuse({.at = {at_, 1},
                                      .what = "expected a value after \"=\"",
                                      .why = "options are [NAME,NAME=VALUE]",
-                                     .hint = "write one, or leave \"=\" out"});
+                                     .hint = "add a value, or remove the \"=\""});
     }
     out = take_all(is_quotable);
     return take('"') || refuse({.at = {at_, 1},
                                 .what = "a quote is not closed",
-                                .why = "a value with blanks or commas stands in quotes",
-                                .hint = "write \" after it"});
+                                .why = "a value that contains spaces or commas must be quoted",
+                                .hint = "add the closing \""});
   }
 
   const std::string_view value_;
@@ -440,7 +445,7 @@ std::string FleetSpec::text() const {
 FleetParse parse_fleet(std::string_view value) {
   FleetParse out;
   if (std::all_of(value.begin(), value.end(), [](char c) { return is_blank(c) || c == ','; })) {
-    out.errors.push_back(whole_fleet(ErrorCode::kGpuSyntax, value, "no island is named",
+    out.errors.push_back(whole_fleet(ErrorCode::kGpuSyntax, value, "no island is given",
                                      "write for example --gpu local:1xcpu,local:1xcpu"));
     return out;
   }
@@ -457,9 +462,9 @@ FleetParse parse_fleet(std::string_view value) {
     SlotReader reader(value, begin, end);
     if (begin == end) {
       out.errors.push_back(flag_error_of({.at = {from, 1},
-                                          .what = "an empty slot between commas",
+                                          .what = "an island is missing next to a comma",
                                           .why = kForm,
-                                          .hint = "take the comma away, or write a slot there"},
+                                          .hint = "remove the comma, or add an island"},
                                          value));
     } else if (const auto read = reader.read()) {
       out.fleet.slots.insert(out.fleet.slots.end(), static_cast<std::size_t>(read->first),
@@ -472,7 +477,7 @@ FleetParse parse_fleet(std::string_view value) {
   const std::size_t slots = out.fleet.slots.size();
   if (out.errors.empty() && slots > static_cast<std::size_t>(kSlotsMax)) {
     out.errors.push_back(whole_fleet(ErrorCode::kGpuCount, value,
-                                     strf("{} islands are more than {}", slots, kSlotsMax),
+                                     strf("{} islands exceed the limit of {}", slots, kSlotsMax),
                                      "lower the number of copies"));
   }
   return out;
@@ -484,22 +489,23 @@ std::vector<FlagError> launch_refusals(const FleetSpec& fleet, std::string_view 
     // Copies of one slot are one mistake.
     if (std::ranges::count(out, at.offset, &FlagError::offset) == 0) {
       out.push_back(flag_error_of({ErrorCode::kNotInBuild, at, what + " is not in this build",
-                                   "yeto shape plans it all the same", hint},
+                                   "yeto shape can plan it, but it cannot be launched", hint},
                                   value));
     }
   };
   const auto check = [&](const Slot& slot) {
     const Card* card = catalogue().card(slot.gpu);
     if (card != nullptr && find_device(card->device) == nullptr) {
-      refuse(slot.at_gpu, "card " + slot.gpu, "take cpu, or a card of NVIDIA");
+      refuse(slot.at_gpu, "the device " + slot.gpu, "use cpu or an NVIDIA GPU");
     } else if (slot.nodes > 1 &&
                (slot.cloud == "modal" || (slot.cloud == "local" && slot.gpu != "cpu"))) {
-      refuse(slot.at_nodes, "an island of several nodes there",
-             "write k* before the slot for several islands");
+      refuse(slot.at_nodes, "a multi-node island on " + slot.cloud,
+             "use several single-node islands: put COPIES* before the cloud");
     } else if (slot.option("backend", "torch") != "torch") {
-      refuse(slot.options.at("backend").at, "that backend", "leave the option out");
+      refuse(slot.options.at("backend").at, "the backend " + slot.option("backend"),
+             "remove the option");
     } else if (slot.cloud == "ssh" && slot.has("image")) {
-      refuse(slot.options.at("image").at, "a container on a host", "leave the option out");
+      refuse(slot.options.at("image").at, "a container image on an ssh host", "remove the option");
     }
   };
   for (const Slot& slot : fleet.slots) {

@@ -19,16 +19,16 @@ Result<std::vector<KnownHost>> parse_hosts(const std::string& text, const std::s
   try {
     const YAML::Node all = YAML::Load(text);
     if (!all.IsSequence() && !all.IsNull()) {
-      return wrong("a list of hosts is expected", all.Mark());
+      return wrong("expected a list of hosts", all.Mark());
     }
     for (const YAML::Node& one : all) {
       if (!one.IsMap() || !one["host"] || !one["gpu"] ||
           one.size() != 2U + one["pool"].IsDefined() + one["price"].IsDefined()) {
-        return wrong("a host has host, gpu and perhaps pool and price", one.Mark());
+        return wrong("each entry needs host and gpu, and may have pool and price", one.Mark());
       }
       const double usd_h = one["price"] ? number_of(one["price"].Scalar()).value_or(-1) : 0;
       if (!(usd_h >= 0 && usd_h < 1e6)) {
-        return wrong("a price is a number of dollars an hour, 0 or more", one.Mark());
+        return wrong("price must be a non-negative number of dollars per hour", one.Mark());
       }
       const FleetParse parsed =
           parse_fleet(strf("ssh:1x{}@{}", one["gpu"].Scalar(), one["host"].Scalar()));

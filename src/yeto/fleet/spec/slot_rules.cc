@@ -32,20 +32,20 @@ struct OptionRule {
 };
 
 constexpr OptionRule kOptions[] = {
-    {"spot", Form::kFlag, For::kSpot, "cheaper, may be taken back"},
-    {"on-demand", Form::kFlag, For::kSpot, "stays until it is given back"},
-    {"max", Form::kMoney, For::kRented, "dollars an hour for the island"},
+    {"spot", Form::kFlag, For::kSpot, "use a spot instance, which is cheaper but can be preempted"},
+    {"on-demand", Form::kFlag, For::kSpot, "use an on-demand instance"},
+    {"max", Form::kMoney, For::kRented, "maximum price of the island in dollars per hour"},
     {"type", Form::kText, For::kMachines, "the instance type"},
     {"image", Form::kText, For::kImages, "the container image"},
-    {"disk", Form::kWhole, For::kMachines, "GB of disk"},
-    {"cpus", Form::kWhole, For::kRented, "cores of the host, at least"},
-    {"mem", Form::kWhole, For::kRented, "GB of host memory, at least"},
+    {"disk", Form::kWhole, For::kMachines, "disk size in GB"},
+    {"cpus", Form::kWhole, For::kRented, "minimum number of CPU cores"},
+    {"mem", Form::kWhole, For::kRented, "minimum host memory in GB"},
     {"backend", Form::kBackend, For::kAll, "torch, megatron or mlx"},
-    {"micro-batch", Form::kWhole, For::kAll, "sequences in one forward pass"},
-    {"threads", Form::kWhole, For::kCores, "threads that compute"},
-    {"exact", Form::kFlag, For::kModal, "this card, and no faster one"},
-    {"optional", Form::kFlag, For::kAll, "the run begins without it"},
-    {"name", Form::kText, For::kAll, "what the island is called"},
+    {"micro-batch", Form::kWhole, For::kAll, "sequences per forward pass"},
+    {"threads", Form::kWhole, For::kCores, "number of compute threads"},
+    {"exact", Form::kFlag, For::kModal, "do not upgrade to a faster GPU"},
+    {"optional", Form::kFlag, For::kAll, "the run may start without this island"},
+    {"name", Form::kText, For::kAll, "name of the island"},
 };
 
 bool is_offered(For place, const Slot& slot, const Cloud& cloud) {
@@ -78,15 +78,16 @@ const char* wrong_value(Form form, const std::string& value) {
     case Form::kFlag:
       return value.empty() ? nullptr : "takes no value";
     case Form::kWhole:
-      return is_whole(value) ? nullptr : "needs a whole number from 1 on";
+      return is_whole(value) ? nullptr : "needs a positive whole number";
     case Form::kMoney:
-      return number_of(value).value_or(0) > 0 ? nullptr : "needs dollars an hour, such as 12.5";
+      return number_of(value).value_or(0) > 0 ? nullptr
+                                              : "needs a price in dollars per hour, such as 12.5";
     case Form::kText:
       return value.empty() ? "needs a value" : nullptr;
     case Form::kBackend:
       return value == "torch" || value == "megatron" || value == "mlx"
                  ? nullptr
-                 : "is torch, megatron or mlx";
+                 : "must be torch, megatron or mlx";
   }
   return nullptr;
 }
@@ -104,11 +105,11 @@ std::optional<Complaint> broken_option(const Slot& slot, const Cloud& cloud,
   }
   if (rule == nullptr || !is_offered(rule->place, slot, cloud)) {
     const std::vector<std::string> near = config::nearest(name, here, 1);
-    return Complaint{
-        ErrorCode::kCloudRule, option.at,
-        strf("{} has no option {}{}", cloud.name, name, slot.gpu == "cpu" ? " for cores" : ""),
-        strf("options there: {}", joined(here)),
-        near.empty() ? "leave it out" : strf("did you mean {}", near.front())};
+    return Complaint{ErrorCode::kCloudRule, option.at,
+                     strf("{} has no option {}{}", cloud.name, name,
+                          slot.gpu == "cpu" ? " for CPU islands" : ""),
+                     strf("available options: {}", joined(here)),
+                     near.empty() ? "remove it" : strf("did you mean {}", near.front())};
   }
   if (const char* wrong = wrong_value(rule->form, option.value)) {
     return Complaint{
@@ -127,8 +128,8 @@ std::optional<Complaint> broken_options(const Slot& slot, const Cloud& cloud) {
   }
   if (slot.has("spot") && slot.has("on-demand")) {
     return Complaint{ErrorCode::kConflict, slot.options.at("spot").at,
-                     "spot and on-demand exclude each other", "a machine is one or the other",
-                     "leave one of them out"};
+                     "spot and on-demand exclude each other",
+                     "an instance is either spot or on-demand", "remove one of them"};
   }
   return std::nullopt;
 }
@@ -142,7 +143,7 @@ std::string spread_hint(const Slot& slot, const Cloud& cloud, int per_node) {
   const int count = slot.count / nodes;
   nodes *= slot.nodes;
   if (nodes > kNodesMax) {
-    return strf("write at most {}", per_node);
+    return strf("use at most {}", per_node);
   }
   return cloud.several_nodes
              ? strf("write {}:{}x{}x{}", cloud.name, nodes, count, slot.gpu)
@@ -155,16 +156,16 @@ std::optional<Complaint> broken_count(const Slot& slot, const Cloud& cloud, cons
   };
   const int per_node = card.per_node_max_at(cloud.name);
   const std::string_view noun = counted(slot);
-  const std::string range = strf("the number of {} in a machine is 1 to {}", noun, per_node);
+  const std::string range = strf("the number of {} per node must be 1 to {}", noun, per_node);
   if (slot.nodes < 1 || slot.nodes > kNodesMax) {
     return refuse(
         slot.at_nodes,
         slot.nodes < 1 ? "the number of nodes is zero" : strf("more than {} nodes", kNodesMax),
-        strf("an island has 1 to {} nodes", kNodesMax), strf("write 1 to {} there", kNodesMax));
+        strf("an island has 1 to {} nodes", kNodesMax), strf("use 1 to {}", kNodesMax));
   }
   if (slot.count < 1) {
     return refuse(slot.at_count, strf("the number of {} is zero", noun), range,
-                  strf("write 1 to {} there, or leave the slot out", per_node));
+                  strf("use 1 to {}, or remove the island", per_node));
   }
   if (slot.count > per_node) {
     return refuse(slot.at_count, strf("the number of {} is above {}", noun, per_node), range,
@@ -182,7 +183,7 @@ std::optional<Complaint> broken_nodes(const Slot& slot, const Cloud& cloud, cons
   out.hint = strf("write {}*{}:{}x{} for {} islands", slot.nodes, cloud.name, slot.count, card.name,
                   slot.nodes);
   if (!cloud.several_nodes) {
-    out.what = strf("an island on {} has one node", cloud.name);
+    out.what = strf("{} does not support multi-node islands", cloud.name);
     out.why = "its machines have no fast network between them";
     return out;
   }
@@ -192,22 +193,22 @@ std::optional<Complaint> broken_nodes(const Slot& slot, const Cloud& cloud, cons
       (slot.count == full && std::find(whole.begin(), whole.end(), card.name) != whole.end())) {
     return std::nullopt;
   }
-  out.what = strf("{} joins only full machines", cloud.name);
-  out.why = strf("that is {} cards of {}", full, config::or_list(whole));
+  out.what = strf("{} supports multi-node islands only with full nodes", cloud.name);
+  out.why = strf("a full node has {} GPUs of type {}", full, config::or_list(whole));
   return out;
 }
 
 std::optional<Complaint> broken_place(const Slot& slot, const Cloud& cloud) {
   if (cloud.name == "local" && slot.at_place.length > 0) {
     return Complaint{ErrorCode::kCloudRule, slot.at_place, "local has no regions",
-                     "its islands run on this machine", "end the slot before \"@\""};
+                     "its islands run on this machine", "remove the \"@\" and what follows it"};
   }
   const bool pool = !slot.hosts.empty() && slot.hosts.front().starts_with("pool/");
   if (!slot.hosts.empty() && !pool && static_cast<int>(slot.hosts.size()) != slot.nodes) {
     return Complaint{ErrorCode::kGpuCount, slot.at_nodes,
-                     strf("{} nodes on {} hosts", slot.nodes, slot.hosts.size()),
+                     strf("{} nodes do not match {} hosts", slot.nodes, slot.hosts.size()),
                      "each host is one node",
-                     strf("write {} there, or leave it out", slot.hosts.size())};
+                     strf("use {}, or omit the number of nodes", slot.hosts.size())};
   }
   return std::nullopt;
 }
@@ -222,12 +223,12 @@ std::optional<Complaint> not_rented(const Slot& slot, const Cloud& cloud, const 
       others.push_back(other.name);
     }
   }
-  return Complaint{
-      ErrorCode::kCloudRule, slot.at_gpu, strf("{} does not rent out {}", cloud.name, card.name),
-      others.empty() ? strf("{} exists on ssh and local hosts only", card.name)
-                     : strf("{} is rented out by {}", card.name, config::or_list(others)),
-      others.empty() ? strf("write ssh:{}x{}@HOST", slot.count, card.name)
-                     : strf("write {}:{}x{}", others.front(), slot.count, card.name)};
+  return Complaint{ErrorCode::kCloudRule, slot.at_gpu,
+                   strf("{} does not offer {}", cloud.name, card.name),
+                   others.empty() ? strf("{} is available only on ssh and local hosts", card.name)
+                                  : strf("{} is offered by {}", card.name, config::or_list(others)),
+                   others.empty() ? strf("write ssh:{}x{}@HOST", slot.count, card.name)
+                                  : strf("write {}:{}x{}", others.front(), slot.count, card.name)};
 }
 
 }  // namespace
@@ -245,7 +246,7 @@ FlagError flag_error_of(const Complaint& complaint, std::string_view value) {
   return out;
 }
 
-std::string_view counted(const Slot& slot) { return slot.gpu == "cpu" ? "cores" : "cards"; }
+std::string_view counted(const Slot& slot) { return slot.gpu == "cpu" ? "cores" : "GPUs"; }
 
 std::optional<Complaint> unknown_card(std::string_view name, Span at) {
   const Card* const card = catalogue().card(name);
@@ -260,13 +261,16 @@ std::optional<Complaint> unknown_card(std::string_view name, Span at) {
   }
   const std::vector<std::string> near = config::nearest(plain_name(name), names, 3);
   if (card != nullptr) {
-    return Complaint{ErrorCode::kGpuUnknown, at, strf("{} cannot train here", card->name),
-                     "no backend exists for this card", "write the name of another card"};
+    return Complaint{ErrorCode::kGpuUnknown, at, strf("{} is not supported", card->name),
+                     "there is no training backend for this device", "use another GPU type"};
   }
-  return Complaint{ErrorCode::kGpuUnknown, at, strf("card \"{}\" is not known", name),
-                   "the table of cards has no such name",
-                   near.empty() ? strf("cards: {}", joined(names))
-                                : strf("did you mean {}", config::or_list(near))};
+  const bool generic = plain_name(name) == "gpu" || plain_name(name) == "cuda";
+  return Complaint{ErrorCode::kGpuUnknown, at, strf("unknown GPU type \"{}\"", name),
+                   strf("known types: {}", joined(names)),
+                   generic ? "name the GPU model, as in local:1xrtx-4090 or aws:8xh100; nvidia-smi "
+                             "-L shows this machine's"
+                   : near.empty() ? "use one of them"
+                                  : strf("did you mean {}", config::or_list(near))};
 }
 
 std::optional<Complaint> broken_rule(const Slot& slot) {

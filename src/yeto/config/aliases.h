@@ -1,0 +1,37 @@
+// SPDX-License-Identifier: Apache-2.0
+// The names that Transformers, TRL and Axolotl use for flags. A row lists its aliases; this file
+// converts the values of those that are written differently, so that they keep their meaning.
+#pragma once
+
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "yeto/config/flags.h"
+
+namespace yeto::config {
+
+// The flag's name followed by its aliases.
+std::vector<std::string> names_of(const FlagSpec& spec);
+
+// The row that describes the values of `spec` under the name `typed`: a row of the alias's own if
+// they are written differently (--warmup-ratio is a fraction), otherwise `spec`.
+const FlagSpec& syntax_of(const FlagSpec& spec, std::string_view typed);
+
+// Whether the value may also be given as several words, or as a list in a config file.
+bool takes_word_list(const FlagSpec& spec);
+
+// Checks a value given under the name `typed` and returns the flag's canonical text.
+Result<std::string> read_value(Verb verb, const FlagSpec& spec, std::string_view typed,
+                               std::string_view text);
+
+// Applies the rules by which these options override each other in Transformers, and returns
+// warnings about values that probably do not mean what the user expects. Call it after the command
+// line and all config files are read, and before the defaults are filled in.
+std::vector<std::string> reconcile_aliases(Verb verb, FlagValues& values);
+
+// For each flag that the first line of an error names and that was given under an alias, a hint
+// that says so. The checks that follow parsing know flags only by their own names.
+std::vector<std::string> alias_hints(std::string_view message, const FlagValues& values);
+
+}  // namespace yeto::config

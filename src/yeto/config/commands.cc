@@ -1,0 +1,221 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/config/commands.h"
+
+#include <algorithm>
+
+namespace yeto::config {
+namespace {
+
+// clang-format off
+constexpr Command kCommands[] = {
+{kLaunch, "launch", "start a training run on one or more islands",
+"yeto launch --gpu FLEET --model MODEL --data SRC [flags] | yeto launch --resume-run NAME",
+R"(An island is a group of devices that trains together; a syncer merges the islands' updates. Flags,
+model, data and output are checked before anything starts. The run then continues in the background
+until it reaches its first limit (--epochs, --tokens, --local-steps or --total-steps).
+)",
+R"(  # LoRA on this machine, on two islands with one CPU core each
+  yeto launch --gpu local:1xcpu,local:1xcpu --model ./model --data chat.jsonl --output ./adapter
+  # QLoRA on the GPUs of your own server
+  yeto launch --gpu ssh:me@box1 --model qwen3-8b --data chat.jsonl --load-in-4bit --lr 2e-4
+  # Full fine-tuning on spot instances in two clouds
+  yeto launch --gpu aws:8xh100,gcp:8xh100 --spot --model qwen3-8b --data chat.jsonl --tuning full
+  # Continued pretraining on plain text, on the fastest fleet for 50 dollars per hour
+  yeto launch --budget 50 --model qwen3-8b --data 'text/*.jsonl' --tuning full --tokens 1B
+  # Resume a run that has stopped, with a higher limit
+  yeto launch --resume-run yeto --epochs 3
+)",
+"gpu model data val-rows output cluster-prefix tuning load-in-4bit lora-r inner-lr epochs "
+"local-steps seq-len grad-accum max-cost config dry-run"},
+
+{kStatus, "status", "show the status of one run, or list all runs",
+"yeto status [NAME] [flags]",
+R"(NAME is the name of the run or of its directory (NAME.RUN6). Unknown values are shown as "-", or
+as null in JSON.
+)",
+R"(  yeto status yeto
+  yeto status --watch -o jsonl
+  yeto status --tape ~/.yeto/runs/yeto/events/syncer.jsonl
+)"},
+
+{kLogs, "logs", "show the logs of a run",
+"yeto logs NAME [flags]",
+R"(Works during and after the run. Each line is labeled with the process that wrote it. For --since,
+a line without a timestamp belongs to the line before it.
+)",
+"  yeto logs yeto --island 0 --tail 20 -f\n"},
+
+{kStopRun, "stop-run", "stop a run gracefully and save its result",
+"yeto stop-run NAME [flags]",
+R"(Stores the request in the run directory and waits for the controller to confirm it. Exits with 75
+if it does not confirm in time; the request stays pending.
+)",
+"  yeto stop-run yeto\n"},
+
+{kDown, "down", "terminate all processes and machines of a run",
+"yeto down NAME [flags]",
+R"(Works in any state and is safe to repeat. The run directory, with logs, tape and checkpoint, is
+kept. To save the result of training, use yeto stop-run instead. Exits with 5, and lists them, if
+some processes or machines cannot be confirmed as terminated.
+)",
+"  yeto down yeto\n"},
+
+{kJoin, "join", "add this machine to a run, or issue a ticket for another machine",
+"yeto join @FILE | - | TICKET [flags]\n       yeto join NAME --issue [flags]",
+R"(The run must have been launched with --external-learners. This machine downloads flags, model and
+data from the run, needs no open port, and leaves on Ctrl-C. Join only runs whose owner you would
+trust with your user account.
+)",
+R"(  yeto join yeto --issue > ticket
+  yeto join @ticket
+)"},
+
+{kSweep, "sweep", "find and terminate orphaned machines",
+"yeto sweep [flags]",
+R"(Queries the clouds, and the hosts in hosts.yaml and in all runs. A machine is live if its run is
+active, an orphan if its run has ended, and unknown if this machine has no record of its run.
+)",
+"  yeto sweep --clouds aws,ssh --terminate\n"},
+
+{kDoctor, "doctor", "check packages, credentials and hosts, and suggest fixes",
+"yeto doctor [flags]",
+"Exits with 1 if training on this machine, or anything that a flag names, would fail.\n",
+"  yeto doctor --gpu ssh:box1+box2,aws:8xh100 --store s3://bucket/runs\n"},
+
+{kShape, "shape", "estimate memory, speed and cost of a fleet, or find the best fleet",
+"yeto shape --model MODEL --gpu FLEET [flags]\n"
+"       yeto shape --model MODEL --budget USD | --flops N | --tokens N [flags]",
+R"(Accepts every flag of yeto launch. It starts nothing and needs neither --data nor model weights,
+unless --apply is given. Clouds with credentials are queried for prices and availability; otherwise
+built-in prices are used. Exits with 1 if the model does not fit or no fleet meets the target.
+)",
+R"(  yeto shape --model llama31-8b --gpu 'aws:8xh100,2*modal:8xh200'
+  yeto shape --model llama31-8b --tokens 1B --max-hours 12
+  yeto shape --model ./SmolLM2-135M-Instruct --gpu local:1xcpu,local:1xcpu
+)",
+"model gpu budget tokens max-hours max-cost clouds gpus spot tuning load-in-4bit seq-len top apply"},
+
+{kDataCheck, "data check", "check a dataset for invalid rows",
+"yeto data check --model MODEL --data SRC [flags]",
+R"(Each check reports how many rows it flagged or dropped, and the first of them as FILE:ROW. Exits
+with 65 if the dataset is rejected. A run reuses the token cache that this command builds.
+)",
+"  yeto data check --model ./SmolLM2-135M-Instruct --data rows.jsonl --max-dropped 1%\n"},
+
+{kDataStats, "data stats", "count the rows, tokens and trained tokens of a dataset",
+"yeto data stats --model MODEL --data SRC [flags]",
+"The numbers come from the token cache, which is built if it does not exist.\n",
+"  yeto data stats --model ./SmolLM2-135M-Instruct --data chat.jsonl --data 'more/*.jsonl.zst'\n"},
+
+{kDataPreview, "data preview", "show rendered examples with their loss mask",
+"yeto data preview --model MODEL --data SRC [--rows N | --row N | --rule NAME] [flags]",
+R"(Tokens that count in the loss are colored, or enclosed in ⟦ and ⟧ where color is not available.
+Needs only the tokenizer files, not the weights.
+)",
+"  yeto data preview --model ./SmolLM2-135M-Instruct --data rows.jsonl --rows 2\n"},
+
+{kDataBuild, "data build", "tokenize a dataset ahead of a run",
+"yeto data build --model MODEL --data SRC [flags]",
+"Prints the path of the token cache. A run with the same data, model and flags reuses it.\n",
+"  yeto data build --model ./SmolLM2-135M-Instruct --data rows.jsonl --val-rows 200\n"},
+
+{kDataLs, "data ls", "list the token caches",
+"yeto data ls [flags]",
+"The most recently used cache comes first.\n",
+"  yeto data ls\n"},
+
+{kDataGc, "data gc", "delete the least recently used token caches",
+"yeto data gc [flags]",
+"Deletes caches until their total size is within --cache-max. Caches that are in use are kept.\n",
+"  yeto data gc --cache-max 20GB\n"},
+
+{kExport, "export", "export an adapter or model from a run's checkpoint, during or after the run",
+"yeto export NAME --out DIR [flags] | yeto export --checkpoint DIR|URL --out DIR [flags]",
+R"(The checkpoint describes itself, so the run's flags are not needed, and the base model only for
+--merge. The output directory is written atomically and includes a manifest for yeto verify.
+)",
+R"(  yeto export yeto --out ./adapter
+  yeto export yeto --merge --out ./merged --dtype bf16
+  yeto export --checkpoint s3://bucket/run --to hf://org/name
+)"},
+
+{kMerge, "merge", "merge a LoRA adapter into its base model",
+"yeto merge --adapter DIR --out DIR [--base MODEL] [flags]",
+R"(The result is a standard model directory, written atomically. The base model is streamed, so memory
+use depends only on the size of the adapter. PEFT adapters work too.
+)",
+R"(  yeto merge --adapter ./adapter --out ./merged
+  yeto merge --adapter ./adapter --base ./SmolLM2-135M-Instruct --out ./merged \
+      --dtype bf16 --check 8
+)"},
+
+{kPlot, "plot", "plot the loss curves of a run",
+"yeto plot NAME [--out DIR]",
+"Works during and after the run, from its metrics and event tape.\n",
+"  yeto plot yeto --out plots\n"},
+
+{kSign, "sign", "sign an adapter or model",
+"yeto sign DIR --signing-key FILE [flags]",
+"Checks all files against the manifest, replaces any existing signature and prints the public key.\n",
+R"(  openssl genpkey -algorithm ed25519 -out release.key
+  yeto sign ./adapter --signing-key release.key
+)"},
+
+{kVerify, "verify", "verify the files, signature and provenance of an adapter or model",
+"yeto verify DIR [flags]",
+R"(Prints one line each for the files, parents, run, base model, data and code: ok, unknown (not
+recorded or not available) or MISMATCH. Exits with 82 on a mismatch.
+)",
+"  yeto verify ./adapter --base ./SmolLM2-135M-Instruct --data rows.jsonl --deep\n"},
+
+{kCodexTraces, "codex-traces", "convert agent logs to training data, with secrets redacted",
+"yeto codex-traces LOG... --out ROWS.jsonl [flags]",
+R"(LOG is a file or directory with Codex session logs, event lists or ATIF trajectories. The output is
+in the openai format; inspect it with yeto data preview. Also installed as yeto-codex-traces.
+)",
+"  yeto codex-traces ~/.codex/sessions --out rows.jsonl --report report.json\n"},
+
+{kSim, "sim", "simulate a fleet, or test the sync protocol with random scenarios",
+"yeto sim --seeds A..B [--trace LIST] | yeto sim --params X [flags]",
+R"(Runs the real syncer and client code over simulated links, clocks, disks and failures. The same seed
+gives the same result. With --seeds, exits with 1 if an invariant is violated.
+)",
+R"(  yeto sim --seeds 1..1000
+  yeto sim --learners 1000 --params 9e9 --codec q4 --link 1Gbit,80ms --step 1.2s --mtbf 2h \
+      --hours 24 --timeline plan.html
+)"},
+
+{kSyncer, "syncer", "merge the updates of the islands (started by yeto launch)",
+"yeto syncer --run-id ID --learners N --token-file FILE --checkpoint DIR [flags]",
+R"(On an address that other machines can reach, use --tls-cert, --tls-key and --tls-ca instead of
+--token-file. On SIGTERM or SIGINT it saves a checkpoint and exits within 5 s; a second signal ends
+it immediately. Exit codes: 0 finished, 4 quorum or final acknowledgement lost, 64 invalid flags,
+65 invalid input, 66 missing input, 82 corrupt checkpoint.
+)",
+R"(  yeto syncer --bind 127.0.0.1:0 --run-id demo --learners 2 --token-file run.token \
+      --checkpoint ckpt --endpoint endpoint.json --status status.json --total-steps 32
+)"},
+
+{kLearner, "learner", "train on one island (started by yeto launch)",
+"yeto learner --model MODEL --data SRC --out-dir DIR [flags]",
+R"(Without --syncer it trains alone. If a flag is repeated, the last value counts.
+python -m yeto.learner is the same program.
+)",
+R"(  yeto learner --model ./model --data chat.jsonl --val-data validation.jsonl \
+      --seq-len 256 --micro-batch-size 4 --grad-accum 1 --epochs 1 --out-dir out
+)"},
+
+{kController, "_controller"},
+{kFinish, "_finish"},
+};
+// clang-format on
+
+}  // namespace
+
+std::span<const Command> commands() { return kCommands; }
+
+const Command& command_of(Verb verb) { return *std::ranges::find(kCommands, verb, &Command::verb); }
+
+std::string_view verb_name(Verb verb) { return command_of(verb).name; }
+
+}  // namespace yeto::config

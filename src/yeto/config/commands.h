@@ -1,0 +1,27 @@
+// SPDX-License-Identifier: Apache-2.0
+// The commands of `yeto`: their names and the part of their help that is not about one flag.
+#pragma once
+
+#include <span>
+#include <string_view>
+
+#include "yeto/config/flags.h"
+
+namespace yeto::config {
+
+struct Command {
+  Verb verb;
+  std::string_view name;
+  std::string_view purpose = {};  // Empty for an internal command, which no help text lists.
+  std::string_view usage = {};
+  std::string_view notes = {};
+  std::string_view example = {};
+  // The flags that a plain --help shows, separated by spaces. If empty, it shows all of them.
+  std::string_view main_flags = {};
+};
+
+// All commands, in the order of `yeto --help`.
+std::span<const Command> commands();
+const Command& command_of(Verb verb);
+
+}  // namespace yeto::config

@@ -1,0 +1,30 @@
+// SPDX-License-Identifier: Apache-2.0
+// Finds flags that were given but have no effect, from FlagSpec::only_with.
+//
+// That field holds conditions separated by spaces, all of which must hold. A condition has
+// alternatives separated by "|":
+//   flag            the flag has a value other than false or 0
+//   !flag           the opposite
+//   flag=value, flag!=value
+//   @fact           a property of the fleet; see fleet/spec/conflicts.h
+// An alternative about a flag that the command does not have always holds.
+#pragma once
+
+#include <map>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "yeto/config/flags.h"
+
+namespace yeto::config {
+
+// The facts that do not hold ("@rented"), each with the reason ("when no machine is rented").
+using MissingFacts = std::map<std::string_view, std::string_view>;
+
+// One warning per given flag whose condition fails. Defaults and switches that are turned off get
+// none. Facts that are not in `missing` are taken to hold.
+std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
+                                           const MissingFacts& missing = {});
+
+}  // namespace yeto::config

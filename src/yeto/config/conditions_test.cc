@@ -1,0 +1,115 @@
+// SPDX-License-Identifier: Apache-2.0
+// A flag that has no effect is accepted with a warning.
+#include "yeto/config/conditions.h"
+
+#include <gtest/gtest.h>
+
+#include <set>
+
+#include "yeto/base/format.h"
+#include "yeto/base/words.h"
+
+namespace yeto::config {
+namespace {
+
+std::string warnings_of(Verb verb, const std::string& line) {
+  std::vector<std::string> words = split("--help " + line, ' ');  // --help waives required flags.
+  std::erase(words, "");
+  const ParsedLine parsed = parse_line(verb, words);
+  return parsed.errors.empty() ? joined(parsed.warnings) : parsed.errors[0].text();
+}
+
+struct ConditionCase {
+  Verb verb;
+  const char* flags;  // Each is tried on its own.
+  const char* without_effect;
+  const char* reason;
+  const char* with_effect;
+};
+
+constexpr const char* kNoValidation = "without --val-data, --val-rows or --val-fraction";
+constexpr const char* kGraceFlags = "--grace-ms=1 --grace-gamma=0.5 --grace-tau=1";
+constexpr ConditionCase kConditionCases[] = {
+    {kLaunch,
+     "--lora-r=16 --lora-rank=8 --lora-alpha=8 --lora-dropout=0.1 --lora-targets=attention "
+     "--rslora --dora --train-modules=lm_head",
+     "--tuning=full", "with --tuning full", ""},
+    {kLaunch, "--nf4-double=off", "", "with --base-quantization none", "--load-in-4bit"},
+    {kLaunch, "--min-lr-ratio=0", "--schedule=constant", "with --schedule constant", ""},
+    {kLaunch, "--decay-share=5", "", "with --schedule cosine", "--schedule=wsd"},
+    {kLaunch, "--warmup=5 --warmup-ratio=0.1", "--warmup-steps=9", "with --warmup-steps 9", ""},
+    {kLaunch, "--grad-accum=2", "--batch-tokens=99 --micro-batch-size=2",
+     "with --batch-tokens 99 and --micro-batch-size 2", "--batch-tokens=99"},
+    {kLaunch, "--pack-lookahead=8", "--packing=off", "with --packing off", ""},
+    {kLaunch, "--keep-empty --train-reasoning=no --train-tool-calls=no", "--train-on=all",
+     "with --train-on all", ""},
+    {kLaunch, "--train-reasoning=no", "--reasoning=strip", "with --reasoning strip", ""},
+    {kLaunch, "--val-seed=1", "--val-data=v", "without --val-rows or --val-fraction",
+     "--val-rows=2"},
+    {kLaunch, "--eval-rows=9 --eval-every=10 --keep-best=1", "", kNoValidation,
+     "--val-fraction=0.1"},
+    {kLaunch, "--keep-best=1", "--val-data=v --eval-every=0", "with --eval-every 0",
+     "--val-data=v"},
+    {kLaunch, kGraceFlags, "--quorum=all", "with --quorum all", ""},
+    {kLaunch, kGraceFlags, "--lockstep", "with --lockstep", "--no-lockstep"},
+    {kLaunch, kGraceFlags, "--roster=fixed", "with --roster fixed", ""},
+    {kLaunch, "--correction=heloco", "--outer=sgd", "with --outer sgd", ""},
+    {kLaunch, "--wire-dtype=q4", "--push-dtype=q4 --bcast-dtype=q4",
+     "with --push-dtype q4 and --bcast-dtype q4", "--push-dtype=q4"},
+    {kLaunch, "--delta-reference=blended", "", "with --merge-alpha 0", "--merge-alpha=0.5"},
+    {kLaunch, "--checkpoint-every=5", "--durability=commit --data-sharding=static",
+     "with --durability commit and --data-sharding static", "--durability=commit"},
+    {kLaunch, "--max-recoveries=1", "--no-island-relaunch", "with --no-island-relaunch", ""},
+    {kLaunch, "--max-recoveries=1", "--recover-timeout=0", "with --recover-timeout 0", ""},
+    {kLaunch, "--keep-abandoned", "--keep", "with --keep", ""},
+    {kShape, "--min-score=3", "--skip-capacity-check", "with --skip-capacity-check", ""},
+    {kShape, "--min-score=3", "--offline", "with --offline", ""},
+    {kShape, "--lora-r=8", "--tuning=full", "with --tuning full", ""},
+    {kLearner, "--lora-r=8", "--tuning=full", "with --tuning full", ""},
+    {kLearner,
+     "--fragments=2 --fragment-pattern=strided --matrix-merge=avg --streams=1 --max-alone=9 "
+     "--run-id=r --token-file=f --tls-cert=f --tls-key=f --tls-ca=f --insecure",
+     "", "without --syncer", "--syncer=a:1"},
+    {kDataBuild, "--val-seed=1", "", "without --val-rows or --val-fraction", "--val-rows=2"},
+    {kSyncer, "--ended-term=1", "", "without --resume", "--resume"},
+    {kSweep, "--older-than=1h --any-owner", "", "without --terminate", "--terminate"},
+    {kDoctor, "--on-demand", "", "without --gpu", "--gpu=aws:1xl4"},
+    {kSim, "--trace=core", "--params=1M", "without --seeds", "--seeds=1..2"},
+    {kSim, "--restart=1s", "--params=1M", "without --mtbf", "--params=1M --mtbf=1h"},
+    {kSim,
+     "--learners=2 --fragments=2 --codec=q4 --sync-interval-steps=2 --pipeline=1 --quorum=1 "
+     "--link=1Gbit,1ms --syncer-link=1Gbit --step=2s --tokens-per-step=9 --mtbf=1h --hours=2 "
+     "--everything --timeline=a.html --seed=2",
+     "--seeds=1..2", "without --params", "--params=1M"},
+};
+
+TEST(Conditions, EveryConditionalFlagWarnsOnlyWhereItHasNoEffect) {
+  std::set<const FlagSpec*> covered;
+  for (const ConditionCase& one : kConditionCases) {
+    for (const std::string& flag : split(one.flags, ' ')) {
+      const std::string name = flag.substr(0, flag.find('='));
+      EXPECT_EQ(warnings_of(one.verb, strf("{} {}", flag, one.without_effect)),
+                strf("{} has no effect {}", name, one.reason));
+      EXPECT_EQ(warnings_of(one.verb, strf("{} {}", flag, one.with_effect)), "");
+      covered.insert(find_flag(one.verb, name.substr(2)));
+    }
+  }
+  for (const FlagSpec& spec : flag_table()) {  // fleet/spec tests the conditions on the fleet.
+    EXPECT_EQ(covered.contains(&spec), !spec.only_with.empty() && !spec.only_with.starts_with('@'))
+        << spec.name;
+  }
+}
+
+TEST(Conditions, DefaultsAndSwitchesThatAreOffGetNoWarning) {
+  EXPECT_EQ(warnings_of(kLaunch, "--tuning=full --no-dora --fragments=2"), "");
+}
+
+TEST(Conditions, ALearnerThatWasLaunchedDoesNotWarnAboutForwardedValues) {
+  const FlagValues values = parse_line(kLaunch, split("--tuning=full --warmup=0.5", ' ')).values;
+  const std::string forwarded = joined(forward_argv(values, kToLearner));
+  EXPECT_NE(forwarded.find("--lora-r=16"), std::string::npos);
+  EXPECT_EQ(warnings_of(kLearner, forwarded + " --run-dir=run"), "");
+}
+
+}  // namespace
+}  // namespace yeto::config

@@ -1,0 +1,221 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/config/hints.h"
+
+#include <algorithm>
+
+#include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/config/aliases.h"
+#include "yeto/config/commands.h"
+#include "yeto/config/nearest.h"
+
+namespace yeto::config {
+namespace {
+
+struct Hint {
+  std::string_view words;  // Separated by "|". A word that ends in "*" is a prefix.
+  std::string_view flag;
+  std::string_view text = {};
+};
+
+// The first row counts whose flag the command has. Without a text, the hint is "use --FLAG".
+// clang-format off
+constexpr Hint kFlagHints[] = {
+    // Model and output.
+    {"model-name-or-path|model-name|model-id|base-model", "model"},
+    {"model-name-or-path|model|base-model", "base"},
+    {"revision|revision-of-model", "model-revision"},
+    {"output-dir|out-dir|out", "output"},
+    {"output|output-dir|out-dir", "out"},
+    {"output|output-dir|out", "out-dir"},
+    {"push-to-hub|hub-model-id", "output", "use --output hf://org/name"},
+    {"hub-private-repo", "hf-public", "Hub repositories are private unless you add --hf-public"},
+    {"run-name|job-name|cluster|c|n", "cluster-prefix", "use --name"},
+    {"resume|resume-from-checkpoint|auto-resume-from-checkpoints", "resume-run", "use --resume-run NAME"},
+    {"lora-model-dir", "branch-from"},
+    {"model-type|tokenizer-type|tokenizer-config|tokenizer-name|special-tokens|pad-token|eos-token|bos-token|unk-token",
+     "model", "the architecture, tokenizer and special tokens are read from --model; remove it"},
+    // Data.
+    {"dataset|datasets|dataset-name|train-file|data-files|data-path|pretraining-dataset", "data",
+     "use --data with a path or Hub ID, once per dataset; the format is detected"},
+    {"dataset-config|dataset-train-split|dataset-text-field|split", "data",
+     "use --data 'NAME#config=CONFIG,split=SPLIT'; the text field is detected"},
+    {"test-datasets|eval-dataset|validation-file|dataset-test-split", "val-data"},
+    {"val-set-size|test-size", "val-fraction", "use --val-fraction, or --val-rows for a number of rows"},
+    {"max-seq-length|max-seq-len|sequence-len|model-max-length|cutoff-len|block-size", "seq-len"},
+    {"sample-packing|eval-sample-packing|eval-packing|padding-free|pad-to-sequence-len", "packing", "use --packing on|off"},
+    {"train-on-inputs|assistant-only-loss|completion-only-loss|roles-to-train", "train-on",
+     "use --train-on assistant (the default), last or all"},
+    {"chat-template-path|chat-template-jinja", "chat-template"},
+    {"dataset-num-proc|dataset-processes|preprocessing-num-workers", "stream-workers"},
+    {"dataset-prepared-path", "cache-dir"},
+    {"dataloader-num-workers", "loader-threads"},
+    {"data-seed", "seed"},
+    // LoRA and precision.
+    {"use-peft|adapter|peft|lora|finetuning-type", "tuning",
+     "use --tuning lora (the default; see --lora-r) or full; for QLoRA, add --load-in-4bit"},
+    {"r|rank", "lora-r"},
+    {"lora-target-linear", "lora-targets", "use --lora-targets all-linear"},
+    {"modules-to-save|lora-modules-to-save", "train-modules"},
+    {"use-rslora|peft-use-rslora", "rslora"},
+    {"use-dora|peft-use-dora", "dora"},
+    {"qlora|load-in-8bit|bnb-4bit-quant-type|quantization-bit", "base-quantization",
+     "the base model can be quantized only to 4-bit NF4: use --load-in-4bit"},
+    {"use-bnb-nested-quant|bnb-4bit-use-double-quant", "nf4-double", "use --nf4-double on|off"},
+    {"bf16|bfloat16", "dtype", "use --dtype bf16"},
+    {"fp16|float16", "dtype", "use --dtype fp16"},
+    {"torch-dtype|mixed-precision|bnb-4bit-compute-dtype", "dtype", "use --dtype bf16, fp16 or fp32"},
+    {"attn-implementation|flash-attention|sdp-attention|flex-attention", "attention-backend",
+     "use --attention-backend sdpa, flash-attn-2 or flex"},
+    {"use-liger*|liger-*", "kernel-backend", "use --kernel-backend liger"},
+    {"fsdp*|deepspeed", "shard", "use --shard fsdp to shard the model over the GPUs of an island"},
+    {"nproc-per-node|num-processes", "ranks"},
+    {"use-cpu|no-cuda", "device", "use --device cpu"},
+    {"full-determinism", "deterministic"},
+    // Optimization.
+    {"per-device-train-batch-size|batch-size|train-batch-size", "micro-batch-size",
+     "use --micro-batch-size; an optimizer step has --grad-accum such batches per device"},
+    {"auto-find-batch-size", "micro-batch-size", "use --micro-batch-size auto (the default)"},
+    {"per-device-eval-batch-size|eval-batch-size", "micro-batch-size", "evaluation has no batch size to set; remove it"},
+    {"num-epochs", "epochs"},
+    {"steps|num-steps|train-steps", "local-steps", "use --max-steps for optimizer steps"},
+    {"optim", "optimizer"},
+    {"adam-beta1|adam-beta2", "betas", "use --betas B1,B2"},
+    {"lr-scheduler|scheduler", "schedule"},
+    {"lr-scheduler-kwargs|cosine-min-lr-ratio|min-lr*", "min-lr-ratio", "use --min-lr-ratio, a fraction of the peak"},
+    {"gradient-clipping|grad-clip", "clip"},
+    {"beta|rl", "tuning", "this build has only supervised fine-tuning and pretraining"},
+    // Checkpoints, evaluation and logs.
+    {"save-steps|save-strategy|saves-per-epoch", "snapshot-every",
+     "snapshots are saved by time: use --snapshot-every SECONDS"},
+    {"save-total-limit", "snapshot-keep"},
+    {"eval-steps|eval-strategy|evaluation-strategy|evals-per-epoch|do-eval", "eval-every",
+     "use --eval-every PERCENT of the run, with --val-rows or --val-data"},
+    {"load-best-model-at-end", "keep-best", "the best weights are kept (--keep-best); get them with yeto export --version best"},
+    {"early-stopping-patience", "early-stop", "use --early-stop patience=N"},
+    {"logging-steps", "log-every"},
+    {"report-to|logging-dir|wandb-*|use-wandb|use-tensorboard", "log-every",
+     "metrics are written to the run directory; see them with yeto status and yeto plot"},
+    // SkyPilot.
+    {"accelerators|infra|num-nodes|num-gpus|zone", "gpu", "use --gpu CLOUD:[NODESx]COUNTxGPU[@REGION], such as aws:2x8xh100"},
+    {"cloud", "clouds", "use --clouds, or name the cloud in --gpu, such as aws:8xh100"},
+    {"region", "regions", "use --regions, or name the region in --gpu, such as aws:8xh100@us-east-1"},
+    {"use-spot", "spot"},
+    {"no-use-spot", "on-demand"},
+    {"instance-type|t", "learner-instance-type"},
+    {"cpus", "learner-cpus"},
+    {"memory", "gpu", "set the host memory of an island in --gpu, such as aws:8xh100[mem=512]"},
+    {"image-id|image", "learner-image"},
+    {"envs|env-file", "env", "use --env NAME=VALUE, once per variable"},
+    {"dryrun", "dry-run"},
+    {"down|autostop|idle-minutes-to-autostop|i", "keep", "machines are terminated when the run ends, unless you add --keep"},
+    {"detach-run|detach|d|async", "gpu", "a run always continues in the background; remove it"},
+};
+
+// FRACTION stands for any number with a decimal point.
+constexpr Hint kValueHints[] = {
+    {"FRACTION", "epochs",
+     "for part of an epoch, limit the run with --max-steps or --tokens, or the data with --max-rows"},
+    {"FRACTION", "warmup-steps", "for a fraction of the run, use --warmup-ratio"},
+    {"0|0.0", "clip", "clipping cannot be turned off; a large norm such as 1e6 has the same effect"},
+    {"warmup_stable_decay", "schedule",
+     "use --schedule wsd with --decay-share; it decays linearly, whereas Transformers defaults to a cosine"},
+    {"constant_with_warmup", "schedule", "use --schedule constant"},
+    {"cosine_with_min_lr|cosine_warmup_with_min_lr", "schedule", "use --schedule cosine with --min-lr-ratio"},
+    {"cosine_with_restarts|polynomial|inverse_sqrt|reduce_lr_on_plateau|greedy", "schedule",
+     "there is no such schedule; use cosine, linear, constant or wsd"},
+    {"adamw_8bit|adamw_bnb_8bit|adamw_torch_8bit|paged_adamw_8bit", "optimizer", "use adamw-8bit"},
+    {"adamw_*|paged_adamw_32bit", "optimizer", "use adamw"},
+    {"bfloat16", "dtype", "use bf16"},
+    {"float16", "dtype", "use fp16"},
+    {"float32", "dtype", "use fp32"},
+    {"qlora", "tuning", "use --tuning lora with --load-in-4bit"},
+};
+
+constexpr Hint kCommandHints[] = {
+    {"cancel|stop|kill|abort", "",
+     "use yeto stop-run NAME to stop a run and save its result, or yeto down NAME to terminate it"},
+    {"train|sft|run|start|finetune|exec|jobs", "", "use yeto launch"},
+    {"resume|restart", "", "use yeto launch --resume-run NAME"},
+    {"queue|list|ls|ps", "", "use yeto status"},
+    {"cost-report", "", "use yeto status NAME --costs"},
+    {"check", "", "use yeto doctor for the setup, or yeto data check for a dataset"},
+    {"show-gpus|gpus|plan", "", "use yeto shape"},
+    {"preprocess", "", "use yeto data build"},
+    {"merge-lora", "", "use yeto merge"},
+    {"help", "", "use yeto COMMAND --help"},
+    {"version", "", "use yeto --version"},
+};
+// clang-format on
+
+bool is_about(const Hint& hint, std::string_view word) {
+  return std::ranges::any_of(split(hint.words, '|'), [&](std::string_view known) {
+    return known.ends_with('*') ? word.starts_with(known.substr(0, known.size() - 1))
+                                : word == known;
+  });
+}
+
+// Stricter than nearest(): a name that only looks alike is worse than no suggestion.
+std::vector<std::string> likely_typos(std::string_view word, std::vector<std::string> names) {
+  std::erase_if(names, [&](const std::string& name) {
+    return !name.starts_with(word) && edit_distance(word, name) > (word.size() > 6 ? 2U : 1U);
+  });
+  return nearest(word, names, 3);
+}
+
+}  // namespace
+
+std::string hint_for_flag(Verb verb, std::string_view name) {
+  for (const Hint& hint : kFlagHints) {
+    if (is_about(hint, name) && find_flag(verb, hint.flag) != nullptr) {
+      return hint.text.empty() ? strf("use --{}", hint.flag) : std::string(hint.text);
+    }
+  }
+  return "";
+}
+
+std::string_view hint_for_value(std::string_view flag, std::string_view value) {
+  for (const Hint& hint : kValueHints) {
+    const bool fraction = hint.words == "FRACTION" && value.find('.') != std::string_view::npos;
+    if (hint.flag == flag && (fraction || is_about(hint, value))) {
+      return hint.text;
+    }
+  }
+  return {};
+}
+
+std::vector<std::string> similar_flags(Verb verb, std::string_view name) {
+  std::vector<std::string> names;
+  for (const FlagSpec& spec : flag_table()) {
+    if ((spec.verbs & verb) != 0) {
+      std::ranges::copy_if(names_of(spec), std::back_inserter(names),
+                           [](const std::string& one) { return one.size() > 1; });
+    }
+  }
+  return likely_typos(name, std::move(names));
+}
+
+std::string all_flags_hint(Verb verb) {
+  const Command& command = command_of(verb);
+  return strf("yeto {} --help{} lists all flags", command.name,
+              command.main_flags.empty() ? "" : " all");
+}
+
+std::string hint_for_command(std::string_view word) {
+  for (const Hint& hint : kCommandHints) {
+    if (is_about(hint, word)) {
+      return std::string(hint.text);
+    }
+  }
+  std::vector<std::string> names;
+  for (const Command& command : commands()) {
+    if (!command.purpose.empty()) {
+      names.push_back(split(command.name, ' ').front());
+    }
+  }
+  const std::vector<std::string> similar = likely_typos(word, std::move(names));
+  return similar.empty() ? "yeto --help lists the commands"
+                         : strf("did you mean yeto {}", similar.front());
+}
+
+}  // namespace yeto::config
