@@ -128,7 +128,8 @@ int run_syncer(int argc, char** argv) {
   const std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
   sync::SyncerRequest request = sync::read_syncer_flags(args);
   if (request.help) {
-    std::fputs(config::help_text(config::kSyncer).c_str(), stdout);
+    const std::string topic = config::parse_line(config::kSyncer, args).help_topic;
+    std::fputs(config::help_text(config::kSyncer, topic).c_str(), stdout);
     return 0;
   }
   for (const config::FlagError& error : request.errors) {

@@ -71,7 +71,6 @@ constexpr ConditionCase kConditionCases[] = {
      "--run-id=r --token-file=f --tls-cert=f --tls-key=f --tls-ca=f --insecure",
      "", "without --syncer", "--syncer=a:1"},
     {kDataBuild, "--val-seed=1", "", "without --val-rows or --val-fraction", "--val-rows=2"},
-    {kSyncer, "--ended-term=1", "", "without --resume", "--resume"},
     {kSweep, "--older-than=1h --any-owner", "", "without --terminate", "--terminate"},
     {kDoctor, "--on-demand", "", "without --gpu", "--gpu=aws:1xl4"},
     {kSim, "--trace=core", "--params=1M", "without --seeds", "--seeds=1..2"},

@@ -76,7 +76,8 @@ Result<std::string> check_bytes(const FlagSpec& spec, std::string_view text) {
   const auto scale = kScale.find(text.substr(end));
   if (!value || scale == kScale.end() ||
       std::floor(*value * scale->second) != *value * scale->second) {
-    return wrong_type("a size in bytes, such as 4096, 500MB or 2GiB");
+    return wrong_type(
+        "a number of bytes, optionally followed by kB, MB, GB, TB, KiB, MiB, GiB or TiB");
   }
   const double bytes = *value * scale->second;
   YETO_TRY(in_range(spec, bytes, ""));

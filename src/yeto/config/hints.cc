@@ -70,6 +70,7 @@ constexpr Hint kFlagHints[] = {
     {"use-liger*|liger-*", "kernel-backend", "use --kernel-backend liger"},
     {"fsdp*|deepspeed", "shard", "use --shard fsdp to shard the model over the GPUs of an island"},
     {"nproc-per-node|num-processes", "ranks"},
+    {"local-rank", "ranks", "each island starts its own processes; remove it"},
     {"use-cpu|no-cuda", "device", "use --device cpu"},
     {"full-determinism", "deterministic"},
     // Optimization.
