@@ -298,7 +298,7 @@ TEST_F(MergeTest, ValuesThatAreNotFiniteAreNamed) {
   put_base();
   options_.dtype = DType::kF16;
   error = refusal();
-  EXPECT_EQ(error.what, "merged values overflow F16");
+  EXPECT_EQ(error.what, "the merged values overflow F16");
   options_.dtype = std::nullopt;
   trained_[0].values[0] = std::numeric_limits<float>::infinity();
   put_adapter();
@@ -309,7 +309,7 @@ TEST_F(MergeTest, AnAdapterOfAnotherModelIsRefused) {
   trained_[0].name = "base_model.model.model.layers.7.mlp.up_proj.lora_A.weight";
   trained_[1].name = "base_model.model.model.layers.7.mlp.up_proj.lora_B.weight";
   put_adapter();
-  EXPECT_NE(refusal().what.find("not in the base: model.layers.7.mlp.up_proj.weight"),
+  EXPECT_NE(refusal().what.find("not in the base model: model.layers.7.mlp.up_proj.weight"),
             std::string::npos);
   trained_[0] = random_tensor("base_model.model.model.layers.0.mlp.up_proj.lora_A.weight", {2, 7});
   trained_[1].name = "base_model.model.model.layers.0.mlp.up_proj.lora_B.weight";
