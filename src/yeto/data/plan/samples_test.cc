@@ -147,7 +147,7 @@ TEST_F(SamplesTest, ErrorNamesTheRow) {
   const auto refused = make({counting(10, 5, 10), counting(50, 5, 50)}, 16, Overlong::kError);
   ASSERT_FALSE(refused);
   EXPECT_EQ(refused.error().code, ErrorCode::kData);
-  EXPECT_NE(refused.error().what.find("a.jsonl:0: 50 tokens"), std::string::npos);
+  EXPECT_NE(refused.error().what.find("a.jsonl:0: the row has 50 tokens"), std::string::npos);
 }
 
 TEST_F(SamplesTest, StrictRefusesARowThatHasToLeave) {

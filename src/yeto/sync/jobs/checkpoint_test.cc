@@ -499,7 +499,7 @@ TEST(Checkpoint, WhatDiffersFromTheRunIsRefusedByName) {
   };
   JobsOptions other = options_in(store);
   other.run_id = "run-2";
-  expect_refused(other, "run run-1, not run-2");
+  expect_refused(other, "run run-1, not to run-2");
   other = options_in(store);
   other.push_codec = CodecId::kBf16;
   expect_refused(other, "push codec f32, not bf16");

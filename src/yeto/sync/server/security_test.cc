@@ -308,7 +308,7 @@ TEST_F(SecurityTest, ALearnerDoesNotTalkToAnImpostor) {
   options.max_alone = 300 * kMillisecond;
   Island island(options);
   ASSERT_TRUE(until([&] { return island.over(); }));
-  expect_part(island.outcome(), "of yeto://run-a/seat/1, not of yeto://run-a/syncer");
+  expect_part(island.outcome(), "for yeto://run-a/seat/1, not for yeto://run-a/syncer");
 }
 
 TEST_F(SecurityTest, TrustFailuresAreNamedToTheLearner) {
