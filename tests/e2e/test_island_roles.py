@@ -31,8 +31,8 @@ while True:
 
 def test_rollout_islands_are_watched_restarted_and_ended_with_the_run(islands: Islands) -> None:
     fleet = "local:1xcpu,local:1xcpu,local:1xcpu|local:2xcpu"
-    timeouts = ("--stall-timeout=8", "--lease-ms=8000", "--controller-poll=1")
-    run = islands.launch("roles", fleet, "--epochs=100000", "--min-round-ms=500", *timeouts)
+    flags = ("--stall-timeout=8", "--lease-ms=8000", "--controller-poll=1", "--start-quorum=1")
+    run = islands.launch("roles", fleet, "--epochs=100000", "--min-round-ms=500", *flags)
     assert islands("down", "roles").returncode == 0
     script = write_program(islands.folder / "rollout.py", ROLLOUT)
     python = f'#!/bin/sh\nOWN_ENVIRONMENT=engine exec {sys.executable} "$@"\n'
@@ -48,17 +48,23 @@ def test_rollout_islands_are_watched_restarted_and_ended_with_the_run(islands: I
     resumed = islands("launch", "--resume-run", "roles")
     assert resumed.returncode == 0, resumed.stderr
 
-    def running_pids(restarts: int) -> list[int]:
-        def states() -> list[tuple[str, int]]:
-            return [(row["state"], row["restarts"]) for row in run.json("state.json")["islands"]]
+    run.until(lambda: run.json("state.json")["islands"], "the new controller")
+    attempts = {1: -1, 2: -1}
 
-        run.until(lambda: states()[1:] == [("RUNNING", restarts)] * 2, f"{restarts} restarts")
-        return [int((islands.folder / f"pid-{seat}").read_text()) for seat in (1, 2)]
+    def next_process(seat: int) -> int:
+        def running() -> dict | None:
+            state = run.json("state.json")
+            assert state["state"] != "FAILED", state["error"]
+            row = state["islands"][seat]
+            return row if row["state"] == "RUNNING" and row["attempt"] > attempts[seat] else None
 
-    for restarts, fault in enumerate((signal.SIGKILL, signal.SIGUSR1)):
-        for pid in running_pids(restarts):
-            os.kill(pid, fault)
-    pids = running_pids(2)
+        attempts[seat] = run.until(running, f"a new process of island {seat}")["attempt"]
+        return int((islands.folder / f"pid-{seat}").read_text())
+
+    for fault in (signal.SIGKILL, signal.SIGUSR1):
+        for seat in attempts:
+            os.kill(next_process(seat), fault)
+    pids = [next_process(seat) for seat in attempts]
     run.wait_for_step(2)  # The syncer waits for the one trainer only.
     assert [seat["seat"] for seat in run.json("status.json")["seats"]] == [0]
     assert [row["state"] for row in run.status()["islands"]][1:] == ["RUNNING"] * 2

@@ -50,7 +50,7 @@ std::string ended_text(const event::Exited& e) {
   if (e.signal != 0) {
     return strf("killed by signal {}", e.signal);
   }
-  return e.exit ? strf("exit {}", *e.exit) : std::string("exited with an unknown status");
+  return e.exit ? strf("exit {}", *e.exit) : std::string("exit status unknown");
 }
 
 }  // namespace
