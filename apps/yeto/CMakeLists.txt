@@ -5,8 +5,8 @@ add_executable(yeto
   export_json.cc finish.cc join.cc launch.cc
   learner.cc logs.cc main.cc merge.cc
   merge_json.cc plot.cc send.cc shape.cc
-  sign.cc sim.cc status.cc status_json.cc
-  sweep.cc syncer.cc table_json.cc verify.cc verify_json.cc)
+  sign.cc sim.cc status.cc
+  sweep.cc syncer.cc table.cc verify.cc verify_json.cc)
 target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 target_compile_definitions(yeto PRIVATE "YETO_VERSION=\"${PROJECT_VERSION}\"")
 target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_ops yeto_fleet_shape yeto_fleet_view yeto_fleet_control yeto_fleet_node

@@ -18,7 +18,5 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
 
 // A JSON text on one line; of a list, each element. Any other text stays as it is.
 std::string json_lines(const std::string& text);
-// As a JSON string; bytes that are no UTF-8 are replaced.
-std::string json_string(const std::string& text);
 
 }  // namespace yeto::apps

@@ -49,6 +49,8 @@ class Journal {
   std::uint64_t next_seq_ = 0;
 };
 
+// One line without its newline; nothing if it is damaged.
+std::optional<JournalEntry> parse_journal_line(std::string_view line);
 // All whole lines; empty if there is no file. Readers need no lock.
 Result<std::vector<JournalEntry>> read_journal(const std::filesystem::path& path);
 

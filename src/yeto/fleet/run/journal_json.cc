@@ -135,6 +135,8 @@ Status Journal::append(JournalEntry entry) {
   return Unit{};
 }
 
+std::optional<JournalEntry> parse_journal_line(std::string_view line) { return from_line(line); }
+
 Result<std::vector<JournalEntry>> read_journal(const std::filesystem::path& path) {
   YETO_ASSIGN(Scan found, scan(path));
   return std::move(found.entries);

@@ -1,4 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/view
-  SOURCES line_reader.cc run_look.cc
-  DEPS fleet/control fleet/providers fleet/run)
+  SOURCES line_reader.cc log_reader.cc run_look.cc run_view.cc status.cc tape_reader.cc
+  DEPS fleet/control fleet/providers fleet/rent fleet/run
+  PRIVATE_LIBS yeto::dep::json
+  TESTS run_view_test.cc)
+if(YETO_TESTS)
+  target_compile_definitions(fleet_view_tests PRIVATE
+    YETO_STORED_RUNS="${PROJECT_SOURCE_DIR}/tests/compat/cdee151/runs")
+endif()

@@ -4,11 +4,9 @@
 #include "cli.h"
 #include "table.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 
 namespace yeto::apps {
-
-using Json = nlohmann::ordered_json;
 
 std::string table_text(const Table& rows, const std::string& indent) {
   std::vector<std::size_t> widths;
@@ -38,34 +36,30 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
     }
     return;
   }
-  Json out = {{"schema", schema}, {"rows", Json::array()}, {"warnings", warnings}};
+  OrderedJson out = {{"schema", schema}, {"rows", OrderedJson::array()}, {"warnings", warnings}};
   for (std::size_t column = 0; column < rows.front().size(); ++column) {
     std::string key = rows.front()[column];
     std::ranges::transform(key, key.begin(),
                            [](unsigned char c) { return static_cast<char>(std::tolower(c)); });
     for (std::size_t row = 1; row < rows.size(); ++row) {
       const std::string& text = rows[row][column];
-      const Json number = Json::parse(text, nullptr, false);
-      out["rows"][row - 1][key] = number.is_number() ? number : text == "-" ? Json() : Json(text);
+      const OrderedJson number = OrderedJson::parse(text, nullptr, false);
+      out["rows"][row - 1][key] = number.is_number() ? number : text == "-" ? OrderedJson() : OrderedJson(text);
     }
   }
-  print_answer(out.dump(2, ' ', false, Json::error_handler_t::replace) + "\n");
+  print_answer(json_document(out));
 }
 
 std::string json_lines(const std::string& text) {
-  const Json json = Json::parse(text, nullptr, false);
+  const OrderedJson json = OrderedJson::parse(text, nullptr, false);
   if (!json.is_array()) {
-    return json.is_object() ? json.dump() + "\n" : text;
+    return json.is_object() ? json_line(json) : text;
   }
   std::string out;
-  for (const Json& one : json) {
-    out += one.dump() + "\n";
+  for (const OrderedJson& one : json) {
+    out += json_line(one);
   }
   return out;
-}
-
-std::string json_string(const std::string& text) {
-  return Json(text).dump(-1, ' ', false, Json::error_handler_t::replace);
 }
 
 }  // namespace yeto::apps

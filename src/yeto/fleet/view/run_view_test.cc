@@ -1,0 +1,240 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/view/run_view.h"
+
+#include <gtest/gtest.h>
+
+#include <fstream>
+
+#include "yeto/base/folder_testing.h"
+#include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/view/run_look.h"
+
+namespace yeto::fleet {
+namespace {
+
+namespace fs = std::filesystem;
+using Lines = std::vector<std::string>;
+
+class RunViewTest : public ::testing::Test {
+ protected:
+  static void append(const fs::path& file, std::string_view text) {
+    fs::create_directories(file.parent_path());
+    std::ofstream(file, std::ios::app) << text;
+  }
+  static void replace(const fs::path& file, std::string_view text) {
+    ASSERT_TRUE(write_file_atomic(file, text));
+  }
+  static Lines read(LineReader& reader) {
+    Lines out;
+    reader.read([&](std::string_view line) { out.emplace_back(line); },
+                [&] { out.emplace_back("restart"); });
+    return out;
+  }
+  static Lines read(LogReader& logs, void (LogReader::*how)(const LogReader::Take&) = &LogReader::read) {
+    Lines out;
+    (logs.*how)([&](const LogSource& source, std::string_view line) {
+      out.push_back(strf("{}|{}", source.label, line));
+    });
+    return out;
+  }
+  static std::string round(int version, int island) {
+    return strf(R"({{"event":"round","committed":true,"fragment":0,"version":{0},"expected":[0,1],)"
+                R"("responded":[{1}],"weights":[{{"seat":{1},"weight":1}}]}})"
+                "\n",
+                version, island);
+  }
+  RunPaths add_run(const std::string& name, RunState state) const {
+    const RunPaths paths = registry_.create(name, "01MARVGG989JFCT1DCPKDZXG5" + name).value();
+    EXPECT_TRUE(write_state(paths, {.name = name, .run_id = "id-" + name, .state = state}));
+    return paths;
+  }
+
+  const testing::TemporaryFolder folder_;
+  const Registry registry_{folder_ / "runs"};
+  const RunPaths run_{folder_ / "demo.abcdef"};
+  const fs::path file_ = folder_ / "lines";
+  RunView view_{run_};
+};
+
+TEST_F(RunViewTest, ASecondReadTakesOnlyWhatWasAppended) {
+  LineReader reader(file_);
+  EXPECT_FALSE(reader.read([](std::string_view) { FAIL(); }));
+  append(file_, "one\n\ntw");
+  EXPECT_EQ(read(reader), (Lines{"one", ""}));
+  EXPECT_EQ(reader.unfinished(), "tw");
+  EXPECT_EQ(read(reader), Lines{});
+  const std::string longer_than_a_piece(200'000, 'o');
+  append(file_, longer_than_a_piece + "\nthree\n");
+  EXPECT_EQ(read(reader), (Lines{"tw" + longer_than_a_piece, "three"}));
+  EXPECT_EQ(reader.unfinished(), "");
+}
+
+TEST_F(RunViewTest, AFileThatWasTruncatedOrReplacedIsReadAgain) {
+  LineReader reader(file_);
+  append(file_, "one\ntwo\n");
+  read(reader);
+  fs::resize_file(file_, 4);
+  EXPECT_EQ(read(reader), (Lines{"restart", "one"}));
+  replace(file_, "other\nand longer\n");
+  EXPECT_EQ(read(reader), (Lines{"restart", "other", "and longer"}));
+}
+
+TEST_F(RunViewTest, ALongerCopyAndARepairedLastLineAreNoRestart) {
+  LineReader reader(file_);
+  append(file_, "one\ntorn");
+  read(reader);
+  replace(file_, "one\ntwo\n");
+  EXPECT_EQ(read(reader), Lines{"two"});
+}
+
+TEST_F(RunViewTest, LastLinesCountAnUnfinishedOne) {
+  EXPECT_EQ(last_lines(file_, 2), "");
+  append(file_, "one\n" + std::string(100'000, 'x') + "\nthree\n");
+  EXPECT_EQ(last_lines(file_, 0), "");
+  EXPECT_EQ(last_lines(file_, 1), "three\n");
+  EXPECT_EQ(last_lines(file_, 2).size(), 100'007U);
+  EXPECT_EQ(last_lines(file_, 9).size(), fs::file_size(file_));
+  append(file_, "four");
+  EXPECT_EQ(last_lines(file_, 2), "three\nfour");
+}
+
+TEST_F(RunViewTest, RoundsFollowTheTapeAndDropWhatARestartRolledBack) {
+  EXPECT_EQ(view_.rounds().error().code, ErrorCode::kNotFound);
+  const std::string second = round(2, 1);
+  append(run_.tape(), round(1, 0) + "damaged\n" + second.substr(0, 20));
+  Rounds rounds = view_.rounds().value();
+  EXPECT_EQ(rounds.islands[1].asked, 1);
+  EXPECT_EQ(rounds.damaged_lines, 1U);
+  EXPECT_TRUE(rounds.unfinished_line);
+  append(run_.tape(), second.substr(20) + R"({"event":"join","seat":1})");
+  rounds = view_.rounds().value();
+  EXPECT_EQ(rounds.islands[1].merged, 1);
+  EXPECT_EQ(rounds.islands[1].joins, 1);
+  EXPECT_EQ(rounds.weight, 2);
+  EXPECT_FALSE(rounds.unfinished_line);
+  append(run_.tape(), "\n{\"event\":\"run\",\"versions\":[1]}\n");
+  rounds = view_.rounds().value();
+  EXPECT_EQ(rounds.islands[0].merged, 1);
+  EXPECT_EQ(rounds.islands[1].merged, 0);
+  EXPECT_EQ(rounds.islands[1].joins, 1);
+  replace(run_.tape(), round(7, 1));
+  rounds = view_.rounds().value();
+  EXPECT_EQ(rounds.islands[0].merged, 0);
+  EXPECT_EQ(rounds.lines, 1U);
+}
+
+TEST_F(RunViewTest, EachMetricComesOnceAndDamagedOnesAreSkipped) {
+  std::vector<double> times;
+  const auto take = [&](const Metric& metric) { times.push_back(metric.ts); };
+  append(run_.metrics(0), "{\"ts\":1}\n[]\n{\"step\":2}\n{\"ts\":");
+  view_.metrics(0, take);
+  append(run_.metrics(0), "3}\n");
+  view_.metrics(0, take);
+  view_.metrics(1, take);
+  EXPECT_EQ(times, (std::vector<double>{1, 3}));
+}
+
+TEST_F(RunViewTest, LogsFollowNewLinesAndNewAttempts) {
+  append(run_.syncer_log(), "a\nb\n");
+  append(run_.learner_log(10, 0), "c\nhalf");
+  append(run_.node_log(2, 0, 1), "d\n");
+  append(run_.provision_log(-1, 0), "e\n");
+  LogReader logs = view_.logs({.tail = 1});
+  EXPECT_EQ(read(logs), (Lines{"syncer|b", "head a0 provision|e", "island 2 a0 n1|d"}));
+  append(run_.learner_log(2, 1), "f\ng\n");
+  EXPECT_EQ(read(logs), (Lines{"island 2 a1|f", "island 2 a1|g"}));
+  EXPECT_EQ(read(logs, &LogReader::finish), Lines{"island 10 a0|half"});
+  LogReader some = view_.logs({.syncer = false, .island = 2, .attempt = 0});
+  EXPECT_EQ(read(some), Lines{"island 2 a0 n1|d"});
+}
+
+TEST_F(RunViewTest, ALogLineWithoutATimeGoesWithTheLineBeforeIt) {
+  append(run_.syncer_log(), "2020-01-01T10:00:00.000Z old\n  a\n2020-01-01T12:00:00.000Z new\n  b\n");
+  LogReader logs = view_.logs({.since = "2020-01-01T11:00"});
+  EXPECT_EQ(read(logs), (Lines{"syncer|2020-01-01T12:00:00.000Z new", "syncer|  b"}));
+  EXPECT_EQ(log_line_json({"", "learner", 1, 0, 0}, "2020-01-01T12:00:00.000Z \"x\""),
+            R"({"schema":"yeto.logs/1","time":"2020-01-01T12:00:00.000Z","stream":"learner",)"
+            R"("island":1,"attempt":0,"node":0,"text":"\"x\""})");
+}
+
+TEST_F(RunViewTest, CostsFollowTheJournal) {
+  fs::create_directories(run_.root);
+  Journal journal = Journal::open(run_.journal()).value();
+  ASSERT_TRUE(journal.append({.kind = "rent", .who = 0, .token = "m0", .what = "aws", .usd = 2}));
+  const Nanos in_an_hour = from_seconds(view_.journal().value().front().ts + 3600);
+  Costs costs = view_.costs(in_an_hour).value();
+  ASSERT_EQ(costs.machines.size(), 1U);
+  EXPECT_NEAR(costs.machines[0].usd, 2, 1e-6);
+  EXPECT_EQ(costs.machines[0].working_usd, 0);
+  ASSERT_TRUE(journal.append({.kind = "traffic", .usd = 0.5}));
+  append(run_.journal(), "damaged\n");
+  costs = view_.costs(in_an_hour).value();
+  EXPECT_EQ(costs.machines.size(), 1U);
+  EXPECT_EQ(costs.traffic_usd, 0.5);
+  append(run_.journal(), "and not the last line\n");
+  EXPECT_EQ(view_.costs(in_an_hour).error().code, ErrorCode::kDamaged);
+}
+
+TEST_F(RunViewTest, StatusWeighsTheLossAndCountsOnlyRunningIslandsForSpeed) {
+  append(run_.metrics(0), "{\"step\":1,\"loss\":1,\"targets\":30,\"tok_s\":100}\n{\"step\":2,\"lo");
+  append(run_.metrics(1), "{\"step\":1,\"loss\":5,\"targets\":10,\"tok_s\":900}\n");
+  ASSERT_TRUE(write_state(run_, {.state = RunState::kRunning,
+                                 .phase = "DEGRADED",
+                                 .islands = {{0, "RUNNING"}, {1, "WAITING"}}}));
+  EXPECT_EQ(view_.status().phase, "CONTROL_LOST");
+  ASSERT_TRUE(write_controller(run_, own_handle()));
+  const RunStatus status = view_.status();
+  EXPECT_EQ(status.phase, "DEGRADED");
+  EXPECT_EQ(status.loss, 2);
+  EXPECT_EQ(status.tokens_per_s, 100);
+  EXPECT_EQ(status.global_step, std::nullopt);
+}
+
+TEST_F(RunViewTest, ADamagedStateIsShownAsUnknown) {
+  append(run_.state_json(), "{\"sta");
+  const RunStatus status = view_.status();
+  EXPECT_EQ(status.name, "demo");
+  EXPECT_EQ(status.state, "unknown");
+  EXPECT_EQ(status.spent_usd, std::nullopt);
+  EXPECT_NE(status.warnings.at(0).find("state.json"), std::string::npos);
+}
+
+TEST_F(RunViewTest, ALimitNeverHidesARunThatIsNotOver) {
+  const RunPaths live = add_run("A", RunState::kRunning);
+  const RunPaths over = add_run("B", RunState::kSucceeded);
+  const RunList list = recent_runs(registry_, 0);
+  ASSERT_EQ(list.runs.size(), 1U);
+  EXPECT_EQ(list.runs[0].root, live.root);
+  EXPECT_EQ(list.hidden, 1U);
+  EXPECT_EQ(recent_runs(registry_, std::nullopt).runs.size(), 2U);
+  EXPECT_EQ(find_run_by_id(registry_, "id-B").value_or(RunPaths{}).root, over.root);
+  EXPECT_FALSE(find_run_by_id(registry_, "id-C"));
+}
+
+TEST_F(RunViewTest, TheStoredRunOfTheFirstReleaseIsReadWhole) {
+  const RunPaths paths{fs::path(YETO_STORED_RUNS) / "stopped.dzxg5n"};
+  EXPECT_TRUE(look_at(paths).record);
+  EXPECT_FALSE(glance_at(paths).record);
+  RunView view(paths);
+  const RunStatus status = view.status();
+  EXPECT_EQ(status.state, "STOPPED");
+  EXPECT_EQ(status.global_step, 99);
+  EXPECT_DOUBLE_EQ(status.loss.value_or(0), 3.0899974171859674);
+  EXPECT_EQ(status.islands.at(1).tokens, 9933);
+  EXPECT_EQ(status.warnings, Lines{});
+  const Rounds rounds = view.rounds().value();
+  EXPECT_EQ(rounds.lines, 434U);
+  EXPECT_EQ(rounds.damaged_lines, 0U);
+  EXPECT_NEAR(rounds.weight, 99, 1e-3);  // The weights of each round add up to 1.
+  LogReader logs = view.logs({});
+  EXPECT_EQ(read(logs).size(), 203U);
+  Lines events;
+  view.metrics(0, [&](const Metric& metric) { events.push_back(metric.event); });
+  EXPECT_EQ(events.at(0), "eval");
+  EXPECT_EQ(events.at(1), "");
+  EXPECT_FALSE(view.journal().value().empty());
+  EXPECT_TRUE(view.costs(0).value().machines.empty());
+}
+
+}  // namespace
+}  // namespace yeto::fleet

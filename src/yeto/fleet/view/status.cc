@@ -1,0 +1,186 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/view/status.h"
+
+#include <algorithm>
+
+#include "yeto/base/clock.h"
+#include "yeto/base/json_output.h"
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/rent/ledger.h"
+#include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/run/outline.h"
+#include "yeto/fleet/view/run_look.h"
+
+namespace yeto::fleet {
+namespace {
+
+void fill_from_state(const RunLook& look, RunStatus& out) {
+  if (look.state) {
+    out.exit = look.state->exit;
+    out.error = look.state->error;
+    out.artifact = look.state->artifact;
+    out.usd_h = look.state->usd_h;
+    out.spent_usd =
+        look.state->spent_usd +
+        usd_of(look.state->usd_h, from_seconds(out.checked_at - look.state->updated_at));
+    for (const StoredIsland& island : look.state->islands) {
+      IslandStatus line;
+      line.id = island.id;
+      line.state = island.state;
+      line.offer = island.offer;
+      line.attempt = island.attempt >= 0 ? std::optional(island.attempt) : std::nullopt;
+      line.present = !out.over && (island.state == "RUNNING" || island.state == "NOTICED" ||
+                                   island.state == "SUSPECT");
+      if (island.handle) {
+        line.pid = island.handle->pid;
+      }
+      out.islands.push_back(line);
+    }
+  } else if (const auto state = read_state(look.paths);
+             !state && state.error().code != ErrorCode::kNotFound) {
+    out.state = "unknown";
+    out.warnings.push_back(strf("{}: {}", state.error().where, state.error().what));
+  }
+}
+
+void fill_from_record(const RunPaths& paths, RunStatus& out) {
+  const Result<RunOutline> run = read_outline(paths);
+  if (!run) {
+    out.warnings.push_back(strf("{}: {}", run.error().where, run.error().what));
+    return;
+  }
+  out.age_s = std::max(0.0, out.checked_at - run->created_at);
+  // Before the controller wrote a state, and after a `down` that found none, the slots are known
+  // all the same.
+  for (int seat = 0; seat < std::ssize(run->names) + run->external_seats; ++seat) {
+    const auto index = static_cast<std::size_t>(seat);
+    const bool slot = index < run->names.size();
+    if (index == out.islands.size()) {
+      out.islands.emplace_back().id = seat;
+      out.islands.back().state = slot ? "PLANNED" : "OPEN";
+    }
+    out.islands[index].name = slot ? run->names[index] : "";
+  }
+}
+
+void fill_from_syncer(const RunLook& look, RunStatus& out) {
+  const Result<SyncerStatus> status = read_syncer_status(look.paths.status_json());
+  if (!status) {
+    return;
+  }
+  out.global_step = status->global_step;
+  out.total_steps = status->total_steps;
+  const double stale_s = std::max(0.0, out.checked_at - status->updated_at);
+  for (const SeatStatus& seat : status->seats) {
+    for (IslandStatus& line : out.islands) {
+      if (line.id != seat.seat) {
+        continue;
+      }
+      line.tokens = seat.tokens;
+      line.participation = seat.participation;
+      if (line.state == "OPEN") {  // who has joined is known to the syncer only
+        line.present = !out.over && seat.state == "live";
+        line.state = line.present ? "RUNNING" : seat.state == "joining" ? "JOINING" : "LEFT";
+      }
+      // Of a process that has ended or has not joined, the syncer only knows what was before.
+      if (line.present) {
+        line.version_lag = seat.version_lag;
+      }
+      if (line.present && seat.heartbeat_age_s) {
+        line.heartbeat_age_s = *seat.heartbeat_age_s + stale_s;
+      }
+    }
+  }
+}
+
+// Loss: mean over the islands' newest steps, weighted by their targets. Rate: sum of the islands
+// that run.
+void fill_from_metrics(const RunLook& look, RunStatus& out) {
+  double weighted = 0;
+  double weight = 0;
+  for (const IslandStatus& line : out.islands) {
+    const IslandMetrics metrics = read_last_metrics(look.paths.metrics(line.id));
+    if (metrics.loss) {
+      const double targets = metrics.targets ? static_cast<double>(*metrics.targets) : 1.0;
+      weighted += *metrics.loss * targets;
+      weight += targets;
+    }
+    if (metrics.tokens_per_s && line.present) {
+      out.tokens_per_s = out.tokens_per_s.value_or(0) + *metrics.tokens_per_s;
+    }
+  }
+  if (weight > 0) {
+    out.loss = weighted / weight;
+  }
+}
+
+OrderedJson run_json(const RunStatus& run) {
+  OrderedJson islands = OrderedJson::array();
+  for (const IslandStatus& island : run.islands) {
+    islands.push_back({{"id", island.id},
+                       {"state", island.state},
+                       {"name", or_null(island.name)},
+                       {"attempt", or_null(island.attempt)},
+                       {"offer", or_null(island.offer)},
+                       {"pid", or_null(island.pid)},
+                       {"version_lag", or_null(island.version_lag)},
+                       {"participation", or_null(island.participation)},
+                       {"tokens", or_null(island.tokens)},
+                       {"heartbeat_age_s", or_null(island.heartbeat_age_s)}});
+  }
+  return {{"schema", "yeto.status/1"},
+          {"name", run.name},
+          {"run_id", or_null(run.run_id)},
+          {"state", run.state},
+          {"phase", or_null(run.phase)},
+          {"exit", or_null(run.exit)},
+          {"global_step", or_null(run.global_step)},
+          {"total_steps", or_null(run.total_steps)},
+          {"loss", or_null(run.loss)},
+          {"tokens_per_s", or_null(run.tokens_per_s)},
+          {"usd_per_h", or_null(run.usd_h)},
+          {"spent_usd", or_null(run.spent_usd)},
+          {"checked_at", utc_text(run.checked_at)},
+          {"age_s", or_null(run.age_s)},
+          {"islands", islands},
+          {"warnings", run.warnings}};
+}
+
+}  // namespace
+
+RunStatus read_status(const RunPaths& paths) {
+  const RunLook look = glance_at(paths);
+  RunStatus out;
+  out.checked_at = wall_now();
+  out.name = look.name;
+  out.run_id = look.run_id;
+  out.state = look.state_text();
+  out.phase = look.phase_text();
+  out.over = look.is_over();
+  out.paths = paths;
+  fill_from_state(look, out);
+  fill_from_record(paths, out);
+  fill_from_syncer(look, out);
+  fill_from_metrics(look, out);
+  if (look.far && !out.over && !look.controller_alive && !look.launching) {
+    const double heard = last_heard(paths);
+    out.tokens_per_s.reset();
+    out.warnings.push_back(
+strf("the controller of {} has {}; its current state is unknown", out.name,
+             heard > 0 ? strf("not responded for {}", human_seconds(out.checked_at - heard))
+                       : "never responded"));
+  }
+  return out;
+}
+
+std::string status_json(const RunStatus& run) { return json_document(run_json(run)); }
+
+std::string status_json(const std::vector<RunStatus>& runs) {
+  OrderedJson out = OrderedJson::array();
+  for (const RunStatus& run : runs) {
+    out.push_back(run_json(run));
+  }
+  return json_document(out);
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,44 @@
+// SPDX-License-Identifier: Apache-2.0
+// The status of a run and its islands. An empty value is unknown. Thread-safe.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "yeto/fleet/run/run_paths.h"
+
+namespace yeto::fleet {
+
+struct IslandStatus {
+  int id = 0;
+  std::string state;  // PLANNED, RUNNING, …
+  std::string offer, name;
+  bool present = false;  // It has joined and has not ended.
+  std::optional<std::int64_t> attempt, pid, version_lag, tokens;
+  std::optional<double> participation, heartbeat_age_s;
+};
+
+struct RunStatus {
+  RunPaths paths;
+  std::string name, run_id, state, phase, error, artifact;
+  bool over = false;
+  std::optional<int> exit;
+  std::optional<std::int64_t> global_step, total_steps;
+  std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
+  std::vector<IslandStatus> islands;
+  double checked_at = 0;
+  std::optional<double> age_s;
+  std::vector<std::string> warnings;  // What could not be read or is out of date.
+};
+
+// Its cost does not grow with the length of the run. It skips most of run.json, so that a list of
+// a thousand runs stays fast.
+RunStatus read_status(const RunPaths& paths);
+
+// The schema "yeto.status/1": one object, or an array of them.
+std::string status_json(const RunStatus& run);
+std::string status_json(const std::vector<RunStatus>& runs);
+
+}  // namespace yeto::fleet
