@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # The `yeto` executable: main.cc dispatches, each verb has its own file.
 add_executable(yeto
-  cli.cc codex_traces.cc controller.cc data.cc data_json.cc data_preview.cc doctor.cc down.cc export.cc
-  export_json.cc finish.cc join.cc launch.cc
+  cli.cc codex_traces.cc controller.cc data.cc doctor.cc down.cc export.cc
+  finish.cc join.cc launch.cc
   learner.cc logs.cc main.cc merge.cc
-  merge_json.cc plot.cc send.cc shape.cc
+  plot.cc send.cc shape.cc
   sign.cc sim.cc status.cc
-  sweep.cc syncer.cc table.cc verify.cc verify_json.cc)
+  sweep.cc syncer.cc table.cc verify.cc)
 target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 target_compile_definitions(yeto PRIVATE "YETO_VERSION=\"${PROJECT_VERSION}\"")
 target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_ops yeto_fleet_shape yeto_fleet_view yeto_fleet_control yeto_fleet_node

@@ -8,6 +8,7 @@
 #include "verbs.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/data/traces/convert.h"
 
 namespace yeto::apps {
@@ -29,23 +30,23 @@ std::vector<fleet::FlagError> conflicts_of(const fleet::FlagValues& values) {
   const bool asks = values.given("backfill");
   if (!values.on("redact") && !values.on("yes")) {
     refuse("--no-redact", "--no-redact needs --yes",
-           "keys, passwords and names would stand in the rows, and a model may learn them",
-           "add --yes if the logs hold none");
+           "keys, passwords and names would stay in the dataset, and a model could memorize them",
+           "add --yes if the logs contain no secrets");
   }
   if (!values.on("redact") && values.given("redact-also")) {
     refuse("--redact-also", "--redact-also and --no-redact exclude each other", "",
-           "leave one of them out");
+           "remove one of them");
   }
   if (asks && !values.on("redact")) {
     refuse("--backfill", "--backfill and --no-redact exclude each other",
-           "the endpoint sees the text of the conversations", "leave --no-redact out");
+           "the conversations are sent to the endpoint", "remove --no-redact");
   }
   if (asks && values.text("reasoning") != "keep") {
-    refuse("--backfill", "--backfill needs --reasoning keep", "reasoning is left out of the rows",
+    refuse("--backfill", "--backfill needs --reasoning keep", "without it, reasoning is removed from the rows",
            "add --reasoning keep");
   }
   if (asks != values.given("backfill-model")) {
-    refuse("--backfill-model", "--backfill and --backfill-model go together", "",
+    refuse("--backfill-model", "--backfill and --backfill-model must be used together", "",
            asks ? "add --backfill-model NAME" : "add --backfill URL");
   }
   return out;
@@ -54,14 +55,11 @@ std::vector<fleet::FlagError> conflicts_of(const fleet::FlagValues& values) {
 // The patterns of a file, one a line.
 Status add_patterns(const std::string& path, std::vector<std::string>& patterns) {
   YETO_ASSIGN(const std::string text, read_text_file(path));
-  for (std::size_t from = 0; from < text.size();) {
-    const std::size_t to = std::min(text.find('\n', from), text.size());
-    std::string line = text.substr(from, to - from);
+  for (std::string& line : split(text, '\n')) {
     line.erase(line.find_last_not_of(" \t\r") + 1);
     if (!line.empty() && line.front() != '#') {
       patterns.push_back(std::move(line));
     }
-    from = to + 1;
   }
   return Unit{};
 }

@@ -1,25 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 // `yeto data`: looks at training rows, counts them, and keeps their tokens.
-#include "data.h"
-
 #include <unistd.h>
 
-#include <algorithm>
 #include <cstdio>
+#include <cstdlib>
 #include <filesystem>
 
+#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/data/build/cache_folder.h"
-#include "yeto/data/build/report.h"
+#include "yeto/base/files.h"
+#include "yeto/bridge/cancel_scope.h"
+#include "yeto/data/build/length_report.h"
+#include "yeto/data/build/preview_reader.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/spec/nearest.h"
 
 namespace yeto::apps {
 namespace {
-
-constexpr std::size_t kListed = 5;
 
 struct DataVerb {
   std::string_view name;
@@ -35,19 +35,30 @@ int unknown_data_verb(std::string_view word) {
     names.emplace_back(row.name);
   }
   fleet::FlagError error;
-  error.what = word.empty() ? "yeto data needs a verb" : strf("yeto data has no verb \"{}\"", word);
+  error.what = word.empty() ? "yeto data needs a subcommand" : strf("yeto data has no subcommand \"{}\"", word);
   const std::vector<std::string> near = fleet::nearest(word, names, 1);
-  error.hints = {near.empty() ? strf("verbs: {}", fleet::or_list(names))
+  error.hints = {near.empty() ? strf("use {}", fleet::or_list(names))
                               : strf("did you mean yeto data {}", near.front()),
                  "yeto data --help explains them"};
   return report({error}, false);
 }
 
-// What `check` says: every rule that was met, and what it comes to.
-std::string check_text(const data::DataSummary& summary) {
-  const std::string rules = summary.meta.rules.text();
-  return strf("{}{} of {} rows can be trained{}\n", rules, summary.source_rows, summary.rows_read,
-              rules.empty() ? "; no rule met any of them" : "");
+// The flags that decide the token cache.
+data::FlagTexts data_flags(const fleet::FlagValues& values) {
+  data::FlagTexts out;
+  for (const std::string_view name : data::recipe_flags()) {
+    if (values.has(name)) {
+      out[std::string(name)] = values.list(name);
+    }
+  }
+  // A short name stands for a model of the Hub; a folder of that name wins.
+  const std::string model = values.text("model");
+  const fleet::KnownModel* const known = fleet::catalogue().model(model);
+  std::error_code problem;
+  if (known != nullptr && !std::filesystem::exists(model, problem)) {
+    out["model"] = {known->hub_id};
+  }
+  return out;
 }
 
 // What --seq-len and --overlong leave. kData if that is nothing.
@@ -58,24 +69,6 @@ Result<std::shared_ptr<const data::Samples>> samples_of(const data::BuiltCache& 
   options.overlong = data::overlong_of(line.values.text("overlong")).value();
   options.strict = line.values.on("strict");
   return data::Samples::make(built.cache, options);
-}
-
-std::string length_text(const data::Samples& samples) {
-  const data::LengthReport& report = samples.report();
-  std::string out =
-      strf("longer than {} tokens: {}; targets that stay: {} of {}\n", samples.options().seq_len,
-           report.above, report.sample_targets, report.targets);
-  for (std::size_t i = 0; i < data::kLosses; ++i) {
-    if (report.lost[i] > 0) {
-      out += strf("left out by rule {}: {}, such as", data::loss_name(static_cast<data::Loss>(i)),
-                  report.lost[i]);
-      for (std::size_t k = 0; k < std::min(report.listed[i].size(), kListed); ++k) {
-        out += (k == 0 ? " " : ", ") + report.listed[i][k];
-      }
-      out += "\n";
-    }
-  }
-  return out;
 }
 
 Result<data::BuiltCache> build(const VerbLine& line) {
@@ -97,7 +90,7 @@ Result<std::string> build_and_tell(fleet::Verb verb, const VerbLine& line) {
   }
   YETO_ASSIGN(const std::shared_ptr<const data::Samples> samples, samples_of(built, line));
   if (line.json) {
-    return with_lengths(data::summary_json(summary), samples->report(), samples->options());
+    return data::lengths_json(summary, *samples);
   }
   return (verb == fleet::kDataCheck ? check_text(summary) : data::summary_text(summary)) +
          length_text(*samples);
@@ -111,6 +104,62 @@ int read_rows(fleet::Verb verb, const VerbLine& line) {
   }
   print_answer(*told);
   return 0;
+}
+
+bool has_colours() {
+  const char* terminal = std::getenv("TERM");
+  return ::isatty(STDOUT_FILENO) != 0 && std::getenv("NO_COLOR") == nullptr &&
+         (terminal == nullptr || std::string_view(terminal) != "dumb");
+}
+
+Result<data::PreviewSelection> selection_of(const fleet::FlagValues& values) {
+  const data::PreviewSelection out{static_cast<std::size_t>(values.integer("rows")),
+          values.has("row") ? std::optional(values.integer("row")) : std::nullopt, values.text("rule")};
+  if (out.rule.empty() || data::rule_of(out.rule)) {
+    return out;
+  }
+  std::vector<std::string> names;
+  names.reserve(data::kRules);
+  for (std::size_t i = 0; i < data::kRules; ++i) {
+    names.emplace_back(data::rule_name(static_cast<data::Rule>(i)));
+  }
+  return fail(ErrorCode::kType, strf("there is no rule \"{}\"", out.rule), "--rule",
+              strf("rules: {}", fleet::or_list(names)));
+}
+
+// Text is printed row by row; JSON and HTML are written at the end.
+Status print_preview(const VerbLine& line) {
+  YETO_ASSIGN(const data::PreviewSelection selection, selection_of(line.values));
+  YETO_ASSIGN(const data::BuildRecipe recipe, data::recipe_of(data_flags(line.values)));
+  data::EncodeOptions options;
+  options.still_wanted = [] {
+    return interrupted() ? Status(fail(ErrorCode::kClosed, "interrupted")) : Status(Unit{});
+  };
+  const std::string html = line.values.text("html");
+  std::vector<data::PreviewRow> rows;
+  std::string method;
+  const auto show = [&](data::PreviewRow row, const std::string& mask_method) {
+    method = mask_method;
+    if (line.json || !html.empty()) {
+      rows.push_back(std::move(row));
+    } else {
+      std::printf("%s\n", data::preview_text(row, method, has_colours()).c_str());
+      std::fflush(stdout);
+    }
+  };
+  YETO_ASSIGN(const std::string totals, data::read_preview(recipe, options, selection, show));
+  if (!html.empty()) {
+    YETO_TRY(write_file_atomic(html, data::preview_html(rows, "Trained tokens", method)));
+  }
+  print_answer(line.json ? data::preview_json(rows, method) : totals);
+  return Unit{};
+}
+
+int preview_data(const VerbLine& line) {
+  catch_interrupt();
+  const bridge::CancelScope scope(interrupted);
+  const Status done = print_preview(line);
+  return done ? 0 : interrupted() ? kInterrupted : report(done.error(), line.json);
 }
 
 data::CacheFolder folder_of(const VerbLine& line) {
@@ -161,23 +210,6 @@ int clean_caches(const VerbLine& line) {
 }
 
 }  // namespace
-
-data::FlagTexts data_flags(const fleet::FlagValues& values) {
-  data::FlagTexts out;
-  for (const std::string_view name : data::recipe_flags()) {
-    if (values.has(name)) {
-      out[std::string(name)] = values.list(name);
-    }
-  }
-  // A short name stands for a model of the Hub; a folder of that name wins.
-  const std::string model = values.text("model");
-  const fleet::KnownModel* const known = fleet::catalogue().model(model);
-  std::error_code problem;
-  if (known != nullptr && !std::filesystem::exists(model, problem)) {
-    out["model"] = {known->hub_id};
-  }
-  return out;
-}
 
 int run_data(int argc, char** argv) {
   const std::string_view word = argc < 2 ? "" : argv[1];

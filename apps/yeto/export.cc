@@ -1,20 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // `yeto export`: a run's checkpoint becomes an artifact, in a folder or far away.
-#include "export.h"
-
-#include <cstdio>
 #include <filesystem>
-#include <optional>
 
 #include "cli.h"
 #include "merge.h"
 #include "verbs.h"
-#include "yeto/artifact/draft.h"
 #include "yeto/artifact/send.h"
 #include "yeto/base/format.h"
 #include "yeto/bridge/cancel_scope.h"
-#include "yeto/export/export.h"
-#include "yeto/export/temporary_folder.h"
+#include "yeto/export/deliver.h"
 #include "yeto/fleet/run/delivery.h"
 
 namespace yeto::apps {
@@ -26,16 +20,16 @@ namespace fs = std::filesystem;
 Status check_flags(const fleet::FlagValues& values) {
   for (const char* flag : {"base", "dtype", "tied", "nf4-base", "resume"}) {
     if (values.given(flag) && !values.on("merge")) {
-      return fail(ErrorCode::kConflict, strf("--{} belongs to --merge", flag), "",
-                  strf("add --merge, or leave --{} out", flag));
+      return fail(ErrorCode::kConflict, strf("--{} requires --merge", flag), "",
+                  strf("add --merge, or remove --{}", flag));
     }
   }
   if (values.given("max-shard") && values.text("version") == "best" && !values.on("merge")) {
-    return fail(ErrorCode::kConflict, "the best version is copied in the files that it was kept in",
-                "--max-shard", "leave --max-shard out");
+    return fail(ErrorCode::kConflict, "--version best is copied as it was saved and cannot be resharded",
+                "--max-shard", "remove --max-shard");
   }
   if (values.on("hf-public") && !artifact::is_on_hub(values.text("to"))) {
-    return fail(ErrorCode::kConflict, "--hf-public belongs to a --to on the Hub", "",
+    return fail(ErrorCode::kConflict, "--hf-public requires --to with a Hugging Face repository", "",
                 "add --to hf://org/name");
   }
   if (!values.has("out") && !values.has("to")) {
@@ -49,7 +43,7 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
   if (line.name.empty() == given.empty()) {
     return fail(ErrorCode::kUsage,
                 given.empty() ? "yeto export needs the name of a run, or --checkpoint"
-                              : "a run's name and --checkpoint exclude each other",
+                              : "a run name and --checkpoint exclude each other",
                 "", "yeto export NAME --out DIR; yeto status lists the runs");
   }
   options.checkpoint = given;
@@ -69,25 +63,10 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
   return Unit{};
 }
 
-Result<artifact::Manifest> export_merged(adapter::MergeOptions merge,
-                                         exporting::ExportOptions options, const fs::path& out,
-                                         ExportReport& report) {
-  YETO_TRY(artifact::check_target(out));
-  YETO_ASSIGN(const auto folder, exporting::TemporaryFolder::make());
-  merge.adapter = folder.path() / "adapter";
-  merge.out = out;
-  options.adapter_only = true;
-  YETO_ASSIGN(const artifact::Manifest exported,
-              exporting::export_checkpoint(options, merge.adapter));
-  YETO_ASSIGN(adapter::MergeJob job, adapter::prepare_merge(merge));
-  job.manifest.checkpoint = exported.checkpoint;
-  report.notes = job.notes;
-  return merge_visibly(job, std::move(merge));
-}
-
-Status make(const VerbLine& line, ExportReport& report) {
+Result<exporting::Delivery> export_run(const VerbLine& line) {
   YETO_TRY(check_flags(line.values));
-  exporting::ExportOptions options;
+  exporting::DeliveryRequest request;
+  exporting::ExportOptions& options = request.options;
   YETO_TRY(choose_checkpoint(line, options));
   options.version = line.values.text("version");
   YETO_ASSIGN(const adapter::MergeOptions shared, merge_options(line.values));
@@ -95,39 +74,14 @@ Status make(const VerbLine& line, ExportReport& report) {
   options.shard_bytes_max = shared.shard_bytes_max;
   options.workers = shared.workers;
   options.go_on = [] { return !interrupted(); };
-  const std::string to = line.values.text("to");
-  if (!to.empty()) {
-    YETO_TRY(artifact::check_remote(to));
+  if (line.values.on("merge")) {
+    request.merge = shared;
+    request.run_merge = merge_visibly;
   }
-  report.folder = line.values.text("out");
-  std::optional<exporting::TemporaryFolder> temporary;
-  fs::path out = report.folder;
-  if (out.empty()) {
-    YETO_ASSIGN(auto made, exporting::TemporaryFolder::make());
-    out = temporary.emplace(std::move(made)).path() / "artifact";
-  }
-  YETO_ASSIGN(report.manifest, line.values.on("merge")
-                                   ? export_merged(shared, options, out, report)
-                                   : exporting::export_checkpoint(options, out));
-  if (!to.empty()) {
-    YETO_ASSIGN(report.sent, artifact::send(out, to, {line.values.on("hf-public")}));
-  }
-  return Unit{};
-}
-
-std::string export_text(const ExportReport& report) {
-  std::string out;
-  for (const std::string& note : report.notes) {
-    out += strf("note: {}\n", note);
-  }
-  const artifact::Count step = report.manifest.run.global_step;
-  for (const std::string& place : {report.folder, report.sent}) {
-    if (!place.empty()) {
-      out += strf("{}: {}{}\n", place, report.manifest.kind,
-                  step ? strf(" of global step {}", *step) : std::string());
-    }
-  }
-  return out;
+  request.folder = line.values.text("out");
+  request.remote = line.values.text("to");
+  request.hub_public = line.values.on("hf-public");
+  return deliver(request);
 }
 
 }  // namespace
@@ -139,12 +93,12 @@ int run_export(int argc, char** argv) {
   }
   catch_interrupt();
   const bridge::CancelScope scope(interrupted);
-  ExportReport done;
-  if (const Status made = make(line, done); !made) {
-    const int exit = report(made.error(), line.json);
+  const Result<exporting::Delivery> done = export_run(line);
+  if (!done) {
+    const int exit = report(done.error(), line.json);
     return interrupted() ? kInterrupted : exit;
   }
-  print_answer(line.json ? export_json(done) : export_text(done));
+  print_answer(line.json ? delivery_json(*done) : delivery_text(*done));
   return 0;
 }
 

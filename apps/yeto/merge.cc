@@ -11,7 +11,7 @@
 
 #include "cli.h"
 #include "verbs.h"
-#include "yeto/base/capture.h"
+#include "yeto/adapter/merge_report.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
@@ -53,71 +53,23 @@ class ProgressLine {
   std::atomic<bool> shown_ = false;
 };
 
-Result<LogitCheck> check_logits(const std::string& python, const adapter::MergeJob& job,
-                                const adapter::MergeOptions& options, const std::string& prompts) {
-  std::vector<std::string> words = {python,
-                                    "-m",
-                                    "yeto.learner.compare",
-                                    "--base=" + job.base.path().string(),
-                                    "--adapter=" + options.adapter.string(),
-                                    "--merged=" + options.out.string(),
-                                    "--prompts=" + prompts};
-  YETO_ASSIGN(const Captured run, run_captured(std::move(words)));
-  if (run.exit != 0) {
-    return fail(
-        ErrorCode::kSetup,
-        strf("the merged model is written, but its logits could not be compared:\n{}", run.err),
-        options.out.string());
-  }
-  return parse_check(run.out);
-}
-
-std::string merge_text(const MergeReport& report) {
-  const adapter::MergeJob& job = *report.job;
-  std::string out;
-  for (const std::string& note : job.notes) {
-    out += strf("note: {}\n", note);
-  }
-  out +=
-      strf("{}: {} of {} tensors {} by the adapter; {} of {} in {} file{}\n", report.folder,
-           job.plan.changed, job.plan.tensors.size(), report.written ? "changed" : "to be changed",
-           human_bytes(static_cast<double>(job.bytes)), adapter::dtype_word(job.dtype),
-           job.shards.size(), job.shards.size() == 1 ? "" : "s");
-  if (report.signer) {
-    out += strf("signed by the key {}\n", hex(*report.signer));
-  }
-  if (report.check) {
-    out += strf(
-        "logits of {} prompts beside those of base and adapter: largest difference {:.2g}, mean "
-        "{:.2g}; the same next token in {:.1f} % of {} places\n",
-        report.check->prompts, report.check->largest, report.check->mean,
-        100 * report.check->equal_argmax, report.check->tokens);
-  }
-  return out;
-}
-
-Result<MergeReport> merge(const VerbLine& line, adapter::MergeJob& job) {
+Result<std::string> merge(const VerbLine& line) {
   YETO_ASSIGN(const adapter::MergeOptions options, merge_options(line.values));
-  const bool wants_check = line.values.integer("check") > 0;
-  // Found before the work, not missed after it.
-  Result<std::string> python = wants_check ? find_python() : Result<std::string>("");
-  YETO_TRY(python);
-  YETO_ASSIGN(job, adapter::prepare_merge(options));
-  MergeReport report;
+  const std::int64_t prompts = line.values.integer("check");
+  // A missing Python is reported before the work, not after it.
+  YETO_ASSIGN(const std::string python, prompts > 0 ? find_python() : Result<std::string>(""));
+  YETO_ASSIGN(const adapter::MergeJob job, adapter::prepare_merge(options));
+  adapter::MergeReport report;
   report.folder = options.out.string();
-  report.job = &job;
-  if (line.values.on("dry-run")) {
-    report.written = false;
-    return report;
+  report.written = !line.values.on("dry-run");
+  if (report.written) {
+    YETO_TRY(merge_visibly(job, options));
+    report.signer = options.key ? std::optional(options.key->public_key()) : std::nullopt;
+    if (prompts > 0) {
+      YETO_ASSIGN(report.check, adapter::check_logits(python, job, options, prompts));
+    }
   }
-  YETO_TRY(merge_visibly(job, options));
-  if (options.key) {
-    report.signer = options.key->public_key();
-  }
-  if (wants_check) {
-    YETO_ASSIGN(report.check, check_logits(*python, job, options, line.values.text("check")));
-  }
-  return report;
+  return line.json ? merge_json(job, report) : merge_text(job, report);
 }
 
 }  // namespace
@@ -162,13 +114,12 @@ int run_merge(int argc, char** argv) {
   }
   catch_interrupt();
   const bridge::CancelScope scope(interrupted);
-  adapter::MergeJob job;
-  const Result<MergeReport> report = merge(line, job);
-  if (!report) {
-    const int exit = apps::report(report.error(), line.json);
+  const Result<std::string> answer = merge(line);
+  if (!answer) {
+    const int exit = report(answer.error(), line.json);
     return interrupted() ? kInterrupted : exit;
   }
-  print_answer(line.json ? merge_json(*report) : merge_text(*report));
+  print_answer(*answer);
   return 0;
 }
 

@@ -1,12 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // `yeto sign`: somebody answers for an artifact with a key.
-#include <cstdio>
-
 #include "cli.h"
 #include "verbs.h"
-#include "verify.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_output.h"
 
 namespace yeto::apps {
 namespace {
@@ -29,8 +27,8 @@ int run_sign(int argc, char** argv) {
   if (!signer) {
     return report(signer.error(), line.json);
   }
-  const std::string text = line.json ? signed_json(line.name, hex(*signer))
-                                     : strf("{}: signed by the key {}\n", line.name, hex(*signer));
+  const std::string text = line.json ? json_document({{"schema", "yeto.sign/1"}, {"folder", line.name}, {"signer", hex(*signer)}})
+                                     : strf("{}: signed with key {}\n", line.name, hex(*signer));
   print_answer(text);
   return 0;
 }

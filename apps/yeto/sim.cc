@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <cstdio>
 #include <cstdlib>
-#include <span>
 
 #include "cli.h"
 #include "verbs.h"
@@ -34,14 +33,9 @@ Error at_flag(Error error, const char* flag) {
   return error;
 }
 
-struct SeedRange {
-  std::uint64_t first = 0;
-  std::uint64_t last = 0;
-};
-
-Result<SeedRange> parse_seeds(const std::string& text) {
+Result<sim::SeedSearch> parse_seeds(const std::string& text) {
   char* end = nullptr;
-  SeedRange range;
+  sim::SeedSearch range{kCommit};
   range.first = range.last = std::strtoull(text.c_str(), &end, 10);
   const bool one = *end == '\0';
   if (!one && end[0] == '.' && end[1] == '.') {
@@ -49,8 +43,8 @@ Result<SeedRange> parse_seeds(const std::string& text) {
   }
   if (text.empty() || text[0] < '0' || text[0] > '9' || *end != '\0' || range.last < range.first ||
       range.last - range.first > kMostSeeds) {
-    return fail(ErrorCode::kType, strf("\"{}\" is no range of seeds", text), "--seeds",
-                "write it like 1..1000, or one number");
+    return fail(ErrorCode::kType, strf("\"{}\" is not a range of seeds", text), "--seeds",
+                "use a range such as 1..1000, or one number");
   }
   return range;
 }
@@ -62,8 +56,8 @@ Result<sim::Trace> parse_trace(const std::string& text) {
     const std::string room = text.substr(from, to - from);
     if (std::find(std::begin(kRooms), std::end(kRooms), room) == std::end(kRooms)) {
       const std::vector<std::string> names(std::begin(kRooms), std::end(kRooms));
-      return fail(ErrorCode::kType, strf("there is no room \"{}\" to trace", room), "--trace",
-                  strf("rooms: {}", fleet::or_list(names)));
+      return fail(ErrorCode::kType, strf("there is no component \"{}\" to trace", room), "--trace",
+                  strf("use {}", fleet::or_list(names)));
     }
     trace.rooms.insert(room);
     trace.out = stdout;
@@ -72,41 +66,8 @@ Result<sim::Trace> parse_trace(const std::string& text) {
   return trace;
 }
 
-// ---- the search
-// ----------------------------------------------------------------------------------
-
-void print_failure(const sim::SeedFailure& failure) {
-  std::printf(
-      "seed %llu of commit %s: %s\nsmallest plan that breaks it:\n%s"
-      "again: yeto sim --seeds %llu --trace round,world\n\n",
-      static_cast<unsigned long long>(failure.seed), kCommit, failure.violation.c_str(),
-      sim::describe(failure.smallest).c_str(), static_cast<unsigned long long>(failure.seed));
-}
-
-std::string search_json(const SeedRange& range, const sim::SeedReport& report, double took_s) {
-  std::string failures;
-  for (const sim::SeedFailure& failure : report.failures) {
-    std::string text;
-    for (const char c : failure.violation) {
-      text += c == '"' || c == '\\' ? std::string("\\") + c
-              : c == '\n'           ? std::string("\\n")
-                                    : std::string(1, c);
-    }
-    failures += strf(R"({}{{"seed": {}, "violation": "{}"}})", failures.empty() ? "" : ", ",
-                     failure.seed, text);
-  }
-  return strf(
-      R"({{"schema": "yeto.sim-search/1", "commit": "{}", "first": {}, "last": {}, )"
-      R"("worlds": {}, "events": {}, "commits": {}, "virtual_s": {:.3f}, "took_s": {:.3f}, )"
-      R"("tape_hash": "{:016x}", )"
-      R"("failed": {}, "failures": [{}]}})"
-      "\n",
-      kCommit, range.first, range.last, report.worlds, report.events, report.commits,
-      report.virtual_s, took_s, report.tape_hash, report.failed, failures);
-}
-
 int search(const FlagValues& values, bool json) {
-  const Result<SeedRange> range = parse_seeds(values.text("seeds"));
+  Result<sim::SeedSearch> range = parse_seeds(values.text("seeds"));
   if (!range) {
     return report(range.error(), json);
   }
@@ -119,29 +80,15 @@ int search(const FlagValues& values, bool json) {
     for (std::uint64_t seed = range->first; seed <= range->last; ++seed) {
       std::printf("seed %llu\n", static_cast<unsigned long long>(seed));
       const sim::Outcome outcome = sim::World(sim::plan_of_seed(seed), *trace).run();
-      std::printf("%s\n", outcome.good() ? "every rule held" : outcome.violation.c_str());
+      std::printf("%s\n", outcome.good() ? "all invariants held" : outcome.violation.c_str());
     }
   }
   const Nanos began = monotonic_now();
   const sim::SeedReport found = sim::run_seeds(range->first, range->last);
-  const double took_s = seconds(monotonic_now() - began);
-  if (json) {
-    print_answer(search_json(*range, found, took_s));
-    return found.good() ? 0 : 1;
-  }
-  for (const sim::SeedFailure& failure : found.failures) {
-    print_failure(failure);
-  }
-  std::printf(
-      "%llu worlds, %llu failed; %llu events, %llu commits, %s of virtual time in %s\n",
-      static_cast<unsigned long long>(found.worlds), static_cast<unsigned long long>(found.failed),
-      static_cast<unsigned long long>(found.events), static_cast<unsigned long long>(found.commits),
-      human_seconds(found.virtual_s).c_str(), human_seconds(took_s).c_str());
+  range->took_s = seconds(monotonic_now() - began);
+  print_answer(json ? search_json(*range, found) : search_text(*range, found));
   return found.good() ? 0 : 1;
 }
-
-// ---- plans
-// ---------------------------------------------------------------------------------------
 
 Result<std::uint64_t> parse_params(const std::string& text) {
   char* end = nullptr;
@@ -152,8 +99,8 @@ Result<std::uint64_t> parse_params(const std::string& text) {
   }
   const bool unit = rest.empty() || rest == "k" || rest == "M" || rest == "B" || rest == "T";
   if (text.empty() || !unit || !(value >= 1.0 && value <= 1e14)) {
-    return fail(ErrorCode::kType, strf("\"{}\" is no count of trainable values", text), "--params",
-                "write it like 9e9, 40M or 1.5B");
+    return fail(ErrorCode::kType, strf("\"{}\" is not a number of trainable parameters", text), "--params",
+                "use a number such as 9e9, 40M or 1.5B");
   }
   return static_cast<std::uint64_t>(value);
 }
@@ -175,8 +122,8 @@ Status read_flag(const FlagValues& values, const char* flag, Result<T> (*parse)(
 Status read_link(const std::string& link, sim::PlanningOptions& out) {
   const std::size_t comma = link.find(',');
   if (comma == std::string::npos) {
-    return fail(ErrorCode::kType, strf("\"{}\" names no round trip", link), "--link",
-                "write it like 1Gbit,80ms");
+    return fail(ErrorCode::kType, strf("\"{}\" has no round-trip time", link), "--link",
+                "use BANDWIDTH,RTT, such as 1Gbit,80ms");
   }
   const Result<double> rate = sim::parse_rate(link.substr(0, comma));
   const Result<Nanos> trip = sim::parse_duration(link.substr(comma + 1));
@@ -233,7 +180,7 @@ int plan(const FlagValues& values, bool json) {
   }
   const std::string file = values.text("timeline");
   if (!file.empty() && !file.ends_with(".html") && !file.ends_with(".png")) {
-    return report(Error{ErrorCode::kType, strf("\"{}\" ends in neither .html nor .png", file),
+    return report(Error{ErrorCode::kType, strf("\"{}\" must end in .html or .png", file),
                         "--timeline", "name the file plan.html or plan.png"},
                   json);
   }

@@ -17,6 +17,7 @@
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/data/build/cache_meta.h"
 #include "yeto/data/build/fake_worker_testing.h"
+#include "yeto/data/build/preview_reader.h"
 #include "yeto/data/build/report.h"
 #include "yeto/data/tokens/cache_writer.h"
 
@@ -82,6 +83,28 @@ class Build : public ::testing::Test {
   const fs::path dir_;
   BuildHooks hooks_;
 };
+
+TEST_F(Build, APreviewShowsTheSelectedRows) {
+  const std::string file = write("a.jsonl", {text_row("one"), text_row("NOTE"), text_row("three")});
+  std::vector<std::string> places;
+  const auto preview = [&](const PreviewSelection& selection) {
+    places.clear();
+    EncodeOptions options;
+    options.command = fake_worker_command();
+    return read_preview(recipe_of(flags(file)).value(), options, selection,
+                        [&](const PreviewRow& row, const std::string&) {
+                          places.push_back(row.place.substr(row.place.rfind(':')));
+                        });
+  };
+  EXPECT_TRUE(preview({.rows = 2}).value().starts_with("2 rows: "));
+  EXPECT_EQ(places, (std::vector<std::string>{":1", ":2"}));
+  EXPECT_TRUE(preview({.rows = 9}).value().ends_with("; rules matched: bos-in-text 1\n"));
+  EXPECT_TRUE(preview({.rows = 9, .rule = "bos-in-text"}));
+  EXPECT_EQ(places, std::vector<std::string>{":2"});
+  EXPECT_TRUE(preview({.row = 3}));
+  EXPECT_EQ(places, std::vector<std::string>{":3"});
+  EXPECT_EQ(preview({.row = 4}).error().code, ErrorCode::kNotFound);
+}
 
 TEST_F(Build, TheFileIsTheSameForAnyNumberOfWorkers) {
   std::vector<std::string> lines = rows(3000);

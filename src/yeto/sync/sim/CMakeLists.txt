@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/sim
   SOURCES checks.cc disk.cc island.cc island_courier.cc island_trainer.cc island_values.cc
-    job_host.cc network.cc network_transfers.cc plan.cc planning.cc report.cc report_json.cc
+    job_host.cc search_report.cc network.cc network_transfers.cc plan.cc planning.cc report.cc report_json.cc
     seeds.cc syncer_host.cc world.cc
   DEPS sync/core sync/client sync/jobs sync/round merge codec tensor wire store
   PRIVATE_LIBS yeto::dep::json

@@ -32,6 +32,16 @@ struct SeedReport {
 SeedReport run_seeds(std::uint64_t first, std::uint64_t last,
                      const std::function<void(Plan&)>& change = {});
 
+struct SeedSearch {
+  std::string commit;  // A seed names the same world only within one commit.
+  std::uint64_t first = 0;
+  std::uint64_t last = 0;
+  double took_s = 0;
+};
+// What `yeto sim --seeds` prints; the JSON has the schema "yeto.sim-search/1".
+std::string search_text(const SeedSearch& search, const SeedReport& report);
+std::string search_json(const SeedSearch& search, const SeedReport& report);
+
 // Takes faults away, one at a time, as long as some rule is still broken.
 Plan smallest_failing(Plan plan);
 

@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/adapter/merge_report.h"
+
+#include "yeto/base/capture.h"
+#include "yeto/base/format.h"
+#include "yeto/base/json_output.h"
+
+namespace yeto::adapter {
+
+Result<LogitCheck> check_logits(const std::string& python, const MergeJob& job,
+                                const MergeOptions& options, std::int64_t prompts) {
+  std::vector<std::string> words = {python,
+                                    "-m",
+                                    "yeto.learner.compare",
+                                    "--base=" + job.base.path().string(),
+                                    "--adapter=" + options.adapter.string(),
+                                    "--merged=" + options.out.string(),
+                                    strf("--prompts={}", prompts)};
+  YETO_ASSIGN(const Captured run, run_captured(std::move(words)));
+  if (run.exit != 0) {
+    return fail(
+        ErrorCode::kSetup,
+        strf("the merged model was written, but its logits could not be compared:\n{}", run.err),
+        options.out.string());
+  }
+  try {
+    const OrderedJson json = OrderedJson::parse(run.out);
+    return LogitCheck{json.at("prompts"), json.at("tokens"), json.at("largest"), json.at("mean"),
+                      json.at("equal_argmax")};
+  } catch (const OrderedJson::exception& problem) {
+    return fail(ErrorCode::kProtocol,
+                std::string("cannot parse the result of the logit comparison: ") + problem.what());
+  }
+}
+
+std::string merge_text(const MergeJob& job, const MergeReport& report) {
+  std::string out;
+  for (const std::string& note : job.notes) {
+    out += strf("note: {}\n", note);
+  }
+  out +=
+      strf("{}: {} of {} tensors {} by the adapter; {} of {} in {} file{}\n", report.folder,
+           job.plan.changed, job.plan.tensors.size(), report.written ? "changed" : "to be changed",
+           human_bytes(static_cast<double>(job.bytes)), dtype_word(job.dtype),
+           job.shards.size(), job.shards.size() == 1 ? "" : "s");
+  if (report.signer) {
+    out += strf("signed with key {}\n", hex(*report.signer));
+  }
+  if (report.check) {
+    out += strf(
+        "logits compared with base + adapter on {} prompts: max difference {:.2g}, mean {:.2g}; same top token at {:.1f} % of {} positions\n",
+        report.check->prompts, report.check->largest, report.check->mean,
+        100 * report.check->equal_argmax, report.check->tokens);
+  }
+  return out;
+}
+
+std::string merge_json(const MergeJob& job, const MergeReport& report) {
+  const artifact::MergePart& merge = *job.manifest.merge;
+  OrderedJson files = OrderedJson::array();
+  for (const weights::Shard& shard : job.shards) {
+    files.push_back(shard.name);
+  }
+  OrderedJson out = {{"schema", "yeto.merge/1"},
+              {"folder", report.folder},
+              {"written", report.written},
+              {"base", job.base.path().string()},
+              {"tensors", job.plan.tensors.size()},
+              {"changed", job.plan.changed},
+              {"bytes", job.bytes},
+              {"dtype", dtype_word(job.dtype)},
+              {"files", std::move(files)},
+              {"trained_on", or_null(merge.trained_on)},
+              {"merged_into", or_null(merge.merged_into)},
+              {"tied", job.plan.tied.empty() ? OrderedJson() : OrderedJson(job.plan.tied)},
+              {"signer", report.signer ? OrderedJson(hex(*report.signer)) : OrderedJson()},
+              {"notes", job.notes},
+              {"check", nullptr}};
+  if (report.check) {
+    out["check"] = {{"prompts", report.check->prompts},
+                    {"tokens", report.check->tokens},
+                    {"largest", report.check->largest},
+                    {"mean", report.check->mean},
+                    {"equal_argmax", report.check->equal_argmax}};
+  }
+  return json_document(out);
+}
+
+}  // namespace yeto::adapter

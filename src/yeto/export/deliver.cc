@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/export/deliver.h"
+
+#include "yeto/artifact/draft.h"
+#include "yeto/artifact/send.h"
+#include "yeto/base/format.h"
+#include "yeto/base/json_output.h"
+#include "yeto/export/temporary_folder.h"
+
+namespace yeto::exporting {
+namespace {
+
+Result<artifact::Manifest> export_merged(const DeliveryRequest& request, adapter::MergeOptions merge,
+                                         const std::filesystem::path& out, Delivery& delivery) {
+  YETO_TRY(artifact::check_target(out));
+  YETO_ASSIGN(const auto folder, TemporaryFolder::make());
+  merge.adapter = folder.path() / "adapter";
+  merge.out = out;
+  ExportOptions options = request.options;
+  options.adapter_only = true;
+  YETO_ASSIGN(const artifact::Manifest exported, export_checkpoint(options, merge.adapter));
+  YETO_ASSIGN(adapter::MergeJob job, adapter::prepare_merge(merge));
+  job.manifest.checkpoint = exported.checkpoint;
+  delivery.notes = job.notes;
+  return request.run_merge(job, merge);
+}
+
+}  // namespace
+
+Result<Delivery> deliver(const DeliveryRequest& request) {
+  if (!request.remote.empty()) {
+    YETO_TRY(artifact::check_remote(request.remote));
+  }
+  Delivery delivery;
+  delivery.folder = request.folder;
+  std::optional<TemporaryFolder> temporary;
+  std::filesystem::path out = request.folder;
+  if (out.empty()) {
+    YETO_ASSIGN(auto made, TemporaryFolder::make());
+    out = temporary.emplace(std::move(made)).path() / "artifact";
+  }
+  YETO_ASSIGN(delivery.manifest, request.merge ? export_merged(request, *request.merge, out, delivery)
+                                               : export_checkpoint(request.options, out));
+  if (!request.remote.empty()) {
+    YETO_ASSIGN(delivery.sent, artifact::send(out, request.remote, {request.hub_public}));
+  }
+  return delivery;
+}
+
+std::string delivery_text(const Delivery& delivery) {
+  std::string out;
+  for (const std::string& note : delivery.notes) {
+    out += strf("note: {}\n", note);
+  }
+  const artifact::Count step = delivery.manifest.run.global_step;
+  for (const std::string& place : {delivery.folder, delivery.sent}) {
+    if (!place.empty()) {
+      out += strf("{}: {}{}\n", place, delivery.manifest.kind,
+                  step ? strf(" at global step {}", *step) : std::string());
+    }
+  }
+  return out;
+}
+
+std::string delivery_json(const Delivery& delivery) {
+  const artifact::Manifest& manifest = delivery.manifest;
+  return json_document({{"schema", "yeto.export/1"},
+              {"kind", manifest.kind},
+              {"run_id", or_null(manifest.run.id.value_or(""))},
+              {"global_step", or_null(manifest.run.global_step)},
+              {"tree_sha256", or_null(manifest.tree_sha256 ? hex(*manifest.tree_sha256) : "")},
+              {"folder", or_null(delivery.folder)},
+              {"sent", or_null(delivery.sent)},
+              {"notes", delivery.notes}});
+}
+
+}  // namespace yeto::exporting
