@@ -42,8 +42,8 @@ std::vector<fleet::FlagError> conflicts_of(const fleet::FlagValues& values) {
            "the conversations are sent to the endpoint", "remove --no-redact");
   }
   if (asks && values.text("reasoning") != "keep") {
-    refuse("--backfill", "--backfill needs --reasoning keep", "without it, reasoning is removed from the rows",
-           "add --reasoning keep");
+    refuse("--backfill", "--backfill needs --reasoning keep",
+           "without it, reasoning is removed from the rows", "add --reasoning keep");
   }
   if (asks != values.given("backfill-model")) {
     refuse("--backfill-model", "--backfill and --backfill-model must be used together", "",

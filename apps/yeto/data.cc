@@ -9,10 +9,10 @@
 #include "cli.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
-#include "yeto/base/format.h"
-#include "yeto/data/build/cache_folder.h"
 #include "yeto/base/files.h"
+#include "yeto/base/format.h"
 #include "yeto/bridge/cancel_scope.h"
+#include "yeto/data/build/cache_folder.h"
 #include "yeto/data/build/length_report.h"
 #include "yeto/data/build/preview_reader.h"
 #include "yeto/fleet/catalogue/catalogue.h"
@@ -35,7 +35,8 @@ int unknown_data_verb(std::string_view word) {
     names.emplace_back(row.name);
   }
   fleet::FlagError error;
-  error.what = word.empty() ? "yeto data needs a subcommand" : strf("yeto data has no subcommand \"{}\"", word);
+  error.what = word.empty() ? "yeto data needs a subcommand"
+                            : strf("yeto data has no subcommand \"{}\"", word);
   const std::vector<std::string> near = fleet::nearest(word, names, 1);
   error.hints = {near.empty() ? strf("use {}", fleet::or_list(names))
                               : strf("did you mean yeto data {}", near.front()),
@@ -113,8 +114,9 @@ bool has_colours() {
 }
 
 Result<data::PreviewSelection> selection_of(const fleet::FlagValues& values) {
-  const data::PreviewSelection out{static_cast<std::size_t>(values.integer("rows")),
-          values.has("row") ? std::optional(values.integer("row")) : std::nullopt, values.text("rule")};
+  const data::PreviewSelection out{
+      static_cast<std::size_t>(values.integer("rows")),
+      values.has("row") ? std::optional(values.integer("row")) : std::nullopt, values.text("rule")};
   if (out.rule.empty() || data::rule_of(out.rule)) {
     return out;
   }

@@ -25,12 +25,13 @@ Status check_flags(const fleet::FlagValues& values) {
     }
   }
   if (values.given("max-shard") && values.text("version") == "best" && !values.on("merge")) {
-    return fail(ErrorCode::kConflict, "--version best is copied as it was saved and cannot be resharded",
-                "--max-shard", "remove --max-shard");
+    return fail(ErrorCode::kConflict,
+                "--version best is copied as it was saved and cannot be resharded", "--max-shard",
+                "remove --max-shard");
   }
   if (values.on("hf-public") && !artifact::is_on_hub(values.text("to"))) {
-    return fail(ErrorCode::kConflict, "--hf-public requires --to with a Hugging Face repository", "",
-                "add --to hf://org/name");
+    return fail(ErrorCode::kConflict, "--hf-public requires --to with a Hugging Face repository",
+                "", "add --to hf://org/name");
   }
   if (!values.has("out") && !values.has("to")) {
     return fail(ErrorCode::kUsage, "--out is missing", "", "add --out DIR, or --to PLACE");

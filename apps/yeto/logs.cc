@@ -71,7 +71,8 @@ Result<fleet::LogFilter> read_filter(const VerbLine& line, const fleet::RunPaths
 }
 
 // Calls `read` until the run is over. Returns its final state, or nothing after Ctrl-C.
-std::optional<std::string> follow_logs(const fleet::RunPaths& paths, const std::function<void()>& read) {
+std::optional<std::string> follow_logs(const fleet::RunPaths& paths,
+                                       const std::function<void()>& read) {
   catch_interrupt();
   while (!interrupted()) {
     keep_up(paths, true);
@@ -94,9 +95,10 @@ Status show_logs(const VerbLine& line) {
   const std::string form = line.values.text("o");
   std::size_t lines = 0;
   const auto print = [&](const fleet::LogSource& source, std::string_view text) {
-    const std::string out = form == "table"   ? strf("{} | {}\n", source.label, text)
-                            : form == "jsonl" ? log_line_json(source, text) + "\n"
-                                              : (lines == 0 ? "[\n" : ",\n") + log_line_json(source, text);
+    const std::string out = form == "table" ? strf("{} | {}\n", source.label, text)
+                            : form == "jsonl"
+                                ? log_line_json(source, text) + "\n"
+                                : (lines == 0 ? "[\n" : ",\n") + log_line_json(source, text);
     std::fwrite(out.data(), 1, out.size(), stdout);
     ++lines;
   };

@@ -24,13 +24,14 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
         fleet::plan_error(ErrorCode::kConflict, std::move(what), std::move(why), std::move(hint)));
   };
   if (flags.has("resume-run")) {
-    refuse("--resume-run leaves nothing to plan", "a run goes on as it was recorded",
-           "write yeto launch --resume-run NAME");
+    refuse("yeto shape does not take --resume-run",
+           "a resumed run keeps its original machines and settings",
+           "run yeto launch --resume-run NAME");
   }
   for (const char* flag : {"explain", "top"}) {
     if (flags.on("apply") && flags.given(flag)) {
       refuse(strf("--apply and --{} exclude each other", flag),
-             "one starts a fleet, the other only shows", "leave one of them out");
+             "--apply launches the fleet instead of describing it", "remove one of them");
     }
   }
   if (flags.has("gpu")) {
@@ -38,9 +39,9 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
     out.insert(out.end(), parse.errors.begin(), parse.errors.end());
     for (const fleet::Slot& slot : parse.fleet.slots) {
       if (slot.gpu.empty() && !flags.on("apply")) {
-        refuse("--gpu: the slot does not say which cards its hosts have",
-               "nothing is asked of machines here",
-               strf("write ssh:COUNTxCARD@{}", slot.hosts.front()));
+        refuse("--gpu: the GPU type of an SSH island is missing",
+               "yeto shape does not connect to hosts to detect their GPUs",
+               strf("use ssh:COUNTxGPU@{}", slot.hosts.front()));
       }
     }
   }
@@ -65,7 +66,7 @@ std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answe
     return out;
   }
   for (const fleet::Rejection& rejection : answer.plan.rejected) {
-    out += strf("left out   {}: {}\n", rejection.offer, rejection.reason);
+    out += strf("rejected   {}: {}\n", rejection.offer, rejection.reason);
   }
   return strf("{}\n{}", out, shape_text(answer));
 }

@@ -27,8 +27,10 @@ int run_sign(int argc, char** argv) {
   if (!signer) {
     return report(signer.error(), line.json);
   }
-  const std::string text = line.json ? json_document({{"schema", "yeto.sign/1"}, {"folder", line.name}, {"signer", hex(*signer)}})
-                                     : strf("{}: signed with key {}\n", line.name, hex(*signer));
+  const std::string text =
+      line.json ? json_document(
+                      {{"schema", "yeto.sign/1"}, {"folder", line.name}, {"signer", hex(*signer)}})
+                : strf("{}: signed with key {}\n", line.name, hex(*signer));
   print_answer(text);
   return 0;
 }

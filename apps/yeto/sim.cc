@@ -99,8 +99,8 @@ Result<std::uint64_t> parse_params(const std::string& text) {
   }
   const bool unit = rest.empty() || rest == "k" || rest == "M" || rest == "B" || rest == "T";
   if (text.empty() || !unit || !(value >= 1.0 && value <= 1e14)) {
-    return fail(ErrorCode::kType, strf("\"{}\" is not a number of trainable parameters", text), "--params",
-                "use a number such as 9e9, 40M or 1.5B");
+    return fail(ErrorCode::kType, strf("\"{}\" is not a number of trainable parameters", text),
+                "--params", "use a number such as 9e9, 40M or 1.5B");
   }
   return static_cast<std::uint64_t>(value);
 }

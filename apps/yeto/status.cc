@@ -59,7 +59,8 @@ std::string details(const RunStatus& run) {
                     line.heartbeat_age_s ? strf("{:.1f} s ago", *line.heartbeat_age_s) : "-",
                     line.offer.empty() ? "-" : line.offer});
   }
-  std::string out = table_text(rows, "  ") + strf("  run {}  folder {}\n", run.run_id, run.paths.root.string());
+  std::string out =
+      table_text(rows, "  ") + strf("  run {}  folder {}\n", run.run_id, run.paths.root.string());
   if (run.exit) {
     out += strf("  exit {}\n", *run.exit);
   }
@@ -137,8 +138,9 @@ Result<bool> show_runs(const VerbLine& line) {
   if (one) {
     YETO_ASSIGN(list.runs.emplace_back(), find_run(line));
   } else {
-    list = fleet::recent_runs(
-        registry, line.values.on("all") ? std::nullopt : std::optional(line.values.integer("limit")));
+    list = fleet::recent_runs(registry, line.values.on("all")
+                                            ? std::nullopt
+                                            : std::optional(line.values.integer("limit")));
   }
   std::vector<RunStatus> runs;
   for (const fleet::RunPaths& paths : list.runs) {
@@ -173,11 +175,12 @@ Status check_line(const VerbLine& line) {
   const fleet::FlagValues& flags = line.values;
   const bool named = !line.name.empty();
   if (flags.has("tape") && (named || flags.has("watch") || flags.on("refresh"))) {
-    return fail(ErrorCode::kConflict, "--tape cannot be used with a run name, --watch or --refresh", "", "yeto status --tape FILE");
+    return fail(ErrorCode::kConflict, "--tape cannot be used with a run name, --watch or --refresh",
+                "", "yeto status --tape FILE");
   }
   if (flags.on("costs") && (!named || flags.has("watch"))) {
-    return fail(ErrorCode::kConflict, "--costs needs a run name and cannot be used with --watch", "",
-                "yeto status NAME --costs");
+    return fail(ErrorCode::kConflict, "--costs needs a run name and cannot be used with --watch",
+                "", "yeto status NAME --costs");
   }
   if (flags.has("watch") && flags.text("o") == "json") {
     return fail(ErrorCode::kConflict, "--watch and -o json exclude each other", "",

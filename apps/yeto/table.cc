@@ -44,7 +44,9 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
     for (std::size_t row = 1; row < rows.size(); ++row) {
       const std::string& text = rows[row][column];
       const OrderedJson number = OrderedJson::parse(text, nullptr, false);
-      out["rows"][row - 1][key] = number.is_number() ? number : text == "-" ? OrderedJson() : OrderedJson(text);
+      out["rows"][row - 1][key] = number.is_number() ? number
+                                  : text == "-"      ? OrderedJson()
+                                                     : OrderedJson(text);
     }
   }
   print_answer(json_document(out));

@@ -41,14 +41,15 @@ std::string merge_text(const MergeJob& job, const MergeReport& report) {
   out +=
       strf("{}: {} of {} tensors {} by the adapter; {} of {} in {} file{}\n", report.folder,
            job.plan.changed, job.plan.tensors.size(), report.written ? "changed" : "to be changed",
-           human_bytes(static_cast<double>(job.bytes)), dtype_word(job.dtype),
-           job.shards.size(), job.shards.size() == 1 ? "" : "s");
+           human_bytes(static_cast<double>(job.bytes)), dtype_word(job.dtype), job.shards.size(),
+           job.shards.size() == 1 ? "" : "s");
   if (report.signer) {
     out += strf("signed with key {}\n", hex(*report.signer));
   }
   if (report.check) {
     out += strf(
-        "logits compared with base + adapter on {} prompts: max difference {:.2g}, mean {:.2g}; same top token at {:.1f} % of {} positions\n",
+        "logits compared with base + adapter on {} prompts: max difference {:.2g}, mean {:.2g}; "
+        "same top token at {:.1f} % of {} positions\n",
         report.check->prompts, report.check->largest, report.check->mean,
         100 * report.check->equal_argmax, report.check->tokens);
   }
@@ -62,20 +63,20 @@ std::string merge_json(const MergeJob& job, const MergeReport& report) {
     files.push_back(shard.name);
   }
   OrderedJson out = {{"schema", "yeto.merge/1"},
-              {"folder", report.folder},
-              {"written", report.written},
-              {"base", job.base.path().string()},
-              {"tensors", job.plan.tensors.size()},
-              {"changed", job.plan.changed},
-              {"bytes", job.bytes},
-              {"dtype", dtype_word(job.dtype)},
-              {"files", std::move(files)},
-              {"trained_on", or_null(merge.trained_on)},
-              {"merged_into", or_null(merge.merged_into)},
-              {"tied", job.plan.tied.empty() ? OrderedJson() : OrderedJson(job.plan.tied)},
-              {"signer", report.signer ? OrderedJson(hex(*report.signer)) : OrderedJson()},
-              {"notes", job.notes},
-              {"check", nullptr}};
+                     {"folder", report.folder},
+                     {"written", report.written},
+                     {"base", job.base.path().string()},
+                     {"tensors", job.plan.tensors.size()},
+                     {"changed", job.plan.changed},
+                     {"bytes", job.bytes},
+                     {"dtype", dtype_word(job.dtype)},
+                     {"files", std::move(files)},
+                     {"trained_on", or_null(merge.trained_on)},
+                     {"merged_into", or_null(merge.merged_into)},
+                     {"tied", job.plan.tied.empty() ? OrderedJson() : OrderedJson(job.plan.tied)},
+                     {"signer", report.signer ? OrderedJson(hex(*report.signer)) : OrderedJson()},
+                     {"notes", job.notes},
+                     {"check", nullptr}};
   if (report.check) {
     out["check"] = {{"prompts", report.check->prompts},
                     {"tokens", report.check->tokens},

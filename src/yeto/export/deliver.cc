@@ -10,7 +10,8 @@
 namespace yeto::exporting {
 namespace {
 
-Result<artifact::Manifest> export_merged(const DeliveryRequest& request, adapter::MergeOptions merge,
+Result<artifact::Manifest> export_merged(const DeliveryRequest& request,
+                                         adapter::MergeOptions merge,
                                          const std::filesystem::path& out, Delivery& delivery) {
   YETO_TRY(artifact::check_target(out));
   YETO_ASSIGN(const auto folder, TemporaryFolder::make());
@@ -39,8 +40,9 @@ Result<Delivery> deliver(const DeliveryRequest& request) {
     YETO_ASSIGN(auto made, TemporaryFolder::make());
     out = temporary.emplace(std::move(made)).path() / "artifact";
   }
-  YETO_ASSIGN(delivery.manifest, request.merge ? export_merged(request, *request.merge, out, delivery)
-                                               : export_checkpoint(request.options, out));
+  YETO_ASSIGN(delivery.manifest, request.merge
+                                     ? export_merged(request, *request.merge, out, delivery)
+                                     : export_checkpoint(request.options, out));
   if (!request.remote.empty()) {
     YETO_ASSIGN(delivery.sent, artifact::send(out, request.remote, {request.hub_public}));
   }
@@ -64,14 +66,15 @@ std::string delivery_text(const Delivery& delivery) {
 
 std::string delivery_json(const Delivery& delivery) {
   const artifact::Manifest& manifest = delivery.manifest;
-  return json_document({{"schema", "yeto.export/1"},
-              {"kind", manifest.kind},
-              {"run_id", or_null(manifest.run.id.value_or(""))},
-              {"global_step", or_null(manifest.run.global_step)},
-              {"tree_sha256", or_null(manifest.tree_sha256 ? hex(*manifest.tree_sha256) : "")},
-              {"folder", or_null(delivery.folder)},
-              {"sent", or_null(delivery.sent)},
-              {"notes", delivery.notes}});
+  return json_document(
+      {{"schema", "yeto.export/1"},
+       {"kind", manifest.kind},
+       {"run_id", or_null(manifest.run.id.value_or(""))},
+       {"global_step", or_null(manifest.run.global_step)},
+       {"tree_sha256", or_null(manifest.tree_sha256 ? hex(*manifest.tree_sha256) : "")},
+       {"folder", or_null(delivery.folder)},
+       {"sent", or_null(delivery.sent)},
+       {"notes", delivery.notes}});
 }
 
 }  // namespace yeto::exporting

@@ -18,12 +18,12 @@ std::string length_text(const Samples& samples) {
   constexpr std::size_t kExamples = 5;
   const LengthReport& report = samples.report();
   std::string out =
-      strf("rows longer than {} tokens: {}; trained tokens kept: {} of {}\n", samples.options().seq_len,
-           report.above, report.sample_targets, report.targets);
+      strf("rows longer than {} tokens: {}; trained tokens kept: {} of {}\n",
+           samples.options().seq_len, report.above, report.sample_targets, report.targets);
   for (std::size_t i = 0; i < kLosses; ++i) {
     if (report.lost[i] > 0) {
-      out += strf("dropped by rule {}: {}, such as", loss_name(static_cast<Loss>(i)),
-                  report.lost[i]);
+      out +=
+          strf("dropped by rule {}: {}, such as", loss_name(static_cast<Loss>(i)), report.lost[i]);
       for (std::size_t k = 0; k < std::min(report.listed[i].size(), kExamples); ++k) {
         out += (k == 0 ? " " : ", ") + report.listed[i][k];
       }
@@ -38,14 +38,17 @@ std::string lengths_json(const DataSummary& summary, const Samples& samples) {
   OrderedJson lost = OrderedJson::object();
   for (std::size_t i = 0; i < kLosses; ++i) {
     if (report.lost[i] > 0) {
-      lost[std::string(loss_name(static_cast<Loss>(i)))] = {
-          {"rows", report.lost[i]}, {"first", report.listed[i]}};
+      lost[std::string(loss_name(static_cast<Loss>(i)))] = {{"rows", report.lost[i]},
+                                                            {"first", report.listed[i]}};
     }
   }
   OrderedJson out = OrderedJson::parse(summary_json(summary));
-  out["at_seq_len"] = {{"seq_len", samples.options().seq_len},       {"rows_above", report.above},
-                       {"samples", report.samples},        {"tokens", report.sample_tokens},
-                       {"targets", report.sample_targets}, {"lost", std::move(lost)}};
+  out["at_seq_len"] = {{"seq_len", samples.options().seq_len},
+                       {"rows_above", report.above},
+                       {"samples", report.samples},
+                       {"tokens", report.sample_tokens},
+                       {"targets", report.sample_targets},
+                       {"lost", std::move(lost)}};
   return json_document(out);
 }
 

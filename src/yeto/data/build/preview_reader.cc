@@ -106,8 +106,8 @@ class PreviewReader {
                            found_, found_ == 1 ? "" : "s", tokens_, targets_, 100 * share);
     if (lengths_.size() > 1) {
       std::sort(lengths_.begin(), lengths_.end());
-      out += strf("; median length {}, max {}",
-                  lengths_[(lengths_.size() - 1) / 2], lengths_.back());
+      out +=
+          strf("; median length {}, max {}", lengths_[(lengths_.size() - 1) / 2], lengths_.back());
     }
     return out + (all ? rules_met() : "") + "\n";
   }

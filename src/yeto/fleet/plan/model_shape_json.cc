@@ -115,11 +115,11 @@ double ModelShape::block_parameters() const {
 Result<ModelShape> read_model_shape(std::string_view config_json) {
   Json json = Json::parse(config_json, nullptr, false);
   if (!json.is_object()) {
-    return fail(ErrorCode::kModel, "config.json is no JSON object");
+    return fail(ErrorCode::kModel, "config.json is not a JSON object");
   }
   if (json.contains("quantization_config")) {
-    return fail(ErrorCode::kModel, "the weights are stored quantised", "",
-                "take the 16- or 32-bit form of the model");
+    return fail(ErrorCode::kModel, "the model's weights are already quantized", "",
+                "use the 16-bit or 32-bit version of the model");
   }
   // A model that also sees or hears has the sizes of its language part here.
   if (const auto text = json.find("text_config"); text != json.end() && text->is_object()) {
@@ -130,14 +130,15 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
   const Family* const family = find_family(name);
   if (family == nullptr) {
     return fail(ErrorCode::kNotInBuild,
-                strf("the sizes of a model of type \"{}\" are not known", name), "",
-                "only its number of parameters can be used");
+                strf("the planner does not know the architecture \"{}\"", name), "",
+                "only its parameter count can be used");
   }
   ModelShape out = sizes_of(json, *family);
   for (const double size : {out.layers, out.hidden, out.heads, out.kv_heads, out.head_dim,
                             out.ff + out.expert_ff, out.vocabulary}) {
     if (!(size >= 1 && size <= 1e9)) {
-      return fail(ErrorCode::kModel, strf("a size of the {} model is missing or wrong", name), "",
+      return fail(ErrorCode::kModel,
+                  strf("config.json of the {} model has a missing or invalid dimension", name), "",
                   "compare config.json with the one on the Hub");
     }
   }

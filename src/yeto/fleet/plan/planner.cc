@@ -62,23 +62,23 @@ Refusal filtered(const PlanRequest& request, const Offer& offer) {
       (offer.vcpus.value_or(0) < request.cpus_min &&
        !catalogue().cloud(offer.cloud)->sells_cards()) ||
       !(offer.spot ? request.spot : request.on_demand)) {
-    return Why{"filter", "left out by your flags"};
+    return Why{"filter", "excluded by your flags"};
   }
   if (request.job.market->closed.contains(offer.cloud)) {
     return Why{"credentials", "no credentials for the cloud"};
   }
   if (!is_wanted_region(request, offer)) {
-    return Why{"region", request.regions.empty() ? "outside us-* (--regions aws:all takes them)"
-                                                 : "left out by your flags"};
+    return Why{"region", request.regions.empty() ? "outside us-* (allow with --regions aws:all)"
+                                                 : "excluded by your flags"};
   }
   if (!card.bf16 && !half) {
-    return Why{"bf16", "no bf16 on the card (--dtype fp16 takes it)"};
+    return Why{"bf16", "the GPU does not support bf16 (allow with --dtype fp16)"};
   }
   if (!card.tflops) {
-    return Why{"speed", "the card's speed is not known"};
+    return Why{"speed", "the GPU's speed is unknown"};
   }
   if (!offer.doubt.empty() && !request.job.doubtful) {
-    return Why{"price", "the price cannot be right (--accept-price)", offer.doubt};
+    return Why{"price", "implausible price (allow with --accept-price)", offer.doubt};
   }
   return std::nullopt;
 }
@@ -118,11 +118,11 @@ bool is_unasked(const Market& market, const Island& island) {
 Refusal out_of_reach(const PlanRequest& request, const Island& island) {
   const Capacity& capacity = island.capacity;
   if (request.job.train.sharded && island.slot.nodes * island.slot.count < 2) {
-    return Why{"shard", "--shard fsdp needs several cards"};
+    return Why{"shard", "--shard fsdp needs more than one GPU"};
   }
   if (!island.fitted.fits) {
     return Why{"memory", "the model does not fit",
-               strf("{:.1f} GB a card with {} of them", island.fitted.memory.total_bytes() / 1e9,
+               strf("{:.1f} GB per GPU with {} GPUs", island.fitted.memory.total_bytes() / 1e9,
                     island.slot.nodes * island.slot.count)};
   }
   if (!island.fits_host()) {
@@ -134,18 +134,19 @@ Refusal out_of_reach(const PlanRequest& request, const Island& island) {
     return Why{"budget", "above --budget", strf("{:.2f} $/h", usd_h)};
   }
   if (capacity.vcpus_free && vcpus_of(island) > *capacity.vcpus_free) {
-    return Why{"quota", strf("too little is left of the quota {}", capacity.quota),
+    return Why{"quota", strf("not enough vCPUs remain in the quota {}", capacity.quota),
                strf("{:g} of {:g} vCPUs", *capacity.vcpus_free, vcpus_of(island))};
   }
   if (is_too_low(request, capacity.score)) {
-    return Why{"score", "few machines are free (--min-score)",
+    return Why{"score", "low availability (--min-score)",
                strf("score {:g}", capacity.score.value_or(0))};
   }
   if (request.asked_only && is_unasked(*request.job.market, island)) {
-    return Why{"unasked", "its cloud was asked about better ones only (--gpus, --regions)"};
+    return Why{"unasked",
+               "availability was checked only for better offers (narrow --gpus or --regions)"};
   }
   if (request.needs_score && !capacity.score) {
-    return Why{"no_score", "no score is known (--strict-capacity-check)"};
+    return Why{"no_score", "no availability score is known (--strict-capacity-check)"};
   }
   return std::nullopt;
 }

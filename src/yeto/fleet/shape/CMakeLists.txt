@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/shape
-  SOURCES conflicts.cc json_report.cc market_data.cc model_lookup.cc past_runs.cc request.cc shape.cc
-    text_report.cc
-  DEPS bridge data/build fleet/catalogue fleet/plan fleet/relay fleet/rent fleet/run fleet/spec lineage
-    weights
-  PRIVATE_LIBS yeto::dep::json)
+  SOURCES conflicts.cc json_report.cc market_data.cc model_lookup.cc past_runs.cc price_cache.cc
+    request.cc shape.cc text_report.cc
+  DEPS bridge data/build fleet/catalogue fleet/plan fleet/relay fleet/rent fleet/run fleet/spec fleet/view
+    lineage weights
+  PRIVATE_LIBS yeto::dep::json
+  TESTS shape_test.cc)
 target_compile_definitions(yeto_fleet_shape PRIVATE "YETO_VERSION=\"${PROJECT_VERSION}\"")

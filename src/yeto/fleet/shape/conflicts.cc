@@ -19,15 +19,18 @@ std::vector<FlagError> conflicts(const FlagValues& flags) {
   std::vector<FlagError> out;
   if (std::none_of(std::begin(kTargets), std::end(kTargets),
                    [&](const char* flag) { return flags.has(flag); })) {
-    out.push_back(conflict("neither a fleet nor a target is given",
-                           "--gpu names a fleet; --budget, --flops and --tokens ask for one",
-                           "add for example --gpu aws:8xh100, or --budget 50"));
+    out.push_back(
+        conflict("no machines were specified",
+                 "--gpu lists the machines; --budget, --flops or --tokens lets Yeto choose them",
+                 "add --gpu local:1xcpu (free, this machine)"));
+    out.back().hints.emplace_back(
+        "to rent machines, add for example --gpu aws:8xh100 or --budget 50");
   }
   for (const char* flag : kSearchFlags) {
     if (flags.given("gpu") && flags.given(flag)) {
       out.push_back(conflict(strf("--gpu and --{} exclude each other", flag),
-                             "one names the fleet, the other is for looking for one",
-                             "leave it out; clouds, cards and regions stand in the slots"));
+                             "--gpu lists the machines, so there is no search to guide",
+                             "remove one of them; --gpu takes the cloud, GPU type and region"));
     }
   }
   const std::string objective = flags.text("objective");
@@ -36,30 +39,33 @@ std::vector<FlagError> conflicts(const FlagValues& flags) {
       (objective == "tflops" || objective == "time" ||
        (objective == "cost" && !flags.has("flops")))) {
     out.push_back(conflict(strf("--objective {} needs --{}", objective, needed),
-                           "without it no fleet is the best", "add it, or leave --objective out"));
+                           "the objective has no optimum without it",
+                           "add it, or remove --objective"));
   }
   for (const char* flag : {"skip-capacity-check", "offline"}) {
     if (flags.on(flag) && flags.on("strict-capacity-check")) {
       out.push_back(conflict(strf("--{} and --strict-capacity-check exclude each other", flag),
-                             "one asks for no scores, the other needs them",
-                             "leave one of them out"));
+                             "a strict check needs availability scores from the clouds",
+                             "remove one of them"));
     }
   }
   if (flags.has("flops") && flags.has("tokens")) {
-    out.push_back(conflict("--flops and --tokens exclude each other", "each asks for a fleet",
-                           "leave one of them out; --max-hours limits the time"));
+    out.push_back(conflict("--flops and --tokens exclude each other",
+                           "each sets a different target for the search",
+                           "remove one of them; --max-hours limits the time"));
   }
   if (flags.on("spot") && flags.on("on-demand")) {
-    out.push_back(conflict("--spot and --on-demand exclude each other", "each leaves out the other",
-                           "leave both out to compare them"));
+    out.push_back(conflict("--spot and --on-demand exclude each other",
+                           "each allows only one kind of instance",
+                           "remove both to consider both kinds"));
   }
   if (flags.text("tuning") == "full" && flags.text("base-quantization") == "nf4") {
     out.push_back(conflict("--tuning full and --base-quantization nf4 exclude each other",
-                           "4-bit values cannot be trained", "leave one of them out"));
+                           "4-bit weights cannot be trained", "remove one of them"));
   }
   if (flags.text("shard") == "fsdp" && flags.text("base-quantization") == "nf4") {
     out.push_back(conflict("--shard fsdp and --base-quantization nf4 exclude each other",
-                           "4-bit values are not shared out", "leave one of them out"));
+                           "FSDP cannot shard 4-bit weights", "remove one of them"));
   }
   return out;
 }
@@ -76,8 +82,9 @@ void check_dtype(const FlagValues& flags, const Slot& slot, std::vector<FlagErro
       others += " " + other.name;
     }
   }
-  FlagError error = conflict(strf("--gpu: {} has no bf16", card->name), "--dtype bf16 asks for it",
-                             others.empty() ? "take --dtype fp16" : "cards that have it:" + others);
+  FlagError error =
+      conflict(strf("--gpu: {} does not support bf16", card->name), "--dtype bf16 requires it",
+               others.empty() ? "use --dtype fp16" : "GPUs that support it:" + others);
   error.flag = "--gpu";
   error.value = flags.text("gpu");
   error.offset = slot.at_gpu.offset;
@@ -101,7 +108,8 @@ std::vector<FlagError> plan_conflicts(const FlagValues& flags) {
   if (std::error_code problem;
       flags.has("model-revision") && std::filesystem::is_directory(flags.text("model"), problem)) {
     out.push_back(conflict("--model-revision and a folder as --model exclude each other",
-                           "only a model of the Hub has revisions", "leave --model-revision out"));
+                           "only a model on the Hugging Face Hub has revisions",
+                           "remove --model-revision"));
   }
   for (const Slot& slot : parse_fleet(flags.text("gpu")).fleet.slots) {
     for (const Slot& choice : choices_of(slot)) {

@@ -2,22 +2,14 @@
 #include <algorithm>
 
 #include "yeto/base/digest.h"
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/config.h"
 
 namespace yeto::fleet {
 namespace {
 
-using OrderedJson = nlohmann::ordered_json;
-
-template <class T>
-OrderedJson or_null(const std::optional<T>& value) {
-  return value ? OrderedJson(*value) : OrderedJson(nullptr);
-}
-OrderedJson or_null(const std::string& text) {
-  return text.empty() ? OrderedJson(nullptr) : OrderedJson(text);
-}
+using yeto::or_null;
 OrderedJson or_null(double value) { return value > 0 ? OrderedJson(value) : OrderedJson(nullptr); }
 
 OrderedJson memory_json(const Island& island) {
@@ -271,7 +263,7 @@ std::string shape_json(const ShapeAnswer& answer) {
       {"launch_argv", argv_json(answer.launch)},
       {"launch_config", config_json(answer.launch)},
       {"constants", priors_json(request.job.priors)}};
-  return out.dump(2, ' ', false, OrderedJson::error_handler_t::replace) + "\n";
+  return json_document(out);
 }
 
 }  // namespace yeto::fleet

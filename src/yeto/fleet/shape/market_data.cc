@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <cmath>
-#include <filesystem>
 
-#include "yeto/base/digest.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/data/build/cache_folder.h"
@@ -15,7 +13,6 @@
 namespace yeto::fleet {
 namespace {
 
-namespace fs = std::filesystem;
 using Json = nlohmann::json;
 
 constexpr Nanos kTimeout = 120 * kSecond;
@@ -41,15 +38,6 @@ std::optional<double> number_in(const Json& json, const char* key) {
 Json list_in(const std::string& text, const char* key) {
   const Json list = member(Json::parse(text, nullptr, false), key);
   return list.is_array() ? list : Json::array();
-}
-
-std::string digest_of(std::string_view text) { return hex(sha256(as_bytes_view(text))); }
-
-// At most 256 files for a method of a cloud; a question takes the place of another.
-fs::path cache_file(const auto& question) {
-  return data::CacheFolder::default_dir() / "clouds" /
-         strf("{}-{}-{}.json", question.cloud, question.method,
-              digest_of(question.params).substr(0, 2));
 }
 
 // Where a cloud has one name for several cards, only a machine of the tables tells which it is.
@@ -104,60 +92,50 @@ bool add_offers(const Json& row, Offer offer, std::vector<Offer>& out) {
 
 }  // namespace
 
-MarketData::MarketData(const FlagValues& flags, std::vector<std::string>& notes)
-    : flags_(flags), notes_(notes) {}
+MarketData::MarketData(const FlagValues& flags, std::vector<std::string>& notes, Fetch fetch)
+    : flags_(flags),
+      notes_(notes),
+      fetch_(std::move(fetch)),
+      cache_{data::CacheFolder::default_dir() / "clouds"} {}
 
-// The age is the one written with the bytes: other programs may touch a file.
-std::optional<MarketData::Told> MarketData::recall(const Question& question) const {
-  if (!flags_.on("cache")) {
-    return std::nullopt;
-  }
-  const Json kept = Json::parse(read_text_file(cache_file(question)).value_or(""), nullptr, false);
-  const Told told{text_in(kept, "answer"), wall_now() - number_in(kept, "fetched_at").value_or(0)};
-  const bool whole = text_in(kept, "sha256") == digest_of(question.params + told.text);
-  return whole && told.age_s >= 0 ? std::optional(told) : std::nullopt;
+std::optional<CloudAnswer> MarketData::recall(const CloudQuery& question) const {
+  return flags_.on("cache") ? cache_.find(question, wall_now()) : std::nullopt;
 }
 
-Result<MarketData::Told> MarketData::call(const Question& question, double age_s_max) {
-  if (const std::optional<Told> kept = recall(question); kept && kept->age_s <= age_s_max) {
+Result<CloudAnswer> MarketData::call(const CloudQuery& question, double age_s_max) {
+  if (const std::optional<CloudAnswer> kept = recall(question); kept && kept->age_s <= age_s_max) {
     return *kept;
   }
   bridge::Bridge& bridge = question.cloud == "modal" ? modal_ : sky_;
-  YETO_ASSIGN(const std::string text, bridge.call(question.method, question.params, kTimeout));
-  if (flags_.on("cache") && !flags_.on("dry-run")) {
-    const fs::path file = cache_file(question);
-    const Json kept{{"fetched_at", wall_now()},
-                    {"sha256", digest_of(question.params + text)},
-                    {"answer", text}};
-    std::error_code problem;
-    fs::create_directories(file.parent_path(), problem);
-    if (!write_file_atomic(file, kept.dump())) {
-      notes_.push_back(strf("answers cannot be kept in {}", file.parent_path().string()));
-    }
+  YETO_ASSIGN(const std::string text,
+              fetch_ ? fetch_(question) : bridge.call(question.method, question.params, kTimeout));
+  if (flags_.on("cache") && !flags_.on("dry-run") && !cache_.store(question, text, wall_now())) {
+    notes_.push_back(strf("cannot write the price cache in {}", cache_.dir.string()));
   }
-  return Told{text, 0};
+  return CloudAnswer{text, 0};
 }
 
 bool MarketData::is_enabled(const std::string& cloud) {
   const auto [known, fresh] = enabled_.emplace(cloud, false);
   if (fresh && !flags_.on("offline")) {
-    const Result<Told> told = call({cloud, "check", Json{{"cloud", cloud}}.dump()}, kAccountFreshS);
+    const Result<CloudAnswer> told =
+        call({cloud, "check", Json{{"cloud", cloud}}.dump()}, kAccountFreshS);
     known->second = told.has_value();
     if (!told && told.error().code != ErrorCode::kPermission &&
         told.error().code != ErrorCode::kSetup) {
-      notes_.push_back(strf("{} cannot be asked: {}", cloud, told.error().what));
+      notes_.push_back(strf("cannot query {}: {}", cloud, told.error().what));
     }
   }
   return known->second;
 }
 
 std::vector<Offer> MarketData::live_offers(const std::string& cloud) {
-  const Question question{cloud, "offers", Json{{"cloud", cloud}}.dump()};
+  const CloudQuery question{cloud, "offers", Json{{"cloud", cloud}}.dump()};
   const bool tells = cloud == "nebius" || cloud == "runpod" || cloud == "verda";
-  Result<Told> told = call(question, tells ? kVendorFreshS : kPricesFreshS);
+  Result<CloudAnswer> told = call(question, tells ? kVendorFreshS : kPricesFreshS);
   if (!told) {
-    notes_.push_back(strf("the prices of {} cannot be fetched: {}", cloud, told.error().what));
-    told = recall(question).value_or(Told{});
+    notes_.push_back(strf("cannot fetch the prices of {}: {}", cloud, told.error().what));
+    told = recall(question).value_or(CloudAnswer{});
   }
   if (std::string note = text_in(Json::parse(told->text, nullptr, false), "note"); !note.empty()) {
     notes_.push_back(std::move(note));
@@ -175,7 +153,7 @@ std::vector<Offer> MarketData::live_offers(const std::string& cloud) {
     }
   }
   if (!unknown.empty() && !flags_.has("gpu")) {
-    notes_.push_back(strf("machines of {} whose card is unknown are left out: {}", cloud,
+    notes_.push_back(strf("skipped machines on {} with an unknown GPU type: {}", cloud,
                           joined({unknown.begin(), unknown.end()})));
   }
   return out;
@@ -208,11 +186,11 @@ void MarketData::ask_cloud(const std::string& cloud, const std::vector<Ask>& ask
                               {"spot", pool.spot},
                               {"nodes", nodes}});
   }
-  const Result<Told> told = call({cloud, "capacity", params.dump()}, kAccountFreshS);
+  const Result<CloudAnswer> told = call({cloud, "capacity", params.dump()}, kAccountFreshS);
   const Json answers = list_in(told ? told->text : "", "answers");
   if (answers.size() != asks.size()) {
-    notes_.push_back(strf("{} does not say what is free: {}", cloud,
-                          told ? "its answer does not fit the question" : told.error().what));
+    notes_.push_back(strf("cannot get the availability on {}: {}", cloud,
+                          told ? "the response does not match the request" : told.error().what));
     return;
   }
   for (std::size_t i = 0; i < asks.size(); ++i) {

@@ -4,6 +4,7 @@
 // thread.
 #pragma once
 
+#include <functional>
 #include <map>
 #include <memory>
 #include <optional>
@@ -12,14 +13,16 @@
 
 #include "yeto/bridge/bridge.h"
 #include "yeto/fleet/plan/market.h"
+#include "yeto/fleet/shape/price_cache.h"
 #include "yeto/fleet/spec/flags.h"
 
 namespace yeto::fleet {
 
 class MarketData {
  public:
-  // Both outlive it.
-  MarketData(const FlagValues& flags, std::vector<std::string>& notes);
+  using Fetch = std::function<Result<std::string>(const CloudQuery&)>;
+  // `flags` and `notes` must outlive it. Without `fetch`, queries go to the clouds' SDKs.
+  MarketData(const FlagValues& flags, std::vector<std::string>& notes, Fetch fetch = {});
 
   // It has taken the credentials. Never with --offline.
   bool is_enabled(const std::string& cloud);
@@ -30,23 +33,16 @@ class MarketData {
   bool ask(const std::vector<Ask>& asks, int most);
 
  private:
-  struct Question {
-    std::string cloud;
-    std::string method;
-    std::string params;
-  };
-  struct Told {
-    std::string text;
-    double age_s = 0;
-  };
-  std::optional<Told> recall(const Question& question) const;
+  std::optional<CloudAnswer> recall(const CloudQuery& question) const;
   // From the cache if it is no older than `age_s_max`.
-  Result<Told> call(const Question& question, double age_s_max);
+  Result<CloudAnswer> call(const CloudQuery& question, double age_s_max);
   std::vector<Offer> live_offers(const std::string& cloud);
   void ask_cloud(const std::string& cloud, const std::vector<Ask>& asks);
 
   const FlagValues& flags_;
   std::vector<std::string>& notes_;
+  const Fetch fetch_;
+  const PriceCache cache_;
   bridge::Bridge sky_{{"sky", {}}};
   bridge::Bridge modal_{{"modal", {}}};
   std::map<std::string, bool> enabled_;

@@ -28,8 +28,8 @@ Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags) {
     const std::string commit = read_text_file(folder / "refs" / revision).value_or(revision);
     fs::path config = folder / "snapshots" / commit / "config.json";
     if (std::error_code problem; !fs::exists(config, problem)) {
-      return fail(ErrorCode::kUnreachable, "config.json is not in the Hub's cache", id,
-                  "leave --offline out, or tell the model's size by --weights-gb");
+      return fail(ErrorCode::kUnreachable, "config.json is not in the Hugging Face cache", id,
+                  "remove --offline, or pass the model's size with --weights-gb");
     }
     return config;
   }
@@ -40,7 +40,8 @@ Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags) {
   const Json answer = Json::parse(text, nullptr, false);
   const Json path = answer.is_object() ? answer.value("path", Json()) : Json();
   if (!path.is_string()) {
-    return fail(ErrorCode::kProtocol, "the bridge named no file", id);
+    return fail(ErrorCode::kProtocol, "the Python helper process returned no path for config.json",
+                id);
   }
   return fs::path(path.get<std::string>());
 }
@@ -49,7 +50,7 @@ Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags) {
 Result<SizedModel> count_weights(const fs::path& folder, const Error& why) {
   const Result<weights::ModelFolder> files = weights::ModelFolder::open(folder);
   if (!files) {
-    return fail(why.code, why.what, folder.string(), "tell its size by --weights-gb");
+    return fail(why.code, why.what, folder.string(), "pass the model's size with --weights-gb");
   }
   SizedModel out;
   out.source = "weights";
@@ -99,7 +100,7 @@ Result<SizedModel> size_model(const FlagValues& flags) {
   YETO_ASSIGN(const std::string id, trainable_id(catalogue(), model));
   if (std::count(id.begin(), id.end(), '/') != 1 || model.find_first_of("./~") == 0) {
     return fail(ErrorCode::kModel, strf("there is no model {}", model), "--model",
-                "name a folder, a Hub id OWNER/NAME, or a short name such as llama31-8b");
+                "pass a folder, a Hugging Face id (OWNER/NAME), or an alias such as llama31-8b");
   }
   const Result<fs::path> config = fetch_config(id, flags);
   Result<SizedModel> out = config.and_then([](const fs::path& path) { return read_sizes(path); });

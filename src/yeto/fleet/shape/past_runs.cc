@@ -2,7 +2,6 @@
 // What the run folders tell a plan. An index in the cache spares reading them again; without it a
 // plan is the same, only later.
 #include <algorithm>
-#include <fstream>
 
 #include "yeto/base/json_impl.h"
 #include "yeto/data/build/cache_folder.h"
@@ -10,6 +9,7 @@
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/view/run_view.h"
 
 namespace yeto::fleet {
 namespace {
@@ -36,20 +36,8 @@ struct Life {
 };
 using Lives = std::map<int, std::vector<Life>>;  // by seat
 
-// Lines that are torn, or lack what `take` asks for, are passed over.
-void each_line(const fs::path& path, const std::function<void(const Json&)>& take) {
-  std::ifstream in(path);
-  for (std::string line; std::getline(in, line);) {
-    try {
-      take(Json::parse(line));
-    } catch (const Json::exception&) {
-      continue;
-    }
-  }
-}
-
-Lives read_rentals(const RunPaths& run, History& history) {
-  const auto journal = read_journal(run.journal()).value_or(std::vector<JournalEntry>{});
+Lives read_rentals(RunView& run, History& history) {
+  const auto journal = run.journal().value_or(std::span<const JournalEntry>());
   const Ledger ledger(journal);
   Lives out;
   for (const Rental& rental : ledger.rentals()) {
@@ -70,20 +58,22 @@ Lives read_rentals(const RunPaths& run, History& history) {
   return out;
 }
 
-void read_metrics(const fs::path& path, std::vector<Life>& lives, Experience& out) {
-  each_line(path, [&](const Json& line) {
-    const double at = line.at("ts").get<double>();
+void read_metrics(RunView& run, int seat, std::vector<Life>& lives, Experience& out) {
+  run.metrics(seat, [&](const Metric& line) {
+    const double at = line.ts;
     const auto life = std::ranges::find_if(
         lives, [&](const Life& one) { return one.begin <= at && at <= one.end; });
     if (life == lives.end()) {
       return;
     }
     life->first_line = std::min(life->first_line, at);
-    if (line.contains("work")) {
-      life->work = line.at("work").get<std::string>();
-      life->tflops.push_back(line.at("tflops").get<double>());
-    } else if (life->begin > 0 && line.value("event", "") == "memory") {
-      out.calibration += line.dump() + "\n";
+    if (!line.work.empty()) {
+      life->work = line.work;
+      if (line.tflops) {
+        life->tflops.push_back(*line.tflops);
+      }
+    } else if (life->begin > 0 && line.event == "memory") {
+      out.calibration.append(line.text).push_back('\n');
     }
   });
   for (Life& life : lives) {
@@ -94,9 +84,22 @@ void read_metrics(const fs::path& path, std::vector<Life>& lives, Experience& ou
   }
 }
 
+void add_link(std::string_view text, History& history) {
+  try {
+    const Json line = Json::parse(text);
+    history.add_link(
+        {line.at("from").get<std::string>(), line.at("to").get<std::string>()},
+        {1e6 * line.at("up_mbit").get<double>(), 1e6 * line.at("down_mbit").get<double>(),
+         line.at("rtt_ms").get<double>() / 1000});
+  } catch (const Json::exception&) {
+    return;  // A damaged line is skipped.
+  }
+}
+
 Experience read_run(const RunPaths& run) {
   Experience out;
-  Lives lives = read_rentals(run, out.history);
+  RunView view(run);
+  Lives lives = read_rentals(view, out.history);
   if (const Result<RunRecord> record = read_run_record(run)) {
     for (std::size_t seat = 0; seat < record->islands.size(); ++seat) {
       if (const Slot& slot = record->islands[seat]; slot.cloud == "local" && slot.gpu != "cpu") {
@@ -105,14 +108,9 @@ Experience read_run(const RunPaths& run) {
     }
   }
   for (auto& [seat, some] : lives) {
-    read_metrics(run.metrics(seat), some, out);
+    read_metrics(view, seat, some, out);
   }
-  each_line(run.links(), [&](const Json& line) {
-    out.history.add_link(
-        {line.at("from").get<std::string>(), line.at("to").get<std::string>()},
-        {1e6 * line.at("up_mbit").get<double>(), 1e6 * line.at("down_mbit").get<double>(),
-         line.at("rtt_ms").get<double>() / 1000});
-  });
+  LineReader(run.links()).read([&](std::string_view line) { add_link(line, out.history); });
   return out;
 }
 
@@ -158,7 +156,8 @@ Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
   }
   if (fresh && flags.on("cache") && !flags.on("dry-run") &&
       !put_file(file, index.dump(-1, ' ', false, Json::error_handler_t::replace))) {
-    notes.push_back(strf("{} cannot be written: each plan reads all runs again", file.string()));
+    notes.push_back(
+        strf("cannot write {}, so each plan reads all earlier runs again", file.string()));
   }
   return out;
 }
@@ -174,7 +173,7 @@ Status read_priors(Priors& priors) {
   };
   const auto wrong = [&](std::string what) {
     return fail(ErrorCode::kConfig, std::move(what), file.string(),
-                "write some of the \"constants\" of yeto shape -o json, or remove the file");
+                "use keys from \"constants\" in yeto shape -o json, or remove the file");
   };
   const Result<std::string> text = read_text_file(file);
   if (!text && text.error().code != ErrorCode::kNotFound) {
@@ -182,7 +181,7 @@ Status read_priors(Priors& priors) {
   }
   const Json told = Json::parse(text.value_or("{}"), nullptr, false);
   if (!told.is_object()) {
-    return wrong("is no JSON object");
+    return wrong("efficiency.json is not a JSON object");
   }
   for (const auto& [name, value] : told.items()) {
     if (!known.contains(name)) {

@@ -60,8 +60,8 @@ std::vector<std::string> names_of(const FlagValues& flags, std::string_view flag
       error.offset = at;
       error.length = std::max<std::size_t>(word.size(), 1);
       error.what = strf("{}: \"{}\" cannot be rented", error.flag, word);
-      error.why = "the tables of clouds and cards have no such offer";
-      error.hints = {"leave the flag out to see all of them"};
+      error.why = "the catalog of clouds and GPUs has no such offer";
+      error.hints = {"remove the flag to consider all offers"};
       errors.push_back(std::move(error));
     }
     at += word.size() + 1;
@@ -125,12 +125,11 @@ void read_syncer_place(const FlagValues& flags, Job& job, std::vector<FlagError>
     job.syncer_region = parts[1];
     return;
   }
-  FlagError error =
-      plan_error(known ? ErrorCode::kCloudRule : ErrorCode::kCloudUnknown,
-                 strf("--syncer-region: \"{}\" {}", text,
-                      known ? "cannot host a syncer" : "is no region of a cloud"),
-                 "the syncer needs a machine that stays and that all islands can reach",
-                 "write CLOUD/REGION, such as aws/us-west-2; or ssh:HOST, or local");
+  FlagError error = plan_error(known ? ErrorCode::kCloudRule : ErrorCode::kCloudUnknown,
+                               strf("--syncer-region: \"{}\" {}", text,
+                                    known ? "cannot host a syncer" : "is not a cloud region"),
+                               "the syncer needs a persistent machine that all islands can reach",
+                               "use CLOUD/REGION (such as aws/us-west-2), ssh:HOST or local");
   error.flag = "--syncer-region";
   error.value = text;
   error.length = text.size();

@@ -90,7 +90,7 @@ Names open_market(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answ
     std::erase_if(wanted, [&](const std::string& cloud) { return market->closed.contains(cloud); });
   } else if (!closed.empty() && !flags.on("offline")) {
     answer.chosen.notes.push_back(
-        strf("no credentials or no SDK for {}: see yeto doctor", joined(closed)));
+        strf("no credentials or no SDK for {}; run yeto doctor", joined(closed)));
   }
   return wanted;
 }
@@ -163,11 +163,11 @@ void search_fleet(MarketData& clouds, ShapeAnswer& answer) {
   ChosenFleet& out = answer.chosen;
   if (plan.islands.empty()) {
     out.errors.push_back(
-        plan_error(ErrorCode::kNoPlan, "no fleet does what was asked",
-                   strf("{} of {} offers were left out", plan.rejected.size(), plan.offers),
-                   "yeto shape --explain with the same flags says why"));
+        plan_error(ErrorCode::kNoPlan, "no fleet meets the requirements",
+                   strf("{} of {} offers were rejected", plan.rejected.size(), plan.offers),
+                   "run yeto shape --explain with the same flags to see why"));
     for (const std::string& way : plan.ways_out) {
-      out.errors.back().hints.push_back(strf("this would do: {}", way));
+      out.errors.back().hints.push_back(strf("a fleet is possible with {}", way));
     }
   }
   for (const Island& island : plan.islands) {
@@ -190,58 +190,62 @@ std::optional<FlagError> refuse_slot(const PlanRequest& request, const Island& f
                                      const std::vector<Island>& ways) {
   const std::string name = first.slot.text();
   if (ways.empty() && first.offer != nullptr) {
-    return plan_error(ErrorCode::kPrice,
-                      strf("the price of {} is in doubt: {}", name, first.offer->doubt),
-                      "it has no other offer", "add --accept-price, or name other machines");
+    return plan_error(
+        ErrorCode::kPrice, strf("the price of {} is implausible: {}", name, first.offer->doubt),
+        "there is no other offer for it", "add --accept-price, or choose other machines");
   }
   if (ways.empty()) {
-    return plan_error(ErrorCode::kPrice, strf("no price of {} is known", name),
-                      "no offer has these cards, this place and these options",
-                      "leave place or options out, or name another count");
+    return plan_error(ErrorCode::kPrice, strf("no price is known for {}", name),
+                      "no offer matches these GPUs, this region and these options",
+                      "remove the region or the options, or change the GPU count");
   }
   for (const Island& way : ways) {
     if (way.memory_gb && !way.fitted.fits) {
       return plan_error(ErrorCode::kNoPlan, strf("the model does not fit {}", way.slot.text()),
-                        strf("a card needs {:.1f} GB and has {:.0f}",
+                        strf("it needs {:.1f} GB per GPU, and the GPU has {:.0f} GB",
                              way.fitted.memory.total_bytes() / 1e9, *way.memory_gb),
-                        "take more or larger cards, a lower --seq-len, or --base-quantization nf4");
+                        "use more or larger GPUs, a lower --seq-len, or --base-quantization nf4");
     }
     if (!way.fits_host()) {
       return plan_error(ErrorCode::kNoPlan,
                         strf("the host of {} has too little memory", way.slot.text()),
-                        strf("what is exchanged needs {:.1f} GB of its {:.0f}", way.host_need_gb,
-                             way.host_gb.value_or(0)),
-                        "take larger machines, more --fragments, or --tuning lora");
+                        strf("synchronization needs {:.1f} GB of RAM, and the host has {:.0f} GB",
+                             way.host_need_gb, way.host_gb.value_or(0)),
+                        "use larger machines, more --fragments, or --tuning lora");
     }
   }
   if (request.needs_score && !first.capacity.score) {
-    return plan_error(ErrorCode::kNoPlan, strf("no score of {} is known", name),
-                      "--strict-capacity-check needs one", "leave the flag out");
+    return plan_error(ErrorCode::kNoPlan, strf("no availability score is known for {}", name),
+                      "--strict-capacity-check requires one", "remove --strict-capacity-check");
   }
   return std::nullopt;
+}
+
+void check_budget(std::optional<double> budget, double usd_h, const char* why, ChosenFleet& out) {
+  if (budget && usd_h > *budget) {
+    out.errors.push_back(
+        plan_error(ErrorCode::kNoPlan,
+                   strf("the fleet costs {:.2f} $/h, which is above --budget {:g}", usd_h, *budget),
+                   why, "raise --budget, or use fewer islands"));
+  }
 }
 
 void check_limits(ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
   const Figures& figures = answer.plan.figures;
-  const double usd_h = request.budgeted(figures.usd_h.value_or(0));
-  if (request.usd_h_max && usd_h > *request.usd_h_max) {
-    answer.chosen.errors.push_back(
-        plan_error(ErrorCode::kNoPlan,
-                   strf("the fleet is above --budget {:g}: {:.2f}", *request.usd_h_max, usd_h),
-                   "--price-margin and the syncer's machine count too",
-                   "raise --budget, or name fewer islands"));
-  }
-  const auto compare = [&](const char* flag, std::optional<double> value,
+  check_budget(request.usd_h_max, request.budgeted(figures.usd_h.value_or(0)),
+               "the total includes --price-margin and the syncer's machine", answer.chosen);
+  const auto compare = [&](const char* flag, const char* unit, std::optional<double> value,
                            std::optional<double> limit) {
     if (value && limit && *value > *limit) {
       answer.reaches_tokens = false;
       answer.chosen.notes.push_back(
-          strf("--tokens are above --{} {:g}: {:.2f}", flag, *limit, *value));
+          strf("training on --tokens needs {:.2f} {}, which is above --{} {:g}", *value, unit, flag,
+               *limit));
     }
   };
-  compare("max-hours", figures.hours, request.hours_max);
-  compare("max-cost", figures.usd, request.usd_max);
+  compare("max-hours", "h", figures.hours, request.hours_max);
+  compare("max-cost", "$", figures.usd, request.usd_max);
 }
 
 void price_fleet(MarketData& clouds, ShapeAnswer& answer) {
@@ -273,27 +277,28 @@ void price_fleet(MarketData& clouds, ShapeAnswer& answer) {
 void note_island(const Island& island, Names& notes) {
   const std::string& cloud = island.slot.cloud;
   if (!island.egress_known && island.pace.tokens_per_s > 0) {
-    notes.push_back(strf("what the traffic of islands on {} costs is not known", cloud));
+    notes.push_back(strf("the egress cost of islands on {} is unknown", cloud));
   }
   if (island.offer == nullptr) {
     return;
   }
   const Offer& offer = *island.offer;
   if (!offer.doubt.empty()) {
-    notes.push_back(strf("the price of {} is in doubt: {}", island.slot.text(), offer.doubt));
+    notes.push_back(strf("the price of {} is implausible: {}", island.slot.text(), offer.doubt));
   }
   if (!offer.age_s) {
-    notes.push_back(strf("prices are those of this version's tables for {}", cloud));
+    notes.push_back(
+        strf("prices for {} come from the built-in catalog, not from the cloud", cloud));
   }
   if (!island.capacity.score) {
-    notes.push_back(strf("whether machines of {} are free is not known", cloud));
+    notes.push_back(strf("availability on {} is unknown", cloud));
   }
   if (island.capacity.score == 0) {
-    notes.push_back(strf("{} is sold out at present", pinned_to(offer, island.slot).text()));
+    notes.push_back(strf("{} is currently sold out", pinned_to(offer, island.slot).text()));
   }
   if (const auto left = island.capacity.vcpus_free;
       left && *left < island.slot.nodes * offer.vcpus.value_or(0)) {
-    notes.push_back(strf("{} needs more than the {:g} vCPUs that are left of the quota {}",
+    notes.push_back(strf("{} needs more than the {:g} vCPUs that remain in the quota {}",
                          island.slot.text(), *left, island.capacity.quota));
   }
 }
@@ -301,15 +306,15 @@ void note_island(const Island& island, Names& notes) {
 void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   Names& notes = answer.chosen.notes;
   if (!answer.model.shape.is_known()) {
-    notes.emplace_back("only the number of parameters is known: memory follows a coarse rule");
+    notes.emplace_back("only the parameter count is known, so the memory estimate is rough");
   }
   if (const std::string targets = flags.text("lora-targets");
       targets != "auto" && targets != "all-linear" && targets != "attention") {
-    notes.emplace_back("--lora-targets are counted as all-linear");
+    notes.emplace_back("the estimate treats --lora-targets as all-linear");
   }
   for (const char* flag : {"train-modules", "dora", "eval-worker"}) {
     if (flags.text(flag, "false") != "false") {
-      notes.push_back(strf("the memory that --{} takes is not counted", flag));
+      notes.push_back(strf("the memory estimate does not include --{}", flag));
     }
   }
   for (const Island& island : answer.plan.islands) {
@@ -350,7 +355,7 @@ Names doubts_of_own_cards(FlagValues flags, const std::vector<Slot>& slots) {
   }
   const Result<ShapeAnswer> answer = make_plan(flags);
   if (!answer) {
-    return {"whether the model fits the cards is not known: " + answer.error().what};
+    return {"cannot check whether the model fits in GPU memory: " + answer.error().what};
   }
   for (const FlagError& error : answer->chosen.errors) {
     out.push_back(strf("{}: {}; {}", error.what, error.why, joined(error.hints)));
@@ -364,12 +369,8 @@ void check_budget_of_hosts(const FlagValues& flags, ChosenFleet& fleet) {
   for (const std::vector<PricedSlot>& offers : fleet.offers) {
     usd_h += std::ranges::min_element(offers, {}, &PricedSlot::usd_h)->usd_h;
   }
-  if (flags.has("budget") && usd_h > flags.number("budget")) {
-    fleet.errors.push_back(
-        plan_error(ErrorCode::kNoPlan,
-                   strf("the fleet is above --budget {:g}: {:.2f}", flags.number("budget"), usd_h),
-                   "hosts.yaml gives its hosts a price", "raise --budget, or name fewer islands"));
-  }
+  check_budget(flags.has("budget") ? std::optional(flags.number("budget")) : std::nullopt, usd_h,
+               "the prices of the hosts come from hosts.yaml", fleet);
 }
 
 }  // namespace
@@ -389,8 +390,9 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
   out.request = plan_request(flags, out.chosen.errors);
   YETO_ASSIGN(out.model, size_model(flags));
   if (out.request.needs_score && !out.model.shape.is_known()) {
-    return fail(ErrorCode::kModel, "only the number of the model's parameters is known",
-                "--strict-capacity-check", "leave the flag out to plan by a coarse rule");
+    return fail(ErrorCode::kModel, "only the parameter count of the model is known",
+                "--strict-capacity-check",
+                "remove --strict-capacity-check to plan with a rough memory estimate");
   }
   add_model(flags, out.model.shape, out.request.job);
   YETO_TRY(add_experience(flags, out));

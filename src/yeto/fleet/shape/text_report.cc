@@ -24,13 +24,12 @@ std::string model_text(const ShapeAnswer& answer) {
   const Job& job = answer.request.job;
   std::string out =
       strf("model      {}: {} parameters{} ({})\n", answer.model.name, count_text(model.parameters),
-           model.active < model.parameters
-               ? strf(", {} of them for each token", count_text(model.active))
-               : "",
+           model.active < model.parameters ? strf(", {} active per token", count_text(model.active))
+                                           : "",
            answer.model.source);
-  out += strf("training   {}{}: {} values; rows of {:.0f} tokens\n",
-              job.train.full ? "every parameter" : strf("lora of rank {:.0f}", job.train.lora_r),
-              job.train.nf4 ? " on a base in 4-bit codes" : "",
+  out += strf("training   {}{}: {} trainable parameters, sequence length {:.0f}\n",
+              job.train.full ? "full fine-tuning" : strf("LoRA rank {:.0f}", job.train.lora_r),
+              job.train.nf4 ? " on a 4-bit base model" : "",
               count_text(trained_values(model, job.train)), job.train.seq_len);
   return out;
 }
@@ -61,7 +60,7 @@ std::string islands_text(const Plan& plan) {
     shared = shared || island.fitted.train.sharded;
   }
   std::string out = strf("\n{:<6} {:<{}} {:>17} {:>5} {:>8} {:>9} {:>5} {:>6} {:>9} {:>4}\n",
-                         "island", "machine", width, "memory of a card", "rows", "$/h", "on demand",
+                         "island", "machine", width, "memory per GPU", "batch", "$/h", "on demand",
                          "score", "TFLOPs", "tokens/s", "H");
   for (std::size_t seat = 0; seat < islands.size(); ++seat) {
     const Island& island = islands[seat];
@@ -74,8 +73,8 @@ std::string islands_text(const Plan& plan) {
                 speed > 0 ? strf("{:.0f}", speed) : "-",
                 together ? strf("{:.0f}", together->shares[seat].interval_steps) : "-");
   }
-  out += again ? "* blocks are computed again in the backward pass\n" : "";
-  out += shared ? "/ each card has a share of the model\n" : "";
+  out += again ? "* with gradient checkpointing\n" : "";
+  out += shared ? "/ sharded with FSDP\n" : "";
   return out;
 }
 
@@ -83,7 +82,7 @@ std::string islands_text(const Plan& plan) {
 std::string terms_text(const std::vector<Island>& islands) {
   const Island* const fullest = &fullest_of(islands);
   const MemoryEstimate& memory = fullest->fitted.memory;
-  std::string out = strf("\nmemory of a card of island {}, in GB:", fullest - islands.data());
+  std::string out = strf("\nmemory per GPU on island {}, in GB:", fullest - islands.data());
   for (const MemoryTerm& term : memory.terms) {
     out += term.bytes > 0 ? strf(" {} {:.1f},", term.name, term.bytes / kGb) : "";
   }
@@ -94,22 +93,22 @@ std::string together_text(const ShapeAnswer& answer) {
   const Figures& figures = answer.plan.figures;
   std::string out;
   if (figures.together) {
-    out += strf("together   {:.0f} tokens/s, {:.0f} TFLOPs; each fragment is merged every {}\n",
+    out += strf("total      {:.0f} tokens/s, {:.0f} TFLOPs; each fragment is merged every {}\n",
                 figures.together->tokens_per_s, *figures.tflops,
                 human_seconds(figures.together->interval_s));
   }
   if (figures.usd_h) {
-    out += strf("price      {:.2f} $/h, the syncer's machine {:.2f}, traffic {}{}\n",
+    out += strf("price      {:.2f} $/h for the islands, {:.2f} for the syncer, {}{} for egress\n",
                 *figures.usd_h, answer.request.head_usd_h, figures.egress_known ? "" : "at least ",
                 usd_text(figures.egress_usd_h));
   }
   const Job& job = answer.request.job;
   out += strf("syncer     {}{}{}\n", job.syncer_cloud, job.syncer_region.empty() ? "" : "/",
               job.syncer_region);
-  out += strf("quorum     {} of {} are there {:.1f} % of the time\n", figures.quorum,
+  out += strf("quorum     at least {} of {} islands are up {:.1f} % of the time\n", figures.quorum,
               answer.plan.islands.size(), 100 * figures.quorum_live);
   if (figures.hours) {
-    out += strf("to {} tokens: {:.1f} h, {} $ with a margin of {:.0f} % on prices\n",
+    out += strf("for {} tokens: {:.1f} h and {} $, including a price margin of {:.0f} %\n",
                 count_text(*answer.request.tokens), *figures.hours, usd_text(figures.usd),
                 100 * answer.request.margin);
   }
@@ -138,10 +137,11 @@ std::string search_text(const Plan& plan) {
   }
   out += "\n";
   if (!plan.proved && plan.islands.empty()) {
-    out += "           the search was cut short: there may be a fleet all the same\n";
+    out += "           the search stopped early; a suitable fleet may still exist\n";
   } else if (!plan.proved) {
-    out += strf("           the search was cut short: a better fleet could gain {:.1f} %\n",
-                100 * plan.gap);
+    out +=
+        strf("           the search stopped early; the best fleet may be up to {:.1f} % better\n",
+             100 * plan.gap);
   }
   return out;
 }
@@ -150,16 +150,16 @@ std::string search_text(const Plan& plan) {
 std::string history_text(const Island& island) {
   std::string out;
   const auto add = [&](int records, const std::string& text) {
-    out += records > 0 ? strf("; {} ({} seen)", text, records) : "";
+    out += records > 0 ? strf("; {} (samples: {})", text, records) : "";
   };
   if (const Reclaims& lost = island.reclaims; lost.exposure_h > 0) {
-    out =
-        strf("; {} lost in {:.1f} h, so {:.2g} an hour", lost.events, lost.exposure_h, lost.rate_h);
+    out = strf("; {} preempted in {:.1f} h ({:.2g} per hour)", lost.events, lost.exposure_h,
+               lost.rate_h);
   }
-  add(island.mfu.records, strf("{:.0f} % of the peak", 100 * island.mfu.value));
-  add(island.provision_s.records, "up in " + human_seconds(island.provision_s.value));
+  add(island.mfu.records, strf("MFU {:.0f} %", 100 * island.mfu.value));
+  add(island.provision_s.records, "provisioned in " + human_seconds(island.provision_s.value));
   add(island.setup_s.records, "set up in " + human_seconds(island.setup_s.value));
-  add(island.link_records, strf("{:.0f} Mbit/s up", island.pace.link.up_bit_s / 1e6));
+  add(island.link_records, strf("{:.0f} Mbit/s upload", island.pace.link.up_bit_s / 1e6));
   return out.erase(0, 2);
 }
 
@@ -181,8 +181,8 @@ std::string sources_text(const ShapeAnswer& answer) {
     if (const std::vector<PricedSlot>& offers = answer.chosen.offers[seat]; offers.size() > 1) {
       const auto dearest =
           std::ranges::max_element(offers.begin() + 1, offers.end(), {}, &PricedSlot::usd_h);
-      out += strf("           {} more to try for island {}, up to {:.2f} $/h\n", offers.size() - 1,
-                  seat, dearest->usd_h);
+      out += strf("           {} fallback offers for island {}, up to {:.2f} $/h\n",
+                  offers.size() - 1, seat, dearest->usd_h);
     }
   }
   return out;
@@ -230,8 +230,9 @@ std::string shape_text(const ShapeAnswer& answer) {
       out += strf("  {}\n", hint);
     }
   }
-  return answer.chosen.errors.empty() ? out + "to launch  the same line with --data and --apply\n"
-                                      : out;
+  return answer.chosen.errors.empty()
+             ? out + "to launch  repeat this command with --data and --apply\n"
+             : out;
 }
 
 }  // namespace yeto::fleet

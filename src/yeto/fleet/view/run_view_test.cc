@@ -30,7 +30,8 @@ class RunViewTest : public ::testing::Test {
                 [&] { out.emplace_back("restart"); });
     return out;
   }
-  static Lines read(LogReader& logs, void (LogReader::*how)(const LogReader::Take&) = &LogReader::read) {
+  static Lines read(LogReader& logs,
+                    void (LogReader::*how)(const LogReader::Take&) = &LogReader::read) {
     Lines out;
     (logs.*how)([&](const LogSource& source, std::string_view line) {
       out.push_back(strf("{}|{}", source.label, line));
@@ -149,7 +150,8 @@ TEST_F(RunViewTest, LogsFollowNewLinesAndNewAttempts) {
 }
 
 TEST_F(RunViewTest, ALogLineWithoutATimeGoesWithTheLineBeforeIt) {
-  append(run_.syncer_log(), "2020-01-01T10:00:00.000Z old\n  a\n2020-01-01T12:00:00.000Z new\n  b\n");
+  append(run_.syncer_log(),
+         "2020-01-01T10:00:00.000Z old\n  a\n2020-01-01T12:00:00.000Z new\n  b\n");
   LogReader logs = view_.logs({.since = "2020-01-01T11:00"});
   EXPECT_EQ(read(logs), (Lines{"syncer|2020-01-01T12:00:00.000Z new", "syncer|  b"}));
   EXPECT_EQ(log_line_json({"", "learner", 1, 0, 0}, "2020-01-01T12:00:00.000Z \"x\""),

@@ -166,7 +166,7 @@ RunStatus read_status(const RunPaths& paths) {
     const double heard = last_heard(paths);
     out.tokens_per_s.reset();
     out.warnings.push_back(
-strf("the controller of {} has {}; its current state is unknown", out.name,
+        strf("the controller of {} has {}; its current state is unknown", out.name,
              heard > 0 ? strf("not responded for {}", human_seconds(out.checked_at - heard))
                        : "never responded"));
   }
