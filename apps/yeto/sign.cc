@@ -30,7 +30,7 @@ int run_sign(int argc, char** argv) {
   const std::string text =
       line.json ? json_document(
                       {{"schema", "yeto.sign/1"}, {"folder", line.name}, {"signer", hex(*signer)}})
-                : strf("{}: signed with key {}\n", line.name, hex(*signer));
+                : strf("{}: signed by the key {}\n", line.name, hex(*signer));
   print_answer(text);
   return 0;
 }

@@ -122,7 +122,7 @@ Status read_flag(const FlagValues& values, const char* flag, Result<T> (*parse)(
 Status read_link(const std::string& link, sim::PlanningOptions& out) {
   const std::size_t comma = link.find(',');
   if (comma == std::string::npos) {
-    return fail(ErrorCode::kType, strf("\"{}\" has no round-trip time", link), "--link",
+    return fail(ErrorCode::kType, strf("\"{}\" has no round trip time", link), "--link",
                 "use BANDWIDTH,RTT, such as 1Gbit,80ms");
   }
   const Result<double> rate = sim::parse_rate(link.substr(0, comma));

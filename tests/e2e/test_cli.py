@@ -551,7 +551,7 @@ def test_every_verb_in_every_state(yeto: Yeto, state: str) -> None:
     assert status["exit"] == EXITS.get(state)
     if state == "CONTROL_LOST":
         assert status["phase"] == "CONTROL_LOST"
-        assert "take it over" in yeto("status", "demo").stdout
+        assert "to resume the run: yeto launch --resume-run demo" in yeto("status", "demo").stdout
     if state not in LIVE:
         assert status["phase"] is None and status["tokens_per_s"] is None
         assert all(island["pid"] is None for island in status["islands"])

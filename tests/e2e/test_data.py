@@ -128,7 +128,7 @@ def test_a_page_and_one_row_and_a_rule(data: Data) -> None:
     (dropped,) = data.json("preview", *common, "--rule", "role")["rows"]
     assert dropped["row"].endswith("rows.jsonl:2") and dropped["dropped"]["rule"] == "role"
     assert "all 2 rows" in (whole := data("preview", *common).stdout)
-    assert whole.endswith("; rules met: role 1\n") and whole.count("critic") == 1
+    assert whole.endswith("; rules matched: role 1\n") and whole.count("critic") == 1
     nothing = data("preview", *common, "--rule", "media")
     assert nothing.returncode == 66, nothing.stdout
     assert data("preview", *common, "--rule", "colour").returncode == 64

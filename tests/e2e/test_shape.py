@@ -29,7 +29,7 @@ def test_a_named_fleet_says_whether_it_fits_and_what_it_costs(model: str) -> Non
     assert rented["price"]["source"] and rented["tokens_per_s"] > own["tokens_per_s"] > 0
     assert found["total_eff_tflops"] > 0 and found["constants"]["mfu_one_node"] == 0.35
     text = shape("--model", model, "--gpu", "aws:8xh100@us-east-1").stdout
-    assert "aws:1x8xh100@us-east-1" in text and "note       prices are those" in text
+    assert "aws:1x8xh100@us-east-1" in text and "note       prices for aws come from the built-in" in text
 
 
 def test_what_does_not_fit_ends_with_1(model: str) -> None:
@@ -100,7 +100,7 @@ def test_the_examples_can_be_planned(model: str, name: str, islands: int) -> Non
 def test_p2_no_plan_says_what_would_do(model: str) -> None:
     found = answer("--model", model, "--budget", "0.5", code=1)
     assert found["islands"] == [] and found["ways_out"][0].startswith("--budget ")
-    assert "this would do: --budget" in shape("--model", model, "--budget", "0.5").stdout
+    assert "a fleet is possible with --budget" in shape("--model", model, "--budget", "0.5").stdout
 
 
 def test_config_json_comes_from_the_hub_or_its_cache(hub: Hub, tmp_path: Path) -> None:
@@ -121,17 +121,17 @@ def test_m4_a_known_model_needs_no_hub(tmp_path: Path) -> None:
     env = dict(os.environ, HF_HOME=str(tmp_path), YETO_PYTHON=sys.executable)
     found = answer("--model", "llama31-8b", "--gpu", "aws:8xh100", env=env)
     assert found["model"]["source"] == "table" and found["model"]["parameters"] > 8e9
-    assert any("coarse rule" in warning for warning in found["warnings"])
+    assert any("memory estimate is rough" in warning for warning in found["warnings"])
 
 
 @pytest.mark.parametrize(
     ("words", "code", "expected"),
     [
         (["--gpu", "aws:16xh100"], "E_GPU_COUNT", "write aws:2x8xh100"),
-        (["--gpu", "aws:8xt4", "--dtype", "bf16"], "E_CONFLICT", "t4 has no bf16"),
-        (["--gpu", "ssh:box"], "E_CONFLICT", "write ssh:COUNTxCARD@box"),
+        (["--gpu", "aws:8xt4", "--dtype", "bf16"], "E_CONFLICT", "t4 does not support bf16"),
+        (["--gpu", "ssh:box"], "E_CONFLICT", "use ssh:COUNTxGPU@box"),
         (["--gpu", "aws:8xh100", "--clouds", "gcp"], "E_CONFLICT", "--gpu and --clouds exclude"),
-        ([], "E_CONFLICT", "neither a fleet nor a target"),
+        ([], "E_CONFLICT", "--gpu local:1xcpu (free, this machine)"),
         (["--budget", "9", "--clouds", "aws,awz"], "E_CLOUD_UNKNOWN", "  --clouds aws,awz\n"),
         (["--budget", "9", "--gpus", "910b"], "E_GPU_UNKNOWN", '"910b" cannot be rented'),
         (["--budget", "9", "--objective=time"], "E_CONFLICT", "--objective time needs --tokens"),
@@ -244,7 +244,7 @@ def test_c9_values_and_rejections_are_explained(model: str) -> None:
     text = shape("--model", model, "--budget=9", "--explain").stdout
     for part in ("--budget 9  (argv", "--lora-r 16  (default", "aws/us-west-2  (rule"):
         assert part in text
-    assert text.count("\nleft out ") == len(answer("--model", model, "--budget=9")["rejections"])
+    assert text.count("\nrejected ") == len(answer("--model", model, "--budget=9")["rejections"])
     one = yeto("launch", "--seed=4", "--explain", "seed").stdout
     assert one.startswith("--seed 4  (argv") and one.count("\n") == 2
 

@@ -84,11 +84,11 @@ def test_h4_a_price_is_as_old_as_its_fetch(sky: Sky) -> None:
 
 
 @pytest.mark.parametrize(
-    ("world", "why"), [({"enabled": ""}, "no credentials"), ({"broken": "offers"}, "be fetched")]
+    ("world", "why"), [({"enabled": ""}, "no credentials"), ({"broken": "offers"}, "cannot fetch")]
 )
 def test_h4_the_snapshot_answers_where_no_cloud_does(sky: Sky, world: Any, why: str) -> None:
     found = sky.plan("--budget=10", **world)
-    assert why in str(found["warnings"]) and "this version's tables" in str(found["warnings"])
+    assert why in str(found["warnings"]) and "built-in catalog" in str(found["warnings"])
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_g5_a_card_is_never_guessed(sky: Sky) -> None:
     offers = [known, row("", None, 20), row("", None, 20, accelerator="Z9")]
     found = sky.plan("--budget=99", enabled="lambda", offers=offers, score=None)
     assert [island["gpu"]["name"] for island in found["islands"]] == ["h100-pcie"]
-    assert "left out: H100 Z9" in str(found["warnings"])
+    assert "unknown GPU type: H100 Z9" in str(found["warnings"])
 
 
 @pytest.mark.parametrize(
@@ -172,7 +172,7 @@ def test_h3_a_sold_out_offer_hides_no_dearer_one(sky: Sky) -> None:
     assert (
         found["islands"][0]["price"]["source"] == "RunPod's API" and "a word" in found["warnings"]
     )
-    assert "is sold out" in str(sky.plan("--gpu=runpod:8xh100@US/a")["warnings"])
+    assert "is currently sold out" in str(sky.plan("--gpu=runpod:8xh100@US/a")["warnings"])
 
 
 def test_m1_the_host_must_hold_what_is_exchanged(sky: Sky) -> None:

@@ -76,7 +76,7 @@ def test_reclaims_and_times_decide_availability(model: str, run: Path) -> None:
     assert found["reclaim"] == pytest.approx({"rate_h": rate, "exposure_h": 30, "events": 2})
     assert found["availability"] == pytest.approx(1 / (1 + rate * (60 + 190 + 50) / 3600))
     assert found["eff_tflops"] == pytest.approx(989 * 0.5 * found["availability"], rel=1e-3)
-    assert "2 lost in 30.0 h" in shape("--model", model, "--gpu", SLOT).stdout
+    assert "2 preempted in 30.0 h" in shape("--model", model, "--gpu", SLOT).stdout
     other = island(model, slot=SLOT.replace("spot", "on-demand"))["reclaim"]
     assert other == {"rate_h": 0.001, "exposure_h": 0, "events": 0}, "H-6"
 

@@ -63,8 +63,8 @@ def test_failures_cost_goodput() -> None:
     [
         ([], "--seeds"),
         (["--seeds", "1", "--params", "1M"], "exclude"),
-        (["--seeds", "9..3"], "no range of seeds"),
-        (["--seeds", "1", "--trace", "kitchen"], "rooms"),
+        (["--seeds", "9..3"], "not a range of seeds"),
+        (["--seeds", "1", "--trace", "kitchen"], "use core, round"),
         (["--params", "many"], "9e9"),
         (["--params", "1M", "--link", "fast"], "round trip"),
         (["--params", "1M", "--link", "1Gbyte,1ms"], "--link"),

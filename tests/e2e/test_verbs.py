@@ -93,7 +93,7 @@ def test_fb13_a_list_has_the_newest_runs_and_all_that_are_not_over(yeto: Yeto) -
         write_run(yeto, number, "RUNNING" if number == 1 else "SUCCEEDED")
     assert [run["name"] for run in objects(yeto, "status", "--limit=2")] == ["r1", "r51", "r52"]
     assert len(objects(yeto, "status", "--all")) == 53
-    assert "2 older runs are left out" in yeto("status").stderr
+    assert "2 older runs are hidden" in yeto("status").stderr
     assert yeto("status", "--all", "--limit=2").returncode == 64
 
 
@@ -117,7 +117,7 @@ def test_a_list_asks_the_store_only_with_refresh(yeto: Yeto) -> None:
     ended = (folder / "state.json").read_text().replace("RUNNING", "STOPPED")
     (store / folder.name / "e00000001.state.json").write_text(ended)
     (old,) = objects(yeto, "status")
-    assert old["state"] == "RUNNING" and "last heard" in old["warnings"][0]
+    assert old["state"] == "RUNNING" and "has not responded for" in old["warnings"][0]
     (new,) = objects(yeto, "status", "--refresh")
     assert (new["state"], new["warnings"]) == ("STOPPED", [])
 

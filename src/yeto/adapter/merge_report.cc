@@ -44,7 +44,7 @@ std::string merge_text(const MergeJob& job, const MergeReport& report) {
            human_bytes(static_cast<double>(job.bytes)), dtype_word(job.dtype), job.shards.size(),
            job.shards.size() == 1 ? "" : "s");
   if (report.signer) {
-    out += strf("signed with key {}\n", hex(*report.signer));
+    out += strf("signed by the key {}\n", hex(*report.signer));
   }
   if (report.check) {
     out += strf(

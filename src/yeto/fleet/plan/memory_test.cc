@@ -56,7 +56,7 @@ TEST(ModelShape, WhatCannotBeReadSaysWhy) {
   EXPECT_EQ(read_model_shape(R"({"model_type": "llama"})").error().code, ErrorCode::kModel);
   EXPECT_EQ(read_model_shape(R"({"model_type": "mamba"})").error().code, ErrorCode::kNotInBuild);
   EXPECT_EQ(read_model_shape(R"({"model_type": "llama", "quantization_config": {}})").error().what,
-            "the weights are stored quantised");
+            "the model's weights are already quantized");
 }
 
 // M-5
