@@ -10,13 +10,11 @@
 #include "yeto/base/result.h"
 #include "yeto/fleet/ops/context.h"
 #include "yeto/fleet/spec/flags.h"
-#include "yeto/fleet/view/line_reader.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::apps {
 
 namespace ops = fleet::ops;
-using fleet::last_lines;
 using fleet::RunLook;
 
 // Prints the refusals (text on stderr, or one JSON value on stdout) and returns the exit code.

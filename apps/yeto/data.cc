@@ -13,8 +13,8 @@
 #include "yeto/base/format.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/build/cache_folder.h"
-#include "yeto/data/build/length_report.h"
 #include "yeto/data/build/preview_reader.h"
+#include "yeto/data/build/report.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/spec/nearest.h"
 
@@ -91,7 +91,7 @@ Result<std::string> build_and_tell(fleet::Verb verb, const VerbLine& line) {
   }
   YETO_ASSIGN(const std::shared_ptr<const data::Samples> samples, samples_of(built, line));
   if (line.json) {
-    return data::lengths_json(summary, *samples);
+    return data::summary_json(summary, samples.get());
   }
   return (verb == fleet::kDataCheck ? check_text(summary) : data::summary_text(summary)) +
          length_text(*samples);

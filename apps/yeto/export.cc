@@ -64,7 +64,9 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
   return Unit{};
 }
 
-Result<exporting::Delivery> export_run(const VerbLine& line) {
+ops::Outcome<int> export_run(const VerbLine& line) {
+  catch_interrupt();
+  const bridge::CancelScope scope(interrupted);
   YETO_TRY(check_flags(line.values));
   exporting::DeliveryRequest request;
   exporting::ExportOptions& options = request.options;
@@ -82,25 +84,16 @@ Result<exporting::Delivery> export_run(const VerbLine& line) {
   request.folder = line.values.text("out");
   request.remote = line.values.text("to");
   request.hub_public = line.values.on("hf-public");
-  return deliver(request);
+  YETO_ASSIGN(const exporting::Delivery done, deliver(request));
+  print_answer(line.json ? delivery_json(done) : delivery_text(done));
+  return 0;
 }
 
 }  // namespace
 
 int run_export(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kExport, argc, argv);
-  if (line.exit) {
-    return *line.exit;
-  }
-  catch_interrupt();
-  const bridge::CancelScope scope(interrupted);
-  const Result<exporting::Delivery> done = export_run(line);
-  if (!done) {
-    const int exit = report(done.error(), line.json);
-    return interrupted() ? kInterrupted : exit;
-  }
-  print_answer(line.json ? delivery_json(*done) : delivery_text(*done));
-  return 0;
+  const int exit = run_command(fleet::kExport, argc, argv, export_run);
+  return exit != 0 && interrupted() ? kInterrupted : exit;
 }
 
 }  // namespace yeto::apps

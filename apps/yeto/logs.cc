@@ -88,7 +88,7 @@ std::optional<std::string> follow_logs(const fleet::RunPaths& paths,
   return std::nullopt;
 }
 
-Status show_logs(const VerbLine& line) {
+ops::Outcome<int> show_logs(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunPaths paths, find_run(line));
   YETO_ASSIGN(const fleet::LogFilter filter, read_filter(line, paths));
   fleet::LogReader logs = fleet::RunView(paths).logs(filter);
@@ -106,12 +106,12 @@ Status show_logs(const VerbLine& line) {
     const std::optional<std::string> state = follow_logs(paths, [&] { logs.read(print); });
     if (!state) {
       std::fputs("detached; the run continues\n", stderr);
-      return Unit{};
+      return 0;
     }
     logs.finish(print);
     std::fflush(stdout);
     std::fprintf(stderr, "the run is over: %s\n", state->c_str());
-    return Unit{};
+    return 0;
   }
   keep_up(paths, true);
   logs.read(print);
@@ -123,18 +123,11 @@ Status show_logs(const VerbLine& line) {
     std::fprintf(stderr, "nothing has been logged %s in %s\n",
                  filter.since.empty() ? "yet" : "since then", paths.logs().c_str());
   }
-  return Unit{};
+  return 0;
 }
 
 }  // namespace
 
-int run_logs(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kLogs, argc, argv);
-  if (line.exit) {
-    return *line.exit;
-  }
-  const Status done = show_logs(line);
-  return done ? 0 : report(done.error(), line.json);
-}
+int run_logs(int argc, char** argv) { return run_command(fleet::kLogs, argc, argv, show_logs); }
 
 }  // namespace yeto::apps

@@ -53,7 +53,9 @@ class ProgressLine {
   std::atomic<bool> shown_ = false;
 };
 
-Result<std::string> merge(const VerbLine& line) {
+ops::Outcome<int> merge_adapter(const VerbLine& line) {
+  catch_interrupt();
+  const bridge::CancelScope scope(interrupted);
   YETO_ASSIGN(const adapter::MergeOptions options, merge_options(line.values));
   const std::int64_t prompts = line.values.integer("check");
   // A missing Python is reported before the work, not after it.
@@ -69,7 +71,8 @@ Result<std::string> merge(const VerbLine& line) {
       YETO_ASSIGN(report.check, adapter::check_logits(python, job, options, prompts));
     }
   }
-  return line.json ? merge_json(job, report) : merge_text(job, report);
+  print_answer(line.json ? merge_json(job, report) : merge_text(job, report));
+  return 0;
 }
 
 }  // namespace
@@ -108,19 +111,8 @@ Result<artifact::Manifest> merge_visibly(const adapter::MergeJob& job,
 }
 
 int run_merge(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kMerge, argc, argv);
-  if (line.exit) {
-    return *line.exit;
-  }
-  catch_interrupt();
-  const bridge::CancelScope scope(interrupted);
-  const Result<std::string> answer = merge(line);
-  if (!answer) {
-    const int exit = report(answer.error(), line.json);
-    return interrupted() ? kInterrupted : exit;
-  }
-  print_answer(*answer);
-  return 0;
+  const int exit = run_command(fleet::kMerge, argc, argv, merge_adapter);
+  return exit != 0 && interrupted() ? kInterrupted : exit;
 }
 
 }  // namespace yeto::apps

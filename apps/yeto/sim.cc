@@ -66,27 +66,21 @@ Result<sim::Trace> parse_trace(const std::string& text) {
   return trace;
 }
 
-int search(const FlagValues& values, bool json) {
-  Result<sim::SeedSearch> range = parse_seeds(values.text("seeds"));
-  if (!range) {
-    return report(range.error(), json);
-  }
-  Result<sim::Trace> trace = parse_trace(values.text("trace"));
-  if (!trace) {
-    return report(trace.error(), json);
-  }
+ops::Outcome<int> search(const FlagValues& values, bool json) {
+  YETO_ASSIGN(sim::SeedSearch range, parse_seeds(values.text("seeds")));
+  YETO_ASSIGN(const sim::Trace trace, parse_trace(values.text("trace")));
   set_log_level(LogLevel::kError);
-  if (trace->out != nullptr && !json) {
-    for (std::uint64_t seed = range->first; seed <= range->last; ++seed) {
+  if (trace.out != nullptr && !json) {
+    for (std::uint64_t seed = range.first; seed <= range.last; ++seed) {
       std::printf("seed %llu\n", static_cast<unsigned long long>(seed));
-      const sim::Outcome outcome = sim::World(sim::plan_of_seed(seed), *trace).run();
+      const sim::Outcome outcome = sim::World(sim::plan_of_seed(seed), trace).run();
       std::printf("%s\n", outcome.good() ? "all invariants held" : outcome.violation.c_str());
     }
   }
   const Nanos began = monotonic_now();
-  const sim::SeedReport found = sim::run_seeds(range->first, range->last);
-  range->took_s = seconds(monotonic_now() - began);
-  print_answer(json ? search_json(*range, found) : search_text(*range, found));
+  const sim::SeedReport found = sim::run_seeds(range.first, range.last);
+  range.took_s = seconds(monotonic_now() - began);
+  print_answer(json ? search_json(range, found) : search_text(range, found));
   return found.good() ? 0 : 1;
 }
 
@@ -173,44 +167,35 @@ Status write_timeline(const std::string& file, const sim::PlanningReport& report
   return write_file_atomic(file, content);
 }
 
-int plan(const FlagValues& values, bool json) {
-  const Result<sim::PlanningOptions> options = read_plan(values);
-  if (!options) {
-    return report(options.error(), json);
-  }
+ops::Outcome<int> plan(const FlagValues& values, bool json) {
+  YETO_ASSIGN(const sim::PlanningOptions options, read_plan(values));
   const std::string file = values.text("timeline");
   if (!file.empty() && !file.ends_with(".html") && !file.ends_with(".png")) {
-    return report(Error{ErrorCode::kType, strf("\"{}\" must end in .html or .png", file),
-                        "--timeline", "name the file plan.html or plan.png"},
-                  json);
+    return fail(ErrorCode::kType, strf("\"{}\" must end in .html or .png", file), "--timeline",
+                "name the file plan.html or plan.png");
   }
   set_log_level(LogLevel::kError);
-  const sim::PlanningReport result = sim::run_planning(*options);
+  const sim::PlanningReport result = sim::run_planning(options);
   if (!file.empty()) {
-    if (const Status written = write_timeline(file, result); !written) {
-      return report(written.error(), json);
-    }
+    YETO_TRY(write_timeline(file, result));
   }
   print_answer(json ? sim::report_json(result) : sim::report_text(result));
   return result.violation.empty() ? 0 : 1;
 }
 
-}  // namespace
-
-int run_sim(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kSim, argc, argv);
-  if (line.exit) {
-    return *line.exit;
-  }
+ops::Outcome<int> simulate(const VerbLine& line) {
   const bool seeds = line.values.has("seeds");
   if (seeds == line.values.has("params")) {
-    return report(Error{ErrorCode::kUsage,
-                        seeds ? "--seeds and --params exclude each other"
-                              : "yeto sim needs --seeds for a search or --params for a plan",
-                        "", "yeto sim --seeds 1..1000, or yeto sim --learners 8 --params 40M"},
-                  line.json);
+    return fail(ErrorCode::kUsage,
+                seeds ? "--seeds and --params exclude each other"
+                      : "yeto sim needs --seeds for a search or --params for a plan",
+                "", "yeto sim --seeds 1..1000, or yeto sim --learners 8 --params 40M");
   }
   return seeds ? search(line.values, line.json) : plan(line.values, line.json);
 }
+
+}  // namespace
+
+int run_sim(int argc, char** argv) { return run_command(fleet::kSim, argc, argv, simulate); }
 
 }  // namespace yeto::apps

@@ -87,7 +87,7 @@ std::string details(const RunStatus& run) {
   return out;
 }
 
-Status show_costs(const VerbLine& line) {
+ops::Outcome<int> show_costs(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunPaths paths, find_run(line));
   keep_up(paths);
   YETO_ASSIGN(const fleet::Costs costs, fleet::RunView(paths).costs(from_seconds(wall_now())));
@@ -100,10 +100,10 @@ Status show_costs(const VerbLine& line) {
     rows.push_back({"traffic", "-", "-", shown(costs.traffic_usd, 2), "-", "-"});
   }
   print_table(rows, {}, line.json ? "yeto.costs/1" : "");
-  return Unit{};
+  return 0;
 }
 
-Status show_tape(const VerbLine& line) {
+ops::Outcome<int> show_tape(const VerbLine& line) {
   constexpr const char* kHint = "the tape of a run is events/syncer.jsonl in its folder";
   const std::string file = line.values.text("tape");
   const Result<fleet::Rounds> rounds = fleet::TapeReader(file).read();
@@ -127,7 +127,7 @@ Status show_tape(const VerbLine& line) {
                             rounds->damaged_lines + torn, rounds->lines + torn));
   }
   print_table(rows, warnings, line.json ? "yeto.tape/1" : "");
-  return Unit{};
+  return 0;
 }
 
 // Shows the named run, or the list. Returns whether all of them are over.
@@ -194,7 +194,7 @@ Status check_line(const VerbLine& line) {
   return Unit{};
 }
 
-Status show_status(const VerbLine& line) {
+ops::Outcome<int> show_status(const VerbLine& line) {
   YETO_TRY(check_line(line));
   if (line.values.has("tape")) {
     return show_tape(line);
@@ -213,18 +213,13 @@ Status show_status(const VerbLine& line) {
     }
     wait_seconds(line.values.number("watch"));
   }
-  return Unit{};
+  return 0;
 }
 
 }  // namespace
 
 int run_status(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kStatus, argc, argv);
-  if (line.exit) {
-    return *line.exit;
-  }
-  const Status done = show_status(line);
-  return done ? 0 : report(done.error(), line.json);
+  return run_command(fleet::kStatus, argc, argv, show_status);
 }
 
 }  // namespace yeto::apps

@@ -31,19 +31,16 @@ Result<std::vector<Link>> trace(const VerbLine& line) {
   return lineage::trace(line.name, places);
 }
 
+ops::Outcome<int> verify_artifact(const VerbLine& line) {
+  YETO_ASSIGN(const std::vector<Link> links, trace(line));
+  print_answer(line.json ? links_json(links) : links_text(links));
+  return all_hold(links, line.values.on("strict")) ? 0 : error_exit_code(ErrorCode::kDamaged);
+}
+
 }  // namespace
 
 int run_verify(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kVerify, argc, argv);
-  if (line.exit) {
-    return *line.exit;
-  }
-  const Result<std::vector<Link>> links = trace(line);
-  if (!links) {
-    return report(links.error(), line.json);
-  }
-  print_answer(line.json ? links_json(*links) : links_text(*links));
-  return all_hold(*links, line.values.on("strict")) ? 0 : error_exit_code(ErrorCode::kDamaged);
+  return run_command(fleet::kVerify, argc, argv, verify_artifact);
 }
 
 }  // namespace yeto::apps

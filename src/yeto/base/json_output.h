@@ -2,7 +2,6 @@
 // Helpers for the JSON that commands print. For .cc files only: it is a heavy header.
 #pragma once
 
-#include <optional>
 #include <string>
 
 #include "yeto/base/json_impl.h"
@@ -11,11 +10,7 @@ namespace yeto {
 
 using OrderedJson = nlohmann::ordered_json;
 
-// An unknown value and an empty text are both written as null.
-template <class T>
-OrderedJson or_null(const std::optional<T>& value) {
-  return value ? OrderedJson(*value) : OrderedJson();
-}
+// The text, or null if it is empty.
 inline OrderedJson or_null(const std::string& text) {
   return text.empty() ? OrderedJson() : OrderedJson(text);
 }

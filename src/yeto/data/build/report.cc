@@ -223,4 +223,29 @@ void ProgressPrinter::clear() {
   }
 }
 
+std::string check_text(const DataSummary& summary) {
+  const std::string rules = summary.meta.rules.text();
+  return strf("{}{} of {} rows can be trained{}\n", rules, summary.source_rows, summary.rows_read,
+              rules.empty() ? "; no rule matched any row" : "");
+}
+
+std::string length_text(const Samples& samples) {
+  constexpr std::size_t kExamples = 5;
+  const LengthReport& report = samples.report();
+  std::string out =
+      strf("rows longer than {} tokens: {}; trained tokens kept: {} of {}\n",
+           samples.options().seq_len, report.above, report.sample_targets, report.targets);
+  for (std::size_t i = 0; i < kLosses; ++i) {
+    if (report.lost[i] > 0) {
+      out +=
+          strf("dropped by rule {}: {}, such as", loss_name(static_cast<Loss>(i)), report.lost[i]);
+      for (std::size_t k = 0; k < std::min(report.listed[i].size(), kExamples); ++k) {
+        out += (k == 0 ? " " : ", ") + report.listed[i][k];
+      }
+      out += "\n";
+    }
+  }
+  return out;
+}
+
 }  // namespace yeto::data

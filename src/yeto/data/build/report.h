@@ -14,6 +14,7 @@
 #include "yeto/data/build/build.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/data/build/cache_meta.h"
+#include "yeto/data/plan/samples.h"
 
 namespace yeto::data {
 
@@ -52,7 +53,12 @@ struct DataSummary {
 
 Result<DataSummary> summary_of(const BuiltCache& built);
 std::string summary_text(const DataSummary& summary);
-std::string summary_json(const DataSummary& summary);
+// With `samples`, it also has the key "at_seq_len".
+std::string summary_json(const DataSummary& summary, const Samples* samples = nullptr);
+// Each rule that matched a row, and how many rows remain.
+std::string check_text(const DataSummary& summary);
+// What --seq-len and --overlong leave.
+std::string length_text(const Samples& samples);
 
 // Of `yeto data ls` and `gc`.
 std::string files_json(const std::vector<CacheFile>& files);
