@@ -6,7 +6,7 @@ add_executable(yeto
   learner.cc logs.cc main.cc merge.cc
   plot.cc send.cc shape.cc
   sign.cc sim.cc status.cc
-  sweep.cc syncer.cc table.cc verify.cc)
+  sweep.cc syncer.cc verify.cc)
 target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 target_compile_definitions(yeto PRIVATE "YETO_VERSION=\"${PROJECT_VERSION}\"")
 target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_ops yeto_fleet_shape yeto_fleet_view yeto_fleet_control yeto_fleet_node

@@ -11,7 +11,6 @@
 #include <cstdlib>
 #include <cstring>
 
-#include "table.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -94,7 +93,19 @@ int exit_code(const ops::Outcome<int>& outcome, bool json) {
 }
 
 void print_answer(const std::string& text) {
-  std::fputs(answers_in_lines ? json_lines(text).c_str() : text.c_str(), stdout);
+  std::fputs(answers_in_lines ? fleet::json_lines(text).c_str() : text.c_str(), stdout);
+}
+
+void print_table(const Table& rows, const std::vector<std::string>& warnings,
+                 const std::string& schema) {
+  if (!schema.empty()) {
+    print_answer(fleet::table_json(rows, warnings, schema));
+    return;
+  }
+  std::fputs(table_text(rows).c_str(), stdout);
+  for (const std::string& warning : warnings) {
+    std::fprintf(stderr, "warning: %s\n", warning.c_str());
+  }
 }
 
 fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv) {

@@ -11,11 +11,14 @@
 #include "yeto/fleet/ops/context.h"
 #include "yeto/fleet/spec/flags.h"
 #include "yeto/fleet/view/run_look.h"
+#include "yeto/fleet/view/table.h"
 
 namespace yeto::apps {
 
 namespace ops = fleet::ops;
 using fleet::RunLook;
+using fleet::Table;
+using fleet::table_text;
 
 // Prints the refusals (text on stderr, or one JSON value on stdout) and returns the exit code.
 int report(const std::vector<fleet::FlagError>& errors, bool json);
@@ -26,6 +29,9 @@ int exit_code(const ops::Outcome<int>& outcome, bool json);
 // A verb's answer, on stdout. After a line with -o jsonl a JSON text stands on one line, and of a
 // list each element.
 void print_answer(const std::string& text);
+// Prints JSON if a schema is given; otherwise text, with the warnings on stderr.
+void print_table(const Table& rows, const std::vector<std::string>& warnings,
+                 const std::string& schema);
 
 // The arguments after the verb, with the config files that they name, variables and presets.
 fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv);

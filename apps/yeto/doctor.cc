@@ -3,7 +3,6 @@
 #include "yeto/fleet/ops/doctor.h"
 
 #include "cli.h"
-#include "table.h"
 #include "verbs.h"
 
 namespace yeto::apps {

@@ -4,7 +4,7 @@
 #include "verbs.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_output.h"
+#include "yeto/lineage/verify_report.h"
 
 namespace yeto::apps {
 namespace {
@@ -14,10 +14,8 @@ ops::Outcome<int> sign(const VerbLine& line) {
               artifact::SigningKey::read(line.values.text("signing-key")));
   YETO_TRY(artifact::sign_artifact(line.name, key));
   const std::string signer = hex(key.public_key());
-  print_answer(
-      line.json
-          ? json_document({{"schema", "yeto.sign/1"}, {"folder", line.name}, {"signer", signer}})
-          : strf("{}: signed by the key {}\n", line.name, signer));
+  print_answer(line.json ? lineage::signed_json(line.name, signer)
+                         : strf("{}: signed by the key {}\n", line.name, signer));
   return 0;
 }
 

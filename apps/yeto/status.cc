@@ -7,7 +7,6 @@
 #include <cstdio>
 
 #include "cli.h"
-#include "table.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
@@ -18,6 +17,7 @@ namespace {
 
 using fleet::IslandStatus;
 using fleet::RunStatus;
+using fleet::TableRow;
 
 std::string shown(const std::optional<std::int64_t>& value) {
   return value ? strf("{}", *value) : "-";
@@ -26,7 +26,7 @@ std::string shown(const std::optional<double>& value, int digits) {
   return value ? strf("{:.{}f}", *value, digits) : "-";
 }
 
-Row run_row(const RunStatus& run) {
+TableRow run_row(const RunStatus& run) {
   const auto live = std::count_if(run.islands.begin(), run.islands.end(),
                                   [](const IslandStatus& line) { return line.state == "RUNNING"; });
   return {run.name,
@@ -42,7 +42,7 @@ Row run_row(const RunStatus& run) {
 }
 
 std::string runs_table(const std::vector<RunStatus>& runs) {
-  std::vector<Row> rows = {
+  Table rows = {
       {"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS", "TOKENS/S", "$/H", "SPENT"}};
   for (const RunStatus& run : runs) {
     rows.push_back(run_row(run));
@@ -51,7 +51,7 @@ std::string runs_table(const std::vector<RunStatus>& runs) {
 }
 
 std::string details(const RunStatus& run) {
-  std::vector<Row> rows = {
+  Table rows = {
       {"ISLAND", "STATE", "PID", "LAG", "PARTICIPATION", "TOKENS", "HEARTBEAT", "MACHINE"}};
   for (const IslandStatus& line : run.islands) {
     rows.push_back({strf("{} {}", line.id, line.name), line.state, shown(line.pid),
@@ -80,7 +80,7 @@ std::string details(const RunStatus& run) {
   }
   if (run.phase == "CONTROL_LOST") {
     out += strf(
-        "  the controller has exited; the islands and the syncer may still be running\n"
+        "  the controller is gone; the islands and the syncer may still be running\n"
         "  to resume the run: yeto launch --resume-run {0}\n  to shut it down: yeto down {0}\n",
         run.name);
   }
@@ -115,7 +115,7 @@ ops::Outcome<int> show_tape(const VerbLine& line) {
   }
   Table rows = {{"ISLAND", "ASKED", "MERGED", "CARRIED", "JOINS", "LOSSES", "SHARE"}};
   for (const auto& [id, sum] : rounds->islands) {
-    Row& row = rows.emplace_back();
+    TableRow& row = rows.emplace_back();
     for (const int count : {id, sum.asked, sum.merged, sum.carried, sum.joins, sum.losses}) {
       row.push_back(std::to_string(count));
     }

@@ -174,7 +174,8 @@ def test_h3_hosts_of_ones_own_cost_what_hosts_yaml_says(lab: Lab, cloud: Path) -
     (lab.home / "hosts.yaml").write_text("- {host: box1, gpu: 1xl4, price: 2.5}\n")
     plan = lab("shape", "--model=model", "--offline", "--json", "--gpu=ssh:1xl4@box1")
     assert json.loads(plan.stdout)["islands"][0]["price"]["usd_h"] == 2.5
-    assert "2.50 $/h, which is above --budget 2" in lab(*LAUNCH, "--gpu=ssh:1xl4@box1", "--budget=2").stderr
+    refusal = lab(*LAUNCH, "--gpu=ssh:1xl4@box1", "--budget=2").stderr
+    assert "2.50 $/h, which is above --budget 2" in refusal
 
 
 def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Path) -> None:

@@ -29,7 +29,7 @@ def test_a_named_fleet_says_whether_it_fits_and_what_it_costs(model: str) -> Non
     assert rented["price"]["source"] and rented["tokens_per_s"] > own["tokens_per_s"] > 0
     assert found["total_eff_tflops"] > 0 and found["constants"]["mfu_one_node"] == 0.35
     text = shape("--model", model, "--gpu", "aws:8xh100@us-east-1").stdout
-    assert "aws:1x8xh100@us-east-1" in text and "note       prices for aws come from the built-in" in text
+    assert "aws:1x8xh100@us-east-1" in text and "note       prices for aws" in text
 
 
 def test_what_does_not_fit_ends_with_1(model: str) -> None:

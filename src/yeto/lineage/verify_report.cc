@@ -34,6 +34,10 @@ std::string links_json(const std::vector<Link>& links) {
   return json_document({{"schema", "yeto.verify/1"}, {"links", std::move(list)}});
 }
 
+std::string signed_json(const std::string& folder, const std::string& signer) {
+  return json_document({{"schema", "yeto.sign/1"}, {"folder", folder}, {"signer", signer}});
+}
+
 std::filesystem::path installed_package() {
   std::error_code problem;
   const auto library = std::filesystem::path(own_program()).parent_path().parent_path() / "lib";

@@ -41,9 +41,9 @@ OrderedJson fetched_json(const std::vector<SourceFile>& files) {
   return out.empty() ? OrderedJson() : out;
 }
 
-Json lengths_json(const Samples& samples) {
+OrderedJson lengths_json(const Samples& samples) {
   const LengthReport& report = samples.report();
-  Json lost = Json::object();
+  OrderedJson lost = OrderedJson::object();
   for (std::size_t i = 0; i < kLosses; ++i) {
     if (report.lost[i] > 0) {
       lost[std::string(loss_name(static_cast<Loss>(i)))] = {{"rows", report.lost[i]},
@@ -78,30 +78,30 @@ std::string summary_json(const DataSummary& summary, const Samples* samples) {
          {"targets", source.targets},
          {"share", {{"rows", share.rows}, {"tokens", share.tokens}, {"targets", share.targets}}}});
   }
-  const OrderedJson out{{"schema", "yeto.data/1"},
-                        {"cache", summary.cache},
-                        {"found", summary.found},
-                        {"digest", summary.digest},
-                        {"rows_read", summary.rows_read},
-                        {"source_rows", summary.source_rows},
-                        {"rows", summary.counts.rows},
-                        {"tokens", summary.counts.tokens},
-                        {"targets", summary.counts.targets},
-                        {"unexpanded_tokens", summary.meta.unexpanded_tokens},
-                        {"heldout_rows", summary.held_out_rows},
-                        {"heldout_targets", summary.held_out_targets},
-                        {"lengths",
-                         {{"p50", summary.meta.p50},
-                          {"p90", summary.meta.p90},
-                          {"p99", summary.meta.p99},
-                          {"longest", summary.counts.longest}}},
-                        {"mask_method", summary.meta.mask_method},
-                        {"differing_turns", summary.meta.differing_turns},
-                        {"straddling_tokens", summary.meta.straddling},
-                        {"sources", std::move(sources)},
-                        {"mixture", summary.mixture},
-                        {"rules", rules_json(summary.meta.rules)},
-                        {"warnings", summary.warnings}};
+  OrderedJson out{{"schema", "yeto.data/1"},
+                  {"cache", summary.cache},
+                  {"found", summary.found},
+                  {"digest", summary.digest},
+                  {"rows_read", summary.rows_read},
+                  {"source_rows", summary.source_rows},
+                  {"rows", summary.counts.rows},
+                  {"tokens", summary.counts.tokens},
+                  {"targets", summary.counts.targets},
+                  {"unexpanded_tokens", summary.meta.unexpanded_tokens},
+                  {"heldout_rows", summary.held_out_rows},
+                  {"heldout_targets", summary.held_out_targets},
+                  {"lengths",
+                   {{"p50", summary.meta.p50},
+                    {"p90", summary.meta.p90},
+                    {"p99", summary.meta.p99},
+                    {"longest", summary.counts.longest}}},
+                  {"mask_method", summary.meta.mask_method},
+                  {"differing_turns", summary.meta.differing_turns},
+                  {"straddling_tokens", summary.meta.straddling},
+                  {"sources", std::move(sources)},
+                  {"mixture", summary.mixture},
+                  {"rules", rules_json(summary.meta.rules)},
+                  {"warnings", summary.warnings}};
   if (samples != nullptr) {
     out["at_seq_len"] = lengths_json(*samples);
   }

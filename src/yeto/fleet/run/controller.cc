@@ -578,7 +578,7 @@ void Controller::end_delivery(const std::string& place) {
 // --- state.json and the end
 
 void Controller::save_state() {
-  RunView view = core_.view();
+  CoreView view = core_.view();
   if (core_.over() && !closed_) {
     view.state = RunState::kRunning;
     view.phase = RunPhase::kTeardown;
@@ -670,7 +670,7 @@ int Controller::close_run() {
     return 5;
   }
   closed_ = true;
-  const RunView view = core_.view();
+  const CoreView view = core_.view();
   note({.kind = "state", .what = std::string(run_state_name(view.state)), .reason = view.error});
   // A terminal state that is not on disk would leave the run "lost" for ever.
   for (int i = 0; i < 60; ++i) {

@@ -756,8 +756,8 @@ void FleetCore::conclude() {
   error_.clear();
 }
 
-RunView FleetCore::view() const {
-  RunView out;
+CoreView FleetCore::view() const {
+  CoreView out;
   out.syncer_restarts = syncer_.restarts;
   out.artifact = artifact_;
   out.error = error_;

@@ -175,7 +175,7 @@ struct IslandView {
   int restarts = 0;
   std::optional<int> exit = {};
 };
-struct RunView {
+struct CoreView {
   RunState state = RunState::kPending;
   std::optional<RunPhase> phase = {};  // none once the run is over
   std::optional<int> exit = {};
@@ -190,7 +190,7 @@ class FleetCore {
   explicit FleetCore(CoreConfig config);
 
   std::vector<Action> on(const Event& event, Nanos now);
-  RunView view() const;
+  CoreView view() const;
   bool over() const { return stage_ == Stage::kOver; }
 
  private:

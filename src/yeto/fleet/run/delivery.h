@@ -42,6 +42,6 @@ bool is_own_delivery(const RunPaths& paths, const std::filesystem::path& folder)
 Status set_end_aside(const RunPaths& paths, int seats, int n);
 
 // The text of summary.json, from tape, metrics and status.json; unknown values are null.
-std::string summary_json(const RunPaths& paths, const RunRecord& record, const RunView& view);
+std::string summary_json(const RunPaths& paths, const RunRecord& record, const CoreView& view);
 
 }  // namespace yeto::fleet

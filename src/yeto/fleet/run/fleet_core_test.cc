@@ -81,7 +81,7 @@ class Harness {
   }
   IslandState state(int seat) { return core.view().islands[static_cast<std::size_t>(seat)].state; }
   std::string phase() {
-    const RunView view = core.view();
+    const CoreView view = core.view();
     return view.phase ? std::string(run_phase_name(*view.phase)) : "";
   }
   // The usual end: the syncer ends, both islands have saved, delivery works.

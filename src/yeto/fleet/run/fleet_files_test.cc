@@ -566,7 +566,7 @@ TEST_F(FleetFiles, TimeBetweenTheEndOfARunAndItsResumptionIsNoTraining) {
     journal += body + strf(" {:08x}\n", crc32c(as_bytes_view(std::string_view(body))));
   }
   put(paths.journal(), journal);
-  RunView view;
+  CoreView view;
   view.islands.resize(2);
   const std::string text = summary_json(paths, sample_record(), view);
   EXPECT_NE(text.find("\"train_seconds\": 32.0"), std::string::npos) << text;
@@ -587,7 +587,7 @@ TEST_F(FleetFiles, SummaryHasTheFiguresAndNullForTheRest) {
       R"({"phase": "ended", "global_step": 36, "run_tokens": 4000, "updated_at": 1,
       "seats": [{"seat": 0, "state": "done", "tokens": 2000, "pushes": 18, "bytes_pushed": 5,
       "bytes_received": 6}]})");
-  RunView view;
+  CoreView view;
   view.islands.resize(2);
   view.islands[1].restarts = 3;
   const std::string text = summary_json(paths, record, view);

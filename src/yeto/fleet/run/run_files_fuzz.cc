@@ -147,7 +147,7 @@ void read_file(std::uint8_t what, const RunPaths& paths, ByteView bytes,
       std::error_code ignored;
       std::filesystem::create_directories(paths.tape().parent_path(), ignored);
       folder.write("events/syncer.jsonl", bytes);
-      const std::string summary = summary_json(paths, a_record(), RunView{});
+      const std::string summary = summary_json(paths, a_record(), CoreView{});
       YETO_CHECK(!summary.empty(), "a summary, whatever the tape holds");
       return;
     }

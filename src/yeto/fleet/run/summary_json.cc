@@ -71,7 +71,7 @@ Json value_of(const std::map<std::string, Json>& from, const char* key) {
   return found == from.end() ? Json() : found->second;
 }
 
-Json island_json(int seat, const SyncerStatus* status, const RunView& view) {
+Json island_json(int seat, const SyncerStatus* status, const CoreView& view) {
   SeatStatus found;
   if (status != nullptr) {
     for (const SeatStatus& one : status->seats) {
@@ -105,7 +105,7 @@ double seconds_at_rest(const std::filesystem::path& journal) {
 
 }  // namespace
 
-std::string summary_json(const RunPaths& paths, const RunRecord& record, const RunView& view) {
+std::string summary_json(const RunPaths& paths, const RunRecord& record, const CoreView& view) {
   Figures figures;
   each_line(paths.tape(), [&](const Json& json) { take_tape_line(json, figures); });
   for (std::size_t seat = 0; seat < record.islands.size(); ++seat) {

@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <array>
 
 #include "yeto/base/files.h"
 
@@ -64,15 +65,12 @@ bool LineReader::read(const std::function<void(std::string_view)>& take,
   }
   // An unfinished line is read again, because a writer that restarts may have cut it off.
   unfinished_.clear();
-  for (;;) {
-    const std::int64_t at = offset_ + std::ssize(unfinished_);
-    const std::string piece = bytes_of(file, at, at + kPieceBytes);
-    if (piece.empty()) {
-      break;
-    }
+  ::lseek(file.get(), offset_, SEEK_SET);  // A pipe cannot seek, and is read all the same.
+  std::array<char, kPieceBytes> piece;
+  for (ssize_t count = 0; (count = ::read(file.get(), piece.data(), piece.size())) > 0;) {
     std::size_t from = 0;
     std::size_t to = unfinished_.size();
-    unfinished_ += piece;
+    unfinished_.append(piece.data(), static_cast<std::size_t>(count));
     for (; (to = unfinished_.find('\n', to)) != std::string::npos; from = ++to) {
       take(std::string_view(unfinished_).substr(from, to - from));
     }

@@ -2,7 +2,9 @@
 #include "yeto/fleet/view/run_view.h"
 
 #include <gtest/gtest.h>
+#include <unistd.h>
 
+#include <array>
 #include <fstream>
 
 #include "yeto/base/folder_testing.h"
@@ -47,6 +49,7 @@ class RunViewTest : public ::testing::Test {
   RunPaths add_run(const std::string& name, RunState state) const {
     const RunPaths paths = registry_.create(name, "01MARVGG989JFCT1DCPKDZXG5" + name).value();
     EXPECT_TRUE(write_state(paths, {.name = name, .run_id = "id-" + name, .state = state}));
+    append(paths.run_json(), "{}");
     return paths;
   }
 
@@ -86,6 +89,15 @@ TEST_F(RunViewTest, ALongerCopyAndARepairedLastLineAreNoRestart) {
   read(reader);
   replace(file_, "one\ntwo\n");
   EXPECT_EQ(read(reader), Lines{"two"});
+}
+
+TEST_F(RunViewTest, APipeCanBeRead) {
+  std::array<int, 2> ends{};
+  ASSERT_EQ(::pipe(ends.data()), 0);
+  const FileHandle out(ends[0]);
+  ASSERT_EQ(::write(FileHandle(ends[1]).get(), "one\n", 4), 4);
+  LineReader reader(strf("/dev/fd/{}", out.get()));
+  EXPECT_EQ(read(reader), Lines{"one"});
 }
 
 TEST_F(RunViewTest, LastLinesCountAnUnfinishedOne) {

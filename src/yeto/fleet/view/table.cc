@@ -1,23 +1,23 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <cstdio>
+#include "yeto/fleet/view/table.h"
 
-#include "cli.h"
-#include "table.h"
+#include <algorithm>
+
 #include "yeto/base/format.h"
 #include "yeto/base/json_output.h"
 
-namespace yeto::apps {
+namespace yeto::fleet {
 
 std::string table_text(const Table& rows, const std::string& indent) {
   std::vector<std::size_t> widths;
-  for (const Row& row : rows) {
+  for (const TableRow& row : rows) {
     widths.resize(std::max(widths.size(), row.size()));
     for (std::size_t i = 0; i < row.size(); ++i) {
       widths[i] = std::max(widths[i], row[i].size());
     }
   }
   std::string out;
-  for (const Row& row : rows) {
+  for (const TableRow& row : rows) {
     std::string line = indent;
     for (std::size_t i = 0; i < row.size(); ++i) {
       line += i + 1 == row.size() ? row[i] : strf("{:<{}}  ", row[i], widths[i]);
@@ -27,15 +27,8 @@ std::string table_text(const Table& rows, const std::string& indent) {
   return out;
 }
 
-void print_table(const Table& rows, const std::vector<std::string>& warnings,
-                 const std::string& schema) {
-  if (schema.empty()) {
-    std::fputs(table_text(rows).c_str(), stdout);
-    for (const std::string& warning : warnings) {
-      std::fprintf(stderr, "warning: %s\n", warning.c_str());
-    }
-    return;
-  }
+std::string table_json(const Table& rows, const std::vector<std::string>& warnings,
+                       const std::string& schema) {
   OrderedJson out = {{"schema", schema}, {"rows", OrderedJson::array()}, {"warnings", warnings}};
   for (std::size_t column = 0; column < rows.front().size(); ++column) {
     std::string key = rows.front()[column];
@@ -49,7 +42,7 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
                                                      : OrderedJson(text);
     }
   }
-  print_answer(json_document(out));
+  return json_document(out);
 }
 
 std::string json_lines(const std::string& text) {
@@ -64,4 +57,4 @@ std::string json_lines(const std::string& text) {
   return out;
 }
 
-}  // namespace yeto::apps
+}  // namespace yeto::fleet
