@@ -187,7 +187,7 @@ def test_a_refusal_of_the_cloud_keeps_its_meaning(
 
 
 def test_a_launch_whose_bridge_died_is_found_and_ended(
-    bridge: Bridge, elsewhere: Bridge, environment: dict[str, str]
+    bridge: Bridge, elsewhere: Bridge, environment: dict[str, str], ec2: Any
 ) -> None:
     """V-1, V-4, FB-05: SkyPilot makes the instances in moto and then waits for ssh."""
     name = "half-abc123-l0-a1"
@@ -197,6 +197,8 @@ def test_a_launch_whose_bridge_died_is_found_and_ended(
             assert child.stdin
             child.stdin.write(json.dumps(call).encode() + b"\n")
             child.stdin.flush()
+            tagged = [{"Name": "tag:yeto-name", "Values": [name]}]  # far cheaper to poll than find
+            eventually(lambda: ec2.describe_instances(Filters=tagged)["Reservations"])
             eventually(lambda: elsewhere.call("find", cloud="aws", prefix="half")["machines"])
         finally:
             child.kill()

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """`python -m yeto.bridge NAME`: serves one kind of SDK on stdin and stdout until stdin ends."""
 
+import functools
+import gc
 import importlib
 import os
 import sys
 from pathlib import Path
+from typing import Any
 
 from yeto.bridge.rpc import serve
 
@@ -21,6 +24,17 @@ PARTS = {
 LAUNCHER = Path(sys.prefix, "launcher", "bin", "python")
 
 
+@functools.cache
+def _methods(part: str) -> Any:
+    """An SDK creates many permanent objects; scanning them for garbage only delays the start."""
+    gc.disable()
+    try:
+        return importlib.import_module(PARTS[part]).METHODS
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def main(arguments: list[str]) -> int:
     if len(arguments) != 1 or arguments[0] not in PARTS:
         names = ", ".join(sorted(PARTS))
@@ -28,7 +42,8 @@ def main(arguments: list[str]) -> int:
         return 64
     if arguments == ["sky"] and LAUNCHER.exists():
         os.execv(LAUNCHER, [str(LAUNCHER), "-P", "-m", "yeto.bridge", "sky"])
-    serve(lambda: importlib.import_module(PARTS[arguments[0]]).METHODS)
+    serve(lambda: _methods(arguments[0]))
+    gc.freeze()  # the exit frees everything anyway
     return 0
 
 
