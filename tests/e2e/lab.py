@@ -85,6 +85,7 @@ class Lab(Islands):
         self.new_key(f"{name}.key")
         path = f"{Path(self.native).parent}:/usr/bin:/bin"
         variables = {"HOME": str(home), "PATH": path, "YETO_PYTHON": sys.executable} | variables
+        variables.setdefault("PYTHONPATH", self.env.get("PYTHONPATH", ""))
         (home / "sshd_config").write_text(
             f"HostKey {home}.key\nAuthorizedKeysFile {self.folder}/login.pub\nPidFile {home}/pid\n"
             "StrictModes no\nLogLevel ERROR\nKexAlgorithms curve25519-sha256\n"

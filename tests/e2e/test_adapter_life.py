@@ -10,16 +10,23 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parent.parent.parent
 sys.path[:0] = [str(ROOT / name) for name in ("python/tests", "tests/e2e")]
 
+from backend import NUMPY, WITH_NUMPY  # noqa: E402
 from chat_fixtures import make_model  # noqa: E402
 from doc_page import DocPage  # noqa: E402
 
+SLOW = pytest.mark.slow(reason="the same page again, with a dozen starts of PyTorch")
 
-def test_the_page_works(tmp_path: Path) -> None:
+
+@pytest.mark.parametrize("backend", [NUMPY, pytest.param((), marks=SLOW)], ids=["numpy", "torch"])
+def test_the_page_works(tmp_path: Path, backend: tuple[str, ...]) -> None:
     model = make_model(tmp_path / "model", "smollm2")
-    page = DocPage("ADAPTER_LIFECYCLE.md", tmp_path / "empty", MODEL=str(model))
+    words = " ".join([str(model), *backend])  # the shell splits $MODEL, which only launches use
+    page = DocPage("ADAPTER_LIFECYCLE.md", tmp_path / "empty", MODEL=words, PYTHONPATH=WITH_NUMPY)
     page.write_files()
     assert len(page.commands()) >= 19
     try:

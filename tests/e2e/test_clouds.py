@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from backend import NUMPY
 from cli_fakes import until, write_program
 from lab import ENDLESS, Lab, kill_all, lab, processes_with
 
@@ -25,7 +26,8 @@ PYTHON = f"""#!/bin/bash
 [ "$2" = yeto.preflight ] && [ ! -e "$CLOUD/no-cards" ] && exit 0
 exec {sys.executable} "${{@/--device=cuda/--device=cpu}}"
 """
-LAUNCH = ("launch", "--model", "model", "--data", "rows.jsonl", "--seq-len", "128", "--offline")
+JOB = ("--model", "model", "--data", "rows.jsonl", "--seq-len", "128", "--offline")
+LAUNCH = ("launch", *JOB, *NUMPY)
 
 
 @pytest.fixture
@@ -83,6 +85,7 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
 
 def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: Path) -> None:
     """V-2, V-5, K-11 (a whole model comes from the checkpoint), K-12, FB-10."""
+    lab.use_torch()
     lab.spawn("hub", sys.executable, DOUBLE, "metadata")
     run = lab.launch(
         "paid", "aws:1xl4@us-east-2|aws:1xl4", *ENDLESS, "--offline", "-y", "--tuning", "full"
@@ -107,7 +110,7 @@ def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: 
     assert [row["machine"][12:] for row in costs[:4]] == ["head-a0", "l0-a0", "l0-a1", "l0-a2"]
     # 5.4: the next plan knows of it.
     slot = f"aws:1xl4@{asked['region']}/{asked['zone']}"
-    plan = lab("shape", *LAUNCH[1:], "--gpu", slot, "--json")
+    plan = lab("shape", *JOB, "--gpu", slot, "--json")
     (seen,) = json.loads(plan.stdout)["islands"]
     assert seen["reclaim"]["events"] == 1 and seen["provision_s"]["records"] > 0
     assert seen["setup_s"]["records"] > 0
@@ -180,6 +183,7 @@ def test_h3_hosts_of_ones_own_cost_what_hosts_yaml_says(lab: Lab, cloud: Path) -
 
 def test_cards_that_pytorch_cannot_use_make_a_machine_unfit(lab: Lab, cloud: Path) -> None:
     """FB-17."""
+    lab.use_torch()
     (cloud / "no-cards").touch()
     run = lab.launch("blind", "local:1xl4|local:1xa10", "--env=CUDA_VISIBLE_DEVICES=")
     assert run.wait_for_end()["exit"] == 11

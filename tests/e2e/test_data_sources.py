@@ -24,10 +24,12 @@ from s3_server import S3, s3
 ROOT = Path(__file__).resolve().parent.parent.parent
 sys.path.insert(0, str(ROOT / "python" / "tests"))
 
+from backend import NUMPY, NUMPY_ONLY  # noqa: E402
 from chat_fixtures import make_model, make_tokenizer, talk  # noqa: E402
 
 __all__ = ["hub", "s3"]  # fixtures
 
+DRY_RUN = f"launch --gpu local:1xcpu --dry-run {' '.join(NUMPY)}"
 ROWS = [{"messages": talk(f"{i}+{i}?", f"{2 * i}")} for i in range(5)]
 
 
@@ -35,7 +37,7 @@ ROWS = [{"messages": talk(f"{i}+{i}?", f"{2 * i}")} for i in range(5)]
 def environment(hub: Hub, s3: S3, tmp_path: Path) -> dict[str, str]:
     assert os.environ.get("YETO_BIN"), "YETO_BIN must name the yeto executable"
     make_tokenizer("llama").save_pretrained(tmp_path / "model")
-    places = {"YETO_HOME": str(tmp_path / "home"), "NO_COLOR": "1"}
+    places = {"YETO_HOME": str(tmp_path / "home"), "NO_COLOR": "1", "PYTHONPATH": NUMPY_ONLY}
     return s3.environment() | hub.environment(tmp_path / "hub") | places
 
 
@@ -88,7 +90,7 @@ def test_machines_share_a_token_cache_through_a_store(
         verb += f" --cache-dir {tmp_path / machine} --cache-store s3://runs/tokens"
         return json.loads(read(environment, tmp_path, verb, "rows.jsonl"))
 
-    on("a", "launch --gpu local:1xcpu --dry-run")
+    on("a", DRY_RUN)
     assert s3.keys("tokens") == [], "a dry run leaves nothing there"
     made = Path(on("a")["cache"])
     assert s3.keys("tokens") == [made.name]
@@ -102,7 +104,7 @@ def test_machines_share_a_token_cache_through_a_store(
         assert not on(f"c{number}")["found"]
         assert on(f"d{number}")["found"], "who had to make it has mended the store"
     s3.put(f"tokens/{made.name}", bytes(damaged))
-    on("e", "launch --gpu local:1xcpu --dry-run")
+    on("e", DRY_RUN)
     on("e")
     assert on("f")["found"], "what the check of a launch found is mended by its islands"
     assert not list(tmp_path.glob("*/downloads/files/*"))
@@ -115,7 +117,7 @@ def test_a_launch_pins_the_commit_that_it_has_read(
     lines = "".join(json.dumps(row) + "\n" for row in ROWS).encode()
     commit = hub.add("org/set", {"train.jsonl": lines})
     s3.put("lines/a.jsonl", lines)
-    verb = "launch --gpu local:1xcpu --dry-run"
+    verb = DRY_RUN
     plan = json.loads(read(environment, tmp_path, verb, "org/set", "s3://runs/lines/"))
     words = [word for word in plan["islands"][0]["argv"] if word.startswith("--data=")]
     assert words == [f"--data=org/set@{commit}", "--data=s3://runs/lines/"]

@@ -16,9 +16,9 @@ import pytest
 import torch
 from hub_server import Hub, hub
 from s3_server import S3, s3
-from test_islands import Islands, RunOf
+from test_islands import Islands, RunOf, islands
 
-__all__ = ["hub", "s3"]  # fixtures
+__all__ = ["hub", "islands", "s3"]  # fixtures
 
 
 class Life:
@@ -26,6 +26,7 @@ class Life:
 
     def __init__(self, folder: Path, s3: S3) -> None:
         self.islands = Islands(folder)
+        self.islands.use_torch()
         self.islands.env |= {k: v for k, v in s3.environment().items() if k.startswith("AWS_")}
         flags = ("--epochs", "100000", "--eval-every", "0", "--checkpoint-copy", "s3://runs/copy")
         self.run: RunOf = self.islands.launch("life", 2, *flags)
@@ -182,8 +183,7 @@ def test_a_whole_model_is_exported_as_it_was_delivered(life: Life, tmp_path: Pat
     assert "no adapter to merge" in refused["errors"][0]["what"]
 
 
-def test_a_run_delivers_to_the_hub(tmp_path: Path, hub: Hub) -> None:
-    islands = Islands(tmp_path)
+def test_a_run_delivers_to_the_hub(islands: Islands, tmp_path: Path, hub: Hub) -> None:
     islands.env |= {k: v for k, v in hub.environment(tmp_path).items() if k.startswith("HF_")}
     islands.env["HF_TOKEN"] = "hf_x"
     run = islands.launch("far", 1, "--local-steps", "4", output="hf://org/far@new")
@@ -197,10 +197,11 @@ def test_a_run_delivers_to_the_hub(tmp_path: Path, hub: Hub) -> None:
     assert "summary.json" in sent and hub.files["org/far"] == {}
 
 
-def test_a_run_delivers_to_a_store_again_when_it_has_gone_on(life: Life, s3: S3) -> None:
-    run = life.islands.launch("store", 1, "--local-steps", "4", output="s3://runs/result")
+def test_a_run_delivers_to_a_store_again_when_it_has_gone_on(islands: Islands, s3: S3) -> None:
+    islands.env |= {k: v for k, v in s3.environment().items() if k.startswith("AWS_")}
+    run = islands.launch("store", 1, "--local-steps", "4", output="s3://runs/result")
     assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")
-    done = life.islands("launch", "--resume-run", "store", "--local-steps", "8")
+    done = islands("launch", "--resume-run", "store", "--local-steps", "8")
     assert done.returncode == 0, done.stderr
     assert run.wait_for_end()["state"] == "SUCCEEDED", run.json("state.json")
     kept = [*files_of(run.folder / "artifacts"), "yeto_manifest.json"]

@@ -23,6 +23,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 sys.path.insert(0, str(ROOT / "python" / "tests"))
 
+from backend import NUMPY, NUMPY_ONLY  # noqa: E402
 from chat_fixtures import make_model, talk, write_rows  # noqa: E402
 from cli_fakes import until  # noqa: E402
 
@@ -31,19 +32,26 @@ LIMIT_S = 240.0
 
 
 class Islands:
-    """`yeto` with a home of its own and the real learner."""
+    """`yeto` with a home of its own and the real learner, by default on the NumPy backend."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.home = folder / "home"
         self.env = dict(os.environ, YETO_HOME=str(self.home), TOKENIZERS_PARALLELISM="false")
         self.env.pop("YETO_RUNS_DIR", None)
+        self.env["PYTHONPATH"] = NUMPY_ONLY
+        self.backend: tuple[str, ...] = NUMPY
         self.program = os.environ["YETO_BIN"]
         self.launched = 0
         self.model = make_model(folder / "model")
         rows = [talk(f"Question {i}?", f"Answer number {i}, said in full.") for i in range(48)]
         self.rows = write_rows(folder / "rows.jsonl", rows)
         self.heldout = write_rows(folder / "heldout.jsonl", [talk("Question 7?", "Answer 7.")] * 2)
+
+    def use_torch(self) -> None:
+        """For tests that are about PyTorch or need a feature that only its backend has."""
+        del self.env["PYTHONPATH"]
+        self.backend = ()
 
     def __call__(self, *args: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
@@ -68,7 +76,7 @@ class Islands:
             "--model", str(self.model), "--data", str(self.rows), "--val-data", str(self.heldout),
             "--output", output or str(folder), "--seq-len", "128",
             "--micro-batch-size", "2", "--grad-accum", "1", "--lora-r", "4", "--fragments", "4",
-            "--sync-interval-steps", "4", *flags,
+            "--sync-interval-steps", "4", *self.backend, *flags,
         )  # fmt: skip
         assert done.returncode == 0, done.stdout + done.stderr
         return RunOf(self, name, folder)

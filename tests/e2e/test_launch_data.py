@@ -48,7 +48,8 @@ def islands(tmp_path: Path) -> Iterator[Islands]:
 
 def launch(islands: Islands, *words: str) -> list[str]:
     gpu = ["--gpu", "2*local:1xcpu", "--cluster-prefix", "mixed", "--model", "model"]
-    return ["launch", *gpu, *(part for word in words for part in ("--data", word)), *FLAGS]
+    data = [part for word in words for part in ("--data", word)]
+    return ["launch", *gpu, *data, *FLAGS, *islands.backend]
 
 
 def test_a_run_mixes_rows_of_every_kind(islands: Islands) -> None:
@@ -78,6 +79,7 @@ def test_a_check_refuses_what_the_rows_do_not_allow(islands: Islands) -> None:
 
 
 def test_a_model_of_the_hub_is_pinned(islands: Islands, hub: Hub) -> None:
+    islands.use_torch()  # Transformers could fetch another commit by itself
     files = {path.name: path.read_bytes() for path in (islands.folder / "model").iterdir()}
     commit = hub.add("org/tiny", files)
     env = {k: v for k, v in hub.environment(islands.folder / "hf").items() if k.startswith("HF_")}

@@ -32,6 +32,7 @@ assert islands  # a fixture
 def test_a_run_trains_and_delivers(
     islands: Islands, flags: list[str], ranks: int, result: str
 ) -> None:
+    islands.use_torch()
     # Of the form that is trained: on another, so tiny a model gains or loses by chance.
     write_rows(islands.heldout, [talk("Question 71?", "Answer number 71, said in full.")] * 2)
     # Steps, not epochs: the faster island might take all of their rows.

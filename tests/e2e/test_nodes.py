@@ -53,7 +53,8 @@ def test_a_machine_joins_by_a_ticket_once_trains_and_leaves(lab: Lab) -> None:
 
 def test_down_from_elsewhere_fences_the_controller(islands: Islands, s3: S3) -> None:
     """FB-21, FB-22, R-2, on S3. S-3: its key, which nodes get for the rows, stands nowhere."""
-    islands.env = s3.environment(YETO_HOME=str(islands.home), YETO_CONTROL_STORE="s3://runs/c")
+    own = {name: islands.env[name] for name in ("YETO_HOME", "PYTHONPATH")}
+    islands.env = s3.environment(**own, YETO_CONTROL_STORE="s3://runs/c")
     assert (
         "has conditional writes"
         in islands("doctor", "--gpu=local:1xcpu", "--store=s3://runs/d").stdout

@@ -36,6 +36,7 @@ def imported(islands: Islands) -> Path:
     for name in ("torch", "transformers", "peft"):
         (forbidden / f"{name}.py").write_text(TRIPWIRE.format(trace=str(trace)))
     islands.env["PYTHONPATH"] = f"{forbidden}{os.pathsep}{ROOT / 'examples' / 'numpy_backend'}"
+    islands.backend = ()
     return trace
 
 

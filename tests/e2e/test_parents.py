@@ -35,7 +35,7 @@ def finished(islands: Islands, name: str, *flags: str) -> RunOf:
 def refusal(islands: Islands, *flags: str) -> str:
     done = islands(
         "launch", "--gpu", "local:1xcpu", "--cluster-prefix", "refused", "--model",
-        str(islands.model), "--data", str(islands.rows), *flags,
+        str(islands.model), "--data", str(islands.rows), *islands.backend, *flags,
     )  # fmt: skip
     assert done.returncode != 0, done.stdout
     assert not (islands.home / "runs" / "refused").exists()

@@ -36,7 +36,8 @@ def without_yeto(lab: Lab) -> dict[str, str]:
     for one in Path(sysconfig.get_path("purelib")).iterdir():
         if not one.name.startswith(("yeto", "pip")):
             (packages / one.name).symlink_to(one)
-    return {"PATH": f"{sys.base_prefix}/bin:/usr/bin:/bin", "PYTHONPATH": str(packages)}
+    modules = f"{packages}{os.pathsep}{lab.env['PYTHONPATH']}"
+    return {"PATH": f"{sys.base_prefix}/bin:/usr/bin:/bin", "PYTHONPATH": modules}
 
 
 def test_the_readme_runs_on_a_laptop_and_on_hosts_that_get_the_wheel(lab: Lab) -> None:
@@ -44,7 +45,7 @@ def test_the_readme_runs_on_a_laptop_and_on_hosts_that_get_the_wheel(lab: Lab) -
     lab.add_host("box1", **without_yeto(lab))
     lab.add_host("box2")
     for line in re.findall(r"^yeto (launch .* --data rows.jsonl.*?) +# ", README, re.M)[:2]:
-        done = lab(*shlex.split(line), "--seq-len", "128", "--output", line[13:16])
+        done = lab(*shlex.split(line), "--seq-len", "128", "--output", line[13:16], *lab.backend)
         assert done.returncode == 0, done.stderr
         run = RunOf(lab, "yeto", lab.folder / line[13:16])
         run.expect_end("SUCCEEDED")
@@ -57,6 +58,7 @@ def test_the_readme_runs_on_a_laptop_and_on_hosts_that_get_the_wheel(lab: Lab) -
 
 def test_an_island_of_two_hosts_trains_under_torchrun_and_recovers_as_one(lab: Lab) -> None:
     """FB-01, K-1."""
+    lab.use_torch()
     lab.add_host("box1")
     lab.add_host("box2")
     run = lab.launch("pair", "ssh:2x1xcpu@box1+box2", *ENDLESS)
@@ -77,6 +79,7 @@ def test_an_island_of_two_hosts_trains_under_torchrun_and_recovers_as_one(lab: L
 def test_a_host_that_vanishes_stops_nobody_and_is_named_until_it_is_clean(lab: Lab) -> None:
     """FB-02, FB-11, V-4, K-12; FB-12: exit 255 is the transport's, a changed key is refused."""
     lab.add_host("box1")
+    lab.env["YETO_NODE_TIMEOUT_S"] = "30"
     run = lab.launch("cut", "local:1xcpu,ssh:1xcpu@box1", *ENDLESS)
     run.wait_for_step(2)
     os.kill(run.json("controller.json")["pid"], signal.SIGKILL)
@@ -131,7 +134,7 @@ def test_a_head_goes_on_without_its_submitter_and_another_without_it(lab: Lab) -
     run.until(lambda: step() > 3, "steps, as a third machine sees them")
     assert "starting yeto.learner" in lab("logs", "far", *store).stdout
     again = ("launch", "--gpu", "local:1xcpu", "--model", "model", "--data", "rows.jsonl")
-    assert lab(*again, "--cluster-prefix", "far", *store).returncode == 73
+    assert lab(*again, *lab.backend, "--cluster-prefix", "far", *store).returncode == 73
 
     lab.env["YETO_HOME"] = str(lab.home)
     lab.shell("hub", "ip addr add 10.7.0.1/24 dev lan")

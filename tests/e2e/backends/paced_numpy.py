@@ -1,0 +1,18 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The NumPy example backend, with steps that take time but no CPU, as on an accelerator.
+
+Many tests let a run train until something happens; at full speed each island would take a core.
+"""
+
+import time
+
+from numpy_backend import NumpyTrainer
+
+
+class PacedTrainer(NumpyTrainer):
+    def step(self, batch, lr):
+        time.sleep(0.03)  # the duration of a step; nothing waits for it
+        return super().step(batch, lr)
+
+
+TRAINER = PacedTrainer
