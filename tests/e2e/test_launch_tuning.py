@@ -18,14 +18,23 @@ from test_islands import Islands, islands, talk, write_rows  # noqa: E402
 
 assert islands  # a fixture
 
+NF4 = pytest.mark.slow(reason="python/tests/test_tuning.py trains and saves on NF4 too")
+FSDP = pytest.mark.slow(reason="test_sliced_island.py runs FSDP against a real syncer too")
+
 
 @pytest.mark.parametrize(
     ("flags", "ranks", "result"),
     [
         pytest.param(["--inner-lr", "0.01", "--eval-worker"], 2, "adapter", id="lora"),
-        pytest.param(["--inner-lr", "0.01", "--base-quantization", "nf4"], 1, "adapter", id="nf4"),
         pytest.param(
-            ["--inner-lr", "0.001", "--tuning", "full", "--shard", "fsdp"], 2, "model", id="full"
+            ["--inner-lr", "0.01", "--base-quantization", "nf4"], 1, "adapter", id="nf4", marks=NF4
+        ),
+        pytest.param(
+            ["--inner-lr", "0.001", "--tuning", "full", "--shard", "fsdp"],
+            2,
+            "model",
+            id="full",
+            marks=FSDP,
         ),
     ],
 )
