@@ -46,6 +46,7 @@ def start(line: str, folder: Path, port: int) -> subprocess.Popen[str]:
         "AWS_ACCESS_KEY_ID": "key",
         "AWS_SECRET_ACCESS_KEY": "secret",
         "HF_ENDPOINT": url,
+        "HF_HUB_OFFLINE": "0",
         "HF_HOME": str(folder / "hub"),
         "YETO_HOME": str(folder / "home"),
     }

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Rollout islands beside a real trainer: one as a process of the controller, one behind a node.
 
-No flag creates such islands, so the test writes their specs into the record of a run and resumes it.
+No flag creates such islands, so the test writes their specs into a run's record and resumes it.
 """
 
 import json

@@ -83,7 +83,7 @@ def test_a_model_of_the_hub_is_pinned(islands: Islands, hub: Hub) -> None:
     files = {path.name: path.read_bytes() for path in (islands.folder / "model").iterdir()}
     commit = hub.add("org/tiny", files)
     env = {k: v for k, v in hub.environment(islands.folder / "hf").items() if k.startswith("HF_")}
-    islands.env.update(env, HF_HUB_OFFLINE="0")
+    islands.env.update(env)
     line = ["launch", "--gpu=local:1xcpu", "--model=org/tiny", "--data=folder", "--dry-run"]
     done = islands(*line)
     assert done.returncode == 0, done.stderr

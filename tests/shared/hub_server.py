@@ -58,7 +58,7 @@ class Hub:
         env = {k: v for k, v in clean_environment().items() if not k.startswith(("HF_", "HUGGING"))}
         quiet = {"HF_HUB_DISABLE_TELEMETRY": "1", "HF_HUB_DISABLE_PROGRESS_BARS": "1"}
         quiet["HF_HUB_DISABLE_XET"] = "1"  # its client is no HTTP that could be answered here
-        return env | quiet | {"HF_ENDPOINT": self.url, "HF_HOME": str(home)}
+        return env | quiet | {"HF_ENDPOINT": self.url, "HF_HOME": str(home), "HF_HUB_OFFLINE": "0"}
 
 
 class Answers(BaseHTTPRequestHandler):
