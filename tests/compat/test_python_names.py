@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The public functions and classes of release cdee151 are importable by their old paths, and the
-functions take their old parameters. python_names.txt lists them and never changes."""
+functions take their old parameters. cdee151_python_names.txt lists them for good."""
 
 import argparse
 import ast
@@ -15,7 +15,7 @@ import pytest
 import yeto
 
 NAMES: dict[str, list[str]] = {}
-for _line in Path(__file__).with_name("python_names.txt").read_text().splitlines():
+for _line in Path(__file__).with_name("cdee151_python_names.txt").read_text().splitlines():
     NAMES.setdefault(_line.partition(" ")[0], []).append(_line.partition(" ")[2])
 # These need a cloud's SDK, which sets up its state when it is imported, so their source is read.
 READ_ONLY = ("yeto.bridge.sky", "yeto.bridge.modal")
