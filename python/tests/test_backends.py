@@ -122,15 +122,18 @@ def test_a_new_device_is_asked_for_generator_state_and_memory(lab: Lab):
         ([*NUMPY, "--check"], 0),
         ([*NUMPY, "--resume-from", "missing"], 82),
         ([*NUMPY, "--epochs", "1000000"], 81),
+        (["--island-backend", "crashing"], 1),
         (["--ranks", "2", "--threads", "2", "--local-steps", "2"], 0),
     ],
-    ids=["success", "check", "error", "signal", "two ranks"],
+    ids=["success", "check", "error", "signal", "crash", "two ranks"],
 )
 def test_a_learner_exits_without_leaking_native_objects(lab: Lab, heldout_file: Path, more, code):
     line = flags(lab.model, lab.rows, lab.out, "--val-data", str(heldout_file), *more)
+    crash = "from numpy_backend import TRAINER\nTRAINER.step = lambda *_: 1 / 0"
+    (lab.out / "crashing.py").write_text(crash)
     with subprocess.Popen(
         [sys.executable, "-m", "yeto.learner", *line],
-        env={**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{EXAMPLE}"},
+        env={**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{EXAMPLE}{os.pathsep}{lab.out}"},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -140,3 +143,4 @@ def test_a_learner_exits_without_leaking_native_objects(lab: Lab, heldout_file: 
             process.send_signal(signal.SIGTERM)
         output = process.stdout.read()
     assert process.returncode == code and "nanobind" not in output, output
+    assert ("ZeroDivisionError" in output) == (code == 1)
