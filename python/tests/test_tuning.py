@@ -18,7 +18,7 @@ from yeto.learner import targets
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
 from yeto.learner.options import parse
-from yeto.legacy.training import publish
+from yeto.legacy.training import publish, save_description
 from yeto.tasks.causal_lm import artifact
 from yeto.tasks.causal_lm.batch import pack
 from yeto.tasks.causal_lm.loss import TargetLoss
@@ -281,7 +281,7 @@ def test_a_description_has_all_but_the_weights(
     options = make_options(folder, *flags)
     adapted = load_adapted(options, open_base(str(folder), fetch_weights=True))
     path = tmp_path / "description.safetensors"
-    artifact.save_description(path, adapted, options, provenance(folder))
+    save_description(path, adapted, options, provenance(folder))
     assert path.exists() == (config is not None)
     if config is None:
         return
