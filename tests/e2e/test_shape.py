@@ -152,7 +152,7 @@ def test_refused_lines(model: str, words: list[str], code: str, expected: str) -
 @pytest.mark.parametrize(
     ("name", "code", "expected"),
     [
-        ("gptoss-20b", "E_MODEL", "take --model gptoss-20b-bf16"),
+        ("gptoss-20b", "E_MODEL", "use --model gptoss-20b-bf16"),
         ("flux", "E_NOT_IN_BUILD", "diffusion models are not in this build"),
         ("nothing", "E_MODEL", "there is no model nothing"),
     ],
@@ -213,8 +213,8 @@ def test_a_launch_without_a_plan_says_that_links_are_not_used(model: str, tmp_pa
     (tmp_path / "rows.jsonl").write_text("{}\n")
     line = ["--model", model, "--gpu=local:1xcpu", "--data=rows.jsonl", "--dry-run"]
     done = program("launch", *line, "--uplink=5")
-    assert done.returncode == 0 and "--uplink changes nothing" in done.stdout + done.stderr
-    assert "--rtt changes nothing" not in done.stdout + done.stderr
+    assert done.returncode == 0 and "--uplink has no effect" in done.stdout + done.stderr
+    assert "--rtt has no effect" not in done.stdout + done.stderr
 
 
 def test_h6_the_kind_of_the_line_is_the_default_of_slots(model: str) -> None:
