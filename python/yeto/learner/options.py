@@ -42,7 +42,7 @@ _Values: Any = make_dataclass(
 )
 
 
-class Options(_Values):  # type: ignore[misc]
+class Options(_Values):
     """A frozen dataclass with one attribute per flag, such as `lora_r` for --lora-r.
 
     None means that the flag was not given, or is `auto` in place of a number. Percentages are

@@ -19,17 +19,17 @@ using config::Affects;
 std::string_view reason_of(Affects affects) {
   switch (affects) {
     case Affects::kTensors:
-      return "it changes the trainable tensors";
+      return "it changes which tensors are trained";
     case Affects::kOrder:
-      return "it changes the examples or their order";
+      return "it changes the rows or their order";
     case Affects::kTargets:
-      return "it changes which tokens are trained";
+      return "it changes the loss mask";
     case Affects::kOptimization:
-      return "the optimizer and the learning rate continue where they stopped";
+      return "the optimizer and learning rate resume from their saved state";
     case Affects::kLength:
       return "the learning rate schedule depends on the length of the run";
     case Affects::kMerges:
-      return "the merge settings are fixed when a run starts";
+      return "the merge settings cannot change during a run";
     case Affects::kNothing:
     case Affects::kRounding:
       break;
@@ -101,7 +101,7 @@ std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
 Result<Recipe> recipe_from_json(std::string_view text, bool whole) {
   const Json json = Json::parse(text, nullptr, false);
   if (!json.is_object()) {
-    return fail(ErrorCode::kDamaged, "a recipe that is no JSON object");
+    return fail(ErrorCode::kDamaged, "the recipe is not a JSON object");
   }
   Recipe out{{}, whole};
   for (const auto& [field, value] : json.items()) {
