@@ -216,6 +216,7 @@ def test_layers_may_be_dealt_in_turn() -> None:
         ("max-alone", "1e7", 1e7),
         ("log-every", str(10**9), 10**9),
         ("eval-rows", str(10**9), 10**9),
+        ("tokens", "1.1k", 1100),
         ("loss-chunk", "0", 1),
         ("loss-chunk", "64MiB", 64 << 20),
         ("warmup", "10%", 0.1),

@@ -294,3 +294,6 @@ def test_secrets_stay_in_their_files(islands: Islands) -> None:
         if path.is_file() and path.parent.name != "security":
             content = path.read_bytes()
             assert not any(secret.encode() in content for secret in secrets), path
+            stored = {"artifacts", "islands", "syncer"} & set(path.relative_to(run.folder).parts)
+            if stored and path.suffix != ".log":
+                assert str(run.folder / "security").encode() not in content, path

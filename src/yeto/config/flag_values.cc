@@ -54,7 +54,10 @@ Result<std::string> check_count(const FlagSpec& spec, std::string_view text) {
     }
   }
   const std::optional<double> value = number_of(digits);
-  const double scaled = value ? *value * scale : 0.5;
+  double scaled = value.value_or(0.5);
+  if (scale != 1) {  // Rounding to 15 digits makes 1.1k exactly 1100.
+    scaled = number_of(strf("{:.15g}", scaled * scale)).value_or(0.5);
+  }
   if (!value || scaled != std::floor(scaled) || std::abs(scaled) > 9e15) {
     return wrong_type("a whole number, optionally followed by k, M, B or T");
   }
@@ -220,7 +223,13 @@ Result<std::string> check_learner_value(const FlagSpec& spec, std::string_view t
   if (spec.type != FlagType::kChoice) {  // Numbers may be written as in Python: "+1_000".
     std::string plain(text);
     std::erase_if(plain, [](char c) { return c == '_' || c == ' '; });
-    return check_value(spec, plain.substr(plain.starts_with('+') ? 1 : 0));
+    plain.erase(0, plain.starts_with('+') ? 1 : 0);
+    Result<std::string> checked = check_value(spec, plain);
+    const bool fraction = spec.type == FlagType::kCount && plain.find('.') != std::string::npos;
+    if (!checked && (fraction || plain.ends_with("nan") || plain.ends_with("inf"))) {
+      checked.error().code = ErrorCode::kRange;
+    }
+    return checked;
   }
   Result<std::string> checked = check_value(spec, text);
   if (!checked && spec.name != "optimizer" && spec.name != "nf4-double") {
