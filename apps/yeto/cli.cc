@@ -17,8 +17,9 @@
 #include "yeto/base/process.h"
 #include "yeto/base/words.h"
 #include "yeto/config/aliases.h"
+#include "yeto/config/config.h"
 #include "yeto/fleet/ops/follow.h"
-#include "yeto/fleet/spec/config.h"
+#include "yeto/fleet/spec/conflicts.h"
 #include "yeto/merge/merge.h"
 
 namespace yeto::apps {
@@ -30,8 +31,8 @@ std::atomic<bool> interrupt_seen = false;  // workers read it too
 
 void on_interrupt(int) { interrupt_seen = true; }
 
-bool answers_in_lines = false;   // of the process, as stdout is
-fleet::FlagValues parsed_flags;  // so that errors can name the aliases that were typed
+bool answers_in_lines = false;    // of the process, as stdout is
+config::FlagValues parsed_flags;  // so that errors can name the aliases that were typed
 
 std::string variable(const std::string& name) {
   const char* const value = std::getenv(name.c_str());
@@ -39,7 +40,7 @@ std::string variable(const std::string& name) {
 }
 
 // With the syncer's own numbers. What a rule has no use for stays unset, and is refused if given.
-void apply_outer_preset(fleet::FlagValues& flags) {
+void apply_outer_preset(config::FlagValues& flags) {
   const Result<merge::OuterKind> kind = merge::outer_kind_from_name(flags.text("outer"));
   if (!kind || !flags.given("outer")) {
     return;
@@ -67,7 +68,7 @@ Result<bool> confirm() {
 
 }  // namespace
 
-int report(const std::vector<fleet::FlagError>& errors, bool json) {
+int report(const std::vector<config::FlagError>& errors, bool json) {
   return exit_code(fail(errors), json);
 }
 
@@ -78,14 +79,14 @@ int exit_code(const ops::Outcome<int>& outcome, bool json) {
     return *outcome;
   }
   ops::Failure failure = outcome.error();
-  for (fleet::FlagError& error : failure.errors) {
+  for (config::FlagError& error : failure.errors) {
     for (const std::string& hint : config::alias_hints(error.what, parsed_flags)) {
       error.hints.push_back(hint);
       failure.text += strf("  hint: {}\n", hint);
     }
   }
   if (json) {
-    print_answer(fleet::errors_as_json(failure.errors) + "\n");
+    print_answer(config::errors_as_json(failure.errors) + "\n");
   } else {
     std::fputs(failure.text.c_str(), stderr);
   }
@@ -108,13 +109,13 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
   }
 }
 
-fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv) {
+config::ParsedLine parse_arguments(config::Verb verb, int argc, char** argv) {
   const std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
-  fleet::ParsedLine line = fleet::parse_line(
+  config::ParsedLine line = config::parse_line(
       verb, args, [](const std::string& file) { return read_text_file(file, kConfigBytesMax); },
       variable);
   apply_outer_preset(line.values);
-  if (verb == fleet::kLaunch || verb == fleet::kShape) {
+  if (verb == config::kLaunch || verb == config::kShape) {
     std::ranges::move(fleet::fleet_warnings(verb, line.values), std::back_inserter(line.warnings));
   }
   parsed_flags = line.values;
@@ -122,32 +123,32 @@ fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv) {
   return line;
 }
 
-std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& line) {
+std::optional<int> answer_question(config::Verb verb, const config::ParsedLine& line) {
   // shape explains once it has planned.
-  const bool explains = verb != fleet::kShape && line.values.has("explain");
+  const bool explains = verb != config::kShape && line.values.has("explain");
   if (!line.help && !explains && !line.values.on("schema") && !line.values.on("print-config")) {
     return std::nullopt;
   }
   if (!line.help && !line.errors.empty()) {
     return report(line.errors, line.values.wants_json());
   }
-  const std::string text = line.help                  ? fleet::help_text(verb, line.help_topic)
-                           : line.values.on("schema") ? fleet::config_schema(verb)
-                           : explains                 ? fleet::explain_flags(verb, line.values)
-                                                      : fleet::print_config(verb, line.values);
+  const std::string text = line.help                  ? config::help_text(verb, line.help_topic)
+                           : line.values.on("schema") ? config::config_schema(verb)
+                           : explains                 ? config::explain_flags(verb, line.values)
+                                                      : config::print_config(verb, line.values);
   print_answer(text);
   return 0;
 }
 
-VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv) {
-  fleet::ParsedLine line = parse_arguments(verb, argc, argv);
+VerbLine read_verb_line(config::Verb verb, int argc, char** argv) {
+  config::ParsedLine line = parse_arguments(verb, argc, argv);
   VerbLine out;
   out.json = line.values.wants_json();
   out.exit = answer_question(verb, line);
   if (!out.exit && !line.errors.empty()) {
     out.exit = report(line.errors, out.json);
   }
-  if (verb == fleet::kShape) {
+  if (verb == config::kShape) {
     out.warnings = std::move(line.warnings);
   } else if (!out.exit) {
     for (const std::string& warning : line.warnings) {
@@ -162,7 +163,7 @@ VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv) {
   return out;
 }
 
-int run_command(fleet::Verb verb, int argc, char** argv,
+int run_command(config::Verb verb, int argc, char** argv,
                 ops::Outcome<int> (*command)(const VerbLine&)) {
   const VerbLine line = read_verb_line(verb, argc, argv);
   return line.exit ? *line.exit : exit_code(command(line), line.json);

@@ -8,8 +8,8 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/config/flags.h"
 #include "yeto/fleet/ops/context.h"
-#include "yeto/fleet/spec/flags.h"
 #include "yeto/fleet/view/run_look.h"
 #include "yeto/fleet/view/table.h"
 
@@ -21,7 +21,7 @@ using fleet::Table;
 using fleet::table_text;
 
 // Prints the refusals (text on stderr, or one JSON value on stdout) and returns the exit code.
-int report(const std::vector<fleet::FlagError>& errors, bool json);
+int report(const std::vector<config::FlagError>& errors, bool json);
 int report(const Error& error, bool json);
 // The exit code of a command, after reporting its failure if it has one.
 int exit_code(const ops::Outcome<int>& outcome, bool json);
@@ -34,23 +34,23 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
                  const std::string& schema);
 
 // The arguments after the verb, with the config files that they name, variables and presets.
-fleet::ParsedLine parse_arguments(fleet::Verb verb, int argc, char** argv);
+config::ParsedLine parse_arguments(config::Verb verb, int argc, char** argv);
 // Answers a line that only asks for a text (--help, --schema, --print-config): the exit code then.
-std::optional<int> answer_question(fleet::Verb verb, const fleet::ParsedLine& line);
+std::optional<int> answer_question(config::Verb verb, const config::ParsedLine& line);
 
 // Reads the line of a verb. Where it must go no further (help, refusals), `exit` is set.
 struct VerbLine {
-  fleet::FlagValues values;
+  config::FlagValues values;
   std::string name;                   // the first positional, or empty
   std::vector<std::string> words;     // all positionals
   std::vector<std::string> warnings;  // for the answer of shape; other commands have printed theirs
   bool json = false;
   std::optional<int> exit;
 };
-VerbLine read_verb_line(fleet::Verb verb, int argc, char** argv);
+VerbLine read_verb_line(config::Verb verb, int argc, char** argv);
 
 // Reads the line of a command, calls the command, and returns its exit code.
-int run_command(fleet::Verb verb, int argc, char** argv,
+int run_command(config::Verb verb, int argc, char** argv,
                 ops::Outcome<int> (*command)(const VerbLine&));
 
 // The context of this process: messages go to stderr, and questions are asked on the terminal.

@@ -15,11 +15,11 @@ namespace yeto::apps {
 namespace {
 
 // What the flags cannot say one by one.
-std::vector<fleet::FlagError> conflicts_of(const fleet::FlagValues& values) {
-  std::vector<fleet::FlagError> out;
+std::vector<config::FlagError> conflicts_of(const config::FlagValues& values) {
+  std::vector<config::FlagError> out;
   const auto refuse = [&](std::string_view flag, std::string what, std::string why,
                           std::string hint) {
-    fleet::FlagError error;
+    config::FlagError error;
     error.code = ErrorCode::kConflict;
     error.flag = std::string(flag);
     error.what = std::move(what);
@@ -65,7 +65,7 @@ Status add_patterns(const std::string& path, std::vector<std::string>& patterns)
 }
 
 Result<data::TraceOptions> options_of(const VerbLine& line) {
-  const fleet::FlagValues& values = line.values;
+  const config::FlagValues& values = line.values;
   data::TraceOptions out;
   out.inputs = line.words;
   out.out = values.text("out");
@@ -97,11 +97,11 @@ Result<std::string> convert(const VerbLine& line) {
 }  // namespace
 
 int run_codex_traces(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kCodexTraces, argc, argv);
+  const VerbLine line = read_verb_line(config::kCodexTraces, argc, argv);
   if (line.exit) {
     return *line.exit;
   }
-  if (const std::vector<fleet::FlagError> errors = conflicts_of(line.values); !errors.empty()) {
+  if (const std::vector<config::FlagError> errors = conflicts_of(line.values); !errors.empty()) {
     return report(errors, line.json);
   }
   catch_interrupt();

@@ -12,40 +12,40 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/bridge/cancel_scope.h"
+#include "yeto/config/nearest.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/data/build/preview_reader.h"
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/spec/nearest.h"
 
 namespace yeto::apps {
 namespace {
 
 struct DataVerb {
   std::string_view name;
-  fleet::Verb verb;
+  config::Verb verb;
 };
-constexpr DataVerb kDataVerbs[] = {{"check", fleet::kDataCheck},     {"stats", fleet::kDataStats},
-                                   {"preview", fleet::kDataPreview}, {"build", fleet::kDataBuild},
-                                   {"ls", fleet::kDataLs},           {"gc", fleet::kDataGc}};
+constexpr DataVerb kDataVerbs[] = {{"check", config::kDataCheck},     {"stats", config::kDataStats},
+                                   {"preview", config::kDataPreview}, {"build", config::kDataBuild},
+                                   {"ls", config::kDataLs},           {"gc", config::kDataGc}};
 
 int unknown_data_verb(std::string_view word) {
   std::vector<std::string> names;
   for (const DataVerb& row : kDataVerbs) {
     names.emplace_back(row.name);
   }
-  fleet::FlagError error;
+  config::FlagError error;
   error.what = word.empty() ? "yeto data needs a subcommand"
                             : strf("yeto data has no subcommand \"{}\"", word);
-  const std::vector<std::string> near = fleet::nearest(word, names, 1);
-  error.hints = {near.empty() ? strf("use {}", fleet::or_list(names))
+  const std::vector<std::string> near = config::nearest(word, names, 1);
+  error.hints = {near.empty() ? strf("use {}", config::or_list(names))
                               : strf("did you mean yeto data {}", near.front()),
                  "yeto data --help explains them"};
   return report({error}, false);
 }
 
 // The flags that decide the token cache.
-data::FlagTexts data_flags(const fleet::FlagValues& values) {
+data::FlagTexts data_flags(const config::FlagValues& values) {
   data::FlagTexts out;
   for (const std::string_view name : data::recipe_flags()) {
     if (values.has(name)) {
@@ -83,21 +83,21 @@ Result<data::BuiltCache> build(const VerbLine& line) {
   return data::build_cache(recipe, settings, hooks);
 }
 
-Result<std::string> build_and_tell(fleet::Verb verb, const VerbLine& line) {
+Result<std::string> build_and_tell(config::Verb verb, const VerbLine& line) {
   YETO_ASSIGN(const data::BuiltCache built, build(line));
   YETO_ASSIGN(const data::DataSummary summary, data::summary_of(built));
-  if (verb == fleet::kDataBuild) {
+  if (verb == config::kDataBuild) {
     return line.json ? data::summary_json(summary) : summary.cache + "\n";
   }
   YETO_ASSIGN(const std::shared_ptr<const data::Samples> samples, samples_of(built, line));
   if (line.json) {
     return data::summary_json(summary, samples.get());
   }
-  return (verb == fleet::kDataCheck ? check_text(summary) : data::summary_text(summary)) +
+  return (verb == config::kDataCheck ? check_text(summary) : data::summary_text(summary)) +
          length_text(*samples);
 }
 
-int read_rows(fleet::Verb verb, const VerbLine& line) {
+int read_rows(config::Verb verb, const VerbLine& line) {
   catch_interrupt();
   const Result<std::string> told = build_and_tell(verb, line);
   if (!told) {
@@ -113,7 +113,7 @@ bool has_colours() {
          (terminal == nullptr || std::string_view(terminal) != "dumb");
 }
 
-Result<data::PreviewSelection> selection_of(const fleet::FlagValues& values) {
+Result<data::PreviewSelection> selection_of(const config::FlagValues& values) {
   const data::PreviewSelection out{
       static_cast<std::size_t>(values.integer("rows")),
       values.has("row") ? std::optional(values.integer("row")) : std::nullopt, values.text("rule")};
@@ -126,7 +126,7 @@ Result<data::PreviewSelection> selection_of(const fleet::FlagValues& values) {
     names.emplace_back(data::rule_name(static_cast<data::Rule>(i)));
   }
   return fail(ErrorCode::kType, strf("there is no rule \"{}\"", out.rule), "--rule",
-              strf("rules: {}", fleet::or_list(names)));
+              strf("rules: {}", config::or_list(names)));
 }
 
 // Text is printed row by row; JSON and HTML are written at the end.
@@ -216,7 +216,7 @@ int clean_caches(const VerbLine& line) {
 int run_data(int argc, char** argv) {
   const std::string_view word = argc < 2 ? "" : argv[1];
   if (word == "--help" || word == "-h") {
-    print_answer(fleet::data_overview_text());
+    print_answer(config::data_overview_text());
     return 0;
   }
   for (const DataVerb& row : kDataVerbs) {
@@ -227,10 +227,10 @@ int run_data(int argc, char** argv) {
     if (line.exit) {
       return *line.exit;
     }
-    return row.verb == fleet::kDataPreview ? preview_data(line)
-           : row.verb == fleet::kDataLs    ? list_caches(line)
-           : row.verb == fleet::kDataGc    ? clean_caches(line)
-                                           : read_rows(row.verb, line);
+    return row.verb == config::kDataPreview ? preview_data(line)
+           : row.verb == config::kDataLs    ? list_caches(line)
+           : row.verb == config::kDataGc    ? clean_caches(line)
+                                            : read_rows(row.verb, line);
   }
   return unknown_data_verb(word);
 }

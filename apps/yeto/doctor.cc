@@ -8,7 +8,7 @@
 namespace yeto::apps {
 
 int run_doctor(int argc, char** argv) {
-  return run_command(fleet::kDoctor, argc, argv, [](const VerbLine& line) -> ops::Outcome<int> {
+  return run_command(config::kDoctor, argc, argv, [](const VerbLine& line) -> ops::Outcome<int> {
     YETO_ASSIGN(const ops::DoctorReport found, ops::diagnose(line.values, terminal()));
     Table table = {{"CHECK", "VERDICT", "FOUND", "NEXT"}};
     for (const ops::Diagnosis& one : found.checks) {

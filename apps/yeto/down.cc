@@ -54,9 +54,9 @@ ops::Outcome<int> down_command(const VerbLine& line) {
 }  // namespace
 
 int run_stop_run(int argc, char** argv) {
-  return run_command(fleet::kStopRun, argc, argv, stop_command);
+  return run_command(config::kStopRun, argc, argv, stop_command);
 }
 
-int run_down(int argc, char** argv) { return run_command(fleet::kDown, argc, argv, down_command); }
+int run_down(int argc, char** argv) { return run_command(config::kDown, argc, argv, down_command); }
 
 }  // namespace yeto::apps

@@ -17,7 +17,7 @@ namespace {
 namespace fs = std::filesystem;
 
 // Flags that say nothing without another one.
-Status check_flags(const fleet::FlagValues& values) {
+Status check_flags(const config::FlagValues& values) {
   for (const char* flag : {"base", "dtype", "tied", "nf4-base", "resume"}) {
     if (values.given(flag) && !values.on("merge")) {
       return fail(ErrorCode::kConflict, strf("--{} requires --merge", flag), "",
@@ -92,7 +92,7 @@ ops::Outcome<int> export_run(const VerbLine& line) {
 }  // namespace
 
 int run_export(int argc, char** argv) {
-  const int exit = run_command(fleet::kExport, argc, argv, export_run);
+  const int exit = run_command(config::kExport, argc, argv, export_run);
   return exit != 0 && interrupted() ? kInterrupted : exit;
 }
 

@@ -69,7 +69,7 @@ Result<int> join_command(const VerbLine& line) {
 }  // namespace
 
 int run_join(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kJoin, argc, argv);
+  const VerbLine line = read_verb_line(config::kJoin, argc, argv);
   for (char* word : std::span(argv, static_cast<std::size_t>(argc))) {
     if (fleet::decode_ticket(word)) {  // Other users can read this process's arguments.
       std::memset(word, '*', std::strlen(word));

@@ -11,7 +11,7 @@
 namespace yeto::apps {
 namespace {
 
-ops::Outcome<int> launch_run(const fleet::ParsedLine& line) {
+ops::Outcome<int> launch_run(const config::ParsedLine& line) {
   ops::Context context = terminal();
   data::ProgressPrinter progress(stderr, ::isatty(STDERR_FILENO) != 0);
   context.tokenizing = [&](const data::BuildProgress& now) { progress.show(now, monotonic_now()); };
@@ -41,8 +41,8 @@ ops::Outcome<int> launch_run(const fleet::ParsedLine& line) {
 }  // namespace
 
 int run_launch(int argc, char** argv) {
-  const fleet::ParsedLine line = parse_arguments(fleet::kLaunch, argc, argv);
-  const std::optional<int> answered = answer_question(fleet::kLaunch, line);
+  const config::ParsedLine line = parse_arguments(config::kLaunch, argc, argv);
+  const std::optional<int> answered = answer_question(config::kLaunch, line);
   return answered ? *answered : exit_code(launch_run(line), line.values.wants_json());
 }
 

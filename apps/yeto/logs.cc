@@ -7,7 +7,7 @@
 #include "cli.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/view/run_look.h"
 #include "yeto/fleet/view/run_view.h"
 
@@ -18,8 +18,8 @@ constexpr double kPollS = 0.2;
 
 Result<std::string> since_of(const std::string& text) {
   if (const auto ago =
-          fleet::check_value({.type = fleet::FlagType::kDuration, .range = "[0,1e9]"}, text)) {
-    return utc_text(wall_now() - fleet::number_of(*ago).value_or(0));
+          config::check_value({.type = config::FlagType::kDuration, .range = "[0,1e9]"}, text)) {
+    return utc_text(wall_now() - number_of(*ago).value_or(0));
   }
   std::string time = text.ends_with('Z') ? text.substr(0, text.size() - 1) : text;
   // A day, a minute, a second or a millisecond.
@@ -40,7 +40,7 @@ Result<fleet::LogFilter> read_filter(const VerbLine& line, const fleet::RunPaths
   if (line.values.has("since")) {
     YETO_ASSIGN(out.since, since_of(line.values.text("since")));
   }
-  const std::vector<std::string> streams = fleet::split(line.values.text("stream"), ',');
+  const std::vector<std::string> streams = split(line.values.text("stream"), ',');
   const auto named = [&](const char* stream) { return std::ranges::count(streams, stream) > 0; };
   out.provision = named("all") || named("provision");
   out.learner = named("all") || named("learner");
@@ -128,6 +128,6 @@ ops::Outcome<int> show_logs(const VerbLine& line) {
 
 }  // namespace
 
-int run_logs(int argc, char** argv) { return run_command(fleet::kLogs, argc, argv, show_logs); }
+int run_logs(int argc, char** argv) { return run_command(config::kLogs, argc, argv, show_logs); }
 
 }  // namespace yeto::apps

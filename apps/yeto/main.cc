@@ -11,8 +11,8 @@
 #include "cli.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
+#include "yeto/config/flags.h"
 #include "yeto/config/hints.h"
-#include "yeto/fleet/spec/flags.h"
 
 namespace yeto::apps {
 namespace {
@@ -27,7 +27,7 @@ int run_complete(int, char**) {
                   false);
   }
   const std::string_view typed = std::string_view(line).substr(0, std::strtoul(point, nullptr, 10));
-  for (const std::string& word : fleet::completions(typed)) {
+  for (const std::string& word : config::completions(typed)) {
     std::puts(word.c_str());
   }
   return 0;
@@ -64,7 +64,7 @@ const VerbRow* find_verb(std::string_view name) {
 
 int unknown_verb(int argc, char** argv) {
   const std::string word = argv[1];
-  fleet::FlagError error;
+  config::FlagError error;
   if (word.starts_with("-")) {
     error.what = "the command is missing";
     std::string line = "yeto launch";
@@ -96,7 +96,7 @@ int dispatch(int argc, char** argv) {
   }
   if (argc < 2 || std::string_view(argv[1]) == "--help" || std::string_view(argv[1]) == "-h" ||
       (std::string_view(argv[1]) == "help" && argc == 2)) {
-    std::fputs(fleet::overview_text().c_str(), stdout);
+    std::fputs(config::overview_text().c_str(), stdout);
     return 0;
   }
   if (std::string_view(argv[1]) == "--version") {

@@ -77,7 +77,7 @@ ops::Outcome<int> merge_adapter(const VerbLine& line) {
 
 }  // namespace
 
-Result<adapter::MergeOptions> merge_options(const fleet::FlagValues& values) {
+Result<adapter::MergeOptions> merge_options(const config::FlagValues& values) {
   adapter::MergeOptions out;
   out.adapter = values.text("adapter");
   out.base = values.text("base");
@@ -111,7 +111,7 @@ Result<artifact::Manifest> merge_visibly(const adapter::MergeJob& job,
 }
 
 int run_merge(int argc, char** argv) {
-  const int exit = run_command(fleet::kMerge, argc, argv, merge_adapter);
+  const int exit = run_command(config::kMerge, argc, argv, merge_adapter);
   return exit != 0 && interrupted() ? kInterrupted : exit;
 }
 

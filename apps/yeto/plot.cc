@@ -11,7 +11,7 @@
 namespace yeto::apps {
 
 int run_plot(int argc, char** argv) {
-  const VerbLine line = read_verb_line(fleet::kPlot, argc, argv);
+  const VerbLine line = read_verb_line(config::kPlot, argc, argv);
   if (line.exit) {
     return *line.exit;
   }

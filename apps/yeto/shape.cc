@@ -8,14 +8,14 @@
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
+#include "yeto/config/config.h"
 #include "yeto/fleet/shape/shape.h"
-#include "yeto/fleet/spec/config.h"
 
 namespace yeto::apps {
 namespace {
 
-using fleet::FlagError;
-using fleet::FlagValues;
+using config::FlagError;
+using config::FlagValues;
 
 std::vector<FlagError> refusals(const FlagValues& flags) {
   std::vector<FlagError> out = fleet::plan_conflicts(flags);
@@ -50,7 +50,7 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
 
 // The launch shows the offers and asks.
 int launch_with(const FlagValues& flags) {
-  std::vector<std::string> words = fleet::launch_arguments(flags);
+  std::vector<std::string> words = config::launch_arguments(flags);
   words.insert(words.begin(), {"launch", "-o", flags.text("o")});
   for (const char* flag : {"dry-run", "yes"}) {
     if (flags.on(flag)) {
@@ -61,7 +61,7 @@ int launch_with(const FlagValues& flags) {
 }
 
 std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answer) {
-  std::string out = fleet::explain_flags(fleet::kShape, flags);
+  std::string out = config::explain_flags(config::kShape, flags);
   if (flags.text("explain") != "all") {
     return out;
   }
@@ -74,7 +74,7 @@ std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answe
 }  // namespace
 
 int run_shape(int argc, char** argv) {
-  VerbLine line = read_verb_line(fleet::kShape, argc, argv);
+  VerbLine line = read_verb_line(config::kShape, argc, argv);
   if (line.exit) {
     return *line.exit;
   }

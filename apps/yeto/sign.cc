@@ -21,6 +21,6 @@ ops::Outcome<int> sign(const VerbLine& line) {
 
 }  // namespace
 
-int run_sign(int argc, char** argv) { return run_command(fleet::kSign, argc, argv, sign); }
+int run_sign(int argc, char** argv) { return run_command(config::kSign, argc, argv, sign); }
 
 }  // namespace yeto::apps

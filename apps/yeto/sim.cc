@@ -11,8 +11,8 @@
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
 #include "yeto/codec/codec.h"
+#include "yeto/config/nearest.h"
 #include "yeto/fleet/shape/shape.h"
-#include "yeto/fleet/spec/nearest.h"
 #include "yeto/sync/sim/planning.h"
 #include "yeto/sync/sim/seeds.h"
 
@@ -22,7 +22,7 @@ extern const char* const kCommit;  // written by cmake/Commit.cmake
 
 namespace {
 
-using fleet::FlagValues;
+using config::FlagValues;
 namespace sim = sync::sim;
 
 constexpr std::uint64_t kMostSeeds = 1'000'000'000;
@@ -57,7 +57,7 @@ Result<sim::Trace> parse_trace(const std::string& text) {
     if (std::find(std::begin(kRooms), std::end(kRooms), room) == std::end(kRooms)) {
       const std::vector<std::string> names(std::begin(kRooms), std::end(kRooms));
       return fail(ErrorCode::kType, strf("there is no component \"{}\" to trace", room), "--trace",
-                  strf("use {}", fleet::or_list(names)));
+                  strf("use {}", config::or_list(names)));
     }
     trace.rooms.insert(room);
     trace.out = stdout;
@@ -196,6 +196,6 @@ ops::Outcome<int> simulate(const VerbLine& line) {
 
 }  // namespace
 
-int run_sim(int argc, char** argv) { return run_command(fleet::kSim, argc, argv, simulate); }
+int run_sim(int argc, char** argv) { return run_command(config::kSim, argc, argv, simulate); }
 
 }  // namespace yeto::apps

@@ -172,7 +172,7 @@ Result<bool> show_runs(const VerbLine& line) {
 }
 
 Status check_line(const VerbLine& line) {
-  const fleet::FlagValues& flags = line.values;
+  const config::FlagValues& flags = line.values;
   const bool named = !line.name.empty();
   if (flags.has("tape") && (named || flags.has("watch") || flags.on("refresh"))) {
     return fail(ErrorCode::kConflict, "--tape cannot be used with a run name, --watch or --refresh",
@@ -219,7 +219,7 @@ ops::Outcome<int> show_status(const VerbLine& line) {
 }  // namespace
 
 int run_status(int argc, char** argv) {
-  return run_command(fleet::kStatus, argc, argv, show_status);
+  return run_command(config::kStatus, argc, argv, show_status);
 }
 
 }  // namespace yeto::apps

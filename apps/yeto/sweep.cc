@@ -37,7 +37,7 @@ ops::Outcome<int> sweep_command(const VerbLine& line) {
 }  // namespace
 
 int run_sweep(int argc, char** argv) {
-  return run_command(fleet::kSweep, argc, argv, sweep_command);
+  return run_command(config::kSweep, argc, argv, sweep_command);
 }
 
 }  // namespace yeto::apps

@@ -40,7 +40,7 @@ ops::Outcome<int> verify_artifact(const VerbLine& line) {
 }  // namespace
 
 int run_verify(int argc, char** argv) {
-  return run_command(fleet::kVerify, argc, argv, verify_artifact);
+  return run_command(config::kVerify, argc, argv, verify_artifact);
 }
 
 }  // namespace yeto::apps

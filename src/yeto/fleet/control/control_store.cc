@@ -3,7 +3,7 @@
 
 #include <cstdlib>
 
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/store/remote_store.h"

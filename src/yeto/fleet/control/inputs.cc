@@ -7,12 +7,12 @@
 #include <set>
 
 #include "yeto/base/files.h"
+#include "yeto/base/words.h"
+#include "yeto/config/secrets.h"
 #include "yeto/data/rows/sources.h"
-#include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
-#include "yeto/fleet/spec/secrets.h"
 
 namespace yeto::fleet {
 namespace {
@@ -116,7 +116,7 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
          !is_part_of_base(entry.path().filename()))) {
       continue;
     }
-    if (looks_like_key_file(entry.path().filename())) {
+    if (config::looks_like_key_file(entry.path().filename())) {
       return fail(
           ErrorCode::kUnsafe,
           "a file in the model folder looks like a private key and would be copied to every node",

@@ -19,7 +19,7 @@ TEST(Inputs, AYetoignoreCannotTakeAwayWhatTheBasesDigestCovers) {
   ASSERT_TRUE(write_file_atomic(model.path() / ".yetoignore", "*\n"));
   const std::vector<std::string> line = {"--gpu=local:1xcpu", "--model=" + model.path().string()};
   const Result<std::vector<std::filesystem::path>> sent =
-      input_files(parse_line(kLaunch, line).values);
+      input_files(config::parse_line(config::kLaunch, line).values);
   ASSERT_TRUE(sent) << sent.error().text();
   EXPECT_EQ(*sent, (std::vector{model.path() / "config.json", model.path() / "model.safetensors",
                                 model.path() / "tokenizer.json"}));

@@ -3,7 +3,7 @@
 
 #include <cstdlib>
 #include <ctime>
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/ulid.h"
 

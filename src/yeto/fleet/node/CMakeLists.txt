@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/node
   SOURCES hardware.cc neighbours.cc node.cc
-  DEPS fleet/catalogue fleet/providers fleet/relay fleet/run fleet/spec net
+  DEPS config fleet/catalogue fleet/providers fleet/relay fleet/run fleet/spec net
   TESTS node_test.cc)

@@ -6,8 +6,8 @@
 #include <span>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/catalogue/words.h"
 
 namespace yeto::fleet {
 namespace {

@@ -10,12 +10,12 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/files.h"
 #include "yeto/base/process.h"
+#include "yeto/config/secrets.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/neighbours.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/relay.h"
-#include "yeto/fleet/spec/secrets.h"
 #include "yeto/net/authority.h"
 
 namespace yeto::fleet {
@@ -392,7 +392,7 @@ class Node {
     if (text.empty()) {
       return Unit{};
     }
-    mask_secrets(text, spec_.secrets);
+    config::mask_secrets(text, spec_.secrets);
     YETO_ASSIGN(const Reply reply,
                 call({.method = "put", .name = name, .offset = sent, .bytes = text}));
     sent = reply.size;

@@ -7,12 +7,12 @@
 #include <string>
 #include <vector>
 
+#include "yeto/config/flags.h"
 #include "yeto/data/build/build.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/rent/provider.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/run_record.h"
-#include "yeto/fleet/spec/flags.h"
 
 namespace yeto::fleet::ops {
 
@@ -43,13 +43,13 @@ struct Context {
 
 // Everything that made an operation fail. The conversions let YETO_TRY pass an Error on.
 struct Failure {
-  Failure(std::vector<FlagError> all) : errors(std::move(all)), exit(exit_code_of(errors)) {
+  Failure(std::vector<FlagError> all) : errors(std::move(all)), exit(config::exit_code_of(errors)) {
     for (const FlagError& error : errors) {
       text += error.text();
     }
   }
   Failure(const FlagError& error) : Failure(std::vector{error}) {}
-  Failure(const Error& error) : Failure(flag_error_of(error)) {}
+  Failure(const Error& error) : Failure(config::flag_error_of(error)) {}
 
   std::vector<FlagError> errors;
   int exit;

@@ -28,7 +28,7 @@ void set_list(FlagValues& values, std::string_view flag, std::span<const std::st
   if (words.empty()) {
     return;
   }
-  Setting setting = *values.find(flag);
+  config::Setting setting = *values.find(flag);
   setting.text.clear();
   for (const std::string& word : words) {
     setting.text += (setting.text.empty() ? "" : "\n") + word;
@@ -100,8 +100,8 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
 
 void pin_sources(FlagValues& values, const LearnerCheck& check) {
   if (!check.model_revision.empty()) {
-    const Setting* const asked = values.find("model-revision");
-    Setting pinned = asked != nullptr ? *asked : Setting{"", "", "rule"};
+    const config::Setting* const asked = values.find("model-revision");
+    config::Setting pinned = asked != nullptr ? *asked : config::Setting{"", "", "rule"};
     pinned.text = check.model_revision;
     values.set("model-revision", pinned);
   }
@@ -115,7 +115,7 @@ void pin_sources(FlagValues& values, const LearnerCheck& check) {
       if (commit.empty()) {
         continue;
       }
-      if (const Setting* revision = values.find("data-revision")) {
+      if (const config::Setting* revision = values.find("data-revision")) {
         values.set("data-revision", {commit, revision->given, revision->origin});
       } else if (const Result<data::SourceWord> word = data::parse_source(text)) {
         text = data::text_at_commit(*word, commit);

@@ -11,7 +11,7 @@ class DoctorTest : public OpsTest {
  protected:
   // "VERDICT, exit 0" or "VERDICT, exit 1", of one check and of the whole report.
   std::string verdict(const std::string& words, const std::string& check) {
-    const DoctorReport report = diagnose(flags(kDoctor, words), context_).value();
+    const DoctorReport report = diagnose(flags(config::kDoctor, words), context_).value();
     const auto found = std::ranges::find(report.checks, check, &Diagnosis::check);
     return strf("{}, exit {}", found == report.checks.end() ? "not checked" : found->verdict,
                 report.failed ? 1 : 0);
@@ -47,7 +47,7 @@ TEST_F(DoctorTest, AStoreIsTestedAndLeftEmpty) {
 }
 
 TEST_F(DoctorTest, BadFlagsAndUnknownHostsAreReported) {
-  EXPECT_FALSE(diagnose(flags(kDoctor, "--clouds nowhere"), context_));
+  EXPECT_FALSE(diagnose(flags(config::kDoctor, "--clouds nowhere"), context_));
   EXPECT_EQ(verdict("--gpu ssh:8xh100", "ssh:1x8xh100"), "FAILED, exit 1");
 }
 

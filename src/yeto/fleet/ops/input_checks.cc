@@ -95,7 +95,7 @@ FlagError value_error(std::string_view flag, const std::string& value, const Err
           0,
           value.size(),
           error.where.empty() ? "" : "looked at " + error.where,
-          flag_error_of(error).hints};
+          config::flag_error_of(error).hints};
 }
 
 std::optional<FlagError> busy_name(const Registry& registry, const std::string& name) {
@@ -123,8 +123,8 @@ std::optional<FlagError> busy_name(const Registry& registry, const std::string& 
 std::vector<FlagError> check_places(FlagValues& values, const Registry& registry) {
   std::vector<FlagError> errors;
   const auto check = [&](const char* flag, const std::function<Status(std::string&)>& rule) {
-    if (const Setting* const found = values.find(flag)) {
-      Setting setting = *found;
+    if (const config::Setting* const found = values.find(flag)) {
+      config::Setting setting = *found;
       if (const Status fit = rule(setting.text); !fit) {
         errors.push_back(value_error(flag, setting.given, fit.error()));
       }

@@ -15,6 +15,7 @@
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/view/line_reader.h"
 
 namespace yeto::fleet::ops {
@@ -27,11 +28,11 @@ constexpr double kStoreTimeoutS = 120;  // For a controller that contacts its co
 Notes flag_notes(const FlagValues& flags) {
   Notes out;
   for (const auto& [name, setting] : flags.all()) {
-    const FlagSpec* const spec = find_flag(kLaunch, name);
+    const config::FlagSpec* const spec = config::find_flag(config::kLaunch, name);
     if (setting.origin == "preset") {
       out.push_back(strf("preset {}: --{} unset -> {}", flags.text("outer"), name, setting.text));
-    } else if (spec != nullptr && spec->type == FlagType::kChoice && setting.typed == name &&
-               setting.given != setting.text) {
+    } else if (spec != nullptr && spec->type == config::FlagType::kChoice &&
+               setting.typed == name && setting.given != setting.text) {
       out.push_back(strf("--{} {} is taken as {}", name, setting.given, setting.text));
     }
   }
@@ -39,7 +40,7 @@ Notes flag_notes(const FlagValues& flags) {
 }
 
 // Reports together all errors that need neither the model nor the network.
-Checked check_line(ParsedLine line, Launch& launch, const Registry& registry) {
+Checked check_line(config::ParsedLine line, Launch& launch, const Registry& registry) {
   FlagValues& flags = launch.record.flags = std::move(line.values);
   launch.notes = flag_notes(flags);
   std::ranges::move(line.warnings, std::back_inserter(launch.notes));
@@ -57,7 +58,7 @@ Checked check_line(ParsedLine line, Launch& launch, const Registry& registry) {
   YETO_TRY(fail_if_any({line.errors, parsed.errors, launch_conflicts(flags, islands),
                         plan_conflicts(flags), machine_conflicts(flags),
                         check_places(flags, registry)}));
-  if (apply_limit_rule(flags)) {
+  if (config::apply_limit_rule(flags)) {
     launch.notes.emplace_back("no limit was given: --epochs 1");
   }
   return Unit{};
@@ -170,7 +171,7 @@ std::string head_text(const RunRecord& record) {
 
 }  // namespace
 
-Outcome<Launch> prepare_launch(ParsedLine line, const Context& context) {
+Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) {
   if (line.values.has("resume-run")) {
     return prepare_resume(line, context);
   }

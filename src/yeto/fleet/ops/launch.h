@@ -50,7 +50,7 @@ struct Launch {
 };
 
 // Runs every check, the learner's included. Creates no run and rents nothing.
-Outcome<Launch> prepare_launch(ParsedLine line, const Context& context);
+Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context);
 // Whether to proceed. Asks if the launch rents machines; `given` are the flags of the command line.
 Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const Context& context);
 // Claims the name and writes the run's folder. After an error the name is free again.

@@ -53,7 +53,7 @@ Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
 Status keep_parent(const StartingPoint& begin, const RunPaths& paths, FlagValues& flags);
 
 // resume.cc
-Outcome<Launch> prepare_resume(const ParsedLine& line, const Context& context);
+Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& context);
 // Writes the resumed record and a state that is not over. The caller has claimed the name.
 Status reopen_run(const Launch& launch, const Registry& registry);
 

@@ -101,7 +101,8 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   std::vector<std::string> argv = record.programs.learner;
   argv.emplace_back("--check");
-  std::ranges::move(forward_argv(record.flags, kToLearner), std::back_inserter(argv));
+  std::ranges::move(config::forward_argv(record.flags, config::kToLearner),
+                    std::back_inserter(argv));
   argv.push_back(strf("--seats={}", record.seats()));
   context.say("checking model and data\n");
   std::string pending;

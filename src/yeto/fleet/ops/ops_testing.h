@@ -104,9 +104,9 @@ esac
   }
   void learner_reports(const std::string& json) { put("check.sh", "echo '" + json + "'"); }
 
-  static FlagValues flags(Verb verb, const std::string& words) {
-    const ParsedLine line =
-        parse_line(verb, words.empty() ? std::vector<std::string>() : split(words, ' '));
+  static FlagValues flags(config::Verb verb, const std::string& words) {
+    const config::ParsedLine line =
+        config::parse_line(verb, words.empty() ? std::vector<std::string>() : split(words, ' '));
     EXPECT_TRUE(line.errors.empty()) << line.errors.front().text();
     return line.values;
   }
@@ -116,7 +116,7 @@ esac
       words += strf(" --cluster-prefix demo --data {}/rows.jsonl", home_.path().string());
       words += has(words, "--model ") ? "" : " --model " + (home_ / "model").string();
     }
-    return prepare_launch(parse_line(kLaunch, split(words, ' ')), context_);
+    return prepare_launch(config::parse_line(config::kLaunch, split(words, ' ')), context_);
   }
   Launch prepared(const std::string& words) {
     const Outcome<Launch> launch = prepare(words);

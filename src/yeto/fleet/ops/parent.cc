@@ -107,7 +107,7 @@ void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
 FlagError refusal_of(lineage::Change change) {
   std::string flag = change.field;
   std::ranges::replace(flag, '_', '-');
-  const bool is_flag = find_flag(kLaunch, flag) != nullptr;
+  const bool is_flag = config::find_flag(config::kLaunch, flag) != nullptr;
   const char* hint = change.field == "base"
                          ? "pass the model that the parent was trained on"
                          : "use the parent's value, or start a new training with --branch-from";

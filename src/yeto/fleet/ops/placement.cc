@@ -15,6 +15,7 @@
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/hosts.h"
 #include "yeto/store/remote_store.h"
 
@@ -210,7 +211,7 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
             seen.emplace(slot.cloud, slot.hosts).second ? providers.check(slot) : Unit{};
         !fit) {
       (fit.error().code == ErrorCode::kUnreachable ? away : out)
-          .push_back(flag_error_of(fit.error()));
+          .push_back(config::flag_error_of(fit.error()));
       notes.push_back(fit.error().what);
     }
   }
@@ -344,7 +345,7 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
     if (equals == variable.npos || equals == 0) {
       out.push_back(plan_error(ErrorCode::kType, "--env takes NAME=VALUE", "",
                                "for example: --env NCCL_DEBUG=INFO"));
-    } else if (looks_secret(variable)) {
+    } else if (config::looks_secret(variable)) {
       out.push_back(plan_error(ErrorCode::kUnsafe,
                                strf("--env {} looks like a secret", variable.substr(0, equals)),
                                "flags are stored in the run's folder",

@@ -23,7 +23,9 @@ FlagError cannot_resume(std::string what, std::string why, Notes hints,
   return flag_error(code, "--resume-run", std::move(what), std::move(why), std::move(hints));
 }
 
-bool is_limit(std::string_view flag) { return find_flag(kLaunch, flag)->section == "limits"; }
+bool is_limit(std::string_view flag) {
+  return config::find_flag(config::kLaunch, flag)->section == "limits";
+}
 
 bool any_limit(const FlagValues& given) {
   return std::any_of(given.all().begin(), given.all().end(), [](const auto& entry) {
@@ -106,9 +108,9 @@ std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reach
   refuse_low("tokens", reached.tokens);
   refuse_low("epochs", reached.epochs);
   refuse_low("local-steps", *std::max_element(reached.steps.begin(), reached.steps.end()));
-  for (const FlagSpec& spec : flag_table()) {
+  for (const config::FlagSpec& spec : config::flag_table()) {
     const bool replaced =
-        (spec.verbs & kLaunch) != 0 && spec.section == "limits" && any_limit(given);
+        (spec.verbs & config::kLaunch) != 0 && spec.section == "limits" && any_limit(given);
     if (replaced) {
       flags.forget(spec.name);
     }
@@ -275,7 +277,7 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
 
 }  // namespace
 
-Outcome<Launch> prepare_resume(const ParsedLine& line, const Context& context) {
+Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& context) {
   const FlagValues& given = line.values;
   YETO_TRY(fail_if_any({line.errors, flags_that_are_recorded(given)}));
   Launch launch;

@@ -36,21 +36,21 @@ class StopTest : public OpsTest {
     return run;
   }
   Status down_with(const Launch& run, const std::string& words) {
-    return down(look_at(run.paths), flags(kDown, words), context_);
+    return down(look_at(run.paths), flags(config::kDown, words), context_);
   }
 };
 
 TEST_F(StopTest, StopWaitsForTheControllersAcknowledgement) {
   const Launch run = written("--gpu local:1xcpu");
   context_.sleep = [&](double) { record(run, {.kind = "stop", .what = read_stop(run.paths)->id}); };
-  EXPECT_EQ(stop_run(run.paths, flags(kStopRun, "demo --mode now"), context_),
+  EXPECT_EQ(stop_run(run.paths, flags(config::kStopRun, "demo --mode now"), context_),
             Stopped::kAcknowledged);
   EXPECT_EQ(read_stop(run.paths)->mode, StopMode::kNow);
 }
 
 TEST_F(StopTest, WithoutAControllerTheRequestIsStoredAndTheHintSaysHowToRestartIt) {
   const Launch run = run_with_a_machine();
-  const auto stopped = stop_run(run.paths, flags(kStopRun, "demo --timeout 0"), context_);
+  const auto stopped = stop_run(run.paths, flags(config::kStopRun, "demo --timeout 0"), context_);
   ASSERT_FALSE(stopped);
   EXPECT_EQ(stopped.error().code, ErrorCode::kNoAck);
   EXPECT_TRUE(has(stopped.error().hint, "--resume-run demo"));
@@ -60,7 +60,7 @@ TEST_F(StopTest, WithoutAControllerTheRequestIsStoredAndTheHintSaysHowToRestartI
 TEST_F(StopTest, ARunThatIsOverGetsNoRequestAndKeepsItsState) {
   const Launch run = written("--gpu local:1xcpu");
   leave(run, {.state = RunState::kSucceeded});
-  EXPECT_EQ(stop_run(run.paths, flags(kStopRun, "demo"), context_), Stopped::kWasOver);
+  EXPECT_EQ(stop_run(run.paths, flags(config::kStopRun, "demo"), context_), Stopped::kWasOver);
   EXPECT_FALSE(read_stop(run.paths));
   EXPECT_TRUE(down_with(run, "demo"));
   EXPECT_EQ(look_at(run.paths).state_text(), "SUCCEEDED");

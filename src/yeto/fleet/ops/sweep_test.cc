@@ -25,7 +25,7 @@ class SweepTest : public OpsTest {
     return rent_config(run.record).run;
   }
   Sweep sweep(const std::string& words) {
-    Sweep found = find_machines(flags(kSweep, words), context_).value();
+    Sweep found = find_machines(flags(config::kSweep, words), context_).value();
     terminate_due(found, context_);
     return found;
   }

@@ -6,7 +6,7 @@
 #include <utility>
 #include <vector>
 
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 
 namespace yeto::fleet {
 namespace {

@@ -8,7 +8,7 @@
 #include <utility>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 
 namespace yeto::fleet {
 namespace {

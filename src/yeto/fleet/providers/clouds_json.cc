@@ -6,8 +6,8 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/providers/clouds.h"
 
 namespace yeto::fleet {

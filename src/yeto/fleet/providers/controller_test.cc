@@ -140,9 +140,10 @@ class ControllerTest : public ::testing::Test {
     record_.name = "demo";
     record_.run_id = make_ulid();
     record_.islands = parse_fleet("local:1xcpu,local:1xcpu").fleet.slots;
-    record_.flags = parse_line(kLaunch, std::vector<std::string>{"--gpu=2*local:1xcpu", "--model=m",
-                                                                 "--data=d"})
-                        .values;
+    record_.flags =
+        config::parse_line(config::kLaunch,
+                           std::vector<std::string>{"--gpu=2*local:1xcpu", "--model=m", "--data=d"})
+            .values;
     record_.programs = {script("syncer", kSyncer), script("learner", kLearner),
                         script("finish", kFinish), script("plot", kPlot), script("send", kSend)};
     record_.output = (dir_ / "out").string();

@@ -7,7 +7,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/run/registry.h"
 
 namespace yeto::fleet {

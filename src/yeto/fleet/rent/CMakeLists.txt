@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/rent
   SOURCES ledger.cc provider.cc rentals.cc rentals_audit.cc renter.cc
-  DEPS fleet/catalogue fleet/run fleet/spec
+  DEPS config fleet/catalogue fleet/run fleet/spec
   TESTS rentals_test.cc renter_test.cc)

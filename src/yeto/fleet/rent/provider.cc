@@ -6,7 +6,7 @@
 #include <cstdlib>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 
 namespace yeto::fleet {
 

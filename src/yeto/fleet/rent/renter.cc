@@ -4,7 +4,7 @@
 #include <utility>
 
 #include "yeto/base/log.h"
-#include "yeto/fleet/spec/secrets.h"
+#include "yeto/config/secrets.h"
 
 namespace yeto::fleet {
 
@@ -65,7 +65,7 @@ void Renter::flush(const Feed& feed) {
         Result<Answer> answer = make(task.call);
         task.answer = answer ? *std::move(answer) : Answer{answer.error()};
         if (task.answer.error) {
-          mask_secrets(task.answer.error->what, hooks_.secrets);
+          config::mask_secrets(task.answer.error->what, hooks_.secrets);
         }
         task.done = true;
       });
@@ -117,7 +117,7 @@ void Renter::keep_log(const Machine& machine) const {
   }
   const Result<std::string> said = provider_.log(machine);
   std::string text = said ? *said : said.error().text();
-  mask_secrets(text, hooks_.secrets);
+  config::mask_secrets(text, hooks_.secrets);
   fs::create_directories(file.parent_path(), problem);
   static_cast<void>(write_file_atomic(file, text));
 }

@@ -3,7 +3,7 @@ yeto_room(fleet/run
   SOURCES commands.cc controller.cc core.cc delivery.cc island_spec.cc
     journal_json.cc observed_json.cc outline_json.cc
     registry_json.cc run_record_json.cc states.cc summary_json.cc ulid.cc
-  DEPS artifact fleet/catalogue fleet/spec net
+  DEPS config artifact fleet/catalogue fleet/spec net
   PRIVATE_LIBS yeto::dep::json
   TESTS fleet_core_test.cc fleet_files_test.cc
   FUZZ run_files_fuzz.cc)

@@ -64,7 +64,7 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
                "--endpoint=" + paths.endpoint_json().string(),
                "--status=" + paths.status_json().string(), "--tape=" + paths.tape().string(),
                "--description=" + paths.description().string()});
-  append(out, forward_argv(record.flags, kToSyncer));
+  append(out, config::forward_argv(record.flags, config::kToSyncer));
   // A fixed roster waits for a lost island as long as the controller tries to bring it back.
   if (record.flags.text("roster") == "fixed") {
     out.push_back("--recover-timeout=" + record.flags.text("recover-timeout"));
@@ -130,7 +130,7 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
   if (slot.has("micro-batch")) {
     set("micro-batch-size", slot.option("micro-batch"));
   }
-  std::vector<std::string> out = forward_argv(flags, kToLearner);
+  std::vector<std::string> out = config::forward_argv(flags, config::kToLearner);
   append(out, {"--syncer=@" + paths.endpoint_json().string(), "--run-id=" + record.run_id,
                strf("--seat={}", seat), strf("--seats={}", record.trainer_seats())});
   append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));

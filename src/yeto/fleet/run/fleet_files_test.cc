@@ -71,7 +71,7 @@ RunRecord sample_record() {
                                          "--stall-timeout=7.5",
                                          "--lockstep",
                                          "--sample-prompt=what is \"it\"?"};
-  record.flags = parse_line(kLaunch, args).values;
+  record.flags = config::parse_line(config::kLaunch, args).values;
   record.islands = parse_fleet("local:2xcpu,local:1xcpu").fleet.slots;
   record.programs = {
       {"/bin/yeto", "syncer"}, {"python3", "-m", "yeto.learner"}, {"/bin/yeto", "_finish"}, {}};
@@ -169,7 +169,7 @@ TEST_F(FleetFiles, AnIslandThatIsStartedAgainGetsTheSameSources) {
   const std::vector<std::string> args = {"--gpu=local:1xcpu",          "--model=m",
                                          "--data=/a b.jsonl#weight=1", "--data=/d/*.jsonl#weight=2",
                                          "--template-arg=x=1",         "--template-arg=y=2"};
-  record.flags = parse_line(kLaunch, args).values;
+  record.flags = config::parse_line(config::kLaunch, args).values;
   ASSERT_TRUE(write_run_record(paths, record));
   const Result<RunRecord> back = read_run_record(paths);
   ASSERT_TRUE(back) << back.error().text();

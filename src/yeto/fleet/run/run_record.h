@@ -12,10 +12,10 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/config/flags.h"
 #include "yeto/fleet/run/core.h"
 #include "yeto/fleet/run/run_paths.h"
 #include "yeto/fleet/run/spawner.h"
-#include "yeto/fleet/spec/flags.h"
 
 namespace yeto::fleet {
 

@@ -56,16 +56,17 @@ std::string text_of(const Json& json, const char* key) {
 double bounded(double time_s) { return std::fmin(std::fmax(time_s, 0), 4e9); }
 
 // The stored form of a value follows its type, so that readers of run.json need no table.
-Json typed(const FlagValues& flags, std::string_view name, const Setting& setting) {
-  const FlagSpec* spec = find_flag(kLaunch, name);
+Json typed(const FlagValues& flags, std::string_view name, const config::Setting& setting) {
+  const config::FlagSpec* spec = config::find_flag(config::kLaunch, name);
   if (spec != nullptr && spec->repeats) {
     return flags.list(name);
   }
   if (spec != nullptr) {
-    const bool number = spec->type == FlagType::kInt || spec->type == FlagType::kCount ||
-                        spec->type == FlagType::kFloat || spec->type == FlagType::kIntOr ||
-                        spec->type == FlagType::kFloatOr || spec->type == FlagType::kPercent;
-    if (spec->type == FlagType::kBool) {
+    const bool number =
+        spec->type == config::FlagType::kInt || spec->type == config::FlagType::kCount ||
+        spec->type == config::FlagType::kFloat || spec->type == config::FlagType::kIntOr ||
+        spec->type == config::FlagType::kFloatOr || spec->type == config::FlagType::kPercent;
+    if (spec->type == config::FlagType::kBool) {
       return setting.text == "true";
     }
     const Json parsed = number ? Json::parse(setting.text, nullptr, false) : Json();
@@ -78,9 +79,9 @@ Json typed(const FlagValues& flags, std::string_view name, const Setting& settin
 
 Json flags_json(const FlagValues& flags) {
   Json out = Json::object();
-  for (const FlagSpec& spec : flag_table()) {
-    const Setting* setting = flags.find(spec.name);
-    if (setting != nullptr && (spec.verbs & kLaunch) != 0 && spec.to != 0) {
+  for (const config::FlagSpec& spec : config::flag_table()) {
+    const config::Setting* setting = flags.find(spec.name);
+    if (setting != nullptr && (spec.verbs & config::kLaunch) != 0 && spec.to != 0) {
       out[std::string(spec.name)] = {{"value", typed(flags, spec.name, *setting)},
                                      {"text", setting->text},
                                      {"origin", setting->origin}};
@@ -116,8 +117,8 @@ void fill_record(const Json& json, RunRecord& out) {
   out.version = json.at("versions").value("yeto", "");
   out.created_at = bounded(json.value("created_at", 0.0));
   for (const auto& [name, entry] : json.at("flags").items()) {
-    out.flags.set(name,
-                  Setting{entry.at("text").get<std::string>(), "", entry.value("origin", "")});
+    out.flags.set(
+        name, config::Setting{entry.at("text").get<std::string>(), "", entry.value("origin", "")});
   }
   for (const Json& island : json.at("islands")) {
     for (const Json& offer : island.value("offers", Json::array())) {

@@ -2,7 +2,7 @@
 yeto_room(fleet/shape
   SOURCES conflicts.cc json_report.cc market_data.cc model_lookup.cc past_runs.cc price_cache.cc
     request.cc shape.cc text_report.cc
-  DEPS bridge data/build fleet/catalogue fleet/plan fleet/relay fleet/rent fleet/run fleet/spec fleet/view
+  DEPS config bridge data/build fleet/catalogue fleet/plan fleet/relay fleet/rent fleet/run fleet/spec fleet/view
     lineage weights
   PRIVATE_LIBS yeto::dep::json
   TESTS shape_test.cc)

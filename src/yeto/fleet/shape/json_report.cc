@@ -3,8 +3,8 @@
 
 #include "yeto/base/digest.h"
 #include "yeto/base/json_output.h"
+#include "yeto/config/config.h"
 #include "yeto/fleet/shape/shape.h"
-#include "yeto/fleet/spec/config.h"
 
 namespace yeto::fleet {
 namespace {
@@ -164,7 +164,7 @@ OrderedJson next_json(const Plan& plan) {
 }
 
 OrderedJson argv_json(const FlagValues& flags) {
-  std::vector<std::string> words = launch_arguments(flags);
+  std::vector<std::string> words = config::launch_arguments(flags);
   words.insert(words.begin(), {"yeto", "launch"});
   return flags.has("gpu") ? OrderedJson(words) : OrderedJson(nullptr);
 }
@@ -173,8 +173,8 @@ OrderedJson argv_json(const FlagValues& flags) {
 OrderedJson config_json(const FlagValues& flags) {
   OrderedJson out;
   for (const auto& [name, setting] : flags.all()) {
-    const FlagSpec* const spec = find_flag(kLaunch, name);
-    if (spec != nullptr && is_config_key(*spec) && setting.origin != "default" &&
+    const config::FlagSpec* const spec = config::find_flag(config::kLaunch, name);
+    if (spec != nullptr && config::is_config_key(*spec) && setting.origin != "default" &&
         setting.origin != "preset") {
       out[name] = spec->repeats ? OrderedJson(flags.list(name)) : OrderedJson(setting.text);
     }

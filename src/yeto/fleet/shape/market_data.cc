@@ -4,9 +4,9 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/words.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/fleet/catalogue/doubts.h"
-#include "yeto/fleet/catalogue/words.h"
 #include "yeto/fleet/plan/islands.h"
 #include "yeto/fleet/shape/market_data.h"
 

@@ -12,9 +12,9 @@
 #include <vector>
 
 #include "yeto/bridge/bridge.h"
+#include "yeto/config/flags.h"
 #include "yeto/fleet/plan/market.h"
 #include "yeto/fleet/shape/price_cache.h"
-#include "yeto/fleet/spec/flags.h"
 
 namespace yeto::fleet {
 

@@ -5,7 +5,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet {

@@ -4,7 +4,7 @@
 #include <cmath>
 
 #include "yeto/base/format.h"
-#include "yeto/fleet/catalogue/words.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/shape/market_data.h"
 #include "yeto/fleet/shape/shape.h"
@@ -114,7 +114,7 @@ void place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
                   ShapeAnswer& answer) {
   Job& job = answer.request.job;
   const bool has_head = !of_fleet.empty() && flags.text("controller") != "local";
-  Setting setting = *flags.find("syncer-region");
+  config::Setting setting = *flags.find("syncer-region");
   if (job.syncer_cloud.empty()) {
     setting.origin = "rule";
     job.syncer_cloud = has_head ? head_cloud(of_fleet, clouds) : "local";
@@ -421,7 +421,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
   if (flags.has("gpu") && rented_clouds(out.slots).empty()) {
     const auto hosts = hosts_for(out.slots);
     if (!hosts) {
-      out.errors = {flag_error_of(hosts.error())};
+      out.errors = {config::flag_error_of(hosts.error())};
       return out;
     }
     for (const Slot& slot : out.slots) {
@@ -436,7 +436,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
   }
   const Result<ShapeAnswer> answer = make_plan(flags);
   if (!answer) {
-    out.errors = {flag_error_of(answer.error())};
+    out.errors = {config::flag_error_of(answer.error())};
     return out;
   }
   out = answer->chosen;

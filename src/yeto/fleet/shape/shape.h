@@ -6,9 +6,9 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/config/flags.h"
 #include "yeto/fleet/plan/planner.h"
 #include "yeto/fleet/run/run_record.h"
-#include "yeto/fleet/spec/flags.h"
 
 namespace yeto::fleet {
 

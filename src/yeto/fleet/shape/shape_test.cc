@@ -27,7 +27,7 @@ class ShapeTest : public ::testing::Test {
   }
   static FlagValues flags(std::vector<std::string> words) {
     words.insert(words.end(), {"--model=m", "--weights-gb=16"});
-    const ParsedLine line = parse_line(kShape, words);
+    const config::ParsedLine line = config::parse_line(config::kShape, words);
     EXPECT_TRUE(line.errors.empty());
     return line.values;
   }

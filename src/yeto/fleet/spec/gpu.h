@@ -20,7 +20,6 @@
 
 #include "yeto/config/flags.h"
 #include "yeto/fleet/catalogue/catalogue.h"
-#include "yeto/fleet/spec/flag_error.h"
 
 namespace yeto::fleet {
 
