@@ -10,6 +10,7 @@ import re
 import shlex
 import shutil
 import signal
+import subprocess
 import sys
 import sysconfig
 from pathlib import Path
@@ -63,7 +64,9 @@ def test_an_island_of_two_hosts_trains_under_torchrun_and_recovers_as_one(lab: L
     lab.add_host("box2")
     run = lab.launch("pair", "ssh:2x1xcpu@box1+box2", *ENDLESS)
     run.wait_for_step(2)
-    assert "torch.distributed.run" in lab("logs", "pair", "--node", "1").stdout
+    assert "starting yeto.learner" in lab("logs", "pair", "--node", "1").stdout
+    pids = ",".join(map(str, processes_with(f"YETO_NODE={lab.nodes('box2')}")))
+    assert b"torch.distributed.run" in subprocess.check_output(["ps", "-ww", "-oargs", "-p", pids])
     assert "bandwidth of 2 ranks" in lab("logs", "pair", "--node", "0").stdout, (
         "FB-17: their bandwidth"
     )
@@ -187,7 +190,8 @@ def test_hosts_that_cannot_work_say_why(lab: Lab) -> None:
     doctor = lab("doctor", "--gpu", "ssh:box1,ssh:8xh100@box2,ssh:10.7.0.1", "--json")
     rows = {row["check"]: row for row in json.loads(doctor.stdout)["rows"]}
     assert doctor.returncode == 1 and rows["box1"]["verdict"] == "ok"
-    assert (rows["box2"]["next"], rows["10.7.0.1"]["next"]) == ("nvidia-smi", "ssh -v 10.7.0.1")
+    assert rows["box2"]["next"] == "run nvidia-smi on that machine"
+    assert rows["10.7.0.1"]["next"] == "ssh -v 10.7.0.1"
     run = lab.launch("bad", "ssh:1xcpu@box1,ssh:8xh100@box2")
     assert run.wait_for_end()["exit"] == 11
     assert lab("logs", "bad", "--island", "0").stdout.count("no torch here") == 2
