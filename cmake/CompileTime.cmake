@@ -7,20 +7,29 @@
 #
 # yeto_compile_fast(TARGET KIND), where KIND says how often the code runs:
 #   kernels  for each value: optimised in every build, because tests would crawl otherwise
-#   hot      for each row or message: -O3 in a release
-#   cold     for each command or event: -O1 in a release
-#   tests    not optimised
+#   hot      for each row or chunk: -O3 in a release
+#   warm     for each message, event or candidate of a search: -O1 in a release
+#   cold     once per command: -Og in a release, which compiles faster than -O1 and than -O0
+#   tests    as cold
 #   A file with compile options of its own is compiled alone, and must set SKIP_PRECOMPILE_HEADERS.
 include_guard()
 
 option(YETO_UNITY "Compile each module as one translation unit" ON)
-set(YETO_COLD_CODE "$<$<CONFIG:Release>:-O1>")
+set(CMAKE_UNITY_BUILD_BATCH_SIZE 0)
+set(CMAKE_UNITY_BUILD_RELOCATABLE ON)  # Clones then share the compiler cache (CMake 4.0 or newer).
+set(YETO_RELEASE_LEVEL_warm -O1)
+set(YETO_RELEASE_LEVEL_cold -Og)
+set(YETO_RELEASE_LEVEL_tests -Og)
+# By default g++ collects its garbage from 128 MiB on, which a whole module soon reaches.
+target_compile_options(yeto_options INTERFACE $<$<CXX_COMPILER_ID:GNU>:--param=ggc-min-heapsize=524288>)
 
 # Precompiled headers halve the time of unoptimised builds with clang. With g++ they gain nothing.
 if(YETO_UNITY AND CMAKE_CXX_COMPILER_ID MATCHES Clang AND NOT CMAKE_BUILD_TYPE STREQUAL "Release")
   set(YETO_PRECOMPILE ON)
   # Programs are position-independent in the same way as libraries, so that they share the headers.
   set(CMAKE_CXX_COMPILE_OPTIONS_PIE ${CMAKE_CXX_COMPILE_OPTIONS_PIC})
+  # CMake would also pass the header's own path, which keeps clones from sharing the compiler cache.
+  set(CMAKE_CXX_COMPILE_OPTIONS_USE_PCH -Xclang -include-pch -Xclang <PCH_FILE>)
   set(source "${PROJECT_BINARY_DIR}/headers.cc")
   file(CONFIGURE OUTPUT "${source}" CONTENT "\n")
   foreach(kind source tests)
@@ -30,8 +39,10 @@ if(YETO_UNITY AND CMAKE_CXX_COMPILER_ID MATCHES Clang AND NOT CMAKE_BUILD_TYPE S
       <cmath> <condition_variable> <deque> <filesystem> <functional> <map> <memory> <mutex>
       <optional> <set> <span> <string> <thread> <unordered_map> <variant> <vector> <fmt/core.h>
       <tl/expected.hpp>)
-    # With times in it, the compiler cache could not hand it to another clone.
-    target_compile_options(yeto_headers_${kind} PRIVATE "SHELL:-Xclang -fno-pch-timestamp")
+    # A precompiled header holds paths of this clone, so it is not cached. The objects made with it
+    # are: ccache reads the .sum file in its place, and still checks what each source includes.
+    set_target_properties(yeto_headers_${kind} PROPERTIES CXX_COMPILER_LAUNCHER "")
+    file(WRITE "${PROJECT_BINARY_DIR}/CMakeFiles/yeto_headers_${kind}.dir/cmake_pch.hxx.pch.sum" ${kind})
     target_link_libraries(yeto_headers_${kind} PRIVATE yeto::dep::fmt yeto::dep::expected)
   endforeach()
   if(YETO_TESTS)
@@ -41,14 +52,10 @@ if(YETO_UNITY AND CMAKE_CXX_COMPILER_ID MATCHES Clang AND NOT CMAKE_BUILD_TYPE S
 endif()
 
 function(yeto_compile_fast target kind)
-  set_target_properties(${target} PROPERTIES UNITY_BUILD ${YETO_UNITY} UNITY_BUILD_BATCH_SIZE 0)
-  if(kind STREQUAL "tests")
-    target_compile_options(${target} PRIVATE $<$<CONFIG:Release>:-O0>)
-  elseif(kind STREQUAL "cold")
-    target_compile_options(${target} PRIVATE ${YETO_COLD_CODE})
-  endif()
+  set_target_properties(${target} PROPERTIES UNITY_BUILD ${YETO_UNITY})
+  target_compile_options(${target} PRIVATE "$<$<CONFIG:Release>:${YETO_RELEASE_LEVEL_${kind}}>")
   if(kind STREQUAL "kernels")
-    target_compile_options(${target} PRIVATE $<$<NOT:$<CONFIG:Release,Debug>>:-O2>)
+    target_compile_options(${target} PRIVATE $<$<NOT:$<CONFIG:Release,Debug>>:-O1>)
   elseif(YETO_PRECOMPILE AND kind STREQUAL "tests")
     target_precompile_headers(${target} REUSE_FROM yeto_headers_tests)
   elseif(YETO_PRECOMPILE)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# yeto_room(NAME SOURCES … [SPEED kernels|hot] [DEPS modules …] [LIBS yeto::dep::… …]
+# yeto_room(NAME SOURCES … [SPEED kernels|hot|warm] [DEPS modules …] [LIBS yeto::dep::… …]
 #           [PRIVATE_LIBS …] [TESTS *_test.cc …] [TEST_DEPS modules …] [FUZZ *_fuzz.cc …])
 #   One folder is one module: the library yeto_NAME, and the program NAME_tests with all its tests
 #   (a slash in NAME becomes an underscore).
@@ -54,6 +54,8 @@ function(yeto_room room)
     set(speed cold)
     if(R_SPEED)
       set(speed ${R_SPEED})
+    endif()
+    if(speed STREQUAL "hot")
       # JSON is never hot, and slow to optimise: those files form a library of their own.
       foreach(source IN LISTS R_SOURCES)
         file(STRINGS ${source} uses_json REGEX "base/json_(impl|output)\\.h" LIMIT_COUNT 1)

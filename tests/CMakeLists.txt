@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The arrows between rooms are a test: includes follow DEPS, no cycle, floors, READMEs tell the truth.
+# The layering test: includes follow DEPS, imports follow the layers, and nothing forms a cycle.
 # Python stands at the tests only; without an interpreter the C++ tests still build and run.
 find_package(Python3 3.11 QUIET COMPONENTS Interpreter)
 if(Python3_Interpreter_FOUND)

@@ -6,7 +6,7 @@ else()
   set(own_program_source own_program_linux.cc)
 endif()
 yeto_room(base
-  SPEED hot
+  SPEED kernels
   SOURCES bytes.cc capture.cc child_process.cc clock.cc digest.cc files.cc format.cc log.cc process.cc
     result.cc rng.cc words.cc ${own_program_source}
   LIBS yeto::dep::expected yeto::dep::fmt yeto::dep::threads

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(net
-  SPEED hot
+  SPEED warm
   SOURCES address.cc asio_impl.cc authority.cc connecting.cc connection.cc
     connection_tls.cc http_server.cc listener.cc loop.cc tls.cc tls_engine.cc socket_tuning.cc
   LIBS yeto::dep::threads

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/plan
+  SPEED warm
   SOURCES bounds.cc calibration_json.cc history.cc islands.cc memory.cc model_shape_json.cc
     planner.cc solver.cc speed.cc
   DEPS fleet/catalogue fleet/spec sync/round

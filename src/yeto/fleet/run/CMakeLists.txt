@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/run
+  SPEED warm
   SOURCES commands.cc controller.cc core.cc delivery.cc island_spec.cc
     journal_json.cc observed_json.cc outline_json.cc
     registry_json.cc run_record_json.cc states.cc summary_json.cc ulid.cc

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/core
-  SPEED hot
+  SPEED warm
   SOURCES core.cc core_join.cc core_init.cc core_round.cc core_push.cc core_commit.cc core_buffer.cc core_fixed.cc
     core_data.cc core_end.cc core_status.cc carried.cc buffer_budget.cc
   DEPS sync/session sync/round sync/broadcast wire tensor

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/server
-  SPEED hot
+  SPEED warm
   SOURCES door.cc finish.cc hub.cc metrics_text.cc opening.cc records_json.cc server.cc
     server_flags.cc status_pages.cc tape.cc tape_repair.cc watchdog.cc worker.cc
   DEPS config sync/core sync/jobs sync/link net store wire merge codec tensor

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/sim
+  SPEED warm
   SOURCES checks.cc disk.cc island.cc island_courier.cc island_trainer.cc island_values.cc
     job_host.cc search_report.cc network.cc network_transfers.cc plan.cc planning.cc report.cc report_json.cc
     seeds.cc syncer_host.cc world.cc
