@@ -13,4 +13,10 @@ inline constexpr bool kSanitized =
 inline constexpr bool kSanitized = false;
 #endif
 
+// The size of a long search: `full` in `make check-all`, and a share of it under sanitizers.
+template <class Count>
+constexpr Count search_size(Count full, int divisor = 10) {
+  return kSanitized ? full / static_cast<Count>(divisor) : full;
+}
+
 }  // namespace yeto

@@ -3,6 +3,7 @@
 // plan is the same everywhere and goes on from its cursor with the same bins. Method: random
 // lengths and settings, plans cut at random places, one golden plan.
 #include "yeto/data/plan/plan.h"
+#include "yeto/base/sanitizers_testing.h"
 
 #include <gtest/gtest.h>
 
@@ -142,7 +143,7 @@ TEST_F(PlanTest, FillsBinsOfTheThreeUsualDistributions) {
     return std::sqrt(-2.0 * std::log(1.0 - rng.uniform())) * std::cos(6.283185307 * rng.uniform());
   };
   const auto fill = [&](auto&& length) {
-    std::vector<std::uint32_t> lengths(20'000);
+    std::vector<std::uint32_t> lengths(search_size(20'000U, 5));
     for (std::uint32_t& it : lengths) {
       it = static_cast<std::uint32_t>(std::clamp(length(), 2.0, 2048.0));
     }

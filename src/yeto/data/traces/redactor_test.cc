@@ -2,6 +2,7 @@
 // Goal: no secret passes, and ordinary text does. Method: made-up values of every kind, in plain
 // text and in strings within strings; texts of programs that look like secrets.
 #include "yeto/data/traces/redactor.h"
+#include "yeto/base/sanitizers_testing.h"
 
 #include <gtest/gtest.h>
 
@@ -187,8 +188,8 @@ TEST(WordFinder, FindsWhatASlowSearchFinds) {
   std::vector<std::string_view> words = {"ab", "b", "bcab", "abab", "c.d", "aaa"};
   std::optional<WordFinder> finder(words);
   Rng rng(11);
-  for (int round = 0; round < 2000; ++round) {
-    if (round == 1000) {  // so many that some share a place in its tables
+  for (int round = 0; round < search_size(2000); ++round) {
+    if (round == search_size(1000)) {  // so many that some share a place in its tables
       words.insert(words.end(), 150, "cab");
       words.push_back("dx");
       finder.emplace(words);

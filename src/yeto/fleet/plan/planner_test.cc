@@ -2,6 +2,7 @@
 // Goal: speeds as worked out by hand; the solver finds what trying everything finds; plans keep
 // their limits. Method: random problems from printed seeds, and this build's tables.
 #include "yeto/fleet/plan/planner.h"
+#include "yeto/base/sanitizers_testing.h"
 
 #include <gtest/gtest.h>
 
@@ -189,7 +190,7 @@ TEST(Solver, FindsWhatTryingEverythingFinds) {
   SCOPED_TRACE(seed);
   Rng rng(seed);
   int solved = 0;
-  for (int round = 0; round < 10'000; ++round) {
+  for (int round = 0; round < search_size(10'000, 20); ++round) {
     const Problem problem = random_problem(rng);
     Everything everything{problem};
     everything.go(0, 0);
@@ -202,12 +203,12 @@ TEST(Solver, FindsWhatTryingEverythingFinds) {
           << "round " << round;
     }
   }
-  EXPECT_GT(solved, 5000);
+  EXPECT_GT(solved, search_size(5000, 20));
 }
 
 TEST(Solver, TheOrderOfItemsDoesNotMatter) {
   Rng rng(11);
-  for (int round = 0; round < 500; ++round) {
+  for (int round = 0; round < search_size(500); ++round) {
     Problem problem = random_problem(rng);
     const auto names = [](const Problem& of, const Solution& solution) {
       std::vector<std::string> out;

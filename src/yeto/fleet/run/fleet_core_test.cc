@@ -10,6 +10,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
+#include "yeto/base/sanitizers_testing.h"
 #include "yeto/fleet/run/core.h"
 
 namespace yeto::fleet {
@@ -913,7 +914,7 @@ class RandomRun {
 // Whatever happens, a process is never started while an older attempt of it lives, and when the
 // faults stop and the syncer ends, the run ends with nothing alive.
 TEST(FleetCore, RandomFaultsNeverDoubleAProcessAndAlwaysEnd) {
-  for (std::uint64_t seed = 1; seed <= 1000; ++seed) {
+  for (std::uint64_t seed = 1; seed <= search_size(1000U); ++seed) {
     SCOPED_TRACE(seed);
     RandomRun run(seed);
     for (int step = 0; step < 400 && !run.core().over(); ++step) {

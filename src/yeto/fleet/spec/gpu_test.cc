@@ -2,6 +2,7 @@
 // Goal: the --gpu grammar, its refusals with byte offsets, and parse ∘ print = identity.
 // Method: tables of texts; random fleets and random bytes from printed seeds.
 #include "yeto/fleet/spec/gpu.h"
+#include "yeto/base/sanitizers_testing.h"
 
 #include <gtest/gtest.h>
 
@@ -263,7 +264,7 @@ TEST(Gpu, RandomBytesGiveOffsetsInsideTheValue) {
   SCOPED_TRACE(seed);
   Rng rng(seed);
   const std::string letters = "local:1x4xcpu,*|[]@ 0awsh+/=\"\xc3\xa4:";
-  for (int round = 0; round < 20000; ++round) {
+  for (int round = 0; round < search_size(20000); ++round) {
     std::string value;
     for (std::uint64_t i = rng.below(24); i > 0; --i) {
       value += letters[rng.below(letters.size())];

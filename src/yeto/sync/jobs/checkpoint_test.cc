@@ -3,6 +3,7 @@
 // damaged is refused by name. Method: children that die before each file operation, disks that are
 // full there, every bit flip of the manifest, a changed byte in every file.
 #include "yeto/sync/jobs/checkpoint.h"
+#include "yeto/base/sanitizers_testing.h"
 
 #include <gtest/gtest.h>
 #include <signal.h>
@@ -582,10 +583,12 @@ TEST(Manifest, ComesBackAndIsDeterministic) {
 TEST(Manifest, EveryTruncationAndBitFlipIsRefusedOrMeansTheSame) {
   const checkpoint::Manifest manifest = some_manifest();
   const std::string text = checkpoint::manifest_to_json(manifest);
-  for (std::size_t size = 0; size + 1 < text.size(); ++size) {
+  constexpr std::size_t kStride =
+      kSanitized ? 37 : 1;  // odd, so that it reaches all bits of a byte
+  for (std::size_t size = 0; size + 1 < text.size(); size += kStride) {
     ASSERT_FALSE(checkpoint::manifest_from_json(text.substr(0, size), "m")) << size;
   }
-  for (std::size_t bit = 0; bit < text.size() * 8; ++bit) {
+  for (std::size_t bit = 0; bit < text.size() * 8; bit += kStride) {
     std::string flipped = text;
     flipped[bit / 8] = static_cast<char>(flipped[bit / 8] ^ (1 << (bit % 8)));
     const auto back = checkpoint::manifest_from_json(flipped, "m");

@@ -10,7 +10,7 @@
 #include "yeto/sync/link/link_test_streams.h"
 
 namespace yeto::sync {
-namespace {
+namespace framed_stream_test {
 
 using wire::Direction;
 
@@ -318,5 +318,5 @@ TEST_F(FramedStreamTest, HandshakeEndsWhenThePeerCloses) {
   EXPECT_TRUE(wait([&] { return error.has_value(); }));
 }
 
-}  // namespace
+}  // namespace framed_stream_test
 }  // namespace yeto::sync

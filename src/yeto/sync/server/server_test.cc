@@ -166,15 +166,15 @@ class ServerTest : public ::testing::Test {
   }
   // Connects with these first bytes; true if the answer holds the text and the connection then
   // ends.
-  testing::AssertionResult turned_away(Bytes first, std::string_view text) {
+  ::testing::AssertionResult turned_away(Bytes first, std::string_view text) {
     BytesPeer peer(loop_, server_->address(), std::move(first));
     if (!until([&] { return peer.lost(); })) {
-      return testing::AssertionFailure() << "the connection stays open";
+      return ::testing::AssertionFailure() << "the connection stays open";
     }
     if (!peer.heard(text)) {
-      return testing::AssertionFailure() << "the answer does not hold '" << text << "'";
+      return ::testing::AssertionFailure() << "the answer does not hold '" << text << "'";
     }
-    return testing::AssertionSuccess();
+    return ::testing::AssertionSuccess();
   }
   Json status() const {
     const Result<std::string> text = read_text_file(options_.status);
