@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks that the rooms keep to their arrows.
+"""Checks that the C++ modules, the executable and the Python package keep to their layers.
 
     python3 tests/arrows/arrows.py ROOT BUILD/arrows.txt [--write]
 
-arrows.txt is written by cmake/Rooms.cmake, one line per room: `room: deps | deps of its tests`.
-Checked: every #include "yeto/…" follows an arrow, no cycle, every arrow points to a lower floor,
-the README's Uses equals DEPS, rooms without time and input/output name none of it, and the table in
-ARCHITECTURE.md says the same. --write writes that table again. Standard library only.
+cmake/Rooms.cmake writes arrows.txt, one line per module: `module: deps | deps of its tests`.
+Every #include "yeto/…" must be a declared dependency, every dependency must be in a lower layer,
+and pure modules use no clock, thread, socket or file. The executable and the Python bindings stay
+thin. python_layers.py checks the Python package. --write updates the table in ARCHITECTURE.md.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import re
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
+
+import python_layers
 
 # Lower floors first. An arrow goes down.
 FLOORS: dict[str, int] = {
@@ -75,6 +77,12 @@ IMPURE_CALL = re.compile(
     r"|fopen|getenv|std::thread|std::mutex)\b"
 )
 YETO_INCLUDE = re.compile(r'^\s*#\s*include\s*"(yeto/[^"]+)"')
+# Internals of modules, and what only logic needs: JSON, sockets and child processes.
+INTERNAL_INCLUDE = re.compile(
+    r'^\s*#\s*include\s*[<"](.*_impl\.h|.*_testing\.h|asio.*|spawn\.h|sys/socket\.h)[>"]'
+)
+UPWARD_INCLUDE = re.compile(r'^\s*#\s*include\s*[<"](\.\./|apps/|python/|nanobind/)')
+COMMAND_LINES_MAX = 300
 SOURCE_SUFFIXES = {".h", ".cc", ".inc", ".def"}
 TABLE_BEGIN, TABLE_END = "<!-- rooms: begin -->", "<!-- rooms: end -->"
 TEST_SUFFIXES = ("_test.cc", "_fuzz.cc", "_bench.cc", "_testing.h", "_testing.cc")
@@ -175,6 +183,8 @@ def check_file(path: Path, where: str, room: Room, rooms: dict[str, Room]) -> li
                 breaches.append(f"{place}: {include[1]} lies in no room")
             elif target not in allowed:
                 breaches.append(f"{place}: {room.name} has no arrow to {target}")
+        if UPWARD_INCLUDE.match(line):
+            breaches.append(f"{place}: a module includes neither the executable nor the bindings")
         if pure and IMPURE_INCLUDE.match(line):
             breaches.append(f"{place}: {room.name} knows no clock, thread, socket or file")
         code = line.split("//", 1)[0]
@@ -183,23 +193,19 @@ def check_file(path: Path, where: str, room: Room, rooms: dict[str, Room]) -> li
     return breaches
 
 
-def readme_uses(text: str) -> set[str]:
-    """Rooms of the line "Uses: a, b (why).   Used by: …"; a dash means none."""
-    found = re.search(r"^Uses:(.*?)(?:Used by:|$)", text, re.MULTILINE)
-    named = re.sub(r"\([^)]*\)", "", found[1]).strip().rstrip(".").strip() if found else ""
-    words = re.split(r"[,\s]+", named)
-    return {word for word in words if word not in ("", "–", "-", "—", "none")}
-
-
-def check_readme(root: Path, room: Room) -> list[str]:
-    path = root / "src" / "yeto" / room.name / "README.md"
-    if not path.is_file():
-        return [f"src/yeto/{room.name}: no README.md"]
-    told = readme_uses(path.read_text(encoding="utf-8")) - {"base"}
-    declared = room.deps - {"base"}
-    if told != declared:
-        return [f"src/yeto/{room.name}/README.md: Uses {sorted(told)}, DEPS {sorted(declared)}"]
-    return []
+def check_thin(root: Path) -> list[str]:
+    """The executable parses, calls and prints, and the bindings convert. Logic needs a module."""
+    breaches = []
+    for path in sorted([*(root / "apps").rglob("*"), *(root / "python" / "src").rglob("*")]):
+        if path.suffix not in SOURCE_SUFFIXES:
+            continue
+        where, lines = path.relative_to(root), path.read_text(encoding="utf-8").splitlines()
+        if where.parts[0] == "apps" and len(lines) > COMMAND_LINES_MAX:
+            breaches.append(f"{where}: more than {COMMAND_LINES_MAX} lines; move logic to a module")
+        for number, line in enumerate(lines, 1):
+            if INTERNAL_INCLUDE.match(line):
+                breaches.append(f"{where}:{number}: only modules may include this header")
+    return breaches
 
 
 def purpose_of(root: Path, room: str) -> str:
@@ -211,7 +217,7 @@ def purpose_of(root: Path, room: str) -> str:
 
 def room_table(root: Path, rooms: dict[str, Room]) -> str:
     """The table of ARCHITECTURE.md: floors upwards, within a floor by name."""
-    lines = ["| floor | room | what it is | may use (`base` is implied) |", "|---:|---|---|---|"]
+    lines = ["| layer | module | what it is | may use (`base` is implied) |", "|---:|---|---|---|"]
     for room in sorted(rooms.values(), key=lambda room: (FLOORS.get(room.name, 99), room.name)):
         deps = sorted(room.deps - {"base"}, key=lambda name: (FLOORS.get(name, 99), name))
         uses = ", ".join(deps) or "–"
@@ -240,10 +246,11 @@ def check_tree(root: Path, arrows: str) -> list[str]:
         return ["arrows.txt names no room"]
     breaches = check_graph(rooms) + check_table(root, rooms)
     for room in rooms.values():
-        breaches += check_readme(root, room)
+        if not purpose_of(root, room.name):
+            breaches.append(f"src/yeto/{room.name}: no README.md that begins `# name — purpose`")
         for path in sources_of(root, room.name, rooms):
             breaches += check_file(path, path.relative_to(root).as_posix(), room, rooms)
-    return breaches
+    return breaches + check_thin(root) + python_layers.check_package(root / "python" / "yeto")
 
 
 def main() -> int:

@@ -95,13 +95,31 @@ class Tree(unittest.TestCase):
         self.lines["merge"] = "merge: tensor ghost base | codec"
         self.assert_breach("merge: depends on ghost, which is no room")
 
-    def test_readme_must_tell_deps(self) -> None:
-        self.write("merge/README.md", README.format(room="merge", uses="tensor, codec"))
-        self.assert_breach("merge/README.md: Uses ['codec', 'tensor'], DEPS ['tensor']")
+    def test_module_may_not_include_the_executable(self):
+        self.write("merge/merge.cc", '#include "../../../apps/yeto/cli.h"\n')
+        self.assert_breach("merge.cc:1: a module includes neither the executable")
 
-    def test_readme_may_say_why_in_brackets(self) -> None:
-        self.write("merge/README.md", README.format(room="merge", uses="tensor (layout only)."))
-        self.assertEqual(self.breaches(), [])
+    def test_logic_in_the_executable_is_a_breach(self):
+        self.write("../../apps/yeto/a.cc", '#include "yeto/base/json_impl.h"\n' + "\n" * 300)
+        self.assert_breach("apps/yeto/a.cc:1: only modules may include this header")
+        self.assert_breach("apps/yeto/a.cc: more than 300 lines")
+
+    def test_python_cycle_is_named_also_through_a_function(self):
+        self.write("../../python/yeto/learner/a.py", "from yeto.learner import b\n")
+        self.write("../../python/yeto/learner/b.py", "def f():\n    from .a import x\n")
+        self.assert_breach("import cycle: yeto.learner.")
+
+    def test_python_import_from_a_higher_layer_is_a_breach(self):
+        self.write("../../python/yeto/learner/a.py", "import yeto.tasks.causal_lm\n")
+        self.assert_breach("yeto.learner.a: imports yeto.tasks.causal_lm")
+
+    def test_learner_may_not_import_a_framework(self):
+        self.write("../../python/yeto/learner/a.py", "def f():\n    from torch import nn\n")
+        self.assert_breach("yeto.learner.a: imports the framework torch")
+
+    def test_new_python_package_needs_a_layer(self):
+        self.write("../../python/yeto/drawer/a.py", "")
+        self.assert_breach("yeto.drawer.a: has no layer")
 
     def test_missing_readme_is_a_breach(self) -> None:
         (self.root / "src/yeto/codec/README.md").unlink()

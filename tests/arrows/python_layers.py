@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The layers of the Python package. Every import statement counts, also inside a function."""
+
+import ast
+from graphlib import CycleError, TopologicalSorter
+from pathlib import Path
+
+# A part of the package may import only parts in lower layers.
+LAYERS = {
+    "": 0,
+    "_core": 1,
+    "errors": 1,
+    "bridge": 2,
+    "report": 2,
+    "text": 3,
+    "wheel": 2,
+    "learner": 4,
+    "backends": 5,
+    "tasks": 6,
+    "legacy": 7,
+    "preflight": 7,
+    "__main__": 7,
+}
+FRAMEWORKS = {"torch", "transformers", "peft", "bitsandbytes", "mlx", "megatron", "diffusers"}
+WITHOUT_FRAMEWORK = {"", "errors", "bridge", "report", "learner", "__main__"}
+
+
+def part_of(module):
+    return (module.split(".") + [""])[1]
+
+
+def imports_of(package: Path):
+    """For each module of the package, the modules that it imports."""
+    paths = {}
+    for path in package.rglob("*.py"):
+        parts = path.relative_to(package.parent).with_suffix("").parts
+        paths[".".join(parts).removesuffix(".__init__")] = path
+    imports = {}
+    for module, path in paths.items():
+        found = imports[module] = set()
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            if isinstance(node, ast.Import):
+                found |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                above = path.relative_to(package.parent).parts[: -node.level] if node.level else ()
+                base = ".".join(filter(None, [*above, node.module]))
+                names = [f"{base}.{alias.name}" for alias in node.names]
+                found |= {name if name in paths else base for name in names}
+    return imports
+
+
+def check_package(package: Path) -> list[str]:
+    imports, breaches = imports_of(package), []
+    for module, found in sorted(imports.items()):
+        part = part_of(module)
+        if part not in LAYERS:
+            breaches.append(f"{module}: has no layer; add {part} to LAYERS")
+            continue
+        for name in sorted(found):
+            top = name.partition(".")[0]
+            if top in FRAMEWORKS and part in WITHOUT_FRAMEWORK:
+                breaches.append(f"{module}: imports the framework {top}")
+            elif top == "yeto" and part_of(name) != part:
+                if LAYERS.get(part_of(name), 0) >= LAYERS[part]:
+                    breaches.append(f"{module}: imports {name}, which is not in a lower layer")
+    try:
+        TopologicalSorter(imports).prepare()
+    except CycleError as error:
+        breaches.append(f"import cycle: {' → '.join(reversed(error.args[1]))}")
+    return breaches
