@@ -19,9 +19,8 @@ import tidy
 
 ROOT = Path(__file__).resolve().parent.parent
 TOOLS = Path(sys.executable).parent
-PYTHON_FOLDERS = ["python", "scripts", "tests", "bench"]
-# Each is checked as one program: the scripts import each other by file name.
-MYPY_TARGETS = [["python/yeto"], ["scripts"], ["tests/arrows"]]
+# Source, not tests. Each is checked as one program: the scripts import each other by file name.
+MYPY_TARGETS = ["python/yeto", "scripts", "examples/numpy_backend"]
 
 
 def run(command: list[str], **more: str) -> bool:
@@ -40,32 +39,24 @@ def clang_format(fix: bool) -> bool:
     return bool(files) and run([str(TOOLS / "clang-format"), *mode, *files])
 
 
-def python_folders() -> list[str]:
-    return [name for name in PYTHON_FOLDERS if any((ROOT / name).rglob("*.py"))]
-
-
 def ruff(fix: bool) -> bool:
     mode = ["--fix"] if fix else []
-    return run([str(TOOLS / "ruff"), "check", "--quiet", *mode, *python_folders()])
+    return run([str(TOOLS / "ruff"), "check", "--quiet", *mode, "."])
 
 
 def ruff_format(fix: bool) -> bool:
     mode = [] if fix else ["--check"]
-    return run([str(TOOLS / "ruff"), "format", "--quiet", *mode, *python_folders()])
+    return run([str(TOOLS / "ruff"), "format", "--quiet", *mode, "."])
 
 
 def mypy(fix: bool) -> bool:
     del fix
+    command = [str(TOOLS / "mypy"), "--no-error-summary"]
     results = [
-        run([str(TOOLS / "mypy"), "--no-error-summary", *target], MYPYPATH=mypy_path(target[0]))
+        run([*command, target], MYPYPATH="python" if target == "python/yeto" else target)
         for target in MYPY_TARGETS
-        if any((ROOT / target[0]).rglob("*.py"))
     ]
-    return bool(results) and all(results)
-
-
-def mypy_path(target: str) -> str:
-    return "python" if target.startswith("python") else target
+    return all(results)
 
 
 def own_rules(fix: bool) -> bool:
@@ -81,25 +72,19 @@ CHECKS: list[tuple[str, Callable[[bool], bool]]] = [
     ("ruff", ruff),
     ("ruff format", ruff_format),
     ("mypy", mypy),
-    ("tidy", own_rules),
+    ("own rules", own_rules),
 ]
-
-
-def check_all(fix: bool = False) -> tuple[int, int]:
-    """(passed, failed) over all checks."""
-    passed = failed = 0
-    for name, function in CHECKS:
-        good = function(fix)
-        print(f"lint: {name}: {'ok' if good else 'FAILED'}", flush=True)
-        passed, failed = passed + good, failed + (not good)
-    return passed, failed
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Checks the sources; --fix formats them.")
     parser.add_argument("--fix", action="store_true")
-    _, failed = check_all(parser.parse_args().fix)
-    return 1 if failed else 0
+    fix, code = parser.parse_args().fix, 0
+    for name, function in CHECKS:
+        good = function(fix)
+        print(f"lint: {name}: {'ok' if good else 'FAILED'}", flush=True)
+        code |= not good
+    return code
 
 
 if __name__ == "__main__":

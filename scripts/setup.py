@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Everything a fresh clone needs before it can run, build or test; safe to repeat.
 
-    scripts/setup [run|test|lint|check-all] [--quiet]
+    scripts/setup [run|test|lint] [--quiet]
 
-run        system packages, .venv with the training packages, `yeto` built and installed into it
-test       run, and the packages of the tests and linters
-lint       only the packages of the linters
-check-all  test, and clang 19 with its tools
+run   system packages, .venv with the training packages, `yeto` built and installed into it
+test  run, and the packages of the tests and linters, clang among them
+lint  only the Python packages of the linters
 
 Each step leaves a stamp: a digest of what it was made from. A step whose stamp still fits is not
 done again, so a second start takes about a second. Standard library only.
@@ -23,14 +22,19 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
 import tomllib
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 PYTHON = VENV / "bin" / "python"
-PIP = [str(PYTHON), "-m", "pip", "--disable-pip-version-check", "-q"]
+PIP = [str(PYTHON), "-m", "pip", "--disable-pip-version-check"]
+# Python compiles what it imports. Compiling all of PyTorch and SkyPilot ahead takes minutes.
+INSTALL = ["install", "--no-compile"]
+PROGRESS_SECONDS = 15
 STAMPS = VENV / "yeto-stamps"
 CMAKE_MIN = (3, 24)
 
@@ -60,9 +64,7 @@ APT_TEST = [
     ("rsync", "files for them", "rsync"),
     ("iproute2", "their network", "ip"),
     ("curl", "notices of spot machines", "curl"),
-]
-APT_CHECK_ALL = [
-    ("clang-19|clang-20|clang", "second compiler", None),
+    ("clang-19|clang-20|clang", "compiler of the C++ tests", None),
     ("libclang-rt-19-dev|libclang-rt-20-dev|libclang-rt-dev", "its sanitizers", None),
     ("clang-tidy-19|clang-tidy-20|clang-tidy", "static analysis", None),
 ]
@@ -96,16 +98,31 @@ class Reporter:
         print(f"setup: {what}", flush=True)
 
 
+def progress_of(output: str) -> str:
+    """How far a command is: ninja's or ctest's last count, or else its last line."""
+    counts = re.findall(r"^\s*\[?(\d+)/(\d+)(?:\]| Test) ", output, re.MULTILINE)
+    if counts:
+        return f"{counts[-1][0]} of {counts[-1][1]} steps"
+    return next((line.strip()[-80:] for line in reversed(output.splitlines()) if line.strip()), "")
+
+
 def run(command: list[str], what: str, env: dict[str, str] | None = None) -> None:
-    """Runs a command with its output kept; shows the output only if it fails."""
-    done = subprocess.run(
-        command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT, text=True, errors="replace", check=False,
-    )  # fmt: skip
-    if done.returncode != 0:
-        tail = "\n".join(done.stdout.splitlines()[-60:])
-        text = f"{what} failed (exit {done.returncode}): {' '.join(command)}\n{tail}"
-        raise SetupError(text, done.stdout)
+    """Runs a command and shows its progress. Its whole output is shown only if it fails."""
+    begin = time.monotonic()
+    with tempfile.NamedTemporaryFile() as log, subprocess.Popen(
+        command, cwd=ROOT, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT
+    ) as process:  # fmt: skip
+        while process.poll() is None:
+            try:
+                process.wait(PROGRESS_SECONDS)
+            except subprocess.TimeoutExpired:
+                progress = progress_of(Path(log.name).read_text(errors="replace"))
+                print(f"setup: {what}, {time.monotonic() - begin:.0f} s: {progress}", flush=True)
+        output = Path(log.name).read_text(errors="replace")
+    if process.returncode != 0:
+        tail = "\n".join(output.splitlines()[-60:])
+        text = f"{what} failed (exit {process.returncode}): {' '.join(command)}\n{tail}"
+        raise SetupError(text, output)
 
 
 def digest_of(parts: list[str]) -> str:
@@ -237,8 +254,7 @@ def python_packages(stamp: str, requirements: list[str], say: Reporter) -> None:
         say.ready(f"Python packages ({stamp})")
         return
     say.doing(f"installing Python packages ({stamp}): {' '.join(requirements)}")
-    run([str(PYTHON), "-m", "pip", "install", "-q", "--disable-pip-version-check",
-         *requirements], "pip install")  # fmt: skip
+    run([*PIP, *INSTALL, *requirements], f"pip install ({stamp})")
     write_stamp(stamp, digest)
 
 
@@ -251,7 +267,7 @@ def launcher_packages(say: Reporter) -> None:
         return
     say.doing(f"installing Python packages (launcher): {' '.join(requirements)}")
     run([sys.executable, "-m", "venv", str(home)], "making the launcher's environment")
-    run([str(home / "bin" / "python"), *PIP[1:], "install", *requirements], "pip install")
+    run([str(home / "bin" / "python"), *PIP[1:], *INSTALL, *requirements], "pip install (launcher)")
     (packages,) = home.glob("lib/python*/site-packages")
     (packages / "yeto.pth").write_text(f"{ROOT / 'python'}\n")
     write_stamp("launcher", digest)
@@ -268,7 +284,8 @@ def build_environment() -> dict[str, str]:
         env.setdefault("CMAKE_C_COMPILER_LAUNCHER", "ccache")
         # A clone in another folder then finds the same objects in the compiler cache.
         env.update(CCACHE_BASEDIR=str(ROOT), CCACHE_NOHASHDIR="1")
-        env["CCACHE_SLOPPINESS"] = "pch_defines,time_macros"  # as precompiled headers need
+        # For precompiled headers: see cmake/CompileTime.cmake.
+        env.update(CCACHE_SLOPPINESS="pch_defines,time_macros", CCACHE_PCH_EXTSUM="1")
     # One name of the compiler for every build: the compiler cache tells c++ and g++ apart.
     if shutil.which("cc") and shutil.which("c++"):
         env.setdefault("CC", "cc")
@@ -283,7 +300,7 @@ def build_wheel(warnings_are_errors: bool) -> Path:
     if dist.exists():
         shutil.rmtree(dist)
     define = f"--config-settings=cmake.define.YETO_WERROR={'ON' if warnings_are_errors else 'OFF'}"
-    run([*PIP, "wheel", "--no-deps", "--no-build-isolation", define, "-w", str(dist), "."],
+    run([*PIP, "wheel", "-v", "--no-deps", "--no-build-isolation", define, "-w", str(dist), "."],
         "building the wheel", build_environment())  # fmt: skip
     wheels = sorted(dist.glob("yeto-*.whl"))
     if len(wheels) != 1:
@@ -320,31 +337,27 @@ def install_yeto(warnings_are_errors: bool, say: Reporter) -> None:
 
 
 def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
-    wanted = list(APT_BUILD)
-    if profile in ("test", "check-all"):
-        wanted += APT_TEST
-    if profile == "check-all":
-        wanted += APT_CHECK_ALL
     if profile != "lint":
-        system_packages(wanted, say)
+        system_packages(APT_BUILD + (APT_TEST if profile == "test" else []), say)
     make_venv(say)
-    if profile != "lint":
-        build = PIP_BUILD + ([] if cmake_on_path() else ["cmake>=3.24"])
-        build += [] if shutil.which("ninja") else ["ninja"]
-        python_packages("train", build + extras(["train", "plot", "data"]), say)
     if profile == "lint":
         python_packages("lint", extras(["dev"]), say)
-    elif profile in ("test", "check-all"):
-        python_packages("test", extras(["object-store", "modal", "test", "dev"]), say)
-        launcher_packages(say)
-    if profile != "lint" and build_yeto:
-        install_yeto(profile != "run", say)
+        return
+    build = PIP_BUILD + ([] if cmake_on_path() else ["cmake>=3.24"])
+    build += [] if shutil.which("ninja") else ["ninja"]
+    with ThreadPoolExecutor(max_workers=1) as pool:  # pip uses one core
+        launcher = pool.submit(launcher_packages, say) if profile == "test" else None
+        python_packages("train", build + extras(["train", "plot", "data"]), say)
+        if launcher:
+            python_packages("test", extras(["object-store", "modal", "test", "dev"]), say)
+            launcher.result()
+    if build_yeto:
+        install_yeto(profile == "test", say)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Sets up a fresh clone of Yeto.")
-    parser.add_argument("profile", nargs="?", default="run",
-                        choices=["run", "test", "lint", "check-all"])  # fmt: skip
+    parser.add_argument("profile", nargs="?", default="run", choices=["run", "test", "lint"])
     parser.add_argument("--quiet", action="store_true", help="print only what is being done")
     parser.add_argument("--no-build", action="store_true", help="do not build yeto itself")
     arguments = parser.parse_args()

@@ -1,44 +1,53 @@
 # SPDX-License-Identifier: Apache-2.0
 """Runs every check and test, stage by stage, and counts over all runners.
 
-    scripts/test [--stages lint,release,…] [--check-all] [--tidy-all]
+    scripts/test [--stages lint,cpp,…] [--check-all]
 
-Stages of `make test`: lint, release, install, python, e2e, dev.
-Stages of `make check-all`: tsan, clang, fuzz, tidy. Of `make fuzz`: fuzz-inputs.
+Stages of `make test`: wheel, release, python, lint, tidy, cpp-build, cpp.
+Stages of `make check-all`: wheel, python-slow, release-all, tsan, fuzz, includes.
+Stage of `make fuzz`: fuzz-inputs.
 A stage that fails does not stop the later ones, except those that need what it builds. A stage that
-runs no test has failed. The names of failed tests stand below the last table, and the last line is
-`N passed, N failed`. Logs lie in build/test-logs/.
+runs no test has failed. The names of failed and skipped tests stand below the table of times, and
+the last line is `N passed, N failed`. Logs are in build/test-logs/.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import re
 import shutil
 import subprocess
 import sys
+import threading
 import time
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import lint
 import setup
-import tidy
 
 ROOT = Path(__file__).resolve().parent.parent
 LOGS = ROOT / "build" / "test-logs"
 JOBS = str(max(2, os.cpu_count() or 2))
-PYTEST_WORKERS = min(4, int(JOBS))  # each holds torch, and so do the learners that it starts
+# Tests often wait, so more of them run than there are cores. Each pytest worker holds torch.
+CTEST_JOBS = str(int(JOBS) * 3 // 2)
+PYTEST_WORKERS = "4"
+PROGRESS_SECONDS = 60
 TAIL_LINES = 80
 FUZZ_SECONDS = 30  # a turn of one target; `make check-all` gives each one turn
 FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
+# Their results must have the same bits with the wheel's compiler and optimisation.
+NUMERIC_MODULES = ["tensor", "codec", "merge"]
 # Those whose tests have threads.
-TSAN_ROOMS = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
+TSAN_MODULES = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
+
+
+def name_of(case: ElementTree.Element) -> str:
+    file, name = case.get("classname", ""), case.get("name", "?")
+    return name if file in ("", name) else f"{file}.{name}"
 
 
 @dataclass
@@ -47,17 +56,22 @@ class Count:
     failed: int = 0
     skipped: int = 0
     failures: list[str] = field(default_factory=list)  # names, as far as their runner tells them
+    skips: list[str] = field(default_factory=list)  # names with reasons
 
     def add(self, other: Count) -> None:
         self.passed += other.passed
         self.failed += other.failed
         self.skipped += other.skipped
         self.failures += other.failures
+        self.skips += other.skips
 
     def fail(self, case: ElementTree.Element) -> None:
         self.failed += 1
-        file, name = case.get("classname", ""), case.get("name", "?")
-        self.failures.append(name if file in ("", name) else f"{file}.{name}")
+        self.failures.append(name_of(case))
+
+    def skip(self, case: ElementTree.Element, reason: str) -> None:
+        self.skipped += 1
+        self.skips.append(f"{name_of(case)} ({reason})")
 
     def __str__(self) -> str:
         text = f"{self.passed} passed, {self.failed} failed"
@@ -71,6 +85,7 @@ class Stage:
     name: str
     run: Callable[[], Count]
     needs: tuple[str, ...] = ()
+    background: bool = False  # runs beside the stage before it, on the CPU time that one leaves
     count: Count = field(default_factory=Count)
     seconds: float = 0.0
     note: str = ""
@@ -84,31 +99,42 @@ class StageError(Exception):
     """The stage could not run its tests; the text says why."""
 
 
+class Lane(threading.local):
+    """What the commands of this thread's stages are started with."""
+
+    prefix: tuple[str, ...] = ()
+
+
+LANE = Lane()
+
+
 def environment() -> dict[str, str]:
     env = setup.build_environment()
     env.setdefault("UBSAN_OPTIONS", "print_stacktrace=1:halt_on_error=1")
     env.setdefault("TSAN_OPTIONS", "halt_on_error=1:second_deadlock_stack=1")
     env["YETO_BIN"] = str(setup.VENV / "bin" / "yeto")
     env["YETO_PYTHON"] = str(setup.PYTHON)
-    env["PYTHONDONTWRITEBYTECODE"] = "1"
+    env["TIMER_LEARNER_BIN"] = str(ROOT / "build" / "release" / "bench" / "timer_learner")
     return env
 
 
-def logged(log: str, command: list[str], must: bool = True, cwd: Path = ROOT) -> int:
-    """Runs a command into build/test-logs/LOG. On failure shows the end of the log."""
+def logged(log: str, command: list[str], must: bool = True) -> int:
+    """Runs a command into build/test-logs/LOG.log. On failure shows the end of the log."""
     path = LOGS / f"{log}.log"
     with open(path, "ab") as file:
         file.write(f"$ {' '.join(command)}\n".encode())
         file.flush()
-        code = subprocess.run(
-            command,
-            cwd=cwd,
-            env=environment(),
-            stdin=subprocess.DEVNULL,
-            stdout=file,
-            stderr=subprocess.STDOUT,
-            check=False,
-        ).returncode
+        with subprocess.Popen(
+            [*LANE.prefix, *command], cwd=ROOT, env=environment(), stdin=subprocess.DEVNULL,
+            stdout=file, stderr=subprocess.STDOUT,
+        ) as process:  # fmt: skip
+            while process.poll() is None:
+                try:
+                    process.wait(PROGRESS_SECONDS)
+                except subprocess.TimeoutExpired:
+                    output = path.read_text(errors="replace").rpartition("\n$ ")[2]
+                    print(f"   {log}: {setup.progress_of(output)}", flush=True)
+    code = process.returncode
     if code != 0:
         lines = path.read_text(errors="replace").splitlines()[-TAIL_LINES:]
         print("\n".join(f"  | {line}" for line in lines), flush=True)
@@ -121,11 +147,13 @@ def count_ctest(path: Path) -> Count:
     """Counts a JUnit file of ctest; a test that could not be started is a failed one."""
     count = Count()
     for case in ElementTree.parse(path).getroot().iter("testcase"):
-        status = case.get("status")
+        status, output = case.get("status"), case.findtext("system-out", "")
         if status == "run":
             count.passed += 1
         elif status == "disabled":
-            count.skipped += 1
+            count.skip(case, "disabled")
+        elif skipped := re.search(r": Skipped\n(.*)\n+\[  SKIPPED \]", output):
+            count.skip(case, skipped[1])
         else:
             count.fail(case)
     return count
@@ -137,45 +165,44 @@ def count_pytest(path: Path) -> Count:
         children = {child.tag for child in case}
         if children & {"failure", "error"}:
             count.fail(case)
-        elif "skipped" in children:
-            count.skipped += 1
+        elif (skipped := case.find("skipped")) is not None:
+            count.skip(case, skipped.get("message", "no reason"))
         else:
             count.passed += 1
     return count
 
 
-def configure_and_build(preset: str, rooms: list[str], niceness: int = 0) -> Path:
-    """Builds the rooms with what they need; everything if none is named."""
-    folder = ROOT / "build" / preset
+def build(preset: str, targets: list[str]) -> Count:
     logged(preset, ["cmake", "--preset", preset])
-    targets = [f"src/yeto/{room}/all" for room in rooms] or ["all"]
     # `-k 0`: what fails to compile is told all at once.
-    build = ["cmake", "--build", str(folder), "-j", JOBS, "--target", *targets, "--", "-k", "0"]
-    logged(preset, ["nice", "-n", str(niceness), *build])
-    return folder
+    command = ["cmake", "--build", f"build/{preset}", "-j", JOBS, "--target", *targets]
+    logged(preset, [*command, "--", "-k", "0"])
+    return Count(passed=1)
 
 
-def ctest(preset: str, rooms: list[str] | None = None) -> Count:
-    """Builds and runs the C++ tests: all, or those of some rooms (a test's label is its room)."""
-    rooms = rooms or []
-    folder = configure_and_build(preset, rooms)
+def targets_of(modules: list[str]) -> list[str]:
+    return [f"src/yeto/{module}/all" for module in modules]
+
+
+def ctest(preset: str, labels: list[str], targets: list[str]) -> Count:
+    """Builds the targets and runs the C++ tests with these labels (module names), or all."""
+    build(preset, targets)
     report = LOGS / f"{preset}.xml"
     report.unlink(missing_ok=True)
-    command = ["ctest", "--test-dir", str(folder), "--output-on-failure", "-j", JOBS]
-    chosen = ["-L", f"^({'|'.join(rooms)})$"] if rooms else []
+    command = ["ctest", "--test-dir", f"build/{preset}", "--output-on-failure", "-j", CTEST_JOBS]
+    chosen = ["-L", f"^({'|'.join(labels)})$"] if labels else []
     code = logged(preset, [*command, "--output-junit", str(report), *chosen], must=False)
     if not report.exists():
         raise StageError(f"ctest wrote no report (exit {code})")
     return agree(count_ctest(report), code)
 
 
-def pytest(name: str, folders: list[str]) -> Count:
-    present = [folder for folder in folders if (ROOT / folder).is_dir()]
+def pytest(name: str, markers: str) -> Count:
     report = LOGS / f"{name}.xml"
     report.unlink(missing_ok=True)
-    command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=10", *present]
+    command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=25", "-m", markers]
     # A file stays with one worker, because its tests share servers and models.
-    command += ["-n", str(PYTEST_WORKERS), "--dist", "loadfile"]
+    command += ["-n", PYTEST_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"]
     code = logged(name, [*command, f"--junitxml={report}"], must=False)
     if not report.exists():
         raise StageError(f"pytest wrote no report (exit {code})")
@@ -189,18 +216,24 @@ def agree(count: Count, code: int) -> Count:
     return count
 
 
-def stage_lint() -> Count:
-    passed, failed = lint.check_all()
-    return Count(passed, failed)
+def linter(name: str, script: str) -> Count:
+    """Runs a script that prints `lint: CHECK: ok` or `lint: CHECK: FAILED` for each check."""
+    code = logged(name, [str(setup.PYTHON), f"scripts/{script}"], must=False)
+    output = (LOGS / f"{name}.log").read_text(errors="replace")
+    verdicts = re.findall(r"^lint: (.*): (ok|FAILED)$", output, re.MULTILINE)
+    failures = [check for check, verdict in verdicts if verdict != "ok"]
+    return agree(Count(len(verdicts) - len(failures), len(failures), failures=failures), code)
 
 
-def stage_install() -> Count:
-    logged("install", [sys.executable, str(ROOT / "scripts" / "setup.py"), "test"])
-    return pytest("install", ["tests/install"])
+def stage_wheel() -> Count:
+    logged("wheel", [sys.executable, "scripts/setup.py", "test", "--quiet"])
+    return Count(passed=1)
 
 
-def stage_tsan() -> Count:
-    return ctest("tsan", TSAN_ROOMS)
+def stage_release() -> Count:
+    """What only an optimised build without sanitizers shows. It reuses the wheel's objects."""
+    targets = [*targets_of(NUMERIC_MODULES), "yeto_c", "timer_learner"]
+    return ctest("release", [*NUMERIC_MODULES, "install"], targets)
 
 
 def fuzz_targets(folder: Path) -> list[str]:
@@ -255,65 +288,29 @@ def stage_fuzz(least: int = 1) -> Count:
     folder = ROOT / "build" / "fuzz"
     logged("fuzz", ["cmake", "--preset", "fuzz"])
     names = fuzz_targets(folder)
-    logged("fuzz", ["cmake", "--build", str(folder), "-j", JOBS, "--target", *names, "--", "-k0"])
+    build("fuzz", names)
     programs = {name: next(p for p in folder.rglob(name) if p.is_file()) for name in names}
     return fuzz_until(least, names, lambda name: run_fuzz(name, programs[name]))
 
 
-def git(*words: str) -> list[str]:
-    """The lines that git prints; none if it fails."""
-    done = subprocess.run(["git", *words], cwd=ROOT, capture_output=True, text=True, check=False)
-    return done.stdout.splitlines() if done.returncode == 0 else []
-
-
-def changed_sources(build: Path, everything: bool) -> list[str]:
-    """What `build` compiles; without `everything` what differs from origin/main, or else what
-    has changed in and since the last commit with C++ in it."""
-    commands = json.loads((build / "compile_commands.json").read_text())
-    compiled = {os.path.relpath(entry["file"], ROOT) for entry in commands}
-    sources = [name for name in tidy.tracked(ROOT) if name in compiled and name.endswith(".cc")]
-    if everything:
-        return sources
-    last = git("log", "-1", "--format=%H", "--", *sources)
-    for base in ("origin/main", *(f"{commit}~1" for commit in last)):
-        if changed := set(git("diff", "--name-only", base)) & set(sources):
-            return sorted(changed)
-    return sources
-
-
-def stage_tidy(everything: bool) -> Count:
-    program = next((p for p in ("clang-tidy-19", "clang-tidy-20", "clang-tidy") if which(p)), None)
-    if program is None:
-        raise StageError("clang-tidy was not found; scripts/setup check-all installs it as root")
-    logged("tidy", ["cmake", "--preset", "clang"])
-    build = ROOT / "build" / "clang"
-    headers = [f"yeto_headers_{kind}" for kind in ("rooms", "programs", "tests")]  # precompiled
-    logged("tidy", ["cmake", "--build", str(build), "--target", "yeto_commit", *headers])
-    names, command = changed_sources(build, everything), [program, "--quiet", "-p", str(build)]
-    with ThreadPoolExecutor(max_workers=os.cpu_count()) as pool:
-        codes = pool.map(lambda name: logged("tidy", [*command, name], must=False), names)
-        failures = [name for name, code in zip(names, codes, strict=True) if code]
-    return Count(len(names) - len(failures), len(failures), failures=failures)
-
-
-def which(program: str) -> bool:
-    return shutil.which(program) is not None
-
-
 def stages_of(arguments: argparse.Namespace) -> list[Stage]:
+    wheel = Stage("wheel", stage_wheel)
     normal = [
-        Stage("lint", stage_lint),
-        Stage("release", lambda: ctest("release")),
-        Stage("install", stage_install),
-        Stage("python", lambda: pytest("python", ["python/tests", "tests/house"]), ("install",)),
-        Stage("e2e", lambda: pytest("e2e", ["tests/compat", "tests/e2e"]), ("install",)),
-        Stage("dev", lambda: ctest("dev")),
+        wheel,
+        Stage("release", stage_release),
+        Stage("python", lambda: pytest("python", "not slow"), ("wheel",)),
+        Stage("lint", lambda: linter("lint", "lint.py"), background=True),
+        Stage("tidy", lambda: linter("tidy", "clang_tidy.py"), background=True),
+        Stage("cpp-build", lambda: build("dev", ["all"]), background=True),
+        Stage("cpp", lambda: ctest("dev", [], ["all"]), ("cpp-build",)),
     ]
     deep = [
-        Stage("tsan", stage_tsan),
-        Stage("clang", lambda: ctest("clang")),
+        wheel,
+        Stage("python-slow", lambda: pytest("python-slow", "slow"), ("wheel",)),
+        Stage("release-all", lambda: ctest("release", [], ["all"])),
+        Stage("tsan", lambda: ctest("tsan", TSAN_MODULES, targets_of(TSAN_MODULES))),
         Stage("fuzz", stage_fuzz),
-        Stage("tidy", lambda: stage_tidy(arguments.tidy_all)),
+        Stage("includes", lambda: build("separate", ["all"])),
     ]
     if not arguments.stages:
         return deep if arguments.check_all else normal
@@ -347,36 +344,48 @@ def run_stage(stage: Stage, unbuilt: set[str]) -> None:
 
 
 def run_stages(stages: list[Stage]) -> None:
-    """One after the other. Python's tests often wait: dev is compiled meanwhile."""
-    unbuilt, ahead = set[str](), []
-    with ThreadPoolExecutor(max_workers=1) as pool:
-        for index, stage in enumerate(stages):
-            if stage.name == "python" and any(later.name == "dev" for later in stages[index:]):
-                ahead.append(pool.submit(configure_and_build, "dev", [], niceness=19))
-            if stage.name == "dev":
-                wait(ahead)  # what failed there fails again, and is counted then
-            run_stage(stage, unbuilt)
+    """One after the other, except that background stages run beside the stage before them."""
+    unbuilt: set[str] = set()
+
+    def in_background(stage: Stage) -> None:
+        LANE.prefix = ("nice", "-n", "19")
+        run_stage(stage, unbuilt)
+
+    waiting = list(stages)
+    while waiting:
+        first, beside = waiting.pop(0), []
+        with ThreadPoolExecutor(max_workers=1) as pool:
+            while waiting and waiting[0].background:
+                beside.append(pool.submit(in_background, waiting.pop(0)))
+            run_stage(first, unbuilt)
+        for future in beside:
+            future.result()
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Runs every check and test.")
     parser.add_argument("--stages", help="only these, separated by commas")
-    parser.add_argument("--check-all", action="store_true", help="tsan, clang, fuzz, tidy")
-    parser.add_argument("--tidy-all", action="store_true", help="clang-tidy on every file")
+    parser.add_argument("--check-all", action="store_true", help="the stages that take long")
     parser.add_argument("--setup-seconds", type=float, default=0.0, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     stages = stages_of(arguments)
     shutil.rmtree(LOGS, ignore_errors=True)
     LOGS.mkdir(parents=True)
+    begin = time.monotonic() - arguments.setup_seconds
     run_stages(stages)
     total = Count()
     for stage in stages:
         total.add(stage.count)
-    print(f"\n{'stage':<10} {'seconds':>8}  result")
-    print(f"{'setup':<10} {arguments.setup_seconds:>8.0f}  ok")
+    print(f"\n{'stage':<12} {'seconds':>8}  result")
+    print(f"{'setup':<12} {arguments.setup_seconds:>8.0f}  ok")
     for stage in stages:
         mark = "ok" if stage.good else "FAILED"
-        print(f"{stage.name:<10} {stage.seconds:>8.0f}  {mark}: {stage.count}")
+        beside = " (in the background)" if stage.background else ""
+        print(f"{stage.name:<12} {stage.seconds:>8.0f}  {mark}: {stage.count}{beside}")
+    print(f"{'total':<12} {time.monotonic() - begin:>8.0f}")
+    for stage in stages:
+        for name in stage.count.skips:
+            print(f"skipped: {stage.name}: {name}")
     for stage in stages:
         for name in stage.count.failures:
             print(f"failed: {stage.name}: {name}")

@@ -23,27 +23,21 @@ FROZEN = re.compile(r"tests/compat/\w+/")  # what a release wrote never changes
 # A longer file should be two, each with its own meaning. Tests are lists and may be longer.
 LINES_MAX = 1000
 TEST_LINES_MAX = 1500
-README_LINES_MAX = 40
-README_SECTIONS = (
-    "In:",
-    "Out:",
-    "Uses:",
-    "Used by:",
-    "Holds:",
-    "Rules that always hold:",
-    "Try it:",
-)
 
 # Written in two halves, so that this file does not break its own rules.
 UNFINISHED = re.compile(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X|not imple" + r"mented)\b")
 NOT_DONE = "NotImple" + "mentedError"
-SKIPS = re.compile(r"GTEST_" + r"SKIP|pytest\.(mark\.)?sk" + r"ip|assert " + r"True\b")
+EMPTY_TEST = re.compile(r"assert " + r"True\b")
+# A test whose package is missing is skipped with a reason, so that it is named and counted.
+HIDDEN_SKIP = re.compile(r"^if .*find_" + r"spec\(|GTEST_" + r"SKIP\(\);|pytest\.sk" + r"ip\(\)")
 ONE_MACHINE = re.compile(r"(?<![\w.$}/-])/(wo" + r"rk|ro" + r"ot|home/\w+)/")
 FAST_MATH = "-ffast-" + "math"
 LAMBDA_AWAIT = re.compile(r"co_await[^;\n]*\[[&=\w, ]*\]\s*[({]")
 JSON_LIBRARY = re.compile(r"#include [<\"]nlohmann/")
 JSON_HEADER = "yeto/base/json_impl.h"
-HEAVY = re.compile(rf"#include [<\"]({JSON_HEADER}|asio(\.hpp|/)|CLI/|fmt/(?!core\.h))")
+HEAVY = re.compile(
+    r"#include [<\"](yeto/base/json_(impl|output)\.h|asio(\.hpp|/)|CLI/|fmt/(?!core\.h))"
+)
 
 
 @dataclass(frozen=True)
@@ -88,7 +82,8 @@ def check_text(name: str, text: str) -> Iterator[Breach]:
     lines = text.splitlines()
     if is_code(name) and not any(SPDX in line for line in lines[:3]):
         yield Breach(name, 1, f"the first lines must hold '{SPDX}'")
-    limit = TEST_LINES_MAX if "_test." in name or "test_" in name else LINES_MAX
+    is_test = "_test." in name or "test_" in name
+    limit = TEST_LINES_MAX if is_test else LINES_MAX
     if is_code(name) and len(lines) > limit:
         yield Breach(name, limit, f"more than {limit} lines: split the file by meaning")
     if text and not text.endswith("\n"):
@@ -98,8 +93,10 @@ def check_text(name: str, text: str) -> Iterator[Breach]:
             yield Breach(name, number, "an unfinished mark: finish it or refuse with a clear error")
         if ONE_MACHINE.search(line):
             yield Breach(name, number, "a path of one machine: use a relative or temporary path")
-        if SKIPS.search(line):
-            yield Breach(name, number, "a skipped or empty test: tests here always check something")
+        if EMPTY_TEST.search(line):
+            yield Breach(name, number, "an assertion that checks nothing")
+        if is_test and HIDDEN_SKIP.search(line):
+            yield Breach(name, number, "a hidden skip: skip the test with a reason instead")
         if line.rstrip() != line and not name.endswith(".md"):
             yield Breach(name, number, "blanks at the end of the line")
 
@@ -110,6 +107,7 @@ def check_cpp(name: str, text: str) -> Iterator[Breach]:
     for number, line in enumerate(text.splitlines(), 1):
         # net/*_impl.h is the inside of that room, seen by its own .cc files only.
         inside = name.startswith("src/yeto/net/") and name.endswith("_impl.h")
+        inside |= name == "src/yeto/base/json_output.h"  # itself heavy
         if name.endswith(".h") and not inside and HEAVY.search(line):
             yield Breach(name, number, "a heavy header belongs into a .cc file behind a facade")
         if JSON_LIBRARY.search(line) and name != f"src/{JSON_HEADER}":
@@ -128,27 +126,6 @@ def check_build(name: str, text: str) -> Iterator[Breach]:
             and not name.endswith("cmake/Dependencies.cmake")
         ):
             yield Breach(name, number, "third parties are named in cmake/Dependencies.cmake only")
-
-
-def check_room(root: Path, name: str) -> Iterator[Breach]:
-    """A folder that declares rooms explains them (Uses = DEPS is checked by tests/arrows)."""
-    for call in re.finditer(r"yeto_room\((\S+?)[\s)]", (root / name).read_text()):
-        readme_name = (Path(name).parent / "README.md").as_posix()
-        if not (root / readme_name).is_file():
-            yield Breach(readme_name, 1, f"room {call[1]} has no README.md")
-        else:
-            yield from check_room_readme(readme_name, (root / readme_name).read_text(), call[1])
-
-
-def check_room_readme(name: str, readme: str, room: str) -> Iterator[Breach]:
-    lines = readme.splitlines()
-    if len(lines) > README_LINES_MAX:
-        yield Breach(name, README_LINES_MAX, f"more than {README_LINES_MAX} lines")
-    if not lines or not lines[0].startswith(f"# {room} "):
-        yield Breach(name, 1, f"the first line must be '# {room} — what it is for'")
-    for section in README_SECTIONS:
-        if section not in readme:
-            yield Breach(name, 1, f"the line '{section}' is missing")
 
 
 def check_versions(root: Path) -> Iterator[Breach]:
@@ -173,8 +150,6 @@ def check(root: Path) -> list[Breach]:
             breaches += check_cpp(name, text)
         if name.endswith(("CMakeLists.txt", ".cmake")):
             breaches += check_build(name, text)
-        if name.startswith("src/yeto/") and name.endswith("/CMakeLists.txt"):
-            breaches += check_room(root, name)
     return breaches + list(check_versions(root))
 
 

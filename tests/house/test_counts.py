@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import importlib.util
+import threading
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,7 @@ CTEST = """<testsuite name="x" tests="4">
 PYTEST = """<testsuites><testsuite>
 <testcase name="a"/><testcase name="b"><failure message=""/></testcase>
 <testcase classname="tests.test_x" name="c"><error message=""/></testcase>
-<testcase name="d"><skipped/></testcase>
+<testcase name="d"><skipped message="needs vllm"/></testcase>
 </testsuite></testsuites>"""
 
 
@@ -43,6 +44,30 @@ def test_pytest_counts_errors_as_failed(tmp_path: Path) -> None:
     count = stages.count_pytest(write(tmp_path, PYTEST))
     assert (count.passed, count.failed, count.skipped) == (1, 2, 1)
     assert count.failures == ["b", "tests.test_x.c"]
+    assert count.skips == ["d (needs vllm)"]
+
+
+def test_skipped_cpp_test_is_named_with_its_reason(tmp_path):
+    output = "[ RUN      ] A.B\na.cc:3: Skipped\nneeds IPv6\n[  SKIPPED ] A.B (0 ms)\n"
+    case = f'<testcase name="A.B" status="notrun"><system-out>{output}</system-out></testcase>'
+    count = stages.count_ctest(write(tmp_path, f"<testsuite>{case}</testsuite>"))
+    assert (count.failed, count.skipped, count.skips) == (0, 1, ["A.B (needs IPv6)"])
+
+
+def test_background_stage_runs_beside_the_one_before_and_ends_before_the_next():
+    both, order = threading.Barrier(2, timeout=60), []
+
+    def meet(name):
+        both.wait()
+        order.append(name)
+        return stages.Count(passed=1)
+
+    stages.run_stages([
+        stages.Stage("python", lambda: meet("python")),
+        stages.Stage("build", lambda: meet("build"), background=True),
+        stages.Stage("cpp", lambda: order.append("cpp") or stages.Count(passed=1)),
+    ])  # fmt: skip
+    assert sorted(order[:2]) == ["build", "python"] and order[2] == "cpp"
 
 
 def test_runner_that_dies_after_good_tests_has_failed() -> None:
@@ -80,7 +105,7 @@ def test_stage_that_cannot_build_blocks_its_dependents() -> None:
 
 def test_unknown_stage_is_refused() -> None:
     class Arguments:
-        stages, check_all, tidy_all = "lint,typo", False, False
+        stages, check_all = "lint,typo", False
 
     with pytest.raises(SystemExit, match="no stage typo"):
         stages.stages_of(Arguments())

@@ -112,6 +112,21 @@ def test_a_failing_step_shows_its_output() -> None:
         setup.run(["sh", "-c", "echo the reason; exit 3"], "making x")
 
 
+def test_a_long_step_shows_how_far_it_is(tmp_path, monkeypatch):
+    seen, lines = tmp_path / "seen", []
+
+    def show(line, flush):
+        lines.append(line)
+        if "steps" in line:
+            seen.touch()
+
+    monkeypatch.setattr(setup, "PROGRESS_SECONDS", 0.01)
+    monkeypatch.setattr(setup, "print", show, raising=False)
+    script = f"echo '  [3/70] Building a.cc'; until [ -e {seen} ]; do sleep 0.01; done"
+    setup.run(["timeout", "60", "sh", "-c", script], "building the wheel")
+    assert lines[-1].startswith("setup: building the wheel") and "3 of 70 steps" in lines[-1]
+
+
 def test_every_extra_that_setup_installs_exists() -> None:
     assert setup.extras(["train", "plot", "test", "dev"])
 

@@ -145,7 +145,9 @@ def test_every_kind_of_fault_comes_and_no_learner_twice_at_once(count: int) -> N
 
 
 def test_storm_of_a_few_seconds_keeps_its_promises(tmp_path: Path) -> None:
-    programs = bench.helper_environment(bench.prepare_helpers())
+    # `make test` has built them and names them in the environment.
+    named = all(f"{name.upper()}_BIN" in os.environ for name in bench.HELPERS)
+    programs = {} if named else bench.helper_environment(bench.prepare_helpers())
     done = subprocess.run(
         [sys.executable, "-m", "bench.storm", "--smoke", "--keep", str(tmp_path / "storm")],
         cwd=bench.ROOT,

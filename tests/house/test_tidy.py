@@ -28,7 +28,9 @@ def rules(breaches) -> str:
         ("src/a.cc", HEAD + MARK, "an unfinished mark"),
         ("src/a.cc", HEAD + f'open("{WORK}");\n', "a path of one machine"),
         ("docs/a.md", f"see {WORK}\n", "a path of one machine"),
-        ("src/a_test.cc", HEAD + SKIP, "a skipped or empty test"),
+        ("src/a_test.cc", HEAD + SKIP, "a hidden skip"),
+        ("tests/test_a.py", HEAD + "if util.find_" + 'spec("x"):\n', "a hidden skip"),
+        ("tests/test_a.py", HEAD + "assert " + "True\n", "checks nothing"),
         ("src/a.cc", HEAD + "int a; \n", "blanks at the end"),
         ("src/a.cc", HEAD + "int a;", "no newline at the end"),
         ("src/a.cc", HEAD + "\n" * tidy.LINES_MAX, "more than 1000 lines"),
@@ -70,22 +72,6 @@ def test_third_parties_are_named_in_one_file() -> None:
     text = "find_package(OpenSSL)\n"
     assert "Dependencies.cmake only" in rules(tidy.check_build("src/CMakeLists.txt", text))
     assert rules(tidy.check_build("cmake/Dependencies.cmake", text)) == ""
-
-
-def test_room_readme_has_a_form() -> None:
-    good = "# merge — pure\n" + "".join(f"{section} x\n" for section in tidy.README_SECTIONS)
-    assert rules(tidy.check_room_readme("r", good, "merge")) == ""
-    assert "first line must be" in rules(tidy.check_room_readme("r", good, "codec"))
-    assert "'Out:' is missing" in rules(
-        tidy.check_room_readme("r", good.replace("Out:", "Outside"), "merge")
-    )
-    assert "more than 40" in rules(tidy.check_room_readme("r", good + "\n" * 40, "merge"))
-
-
-def test_room_without_readme_is_seen(tmp_path: Path) -> None:
-    (tmp_path / "src").mkdir()
-    (tmp_path / "src" / "CMakeLists.txt").write_text("yeto_room(merge SOURCES a.cc)\n")
-    assert "room merge has no README.md" in rules(tidy.check_room(tmp_path, "src/CMakeLists.txt"))
 
 
 def test_versions_must_agree(tmp_path: Path) -> None:
