@@ -97,7 +97,7 @@ def test_nothing_that_is_stored_holds_the_path_of_a_secret(tmp_path):
     secrets = {flag.name for flag in FLAGS if flag.role == "secret"}
     assert secrets >= {f.name for f in FLAGS if f.name.startswith("tls_")} | {"token_file"}
     options, old = released_island()
-    options = dataclasses.replace(options, **dict.fromkeys(secrets, "/home/me/private.pem"))
+    options = dataclasses.replace(options, **dict.fromkeys(secrets, "keys/private.pem"))
     for stored in (
         sealed(tmp_path, options, old),  # Also what the description in a checkpoint holds.
         trained_by(options),  # The flags of a snapshot.

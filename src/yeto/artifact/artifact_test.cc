@@ -423,7 +423,7 @@ TEST_F(Folders, SealingDropsTheInheritedPathsOfKeys) {
   parent.recipe["seed"].text = "7";
   for (const config::FlagSpec& flag : config::flag_table()) {
     if (flag.role == config::Role::kSecret) {
-      parent.recipe[flag.field()].text = R"("/home/me/private.pem")";
+      parent.recipe[flag.field()].text = R"("keys/private.pem")";
     }
   }
   ASSERT_TRUE(parent.recipe.contains("tls_key"));
