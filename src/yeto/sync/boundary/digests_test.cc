@@ -25,6 +25,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/rng.h"
+#include "yeto/base/sanitizers_testing.h"
 #include "yeto/base/thread.h"
 #include "yeto/store/object_store.h"
 #include "yeto/sync/boundary/boundary.h"
@@ -38,9 +39,9 @@ namespace fs = std::filesystem;
 
 constexpr Nanos kPatience = 120 * kSecond;
 constexpr std::uint32_t kLearners = 4;
-constexpr std::uint64_t kRounds = 240;
+constexpr std::uint64_t kRounds = search_size(240, 3);
 constexpr std::size_t kTensors = 6;
-constexpr std::size_t kTensorValues = 10'000;
+constexpr std::size_t kTensorValues = search_size(10'000, 4);
 
 // Forwards connections to a port of this machine; what flows to the client is limited.
 class SlowLink {
@@ -276,7 +277,7 @@ TEST_P(DigestsTest, EveryIslandHoldsThePublicValuesOfTheTape) {
     const auto wait_for_commits = [&](std::size_t commits) {
       const Nanos limit = monotonic_now() + kPatience;
       while (tape_digests().size() < commits && !joined && monotonic_now() < limit) {
-        std::this_thread::sleep_for(std::chrono::milliseconds(5));
+        std::this_thread::sleep_for(std::chrono::milliseconds(20));
       }
     };
     // The fourth joins when training is under way.
