@@ -14,6 +14,14 @@
 #include "yeto/base/format.h"
 
 namespace yeto::artifact {
+
+// Not file-local, because SigningKey::Impl has a member that uses it.
+struct OpenSslFree {
+  void operator()(EVP_PKEY* key) const { EVP_PKEY_free(key); }
+  void operator()(BIO* bio) const { BIO_free(bio); }
+  void operator()(EVP_MD_CTX* context) const { EVP_MD_CTX_free(context); }
+};
+
 namespace {
 
 namespace fs = std::filesystem;
@@ -24,12 +32,7 @@ constexpr std::size_t kSignatureBytes = 64;
 constexpr std::size_t kMaxKeyFileBytes = 1 << 16;
 constexpr const char* kMakeKey = "create one with: openssl genpkey -algorithm ed25519 -out run.key";
 
-struct Free {
-  void operator()(EVP_PKEY* key) const { EVP_PKEY_free(key); }
-  void operator()(BIO* bio) const { BIO_free(bio); }
-  void operator()(EVP_MD_CTX* context) const { EVP_MD_CTX_free(context); }
-};
-using Key = std::unique_ptr<EVP_PKEY, Free>;
+using Key = std::unique_ptr<EVP_PKEY, OpenSslFree>;
 
 int no_passphrase(char*, int, int, void*) { return -1; }
 
@@ -39,7 +42,7 @@ Result<Key> read_pem(const fs::path& path, bool secret) {
     return fail(text.error().code, text.error().what, path.string(), kMakeKey);
   }
   const auto open = [&] {
-    return std::unique_ptr<BIO, Free>(
+    return std::unique_ptr<BIO, OpenSslFree>(
         BIO_new_mem_buf(text->data(), static_cast<int>(text->size())));
   };
   Key key(PEM_read_bio_PrivateKey(open().get(), nullptr, no_passphrase, nullptr));
@@ -93,7 +96,7 @@ std::optional<Signature> parse_signature(std::string_view text) {
 bool is_valid(const Signature& signature, ByteView message) {
   const Key key(EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, nullptr, signature.key.data(),
                                             signature.key.size()));
-  const std::unique_ptr<EVP_MD_CTX, Free> context(EVP_MD_CTX_new());
+  const std::unique_ptr<EVP_MD_CTX, OpenSslFree> context(EVP_MD_CTX_new());
   return key && EVP_DigestVerifyInit(context.get(), nullptr, nullptr, nullptr, key.get()) == 1 &&
          EVP_DigestVerify(context.get(), signature.bytes.data(), signature.bytes.size(),
                           message.data(), message.size()) == 1;
@@ -122,7 +125,7 @@ Result<SigningKey> SigningKey::read(const fs::path& path) {
 std::string SigningKey::sign(ByteView manifest) const {
   std::array<std::uint8_t, kSignatureBytes> out{};
   std::size_t size = out.size();
-  const std::unique_ptr<EVP_MD_CTX, Free> context(EVP_MD_CTX_new());
+  const std::unique_ptr<EVP_MD_CTX, OpenSslFree> context(EVP_MD_CTX_new());
   YETO_CHECK(
       EVP_DigestSignInit(context.get(), nullptr, nullptr, nullptr, impl_->key.get()) == 1 &&
           EVP_DigestSign(context.get(), out.data(), &size, manifest.data(), manifest.size()) == 1,

@@ -48,7 +48,7 @@ Result<Message> decode(std::string_view message) {
                   json.value("hint", ""));
     }
     if (json.contains("spec")) {  // A spec without this key means a trainer.
-      json["spec"].emplace("island", IslandSpec{});
+      json["spec"].emplace("island", IslandSpec());
     }
     auto out = json.get<Message>();
     out.bytes = message.substr(std::min(end + 1, message.size()));
