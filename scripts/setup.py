@@ -103,7 +103,8 @@ def progress_of(output: str) -> str:
     counts = re.findall(r"^\s*\[?(\d+)/(\d+)(?:\]| Test) ", output, re.MULTILINE)
     if counts:
         return f"{counts[-1][0]} of {counts[-1][1]} steps"
-    return next((line.strip()[-80:] for line in reversed(output.splitlines()) if line.strip()), "")
+    lines = [line.strip() for line in output.splitlines() if line.strip() and "WARNING" not in line]
+    return lines[-1][:80] if lines else ""
 
 
 def run(command: list[str], what: str, env: dict[str, str] | None = None) -> None:

@@ -356,11 +356,11 @@ nb::dict PyPlan::lengths() const {
 }
 
 void construct_plan(PyPlan* self, const PyCache& cache, std::uint64_t seed, std::uint32_t seq_len,
-               const std::string& overlong, bool packing, std::uint32_t lookahead,
-               std::uint32_t batch, std::optional<std::vector<double>> weights,
-               std::optional<std::vector<std::uint32_t>> repeats, std::uint64_t epoch_rows,
-               std::uint32_t seat, std::uint32_t seats, std::uint64_t epochs, bool validation,
-               std::optional<std::uint32_t> source, bool strict, nb::object next_rows) {
+                    const std::string& overlong, bool packing, std::uint32_t lookahead,
+                    std::uint32_t batch, std::optional<std::vector<double>> weights,
+                    std::optional<std::vector<std::uint32_t>> repeats, std::uint64_t epoch_rows,
+                    std::uint32_t seat, std::uint32_t seats, std::uint64_t epochs, bool validation,
+                    std::optional<std::uint32_t> source, bool strict, nb::object next_rows) {
   const std::optional<Overlong> policy = overlong_of(overlong);
   if (!policy) {
     raise_error(data_error_type,

@@ -89,7 +89,8 @@ class Trainer final : public sync::sim::Observer {
       nb::list arrays;
       for (Values& values : island) {
         // The memory is the trainer's, which outlives the call that sees it.
-        arrays.append(nb::cast(FloatArray(values.data(), {values.size()}), nb::rv_policy::reference));
+        arrays.append(
+            nb::cast(FloatArray(values.data(), {values.size()}), nb::rv_policy::reference));
       }
       views_.append(arrays);
     }

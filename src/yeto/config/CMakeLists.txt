@@ -6,3 +6,5 @@ yeto_room(config
   PRIVATE_LIBS yeto::dep::json yeto::dep::yaml
   TESTS aliases_test.cc conditions_test.cc config_test.cc flags_test.cc hints_test.cc
   FUZZ config_fuzz.cc)
+# yeto._core must not link this file: Debian's static yaml-cpp cannot go into a shared library.
+set_source_files_properties(config_yaml.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)

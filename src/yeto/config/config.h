@@ -3,6 +3,7 @@
 // For users: docs/guide/config.md.
 #pragma once
 
+#include <functional>
 #include <string>
 #include <vector>
 
@@ -18,6 +19,11 @@ struct Config {
 // Keys are names of flags, with - or _; maps only group them. Keys of `yeto launch` that `verb`
 // lacks are checked and passed over, so that one file serves all verbs. `file` is for messages.
 Config parse_config(Verb verb, const std::string& text, const std::string& file);
+
+// What both forms of parse_line call. `load` reads and parses one config file.
+using LoadConfig = std::function<Result<Config>(const std::string& file)>;
+ParsedLine read_line(Verb verb, std::span<const std::string> args, const LoadConfig& load,
+                     ReadVariable environment);
 
 // YAML that parse_config reads back to the same values. Defaults are comments: a flag that is given
 // can mean more than its default does, as beside --branch-from.

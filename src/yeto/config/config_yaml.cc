@@ -254,6 +254,14 @@ Config parse_config(Verb verb, const std::string& text, const std::string& file)
   return ConfigReader(verb, file).read(text);
 }
 
+ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read,
+                      ReadVariable environment) {
+  const auto load = [&](const std::string& file) {
+    return read(file).map([&](const std::string& text) { return parse_config(verb, text, file); });
+  };
+  return read_line(verb, args, read != nullptr ? LoadConfig(load) : nullptr, environment);
+}
+
 std::string print_config(Verb verb, const FlagValues& values) {
   std::string given;
   std::string defaults;

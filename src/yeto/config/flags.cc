@@ -69,7 +69,7 @@ class LineReader {
  public:
   LineReader(Verb verb, std::span<const std::string> args) : verb_(verb), args_(args) {}
 
-  ParsedLine read(ReadConfig read_config, ReadVariable environment) {
+  ParsedLine read(const LoadConfig& load, ReadVariable environment) {
     bool only_words = false;
     for (at_ = 0; at_ < args_.size(); ++at_) {
       const std::string& arg = args_[at_];
@@ -81,7 +81,7 @@ class LineReader {
         read_flag(arg);
       }
     }
-    const bool configs_read = add_configs(read_config);
+    const bool configs_read = add_configs(load);
     if (environment != nullptr) {
       add_variables(environment);
     }
@@ -253,18 +253,17 @@ class LineReader {
   }
 
   // Fills in what the line has not said. False if a file is refused.
-  bool add_configs(ReadConfig read_config) {
+  bool add_configs(const LoadConfig& load) {
     const FlagValues of_line = out_.values;
     const std::size_t errors = out_.errors.size();
     for (const std::string& file : of_line.list("config")) {
-      const Result<std::string> text =
-          read_config != nullptr ? read_config(file)
-                                 : fail(ErrorCode::kUsage, "config files are not supported here");
-      if (!text) {
-        refuse(text.error().code, "--config", "--config: " + text.error().what).value = file;
+      const Result<Config> loaded =
+          load ? load(file) : fail(ErrorCode::kUsage, "config files are not supported here");
+      if (!loaded) {
+        refuse(loaded.error().code, "--config", "--config: " + loaded.error().what).value = file;
         continue;
       }
-      const Config config = parse_config(verb_, *text, file);
+      const Config& config = *loaded;
       out_.errors.insert(out_.errors.end(), config.errors.begin(), config.errors.end());
       for (const auto& [name, setting] : config.values.all()) {
         if (!of_line.has(name) && config.errors.empty()) {
@@ -431,8 +430,12 @@ std::string dashed(std::string_view name) {
   return (name.size() == 1 ? "-" : "--") + std::string(name);
 }
 
-ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read,
-                      ReadVariable environment) {
+ParsedLine parse_line(Verb verb, std::span<const std::string> args) {
+  return read_line(verb, args, nullptr, nullptr);
+}
+
+ParsedLine read_line(Verb verb, std::span<const std::string> args, const LoadConfig& load,
+                     ReadVariable environment) {
   // A refusal repeats what it refuses, and ends in logs.
   if (std::any_of(args.begin(), args.end(), [](const std::string& arg) {
         return arg.find("PRIVATE KEY") != std::string::npos;
@@ -444,7 +447,7 @@ ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig r
     error.hints = {"generate a new key and pass the path of its file"};
     return out;
   }
-  return LineReader(verb, args).read(read, environment);
+  return LineReader(verb, args).read(load, environment);
 }
 
 bool apply_limit_rule(FlagValues& values) {

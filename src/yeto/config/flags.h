@@ -192,9 +192,10 @@ struct ParsedLine {
 
 using ReadConfig = Result<std::string> (*)(const std::string& file);
 using ReadVariable = std::string (*)(const std::string& name);  // empty if it is not set
-// Reads the arguments after the verb. The text of each --config comes from `read`; without it that
-// flag is refused. Touches nothing outside its arguments.
-ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read = nullptr,
+// Reads the arguments after the command, and refuses --config. Touches nothing outside them.
+ParsedLine parse_line(Verb verb, std::span<const std::string> args);
+// The same with config files, whose text comes from `read`. Only this one links the YAML library.
+ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read,
                       ReadVariable environment = nullptr);
 
 // Checks one text against a row; the canonical text, or the refusal.

@@ -23,11 +23,11 @@ if(YETO_TESTS)
   # are taken and the line on stderr says so.
   add_test(NAME Kernels.Base COMMAND tensor_tests --gtest_filter=Kernels.*)
   set_tests_properties(Kernels.Base PROPERTIES TIMEOUT 300 LABELS "tensor"
-    ENVIRONMENT "YETO_ISA=base" FAIL_REGULAR_EXPRESSION "is no instruction set")
+    ENVIRONMENT "YETO_ISA=base" FAIL_REGULAR_EXPRESSION "is not an instruction set")
   add_test(NAME Kernels.UnknownName COMMAND tensor_tests --gtest_filter=Kernels.AreChosen*)
   set_tests_properties(Kernels.UnknownName PROPERTIES TIMEOUT 300 LABELS "tensor"
     ENVIRONMENT "YETO_ISA=v9"
-    PASS_REGULAR_EXPRESSION "YETO_ISA=v9 is no instruction set[^\n]*\\(base")
+    PASS_REGULAR_EXPRESSION "YETO_ISA=v9 is not an instruction set[^\n]*\\(base")
   # Sanitizers add functions of their own.
   if(kernels_v3 STREQUAL "kernels_v3.cc" AND NOT YETO_SANITIZE)
     add_test(NAME Kernels.V3SharesNoCode

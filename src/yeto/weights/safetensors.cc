@@ -39,12 +39,12 @@ Result<SafetensorsView> SafetensorsView::parse(ByteView file, std::string_view w
   }
   if (header_bytes > kMaxHeaderBytes) {
     return bad_file(where, strf("its header has {} bytes, at most {} are allowed", header_bytes,
-                           kMaxHeaderBytes));
+                                kMaxHeaderBytes));
   }
   ByteView json;
   if (!reader.raw(static_cast<std::size_t>(header_bytes), json)) {
     return bad_file(where, strf("its header needs {} bytes, but the file has {}", header_bytes,
-                           file.size() - kLengthBytes));
+                                file.size() - kLengthBytes));
   }
   YETO_ASSIGN(Header header, parse_header(json, reader.left(), where));
   return SafetensorsView(std::move(header),
@@ -73,8 +73,8 @@ Result<std::vector<float>> SafetensorsView::read_f32(std::string_view name,
   }
   const ByteView raw = bytes(*tensor);
   if (raw.size() != values * sizeof(float)) {
-    return bad_file(where_,
-               strf("tensor {} has {} values, not {}", name, raw.size() / sizeof(float), values));
+    return bad_file(
+        where_, strf("tensor {} has {} values, not {}", name, raw.size() / sizeof(float), values));
   }
   std::vector<float> out(values);
   if (!raw.empty()) {

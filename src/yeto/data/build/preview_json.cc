@@ -116,7 +116,8 @@ std::string preview_json(const std::vector<PreviewRow>& rows, const std::string&
   for (const PreviewRow& row : rows) {
     list.push_back(row_json(row));
   }
-  return OrderedJson{{"schema", "yeto.data-preview/1"}, {"mask_method", method}, {"rows", std::move(list)}}
+  return OrderedJson{
+             {"schema", "yeto.data-preview/1"}, {"mask_method", method}, {"rows", std::move(list)}}
              .dump(2, ' ', false, OrderedJson::error_handler_t::replace) +
          "\n";
 }

@@ -142,8 +142,8 @@ Status WorkerPool::serve(Worker& worker) {
 Status WorkerPool::greet(Worker& worker, const std::string& frame) {
   YETO_ASSIGN(Greeting greeting, parse_greeting(frame));
   if (greeting_ && greeting_text_ != frame) {
-    return fail(ErrorCode::kModel, "the model's tokenizer files changed while rows were read", kPoolLog,
-                "run the command again when nothing is writing to the model folder");
+    return fail(ErrorCode::kModel, "the model's tokenizer files changed while rows were read",
+                kPoolLog, "run the command again when nothing is writing to the model folder");
   }
   greeting_ = std::move(greeting);
   greeting_text_ = frame;
