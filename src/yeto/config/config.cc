@@ -19,6 +19,15 @@ std::string_view origin_text(const Setting* setting) {
 
 }  // namespace
 
+bool is_config_key(const FlagSpec& spec) {
+  // A file that lies around must not agree to anything, or end anything.
+  static constexpr std::string_view kOfLine[] = {
+      "dry-run", "yes",    "resume-run", "terminate", "any-owner", "discard-artifact",
+      "force",   "forget", "issue",      "fix",       "only",      "seats",
+      "uses"};
+  return spec.section != "common" && std::ranges::count(kOfLine, spec.name) == 0;
+}
+
 std::vector<std::string> launch_arguments(const FlagValues& values) {
   std::vector<std::string> out;
   for (const auto& [name, setting] : values.all()) {

@@ -279,13 +279,4 @@ std::string print_config(Verb verb, const FlagValues& values) {
   return strf("{}\n# Defaults:\n{}", given, defaults);
 }
 
-bool is_config_key(const FlagSpec& spec) {
-  // A file that lies around must not agree to anything, or end anything.
-  static constexpr std::string_view kOfLine[] = {
-      "dry-run", "yes",    "resume-run", "terminate", "any-owner", "discard-artifact",
-      "force",   "forget", "issue",      "fix",       "only",      "seats",
-      "uses"};
-  return spec.section != "common" && std::ranges::count(kOfLine, spec.name) == 0;
-}
-
 }  // namespace yeto::config
