@@ -16,11 +16,11 @@ def home() -> str:
     return os.path.abspath(os.environ.get("YETO_HOME") or os.path.expanduser("~/.yeto"))
 
 
-def version() -> str | None:
-    """The installed version of Yeto, or None when it runs from a source tree."""
+def version(package: str = "yeto") -> str | None:
+    """The installed version of a package, or None, as for Yeto when it runs from a source tree."""
     from importlib import metadata  # costs more than all the rest of an `import yeto`
 
     try:
-        return metadata.version("yeto")
+        return metadata.version(package)
     except metadata.PackageNotFoundError:
         return None

@@ -50,3 +50,9 @@ class YetoError(Exception):
         if self.hint:
             lines.append(f"  hint: {self.hint}")
         return "\n".join(lines) + "\n"
+
+
+def first_line(error: Exception) -> str:
+    """The first line of a library's error message, or the error's type if it has no message."""
+    text = str(error).strip()
+    return text.splitlines()[0] if text else type(error).__name__

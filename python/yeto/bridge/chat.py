@@ -5,8 +5,6 @@ The key is OPENAI_API_KEY of the environment; local servers need none. Proxies a
 those of the environment.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -5,12 +5,11 @@ Endpoint, token and cache come from the environment and the usual files, as with
 tools. Only data files are read; scripts of a data set are never run.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -146,7 +145,8 @@ def find_splits(info: Any, config: str, where: str) -> dict[str, list[str]]:
 def resolve(id: str, revision: str, config: str, split: str) -> dict[str, Any]:
     """The commit that the revision (else the main branch) is now, and the split's files there."""
     where = f"{id}@{revision}" if revision else id
-    info = _guarded(where, lambda: HfApi().dataset_info(id, revision=revision or None))
+    with _guarded(where):
+        info = HfApi().dataset_info(id, revision=revision or None)
     splits = find_splits(info, config, where)
     wanted = split or (next(iter(splits)) if len(splits) == 1 else "train")
     if not splits.get(wanted):
@@ -161,43 +161,37 @@ def resolve(id: str, revision: str, config: str, split: str) -> dict[str, Any]:
 def fetch(id: str, commit: str, name: str) -> dict[str, Any]:
     """The path of that file in the Hub's cache; downloaded if it is not there, in ranges, and
     continued where an earlier download broke off."""
-    where = f"{id}/{name}"
-    path = _guarded(where, lambda: hf_hub_download(id, name, repo_type="dataset", revision=commit))
+    with _guarded(f"{id}/{name}"):
+        path = hf_hub_download(id, name, repo_type="dataset", revision=commit)
     return {"path": path, "bytes": os.path.getsize(path)}
 
 
 def model(id: str, revision: str) -> dict[str, Any]:
     """The folder in the Hub's cache with a model's files of one commit, downloaded if missing."""
-    where = f"{id}@{revision}" if revision else id
-    path = _guarded(
-        where,
-        lambda: snapshot_download(id, revision=revision or None, allow_patterns=MODEL_FILES),
-        "model",
-    )
+    with _guarded(f"{id}@{revision}" if revision else id, "model"):
+        path = snapshot_download(id, revision=revision or None, allow_patterns=MODEL_FILES)
     return {"path": path, "commit": Path(path).name}
 
 
 def model_config(id: str, revision: str) -> dict[str, Any]:
     """The path of a model's config.json in the Hub's cache, downloaded if missing."""
-    path = _guarded(id, lambda: hf_hub_download(id, "config.json", revision=revision), "model")
-    return {"path": path}
+    with _guarded(id, "model"):
+        return {"path": hf_hub_download(id, "config.json", revision=revision)}
 
 
 def repository(id: str, commit: str, folder: str) -> dict[str, Any]:
     """All files of a model repository at that commit, as they are, in the folder."""
-
-    def work() -> dict[str, Any]:
+    with _guarded(f"{id}@{commit}", "model"):
         own = [".gitattributes"]  # the Hub's, not the artifact's
         snapshot_download(id, revision=commit, local_dir=folder, ignore_patterns=own)
         shutil.rmtree(Path(folder) / ".cache", ignore_errors=True)
         return {}
 
-    return dict(_guarded(f"{id}@{commit}", work, "model"))
-
 
 def check_upload(id: str) -> dict[str, Any]:
     """Somebody is logged in who may write. Whether to this repository, only the upload tells."""
-    who = _guarded(id, lambda: HfApi().whoami(), "repository")
+    with _guarded(id, "repository"):
+        who = HfApi().whoami()
     if who.get("auth", {}).get("accessToken", {}).get("role") == "read":
         hint = "create a token with write access, then log in with it or set HF_TOKEN"
         raise YetoError("E_CREDENTIALS", "the Hugging Face token is read-only", id, hint)
@@ -213,8 +207,7 @@ def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
         for path in Path(folder).rglob("*")
         if path.is_file()
     }
-
-    def work() -> dict[str, Any]:
+    with _guarded(id, "repository"):
         api.create_repo(id, private=not public, exist_ok=True)
         if branch:
             api.create_branch(id, branch=branch, exist_ok=True)
@@ -233,8 +226,6 @@ def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
         sizes = {one.rfilename: one.size for one in info.siblings or []}
         return {"commit": made.oid, "sizes": sizes}
 
-    return dict(_guarded(id, work, "repository"))
-
 
 def _limit_silence(request: Any) -> None:
     """By itself the Hub's client waits for ever for most answers."""
@@ -252,9 +243,10 @@ def _limit_all_clients() -> None:
 _limit_all_clients()
 
 
-def _guarded(where: str, work: Callable[[], Any], kind: str = "dataset") -> Any:
+@contextmanager
+def _guarded(where: str, kind: str = "dataset") -> Iterator[None]:
     try:
-        return work()
+        yield
     except errors.LocalTokenNotFoundError as error:
         hint = "log in with `hf auth login`, or set HF_TOKEN"
         raise YetoError(

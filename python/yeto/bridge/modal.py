@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Single containers of Modal: one sandbox per machine, all in one app. Nothing is kept locally."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the parts that rent machines share: names, offers, and the codes of a cloud's refusals."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

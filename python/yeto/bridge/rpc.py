@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """JSON-RPC 2.0 with one object per line. Calls are answered in the order they came."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -5,11 +5,10 @@ Keys are plain names below the URL. Credentials and endpoints come from the envi
 usual files, as with each cloud's own tools; they never appear in a message.
 """
 
-from __future__ import annotations
-
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -123,9 +122,10 @@ def _translated(error: Exception, where: str) -> YetoError:
     return YetoError("E_IO", f"the store reports: {line}", where)
 
 
-def _guarded(where: str, work: Callable[[], dict[str, Any]]) -> dict[str, Any]:
+@contextmanager
+def _guarded(where: str) -> Iterator[None]:
     try:
-        return work()
+        yield
     except (exceptions.BaseError, OSError, ValueError) as error:
         raise _translated(error, where) from error
 
@@ -138,8 +138,7 @@ def check(url: str) -> dict[str, Any]:
 
 def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
     """The file becomes the object, whole or not at all. create: only if there is none."""
-
-    def work() -> dict[str, Any]:
+    with _guarded(f"{url}/{key}"):
         try:
             # One request for `create`: a condition holds for single uploads only.
             obstore.put(_store(url), key, Path(path), mode="create" if create else "overwrite")
@@ -149,13 +148,10 @@ def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
             return {"created": False}
         return {"created": True}
 
-    return _guarded(f"{url}/{key}", work)
-
 
 def get(url: str, key: str, path: str, max_bytes: int) -> dict[str, Any]:
     """The object becomes the file. Refused before anything is written if it is larger."""
-
-    def work() -> dict[str, Any]:
+    with _guarded(f"{url}/{key}"):
         found = obstore.get(_store(url), key)
         size = found.meta["size"]
         if size > max_bytes:
@@ -168,8 +164,6 @@ def get(url: str, key: str, path: str, max_bytes: int) -> dict[str, Any]:
             for chunk in found.stream(min_chunk_size=4 << 20):
                 file.write(chunk)
         return {"bytes": size}
-
-    return _guarded(f"{url}/{key}", work)
 
 
 def _tag(meta: Any) -> str:
@@ -184,14 +178,14 @@ def _described(meta: Any) -> dict[str, Any]:
 
 
 def head(url: str, key: str) -> dict[str, Any]:
-    return _guarded(f"{url}/{key}", lambda: _described(obstore.head(_store(url), key)))
+    with _guarded(f"{url}/{key}"):
+        return _described(obstore.head(_store(url), key))
 
 
 def get_part(url: str, key: str, path: str, begin: int, end: int, tag: str) -> dict[str, Any]:
     """Bytes [begin, end) of the object, written to that place of the file, which exists. Nothing is
     written, and same is false, if the object's entity tag is no longer `tag`."""
-
-    def work() -> dict[str, Any]:
+    with _guarded(f"{url}/{key}"):
         found = obstore.get(_store(url), key, options={"range": (begin, end)})
         if _tag(found.meta) != tag or found.meta["size"] < end:
             return {"same": False}
@@ -201,46 +195,33 @@ def get_part(url: str, key: str, path: str, begin: int, end: int, tag: str) -> d
                 file.write(chunk)
             return {"same": file.tell() == end}
 
-    return _guarded(f"{url}/{key}", work)
-
 
 def list_below(url: str) -> dict[str, Any]:
     """All objects below the URL, however deep, with their size and entity tag."""
-
-    def work() -> dict[str, Any]:
+    with _guarded(url):
         found = [one for batch in obstore.list(_store(url)) for one in batch]
         return {"objects": [{"name": one["path"], **_described(one)} for one in found]}
-
-    return _guarded(url, work)
 
 
 def list_keys(url: str) -> dict[str, Any]:
     """Names directly below the URL, ascending."""
-
-    def work() -> dict[str, Any]:
+    with _guarded(url):
         found = obstore.list_with_delimiter(_store(url))["objects"]
         return {"keys": sorted(one["path"] for one in found)}
-
-    return _guarded(url, work)
 
 
 def sign(url: str, key: str, seconds: int) -> dict[str, Any]:
     """A URL by which anybody can read that one object for so long."""
     life = timedelta(seconds=seconds)
-    return _guarded(f"{url}/{key}", lambda: {"url": obstore.sign(_store(url), "GET", key, life)})
+    with _guarded(f"{url}/{key}"):
+        return {"url": obstore.sign(_store(url), "GET", key, life)}
 
 
 def delete(url: str, key: str) -> dict[str, Any]:
     """No error if there is none."""
-
-    def work() -> dict[str, Any]:
-        try:
-            obstore.delete(_store(url), key)
-        except (exceptions.NotFoundError, FileNotFoundError):
-            pass
-        return {}
-
-    return _guarded(f"{url}/{key}", work)
+    with _guarded(f"{url}/{key}"), suppress(exceptions.NotFoundError, FileNotFoundError):
+        obstore.delete(_store(url), key)
+    return {}
 
 
 METHODS = {

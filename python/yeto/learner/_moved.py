@@ -16,6 +16,7 @@ MODULES = {
     "attention": [f"{_LM}.attention"],
     "autoscale": [f"{_TORCH}.autoscale"],
     "batch": [f"{_LM}.batch"],
+    "compare": [f"{_LM}.compare"],
     "data_flags": [_FLAGS],
     "evaluate": [f"{_LM}.sample", f"{_TORCH}.trainer"],
     "help": [_FLAGS],
@@ -27,6 +28,7 @@ MODULES = {
     "model": [f"{_LM}.model", f"{_TORCH}.memory", _LEGACY],
     "nf4": [f"{_TORCH}.nf4"],
     "optimize": [f"{_TORCH}.optimizer", "yeto.learner.non_finite"],
+    "plot": ["yeto.report.loss", "yeto.report.chart"],
     "resume": ["yeto.learner.checkpointer", "yeto.learner.recipe", f"{_TORCH}.state", _LEGACY],
     "shard": [f"{_TORCH}.shard"],
 }
@@ -35,7 +37,6 @@ NAMES = {
     "base": {f"{_LM}.pretrained": "load_config load_tokenizer stop_ids token_count"},
     "check": {"yeto.learner.cli": "run_check"},
     "cli": {f"{_LM}.task": "quiet_libraries"},
-    "compare": {f"{_LM}.compare": "PROMPTS as_trained compare logits_of main"},
     "exchange": {
         f"{_TORCH}.mirrors": "Mirrors",
         "yeto.learner.recipe": "contract",

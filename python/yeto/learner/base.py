@@ -10,13 +10,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from yeto.errors import YetoError
+from yeto.errors import YetoError, first_line
 from yeto.learner.log import log
 from yeto.learner.options import Options
+from yeto.text.tokenizer import CONFIGS, optional_json, tree_digest
 from yeto.text.tokenizer import FILES as TOKENIZER_FILES
-from yeto.text.tokenizer import tree_digest
 
-_CONFIG_FILES = ("config.json", "generation_config.json")
 _INDEX = "model.safetensors.index.json"
 _SMALL_PATTERNS = ["*.json", "*.jinja", "*.txt", "*.model"]
 _HEADER_BYTES_MAX = 100 << 20
@@ -64,7 +63,7 @@ class BaseFolder:
 
     def digest(self) -> str:
         """Content of everything that was read: weights, config, tokenizer and code."""
-        small = [n for n in (*TOKENIZER_FILES, *_CONFIG_FILES) if (self.path / n).is_file()]
+        small = [n for n in (*TOKENIZER_FILES, *CONFIGS) if (self.path / n).is_file()]
         small += self.code_files()
         if (self.path / _INDEX).is_file():
             small.append(_INDEX)
@@ -140,31 +139,24 @@ def _fetch(model: str, revision: str | None, weights: bool, code: bool) -> Path:
     try:
         return Path(snapshot_download(model, revision=revision, allow_patterns=patterns))
     except Exception as error:  # the hub client raises many kinds, all meaning: not to be had
-        reason = str(error).strip().splitlines()[0] if str(error).strip() else type(error).__name__
         raise YetoError(
             "E_MODEL",
             f"the model {model} is not in the local cache and cannot be downloaded",
-            reason,
+            first_line(error),
             "check the id, revision and network, or give a local folder; HF_HUB_OFFLINE=1 uses "
             "only what is cached",
         ) from error
 
 
 def read_json(path: Path) -> dict[str, Any]:
-    try:
-        value = json.loads(path.read_text(encoding="utf-8"))
-    except FileNotFoundError as error:
+    if not os.path.exists(path):
         raise YetoError(
             "E_MODEL",
             f"the model folder has no {path.name}",
             str(path.parent),
             "give a folder in the Transformers layout",
-        ) from error
-    except (OSError, ValueError) as error:
-        raise YetoError("E_MODEL", f"{path.name} cannot be read: {error}", str(path)) from error
-    if not isinstance(value, dict):
-        raise YetoError("E_MODEL", f"{path.name} is not a JSON object", str(path))
-    return value
+        )
+    return optional_json(path)
 
 
 def _weights(folder: Path) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]:

@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the learner contributes to yeto_manifest.json, which src/yeto/artifact writes."""
 
-from contextlib import suppress
 from dataclasses import asdict, dataclass
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-from yeto import _core
+from yeto import _core, version
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import FLAGS, Options
@@ -23,11 +21,8 @@ def trained_by(options: Options) -> dict[str, Any]:
 
 def library_versions() -> dict[str, str]:
     """The versions of those training libraries that are installed."""
-    versions = {}
-    for name in ("torch", "transformers", "tokenizers"):
-        with suppress(metadata.PackageNotFoundError):
-            versions[name] = metadata.version(name)
-    return versions
+    names = ("torch", "transformers", "tokenizers")
+    return {name: found for name in names if (found := version(name))}
 
 
 @dataclass(frozen=True)

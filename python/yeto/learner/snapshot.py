@@ -27,6 +27,7 @@ from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
+from yeto.text.tokenizer import file_digest
 
 SCHEMA = "yeto.snapshot/1"
 MANIFEST = "MANIFEST.json"
@@ -190,7 +191,7 @@ def check(path: Path) -> dict[str, Any]:
         for name, entry in files:
             if "/" in name or (path / name).stat().st_size != entry["bytes"]:
                 raise ValueError(f"{name} is truncated")
-            if _digest(path / name) != entry["sha256"]:
+            if file_digest(path / name)[1] != entry["sha256"]:
                 raise ValueError(f"{name} does not match its checksum")
     except FileNotFoundError as error:
         what = f"{Path(str(error.filename)).name} is missing"
@@ -199,11 +200,6 @@ def check(path: Path) -> dict[str, Any]:
     else:
         return dict(manifest)
     raise YetoError("E_DAMAGED", what, str(path), "use an older snapshot")
-
-
-def _digest(path: Path) -> str:
-    with open(path, "rb") as handle:
-        return hashlib.file_digest(handle, "sha256").hexdigest()
 
 
 class Writer:

@@ -87,7 +87,7 @@ def load_picture(tape: Path | None, metrics: Sequence[Path]) -> Picture:
         if row.get("event") == "eval" and "loss" in row and "when" in row
     ]
     commits = sum(event.get("event") == "round" for event in events)
-    return Picture([c for c in curves if c.points], evals, _marks(events, curves, objects), commits)
+    return Picture([c for c in curves if c.points], evals, _marks(events, objects), commits)
 
 
 def _eval_place(row: dict[str, Any], end: float) -> float:
@@ -120,9 +120,7 @@ def _curve(seat: int, rows: list[dict[str, Any]]) -> Curve:
     return curve
 
 
-def _marks(
-    events: list[dict[str, Any]], curves: list[Curve], objects: dict[int, list[dict[str, Any]]]
-) -> list[Mark]:
+def _marks(events: list[dict[str, Any]], objects: dict[int, list[dict[str, Any]]]) -> list[Mark]:
     """Places events of the tape by time on the token axis."""
     clock = sorted(
         (float(row["ts"]), float(row.get("tokens_global") or row.get("tokens", 0)))

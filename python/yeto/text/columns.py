@@ -10,8 +10,6 @@ Columnar files give every row every field of the whole column. Within rows, fiel
 left out, so that a row has the fields it was made with.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

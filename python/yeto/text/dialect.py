@@ -9,7 +9,7 @@ import hashlib
 from dataclasses import dataclass
 from typing import Any
 
-from yeto.text.conversation import Message, RowRefused
+from yeto.text.conversation import Message
 from yeto.text.render import Renderer, to_json
 
 _REASONING_FIELDS = ("reasoning_content", "thinking", "reasoning")
@@ -70,7 +70,7 @@ def find_dialect(renderer: Renderer) -> Dialect:
 
 def _shows_reasoning(renderer: Renderer, name: str) -> bool:
     answer = {"role": "assistant", "content": "Wk", name: "Zjx7"}
-    return "Zjx7" in (_try(renderer, [_QUESTION, answer]) or "")
+    return "Zjx7" in renderer.try_text([_QUESTION, answer])
 
 
 def _call_form(renderer: Renderer) -> tuple[bool, bool]:
@@ -88,18 +88,11 @@ def _call_form(renderer: Renderer) -> tuple[bool, bool]:
                 {"role": "assistant", "content": "", "tool_calls": [call]},
                 {"role": "tool", "content": "Rs", "tool_call_id": call_id},
             ]
-            text = _try(renderer, talk)
+            text = renderer.try_text(talk)
             # 'Zjx7' is how Python prints an object; \"Zjx7 is JSON text encoded a second time.
-            if text and "Zjx7" in text and "'Zjx7'" not in text and '\\"Zjx7' not in text:
+            if "Zjx7" in text and "'Zjx7'" not in text and '\\"Zjx7' not in text:
                 return as_text, short
     return False, False
-
-
-def _try(renderer: Renderer, messages: list[Message]) -> str | None:
-    try:
-        return renderer.text(messages)
-    except RowRefused:
-        return None
 
 
 def _shorten_ids(messages: list[Message]) -> None:

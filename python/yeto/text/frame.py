@@ -70,8 +70,8 @@ def find_frame(renderer: Renderer, dialect: Dialect, added: list[str], ends: lis
             f"the chat template fails on a single user turn: {refused}",
             hint="pass a working template with --chat-template FILE",
         ) from refused
-    one, two = _try(renderer, talk[:2]), _try(renderer, talk)
-    called = _try(renderer, dialect.messages([_TALK[0], _CALL, _RESULT]))
+    one, two = renderer.try_text(talk[:2]), renderer.try_text(talk)
+    called = renderer.try_text(dialect.messages([_TALK[0], _CALL, _RESULT]))
     closing = _first(_after(one, PROBES[0]), [*added, *ends])
     between = _first(_after(two, PROBES[0]), [*added, *ends])
     stops = sorted({*ends, closing, between} - {""}, key=lambda stop: (-len(stop), stop))
@@ -92,13 +92,6 @@ def find_frame(renderer: Renderer, dialect: Dialect, added: list[str], ends: lis
         after_answer="" if closing or not one else between,
         after_call="" if closing or not one else after_call,
     )
-
-
-def _try(renderer: Renderer, messages: list[Message]) -> str:
-    try:
-        return renderer.text(messages)
-    except RowRefused:
-        return ""
 
 
 def _after(text: str, answer: str) -> str:

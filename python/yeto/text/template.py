@@ -125,7 +125,7 @@ class ChatTemplate:
         thought = TALKS["reasoning"][1]["reasoning_content"]
         for variables in [{}, *_switches(renderer)]:
             changed = renderer.with_variables(variables) if variables else renderer
-            if thought in _try(changed, talk):
+            if thought in changed.try_text(talk):
                 return changed
         raise YetoError(
             "E_CONFLICT",
@@ -140,13 +140,13 @@ class ChatTemplate:
         Where there is one and it is not set, an answer without reasoning stands behind a block in
         the row that is not there at inference."""
         question = self._dialect.messages(TALKS["one turn"][:1])
-        answered = _try(self._renderer, self._dialect.messages(TALKS["one turn"]))
-        usual = _try(self._renderer, question, True)
+        answered = self._renderer.try_text(self._dialect.messages(TALKS["one turn"]))
+        usual = self._renderer.try_text(question, True)
         place = answered.find(TALKS["one turn"][1]["content"])
         if not answered.startswith(usual) or not answered[len(usual) : place].strip():
             return None
         for variables in _switches(self._renderer):
-            prompt = _try(self._renderer.with_variables(variables), question, True)
+            prompt = self._renderer.with_variables(variables).try_text(question, True)
             if prompt.rstrip() == answered[:place].rstrip():
                 ((name, value),) = variables.items()
                 return f"--template-arg {name}={str(value).lower()}"
@@ -221,10 +221,3 @@ def _switches(renderer: Renderer) -> list[dict[str, Any]]:
     names = renderer.unset_variables()
     chosen = sorted(name for name in names if "think" in name or "reason" in name)
     return [{name: value} for name in chosen for value in (True, False)]
-
-
-def _try(renderer: Renderer, messages: list[Message], generation_prompt: bool = False) -> str:
-    try:
-        return renderer.text(messages, None, generation_prompt)
-    except RowRefused:
-        return ""

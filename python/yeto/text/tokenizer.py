@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from yeto.errors import YetoError
+from yeto.errors import YetoError, first_line
 
 # What the digest of a tokenizer covers.
 FILES = (
@@ -23,7 +23,7 @@ FILES = (
     "chat_template.jinja",
     "chat_template.json",
 )
-_CONFIGS = ("config.json", "generation_config.json")
+CONFIGS = ("config.json", "generation_config.json")
 _NAMES = ("bos", "eos", "unk", "sep", "pad", "cls", "mask")
 
 
@@ -61,7 +61,7 @@ def open_tokenizer(model: str) -> TextTokenizer:
     folder = Path(os.path.expanduser(model))
     if not folder.is_dir():
         folder = _fetch(model)
-    config = _read_json(folder / "tokenizer_config.json")
+    config = optional_json(folder / "tokenizer_config.json")
     if not (folder / "tokenizer.json").is_file():
         return _converted(folder)
     from tokenizers import Tokenizer
@@ -69,9 +69,9 @@ def open_tokenizer(model: str) -> TextTokenizer:
     try:
         backend = Tokenizer.from_file(str(folder / "tokenizer.json"))
     except Exception as error:  # the library raises plain Exception
-        raise _unreadable(folder, error) from error
+        raise load_error(folder, error) from error
     _add_missing(backend, config)
-    named = _named({**_read_json(folder / "special_tokens_map.json"), **config})
+    named = _named({**optional_json(folder / "special_tokens_map.json"), **config})
     ends = _end_ids(folder, backend)
     end_id = backend.token_to_id(named["eos_token"]) if "eos_token" in named else None
     if end_id is None and ends:  # older models name it in their configuration only
@@ -160,12 +160,12 @@ def _fetch(model: str) -> Path:
     try:
         from huggingface_hub import snapshot_download
 
-        return Path(snapshot_download(model, allow_patterns=[*FILES, *_CONFIGS]))
+        return Path(snapshot_download(model, allow_patterns=[*FILES, *CONFIGS]))
     except Exception as error:  # the hub client raises many kinds, all meaning: not to be had
         raise YetoError(
             "E_MODEL",
             f"the tokenizer of {model} is not in the local cache and cannot be fetched",
-            _first_line(error),
+            first_line(error),
             "check the id and the network, or give a local folder; HF_HUB_OFFLINE=1 uses "
             "only what is cached",
         ) from error
@@ -179,7 +179,7 @@ def _converted(folder: Path) -> TextTokenizer:
         tokenizer = AutoTokenizer.from_pretrained(folder)
         tokenizer.backend_tokenizer.to_str()
     except Exception as error:  # the library raises many kinds
-        raise _unreadable(folder, error) from error
+        raise load_error(folder, error) from error
     found = adopt(tokenizer, frozenset(_end_ids(folder, tokenizer.backend_tokenizer)), str(folder))
     names = [name for name in FILES if (folder / name).is_file()]
     return TextTokenizer(**{**vars(found), "digest": tree_digest(folder, names)})
@@ -195,10 +195,10 @@ def _finish(tokenizer: TextTokenizer) -> TextTokenizer:
     return tokenizer
 
 
-def _unreadable(folder: Path, error: Exception) -> YetoError:
+def load_error(folder: Path, error: Exception) -> YetoError:
     return YetoError(
         "E_MODEL",
-        f"the tokenizer cannot be loaded: {_first_line(error)}",
+        f"the tokenizer cannot be loaded: {first_line(error)}",
         str(folder),
         "the folder needs tokenizer.json and tokenizer_config.json",
     )
@@ -226,8 +226,8 @@ def _begin_id(backend: Any, bos: str | None, wanted: bool | None) -> int | None:
 def _end_ids(folder: Path, backend: Any) -> list[int]:
     """The end tokens that the generation config and the config name."""
     found: list[int] = []
-    for name in reversed(_CONFIGS):
-        ids = _read_json(folder / name).get("eos_token_id")
+    for name in reversed(CONFIGS):
+        ids = optional_json(folder / name).get("eos_token_id")
         found += [i for i in (ids if isinstance(ids, list) else [ids]) if isinstance(i, int)]
     return [i for i in dict.fromkeys(found) if backend.id_to_token(i) is not None]
 
@@ -236,7 +236,7 @@ def _template(folder: Path, config: dict[str, Any]) -> str | None:
     path = folder / "chat_template.jinja"
     if path.is_file():
         return path.read_text(encoding="utf-8")
-    found = config.get("chat_template") or _read_json(folder / "chat_template.json").get(
+    found = config.get("chat_template") or optional_json(folder / "chat_template.json").get(
         "chat_template"
     )
     if isinstance(found, list):  # several, by name
@@ -244,7 +244,8 @@ def _template(folder: Path, config: dict[str, Any]) -> str | None:
     return found
 
 
-def _read_json(path: Path) -> dict[str, Any]:
+def optional_json(path: Path) -> dict[str, Any]:
+    """The object in a file of a model folder; empty if there is no such file."""
     try:
         value = json.loads(path.read_text(encoding="utf-8"))
     except FileNotFoundError:
@@ -265,8 +266,3 @@ def _named(config: dict[str, Any]) -> dict[str, str]:
         if text:
             found[name] = text
     return found
-
-
-def _first_line(error: Exception) -> str:
-    text = str(error).strip()
-    return text.splitlines()[0] if text else type(error).__name__

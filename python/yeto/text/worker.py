@@ -15,9 +15,9 @@ import os
 import struct
 import sys
 from array import array
-from importlib import metadata
 from typing import TYPE_CHECKING, Any, BinaryIO
 
+from yeto import version
 from yeto.bridge.rpc import take_stdout
 from yeto.errors import YetoError
 from yeto.text.pieces import DECODE_HEAD, answer_decode
@@ -201,7 +201,7 @@ def _facts(encoder: Encoder) -> bytes:
             "stop_ids": stops,
             "stop_texts": [tokenizer.text_of(token_id) for token_id in stops],
             "knows_developer": template.knows_developer if template else False,
-            "versions": {name: _version(name) for name in ("tokenizers", "transformers")},
+            "versions": {name: version(name) for name in ("tokenizers", "transformers")},
             "renderer": RENDERER,
             "self_test": [dataclasses.asdict(t) for t in template.self_test] if template else [],
             # Where the files lie, so that further workers need not ask the hub.
@@ -219,10 +219,3 @@ def _error(error: YetoError) -> bytes:
 
 def _json(value: dict[str, Any]) -> bytes:
     return json.dumps(value, ensure_ascii=False).encode(errors="replace")
-
-
-def _version(package: str) -> str | None:
-    try:
-        return metadata.version(package)
-    except metadata.PackageNotFoundError:
-        return None

@@ -2,8 +2,6 @@
 """For `yeto doctor`: what stands between good credentials and a machine. Rents nothing, starts no
 server, and spends none of the few placement scores of a day."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

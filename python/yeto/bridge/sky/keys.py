@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Where each cloud's credentials lie, and which of them SkyPilot may copy to a node."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What can be rented: SkyPilot's catalogue, and quotas and placement scores of AWS."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The calls of the part sky. One machine is one cluster; an empty id means: look for the name."""
 
-from __future__ import annotations
-
 import importlib
 import io
 import json

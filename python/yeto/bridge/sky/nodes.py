@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Nodes as the cloud itself lists them. Needs credentials, but not SkyPilot's state or server."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

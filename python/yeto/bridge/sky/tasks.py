@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The two tasks of a cluster: one that only rents it, one that runs boot.sh on it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

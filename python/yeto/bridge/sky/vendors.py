@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Prices and stock as nebius, runpod and verda tell them. Errors are those of their SDKs."""
 
-from __future__ import annotations
-
 import importlib
 import json
 from collections.abc import Iterator

@@ -10,7 +10,7 @@ from yeto.backends.torch.devices import choose_device
 from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel, base_of
 from yeto.backends.torch.shard import Shards, own_rows
-from yeto.errors import YetoError
+from yeto.errors import YetoError, first_line
 from yeto.learner import lora_init, targets
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
@@ -109,10 +109,9 @@ def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
             trust_remote_code=base.code,
         )
     except Exception as error:  # the library raises many kinds, all meaning: not loadable
-        text = str(error).strip().splitlines()
         raise YetoError(
             "E_MODEL",
-            f"the model cannot be loaded: {text[0] if text else type(error).__name__}",
+            f"the model cannot be loaded: {first_line(error)}",
             str(base.path),
             "check that the weights match config.json",
         ) from error

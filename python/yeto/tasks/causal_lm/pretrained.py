@@ -3,9 +3,9 @@
 
 from typing import Any
 
-from yeto.errors import YetoError
-from yeto.learner.base import BaseFolder, read_json
-from yeto.text.tokenizer import cut_as_in_file
+from yeto.errors import YetoError, first_line
+from yeto.learner.base import BaseFolder
+from yeto.text.tokenizer import cut_as_in_file, load_error, optional_json
 
 
 def token_count(tokenizer: Any) -> int:
@@ -21,12 +21,7 @@ def load_tokenizer(base: BaseFolder, grows: bool = False) -> Any:
     try:
         tokenizer = AutoTokenizer.from_pretrained(base.path, trust_remote_code=base.code)
     except Exception as error:  # the library raises many kinds
-        raise YetoError(
-            "E_MODEL",
-            f"the tokenizer cannot be loaded: {_first_line(error)}",
-            str(base.path),
-            "the folder needs tokenizer.json and tokenizer_config.json",
-        ) from error
+        raise load_error(base.path, error) from error
     if not tokenizer.is_fast:
         raise YetoError(
             "E_MODEL",
@@ -58,7 +53,7 @@ def load_config(base: BaseFolder) -> Any:
     except Exception as error:  # as in load_tokenizer
         raise YetoError(
             "E_MODEL",
-            f"the model configuration cannot be loaded: {_first_line(error)}",
+            f"the model configuration cannot be loaded: {first_line(error)}",
             str(base.path / "config.json"),
             "a model with custom code needs --trust-remote-code",
         ) from error
@@ -76,17 +71,9 @@ def load_config(base: BaseFolder) -> Any:
 def stop_ids(base: BaseFolder, tokenizer: Any) -> set[int]:
     """End tokens named by the generation config, the config and the tokenizer."""
     found: set[int] = set()
-    sources = [base.config]
-    if (base.path / "generation_config.json").is_file():
-        sources.append(read_json(base.path / "generation_config.json"))
-    for source in sources:
+    for source in (base.config, optional_json(base.path / "generation_config.json")):
         ids = source.get("eos_token_id")
         found.update(i for i in (ids if isinstance(ids, list) else [ids]) if isinstance(i, int))
     if tokenizer.eos_token_id is not None:
         found.add(tokenizer.eos_token_id)
     return {token_id for token_id in found if 0 <= token_id < len(tokenizer)}
-
-
-def _first_line(error: Exception) -> str:
-    text = str(error).strip()
-    return text.splitlines()[0] if text else type(error).__name__
