@@ -34,6 +34,7 @@ from yeto.learner.loop import Loop
 from yeto.learner.manifest import Provenance
 from yeto.learner.metrics import Metrics, Progress, log_interval, read_metrics
 from yeto.learner.options import Options, parse
+from yeto.learner.ranks import Ranks
 from yeto.learner.recipe import contract
 from yeto.learner.signals import SIGNALS
 from yeto.legacy.training import publish
@@ -886,3 +887,14 @@ def test_data_without_targets_leaves_no_adapter(llama_folder: Path, tmp_path: Pa
     data = write_rows(tmp_path / "d.jsonl", [talk("only a question")] * 3)
     assert main(flags(llama_folder, data, tmp_path / "out")) == 65
     assert not (tmp_path / "out" / "adapter").exists()
+
+
+def test_load_parts_gives_the_model_and_the_heldout_batches(lab: Lab, judged):
+    parts = island.load_parts(parse(flags(lab.model, lab.rows, lab.out, *judged)), None, Ranks())
+    (batches,) = parts.heldout.values()
+    score = parts.score()
+    loss, targets = heldout_loss(parts.adapted, parts.loss, batches)
+    assert (score.loss, score.targets) == (pytest.approx(loss), targets)
+    assert not parts.packing and parts.lengths["samples"] == parts.survey["bins"]
+    assert parts.collate(parts.fullest[:1]).tokens == parts.lengths["longest"]
+    assert parts.tokenizer.is_fast

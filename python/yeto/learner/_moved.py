@@ -25,7 +25,7 @@ MODULES = {
     "lora": [f"{_TORCH}.lora"],
     "loss": [f"{_LM}.loss"],
     "memory": [f"{_TORCH}.memory"],
-    "model": [f"{_LM}.model", f"{_TORCH}.memory", _LEGACY],
+    "model": [f"{_LM}.model", f"{_TORCH}.model", f"{_TORCH}.memory", _LEGACY],
     "nf4": [f"{_TORCH}.nf4"],
     "optimize": [f"{_TORCH}.optimizer", "yeto.learner.non_finite"],
     "plot": ["yeto.report.loss", "yeto.report.chart"],
@@ -44,7 +44,7 @@ NAMES = {
     },
     "island": {_LEGACY: "Parts load_parts"},
     "metrics": {_LEGACY: "memory_bytes"},
-    "options": {_FLAGS: "parser"},
+    "options": {_FLAGS: "OPTIMIZERS parser"},
     "ranks": {f"{_TORCH}.distributed": "Group choose_card start"},
 }
 

@@ -2,13 +2,17 @@
 """The processes of one island. A backend that supports several ranks subclasses `Ranks`."""
 
 import os
+import time
 from collections.abc import Callable
 from typing import Any
+
+import numpy as np
 
 from yeto.learner.signals import Preempted
 
 # Rank 0 sets this for the ranks that it starts itself.
 RANK_STORE = "YETO_RANK_STORE"
+_PROBE_BYTES = 16 << 20
 
 
 class Ranks:
@@ -57,9 +61,22 @@ class Ranks:
         """Fills `values` with what that rank has sent."""
         raise RuntimeError("there is no other rank")
 
+    def zeros(self, count: int, device: str) -> Any:
+        """Float32 zeros for `sum_`, in the memory of this --device."""
+        return np.zeros(count, np.float32)
+
     def bandwidth(self, device: str) -> float | None:
         """All-reduce bandwidth in bytes per second on this --device; None for a single rank."""
-        return None
+        if self.size == 1:
+            return None
+        values = self.zeros(_PROBE_BYTES // 4, device)
+        took = []
+        for _ in range(2):  # the first also makes the connections
+            begin = time.perf_counter()
+            self.sum_(values)
+            values[0].item()  # waits for the device
+            took.append(time.perf_counter() - begin)
+        return _PROBE_BYTES / min(took)
 
     def apart(self) -> "Ranks":
         """The same ranks for another thread, whose calls have an order of their own."""

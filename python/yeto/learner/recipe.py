@@ -6,12 +6,13 @@ from typing import Any
 
 from yeto.learner.options import FLAGS, Options
 
+RECIPE = tuple(flag.name for flag in FLAGS if flag.shapes_snapshot and not flag.builds_token_cache)
+
 
 def recipe(options: Options, facts: dict[str, str]) -> dict[str, Any]:
     """What a resumed island must have in common with its snapshot. `facts` holds digests, one of
     which covers the flags of the token cache."""
-    names = [flag.name for flag in FLAGS if flag.shapes_snapshot and not flag.builds_token_cache]
-    values = {name: getattr(options, name) for name in names}
+    values = {name: getattr(options, name) for name in RECIPE}
     # JSON gives a tuple back as a list.
     return {name: list(v) if isinstance(v, tuple) else v for name, v in values.items()} | facts
 

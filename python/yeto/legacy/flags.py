@@ -7,22 +7,25 @@ from typing import Any
 from yeto._core.flags import parse_learner
 from yeto.learner.options import FLAGS, parse
 
+OPTIMIZERS = ("adamw", "adamw-8bit", "sgd")
 _DATA_FLAGS = [flag.name for flag in FLAGS if flag.builds_token_cache]
 _SWITCHES, _REPEATED = ("lossy", "keep_empty", "strict"), ("data", "val_data", "template_arg")
 
 
 class _Parser(argparse.ArgumentParser):
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        values = dict(vars(parse(args)))
+        added, rest = super().parse_known_args(args, namespace)  # flags that the caller added
+        values = dict(vars(parse(rest)))
         recipe = values.pop("recipe")
-        return argparse.Namespace(**dict.fromkeys(_DATA_FLAGS) | values | recipe), []
+        vars(added).update(dict.fromkeys(_DATA_FLAGS) | values | recipe)
+        return added, []
 
     def format_help(self) -> str:
         return str(parse_learner([b"--help"])["help"])
 
 
 def parser() -> argparse.ArgumentParser:
-    return _Parser(prog="yeto learner")
+    return _Parser(prog="yeto learner", allow_abbrev=False)
 
 
 def help_text(parser: argparse.ArgumentParser) -> str:

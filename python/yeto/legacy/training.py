@@ -22,7 +22,19 @@ from yeto.learner.snapshot import State
 from yeto.tasks.causal_lm.artifact import Saver
 
 Adapted = TrainableModel
-Parts = TorchTrainer
+
+
+class Parts(TorchTrainer):
+    def __init__(self, options: Options, ranks: Ranks) -> None:
+        super().__init__(options, ranks)
+        task: Any = self._task
+        self.adapted, self.tokenizer, self.loss = task.model, task.tokenizer, task.loss
+        self.packing, self.collate, self.fullest = task.packing, task.collate, task.longest
+        self.lengths, self.survey = task.data.lengths, task.data.survey
+        self.heldout = {
+            name: [task.collate(batch.bins) for batch in batches]
+            for name, batches in self.data.heldout.items()
+        }
 
 
 class Judge(Evaluator):
@@ -34,8 +46,8 @@ class Keeper(Checkpointer):
         self.save(torch_state.capture(adapted, optimizer), facts, exchange)
 
 
-def load_parts(options: Options, pool: Any, ranks: Ranks) -> TorchTrainer:
-    return TorchTrainer(options, ranks)
+def load_parts(options: Options, pool: Any, ranks: Ranks) -> Parts:
+    return Parts(options, ranks)
 
 
 def host_views(adapted: TrainableModel) -> tuple[list[Any], Any]:

@@ -11,7 +11,6 @@ import os
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
@@ -24,7 +23,6 @@ from yeto.learner.ranks import RANK_STORE, Ranks
 # Rank 0 may wait for the syncer for as long as it likes, and the others wait for rank 0.
 _PATIENCE = timedelta(days=30)
 _LOST = 70
-_PROBE_BYTES = 16 << 20
 
 
 class Group(Ranks):
@@ -66,16 +64,9 @@ class Group(Ranks):
         if (values := torch.as_tensor(values)).numel():
             self._dist.recv(values, src=of, group=self._group)
 
-    def bandwidth(self, device: str) -> float:
+    def zeros(self, count: int, device: str) -> torch.Tensor:
         kind = device_kind(device)
-        values = torch.zeros(_PROBE_BYTES // 4, device=kind.name if kind.available() else "cpu")
-        took = []
-        for _ in range(2):  # the first also makes the connections
-            begin = time.perf_counter()
-            self.sum_(values)
-            values[0].item()  # waits for the device
-            took.append(time.perf_counter() - begin)
-        return _PROBE_BYTES / min(took)
+        return torch.zeros(count, device=kind.name if kind.available() else "cpu")
 
     def apart(self) -> Ranks:
         other = copy.copy(self)

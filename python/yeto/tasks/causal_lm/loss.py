@@ -15,12 +15,14 @@ from typing import Any
 import torch
 from torch.nn import functional
 
-from yeto.backends.torch.devices import device_kind
+from yeto.backends.torch.device import Device
+from yeto.backends.torch.devices import DEVICES
 from yeto.tasks.causal_lm import attention
 from yeto.tasks.causal_lm.batch import Batch
 
 __all__ = ["Batch", "TargetLoss", "probe_of"]
 
+CHUNK_BYTES = {kind.name: kind.loss_chunk_bytes for kind in DEVICES}
 _PROBE_TARGETS = 64
 
 
@@ -151,7 +153,7 @@ class TargetLoss:
         self._form = _Form(
             _logit_scale(config),
             getattr(config, "final_logit_softcapping", None),
-            chunk_bytes or device_kind(device).loss_chunk_bytes,
+            chunk_bytes or CHUNK_BYTES.get(device, Device.loss_chunk_bytes),
         )
         self.selective = self._decoder is not None and self._decoder is not base
         self.selective = self.selective and hasattr(self._head, "weight")

@@ -52,7 +52,7 @@ class CausalLM(Task):
     def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         self._options = options
         self._base = base
-        tokenizer = load_tokenizer(base, options.trains_vocabulary)
+        self.tokenizer = tokenizer = load_tokenizer(base, options.trains_vocabulary)
         dataset = open_dataset(options, base.path)
         if template := options.recipe.get("chat_template"):  # it is saved with the result
             tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
@@ -60,8 +60,8 @@ class CausalLM(Task):
         log.info(describe(model, base))
         self.model = model
         self._saver = artifact.Saver(model, options, base, tokenizer)
-        self._packing = self._can_pack()
-        data = TokenData(options, dataset, self._packing)
+        self.packing = self._can_pack()
+        data = TokenData(options, dataset, self.packing)
         loss = TargetLoss(model.model, options.loss_chunk, model.compute, model.run)
         self.data, self.longest, self.loss = data, data.longest, loss
         probe = self.collate(self.longest[-1:]).to(model.device)
@@ -71,7 +71,7 @@ class CausalLM(Task):
             liger.switch(model, loss, probe_of(probe))
 
     def collate(self, sequences: Sequence[Any]) -> Batch:
-        return pack(sequences) if self._packing else pad(sequences)
+        return pack(sequences) if self.packing else pad(sequences)
 
     def sample(self, prompt: str) -> str:
         return Speaker(self._base, self._options.recipe).answer(self.model, prompt)
