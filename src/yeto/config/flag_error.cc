@@ -40,10 +40,9 @@ std::string FlagError::text() const {
 }
 
 int exit_code_of(const std::vector<FlagError>& errors) {
-  for (const FlagError& error : errors) {
-    if (error_exit_code(error.code) == 64) {
-      return 64;
-    }
+  if (std::ranges::any_of(errors,
+                          [](const auto& one) { return error_exit_code(one.code) == 64; })) {
+    return 64;
   }
   return errors.empty() ? 0 : error_exit_code(errors.front().code);
 }

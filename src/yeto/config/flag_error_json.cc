@@ -1,22 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/config/flag_error.h"
 
 namespace yeto::config {
-namespace {
-
-using Json = nlohmann::ordered_json;
-
-}  // namespace
 
 std::string errors_as_json(const std::vector<FlagError>& errors) {
-  Json list = Json::array();
+  OrderedJson list = OrderedJson::array();
   for (const FlagError& error : errors) {
-    Json where = {{"source", error.flag.empty() ? Json(nullptr) : Json("argv")},
-                  {"flag", error.flag.empty() ? Json(nullptr) : Json(error.flag)},
-                  {"value", error.flag.empty() ? Json(nullptr) : Json(error.value)},
-                  {"offset", error.length > 0 ? Json(error.offset) : Json(nullptr)},
-                  {"length", error.length > 0 ? Json(error.length) : Json(nullptr)}};
+    OrderedJson where = {{"source", error.flag.empty() ? OrderedJson() : OrderedJson("argv")},
+                         {"flag", or_null(error.flag)},
+                         {"value", error.flag.empty() ? OrderedJson() : OrderedJson(error.value)},
+                         {"offset", error.length > 0 ? OrderedJson(error.offset) : OrderedJson()},
+                         {"length", error.length > 0 ? OrderedJson(error.length) : OrderedJson()}};
     if (const std::optional<FilePlace>& at = error.place) {
       where.update(
           {{"source", "config"}, {"file", at->file}, {"line", at->line}, {"column", at->column}});
@@ -24,12 +19,12 @@ std::string errors_as_json(const std::vector<FlagError>& errors) {
     list.push_back({{"code", error_name(error.code)},
                     {"what", error.what},
                     {"where", where},
-                    {"why", error.why.empty() ? Json(nullptr) : Json(error.why)},
+                    {"why", or_null(error.why)},
                     {"hint", error.hints}});
   }
-  const Json out = {{"schema", "yeto.error/1"}, {"errors", list}};
+  const OrderedJson out = {{"schema", "yeto.error/1"}, {"errors", list}};
   // Values come from argv and may be no UTF-8; they are shown with replacement characters.
-  return out.dump(2, ' ', false, Json::error_handler_t::replace);
+  return out.dump(2, ' ', false, OrderedJson::error_handler_t::replace);
 }
 
 }  // namespace yeto::config

@@ -65,15 +65,9 @@ Result<std::string> check_count(const FlagSpec& spec, std::string_view text) {
 }
 
 Result<std::string> check_bytes(const FlagSpec& spec, std::string_view text) {
-  static const std::map<std::string_view, double> kScale = {{"", 1},
-                                                            {"KiB", 1024.0},
-                                                            {"MiB", 1048576.0},
-                                                            {"GiB", 1073741824.0},
-                                                            {"TiB", 1099511627776.0},
-                                                            {"kB", 1e3},
-                                                            {"MB", 1e6},
-                                                            {"GB", 1e9},
-                                                            {"TB", 1e12}};
+  static const std::map<std::string_view, double> kScale = {
+      {"", 1},         {"kB", 1e3},     {"MB", 1e6},     {"GB", 1e9},    {"TB", 1e12},
+      {"KiB", 0x1p10}, {"MiB", 0x1p20}, {"GiB", 0x1p30}, {"TiB", 0x1p40}};
   const std::size_t end = std::min(text.find_first_not_of("0123456789.eE+-"), text.size());
   const std::optional<double> value = number_of(text.substr(0, end));
   const auto scale = kScale.find(text.substr(end));
@@ -107,8 +101,7 @@ Result<std::string> check_duration(const FlagSpec& spec, std::string_view text) 
 }
 
 bool is_choice(const FlagSpec& spec, std::string_view text) {
-  const std::vector<std::string> words = split(spec.choices, '|');
-  return std::find(words.begin(), words.end(), text) != words.end();
+  return !spec.choices.empty() && std::ranges::count(split(spec.choices, '|'), text) > 0;
 }
 
 Result<std::string> check_choice(const FlagSpec& spec, std::string_view text) {
@@ -166,6 +159,9 @@ FlagRange range_of(std::string_view text) {
 }
 
 Result<std::string> check_value(const FlagSpec& spec, std::string_view text) {
+  if (is_choice(spec, text)) {
+    return std::string(text);
+  }
   switch (spec.type) {
     case FlagType::kText:
       if (text.empty()) {
@@ -176,24 +172,20 @@ Result<std::string> check_value(const FlagSpec& spec, std::string_view text) {
       }
       return std::string(text);
     case FlagType::kInt:
+    case FlagType::kIntOr:
       return check_int(spec, text);
     case FlagType::kCount:
       return check_count(spec, text);
     case FlagType::kFloat:
+    case FlagType::kFloatOr:
     case FlagType::kSeconds:
       return check_float(spec, text);
     case FlagType::kBool:
       return std::string(text);
     case FlagType::kChoice:
       return check_choice(spec, text);
-    case FlagType::kIntOr:
-      return is_choice(spec, text) ? Result<std::string>(std::string(text)) : check_int(spec, text);
-    case FlagType::kFloatOr:
-      return is_choice(spec, text) ? Result<std::string>(std::string(text))
-                                   : check_float(spec, text);
     case FlagType::kBytesOr:
-      return is_choice(spec, text) ? Result<std::string>(std::string(text))
-                                   : check_bytes(spec, text);
+      return check_bytes(spec, text);
     case FlagType::kPercent:
       return check_float(spec, text.ends_with('%') ? text.substr(0, text.size() - 1) : text);
     case FlagType::kDuration:

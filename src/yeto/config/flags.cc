@@ -2,7 +2,6 @@
 #include "yeto/config/flags.h"
 
 #include <algorithm>
-#include <set>
 #include <utility>
 
 #include "yeto/base/format.h"
@@ -18,26 +17,42 @@ namespace yeto::config {
 namespace {
 
 // `yeto shape` takes the flags of a launch, and `yeto learner` those that a launch sends to it.
-constexpr FlagSpec with_implied_commands(FlagSpec spec) {
+FlagSpec in_group(FlagSpec spec, const FlagSpec& group) {
+  spec.section = spec.section.empty() ? group.section : spec.section;
+  spec.to = spec.to == 0 ? group.to : spec.to;
+  spec.verbs = spec.verbs == 0 ? group.verbs : spec.verbs;
   spec.verbs |= (spec.to & kToLearner) != 0 ? kLearner : 0U;
   spec.verbs |= (spec.verbs & kLaunch) != 0 ? kShape : 0U;
   return spec;
 }
 
-constexpr FlagSpec kTable[] = {
-#define YETO_FLAG(...) with_implied_commands({__VA_ARGS__}),
+std::vector<FlagSpec> make_table() {
+  using enum FlagType;
+  using enum Role;
+  using enum Affects;
+  static constexpr FlagSpec kEntries[] = {
+  // A group is an entry without a name.
+#define YETO_FLAG(...) {__VA_ARGS__},
+#define YETO_GROUP YETO_FLAG
 #include "yeto/config/flags/all.def"
+#undef YETO_GROUP
 #undef YETO_FLAG
-};
-
-const std::set<std::string_view>& later_names() {
-  static const std::set<std::string_view> names = {
-#define YETO_LATER(name) name,
-#include "yeto/config/flags/later.def"
-#undef YETO_LATER
   };
-  return names;
+  std::vector<FlagSpec> rows;
+  FlagSpec group;
+  for (const FlagSpec& entry : kEntries) {
+    if (entry.name.empty()) {
+      group = entry;
+    } else {
+      rows.push_back(in_group(entry, group));
+    }
+  }
+  return rows;
 }
+
+constexpr std::string_view kLaterNames[] = {
+#include "yeto/config/flags/later.def"
+};
 
 bool is_later(Verb verb, const std::string& name) {
   if (verb == kStopRun) {
@@ -47,7 +62,16 @@ bool is_later(Verb verb, const std::string& name) {
     return name == "backend";
   }
   return (verb & (kLaunch | kShape | kSyncer | kLearner)) != 0 &&
-         (later_names().contains(name) || name.starts_with("rl-"));
+         (std::ranges::count(kLaterNames, name) > 0 || name.starts_with("rl-"));
+}
+
+const FlagSpec* find_on_any(unsigned verbs, std::string_view name) {
+  for (const FlagSpec& spec : flag_table()) {
+    if ((spec.verbs & verbs) != 0 && spec.has_name(name)) {
+      return &spec;
+    }
+  }
+  return nullptr;
 }
 
 std::string commands_text(unsigned verbs) {
@@ -91,12 +115,11 @@ class LineReader {
 
  private:
   FlagError& refuse(ErrorCode code, std::string_view flag, std::string what) {
-    FlagError error;
+    FlagError& error = out_.errors.emplace_back();
     error.code = code;
     error.flag = std::string(flag);
     error.what = std::move(what);
-    out_.errors.push_back(std::move(error));
-    return out_.errors.back();
+    return error;
   }
 
   // The next argument if it is not a flag; otherwise an empty text.
@@ -241,9 +264,7 @@ class LineReader {
       return;
     }
     std::vector<std::string> similar = similar_flags(verb_, name);
-    if (const FlagSpec* const elsewhere =
-            std::ranges::find_if(kTable, [&](const FlagSpec& spec) { return spec.has_name(name); });
-        elsewhere != std::end(kTable)) {
+    if (const FlagSpec* const elsewhere = find_on_any(~0U, name)) {
       error.why = strf("it is a flag of {}", commands_text(elsewhere->verbs));
     } else if (!similar.empty()) {
       std::ranges::transform(similar, similar.begin(), dashed);
@@ -275,7 +296,7 @@ class LineReader {
   }
 
   void add_variables(ReadVariable environment) {
-    for (const FlagSpec& spec : kTable) {
+    for (const FlagSpec& spec : flag_table()) {
       if ((spec.verbs & verb_) == 0 || spec.variable.empty() || out_.values.has(spec.name)) {
         continue;
       }
@@ -297,7 +318,7 @@ class LineReader {
       refuse(ErrorCode::kConflict, "-o", "--print-config always prints YAML").hints = {"remove -o"};
     }
     out_.warnings = reconcile_aliases(verb_, out_.values);
-    for (const FlagSpec& spec : kTable) {
+    for (const FlagSpec& spec : flag_table()) {
       if ((spec.verbs & verb_) == 0 || out_.values.has(spec.name)) {
         continue;
       }
@@ -415,16 +436,12 @@ bool FlagSpec::has_name(std::string_view word) const {
                           std::ranges::count(split(aliases, '|'), word) > 0);
 }
 
-std::span<const FlagSpec> flag_table() { return kTable; }
-
-const FlagSpec* find_flag(Verb verb, std::string_view name) {
-  for (const FlagSpec& spec : kTable) {
-    if ((spec.verbs & verb) != 0 && spec.has_name(name)) {
-      return &spec;
-    }
-  }
-  return nullptr;
+std::span<const FlagSpec> flag_table() {
+  static const std::vector<FlagSpec> table = make_table();
+  return table;
 }
+
+const FlagSpec* find_flag(Verb verb, std::string_view name) { return find_on_any(verb, name); }
 
 std::string dashed(std::string_view name) {
   return (name.size() == 1 ? "-" : "--") + std::string(name);
@@ -437,9 +454,8 @@ ParsedLine parse_line(Verb verb, std::span<const std::string> args) {
 ParsedLine read_line(Verb verb, std::span<const std::string> args, const LoadConfig& load,
                      ReadVariable environment) {
   // A refusal repeats what it refuses, and ends in logs.
-  if (std::any_of(args.begin(), args.end(), [](const std::string& arg) {
-        return arg.find("PRIVATE KEY") != std::string::npos;
-      })) {
+  const auto has_key = [](const std::string& arg) { return arg.find("PRIVATE KEY") != arg.npos; };
+  if (std::ranges::any_of(args, has_key)) {
     ParsedLine out;
     FlagError& error = out.errors.emplace_back();
     error.what = "the command line contains a private key";
@@ -462,7 +478,7 @@ bool apply_limit_rule(FlagValues& values) {
 
 std::vector<std::string> forward_argv(const FlagValues& values, Receiver receiver) {
   std::vector<std::string> out;
-  for (const FlagSpec& spec : kTable) {
+  for (const FlagSpec& spec : flag_table()) {
     const Setting* setting = values.find(spec.name);
     if ((spec.to & receiver) == 0 || setting == nullptr) {
       continue;

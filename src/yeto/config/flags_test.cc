@@ -111,9 +111,10 @@ TEST(Flags, LaunchTakesWhatDecidesATokenCache) {
 
 TEST(Flags, LaterNamesAreNoFlagsOfThisBuild) {
   for (const char* name : {
-#define YETO_LATER(name) name,
 #include "yeto/config/flags/later.def"
-#undef YETO_LATER
+           "rl-algorithm-spec",
+           "rl-runtime",
+           "rl-sync-preset",
        }) {
     EXPECT_EQ(find_flag(kLaunch, name), nullptr) << name;
     const ParsedLine line = launch(plus({strf("--{}", name)}));
