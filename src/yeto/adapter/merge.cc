@@ -29,11 +29,9 @@ constexpr std::array<std::string_view, 8> kTokenizerNames = {
     "added_tokens", "chat_template",      "merges",    "sentencepiece",
     "spiece",       "special_tokens_map", "tokenizer", "vocab"};
 
-bool begins_with_any(const std::string& name, std::span<const std::string_view> beginnings) {
-  return std::any_of(beginnings.begin(), beginnings.end(),
-                     [&](std::string_view beginning) { return name.starts_with(beginning); });
+bool is_tokenizer(const std::string& name) {
+  return std::ranges::any_of(kTokenizerNames, [&](auto start) { return name.starts_with(start); });
 }
-bool is_tokenizer(const std::string& name) { return begins_with_any(name, kTokenizerNames); }
 // What else a model needs beside its weights and configuration.
 bool is_companion(const std::string& name) {
   return name == "generation_config.json" || name.ends_with("processor_config.json") ||

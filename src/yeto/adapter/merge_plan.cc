@@ -338,20 +338,15 @@ class Planner {
   }
 
   Status check_vocabulary() {
-    const auto rows = [](const auto& tensors, const auto& info_of) {
-      std::set<std::uint64_t> out;
-      for (const auto& tensor : tensors) {
-        const TensorInfo& info = info_of(tensor);
-        if (is_embedding(info.name) || is_head(info.name)) {
-          out.insert(info.shape[0]);
-        }
+    std::set<std::uint64_t> before;
+    std::set<std::uint64_t> now;
+    const auto add_rows = [](const TensorInfo& info, std::set<std::uint64_t>& rows) {
+      if (is_embedding(info.name) || is_head(info.name)) {
+        rows.insert(info.shape[0]);
       }
-      return out;
     };
-    const std::set<std::uint64_t> before =
-        rows(base_.tensors(), [](const TensorRef& one) -> const TensorInfo& { return *one.info; });
-    const std::set<std::uint64_t> now =
-        rows(plan_.tensors, [](const MergedTensor& one) -> const TensorInfo& { return one.info; });
+    std::ranges::for_each(base_.tensors(), [&](const auto& one) { add_rows(*one.info, before); });
+    std::ranges::for_each(plan_.tensors, [&](const auto& one) { add_rows(one.info, now); });
     if (now.size() > 1 && now != before) {
       return fail(ErrorCode::kModel,
                   strf("the embedding and the LM head of the merged model would have different "

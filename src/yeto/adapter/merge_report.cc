@@ -73,7 +73,7 @@ std::string merge_json(const MergeJob& job, const MergeReport& report) {
                      {"files", std::move(files)},
                      {"trained_on", or_null(merge.trained_on)},
                      {"merged_into", or_null(merge.merged_into)},
-                     {"tied", job.plan.tied.empty() ? OrderedJson() : OrderedJson(job.plan.tied)},
+                     {"tied", or_null(job.plan.tied)},
                      {"signer", report.signer ? OrderedJson(hex(*report.signer)) : OrderedJson()},
                      {"notes", job.notes},
                      {"check", nullptr}};

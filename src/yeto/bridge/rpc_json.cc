@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <optional>
 
-#include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/bridge/rpc.h"
 

@@ -130,11 +130,8 @@ Result<bool> LocalFolder::put(std::string_view key, std::span<const ByteView> pa
   YETO_TRY(check_key(key));
   const fs::path path = folder_ / key;
   const fs::path temporary = folder_ / strf(".{}.{:016x}{}", key, random_u64(), kTemporaryEnd);
-  if (Status written = write_temporary(temporary, parts); !written) {
-    ::unlink(temporary.c_str());
-    return fail(std::move(written).error());
-  }
-  Result<bool> stored = publish(temporary, path, mode);
+  const Status written = write_temporary(temporary, parts);
+  Result<bool> stored = written ? publish(temporary, path, mode) : fail(written.error());
   if (!stored) {
     ::unlink(temporary.c_str());
   }

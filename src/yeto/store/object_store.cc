@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/store/object_store.h"
 
+#include <algorithm>
+
 #include "yeto/base/format.h"
 #include "yeto/store/key.h"
 
@@ -11,11 +13,8 @@ Status check_key(std::string_view key) {
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' ||
            c == '_' || c == '-';
   };
-  bool good = !key.empty() && key.size() <= kMaxKeyBytes && key.front() != '.';
-  for (const char c : key) {
-    good = good && allowed(c);
-  }
-  if (!good) {
+  if (key.empty() || key.size() > kMaxKeyBytes || key.front() == '.' ||
+      !std::ranges::all_of(key, allowed)) {
     return fail(ErrorCode::kConfig, "an object store key must be a plain file name",
                 strf("key \"{}\"", key.substr(0, kMaxKeyBytes)),
                 "use letters, digits and ._- and no leading dot");
@@ -84,10 +83,7 @@ Result<std::vector<std::string>> MemoryStore::list() const {
 Status MemoryStore::remove(std::string_view key) {
   YETO_TRY(check_key(key));
   MutexLock lock(mutex_);
-  const auto found = blobs_.find(key);
-  if (found != blobs_.end()) {
-    blobs_.erase(found);
-  }
+  blobs_.erase(std::string(key));
   return Unit{};
 }
 

@@ -191,11 +191,9 @@ bool is_store_url(std::string_view text) {
 
 Result<std::shared_ptr<ObjectStore>> open_checkpoint_store(std::string_view text) {
   if (is_store_url(text)) {
-    YETO_ASSIGN(std::shared_ptr<RemoteStore> store, RemoteStore::open(std::string(text)));
-    return std::shared_ptr<ObjectStore>(std::move(store));
+    return RemoteStore::open(std::string(text));
   }
-  YETO_ASSIGN(std::shared_ptr<LocalFolder> folder, LocalFolder::open(fs::path(text)));
-  return std::shared_ptr<ObjectStore>(std::move(folder));
+  return LocalFolder::open(fs::path(text));
 }
 
 }  // namespace yeto::store

@@ -13,7 +13,6 @@
 #include <thread>
 
 #include "yeto/base/clock.h"
-#include "yeto/base/format.h"
 #include "yeto/data/tokens/cache_reader.h"
 #include "yeto/data/tokens/cache_writer.h"
 

@@ -101,7 +101,6 @@ EncodedRows::EncodedRows(const BuildRecipe& recipe, EncodeOptions options, PoolO
 EncodedRows::~EncodedRows() { queue_.close(); }
 
 // ---- the reading thread
-// ----------------------------------------------------------------------------------
 
 void EncodedRows::read() {
   read_status_ = read_batches();
@@ -138,7 +137,6 @@ Status EncodedRows::read_batches() {
 }
 
 // ---- the caller's thread
-// ---------------------------------------------------------------------------------
 
 Result<std::optional<TokenRow>> EncodedRows::next() {
   if (!started_) {

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/data/build/frames.h"
 
-#include <cmath>
 #include <string_view>
 
 #include "yeto/base/format.h"

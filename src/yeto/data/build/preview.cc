@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 
 namespace yeto::data {
 namespace {
@@ -81,16 +82,10 @@ Result<PreviewRow> preview_sample(const WorkerSample& sample, EncodedRows& rows)
 // Colours end before a line does, else the background runs to the terminal's edge.
 std::string coloured(std::string_view text, std::string_view colour) {
   std::string out;
-  for (std::size_t begin = 0; begin <= text.size();) {
-    const std::size_t end = std::min(text.find('\n', begin), text.size());
-    if (end > begin) {
-      out += colour;
-      out += text.substr(begin, end - begin);
-      out += kReset;
-    }
-    out += end < text.size() ? "\n" : "";
-    begin = end + 1;
+  for (const std::string& line : split(text, '\n')) {
+    out += line.empty() ? "\n" : strf("{}{}{}\n", colour, line, kReset);
   }
+  out.pop_back();
   return out;
 }
 
@@ -129,17 +124,8 @@ std::string spans_text(const PreviewRow& row) {
 }  // namespace
 
 std::string_view role_words(SpanRole role) {
-  switch (role) {
-    case SpanRole::kText:
-      return "text";
-    case SpanRole::kAnswer:
-      return "answer";
-    case SpanRole::kReasoning:
-      return "reasoning";
-    case SpanRole::kCall:
-      return "tool call";
-  }
-  return "";
+  constexpr std::string_view kWords[] = {"text", "answer", "reasoning", "tool call"};
+  return kWords[static_cast<std::size_t>(role)];
 }
 
 Result<std::vector<PreviewRow>> preview_rows(const TokenRow& row, EncodedRows& rows) {

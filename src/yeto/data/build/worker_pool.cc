@@ -6,7 +6,6 @@
 #include <iterator>
 #include <utility>
 
-#include "yeto/base/format.h"
 #include "yeto/base/log.h"
 
 namespace yeto::data {

@@ -1,45 +1,34 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
-#include <type_traits>
 #include <variant>
 
 #include "yeto/base/bytes.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/sync/server/records.h"
 
 namespace yeto::sync {
 namespace {
 
-using Json = nlohmann::ordered_json;
+using Json = OrderedJson;
 
 std::string one_line(const Json& json) {
   return json.dump(-1, ' ', false, Json::error_handler_t::replace);
 }
 
-Json head_json(const TapeHead& head, std::string_view event) {
-  return Json{{"ts", head.wall_s}, {"seq", head.seq}, {"term", head.term}, {"event", event}};
+Json tape_json(const TapeHead& head, std::string_view event, const Json& fields) {
+  Json out{{"ts", head.wall_s}, {"seq", head.seq}, {"term", head.term}, {"event", event}};
+  out.update(fields);
+  return out;
 }
 
+template <class Number>
 Json values_json(const std::vector<SeatValue>& values, const char* name) {
   Json out = Json::array();
   for (const SeatValue& value : values) {
-    out.push_back(Json{{"seat", value.seat}, {name, value.value}});
+    out.push_back(Json{{"seat", value.seat}, {name, static_cast<Number>(value.value)}});
   }
   return out;
-}
-
-Json counts_json(const std::vector<SeatValue>& values, const char* name) {
-  Json out = Json::array();
-  for (const SeatValue& value : values) {
-    out.push_back(Json{{"seat", value.seat}, {name, static_cast<std::uint64_t>(value.value)}});
-  }
-  return out;
-}
-
-template <class T>
-Json optional_json(const std::optional<T>& value) {
-  return value ? Json(*value) : Json(nullptr);
 }
 
 Json ledger_json(const Ledger& ledger) {
@@ -72,28 +61,28 @@ Json data_json(const DataState& data) {
               {"repeated", data.repeated}};
 }
 
-class RecordWriter {
- public:
-  RecordWriter(const TapeHead& head, const std::vector<SeatValue>& weights)
-      : head_(head), weights_(weights) {}
+struct RecordWriter {
+  const TapeHead& head;
+  const std::vector<SeatValue>& weights;
 
   Json operator()(const TapeJoin& r) const {
-    Json out = head_json(head_, "join");
-    out.update(Json{{"seat", r.seat},
-                    {"incarnation", strf("{:016x}", r.incarnation)},
-                    {"resumed", r.resumed},
-                    {"device", r.device}});
-    return out;
+    return tape_json(head, "join",
+                     {{"seat", r.seat},
+                      {"incarnation", strf("{:016x}", r.incarnation)},
+                      {"resumed", r.resumed},
+                      {"device", r.device}});
   }
   Json operator()(const TapeLeave& r) const {
-    Json out = seat_reason("leave", r.seat, r.reason);
-    out["notice_ms"] = r.notice_ms ? Json(*r.notice_ms) : Json(nullptr);
-    return out;
+    return tape_json(head, "leave",
+                     {{"seat", r.seat},
+                      {"reason", r.reason},
+                      {"notice_ms", r.notice_ms ? Json(*r.notice_ms) : Json()}});
   }
-  Json operator()(const TapeLost& r) const { return seat_reason("lost", r.seat, r.reason); }
+  Json operator()(const TapeLost& r) const {
+    return tape_json(head, "lost", {{"seat", r.seat}, {"reason", r.reason}});
+  }
   Json operator()(const TapeRound& r) const {
-    Json out = head_json(head_, "round");
-    out["round"] = r.round;
+    Json out = tape_json(head, "round", {{"round", r.round}});
     out["fragment"] = r.fragment;
     out["version"] = r.version;
     out["attempt"] = r.attempt;
@@ -117,10 +106,10 @@ class RecordWriter {
                {"lag", static_cast<std::uint64_t>(r.carried[i].value)},
                {"factor", i < r.factors.size() ? Json(r.factors[i].value) : Json(nullptr)}});
     }
-    out["weights"] = values_json(weights_, "weight");
-    out["norms"] = values_json(r.norms, "norm");
-    out["tokens"] = counts_json(r.tokens, "tokens");
-    out["steps"] = counts_json(r.steps, "steps");
+    out["weights"] = values_json<double>(weights, "weight");
+    out["norms"] = values_json<double>(r.norms, "norm");
+    out["tokens"] = values_json<std::uint64_t>(r.tokens, "tokens");
+    out["steps"] = values_json<std::uint64_t>(r.steps, "steps");
     out["bytes_in"] = r.bytes_in;
     out["bytes_out"] = r.bytes_out;
     out["digest"] = hex(r.digest);
@@ -128,35 +117,29 @@ class RecordWriter {
     return out;
   }
   Json operator()(const TapeLate& r) const {
-    Json out = head_json(head_, "late");
-    out["seat"] = r.seat;
-    out["fragment"] = r.fragment;
-    out["round"] = r.round == 0 ? Json(nullptr) : Json(r.round);
-    out["base_version"] = r.base_version;
-    out["tokens"] = r.tokens;
-    out["carried"] = r.carried;
-    out["reason"] = r.reason.empty() ? Json(nullptr) : Json(r.reason);
-    return out;
+    return tape_json(head, "late",
+                     {{"seat", r.seat},
+                      {"fragment", r.fragment},
+                      {"round", r.round == 0 ? Json() : Json(r.round)},
+                      {"base_version", r.base_version},
+                      {"tokens", r.tokens},
+                      {"carried", r.carried},
+                      {"reason", or_null(r.reason)}});
   }
   Json operator()(const TapeCheckpoint& r) const {
-    Json out = head_json(head_, "checkpoint");
-    out["global_step"] = r.global_step;
-    out["ok"] = r.ok;
-    out["error"] = r.error.empty() ? Json(nullptr) : Json(r.error);
-    return out;
+    return tape_json(head, "checkpoint",
+                     {{"global_step", r.global_step}, {"ok", r.ok}, {"error", or_null(r.error)}});
   }
   Json operator()(const TapeData& r) const {
-    Json out = head_json(head_, "data");
-    out["seat"] = r.seat;
-    out["what"] = r.what;
-    out["epoch"] = r.range.epoch;
-    out["first"] = r.range.first;
-    out["count"] = r.range.count;
-    return out;
+    return tape_json(head, "data",
+                     {{"seat", r.seat},
+                      {"what", r.what},
+                      {"epoch", r.range.epoch},
+                      {"first", r.range.first},
+                      {"count", r.range.count}});
   }
   Json operator()(const TapeMetric& r) const {
-    Json out = head_json(head_, "metric");
-    out["seat"] = r.seat;
+    Json out = tape_json(head, "metric", {{"seat", r.seat}});
     Json data = Json::parse(r.json, nullptr, false);
     if (data.is_object()) {
       out["data"] = std::move(data);
@@ -168,36 +151,19 @@ class RecordWriter {
     return out;
   }
   Json operator()(const TapeFinish& r) const {
-    Json out = head_json(head_, "finish");
-    out["reason"] = r.reason;
-    return out;
+    return tape_json(head, "finish", {{"reason", r.reason}});
   }
   Json operator()(const TapeFinal& r) const {
-    Json out = head_json(head_, "final");
-    out["global_step"] = r.global_step;
-    out["versions"] = r.versions;
-    out["acknowledged"] = r.acknowledged;
-    out["missing"] = r.missing;
-    return out;
+    return tape_json(head, "final",
+                     {{"global_step", r.global_step},
+                      {"versions", r.versions},
+                      {"acknowledged", r.acknowledged},
+                      {"missing", r.missing}});
   }
-  Json operator()(const TapeError& r) const {
-    Json out = head_json(head_, "error");
-    out["text"] = r.text;
-    return out;
-  }
+  Json operator()(const TapeError& r) const { return tape_json(head, "error", {{"text", r.text}}); }
 
- private:
-  Json seat_reason(std::string_view event, Seat seat, const std::string& reason) const {
-    Json out = head_json(head_, event);
-    out["seat"] = seat;
-    out["reason"] = reason;
-    return out;
-  }
   // 0: it did not happen.
   static Json seconds_or_null(Nanos at) { return at == 0 ? Json(nullptr) : Json(seconds(at)); }
-
-  const TapeHead& head_;
-  const std::vector<SeatValue>& weights_;
 };
 
 Json seat_json(const SeatStatus& seat) {
@@ -208,15 +174,15 @@ Json seat_json(const SeatStatus& seat) {
               {"at_limit", seat.at_limit},
               {"local_step", seat.local_step},
               {"tokens", seat.tokens},
-              {"step_time_s", optional_json(seat.step_time_s)},
-              {"version_lag", optional_json(seat.version_lag)},
-              {"participation", optional_json(seat.participation)},
-              {"heartbeat_age_s", optional_json(seat.heartbeat_age_s)},
+              {"step_time_s", or_null(seat.step_time_s)},
+              {"version_lag", or_null(seat.version_lag)},
+              {"participation", or_null(seat.participation)},
+              {"heartbeat_age_s", or_null(seat.heartbeat_age_s)},
               {"pushes", seat.pushes},
               {"merged", seat.merged},
               {"carried", seat.carried},
               {"dropped", seat.dropped},
-              {"quarantined_until", optional_json(seat.quarantined_until)},
+              {"quarantined_until", or_null(seat.quarantined_until)},
               {"bytes_pushed", seat.bytes_pushed},
               {"bytes_received", seat.bytes_received}};
 }
@@ -235,12 +201,12 @@ Json fragments_json(const StatusRecord& record) {
 
 std::string tape_line(const TapeHead& head, const TapeRecord& record,
                       const std::vector<SeatValue>& weights) {
-  return one_line(std::visit(RecordWriter(head, weights), record));
+  return one_line(std::visit(RecordWriter{head, weights}, record));
 }
 
 std::string tape_repaired_line(const TapeHead& head, const TapeRound& record,
                                const std::vector<SeatValue>& weights) {
-  Json out = RecordWriter(head, weights)(record);
+  Json out = RecordWriter{head, weights}(record);
   for (const char* time : {"launch", "quorum", "grace", "commit"}) {
     out[time] = nullptr;
   }
@@ -249,10 +215,8 @@ std::string tape_repaired_line(const TapeHead& head, const TapeRound& record,
 }
 
 std::string tape_run_line(const TapeHead& head, const RunRecord& record) {
-  Json out = head_json(head, "run");
-  out["run_id"] = record.run_id;
-  out["pid"] = record.pid;
-  out["resumed"] = record.resumed;
+  Json out = tape_json(
+      head, "run", {{"run_id", record.run_id}, {"pid", record.pid}, {"resumed", record.resumed}});
   out["settings"] = Json::object();
   for (const auto& [name, value] : record.settings) {
     out["settings"][name] = value;
@@ -305,7 +269,7 @@ std::string status_text(const StatusRecord& record) {
            {"pid", record.pid},
            {"phase", phase_name(core.phase)},
            {"global_step", core.global_step},
-           {"total_steps", optional_json(core.total_steps)},
+           {"total_steps", or_null(core.total_steps)},
            {"durable_step", core.durable_step},
            {"run_tokens", core.run_tokens},
            {"updated_at", record.wall_s}};
@@ -318,23 +282,23 @@ std::string status_text(const StatusRecord& record) {
   out["carried_pushes"] = core.carried_pushes;
   out["buffer_bytes"] = core.buffer_bytes;
   out["data"] = core.data.rows == 0 ? Json(nullptr) : data_json(core.data);
-  out["waiting_for"] = core.waiting_for.empty() ? Json(nullptr) : Json(core.waiting_for);
+  out["waiting_for"] = or_null(core.waiting_for);
   const std::string& error = core.error.empty() ? record.error : core.error;
-  out["error"] = error.empty() ? Json(nullptr) : Json(error);
+  out["error"] = or_null(error);
   if (record.checkpoint_copy) {
     const CopyStatus& copy = *record.checkpoint_copy;
     out["checkpoint_copy"] = Json{{"place", copy.place},
-                                  {"global_step", optional_json(copy.global_step)},
-                                  {"error", copy.error.empty() ? Json(nullptr) : Json(copy.error)}};
+                                  {"global_step", or_null(copy.global_step)},
+                                  {"error", or_null(copy.error)}};
   }
-  out["exit"] = optional_json(record.exit);
-  return one_line(out) + "\n";
+  out["exit"] = or_null(record.exit);
+  return json_line(out);
 }
 
 std::string endpoint_text(const EndpointRecord& record) {
   const Json out{{"schema", "yeto.endpoint/1"}, {"host", record.host}, {"port", record.port},
                  {"run_id", record.run_id},     {"term", record.term}, {"pid", record.pid}};
-  return one_line(out) + "\n";
+  return json_line(out);
 }
 
 Result<EndpointRecord> parse_endpoint(std::string_view text, const std::string& where) {

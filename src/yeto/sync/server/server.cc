@@ -7,6 +7,7 @@
 #include <deque>
 #include <map>
 #include <optional>
+#include <type_traits>
 #include <utility>
 #include <vector>
 
@@ -93,22 +94,15 @@ class Server::Impl {
   void arm_timer();
   void on_job_result(JobResult result);
 
-  void perform(const Admit& action) { hub_.carry_out(action); }
-  void perform(const Refuse& action) { hub_.carry_out(action); }
-  void perform(const Send& action) { hub_.carry_out(action); }
-  void perform(const Close& action) { hub_.carry_out(action); }
-  void perform(const AcceptTransfer& action) { hub_.carry_out(action); }
-  void perform(const RefuseTransfer& action) { hub_.carry_out(action); }
-  void perform(const SendTransfer& action) { hub_.carry_out(action); }
-  void perform(const AbortTransfer& action) { hub_.carry_out(action); }
+  template <class HubOrJobAction>
+  void perform(const HubOrJobAction& action) {
+    if constexpr (std::is_constructible_v<JobOrder, HubOrJobAction>) {
+      order(action);
+    } else {
+      hub_.carry_out(action);
+    }
+  }
   void perform(const FreeBuffer& action) { jobs_->free(action.buffer); }
-  void perform(const LoadLayout& action) { order(action); }
-  void perform(const LoadInit& action) { order(action); }
-  void perform(const InspectPush& action) { order(action); }
-  void perform(const Merge& action) { order(action); }
-  void perform(const MakeImages& action) { order(action); }
-  void perform(const Checkpoint& action) { order(action); }
-  void perform(const MakeFinals& action) { order(action); }
   void perform(const Tape& action);
   void perform(const Ended& action);
 
@@ -183,7 +177,6 @@ Server::Impl::Impl(ServerOptions options, Opening opening, std::unique_ptr<Recor
 }
 
 // ---- events in, actions out
-// ------------------------------------------------------------------------------
 
 void Server::Impl::feed(Event event) {
   events_.push_back(std::move(event));
@@ -264,15 +257,12 @@ void Server::Impl::on_job_result(JobResult result) {
 }
 
 // ---- records
-// ---------------------------------------------------------------------------------------------
 
 void Server::Impl::perform(const Tape& action) {
   std::vector<SeatValue> weights;
   if (const auto* round = std::get_if<TapeRound>(&action.record); round && round->committed) {
-    const auto found = weights_.find({round->fragment, round->version});
-    if (found != weights_.end()) {
-      weights = std::move(found->second);
-      weights_.erase(found);
+    if (auto node = weights_.extract({round->fragment, round->version})) {
+      weights = std::move(node.mapped());
     }
   }
   tape(action.record, weights);
@@ -352,7 +342,6 @@ void Server::Impl::beat() {
 }
 
 // ---- start and end
-// ---------------------------------------------------------------------------------------
 
 Status Server::Impl::write_endpoint() const {
   if (options_.endpoint.empty()) {
@@ -451,7 +440,6 @@ void Server::Impl::request_finish(wire::FinishMode mode, std::string reason) {
 }
 
 // ---- Server
-// ----------------------------------------------------------------------------------------------
 
 Server::Server(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
 Server::~Server() = default;

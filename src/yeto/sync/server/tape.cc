@@ -83,26 +83,18 @@ Status TapeFile::cut_torn_line() {
 }
 
 Status TapeFile::read_last_seq() {
-  if (size_ == 0) {
-    return Unit{};
-  }
-  for (std::uint64_t count = std::min(size_, kWindow);; count = std::min(size_, count * 4)) {
-    YETO_ASSIGN(std::string text, read_before(file_.get(), size_, count, path_));
-    text.pop_back();
-    const std::size_t at = text.rfind('\n');
-    if (at == std::string::npos && count < size_) {
-      continue;
+  Status found = Unit{};
+  YETO_TRY(each_line_backwards([&](std::string_view line) {
+    if (const std::optional<std::uint64_t> seq = seq_of_tape_line(line)) {
+      next_seq_ = *seq + 1;
+    } else {
+      found = fail(ErrorCode::kDamaged, "the last line of the tape is not a tape record",
+                   strf("{}, byte {}", path_.string(), size_ - line.size() - 1),
+                   "move the file away, or remove its damaged end, and start again");
     }
-    const std::string line = at == std::string::npos ? text : text.substr(at + 1);
-    const std::optional<std::uint64_t> seq = seq_of_tape_line(line);
-    if (!seq) {
-      return fail(ErrorCode::kDamaged, "the last line of the tape is not a tape record",
-                  strf("{}, byte {}", path_.string(), size_ - line.size() - 1),
-                  "move the file away, or remove its damaged end, and start again");
-    }
-    next_seq_ = *seq + 1;
-    return Unit{};
-  }
+    return Go::kStop;
+  }));
+  return found;
 }
 
 Status TapeFile::each_line_backwards(const std::function<Go(std::string_view line)>& visit) const {

@@ -14,10 +14,7 @@ std::string in_words(const Error& error) {
 }
 
 JobResult result_of(Event event, std::string trouble = {}) {
-  JobResult result;
-  result.event = std::move(event);
-  result.trouble = std::move(trouble);
-  return result;
+  return {std::move(event), 0, 0, {}, std::move(trouble)};
 }
 
 JobResult not_checkpointed(JobId job, const Error& error) {
