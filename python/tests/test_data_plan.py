@@ -44,7 +44,7 @@ def test_what_cannot_be_used_is_refused_with_a_code(tmp_path: Path) -> None:
     cache = write(tmp_path / "a.ytc", [50, 60])
     with pytest.raises(data.DataError, match="seq-len"):
         data.Plan(cache, seed=0, seq_len=16)
-    with pytest.raises(data.DataError, match="rows.jsonl:1: 50 tokens"):
+    with pytest.raises(data.DataError, match="rows.jsonl:1: the row has 50 tokens"):
         data.Plan(cache, seed=0, seq_len=16, overlong="error")
     with pytest.raises(data.DataError, match="drop, left, right"):
         data.Plan(cache, seed=0, seq_len=16, overlong="middle")
