@@ -8,7 +8,6 @@
 #include <atomic>
 #include <cerrno>
 #include <cstdio>
-#include <cstdlib>
 #include <cstring>
 
 #include "yeto/base/clock.h"
@@ -33,11 +32,6 @@ void on_interrupt(int) { interrupt_seen = true; }
 
 bool answers_in_lines = false;    // of the process, as stdout is
 config::FlagValues parsed_flags;  // so that errors can name the aliases that were typed
-
-std::string variable(const std::string& name) {
-  const char* const value = std::getenv(name.c_str());
-  return value != nullptr ? value : "";
-}
 
 // With the syncer's own numbers. What a rule has no use for stays unset, and is refused if given.
 void apply_outer_preset(config::FlagValues& flags) {
@@ -68,17 +62,11 @@ Result<bool> confirm() {
 
 }  // namespace
 
-int report(const std::vector<config::FlagError>& errors, bool json) {
-  return exit_code(fail(errors), json);
+int exit_code(const ops::Outcome<int>& outcome, bool json) {
+  return outcome ? *outcome : report(outcome.error(), json);
 }
 
-int report(const Error& error, bool json) { return exit_code(fail(error), json); }
-
-int exit_code(const ops::Outcome<int>& outcome, bool json) {
-  if (outcome) {
-    return *outcome;
-  }
-  ops::Failure failure = outcome.error();
+int report(ops::Failure failure, bool json) {
   for (config::FlagError& error : failure.errors) {
     for (const std::string& hint : config::alias_hints(error.what, parsed_flags)) {
       error.hints.push_back(hint);
@@ -97,6 +85,14 @@ void print_answer(const std::string& text) {
   std::fputs(answers_in_lines ? fleet::json_lines(text).c_str() : text.c_str(), stdout);
 }
 
+ops::Outcome<int> print_result(const Result<std::string>& answer) {
+  if (!answer) {
+    return interrupted() ? ops::Outcome<int>(kInterrupted) : fail(answer.error());
+  }
+  print_answer(*answer);
+  return 0;
+}
+
 void print_table(const Table& rows, const std::vector<std::string>& warnings,
                  const std::string& schema) {
   if (!schema.empty()) {
@@ -113,7 +109,7 @@ config::ParsedLine parse_arguments(config::Verb verb, int argc, char** argv) {
   const std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
   config::ParsedLine line = config::parse_line(
       verb, args, [](const std::string& file) { return read_text_file(file, kConfigBytesMax); },
-      variable);
+      [](const std::string& name) { return fleet::variable(name); });
   apply_outer_preset(line.values);
   if (verb == config::kLaunch || verb == config::kShape) {
     std::ranges::move(fleet::fleet_warnings(verb, line.values), std::back_inserter(line.warnings));
@@ -163,10 +159,10 @@ VerbLine read_verb_line(config::Verb verb, int argc, char** argv) {
   return out;
 }
 
-int run_command(config::Verb verb, int argc, char** argv,
-                ops::Outcome<int> (*command)(const VerbLine&)) {
+int run_command(config::Verb verb, int argc, char** argv, Command command) {
   const VerbLine line = read_verb_line(verb, argc, argv);
-  return line.exit ? *line.exit : exit_code(command(line), line.json);
+  const int exit = line.exit ? *line.exit : exit_code(command(line), line.json);
+  return exit != 0 && interrupted() ? kInterrupted : exit;
 }
 
 ops::Context terminal() {
@@ -179,10 +175,6 @@ ops::Context terminal() {
 
 Result<fleet::RunPaths> find_run(const VerbLine& line) {
   return ops::find_run(line.name, line.values, open_registry());
-}
-
-void keep_up(const fleet::RunPaths& paths, bool with_logs) {
-  ops::refresh_run(paths, terminal(), with_logs);
 }
 
 fleet::Registry open_registry() { return fleet::Registry(fleet::Registry::default_dir()); }

@@ -21,14 +21,15 @@ using fleet::Table;
 using fleet::table_text;
 
 // Prints the refusals (text on stderr, or one JSON value on stdout) and returns the exit code.
-int report(const std::vector<config::FlagError>& errors, bool json);
-int report(const Error& error, bool json);
+int report(ops::Failure failure, bool json);
 // The exit code of a command, after reporting its failure if it has one.
 int exit_code(const ops::Outcome<int>& outcome, bool json);
 
 // A verb's answer, on stdout. After a line with -o jsonl a JSON text stands on one line, and of a
 // list each element.
 void print_answer(const std::string& text);
+// Prints the answer, or passes its error on. After Ctrl-C the error is not reported.
+ops::Outcome<int> print_result(const Result<std::string>& answer);
 // Prints JSON if a schema is given; otherwise text, with the warnings on stderr.
 void print_table(const Table& rows, const std::vector<std::string>& warnings,
                  const std::string& schema);
@@ -50,8 +51,8 @@ struct VerbLine {
 VerbLine read_verb_line(config::Verb verb, int argc, char** argv);
 
 // Reads the line of a command, calls the command, and returns its exit code.
-int run_command(config::Verb verb, int argc, char** argv,
-                ops::Outcome<int> (*command)(const VerbLine&));
+using Command = ops::Outcome<int> (*)(const VerbLine&);
+int run_command(config::Verb verb, int argc, char** argv, Command command);
 
 // The context of this process: messages go to stderr, and questions are asked on the terminal.
 ops::Context terminal();
@@ -59,8 +60,6 @@ ops::Context terminal();
 fleet::Registry open_registry();
 // The run that a line names: of this machine, or of the control store.
 Result<fleet::RunPaths> find_run(const VerbLine& line);
-// Brings the folder of a run with a remote controller up to date, or warns.
-void keep_up(const fleet::RunPaths& paths, bool with_logs = false);
 
 // Becomes another program, so that signals arrive there. Returns, with the exit code, only if it
 // cannot be started.

@@ -4,10 +4,8 @@
 #include <cstdio>
 #include <thread>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/files.h"
-#include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/data/traces/convert.h"
 
@@ -19,13 +17,8 @@ std::vector<config::FlagError> conflicts_of(const config::FlagValues& values) {
   std::vector<config::FlagError> out;
   const auto refuse = [&](std::string_view flag, std::string what, std::string why,
                           std::string hint) {
-    config::FlagError error;
-    error.code = ErrorCode::kConflict;
-    error.flag = std::string(flag);
-    error.what = std::move(what);
-    error.why = std::move(why);
-    error.hints = {std::move(hint)};
-    out.push_back(std::move(error));
+    out.push_back(fleet::flag_error(ErrorCode::kConflict, std::string(flag), std::move(what),
+                                    std::move(why), {std::move(hint)}));
   };
   const bool asks = values.given("backfill");
   if (!values.on("redact") && !values.on("yes")) {
@@ -96,21 +89,10 @@ Result<std::string> convert(const VerbLine& line) {
 
 }  // namespace
 
-int run_codex_traces(int argc, char** argv) {
-  const VerbLine line = read_verb_line(config::kCodexTraces, argc, argv);
-  if (line.exit) {
-    return *line.exit;
-  }
-  if (const std::vector<config::FlagError> errors = conflicts_of(line.values); !errors.empty()) {
-    return report(errors, line.json);
-  }
+ops::Outcome<int> run_codex_traces(const VerbLine& line) {
+  YETO_TRY(ops::fail_if_any({conflicts_of(line.values)}));
   catch_interrupt();
-  const Result<std::string> told = convert(line);
-  if (!told) {
-    return interrupted() ? kInterrupted : report(told.error(), line.json);
-  }
-  print_answer(*told);
-  return 0;
+  return print_result(convert(line));
 }
 
 }  // namespace yeto::apps

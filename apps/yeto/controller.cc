@@ -6,7 +6,6 @@
 
 #include <cstdio>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/fleet/ops/controller.h"
 #include "yeto/fleet/ops/follow.h"

@@ -6,7 +6,6 @@
 #include <cstdlib>
 #include <filesystem>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
@@ -20,29 +19,6 @@
 
 namespace yeto::apps {
 namespace {
-
-struct DataVerb {
-  std::string_view name;
-  config::Verb verb;
-};
-constexpr DataVerb kDataVerbs[] = {{"check", config::kDataCheck},     {"stats", config::kDataStats},
-                                   {"preview", config::kDataPreview}, {"build", config::kDataBuild},
-                                   {"ls", config::kDataLs},           {"gc", config::kDataGc}};
-
-int unknown_data_verb(std::string_view word) {
-  std::vector<std::string> names;
-  for (const DataVerb& row : kDataVerbs) {
-    names.emplace_back(row.name);
-  }
-  config::FlagError error;
-  error.what = word.empty() ? "yeto data needs a subcommand"
-                            : strf("yeto data has no subcommand \"{}\"", word);
-  const std::vector<std::string> near = config::nearest(word, names, 1);
-  error.hints = {near.empty() ? strf("use {}", config::or_list(names))
-                              : strf("did you mean yeto data {}", near.front()),
-                 "yeto data --help explains them"};
-  return report({error}, false);
-}
 
 // The flags that decide the token cache.
 data::FlagTexts data_flags(const config::FlagValues& values) {
@@ -97,20 +73,15 @@ Result<std::string> build_and_tell(config::Verb verb, const VerbLine& line) {
          length_text(*samples);
 }
 
-int read_rows(config::Verb verb, const VerbLine& line) {
+template <config::Verb verb>
+ops::Outcome<int> read_rows(const VerbLine& line) {
   catch_interrupt();
-  const Result<std::string> told = build_and_tell(verb, line);
-  if (!told) {
-    return interrupted() ? kInterrupted : report(told.error(), line.json);
-  }
-  print_answer(*told);
-  return 0;
+  return print_result(build_and_tell(verb, line));
 }
 
 bool has_colours() {
-  const char* terminal = std::getenv("TERM");
   return ::isatty(STDOUT_FILENO) != 0 && std::getenv("NO_COLOR") == nullptr &&
-         (terminal == nullptr || std::string_view(terminal) != "dumb");
+         fleet::variable("TERM") != "dumb";
 }
 
 Result<data::PreviewSelection> selection_of(const config::FlagValues& values) {
@@ -130,7 +101,7 @@ Result<data::PreviewSelection> selection_of(const config::FlagValues& values) {
 }
 
 // Text is printed row by row; JSON and HTML are written at the end.
-Status print_preview(const VerbLine& line) {
+Result<std::string> preview(const VerbLine& line) {
   YETO_ASSIGN(const data::PreviewSelection selection, selection_of(line.values));
   YETO_ASSIGN(const data::BuildRecipe recipe, data::recipe_of(data_flags(line.values)));
   data::EncodeOptions options;
@@ -153,15 +124,13 @@ Status print_preview(const VerbLine& line) {
   if (!html.empty()) {
     YETO_TRY(write_file_atomic(html, data::preview_html(rows, "Trained tokens", method)));
   }
-  print_answer(line.json ? data::preview_json(rows, method) : totals);
-  return Unit{};
+  return line.json ? data::preview_json(rows, method) : totals;
 }
 
-int preview_data(const VerbLine& line) {
+ops::Outcome<int> preview_data(const VerbLine& line) {
   catch_interrupt();
   const bridge::CancelScope scope(interrupted);
-  const Status done = print_preview(line);
-  return done ? 0 : interrupted() ? kInterrupted : report(done.error(), line.json);
+  return print_result(preview(line));
 }
 
 data::CacheFolder folder_of(const VerbLine& line) {
@@ -169,7 +138,7 @@ data::CacheFolder folder_of(const VerbLine& line) {
       line.values.text("cache-dir", data::CacheFolder::default_dir().string()));
 }
 
-int list_caches(const VerbLine& line) {
+ops::Outcome<int> list_caches(const VerbLine& line) {
   const data::CacheFolder folder = folder_of(line);
   const std::vector<data::CacheFile> files = folder.list();
   if (line.json) {
@@ -192,22 +161,19 @@ int list_caches(const VerbLine& line) {
   return 0;
 }
 
-int clean_caches(const VerbLine& line) {
+ops::Outcome<int> clean_caches(const VerbLine& line) {
   const auto bytes_max = static_cast<std::uint64_t>(line.values.integer("cache-max"));
-  const Result<std::vector<data::CacheFile>> removed = folder_of(line).shrink(bytes_max);
-  if (!removed) {
-    return report(removed.error(), line.json);
-  }
+  YETO_ASSIGN(const std::vector<data::CacheFile> removed, folder_of(line).shrink(bytes_max));
   if (line.json) {
-    print_answer(data::files_json(*removed));
+    print_answer(data::files_json(removed));
     return 0;
   }
   double bytes = 0;
-  for (const data::CacheFile& file : *removed) {
+  for (const data::CacheFile& file : removed) {
     bytes += static_cast<double>(file.bytes);
     std::printf("removed %s\n", file.path.c_str());
   }
-  std::printf("%zu removed, %s freed\n", removed->size(), human_bytes(bytes).c_str());
+  std::printf("%zu removed, %s freed\n", removed.size(), human_bytes(bytes).c_str());
   return 0;
 }
 
@@ -219,20 +185,28 @@ int run_data(int argc, char** argv) {
     print_answer(config::data_overview_text());
     return 0;
   }
-  for (const DataVerb& row : kDataVerbs) {
-    if (row.name != word) {
-      continue;
+  const std::tuple<const char*, config::Verb, Command> commands[] = {
+      {"check", config::kDataCheck, read_rows<config::kDataCheck>},
+      {"stats", config::kDataStats, read_rows<config::kDataStats>},
+      {"preview", config::kDataPreview, preview_data},
+      {"build", config::kDataBuild, read_rows<config::kDataBuild>},
+      {"ls", config::kDataLs, list_caches},
+      {"gc", config::kDataGc, clean_caches}};
+  std::vector<std::string> names;
+  for (const auto& [name, verb, command] : commands) {
+    if (name == word) {
+      return run_command(verb, argc - 1, argv + 1, command);
     }
-    const VerbLine line = read_verb_line(row.verb, argc - 1, argv + 1);
-    if (line.exit) {
-      return *line.exit;
-    }
-    return row.verb == config::kDataPreview ? preview_data(line)
-           : row.verb == config::kDataLs    ? list_caches(line)
-           : row.verb == config::kDataGc    ? clean_caches(line)
-                                            : read_rows(row.verb, line);
+    names.emplace_back(name);
   }
-  return unknown_data_verb(word);
+  config::FlagError error;
+  error.what = word.empty() ? "yeto data needs a subcommand"
+                            : strf("yeto data has no subcommand \"{}\"", word);
+  const std::vector<std::string> near = config::nearest(word, names, 1);
+  error.hints = {near.empty() ? strf("use {}", config::or_list(names))
+                              : strf("did you mean yeto data {}", near.front()),
+                 "yeto data --help explains them"};
+  return report(error, false);
 }
 
 }  // namespace yeto::apps

@@ -2,21 +2,18 @@
 // `yeto doctor`.
 #include "yeto/fleet/ops/doctor.h"
 
-#include "cli.h"
 #include "verbs.h"
 
 namespace yeto::apps {
 
-int run_doctor(int argc, char** argv) {
-  return run_command(config::kDoctor, argc, argv, [](const VerbLine& line) -> ops::Outcome<int> {
-    YETO_ASSIGN(const ops::DoctorReport found, ops::diagnose(line.values, terminal()));
-    Table table = {{"CHECK", "VERDICT", "FOUND", "NEXT"}};
-    for (const ops::Diagnosis& one : found.checks) {
-      table.push_back({one.check, one.verdict, one.found, one.next.empty() ? "-" : one.next});
-    }
-    print_table(table, found.warnings, line.json ? "yeto.doctor/1" : "");
-    return found.failed ? 1 : 0;
-  });
+ops::Outcome<int> run_doctor(const VerbLine& line) {
+  YETO_ASSIGN(const ops::DoctorReport found, ops::diagnose(line.values, terminal()));
+  Table table = {{"CHECK", "VERDICT", "FOUND", "NEXT"}};
+  for (const ops::Diagnosis& one : found.checks) {
+    table.push_back({one.check, one.verdict, one.found, one.next.empty() ? "-" : one.next});
+  }
+  print_table(table, found.warnings, line.json ? "yeto.doctor/1" : "");
+  return found.failed ? 1 : 0;
 }
 
 }  // namespace yeto::apps

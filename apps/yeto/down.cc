@@ -2,7 +2,6 @@
 // `yeto stop-run` and `yeto down`.
 #include <cstdio>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/fleet/ops/stop.h"
 
@@ -18,7 +17,9 @@ int answer_about(const RunLook& run, const VerbLine& line, const char* verb,
   return 0;
 }
 
-ops::Outcome<int> stop_command(const VerbLine& line) {
+}  // namespace
+
+ops::Outcome<int> run_stop_run(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunPaths paths, find_run(line));
   YETO_ASSIGN(const ops::Stopped stopped, ops::stop_run(paths, line.values, terminal()));
   const RunLook run = look_at(paths);
@@ -37,7 +38,7 @@ ops::Outcome<int> stop_command(const VerbLine& line) {
   return answer_about(run, line, "stop-run", strf("run {} {}", run.name, text));
 }
 
-ops::Outcome<int> down_command(const VerbLine& line) {
+ops::Outcome<int> run_down(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunPaths paths, find_run(line));
   const RunLook before = look_at(paths);
   YETO_TRY(ops::down(before, line.values, terminal()));
@@ -50,13 +51,5 @@ ops::Outcome<int> down_command(const VerbLine& line) {
   }
   return answer_about(run, line, "down", text);
 }
-
-}  // namespace
-
-int run_stop_run(int argc, char** argv) {
-  return run_command(config::kStopRun, argc, argv, stop_command);
-}
-
-int run_down(int argc, char** argv) { return run_command(config::kDown, argc, argv, down_command); }
 
 }  // namespace yeto::apps

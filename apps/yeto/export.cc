@@ -2,7 +2,6 @@
 // `yeto export`: a run's checkpoint becomes an artifact, in a folder or far away.
 #include <filesystem>
 
-#include "cli.h"
 #include "merge.h"
 #include "verbs.h"
 #include "yeto/artifact/send.h"
@@ -64,7 +63,9 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
   return Unit{};
 }
 
-ops::Outcome<int> export_run(const VerbLine& line) {
+}  // namespace
+
+ops::Outcome<int> run_export(const VerbLine& line) {
   catch_interrupt();
   const bridge::CancelScope scope(interrupted);
   YETO_TRY(check_flags(line.values));
@@ -87,13 +88,6 @@ ops::Outcome<int> export_run(const VerbLine& line) {
   YETO_ASSIGN(const exporting::Delivery done, deliver(request));
   print_answer(line.json ? delivery_json(done) : delivery_text(done));
   return 0;
-}
-
-}  // namespace
-
-int run_export(int argc, char** argv) {
-  const int exit = run_command(config::kExport, argc, argv, export_run);
-  return exit != 0 && interrupted() ? kInterrupted : exit;
 }
 
 }  // namespace yeto::apps

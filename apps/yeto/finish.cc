@@ -2,7 +2,6 @@
 // `yeto _finish`: the controller of a run asks its syncer to finish. It is not in the overview.
 #include "yeto/sync/server/finish.h"
 
-#include "cli.h"
 #include "verbs.h"
 
 namespace yeto::apps {

@@ -6,7 +6,6 @@
 #include <cstring>
 #include <iostream>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/fleet/node/node.h"
 

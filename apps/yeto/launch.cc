@@ -4,7 +4,6 @@
 
 #include <unistd.h>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/data/build/report.h"
 

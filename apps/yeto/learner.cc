@@ -3,7 +3,6 @@
 #include <string>
 #include <vector>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/process.h"
 

@@ -4,10 +4,10 @@
 #include <array>
 #include <cstdio>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/view/run_look.h"
 #include "yeto/fleet/view/run_view.h"
 
@@ -75,7 +75,7 @@ std::optional<std::string> follow_logs(const fleet::RunPaths& paths,
                                        const std::function<void()>& read) {
   catch_interrupt();
   while (!interrupted()) {
-    keep_up(paths, true);
+    ops::refresh_run(paths, terminal(), true);
     // The state is read first, so that the lines written just before the end are not missed.
     const fleet::RunLook look = glance_at(paths);
     read();
@@ -88,7 +88,9 @@ std::optional<std::string> follow_logs(const fleet::RunPaths& paths,
   return std::nullopt;
 }
 
-ops::Outcome<int> show_logs(const VerbLine& line) {
+}  // namespace
+
+ops::Outcome<int> run_logs(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunPaths paths, find_run(line));
   YETO_ASSIGN(const fleet::LogFilter filter, read_filter(line, paths));
   fleet::LogReader logs = fleet::RunView(paths).logs(filter);
@@ -113,7 +115,7 @@ ops::Outcome<int> show_logs(const VerbLine& line) {
     std::fprintf(stderr, "the run is over: %s\n", state->c_str());
     return 0;
   }
-  keep_up(paths, true);
+  ops::refresh_run(paths, terminal(), true);
   logs.read(print);
   logs.finish(print);
   if (form == "json") {
@@ -125,9 +127,5 @@ ops::Outcome<int> show_logs(const VerbLine& line) {
   }
   return 0;
 }
-
-}  // namespace
-
-int run_logs(int argc, char** argv) { return run_command(config::kLogs, argc, argv, show_logs); }
 
 }  // namespace yeto::apps

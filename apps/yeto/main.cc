@@ -6,11 +6,10 @@
 #include <exception>
 #include <string>
 #include <string_view>
-#include <vector>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/config/flags.h"
 #include "yeto/config/hints.h"
 
@@ -33,32 +32,46 @@ int run_complete(int, char**) {
   return 0;
 }
 
+template <config::Verb verb, Command command>
+int parsed(int argc, char** argv) {
+  return run_command(verb, argc, argv, command);
+}
+
 struct VerbRow {
   std::string_view name;
   int (*run)(int argc, char** argv);
 };
 
 constexpr VerbRow kVerbs[] = {
-    {"launch", run_launch},      {"status", run_status},
-    {"logs", run_logs},          {"stop-run", run_stop_run},
-    {"down", run_down},          {"syncer", run_syncer},
-    {"learner", run_learner},    {"sim", run_sim},
-    {"data", run_data},          {"merge", run_merge},
-    {"sign", run_sign},          {"verify", run_verify},
-    {"plot", run_plot},          {"shape", run_shape},
-    {"export", run_export},      {"codex-traces", run_codex_traces},
-    {"_complete", run_complete}, {"_controller", run_controller},
-    {"_finish", run_finish},     {"_send", run_send},
-    {"_node", run_node},         {"_follow", run_follow},
-    {"join", run_join},          {"sweep", run_sweep},
-    {"doctor", run_doctor},
+    {"launch", run_launch},
+    {"status", parsed<config::kStatus, run_status>},
+    {"logs", parsed<config::kLogs, run_logs>},
+    {"stop-run", parsed<config::kStopRun, run_stop_run>},
+    {"down", parsed<config::kDown, run_down>},
+    {"syncer", run_syncer},
+    {"learner", run_learner},
+    {"sim", parsed<config::kSim, run_sim>},
+    {"data", run_data},
+    {"merge", parsed<config::kMerge, run_merge>},
+    {"sign", parsed<config::kSign, run_sign>},
+    {"verify", parsed<config::kVerify, run_verify>},
+    {"plot", parsed<config::kPlot, run_plot>},
+    {"shape", parsed<config::kShape, run_shape>},
+    {"export", parsed<config::kExport, run_export>},
+    {"codex-traces", parsed<config::kCodexTraces, run_codex_traces>},
+    {"_complete", run_complete},
+    {"_controller", run_controller},
+    {"_finish", run_finish},
+    {"_send", run_send},
+    {"_node", run_node},
+    {"_follow", run_follow},
+    {"join", run_join},
+    {"sweep", parsed<config::kSweep, run_sweep>},
+    {"doctor", parsed<config::kDoctor, run_doctor>},
 };
 
-constexpr std::string_view kLaterVerbs[] = {"diffusion"};
-
 const VerbRow* find_verb(std::string_view name) {
-  const auto* found = std::find_if(std::begin(kVerbs), std::end(kVerbs),
-                                   [&](const VerbRow& row) { return row.name == name; });
+  const auto* found = std::ranges::find(kVerbs, name, &VerbRow::name);
   return found == std::end(kVerbs) ? nullptr : found;
 }
 
@@ -67,13 +80,9 @@ int unknown_verb(int argc, char** argv) {
   config::FlagError error;
   if (word.starts_with("-")) {
     error.what = "the command is missing";
-    std::string line = "yeto launch";
-    for (int i = 1; i < argc; ++i) {
-      line += std::string(" ") + argv[i];
-    }
-    error.hints = {"did you mean " + line, "yeto --help lists the commands"};
-  } else if (std::find(std::begin(kLaterVerbs), std::end(kLaterVerbs), word) !=
-             std::end(kLaterVerbs)) {
+    error.hints = {"did you mean yeto launch " + joined({argv + 1, argv + argc}),
+                   "yeto --help lists the commands"};
+  } else if (word == "diffusion") {
     error.code = ErrorCode::kNotInBuild;
     error.what = strf("yeto {} is not in this build", word);
     error.hints = {"yeto --help lists the commands"};
@@ -81,25 +90,23 @@ int unknown_verb(int argc, char** argv) {
     error.what = strf("yeto has no command \"{}\"", word);
     error.hints = {config::hint_for_command(word)};
   }
-  return report({error}, false);
+  return report(error, false);
 }
 
 int dispatch(int argc, char** argv) {
   // argv[0] may carry the verb: yeto-syncer, yeto-learner.
-  const std::string_view path = argv[0];
-  const std::string_view program =
-      path.substr(path.rfind('/') == path.npos ? 0 : path.rfind('/') + 1);
+  const std::string program = split(argv[0], '/').back();
   if (program.starts_with("yeto-")) {
     if (const VerbRow* row = find_verb(program.substr(5))) {
       return row->run(argc, argv);
     }
   }
-  if (argc < 2 || std::string_view(argv[1]) == "--help" || std::string_view(argv[1]) == "-h" ||
-      (std::string_view(argv[1]) == "help" && argc == 2)) {
+  const std::string_view word = argc < 2 ? "--help" : argv[1];
+  if (word == "--help" || word == "-h" || (word == "help" && argc == 2)) {
     std::fputs(config::overview_text().c_str(), stdout);
     return 0;
   }
-  if (std::string_view(argv[1]) == "--version") {
+  if (word == "--version") {
     std::printf("yeto %s\n", YETO_VERSION);
     return 0;
   }

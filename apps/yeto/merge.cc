@@ -9,7 +9,6 @@
 #include <cstdio>
 #include <thread>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/adapter/merge_report.h"
 #include "yeto/base/clock.h"
@@ -53,7 +52,9 @@ class ProgressLine {
   std::atomic<bool> shown_ = false;
 };
 
-ops::Outcome<int> merge_adapter(const VerbLine& line) {
+}  // namespace
+
+ops::Outcome<int> run_merge(const VerbLine& line) {
   catch_interrupt();
   const bridge::CancelScope scope(interrupted);
   YETO_ASSIGN(const adapter::MergeOptions options, merge_options(line.values));
@@ -74,8 +75,6 @@ ops::Outcome<int> merge_adapter(const VerbLine& line) {
   print_answer(line.json ? merge_json(job, report) : merge_text(job, report));
   return 0;
 }
-
-}  // namespace
 
 Result<adapter::MergeOptions> merge_options(const config::FlagValues& values) {
   adapter::MergeOptions out;
@@ -108,11 +107,6 @@ Result<artifact::Manifest> merge_visibly(const adapter::MergeJob& job,
     return !interrupted();
   };
   return adapter::run_merge(job, options);
-}
-
-int run_merge(int argc, char** argv) {
-  const int exit = run_command(config::kMerge, argc, argv, merge_adapter);
-  return exit != 0 && interrupted() ? kInterrupted : exit;
 }
 
 }  // namespace yeto::apps

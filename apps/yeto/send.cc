@@ -17,8 +17,7 @@ int run_send(int argc, char** argv) {
   }
   const Result<std::string> sent = artifact::send(argv[1], argv[2], {is_public});
   if (!sent) {
-    std::fputs(sent.error().text().c_str(), stderr);
-    return error_exit_code(sent.error().code);
+    return report(sent.error(), false);
   }
   std::printf("sent to %s\n", sent->c_str());
   return 0;

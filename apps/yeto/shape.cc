@@ -2,14 +2,11 @@
 // `yeto shape`: whether a fleet can train a model, how fast and at what price; or which fleet does
 // it best. Creates nothing without --apply.
 
-#include <cstdio>
-
-#include "cli.h"
+#include "yeto/fleet/shape/shape.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
 #include "yeto/config/config.h"
-#include "yeto/fleet/shape/shape.h"
 
 namespace yeto::apps {
 namespace {
@@ -73,32 +70,23 @@ std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answe
 
 }  // namespace
 
-int run_shape(int argc, char** argv) {
-  VerbLine line = read_verb_line(config::kShape, argc, argv);
-  if (line.exit) {
-    return *line.exit;
-  }
-  FlagValues& flags = line.values;
-  if (const std::vector<FlagError> errors = refusals(flags); !errors.empty()) {
-    return report(errors, line.json);
-  }
+ops::Outcome<int> run_shape(const VerbLine& line) {
+  FlagValues flags = line.values;
+  YETO_TRY(ops::fail_if_any({refusals(flags)}));
   if (flags.on("apply") && flags.has("gpu")) {
     return launch_with(flags);
   }
-  Result<fleet::ShapeAnswer> answer = fleet::make_plan(flags);
-  if (!answer) {
-    return report(answer.error(), line.json);
-  }
-  std::ranges::move(line.warnings, std::back_inserter(answer->chosen.notes));
-  const std::vector<FlagError>& errors = answer->chosen.errors;
+  YETO_ASSIGN(fleet::ShapeAnswer answer, fleet::make_plan(flags));
+  std::ranges::copy(line.warnings, std::back_inserter(answer.chosen.notes));
+  const std::vector<FlagError>& errors = answer.chosen.errors;
   if (flags.on("apply")) {
-    return errors.empty() ? launch_with(answer->launch) : report(errors, line.json);
+    return errors.empty() ? launch_with(answer.launch) : report(errors, line.json);
   }
-  const std::string text = line.json              ? shape_json(*answer)
-                           : flags.has("explain") ? explanation(flags, *answer)
-                                                  : shape_text(*answer);
+  const std::string text = line.json              ? shape_json(answer)
+                           : flags.has("explain") ? explanation(flags, answer)
+                                                  : shape_text(answer);
   print_answer(text);
-  return errors.empty() && answer->reaches_tokens ? 0 : 1;
+  return errors.empty() && answer.reaches_tokens ? 0 : 1;
 }
 
 }  // namespace yeto::apps

@@ -1,15 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 // `yeto sign`: somebody answers for an artifact with a key.
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/artifact/signature.h"
 #include "yeto/base/format.h"
 #include "yeto/lineage/verify_report.h"
 
 namespace yeto::apps {
-namespace {
 
-ops::Outcome<int> sign(const VerbLine& line) {
+ops::Outcome<int> run_sign(const VerbLine& line) {
   YETO_ASSIGN(const artifact::SigningKey key,
               artifact::SigningKey::read(line.values.text("signing-key")));
   YETO_TRY(artifact::sign_artifact(line.name, key));
@@ -18,9 +16,5 @@ ops::Outcome<int> sign(const VerbLine& line) {
                          : strf("{}: signed by the key {}\n", line.name, signer));
   return 0;
 }
-
-}  // namespace
-
-int run_sign(int argc, char** argv) { return run_command(config::kSign, argc, argv, sign); }
 
 }  // namespace yeto::apps

@@ -4,7 +4,6 @@
 #include <cstdio>
 #include <cstdlib>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
@@ -28,9 +27,9 @@ namespace sim = sync::sim;
 constexpr std::uint64_t kMostSeeds = 1'000'000'000;
 constexpr const char* kRooms[] = {"core", "round", "network", "client", "jobs", "world"};
 
-Error at_flag(Error error, const char* flag) {
-  error.where = flag;
-  return error;
+template <class T>
+Result<T> at_flag(Result<T> value, const std::string& flag) {
+  return value ? value : fail(value.error().code, value.error().what, flag, value.error().hint);
 }
 
 Result<sim::SeedSearch> parse_seeds(const std::string& text) {
@@ -102,14 +101,9 @@ Result<std::uint64_t> parse_params(const std::string& text) {
 template <class T>
 Status read_flag(const FlagValues& values, const char* flag, Result<T> (*parse)(std::string_view),
                  T& out) {
-  if (!values.has(flag)) {
-    return Unit{};
+  if (values.has(flag)) {
+    YETO_ASSIGN(out, at_flag(parse(values.text(flag)), strf("--{}", flag)));
   }
-  Result<T> value = parse(values.text(flag));
-  if (!value) {
-    return fail(at_flag(value.error(), strf("--{}", flag).c_str()));
-  }
-  out = *value;
   return Unit{};
 }
 
@@ -119,13 +113,8 @@ Status read_link(const std::string& link, sim::PlanningOptions& out) {
     return fail(ErrorCode::kType, strf("\"{}\" has no round trip time", link), "--link",
                 "use BANDWIDTH,RTT, such as 1Gbit,80ms");
   }
-  const Result<double> rate = sim::parse_rate(link.substr(0, comma));
-  const Result<Nanos> trip = sim::parse_duration(link.substr(comma + 1));
-  if (!rate || !trip) {
-    return fail(at_flag(!rate ? rate.error() : trip.error(), "--link"));
-  }
-  out.bytes_per_s = *rate;
-  out.round_trip = *trip;
+  YETO_ASSIGN(out.bytes_per_s, at_flag(sim::parse_rate(link.substr(0, comma)), "--link"));
+  YETO_ASSIGN(out.round_trip, at_flag(sim::parse_duration(link.substr(comma + 1)), "--link"));
   return Unit{};
 }
 
@@ -183,7 +172,9 @@ ops::Outcome<int> plan(const FlagValues& values, bool json) {
   return result.violation.empty() ? 0 : 1;
 }
 
-ops::Outcome<int> simulate(const VerbLine& line) {
+}  // namespace
+
+ops::Outcome<int> run_sim(const VerbLine& line) {
   const bool seeds = line.values.has("seeds");
   if (seeds == line.values.has("params")) {
     return fail(ErrorCode::kUsage,
@@ -193,9 +184,5 @@ ops::Outcome<int> simulate(const VerbLine& line) {
   }
   return seeds ? search(line.values, line.json) : plan(line.values, line.json);
 }
-
-}  // namespace
-
-int run_sim(int argc, char** argv) { return run_command(config::kSim, argc, argv, simulate); }
 
 }  // namespace yeto::apps

@@ -6,10 +6,10 @@
 #include <array>
 #include <cstdio>
 
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
+#include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/view/run_view.h"
 
 namespace yeto::apps {
@@ -27,8 +27,7 @@ std::string shown(const std::optional<double>& value, int digits) {
 }
 
 TableRow run_row(const RunStatus& run) {
-  const auto live = std::count_if(run.islands.begin(), run.islands.end(),
-                                  [](const IslandStatus& line) { return line.state == "RUNNING"; });
+  const auto live = std::ranges::count(run.islands, "RUNNING", &IslandStatus::state);
   return {run.name,
           run.state,
           run.phase.empty() ? "-" : run.phase,
@@ -89,7 +88,7 @@ std::string details(const RunStatus& run) {
 
 ops::Outcome<int> show_costs(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunPaths paths, find_run(line));
-  keep_up(paths);
+  ops::refresh_run(paths, terminal());
   YETO_ASSIGN(const fleet::Costs costs, fleet::RunView(paths).costs(from_seconds(wall_now())));
   Table rows = {{"MACHINE", "OFFER", "USD_PER_H", "USD", "WORKING_USD", "LOST_USD"}};
   for (const fleet::MachineCost& one : costs.machines) {
@@ -145,7 +144,7 @@ Result<bool> show_runs(const VerbLine& line) {
   std::vector<RunStatus> runs;
   for (const fleet::RunPaths& paths : list.runs) {
     if (one || line.values.on("refresh")) {
-      keep_up(paths);
+      ops::refresh_run(paths, terminal());
     }
     runs.push_back(fleet::RunView(paths).status());
   }
@@ -194,7 +193,9 @@ Status check_line(const VerbLine& line) {
   return Unit{};
 }
 
-ops::Outcome<int> show_status(const VerbLine& line) {
+}  // namespace
+
+ops::Outcome<int> run_status(const VerbLine& line) {
   YETO_TRY(check_line(line));
   if (line.values.has("tape")) {
     return show_tape(line);
@@ -214,12 +215,6 @@ ops::Outcome<int> show_status(const VerbLine& line) {
     wait_seconds(line.values.number("watch"));
   }
   return 0;
-}
-
-}  // namespace
-
-int run_status(int argc, char** argv) {
-  return run_command(config::kStatus, argc, argv, show_status);
 }
 
 }  // namespace yeto::apps

@@ -2,7 +2,6 @@
 // `yeto sweep`.
 #include "yeto/fleet/ops/sweep.h"
 
-#include "cli.h"
 #include "verbs.h"
 
 namespace yeto::apps {
@@ -18,7 +17,9 @@ Table sweep_table(const ops::Sweep& sweep) {
   return out;
 }
 
-ops::Outcome<int> sweep_command(const VerbLine& line) {
+}  // namespace
+
+ops::Outcome<int> run_sweep(const VerbLine& line) {
   const ops::Context context = terminal();
   YETO_ASSIGN(ops::Sweep sweep, ops::find_machines(line.values, context));
   const auto due = std::ranges::count(sweep.machines, true, &ops::SweptMachine::due);
@@ -32,12 +33,6 @@ ops::Outcome<int> sweep_command(const VerbLine& line) {
   }
   print_table(sweep_table(sweep), sweep.warnings, line.json ? "yeto.sweep/1" : "");
   return sweep.exit;
-}
-
-}  // namespace
-
-int run_sweep(int argc, char** argv) {
-  return run_command(config::kSweep, argc, argv, sweep_command);
 }
 
 }  // namespace yeto::apps

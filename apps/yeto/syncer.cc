@@ -11,7 +11,6 @@
 #include <vector>
 
 #include "verbs.h"
-#include "yeto/base/format.h"
 #include "yeto/base/log.h"
 #include "yeto/base/thread.h"
 #include "yeto/store/remote_store.h"
@@ -70,11 +69,6 @@ class SignalWatch {
   std::thread thread_;
 };
 
-int report(const Error& error) {
-  std::fputs(error.text().c_str(), stderr);
-  return error_exit_code(error.code);
-}
-
 void say_hello(const sync::Server& server, const sync::SyncerRequest& request) {
   const sync::ServerOptions& options = request.options;
   log(LogLevel::kInfo, "syncer", "run {} on {}, term {}{}, checkpoint {}", options.core.run_id,
@@ -94,23 +88,15 @@ void say_hello(const sync::Server& server, const sync::SyncerRequest& request) {
   }
 }
 
-Result<std::unique_ptr<sync::Server>> open_server(sync::SyncerRequest& request) {
+Result<int> serve(sync::SyncerRequest& request) {
+  std::unique_ptr<sync::Server> owner;  // outlives the watch
+  SignalWatch signals;
   YETO_ASSIGN(request.options.checkpoint, store::open_checkpoint_store(request.checkpoint));
   if (!request.checkpoint_copy.empty()) {
     YETO_ASSIGN(request.options.checkpoint_copy,
                 store::open_checkpoint_store(request.checkpoint_copy));
   }
-  return sync::Server::open(request.options);
-}
-
-int serve(sync::SyncerRequest& request) {
-  std::unique_ptr<sync::Server> owner;  // outlives the watch
-  SignalWatch signals;
-  Result<std::unique_ptr<sync::Server>> server = open_server(request);
-  if (!server) {
-    return report(server.error());
-  }
-  owner = std::move(*server);
+  YETO_ASSIGN(owner, sync::Server::open(request.options));
   say_hello(*owner, request);
   signals.serve(*owner);
   const int exit_code = owner->run();
@@ -132,13 +118,7 @@ int run_syncer(int argc, char** argv) {
     std::fputs(config::help_text(config::kSyncer, topic).c_str(), stdout);
     return 0;
   }
-  for (const config::FlagError& error : request.errors) {
-    std::fputs(error.text().c_str(), stderr);
-  }
-  if (!request.errors.empty()) {
-    return config::exit_code_of(request.errors);
-  }
-  return serve(request);
+  return request.errors.empty() ? exit_code(serve(request), false) : report(request.errors, false);
 }
 
 }  // namespace yeto::apps

@@ -1,30 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
-// One function for each verb: argv[0] is the verb's name, the rest its arguments. Returns the exit
-// code.
+// One function for each command. Each returns the exit code.
 #pragma once
+
+#include "cli.h"
 
 namespace yeto::apps {
 
+// These get their parsed command line.
+ops::Outcome<int> run_status(const VerbLine& line);
+ops::Outcome<int> run_logs(const VerbLine& line);
+ops::Outcome<int> run_stop_run(const VerbLine& line);
+ops::Outcome<int> run_down(const VerbLine& line);
+ops::Outcome<int> run_sweep(const VerbLine& line);
+ops::Outcome<int> run_doctor(const VerbLine& line);
+ops::Outcome<int> run_sim(const VerbLine& line);
+ops::Outcome<int> run_verify(const VerbLine& line);
+ops::Outcome<int> run_plot(const VerbLine& line);
+ops::Outcome<int> run_sign(const VerbLine& line);
+ops::Outcome<int> run_export(const VerbLine& line);
+ops::Outcome<int> run_merge(const VerbLine& line);
+ops::Outcome<int> run_shape(const VerbLine& line);
+ops::Outcome<int> run_codex_traces(const VerbLine& line);
+// These parse it themselves; argv[0] is the command's name.
 int run_launch(int argc, char** argv);
-int run_status(int argc, char** argv);
-int run_logs(int argc, char** argv);
-int run_stop_run(int argc, char** argv);
-int run_down(int argc, char** argv);
 int run_join(int argc, char** argv);
-int run_sweep(int argc, char** argv);
-int run_doctor(int argc, char** argv);
 int run_syncer(int argc, char** argv);
 int run_learner(int argc, char** argv);
-int run_sim(int argc, char** argv);
 int run_data(int argc, char** argv);
-int run_verify(int argc, char** argv);
-int run_plot(int argc, char** argv);
-int run_sign(int argc, char** argv);
-int run_export(int argc, char** argv);
-int run_merge(int argc, char** argv);
-int run_shape(int argc, char** argv);
-int run_codex_traces(int argc, char** argv);
-
 // Started by other verbs, not shown in the overview.
 int run_controller(int argc, char** argv);
 int run_node(int argc, char** argv);

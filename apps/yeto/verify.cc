@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 // `yeto verify`: an artifact compared with all that it came from.
-#include "cli.h"
 #include "verbs.h"
 #include "yeto/fleet/view/run_view.h"
 #include "yeto/lineage/verify_report.h"
@@ -31,16 +30,12 @@ Result<std::vector<Link>> trace(const VerbLine& line) {
   return lineage::trace(line.name, places);
 }
 
-ops::Outcome<int> verify_artifact(const VerbLine& line) {
+}  // namespace
+
+ops::Outcome<int> run_verify(const VerbLine& line) {
   YETO_ASSIGN(const std::vector<Link> links, trace(line));
   print_answer(line.json ? links_json(links) : links_text(links));
   return all_hold(links, line.values.on("strict")) ? 0 : error_exit_code(ErrorCode::kDamaged);
-}
-
-}  // namespace
-
-int run_verify(int argc, char** argv) {
-  return run_command(config::kVerify, argc, argv, verify_artifact);
 }
 
 }  // namespace yeto::apps

@@ -15,18 +15,14 @@ ByCloud::ByCloud(std::string_view cell) {
     if (equals == std::string::npos) {
       common_ = part;
     } else {
-      own_.emplace_back(part.substr(0, equals), part.substr(equals + 1));
+      own_.emplace(part.substr(0, equals), part.substr(equals + 1));
     }
   }
 }
 
 std::string ByCloud::of(std::string_view cloud) const {
-  for (const auto& [name, value] : own_) {
-    if (name == cloud) {
-      return value;
-    }
-  }
-  return common_;
+  const auto found = own_.find(cloud);
+  return found == own_.end() ? common_ : found->second;
 }
 
 std::string Row::text(std::string_view column) {

@@ -3,6 +3,7 @@
 // There are no quotes, so that a cell has no comma. Pure functions.
 #pragma once
 
+#include <map>
 #include <memory>
 #include <optional>
 #include <string>
@@ -20,12 +21,10 @@ class ByCloud {
   explicit ByCloud(std::string_view cell);
   // That cloud's own value, else the one for all; empty if there is none.
   std::string of(std::string_view cloud) const;
-  // The value for all clouds that are not named.
-  const std::string& common() const { return common_; }
 
  private:
   std::string common_;
-  std::vector<std::pair<std::string, std::string>> own_;
+  std::map<std::string, std::string, std::less<>> own_;
 };
 
 // One row. The first cell that cannot be read becomes the row's error, so that a reader takes all

@@ -3,7 +3,6 @@
 
 #include <fnmatch.h>
 
-#include <cstdlib>
 #include <set>
 
 #include "yeto/base/files.h"
@@ -13,6 +12,7 @@
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/run/registry.h"
 
 namespace yeto::fleet {
 namespace {
@@ -20,11 +20,6 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr std::size_t kDigestDigits = 64;
-
-std::string variable(const std::string& name, const std::string& fallback = "") {
-  const char* value = std::getenv(name.c_str());
-  return value != nullptr ? value : fallback;
-}
 
 bool is_model_file(const fs::path& file) {
   static const std::set<fs::path> suffixes = {".safetensors", ".json",     ".txt", ".model",

@@ -13,6 +13,7 @@
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/run/registry.h"
 
 namespace yeto::fleet {
 namespace {
@@ -79,9 +80,8 @@ Status RunMachines::listen() {
   auto relay = Relay::open({syncer.host, static_cast<std::uint16_t>(port)}, tls, desk_);
   YETO_ASSIGN(relay_,
               relay || syncer.port != 0 ? std::move(relay) : Relay::open(syncer, tls, desk_));
-  const char* head = std::getenv("YETO_HEAD_ADDRESS");
   const auto named = net::parse_address(record_.flags.text("syncer-public-addr"));
-  const net::Address address{named ? named->host : head != nullptr ? head : "", relay_->port()};
+  const net::Address address{named ? named->host : variable("YETO_HEAD_ADDRESS"), relay_->port()};
   log(LogLevel::kInfo, kWho, "relay at {}; timeouts: {}", address.text(), timeouts_text(record_));
   return put_file(paths_.relay_address(), address.text());
 }

@@ -5,6 +5,7 @@
 #include <ctime>
 #include "yeto/base/words.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/ulid.h"
 
 namespace yeto::fleet {
@@ -43,8 +44,7 @@ RentConfig rent_config(const RunRecord& record) {
   RentConfig out = common_config(record);
   out.offers = record.offers;
   // Nodes send a heartbeat every second, so a timeout below three seconds is ignored.
-  const char* timeout = std::getenv("YETO_NODE_TIMEOUT_S");
-  if (const double dead_s = number_of(timeout != nullptr ? timeout : "").value_or(0); dead_s >= 3) {
+  if (const double dead_s = number_of(variable("YETO_NODE_TIMEOUT_S")).value_or(0); dead_s >= 3) {
     out.dead = from_seconds(std::min(dead_s, 86400.0));
     out.suspect = out.dead / 3;
   }

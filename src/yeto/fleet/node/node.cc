@@ -278,23 +278,18 @@ class Node {
     say("starting " + name);
     Intent intent{name, std::move(argv), spec_.env, log_};
     intent.env.insert(intent.env.end(), spec_.secrets.begin(), spec_.secrets.end());
-    Result<Handle> child = Handle{};
-    spawner_.create(std::move(intent), [&](Result<Handle> made) { child = std::move(made); });
-    YETO_ASSIGN(const Handle handle, std::move(child));
-    const auto signal = [&](Force force) {
-      spawner_.terminate(handle, force, [](const Status&) {});
-    };
+    YETO_ASSIGN(const Handle handle, spawner_.create(std::move(intent)));
     SpawnReport report;
     for (std::optional<Nanos> asked; report.state == SpawnState::kUp; nap()) {
       if (!pulse() && !asked) {
         asked = monotonic_now();
-        signal(Force::kAsk);
+        spawner_.signal(handle, Force::kAsk);
       } else if (asked && monotonic_now() > *asked + kDrain) {
-        signal(Force::kKill);
+        spawner_.signal(handle, Force::kKill);
       }
-      spawner_.observe(handle, [&](const Result<SpawnReport>& now) { report = now.value(); });
+      report = spawner_.observe(handle);
     }
-    signal(Force::kKill);
+    spawner_.signal(handle, Force::kKill);
     return leaving_ && report.exit != 0 ? kPreempted : report.exit.value_or(128 + report.signal);
   }
 

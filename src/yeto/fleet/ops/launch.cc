@@ -158,7 +158,7 @@ Status start_local_controller(const Launch& launch, const Context& context) {
   if (writes() > before) {
     return Unit{};
   }
-  LocalSpawner().terminate(controller, Force::kKill, [](const Result<Unit>&) {});
+  LocalSpawner().signal(controller, Force::kKill);
   return fail(ErrorCode::kUnreachable, "the controller did not start",
               paths.controller_log().string(),
               "the end of its log: " + last_lines(paths.controller_log(), 5));

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // What `yeto launch` answers, as JSON and as text.
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/ops/launch.h"
 #include "yeto/fleet/run/commands.h"
@@ -9,10 +9,6 @@ namespace yeto::fleet::ops {
 namespace {
 
 using Json = nlohmann::ordered_json;
-
-std::string dump(const Json& json) {
-  return json.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
-}
 
 Json limits_json(const FlagValues& flags) {
   Json out = Json::object();
@@ -55,7 +51,7 @@ std::string plan_json(const Launch& launch, const Context& context) {
     const Slot& slot = far ? record.offers.at(seat).front().slot : record.islands[i];
     islands[i][far ? "flags" : "argv"] =
         far ? node_spec(record, seat, slot).flags : island_argv(record, paths, seat);
-    islands[i]["env"] = island_env(record, slot);
+    islands[i]["env"] = island_env(record, slot, record.spec(seat));
     if (!record.has_nodes()) {
       secrets.push_back(strf("security/seat-{}.key", seat));
     }
@@ -66,32 +62,33 @@ std::string plan_json(const Launch& launch, const Context& context) {
       secrets.push_back(one.substr(0, one.find('=')));
     }
   }
-  return dump({{"schema", "yeto.plan/1"},
-               {"name", record.name},
-               {"folder", paths.root.string()},
-               {"output", stored["output"]},
-               {"islands", islands},
-               {"syncer", {{"argv", syncer_argv(record, paths, record.resumed > 0)}}},
-               {"controller", {{"argv", {context.program, "_controller", paths.root.string()}}}},
-               {"secrets", secrets},
-               {"limits", limits_json(record.flags)},
-               {"flags", stored["flags"]},
-               {"check", stored["check"]},
-               {"warnings", launch.notes}});
+  return json_document(
+      {{"schema", "yeto.plan/1"},
+       {"name", record.name},
+       {"folder", paths.root.string()},
+       {"output", stored["output"]},
+       {"islands", islands},
+       {"syncer", {{"argv", syncer_argv(record, paths, record.resumed > 0)}}},
+       {"controller", {{"argv", {context.program, "_controller", paths.root.string()}}}},
+       {"secrets", secrets},
+       {"limits", limits_json(record.flags)},
+       {"flags", stored["flags"]},
+       {"check", stored["check"]},
+       {"warnings", launch.notes}});
 }
 
 std::string launched_json(const Launch& launch) {
   const RunRecord& record = launch.record;
   const Json stored = Json::parse(run_record_json(record));
-  return dump({{"schema", "yeto.launch/1"},
-               {"name", record.name},
-               {"run_id", record.run_id},
-               {"folder", launch.paths.root.string()},
-               {"output", stored["output"]},
-               {"islands", record.islands.size()},
-               {"limits", limits_json(record.flags)},
-               {"check", stored["check"]},
-               {"warnings", launch.notes}});
+  return json_document({{"schema", "yeto.launch/1"},
+                        {"name", record.name},
+                        {"run_id", record.run_id},
+                        {"folder", launch.paths.root.string()},
+                        {"output", stored["output"]},
+                        {"islands", record.islands.size()},
+                        {"limits", limits_json(record.flags)},
+                        {"check", stored["check"]},
+                        {"warnings", launch.notes}});
 }
 
 std::string launched_text(const Launch& launch) {

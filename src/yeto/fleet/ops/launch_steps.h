@@ -10,12 +10,6 @@ inline void set_by_rule(FlagValues& flags, std::string_view name, std::string te
   flags.set(name, {std::move(text), "", "rule"});
 }
 
-// `flag` is given with dashes, or empty.
-inline FlagError flag_error(ErrorCode code, std::string flag, std::string what, std::string why,
-                            Notes hints) {
-  return {code, std::move(what), std::move(flag), "", 0, 0, std::move(why), std::move(hints)};
-}
-
 // input_checks.cc
 // An error in one value of a flag, given without dashes. `error.where` is the path looked at.
 FlagError value_error(std::string_view flag, const std::string& value, const Error& error);

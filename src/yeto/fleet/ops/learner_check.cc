@@ -5,15 +5,12 @@
 #include "yeto/base/process.h"
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/run/json_fields.h"
 
 namespace yeto::fleet::ops {
 namespace {
 
 using Json = nlohmann::ordered_json;
-
-Json member(const Json& object, const char* key) {
-  return object.is_object() ? object.value(key, Json()) : Json();
-}
 
 std::string text_of(const Json& value) {
   return value.is_string() ? value.get<std::string>() : value.is_null() ? "" : value.dump();

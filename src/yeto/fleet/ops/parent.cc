@@ -32,11 +32,6 @@ Result<lineage::ParentTrust> trust_of(const FlagValues& flags) {
   return out;
 }
 
-// The run that a snapshot lies in, islands/<seat>/snapshots/step-<n> below its folder.
-Result<RunRecord> run_of_snapshot(const fs::path& folder) {
-  return read_run_record({folder.parent_path().parent_path().parent_path().parent_path()});
-}
-
 // A field of the parent's recipe, as JSON.
 std::optional<std::string> told_by(const lineage::Parent& parent, const std::string& field) {
   const auto found = parent.recipe.fields.find(field);
@@ -140,8 +135,10 @@ Status find_parent(Launch& launch, const Registry& registry) {
   YETO_ASSIGN(out.parent, lineage::open_parent(place, trust, out.scratch->path()));
   YETO_TRY(branch ? take_form(out.parent, flags)
                   : check_resume(out.parent, flags, launch.record.islands.size()));
+  // A snapshot lies in islands/<seat>/snapshots/step-<n> below the folder of its run.
   if (out.parent.snapshot) {
-    if (const Result<RunRecord> run = run_of_snapshot(out.parent.folder)) {
+    const fs::path root = out.parent.folder.parent_path().parent_path().parent_path().parent_path();
+    if (const Result<RunRecord> run = read_run_record({root})) {
       add_merges(run->flags, out.parent.recipe);
     }
   }

@@ -2,7 +2,6 @@
 // What a launch decides about machines before it requests any: which hosts and offers, where the
 // controller runs, and whether all of them can be reached.
 #include <cmath>
-#include <cstdlib>
 
 #include "yeto/base/words.h"
 #include "yeto/config/secrets.h"

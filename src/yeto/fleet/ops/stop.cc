@@ -4,7 +4,6 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <cstdlib>
 
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/run/journal.h"
@@ -24,9 +23,8 @@ bool acknowledged(const RunPaths& paths, const std::string& id) {
 
 Status ask_controller(const RunPaths& paths, StopRequest request, double timeout_s,
                       const Context& context) {
-  const char* user = std::getenv("USER");
   request.id = make_ulid();
-  request.by = user != nullptr && *user != '\0' ? user : strf("uid {}", ::getuid());
+  request.by = variable("USER").empty() ? strf("uid {}", ::getuid()) : variable("USER");
   YETO_TRY(write_stop(paths, request));
   const Nanos end = monotonic_now() + from_seconds(timeout_s);
   while (true) {

@@ -166,12 +166,9 @@ class Teardown {
     const auto entries = read_journal(look_.paths.journal()).value_or(std::vector<JournalEntry>());
     for (const Recorded& one : recorded_processes(entries)) {
       add(one.token, one.handle);
-      if (one.handle.pid == 0) {
-        spawner_.find(one.token, [&](const Result<std::vector<Handle>>& list) {
-          for (const Handle& handle : list.value_or(std::vector<Handle>{})) {
-            add(one.token, handle);
-          }
-        });
+      for (const Handle& handle :
+           one.handle.pid == 0 ? spawner_.find(one.token) : std::vector<Handle>()) {
+        add(one.token, handle);
       }
     }
     // A damaged journal must not keep processes alive: the state names the newest ones too.
@@ -187,18 +184,12 @@ class Teardown {
   }
 
   void drop_gone(std::vector<Target>& targets) {
-    std::erase_if(targets, [&](const Target& target) {
-      bool gone = false;
-      spawner_.verify_gone(target.handle, [&](Result<GoneVerdict> verdict) {
-        gone = verdict && *verdict == GoneVerdict::kGone;
-      });
-      return gone;
-    });
+    std::erase_if(targets, [&](const Target& target) { return spawner_.is_gone(target.handle); });
   }
 
   void end_targets(std::vector<Target>& targets, Force force, Nanos limit) {
     for (const Target& target : targets) {
-      spawner_.terminate(target.handle, force, [](const Result<Unit>&) {});
+      spawner_.signal(target.handle, force);
     }
     while (!targets.empty() && monotonic_now() < limit) {
       context_.sleep(0.05);

@@ -8,7 +8,6 @@
 #include <utility>
 
 #include "yeto/base/format.h"
-#include "yeto/base/words.h"
 
 namespace yeto::fleet {
 namespace {

@@ -2,13 +2,14 @@
 #include <unistd.h>
 
 #include <algorithm>
-#include <cstdlib>
 
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/providers/clouds.h"
+#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/run/registry.h"
 
 namespace yeto::fleet {
 namespace {
@@ -42,24 +43,18 @@ Json offer_json(const Slot& slot) {
 }
 
 Machine machine_of(const Json& json, const std::string& name, const Slot& slot) {
-  const auto number = [&](const char* key) {
-    return json.value(key, Json()).is_number() ? std::optional(json[key].get<double>())
-                                               : std::nullopt;
-  };
   return {name,
           slot,
           json.at("id").get<std::string>(),
           json.value("address", ""),
-          number("usd_h"),
-          number("created_at"),
+          number_in(json, "usd_h"),
+          number_in(json, "created_at"),
           json.value("tags", Json::object()).value("yeto-owner", "")};
 }
 
 template <class Read>
 auto read(const Result<std::string>& answer, Read fields) -> Result<decltype(fields(Json()))> {
-  if (!answer) {
-    return fail(answer.error());
-  }
+  YETO_TRY(answer);
   try {
     return fields(Json::parse(*answer));
   } catch (const Json::exception& problem) {
@@ -73,9 +68,9 @@ Unit nothing(const Json&) { return {}; }
 }  // namespace
 
 std::string owner_tag() {
-  const char* name = std::getenv("YETO_OWNER");  // a head acts for its submitter
-  name = name != nullptr ? name : std::getenv("USER");
-  std::string out = plain_name(name != nullptr ? name : strf("uid-{}", ::getuid()));
+  // A head acts for its submitter.
+  std::string out =
+      plain_name(variable("YETO_OWNER", variable("USER", strf("uid-{}", ::getuid()))));
   std::erase_if(out, [](unsigned char c) { return std::isalnum(c) == 0 && c != '-'; });
   return out;
 }

@@ -389,15 +389,14 @@ TEST_F(ControllerTest, ANewControllerAdoptsByPidAndStartTime) {
     JournalEntry entry{
         .kind = "intent", .who = who, .attempt = 0, .token = strf("{}-{}", record_.run_id, who)};
     EXPECT_TRUE(journal->append(entry));
-    first.create(Intent{entry.token, std::move(argv), {}, paths_.logs() / strf("first{}.log", who)},
-                 [&](Result<Handle> made) {
-                   EXPECT_TRUE(made);
-                   entry.kind = "spawned";
-                   entry.handle = made.value_or(Handle{});
-                   if (record_outcome) {
-                     EXPECT_TRUE(journal->append(entry));
-                   }
-                 });
+    const Result<Handle> made = first.create(
+        Intent{entry.token, std::move(argv), {}, paths_.logs() / strf("first{}.log", who)});
+    EXPECT_TRUE(made);
+    entry.kind = "spawned";
+    entry.handle = made.value_or(Handle{});
+    if (record_outcome) {
+      EXPECT_TRUE(journal->append(entry));
+    }
     return entry.handle;
   };
   const auto argv_of = [&](std::vector<std::string> program, std::vector<std::string> more) {
@@ -426,9 +425,7 @@ TEST_F(ControllerTest, ANewControllerAdoptsByPidAndStartTime) {
   ASSERT_TRUE(until([&] {
     bool all = true;
     for (const Handle& handle : {syncer, orphan}) {
-      first.observe(handle, [&](Result<SpawnReport> report) {
-        all = all && report->state == SpawnState::kGone;
-      });
+      all = first.observe(handle).state == SpawnState::kGone && all;
     }
     return all;
   }));

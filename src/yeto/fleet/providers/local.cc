@@ -28,99 +28,58 @@ Handle child_handle(const ChildProcess& child) {
   return Handle{child.pid(), child_start_time(child.pid()).value_or(0)};
 }
 
-Result<Handle> handle_of(std::int64_t pid) {
-  const std::optional<std::uint64_t> start = process_start_time(pid);
-  if (!start) {
-    return fail(ErrorCode::kNotFound, strf("process {} does not exist", pid));
-  }
-  return Handle{pid, *start};
-}
-
 }  // namespace
 
-void LocalSpawner::create(Intent intent, Done<Handle> done) {
+Result<Handle> LocalSpawner::create(Intent intent) {
   const std::string token = intent.token;
   if (const auto found = children_.find(token);
       found != children_.end() && !found->second.process.poll()) {
-    done(found->second.handle);
-    return;
+    return found->second.handle;
   }
   intent.env.push_back(strf("{}={}", kTokenVariable, token));
-  Result<ChildProcess> child = start_logged(std::move(intent), ChildGroup::kOwn);
-  if (!child) {
-    done(fail(std::move(child).error()));
-    return;
-  }
-  const Handle handle = child_handle(*child);
+  YETO_ASSIGN(ChildProcess child, start_logged(std::move(intent), ChildGroup::kOwn));
+  const Handle handle = child_handle(child);
   children_.erase(token);
-  children_.emplace(token, Child{handle, std::move(*child)});
-  done(handle);
+  children_.emplace(token, Child{handle, std::move(child)});
+  return handle;
 }
 
-void LocalSpawner::find(std::string token, Done<std::vector<Handle>> done) {
+std::vector<Handle> LocalSpawner::find(const std::string& token) {
   std::vector<Handle> out;
   for (const std::int64_t pid : processes_with_environment(strf("{}={}", kTokenVariable, token))) {
-    if (const Result<Handle> handle = handle_of(pid)) {
-      out.push_back(*handle);
+    if (const std::optional<std::uint64_t> start = process_start_time(pid)) {
+      out.push_back({pid, *start});
     }
   }
   // Children inherit the variable; the oldest is the one that was created.
-  std::sort(out.begin(), out.end(), [](const Handle& a, const Handle& b) {
-    return std::pair(a.start_time, a.pid) < std::pair(b.start_time, b.pid);
-  });
-  done(std::move(out));
+  std::ranges::sort(out, {}, [](const Handle& one) { return std::pair(one.start_time, one.pid); });
+  return out;
 }
 
-LocalSpawner::Child* LocalSpawner::child_of(const Handle& handle) {
+SpawnReport LocalSpawner::observe(Handle handle) {
   for (auto& [token, child] : children_) {
     if (child.handle == handle) {
-      return &child;
+      const std::optional<ExitStatus> ended = child.process.poll();
+      return ended ? SpawnReport{SpawnState::kGone, ended->code, ended->signal} : SpawnReport{};
     }
   }
-  return nullptr;
+  return {.state = is_alive(handle) ? SpawnState::kUp : SpawnState::kGone};
 }
 
-void LocalSpawner::observe(Handle handle, Done<SpawnReport> done) {
-  if (Child* child = child_of(handle)) {
-    const std::optional<ExitStatus> ended = child->process.poll();
-    done(ended ? SpawnReport{SpawnState::kGone, ended->code, ended->signal} : SpawnReport{});
-    return;
+Status LocalSpawner::terminate(Handle handle, Force force) {
+  const int number = force == Force::kKill ? SIGKILL : SIGTERM;
+  if (handle.pid > 1 && !is_gone(handle) && ::kill(static_cast<pid_t>(-handle.pid), number) != 0 &&
+      errno != ESRCH) {
+    return fail(io_error("cannot signal the process group", strf("pid {}", handle.pid), errno));
   }
-  done(SpawnReport{.state = is_alive(handle) ? SpawnState::kUp : SpawnState::kGone});
+  return Unit{};
 }
 
-void LocalSpawner::terminate(Handle handle, Force force, Done<Unit> done) {
-  if (Child* child = child_of(handle)) {
-    child->process.poll();
-  }
-  // Either the leader is ours, or its pid is free and the group, if there is one, is what it left
-  // behind: the system does not give out a pid that is still the number of a group.
-  const bool leader = is_alive(handle);
-  const bool orphans =
-      !leader && !child_start_time(handle.pid) && !group_members(handle.pid).empty();
-  if (handle.pid <= 1 || (!leader && !orphans)) {
-    done(Unit{});
-    return;
-  }
-  const int signal = force == Force::kKill ? SIGKILL : SIGTERM;
-  if (::kill(static_cast<pid_t>(-handle.pid), signal) != 0 && errno != ESRCH) {
-    done(fail(io_error("cannot signal the process group", strf("pid {}", handle.pid), errno)));
-    return;
-  }
-  done(Unit{});
-}
-
-void LocalSpawner::verify_gone(Handle handle, Done<GoneVerdict> done) {
-  if (Child* child = child_of(handle)) {
-    child->process.poll();
-  }
-  if (is_alive(handle)) {
-    done(GoneVerdict::kPresent);
-    return;
-  }
-  // Another process with this pid means that ours is gone and so is its group.
-  const bool reused = child_start_time(handle.pid).has_value();
-  done(reused || group_members(handle.pid).empty() ? GoneVerdict::kGone : GoneVerdict::kPresent);
+bool LocalSpawner::is_gone(Handle handle) {
+  observe(handle);  // This reaps a child that has ended.
+  // Another process with this pid means that ours is gone and so is its group: the system does not
+  // give out a pid that is still the number of a group.
+  return !is_alive(handle) && (child_start_time(handle.pid) || group_members(handle.pid).empty());
 }
 
 Result<Handle> spawn_detached(const std::vector<std::string>& argv,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// LocalSpawner: processes of this machine. Callbacks come within the call. Not thread-safe.
+// LocalSpawner: processes of this machine. Not thread-safe.
 #pragma once
 
 #include <map>
@@ -16,18 +16,17 @@ inline constexpr const char* kTokenVariable = "YETO_PROCESS";
 
 class LocalSpawner : public Spawner {
  public:
-  void create(Intent intent, Done<Handle> done) override;
-  void find(std::string token, Done<std::vector<Handle>> done) override;
-  void observe(Handle handle, Done<SpawnReport> done) override;
-  void terminate(Handle handle, Force force, Done<Unit> done) override;
-  void verify_gone(Handle handle, Done<GoneVerdict> done) override;
+  Result<Handle> create(Intent intent) override;
+  std::vector<Handle> find(const std::string& token) override;
+  SpawnReport observe(Handle handle) override;
+  Status terminate(Handle handle, Force force) override;
+  bool is_gone(Handle handle) override;
 
  private:
   struct Child {
     Handle handle;
     ChildProcess process;
   };
-  Child* child_of(const Handle& handle);
 
   std::map<std::string, Child> children_;  // by token
 };

@@ -29,32 +29,21 @@ class LocalSpawnerTest : public ::testing::Test {
   }
   void TearDown() override {
     for (const Handle& handle : made_) {
-      spawner_.terminate(handle, Force::kKill, [](const Result<Unit>&) {});
+      spawner_.signal(handle, Force::kKill);
       EXPECT_TRUE(until([&] { return gone(handle); }));
     }
     fs::remove_all(dir_);
   }
   Result<Handle> run(const std::string& script, const std::string& token = "t") {
-    Result<Handle> out = fail(ErrorCode::kInternal, "no answer");
-    spawner_.create(Intent{token, {"/bin/sh", "-c", script}, {"COLOUR=blue"}, dir_ / "log"},
-                    [&](Result<Handle> made) { out = std::move(made); });
+    Result<Handle> out =
+        spawner_.create(Intent{token, {"/bin/sh", "-c", script}, {"COLOUR=blue"}, dir_ / "log"});
     if (out) {
       made_.push_back(*out);
     }
     return out;
   }
-  SpawnReport observe(const Handle& handle) {
-    SpawnReport out;
-    spawner_.observe(handle,
-                     [&](Result<SpawnReport> report) { out = report.value_or(SpawnReport{}); });
-    return out;
-  }
-  bool gone(const Handle& handle) {
-    bool out = false;
-    spawner_.verify_gone(handle,
-                         [&](Result<GoneVerdict> verdict) { out = verdict == GoneVerdict::kGone; });
-    return out;
-  }
+  SpawnReport observe(const Handle& handle) { return spawner_.observe(handle); }
+  bool gone(const Handle& handle) { return spawner_.is_gone(handle); }
   template <class Condition>
   static bool until(Condition condition, double limit_s = 20) {
     const Nanos end = monotonic_now() + from_seconds(limit_s);
@@ -87,9 +76,7 @@ TEST_F(LocalSpawnerTest, ExitCodeSignalAndOutputAreKept) {
 }
 
 TEST_F(LocalSpawnerTest, AMissingProgramIsNamed) {
-  Result<Handle> out = Handle{};
-  spawner_.create(Intent{"t", {"/no/such/program"}, {}, dir_ / "log"},
-                  [&](Result<Handle> made) { out = std::move(made); });
+  const Result<Handle> out = spawner_.create(Intent{"t", {"/no/such/program"}, {}, dir_ / "log"});
   ASSERT_FALSE(out);
   EXPECT_NE(out.error().what.find("/no/such/program"), std::string::npos);
 }
@@ -106,7 +93,7 @@ TEST_F(LocalSpawnerTest, TheWholeGroupIsEnded) {
   ASSERT_TRUE(handle);
   ASSERT_TRUE(until([&] { return group_members(handle->pid).size() == 2; }));
   EXPECT_FALSE(gone(*handle));
-  spawner_.terminate(*handle, Force::kAsk, [](const Result<Unit>& done) { EXPECT_TRUE(done); });
+  EXPECT_TRUE(spawner_.terminate(*handle, Force::kAsk));
   EXPECT_TRUE(until([&] { return gone(*handle); }));
   EXPECT_TRUE(group_members(handle->pid).empty());
   EXPECT_EQ(observe(*handle).signal, SIGTERM);
@@ -117,7 +104,7 @@ TEST_F(LocalSpawnerTest, WorkersOfADeadLeaderAreEndedToo) {
   ASSERT_TRUE(handle);
   ASSERT_TRUE(until([&] { return observe(*handle).state == SpawnState::kGone; }));
   EXPECT_FALSE(gone(*handle)) << "its worker lives";
-  spawner_.terminate(*handle, Force::kKill, [](const Result<Unit>&) {});
+  spawner_.signal(*handle, Force::kKill);
   EXPECT_TRUE(until([&] { return gone(*handle); }));
 }
 
@@ -127,7 +114,7 @@ TEST_F(LocalSpawnerTest, AReusedPidIsNotSignalled) {
   Handle other = *handle;
   other.start_time += 1;  // what a stale record would say
   EXPECT_FALSE(is_alive(other));
-  spawner_.terminate(other, Force::kKill, [](const Result<Unit>& done) { EXPECT_TRUE(done); });
+  EXPECT_TRUE(spawner_.terminate(other, Force::kKill));
   EXPECT_TRUE(gone(other));
   EXPECT_TRUE(is_alive(*handle));
 }
@@ -139,14 +126,11 @@ TEST_F(LocalSpawnerTest, AProcessIsFoundByItsToken) {
   std::vector<Handle> found;
   // Between fork and exec the environment is still the parent's.
   ASSERT_TRUE(until([&] {
-    spawner_.find(token, [&](Result<std::vector<Handle>> list) {
-      found = list.value_or(std::vector<Handle>{});
-    });
+    found = spawner_.find(token);
     return !found.empty();
   }));
   EXPECT_EQ(found, std::vector<Handle>{*handle});
-  spawner_.find(token + "x",
-                [&](Result<std::vector<Handle>> list) { EXPECT_TRUE(list && list->empty()); });
+  EXPECT_TRUE(spawner_.find(token + "x").empty());
 }
 
 TEST_F(LocalSpawnerTest, AStoppedProcessNeedsTheKill) {
@@ -154,7 +138,7 @@ TEST_F(LocalSpawnerTest, AStoppedProcessNeedsTheKill) {
   ASSERT_TRUE(handle);
   ASSERT_EQ(::kill(static_cast<pid_t>(handle->pid), SIGSTOP), 0);
   EXPECT_EQ(observe(*handle).state, SpawnState::kUp);
-  spawner_.terminate(*handle, Force::kKill, [](const Result<Unit>&) {});
+  spawner_.signal(*handle, Force::kKill);
   EXPECT_TRUE(until([&] { return gone(*handle); }));
 }
 

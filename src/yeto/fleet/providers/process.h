@@ -2,6 +2,7 @@
 // What the operating system knows of processes. Thread-safe, no state.
 #pragma once
 
+#include <unistd.h>
 #include <cstdint>
 #include <optional>
 #include <string>
@@ -25,6 +26,6 @@ inline bool is_alive(const Handle& handle) {
   return handle.pid > 0 && process_start_time(handle.pid) == handle.start_time;
 }
 // This process.
-Handle own_handle();
+inline Handle own_handle() { return {::getpid(), process_start_time(::getpid()).value_or(0)}; }
 
 }  // namespace yeto::fleet

@@ -2,7 +2,6 @@
 #include <dirent.h>
 #include <unistd.h>
 
-#include <algorithm>
 #include <climits>
 #include <cstdlib>
 #include <fstream>
@@ -25,26 +24,20 @@ struct Stat {
 std::optional<Stat> read_stat(std::int64_t pid) {
   std::ifstream in(strf("/proc/{}/stat", pid));
   std::string text;
-  if (!std::getline(in, text)) {
-    return std::nullopt;
-  }
+  std::getline(in, text);
   const std::size_t close = text.rfind(')');
   if (close == std::string::npos) {
     return std::nullopt;
   }
   std::istringstream fields(text.substr(close + 1));
   Stat out;
-  std::string word;
+  std::string skipped;
   // Field 3 is the state, 5 the group, 22 the start time.
-  for (int field = 3; field <= 22 && fields >> word; ++field) {
-    if (field == 3) {
-      out.state = word[0];
-    } else if (field == 5) {
-      out.group = std::strtoll(word.c_str(), nullptr, 10);
-    } else if (field == 22) {
-      out.start_time = std::strtoull(word.c_str(), nullptr, 10);
-    }
+  fields >> out.state >> skipped >> out.group;
+  for (int field = 6; field < 22; ++field) {
+    fields >> skipped;
   }
+  fields >> out.start_time;
   return out;
 }
 
@@ -104,11 +97,6 @@ std::vector<std::int64_t> processes_with_environment(const std::string& entry) {
     }
   }
   return out;
-}
-
-Handle own_handle() {
-  const std::int64_t pid = ::getpid();
-  return Handle{pid, process_start_time(pid).value_or(0)};
 }
 
 }  // namespace yeto::fleet

@@ -84,9 +84,4 @@ std::vector<std::int64_t> processes_with_environment(const std::string& entry) {
   return out;
 }
 
-Handle own_handle() {
-  const std::int64_t pid = ::getpid();
-  return Handle{pid, process_start_time(pid).value_or(0)};
-}
-
 }  // namespace yeto::fleet

@@ -58,14 +58,12 @@ Result<int> Controller::run() {
     say(LogLevel::kInfo, "the run has already ended: {}", run_state_name(before->state));
     return before->exit.value_or(0);
   }
-  Status taken = take_run();
-  if (!taken) {
-    if (taken.error().code == ErrorCode::kNameTaken) {
-      say(LogLevel::kError, "{}", taken.error().what);
-      return kExitFenced;
-    }
-    return fail(std::move(taken).error());
+  const Status taken = take_run();
+  if (!taken && taken.error().code == ErrorCode::kNameTaken) {
+    say(LogLevel::kError, "{}", taken.error().what);
+    return kExitFenced;
   }
+  YETO_TRY(taken);
   // The control store may have had a newer state.
   const StoredState state = read_state(paths_).value_or(StoredState{});
   if (is_terminal(state.state)) {
@@ -91,8 +89,7 @@ Result<int> Controller::run() {
 Status Controller::take_run() {
   YETO_ASSIGN(lock_, lock_run(paths_, 0));
   YETO_TRY(machines_.take_run());
-  YETO_ASSIGN(Journal journal, Journal::open(paths_.journal()));
-  journal_ = std::move(journal);
+  YETO_ASSIGN(journal_, Journal::open(paths_.journal()));
   YETO_TRY(write_controller(paths_, hooks_.self));
   return journal_->append(JournalEntry{.kind = "controller", .handle = hooks_.self});
 }
@@ -139,7 +136,7 @@ Status Controller::begin_or_restore() {
     const int first = earlier == before.end() ? 0 : earlier->second.attempt + 1;
     restored.processes.push_back({who, one.attempt, one.attempt - first});
   }
-  feed(restored.processes.empty() ? Event(event::Begin{}) : Event(std::move(restored)));
+  feed(restored);
   adopt(newest);
   for (const JournalEntry& entry : parts.now) {
     if (entry.kind == "stop") {
@@ -153,16 +150,12 @@ Status Controller::begin_or_restore() {
 
 void Controller::adopt(const std::map<int, Recorded>& newest) {
   for (const auto& [who, one] : newest) {
-    Live live{one.attempt, one.token, one.handle};
+    Live live{one.attempt, one.handle};
     if (live.handle.pid == 0) {
       // The outcome of this create was never recorded: the process is found by its token, or there
       // is none.
-      spawner_.find(one.token, [&](Result<std::vector<Handle>> found) {
-        if (found && !found->empty()) {
-          live.handle = found->front();
-        }
-      });
-      if (live.handle.pid != 0) {
+      if (const std::vector<Handle> found = spawner_.find(one.token); !found.empty()) {
+        live.handle = found.front();
         note({.kind = "spawned",
               .who = who,
               .attempt = one.attempt,
@@ -171,7 +164,7 @@ void Controller::adopt(const std::map<int, Recorded>& newest) {
       }
     }
     live_[who] = live;
-    if (live.handle.pid != 0 && observe(live.handle).state == SpawnState::kUp) {
+    if (live.handle.pid != 0 && spawner_.observe(live.handle).state == SpawnState::kUp) {
       say(LogLevel::kInfo, "adopted {} attempt {}, pid {}", who_text(who), one.attempt,
           live.handle.pid);
       feed(event::ProcessUp{who, one.attempt});
@@ -182,16 +175,10 @@ void Controller::adopt(const std::map<int, Recorded>& newest) {
 }
 
 void Controller::step() {
-  spawner_.poll();
-  for (std::size_t i = pending_starts_.size(); i-- > 0;) {
-    if (monotonic_now() >= pending_starts_[i].next) {
-      const action::Start start = pending_starts_[i].start;
-      pending_starts_.erase(pending_starts_.begin() + static_cast<std::ptrdiff_t>(i));
-      apply_start(start);
-    }
+  while (!pending_starts_.empty() && monotonic_now() >= pending_starts_.begin()->first) {
+    apply_start(pending_starts_.extract(pending_starts_.begin()).mapped());
   }
   watch_processes();
-  watch_export();
   watch_helpers();
   watch_status();
   watch_stop();
@@ -238,8 +225,7 @@ void Controller::apply(const Action& action) {
 // A line that cannot be written (disk full) is said in the log; only intents must be on disk
 // (apply_start).
 void Controller::note(JournalEntry entry) {
-  const Status written = journal_->append(std::move(entry));
-  if (!written) {
+  if (const Status written = journal_->append(std::move(entry)); !written) {
     say(LogLevel::kWarn, "journal: {}", written.error().what);
   }
 }
@@ -271,26 +257,28 @@ Status Controller::start_process(const action::Start& start) {
     std::filesystem::create_directories(paths_.island(start.who), problem);
     std::filesystem::remove(paths_.heartbeat(start.who), problem);  // of the previous attempt
   }
-  JournalEntry entry{
+  const JournalEntry entry{
       .kind = "intent", .who = start.who, .attempt = start.attempt, .token = intent.token};
   YETO_TRY(journal_->append(entry));
-  spawner_.create(std::move(intent), [&](Result<Handle> made) {
-    if (!made) {
-      entry.kind = "spawn_failed";
-      entry.reason = made.error().what;
-      note(entry);
-      feed(event::SpawnFailed{start.who, start.attempt, made.error().what});
-      return;
-    }
-    entry.kind = "spawned";
-    entry.handle = *made;
-    live_[start.who] = Live{start.attempt, entry.token, *made};
-    note(entry);
+  if (const Result<Handle> made = spawn(std::move(intent), entry)) {
+    live_[start.who] = Live{start.attempt, *made};
     say(LogLevel::kInfo, "{}: started attempt {}, pid {}", who_text(start.who), start.attempt,
         made->pid);
     feed(event::ProcessUp{start.who, start.attempt});
-  });
+  } else {
+    feed(event::SpawnFailed{start.who, start.attempt, made.error().what});
+  }
   return Unit{};
+}
+
+// Creates the process whose intent is `entry`, and journals the outcome.
+Result<Handle> Controller::spawn(Intent intent, JournalEntry entry) {
+  Result<Handle> made = spawner_.create(std::move(intent));
+  entry.kind = made ? "spawned" : "spawn_failed";
+  entry.handle = made.value_or(Handle{});
+  entry.reason = made ? "" : made.error().what;
+  note(std::move(entry));
+  return made;
 }
 
 void Controller::apply_start(const action::Start& start) {
@@ -302,35 +290,19 @@ void Controller::apply_start(const action::Start& start) {
   if (!recorded) {
     say(LogLevel::kError, "cannot start {} yet, will retry: {}", who_text(start.who),
         recorded.error().what);
-    pending_starts_.push_back({start, monotonic_now() + kStartRetry});
+    pending_starts_.emplace(monotonic_now() + kStartRetry, start);
   }
 }
 
 void Controller::apply_terminate(const action::Terminate& order) {
   if (record_.offers.contains(order.who)) {
     machines_.stop(order.who);
-    return;
-  }
-  const auto found = live_.find(order.who);
-  if (found == live_.end()) {
-    return;
-  }
-  spawner_.terminate(found->second.handle, order.force ? Force::kKill : Force::kAsk,
-                     [&](Result<Unit> done) {
-                       if (!done) {
-                         say(LogLevel::kWarn, "{}: {}", who_text(order.who), done.error().what);
-                       }
-                     });
-}
-
-SpawnReport Controller::observe(const Handle& handle) {
-  SpawnReport out;
-  spawner_.observe(handle, [&](Result<SpawnReport> report) {
-    if (report) {
-      out = *report;
+  } else if (live_.contains(order.who)) {
+    const Force force = order.force ? Force::kKill : Force::kAsk;
+    if (const Status done = spawner_.terminate(live_.at(order.who).handle, force); !done) {
+      say(LogLevel::kWarn, "{}: {}", who_text(order.who), done.error().what);
     }
-  });
-  return out;
+  }
 }
 
 bool Controller::has_artifact(int seat) const {
@@ -342,7 +314,7 @@ bool Controller::has_artifact(int seat) const {
 void Controller::watch_processes() {
   const std::map<int, Live> now_live = live_;
   for (const auto& [who, live] : now_live) {
-    const SpawnReport report = observe(live.handle);
+    const SpawnReport report = spawner_.observe(live.handle);
     if (report.state == SpawnState::kGone) {
       process_gone(who, report);
     } else if (record_.spec(who).heartbeat == HeartbeatSource::kFile) {
@@ -355,9 +327,7 @@ void Controller::process_gone(int who, const SpawnReport& report) {
   const Live live = live_[who];
   live_.erase(who);
   // What is left of its group (workers of a killed learner) would train on against nobody.
-  if (live.handle.pid != 0) {
-    spawner_.terminate(live.handle, Force::kKill, [](const Result<Unit>&) {});
-  }
+  spawner_.signal(live.handle, Force::kKill);
   event::Exited exited{who, live.attempt, report.exit, report.signal, has_artifact(who)};
   if (who == kSyncerSeat) {
     watch_status();
@@ -373,26 +343,15 @@ void Controller::process_gone(int who, const SpawnReport& report) {
 
 std::optional<Handle> Controller::spawn_helper(const std::string& name,
                                                std::vector<std::string> argv) {
-  std::optional<Handle> out;
-  Intent intent;
-  intent.token = strf("{}-{}-{}", process_token(record_, kSyncerSeat, 0), name, ++helpers_);
-  intent.argv = std::move(argv);
-  intent.log_file = paths_.controller_log();
-  const JournalEntry entry{.kind = "intent", .token = intent.token};
+  const std::string token =
+      strf("{}-{}-{}", process_token(record_, kSyncerSeat, 0), name, ++helpers_);
+  const JournalEntry entry{.kind = "intent", .token = token};
   note(entry);
-  spawner_.create(std::move(intent), [&](Result<Handle> made) {
-    JournalEntry outcome = entry;
-    outcome.kind = made ? "spawned" : "spawn_failed";
-    if (made) {
-      outcome.handle = *made;
-      out = *made;
-    } else {
-      outcome.reason = made.error().what;
-      say(LogLevel::kWarn, "{}: {}", name, made.error().what);
-    }
-    note(outcome);
-  });
-  return out;
+  const Result<Handle> made = spawn({token, std::move(argv), {}, paths_.controller_log()}, entry);
+  if (!made) {
+    say(LogLevel::kWarn, "{}: {}", name, made.error().what);
+  }
+  return made ? std::optional(*made) : std::nullopt;
 }
 
 void Controller::apply_finish(StopMode mode) {
@@ -403,43 +362,41 @@ void Controller::apply_finish(StopMode mode) {
   }
 }
 
+// Reports the end of a helper once, and then forgets it. Kills one that is overdue.
+std::optional<SpawnReport> Controller::helper_ended(std::optional<Handle>& helper, bool overdue) {
+  const SpawnReport report = helper ? spawner_.observe(*helper) : SpawnReport{};
+  if (report.state == SpawnState::kGone) {
+    helper.reset();
+    return report;
+  }
+  if (helper && overdue) {
+    spawner_.signal(*helper, Force::kKill);
+  }
+  return std::nullopt;
+}
+
 void Controller::watch_helpers() {
-  const Nanos now = monotonic_now();
-  if (finish_) {
-    const SpawnReport report = observe(*finish_);
-    if (report.state == SpawnState::kGone) {
-      finish_.reset();
-      feed(event::FinishSent{report.exit == 0});
-    } else if (now >= finish_deadline_) {
-      spawner_.terminate(*finish_, Force::kKill, [](const Result<Unit>&) {});
-    }
+  if (helper_ended(export_, false)) {
+    stage({paths_.exported()});
+    std::error_code problem;
+    std::filesystem::remove_all(paths_.exported(), problem);
   }
-  if (plot_) {
-    const SpawnReport report = observe(*plot_);
-    if (report.state == SpawnState::kGone) {
-      if (report.exit != 0) {
-        say(LogLevel::kWarn, "could not draw the loss plot; see the output above");
-      }
-      plot_.reset();
-      finish_delivery();
-    } else if (now >= plot_deadline_) {
-      spawner_.terminate(*plot_, Force::kKill, [](const Result<Unit>&) {});
-    }
+  if (const auto report = helper_ended(finish_, monotonic_now() >= finish_deadline_)) {
+    feed(event::FinishSent{report->exit == 0});
   }
-  if (send_) {
-    const SpawnReport report = observe(*send_);
-    if (report.state == SpawnState::kGone) {
-      send_.reset();
-      if (report.exit == 0) {
-        end_delivery(record_.output);
-      } else {
-        feed(event::Delivered{
-            false, strf("the upload to {} failed, see {}; the artifact is in {}", record_.output,
-                        paths_.controller_log().string(), paths_.artifacts().string())});
-      }
-    } else if (hooks_.down_requested()) {
-      spawner_.terminate(*send_, Force::kKill, [](const Result<Unit>&) {});
+  if (const auto report = helper_ended(plot_, monotonic_now() >= plot_deadline_)) {
+    if (report->exit != 0) {
+      say(LogLevel::kWarn, "could not draw the loss plot; see the output above");
     }
+    finish_delivery();
+  }
+  if (const auto report = helper_ended(send_, hooks_.down_requested());
+      report && report->exit == 0) {
+    end_delivery(record_.output);
+  } else if (report) {
+    feed(event::Delivered{
+        false, strf("the upload to {} failed, see {}; the artifact is in {}", record_.output,
+                    paths_.controller_log().string(), paths_.artifacts().string())});
   }
 }
 
@@ -494,15 +451,6 @@ void Controller::apply_deliver(const std::vector<int>& seats) {
   }
   if (!export_) {
     stage(results);
-  }
-}
-
-void Controller::watch_export() {
-  if (export_ && observe(*export_).state == SpawnState::kGone) {
-    export_.reset();
-    stage({paths_.exported()});
-    std::error_code problem;
-    std::filesystem::remove_all(paths_.exported(), problem);
   }
 }
 
@@ -631,15 +579,10 @@ std::vector<std::string> Controller::survivors() {
     return {entries.error().what};
   }
   for (const Recorded& one : recorded_processes(*entries)) {
-    if (one.handle.pid == 0) {
-      continue;
+    if (one.handle.pid != 0 && !spawner_.is_gone(one.handle)) {
+      out.push_back(strf("pid {} ({})", one.handle.pid, one.token));
+      spawner_.signal(one.handle, Force::kKill);
     }
-    spawner_.verify_gone(one.handle, [&](Result<GoneVerdict> verdict) {
-      if (!verdict || *verdict == GoneVerdict::kPresent) {
-        out.push_back(strf("pid {} ({})", one.handle.pid, one.token));
-        spawner_.terminate(one.handle, Force::kKill, [](const Result<Unit>&) {});
-      }
-    });
   }
   return out;
 }
@@ -650,9 +593,7 @@ int Controller::close_run() {
     hooks_.wait(kSecond / 2);
     left = survivors();
   }
-  for (std::string& machine : machines_.left()) {
-    left.push_back(std::move(machine));
-  }
+  std::ranges::copy(machines_.left(), std::back_inserter(left));
   if (!left.empty()) {
     say(LogLevel::kError, "still running: {}", left.front());
     StoredState state = read_state(paths_).value_or(StoredState{});

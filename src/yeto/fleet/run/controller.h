@@ -43,12 +43,7 @@ class Controller {
  private:
   struct Live {
     int attempt = 0;
-    std::string token;
     Handle handle;
-  };
-  struct PendingStart {
-    action::Start start;
-    Nanos next = 0;
   };
 
   Status take_run();
@@ -60,12 +55,12 @@ class Controller {
   void apply(const Action& action);
   void apply_start(const action::Start& start);
   Status start_process(const action::Start& start);
+  Result<Handle> spawn(Intent intent, JournalEntry entry);
   Intent intent_of(const action::Start& start) const;
   void apply_terminate(const action::Terminate& order);
   void apply_finish(StopMode mode);
   void apply_deliver(const std::vector<int>& seats);
   void stage(const std::vector<std::filesystem::path>& results);
-  void watch_export();
   void finish_delivery();
   void end_delivery(const std::string& place);
   void watch_processes();
@@ -78,7 +73,7 @@ class Controller {
   int close_run();
   std::vector<std::string> survivors();
   void note(JournalEntry entry);
-  SpawnReport observe(const Handle& handle);
+  std::optional<SpawnReport> helper_ended(std::optional<Handle>& helper, bool overdue);
   std::optional<Handle> spawn_helper(const std::string& name, std::vector<std::string> argv);
   bool has_artifact(int seat) const;
 
@@ -92,8 +87,8 @@ class Controller {
   std::optional<Journal> journal_;
   std::map<int, Live> live_;
   std::deque<Event> queue_;
-  std::vector<PendingStart> pending_starts_;
-  std::optional<Handle> finish_;  // the process that sends FINISH
+  std::multimap<Nanos, action::Start> pending_starts_;  // by the time of the next try
+  std::optional<Handle> finish_;                        // the process that sends FINISH
   Nanos finish_deadline_ = 0;
   std::optional<Handle> plot_;
   Nanos plot_deadline_ = 0;

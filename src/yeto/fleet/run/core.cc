@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <array>
+#include <span>
 #include <utility>
 
 #include "yeto/base/format.h"
@@ -27,9 +28,8 @@ constexpr std::array<int, 4> kIslandFinal = {64, 65, 80, 82};
 constexpr std::array<int, 2> kNotItsFault = {69, 81};
 constexpr std::array<int, 4> kSyncerFinal = {64, 65, 66, 82};
 
-template <std::size_t n>
-bool is_one_of(const std::array<int, n>& codes, std::optional<int> code) {
-  return code && std::find(codes.begin(), codes.end(), *code) != codes.end();
+bool is_one_of(std::span<const int> codes, std::optional<int> code) {
+  return code && std::ranges::count(codes, *code) > 0;
 }
 
 // Pause before the next start: doubles with each failure in a row.
@@ -129,14 +129,6 @@ void FleetCore::escalate(int who, Process& p, Nanos now) {
 }
 
 // --- events
-
-void FleetCore::handle(const event::Begin&, Nanos now) {
-  last_report_ = now;
-  start(kSyncerSeat);
-  for (int seat = 0; seat < config_.islands; ++seat) {
-    start(seat);
-  }
-}
 
 void FleetCore::handle(const event::Restored& e, Nanos now) {
   last_report_ = now;
@@ -588,14 +580,12 @@ bool FleetCore::settled(const Island& island) const {
 // Without a live island the syncer has nothing to do; with a finished one it may still write its
 // end.
 void FleetCore::check_settled(Nanos now) {
-  if (!std::all_of(islands_.begin(), islands_.end(),
-                   [&](const Island& i) { return !i.trains || settled(i); })) {
+  if (!std::ranges::all_of(islands_, [&](const Island& i) { return !i.trains || settled(i); })) {
     settled_since_.reset();
     return;
   }
-  const bool any_done = std::any_of(islands_.begin(), islands_.end(), [](const Island& i) {
-    return i.trains && i.state == IslandState::kDone;
-  });
+  const bool any_done = std::ranges::any_of(
+      islands_, [](const Island& i) { return i.trains && i.state == IslandState::kDone; });
   if (!any_done) {
     if (!stop_) {
       failure_ = failure_exit();
@@ -603,9 +593,7 @@ void FleetCore::check_settled(Nanos now) {
     stop_all(now, "no island is left");
     return;
   }
-  if (!settled_since_) {
-    settled_since_ = now;
-  }
+  settled_since_ = settled_since_.value_or(now);
   const bool waited = now - *settled_since_ >= config_.final_timeout + kSettledSlack;
   if (waited || (!syncer_.up && !syncer_.starting)) {
     stop_all(now, "all islands are done");
@@ -645,8 +633,7 @@ int FleetCore::failure_exit() const {
 
 bool FleetCore::anything_up() const {
   return syncer_.up || syncer_.starting ||
-         std::any_of(islands_.begin(), islands_.end(),
-                     [](const Island& i) { return i.up || i.starting; });
+         std::ranges::any_of(islands_, [](const Island& i) { return i.up || i.starting; });
 }
 
 // --- the end
@@ -711,49 +698,32 @@ void FleetCore::end_run() {
   conclude();
   decide(kWholeRun, "end",
          strf("{}{}{}", run_state_name(final_state_), error_.empty() ? "" : ": ", error_));
-  actions_.emplace_back(action::End{});
 }
 
 void FleetCore::conclude() {
   const bool delivered = !artifact_.empty();
-  const auto fail_with = [&](int code, const std::string& text) {
-    final_state_ = RunState::kFailed;
-    final_exit_ = code;
-    if (error_.empty()) {
-      error_ = text;
-    }
-  };
+  final_state_ = RunState::kFailed;
   if (down_) {
     final_state_ = RunState::kDown;
-    final_exit_.reset();
     error_.clear();
-    return;
-  }
-  if (failure_) {
-    fail_with(*failure_, "no island is left");
-    return;
-  }
-  if (syncer_exit_ == 4) {
-    fail_with(4, "quorum lost");
-    return;
-  }
-  if (stop_) {
+  } else if (failure_ || syncer_exit_ == 4) {
+    final_exit_ = failure_.value_or(4);
+    error_ = !error_.empty() ? error_ : failure_ ? "no island is left" : "quorum lost";
+  } else if (stop_) {
     final_state_ = RunState::kStopped;
     const bool lost_work = !delivered && global_step_ > 0 && *stop_ == StopMode::kFinish;
     final_exit_ = lost_work || !delivery_error_.empty() ? 2 : limit_.empty() ? 0 : kExitLimit;
     error_ = !delivery_error_.empty() ? delivery_error_
              : lost_work              ? "no island saved an adapter"
                                       : limit_;
-    return;
-  }
-  if (!delivered) {
+  } else if (!delivered) {
+    final_exit_ = 2;
     error_ = delivery_error_.empty() ? "no island saved an adapter" : delivery_error_;
-    fail_with(2, error_);
-    return;
+  } else {
+    final_state_ = RunState::kSucceeded;
+    final_exit_ = 0;
+    error_.clear();
   }
-  final_state_ = RunState::kSucceeded;
-  final_exit_ = 0;
-  error_.clear();
 }
 
 CoreView FleetCore::view() const {
@@ -762,7 +732,6 @@ CoreView FleetCore::view() const {
   out.artifact = artifact_;
   out.error = error_;
   bool all_well = true;
-  bool any_started = syncer_.attempt >= 0;
   for (const Island& island : islands_) {
     out.islands.push_back(IslandView{island.state, island.attempt, island.restarts, island.exit});
     all_well =
@@ -780,9 +749,9 @@ CoreView FleetCore::view() const {
   out.phase = stage_ == Stage::kStopping     ? RunPhase::kTeardown
               : stage_ == Stage::kDelivering ? RunPhase::kDelivering
               : ending                       ? RunPhase::kFinishing
-              : training_seen_ ? (all_well ? RunPhase::kTraining : RunPhase::kDegraded)
-              : any_started    ? RunPhase::kProvisioning
-                               : RunPhase::kSubmitted;
+              : training_seen_       ? (all_well ? RunPhase::kTraining : RunPhase::kDegraded)
+              : syncer_.attempt >= 0 ? RunPhase::kProvisioning
+                                     : RunPhase::kSubmitted;
   return out;
 }
 

@@ -61,7 +61,6 @@ struct SeatReport {
 };
 
 namespace event {
-struct Begin {};
 struct ProcessUp {
   int who = 0;
   int attempt = 0;
@@ -125,9 +124,9 @@ struct Drop {
 };
 struct Down {};
 struct Tick {};
-// First event of a controller that takes over a run: the newest attempt of each process, and
-// whether it is still alive. What is not alive is reported by Exited afterwards. Those of before
-// the run was resumed only say where numbers go on: such a process is started.
+// The first event of a controller: the newest attempt of each process, or nothing for a new run.
+// A ProcessUp or Exited follows for each. Those of before the run was resumed only say where
+// numbers go on: such a process is started, as is each that is not listed.
 struct Restored {
   struct Process {
     int who = 0;
@@ -138,10 +137,10 @@ struct Restored {
   std::vector<Process> processes = {};
 };
 }  // namespace event
-using Event = std::variant<event::Begin, event::ProcessUp, event::SpawnFailed, event::Exited,
-                           event::Report, event::Stop, event::FinishSent, event::Delivered,
-                           event::Down, event::Tick, event::Restored, event::Renting,
-                           event::NoMachine, event::Drop, event::Noticed, event::HeartbeatSeen>;
+using Event = std::variant<event::ProcessUp, event::SpawnFailed, event::Exited, event::Report,
+                           event::Stop, event::FinishSent, event::Delivered, event::Down,
+                           event::Tick, event::Restored, event::Renting, event::NoMachine,
+                           event::Drop, event::Noticed, event::HeartbeatSeen>;
 
 namespace action {
 struct Start {
@@ -164,10 +163,9 @@ struct Decide {
   std::string what = {};
   std::string reason = {};
 };
-struct End {};
 }  // namespace action
 using Action = std::variant<action::Start, action::Terminate, action::SendFinish, action::Deliver,
-                            action::Decide, action::End>;
+                            action::Decide>;
 
 struct IslandView {
   IslandState state = IslandState::kPlanned;
@@ -232,7 +230,6 @@ class FleetCore {
     std::deque<Nanos> recoveries;
   };
 
-  void handle(const event::Begin&, Nanos now);
   void handle(const event::ProcessUp& e, Nanos now);
   void handle(const event::Renting& e, Nanos now);
   void handle(const event::Noticed& e, Nanos now);

@@ -112,7 +112,7 @@ Harness with_rollout(CoreConfig config = {}) {
   config.stall_timeout = 10 * kSecond;
   config.specs[1] = {.role = IslandRole::kRollout, .heartbeat = HeartbeatSource::kFile};
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   return h;
 }
 
@@ -178,7 +178,7 @@ TEST(FleetCore, OnlyTrainersKeepARunAlive) {
 
 TEST(FleetCore, AnIslandIsJoiningUntilItHasTheWeightsButNotForEver) {
   Harness h(2, {.setup_timeout = 100 * kSecond});
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.feed(
       event::Report{"training", 1, {{.seat = 0, .joining = true}, {.seat = 1, .joining = true}}});
   EXPECT_EQ(h.state(0), IslandState::kJoining);
@@ -190,7 +190,7 @@ TEST(FleetCore, AnIslandIsJoiningUntilItHasTheWeightsButNotForEver) {
 
 TEST(FleetCore, ANoticedIslandThatFallsSilentIsSuspect) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.feed(event::Noticed{0, h.attempt[0]});
   h.train();
@@ -205,7 +205,7 @@ TEST(FleetCore, AGoodRunGoesThroughItsPhases) {
   Harness h;
   EXPECT_EQ(h.phase(), "SUBMITTED");
   EXPECT_EQ(h.core.view().state, RunState::kPending);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   EXPECT_EQ(h.phase(), "PROVISIONING");
   EXPECT_EQ(h.starts[kSyncerSeat] + h.starts[0] + h.starts[1], 3);
   h.train();
@@ -225,7 +225,7 @@ TEST(FleetCore, AGoodRunGoesThroughItsPhases) {
 
 TEST(FleetCore, AKilledIslandIsStartedAgainAndRejoins) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train(3);
   h.exit(1, std::nullopt, 9);
   EXPECT_EQ(h.state(1), IslandState::kWaiting);
@@ -243,7 +243,7 @@ TEST(FleetCore, AKilledIslandIsStartedAgainAndRejoins) {
 
 TEST(FleetCore, AReportOfTheDeadIncarnationDoesNotCount) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(1, std::nullopt, 9);
   h.tick(2);
@@ -260,7 +260,7 @@ class FinalCode : public ::testing::TestWithParam<int> {};
 
 TEST_P(FinalCode, IsNotWorthAnotherStart) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(0, GetParam());
   h.tick(100);
@@ -280,7 +280,7 @@ TEST(FleetCore, MaxRecoveriesInAnHour) {
   CoreConfig config;
   config.max_recoveries = 3;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   for (int i = 0; i < 3; ++i) {
     h.exit(1, 1);
@@ -298,7 +298,7 @@ TEST(FleetCore, RecoveriesOlderThanAnHourDoNotCount) {
   CoreConfig config;
   config.max_recoveries = 2;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   for (int i = 0; i < 5; ++i) {
     h.exit(1, 1);
@@ -314,7 +314,7 @@ TEST(FleetCore, RecoveryBudgetInSeconds) {
   CoreConfig config;
   config.recover_timeout = 100 * kSecond;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(1, std::nullopt, 9);
   h.joined[1] = false;
@@ -336,7 +336,7 @@ TEST(FleetCore, K9TheSetUpOfANewMachineHasItsOwnLimitAndCostsNoRecoveryBudget) {
   config.recover_timeout = 100 * kSecond;
   config.setup_timeout = 1000 * kSecond;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(1, std::nullopt, 9);
   h.joined[1] = false;
@@ -357,7 +357,7 @@ TEST(FleetCore, TenHealthyMinutesRestoreTheBudget) {
   CoreConfig config;
   config.recover_timeout = 100 * kSecond;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   for (int i = 0; i < 4; ++i) {
     h.exit(1, std::nullopt, 9);
@@ -373,14 +373,14 @@ TEST(FleetCore, NoRelaunchByFlag) {
   CoreConfig config;
   config.relaunch = false;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(1, 1);
   EXPECT_EQ(h.state(1), IslandState::kAbandoned);
   CoreConfig zero;
   zero.recover_timeout = 0;
   Harness z(2, zero);
-  z.feed(event::Begin{});
+  z.feed(event::Restored{});
   z.train();
   z.exit(1, 1);
   EXPECT_EQ(z.state(1), IslandState::kAbandoned);
@@ -388,7 +388,7 @@ TEST(FleetCore, NoRelaunchByFlag) {
 
 TEST(FleetCore, AnIslandThatNeverStartsIsASetupFailure) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.joined[0] = h.joined[1] = false;
   for (const int seat : {0, 1}) {
     h.exit(seat, 1);
@@ -404,7 +404,7 @@ TEST(FleetCore, AnIslandThatNeverStartsIsASetupFailure) {
 
 TEST(FleetCore, ASignalOrALostSyncerIsNoSetupFailure) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.joined[0] = h.joined[1] = false;
   for (int i = 0; i < 4; ++i) {
     h.exit(1, i % 2 == 0 ? std::optional<int>(69) : std::nullopt, i % 2 == 0 ? 0 : 9);
@@ -417,7 +417,7 @@ TEST(FleetCore, AStalledIslandIsKilledAndStartedAgain) {
   CoreConfig config;
   config.stall_timeout = 60 * kSecond;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train(2);
   for (int i = 0; i < 59; ++i) {
     h.now += kSecond;
@@ -444,7 +444,7 @@ TEST(FleetCore, AnIslandAtItsLimitWaitsForTheOthersAsLongAsTheyTrain) {
   CoreConfig config;
   config.stall_timeout = 60 * kSecond;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train(2);
   h.at_limit.insert(1);
   const auto only_seat_0_trains = [&](int seconds) {
@@ -468,7 +468,7 @@ TEST(FleetCore, EvaluationAndASilentSyncerAreNoStall) {
   CoreConfig config;
   config.stall_timeout = 60 * kSecond;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train(2);
   for (int i = 0; i < 100; ++i) {
     h.now += kSecond;
@@ -484,7 +484,7 @@ TEST(FleetCore, EvaluationAndASilentSyncerAreNoStall) {
 // K-7.
 TEST(FleetCore, ADeadSyncerIsRestartedWithoutLimit) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   for (int i = 1; i <= 50; ++i) {
     h.exit(kSyncerSeat, std::nullopt, 9);
@@ -498,7 +498,7 @@ TEST(FleetCore, ADeadSyncerIsRestartedWithoutLimit) {
 
 TEST(FleetCore, ASyncerThatRefusesIsNotRestarted) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.exit(kSyncerSeat, 82);
   EXPECT_EQ(h.terms[0] + h.terms[1], 2);
   h.exit(0, 81);
@@ -512,7 +512,7 @@ TEST(FleetCore, IslandsGetTimeToSaveAndNobodyIsRecovered) {
   CoreConfig config;
   config.save_timeout = 50 * kSecond;
   Harness h(3, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(2, 1);  // waits for its next start
   h.exit(kSyncerSeat, 0);
@@ -534,7 +534,7 @@ TEST(FleetCore, IslandsGetTimeToSaveAndNobodyIsRecovered) {
 
 TEST(FleetCore, AnIslandNotYetJoinedIsEndedWithTheRun) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(1, std::nullopt, 9);
   h.joined[1] = false;
@@ -547,7 +547,7 @@ TEST(FleetCore, AnIslandNotYetJoinedIsEndedWithTheRun) {
 // It would look for the syncer until its time alone is over.
 TEST(FleetCore, AnIslandThatIsLostAtTheEndIsEndedWithTheRun) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.live[1] = false;
   h.report("ended", h.global);
@@ -558,7 +558,7 @@ TEST(FleetCore, AnIslandThatIsLostAtTheEndIsEndedWithTheRun) {
 
 TEST(FleetCore, ALostFinalAcknowledgementFailsButDelivers) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(kSyncerSeat, 4);
   h.exit(0, 0, 0, true);
@@ -574,7 +574,7 @@ TEST(FleetCore, AllIslandsBeyondBudgetFailTheRun) {
   CoreConfig config;
   config.max_recoveries = 0;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(0, 1);
   EXPECT_EQ(h.terms[kSyncerSeat], 0);
@@ -590,7 +590,7 @@ TEST(FleetCore, ASyncerThatHangsAfterTheIslandsIsEnded) {
   CoreConfig config;
   config.final_timeout = 10 * kSecond;
   Harness h(1, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(0, 0, 0, true);
   h.tick(39);
@@ -604,7 +604,7 @@ TEST(FleetCore, ASyncerThatHangsAfterTheIslandsIsEnded) {
 
 TEST(FleetCore, ASyncerThatDiesAfterTheIslandsIsNotRestarted) {
   Harness h(1);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(0, 0, 0, true);
   h.exit(kSyncerSeat, std::nullopt, 9);
@@ -615,7 +615,7 @@ TEST(FleetCore, ASyncerThatDiesAfterTheIslandsIsNotRestarted) {
 
 TEST(FleetCore, StopRunFinishesCleanly) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.feed(event::Stop{StopMode::kFinish});
   EXPECT_EQ(h.phase(), "FINISHING");
@@ -640,7 +640,7 @@ TEST(FleetCore, StopRunFinishesCleanly) {
 
 TEST(FleetCore, AStoppingRunReplacesNobody) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.feed(event::Stop{StopMode::kFinish});
   h.exit(1, std::nullopt, 9);
@@ -651,7 +651,7 @@ TEST(FleetCore, AStoppingRunReplacesNobody) {
 
 TEST(FleetCore, StopNowEndsWithinItsTime) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.feed(event::Stop{StopMode::kFinish});
   h.feed(event::FinishSent{true});
@@ -671,7 +671,7 @@ TEST(FleetCore, AFinishWithoutProgressIsCutOff) {
   CoreConfig config;
   config.stall_timeout = 60 * kSecond;
   Harness h(2, config);
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.feed(event::Stop{StopMode::kFinish});
   h.feed(event::FinishSent{true});
   h.tick(59);
@@ -687,7 +687,7 @@ TEST(FleetCore, AFinishWithoutProgressIsCutOff) {
 
 TEST(FleetCore, StoppedWithoutAnAdapterSaysSo) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train(5);
   h.feed(event::Stop{StopMode::kFinish});
   h.exit(kSyncerSeat, 0);
@@ -699,7 +699,7 @@ TEST(FleetCore, StoppedWithoutAnAdapterSaysSo) {
 
 TEST(FleetCore, DownEndsEverythingAndDeliversNothing) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.feed(event::Down{});
   EXPECT_EQ(h.phase(), "TEARDOWN");
@@ -720,7 +720,7 @@ TEST(FleetCore, DownEndsEverythingAndDeliversNothing) {
 TEST(FleetCore, DownWhileAStartIsUnderWayWaitsForIt) {
   Harness h;
   h.come_up = false;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.feed(event::Down{});
   EXPECT_FALSE(h.core.over());
   for (const int who : {kSyncerSeat, 0, 1}) {
@@ -731,7 +731,7 @@ TEST(FleetCore, DownWhileAStartIsUnderWayWaitsForIt) {
 
 TEST(FleetCore, K11DeliveryIsTriedThreeTimesWithGrowingPauses) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.finish_well();
   for (int i = 1; i <= 3; ++i) {
@@ -749,7 +749,7 @@ TEST(FleetCore, K11DeliveryIsTriedThreeTimesWithGrowingPauses) {
 
 TEST(FleetCore, AnEndWithoutAnAdapterIsAFailure) {
   Harness h;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.train();
   h.exit(kSyncerSeat, 0);
   h.exit(0, 1);
@@ -761,7 +761,7 @@ TEST(FleetCore, AnEndWithoutAnAdapterIsAFailure) {
 TEST(FleetCore, AProgramThatCannotBeExecutedIsNotTriedAgain) {
   Harness h;
   h.come_up = false;
-  h.feed(event::Begin{});
+  h.feed(event::Restored{});
   h.feed(event::ProcessUp{kSyncerSeat, 0});
   h.feed(event::SpawnFailed{0, 0, "no such file"});
   h.feed(event::SpawnFailed{1, 0, "no such file"});
@@ -826,7 +826,7 @@ class RandomRun {
           config.save_timeout = 20 * kSecond;
           return config;
         }()) {
-    feed(event::Begin{});
+    feed(event::Restored{});
   }
   void fault() {
     now_ += static_cast<Nanos>(rng_.below(3 * kSecond));

@@ -2,6 +2,7 @@
 #include <fcntl.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <cerrno>
 #include <utility>
 
@@ -20,58 +21,20 @@ constexpr std::size_t kCrcTail = 9;  // a blank and 8 digits
 
 std::string to_line(const JournalEntry& entry) {
   Json json = {{"seq", entry.seq}, {"ts", entry.ts}, {"kind", entry.kind}, {"who", entry.who}};
-  if (entry.attempt >= 0) {
-    json["attempt"] = entry.attempt;
-  }
-  if (!entry.token.empty()) {
-    json["token"] = entry.token;
-  }
-  if (entry.handle.pid != 0) {
-    json["pid"] = entry.handle.pid;
-    json["start_time"] = entry.handle.start_time;
-  }
-  if (!entry.what.empty()) {
-    json["what"] = entry.what;
-  }
-  if (!entry.reason.empty()) {
-    json["reason"] = entry.reason;
-  }
-  if (entry.usd != 0) {
-    json["usd"] = entry.usd;
-  }
+  const auto add_if = [&](bool is_set, const char* key, const Json& value) {
+    if (is_set) {
+      json[key] = value;
+    }
+  };
+  add_if(entry.attempt >= 0, "attempt", entry.attempt);
+  add_if(!entry.token.empty(), "token", entry.token);
+  add_if(entry.handle.pid != 0, "pid", entry.handle.pid);
+  add_if(entry.handle.pid != 0, "start_time", entry.handle.start_time);
+  add_if(!entry.what.empty(), "what", entry.what);
+  add_if(!entry.reason.empty(), "reason", entry.reason);
+  add_if(entry.usd != 0, "usd", entry.usd);
   const std::string body = json.dump(-1, ' ', false, Json::error_handler_t::replace);
   return body + strf(" {:08x}\n", crc32c(as_bytes_view(std::string_view(body))));
-}
-
-std::optional<JournalEntry> from_line(std::string_view line) {
-  if (line.size() <= kCrcTail) {
-    return std::nullopt;
-  }
-  const std::string_view body = line.substr(0, line.size() - kCrcTail);
-  if (strf(" {:08x}", crc32c(as_bytes_view(body))) != line.substr(body.size())) {
-    return std::nullopt;
-  }
-  const Json json = Json::parse(body, nullptr, false);
-  if (!json.is_object()) {
-    return std::nullopt;
-  }
-  try {
-    JournalEntry out;
-    out.seq = json.value("seq", std::uint64_t{0});
-    out.ts = json.value("ts", 0.0);
-    out.kind = json.value("kind", "");
-    out.who = json.value("who", kWholeRun);
-    out.attempt = json.value("attempt", -1);
-    out.token = json.value("token", "");
-    out.handle.pid = json.value("pid", std::int64_t{0});
-    out.handle.start_time = json.value("start_time", std::uint64_t{0});
-    out.what = json.value("what", "");
-    out.reason = json.value("reason", "");
-    out.usd = json.value("usd", 0.0);
-    return out;
-  } catch (const nlohmann::json::exception&) {
-    return std::nullopt;
-  }
 }
 
 struct Scan {
@@ -89,8 +52,9 @@ Result<Scan> scan(const std::filesystem::path& path) {
     const std::size_t to = text->find('\n', from);
     const bool last = to == std::string::npos || to + 1 == text->size();
     std::optional<JournalEntry> entry =
-        to == std::string::npos ? std::nullopt
-                                : from_line(std::string_view(*text).substr(from, to - from));
+        to == std::string::npos
+            ? std::nullopt
+            : parse_journal_line(std::string_view(*text).substr(from, to - from));
     if (!entry) {
       if (last) {
         break;
@@ -135,7 +99,33 @@ Status Journal::append(JournalEntry entry) {
   return Unit{};
 }
 
-std::optional<JournalEntry> parse_journal_line(std::string_view line) { return from_line(line); }
+std::optional<JournalEntry> parse_journal_line(std::string_view line) {
+  if (line.size() <= kCrcTail) {
+    return std::nullopt;
+  }
+  const std::string_view body = line.substr(0, line.size() - kCrcTail);
+  if (strf(" {:08x}", crc32c(as_bytes_view(body))) != line.substr(body.size())) {
+    return std::nullopt;
+  }
+  try {
+    const Json json = Json::parse(body);
+    JournalEntry out;
+    out.seq = json.value("seq", std::uint64_t{0});
+    out.ts = json.value("ts", 0.0);
+    out.kind = json.value("kind", "");
+    out.who = json.value("who", kWholeRun);
+    out.attempt = json.value("attempt", -1);
+    out.token = json.value("token", "");
+    out.handle.pid = json.value("pid", std::int64_t{0});
+    out.handle.start_time = json.value("start_time", std::uint64_t{0});
+    out.what = json.value("what", "");
+    out.reason = json.value("reason", "");
+    out.usd = json.value("usd", 0.0);
+    return out;
+  } catch (const nlohmann::json::exception&) {
+    return std::nullopt;
+  }
+}
 
 Result<std::vector<JournalEntry>> read_journal(const std::filesystem::path& path) {
   YETO_ASSIGN(Scan found, scan(path));
@@ -154,16 +144,14 @@ std::vector<Recorded> recorded_processes(std::span<const JournalEntry> entries) 
   std::vector<Recorded> out;
   for (const JournalEntry& entry : entries) {
     if (entry.kind == "intent") {
-      out.push_back(Recorded{entry.who, entry.attempt, entry.token, {}});
-    }
-    for (std::size_t i = out.size(); i-- > 0 && entry.kind != "intent";) {
-      if (out[i].token == entry.token && !entry.token.empty()) {
-        if (entry.kind == "spawned") {
-          out[i].handle = entry.handle;
-        } else if (entry.kind == "spawn_failed") {
-          out.erase(out.begin() + static_cast<std::ptrdiff_t>(i));
-        }
-        break;
+      out.push_back({entry.who, entry.attempt, entry.token, {}});
+    } else if (!entry.token.empty() && entry.kind.starts_with("spawn")) {
+      const auto intent =
+          std::ranges::find(out.rbegin(), out.rend(), entry.token, &Recorded::token);
+      if (intent != out.rend() && entry.kind == "spawned") {
+        intent->handle = entry.handle;
+      } else if (intent != out.rend() && entry.kind == "spawn_failed") {
+        out.erase(std::next(intent).base());
       }
     }
   }

@@ -20,8 +20,7 @@ struct SeatStatus {
   std::string incarnation = {};  // text of the number
   std::string phase = {};
   bool at_limit = false;
-  std::optional<std::int64_t> local_step, tokens, version_lag, pushes, merged, dropped,
-      bytes_pushed, bytes_received;
+  std::optional<std::int64_t> local_step, tokens, version_lag, pushes, bytes_pushed, bytes_received;
   std::optional<double> participation, heartbeat_age_s;
 };
 
@@ -41,7 +40,7 @@ event::Report report_of(const SyncerStatus& status);
 // The newest step line of an island's metrics.jsonl; only the file's end is read.
 struct IslandMetrics {
   std::optional<double> loss, tokens_per_s;
-  std::optional<std::int64_t> step, tokens, targets;
+  std::optional<std::int64_t> step, targets;
 };
 IslandMetrics read_last_metrics(const std::filesystem::path& path);
 

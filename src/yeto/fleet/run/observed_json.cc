@@ -6,6 +6,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
@@ -13,45 +14,23 @@ namespace {
 
 using Json = nlohmann::ordered_json;
 
-template <class T>
-std::optional<T> number(const Json& json, const char* key) {
-  const auto found = json.find(key);
-  if (found == json.end() || !found->is_number()) {
-    return std::nullopt;
-  }
-  if constexpr (WholeNumber<T>) {
-    return whole_number<T>(*found);
-  } else {
-    return found->get<T>();
-  }
-}
-
-std::string text(const Json& json, const char* key) {
-  const auto found = json.find(key);
-  return found == json.end() || !found->is_string() ? "" : found->get<std::string>();
-}
-
 SeatStatus seat_of(const Json& json) {
   SeatStatus out;
-  out.seat = number<int>(json, "seat").value_or(-1);
-  out.state = text(json, "state");
-  out.phase = text(json, "phase");
+  out.seat = whole_number<int>(member(json, "seat")).value_or(-1);
+  out.state = text_in(json, "state");
+  out.phase = text_in(json, "phase");
   out.at_limit = json.value("at_limit", Json()) == Json(true);
-  const auto incarnation = json.find("incarnation");
-  if (incarnation != json.end() && !incarnation->is_null()) {
-    out.incarnation =
-        incarnation->is_string() ? incarnation->get<std::string>() : incarnation->dump();
+  if (const Json& id = member(json, "incarnation"); !id.is_null()) {
+    out.incarnation = id.is_string() ? id.get<std::string>() : id.dump();
   }
-  out.local_step = number<std::int64_t>(json, "local_step");
-  out.tokens = number<std::int64_t>(json, "tokens");
-  out.version_lag = number<std::int64_t>(json, "version_lag");
-  out.pushes = number<std::int64_t>(json, "pushes");
-  out.merged = number<std::int64_t>(json, "merged");
-  out.dropped = number<std::int64_t>(json, "dropped");
-  out.bytes_pushed = number<std::int64_t>(json, "bytes_pushed");
-  out.bytes_received = number<std::int64_t>(json, "bytes_received");
-  out.participation = number<double>(json, "participation");
-  out.heartbeat_age_s = number<double>(json, "heartbeat_age_s");
+  out.local_step = whole_number<std::int64_t>(member(json, "local_step"));
+  out.tokens = whole_number<std::int64_t>(member(json, "tokens"));
+  out.version_lag = whole_number<std::int64_t>(member(json, "version_lag"));
+  out.pushes = whole_number<std::int64_t>(member(json, "pushes"));
+  out.bytes_pushed = whole_number<std::int64_t>(member(json, "bytes_pushed"));
+  out.bytes_received = whole_number<std::int64_t>(member(json, "bytes_received"));
+  out.participation = number_in(json, "participation");
+  out.heartbeat_age_s = number_in(json, "heartbeat_age_s");
   return out;
 }
 
@@ -78,19 +57,17 @@ Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
     return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string());
   }
   SyncerStatus out;
-  out.phase = text(json, "phase");
-  out.global_step = number<std::int64_t>(json, "global_step");
-  out.total_steps = number<std::int64_t>(json, "total_steps");
-  out.run_tokens = number<std::int64_t>(json, "run_tokens");
-  out.pid = number<std::int64_t>(json, "pid").value_or(0);
-  out.updated_at = number<double>(json, "updated_at").value_or(0);
-  out.exit = number<int>(json, "exit");
-  const auto seats = json.find("seats");
-  if (seats != json.end() && seats->is_array()) {
-    for (const Json& seat : *seats) {
-      if (seat.is_object()) {
-        out.seats.push_back(seat_of(seat));
-      }
+  out.phase = text_in(json, "phase");
+  out.global_step = whole_number<std::int64_t>(member(json, "global_step"));
+  out.total_steps = whole_number<std::int64_t>(member(json, "total_steps"));
+  out.run_tokens = whole_number<std::int64_t>(member(json, "run_tokens"));
+  out.pid = whole_number<std::int64_t>(member(json, "pid")).value_or(0);
+  out.updated_at = number_in(json, "updated_at").value_or(0);
+  out.exit = whole_number<int>(member(json, "exit"));
+  const Json& seats = member(json, "seats");
+  for (const Json& seat : seats) {
+    if (seats.is_array() && seat.is_object()) {
+      out.seats.push_back(seat_of(seat));
     }
   }
   return out;
@@ -124,11 +101,10 @@ IslandMetrics read_last_metrics(const std::filesystem::path& path) {
     const Json json = Json::parse(body.begin() + static_cast<std::ptrdiff_t>(begin),
                                   body.begin() + static_cast<std::ptrdiff_t>(end), nullptr, false);
     if (json.is_object() && !json.contains("event") && json.contains("step")) {
-      out.loss = number<double>(json, "loss");
-      out.tokens_per_s = number<double>(json, "tok_s");
-      out.step = number<std::int64_t>(json, "step");
-      out.tokens = number<std::int64_t>(json, "tokens");
-      out.targets = number<std::int64_t>(json, "targets");
+      out.loss = number_in(json, "loss");
+      out.tokens_per_s = number_in(json, "tok_s");
+      out.step = whole_number<std::int64_t>(member(json, "step"));
+      out.targets = whole_number<std::int64_t>(member(json, "targets"));
       return out;
     }
     end = newline == std::string::npos ? 0 : newline;

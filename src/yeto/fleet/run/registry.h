@@ -17,6 +17,8 @@
 
 namespace yeto::fleet {
 
+// An environment variable, or `fallback` if it is not set.
+std::string variable(const std::string& name, const std::string& fallback = "");
 // $YETO_HOME, else ~/.yeto.
 std::filesystem::path yeto_home();
 

@@ -5,10 +5,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include <algorithm>
 #include <array>
 #include <cerrno>
 #include <cstdlib>
+#include <set>
 
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
@@ -21,11 +21,6 @@ namespace yeto::fleet {
 namespace {
 
 namespace fs = std::filesystem;
-
-std::string environment(const char* name) {
-  const char* value = std::getenv(name);
-  return value == nullptr ? "" : value;
-}
 
 Status make_folder(const fs::path& path, unsigned mode) {
   if (::mkdir(path.c_str(), mode) != 0 && errno != EEXIST) {
@@ -46,16 +41,21 @@ Status make_parents(const fs::path& path) {
 
 }  // namespace
 
+std::string variable(const std::string& name, const std::string& fallback) {
+  const char* value = std::getenv(name.c_str());
+  return value != nullptr ? value : fallback;
+}
+
 fs::path Registry::default_dir() {
-  if (const std::string runs = environment("YETO_RUNS_DIR"); !runs.empty()) {
+  if (const std::string runs = variable("YETO_RUNS_DIR"); !runs.empty()) {
     return fs::absolute(runs).lexically_normal();
   }
   return yeto_home() / "runs";
 }
 
 fs::path yeto_home() {
-  const std::string home = environment("YETO_HOME");
-  return home.empty() ? fs::path(environment("HOME")) / ".yeto"
+  const std::string home = variable("YETO_HOME");
+  return home.empty() ? fs::path(variable("HOME")) / ".yeto"
                       : fs::absolute(home).lexically_normal();
 }
 
@@ -75,18 +75,16 @@ std::optional<Claim> Registry::read_claim(const std::string& name) const {
   if (!text) {
     return std::nullopt;
   }
-  Claim out;
-  const auto json = nlohmann::json::parse(*text, nullptr, false);
   try {
-    out.run_id = json.at("run_id").get<std::string>();
-    out.folder = json.at("folder").get<std::string>();
-    out.by = {json.value("pid", std::int64_t{0}), json.value("start_time", std::uint64_t{0})};
-    out.at = json.value("at", 0.0);
+    const auto json = nlohmann::json::parse(*text);
+    return Claim{json.at("run_id").get<std::string>(),
+                 json.at("folder").get<std::string>(),
+                 {json.value("pid", std::int64_t{0}), json.value("start_time", std::uint64_t{0})},
+                 json.value("at", 0.0)};
   } catch (const nlohmann::json::exception&) {
     // A launch that died between making and filling the claim. It holds the name for nobody.
     return Claim{};
   }
-  return out;
 }
 
 Status Registry::claim(const std::string& name, const Claim& claim) const {
@@ -153,38 +151,30 @@ Status Registry::link_newest(const std::string& name, const RunPaths& paths) con
 }
 
 Result<RunPaths> Registry::find(const std::string& name) const {
-  const auto missing = [&] {
+  std::error_code problem;
+  const fs::path folder = fs::canonical(dir_ / name, problem);
+  if (name.empty() || name.front() == '.' || name.find('/') != std::string::npos || problem ||
+      !fs::exists(folder / "run.json", problem)) {
     return fail(
         ErrorCode::kNotFound, strf("there is no run \"{}\"", name), dir_.string(),
         "yeto status lists the runs; YETO_HOME or YETO_RUNS_DIR sets where they are stored");
-  };
-  if (name.empty() || name.front() == '.' || name.find('/') != std::string::npos) {
-    return missing();
-  }
-  std::error_code problem;
-  const fs::path folder = fs::canonical(dir_ / name, problem);
-  if (problem || !fs::exists(folder / "run.json", problem)) {
-    return missing();
   }
   return RunPaths{folder};
 }
 
 std::vector<RunPaths> Registry::list() const {
-  std::vector<std::pair<fs::file_time_type, RunPaths>> found;
+  std::set<std::pair<fs::file_time_type, fs::path>> found;
   std::error_code problem;
   for (const fs::directory_entry& entry : fs::directory_iterator(dir_, problem)) {
     const RunPaths paths{entry.path()};
     if (!entry.is_symlink(problem) && entry.is_directory(problem) &&
         fs::exists(paths.run_json(), problem)) {
-      found.emplace_back(fs::last_write_time(paths.run_json(), problem), paths);
+      found.emplace(fs::last_write_time(paths.run_json(), problem), paths.root);
     }
   }
-  std::sort(found.begin(), found.end(), [](const auto& a, const auto& b) {
-    return std::tie(a.first, a.second.root) < std::tie(b.first, b.second.root);
-  });
   std::vector<RunPaths> out;
-  for (auto& [time, paths] : found) {
-    out.push_back(std::move(paths));
+  for (const auto& [time, root] : found) {
+    out.push_back({root});
   }
   return out;
 }

@@ -6,7 +6,7 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/base/process.h"
 #include "yeto/fleet/run/run_record.h"
 
@@ -14,10 +14,6 @@ namespace yeto::fleet {
 namespace {
 
 using Json = nlohmann::ordered_json;
-
-std::string dump(const Json& json) {
-  return json.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
-}
 
 // Reads one object of schema "yeto.<kind>/1" and hands it to `fill`; wrong types become E_DAMAGED.
 template <class Fill>
@@ -45,11 +41,13 @@ Status read_object(const std::filesystem::path& path, const std::string& kind, F
   return Unit{};
 }
 
-Json text_or_null(const std::string& text) { return text.empty() ? Json(nullptr) : Json(text); }
-
 std::string text_of(const Json& json, const char* key) {
   const auto found = json.find(key);
   return found == json.end() || found->is_null() ? "" : found->get<std::string>();
+}
+
+std::optional<int> int_of(const Json& json, const char* key) {
+  return json.value(key, Json()).is_null() ? std::nullopt : std::optional(json[key].get<int>());
 }
 
 // Seconds from a file, kept to 126 years: Nanos hold the sum of two such.
@@ -103,12 +101,9 @@ std::optional<Handle> handle_from(const Json& json) {
 }
 
 Slot slot_from(const Json& json) {
-  Slot slot;
   const FleetParse parsed = parse_fleet(json.at("slot").get<std::string>());
-  if (parsed.errors.empty() && parsed.fleet.slots.size() == 1) {
-    slot = parsed.fleet.slots.front();
-  }
-  return slot;
+  return parsed.errors.empty() && parsed.fleet.slots.size() == 1 ? parsed.fleet.slots.front()
+                                                                 : Slot{};
 }
 
 void fill_record(const Json& json, RunRecord& out) {
@@ -186,13 +181,13 @@ std::string run_record_json(const RunRecord& record) {
                 {"plot", record.programs.plot},
                 {"send", record.programs.send},
                 {"export", record.programs.exporter}}},
-              {"output", text_or_null(record.output)},
+              {"output", or_null(record.output)},
               {"check", check.is_object() ? check : Json(nullptr)}};
   if (record.resumed > 0) {
     out["resumed"] = record.resumed;
     out["ended_term"] = record.ended_term;
   }
-  return dump(out);
+  return json_document(out);
 }
 
 Status write_run_record(const RunPaths& paths, const RunRecord& record) {
@@ -264,7 +259,7 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
     handle_into(one, island.handle);
     one["exit"] = or_null(island.exit);
     one["restarts"] = island.restarts;
-    one["offer"] = text_or_null(island.offer);
+    one["offer"] = or_null(island.offer);
     islands.push_back(std::move(one));
   }
   Json syncer = Json::object();
@@ -281,17 +276,17 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                   {"name", state.name},
                   {"run_id", state.run_id},
                   {"state", run_state_name(state.state)},
-                  {"phase", text_or_null(state.phase)},
+                  {"phase", or_null(state.phase)},
                   {"exit", or_null(state.exit)},
-                  {"error", text_or_null(state.error)},
+                  {"error", or_null(state.error)},
                   {"islands", islands},
                   {"syncer", syncer},
-                  {"artifact", text_or_null(state.artifact)},
+                  {"artifact", or_null(state.artifact)},
                   {"usd_per_h", state.usd_h},
                   {"spent_usd", state.spent_usd},
                   {"updated_at", state.updated_at},
                   {"seq", state.seq}});
-  return write_file_atomic(paths.state_json(), dump(all));
+  return write_file_atomic(paths.state_json(), json_document(all));
 }
 
 Result<StoredState> read_state(const RunPaths& paths) {
@@ -304,21 +299,11 @@ Result<StoredState> read_state(const RunPaths& paths) {
     out.phase = text_of(json, "phase");
     out.error = text_of(json, "error");
     out.artifact = text_of(json, "artifact");
-    if (json.contains("exit") && !json["exit"].is_null()) {
-      out.exit = json["exit"].get<int>();
-    }
+    out.exit = int_of(json, "exit");
     for (const Json& one : json.at("islands")) {
-      StoredIsland island;
-      island.id = one.at("id").get<int>();
-      island.state = one.value("state", "");
-      island.attempt = one.value("attempt", -1);
-      island.handle = handle_from(one);
-      if (one.contains("exit") && !one["exit"].is_null()) {
-        island.exit = one["exit"].get<int>();
-      }
-      island.restarts = one.value("restarts", 0);
-      island.offer = text_of(one, "offer");
-      out.islands.push_back(std::move(island));
+      out.islands.push_back({one.at("id").get<int>(), one.value("state", ""),
+                             one.value("attempt", -1), handle_from(one), int_of(one, "exit"),
+                             one.value("restarts", 0), text_of(one, "offer")});
     }
     out.syncer.handle = handle_from(json.at("syncer"));
     out.syncer.restarts = json.at("syncer").value("restarts", 0);
@@ -337,9 +322,10 @@ Result<StoredState> read_state(const RunPaths& paths) {
 }
 
 Status write_controller(const RunPaths& paths, const Handle& handle) {
-  return write_file_atomic(paths.controller_json(), dump({{"schema", "yeto.controller/1"},
-                                                          {"pid", handle.pid},
-                                                          {"start_time", handle.start_time}}));
+  return write_file_atomic(paths.controller_json(),
+                           json_document({{"schema", "yeto.controller/1"},
+                                          {"pid", handle.pid},
+                                          {"start_time", handle.start_time}}));
 }
 
 Result<Handle> read_controller(const RunPaths& paths) {
@@ -362,12 +348,12 @@ StopMode stop_mode_of(std::string_view name) {
 }
 
 Status write_stop(const RunPaths& paths, const StopRequest& request) {
-  return write_file_atomic(paths.stop(), dump({{"schema", "yeto.stop/1"},
-                                               {"mode", stop_mode_name(request.mode)},
-                                               {"id", request.id},
-                                               {"by", request.by},
-                                               {"island", or_null(request.island)},
-                                               {"reason", request.reason}}));
+  return write_file_atomic(paths.stop(), json_document({{"schema", "yeto.stop/1"},
+                                                        {"mode", stop_mode_name(request.mode)},
+                                                        {"id", request.id},
+                                                        {"by", request.by},
+                                                        {"island", or_null(request.island)},
+                                                        {"reason", request.reason}}));
 }
 
 Result<StopRequest> read_stop(const RunPaths& paths) {
@@ -376,9 +362,7 @@ Result<StopRequest> read_stop(const RunPaths& paths) {
     out.id = json.at("id").get<std::string>();
     out.mode = stop_mode_of(json.at("mode").get<std::string>());
     out.by = text_of(json, "by");
-    if (!json.value("island", Json()).is_null()) {
-      out.island = json["island"].get<int>();
-    }
+    out.island = int_of(json, "island");
     out.reason = text_of(json, "reason");
   }));
   return out;

@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // The spawner port: how the controller starts, watches and ends processes of its own machine. Owned
-// by this room, implemented in fleet/providers. All calls come from the controller's thread. Done
-// callbacks come on that thread too, within the call or from a later call of poll(). No call blocks
-// for longer than a spawn.
+// by this room, implemented in fleet/providers. All calls come from the controller's thread. No
+// call blocks for longer than a spawn.
 #pragma once
 
 #include <cstdint>
 #include <filesystem>
-#include <functional>
 #include <optional>
 #include <string>
 #include <vector>
@@ -39,26 +37,22 @@ struct SpawnReport {
   int signal = 0;                // that ended it; 0 if none or not known
 };
 
-enum class GoneVerdict { kGone, kPresent };
 enum class Force { kAsk, kKill };
-
-template <class T>
-using Done = std::function<void(Result<T>)>;
 
 class Spawner {
  public:
   virtual ~Spawner() = default;
   // Idempotent on the token while the process it made runs.
-  virtual void create(Intent intent, Done<Handle> done) = 0;
+  virtual Result<Handle> create(Intent intent) = 0;
   // Live processes that carry the token, oldest first.
-  virtual void find(std::string token, Done<std::vector<Handle>> done) = 0;
-  virtual void observe(Handle handle, Done<SpawnReport> done) = 0;
+  virtual std::vector<Handle> find(const std::string& token) = 0;
+  virtual SpawnReport observe(Handle handle) = 0;
   // Signals the whole process group. A process that is gone is success.
-  virtual void terminate(Handle handle, Force force, Done<Unit> done) = 0;
+  virtual Status terminate(Handle handle, Force force) = 0;
+  // The same, for callers that check the effect themselves.
+  void signal(Handle handle, Force force) { static_cast<void>(terminate(handle, force)); }
   // Own query: the process and everything left of its group.
-  virtual void verify_gone(Handle handle, Done<GoneVerdict> done) = 0;
-  // Gives the spawner time for outstanding work.
-  virtual void poll() {}
+  virtual bool is_gone(Handle handle) = 0;
 };
 
 }  // namespace yeto::fleet

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/run/states.h"
 
+#include <algorithm>
 #include <array>
 #include <cstddef>
 
@@ -29,12 +30,9 @@ std::string_view island_state_name(IslandState state) {
 }
 
 std::optional<RunState> run_state_of(std::string_view name) {
-  for (std::size_t i = 0; i < kRunStates.size(); ++i) {
-    if (kRunStates[i] == name) {
-      return static_cast<RunState>(i);
-    }
-  }
-  return std::nullopt;
+  const auto index = std::ranges::find(kRunStates, name) - kRunStates.begin();
+  return index < std::ssize(kRunStates) ? std::optional(static_cast<RunState>(index))
+                                        : std::nullopt;
 }
 
 std::string left_text(const std::vector<std::string>& left) {

@@ -3,7 +3,7 @@
 #include <fstream>
 #include <map>
 
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/observed.h"
@@ -66,20 +66,9 @@ void each_line(const std::filesystem::path& path, Take take) {
   }
 }
 
-Json value_of(const std::map<std::string, Json>& from, const char* key) {
-  const auto found = from.find(key);
-  return found == from.end() ? Json() : found->second;
-}
-
-Json island_json(int seat, const SyncerStatus* status, const CoreView& view) {
-  SeatStatus found;
-  if (status != nullptr) {
-    for (const SeatStatus& one : status->seats) {
-      if (one.seat == seat) {
-        found = one;
-      }
-    }
-  }
+Json island_json(int seat, const SyncerStatus& status, const CoreView& view) {
+  const auto known = std::ranges::find(status.seats, seat, &SeatStatus::seat);
+  const SeatStatus found = known == status.seats.end() ? SeatStatus{} : *known;
   return {{"id", seat},
           {"tokens", or_null(found.tokens)},
           {"pushes", or_null(found.pushes)},
@@ -112,32 +101,30 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
     each_line(paths.metrics(static_cast<int>(seat)),
               [&](const Json& json) { take_metric(json, figures); });
   }
-  const Result<SyncerStatus> status = read_syncer_status(paths.status_json());
-  const SyncerStatus* known = status ? &*status : nullptr;
+  const SyncerStatus status = read_syncer_status(paths.status_json()).value_or(SyncerStatus{});
   Json islands = Json::array();
   for (std::size_t seat = 0; seat < view.islands.size(); ++seat) {
-    islands.push_back(island_json(static_cast<int>(seat), known, view));
+    islands.push_back(island_json(static_cast<int>(seat), status, view));
   }
   Json train_seconds;
   if (figures.first_ts && figures.last_ts) {
     train_seconds = *figures.last_ts - *figures.first_ts - seconds_at_rest(paths.journal());
   }
   // The tape repeats rounds that a restarted syncer did again; global_step counts each merge once.
-  Json commits =
-      known != nullptr && known->global_step ? Json(*known->global_step) : Json(figures.commits);
+  const std::int64_t commits = status.global_step.value_or(figures.commits);
   const Json out = {{"schema", "yeto.summary/1"},
                     {"name", record.name},
                     {"run_id", record.run_id},
-                    {"heldout_loss_before", value_of(figures.eval, "before")},
-                    {"heldout_loss_after", value_of(figures.eval, "after")},
+                    {"heldout_loss_before", figures.eval["before"]},
+                    {"heldout_loss_after", figures.eval["after"]},
                     {"train_seconds", train_seconds},
-                    {"tokens", known != nullptr ? or_null(known->run_tokens) : Json()},
+                    {"tokens", or_null(status.run_tokens)},
                     {"commits", commits},
                     {"islands", islands},
                     {"prompt", figures.prompt},
-                    {"sample_before", value_of(figures.sample, "before")},
-                    {"sample_after", value_of(figures.sample, "after")}};
-  return out.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
+                    {"sample_before", figures.sample["before"]},
+                    {"sample_after", figures.sample["after"]}};
+  return json_document(out);
 }
 
 }  // namespace yeto::fleet

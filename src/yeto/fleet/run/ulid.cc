@@ -12,24 +12,13 @@
 namespace yeto::fleet {
 
 std::string make_ulid() {
-  std::array<std::uint8_t, 16> bytes{};
-  random_bytes(MutableByteView(bytes).subspan(6));
-  auto millis = static_cast<std::uint64_t>(wall_now() * 1000);
-  for (std::size_t i = 6; i-- > 0; millis >>= 8) {
-    bytes[i] = static_cast<std::uint8_t>(millis & 255);
-  }
-  // 128 bits in 26 digits of 5 bits: the first digit holds the top 3 bits.
-  std::string out(26, '0');
-  for (std::size_t digit = 0; digit < 26; ++digit) {
-    unsigned value = 0;
-    for (std::size_t bit = 0; bit < 5; ++bit) {
-      const std::size_t at = digit * 5 + bit;
-      if (at >= 2) {
-        const std::size_t index = at - 2;
-        value |= ((bytes[index / 8] >> (7 - index % 8)) & 1U) << (4 - bit);
-      }
-    }
-    out[digit] = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"[value];
+  std::array<std::uint8_t, 26> random{};
+  random_bytes(random);
+  const auto millis = static_cast<std::uint64_t>(wall_now() * 1000);
+  std::string out;
+  for (std::size_t digit = 0; digit < random.size(); ++digit) {  // The first ten are the time.
+    const std::uint64_t bits = digit < 10 ? millis >> (5 * (9 - digit)) : random[digit];
+    out += "0123456789ABCDEFGHJKMNPQRSTVWXYZ"[bits & 31];
   }
   return out;
 }

@@ -82,25 +82,20 @@ void check_dtype(const FlagValues& flags, const Slot& slot, std::vector<FlagErro
       others += " " + other.name;
     }
   }
-  FlagError error =
-      conflict(strf("--gpu: {} does not support bf16", card->name), "--dtype bf16 requires it",
-               others.empty() ? "use --dtype fp16" : "GPUs that support it:" + others);
-  error.flag = "--gpu";
-  error.value = flags.text("gpu");
-  error.offset = slot.at_gpu.offset;
-  error.length = slot.at_gpu.length;
-  errors.push_back(std::move(error));
+  errors.push_back({ErrorCode::kConflict,
+                    strf("--gpu: {} does not support bf16", card->name),
+                    "--gpu",
+                    flags.text("gpu"),
+                    slot.at_gpu.offset,
+                    slot.at_gpu.length,
+                    "--dtype bf16 requires it",
+                    {others.empty() ? "use --dtype fp16" : "GPUs that support it:" + others}});
 }
 
 }  // namespace
 
 FlagError plan_error(ErrorCode code, std::string what, std::string why, std::string hint) {
-  FlagError error;
-  error.code = code;
-  error.what = std::move(what);
-  error.why = std::move(why);
-  error.hints = {std::move(hint)};
-  return error;
+  return flag_error(code, "", std::move(what), std::move(why), {std::move(hint)});
 }
 
 std::vector<FlagError> plan_conflicts(const FlagValues& flags) {

@@ -8,6 +8,7 @@
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/fleet/catalogue/doubts.h"
 #include "yeto/fleet/plan/islands.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/market_data.h"
 
 namespace yeto::fleet {
@@ -20,20 +21,6 @@ constexpr double kAccountFreshS = 300;  // credentials, quotas and scores
 constexpr double kPricesFreshS = 7 * 3600;
 constexpr double kVendorFreshS = 900;  // of prices that a cloud tells itself
 constexpr double kStaleS = 24 * 3600;
-
-Json member(const Json& json, const char* key) {
-  return json.is_object() ? json.value(key, Json()) : Json();
-}
-
-std::string text_in(const Json& json, const char* key) {
-  const Json value = member(json, key);
-  return value.is_string() ? value.get<std::string>() : "";
-}
-
-std::optional<double> number_in(const Json& json, const char* key) {
-  const Json value = member(json, key);
-  return value.is_number() ? std::optional(value.get<double>()) : std::nullopt;
-}
 
 Json list_in(const std::string& text, const char* key) {
   const Json list = member(Json::parse(text, nullptr, false), key);

@@ -7,6 +7,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/lineage/lineage.h"
 #include "yeto/weights/model_folder.h"
@@ -37,13 +38,12 @@ Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags) {
   YETO_ASSIGN(
       const std::string text,
       hub.call("model_config", Json{{"id", id}, {"revision", revision}}.dump(), kHubTimeout));
-  const Json answer = Json::parse(text, nullptr, false);
-  const Json path = answer.is_object() ? answer.value("path", Json()) : Json();
-  if (!path.is_string()) {
+  const std::string path = text_in(Json::parse(text, nullptr, false), "path");
+  if (path.empty()) {
     return fail(ErrorCode::kProtocol, "the Python helper process returned no path for config.json",
                 id);
   }
-  return fs::path(path.get<std::string>());
+  return fs::path(path);
 }
 
 // Only a number of parameters, where the architecture's sizes are not known.
@@ -65,11 +65,6 @@ Result<SizedModel> count_weights(const fs::path& folder, const Error& why) {
   return out;
 }
 
-Error at_file(Error error, const fs::path& path) {
-  error.where = path.string();
-  return error;
-}
-
 Result<SizedModel> read_sizes(const fs::path& config) {
   YETO_ASSIGN(const std::string text, read_text_file(config, kConfigBytesMax));
   const Result<ModelShape> shape = read_model_shape(text);
@@ -77,7 +72,7 @@ Result<SizedModel> read_sizes(const fs::path& config) {
     return count_weights(config.parent_path(), shape.error());
   }
   if (!shape) {
-    return fail(at_file(shape.error(), config));
+    return fail(shape.error().code, shape.error().what, config.string(), shape.error().hint);
   }
   return SizedModel{"", *shape, "config.json"};
 }
@@ -105,10 +100,10 @@ Result<SizedModel> size_model(const FlagValues& flags) {
   const Result<fs::path> config = fetch_config(id, flags);
   Result<SizedModel> out = config.and_then([](const fs::path& path) { return read_sizes(path); });
   if (!out && known != nullptr && known->parameters) {
-    out = SizedModel{};
-    out->shape.parameters = *known->parameters;
-    out->shape.active = known->active.value_or(*known->parameters);
-    out->source = "table";
+    out = SizedModel{
+        id,
+        {.parameters = *known->parameters, .active = known->active.value_or(*known->parameters)},
+        "table"};
   }
   if (out) {
     out->name = id;

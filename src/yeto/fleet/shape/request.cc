@@ -14,8 +14,8 @@ namespace {
 constexpr double kMega = 1e6;
 constexpr double kLargeValues = 64e6;  // from here on values travel in bf16
 
-std::optional<double> number(const FlagValues& flags, std::string_view name) {
-  return flags.has(name) ? std::optional(flags.number(name)) : std::nullopt;
+std::optional<double> number(const FlagValues& flags, std::string_view name, double unit = 1) {
+  return flags.has(name) ? std::optional(flags.number(name) * unit) : std::nullopt;
 }
 
 double bytes_on_wire(const FlagValues& flags, std::string_view name, double values) {
@@ -53,16 +53,14 @@ std::vector<std::string> names_of(const FlagValues& flags, std::string_view flag
     if (name) {
       out.push_back(*name);
     } else if (!text.empty()) {
-      FlagError error;
-      error.code = code;
-      error.flag = strf("--{}", flag);
-      error.value = text;
-      error.offset = at;
-      error.length = std::max<std::size_t>(word.size(), 1);
-      error.what = strf("{}: \"{}\" cannot be rented", error.flag, word);
-      error.why = "the catalog of clouds and GPUs has no such offer";
-      error.hints = {"remove the flag to consider all offers"};
-      errors.push_back(std::move(error));
+      errors.push_back({code,
+                        strf("--{}: \"{}\" cannot be rented", flag, word),
+                        strf("--{}", flag),
+                        text,
+                        at,
+                        std::max<std::size_t>(word.size(), 1),
+                        "the catalog of clouds and GPUs has no such offer",
+                        {"remove the flag to consider all offers"}});
     }
     at += word.size() + 1;
   }
@@ -179,12 +177,9 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   exchange.everybody =
       flags.text("quorum") == "all" || flags.on("lockstep") || flags.text("roster") == "fixed";
   read_syncer_place(flags, job, errors);
-  job.up_bit_s = number(flags, "uplink");
-  job.down_bit_s = number(flags, "downlink");
+  job.up_bit_s = number(flags, "uplink", kMega);
+  job.down_bit_s = number(flags, "downlink", kMega);
   job.round_trip_s = number(flags, "rtt");
-  for (auto* const speed : {&job.up_bit_s, &job.down_bit_s}) {
-    *speed = *speed ? std::optional(**speed * kMega) : std::nullopt;
-  }
   if (job.round_trip_s) {
     *job.round_trip_s /= 1000;
   }

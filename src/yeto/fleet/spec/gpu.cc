@@ -38,28 +38,16 @@ class SlotReader {
   SlotReader(std::string_view value, std::size_t begin, std::size_t end)
       : value_(value), at_(begin), end_(end) {}
 
-  // The number of copies (k) and the slot, or nothing and complaint() is set.
-  std::optional<std::pair<int, Slot>> read() {
-    int copies = 1;
-    Slot slot;
-    if (!read_copies(copies) || !read_choice(slot)) {
-      return std::nullopt;
+  // Reads the number of copies (k) and the slot. After false, complaint() is set.
+  bool read(int& copies, Slot& slot) {
+    bool good = read_copies(copies) && read_choice(slot);
+    while (good && take('|')) {
+      good = read_choice(slot.others.emplace_back());
     }
-    while (take('|')) {
-      Slot other;
-      if (!read_choice(other)) {
-        return std::nullopt;
-      }
-      slot.others.push_back(std::move(other));
-    }
-    if (at_ != end_) {
-      refuse({.at = {at_, end_ - at_},
-              .what = "unexpected text after the island",
-              .why = kForm,
-              .hint = "separate islands with commas"});
-      return std::nullopt;
-    }
-    return std::make_pair(copies, std::move(slot));
+    return good && (at_ == end_ || refuse({.at = {at_, end_ - at_},
+                                           .what = "unexpected text after the island",
+                                           .why = kForm,
+                                           .hint = "separate islands with commas"}));
   }
   const Complaint& complaint() const { return complaint_; }
 
@@ -150,14 +138,10 @@ class SlotReader {
   }
 
   bool read_choice(Slot& slot) {
-    if (!read_cloud(slot)) {
-      return false;
-    }
-    const bool hosts = slot.cloud == "ssh" && !shape_follows();
-    if (hosts ? !read_hosts(slot) : !read_shape(slot) || !read_place(slot)) {
-      return false;
-    }
-    return read_options(slot) && passes(broken_rule(slot));
+    return read_cloud(slot) &&
+           (slot.cloud == "ssh" && !shape_follows() ? read_hosts(slot)
+                                                    : read_shape(slot) && read_place(slot)) &&
+           read_options(slot) && passes(broken_rule(slot));
   }
 
   bool read_cloud(Slot& slot) {
@@ -172,9 +156,7 @@ class SlotReader {
     slot.at_cloud = {at_, colon};
     if (catalogue().cloud(slot.cloud) == nullptr) {
       std::vector<std::string> names;
-      for (const Cloud& cloud : catalogue().clouds) {
-        names.push_back(cloud.name);
-      }
+      std::ranges::transform(catalogue().clouds, std::back_inserter(names), &Cloud::name);
       const std::vector<std::string> near = config::nearest(slot.cloud, names, 1);
       return refuse({.code = ErrorCode::kCloudUnknown,
                      .at = slot.at_cloud,
@@ -323,7 +305,6 @@ class SlotReader {
   }
 
   bool read_options(Slot& slot) {
-    const std::size_t from = at_;
     if (!take('[')) {
       return true;
     }
@@ -343,7 +324,6 @@ class SlotReader {
                        .hint = "remove one of them"});
       }
     } while (take(','));
-    slot.at_options = {from, at_ + 1 - from};
     return take(']') ||
            refuse(
                {.at = {at_, 1},
@@ -460,15 +440,15 @@ FleetParse parse_fleet(std::string_view value) {
       --end;
     }
     SlotReader reader(value, begin, end);
+    int copies = 1;
     if (begin == end) {
       out.errors.push_back(flag_error_of({.at = {from, 1},
                                           .what = "an island is missing next to a comma",
                                           .why = kForm,
                                           .hint = "remove the comma, or add an island"},
                                          value));
-    } else if (const auto read = reader.read()) {
-      out.fleet.slots.insert(out.fleet.slots.end(), static_cast<std::size_t>(read->first),
-                             read->second);
+    } else if (Slot slot; reader.read(copies, slot)) {
+      out.fleet.slots.insert(out.fleet.slots.end(), static_cast<std::size_t>(copies), slot);
     } else {
       out.errors.push_back(flag_error_of(reader.complaint(), value));
     }

@@ -26,6 +26,12 @@ namespace yeto::fleet {
 using config::FlagError;
 using config::FlagValues;
 
+// An error without a value to quote. `flag` is given with dashes, or empty.
+inline FlagError flag_error(ErrorCode code, std::string flag, std::string what, std::string why,
+                            std::vector<std::string> hints) {
+  return {code, std::move(what), std::move(flag), "", 0, 0, std::move(why), std::move(hints)};
+}
+
 inline constexpr int kRepeatMax = 64;  // k of k*slot
 inline constexpr int kNodesMax = 64;   // machines of one island
 inline constexpr int kSlotsMax = 256;  // slots of one fleet, after k* is expanded
@@ -59,7 +65,6 @@ struct Slot {
   Span at_count = {};
   Span at_gpu = {};
   Span at_place = {};  // from "@" on
-  Span at_options = {};
 
   bool operator==(const Slot&) const = default;
   bool has(std::string_view option) const { return options.contains(std::string(option)); }

@@ -155,7 +155,7 @@ std::optional<Complaint> broken_count(const Slot& slot, const Cloud& cloud, cons
     return Complaint{ErrorCode::kGpuCount, at, std::move(what), std::move(why), std::move(hint)};
   };
   const int per_node = card.per_node_max_at(cloud.name);
-  const std::string_view noun = counted(slot);
+  const std::string_view noun = slot.gpu == "cpu" ? "cores" : "GPUs";
   const std::string range = strf("the number of {} per node must be 1 to {}", noun, per_node);
   if (slot.nodes < 1 || slot.nodes > kNodesMax) {
     return refuse(
@@ -234,19 +234,15 @@ std::optional<Complaint> not_rented(const Slot& slot, const Cloud& cloud, const 
 }  // namespace
 
 FlagError flag_error_of(const Complaint& complaint, std::string_view value) {
-  FlagError out;
-  out.code = complaint.code;
-  out.what = "--gpu: " + complaint.what;
-  out.flag = "--gpu";
-  out.value = std::string(value);
-  out.offset = std::min(complaint.at.offset, value.size());
-  out.length = std::max<std::size_t>(complaint.at.length, 1);
-  out.why = complaint.why;
-  out.hints = {complaint.hint};
-  return out;
+  return {complaint.code,
+          "--gpu: " + complaint.what,
+          "--gpu",
+          std::string(value),
+          std::min(complaint.at.offset, value.size()),
+          std::max<std::size_t>(complaint.at.length, 1),
+          complaint.why,
+          {complaint.hint}};
 }
-
-std::string_view counted(const Slot& slot) { return slot.gpu == "cpu" ? "cores" : "GPUs"; }
 
 std::optional<Complaint> unknown_card(std::string_view name, Span at) {
   const Card* const card = catalogue().card(name);

@@ -22,9 +22,6 @@ struct Complaint {
 
 FlagError flag_error_of(const Complaint& complaint, std::string_view value);
 
-// What a card's count counts: "cores" or "cards".
-std::string_view counted(const Slot& slot);
-
 // The card of that name, or why there is none.
 std::optional<Complaint> unknown_card(std::string_view name, Span at);
 // The first rule that a choice breaks.

@@ -3,6 +3,7 @@
 
 #include "yeto/base/json_impl.h"
 #include "yeto/fleet/rent/ledger.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::fleet {
@@ -11,9 +12,8 @@ namespace {
 std::optional<Metric> metric_of(std::string_view text) {
   try {
     const auto line = nlohmann::json::parse(text);
-    const auto tflops = line.value("tflops", nlohmann::json());
     return Metric{line.at("ts").get<double>(), line.value("event", ""), line.value("work", ""),
-                  tflops.is_number() ? std::optional(tflops.get<double>()) : std::nullopt, text};
+                  number_in(line, "tflops"), text};
   } catch (const nlohmann::json::exception&) {
     return std::nullopt;
   }
