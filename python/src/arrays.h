@@ -24,4 +24,10 @@ OwnedArray<T> array_of(std::vector<T> values, std::initializer_list<std::size_t>
   return OwnedArray<T>(at, shape, owner);
 }
 
+template <class T>
+OwnedArray<T> array_of(std::vector<T> values) {
+  const std::size_t count = values.size();
+  return array_of(std::move(values), {count});
+}
+
 }  // namespace yeto::python

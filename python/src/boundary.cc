@@ -15,7 +15,6 @@
 #include <nanobind/stl/vector.h>
 
 #include <algorithm>
-#include <cmath>
 #include <map>
 #include <memory>
 #include <optional>
@@ -60,15 +59,12 @@ Nanos nanos(double seconds, const char* name) {
   constexpr double kMost = 1e9;
   if (!(seconds >= 0.0 && seconds <= kMost)) {
     raise(Error{ErrorCode::kRange,
-                strf("{} = {}: 0 to {} seconds are allowed", name, seconds, kMost),
-                {},
-                {}});
+                strf("{} = {}: 0 to {} seconds are allowed", name, seconds, kMost), "", ""});
   }
   return from_seconds(seconds);
 }
 
 // ---- tensors
-// -------------------------------------------------------------------------------------
 
 using Array = nb::ndarray<>;
 
@@ -145,56 +141,52 @@ Lent borrow(const std::vector<std::string>& names, const nb::list& tensors) {
 }
 
 // ---- options
-// -------------------------------------------------------------------------------------
 
-FragmentPattern pattern_of(const std::string& text) {
-  if (text == "binpack" || text == "strided") {
-    return text == "binpack" ? FragmentPattern::kBinpack : FragmentPattern::kStrided;
+// The value that `text` names.
+template <class T>
+T choice_of(const char* what, const std::string& text, const char* hint,
+            const std::map<std::string, T>& choices) {
+  const auto found = choices.find(text);
+  if (found == choices.end()) {
+    raise(usage(strf("unknown {} \"{}\"", what, text), hint));
   }
-  raise(usage(strf("unknown pattern \"{}\"", text), "binpack or strided"));
+  return found->second;
 }
 
-MergeMode merge_of(const std::string& text) {
-  if (text == "rda" || text == "avg") {
-    return text == "rda" ? MergeMode::kRda : MergeMode::kAvg;
-  }
-  raise(usage(strf("unknown matrix_merge \"{}\"", text), "rda or avg"));
+LayoutOptions layout_of(std::uint32_t fragments, const std::string& pattern,
+                        const std::string& matrix_merge) {
+  return {fragments,
+          choice_of<FragmentPattern>(
+              "pattern", pattern, "binpack or strided",
+              {{"binpack", FragmentPattern::kBinpack}, {"strided", FragmentPattern::kStrided}}),
+          choice_of<MergeMode>("matrix_merge", matrix_merge, "rda or avg",
+                               {{"rda", MergeMode::kRda}, {"avg", MergeMode::kAvg}})};
 }
 
 wire::Phase phase_of(const std::string& text) {
-  static const std::map<std::string, wire::Phase> kPhases = {{"load", wire::Phase::kLoad},
-                                                             {"train", wire::Phase::kTrain},
-                                                             {"eval", wire::Phase::kEval},
-                                                             {"snapshot", wire::Phase::kSnapshot},
-                                                             {"paused", wire::Phase::kPaused}};
-  const auto found = kPhases.find(text);
-  if (found == kPhases.end()) {
-    raise(usage(strf("unknown phase \"{}\"", text), "load, train, eval, snapshot or paused"));
-  }
-  return found->second;
+  using enum wire::Phase;
+  return choice_of<wire::Phase>("phase", text, "load, train, eval, snapshot or paused",
+                                {{"load", kLoad},
+                                 {"train", kTrain},
+                                 {"eval", kEval},
+                                 {"snapshot", kSnapshot},
+                                 {"paused", kPaused}});
 }
 
 wire::LeaveReason leave_reason_of(const std::string& text) {
-  static const std::map<std::string, wire::LeaveReason> kReasons = {
-      {"done", wire::LeaveReason::kDone},
-      {"preempted", wire::LeaveReason::kPreempted},
-      {"error", wire::LeaveReason::kError}};
-  const auto found = kReasons.find(text);
-  if (found == kReasons.end()) {
-    raise(usage(strf("unknown leave reason \"{}\"", text), "done, preempted or error"));
-  }
-  return found->second;
+  using enum wire::LeaveReason;
+  return choice_of<wire::LeaveReason>(
+      "leave reason", text, "done, preempted or error",
+      {{"done", kDone}, {"preempted", kPreempted}, {"error", kError}});
 }
 
 sync::FinalizeReason finalize_reason_of(const std::string& text) {
-  if (text == "drain" || text == "limit") {
-    return text == "drain" ? sync::FinalizeReason::kDrain : sync::FinalizeReason::kLimit;
-  }
-  raise(usage(strf("unknown finalize reason \"{}\"", text), "drain or limit"));
+  using enum sync::FinalizeReason;
+  return choice_of<sync::FinalizeReason>("finalize reason", text, "drain or limit",
+                                         {{"drain", kDrain}, {"limit", kLimit}});
 }
 
 // ---- slices
-// --------------------------------------------------------------------------------------
 
 // An order as Python passes it from rank to rank: fragment and bytes of one value, which it looks
 // at, then kind, key, again, and what an application needs: image, version, mode, α, blended.
@@ -300,7 +292,6 @@ class PySlices {
 };
 
 // ---- the class
-// -----------------------------------------------------------------------------------
 
 // Keeps what the boundary borrows: the arrays, and the exception of a callback on its way out.
 class PyBoundary {
@@ -324,11 +315,7 @@ class PyBoundary {
 
   void open(BoundaryOptions options) {
     options.keep_waiting = [this] { return keep_waiting(); };
-    Result<std::unique_ptr<Boundary>> opened = Boundary::open(std::move(options), lent_.views);
-    if (!opened) {
-      raise(opened.error());
-    }
-    boundary_ = std::move(*opened);
+    boundary_ = value_or_raise(Boundary::open(std::move(options), lent_.views));
   }
 
   // An exception of Python becomes an error inside, and comes out again in run().
@@ -427,14 +414,12 @@ class PyBoundary {
   std::unique_ptr<Boundary> boundary_;
 };
 
-std::vector<std::uint32_t> numbers(const std::vector<std::uint32_t>& list) { return list; }
-
 nb::dict ready_dict(const sync::ReadyReport& report) {
   nb::dict out;
   out["seat"] = report.seat;
   out["term"] = report.term;
   out["global_step"] = report.global_step;
-  out["live"] = numbers(report.live);
+  out["live"] = report.live;
   out["joined_late"] = report.joined_late;
   out["data_leases"] = report.data_leases;
   out["run_tokens"] = report.run_tokens;
@@ -456,7 +441,7 @@ nb::dict step_dict(const sync::StepReport& report) {
   out["pushed"] = pushed;
   out["global_step"] = report.global_step;
   out["run_tokens"] = report.run_tokens;
-  out["live"] = numbers(report.live);
+  out["live"] = report.live;
   out["versions"] = report.versions;
   out["staleness_max"] = report.staleness_max;
   out["draining"] = report.draining;
@@ -493,51 +478,9 @@ nb::dict final_dict(const sync::FinalReport& report) {
   nb::dict out;
   out["global_step"] = report.global_step;
   out["versions"] = report.versions;
-  out["live"] = numbers(report.live);
+  out["live"] = report.live;
   out["lowest"] = report.lowest;
   return out;
-}
-
-// tls_cert, tls_key, tls_ca and insecure.
-struct TlsArguments {
-  std::optional<std::string> cert;
-  std::optional<std::string> key;
-  std::optional<std::string> ca;
-  bool insecure = false;
-};
-
-// The keyword arguments of Boundary(...), in order.
-struct Arguments {
-  std::string syncer;
-  std::string run_id;
-  std::optional<std::uint32_t> seat;
-  std::optional<std::string> token_file;
-  std::uint32_t fragments = 8;
-  std::string pattern;
-  std::string matrix_merge;
-  std::map<std::string, std::string> contract;
-  std::uint32_t streams = 4;
-  double max_alone_s = 600.0;
-  std::string device_text;
-  TlsArguments tls;
-};
-
-BoundaryOptions options_of(Arguments arguments) {
-  BoundaryOptions options;
-  options.syncer = std::move(arguments.syncer);
-  options.run_id = std::move(arguments.run_id);
-  options.seat = arguments.seat;
-  options.token_file = arguments.token_file.value_or("");
-  options.tls = {arguments.tls.cert.value_or(""), arguments.tls.key.value_or(""),
-                 arguments.tls.ca.value_or("")};
-  options.insecure = arguments.tls.insecure;
-  options.layout = {arguments.fragments, pattern_of(arguments.pattern),
-                    merge_of(arguments.matrix_merge)};
-  options.contract.assign(arguments.contract.begin(), arguments.contract.end());
-  options.streams = static_cast<std::uint16_t>(std::min<std::uint32_t>(arguments.streams, 0xffff));
-  options.max_alone = nanos(arguments.max_alone_s, "max_alone_s");
-  options.device = std::move(arguments.device_text);
-  return options;
 }
 
 void construct(PyBoundary* self, std::string syncer, std::string run_id,
@@ -550,11 +493,18 @@ void construct(PyBoundary* self, std::string syncer, std::string run_id,
                std::optional<std::string> tls_key, std::optional<std::string> tls_ca, bool insecure,
                const std::vector<std::vector<std::uint64_t>>& shapes, nb::object on_order,
                const std::optional<nb::bytes>& state, nb::object stage, nb::object read_staged) {
-  BoundaryOptions options = options_of(
-      {std::move(syncer), std::move(run_id), seat, std::move(token_file), fragments,
-       std::move(pattern), std::move(matrix_merge), std::move(contract), streams, max_alone_s,
-       std::move(device_text),
-       TlsArguments{std::move(tls_cert), std::move(tls_key), std::move(tls_ca), insecure}});
+  BoundaryOptions options;
+  options.syncer = std::move(syncer);
+  options.run_id = std::move(run_id);
+  options.seat = seat;
+  options.token_file = token_file.value_or("");
+  options.tls = {tls_cert.value_or(""), tls_key.value_or(""), tls_ca.value_or("")};
+  options.insecure = insecure;
+  options.layout = layout_of(fragments, pattern, matrix_merge);
+  options.contract.assign(contract.begin(), contract.end());
+  options.streams = static_cast<std::uint16_t>(std::min<std::uint32_t>(streams, 0xffff));
+  options.max_alone = nanos(max_alone_s, "max_alone_s");
+  options.device = std::move(device_text);
   if (on_order.is_none()) {
     new (self) PyBoundary(names, tensors);
   } else {
@@ -585,7 +535,7 @@ void bind_slices(nb::module_& module) {
              const std::vector<std::uint64_t>& first, std::uint32_t fragments,
              const std::string& pattern, const std::string& matrix_merge) {
             new (self) PySlices(names, shapes, tensors, first,
-                                {fragments, pattern_of(pattern), merge_of(matrix_merge)});
+                                layout_of(fragments, pattern, matrix_merge));
           },
           nb::kw_only(), nb::arg("names"), nb::arg("shapes"), nb::arg("tensors"), nb::arg("first"),
           nb::arg("fragments"), nb::arg("pattern") = "binpack", nb::arg("matrix_merge") = "rda")
@@ -675,19 +625,14 @@ void bind_boundary(nb::module_& module) {
             return step_dict(self.run([&](Boundary& b) { return b.step(tokens, named); }));
           },
           nb::arg("tokens"), nb::arg("rows").none() = nb::none())
-      .def(
-          "public_values",
-          [](PyBoundary& self, const nb::list& into) { return self.public_values(into); },
-          nb::arg("into"))
+      .def("public_values", &PyBoundary::public_values, nb::arg("into"))
       .def("state",
            [](PyBoundary& self) {
-             Bytes state;
-             {
+             Bytes state = [&] {
                const nb::gil_scoped_release released;
-               state = self.native().state();
-             }
-             const std::size_t size = state.size();
-             return array_of(std::move(state), {size});
+               return self.native().state();
+             }();
+             return array_of(std::move(state));
            })
       .def(
           "set_phase",

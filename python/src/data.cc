@@ -45,7 +45,6 @@ T or_data_error(Result<T> result) {
 }
 
 // ---- the cache
-// -----------------------------------------------------------------------------------
 
 using Cache = std::shared_ptr<const TokenCache>;
 
@@ -136,7 +135,6 @@ void bind_cache(nb::module_& module) {
 }
 
 // ---- bins
-// ----------------------------------------------------------------------------------------
 
 class PyBin {
  public:
@@ -239,7 +237,6 @@ void bind_bin(nb::module_& module) {
 }
 
 // ---- the plan
-// ------------------------------------------------------------------------------------
 
 using RowTuple = std::tuple<std::uint64_t, std::uint64_t, std::uint64_t, std::uint64_t>;
 

@@ -14,6 +14,7 @@
 #include <utility>
 #include <vector>
 
+#include "arrays.h"
 #include "bindings.h"
 #include "yeto/base/format.h"
 #include "yeto/codec/codec.h"
@@ -172,10 +173,7 @@ nb::dict simulate(const nb::dict& settings,
                   const std::vector<FloatArray>& initial, OnStep on_step) {
   std::vector<TensorSpec> specs;
   for (const auto& [name, shape] : tensors) {
-    TensorSpec spec;
-    spec.name = name;
-    spec.shape = shape;
-    specs.push_back(std::move(spec));
+    specs.push_back({name, shape});
   }
   Plan plan = plan_of(settings, std::move(specs));
   check_initial(plan.layout, initial);
@@ -190,9 +188,7 @@ nb::dict simulate(const nb::dict& settings,
   }
   nb::list values;
   for (const Values& tensor : trainer.read(0)) {
-    auto* copy = new Values(tensor);
-    const nb::capsule owner(copy, [](void* it) noexcept { delete static_cast<Values*>(it); });
-    values.append(FloatArray(copy->data(), {copy->size()}, owner));
+    values.append(array_of(tensor));
   }
   const auto& totals = outcome.totals;
   nb::dict report;

@@ -5,11 +5,11 @@
 #include <nanobind/stl/string_view.h>
 #include <nanobind/stl/tuple.h>
 
-#include <algorithm>
 #include <tuple>
 #include <utility>
 #include <vector>
 
+#include "arrays.h"
 #include "bindings.h"
 #include "yeto/weights/lora_init.h"
 #include "yeto/weights/nf4.h"
@@ -21,43 +21,31 @@ namespace {
 
 template <class T>
 using In = nb::ndarray<const T, nb::numpy, nb::ndim<1>, nb::c_contig, nb::device::cpu>;
-template <class T>
-using Out = nb::ndarray<T, nb::numpy, nb::c_contig>;
 
-// An array that owns the vector's memory.
-template <class T>
-Out<T> to_array(std::vector<T> values, std::vector<std::size_t> shape) {
-  auto* kept = new std::vector<T>(std::move(values));
-  nb::capsule owner(kept, [](void* p) noexcept { delete static_cast<std::vector<T>*>(p); });
-  return Out<T>(kept->data(), shape.size(), shape.data(), owner);
-}
-template <class T>
-Out<T> to_array(std::vector<T> values) {
-  const std::size_t count = values.size();
-  return to_array(std::move(values), {count});
-}
 template <class T>
 std::vector<T> to_vector(const In<T>& array) {
   return {array.data(), array.data() + array.size()};
 }
 
-Out<float> lora_a(std::uint64_t seed, std::string_view name, std::uint64_t rows,
-                  std::uint64_t columns) {
+OwnedArray<float> lora_a(std::uint64_t seed, std::string_view name, std::uint64_t rows,
+                         std::uint64_t columns) {
   std::vector<float> values(rows * columns);
   weights::fill_lora_a(seed, name, columns, values);
-  return to_array(std::move(values), {rows, columns});
+  return array_of(std::move(values), {rows, columns});
 }
 
-using Parts = std::tuple<Out<std::uint8_t>, Out<float>, Out<std::uint8_t>, float>;
+using Parts =
+    std::tuple<OwnedArray<std::uint8_t>, OwnedArray<float>, OwnedArray<std::uint8_t>, float>;
 
 Parts nf4_quantize(const In<float>& values, bool doubled) {
   weights::Nf4 packed = weights::nf4_quantize({values.data(), values.size()}, doubled);
-  return {to_array(std::move(packed.codes)), to_array(std::move(packed.scales)),
-          to_array(std::move(packed.scale_codes)), packed.mean};
+  return {array_of(std::move(packed.codes)), array_of(std::move(packed.scales)),
+          array_of(std::move(packed.scale_codes)), packed.mean};
 }
 
-Out<float> nf4_dequantize(const In<std::uint8_t>& codes, const In<float>& scales,
-                          const In<std::uint8_t>& scale_codes, float mean, std::uint64_t values) {
+OwnedArray<float> nf4_dequantize(const In<std::uint8_t>& codes, const In<float>& scales,
+                                 const In<std::uint8_t>& scale_codes, float mean,
+                                 std::uint64_t values) {
   const std::size_t blocks = (values + weights::kNf4Block - 1) / weights::kNf4Block;
   const std::size_t groups = (blocks + weights::kNf4Group - 1) / weights::kNf4Group;
   const bool doubled = scale_codes.size() != 0;
@@ -69,12 +57,12 @@ Out<float> nf4_dequantize(const In<std::uint8_t>& codes, const In<float>& scales
                                mean};
   std::vector<float> out(values);
   weights::nf4_dequantize(packed, out);
-  return to_array(std::move(out));
+  return array_of(std::move(out));
 }
 
-Out<float> nf4_scale_levels() {
+OwnedArray<float> nf4_scale_levels() {
   const auto levels = weights::nf4_scale_levels();
-  return to_array(std::vector<float>(levels.begin(), levels.end()));
+  return array_of(std::vector<float>(levels.begin(), levels.end()));
 }
 
 }  // namespace

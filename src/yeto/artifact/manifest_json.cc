@@ -8,7 +8,7 @@
 #include "yeto/artifact/manifest.h"
 #include "yeto/artifact/paths.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 
 namespace yeto::artifact {
 namespace {
@@ -27,110 +27,112 @@ struct Bad {
 template <class T, class Part>
 concept Of = std::same_as<std::remove_const_t<T>, Part>;
 
-// `always` keys are null where they are unknown; `known` ones are left out then.
+// A key is null where its value is unknown, unless it is marked with this.
+constexpr bool kOmitIfUnknown = true;
+
 template <class F, Of<RunPart> P>
 void keys(F& f, P& part) {
-  f.always("id", part.id);
-  f.always("name", part.name);
-  f.always("global_step", part.global_step);
-  f.always("tokens", part.tokens);
-  f.always("targets", part.targets);
-  f.always("islands", part.islands);
+  f("id", part.id);
+  f("name", part.name);
+  f("global_step", part.global_step);
+  f("tokens", part.tokens);
+  f("targets", part.targets);
+  f("islands", part.islands);
 }
 template <class F, Of<BasePart> P>
 void keys(F& f, P& part) {
-  f.always("source", part.source);
-  f.always("id", part.id);
-  f.always("revision", part.revision);
-  f.always("tree_sha256", part.tree_sha256);
-  f.always("tokenizer_sha256", part.tokenizer_sha256);
-  f.always("template_sha256", part.template_sha256);
-  f.always("tied_head", part.tied_head);
+  f("source", part.source);
+  f("id", part.id);
+  f("revision", part.revision);
+  f("tree_sha256", part.tree_sha256);
+  f("tokenizer_sha256", part.tokenizer_sha256);
+  f("template_sha256", part.template_sha256);
+  f("tied_head", part.tied_head);
 }
 template <class F, Of<QuantPart> P>
 void keys(F& f, P& part) {
-  f.always("kind", part.kind);
-  f.known("double", part.doubled);
+  f("kind", part.kind);
+  f("double", part.doubled, kOmitIfUnknown);
 }
 template <class F, Of<AdapterPart> P>
 void keys(F& f, P& part) {
-  f.always("type", part.type);
-  f.always("r", part.r);
-  f.always("alpha", part.alpha);
-  f.always("dropout", part.dropout);
-  f.always("rslora", part.rslora);
-  f.always("dora", part.dora);
-  f.always("targets", part.targets);
-  f.always("full_copies", part.full_copies);
-  f.always("base_quant", part.base_quant);
-  f.always("tensors", part.tensors);
-  f.always("values", part.values);
+  f("type", part.type);
+  f("r", part.r);
+  f("alpha", part.alpha);
+  f("dropout", part.dropout);
+  f("rslora", part.rslora);
+  f("dora", part.dora);
+  f("targets", part.targets);
+  f("full_copies", part.full_copies);
+  f("base_quant", part.base_quant);
+  f("tensors", part.tensors);
+  f("values", part.values);
 }
 template <class F, Of<SourcePart> P>
 void keys(F& f, P& part) {
-  f.always("source", part.source);
-  f.always("id", part.id);
-  f.always("revision", part.revision);
-  f.always("content_sha256", part.content_sha256);
-  f.always("format", part.format);
-  f.always("rows", part.rows);
-  f.always("weight", part.weight);
+  f("source", part.source);
+  f("id", part.id);
+  f("revision", part.revision);
+  f("content_sha256", part.content_sha256);
+  f("format", part.format);
+  f("rows", part.rows);
+  f("weight", part.weight);
 }
 template <class F, Of<ScorePart> P>
 void keys(F& f, P& part) {
-  f.always("eval_loss", part.eval_loss);
-  f.always("eval_targets", part.eval_targets);
+  f("eval_loss", part.eval_loss);
+  f("eval_targets", part.eval_targets);
 }
 template <class F, Of<CodePart> P>
 void keys(F& f, P& part) {
-  f.always("yeto", part.yeto);
-  f.always("source_sha256", part.source_sha256);
-  f.always("torch", part.torch);
-  f.always("transformers", part.transformers);
-  f.always("tokenizers", part.tokenizers);
+  f("yeto", part.yeto);
+  f("source_sha256", part.source_sha256);
+  f("torch", part.torch);
+  f("transformers", part.transformers);
+  f("tokenizers", part.tokenizers);
 }
 template <class F, Of<ParentPart> P>
 void keys(F& f, P& part) {
-  f.always("mode", part.mode);
-  f.always("tree_sha256", part.tree_sha256);
-  f.always("kind", part.kind);
-  f.always("base", part.base);
-  f.always("run_id", part.run_id);
-  f.always("differences", part.differences);
+  f("mode", part.mode);
+  f("tree_sha256", part.tree_sha256);
+  f("kind", part.kind);
+  f("base", part.base);
+  f("run_id", part.run_id);
+  f("differences", part.differences);
 }
 template <class F, Of<CheckpointPart> P>
 void keys(F& f, P& part) {
-  f.always("sha256", part.sha256);
-  f.always("term", part.term);
-  f.always("global_step", part.global_step);
-  f.always("versions", part.versions);
-  f.always("seats", part.seats);
-  f.always("ledger", part.ledger);
+  f("sha256", part.sha256);
+  f("term", part.term);
+  f("global_step", part.global_step);
+  f("versions", part.versions);
+  f("seats", part.seats);
+  f("ledger", part.ledger);
 }
 template <class F, Of<MergePart> P>
 void keys(F& f, P& part) {
-  f.always("trained_on", part.trained_on);
-  f.always("merged_into", part.merged_into);
-  f.always("tied", part.tied);
+  f("trained_on", part.trained_on);
+  f("merged_into", part.merged_into);
+  f("tied", part.tied);
 }
 template <class F, Of<Manifest> P>
 void keys(F& f, P& part) {
-  f.always("kind", part.kind);
-  f.always("created_utc", part.created_utc);
-  f.always("run", part.run);
-  f.always("base", part.base);
-  f.always("adapter", part.adapter);
-  f.always("data", part.data);
-  f.always("cache_sha256", part.cache_sha256);
-  f.always("recipe", part.recipe);
-  f.always("parent", part.parent);
-  f.known("ancestors", part.ancestors);
-  f.always("score", part.score);
-  f.always("code", part.code);
-  f.known("checkpoint", part.checkpoint);
-  f.known("merge", part.merge);
-  f.always("files", part.files);
-  f.always("tree_sha256", part.tree_sha256);
+  f("kind", part.kind);
+  f("created_utc", part.created_utc);
+  f("run", part.run);
+  f("base", part.base);
+  f("adapter", part.adapter);
+  f("data", part.data);
+  f("cache_sha256", part.cache_sha256);
+  f("recipe", part.recipe);
+  f("parent", part.parent);
+  f("ancestors", part.ancestors, kOmitIfUnknown);
+  f("score", part.score);
+  f("code", part.code);
+  f("checkpoint", part.checkpoint, kOmitIfUnknown);
+  f("merge", part.merge, kOmitIfUnknown);
+  f("files", part.files);
+  f("tree_sha256", part.tree_sha256);
 }
 
 // --- reading
@@ -145,29 +147,24 @@ struct Where {
 template <class Part>
 void read(const In& in, const Where& where, Part& out);
 
-void read(const In& in, const Where& where, std::string& out) {
-  if (!in.is_string()) {
-    refuse(where, "a string");
+template <class T>
+void read_if(bool fits, std::string_view wanted, const In& in, const Where& where, T& out) {
+  if (!fits) {
+    refuse(where, wanted);
   }
-  out = in.get<std::string>();
+  out = in.get<T>();
+}
+void read(const In& in, const Where& where, std::string& out) {
+  read_if(in.is_string(), "a string", in, where, out);
 }
 void read(const In& in, const Where& where, std::uint64_t& out) {
-  if (!in.is_number_unsigned()) {
-    refuse(where, "a non-negative integer");
-  }
-  out = in.get<std::uint64_t>();
+  read_if(in.is_number_unsigned(), "a non-negative integer", in, where, out);
 }
 void read(const In& in, const Where& where, double& out) {
-  if (!in.is_number()) {
-    refuse(where, "a number");
-  }
-  out = in.get<double>();
+  read_if(in.is_number(), "a number", in, where, out);
 }
 void read(const In& in, const Where& where, bool& out) {
-  if (!in.is_boolean()) {
-    refuse(where, "true or false");
-  }
-  out = in.get<bool>();
+  read_if(in.is_boolean(), "true or false", in, where, out);
 }
 void read(const In& in, const Where& where, Sha256& out) {
   const auto bytes = in.is_string() ? from_hex(in.get_ref<const std::string&>()) : std::nullopt;
@@ -224,46 +221,24 @@ void read(const In& in, const Where& where, Files& out) {
   }
 }
 
-class Reader {
- public:
-  Reader(const In& object, const Where& where, Others& others)
-      : object_(object), where_(where), others_(others) {
-    if (!object.is_object()) {
-      refuse(where, "an object");
-    }
-  }
-  template <class T>
-  void always(const char* key, T& out) {
-    seen_.insert(key);
-    const auto found = object_.find(key);
-    if (found != object_.end() && !found->is_null()) {
-      read(*found, Where{where_.key.empty() ? key : strf("{}.{}", where_.key, key)}, out);
-    }
-  }
-  template <class T>
-  void known(const char* key, T& out) {
-    always(key, out);
-  }
-  void keep_others() {
-    for (const auto& [key, value] : object_.items()) {
-      if (!seen_.contains(key)) {
-        others_[key].text = value.dump();
-      }
-    }
-  }
-
- private:
-  const In& object_;
-  const Where& where_;
-  Others& others_;
-  std::set<std::string, std::less<>> seen_;
-};
-
 template <class Part>
 void read(const In& in, const Where& where, Part& out) {
-  Reader reader(in, where, out.others);
-  keys(reader, out);
-  reader.keep_others();
+  if (!in.is_object()) {
+    refuse(where, "an object");
+  }
+  std::set<std::string> seen;
+  const auto read_key = [&](const char* key, auto& value, bool /*omit*/ = false) {
+    seen.insert(key);
+    if (const auto found = in.find(key); found != in.end() && !found->is_null()) {
+      read(*found, Where{where.key.empty() ? key : strf("{}.{}", where.key, key)}, value);
+    }
+  };
+  keys(read_key, out);
+  for (const auto& [key, value] : in.items()) {
+    if (!seen.contains(key)) {
+      out.others[key].text = value.dump();
+    }
+  }
 }
 
 // --- writing
@@ -315,33 +290,17 @@ Out write(const Files& in) {
   });
 }
 
-class Writer {
- public:
-  template <class T>
-  void always(const char* key, const T& in) {
-    out[key] = write(in);
-  }
-  template <class T>
-  void known(const char* key, const std::optional<T>& in) {
-    if (in) {
-      out[key] = write(*in);
-    }
-  }
-  template <class T>
-  void known(const char* key, const std::vector<T>& in) {
-    if (!in.empty()) {
-      out[key] = write(in);
-    }
-  }
-  Out out = Out::object();
-};
-
 template <class Part>
 Out write(const Part& in) {
-  Writer writer;
-  keys(writer, in);
-  writer.out.update(write(in.others));
-  return std::move(writer.out);
+  Out out = Out::object();
+  const auto write_key = [&](const char* key, const auto& value, bool omit = false) {
+    if (Out json = write(value); !omit || !json.empty()) {
+      out[key] = std::move(json);
+    }
+  };
+  keys(write_key, in);
+  out.update(write(in.others));
+  return out;
 }
 
 // --- the whole
@@ -379,8 +338,7 @@ std::string manifest_to_json(const Manifest& manifest) {
   Out out;
   out["schema"] = kSchema;
   out.update(write(manifest));
-  // Texts from elsewhere that are no UTF-8 are replaced rather than thrown upon.
-  return out.dump(2, ' ', false, Out::error_handler_t::replace) + "\n";
+  return json_document(out);
 }
 
 Result<Manifest> manifest_from_json(std::string_view text, std::string_view where) {

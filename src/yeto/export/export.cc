@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <cstring>
 #include <map>
-#include <numeric>
 #include <optional>
 #include <utility>
 #include <vector>
@@ -24,7 +23,6 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr const char* kAdapterWeights = "adapter_model.safetensors";
 constexpr std::uint64_t kPieceValues = std::uint64_t{1} << 20;
 
 // The tensors of a checkpoint, put together from the pieces that its fragments hold.
@@ -84,47 +82,34 @@ std::vector<Slice> slices_of(const std::vector<weights::TensorInfo>& tensors) {
   return out;
 }
 
-class Writer {
- public:
-  Writer(const Source& source, const ExportOptions& options)
-      : tensors_(source), options_(options), work_(options.workers) {}
-
-  Status write(const weights::Shard& shard, const fs::path& folder) {
-    const std::vector<Slice> slices = slices_of(shard.head.tensors);
-    weights::Pieces pieces;
-    pieces.count = slices.size();
-    pieces.make = [&](std::size_t piece, std::size_t worker) -> Result<weights::Piece> {
-      if (options_.go_on && !options_.go_on()) {
-        return fail(ErrorCode::kClosed, "the export was interrupted");
-      }
-      const Slice& slice = slices[piece];
-      const std::uint64_t width = dtype_bytes(slice.tensor->dtype);
-      Work& work = work_[worker];
-      work.values.resize(slice.count);
-      work.bytes.resize(slice.count * width);
-      tensors_.read(slice.tensor->name, slice.first, work.values);
-      if (!encode_values(slice.tensor->dtype, work.values, work.bytes)) {
-        return fail(ErrorCode::kDamaged,
-                    strf("{} has NaN or infinite values in {}", slice.tensor->name,
-                         dtype_name(slice.tensor->dtype)),
-                    (folder / shard.name).string());
-      }
-      return weights::Piece{shard.head.bytes.size() + slice.tensor->begin + slice.first * width,
-                            work.bytes};
-    };
-    YETO_TRY(weights::write_pieces(folder / shard.name, shard.head.bytes, pieces, work_.size()));
-    return Unit{};
-  }
-
- private:
-  struct Work {
-    std::vector<float> values;
-    Bytes bytes;
+Status write_shard(const Tensors& tensors, const weights::Shard& shard, const fs::path& folder,
+                   const ExportOptions& options) {
+  std::vector<std::pair<std::vector<float>, Bytes>> buffers(options.workers);  // of each worker
+  const std::vector<Slice> slices = slices_of(shard.head.tensors);
+  weights::Pieces pieces;
+  pieces.count = slices.size();
+  pieces.make = [&](std::size_t piece, std::size_t worker) -> Result<weights::Piece> {
+    if (options.go_on && !options.go_on()) {
+      return fail(ErrorCode::kClosed, "the export was interrupted");
+    }
+    const Slice& slice = slices[piece];
+    const std::uint64_t width = dtype_bytes(slice.tensor->dtype);
+    auto& [values, bytes] = buffers[worker];
+    values.resize(slice.count);
+    bytes.resize(slice.count * width);
+    tensors.read(slice.tensor->name, slice.first, values);
+    if (!encode_values(slice.tensor->dtype, values, bytes)) {
+      return fail(ErrorCode::kDamaged,
+                  strf("{} has NaN or infinite values in {}", slice.tensor->name,
+                       dtype_name(slice.tensor->dtype)),
+                  (folder / shard.name).string());
+    }
+    return weights::Piece{shard.head.bytes.size() + slice.tensor->begin + slice.first * width,
+                          bytes};
   };
-  const Tensors tensors_;
-  const ExportOptions& options_;
-  std::vector<Work> work_;  // of each worker
-};
+  YETO_TRY(weights::write_pieces(folder / shard.name, shard.head.bytes, pieces, options.workers));
+  return Unit{};
+}
 
 // The files of the weights as PEFT or Transformers name them.
 Result<std::vector<weights::Shard>> plan_files(const Source& source, bool is_adapter,
@@ -143,34 +128,27 @@ Result<std::vector<weights::Shard>> plan_files(const Source& source, bool is_ada
     return weights::plan_shards(std::move(tensors), shard_bytes_max);
   }
   YETO_ASSIGN(weights::FileHead head, weights::layout_head(std::move(tensors), {{"format", "pt"}}));
-  return std::vector<weights::Shard>{{kAdapterWeights, std::move(head)}};
+  return std::vector<weights::Shard>{{std::string(artifact::kAdapterWeights), std::move(head)}};
 }
 
-artifact::CheckpointPart checkpoint_part(const Source& source) {
+// Adds how far the run has come to what the learner knew when it joined.
+void complete(artifact::Manifest& manifest, const Source& source) {
   const sync::CoreState& state = source.manifest.state;
-  artifact::CheckpointPart part;
+  manifest.run.id = source.manifest.run_id;
+  manifest.run.global_step = state.global_step;
+  std::uint64_t& tokens = manifest.run.tokens.emplace(0);
+  artifact::CheckpointPart& part = manifest.checkpoint.emplace();
   part.sha256 = source.digest;
   part.term = state.term;
   part.global_step = state.global_step;
   part.versions = state.versions;
   for (const sync::SeatTokens& seat : state.seats) {
+    tokens += seat.tokens;
     part.seats.push_back({strf(R"({{"seat":{},"tokens":{}}})", seat.seat, seat.tokens)});
   }
   part.ledger = artifact::Json{strf(R"({{"pushed":{},"merged":{},"dropped":{},"waiting":{}}})",
                                     state.ledger.pushed, state.ledger.merged, state.ledger.dropped,
                                     state.ledger.waiting)};
-  return part;
-}
-
-// What the learner knew when it joined, and how far the run has come since.
-void complete(artifact::Manifest& manifest, const Source& source) {
-  const sync::CoreState& state = source.manifest.state;
-  manifest.run.id = source.manifest.run_id;
-  manifest.run.global_step = state.global_step;
-  manifest.run.tokens =
-      std::accumulate(state.seats.begin(), state.seats.end(), std::uint64_t{0},
-                      [](std::uint64_t sum, const auto& seat) { return sum + seat.tokens; });
-  manifest.checkpoint = checkpoint_part(source);
 }
 
 Status check_version(const Source& source, const std::string& version) {
@@ -202,9 +180,9 @@ Result<artifact::Manifest> export_last(const ExportOptions& options, const fs::p
   const bool is_adapter = manifest.kind == "adapter";
   YETO_ASSIGN(const std::vector<weights::Shard> shards,
               plan_files(source, is_adapter, options.shard_bytes_max, draft.folder()));
-  Writer writer(source, options);
+  const Tensors tensors(source);
   for (const weights::Shard& shard : shards) {
-    YETO_TRY(writer.write(shard, draft.folder()));
+    YETO_TRY(write_shard(tensors, shard, draft.folder(), options));
   }
   YETO_TRY(weights::write_index(draft.folder(), shards));
   complete(manifest, source);

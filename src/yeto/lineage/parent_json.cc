@@ -20,8 +20,6 @@ using artifact::Manifest;
 using Json = nlohmann::json;
 
 constexpr std::string_view kHubForms[] = {"hf://", "hub:"};
-constexpr std::string_view kWeights = "adapter_model.safetensors";
-constexpr std::string_view kConfig = "adapter_config.json";
 constexpr std::string_view kPickled[] = {"adapter_model.bin", "adapter_model.pt"};
 constexpr std::string_view kSnapshotManifest = "MANIFEST.json";
 constexpr std::size_t kCommitDigits = 40;
@@ -106,7 +104,7 @@ Result<Json> read_object(const fs::path& path) {
 
 // Flags that stand for a PEFT configuration. Patterns of ranks and of alphas have none.
 Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
-  const fs::path path = folder / kConfig;
+  const fs::path path = folder / artifact::kAdapterConfig;
   YETO_ASSIGN(const Json config, read_object(path));
   const auto refuse = [&](std::string what) {
     return fail(ErrorCode::kModel, std::move(what), path.string(),
@@ -246,7 +244,8 @@ Result<Parent> open_adapter(const fs::path& folder, const ParentTrust& trust) {
   Parent out;
   out.folder = folder;
   for (const std::string_view name : kPickled) {
-    if (!fs::exists(folder / kWeights, problem) && fs::exists(folder / name, problem)) {
+    if (!fs::exists(folder / artifact::kAdapterWeights, problem) &&
+        fs::exists(folder / name, problem)) {
       return fail(ErrorCode::kModel,
                   strf("{} is a pickle file, which could run code when it is loaded", name),
                   folder.string(), "save the adapter as safetensors");
@@ -259,7 +258,7 @@ Result<Parent> open_adapter(const fs::path& folder, const ParentTrust& trust) {
     return fail(ErrorCode::kModel, strf("the artifact is a {}, not an adapter", manifest->kind),
                 folder.string(), "pass a full model with --model");
   }
-  for (const std::string_view name : {kWeights, kConfig}) {
+  for (const std::string_view name : {artifact::kAdapterWeights, artifact::kAdapterConfig}) {
     if (!manifest->files.contains(std::string(name))) {
       return fail(ErrorCode::kDamaged, strf("the adapter's manifest does not list {}", name),
                   folder.string(), "download the adapter again");

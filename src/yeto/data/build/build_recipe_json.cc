@@ -46,13 +46,11 @@ Json masks_json(const BuildRecipe& recipe) {
 
 // Only what takes effect: another seed without a split is the same cache.
 Json split_json(const BuildRecipe& recipe) {
-  Json out = Json::object();
   if (recipe.val_fraction > 0) {
-    out = {{"fraction", recipe.val_fraction}, {"seed", recipe.val_seed}};
-  } else if (recipe.val_rows > 0) {
-    out = {{"rows", recipe.val_rows}, {"seed", recipe.val_seed}};
+    return {{"fraction", recipe.val_fraction}, {"seed", recipe.val_seed}};
   }
-  return out;
+  return recipe.val_rows > 0 ? Json{{"rows", recipe.val_rows}, {"seed", recipe.val_seed}}
+                             : Json::object();
 }
 
 }  // namespace

@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 // Previews for programs and browsers.
 #include "yeto/base/format.h"
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/data/build/preview.h"
 
 namespace yeto::data {
 namespace {
-
-using OrderedJson = nlohmann::ordered_json;
 
 constexpr std::string_view kPageHead = R"(<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><title>%</title><style>
@@ -116,10 +114,8 @@ std::string preview_json(const std::vector<PreviewRow>& rows, const std::string&
   for (const PreviewRow& row : rows) {
     list.push_back(row_json(row));
   }
-  return OrderedJson{
-             {"schema", "yeto.data-preview/1"}, {"mask_method", method}, {"rows", std::move(list)}}
-             .dump(2, ' ', false, OrderedJson::error_handler_t::replace) +
-         "\n";
+  return json_document(
+      {{"schema", "yeto.data-preview/1"}, {"mask_method", method}, {"rows", std::move(list)}});
 }
 
 }  // namespace yeto::data

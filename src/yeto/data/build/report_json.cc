@@ -1,13 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/data/build/report.h"
 
 namespace yeto::data {
 namespace {
-
-using OrderedJson = nlohmann::ordered_json;
 
 OrderedJson rules_json(const RuleReport& rules) {
   OrderedJson out = OrderedJson::array();
@@ -35,7 +33,7 @@ OrderedJson fetched_json(const std::vector<SourceFile>& files) {
   for (const SourceFile& file : files) {
     out.push_back({{"name", file.name},
                    {"bytes", file.bytes},
-                   {"etag", file.tag.empty() ? OrderedJson() : OrderedJson(file.tag)},
+                   {"etag", or_null(file.tag)},
                    {"sha256", hex(file.digest)}});
   }
   return out.empty() ? OrderedJson() : out;
@@ -68,10 +66,10 @@ std::string summary_json(const DataSummary& summary, const Samples* samples) {
     sources.push_back(
         {{"source", word.text},
          {"format", source.format},
-         {"revision", source.revision.empty() ? OrderedJson() : OrderedJson(source.revision)},
+         {"revision", or_null(source.revision)},
          {"files", fetched_json(source.fetched)},
          {"held_out", word.held_out},
-         {"weight", word.weight ? OrderedJson(*word.weight) : OrderedJson()},
+         {"weight", or_null(word.weight)},
          {"repeat", word.repeat},
          {"rows", source.rows},
          {"tokens", source.tokens},
@@ -105,7 +103,7 @@ std::string summary_json(const DataSummary& summary, const Samples* samples) {
   if (samples != nullptr) {
     out["at_seq_len"] = lengths_json(*samples);
   }
-  return out.dump(2, ' ', false, OrderedJson::error_handler_t::replace) + "\n";
+  return json_document(out);
 }
 
 std::optional<BuildProgress> parse_progress(std::string_view line) {
@@ -140,9 +138,7 @@ std::string files_json(const std::vector<CacheFile>& files) {
                     {"in_use", file.in_use},
                     {"sources", source_names(file.path)}});
   }
-  return OrderedJson{{"schema", "yeto.data-caches/1"}, {"caches", std::move(list)}}.dump(
-             2, ' ', false, OrderedJson::error_handler_t::replace) +
-         "\n";
+  return json_document({{"schema", "yeto.data-caches/1"}, {"caches", std::move(list)}});
 }
 
 std::string source_names(const std::filesystem::path& cache) {

@@ -27,7 +27,6 @@ void join(std::string& to, std::string text) {
 }
 
 // ---- echoes
-// --------------------------------------------------------------------------------------
 
 std::string trimmed(std::string_view canonical) {
   const std::string plain = plain_text(canonical);
@@ -54,7 +53,6 @@ void drop_echoes(std::vector<TraceItem>& items) {
 }
 
 // ---- turns
-// ---------------------------------------------------------------------------------------
 
 class Assembler {
  public:
@@ -207,7 +205,6 @@ class Assembler {
 };
 
 // ---- rows
-// ----------------------------------------------------------------------------------------
 
 // Counts characters up to `limit`: escapes, UTF-8 sequences and single bytes. What lies between two
 // backslashes is counted at once.

@@ -23,7 +23,6 @@ namespace fs = std::filesystem;
 constexpr std::size_t kFilesShown = 20;
 
 // ---- files
-// ---------------------------------------------------------------------------------------
 
 bool is_log_name(std::string_view name) {
   const std::string_view suffix = data_suffix(name);
@@ -58,7 +57,6 @@ Status find_logs(const std::string& input, const fs::path& out, std::vector<Sour
 }
 
 // ---- duplicates
-// ----------------------------------------------------------------------------------
 
 // What is known of a row that was written.
 struct WrittenRow {

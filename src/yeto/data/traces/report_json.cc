@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/data/traces/convert.h"
 
 namespace yeto::data {
 namespace {
 
-using Json = nlohmann::ordered_json;
+using Json = OrderedJson;
 
 Json counts_json(const TraceCounts& counts) {
   return {{"rows", counts.rows},
@@ -31,7 +31,7 @@ std::string report_json(const TracesReport& report) {
   Json out{{"schema", "yeto.traces/1"}};
   out.update(counts_json(report.total));
   out["files"] = std::move(files);
-  return out.dump(2, ' ', false, Json::error_handler_t::replace) + "\n";
+  return json_document(out);
 }
 
 }  // namespace yeto::data

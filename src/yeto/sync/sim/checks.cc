@@ -51,7 +51,6 @@ Checks::SeatView& Checks::seat(Seat seat) {
 }
 
 // ---- the syncer
-// ----------------------------------------------------------------------------------
 
 void Checks::syncer_started(std::uint64_t term, const std::optional<Restored>& restored) {
   mix(term);
@@ -243,7 +242,6 @@ void Checks::broadcast_ended(std::uint64_t ticket, bool ok, Nanos local) {
 }
 
 // ---- the tape
-// ------------------------------------------------------------------------------------
 
 void Checks::taped(const TapeRecord& record, Nanos now) {
   hash_record(record, now);
@@ -260,7 +258,6 @@ void Checks::taped(const TapeRecord& record, Nanos now) {
 void Checks::committed(const TapeRound& round, Nanos now) {
   totals_.dropped += round.dropped.size();
   if (!round.committed) {
-    ++totals_.abandoned;
     return;
   }
   ++totals_.commits;
@@ -411,7 +408,6 @@ void Checks::run_ended(const CoreStatus& status, int exit_code) {
 }
 
 // ---- the islands
-// ---------------------------------------------------------------------------------
 
 void Checks::touched(Seat number, Nanos until) {
   SeatView& view = seat(number);
@@ -443,7 +439,6 @@ void Checks::rows_trained(const client::RowRange& rows) {
 }
 
 // ---- the hash of the tape
-// ------------------------------------------------------------------------
 
 void Checks::mix(std::uint64_t value) { hash_ = mix64(hash_ ^ value) + 0x9e3779b97f4a7c15ULL; }
 

@@ -29,6 +29,7 @@ class Checks {
 
   // ---- the syncer
   void syncer_started(std::uint64_t term, const std::optional<Restored>& restored);
+  void set_life_began(Nanos local) { life_began_ = local; }
   void admitted(Seat seat, std::uint64_t incarnation, bool of_this_run);
   void push_accepted(Seat seat, std::uint64_t incarnation);
   void beat_arrived(Seat seat, std::uint64_t incarnation, const wire::LearnerBeat& beat);
@@ -60,7 +61,6 @@ class Checks {
   // ---- sums for reports
   struct Totals {
     std::uint64_t commits = 0;
-    std::uint64_t abandoned = 0;
     std::uint64_t expected = 0;
     std::uint64_t responded = 0;
     std::uint64_t carried = 0;
@@ -71,7 +71,6 @@ class Checks {
     std::uint64_t bytes_out = 0;
   };
   const Totals& totals() const { return totals_; }
-  const std::vector<std::uint64_t>& versions() const { return versions_; }
   std::uint64_t durable_step() const { return durable_step_; }
   // How often each position was trained; epochs one after the other.
   const std::vector<std::uint32_t>& rows() const { return rows_; }
@@ -144,9 +143,6 @@ class Checks {
   // Training ended, each time it did, since nobody had anything left to train.
   std::optional<bool> ended_by_rows_;
   std::vector<std::uint32_t> rows_;
-
- public:
-  void set_life_began(Nanos local) { life_began_ = local; }
 };
 
 }  // namespace yeto::sync::sim

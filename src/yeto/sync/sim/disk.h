@@ -35,7 +35,6 @@ class Disk final : public store::ObjectStore {
   // A purposely broken disk: the content before the last sync() comes back.
   void step_back();
   std::uint64_t bytes_since_sync() const { return bytes_; }
-  std::size_t writes_since_sync() const { return journal_.size(); }
 
  private:
   struct Write {

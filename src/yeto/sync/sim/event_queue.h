@@ -1,11 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 // EventQueue: virtual time. What is due runs in the order (time, order of scheduling), so that a
-// seed always replays. An entry is a plain function and three numbers: nothing is allocated per
+// seed always replays. An entry holds its callback by value: nothing is allocated per
 // event once the heap has grown.
 #pragma once
 
 #include <algorithm>
+#include <cstddef>
 #include <cstdint>
+#include <new>
+#include <type_traits>
 #include <vector>
 
 #include "yeto/base/clock.h"
@@ -16,20 +19,23 @@ class World;
 
 class EventQueue {
  public:
-  using Run = void (*)(World& world, std::uint64_t a, std::uint64_t b, std::uint64_t c);
-
   struct Entry {
     Nanos at = 0;
     std::uint64_t order = 0;
-    Run run = nullptr;
-    std::uint64_t a = 0;
-    std::uint64_t b = 0;
-    std::uint64_t c = 0;
+    void (*run)(const std::byte* callback, World& world) = nullptr;
+    alignas(8) std::byte callback[24] = {};
   };
 
-  // Never before the entry that runs now.
-  void at(Nanos when, Run run, std::uint64_t a = 0, std::uint64_t b = 0, std::uint64_t c = 0) {
-    heap_.push_back({std::max(when, now_), next_order_++, run, a, b, c});
+  // Calls `callback(world)` at that time, but never before the entry that runs now.
+  template <class Callback>
+  void at(Nanos when, Callback callback) {
+    static_assert(sizeof(Callback) <= sizeof(Entry::callback) &&
+                  std::is_trivially_copy_constructible_v<Callback>);
+    heap_.push_back(
+        {std::max(when, now_), next_order_++, [](const std::byte* stored, World& world) {
+           (*std::launder(reinterpret_cast<const Callback*>(stored)))(world);
+         }});
+    new (heap_.back().callback) Callback(callback);
     std::push_heap(heap_.begin(), heap_.end(), later);
   }
   bool empty() const { return heap_.empty(); }

@@ -20,15 +20,17 @@ constexpr Nanos kForever = Nanos{1} << 62;
 
 Island::Island(World& world, std::uint32_t index)
     : world_(world),
+      queue_(world.queue()),
       index_(index),
       shape_(world.plan().islands[index]),
       clock_(shape_.clock),
       rng_(mix64(world.plan().seed * 1009 + index + 1)) {}
 
+Island& Island::of(World& world, std::uint32_t index) { return world.island(index); }
+
 Nanos Island::local_now() const { return local_time(clock_, world_.now()); }
 
 // ---- the process
-// -----------------------------------------------------------------------------------
 
 void Island::start() {
   if (state_ != State::kDown) {
@@ -67,7 +69,7 @@ void Island::start() {
 }
 
 void Island::kill(bool machine) {
-  if (state_ == State::kDown || state_ == State::kOver) {
+  if (!has_process()) {
     return;
   }
   catch_up();
@@ -133,24 +135,6 @@ void Island::cut_data() {
   }
 }
 
-void Island::later(Nanos at, Later run, std::uint64_t c) {
-  world_.queue().at(
-      at,
-      [](World& world, std::uint64_t who, std::uint64_t what, std::uint64_t argument) {
-        Island& island = world.island(static_cast<std::uint32_t>(who));
-        if (island.processes_ != who >> 32 || island.state_ == State::kDown ||
-            island.state_ == State::kOver) {
-          return;
-        }
-        const auto call = reinterpret_cast<Later>(what);
-        if (island.standing_until_ > world.now()) {
-          return island.later(island.standing_until_, call, argument);
-        }
-        call(island, argument);
-      },
-      (std::uint64_t{processes_} << 32) | index_, reinterpret_cast<std::uint64_t>(run), c);
-}
-
 void Island::end(std::string reason) {
   if (state_ == State::kOver) {
     return;
@@ -165,13 +149,12 @@ void Island::end(std::string reason) {
 }
 
 // ---- the client
-// ------------------------------------------------------------------------------------
 
 void Island::on_event(const client::Event& event) {
   catch_up();
   client::Actions actions = client_->on(event);
   carry(actions);
-  if (state_ != State::kDown && state_ != State::kOver) {
+  if (has_process()) {
     look();
   }
 }
@@ -246,16 +229,12 @@ void Island::check_image(const client::CheckImage& order) {
   }
   worker_free_at_ = std::max(worker_free_at_, world_.now()) + kWorkerBase +
                     from_seconds(static_cast<double>(order.values) * 4.0 / kWorkerBytesPerS);
-  later(
-      worker_free_at_,
-      [](Island& island, std::uint64_t c) {
-        island.on_event(client::ImageChecked{c / 2, c % 2 != 0});
-      },
-      order.image * 2 + (ok ? 1 : 0));
+  later(worker_free_at_, [this, result = order.image * 2 + (ok ? 1 : 0)] {
+    on_event(client::ImageChecked{result / 2, result % 2 != 0});
+  });
 }
 
 // ---- value work of the trainer
-// ---------------------------------------------------------------------
 
 void Island::do_value_work(const client::Action& action) {
   if (const auto* push = std::get_if<client::TakePush>(&action)) {
@@ -271,22 +250,14 @@ void Island::do_value_work(const client::Action& action) {
     encoded_[push->ticket] = encoded;
     worker_free_at_ = std::max(worker_free_at_, world_.now()) + kWorkerBase +
                       from_seconds(static_cast<double>(push->bytes) / kWorkerBytesPerS);
-    later(
-        worker_free_at_,
-        [](Island& island, std::uint64_t ticket) {
-          island.on_event(island.encoded_.extract(ticket).mapped());
-        },
-        push->ticket);
+    later(worker_free_at_,
+          [this, ticket = push->ticket] { on_event(encoded_.extract(ticket).mapped()); });
   } else if (const auto* init = std::get_if<client::TakeInit>(&action)) {
     init_encoded_[init->ticket] =
         values_ ? values_->take_init(*init) : client::InitEncoded{init->ticket, {}};
     worker_free_at_ = std::max(worker_free_at_, world_.now()) + kWorkerBase;
-    later(
-        worker_free_at_,
-        [](Island& island, std::uint64_t ticket) {
-          island.on_event(island.init_encoded_.extract(ticket).mapped());
-        },
-        init->ticket);
+    later(worker_free_at_,
+          [this, ticket = init->ticket] { on_event(init_encoded_.extract(ticket).mapped()); });
   } else if (const auto* apply = std::get_if<client::Apply>(&action)) {
     if (!values_) {
       return;

@@ -51,13 +51,10 @@ class Island final : public EndHandler {
   const std::string& end_reason() const { return end_reason_; }
   std::uint64_t steps() const { return steps_; }  // of all processes
   std::uint64_t tokens() const { return steps_ * shape_.tokens; }
-  std::uint32_t processes() const { return processes_; }
   IslandValues* values() { return values_ ? &*values_ : nullptr; }
   const client::Client* client() const { return client_.get(); }
   std::uint64_t incarnation() const { return incarnation_; }
   const client::Counters& counters() const { return counters_; }
-  Nanos ready_after() const { return ready_after_; }  // of the newest process, from its start
-  std::uint64_t staleness_most() const { return staleness_most_; }
 
   // ---- from the network
   void on_message(ConnId conn, wire::Message message) override;
@@ -72,9 +69,19 @@ class Island final : public EndHandler {
  private:
   enum class Courier : std::uint8_t { kIdle, kDialing, kAsking, kSession, kStopped };
 
-  // Calls `run(island, c)` later, unless the process has ended by then.
-  using Later = void (*)(Island& island, std::uint64_t c);
-  void later(Nanos at, Later run, std::uint64_t c = 0);
+  // Calls `run()` later, or when a pause is over, unless the process has ended by then.
+  template <class Run>
+  void later(Nanos at, Run run) {
+    queue_.at(at, [run, index = index_, process = processes_](World& world) -> void {
+      Island& island = of(world, index);
+      if (island.processes_ == process && island.has_process()) {
+        const bool paused = island.standing_until_ > island.queue_.now();
+        return paused ? island.later(island.standing_until_, run) : run();
+      }
+    });
+  }
+  static Island& of(World& world, std::uint32_t index);
+  bool has_process() const { return state_ != State::kDown && state_ != State::kOver; }
   Nanos local_now() const;
 
   // ---- courier, island_courier.cc
@@ -95,7 +102,6 @@ class Island final : public EndHandler {
   void carry(client::Actions& actions);
   void carry_out(client::Action& action);
   void check_image(const client::CheckImage& order);
-  void image_checked(std::uint64_t image, bool ok);
   void send_body(client::Ticket ticket, const wire::Offer& offer);
 
   // ---- trainer, island_trainer.cc
@@ -117,6 +123,7 @@ class Island final : public EndHandler {
   bool alone_too_long() const;
 
   World& world_;
+  EventQueue& queue_;
   const std::uint32_t index_;
   const IslandShape& shape_;
   ClockShape clock_;
@@ -128,7 +135,6 @@ class Island final : public EndHandler {
   bool acknowledged_ = false;
   std::string end_reason_;
   client::Counters counters_;
-  std::uint64_t staleness_most_ = 0;
 
   // Of the process.
   State state_ = State::kDown;
@@ -136,7 +142,6 @@ class Island final : public EndHandler {
   std::unique_ptr<client::Client> client_;
   std::optional<IslandValues> values_;
   Nanos started_at_ = 0;
-  Nanos ready_after_ = 0;
   Nanos worker_free_at_ = 0;
   Nanos step_ends_ = 0;
   Nanos boundary_at_ = 0;  // planned; 0: none

@@ -29,9 +29,7 @@ void Island::attempt() {
   const std::uint64_t number = ++attempts_;
   // Connect, then the syncer's CHALLENGE: one and a half round trips.
   const Nanos there = world_.network().round_trip(index_);
-  later(
-      world_.now() + there + there / 2, [](Island& island, std::uint64_t it) { island.dialed(it); },
-      number);
+  later(world_.now() + there + there / 2, [this, number] { dialed(number); });
 }
 
 void Island::dialed(std::uint64_t number) {
@@ -39,14 +37,11 @@ void Island::dialed(std::uint64_t number) {
     return;
   }
   if (!world_.network().passes(index_) || !world_.syncer().machine_up()) {
-    later(
-        world_.now() + kDialTimeout,
-        [](Island& island, std::uint64_t it) {
-          if (island.courier_ == Courier::kDialing && it == island.attempts_) {
-            island.attempt_failed("no answer");
-          }
-        },
-        number);
+    later(world_.now() + kDialTimeout, [this, number] {
+      if (courier_ == Courier::kDialing && number == attempts_) {
+        attempt_failed("no answer");
+      }
+    });
     return;
   }
   if (!world_.syncer().listening()) {
@@ -55,15 +50,12 @@ void Island::dialed(std::uint64_t number) {
   conn_ = world_.network().open(index_);
   courier_ = Courier::kAsking;
   world_.network().send(conn_, End::kIsland, std::move(hello_));
-  later(
-      world_.now() + kDialTimeout,
-      [](Island& island, std::uint64_t it) {
-        if (island.courier_ == Courier::kAsking && it == island.attempts_) {
-          island.close_link();
-          island.attempt_failed("no answer to HELLO");
-        }
-      },
-      number);
+  later(world_.now() + kDialTimeout, [this, number] {
+    if (courier_ == Courier::kAsking && number == attempts_) {
+      close_link();
+      attempt_failed("no answer to HELLO");
+    }
+  });
 }
 
 void Island::attempt_failed(const std::string& why) {
@@ -81,8 +73,7 @@ void Island::try_later() {
   const std::uint32_t doublings = std::min(failures_++, kDoublingsMax);
   const Nanos wait = std::min(kRetryMost, kRetryFirst << doublings);
   const auto permille = static_cast<Nanos>(500 + rng_.below(1001));
-  later(world_.now() + wait / 1000 * permille,
-        [](Island& island, std::uint64_t) { island.attempt(); });
+  later(world_.now() + wait / 1000 * permille, [this] { attempt(); });
 }
 
 void Island::stop_for_good(const std::string& why) {
@@ -120,9 +111,8 @@ void Island::admit(wire::Welcome welcome) {
   // The data streams are there after their own handshake.
   const Nanos there = world_.network().round_trip(index_);
   world_.network().attach(conn_, world_.now() + there + there / 2);
-  later(
-      world_.now() + Nanos{welcome_.heartbeat_ms} * kMillisecond,
-      [](Island& island, std::uint64_t it) { island.watch(it); }, session);
+  later(world_.now() + Nanos{welcome_.heartbeat_ms} * kMillisecond,
+        [this, session] { watch(session); });
   failed_since_session_ = 0;
   if (state_ == State::kWaiting) {
     client_->set_phase(wire::Phase::kTrain, local_now());
@@ -144,15 +134,14 @@ void Island::watch(std::uint64_t session) {
     return lose("nothing was heard from the syncer");
   }
   failures_ = 0;
-  later(
-      world_.now() + Nanos{welcome_.heartbeat_ms} * kMillisecond,
-      [](Island& island, std::uint64_t it) { island.watch(it); }, session);
+  later(world_.now() + Nanos{welcome_.heartbeat_ms} * kMillisecond,
+        [this, session] { watch(session); });
   send_beat();
 }
 
 void Island::send_beat() {
   catch_up();
-  if (state_ == State::kDown || state_ == State::kOver) {
+  if (!has_process()) {
     return;
   }
   wire::LearnerBeat beat = client_->beat();
@@ -177,7 +166,6 @@ void Island::lose(const std::string& reason) {
 }
 
 // ---- from the network
-// ------------------------------------------------------------------------------
 
 void Island::on_message(ConnId conn, wire::Message message) {
   if (conn != conn_) {

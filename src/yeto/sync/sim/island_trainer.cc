@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "yeto/base/format.h"
 #include "yeto/sync/sim/island.h"
 #include "yeto/sync/sim/world.h"
 
@@ -16,7 +15,6 @@ constexpr Nanos kNoDeadline = Nanos{1} << 62;
 }  // namespace
 
 // ---- steps
-// -----------------------------------------------------------------------------------------
 
 // Data leases: rows for the next step, and those that a packing trainer has open beside them.
 // False: they have to come first.
@@ -119,7 +117,6 @@ bool Island::alone_too_long() const {
 }
 
 // ---- boundaries
-// ------------------------------------------------------------------------------------
 
 bool Island::something_waits() const {
   if (client_->draining() || client_->ended() || refused_for_good_ ||
@@ -140,7 +137,7 @@ void Island::plan_boundary() {
     return;
   }
   boundary_at_ = step_ends_;
-  later(boundary_at_, [](Island& island, std::uint64_t) { island.at_boundary(); });
+  later(boundary_at_, [this] { at_boundary(); });
 }
 
 void Island::at_boundary() {
@@ -225,8 +222,7 @@ void Island::try_ready() {
   if (state_ != State::kJoining || !client_->ready()) {
     return;
   }
-  ready_after_ = world_.now() - started_at_;
-  world_.note_ready(ready_after_);
+  world_.note_ready(world_.now() - started_at_);
   world_.checks().touched(shape_.seat, world_.now());
   if (client_->draining()) {
     return finish(false);
@@ -239,7 +235,6 @@ void Island::try_ready() {
 }
 
 // ---- the end
-// ---------------------------------------------------------------------------------------
 
 void Island::finish(bool limit) {
   state_ = State::kFinishing;
@@ -252,7 +247,7 @@ void Island::finish(bool limit) {
 }
 
 void Island::look_for_end() {
-  if (state_ == State::kDown || state_ == State::kOver || in_turn_) {
+  if (!has_process() || in_turn_) {
     return;
   }
   const bool over = client_->finishing() && client_->acknowledged();

@@ -58,7 +58,6 @@ bool IslandValues::finite(std::uint32_t fragment) const {
 }
 
 // ---- images
-// ----------------------------------------------------------------------------------------
 
 // What a q4 image changes: the anchor, or an image that was checked before.
 const IslandValues::Public* IslandValues::base_of(const client::CheckImage& order) const {
@@ -175,7 +174,6 @@ std::vector<wire::Digest32> IslandValues::apply_final(const client::ApplyFinal& 
 }
 
 // ---- bodies
-// ----------------------------------------------------------------------------------------
 
 void IslandValues::keep_body(client::Ticket ticket, Bytes bytes) {
   const std::uint64_t size = bytes.size();
@@ -183,13 +181,8 @@ void IslandValues::keep_body(client::Ticket ticket, Bytes bytes) {
 }
 
 std::optional<Body> IslandValues::take_body(client::Ticket ticket) {
-  const auto found = bodies_.find(ticket);
-  if (found == bodies_.end()) {
-    return std::nullopt;
-  }
-  Body body = std::move(found->second);
-  bodies_.erase(found);
-  return body;
+  auto node = bodies_.extract(ticket);
+  return node ? std::optional(std::move(node.mapped())) : std::nullopt;
 }
 
 Bytes IslandValues::encode_push(const client::TakePush& order, const Values& delta) {

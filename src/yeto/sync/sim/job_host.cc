@@ -162,10 +162,8 @@ class PhantomJobs final : public JobHost {
   }
   void fill(BufferId, const Body&) override {}
   void free(BufferId buffer) override {
-    const auto found = sizes_.find(buffer);
-    if (found != sizes_.end()) {
-      total_ -= found->second;
-      sizes_.erase(found);
+    if (const auto node = sizes_.extract(buffer)) {
+      total_ -= node.mapped();
     }
   }
   std::optional<Body> body(BufferId buffer) const override {

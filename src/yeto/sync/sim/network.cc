@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <utility>
 
-#include "yeto/base/format.h"
 #include "yeto/base/result.h"
 #include "yeto/sync/sim/world.h"
 
@@ -47,7 +46,6 @@ Nanos Network::round_trip(std::uint32_t island) {
 }
 
 // ---- connections
-// ---------------------------------------------------------------------------------
 
 ConnId Network::open(std::uint32_t island) {
   auto conn = std::make_unique<Conn>();
@@ -69,11 +67,9 @@ bool Network::is_open(ConnId id, End end) const {
 }
 
 void Network::send(ConnId id, End from, wire::Message message) {
-  Conn* conn = find(id);
-  if (conn == nullptr || !conn->at(from).open) {
-    return;
+  if (is_open(id, from)) {
+    push_frame(id, other(from), Frame{0, false, std::move(message)});
   }
-  push_frame(id, other(from), Frame{0, false, std::move(message)});
 }
 
 void Network::push_frame(ConnId id, End to, Frame frame) {
@@ -96,12 +92,7 @@ void Network::plan_delivery(ConnId id, End to) {
     return;
   }
   half.delivery_planned = true;
-  queue_.at(
-      half.to_come.front().at,
-      [](World& world, std::uint64_t key, std::uint64_t, std::uint64_t) {
-        world.network().deliver(world, conn_of(key), end_of(key));
-      },
-      both(id, to));
+  queue_.at(half.to_come.front().at, [this, id, to](World& world) { deliver(world, id, to); });
 }
 
 void Network::deliver(World& world, ConnId id, End to) {
@@ -244,7 +235,6 @@ void Network::forget_if_over(ConnId id) {
 }
 
 // ---- paths
-// --------------------------------------------------------------------------------------
 
 void Network::partition(std::uint32_t island, Nanos until) {
   paths_[island].down_until = std::max(paths_[island].down_until, until);

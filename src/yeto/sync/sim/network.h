@@ -159,13 +159,6 @@ class Network {
     Lane lanes[2];  // by the end the bytes go to
   };
 
-  // Connection and end in one number, for the queue.
-  static std::uint64_t both(ConnId conn, End end) {
-    return conn * 2 + static_cast<std::uint64_t>(end);
-  }
-  static ConnId conn_of(std::uint64_t key) { return key / 2; }
-  static End end_of(std::uint64_t key) { return static_cast<End>(key % 2); }
-
   EndHandler& handler(const Conn& conn, End end) {
     return end == End::kSyncer ? syncer_ : *paths_[conn.island].handler;
   }
@@ -186,6 +179,7 @@ class Network {
   void drop_flow(const Conn& conn, ConnId id, End to, std::uint64_t transfer);
   void pump(std::uint32_t island, End to);
   void piece_sent(std::uint32_t island, End to);
+  void plan_piece(Nanos at, ConnId id, End to, std::uint64_t transfer, std::uint64_t piece);
   void piece_arrived(World& world, ConnId id, End to, std::uint64_t transfer, std::uint64_t piece);
   void complete(ConnId id, End at, std::uint64_t transfer);
   void heard(ConnId id, End at);

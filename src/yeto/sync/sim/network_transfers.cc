@@ -26,7 +26,6 @@ std::uint64_t bytes_of(std::uint64_t piece) { return piece >> 16; }
 }  // namespace
 
 // ---- transfers
-// -----------------------------------------------------------------------------------
 
 void Network::send_transfer(ConnId id, End from, std::uint64_t ticket, wire::Offer offer,
                             Body body) {
@@ -169,12 +168,7 @@ void Network::pump(std::uint32_t island, End to) {
   }
   lane.serving = true;
   lane.serving_life = conn != nullptr ? conn->data_life : 0;
-  queue_.at(
-      done,
-      [](World& world, std::uint64_t at, std::uint64_t end, std::uint64_t) {
-        world.network().piece_sent(static_cast<std::uint32_t>(at), static_cast<End>(end));
-      },
-      island, static_cast<std::uint64_t>(to));
+  queue_.at(done, [this, island, to](World&) { piece_sent(island, to); });
 }
 
 void Network::piece_sent(std::uint32_t island, End to) {
@@ -200,12 +194,8 @@ void Network::piece_sent(std::uint32_t island, End to) {
     bytes_moved_ += bytes;
     Half& half = conn->at(to);
     half.last_piece = std::max(half.last_piece, queue_.now() + delay(path));
-    queue_.at(
-        half.last_piece,
-        [](World& world, std::uint64_t key, std::uint64_t transfer, std::uint64_t piece) {
-          world.network().piece_arrived(world, conn_of(key), end_of(key), transfer, piece);
-        },
-        both(flow.conn, to), flow.transfer, piece_key(conn->data_life, bytes, last));
+    plan_piece(half.last_piece, flow.conn, to, flow.transfer,
+               piece_key(conn->data_life, bytes, last));
   }
   if (last) {
     for (Outgoing& transfer : conn->at(other(to)).outgoing) {
@@ -214,6 +204,12 @@ void Network::piece_sent(std::uint32_t island, End to) {
     lane.flows.pop_front();
   }
   pump(island, to);
+}
+
+void Network::plan_piece(Nanos at, ConnId id, End to, std::uint64_t transfer, std::uint64_t piece) {
+  queue_.at(at, [transfer, piece, conn = static_cast<std::uint32_t>(id), to](World& world) {
+    world.network().piece_arrived(world, conn, to, transfer, piece);
+  });
 }
 
 void Network::piece_arrived(World& world, ConnId id, End to, std::uint64_t transfer,
@@ -237,13 +233,7 @@ void Network::piece_arrived(World& world, ConnId id, End to, std::uint64_t trans
     not_before = std::max(not_before, std::max(half.to_come.front().at, queue_.now()) + 1);
   }
   if (not_before > queue_.now()) {
-    queue_.at(
-        not_before,
-        [](World& w, std::uint64_t key, std::uint64_t which, std::uint64_t same_piece) {
-          w.network().piece_arrived(w, conn_of(key), end_of(key), which, same_piece);
-        },
-        both(id, to), transfer, piece);
-    return;
+    return plan_piece(not_before, id, to, transfer, piece);
   }
   if (at == half.incoming.end()) {
     return;  // refused or broken off: read and thrown away
@@ -291,29 +281,19 @@ void Network::accept(ConnId id, End at, std::uint64_t transfer) {
     }
   }
   if (plan_.breakage == Breakage::kTotalTimeout) {
-    queue_.at(
-        queue_.now() + kTotalLimit,
-        [](World& world, std::uint64_t key, std::uint64_t which, std::uint64_t) {
-          Network& self = world.network();
-          Conn* held = self.find(conn_of(key));
-          if (held == nullptr) {
-            return;
-          }
-          for (const Incoming& it : held->at(end_of(key)).incoming) {
-            if (it.offer.transfer == which && !it.complete) {
-              return self.cut(conn_of(key), "a transfer took longer than its limit");
-            }
-          }
-        },
-        both(id, at), transfer);
+    queue_.at(queue_.now() + kTotalLimit, [id, at, transfer](World& world) {
+      const auto unfinished = [&](const Incoming& it) {
+        return it.offer.transfer == transfer && !it.complete;
+      };
+      const Conn* held = world.network().find(id);
+      if (held != nullptr && std::ranges::any_of(held->at(at).incoming, unfinished)) {
+        world.network().cut(id, "a transfer took longer than its limit");
+      }
+    });
   }
   // Never inside this call.
-  queue_.at(
-      queue_.now(),
-      [](World& world, std::uint64_t key, std::uint64_t which, std::uint64_t) {
-        world.network().complete(conn_of(key), end_of(key), which);
-      },
-      both(id, at), transfer);
+  queue_.at(queue_.now(),
+            [id, at, transfer](World& world) { world.network().complete(id, at, transfer); });
 }
 
 void Network::complete(ConnId id, End at, std::uint64_t transfer) {

@@ -267,7 +267,6 @@ PlanningReport run_planning(const PlanningOptions& options) {
 }
 
 // ---- quantities
-// ------------------------------------------------------------------------------------
 
 namespace {
 

@@ -1,14 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-#include "yeto/base/json_impl.h"
+#include "yeto/base/json_output.h"
 #include "yeto/codec/codec.h"
 #include "yeto/sync/sim/planning.h"
 
 namespace yeto::sync::sim {
 
 std::string report_json(const PlanningReport& report) {
-  using Json = nlohmann::ordered_json;
   const PlanningOptions& o = report.options;
-  Json out;
+  OrderedJson out;
   out["schema"] = "yeto.sim/1";
   out["plan"] = {{"learners", o.learners},
                  {"params", o.params},
@@ -42,8 +41,8 @@ std::string report_json(const PlanningReport& report) {
   out["syncer_moved_bytes_per_s"] = report.syncer_bytes_per_s;
   out["ready_p50_s"] = report.ready_p50_s;
   out["syncer_buffer_bytes_max"] = report.buffer_bytes;
-  out["violation"] = report.violation.empty() ? Json(nullptr) : Json(report.violation);
-  out["timeline"] = Json::array();
+  out["violation"] = or_null(report.violation);
+  out["timeline"] = OrderedJson::array();
   for (const TimelinePoint& point : report.timeline) {
     out["timeline"].push_back({{"at_s", point.at_s},
                                {"training", point.training},

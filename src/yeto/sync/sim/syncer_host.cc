@@ -35,7 +35,6 @@ SyncerHost::SyncerHost(World& world)
 Nanos SyncerHost::local_now() const { return local_time(clock_, world_.now()); }
 
 // ---- the process
-// -----------------------------------------------------------------------------------
 
 void SyncerHost::start() {
   if (up() || ended()) {
@@ -48,8 +47,7 @@ void SyncerHost::start() {
   if (!opened && durable_.disk.fails()) {
     // It says so and leaves; whoever looks after it tries again.
     jobs_.reset();
-    world_.queue().at(world_.now() + kSecond, [](World& world, std::uint64_t, std::uint64_t,
-                                                 std::uint64_t) { world.syncer().start(); });
+    world_.queue().at(world_.now() + kSecond, [this](World&) { start(); });
     return;
   }
   if (!opened) {
@@ -131,7 +129,6 @@ void SyncerHost::finish(const std::string& reason) {
 }
 
 // ---- events in, actions out
-// ------------------------------------------------------------------------
 
 Nanos SyncerHost::time_of(const Event& event) const {
   if (plan_.breakage == Breakage::kNoExpiry) {
@@ -178,12 +175,7 @@ void SyncerHost::arm_timer() {
     return;
   }
   timer_at_ = at;
-  world_.queue().at(
-      at,
-      [](World& world, std::uint64_t token, std::uint64_t, std::uint64_t) {
-        world.syncer().on_timer(token);
-      },
-      ++timer_token_);
+  world_.queue().at(at, [this, token = ++timer_token_](World&) { on_timer(token); });
 }
 
 void SyncerHost::on_timer(std::uint64_t token) {
@@ -192,12 +184,7 @@ void SyncerHost::on_timer(std::uint64_t token) {
   }
   if (standing_until_ > world_.now()) {
     timer_at_ = standing_until_;
-    world_.queue().at(
-        standing_until_,
-        [](World& world, std::uint64_t it, std::uint64_t, std::uint64_t) {
-          world.syncer().on_timer(it);
-        },
-        token);
+    world_.queue().at(standing_until_, [this, token](World&) { on_timer(token); });
     return;
   }
   timer_at_ = 0;
@@ -208,7 +195,6 @@ void SyncerHost::on_timer(std::uint64_t token) {
 }
 
 // ---- from the network
-// ------------------------------------------------------------------------------
 
 void SyncerHost::hello_arrived(ConnId conn, wire::Hello hello) {
   if (plan_.breakage == Breakage::kAnyRun) {
@@ -289,7 +275,6 @@ void SyncerHost::on_closed(ConnId conn, const std::string& reason) {
 }
 
 // ---- actions
-// ---------------------------------------------------------------------------------------
 
 void SyncerHost::perform(Admit& action) {
   if (candidate_conn_ != action.conn || !world_.network().is_open(action.conn, End::kSyncer)) {
@@ -437,7 +422,6 @@ void SyncerHost::perform(Ended& action) {
 }
 
 // ---- the worker
-// ------------------------------------------------------------------------------------
 
 void SyncerHost::order(JobOrder job) {
   orders_.push_back(std::move(job));
@@ -451,6 +435,16 @@ Nanos SyncerHost::duration_of(const JobOrder& job) const {
   }
   const Nanos out = plan_.disk_latency + from_seconds(bytes / plan_.disk_bytes_per_s);
   return world_.disk_is_slow() ? out * kSlowDisk : out;
+}
+
+template <void (SyncerHost::*kCall)()>
+void SyncerHost::when_running(Nanos at) {
+  world_.queue().at(at, [this, token = next_token_](World&) {
+    if (token == next_token_) {
+      return standing_until_ > world_.now() ? when_running<kCall>(standing_until_)
+                                            : (this->*kCall)();
+    }
+  });
 }
 
 // One job after the other; a checkpoint is taken in its turn and written beside the later jobs.
@@ -467,7 +461,6 @@ void SyncerHost::run_next_job() {
   }
   const Nanos done = world_.now() + duration_of(job);
   buffer_bytes_most_ = std::max(buffer_bytes_most_, jobs_->buffer_bytes());
-  const std::uint64_t token = next_token_;
   if (const auto* checkpoint = std::get_if<Checkpoint>(&job)) {
     if (plan_.breakage == Breakage::kBroadcastBeforeSave) {
       feed(std::move(result));
@@ -475,41 +468,16 @@ void SyncerHost::run_next_job() {
     }
     checkpoint_state_ = checkpoint->state;
     checkpoint_result_ = std::move(result);
-    world_.queue().at(
-        done,
-        [](World& world, std::uint64_t it, std::uint64_t, std::uint64_t) {
-          if (it == world.syncer().next_token_) {
-            world.syncer().checkpoint_done();
-          }
-        },
-        token);
+    when_running<&SyncerHost::checkpoint_done>(done);
     return run_next_job();
   }
   world_.trace("jobs", [&] { return strf("job {} of kind {}", job_of(job), job.index()); });
   result_ = std::move(result);
-  world_.queue().at(
-      done,
-      [](World& world, std::uint64_t it, std::uint64_t, std::uint64_t) {
-        if (it == world.syncer().next_token_) {
-          world.syncer().job_done();
-        }
-      },
-      token);
+  when_running<&SyncerHost::job_done>(done);
 }
 
 void SyncerHost::job_done() {
   if (!result_) {
-    return;
-  }
-  if (standing_until_ > world_.now()) {
-    world_.queue().at(
-        standing_until_,
-        [](World& world, std::uint64_t it, std::uint64_t, std::uint64_t) {
-          if (it == world.syncer().next_token_) {
-            world.syncer().job_done();
-          }
-        },
-        next_token_);
     return;
   }
   Event event = std::move(*result_);
@@ -519,17 +487,6 @@ void SyncerHost::job_done() {
 }
 
 void SyncerHost::checkpoint_done() {
-  if (standing_until_ > world_.now()) {
-    world_.queue().at(
-        standing_until_,
-        [](World& world, std::uint64_t it, std::uint64_t, std::uint64_t) {
-          if (it == world.syncer().next_token_) {
-            world.syncer().checkpoint_done();
-          }
-        },
-        next_token_);
-    return;
-  }
   Event event = std::move(*checkpoint_result_);
   checkpoint_result_.reset();
   const bool ok = std::get<Checkpointed>(event).ok;

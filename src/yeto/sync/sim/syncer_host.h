@@ -75,6 +75,9 @@ class SyncerHost final : public EndHandler {
   void hello_arrived(ConnId conn, wire::Hello hello);
   void order(JobOrder job);
   void run_next_job();
+  // Makes the call at that time, or when a pause is over; never after this process was killed.
+  template <void (SyncerHost::*kCall)()>
+  void when_running(Nanos at);
   void job_done();
   void checkpoint_done();
   Nanos duration_of(const JobOrder& job) const;
@@ -89,15 +92,11 @@ class SyncerHost final : public EndHandler {
   void perform(SendTransfer& action);
   void perform(AbortTransfer& action);
   void perform(FreeBuffer& action);
-  void perform(LoadLayout& action) { order(action); }
   void perform(LoadInit& action);
-  void perform(InspectPush& action) { order(action); }
   void perform(Merge& action);
-  void perform(MakeImages& action) { order(action); }
-  void perform(Checkpoint& action) { order(action); }
-  void perform(MakeFinals& action) { order(action); }
   void perform(Tape& action);
   void perform(Ended& action);
+  void perform(const JobOrder& job) { order(job); }
 
   World& world_;
   const Plan& plan_;

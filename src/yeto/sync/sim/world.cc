@@ -48,8 +48,7 @@ std::string to_words(const TapeRecord& record) {
     return strf("final at global step {}: {} acknowledged, {} missing", final->global_step,
                 final->acknowledged.size(), final->missing.size());
   }
-  const auto* error = std::get_if<TapeError>(&record);
-  if (error != nullptr) {
+  if (const auto* error = std::get_if<TapeError>(&record)) {
     return "error: " + error->text;
   }
   if (const auto* late = std::get_if<TapeLate>(&record)) {
@@ -88,26 +87,14 @@ void World::print_trace(const char* room, const std::string& text) {
 }
 
 void World::schedule_all() {
-  queue_.at(
-      0, [](World& world, std::uint64_t, std::uint64_t, std::uint64_t) { world.syncer().start(); });
-  Nanos last = last_heal(plan_);
+  queue_.at(0, [](World& world) { world.syncer().start(); });
   for (std::uint32_t i = 0; i < plan_.islands.size(); ++i) {
-    queue_.at(
-        plan_.islands[i].starts_at,
-        [](World& world, std::uint64_t index, std::uint64_t, std::uint64_t) {
-          world.island(static_cast<std::uint32_t>(index)).start();
-        },
-        i);
+    queue_.at(plan_.islands[i].starts_at, [i](World& world) { world.island(i).start(); });
   }
-  for (std::size_t i = 0; i < plan_.faults.size(); ++i) {
-    queue_.at(
-        plan_.faults[i].at,
-        [](World& world, std::uint64_t index, std::uint64_t, std::uint64_t) {
-          world.inject(world.plan().faults[index]);
-        },
-        i);
+  for (const Fault& fault : plan_.faults) {
+    queue_.at(fault.at, [fault](World& world) { world.inject(fault); });
   }
-  limit_ = last + (plan_.settle != 0 ? plan_.settle : settle_bound(plan_));
+  limit_ = last_heal(plan_) + (plan_.settle != 0 ? plan_.settle : settle_bound(plan_));
 }
 
 Outcome World::run() {
@@ -131,7 +118,7 @@ bool World::run_until(Nanos until) {
       break;
     }
     const EventQueue::Entry entry = queue_.take();
-    entry.run(*this, entry.a, entry.b, entry.c);
+    entry.run(entry.callback, *this);
     over_ = !checks_.violation().empty() || over() ||
             (plan_.stop_after_commits != 0 && checks_.totals().commits >= plan_.stop_after_commits);
   }
@@ -230,7 +217,6 @@ void World::sample_staleness(std::uint64_t staleness) {
 }
 
 // ---- faults
-// ----------------------------------------------------------------------------------------
 
 void World::inject(const Fault& fault) {
   trace("world", [&] {
@@ -255,12 +241,7 @@ void World::inject(const Fault& fault) {
     case FaultKind::kCrashIsland:
       island->kill(fault.kind == FaultKind::kCrashIsland);
       if (fault.lasts > 0) {
-        queue_.at(
-            until,
-            [](World& world, std::uint64_t index, std::uint64_t, std::uint64_t) {
-              world.island(static_cast<std::uint32_t>(index)).start();
-            },
-            fault.who);
+        queue_.at(until, [island](World&) { island->start(); });
       }
       break;
     case FaultKind::kHangIsland:
@@ -284,9 +265,7 @@ void World::inject(const Fault& fault) {
     case FaultKind::kKillSyncer:
     case FaultKind::kCrashSyncer:
       syncer_->kill(fault.kind == FaultKind::kCrashSyncer);
-      queue_.at(until, [](World& world, std::uint64_t, std::uint64_t, std::uint64_t) {
-        world.syncer().start();
-      });
+      queue_.at(until, [](World& world) { world.syncer().start(); });
       break;
     case FaultKind::kPauseSyncer:
       syncer_->pause(until);
@@ -294,7 +273,7 @@ void World::inject(const Fault& fault) {
     case FaultKind::kDiskFails:
       disk_fails_until_ = std::max(disk_fails_until_, until);
       syncer_->durable().disk.fail_writes(true);
-      queue_.at(until, [](World& world, std::uint64_t, std::uint64_t, std::uint64_t) {
+      queue_.at(until, [](World& world) {
         if (world.now() >= world.disk_fails_until_) {
           world.syncer().durable().disk.fail_writes(false);
         }
@@ -337,20 +316,11 @@ void World::after_piece(World& world, ConnId conn, End to, wire::TransferKind ki
       ++world.pieces_seen_ != world.plan_.kill_at_piece) {
     return;
   }
-  Fault fault;
-  fault.at = world.now();
-  fault.lasts = 3 * kSecond;
-  fault.who = world.network().island_of(conn);
   const End dies = world.plan_.kill_sender ? other(to) : to;
-  fault.kind = dies == End::kIsland ? FaultKind::kKillIsland : FaultKind::kKillSyncer;
+  const Fault fault{dies == End::kIsland ? FaultKind::kKillIsland : FaultKind::kKillSyncer,
+                    world.network().island_of(conn), world.now(), 3 * kSecond};
   // Not inside the call that delivers the piece.
-  world.queue_.at(
-      world.now(),
-      [](World& it, std::uint64_t kind_of, std::uint64_t who, std::uint64_t lasts) {
-        it.inject(Fault{static_cast<FaultKind>(kind_of), static_cast<std::uint32_t>(who), it.now(),
-                        static_cast<Nanos>(lasts)});
-      },
-      static_cast<std::uint64_t>(fault.kind), fault.who, static_cast<std::uint64_t>(fault.lasts));
+  world.queue_.at(world.now(), [fault](World& it) { it.inject(fault); });
 }
 
 }  // namespace yeto::sync::sim
