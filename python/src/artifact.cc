@@ -41,13 +41,19 @@ void assign(T& out, nb::handle value) {
 void assign(artifact::Json& out, nb::handle value) {
   assign(out.text, nb::module_::import_("json").attr("dumps")(value));
 }
-void assign(artifact::Digest& out, nb::handle value) {
+// `name` is a key of a dict, or else an attribute.
+void assign_digest(artifact::Digest& out, nb::handle owner, const char* name) {
+  const nb::object value =
+      nb::isinstance<nb::dict>(owner) ? nb::object(owner[name]) : nb::object(owner.attr(name));
   if (value.is_none()) {
     return;
   }
   const auto bytes = from_hex(nb::cast<std::string>(value));
   if (!bytes || bytes->size() != Sha256{}.size()) {
-    throw nb::value_error("a SHA-256 has 64 hex digits");
+    raise_error(
+        artifact_error_type,
+        Error{
+            ErrorCode::kDamaged, std::string(name) + " is not a SHA-256 of 64 hex digits", {}, {}});
   }
   std::ranges::copy(*bytes, out.emplace().begin());
 }
@@ -57,7 +63,7 @@ artifact::SourcePart source_part(nb::handle source) {
   assign(out.source, source["source"]);
   assign(out.id, source["id"]);
   assign(out.revision, source["revision"]);
-  assign(out.content_sha256, source["content_sha256"]);
+  assign_digest(out.content_sha256, source, "content_sha256");
   assign(out.format, source["format"]);
   assign(out.rows, source["rows"]);
   assign(out.weight, source["weight"]);
@@ -79,9 +85,9 @@ void seal_trained(const std::string& folder, nb::handle setup, nb::handle proven
   assign(out.base.source, provenance.attr("base").attr("source"));
   assign(out.base.id, setup.attr("base_id"));
   assign(out.base.revision, provenance.attr("base").attr("revision"));
-  assign(out.base.tree_sha256, provenance.attr("base_sha256"));
-  assign(out.base.tokenizer_sha256, setup.attr("tokenizer_sha256"));
-  assign(out.base.template_sha256, provenance.attr("template_sha256"));
+  assign_digest(out.base.tree_sha256, provenance, "base_sha256");
+  assign_digest(out.base.tokenizer_sha256, setup, "tokenizer_sha256");
+  assign_digest(out.base.template_sha256, provenance, "template_sha256");
   assign(out.base.tied_head, contents.attr("tied_head"));
   artifact::AdapterPart& adapter = out.adapter.emplace();
   assign(adapter.targets, contents.attr("targets"));
@@ -90,12 +96,12 @@ void seal_trained(const std::string& folder, nb::handle setup, nb::handle proven
   for (const nb::handle source : provenance.attr("data")) {
     out.data.push_back(source_part(source));
   }
-  assign(out.cache_sha256, provenance.attr("cache_sha256"));
+  assign_digest(out.cache_sha256, provenance, "cache_sha256");
   if (const nb::object score = provenance.attr("score"); !score.is_none()) {
     assign(out.score.eval_loss, score[0]);  // JSON has null for a loss that is not finite.
     assign(out.score.eval_targets, score[1]);
   }
-  assign(out.code.source_sha256, setup.attr("source_sha256"));
+  assign_digest(out.code.source_sha256, setup, "source_sha256");
   const nb::object version_of = setup.attr("libraries").attr("get");
   assign(out.code.torch, version_of("torch"));
   assign(out.code.transformers, version_of("transformers"));

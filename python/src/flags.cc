@@ -5,6 +5,7 @@
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
 
+#include <algorithm>
 #include <string>
 #include <vector>
 
@@ -43,7 +44,8 @@ nb::list learner_flags() {
 }
 
 // Like os.fsdecode, because an argument may be a path that is not UTF-8.
-nb::object decoded(const std::string& text) {
+nb::object decoded(std::string text) {
+  std::ranges::replace(text, '\0', '\n');  // see parse_learner
   return nb::steal(PyUnicode_DecodeFSDefault(text.c_str()));
 }
 
@@ -91,6 +93,9 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
   argv.reserve(words.size());
   for (const nb::bytes& word : words) {
     argv.emplace_back(word.c_str(), word.size());
+    // Line breaks separate the values of a repeated flag. One inside a value travels as NUL, which
+    // no argument can hold.
+    std::ranges::replace(argv.back(), '\n', '\0');
   }
   const config::ParsedLine line = config::parse_line(config::kLearner, argv);
   nb::dict values;

@@ -259,3 +259,10 @@ def test_a_flag_without_effect_gets_a_warning_unless_launch_passed_it(capsys) ->
     assert capsys.readouterr().err == "warning: --lora-rank has no effect with --tuning full\n"
     parse([*line, "--run-dir=run"])
     assert capsys.readouterr().err == ""
+
+
+def test_a_value_may_hold_a_line_break():
+    words = ["--model", "m", "--data", "d", "--out-dir", "o", "--sample-prompt", "a\nb"]
+    options = parse([*words, "--template-arg", "system=x\ny", "--template-arg", "z=1"])
+    assert options.sample_prompt == "a\nb"
+    assert options.recipe["template_arg"] == ["system=x\ny", "z=1"]

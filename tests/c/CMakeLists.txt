@@ -10,6 +10,9 @@ foreach(target c_checks c_learner)
   target_link_libraries(${target} PRIVATE yeto_c)
 endforeach()
 target_link_libraries(c_learner PRIVATE m)
+if(YETO_SANITIZE)  # The library needs the C++ part of the sanitizers' runtime.
+  set_target_properties(c_learner PROPERTIES LINKER_LANGUAGE CXX)
+endif()
 
 add_executable(c_abi_test c_abi_test.cc)
 target_link_libraries(c_abi_test PRIVATE c_checks yeto_c yeto_sync_server yeto_store yeto_options

@@ -14,7 +14,7 @@ namespace {
 
 using testing::SharedStore;
 using testing::small_layout;
-using ::testing::TestRun;
+using testing::TestRun;
 
 constexpr Nanos kPlenty = 60 * kSecond;
 
