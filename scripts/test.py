@@ -4,7 +4,7 @@
     scripts/test [--stages lint,cpp,…] [--check-all]
 
 Stages of `make test`: wheel, release, python, lint, tidy, cpp-build, cpp.
-Stages of `make check-all`: wheel, python-slow, release-all, tsan, fuzz, includes.
+Stages of `make check-all`: wheel, python-slow, release-all, sim-asan, tsan, fuzz, includes.
 Stage of `make fuzz`: fuzz-inputs.
 A stage that fails does not stop the later ones, except those that need what it builds. A stage that
 runs no test has failed. The names of failed and skipped tests stand below the table of times, and
@@ -41,6 +41,8 @@ FUZZ_SECONDS = 30  # a turn of one target; `make check-all` gives each one turn
 FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
 # Their results must have the same bits with the wheel's compiler and optimisation.
 NUMERIC_MODULES = ["tensor", "codec", "merge"]
+# Its tests simulate hours of a run, which takes minutes without optimisation.
+SIMULATOR = "sync/sim"
 # Those whose tests have threads.
 TSAN_MODULES = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
 
@@ -184,14 +186,14 @@ def targets_of(modules: list[str]) -> list[str]:
     return [f"src/yeto/{module}/all" for module in modules]
 
 
-def ctest(preset: str, labels: list[str], targets: list[str]) -> Count:
+def ctest(preset: str, labels: list[str], targets: list[str], *options: str) -> Count:
     """Builds the targets and runs the C++ tests with these labels (module names), or all."""
     build(preset, targets)
     report = LOGS / f"{preset}.xml"
     report.unlink(missing_ok=True)
     command = ["ctest", "--test-dir", f"build/{preset}", "--output-on-failure", "-j", CTEST_JOBS]
     chosen = ["-L", f"^({'|'.join(labels)})$"] if labels else []
-    code = logged(preset, [*command, "--output-junit", str(report), *chosen], must=False)
+    code = logged(preset, [*command, "--output-junit", str(report), *chosen, *options], must=False)
     if not report.exists():
         raise StageError(f"ctest wrote no report (exit {code})")
     return agree(count_ctest(report), code)
@@ -232,8 +234,10 @@ def stage_wheel() -> Count:
 
 def stage_release() -> Count:
     """What only an optimised build without sanitizers shows. It reuses the wheel's objects."""
-    targets = [*targets_of(NUMERIC_MODULES), "yeto_c", "timer_learner"]
-    return ctest("release", [*NUMERIC_MODULES, "install"], targets)
+    modules = [*NUMERIC_MODULES, SIMULATOR]
+    targets = [*targets_of(modules), "yeto_c", "timer_learner"]
+    # The search over 10,000 seeds belongs to `make check-all`; test_sim.py runs a short one.
+    return ctest("release", [*modules, "install"], targets, "-E", r"^sim\.seeds$")
 
 
 def fuzz_targets(folder: Path) -> list[str]:
@@ -302,12 +306,13 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
         Stage("lint", lambda: linter("lint", "lint.py"), background=True),
         Stage("tidy", lambda: linter("tidy", "clang_tidy.py"), background=True),
         Stage("cpp-build", lambda: build("dev", ["all"]), background=True),
-        Stage("cpp", lambda: ctest("dev", [], ["all"]), ("cpp-build",)),
+        Stage("cpp", lambda: ctest("dev", [], ["all"], "-LE", SIMULATOR), ("cpp-build",)),
     ]
     deep = [
         wheel,
         Stage("python-slow", lambda: pytest("python-slow", "slow"), ("wheel",)),
         Stage("release-all", lambda: ctest("release", [], ["all"])),
+        Stage("sim-asan", lambda: ctest("asan", [SIMULATOR], targets_of([SIMULATOR]))),
         Stage("tsan", lambda: ctest("tsan", TSAN_MODULES, targets_of(TSAN_MODULES))),
         Stage("fuzz", stage_fuzz),
         Stage("includes", lambda: build("separate", ["all"])),

@@ -2,6 +2,7 @@
 // Goal: a file says what a line says, and what is wrong in it is named by its place.
 // Method: the name of each "file" is its text, with | for the end of a line.
 #include "yeto/config/config.h"
+#include "yeto/base/sanitizers_testing.h"
 
 #include <gtest/gtest.h>
 
@@ -127,7 +128,7 @@ Words random_line(Rng& rng) {
 
 TEST(Config, C4WhatIsPrintedIsReadBackAsTheSameRun) {
   Rng rng(1);
-  for (int turn = 0; turn < 100; ++turn) {
+  for (int turn = 0; turn < search_size(100, 5); ++turn) {
     const ParsedLine line = parse_line(kLaunch, random_line(rng));
     ASSERT_TRUE(line.errors.empty()) << line.errors.front().text();
     std::string file = print_config(kLaunch, line.values);
@@ -145,7 +146,7 @@ TEST(Config, C4WhatIsPrintedIsReadBackAsTheSameRun) {
 
 TEST(Config, P1TheArgumentsOfAPlanGiveTheSameRun) {
   Rng rng(2);
-  for (int turn = 0; turn < 200; ++turn) {
+  for (int turn = 0; turn < search_size(200); ++turn) {
     const ParsedLine shape = parse_line(kShape, random_line(rng));
     Words words = launch_arguments(shape.values);
     words.emplace_back("--print-config");

@@ -10,6 +10,7 @@
 #include <tuple>
 
 #include "yeto/base/rng.h"
+#include "yeto/base/sanitizers_testing.h"
 #include "yeto/sync/core/core_world.h"
 
 namespace yeto::sync {
@@ -217,7 +218,7 @@ class RandomFaults {
 TEST(CoreTest, RandomFaultsKeepTheInvariantsAndTheRunEnds) {
   std::size_t late = 0;
   std::size_t unasked = 0;
-  for (std::uint64_t seed = 1; seed <= 210; ++seed) {
+  for (std::uint64_t seed = 1; seed <= search_size(210U); ++seed) {
     SCOPED_TRACE("seed " + std::to_string(seed));
     RandomFaults faults(seed);
     faults.run();
