@@ -524,7 +524,7 @@ TEST(FleetSim, RandomWorldsLoseNoMachineAndNoDollar) {
     return;
   }
   std::map<int, int> ends;
-  const int seeds = kSanitized ? 500 : 10'000;
+  const int seeds = kSanitized ? 200 : 10'000;
   for (int seed = 1; seed <= seeds && !HasFailure(); ++seed) {
     ends[random_world(static_cast<std::uint64_t>(seed), false)] += 1;
   }

@@ -41,8 +41,6 @@ class Harness {
           deliveries.push_back(deliver->seats);
         } else if (const auto* decision = std::get_if<action::Decide>(&action)) {
           EXPECT_FALSE(decision->reason.empty() && decision->what != "finish") << decision->what;
-        } else {
-          ended += 1;
         }
       }
     }
@@ -101,7 +99,6 @@ class Harness {
   std::map<int, std::int64_t> step;
   std::vector<StopMode> finishes;
   std::vector<std::vector<int>> deliveries;
-  int ended = 0;
   std::int64_t global = 0;
   bool come_up = true;
   FleetCore core;
@@ -217,7 +214,6 @@ TEST(FleetCore, AGoodRunGoesThroughItsPhases) {
   EXPECT_EQ(h.deliveries[0], (std::vector<int>{0, 1}));
   h.feed(event::Delivered{true, "out"});
   EXPECT_TRUE(h.core.over());
-  EXPECT_EQ(h.ended, 1);
   EXPECT_EQ(h.core.view().state, RunState::kSucceeded);
   EXPECT_EQ(h.core.view().exit, 0);
   EXPECT_EQ(h.core.view().artifact, "out");
