@@ -61,18 +61,14 @@
 #define YETO_API
 #endif
 
-/* C may pass any number as an enum. C++ allows that only if the enum's type is fixed. */
 #ifdef __cplusplus
-#define YETO_ENUM_BASE : unsigned int
 extern "C" {
-#else
-#define YETO_ENUM_BASE
 #endif
 
 /* Grows with every addition; the library of a larger number serves callers of a smaller one. */
 #define YETO_ABI_VERSION 3 /* 2: yeto_step_rows; 3: yeto_state, push_norm */
 
-typedef enum yeto_status YETO_ENUM_BASE {
+typedef enum yeto_status {
   YETO_OK = 0,
   YETO_ERROR_USAGE = 1,       /* a call or option that makes no sense */
   YETO_ERROR_RANGE = 2,       /* a number out of range */
@@ -92,9 +88,9 @@ typedef enum yeto_status YETO_ENUM_BASE {
 
 /* Element types of tensors. Master values are exchanged as f32; a trainer with other types gives
  * f32 mirrors and the callbacks before_read and after_write. */
-typedef enum yeto_dtype YETO_ENUM_BASE { YETO_F32 = 0 } yeto_dtype;
+typedef enum yeto_dtype { YETO_F32 = 0 } yeto_dtype;
 
-typedef enum yeto_phase YETO_ENUM_BASE {
+typedef enum yeto_phase {
   YETO_PHASE_LOAD = 0, /* not waited for in rounds, like eval and snapshot */
   YETO_PHASE_TRAIN = 1,
   YETO_PHASE_EVAL = 2,
@@ -102,25 +98,19 @@ typedef enum yeto_phase YETO_ENUM_BASE {
   YETO_PHASE_PAUSED = 4
 } yeto_phase;
 
-typedef enum yeto_finalize_reason YETO_ENUM_BASE {
+typedef enum yeto_finalize_reason {
   YETO_FINALIZE_DRAIN = 0, /* yeto_step() reported draining */
   YETO_FINALIZE_LIMIT = 1  /* this learner has reached its own limit */
 } yeto_finalize_reason;
 
-typedef enum yeto_leave_reason YETO_ENUM_BASE {
+typedef enum yeto_leave_reason {
   YETO_LEAVE_DONE = 0,
   YETO_LEAVE_PREEMPTED = 1, /* the machine is being taken away */
   YETO_LEAVE_ERROR = 2
 } yeto_leave_reason;
 
-typedef enum yeto_pattern YETO_ENUM_BASE {
-  YETO_PATTERN_BINPACK = 0,
-  YETO_PATTERN_STRIDED = 1
-} yeto_pattern;
-typedef enum yeto_matrix_merge YETO_ENUM_BASE {
-  YETO_MERGE_RDA = 0,
-  YETO_MERGE_AVG = 1
-} yeto_matrix_merge;
+typedef enum yeto_pattern { YETO_PATTERN_BINPACK = 0, YETO_PATTERN_STRIDED = 1 } yeto_pattern;
+typedef enum yeto_matrix_merge { YETO_MERGE_RDA = 0, YETO_MERGE_AVG = 1 } yeto_matrix_merge;
 
 /* A learner's end of the exchange. Opaque. */
 typedef struct yeto_boundary yeto_boundary;

@@ -346,7 +346,7 @@ const char* yeto_status_name(yeto_status status) {
       "YETO_ERROR_DATA",   "YETO_ERROR_NOT_FOUND",   "YETO_ERROR_CREDENTIALS", "YETO_ERROR_REFUSED",
       "YETO_ERROR_CLOSED", "YETO_ERROR_UNREACHABLE", "YETO_ERROR_TIMEOUT",     "YETO_ERROR_DAMAGED",
       "YETO_ERROR_IO",     "YETO_ERROR_CALLBACK",    "YETO_ERROR_INTERNAL"};
-  const auto index = static_cast<std::size_t>(status);
+  const auto index = static_cast<std::size_t>(number_of(status));
   return index < std::size(kNames) ? kNames[index] : "unknown";
 }
 

@@ -248,7 +248,7 @@ TEST_F(SecurityTest, ACertificateSpeaksForItsOwnSeatRunAndRoleOnly) {
   controller.role = wire::Role::kController;
   expect_part(refusal_of(controller, seat1), "HELLO says yeto://run-a/controller");
   expect_part(refusal_of(hello_of(1), tls_of("yeto://run-a/controller")), "HELLO says");
-  expect_part(refusal_of(hello_of(1), tls_of("yeto://run-b/seat/1")), "of yeto://run-b/seat/1");
+  expect_part(refusal_of(hello_of(1), tls_of("yeto://run-b/seat/1")), "for yeto://run-b/seat/1");
   expect_part(refusal_of(hello_of(1), tls_of("https://run-a/seat/1")), "HELLO says");
   expect_part(refusal_of(hello_of(1), load(ca_->issue("nobody", {}))), "has no URI");
   // A learner of another run whose certificate is of the same CA.
