@@ -130,11 +130,12 @@ def test_protocol_page_has_the_bounds() -> None:
 def test_tape_page_has_every_event_and_key() -> None:
     source = (ROOT / "src/yeto/sync/server/records_json.cc").read_text()
     page = (ROOT / "docs/formats/tape.md").read_text()
-    writer = source[source.index("class RecordWriter") : source.index("Json seat_json")]
+    writer = source[source.index("struct RecordWriter") : source.index("Json seat_json")]
     writer += source[source.index("std::string tape_run_line") : source.index("seq_of_tape_line")]
-    names = re.findall(r'head_json\(head_?, "(\w+)"\)|seat_reason\("(\w+)"', writer)
+    names = re.findall(r'tape_json\(\s*head,\s*"(\w+)"', writer)
     keys = re.findall(r'out\["(\w+)"\]|\{\{?"(\w+)", ', writer)
-    for word in {first or second for first, second in names + keys}:
+    assert "round" in names
+    for word in {*names, *(first or second for first, second in keys)}:
         assert f"`{word}`" in page or f'"{word}"' in page, word
 
 
