@@ -99,7 +99,9 @@ class Reporter:
 
 
 def progress_of(output: str) -> str:
-    """How far a command is: ninja's or ctest's last count, or else its last line."""
+    """How far a command is: the last count of pytest, ninja or ctest, or else its last line."""
+    if shares := re.findall(r"\[ *(\d+%)\]$", output, re.MULTILINE):
+        return f"{shares[-1]} of the tests"
     counts = re.findall(r"^\s*\[?(\d+)/(\d+)(?:\]| Test) ", output, re.MULTILINE)
     if counts:
         return f"{counts[-1][0]} of {counts[-1][1]} steps"
