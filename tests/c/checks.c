@@ -289,14 +289,15 @@ static int refused_calls(const yeto_options* options, const yeto_tensor* tensors
   EXPECT(yeto_finalize(boundary, (yeto_finalize_reason)9, 0.0, NULL), YETO_ERROR_RANGE,
          "finalize reason 9");
   EXPECT(yeto_wait_ready(boundary, -1.0, NULL), YETO_ERROR_RANGE, "timeout_s");
-  EXPECT(yeto_wait_ready(boundary, 0.05, NULL), YETO_ERROR_TIMEOUT, "not done in time");
+  EXPECT(yeto_wait_ready(boundary, 0.05, NULL), YETO_ERROR_TIMEOUT, "timed out");
   rows.struct_size = sizeof rows;
   EXPECT(yeto_request_rows(boundary, 10, 0, &rows), YETO_ERROR_RANGE, "0 of 10 rows");
   EXPECT(yeto_request_rows(boundary, 10, 2, &rows), YETO_ERROR_USAGE, "before wait_ready");
   EXPECT(yeto_step_rows(boundary, 1, NULL, 1, NULL), YETO_ERROR_USAGE, "rows is NULL");
   EXPECT(yeto_leave(boundary, YETO_LEAVE_DONE), YETO_OK, "");
-  EXPECT(yeto_step(boundary, 1, NULL), YETO_ERROR_CLOSED, "left or closed");
-  EXPECT(yeto_step_rows(boundary, 1, &rows, 1, NULL), YETO_ERROR_CLOSED, "left or closed");
+  EXPECT(yeto_step(boundary, 1, NULL), YETO_ERROR_CLOSED, "leave() or close() was called");
+  EXPECT(yeto_step_rows(boundary, 1, &rows, 1, NULL), YETO_ERROR_CLOSED,
+         "leave() or close() was called");
   EXPECT(yeto_state(boundary, NULL, &next.state_bytes), YETO_ERROR_USAGE, "data is NULL");
   EXPECT(yeto_state(boundary, &next.state, &next.state_bytes), YETO_OK, "");
   EXPECT(yeto_open(&next, tensors, 2, &second), YETO_OK, "");
