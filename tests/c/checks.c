@@ -303,7 +303,7 @@ static int refused_calls(const yeto_options* options, const yeto_tensor* tensors
   EXPECT(yeto_open(&next, tensors, 2, &second), YETO_OK, "");
   yeto_close(second);
   --next.state_bytes;
-  EXPECT(yeto_open(&next, tensors, 2, &second), YETO_ERROR_DATA, "state of the exchange");
+  EXPECT(yeto_open(&next, tensors, 2, &second), YETO_ERROR_DATA, "saved sync state");
   next.state = NULL;
   EXPECT(yeto_open(&next, tensors, 2, &second), YETO_ERROR_USAGE, "state is NULL");
   yeto_close(boundary);
@@ -325,7 +325,7 @@ static int static_rows(void) {
     printf("checks.c:%d: rows after the last epoch\n", __LINE__);
     ++bad;
   }
-  EXPECT(yeto_static_rows(10, 3, 3, 1, 0, 2, &rows), YETO_ERROR_RANGE, "seat 3 of 3");
+  EXPECT(yeto_static_rows(10, 3, 3, 1, 0, 2, &rows), YETO_ERROR_RANGE, "island 3 of 3");
   return bad;
 }
 
