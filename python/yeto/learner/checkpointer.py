@@ -5,6 +5,7 @@ import json
 import os
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -190,6 +191,20 @@ class Checkpointer:
         """Whether a copy can be made in so much time, by how long the last one took."""
         copies = self._copies
         return copies is None or 2 * copies.seconds < seconds
+
+
+def with_saved_rules(options: Options) -> Options:
+    """`options` with the --recipe-version of the snapshot that the island will resume from."""
+    own = [path for _, path in snapshot.folders(Path(options.out_dir) / FOLDER)]
+    for path in [Path(options.resume_from)] if options.resume_from else own:
+        try:
+            manifest = json.loads((path / snapshot.MANIFEST).read_text(encoding="utf-8"))
+            version = manifest.get("flags", {}).get("recipe_version", "1")
+        except (OSError, ValueError, AttributeError):
+            continue  # `Checkpointer.find` reports what is wrong with it.
+        options = replace(options, recipe=options.recipe | {"recipe_version": version})
+        break
+    return options
 
 
 def exchange_in(state: State) -> Exchange:

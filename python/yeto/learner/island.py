@@ -9,7 +9,13 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.backend import load_backend
-from yeto.learner.checkpointer import APART_S, Checkpointer, exchange_in, trainer_state_in
+from yeto.learner.checkpointer import (
+    APART_S,
+    Checkpointer,
+    exchange_in,
+    trainer_state_in,
+    with_saved_rules,
+)
 from yeto.learner.evaluator import Evaluator
 from yeto.learner.exchange import Alone, Boundary, Exchange, connect
 from yeto.learner.log import log
@@ -48,6 +54,7 @@ def run_island(options: Options, arguments: Sequence[str] = ()) -> int:
     try:
         ranks = backend.start_ranks(options, arguments)
         options = replace(options, ranks=ranks.size)  # torchrun may have said so
+        options = replace(options, recipe=ranks.share(with_saved_rules(options).recipe))
         if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
             log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
         log.info(f"loading model {options.model} and the data")

@@ -14,7 +14,7 @@ from yeto.text.tokenizer import tree_digest
 
 def trained_by(options: Options) -> dict[str, Any]:
     """The flags whose role in the flag table says that they describe what was trained."""
-    values = asdict(options) | options.recipe
+    values = asdict(options) | options.recipe | {"recipe_version": str(options.recipe_version)}
     names = [flag.name for flag in FLAGS if flag.role in ("recipe", "contract")]
     return {name: values[name] for name in names if name in values}
 

@@ -52,6 +52,11 @@ class Options(_Values):
     recipe: dict[str, Any]  # The given flags of the token cache, for `yeto._core.data.build`.
 
     @property
+    def recipe_version(self) -> int:
+        """The rules for tokens, batches and warmup; 1 stands for those of release 0.1.0."""
+        return int(self.recipe.get("recipe_version", 2))
+
+    @property
     def trains_vocabulary(self) -> bool:
         """Whether embedding and head are trained whole, so that they may get new rows."""
         return self.tuning == "full" or set(self.train_modules) == {"embed_tokens", "lm_head"}
@@ -204,6 +209,8 @@ def _check_seat(values: dict[str, Any]) -> None:
 def _derive(values: dict[str, Any]) -> None:
     """Sets the values that the type of a row cannot express."""
     cache = {flag.name: values.pop(flag.name) for flag in FLAGS if flag.builds_token_cache}
+    if values["run_dir"] and cache["recipe_version"] is None:
+        cache["recipe_version"] = "1"  # Only the runs of release 0.1.0 do not record it.
     modules = values["train_modules"]
     values.update(
         recipe={name: value for name, value in cache.items() if value not in (None, False)},

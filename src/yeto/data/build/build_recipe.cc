@@ -20,7 +20,7 @@ constexpr std::string_view kFlags[] = {
     "model",          "chat-template", "template-arg",    "assistant-mask-mode",
     "train-on",       "reasoning",     "train-reasoning", "train-tool-calls",
     "stream-workers", "cache-dir",     "cache-max",       "strict",
-    "max-dropped",    "cache-store"};
+    "max-dropped",    "cache-store",   "recipe-version"};
 
 constexpr std::size_t kWorkersMax = 32;
 

@@ -101,6 +101,10 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   std::ranges::move(config::forward_argv(record.flags, config::kToLearner),
                     std::back_inserter(argv));
   argv.push_back(strf("--seats={}", record.seats()));
+  if (!record.flags.has("recipe-version")) {
+    // By this the learner recognises a run of release 0.1.0, whose own learner lacks that flag.
+    argv.push_back("--run-dir=" + launch.paths.root.string());
+  }
   context.say("checking model and data\n");
   std::string pending;
   const Result<Captured> ran = run_captured(argv, [&](std::string_view piece) {

@@ -142,6 +142,10 @@ Status find_parent(Launch& launch, const Registry& registry) {
       add_merges(run->flags, out.parent.recipe);
     }
   }
+  if (!branch && !out.parent.recipe.fields.empty() && !flags.given("recipe-version")) {
+    const bool is_first = told_by(out.parent, "recipe_version").value_or("\"1\"") == "\"1\"";
+    set_by_rule(flags, "recipe-version", is_first ? "1" : "2");
+  }
   flags.set("resume-from", {out.parent.folder.string(), place, "rule"});
   if (branch) {
     set_by_rule(flags, "allow-weights-only", "true");
