@@ -8,6 +8,8 @@ import signal
 import socket
 import subprocess
 import sys
+import traceback
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +19,10 @@ from safetensors.torch import load_file
 from test_island import ROOT, flags, metrics_of
 from test_snapshot import island
 
+from yeto.backends.torch import distributed
 from yeto.learner import exchange
 from yeto.learner.loop import Loop
+from yeto.learner.ranks import Ranks
 
 MOMENTS = "snapshots/step-000000004/optimizer-0.safetensors"
 
@@ -34,6 +38,26 @@ def codes(pids: list[int]) -> list[int]:
 
 def begun(line: list[str], ranks: int, end: int = 0) -> list[int]:
     """The processes of such an island."""
+    return forked(ranks, lambda rank: island(line, end=end if rank == 0 else 0, keep=100))
+
+
+def on_ranks(ranks: int, call: Callable[[Ranks], Any]) -> list[int]:
+    """The exit codes of ranks that each make this call; 1 where it raises."""
+
+    def main(_: int) -> int:
+        try:
+            group = distributed.start(ranks, [])
+            call(group)
+            group.gather(None)
+        except BaseException:
+            traceback.print_exc()
+            return 1
+        return 0
+
+    return codes(forked(ranks, main))
+
+
+def forked(ranks: int, main: Callable[[int], int]) -> list[int]:
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
@@ -43,7 +67,7 @@ def begun(line: list[str], ranks: int, end: int = 0) -> list[int]:
         pid = os.fork()
         if pid == 0:
             os.environ.update(place, RANK=str(rank), LOCAL_RANK=str(rank))
-            os._exit(island(line, end=end if rank == 0 else 0, keep=100))
+            os._exit(main(rank))
         pids.append(pid)
     return pids
 

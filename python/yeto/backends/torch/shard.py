@@ -43,18 +43,16 @@ class Shards:
         whole: Iterable[torch.nn.Parameter],
         compute: torch.dtype | None,
     ) -> None:
-        from torch import distributed
-        from torch.distributed.device_mesh import init_device_mesh
         from torch.distributed.fsdp import FSDPModule, MixedPrecisionPolicy, fully_shard
 
-        mesh = init_device_mesh(device.type, (distributed.get_world_size(),))
+        mesh = rank_mesh(device)
         half = compute if compute != torch.float32 else None
         policy = MixedPrecisionPolicy(
             param_dtype=half, reduce_dtype=torch.float32 if half else None
         )
         ignored = set(whole)
         self._root: Any = _Pass(model)
-        for module in (*_blocks(model), self._root):
+        for module in (*blocks(model), self._root):
             if compute is not None:
                 _widen(module)
             fully_shard(module, mesh=mesh, mp_policy=policy, ignored_params=ignored)
@@ -77,7 +75,15 @@ class Shards:
         return result
 
 
-def _blocks(model: Any) -> list[Any]:
+def rank_mesh(device: torch.device) -> Any:
+    """The one-dimensional device mesh of all ranks."""
+    from torch import distributed
+    from torch.distributed.device_mesh import init_device_mesh
+
+    return init_device_mesh(device.type, (distributed.get_world_size(),))
+
+
+def blocks(model: Any) -> list[Any]:
     """The layers that the library keeps on one device, outermost ones only."""
     inner = model.get_base_model() if hasattr(model, "get_base_model") else model
     kinds = set(inner._no_split_modules or ())

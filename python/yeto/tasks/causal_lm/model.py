@@ -16,6 +16,7 @@ from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention
+from yeto.tasks.causal_lm.placement import Placement
 from yeto.tasks.causal_lm.pretrained import load_tokenizer, token_count
 
 ADAPTER = "default"
@@ -26,8 +27,9 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
     device, dtype = choose_device(options)
     full = options.tuning == "full"
     shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype))
-    # As it is stored, a model that is shared out takes no memory before: its files are mapped.
-    model = _load(base, dtype if not full else "auto" if shared_out else torch.float32)
+    placement = Placement(device, sharded=shared_out, quantized=options.base_quantization != "none")
+    with placement.loading():
+        model = _load(base, dtype if not full else "auto" if shared_out else torch.float32)
     _fit_vocabulary(model, options, base)
     _settle_ties(model, options)
     chosen: list[str] = []
@@ -37,6 +39,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
     if shared_out:
         own = [] if full else [p for p in model.parameters() if p.requires_grad]
         shards = Shards(model, device, own, dtype if full else None)
+        placement.fill(model)
     else:
         model.to(device)
     named = _trained_tensors(model)
@@ -105,6 +108,7 @@ def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
             base.path,
             dtype=dtype,
             use_safetensors=True,
+            use_kernels=False,  # else a model on a GPU downloads and runs code from the Hub
             output_loading_info=True,
             trust_remote_code=base.code,
         )

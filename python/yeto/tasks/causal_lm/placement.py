@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Puts each weight where it will stay while Transformers loads a model.
+
+A weight that is cast, or fused from several stored tensors as experts are, is a copy of the mapped
+file. Without this module every rank would hold all of these copies in host memory. Transformers
+still does the renaming, casting, fusing and tying, so the values are those of `from_pretrained`.
+
+Its own `distributed_config` is not used: it applies FSDP before adapters can be added, and it cuts
+stored tensors into rows before it converts them, which is wrong for most conversions.
+"""
+
+import os
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+import torch
+from torch.nn.modules.module import register_module_parameter_registration_hook
+
+from yeto.backends.torch.shard import blocks, rank_mesh
+
+_Slot = tuple[torch.nn.Module, str]  # a module and the name of one of its parameters
+
+
+class Placement:
+    """Call `from_pretrained` inside `loading()`. If `sharded`, call `fill` after applying FSDP.
+
+    Unless `sharded`, each weight moves to `device` as soon as it is loaded. If `quantized`, those
+    of linear layers stay on the host, because the device has room only for their 4-bit form.
+
+    If `sharded`, only this rank's rows of the matrices inside blocks are kept, and the model has
+    meta tensors in their place until `fill`.
+    """
+
+    def __init__(self, device: torch.device, *, sharded: bool, quantized: bool = False) -> None:
+        self._device = device
+        self._mesh: Any = rank_mesh(device) if sharded else None
+        self._quantized = quantized
+        self._rows: dict[_Slot, torch.Tensor] = {}
+
+    @contextmanager
+    def loading(self) -> Iterator[None]:
+        if self._mesh is None and self._device.type == "cpu":
+            yield
+            return
+        from transformers import modeling_utils
+
+        original = modeling_utils.convert_and_load_state_dict_in_model
+
+        def load(model: Any, state_dict: Any, load_config: Any, **more: Any) -> Any:
+            place = self._move
+            if self._mesh is not None:
+                place = self._prepare_rows(model, state_dict, load_config.weight_mapping or [])
+            with register_module_parameter_registration_hook(place):
+                return original(model, state_dict, load_config, **more)
+
+        with (
+            patch.object(modeling_utils, original.__name__, load),
+            # The library's reader threads would run ahead and hold any number of cast tensors.
+            patch.dict(os.environ, HF_DEACTIVATE_ASYNC_LOAD="1"),
+        ):
+            yield
+
+    def fill(self, model: Any) -> None:
+        """Gives the sharded model its rows, and memory to the adapters that were added to it.
+        LoRA matrices are left uninitialized. All ranks call this together."""
+        from torch.distributed.tensor import DTensor
+
+        for module in model.modules():
+            for name, empty in list(module.named_parameters(recurse=False)):
+                if (module, name) in self._rows:
+                    rows = self._rows.pop((module, name)).to(empty.dtype)
+                    # This way FSDP learns of the new tensor, and pads it at once.
+                    value = {name: self._distributed(rows, empty)}
+                    module.load_state_dict(value, strict=False, assign=True)
+                elif empty.is_meta and not isinstance(empty, DTensor):
+                    real = torch.empty_like(empty, device=self._device)
+                    setattr(module, name, torch.nn.Parameter(real, empty.requires_grad))
+        _set_dora_magnitudes(model)
+
+    def _move(self, module: Any, name: str, value: Any) -> torch.nn.Parameter | None:
+        if self._quantized and isinstance(module, torch.nn.Linear):
+            return None
+        return _loaded(value.detach().to(self._device), value)
+
+    def _prepare_rows(self, model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> Any:
+        """Asks the library for only this rank's rows wherever that is right, by giving it DTensors.
+        Returns the hook that takes the rows of each loaded matrix."""
+        from torch.distributed.tensor import DTensor
+
+        ranks, rank = self._mesh.size(), self._mesh.get_local_rank()
+        sliceable = _sliceable(model, stored, mapping)
+        wanted: dict[_Slot, torch.Tensor] = {}
+        for path, (module, name) in _block_matrices(model).items():
+            empty = wanted[module, name] = getattr(module, name)
+            # The library cannot stack the experts of a rank that gets none.
+            if path in sliceable and len(empty.chunk(ranks)) == ranks:
+                part = self._distributed(empty.detach().chunk(ranks)[rank], empty)
+                setattr(module, name, torch.nn.Parameter(part, empty.requires_grad))
+
+        def take_rows(module: Any, name: str, value: Any) -> torch.nn.Parameter | None:
+            if (module, name) not in wanted:
+                return None
+            if isinstance(value, DTensor):
+                rows = value.detach().to_local()
+            else:
+                share = -(-len(value) // ranks)
+                rows = value.detach()[rank * share : (rank + 1) * share]
+            # A copy, because a view would keep the whole tensor alive.
+            self._rows[module, name] = rows.to(self._device, copy=True)
+            return _loaded(torch.empty(value.shape, dtype=value.dtype, device="meta"), value)
+
+        return take_rows
+
+    def _distributed(self, rows: torch.Tensor, whole: torch.Tensor) -> torch.Tensor:
+        from torch.distributed.tensor import DTensor, Shard
+
+        return DTensor.from_local(
+            rows.contiguous(), self._mesh, [Shard(0)], shape=whole.shape, stride=whole.stride()
+        )
+
+
+def _loaded(data: torch.Tensor, like: torch.Tensor) -> torch.nn.Parameter:
+    """A parameter that the library will not initialize with random values."""
+    parameter: Any = torch.nn.Parameter(data, like.requires_grad)
+    parameter._is_hf_initialized = True
+    return parameter
+
+
+def _block_matrices(model: Any) -> dict[str, _Slot]:
+    """By name. Tied ones are left out, because the library compares their values."""
+    inside = {module for block in blocks(model) for module in block.modules()}
+    tied = {*model.all_tied_weights_keys, *model.all_tied_weights_keys.values()}
+    return {
+        path: (module, path.rpartition(".")[2])
+        for prefix, module in model.named_modules()
+        if module in inside
+        for path, value in module.named_parameters(prefix, recurse=False)
+        if value.dim() > 1 and value.is_floating_point() and path not in tied
+    }
+
+
+def _sliceable(model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> set[str]:
+    """The parameters whose rows are rows of a stored tensor, or stored experts."""
+    from transformers import core_model_loading as library
+
+    def stacks_experts(first: Any, *others: Any) -> bool:
+        stacks = isinstance(first, library.MergeModulelist) and first.dim == 0
+        return stacks and all(isinstance(o, library.Concatenate) and o.dim > 0 for o in others)
+
+    renamings = [one for one in mapping if isinstance(one, library.WeightRenaming)]
+    converters = [one for one in mapping if isinstance(one, library.WeightConverter)]
+    steps = {pattern: one.operations for one in converters for pattern in one.source_patterns}
+    expected, prefix = model.state_dict(), model.base_model_prefix
+    sources = defaultdict(list)
+    for key, tensor in stored.items():
+        name, pattern = library.rename_source_key(key, renamings, converters, prefix, expected)
+        if name in expected and (pattern is None or stacks_experts(*steps[pattern])):
+            sources[name, pattern].append(tensor)
+    # Any other number of rows is an error, which all ranks should find and not only some.
+    wrong = {
+        name
+        for (name, pattern), tensors in sources.items()
+        if list(expected[name].shape[:1])
+        != ([len(tensors)] if pattern else tensors[0].get_shape()[:1])
+    }
+    return {name for name, _ in sources} - wrong
+
+
+@torch.no_grad()
+def _set_dora_magnitudes(model: Any) -> None:
+    """They begin as the norms of the base weight's rows, which PEFT could not yet read."""
+    for layer in model.modules():
+        for magnitude in getattr(layer, "lora_magnitude_vector", {}).values():
+            weight = layer.get_base_layer().weight.full_tensor()
+            norms = magnitude.get_weight_norm(weight, weight.new_zeros(1, 1), 0.0)
+            magnitude.weight.data = norms.to(magnitude.weight.dtype)
