@@ -166,16 +166,15 @@ class Evaluator:
 
 @contextmanager
 def _holding(adapted: Parameters, values: list[np.ndarray] | None) -> Iterator[None]:
-    """Puts the values into the tensors for a while."""
+    """Puts the values into the tensors for a while. The tensors' own wait in those arrays."""
     if values is None:
         yield
         return
-    own = adapted.clone()
-    adapted.assign(values)
+    adapted.swap(values)
     try:
         yield
     finally:
-        adapted.assign(own)
+        adapted.swap(values)
 
 
 def ask_to_finish(run_dir: Path, reason: str) -> None:

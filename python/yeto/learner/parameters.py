@@ -87,10 +87,6 @@ class Parameters:
         and not the tensors' own memory."""
         return self.tensors, None
 
-    def clone(self) -> list[Any]:
-        """Copies of the tensors, on their device."""
-        return [tensor.copy() for tensor in self.tensors]
-
     def copy_to(self, arrays: Sequence[np.ndarray]) -> None:
         for tensor, array in zip(self.tensors, arrays, strict=True):
             array[...] = tensor
@@ -99,6 +95,11 @@ class Parameters:
         """Overwrites the tensors in place with NumPy arrays or the backend's tensors."""
         for tensor, value in zip(self.tensors, values, strict=True):
             tensor[...] = value
+
+    def swap(self, arrays: Sequence[np.ndarray]) -> None:
+        """Exchanges the values of the tensors and the arrays, with a copy of one at a time."""
+        for tensor, array in zip(self.tensors, arrays, strict=True):
+            tensor[...], array[...] = array, tensor.copy()
 
     def broadcast(self, indices: Sequence[int], ranks: Ranks) -> None:
         """Gives all ranks rank 0's values of these tensors."""

@@ -52,7 +52,10 @@ class MicroBatches:
         generator = self._device.rng_state()
         while True:
             computed = self.run(optimizer, own, most)
-            result = optimizer.apply(step.work, rate)
+            try:
+                result = optimizer.apply(step.work, rate)
+            except torch.OutOfMemoryError as error:
+                raise _update_too_large(str(error)) from error
             if not result.again:
                 return result, computed
             self._device.set_rng_state(generator)
@@ -109,11 +112,11 @@ class MicroBatches:
                 raise _too_small(str(problem))
 
     def _try(self, optimizer: Optimizer, rows: Sequence[Any]) -> str | None:
-        """Real passes, with room for the moments that the first update will make."""
+        """Real passes, beside the memory that the updates will need."""
         generator = self._device.rng_state()
         self._device.reset_peak_memory()
         try:
-            room = optimizer.missing_moments()
+            room = [*optimizer.missing_moments(), optimizer.scratch()]
             for _ in range(_TRIES):
                 optimizer.accumulate([self._collate(rows)])
             del room
@@ -155,6 +158,16 @@ def _too_small(problem: str) -> YetoError:
         problem.partition("\n")[0],
         "lower --seq-len, try --gradient-checkpointing on or --base-quantization nf4, "
         "or use a smaller model",
+    )
+
+
+def _update_too_large(problem: str) -> YetoError:
+    """The update is not tried again: the ranks have summed, and some tensors may have changed."""
+    return YetoError(
+        "E_CONFLICT",
+        "out of memory in the optimizer step",
+        problem.partition("\n")[0],
+        "use --optimizer adamw-8bit, --shard fsdp with more GPUs, or --tuning lora",
     )
 
 

@@ -21,7 +21,7 @@ class Mirrors:
 
     def stage(self, indices: list[int]) -> None:
         """Orders a copy inside the device, which is all that the next step waits for."""
-        self._staged = {index: self.device[index].detach().clone() for index in indices}
+        self._staged = {index: _copy(self.device[index].detach()) for index in indices}
         self._side.wait_stream(self._runtime.current_stream())
 
     def read_staged(self, indices: list[int]) -> None:
@@ -44,3 +44,11 @@ class Mirrors:
                 self.device[index].copy_(self.host[index], non_blocking=True)
         # The host copy may be written again as soon as this returns.
         self._runtime.synchronize()
+
+
+def _copy(tensor: torch.Tensor) -> torch.Tensor:
+    """On the device if it has the memory. A copy to the host makes the next step wait."""
+    try:
+        return tensor.clone()
+    except torch.OutOfMemoryError:
+        return tensor.to("cpu", copy=True)

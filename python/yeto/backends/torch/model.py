@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A PyTorch model and its trained tensors."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -14,6 +14,7 @@ from yeto.learner.parameters import Parameters, Slice
 from yeto.learner.ranks import Ranks
 
 T = TypeVar("T")
+_BUCKET = 1 << 22  # values that are copied together for one broadcast between ranks
 
 
 @dataclass(frozen=True)
@@ -70,9 +71,6 @@ class TrainableModel(Parameters):
         mirrors.refresh(list(range(len(host))))
         return [tensor.numpy() for tensor in host], mirrors
 
-    def clone(self) -> list[torch.Tensor]:
-        return [tensor.detach().clone() for tensor in self.tensors]
-
     def copy_to(self, arrays: Sequence[np.ndarray]) -> None:
         for tensor, array in zip(self.tensors, arrays, strict=True):
             torch.from_numpy(array).copy_(tensor.detach())
@@ -82,15 +80,20 @@ class TrainableModel(Parameters):
             for tensor, value in zip(self.tensors, values, strict=True):
                 tensor.copy_(torch.as_tensor(value))
 
+    def swap(self, arrays: Sequence[np.ndarray]) -> None:
+        for tensor, array in zip(self.tensors, arrays, strict=True):
+            before = tensor.detach().to("cpu", copy=True)
+            tensor.detach().copy_(torch.from_numpy(array))
+            array[...] = before.numpy()
+
     def broadcast(self, indices: Sequence[int], ranks: Ranks) -> None:
-        tensors = [self.tensors[index] for index in indices]
-        with torch.no_grad():
-            flat = torch.cat([tensor.flatten() for tensor in tensors])
+        for bucket in _buckets([self.tensors[index].detach() for index in indices]):
+            flat = torch.cat(bucket)
             ranks.copy_(flat)
             if ranks.rank != 0:
-                parts = flat.split([tensor.numel() for tensor in tensors])
-                for tensor, part in zip(tensors, parts, strict=True):
-                    tensor.copy_(part.view_as(tensor))
+                parts = flat.split([len(piece) for piece in bucket])
+                for piece, part in zip(bucket, parts, strict=True):
+                    piece.copy_(part)
 
     def compress(self, values: np.ndarray) -> torch.Tensor:
         wide = torch.from_numpy(values)
@@ -111,6 +114,20 @@ class TrainableModel(Parameters):
         old = f"gradient_checkpointing_{verb}"  # what older releases call it
         switch = getattr(self.base, f"activation_checkpointing_{verb}", None)
         (switch or getattr(self.base, old))(*[{"use_reentrant": False}] * on)
+
+
+def _buckets(tensors: Sequence[torch.Tensor]) -> Iterator[list[torch.Tensor]]:
+    """Flat views of all values, in groups of at most `_BUCKET` values."""
+    bucket: list[torch.Tensor] = []
+    size = 0
+    for piece in (piece for tensor in tensors for piece in tensor.view(-1).split(_BUCKET)):
+        if size + len(piece) > _BUCKET:
+            yield bucket
+            bucket, size = [], 0
+        bucket.append(piece)
+        size += len(piece)
+    if bucket:
+        yield bucket
 
 
 def base_of(model: Any) -> Any:

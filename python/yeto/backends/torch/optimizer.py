@@ -13,6 +13,7 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch.memory import MOMENT_BYTES
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.task import Loss, MicroBatch
 from yeto.errors import YetoError
@@ -24,6 +25,8 @@ from yeto.learner.trainer import StepResult
 # Gradients are of sums, not of means, so that this is more than it looks.
 FIRST_SCALE = 1024.0
 STEPS_TO_GROW = 2000
+# PyTorch copies a tensor to float64 for a float64 norm, so the norm is taken in pieces this long.
+_NORM_PIECE = 1 << 22
 
 
 class LossScale:
@@ -56,6 +59,13 @@ class LossScale:
             self.value, self._good = float(state[0]), int(state[1])
 
 
+def _sum_of_squares(tensors: Iterable[torch.Tensor]) -> torch.Tensor:
+    """A float64 scalar on the tensors' device."""
+    pieces = (piece for tensor in tensors for piece in tensor.flatten().split(_NORM_PIECE))
+    norms = [torch.linalg.vector_norm(piece, dtype=torch.float64) for piece in pieces]
+    return torch.stack(norms).square().sum()
+
+
 class Gradients:
     """The gradients of replicated parameters as views of one buffer, with room for the loss, so
     that a step needs one reduction, one norm and one scaling."""
@@ -84,8 +94,8 @@ class Gradients:
     def reduce(self) -> tuple[float, float]:
         """Adds up the ranks. (summed loss, 2-norm of the summed gradients)"""
         self._ranks.sum_(self._buffer)
-        norm = torch.linalg.vector_norm(self._buffer[:-1], dtype=torch.float64)
-        return float(self._buffer[-1]), float(norm)
+        squares = _sum_of_squares([self._buffer[:-1]])
+        return float(self._buffer[-1]), math.sqrt(float(squares))
 
     def scale(self, factor: float) -> None:
         self._buffer[:-1].mul_(factor)
@@ -115,10 +125,12 @@ class SlicedGradients:
 
     def reduce(self) -> tuple[float, float]:
         """As Gradients.reduce."""
+        gradients = []
         for parameter, tensor in zip(self._parameters, self._tensors, strict=True):
-            tensor.grad = parameter.grad.to_local()
-        norms = torch._foreach_norm([tensor.grad for tensor in self._tensors], dtype=torch.float64)
-        sums = torch.stack([self._loss, torch.stack(norms).square().sum()])
+            unused = parameter.grad is None  # its whole block was skipped in this step
+            tensor.grad = torch.zeros_like(tensor) if unused else parameter.grad.to_local()
+            gradients.append(tensor.grad)
+        sums = torch.stack([self._loss, _sum_of_squares(gradients)])
         self._ranks.sum_(sums)
         return float(sums[0]), math.sqrt(float(sums[1]))
 
@@ -139,6 +151,7 @@ class Optimizer:
         self._adapted = adapted
         self._loss = loss
         self._clip = options.clip
+        self._moment_bytes = MOMENT_BYTES[options.optimizer]
         ranks = ranks or Ranks()
         self._gradients: Gradients | SlicedGradients = (
             SlicedGradients(adapted, ranks) if adapted.slices else Gradients(adapted.tensors, ranks)
@@ -168,9 +181,17 @@ class Optimizer:
 
     def missing_moments(self) -> list[torch.Tensor]:
         """Memory as large as the moments that are not there yet."""
-        if self.inner.state:
-            return []
-        return [torch.empty_like(tensor) for tensor in self._adapted.tensors for _ in range(2)]
+        return [
+            tensor.new_empty(tensor.numel() * self._moment_bytes // 2, dtype=torch.uint8)
+            for tensor in self._adapted.tensors
+            if not self.inner.state.get(tensor)
+            for _ in range(2)
+        ]
+
+    def scratch(self) -> torch.Tensor:
+        """Memory as large as what `apply` needs for the gradient norm. It updates in place."""
+        values = min(_NORM_PIECE, sum(tensor.numel() for tensor in self._adapted.tensors))
+        return self._adapted.tensors[0].new_empty(values, dtype=torch.float64)
 
     def apply(self, work: Work, rate: float) -> StepResult:
         """Updates the tensors by what all ranks have accumulated; together that was `work`."""
@@ -197,10 +218,11 @@ class Optimizer:
 
 def _make(adapted: TrainableModel, options: Options) -> torch.optim.Optimizer:
     groups = _groups(adapted, options.weight_decay)
+    # Fused updates work in place. The others make a temporary copy of all trained values.
     if options.optimizer == "sgd":
-        return torch.optim.SGD(groups, lr=0.0, momentum=options.betas[0], foreach=True)
+        return torch.optim.SGD(groups, lr=0.0, momentum=options.betas[0], fused=True)
     if options.optimizer == "adamw":
-        return torch.optim.AdamW(groups, lr=0.0, betas=options.betas, foreach=True)
+        return torch.optim.AdamW(groups, lr=0.0, betas=options.betas, fused=True)
     if adapted.device.type != "cuda":
         raise YetoError(
             "E_CONFLICT",

@@ -31,7 +31,7 @@ def load(state: TrainerState, adapted: TrainableModel, optimizer: Optimizer) -> 
         for key, value in state.optimizer.items():
             owner, _, kind = key.rpartition("/")
             if owner == name:
-                values[kind] = value if value.dim() == 0 else value.to(tensor.device)
+                values[kind] = value.to(tensor.device)  # fused updates count steps there too
         optimizer.inner.state[tensor] = values
     if state.generators:
         _set_generators(dict(state.generators))
