@@ -19,6 +19,7 @@ LAYERS = {
     "tasks": 6,
     "legacy": 7,
     "preflight": 7,
+    "self_test": 7,
     "__main__": 7,
 }
 FRAMEWORKS = {"torch", "transformers", "peft", "bitsandbytes", "mlx", "megatron", "diffusers"}

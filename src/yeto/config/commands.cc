@@ -80,7 +80,8 @@ active, an orphan if its run has ended, and unknown if this machine has no recor
 {kDoctor, "doctor", "check packages, credentials and hosts, and suggest fixes",
 "yeto doctor [flags]",
 "Exits with 1 if training on this machine, or anything that a flag names, would fail.\n",
-"  yeto doctor --gpu ssh:box1+box2,aws:8xh100 --store s3://bucket/runs\n"},
+"  yeto doctor --gpu ssh:box1+box2,aws:8xh100 --store s3://bucket/runs\n"
+"  yeto doctor --self-test\n"},
 
 {kShape, "shape", "estimate memory, speed and cost of a fleet, or find the best fleet",
 "yeto shape --model MODEL --gpu FLEET [flags]\n"

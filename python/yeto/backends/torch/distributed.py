@@ -112,13 +112,18 @@ def _join_parent(ranks: int, first_card: int) -> Ranks:
     from torch.distributed import TCPStore
 
     port, rank = map(int, os.environ[RANK_STORE].split(","))
-    threading.Thread(target=_end_with_parent, name="parent", daemon=True).start()
+    end_with_parent()
     choose_card(first_card + rank)
     store = TCPStore("127.0.0.1", port, ranks, is_master=False)
     return _quiet(Group([], store=store, rank=rank, world_size=ranks))
 
 
-def _end_with_parent() -> None:
+def end_with_parent() -> None:
+    """Ends this process when its stdin closes, which is a pipe from its parent."""
+    threading.Thread(target=_await_end_of_stdin, name="parent", daemon=True).start()
+
+
+def _await_end_of_stdin() -> None:
     os.read(0, 1)  # not sys.stdin: Python aborts at its end if a thread holds that file's lock
     os._exit(_LOST)
 

@@ -19,6 +19,12 @@ namespace {
 using Json = nlohmann::ordered_json;
 using Finding = Result<std::string>;
 
+// Throws Json::exception if a member is missing.
+Diagnosis diagnosis_of(const Json& finding) {
+  const auto text = [&](const char* key) { return finding.at(key).get<std::string>(); };
+  return {text("check"), text("verdict"), text("found"), text("next")};
+}
+
 // Calls a diagnostic method of the bridge to SkyPilot. A failed check has the verdict "bad".
 Result<std::vector<Diagnosis>> ask_skypilot(bridge::Bridge& sky, const char* method,
                                             const Json& params) {
@@ -27,11 +33,38 @@ Result<std::vector<Diagnosis>> ask_skypilot(bridge::Bridge& sky, const char* met
   try {
     const auto json = Json::parse(answer);
     for (const auto& one : json.at("findings")) {
-      const auto text = [&](const char* key) { return one.at(key).get<std::string>(); };
-      out.push_back({text("check"), text("verdict"), text("found"), text("next")});
+      out.push_back(diagnosis_of(one));
     }
   } catch (const Json::exception& problem) {
     return fail(ErrorCode::kProtocol, strf("invalid answer from SkyPilot: {}", problem.what()));
+  }
+  return out;
+}
+
+// Runs `python -m yeto.self_test`, which prints one finding a line. If it crashes, the findings so
+// far are kept and a failed one is added.
+std::vector<Diagnosis> run_self_test(const Context& context) {
+  const Result<Captured> ran = find_python().and_then([&](const std::string& python) {
+    context.say("self-test: training tiny models, which takes about a minute\n");
+    return run_captured({python, "-m", "yeto.self_test"});
+  });
+  if (!ran) {
+    return {{"self-test", "bad", ran.error().what, kPythonHint}};
+  }
+  std::vector<Diagnosis> out;
+  for (const auto& line : split(ran->out, '\n')) {
+    try {
+      out.push_back(diagnosis_of(Json::parse(line)));
+    } catch (const Json::exception&) {
+      continue;  // A library printed this line.
+    }
+  }
+  if (ran->exit != 0 || out.empty()) {
+    const std::string err = ran->err.substr(0, ran->err.find_last_not_of('\n') + 1);
+    out.push_back(
+        {"self-test", "bad",
+         strf("ended early with exit code {}: {}", ran->exit, err.substr(err.rfind('\n') + 1)),
+         "python -m yeto.self_test"});
   }
   return out;
 }
@@ -189,6 +222,8 @@ class Doctor {
     }
   }
 
+  void self_test() { add_all("self-test", run_self_test(context_), true); }
+
   DoctorReport report;
 
  private:
@@ -246,7 +281,7 @@ Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context) 
   YETO_TRY(fail_if_any({fleet.errors}));
   YETO_ASSIGN(std::vector<std::string> clouds, named_clouds(flags));
   YETO_ASSIGN(const std::vector<KnownHost> hosts, known_hosts());
-  if (flags.has("gpu") && !flags.has("clouds")) {
+  if ((flags.has("gpu") || flags.on("self-test")) && !flags.has("clouds")) {
     clouds.clear();
   }
   Doctor doctor(flags, context);
@@ -269,6 +304,9 @@ Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context) 
     if (cloud.is_rented() && std::ranges::count(clouds, cloud.name) > 0) {
       doctor.look_at_cloud(cloud, rented);
     }
+  }
+  if (flags.on("self-test")) {
+    doctor.self_test();
   }
   return doctor.report;
 }

@@ -8,7 +8,7 @@ namespace yeto::fleet::ops {
 
 struct Diagnosis {
   std::string check;
-  std::string verdict;  // ok, fixed, unknown, missing (but not needed) or FAILED
+  std::string verdict;  // ok, fixed, unknown, skipped, missing (but not needed) or FAILED
   std::string found;
   std::string next;  // What to type. May be empty.
 };

@@ -46,6 +46,24 @@ TEST_F(DoctorTest, AStoreIsTestedAndLeftEmpty) {
   EXPECT_TRUE(std::filesystem::is_empty(store));
 }
 
+TEST_F(DoctorTest, TheSelfTestFailsOnAMismatchOrACrashButNotOnASkippedPath) {
+  const auto prints = [&](const std::string& word, int exit) {
+    put("self_test.sh", "echo noise; echo '" + (R"({"check": "bf16", "verdict": ")" + word) +
+                            R"(", "found": "", "next": ""}')" + strf("; exit {}", exit));
+  };
+  prints("skipped", 0);
+  EXPECT_EQ(verdict("--gpu local:1xcpu", "bf16"), "not checked, exit 0");
+  EXPECT_EQ(verdict("--self-test", "bf16"), "skipped, exit 0");
+  EXPECT_EQ(verdict("--self-test", "modal"), "not checked, exit 0");
+  prints("bad", 0);
+  EXPECT_EQ(verdict("--self-test", "bf16"), "FAILED, exit 1");
+  prints("ok", 139);
+  EXPECT_EQ(verdict("--self-test", "bf16"), "ok, exit 1");
+  EXPECT_EQ(verdict("--self-test", "self-test"), "FAILED, exit 1");
+  put("self_test.sh", "");
+  EXPECT_EQ(verdict("--self-test", "self-test"), "FAILED, exit 1");
+}
+
 TEST_F(DoctorTest, BadFlagsAndUnknownHostsAreReported) {
   EXPECT_FALSE(diagnose(flags(config::kDoctor, "--clouds nowhere"), context_));
   EXPECT_EQ(verdict("--gpu ssh:8xh100", "ssh:1x8xh100"), "FAILED, exit 1");

@@ -72,6 +72,7 @@ class OpsTest : public ::testing::Test {
 case "$*" in
   *--check*) . "$YETO_HOME/check.sh";;
   *yeto.wheel*) ;;
+  *yeto.self_test*) . "$YETO_HOME/self_test.sh";;
   *find_spec*) for name in $3; do [ ! -e "$YETO_HOME/lacks-$name" ] || printf "$name"; done;;
   *metadata*) printf 1.0;;
   *"pip install"*) rm "$YETO_HOME"/lacks-*;;

@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The training paths that the self-test takes, and what each needs from the machine."""
+
+from dataclasses import dataclass
+from importlib.util import find_spec
+
+import torch
+
+from yeto.backends.torch.device import Device
+
+
+@dataclass(frozen=True)
+class Case:
+    """`flags` are the learner's. The `dtype` "half" is bf16, or fp16 on a GPU without bf16."""
+
+    name: str
+    dtype: str
+    flags: str = ""
+    model: str = "llama"
+    ranks: int = 1
+    gpu_only: bool = False
+    gpu_package: tuple[str, str] | None = None  # the module that a GPU needs, and our extra for it
+
+    def dtype_on(self, device: Device) -> str:
+        if self.dtype != "half":
+            return self.dtype
+        return "bf16" if _has_bf16(device) else "fp16"
+
+
+_BITSANDBYTES = "bitsandbytes", "qlora"
+CASES = [
+    Case("fp32", "fp32", "--packing off"),
+    Case("bf16", "bf16", "--packing off"),
+    Case("fp16", "fp16", "--packing off"),
+    Case("packing, fp32", "fp32", "--packing on"),
+    Case("packing, 16-bit", "half", "--packing on"),
+    Case("gradient checkpointing", "half", "--gradient-checkpointing on"),
+    Case("sliding window", "half", "--packing on", model="mistral"),
+    Case("attention sinks", "half", "--packing on", model="gpt_oss"),
+    Case("NF4", "half", "--base-quantization nf4", gpu_package=_BITSANDBYTES),
+    Case("full tuning", "half", "--tuning full"),
+    Case("AdamW", "fp32", "--optimizer adamw"),
+    Case(
+        "8-bit AdamW",
+        "fp32",
+        "--optimizer adamw-8bit --lora-r 32",  # smaller tensors would get float32 moments
+        gpu_only=True,
+        gpu_package=_BITSANDBYTES,
+    ),
+    Case(
+        "FlashAttention 2",
+        "half",
+        "--attention-backend flash-attn-2 --packing on",
+        gpu_only=True,
+        gpu_package=("flash_attn", "a100-flash-attn"),
+    ),
+    Case(
+        "Liger",
+        "half",
+        "--kernel-backend liger",
+        gpu_only=True,
+        gpu_package=("liger_kernel", "a100-liger"),
+    ),
+    Case("DDP", "half", "--shard ddp", ranks=2),
+    Case("FSDP, LoRA", "half", "--shard fsdp", ranks=2),
+    Case("FSDP, full tuning", "half", "--shard fsdp --tuning full", ranks=2),
+    Case("FSDP, experts", "fp32", "--shard fsdp", model="qwen3_moe", ranks=2),
+]
+
+
+@dataclass(frozen=True)
+class Finding:
+    """A row of the table of `yeto doctor`. `verdict` is ok, bad or skipped."""
+
+    check: str
+    verdict: str
+    found: str
+    next: str = ""
+
+
+def skipped(case: Case, device: Device) -> Finding | None:
+    """Why this machine cannot take the path, if it cannot."""
+
+    def because(reason: str, command: str = "") -> Finding:
+        return Finding(case.name, "skipped", reason, command)
+
+    if device.is_host:
+        return because("needs a GPU") if case.gpu_only else None
+    if case.ranks > device.count():
+        return because(f"needs {case.ranks} GPUs, and this machine has {device.count()}")
+    if case.dtype == "bf16" and not _has_bf16(device):
+        return because("this GPU has no bf16")
+    if case.gpu_package and find_spec(case.gpu_package[0]) is None:
+        module, extra = case.gpu_package
+        return because(f"{module} is not installed", f"pip install 'yeto[{extra}]'")
+    return None
+
+
+def _has_bf16(device: Device) -> bool:
+    return device.is_host or device.default_dtype() == torch.bfloat16

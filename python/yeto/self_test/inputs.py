@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Writes the self-test's random models, their tokenizer and generated rows."""
+
+import json
+import random
+from pathlib import Path
+from typing import Any
+
+import torch
+
+_WORDS = [f"w{index}" for index in range(254)]
+_END, _UNKNOWN = "<end>", "<unknown>"
+# Heads of 64 and grouped keys, so that a GPU takes the kernels that it takes for real models. The
+# weights are large enough for attention to depend on the tokens.
+_SIZES = dict(
+    vocab_size=len(_WORDS) + 2, hidden_size=128, intermediate_size=192, num_hidden_layers=2,
+    num_attention_heads=4, num_key_value_heads=2, head_dim=64, initializer_range=0.06,
+    bos_token_id=None, eos_token_id=len(_WORDS), pad_token_id=None,
+)  # fmt: skip
+# In 16 bits every expert is used, because rounding could change which ones a token is routed to.
+_MODELS: dict[str, dict[str, Any]] = {
+    "llama": {"tie_word_embeddings": True},
+    "mistral": {"sliding_window": 16},
+    "gpt_oss": {"sliding_window": 16, "num_local_experts": 2, "num_experts_per_tok": 2},
+    "qwen3_moe": {"num_experts": 5, "num_experts_per_tok": 2, "moe_intermediate_size": 32},
+}
+
+
+def write_inputs(folder: Path) -> None:
+    """Writes rows.jsonl, and a folder for each model type. Weights are stored in bf16."""
+    from tokenizers import Tokenizer, models, pre_tokenizers
+    from transformers import AutoConfig, AutoModelForCausalLM, PreTrainedTokenizerFast
+
+    vocabulary = {word: index for index, word in enumerate([*_WORDS, _END, _UNKNOWN])}
+    words = Tokenizer(models.WordLevel(vocabulary, _UNKNOWN))
+    words.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
+    tokenizer = PreTrainedTokenizerFast(tokenizer_object=words, eos_token=_END, unk_token=_UNKNOWN)
+    torch.manual_seed(0)
+    for model_type, changes in _MODELS.items():
+        config = AutoConfig.for_model(model_type, **(_SIZES | changes))
+        AutoModelForCausalLM.from_config(config).bfloat16().save_pretrained(folder / model_type)
+        tokenizer.save_pretrained(folder / model_type)
+    draw = random.Random(0)
+
+    def text() -> str:
+        return "".join(f" {word}" for word in draw.choices(_WORDS, k=draw.randint(4, 40)))
+
+    rows = (json.dumps({"prompt": text(), "completion": text()}) + "\n" for _ in range(64))
+    (folder / "rows.jsonl").write_text("".join(rows), encoding="utf-8")
