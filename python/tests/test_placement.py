@@ -35,9 +35,9 @@ def as_rank(rank: int, ranks: int) -> Iterator[None]:
         _clear_sharding_prop_cache()  # it remembers this rank's place in the mesh
 
 
-def load_sharded(loader, folder, dtype):
+def load_sharded(loader, folder, dtype, master_weights=False):
     placement = Placement(CPU, sharded=True)
-    with placement.loading():
+    with placement.loading(master_weights=master_weights):
         model = loader.from_pretrained(folder, dtype=dtype, use_kernels=False)
     Shards(model, CPU, [], None)
     placement.fill(model)
@@ -109,6 +109,17 @@ def compare_rows(loader, folder, dtype, ranks=3):
         torch.testing.assert_close(buffers, dict(plain.named_buffers()), rtol=0, atol=0)
     whole = {name: torch.cat(rows) for name, rows in parts.items()}
     torch.testing.assert_close(whole, dict(plain.named_parameters()), rtol=0, atol=0)
+
+
+def test_master_weights_keep_what_is_stored_in_float32(tmp_path):
+    folder = make_published(tmp_path, "qwen3_next")
+    exact = dict(open_published(folder).named_parameters())
+    assert any(not torch.equal(one, one.bfloat16().float()) for one in exact.values())
+    with as_rank(0, 2):
+        model = load_sharded(AutoModelForCausalLM, folder, torch.bfloat16, master_weights=True)
+        rows = {name: one.to_local() for name, one in model.named_parameters()}
+    expected = {name: one.chunk(2)[0] for name, one in exact.items()}
+    torch.testing.assert_close(rows, expected, rtol=0, atol=0)
 
 
 def test_a_missing_expert_is_an_error_on_every_rank(tmp_path):

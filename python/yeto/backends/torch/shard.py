@@ -33,7 +33,7 @@ class _Pass(torch.nn.Module):
 class Shards:
     """The parameters of `model` but for `whole`, over all ranks of the process group.
 
-    `compute`: parameters become float32 and compute in this type; None: they stay as they are.
+    `compute`: the type that float32 parameters compute in; None: each computes in its own.
     """
 
     def __init__(
@@ -53,8 +53,6 @@ class Shards:
         ignored = set(whole)
         self._root: Any = _Pass(model)
         for module in (*blocks(model), self._root):
-            if compute is not None:
-                _widen(module)
             fully_shard(module, mesh=mesh, mp_policy=policy, ignored_params=ignored)
         for module in self._root.modules():
             if isinstance(module, FSDPModule):
@@ -92,15 +90,6 @@ def blocks(model: Any) -> list[Any]:
         if type(module).__name__ in kinds and not any(name.startswith(f"{n}.") for n in found):
             found[name] = module
     return list(found.values())
-
-
-def _widen(module: Any) -> None:
-    """Its parameters in float32, but for those that have been shared out."""
-    from torch.distributed.tensor import DTensor
-
-    for parameter in module.parameters():
-        if not isinstance(parameter, DTensor):
-            parameter.data = parameter.data.float()
 
 
 def own_rows(parameter: Any) -> tuple[torch.nn.Parameter, Slice]:

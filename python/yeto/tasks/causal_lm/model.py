@@ -28,8 +28,8 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
     full = options.tuning == "full"
     shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype))
     placement = Placement(device, sharded=shared_out, quantized=options.base_quantization != "none")
-    with placement.loading():
-        model = _load(base, dtype if not full else "auto" if shared_out else torch.float32)
+    with placement.loading(master_weights=full and shared_out):
+        model = _load(base, torch.float32 if full and not shared_out else dtype)
     _fit_vocabulary(model, options, base)
     _settle_ties(model, options)
     chosen: list[str] = []

@@ -41,7 +41,9 @@ class Placement:
         self._rows: dict[_Slot, torch.Tensor] = {}
 
     @contextmanager
-    def loading(self) -> Iterator[None]:
+    def loading(self, *, master_weights: bool = False) -> Iterator[None]:
+        """With `master_weights`, a sharded model's parameters are read as float32, so that none
+        is rounded. Its buffers keep the type that the model is loaded in."""
         if self._mesh is None and self._device.type == "cpu":
             yield
             return
@@ -50,6 +52,9 @@ class Placement:
         original = modeling_utils.convert_and_load_state_dict_in_model
 
         def load(model: Any, state_dict: Any, load_config: Any, **more: Any) -> Any:
+            if master_weights:  # the library casts to the type of the empty parameter
+                for empty in filter(torch.is_floating_point, model.parameters()):
+                    empty.data = empty.data.float()
             place = self._move
             if self._mesh is not None:
                 place = self._prepare_rows(model, state_dict, load_config.weight_mapping or [])
@@ -71,7 +76,7 @@ class Placement:
         for module in model.modules():
             for name, empty in list(module.named_parameters(recurse=False)):
                 if (module, name) in self._rows:
-                    rows = self._rows.pop((module, name)).to(empty.dtype)
+                    rows = self._rows.pop((module, name))
                     # This way FSDP learns of the new tensor, and pads it at once.
                     value = {name: self._distributed(rows, empty)}
                     module.load_state_dict(value, strict=False, assign=True)
