@@ -79,6 +79,13 @@ const FlagSpec& syntax_of(const FlagSpec& spec, std::string_view typed) {
 
 bool takes_word_list(const FlagSpec& spec) { return spec.name == "lora-targets"; }
 
+bool takes_comma_list(const FlagSpec& spec) {
+  const bool by_name = spec.value_name == "LIST" || spec.value_name == "NAMES" ||
+                       spec.value_name == "FLEET" || spec.name == "learner-image";
+  return !spec.repeats &&
+         (by_name || spec.type == FlagType::kPair || spec.type == FlagType::kChoices);
+}
+
 Result<std::string> read_value(Verb verb, const FlagSpec& spec, std::string_view typed,
                                std::string_view text) {
   if (spec.name == "epochs" && text.ends_with(".0")) {  // Transformers counts epochs as a float.

@@ -20,6 +20,8 @@ const FlagSpec& syntax_of(const FlagSpec& spec, std::string_view typed);
 
 // Whether the value may also be given as several words, or as a list in a config file.
 bool takes_word_list(const FlagSpec& spec);
+// Whether the value is items joined by commas, which a config file may also give as a list.
+bool takes_comma_list(const FlagSpec& spec);
 
 // Checks a value given under the name `typed` and returns the flag's canonical text.
 Result<std::string> read_value(Verb verb, const FlagSpec& spec, std::string_view typed,

@@ -53,7 +53,9 @@ Json schema_of(const FlagSpec& spec) {
   if (spec.choices.ends_with("on|off")) {
     forms.push_back(of_type("boolean"));
   }
-  if (spec.repeats || takes_word_list(spec)) {
+  if (spec.type == FlagType::kPair) {
+    forms.push_back({{"type", "array"}, {"items", number_in("number", spec.range)}});
+  } else if (spec.repeats || takes_comma_list(spec)) {
     forms.push_back({{"type", "array"}, {"items", Json::object({{"anyOf", forms}})}});
   }
   forms.push_back(Json::object({{"$ref", "#"}}));  // a group may have a flag's name

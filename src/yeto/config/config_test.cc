@@ -82,6 +82,11 @@ TEST(Config, C4EachMistakeHasItsPlaceAndNoSecretIsRepeated) {
       {"data: [{a: b}]", "f:1:8", "cannot be lists or maps"},
       {"--seed 1", "f:1:1", "not a map"},
       {",", "f:1:1", "NAME: VALUE"},
+      {"betas: [0.9, 0.9, 0.9]", "f:1:9", "0.9,0.9,0.9"},
+      {"group:|\tlora-r: 8", "f:2:", "line 2 has a tab in its indentation"},
+      {"epochs:\u00a02|seed: 1", "f:2:", "line 1 has a no-break space"},
+      {"```yaml|seed: 1|```", "f:", "line 1 has a Markdown code fence"},
+      {"\u200bseed: 1", "f:1:1", "line 1 has a zero-width space"},
   };
   for (const Words& one : cases) {
     const Config config = parse_config(kLaunch, *own_name(one[0]), "f");
@@ -93,8 +98,33 @@ TEST(Config, C4EachMistakeHasItsPlaceAndNoSecretIsRepeated) {
   }
 }
 
+TEST(Config, ListsAndBooleansMeanWhatTheCommandLineSays) {
+  const Config config = parse_config(kLaunch,
+                                     "betas: [0.8, 0.95]\ngpu:\n- local:1xcpu\n- "
+                                     "local:2xcpu\ntrain-modules: [embed_tokens, lm_head]\n"
+                                     "packing: false\ngradient-checkpointing: True\noutput: no",
+                                     "f");
+  ASSERT_TRUE(config.errors.empty()) << config.errors.front().text();
+  EXPECT_EQ(config.values.text("betas"), "0.8,0.95");
+  EXPECT_EQ(config.values.text("gpu"), "local:1xcpu,local:2xcpu");
+  EXPECT_EQ(config.values.text("train-modules"), "embed_tokens,lm_head");
+  EXPECT_EQ(config.values.text("packing"), "off");
+  EXPECT_EQ(config.values.text("gradient-checkpointing"), "on");
+  EXPECT_EQ(config.values.text("output"), "no");
+}
+
+TEST(Config, AnInvisibleCharacterInAValueGetsAWarning) {
+  const Words args = {"--config", "f"};
+  const ParsedLine line = parse_line(kLaunch, args, [](const std::string&) -> Result<std::string> {
+    return "# a\u00a0comment\noutput: my\u00a0folder\n";
+  });
+  EXPECT_EQ(line.warnings,
+            Words{"f: line 2 has a no-break space (U+00A0); replace it with a space"});
+}
+
 TEST(Config, FilesOfOtherEditorsAndEmptyOnesAreRead) {
   EXPECT_EQ(parse_config(kLaunch, "\xef\xbb\xbf---\r\nseed: 4\r\n", "f").values.text("seed"), "4");
+  EXPECT_EQ(parse_config(kLaunch, "epochs: 2\rseed: 4\r", "f").values.text("seed"), "4");
   EXPECT_TRUE(parse_config(kLaunch, "# nothing\n", "f").errors.empty());
 }
 

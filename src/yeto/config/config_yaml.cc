@@ -9,10 +9,12 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/config/aliases.h"
 #include "yeto/config/config.h"
 #include "yeto/config/hints.h"
 #include "yeto/config/nearest.h"
+#include "yeto/config/odd_characters.h"
 
 namespace yeto::config {
 namespace {
@@ -133,24 +135,43 @@ std::string flag_name_of(const Scalar& key) {
 
 Result<std::string> check_scalar(const FlagSpec& spec, const std::string& name,
                                  const std::string& text) {
+  const FlagSpec& syntax = syntax_of(spec, name);
   bool on = false;
-  if (syntax_of(spec, name).type != FlagType::kBool) {
-    return read_value(kLaunch, spec, name, text);
+  const bool is_boolean = YAML::convert<bool>::decode(YAML::Node(text), on);
+  if (syntax.type == FlagType::kBool) {
+    if (!is_boolean) {
+      return fail(ErrorCode::kType, "is neither true nor false");
+    }
+    return read_value(kLaunch, spec, name, on ? "true" : "false");
   }
-  if (!YAML::convert<bool>::decode(YAML::Node(text), on)) {
-    return fail(ErrorCode::kType, "is neither true nor false");
+  // Tools for YAML 1.1 write on, off, yes and no back as true and false.
+  for (const std::string& choice : split(is_boolean ? syntax.choices : "", '|')) {
+    if (bool meaning = false;
+        YAML::convert<bool>::decode(YAML::Node(choice), meaning) && meaning == on) {
+      return read_value(kLaunch, spec, name, choice);
+    }
   }
-  return read_value(kLaunch, spec, name, on ? "true" : "false");
+  return read_value(kLaunch, spec, name, text);
+}
+
+// The items as one value, in the place of the first.
+Scalar joined_by_commas(const std::vector<Scalar>& items) {
+  Scalar out = items.front();
+  for (std::size_t i = 1; i < items.size(); ++i) {
+    out.text += "," + items[i].text;
+  }
+  return out;
 }
 
 class ConfigReader {
  public:
-  ConfigReader(Verb verb, std::string file) : verb_(verb), file_(std::move(file)) {}
+  ConfigReader(Verb verb, std::string text, std::string file)
+      : verb_(verb), text_(std::move(text)), file_(std::move(file)) {}
 
-  Config read(const std::string& text) {
+  Config read() {
     Entries entries;
     try {
-      std::istringstream in(text);
+      std::istringstream in(text_);
       YAML::Parser parser(in);
       while (parser.HandleNextDocument(entries)) {
       }
@@ -190,17 +211,19 @@ class ConfigReader {
   void take(const FlagSpec& spec, const Entry& entry) {
     const Scalar& key = entry.key;
     const std::string name = flag_name_of(key);
-    const char separator = takes_word_list(spec) ? ',' : '\n';
+    const bool joins = takes_comma_list(spec) && !entry.values.empty();
+    const std::vector<Scalar> values =
+        joins ? std::vector{joined_by_commas(entry.values)} : entry.values;
     if (entry.nested) {
       refuse(*entry.nested, strf("the items of {} cannot be lists or maps", key.text),
              "write each item as on the command line");
     } else if (entry.values.empty()) {
       refuse(key.at, strf("{} has no value", key.text), "set a value, or remove the key");
-    } else if (entry.values.size() > 1 && !spec.repeats && !takes_word_list(spec)) {
+    } else if (values.size() > 1 && !spec.repeats) {
       refuse(key.at, strf("{} takes one value", key.text), "write it as on the command line");
     }
     Setting setting{"", "", "config", name};
-    for (const Scalar& value : entry.values) {
+    for (const Scalar& value : values) {
       const Result<std::string> checked = check_scalar(spec, name, value.text);
       if (!checked) {
         refuse(value.at, strf("{}: \"{}\" {}", key.text, value.text, checked.error().what),
@@ -208,7 +231,7 @@ class ConfigReader {
                                             : checked.error().hint);
         return;
       }
-      setting.text += setting.text.empty() ? *checked : separator + *checked;
+      setting.text += setting.text.empty() ? *checked : '\n' + *checked;
       setting.given = value.text;
     }
     if ((spec.verbs & verb_) != 0) {
@@ -221,10 +244,17 @@ class ConfigReader {
     error.code = ErrorCode::kConfig;
     error.what = std::move(what);
     error.hints = {std::move(hint)};
+    // Only the first errors, because each search reads the whole text.
+    if (constexpr std::size_t kSearched = 20; out_.errors.size() <= kSearched) {
+      if (std::string odd = odd_character_near(text_, at.line); !odd.empty()) {
+        error.hints.insert(error.hints.begin(), std::move(odd));
+      }
+    }
     error.place = FilePlace{file_, at.line + 1, at.column + 1};
   }
 
   const Verb verb_;
+  const std::string text_;
   const std::string file_;
   std::map<std::string_view, int> lines_;  // of the keys so far
   Config out_;
@@ -251,15 +281,28 @@ std::string yaml_of(const FlagSpec& spec, const FlagValues& values) {
 }  // namespace
 
 Config parse_config(Verb verb, const std::string& text, const std::string& file) {
-  return ConfigReader(verb, file).read(text);
+  std::string lines = text;
+  if (lines.find('\n') == std::string::npos) {  // yaml-cpp does not know a lone CR as a line end.
+    std::ranges::replace(lines, '\r', '\n');
+  }
+  return ConfigReader(verb, std::move(lines), file).read();
 }
 
 ParsedLine parse_line(Verb verb, std::span<const std::string> args, ReadConfig read,
                       ReadVariable environment) {
+  std::vector<std::string> warnings;
   const auto load = [&](const std::string& file) {
-    return read(file).map([&](const std::string& text) { return parse_config(verb, text, file); });
+    return read(file).map([&](const std::string& text) {
+      if (const std::string odd = first_invisible_character(text); !odd.empty()) {
+        warnings.push_back(strf("{}: {}", file, odd));
+      }
+      return parse_config(verb, text, file);
+    });
   };
-  return read_line(verb, args, read != nullptr ? LoadConfig(load) : nullptr, environment);
+  ParsedLine line =
+      read_line(verb, args, read != nullptr ? LoadConfig(load) : nullptr, environment);
+  line.warnings.insert(line.warnings.end(), warnings.begin(), warnings.end());
+  return line;
 }
 
 std::string print_config(Verb verb, const FlagValues& values) {

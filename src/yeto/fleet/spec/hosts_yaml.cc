@@ -3,14 +3,16 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/odd_characters.h"
 #include "yeto/fleet/spec/hosts.h"
 
 namespace yeto::fleet {
 
 Result<std::vector<KnownHost>> parse_hosts(const std::string& text, const std::string& file) {
   const auto wrong = [&](const std::string& what, const YAML::Mark& at) {
+    const std::string odd = config::odd_character_near(text, at.line);
     return fail(ErrorCode::kConfig, what, strf("{}:{}", file, at.line + 1),
-                "write lines like: - {host: me@box1, gpu: 8xh100, pool: lab}");
+                odd.empty() ? "write lines like: - {host: me@box1, gpu: 8xh100, pool: lab}" : odd);
   };
   std::vector<KnownHost> out;
   try {
