@@ -254,9 +254,11 @@ void price_fleet(MarketData& clouds, ShapeAnswer& answer) {
   // Islands on this machine share its memory.
   job.host_gb /= std::max(
       1.0, static_cast<double>(std::ranges::count(out.slots, std::string("local"), &Slot::cloud)));
+  const HostAssignment assigned = assign_hosts(out.slots, job.hosts);
+  out.notes.insert(out.notes.end(), assigned.shortages.begin(), assigned.shortages.end());
   const auto rent = [&] {
     std::vector<Island> islands;
-    for (const Slot& slot : out.slots) {
+    for (const Slot& slot : assigned.slots) {
       islands.push_back(rent_island(job, slot));
     }
     return islands;
@@ -366,8 +368,16 @@ Names doubts_of_own_cards(FlagValues flags, const std::vector<Slot>& slots) {
 // Else a seat would wait for a host that it may never take.
 void check_budget_of_hosts(const FlagValues& flags, ChosenFleet& fleet) {
   double usd_h = 0;
+  std::vector<Names> taken;  // A host serves one island.
   for (const std::vector<PricedSlot>& offers : fleet.offers) {
-    usd_h += std::ranges::min_element(offers, {}, &PricedSlot::usd_h)->usd_h;
+    const auto rank = [&](const PricedSlot& offer) {
+      return std::pair(std::ranges::count(taken, offer.slot.hosts) > 0, offer.usd_h);
+    };
+    const PricedSlot& cheapest = *std::ranges::min_element(offers, {}, rank);
+    usd_h += cheapest.usd_h;
+    if (!cheapest.slot.hosts.empty()) {
+      taken.push_back(cheapest.slot.hosts);
+    }
   }
   check_budget(flags.has("budget") ? std::optional(flags.number("budget")) : std::nullopt, usd_h,
                "the prices of the hosts come from hosts.yaml", fleet);

@@ -232,7 +232,8 @@ TEST(Gpu, H3HostsCostWhatTheirLinesSay) {
   const auto hosts = parse_hosts(
       "- {host: a, gpu: 8xh100, price: 12.5}\n- {host: b, gpu: 8xh100, pool: lab, price: 2}", "f");
   const auto price = [&](const char* slot) {
-    return price_of_hosts(parse_fleet(slot).fleet.slots.at(0), hosts.value());
+    const HostAssignment assigned = assign_hosts(parse_fleet(slot).fleet.slots, hosts.value());
+    return price_of_hosts(assigned.slots.at(0), hosts.value());
   };
   EXPECT_EQ(price("ssh:3x8xh100@a+b+unlisted"), 14.5);
   EXPECT_EQ(price("ssh:pool/lab"), 2);
@@ -240,6 +241,26 @@ TEST(Gpu, H3HostsCostWhatTheirLinesSay) {
   for (const char* wrong : {"-1", "cheap", "[1]"}) {
     EXPECT_FALSE(parse_hosts(strf("- {{host: a, gpu: 8xh100, price: {}}}", wrong), "f")) << wrong;
   }
+}
+
+TEST(Gpu, EachIslandGetsHostsOfItsOwn) {
+  const auto hosts =
+      parse_hosts("- {host: a, gpu: 8xh100, pool: lab}\n- {host: b, gpu: 8xh100, pool: lab}", "f");
+  const auto assign = [&](const char* fleet) {
+    return assign_hosts(parse_fleet(fleet).fleet.slots, hosts.value());
+  };
+  for (const char* fleet : {"2*ssh:8xh100@pool/lab", "2*ssh:8xh100@a|ssh:8xh100@b"}) {
+    EXPECT_EQ(FleetSpec{assign(fleet).slots}.text(), "ssh:1x8xh100@a,ssh:1x8xh100@b");
+    EXPECT_TRUE(assign(fleet).shortages.empty());
+  }
+  EXPECT_EQ(FleetSpec{assign("ssh:8xh100,ssh:8xh100@a").slots}.text(),
+            "ssh:1x8xh100@b,ssh:1x8xh100@a");
+  for (const char* fleet : {"4*ssh:8xh100@pool/lab", "ssh:8xh100@pool/Lab"}) {
+    ASSERT_EQ(assign(fleet).shortages.size(), 1U);
+    EXPECT_TRUE(assign(fleet).shortages.front().ends_with("the pools are: lab"));
+  }
+  EXPECT_NE(parse_hosts("- {host:\u00a0a, gpu: 8xh100}", "f").error().hint.find("no-break space"),
+            std::string::npos);
 }
 
 TEST(Gpu, TooManySlotsAreRefusedAsOne) {

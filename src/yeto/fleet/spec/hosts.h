@@ -20,7 +20,15 @@ Result<std::vector<KnownHost>> parse_hosts(const std::string& text, const std::s
 bool takes_any_host(const Slot& slot);
 // The slot on each group of hosts that fits it, in their order; no host is in two.
 std::vector<Slot> on_hosts(const Slot& slot, const std::vector<KnownHost>& hosts);
-// Dollars an hour for the slot's hosts; those that are not listed cost nothing.
+
+struct HostAssignment {
+  std::vector<Slot> slots;
+  std::vector<std::string> shortages;  // one sentence for each kind of slot that got no host
+};
+// Gives each slot that leaves its hosts open, or has several to choose from, the first free ones.
+// A host serves one island. A slot that finds none stays as it is.
+HostAssignment assign_hosts(const std::vector<Slot>& slots, const std::vector<KnownHost>& hosts);
+// Dollars an hour for the hosts that the slot names; unlisted ones cost nothing.
 double price_of_hosts(const Slot& slot, const std::vector<KnownHost>& hosts);
 
 }  // namespace yeto::fleet
