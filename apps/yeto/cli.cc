@@ -14,6 +14,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
+#include "yeto/base/terminal.h"
 #include "yeto/base/words.h"
 #include "yeto/config/aliases.h"
 #include "yeto/config/config.h"
@@ -76,13 +77,13 @@ int report(ops::Failure failure, bool json) {
   if (json) {
     print_answer(config::errors_as_json(failure.errors) + "\n");
   } else {
-    std::fputs(failure.text.c_str(), stderr);
+    print_err(failure.text);
   }
   return failure.exit;
 }
 
 void print_answer(const std::string& text) {
-  std::fputs(answers_in_lines ? fleet::json_lines(text).c_str() : text.c_str(), stdout);
+  print_out(answers_in_lines ? fleet::json_lines(text) : text);
 }
 
 ops::Outcome<int> print_result(const Result<std::string>& answer) {
@@ -99,9 +100,9 @@ void print_table(const Table& rows, const std::vector<std::string>& warnings,
     print_answer(fleet::table_json(rows, warnings, schema));
     return;
   }
-  std::fputs(table_text(rows).c_str(), stdout);
+  print_out(table_text(rows));
   for (const std::string& warning : warnings) {
-    std::fprintf(stderr, "warning: %s\n", warning.c_str());
+    print_err(strf("warning: {}\n", warning));
   }
 }
 
@@ -148,7 +149,7 @@ VerbLine read_verb_line(config::Verb verb, int argc, char** argv) {
     out.warnings = std::move(line.warnings);
   } else if (!out.exit) {
     for (const std::string& warning : line.warnings) {
-      std::fprintf(stderr, "warning: %s\n", warning.c_str());
+      print_err(strf("warning: {}\n", warning));
     }
   }
   out.values = std::move(line.values);
@@ -168,7 +169,7 @@ int run_command(config::Verb verb, int argc, char** argv, Command command) {
 ops::Context terminal() {
   return {.program = own_program(),
           .version = YETO_VERSION,
-          .say = [](const std::string& text) { std::fputs(text.c_str(), stderr); },
+          .say = [](const std::string& text) { print_err(text); },
           .confirm = confirm,
           .interrupted = interrupted};
 }

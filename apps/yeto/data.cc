@@ -10,6 +10,7 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/terminal.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/config/nearest.h"
 #include "yeto/data/build/cache_folder.h"
@@ -146,18 +147,18 @@ ops::Outcome<int> list_caches(const VerbLine& line) {
     return 0;
   }
   if (files.empty()) {
-    std::printf("no token cache in %s\n", folder.dir().c_str());
+    print_out(strf("no token cache in {}\n", folder.dir().string()));
     return 0;
   }
   double bytes = 0;
   for (const data::CacheFile& file : files) {
     bytes += static_cast<double>(file.bytes);
-    std::printf("%-12.12s  %9s  used %s ago%s  %s\n", file.path.filename().c_str(),
-                human_bytes(static_cast<double>(file.bytes)).c_str(),
-                human_seconds(wall_now() - file.used_at).c_str(), file.in_use ? ", in use" : "",
-                data::source_names(file.path).c_str());
+    print_out(strf("{:<12.12}  {:>9}  used {} ago{}  {}\n", file.path.filename().string(),
+                   human_bytes(static_cast<double>(file.bytes)),
+                   human_seconds(wall_now() - file.used_at), file.in_use ? ", in use" : "",
+                   data::source_names(file.path)));
   }
-  std::printf("%s in %s\n", human_bytes(bytes).c_str(), folder.dir().c_str());
+  print_out(strf("{} in {}\n", human_bytes(bytes), folder.dir().string()));
   return 0;
 }
 
@@ -171,7 +172,7 @@ ops::Outcome<int> clean_caches(const VerbLine& line) {
   double bytes = 0;
   for (const data::CacheFile& file : removed) {
     bytes += static_cast<double>(file.bytes);
-    std::printf("removed %s\n", file.path.c_str());
+    print_out(strf("removed {}\n", file.path.string()));
   }
   std::printf("%zu removed, %s freed\n", removed.size(), human_bytes(bytes).c_str());
   return 0;

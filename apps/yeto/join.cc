@@ -7,6 +7,7 @@
 #include <iostream>
 
 #include "verbs.h"
+#include "yeto/base/terminal.h"
 #include "yeto/fleet/node/node.h"
 
 namespace yeto::apps {
@@ -48,7 +49,7 @@ void print_node_plan(const fleet::NodeSpec& spec) {
       out += strf("  {}  {}\n", kind, word);
     }
   }
-  std::fputs(out.c_str(), stdout);
+  print_out(out);
 }
 
 Result<int> join_command(const VerbLine& line) {

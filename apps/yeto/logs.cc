@@ -6,6 +6,7 @@
 
 #include "verbs.h"
 #include "yeto/base/format.h"
+#include "yeto/base/terminal.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/view/run_look.h"
@@ -101,7 +102,7 @@ ops::Outcome<int> run_logs(const VerbLine& line) {
                             : form == "jsonl"
                                 ? log_line_json(source, text) + "\n"
                                 : (lines == 0 ? "[\n" : ",\n") + log_line_json(source, text);
-    std::fwrite(out.data(), 1, out.size(), stdout);
+    print_out(out);
     ++lines;
   };
   if (line.values.on("follow")) {
@@ -122,8 +123,8 @@ ops::Outcome<int> run_logs(const VerbLine& line) {
     std::puts(lines == 0 ? "[]" : "\n]");
   }
   if (lines == 0) {
-    std::fprintf(stderr, "nothing has been logged %s in %s\n",
-                 filter.since.empty() ? "yet" : "since then", paths.logs().c_str());
+    print_err(strf("nothing has been logged {} in {}\n",
+                   filter.since.empty() ? "yet" : "since then", paths.logs().string()));
   }
   return 0;
 }

@@ -9,6 +9,7 @@
 
 #include "verbs.h"
 #include "yeto/base/format.h"
+#include "yeto/base/terminal.h"
 #include "yeto/base/words.h"
 #include "yeto/config/flags.h"
 #include "yeto/config/hints.h"
@@ -125,7 +126,7 @@ int main(int argc, char** argv) {
   try {
     return yeto::apps::dispatch(argc, argv);
   } catch (const std::exception& problem) {
-    std::fprintf(stderr, "error[E_INTERNAL]: %s\n", problem.what());
+    yeto::print_err(std::string("error[E_INTERNAL]: ") + problem.what() + "\n");
     return 70;
   }
 }

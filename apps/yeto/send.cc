@@ -6,6 +6,7 @@
 
 #include "verbs.h"
 #include "yeto/artifact/send.h"
+#include "yeto/base/terminal.h"
 
 namespace yeto::apps {
 
@@ -19,7 +20,7 @@ int run_send(int argc, char** argv) {
   if (!sent) {
     return report(sent.error(), false);
   }
-  std::printf("sent to %s\n", sent->c_str());
+  print_out("sent to " + *sent + "\n");
   return 0;
 }
 

@@ -9,6 +9,7 @@
 #include "verbs.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
+#include "yeto/base/terminal.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/view/run_view.h"
 
@@ -154,17 +155,18 @@ Result<bool> show_runs(const VerbLine& line) {
   if (line.json) {
     print_answer(one ? status_json(runs.front()) : status_json(runs));
   } else if (!runs.empty()) {
-    const bool in_place = line.values.has("watch") && ::isatty(STDOUT_FILENO) != 0;
-    print_answer(strf("{}{}{}", in_place ? "\033[H\033[2J" : "", runs_table(runs),
-                      one ? details(runs.front()) : ""));
+    if (line.values.has("watch") && ::isatty(STDOUT_FILENO) != 0) {
+      std::fputs("\033[H\033[2J", stdout);
+    }
+    print_answer(runs_table(runs) + (one ? details(runs.front()) : ""));
   }
   if (runs.empty()) {
-    std::fprintf(line.json ? stderr : stdout, "no runs in %s\n", registry.dir().c_str());
+    (line.json ? print_err : print_out)(strf("no runs in {}\n", registry.dir().string()));
   }
   std::fflush(stdout);
   for (const RunStatus& run : runs) {
     for (const std::string& warning : run.warnings) {
-      std::fprintf(stderr, "warning: %s\n", warning.c_str());
+      print_err(strf("warning: {}\n", warning));
     }
   }
   return std::ranges::all_of(runs, &RunStatus::over);

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from yeto.errors import EXIT_CODES, YetoError
 from yeto.learner.log_times import add_times
 from yeto.learner.options import Options, parse
+from yeto.terminal import show_controls
 
 # What the wheel does not bring along (the extra `train` of pyproject.toml).
 _TRAIN_EXTRA = frozenset({"numpy", "peft", "safetensors", "tokenizers", "torch", "transformers"})
@@ -33,7 +34,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return run_island(options, sys.argv[1:] if argv is None else argv)
     except YetoError as error:
         sys.stdout.flush()
-        sys.stderr.write(error.text())
+        sys.stderr.write(show_controls(error.text()))
         return error.exit_code
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] not in _TRAIN_EXTRA:
@@ -47,7 +48,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             raise
         sys.stdout.flush()
         code = getattr(error, "code", "E_INTERNAL")
-        text = str(error)
+        text = show_controls(str(error))
         sys.stderr.write(text if text.startswith("error[") else f"error[{code}]: {text}")
         sys.stderr.write("" if text.endswith("\n") else "\n")
         return int(exit_code)

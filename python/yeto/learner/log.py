@@ -4,6 +4,8 @@
 import logging
 import sys
 
+from yeto.terminal import show_controls
+
 
 class _Console(logging.Handler):
     """Looks the stream up for each record, because ranks and timestamps replace sys.stdout."""
@@ -11,7 +13,8 @@ class _Console(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         warning = record.levelno >= logging.WARNING
         stream = sys.stderr if warning else sys.stdout
-        stream.write(f"{'warning: ' if warning else ''}{record.getMessage().rstrip()}\n")
+        text = show_controls(record.getMessage().rstrip())
+        stream.write(f"{'warning: ' if warning else ''}{text}\n")
         stream.flush()
 
 

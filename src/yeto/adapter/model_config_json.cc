@@ -5,6 +5,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 
 namespace yeto::adapter {
 namespace {
@@ -56,7 +57,10 @@ void set_dtype(Json& config, DType dtype) {
 Result<ModelConfig> read_model_config(const std::filesystem::path& folder) {
   const std::string where = (folder / kName).string();
   ModelConfig out;
-  Result<std::string> text = read_text_file(where);
+  Result<std::string> text = read_json_text(where);
+  if (!text && text.error().code == ErrorCode::kConfig) {
+    return fail(text.error());
+  }
   if (!text) {
     return fail(ErrorCode::kModel, strf("the model's {} cannot be read", kName), where,
                 "pass a model folder in Hugging Face Transformers format");

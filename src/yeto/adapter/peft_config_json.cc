@@ -7,6 +7,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 
 namespace yeto::adapter {
 namespace {
@@ -95,7 +96,7 @@ double PeftConfig::scale_of(const std::string& module, std::uint64_t rank) const
 
 Result<PeftConfig> read_peft_config(const std::filesystem::path& folder) {
   const std::string where = (folder / kAdapterConfig).string();
-  const Result<std::string> text = read_text_file(where);
+  const Result<std::string> text = read_json_text(where);
   if (!text && text.error().code == ErrorCode::kNotFound) {
     return fail(ErrorCode::kNotFound, strf("the adapter folder has no {}", kAdapterConfig),
                 folder.string(), "pass an adapter folder saved by PEFT or yeto");

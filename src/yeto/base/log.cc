@@ -6,6 +6,7 @@
 #include <cstdlib>
 
 #include "yeto/base/clock.h"
+#include "yeto/base/terminal.h"
 
 namespace yeto {
 namespace {
@@ -41,7 +42,7 @@ void log_line(LogLevel level, std::string_view who, std::string_view text) {
   const std::string line =
       strf("{} {} {}: {}\n", utc_text(wall_now()), kNames[static_cast<int>(level)], who, text);
   // stdio locks the stream for each call, so one call keeps the line whole.
-  std::fwrite(line.data(), 1, line.size(), stderr);
+  print_err(line);
   std::fflush(stderr);
 }
 

@@ -7,6 +7,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_text.h"
 #include "yeto/export/temporary_folder.h"
 #include "yeto/store/object_store.h"
 #include "yeto/store/remote_store.h"
@@ -81,7 +82,7 @@ Result<Source> open_files(const fs::path& folder, const std::string& manifest) {
 Result<Source> open_folder(const fs::path& folder) {
   for (std::string before;;) {
     YETO_ASSIGN(std::string manifest,
-                read_text_file(folder / checkpoint::kManifestName, checkpoint::kMaxManifestBytes));
+                read_json_text(folder / checkpoint::kManifestName, checkpoint::kMaxManifestBytes));
     Result<Source> source = open_files(folder, manifest);
     if (source || manifest == before) {
       return source;

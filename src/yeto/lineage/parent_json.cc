@@ -9,6 +9,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/store/remote_store.h"
 
@@ -93,7 +94,7 @@ Result<fs::path> bring_here(const std::string& place, const ParentTrust& trust,
 // --- what it is
 
 Result<Json> read_object(const fs::path& path) {
-  YETO_ASSIGN(const std::string text, read_text_file(path, artifact::kMaxManifestBytes));
+  YETO_ASSIGN(const std::string text, read_json_text(path, artifact::kMaxManifestBytes));
   Json json = Json::parse(text, nullptr, false);
   if (!json.is_object()) {
     return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string(),

@@ -5,6 +5,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 #include "yeto/weights/model_folder.h"
 
 namespace yeto::weights {
@@ -22,7 +23,7 @@ tl::unexpected<Error> bad_index(std::string what, const std::filesystem::path& p
 }  // namespace
 
 Result<WeightMap> read_index(const std::filesystem::path& path) {
-  YETO_ASSIGN(const std::string text, read_text_file(path));
+  YETO_ASSIGN(const std::string text, read_json_text(path));
   std::set<std::string> names;
   std::string twice;
   // The parser itself would keep the last one of two without a word.

@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
+#include "yeto/base/terminal.h"
 #include "yeto/base/words.h"
 
 namespace yeto::data {
@@ -99,14 +100,14 @@ std::string marked_text(const PreviewRow& row, bool colours) {
   bool inside = false;
   for (const PreviewPiece& piece : row.pieces) {
     if (colours) {
-      out += coloured(piece.text, piece_colour(piece));
+      out += coloured(show_controls(piece.text), piece_colour(piece));
       continue;
     }
     if (piece.trained != inside) {
       out += piece.trained ? "⟦" : "⟧";
       inside = piece.trained;
     }
-    out += piece.text;
+    out += show_controls(piece.text);
   }
   return out + (inside ? "⟧" : "");
 }
@@ -151,7 +152,7 @@ Result<std::vector<PreviewRow>> preview_rows(const TokenRow& row, EncodedRows& r
 }
 
 std::string preview_text(const PreviewRow& row, const std::string& method, bool colours) {
-  std::string out = strf("── {}\n", row.place);
+  std::string out = strf("── {}\n", show_controls(row.place));
   if (!row.pieces.empty()) {
     out += marked_text(row, colours);
     out += out.ends_with('\n') ? "" : "\n";
@@ -160,10 +161,10 @@ std::string preview_text(const PreviewRow& row, const std::string& method, bool 
                 spans_text(row));
   }
   for (const RuleNote& note : row.notes) {
-    out += strf("   rule {}: {}\n", note.rule, note.text);
+    out += strf("   rule {}: {}\n", note.rule, show_controls(note.text));
   }
   if (row.dropped) {
-    out += strf("   dropped by rule {}: {}\n", row.dropped->rule, row.dropped->text);
+    out += strf("   dropped by rule {}: {}\n", row.dropped->rule, show_controls(row.dropped->text));
   }
   return out;
 }

@@ -10,6 +10,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/files.h"
 #include "yeto/base/process.h"
+#include "yeto/base/terminal.h"
 #include "yeto/config/secrets.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/neighbours.h"
@@ -392,7 +393,7 @@ class Node {
                 call({.method = "put", .name = name, .offset = sent, .bytes = text}));
     sent = reply.size;
     if (options_.offered && name == "log") {
-      std::fputs(text.c_str(), stderr);
+      print_err(text);
     }
     return last ? send_lines(name, file, last) : Unit{};
   }
@@ -477,8 +478,7 @@ class Node {
       return false;
     }
     if (std::exchange(trouble_, error.what) != error.what) {
-      std::fprintf(stderr, "waiting for the relay at %s: %s\n", error.where.c_str(),
-                   error.what.c_str());
+      print_err(strf("waiting for the relay at {}: {}\n", error.where, error.what));
     }
     ::poll(nullptr, 0, 1000);
     return true;

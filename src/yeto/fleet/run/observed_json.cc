@@ -6,6 +6,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 #include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 
@@ -51,7 +52,7 @@ std::string tail_of(const std::filesystem::path& path, std::size_t most) {
 }  // namespace
 
 Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
-  YETO_ASSIGN(const std::string body, read_text_file(path, std::size_t{1} << 26));
+  YETO_ASSIGN(const std::string body, read_json_text(path, std::size_t{1} << 26));
   const Json json = Json::parse(body, nullptr, false);
   if (!json.is_object()) {
     return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string());

@@ -4,6 +4,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 #include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/spec/gpu.h"
 
@@ -47,7 +48,7 @@ std::map<std::string, std::string_view> members_of(std::string_view object) {
 }  // namespace
 
 Result<RunOutline> read_outline(const RunPaths& paths) {
-  YETO_ASSIGN(const std::string text, read_text_file(paths.run_json(), std::size_t{1} << 26));
+  YETO_ASSIGN(const std::string text, read_json_text(paths.run_json(), std::size_t{1} << 26));
   RunOutline out;
   try {
     auto members = members_of(text);

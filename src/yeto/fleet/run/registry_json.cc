@@ -13,6 +13,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 #include "yeto/base/rng.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/run/ulid.h"
@@ -71,7 +72,7 @@ Result<FileHandle> Registry::lock_claims() const {
 
 std::optional<Claim> Registry::read_claim(const std::string& name) const {
   const fs::path path = dir_ / "claims" / name;
-  const Result<std::string> text = read_text_file(path, 1 << 16);
+  const Result<std::string> text = read_json_text(path, 1 << 16);
   if (!text) {
     return std::nullopt;
   }

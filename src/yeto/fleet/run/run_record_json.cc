@@ -7,6 +7,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_output.h"
+#include "yeto/base/json_text.h"
 #include "yeto/base/process.h"
 #include "yeto/fleet/run/run_record.h"
 
@@ -18,7 +19,7 @@ using Json = nlohmann::ordered_json;
 // Reads one object of schema "yeto.<kind>/1" and hands it to `fill`; wrong types become E_DAMAGED.
 template <class Fill>
 Status read_object(const std::filesystem::path& path, const std::string& kind, Fill fill) {
-  YETO_ASSIGN(const std::string text, read_text_file(path, std::size_t{1} << 26));
+  YETO_ASSIGN(const std::string text, read_json_text(path, std::size_t{1} << 26));
   const Json json = Json::parse(text, nullptr, false);
   const auto damaged = [&](const std::string& what) {
     return fail(ErrorCode::kDamaged, what, path.string(),

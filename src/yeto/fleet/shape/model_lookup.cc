@@ -5,6 +5,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 #include "yeto/bridge/bridge.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/run/json_fields.h"
@@ -66,7 +67,7 @@ Result<SizedModel> count_weights(const fs::path& folder, const Error& why) {
 }
 
 Result<SizedModel> read_sizes(const fs::path& config) {
-  YETO_ASSIGN(const std::string text, read_text_file(config, kConfigBytesMax));
+  YETO_ASSIGN(const std::string text, read_json_text(config, kConfigBytesMax));
   const Result<ModelShape> shape = read_model_shape(text);
   if (!shape && shape.error().code == ErrorCode::kNotInBuild) {
     return count_weights(config.parent_path(), shape.error());

@@ -9,6 +9,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/json_text.h"
 #include "yeto/sync/boundary/endpoint.h"
 
 namespace yeto::sync::client {
@@ -64,7 +65,7 @@ Result<net::Address> Endpoint::resolve() const {
   if (file_.empty()) {
     return address_;
   }
-  YETO_ASSIGN(const std::string text, read_text_file(file_, kMaxEndpointBytes));
+  YETO_ASSIGN(const std::string text, read_json_text(file_, kMaxEndpointBytes));
   const Json json = Json::parse(text, nullptr, false);
   if (!json.is_object() || !json.contains("host") || !json["host"].is_string() ||
       !json.contains("port") || !json["port"].is_number_unsigned()) {

@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Goal: odd files get a clear refusal, and users' text cannot control the terminal.
+
+Method: the real executable ($YETO_BIN) on small folders.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from shape_fixtures import CONFIG
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "python" / "tests"))
+
+from chat_fixtures import make_tokenizer  # noqa: E402
+
+ESCAPES = "\x1b]0;title\x07\x1b[8m\r\u009b2J"
+SHOWN = "␛]0;title␇␛[8m␍\\u009b2J"
+CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+
+
+@pytest.fixture
+def yeto(tmp_path):
+    """Returns the exit code and all output, with carriage returns as they were printed."""
+
+    def run(*args):
+        done = subprocess.run(
+            [os.environ["YETO_BIN"], *map(str, args)],
+            env=dict(os.environ, YETO_HOME=str(tmp_path / "home"), HF_HUB_OFFLINE="1"),
+            cwd=tmp_path,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            timeout=300,
+        )
+        return done.returncode, done.stdout.decode()
+
+    return run
+
+
+def test_control_characters_in_rows_and_names_are_shown_as_signs(yeto, tmp_path):
+    make_tokenizer("chatml").save_pretrained(tmp_path / "model")
+    rows = tmp_path / f"rows{ESCAPES.replace('[', '')}.jsonl"
+    turns = [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": ESCAPES}]
+    rows.write_text(json.dumps({"messages": turns}) + "\n")
+    data = ("--model", "model", "--data", rows)
+
+    code, preview = yeto("data", "preview", *data)
+    assert code == 0 and SHOWN in preview, preview
+    built, listed = yeto("data", "build", *data)[1], yeto("data", "ls")[1]
+    missing = yeto("merge", "--adapter", ESCAPES, "--out", "merged")[1]
+    for text in (preview, built, listed, missing):
+        assert not CONTROL.search(text), text
+    assert "␛" in listed and "␛" in missing
+
+    as_json = yeto("data", "preview", *data, "-o", "json")[1]
+    assert not CONTROL.search(as_json)
+    assert ESCAPES in "".join(piece["text"] for piece in json.loads(as_json)["rows"][0]["pieces"])
+
+
+def test_islands_of_a_pool_cost_what_their_own_hosts_cost(yeto, tmp_path):
+    (tmp_path / "home").mkdir()
+    (tmp_path / "home" / "hosts.yaml").write_text(
+        "- {host: a, gpu: 8xh100, pool: lab, price: 1}\n"
+        "- {host: b, gpu: 8xh100, pool: lab, price: 9}\n"
+    )
+    (tmp_path / "config.json").write_text(json.dumps(CONFIG))
+    plan = ("shape", "--offline", "--model", tmp_path, "--gpu")
+    code, text = yeto(*plan, "2*ssh:8xh100@pool/lab")
+    assert code == 0 and "10.00" in text and "too few" not in text, text
+    for fleet in ("3*ssh:8xh100@pool/lab", "ssh:8xh100@pool/Lab"):
+        assert "the pools are: lab" in yeto(*plan, fleet)[1]
