@@ -24,6 +24,8 @@
 #include "bindings.h"
 #include "yeto/base/format.h"
 #include "yeto/data/plan/plan.h"
+#include "yeto/data/rows/local_files.h"
+#include "yeto/data/rows/records.h"
 #include "yeto/data/tokens/cache_writer.h"
 
 namespace nb = nanobind;
@@ -402,6 +404,43 @@ void bind_plan(nb::module_& module) {
       .def("restore", &PyPlan::restore, nb::arg("state"), nb::arg("positions") = true);
 }
 
+// ---- the bytes of a file
+
+struct PyFileBytes {
+  PyFileBytes(const std::string& path, const std::string& file_name, std::uint64_t row_bytes_max)
+      : name(file_name),
+        stream(or_data_error(open_bytes(or_data_error(file_named(path, name)),
+                                        expansion_allowance(row_bytes_max)))) {}
+
+  nb::bytes read(std::size_t size) {
+    Bytes data(size);
+    data.resize(or_data_error(stream->read(data)));
+    const std::string_view text(reinterpret_cast<const char*>(data.data()), data.size());
+    if (!std::exchange(started, true)) {
+      or_data_error(refuse_binary(text, name));
+    }
+    return nb::bytes(text.data(), text.size());
+  }
+
+  std::string name;
+  std::unique_ptr<ByteStream> stream;
+  bool started = false;
+};
+
+void bind_file_bytes(nb::module_& module) {
+  nb::class_<PyFileBytes>(module, "FileBytes")
+      .def(
+          "__init__",
+          [](PyFileBytes* self, const nb::bytes& path, const std::string& name,
+             std::uint64_t row_bytes_max) {
+            new (self) PyFileBytes(path.c_str(), name, row_bytes_max);
+          },
+          nb::arg("path"), nb::arg("name"), nb::arg("row_bytes_max"))
+      .def("read", &PyFileBytes::read, nb::arg("size"))
+      .def("mark_row", [](PyFileBytes& self) { self.stream->mark_row(); })
+      .def_prop_ro("taken", [](const PyFileBytes& self) { return self.stream->taken(); });
+}
+
 }  // namespace
 
 void bind_data(nb::module_& parent) {
@@ -414,6 +453,7 @@ void bind_data(nb::module_& parent) {
   bind_cache(module);
   bind_bin(module);
   bind_plan(module);
+  bind_file_bytes(module);
 }
 
 }  // namespace yeto::python

@@ -22,6 +22,9 @@ void raise_error(PyObject* type, const Error& error) {
   text.erase(text.find_last_not_of('\n') + 1);
   const nanobind::object instance = nanobind::borrow(type)(text);
   instance.attr("code") = std::string(error_name(error.code));
+  instance.attr("what") = error.what;
+  instance.attr("where") = error.where;
+  instance.attr("hint") = error.hint;
   instance.attr("exit_code") = error_exit_code(error.code);
   PyErr_SetObject(type, instance.ptr());
   throw nanobind::python_error();

@@ -223,3 +223,15 @@ def test_an_upload_needs_somebody_who_may_write(hub: Hub, tmp_path: Path) -> Non
     hub.token_role = "read"
     with pytest.raises(YetoError, match="is read-only"):
         ask(env | {"HF_TOKEN": "hf_x"}, "check_upload", id="org/made")
+
+
+def test_tables_are_read_only_where_no_other_files_give_the_split(hub: Hub, tmp_path: Path) -> None:
+    env = hub.environment(tmp_path)
+    strays = ["train.csv", "train.txt", "TRAIN.JSONL"]
+    hub.add("org/json", {name: b"x" for name in ["rows.jsonl", *strays]})
+    assert names(resolve(env, "org/json")) == ["rows.jsonl"]
+    others = ["test.csv", "train_notes.txt", "dataset_infos.json"]
+    hub.add("org/csv", {name: b"x" for name in ["train.csv", *others]})
+    assert names(resolve(env, "org/csv")) == ["train.csv"]
+    hub.add("org/text", {name: b"x" for name in ["book.txt", "LICENSE.txt"]})
+    assert names(resolve(env, "org/text")) == ["book.txt"]

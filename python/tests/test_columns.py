@@ -18,6 +18,9 @@ import pyarrow
 import pytest
 from pyarrow import ipc, parquet
 
+from yeto.errors import YetoError
+from yeto.text import columns
+
 SOURCES = Path(__file__).resolve().parent.parent
 
 
@@ -88,3 +91,22 @@ def test_a_damaged_file_is_named(tmp_path: Path) -> None:
     told = json.loads(lines(path)[-1].removeprefix("!"))
     assert told["code"] == "E_DATA" and told["where"] == str(path)
     assert json.loads(lines(tmp_path / "none.arrow")[-1].removeprefix("!"))["code"] == "E_IO"
+
+
+def test_a_file_that_expands_to_endless_rows_is_refused(tmp_path: Path) -> None:
+    path = tmp_path / "a.parquet"
+    table = pyarrow.table({"text": pyarrow.repeat("a", 3_000_000)})
+    parquet.write_table(table, path, compression="zstd")
+    [told] = lines(path)
+    assert "in 3000000 rows" in told and "decompression bomb" in told
+
+
+def test_one_large_value_in_many_rows_is_not_expanded_at_once(tmp_path: Path) -> None:
+    path = tmp_path / "a.parquet"
+    column = pyarrow.DictionaryArray.from_arrays([0] * 2000, ["x" * (8 << 20)])
+    table = pyarrow.table({"text": column})
+    parquet.write_table(table, path, compression="zstd", store_schema=False)
+    batch, _ = next(columns.batches(str(path)))
+    assert batch.nbytes < 100 << 20
+    with pytest.raises(YetoError, match="expands to at least"):
+        columns.check_expansion(str(path), batch.nbytes * 2000 // batch.num_rows, 2000)

@@ -349,14 +349,14 @@ def test_islands_get_every_source_as_a_place_of_its_own(yeto: Yeto) -> None:
         ("none/", "E_DATA", "none/, which does not exist"),
         ("*.gz", "E_DATA", "no file matches the pattern"),
         ("model", "E_DATA", "no data files were found"),
-        ("rows.csv", "E_CONFIG", "the file type (.csv) is not supported"),
+        ("rows.xlsx", "E_CONFIG", "the file type (.xlsx) is not supported"),
         ("rows.jsonl#wieght=1", "E_USAGE", "unknown source option wieght"),
         ("rows.jsonl#weight=1", "E_CONFLICT", "some sources have a weight"),
         ("ftp://a/b", "E_CONFIG", "supported: s3://"),
     ],
 )
 def test_a_source_that_cannot_be_is_marked(yeto: Yeto, word: str, code: str, shown: str) -> None:
-    (yeto.folder / "rows.csv").touch()
+    (yeto.folder / "rows.xlsx").touch()
     done = yeto(*LAUNCH, "--data", word)
     assert done.returncode in (64, 65)
     assert f"error[{code}]: --data: " in done.stderr and shown in done.stderr, done.stderr

@@ -12,6 +12,25 @@ class DataError(RuntimeError):
 
     code: str
     exit_code: int
+    what: str
+    where: str
+    hint: str
+
+class FileBytes:
+    """The decompressed bytes of a text file, with the limits that JSON files have.
+
+    The extension of `name` says how the file is compressed. Raises `DataError`."""
+
+    def __init__(self, path: bytes, name: str, row_bytes_max: int) -> None: ...
+    def read(self, size: int) -> bytes:
+        """Up to `size` bytes; none only at the end of the file."""
+
+    def mark_row(self) -> None:
+        """Says that the bytes so far held a row. A long stretch without one is refused."""
+
+    @property
+    def taken(self) -> int:
+        """The bytes of the file itself that were used so far."""
 
 def build(recipe: Mapping[str, Any]) -> str:
     """The path of the token cache for these flags, made now or found.

@@ -35,6 +35,14 @@ except ImportError as error:
     ) from error
 
 DATA_NAME = re.compile(r"(\.(jsonl|ndjson|json)(\.gz|\.zst)?|\.parquet|\.arrow)$")
+# Tables and text files often lie beside the data, so each pattern is tried only if those before it
+# do not give the split. A commit then never means other rows than it did for an earlier release.
+DATA_NAMES = (
+    DATA_NAME,
+    re.compile(DATA_NAME.pattern, re.IGNORECASE),
+    re.compile(r"\.(csv|tsv|tab)(\.gz|\.zst)?$", re.IGNORECASE),
+    re.compile(r"(?<!readme)(?<!license)(?<!requirements)\.txt(\.gz|\.zst)?$", re.IGNORECASE),
+)
 # They describe a data set, though their names look like data.
 DESCRIPTIONS = {
     "config.json",
@@ -118,12 +126,14 @@ def splits_of_config(config: dict[str, Any], names: list[str]) -> dict[str, list
     return splits
 
 
-def find_splits(info: Any, config: str, where: str) -> dict[str, list[str]]:
+def find_splits(
+    info: Any, config: str, where: str, data_name: re.Pattern[str] = DATA_NAME
+) -> dict[str, list[str]]:
     names = [one.rfilename for one in info.siblings or []]
     names = sorted(
         name
         for name in names
-        if DATA_NAME.search(name)
+        if data_name.search(name)
         and PurePosixPath(name).name not in DESCRIPTIONS
         and not any(part.startswith(".") for part in name.split("/"))
     )
@@ -147,15 +157,27 @@ def resolve(id: str, revision: str, config: str, split: str) -> dict[str, Any]:
     where = f"{id}@{revision}" if revision else id
     with _guarded(where):
         info = HfApi().dataset_info(id, revision=revision or None)
-    splits = find_splits(info, config, where)
+    names = [one.rfilename for one in info.siblings or []]
+    present = [pattern for pattern in DATA_NAMES if any(map(pattern.search, names))]
+    failures: list[YetoError] = []
+    for pattern in present or [DATA_NAME]:
+        try:
+            wanted, files = _choose_split(find_splits(info, config, where, pattern), split, where)
+        except YetoError as error:
+            failures.append(error)
+        else:
+            return {"commit": info.sha, "split": wanted, "files": [{"name": one} for one in files]}
+    raise next((error for error in failures if error.code != "E_DATA"), failures[0])
+
+
+def _choose_split(splits: dict[str, list[str]], split: str, where: str) -> tuple[str, list[str]]:
     wanted = split or (next(iter(splits)) if len(splits) == 1 else "train")
     if not splits.get(wanted):
         known = ", ".join(name for name in splits if splits[name]) or "none"
         raise YetoError(
             "E_NOT_FOUND", f"there is no split {wanted}", where, f"available splits: {known}"
         )
-    files = [{"name": name} for name in dict.fromkeys(splits[wanted])]
-    return {"commit": info.sha, "split": wanted, "files": files}
+    return wanted, list(dict.fromkeys(splits[wanted]))
 
 
 def fetch(id: str, commit: str, name: str) -> dict[str, Any]:

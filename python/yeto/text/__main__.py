@@ -7,6 +7,7 @@ import sys
 # Imported only when asked for: each needs packages that the others do not.
 COMMANDS = {
     "columns": "yeto.text.columns",
+    "tables": "yeto.text.tables",
     "worker": "yeto.text.worker",
 }
 

@@ -14,12 +14,19 @@ import json
 import math
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO
 
 from yeto.errors import YetoError
 
 BATCH_ROWS = 512
+BATCH_BYTES = 8 << 20  # Large rows come in smaller batches.
+# A file may expand to this many bytes, plus EXPANSION_RATIO_MAX for each of its own bytes. The
+# ratio is higher than for compressed text because dictionaries store a repeated value only once.
+EXPANSION_BYTES = 256 << 20
+EXPANSION_RATIO_MAX = 1000
+# A file may have this many rows, plus ten for each of its bytes.
+EXPANSION_ROWS = 1_000_000
 PARQUET_MAGIC = b"PAR1"
 ARROW_FILE_MAGIC = b"ARROW1"  # a stream has none
 
@@ -33,11 +40,15 @@ def batches(path: str) -> Iterator[tuple[Any, int]]:
     with open(path, "rb") as file:  # downloads have no suffix
         magic = file.read(len(ARROW_FILE_MAGIC))
     if magic.startswith(PARQUET_MAGIC):
-        table = parquet.ParquetFile(path)
+        table = parquet.ParquetFile(path, buffer_size=1 << 20, pre_buffer=False)
+        groups = [table.metadata.row_group(i) for i in range(table.num_row_groups)]
+        unpacked = sum(group.total_byte_size for group in groups)
+        check_expansion(path, unpacked, table.metadata.num_rows)
         done = 0
-        for batch in table.iter_batches(batch_size=BATCH_ROWS):
-            done += batch.num_rows
-            yield batch, size * done // max(table.metadata.num_rows, 1)
+        for index, group in enumerate(groups):
+            for batch in table.iter_batches(rows_per_batch(row_bytes(group), 1), [index]):
+                done += batch.num_rows
+                yield batch, size * done // max(table.metadata.num_rows, 1)
         return
     with pyarrow.memory_map(path) as source:
         if magic == ARROW_FILE_MAGIC:
@@ -52,8 +63,36 @@ def batches(path: str) -> Iterator[tuple[Any, int]]:
 
 
 def slices(batch: Any, behind: int) -> Iterator[tuple[Any, int]]:
-    for begin in range(0, batch.num_rows, BATCH_ROWS):
-        yield batch.slice(begin, BATCH_ROWS), behind
+    step = rows_per_batch(batch.nbytes, batch.num_rows)
+    for begin in range(0, batch.num_rows, step):
+        yield batch.slice(begin, step), behind
+
+
+def rows_per_batch(size: int, rows: int) -> int:
+    """How many rows to convert at once, if `rows` of them take `size` bytes."""
+    return max(1, min(BATCH_ROWS, BATCH_BYTES * rows // max(size, 1)))
+
+
+def row_bytes(group: Any) -> int:
+    """A generous estimate of the size of a row in a Parquet row group."""
+    size = group.total_byte_size // max(group.num_rows, 1)
+    for column in map(group.column, range(group.num_columns)):
+        if column.has_dictionary_page and column.total_compressed_size:
+            # Every row may refer to one large value of the dictionary.
+            stored = max(column.data_page_offset - column.dictionary_page_offset, 0)
+            size += stored * column.total_uncompressed_size // column.total_compressed_size // 8
+    return size
+
+
+def check_expansion(path: str, unpacked: int, rows: int) -> None:
+    size = os.path.getsize(path)
+    if unpacked > EXPANSION_BYTES + EXPANSION_RATIO_MAX * size or rows > EXPANSION_ROWS + 10 * size:
+        raise YetoError(
+            "E_DATA",
+            f"the file of {size} bytes expands to at least {unpacked} bytes in {rows} rows",
+            path,
+            "this looks like a decompression bomb; if the content is intended, write it as .jsonl",
+        )
 
 
 def plain(value: Any) -> Any:
@@ -83,7 +122,11 @@ def line(row: dict[str, Any]) -> bytes:
 
 
 def write_file(path: str, out: BinaryIO) -> None:
+    unpacked = count = 0
     for batch, behind in batches(path):
+        unpacked += batch.nbytes
+        count += batch.num_rows
+        check_expansion(path, unpacked, count)
         rows = batch.to_pylist(maps_as_pydicts="lossy")
         out.write(b"\n".join([*map(line, rows), b"@%d\n" % behind]))
     out.write(b".\n")
@@ -102,15 +145,18 @@ def write_files(paths: list[str], out: BinaryIO) -> None:
     for path in paths:
         try:
             write_file(path, out)
+        except RecursionError as error:
+            raise YetoError("E_DATA", "the file's columns are nested too deeply", path) from error
         except (pyarrow.ArrowException, UnicodeDecodeError, EOFError) as error:
             text = str(error).partition("\n")[0]
             raise YetoError("E_DATA", f"the file cannot be read: {text}", path) from error
 
 
-def main(paths: list[str]) -> int:
+def run_reader(write: Callable[[BinaryIO], None]) -> int:
+    """Runs `write` on stdout, and ends the output with its error, if any. Returns the exit code."""
     out = sys.stdout.buffer
     try:
-        write_files(paths, out)
+        write(out)
         out.flush()
     except BrokenPipeError:  # the reader has all it wants
         os.dup2(os.open(os.devnull, os.O_WRONLY), out.fileno())
@@ -120,3 +166,7 @@ def main(paths: list[str]) -> int:
         out.write(b"!" + json.dumps(told).encode() + b"\n")
         return 1
     return 0
+
+
+def main(paths: list[str]) -> int:
+    return run_reader(lambda out: write_files(paths, out))

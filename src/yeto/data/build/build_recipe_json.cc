@@ -17,6 +17,14 @@ std::string canonical(const Json& json) {
 
 Json source_json(const Source& source, RowFormat format) {
   Json out{{"digest", hex(source.digest)}, {"format", format_name(format)}};
+  // The digest leaves names out, but the same bytes give other rows as .csv, .tsv and .txt.
+  for (const SourceFile& file : source.files) {
+    if (is_table(file.kind)) {
+      out["tables"].push_back(file.kind == FileKind::kCsv   ? "csv"
+                              : file.kind == FileKind::kTsv ? "tsv"
+                                                            : "txt");
+    }
+  }
   if (!source.split.empty()) {
     out["split"] = source.split;
   }

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(data/rows
   SPEED hot
-  SOURCES byte_stream.cc chat.cc columns_json.cc formats.cc glob.cc json_tree.cc local_files.cc messages.cc
+  SOURCES byte_stream.cc chat.cc columns_json.cc formats.cc glob.cc json_hints.cc json_tree.cc local_files.cc messages.cc
     parsed_rows.cc recipe.cc records.cc remote_json.cc row_stream.cc rule_report.cc sources.cc
   DEPS bridge
   PRIVATE_LIBS yeto::dep::json yeto::dep::zlib yeto::dep::zstd

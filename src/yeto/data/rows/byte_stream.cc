@@ -6,6 +6,7 @@
 #define ZLIB_CONST  // its input is const
 #include <zlib.h>
 #include <zstd.h>
+#include <zstd_errors.h>
 
 #include <algorithm>
 #include <cerrno>
@@ -22,6 +23,9 @@ namespace {
 constexpr std::size_t kBlock = std::size_t{256} << 10;
 constexpr std::size_t kKeptMax = std::size_t{8} << 20;  // a huge row's memory is given back
 constexpr int kGzipOnly = 15 + 16;
+constexpr std::uint64_t kSuspiciousExcess = std::uint64_t{512} << 10;
+constexpr std::string_view kExpansionHint =
+    "this looks like a decompression bomb; if the content is intended, decompress the file first";
 
 class PlainBytes final : public ByteStream {
  public:
@@ -135,6 +139,11 @@ class ZstdBytes final : public PackedBytes {
       ZSTD_outBuffer unpacked{out.data(), out.size(), 0};
       const std::size_t code = ::ZSTD_decompressStream(state_, &unpacked, &in);
       left_ = left_.subspan(in.pos);
+      if (::ZSTD_getErrorCode(code) == ZSTD_error_frameParameter_windowTooLarge) {
+        return fail(ErrorCode::kData,
+                    strf("{}: the file needs a zstd window of more than 128 MiB", file_->name()),
+                    "", "compress it again without --long, or decompress it: zstd -d --long=31");
+      }
       if (::ZSTD_isError(code) != 0) {
         return damaged(strf("cannot be decompressed ({})", ::ZSTD_getErrorName(code)));
       }
@@ -153,9 +162,7 @@ class ZstdBytes final : public PackedBytes {
   bool within_ = true;
 };
 
-}  // namespace
-
-Result<std::unique_ptr<ByteStream>> open_bytes(const SourceFile& file) {
+Result<std::unique_ptr<ByteStream>> open_unlimited(const SourceFile& file) {
   FileHandle handle(::open(file.path.c_str(), O_RDONLY | O_CLOEXEC));
   if (!handle) {
     return fail(io_error("cannot open file", file.name, errno));
@@ -171,6 +178,89 @@ Result<std::unique_ptr<ByteStream>> open_bytes(const SourceFile& file) {
   }
   return plain;
 }
+
+// Counts how far a compressed stream has expanded beyond kExpansionRatioMax. Ordinary data before
+// a bomb earns it no credit, and ordinary data after a repetitive stretch pays that stretch off.
+class ExpansionMeter {
+ public:
+  std::uint64_t add(std::uint64_t unpacked, std::uint64_t taken) {
+    excess_ += unpacked;
+    excess_ -= std::min(excess_, (taken - taken_) * kExpansionRatioMax);
+    taken_ = taken;
+    return excess_;
+  }
+
+ private:
+  std::uint64_t excess_ = 0;
+  std::uint64_t taken_ = 0;
+};
+
+// Refuses a compressed file that expands without end.
+class LimitedBytes final : public ByteStream {
+ public:
+  LimitedBytes(std::unique_ptr<ByteStream> stream, SourceFile file, std::uint64_t allowance)
+      : stream_(std::move(stream)), file_(std::move(file)), allowance_(allowance) {}
+
+  Result<std::size_t> read(MutableByteView out) override {
+    YETO_ASSIGN(const std::size_t got, stream_->read(out));
+    since_row_ += got;
+    if (since_row_ > allowance_) {
+      return too_much("without a row that can be used");
+    }
+    if (!scanned_ && meter_.add(got, taken()) > kSuspiciousExcess) {
+      scanned_ = true;
+      YETO_TRY(scan());
+    }
+    return got;
+  }
+  std::uint64_t taken() const override { return stream_->taken(); }
+  void mark_row() override { since_row_ = 0; }
+
+ private:
+  // Decompressing alone is far faster than using the rows, so a second stream runs ahead through
+  // the whole file. Damage is left to the first stream, which still returns the rows before it.
+  Status scan() const {
+    YETO_ASSIGN(const std::unique_ptr<ByteStream> ahead, open_unlimited(file_));
+    ExpansionMeter meter;
+    Bytes block(kBlock);
+    while (const std::size_t got = ahead->read(block).value_or(0)) {
+      if (meter.add(got, ahead->taken()) > allowance_) {
+        return too_much(strf("at over {} times its compressed size", kExpansionRatioMax));
+      }
+    }
+    return Unit{};
+  }
+
+  tl::unexpected<Error> too_much(std::string_view how) const {
+    return fail(ErrorCode::kData,
+                strf("{}: the compressed file expands to more than {} {}", file_.name,
+                     human_bytes(static_cast<double>(allowance_)), how),
+                "", std::string(kExpansionHint));
+  }
+
+  const std::unique_ptr<ByteStream> stream_;
+  const SourceFile file_;
+  const std::uint64_t allowance_;
+  ExpansionMeter meter_;
+  std::uint64_t since_row_ = 0;
+  bool scanned_ = false;
+};
+
+}  // namespace
+
+std::uint64_t expansion_allowance(std::uint64_t row_bytes_max) {
+  return 8 * std::max(row_bytes_max, kRowBytesMax);
+}
+
+Result<std::unique_ptr<ByteStream>> open_bytes(const SourceFile& file, std::uint64_t allowance) {
+  YETO_ASSIGN(std::unique_ptr<ByteStream> stream, open_unlimited(file));
+  if (file.packing == Packing::kPlain) {
+    return stream;
+  }
+  return std::make_unique<LimitedBytes>(std::move(stream), file, allowance);
+}
+
+bool is_expansion_error(const Error& error) { return error.hint == kExpansionHint; }
 
 Result<bool> ByteWindow::fill() {
   if (begin_ > 0) {

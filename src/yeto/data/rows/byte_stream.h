@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // ByteStream: the unpacked bytes of a file, and ByteWindow, which looks at them piece by piece.
-// Not thread-safe. Internal to this room.
+// Not thread-safe.
 #pragma once
 
 #include <cstdint>
@@ -21,9 +21,21 @@ class ByteStream {
   virtual Result<std::size_t> read(MutableByteView out) = 0;
   // Bytes of the file itself that were used up to now.
   virtual std::uint64_t taken() const = 0;
+  // Tells the stream that the bytes read so far held a row.
+  virtual void mark_row() {}
 };
 
-Result<std::unique_ptr<ByteStream>> open_bytes(const SourceFile& file);
+// Text compresses about 3 to 10 times, and a repeated row or character more than 250 times.
+inline constexpr std::uint64_t kExpansionRatioMax = 250;
+
+// The bytes that a compressed file may expand to without holding a row, and beyond
+// kExpansionRatioMax times its size: 256 MiB, or more if rows may be larger than by default.
+std::uint64_t expansion_allowance(std::uint64_t row_bytes_max);
+
+// Reading a compressed file fails with kData once it exceeds the allowance.
+Result<std::unique_ptr<ByteStream>> open_bytes(const SourceFile& file, std::uint64_t allowance);
+// Whether reading failed for that reason, and not because the file is damaged.
+bool is_expansion_error(const Error& error);
 
 // The bytes from where the reader stands up to where the stream was read. It grows while the reader
 // drops nothing, so the reader keeps a limit.
@@ -35,6 +47,7 @@ class ByteWindow {
   void drop(std::size_t bytes) { begin_ += bytes, offset_ += bytes; }
   std::uint64_t offset() const { return offset_; }  // of view() in the unpacked stream
   std::uint64_t taken() const { return stream_->taken(); }
+  void mark_row() { stream_->mark_row(); }
   // More bytes behind those in view; false at the end of the stream.
   Result<bool> fill();
 

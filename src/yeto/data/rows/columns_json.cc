@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <unistd.h>
 
+#include <algorithm>
 #include <cerrno>
 #include <charconv>
 #include <string>
@@ -13,6 +14,9 @@
 
 namespace yeto::data {
 namespace {
+
+// Lines that are not rows must pass even where rows are limited to a few bytes.
+constexpr std::uint64_t kMessageBytesMax = std::uint64_t{64} << 10;
 
 // What a child writes to its stdout. The child ends with the stream.
 class ChildBytes final : public ByteStream {
@@ -36,7 +40,7 @@ class ChildBytes final : public ByteStream {
         return end();
       }
       if (errno != EINTR) {
-        return fail(io_error("cannot read from the Parquet/Arrow reader process", "", errno));
+        return fail(io_error("cannot read from the file reader process", "", errno));
       }
     }
   }
@@ -47,7 +51,7 @@ class ChildBytes final : public ByteStream {
   Result<std::size_t> end() {
     const ExitStatus status = child_.wait();
     if (status.signal != 0 || status.code > 1) {
-      return fail(ErrorCode::kSetup, "the Parquet/Arrow reader process failed", status.text(),
+      return fail(ErrorCode::kSetup, "the file reader process failed", status.text(),
                   "see its output above; signal 9 often means that it ran out of memory");
     }
     return 0;
@@ -80,19 +84,18 @@ tl::unexpected<Error> told_error(std::string_view text) {
 
 class ColumnRecords final : public Records {
  public:
-  explicit ColumnRecords(Records& lines) : lines_(lines) {}
+  explicit ColumnRecords(ColumnReader& reader) : reader_(reader) {}
 
   Result<bool> next(Record& out) override {
     while (!ended_) {
-      YETO_ASSIGN(const bool more, lines_.next(out));
+      YETO_ASSIGN(const bool more, reader_.lines_->next(out));
       if (!more) {
-        return fail(ErrorCode::kSetup, "the Parquet/Arrow reader process ended too early", "",
+        return fail(ErrorCode::kSetup, "the file reader process ended too early", "",
                     "see its output above");
       }
       const char mark = out.text.empty() ? '\0' : out.text.front();
-      if (mark == '{') {
-        out.number = number_++;
-        out.offset = 0;
+      if (mark == '{' || (mark >= '0' && mark <= '9')) {
+        take_row(out);
         return true;
       }
       if (mark == '!') {
@@ -100,6 +103,8 @@ class ColumnRecords final : public Records {
       }
       if (mark == '@') {
         std::from_chars(out.text.data() + 1, out.text.data() + out.text.size(), taken_);
+      } else if (mark == '~') {
+        reader_.notices_.emplace_back(out.text.substr(1));
       } else {
         ended_ = true;
       }
@@ -109,30 +114,68 @@ class ColumnRecords final : public Records {
   std::uint64_t taken() const override { return taken_; }
 
  private:
-  Records& lines_;
+  // The row of a table starts with its line number. Other rows are counted from 0.
+  void take_row(Record& row) {
+    row.number = number_++;
+    row.offset = 0;
+    const char* const begin = row.text.data();
+    const char* const end = std::from_chars(begin, begin + row.text.size(), row.number).ptr;
+    row.text.remove_prefix(static_cast<std::size_t>(end - begin));
+    row.malformed = row.text.starts_with('?');
+    if (row.malformed) {
+      row.text.remove_prefix(1);
+    } else if (row.text == "+" || row.text.size() > reader_.row_bytes_max_) {
+      row.too_big = true;
+    }
+  }
+
+  ColumnReader& reader_;
   std::uint64_t number_ = 0;
   std::uint64_t taken_ = 0;
   bool ended_ = false;
 };
 
-Result<std::unique_ptr<ColumnReader>> ColumnReader::start(const std::vector<SourceFile>& files,
+Result<std::unique_ptr<ColumnReader>> ColumnReader::for_columns(
+    const std::vector<SourceFile>& files, std::uint64_t row_bytes_max) {
+  std::vector<std::string> arguments{"columns"};
+  for (const SourceFile& file : files) {
+    if (file.kind == FileKind::kColumns) {
+      arguments.push_back(file.path.string());
+    }
+  }
+  return start(std::move(arguments), row_bytes_max);
+}
+
+Result<std::unique_ptr<ColumnReader>> ColumnReader::for_tables(
+    const std::vector<SourceFile>& files, std::uint64_t row_bytes_max,
+    const std::vector<std::string>& known_names) {
+  std::vector<std::string> arguments{
+      "tables", std::to_string(row_bytes_max),
+      nlohmann::json(known_names).dump(-1, ' ', false, nlohmann::json::error_handler_t::replace)};
+  for (const SourceFile& file : files) {
+    if (is_table(file.kind)) {
+      arguments.insert(arguments.end(), {file.path.string(), file.name});
+    }
+  }
+  return start(std::move(arguments), row_bytes_max);
+}
+
+Result<std::unique_ptr<ColumnReader>> ColumnReader::start(std::vector<std::string> arguments,
                                                           std::uint64_t row_bytes_max) {
   YETO_ASSIGN(const std::string python, find_python());
-  std::vector<std::string> command{python, "-m", "yeto.text", "columns"};
-  for (const SourceFile& file : files) {
-    command.push_back(file.path.string());
-  }
-  YETO_ASSIGN(ChildProcess child, ChildProcess::start({.argv = std::move(command),
+  arguments.insert(arguments.begin(), {python, "-m", "yeto.text"});
+  YETO_ASSIGN(ChildProcess child, ChildProcess::start({.argv = std::move(arguments),
                                                        .streams = ChildStreams::kStdoutPipe,
-                                                       .where = "Parquet/Arrow reader",
+                                                       .where = "file reader",
                                                        .hint = kPythonHint}));
   auto bytes = std::make_unique<ChildBytes>(std::move(child));
-  return std::unique_ptr<ColumnReader>(
-      new ColumnReader(line_records(ByteWindow(std::move(bytes)), row_bytes_max)));
+  return std::unique_ptr<ColumnReader>(new ColumnReader(
+      line_records(ByteWindow(std::move(bytes)), std::max(row_bytes_max + 32, kMessageBytesMax)),
+      row_bytes_max));
 }
 
 std::unique_ptr<Records> ColumnReader::next_file() {
-  return std::make_unique<ColumnRecords>(*lines_);
+  return std::make_unique<ColumnRecords>(*this);
 }
 
 }  // namespace yeto::data

@@ -248,8 +248,9 @@ class JsonParser {
   }
 
   bool members(JsonKind kind, char close, std::size_t depth) {
+    static_assert(kJsonDepthMax == 200, "the message states the limit");
     if (depth >= kJsonDepthMax) {
-      return stop("it is nested too deeply");
+      return stop("it is nested too deeply (more than 200 levels)");
     }
     ++at_;
     const std::size_t index = add(kind);
@@ -387,8 +388,8 @@ class JsonParser {
 
 std::optional<JsonFault> JsonTree::parse(std::string_view text) {
   if (nodes_.capacity() > kNodesKept) {
-    nodes_ = {};
-    made_ = {};
+    nodes_ = std::vector<Node>();
+    std::string().swap(made_);
   }
   text_ = text;
   made_.clear();

@@ -20,16 +20,25 @@ struct SuffixKind {
   FileKind kind;
   bool text;  // may be packed
 };
-constexpr SuffixKind kKinds[] = {{".jsonl", FileKind::kLines, true},
-                                 {".ndjson", FileKind::kLines, true},
-                                 {".json", FileKind::kJson, true},
-                                 {".parquet", FileKind::kColumns, false},
-                                 {".arrow", FileKind::kColumns, false}};
+constexpr SuffixKind kKinds[] = {
+    {".jsonl", FileKind::kLines, true},   {".ndjson", FileKind::kLines, true},
+    {".json", FileKind::kJson, true},     {".csv", FileKind::kCsv, true},
+    {".tsv", FileKind::kTsv, true},       {".tab", FileKind::kTsv, true},
+    {".txt", FileKind::kText, true},      {".parquet", FileKind::kColumns, false},
+    {".arrow", FileKind::kColumns, false}};
 
-std::string_view last_suffix(std::string_view name) {
+constexpr std::string_view kWorkbookSuffixes[] = {".xlsx", ".xlsm", ".xlsb",
+                                                  ".xls",  ".ods",  ".numbers"};
+
+// In lower case.
+std::string last_suffix(std::string_view name) {
   name.remove_prefix(name.rfind('/') == std::string_view::npos ? 0 : name.rfind('/') + 1);
   const std::size_t dot = name.rfind('.');
-  return dot == std::string_view::npos || dot == 0 ? std::string_view() : name.substr(dot);
+  std::string suffix(dot == std::string_view::npos || dot == 0 ? "" : name.substr(dot));
+  for (char& c : suffix) {
+    c = c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
+  }
+  return suffix;
 }
 
 const SuffixKind* kind_of(std::string_view suffix) {
@@ -184,22 +193,25 @@ Status refuse_missing(const std::string& place, const SourceWord& word) {
 
 }  // namespace
 
-std::string_view data_suffix(std::string_view name) {
-  const std::string_view last = last_suffix(name);
+std::string data_suffix(std::string_view name) {
+  const std::string last = last_suffix(name);
   if (last != ".gz" && last != ".zst") {
-    return kind_of(last) == nullptr ? std::string_view() : last;
+    return kind_of(last) == nullptr ? "" : last;
   }
-  const std::string_view inner = last_suffix(name.substr(0, name.size() - last.size()));
+  const std::string inner = last_suffix(name.substr(0, name.size() - last.size()));
   const SuffixKind* const kind = kind_of(inner);
-  return kind == nullptr || !kind->text ? std::string_view()
-                                        : name.substr(name.size() - last.size() - inner.size());
+  return kind == nullptr || !kind->text ? "" : inner + last;
 }
 
 Result<SourceFile> file_named(const fs::path& path, const std::string& name) {
-  const std::string_view suffix = data_suffix(name);
+  const std::string suffix = data_suffix(name);
   if (suffix.empty()) {
-    return fail(ErrorCode::kConfig, strf("the file type ({}) is not supported", last_suffix(name)),
-                name, strf("supported: {}", kSuffixes));
+    const std::string last = last_suffix(name);
+    const bool workbook =
+        std::count(std::begin(kWorkbookSuffixes), std::end(kWorkbookSuffixes), last) > 0;
+    return fail(ErrorCode::kConfig, strf("the file type ({}) is not supported", last), name,
+                workbook ? "save the sheet as CSV UTF-8, and pass that file"
+                         : strf("supported: {}", kSuffixes));
   }
   SourceFile file;
   file.path = path;
@@ -216,12 +228,12 @@ Result<std::vector<std::string>> data_files_of(const std::vector<std::string>& n
   std::map<std::string, std::size_t, std::less<>> counts;
   std::vector<std::string> chosen;
   for (const std::string& name : names) {
-    const std::string_view suffix = data_suffix(name);
-    const std::string_view last = last_suffix(name);
+    const std::string suffix = data_suffix(name);
+    const std::string last = last_suffix(name);
     if (last.empty() || last == ".md") {
       continue;
     }
-    ++counts[std::string(suffix.empty() ? last : suffix)];
+    ++counts[suffix.empty() ? last : suffix];
     chosen.push_back(name);
   }
   if (chosen.empty()) {

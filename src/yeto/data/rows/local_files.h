@@ -13,10 +13,10 @@
 namespace yeto::data {
 
 inline constexpr std::string_view kSuffixes =
-    ".jsonl .ndjson .json (also with .gz or .zst), .parquet, .arrow";
+    ".jsonl .ndjson .json .csv .tsv .txt (also with .gz or .zst), .parquet, .arrow";
 
-// The suffix that says how a file is read, ".jsonl.gz"; empty if none does.
-std::string_view data_suffix(std::string_view name);
+// The suffix that says how a file is read, in lower case: ".jsonl.gz"; empty if none does.
+std::string data_suffix(std::string_view name);
 // The file by its name; kConfig for a suffix that nobody reads.
 Result<SourceFile> file_named(const std::filesystem::path& path, const std::string& name);
 // Of a folder's names those to read. kConfig if they have several suffixes, or one that nobody

@@ -2,9 +2,24 @@
 #include "yeto/data/rows/parsed_rows.h"
 
 #include "yeto/base/format.h"
+#include "yeto/base/log.h"
+#include "yeto/base/utf8.h"
+#include "yeto/data/rows/json_hints.h"
 
 namespace yeto::data {
 namespace {
+
+// So many consecutive rows that cannot be read end the reading: the file is something else.
+constexpr std::uint64_t kUnreadableRowsMax = 100'000;
+
+const std::vector<std::string> kKnownColumns{
+    "messages", "conversations", "instruction", "input", "output",
+    "system",   "prompt",        "completion",  "text",  "input_ids"};
+
+constexpr std::string_view kConvertHint =
+    "save the file as UTF-8, or convert it, for example with "
+    "iconv -f WINDOWS-1252 -t UTF-8 OLD > NEW";
+constexpr std::string_view kLossyHint = "fix the row, or pass --lossy to replace the character";
 
 constexpr std::string_view kFromColumns =
     "python3 -c \"import json; t = json.load(open('OLD.json')); "
@@ -29,14 +44,20 @@ bool is_columns(JsonValue object) {
 
 Status ParsedRows::open_file() {
   const SourceFile& file = source_.files[file_];
-  if (file.kind != FileKind::kColumns) {
-    YETO_ASSIGN(records_, open_records(file, recipe_.row_bytes_max));
-    return Unit{};
+  const std::uint64_t row_bytes_max = recipe_.row_bytes_max;
+  if (file.kind == FileKind::kColumns) {
+    if (columns_ == nullptr) {
+      YETO_ASSIGN(columns_, ColumnReader::for_columns(source_.files, row_bytes_max));
+    }
+    records_ = columns_->next_file();
+  } else if (is_table(file.kind)) {
+    if (tables_ == nullptr) {
+      YETO_ASSIGN(tables_, ColumnReader::for_tables(source_.files, row_bytes_max, kKnownColumns));
+    }
+    records_ = tables_->next_file();
+  } else {
+    YETO_ASSIGN(records_, open_records(file, {row_bytes_max, expansion_allowance(row_bytes_max)}));
   }
-  if (columns_ == nullptr) {
-    YETO_ASSIGN(columns_, ColumnReader::start(source_.files, recipe_.row_bytes_max));
-  }
-  records_ = columns_->next_file();
   return Unit{};
 }
 
@@ -46,6 +67,11 @@ Result<bool> ParsedRows::next_record(Record& record) {
       YETO_TRY(open_file());
     }
     YETO_ASSIGN(const bool more, records_->next(record));
+    if (tables_ != nullptr && log_notices_) {
+      for (const std::string& notice : tables_->take_notices()) {
+        log(LogLevel::kInfo, "data", "{}", notice);
+      }
+    }
     if (more) {
       return true;
     }
@@ -60,13 +86,14 @@ void ParsedRows::set_place(const Record& record) {
   const SourceFile& file = source_.files[file_];
   place_ = {index_, static_cast<std::uint32_t>(file_), record.number,
             strf("{}:{}", file.name, record.number)};
-  if (file.packing != Packing::kPlain) {
+  if (file.packing != Packing::kPlain && !is_table(file.kind)) {
     place_.text += strf(" (uncompressed byte {})", record.offset);
   }
 }
 
 Result<bool> ParsedRows::next(RuleReport& report) {
-  for (;;) {
+  std::string first_defect;
+  for (std::uint64_t dropped = 0; dropped < kUnreadableRowsMax; ++dropped) {
     Record record;
     YETO_ASSIGN(const bool more, next_record(record));
     if (!more) {
@@ -74,57 +101,64 @@ Result<bool> ParsedRows::next(RuleReport& report) {
     }
     report.count_read();
     set_place(record);
-    if (record.too_big) {
-      report.add(Rule::kTooBig, Verdict::kDrop, place_,
-                 strf("the row is larger than {} (--max-row-bytes)",
-                      human_bytes(static_cast<double>(recipe_.row_bytes_max))));
-      continue;
+    const std::optional<Defect> defect = parse(record, report);
+    if (!defect) {
+      YETO_TRY(refuse_columns(record));
+      return true;
     }
-    YETO_TRY(parse(record, report));
-    YETO_TRY(check_object(record));
-    return true;
+    report.add(defect->rule, Verdict::kDrop, place_, defect->text);
+    if (dropped == 0) {
+      first_defect = strf("{}: {}", place_.text, defect->text);
+    }
   }
+  return fail(ErrorCode::kData, strf("{} consecutive rows cannot be read", kUnreadableRowsMax),
+              first_defect, "check that the file has the format that its extension says");
 }
 
-Status ParsedRows::parse(const Record& record, RuleReport& report) {
-  std::optional<JsonFault> fault = tree_.parse(record.text);
-  if (fault && fault->encoding && recipe_.lossy) {
-    report.add(Rule::kEncoding, Verdict::kNote, place_,
-               strf("{} at byte {}; replaced", fault->what, record.offset + fault->at));
-    repaired_ = repaired(record.text);
-    fault = tree_.parse(repaired_);
+std::optional<ParsedRows::Defect> ParsedRows::parse(const Record& record, RuleReport& report) {
+  if (record.malformed) {
+    return Defect{Rule::kCsv, utf8_fit(record.text, record.text.size())};
   }
-  return fault ? Status(damaged(record, *fault)) : Unit{};
+  if (record.too_big) {
+    const std::string wrapped =
+        source_.files[file_].kind == FileKind::kJson ? wrapped_rows_hint(record.text) : "";
+    return Defect{Rule::kTooBig, strf("the row is larger than {} (--max-row-bytes){}{}",
+                                      human_bytes(static_cast<double>(recipe_.row_bytes_max)),
+                                      wrapped.empty() ? "" : "; ", wrapped)};
+  }
+  std::string_view text = record.text;
+  std::optional<JsonFault> fault = tree_.parse(text);
+  if (fault && fault->encoding) {
+    const std::string damage = encoding_fault(record, *fault);
+    if (!recipe_.lossy) {
+      // A file in another encoding needs converting: --lossy would destroy all its accents.
+      const bool foreign = static_cast<std::uint8_t>(text[fault->at]) >= 0x80;
+      return Defect{Rule::kEncoding, strf("{}; {}", damage, foreign ? kConvertHint : kLossyHint)};
+    }
+    report.add(Rule::kEncoding, Verdict::kNote, place_, damage + "; replaced");
+    text = repaired_ = repaired(text);
+    fault = tree_.parse(text);
+  }
+  if (fault) {
+    return Defect{Rule::kJson, explain_json_fault(text, *fault)};
+  }
+  if (!row().is(JsonKind::kObject)) {
+    return Defect{Rule::kJson, strf("not a JSON object but {}", json_kind_name(row().kind()))};
+  }
+  return std::nullopt;
 }
 
-tl::unexpected<Error> ParsedRows::damaged(const Record& record, const JsonFault& fault) const {
-  if (fault.encoding) {
-    return fail(
-        ErrorCode::kData,
-        strf("{}: {}, at byte {} of the {}file", place_.text, fault.what, record.offset + fault.at,
-             source_.files[file_].packing == Packing::kPlain ? "" : "uncompressed "),
-        "", "fix that row, or pass --lossy to replace invalid characters");
+std::string ParsedRows::encoding_fault(const Record& record, const JsonFault& fault) const {
+  const SourceFile& file = source_.files[file_];
+  if (is_table(file.kind) || file.kind == FileKind::kColumns) {  // the offset is not the file's
+    return std::string(fault.what);
   }
-  const bool spread = source_.files[file_].kind == FileKind::kJson && record.number == 1;
-  return fail(
-      ErrorCode::kData,
-      strf("{}: not one complete JSON object: {}, at column {}", place_.text, fault.what,
-           fault.at + 1),
-      "",
-      spread ? "write one object per line, or one list of objects: jq -c . OLD.json > NEW.jsonl"
-             : "each line must be one complete JSON object");
+  return strf("{}, at byte {} of the {}file", fault.what, record.offset + fault.at,
+              file.packing == Packing::kPlain ? "" : "uncompressed ");
 }
 
-Status ParsedRows::check_object(const Record& record) const {
-  const JsonValue row = tree_.root();
-  if (!row.is(JsonKind::kObject)) {
-    return fail(ErrorCode::kData,
-                strf("{}: not a JSON object but {}", place_.text, json_kind_name(row.kind())), "",
-                source_.files[file_].kind == FileKind::kLines && row.is(JsonKind::kArray)
-                    ? "a JSON list of rows must be in a .json file"
-                    : "each row must be one JSON object");
-  }
-  if (source_.files[file_].kind == FileKind::kJson && record.number == 1 && is_columns(row)) {
+Status ParsedRows::refuse_columns(const Record& record) const {
+  if (source_.files[file_].kind == FileKind::kJson && record.number == 1 && is_columns(row())) {
     return fail(ErrorCode::kData,
                 strf("{}: the file holds columns, not rows", source_.files[file_].name), "",
                 std::string(kFromColumns));

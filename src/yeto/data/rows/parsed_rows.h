@@ -5,6 +5,8 @@
 
 #include <cstdint>
 #include <memory>
+#include <optional>
+#include <string>
 
 #include "yeto/base/result.h"
 #include "yeto/data/rows/columns.h"
@@ -21,9 +23,11 @@ class ParsedRows {
   ParsedRows(const Source& source, std::uint32_t index, const RowsRecipe& recipe)
       : source_(source), index_(index), recipe_(recipe) {}
 
-  // The next row that is an object; false at the end. Counts it, and what the rules `encoding` and
-  // `too-big` said. kData where reading must stop.
+  // The next row that is an object; false at the end. Counts it, and the rows before it that
+  // cannot be read and are dropped. kData where reading must stop.
   Result<bool> next(RuleReport& report);
+  // Makes next() log how files are read where that is not obvious, as when a title is skipped.
+  void log_notices() { log_notices_ = true; }
   JsonValue row() const { return tree_.root(); }  // until the next call
   const RowPlace& place() const { return place_; }
   std::uint64_t bytes_read() const { return done_ + (records_ == nullptr ? 0 : records_->taken()); }
@@ -32,20 +36,26 @@ class ParsedRows {
   Result<bool> next_record(Record& record);
   Status open_file();
   void set_place(const Record& record);
-  Status parse(const Record& record, RuleReport& report);
-  tl::unexpected<Error> damaged(const Record& record, const JsonFault& fault) const;
-  Status check_object(const Record& record) const;
+  struct Defect {
+    Rule rule;
+    std::string text;
+  };
+  std::optional<Defect> parse(const Record& record, RuleReport& report);
+  std::string encoding_fault(const Record& record, const JsonFault& fault) const;
+  Status refuse_columns(const Record& record) const;
 
   const Source& source_;
   const std::uint32_t index_;
   const RowsRecipe& recipe_;
   std::unique_ptr<ColumnReader> columns_;
+  std::unique_ptr<ColumnReader> tables_;
   std::unique_ptr<Records> records_;
   std::size_t file_ = 0;
   std::uint64_t done_ = 0;  // bytes of the files before this one
   JsonTree tree_;
   std::string repaired_;
   RowPlace place_;
+  bool log_notices_ = false;
 };
 
 }  // namespace yeto::data

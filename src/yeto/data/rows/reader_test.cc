@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Goal: files are read to the row and byte whatever they are packed in, damage stops with its
+// Goal: files are read to the row and byte whatever they are packed in, damage is named with its
 // place, and memory does not grow with the file. Method: small files of each kind, and what the
 // rules say about them.
 #include <gtest/gtest.h>
@@ -8,6 +8,8 @@
 
 #include <cstdlib>
 
+#include "yeto/data/rows/local_files.h"
+#include "yeto/data/rows/records.h"
 #include "yeto/data/rows/rows_testing.h"
 
 namespace yeto::data {
@@ -36,6 +38,20 @@ std::string zstd_packed(std::string_view plain) {
   return out;
 }
 
+// "FILE:ROW: text" of the first row that the rule reported.
+std::string first_report(const ReadRows& read, Rule rule) {
+  const std::vector<RuleEntry>& first = read.report.of(rule).first;
+  return first.empty() ? "none: " + read.what() : first[0].place.text + ": " + first[0].text;
+}
+
+std::string repeated(std::string_view text, std::size_t times) {
+  std::string out;
+  for (std::size_t i = 0; i < times; ++i) {
+    out += text;
+  }
+  return out;
+}
+
 TEST(RowsReader, MarksBlankLinesAndLineEndsAreAccepted) {
   const ReadRows read = read_lines("\xef\xbb\xbf" + text_row("a") + "\r\n\r\n  \n" + text_row("b") +
                                    "\r\n" + text_row("c"));
@@ -61,19 +77,27 @@ TEST(RowsReader, TypesOfOneFieldMayDiffer) {
   EXPECT_EQ(read.rows[50].json, R"({"kind":"text","text":"{\"looks\":\"like JSON\"}"})");
 }
 
-TEST(RowsReader, DamagedTextStopsWithFileLineAndByte) {
+TEST(RowsReader, DamagedTextIsDroppedWithFileLineAndByte) {
   std::string rows;
   for (int i = 0; i < 16; ++i) {
     rows += text_row("0123456789") + "\n";
   }
   const std::size_t byte = rows.size() + 10;
   const ReadRows read = read_lines(rows + "{\"text\":\"a\xff\"}\n");
-  EXPECT_TRUE(read.what().ends_with(
-      strf("rows.jsonl:17: a byte that is not UTF-8, at byte {} of the file", byte)))
-      << read.what();
-  EXPECT_NE(read_lines(text_row("\\ud83d")).what().find("half of a surrogate pair"),
+  EXPECT_EQ(read.rows.size(), 16U);
+  EXPECT_EQ(read.dropped(Rule::kEncoding), 1U);
+  const std::string said = first_report(read, Rule::kEncoding);
+  EXPECT_NE(
+      said.find(strf("rows.jsonl:17: a byte that is not UTF-8, at byte {} of the file", byte)),
+      std::string::npos)
+      << said;
+  EXPECT_NE(said.find("iconv -f WINDOWS-1252"), std::string::npos);
+  EXPECT_EQ(said.find("--lossy"), std::string::npos);
+  EXPECT_NE(first_report(read_lines(text_row("\\ud83d")), Rule::kEncoding)
+                .find("half of a surrogate pair"),
             std::string::npos);
-  EXPECT_NE(read_lines(text_row("\\u0000")).what().find("NUL"), std::string::npos);
+  EXPECT_NE(first_report(read_lines(text_row("\\u0000")), Rule::kEncoding).find("NUL"),
+            std::string::npos);
 }
 
 TEST(RowsReader, LossyReplacesAndCounts) {
@@ -82,7 +106,7 @@ TEST(RowsReader, LossyReplacesAndCounts) {
   ASSERT_EQ(read.rows.size(), 3U) << read.what();
   EXPECT_EQ(read.rows[0].json, "{\"kind\":\"text\",\"text\":\"a\uFFFD\"}");
   EXPECT_EQ(read.noted(Rule::kEncoding), 2U);
-  EXPECT_FALSE(read_lines("{\"text\":", {.lossy = true}).what().empty());
+  EXPECT_EQ(read_lines("{\"text\":", {.lossy = true}).dropped(Rule::kJson), 1U);
 }
 
 TEST(RowsReader, WiderUnitsAreNamed) {
@@ -95,12 +119,63 @@ TEST(RowsReader, WiderUnitsAreNamed) {
   EXPECT_NE(read_lines("\0\0\0{"sv).what().find("UTF-32BE"), std::string::npos);
 }
 
-TEST(RowsReader, WhatIsNoObjectStops) {
-  const ReadRows cut = read_lines(text_row("a") + "\n{\"text\":\"b\n");
-  EXPECT_TRUE(cut.what().find("rows.jsonl:2: not one complete JSON object") != std::string::npos)
-      << cut.what();
-  EXPECT_NE(read_lines("[1]").what().find("not a JSON object but a list"), std::string::npos);
+TEST(RowsReader, ALineThatIsNoObjectIsDroppedWithItsCause) {
+  const std::pair<std::string, std::string_view> cases[] = {
+      {R"({"text":"b)", "unterminated string"},
+      {R"({"text":[)", "it ends too early"},
+      {"[1]", "not a JSON object but a list"},
+      {R"([{"text":"b"}])", "not a JSON object but a list"},
+      {R"({"text":"b","input":NaN})", "at column 21: `NaN}`; JSON has no NaN"},
+      {R"({"text":"b","score":-Infinity})", "JSON has no Infinity"},
+      {"{'text': 'b'}", "JSON needs double quotes"},
+      {R"({"text":"b",})", "trailing comma"},
+      {R"({"text":"b"},)", "trailing comma"},
+      {"```json", "```json`; remove the Markdown code fence"},
+      {"// rows", "`// rows`; JSON has no comments"},
+      {"{\"text\":\u00a0\"b\"}", "no-break space"},
+      {"{\"text\":" + std::string(100'000, '['), "nested too deeply (more than 200 levels)"}};
+  const std::string good = repeated(text_row("a") + "\n", 3);
+  for (const auto& [line, cause] : cases) {
+    for (const bool first : {true, false}) {
+      const ReadRows read = read_lines((first ? "" : good) + line + "\n" + good);
+      EXPECT_EQ(read.rows.size(), first ? 3U : 6U) << cause << read.what();
+      const std::string said = first_report(read, Rule::kJson);
+      EXPECT_NE(said.find(first ? "rows.jsonl:1: " : "rows.jsonl:4: "), std::string::npos) << said;
+      EXPECT_NE(said.find(cause), std::string::npos) << said;
+    }
+  }
   EXPECT_NE(read_lines("").what().find("the source has no rows"), std::string::npos);
+}
+
+TEST(RowsReader, AFileOfSomethingElseIsRefused) {
+  const ReadRows prose = read_lines(repeated("x\n", 100'001));
+  EXPECT_EQ(prose.what(), "100000 consecutive rows cannot be read");
+  EXPECT_NE(prose.error.value_or(Error{}).where.find("rows.jsonl:1: "), std::string::npos);
+  EXPECT_TRUE(read_lines(gzipped(text_row("a"))).what().ends_with("is compressed with gzip"));
+  EXPECT_TRUE(read_lines("version https://git-lfs.github.com").what().ends_with("LFS pointer"));
+}
+
+TEST(RowsReader, OtherShapesOfJsonLinesGiveTheSameRows) {
+  const std::string a = text_row("a");
+  const std::string b = text_row("b");
+  const std::vector<std::string> expected = read_lines(a + "\n" + b).texts();
+  ASSERT_EQ(expected.size(), 2U);
+  for (const std::string& content : {strf("[\n{},\n{}\n]\n", a, b), strf("[{}, {}]\n", a, b),
+                                     strf("{}\r{}\r", a, b), strf("\ufeff{}\n\ufeff{}\n", a, b)}) {
+    EXPECT_EQ(read_lines(content).texts(), expected) << content;
+  }
+}
+
+TEST(RowsReader, TheKeyThatHoldsTheRowsIsNamed) {
+  const ReadRows wrapped = read_lines(R"({"about": {"authors": [{"name": "x"}]},
+"data": [
+{"text": "a"}
+]})");
+  ASSERT_TRUE(wrapped.error);
+  EXPECT_NE(wrapped.error->hint.find(R"(jq -c '.["data"][]')"), std::string::npos);
+  const ReadRows chat = read_lines("{\n\"messages\": [{}]\n}\n{\n\"messages\": [{}]\n}\n");
+  ASSERT_TRUE(chat.error);
+  EXPECT_NE(chat.error->hint.find("jq -c . "), std::string::npos);
 }
 
 TEST(RowsReader, RowsAboveTheLimitAreDroppedAndPassBy) {
@@ -126,10 +201,14 @@ TEST(RowsReader, AListInAJsonFileHasRowsByIndex) {
   EXPECT_TRUE(list.rows[1].place.text.ends_with("rows.json:1"));
   EXPECT_EQ(read(text_row("a") + "\n" + text_row("b") + "\n").rows.size(), 2U);
   EXPECT_NE(read("[]").what().find("no rows"), std::string::npos);
-  for (const char* broken :
-       {"[", "[{\"text\":\"a\"}", "[{\"text\":\"a\"},]", "[,]", "[{\"text\":\"a\"}] x",
-        "[{\"text\":\"a\"} {\"text\":\"b\"}]", "[1]", "[{\"text\":\"a]"}) {
+  for (const char* broken : {"[", "[{\"text\":\"a\"}", "[{\"text\":\"a\"},]", "[,]",
+                             "[{\"text\":\"a\"}] x", "[{\"text\":\"a]"}) {
     EXPECT_TRUE(read(broken).error) << broken;
+  }
+  for (const char* element : {R"({"text":"a"} {"text":"b"})", "1", R"({"text":NaN})"}) {
+    const ReadRows rest = read(strf("[{},{}]", element, text_row("c")));
+    EXPECT_EQ(rest.dropped(Rule::kJson), 1U) << element;
+    EXPECT_EQ(rest.rows.size(), 1U) << element;
   }
   EXPECT_NE(read(R"({"text":["a","b"]})").what().find("columns, not rows"), std::string::npos);
   EXPECT_NE(read(R"({"text":{"0":"a","1":"b"}})").what().find("columns, not rows"),
@@ -194,6 +273,61 @@ TEST(RowsReader, DamagedPackedFilesAreRefused) {
   EXPECT_NE(read("a.jsonl.zst", "no zstd at all").find("cannot be decompressed"),
             std::string::npos);
   EXPECT_NE(read("a.jsonl.gz", "").find("is truncated"), std::string::npos);
+}
+
+TEST(RowsReader, EndlessCompressedInputIsRefusedBeforeItsRowsAreUsed) {
+  const TestFolder folder;
+  const std::pair<std::string, std::string> shapes[] = {
+      {"{\"text\":\"", "x"},     {"", "\n"}, {"[", " "}, {"[", "["}, {"[", text_row("a") + ","},
+      {"", text_row("a") + "\n"}};
+  for (const auto& [start, unit] : shapes) {
+    const std::string frame = zstd_packed(repeated(repeated(unit, 1024), 1024 / unit.size()));
+    const std::string path = folder.write("a.json.zst", zstd_packed(start) + repeated(frame, 4000));
+    const ReadRows read = read_all(recipe_of({path}));
+    EXPECT_NE(read.what().find("a.json.zst: the compressed file expands to more than"),
+              std::string::npos)
+        << unit << read.what();
+    EXPECT_LT(read.rows.size(), 100'000U);
+  }
+}
+
+TEST(RowsReader, ACompressedStretchWithoutARowIsRefusedAtAnyRatio) {
+  std::string noise;
+  for (std::uint64_t i = 0; i < 50'000; ++i) {
+    noise += std::to_string(i * i * 7919);
+  }
+  const TestFolder folder;
+  const auto lines = [&](const std::string& content) -> Result<std::size_t> {
+    const std::string path = folder.write("a.jsonl.gz", gzipped(content));
+    YETO_ASSIGN(const std::unique_ptr<Records> records,
+                open_records(file_named(path, path).value(), {1000, 400'000}));
+    Record record;
+    for (std::size_t count = 0;; ++count) {
+      YETO_ASSIGN(const bool more, records->next(record));
+      if (!more) {
+        return count;
+      }
+    }
+  };
+  EXPECT_TRUE(lines(noise).error().what.ends_with("without a row that can be used"));
+  for (std::size_t at = 500; at < noise.size(); at += 500) {
+    noise[at] = '\n';
+  }
+  EXPECT_EQ(lines(noise).value_or(0), (noise.size() + 498) / 500);
+}
+
+TEST(RowsReader, ARepetitiveFileWithinTheAllowanceIsRead) {
+  const TestFolder folder;
+  const std::string rows = repeated(text_row(std::string(100'000, 'x')) + "\n", 30);
+  EXPECT_EQ(read_all(recipe_of({folder.write("a.jsonl.zst", zstd_packed(rows))})).rows.size(), 30U);
+}
+
+TEST(RowsReader, AHugeZstdWindowIsRefused) {
+  using namespace std::string_view_literals;
+  const TestFolder folder;
+  // A frame header that asks for a window of 2 GiB, and one block of one byte.
+  const std::string path = folder.write("a.jsonl.zst", "\x28\xb5\x2f\xfd\0\xa8\x09\0\0x"sv);
+  EXPECT_NE(read_all(recipe_of({path})).what().find("zstd window"), std::string::npos);
 }
 
 // ---- columnar files

@@ -18,6 +18,7 @@ struct Record {
   std::uint64_t number = 0;  // physical line from 1, or index in the list from 0
   std::uint64_t offset = 0;  // of its first byte in the unpacked stream
   bool too_big = false;      // then `text` is its beginning
+  bool malformed = false;    // a table row that cannot be read; then `text` says why
 };
 
 class Records {
@@ -28,9 +29,17 @@ class Records {
   virtual std::uint64_t taken() const = 0;
 };
 
-// A list of rows if the file is .json and begins with [, else one row a line. kData for UTF-16
-// and 32.
-Result<std::unique_ptr<Records>> open_records(const SourceFile& file, std::uint64_t row_bytes_max);
+struct RecordLimits {
+  std::uint64_t row_bytes_max = 0;
+  std::uint64_t expansion_allowance = 0;  // see open_bytes()
+};
+
+// The elements of a list if the file holds one, else one row a line. kData for a file that is not
+// UTF-8 text, and for objects that are spread over several lines.
+Result<std::unique_ptr<Records>> open_records(const SourceFile& file, const RecordLimits& limits);
+
+// kData if the first bytes of a file are those of an archive, a workbook or another binary format.
+Status refuse_binary(std::string_view head, const std::string& name);
 
 // One row a line. Blank lines are left out, but counted.
 std::unique_ptr<Records> line_records(ByteWindow window, std::uint64_t row_bytes_max);

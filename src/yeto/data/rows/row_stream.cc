@@ -140,6 +140,7 @@ class Stream final : public RowStream {
       if (rows_ == nullptr) {
         rows_ = std::make_unique<ParsedRows>(sources_[source_], static_cast<std::uint32_t>(source_),
                                              recipe_);
+        rows_->log_notices();
       }
       const std::uint64_t before = report_.read();
       YETO_ASSIGN(const bool more, rows_->next(report_));

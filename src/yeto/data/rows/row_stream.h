@@ -34,8 +34,8 @@ class RowStream {
   static Result<std::unique_ptr<RowStream>> open(const RowsRecipe& recipe,
                                                  const std::vector<Source>& sources);
 
-  // The next row that no rule drops; nothing at the end. kData where reading must stop (damaged
-  // text or JSON), kIo.
+  // The next row that no rule drops; nothing at the end. kData where reading must stop (a
+  // damaged file), kIo.
   virtual Result<std::optional<NormalRow>> next() = 0;
 
   // What the rules said up to here. Duplicates are the caller's matter.

@@ -33,6 +33,19 @@ Status add_digests(Source& source, bool wanted) {
   return Unit{};
 }
 
+// Any text file can be read as rows, so a pattern that also matches notes would train on them.
+Status refuse_stray_text(const Source& source) {
+  const auto is_text = [](const SourceFile& file) { return file.kind == FileKind::kText; };
+  const auto text = std::find_if(source.files.begin(), source.files.end(), is_text);
+  if (text == source.files.end() ||
+      std::all_of(source.files.begin(), source.files.end(), is_text)) {
+    return Unit{};
+  }
+  return fail(ErrorCode::kConfig,
+              strf("the pattern matches the text file {} and files of other types", text->name),
+              source.word.text, "select one type, or pass the text files as a source of their own");
+}
+
 class Finder {
  public:
   explicit Finder(const RowsRecipe& recipe) : recipe_(recipe) {}
@@ -106,6 +119,7 @@ Result<std::vector<Source>> find_sources(const RowsRecipe& recipe) {
     Source source;
     source.word = word;
     YETO_TRY(finder.find(source));
+    YETO_TRY(refuse_stray_text(source));
     YETO_TRY(add_digests(source, recipe.digests));
     sources.push_back(std::move(source));
   }

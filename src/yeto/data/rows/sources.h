@@ -16,8 +16,20 @@
 namespace yeto::data {
 
 enum class SourceKind { kLocal, kSaved, kHub, kObject };
-enum class FileKind { kLines, kJson, kColumns };  // .jsonl .ndjson · .json · .parquet .arrow
+enum class FileKind {
+  kLines,    // .jsonl .ndjson
+  kJson,     // .json
+  kColumns,  // .parquet .arrow
+  kCsv,      // .csv
+  kTsv,      // .tsv .tab
+  kText,     // .txt
+};
 enum class Packing { kPlain, kGzip, kZstd };
+
+// Whether Python's csv module reads files of this kind.
+constexpr bool is_table(FileKind kind) {
+  return kind == FileKind::kCsv || kind == FileKind::kTsv || kind == FileKind::kText;
+}
 
 struct SourceFile {
   std::filesystem::path path;  // on this machine

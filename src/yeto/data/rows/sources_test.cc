@@ -138,9 +138,33 @@ TEST(Sources, SeveralKindsInAFolderAreCountedAndAPatternChooses) {
   EXPECT_EQ(refusal(folder / "d/*.json"), "no file matches the pattern");
 }
 
+TEST(Sources, ExtensionsAreReadInAnyCase) {
+  const TestFolder folder;
+  for (const char* name : {"d/a.csv.gz", "d/b.CSV.GZ", "d/README.MD"}) {
+    folder.write(name, "");
+  }
+  EXPECT_EQ(names_of(folder / "d", folder), (Names{"d/a.csv.gz", "d/b.CSV.GZ"}));
+  const SourceFile file = find_sources(recipe_of({folder / "d"})).value().front().files.back();
+  EXPECT_EQ(file.kind, FileKind::kCsv);
+  EXPECT_EQ(file.packing, Packing::kGzip);
+  EXPECT_EQ(read_all(recipe_of({folder.write("rows.JSONL", kRow)})).rows.size(), 1U);
+}
+
+TEST(Sources, AStrayTableOrTextFileNeverJoinsTheRows) {
+  const TestFolder folder;
+  for (const char* name : {"d/a.jsonl", "d/notes.txt", "e/a.jsonl", "e/scores.csv"}) {
+    folder.write(name, kRow);
+  }
+  EXPECT_EQ(refusal(folder / "d"), "the data files have different types: 1 .jsonl, 1 .txt");
+  EXPECT_EQ(refusal(folder / "e"), "the data files have different types: 1 .csv, 1 .jsonl");
+  EXPECT_TRUE(refusal(folder / "d/*").ends_with("notes.txt and files of other types"));
+}
+
 TEST(Sources, NamesThatNobodyReadsAreRefused) {
   const TestFolder folder;
-  EXPECT_EQ(refusal(folder.write("a.csv", "a,b")), "the file type (.csv) is not supported");
+  EXPECT_EQ(refusal(folder.write("a.xlsx", "")), "the file type (.xlsx) is not supported");
+  EXPECT_EQ(find_sources(recipe_of({folder / "a.xlsx"})).error().hint,
+            "save the sheet as CSV UTF-8, and pass that file");
   EXPECT_EQ(refusal(folder.write("a.parquet.gz", "")), "the file type (.gz) is not supported");
   EXPECT_EQ(refusal(folder / "missing"), "there is no such file or folder");
 }

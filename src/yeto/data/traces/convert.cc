@@ -25,8 +25,8 @@ constexpr std::size_t kFilesShown = 20;
 // ---- files
 
 bool is_log_name(std::string_view name) {
-  const std::string_view suffix = data_suffix(name);
-  return !suffix.empty() && suffix != ".parquet" && suffix != ".arrow";
+  const std::string suffix = data_suffix(name);
+  return suffix.starts_with(".json") || suffix.starts_with(".ndjson");
 }
 
 Status find_logs(const std::string& input, const fs::path& out, std::vector<SourceFile>& files) {

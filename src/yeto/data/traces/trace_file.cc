@@ -42,7 +42,8 @@ class FileConverter {
 
   // A .json file is one value; if it is not, it may still be one a line.
   Status read_whole() {
-    YETO_ASSIGN(const std::unique_ptr<ByteStream> stream, open_bytes(file_));
+    YETO_ASSIGN(const std::unique_ptr<ByteStream> stream,
+                open_bytes(file_, expansion_allowance(kRowBytesMax)));
     std::string text;
     for (std::size_t got = 1; got > 0 && text.size() <= kLineBytesMax;) {
       const std::size_t before = text.size();
@@ -71,7 +72,8 @@ class FileConverter {
   }
 
   Status read_lines() {
-    const Result<std::unique_ptr<Records>> records = open_records(file_, kLineBytesMax);
+    const Result<std::unique_ptr<Records>> records =
+        open_records(file_, {kLineBytesMax, expansion_allowance(kRowBytesMax)});
     if (!records) {
       return damaged(records.error(), 1);
     }
@@ -109,7 +111,7 @@ class FileConverter {
 
   // A packed file that is cut short, or one that is no UTF-8: what came before counts.
   Status damaged(const Error& error, std::uint64_t line) {
-    if (error.code != ErrorCode::kData) {
+    if (error.code != ErrorCode::kData || is_expansion_error(error)) {
       return fail(error);
     }
     bad_line(line);

@@ -377,6 +377,20 @@ TEST_F(TracesTest, DamagedFilesAreNamedAndTheOthersConverted) {
   }
 }
 
+TEST_F(TracesTest, AnEndlessCompressedLogIsRefusedAndTablesAreNoLogs) {
+  write("a.jsonl", talk("q", "a"));
+  write("notes.txt", "no log");
+  write("scores.csv", "a,b");
+  EXPECT_EQ(convert().report.files.size(), 1U);
+  // A zstd frame, then blocks that each repeat a line end 128 Ki times.
+  std::string bomb("\x28\xb5\x2f\xfd\0\x38", 6);
+  for (int i = 0; i < 30'000; ++i) {
+    bomb.append("\x02\0\x10\n", 4);
+  }
+  write("b.jsonl.zst", bomb);
+  EXPECT_NE(convert().error.value_or(Error{}).what.find("expands to more than"), std::string::npos);
+}
+
 TEST_F(TracesTest, WhatAProgramAddsToAQuestionIsTheSystems) {
   write("a.jsonl", item(R"({"type":"message","role":"user","content":[)"
                         R"({"type":"input_text","text":"<environment_context>x"},)"
