@@ -11,7 +11,6 @@ from typing import Any
 import torch
 from peft.tuners.lora.layer import Linear
 from peft.utils.integrations import dequantize_module_weight
-from torch.nn import functional
 from transformers.pytorch_utils import Conv1D
 
 
@@ -21,8 +20,30 @@ def dense_weight(base: Any) -> torch.Tensor:
     return weight.t() if isinstance(base, Conv1D) else weight
 
 
-class _AdaptedLinear(torch.autograd.Function):
+def _adapted_linear(
+    x: torch.Tensor, a: torch.Tensor, b: torch.Tensor, base: Any, scale: float, with_bias: bool
+) -> torch.Tensor:
     """x·Wᵀ + scale·(x·Aᵀ)·Bᵀ, and the bias if wanted, with gradients to x, A and B."""
+    device = x.device.type
+    autocast = torch.amp.is_autocast_available(device) and torch.is_autocast_enabled(device)
+    dtype = torch.get_autocast_dtype(device) if autocast else x.dtype
+    rows = x.detach().flatten(0, -2).to(dtype)
+    narrow = rows @ a.detach().to(dtype).t()
+    # Activation checkpointing stops repeating a block once its last input is saved. Saving before
+    # computing thus skips the product of a block's last layer, about 8 % of a step.
+    out = _AdaptedLinear.apply(x, a, b, (rows, narrow), base, scale)
+    with torch.no_grad():
+        flat, weight = out.data.view(len(rows), out.shape[-1]), dense_weight(base).to(dtype).t()
+        if with_bias and base.bias is not None:
+            torch.addmm(base.bias.to(dtype), rows, weight, out=flat)
+        else:
+            torch.mm(rows, weight, out=flat)
+        flat.addmm_(narrow, (b * scale).to(dtype).t())
+    return out
+
+
+class _AdaptedLinear(torch.autograd.Function):
+    """The gradients of `_adapted_linear`. Its output is empty, and that function fills it."""
 
     @staticmethod
     def forward(
@@ -30,17 +51,13 @@ class _AdaptedLinear(torch.autograd.Function):
         x: torch.Tensor,
         a: torch.Tensor,
         b: torch.Tensor,
+        kept: tuple[torch.Tensor, torch.Tensor],
         base: Any,
         scale: float,
-        with_bias: bool,
     ) -> torch.Tensor:
-        out = functional.linear(x, dense_weight(base), base.bias if with_bias else None)
-        rows = x.flatten(0, -2).to(out.dtype)  # another one under autocast
-        narrow = rows @ a.to(out.dtype).t()
-        out.view(-1, out.shape[-1]).addmm_(narrow, (b * scale).to(out.dtype).t())
-        ctx.save_for_backward(rows, narrow, a, b)
+        ctx.save_for_backward(*kept, a, b)
         ctx.base, ctx.scale, ctx.shape = base, scale, x.shape
-        return out
+        return kept[0].new_empty(*x.shape[:-1], b.shape[0])
 
     @staticmethod
     def backward(ctx: Any, *grads: Any) -> Any:
@@ -81,7 +98,7 @@ class LoraLinear(Linear):
         base = self.get_base_layer()
         a, b, scale = self.lora_A[name].weight, self.lora_B[name].weight, self.scaling[name]
         if name not in self.lora_variant:
-            return _AdaptedLinear.apply(x, a, b, base, scale, True)
-        out = _AdaptedLinear.apply(x, a, b, base, scale, False)
+            return _adapted_linear(x, a, b, base, scale, True)
+        out = _adapted_linear(x, a, b, base, scale, False)
         out = out * _dora_scale(a, b, base, scale, self.lora_magnitude_vector[name].weight)
         return (out if base.bias is None else out + base.bias).to(x.dtype)
