@@ -157,3 +157,11 @@ def test_at_most_three_chunks_of_logits_exist(form: dict[str, Any]) -> None:
     command = [sys.executable, "-c", MEMORY, str(here), str(here.parent), repr(form)]
     out = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     assert int(out.split()[-1]) <= 3 * (32 << 10)
+
+
+@pytest.mark.parametrize("size", [4, 8, 12, 16, 24])
+def test_a_soft_cap_in_bf16_keeps_the_chunked_loss(size):
+    model = Model(1000, bias=False, final_logit_softcapping=30.0)
+    with torch.no_grad():
+        model.head.weight.mul_(size)
+    assert TargetLoss(model.bfloat16()).agrees(make_batch(1000, False))

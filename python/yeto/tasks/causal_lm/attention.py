@@ -2,30 +2,35 @@
 """Attention that never crosses a row, registered with transformers' attention interface.
 
 Where the library would hand an L×L matrix to every layer, `RowMask` says where rows begin and how
-far they look back; each row is then one call of a fused kernel. Long rows under a sliding window go
-in blocks of the window, so that no mask is larger than twice its square. Soft caps and sinks, which
-the fused kernels do not know, are computed row by row with the scores spelled out.
+far they look back. On CUDA all rows are then one call of a variable-length kernel; where that does
+not apply, each row is a call of its own. `choose` gives a model the first attention that is right.
 """
 
+import inspect
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
 from typing import Any
 
 import torch
-from torch.nn import functional
 
-from yeto.errors import YetoError
+from yeto.errors import YetoError, first_line
+from yeto.learner.log import log
+from yeto.tasks.causal_lm import kernel_check, linear_attention
+from yeto.tasks.causal_lm.attention_kernels import VARLEN, Kernel
+from yeto.tasks.causal_lm.decoder import decoder_of
+from yeto.tasks.causal_lm.kernel_check import Sample
+from yeto.tasks.causal_lm.packing_check import PackingCheck, Run
+from yeto.tasks.causal_lm.rows import Ends, current, lengths, offsets, rows
 
-Run = Callable[[Callable[[], torch.Tensor]], torch.Tensor]
+__all__ = ["OWN", "RowMask", "Run", "check_backend", "choose", "rows", "scales_by_place"]
 
 OWN = "yeto_rows"
-_PROBE_ROWS = (23, 17)
-
-_rows: ContextVar[tuple[int, ...] | None] = ContextVar("yeto_rows", default=None)
+_ROW_BY_ROW = "yeto_row_by_row"  # The same without the variable-length kernel.
+_MASKED = "yeto_masked"  # Our kernels with the library's masks, for models that edit their masks.
+_FLASH, _FLEX = "flash_attention_2", "flex_attention"
+_CHECKED_WINDOW = 5
 
 
 @dataclass(frozen=True)
@@ -36,25 +41,26 @@ class RowMask:
     cu_seqlens: tuple[int, ...]
     window: int | None
 
-
-@contextmanager
-def rows(cu_seqlens: tuple[int, ...] | None, length: int) -> Iterator[None]:
-    """For a forward pass inside: these rows in each sequence, or one that fills it."""
-    token = _rows.set(cu_seqlens or (0, length))
-    try:
-        yield
-    finally:
-        _rows.reset(token)
+    def __getitem__(self, index: tuple[slice, ...]) -> "RowMask":
+        """Gemma 4 slices its masks to the queries that it keeps, which in training are all."""
+        if any(part not in (slice(None), slice(0, None)) for part in index):
+            raise TypeError("a mask of rows cannot be sliced")
+        return self
 
 
 def _mask(**arguments: Any) -> Any:
     """The library's hook that makes the masks of a forward pass."""
     from transformers.masking_utils import sdpa_mask
 
-    inside = _rows.get()
-    if inside is None:  # somebody else's pass, such as generation with a cache
+    ends = current.get()
+    if ends is None:  # somebody else's pass, such as generation with a cache
         return sdpa_mask(**arguments)
-    return RowMask(inside, arguments.get("local_size"))
+    size = arguments.get("local_size")
+    if size and size == getattr(arguments.get("config"), "attention_chunk_size", None):
+        # Attention does not cross a chunk, so each chunk is like a row.
+        starts = [start for begin, end in pairwise(ends) for start in range(begin, end, size)]
+        return RowMask((*starts, ends[-1]), None)
+    return RowMask(ends, size)
 
 
 def _attend(
@@ -65,6 +71,7 @@ def _attend(
     attention_mask: Any,
     scaling: float | None = None,
     dropout: float = 0.0,
+    varlen: bool = True,
     **more: Any,
 ) -> tuple[torch.Tensor, None]:
     """The library's hook for the attention of one layer: [batch, heads, length, width] in,
@@ -72,132 +79,211 @@ def _attend(
     if more.get("position_bias") is not None:
         raise ValueError("attention with a learned position bias")
     scale = query.shape[-1] ** -0.5 if scaling is None else scaling
-    kernel = _Kernel(scale, dropout, more.get("softcap"), more.get("s_aux"))
+    kernel = Kernel(scale, dropout, more.get("softcap"), more.get("s_aux"))
+    inputs: tuple[torch.Tensor, ...] = (query, key, value)
+    device = query.device.type
+    if torch.amp.is_autocast_available(device) and torch.is_autocast_enabled(device):
+        inputs = tuple(tensor.to(torch.get_autocast_dtype(device)) for tensor in inputs)
     if not isinstance(attention_mask, RowMask):
         causal = attention_mask is None and query.shape[2] > 1
-        out = kernel(query, key, value, attention_mask, causal)
+        out = kernel(inputs[0], inputs[1], inputs[2], attention_mask, causal)
         return out.transpose(1, 2).contiguous(), None
+    ends, window = attention_mask.cu_seqlens, attention_mask.window
+    if varlen and _takes_varlen(kernel, inputs, window is not None):
+        kernel_check.used.add(VARLEN)
+        return kernel.varlen(inputs, ends, window), None
+    return _row_by_row(kernel, inputs, ends, window), None
+
+
+def _takes_varlen(kernel: Kernel, inputs: tuple[torch.Tensor, ...], windowed: bool) -> bool:
+    if not kernel.fits_varlen(inputs[0], inputs[2]):
+        return False
+
+    def run(compute: Callable[..., torch.Tensor], *tensors: torch.Tensor) -> torch.Tensor:
+        sampled = replace(kernel, sinks=tensors[3] if tensors[3:] else None)
+        windows = (None, _CHECKED_WINDOW) if windowed else (None,)
+        return torch.cat([compute(sampled, tensors[:3], kernel_check.ENDS, w) for w in windows])
+
+    # The scores get a spread of about 1.3 whatever the model's scale is.
+    size = 2 / (kernel.scale * inputs[0].shape[-1] ** 0.5)
+    samples = [Sample.like(inputs[0], 2, -size, size), *(Sample.like(t, 2) for t in inputs[1:])]
+    if kernel.sinks is not None:
+        samples.append(Sample.like(kernel.sinks, None))
+    name = f"{VARLEN} with a window" if windowed else VARLEN
+    fast, plain = partial(run, Kernel.varlen), partial(run, _row_by_row)
+    return kernel_check.verified(name, fast, plain, samples, inputs[0].device)
+
+
+def _row_by_row(
+    kernel: Kernel, inputs: tuple[torch.Tensor, ...], ends: Ends, window: int | None
+) -> torch.Tensor:
     # Split, not sliced: the gradient of a slice is as large as the whole.
-    lengths = [end - begin for begin, end in pairwise(attention_mask.cu_seqlens)]
-    queries, keys, values = (t.split(lengths, dim=2) for t in (query, key, value))
+    queries, keys, values = (t.split(lengths(ends), dim=2) for t in inputs)
     parts = [
         part.transpose(1, 2)
         for q, k, v in zip(queries, keys, values, strict=True)
-        for part in _row(kernel, q, k, v, attention_mask.window)
+        for part in _row(kernel, q, k, v, window)
     ]
-    return torch.cat(parts, dim=1), None
+    return torch.cat(parts, dim=1)
 
 
 def _row(
-    kernel: "_Kernel",
+    kernel: Kernel,
     query: torch.Tensor,
     key: torch.Tensor,
     value: torch.Tensor,
     window: int | None,
 ) -> Iterator[torch.Tensor]:
-    """One row, in blocks of queries where it is longer than the window."""
-    length = query.shape[2]
-    if window is None or length <= window:
+    """One row, in pieces of the window's length. A piece sees itself and the one before it."""
+    if window is None or query.shape[2] <= window:
         yield kernel(query, key, value, None, True)
         return
-    for begin in range(0, length, window):
-        end, first = min(begin + window, length), max(0, begin - window + 1)
-        at = torch.arange(begin, end, device=query.device)[:, None]
-        seen = torch.arange(first, end, device=query.device)[None]
-        mask = (seen <= at) & (seen > at - window)
-        yield kernel(
-            query[:, :, begin:end], key[:, :, first:end], value[:, :, first:end], mask, False
-        )
+    queries, keys, values = (t.split(window, dim=2) for t in (query, key, value))
+    yield kernel(queries[0], keys[0], values[0], None, True)
+    band = query.new_ones(window, 2 * window, dtype=torch.bool).triu(1).tril(window)
+    for index, piece in enumerate(queries[1:]):
+        k, v = (torch.cat(t[index : index + 2], dim=2) for t in (keys, values))
+        yield kernel(piece, k, v, band[: piece.shape[2], : k.shape[2]], False)
 
 
-@dataclass(frozen=True)
-class _Kernel:
-    """The attention of some queries to some keys, by a fused kernel where there is one."""
+def choose(
+    model: Any,
+    flag: str,
+    device: torch.device,
+    run: Run | None = None,
+    dtype: torch.dtype | None = None,
+) -> bool:
+    """Gives the model the attention that `--attention-backend` names, or else the next one that
+    passes `PackingCheck`. Logs which one it is, and returns whether rows can be packed with it.
 
-    scale: float
-    dropout: float
-    softcap: float | None
-    sinks: torch.Tensor | None  # [heads]
-
-    def __call__(
-        self,
-        query: torch.Tensor,
-        key: torch.Tensor,
-        value: torch.Tensor,
-        mask: torch.Tensor | None,
-        causal: bool,
-    ) -> torch.Tensor:
-        groups = query.shape[1] // key.shape[1]
-        if self.softcap is None and self.sinks is None:
-            return functional.scaled_dot_product_attention(
-                query,
-                key,
-                value,
-                mask,
-                self.dropout,
-                causal,
-                scale=self.scale,
-                enable_gqa=groups > 1,
-            )
-        key, value = (t.repeat_interleave(groups, dim=1) for t in (key, value))
-        scores = (query @ key.transpose(2, 3)).float() * self.scale
-        if self.softcap is not None:
-            scores = torch.tanh(scores / self.softcap) * self.softcap
-        if causal:
-            mask = torch.ones(scores.shape[-2:], dtype=torch.bool, device=scores.device).tril()
-        if mask is not None:
-            scores = scores.masked_fill(~mask, float("-inf"))
-        if self.sinks is not None:  # one more place to look at for each head, which holds no value
-            sink = self.sinks.float().view(1, -1, 1, 1).expand(*scores.shape[:3], 1)
-            scores = torch.cat([scores, sink], dim=-1)
-        chances = torch.softmax(scores, dim=-1)[..., : key.shape[2]].to(value.dtype)
-        return functional.dropout(chances, self.dropout) @ value
-
-
-def choose(model: Any, flag: str, device: torch.device, run: Run | None = None) -> bool:
-    """Gives the model the attention that `--attention-backend` names, and says whether rows can be
-    packed with it.
-
-    Two short rows are computed one after another in one sequence and, by the library's plainest
-    code, alone. Where they differ, our own kernel and then the library's masks are tried; where
-    they still do, rows mix in this model for another reason (recurrence, convolution), and they
-    must not be packed. `run` calls what passes data through a model that ranks share. Raises
-    YetoError (E_CONFLICT) for a backend that is not to be had.
+    `run` calls what passes data through a model that ranks share. `dtype` is the precision that the
+    model computes in, if its parameters have another one. Raises what `check_backend` raises.
     """
-    run = run or (lambda call: call())
+    dtype = dtype or model.dtype
+    check_backend(flag, device, dtype)
     _register()
+    # cuDNN builds a plan for each new shape, and rows have every length.
+    torch.backends.cuda.enable_cudnn_sdp(False)
     stock = model.config._attn_implementation
-    names = [_wanted(model, flag, device), OWN, stock]
-    if getattr(model.config.get_text_config(), "attention_chunk_size", None):
-        names = [stock]  # rows of more than one chunk have a pattern of their own
-    ids = _probe_ids(model, device)
-    model.set_attn_implementation("eager")
-    alone = [run(partial(_logits, model, row, None)) for row in ids]
+    own = _ROW_BY_ROW if flag == "sdpa" and device.type == "cuda" else OWN
+    wanted = _wanted(model, flag, device)
+    if wanted == OWN or (wanted == _FLASH and dtype == torch.float32):
+        wanted = own
+    names = [wanted, own, _MASKED if stock == "eager" else stock, "eager"]
+    hook = decoder_of(model).register_forward_pre_hook(_row_keywords(model), with_kwargs=True)
+    training = model.training
+    model.eval()
+    try:
+        _set(model, "eager")
+        check = PackingCheck(model, device, dtype, run or (lambda call: call()))
+        packs = not scales_by_place(model) and _settle(model, names, check.packed_problem)
+        if not (packs or _settle(model, names, check.padded_problem)):
+            hook.remove()  # That leaves the reference itself, because "eager" was tried last.
+            kernel_check.used.clear()
+    finally:
+        model.train(training)
+    _report(model, device)
+    return packs
+
+
+def _settle(model: Any, names: list[str], find_problem: Callable[[], str | None]) -> bool:
+    """Gives the model the first of `names` that has no problem, and logs why not the earlier ones.
+    Returns False if all have one."""
+    rejected: dict[str, str] = {}
     for name in dict.fromkeys(names):
-        model.set_attn_implementation(name)
-        if _agrees(model, ids, alone, run):
-            return True
+        problem = _try(model, name, find_problem)
+        if problem is not None:
+            rejected[name] = problem
+            continue
+        for other, why in rejected.items():
+            say = log.warning if other in (_FLASH, _FLEX) else log.info
+            say(f"attention {other} is not used: {why}")
+        return True
     return False
 
 
-def _wanted(model: Any, flag: str, device: torch.device) -> str:
-    """The library's name of the kernels to begin with."""
-    half = model.dtype == torch.bfloat16
-    flash = device.type == "cuda" and half and model._supports_flash_attn and _has_flash_attention()
-    if flag == "flex" and device.type == "cuda":
-        return "flex_attention"
-    if flag == "flash-attn-2" and not flash:
-        needs = "a CUDA device, the package flash-attn, and --dtype bf16"
-    elif flag == "flex":
+def _set(model: Any, name: str) -> None:
+    """The towers of a multimodal model keep their attention, since they may refuse this one."""
+    config = model.config
+    text = [key for key in config.sub_configs if getattr(config, key) is config.get_text_config()]
+    model.set_attn_implementation(dict.fromkeys(["", *text], name) if text else name)
+
+
+def scales_by_place(model: Any) -> bool:
+    """Whether queries are scaled by their place in the sequence and not in their row. Llama 4 does
+    this from token 8192 on, so a short check cannot see it."""
+    return bool(getattr(model.config.get_text_config(), "attn_temperature_tuning", False))
+
+
+def _try(model: Any, name: str, find_problem: Callable[[], str | None]) -> str | None:
+    kernel_check.used.clear()
+    # In these cases the library would download a kernel from the Hub, and that is code.
+    compatible = getattr(model, "_compatible_flash_implementations", None) or [_FLASH]
+    if name == _FLASH and not (_FLASH in compatible and _has_flash_attention()):
+        return "the package flash-attn cannot compute this model"
+    try:
+        _set(model, name)
+        if model.config._attn_implementation != name:
+            return "the model has its own attention code"
+        return find_problem()
+    except Exception as error:  # The model's code and this attention do not fit together.
+        return f"{type(error).__name__}: {first_line(error)}"
+
+
+def _report(model: Any, device: torch.device) -> None:
+    name, kernels = model.config._attn_implementation, sorted(kernel_check.used)
+    log.info(f"attention: {name}" + (f" ({', '.join(kernels)})" if kernels else ""))
+    if any(linear_attention.REFERENCE in kernel for kernel in kernels):
+        slow = "recurrent and convolutional layers are much slower without flash-linear-attention"
+        if device.type == "cuda":
+            log.warning(f"{slow}; pip install 'yeto[linear-attention]' installs it")
+        else:
+            log.info(f"{slow}, which needs CUDA")
+
+
+def _row_keywords(model: Any) -> Callable[..., Any]:
+    """A hook that gives the decoder the rows' ends, in the library's keywords and in ours."""
+    decoder = decoder_of(model)
+    if inspect.getfullargspec(inspect.unwrap(decoder.forward)).varkw is None:
+        return lambda *_: None
+    recurrent = linear_attention.install(decoder)
+
+    def add(_module: Any, args: Any, kwargs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+        ends, more = current.get(), dict[str, Any]()
+        if ends is not None and recurrent:
+            more[linear_attention.ROWS] = ends
+        if ends is not None and len(ends) > 2 and kwargs.get("position_ids") is not None:
+            starts, longest = offsets(ends, 1, kwargs["position_ids"].device), max(lengths(ends))
+            more.update(cu_seq_lens_q=starts, cu_seq_lens_k=starts)
+            more.update(max_length_q=longest, max_length_k=longest)
+        return args, kwargs | more
+
+    return add
+
+
+def check_backend(flag: str, device: torch.device, dtype: torch.dtype) -> None:
+    """Raises YetoError (E_CONFLICT) for an `--attention-backend` that no model could use here."""
+    if flag == "flash-attn-2" and (device.type != "cuda" or dtype == torch.float32):
+        needs = "a CUDA device and --dtype bf16 or fp16"
+    elif flag == "flex" and device.type != "cuda":
         needs = "a CUDA device"
     else:
-        return "flash_attention_2" if flash and flag != "sdpa" else OWN
+        return
     raise YetoError(
         "E_CONFLICT",
         f"--attention-backend {flag} needs {needs}",
-        f"device {device.type}, {str(model.dtype).removeprefix('torch.')}",
+        f"device {device.type}, {str(dtype).removeprefix('torch.')}",
         "use --attention-backend sdpa, which works everywhere",
     )
+
+
+def _wanted(model: Any, flag: str, device: torch.device) -> str:
+    """The library's name of the kernels to begin with. Without the package flash-attn,
+    FlashAttention 2 is the copy inside PyTorch, which `OWN` calls."""
+    if flag == "flex":
+        return _FLEX
+    flash = device.type == "cuda" and model._supports_flash_attn and _has_flash_attention()
+    return _FLASH if flash and flag != "sdpa" else OWN
 
 
 def _has_flash_attention() -> bool:
@@ -208,46 +294,12 @@ def _has_flash_attention() -> bool:
 
 def _register() -> None:
     from transformers import AttentionInterface
-    from transformers.masking_utils import AttentionMaskInterface
+    from transformers.masking_utils import AttentionMaskInterface, eager_mask
 
-    AttentionInterface.register(OWN, _attend)
-    AttentionMaskInterface.register(OWN, _mask)
-
-
-def _probe_ids(model: Any, device: torch.device) -> list[torch.Tensor]:
-    vocabulary = model.get_input_embeddings().num_embeddings
-    generator = torch.Generator().manual_seed(1)
-    return [
-        torch.randint(vocabulary, (1, length), generator=generator).to(device)
-        for length in _PROBE_ROWS
-    ]
-
-
-def _logits(model: Any, ids: torch.Tensor, ends: tuple[int, ...] | None) -> torch.Tensor:
-    position_ids = None
-    if ends is not None:
-        parts = [torch.arange(end - begin) for begin, end in pairwise(ends)]
-        position_ids = torch.cat(parts)[None].to(ids.device)
-    training = model.training
-    model.eval()
-    try:
-        with torch.no_grad(), rows(ends, ids.shape[1]):
-            return model(input_ids=ids, position_ids=position_ids, use_cache=False).logits
-    finally:
-        model.train(training)
-
-
-def _agrees(model: Any, ids: list[torch.Tensor], alone: list[torch.Tensor], run: Run) -> bool:
-    """Whether packed rows have the logits they have alone: 1e-4 in fp32, 2 % of their range
-    in half precision."""
-    first = ids[0].shape[1]
-    try:
-        ends = (0, first, first + ids[1].shape[1])
-        packed = run(partial(_logits, model, torch.cat(ids, dim=1), ends)).float()
-    except (RuntimeError, TypeError, ValueError):
-        return False  # the model's code and this attention do not fit together
-    expected = torch.cat(alone, dim=1).float()
-    allowed = 1e-4
-    if {model.dtype, alone[0].dtype} != {torch.float32}:
-        allowed = 0.02 * float(expected.max() - expected.min())
-    return bool((packed - expected).abs().max() <= allowed)
+    for name, attend, mask in (
+        (OWN, _attend, _mask),
+        (_ROW_BY_ROW, partial(_attend, varlen=False), _mask),
+        (_MASKED, _attend, eager_mask),
+    ):
+        AttentionInterface.register(name, attend)
+        AttentionMaskInterface.register(name, mask)

@@ -3,6 +3,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 from typing import Any, Protocol
 
 import numpy as np
@@ -101,16 +102,15 @@ def pack(bins: Sequence[Bin], places: Sequence[str] = ()) -> Batch:
 
 
 def pad(bins: Sequence[Bin], places: Sequence[str] = ()) -> Batch:
-    """Bins of one row each, side by side, for models whose rows cannot share a sequence."""
-    if any(len(one.cu_seqlens) != 2 for one in bins):
-        raise ValueError("only bins of one row can be padded")
-    longest = max(len(one.ids) for one in bins)
+    """All rows of all bins side by side, for models whose rows cannot share a sequence."""
+    rows = [(one, slice(*ends)) for one in bins for ends in pairwise(map(int, one.cu_seqlens))]
+    longest = max(row.stop - row.start for _, row in rows)
     length = -(-longest // PAD_MULTIPLE) * PAD_MULTIPLE
-    ids = np.zeros((len(bins), length), dtype=np.int64)
-    loss_weights = np.zeros((len(bins), length), dtype=np.float32)
-    for index, one in enumerate(bins):
-        ids[index, : len(one.ids)] = one.ids
-        loss_weights[index, : len(one.ids)] = one.weights
+    ids = np.zeros((len(rows), length), dtype=np.int64)
+    loss_weights = np.zeros((len(rows), length), dtype=np.float32)
+    for index, (one, row) in enumerate(rows):
+        ids[index, : row.stop - row.start] = one.ids[row]
+        loss_weights[index, : row.stop - row.start] = one.weights[row]
     inner = np.broadcast_to(np.arange(length), ids.shape).reshape(-1)
     targets, weights = _targets(loss_weights.reshape(-1), inner)
     return Batch(

@@ -19,6 +19,7 @@ from yeto.backends.torch.device import Device
 from yeto.backends.torch.devices import DEVICES
 from yeto.tasks.causal_lm import attention
 from yeto.tasks.causal_lm.batch import Batch
+from yeto.tasks.causal_lm.decoder import decoder_of
 
 __all__ = ["Batch", "TargetLoss", "probe_of"]
 
@@ -146,7 +147,7 @@ class TargetLoss:
         self._compute = compute
         self._run = run
         base: Any = model.get_base_model() if hasattr(model, "get_base_model") else model
-        self._decoder = base.get_decoder() if hasattr(base, "get_decoder") else None
+        self._decoder = decoder_of(base)
         self._head = _trained_copy(base.get_output_embeddings())
         config = base.config.get_text_config()
         device = next(model.parameters()).device.type
@@ -155,8 +156,7 @@ class TargetLoss:
             getattr(config, "final_logit_softcapping", None),
             chunk_bytes or CHUNK_BYTES.get(device, Device.loss_chunk_bytes),
         )
-        self.selective = self._decoder is not None and self._decoder is not base
-        self.selective = self.selective and hasattr(self._head, "weight")
+        self.selective = self._decoder is not base and hasattr(self._head, "weight")
 
     def __call__(self, batch: Batch) -> torch.Tensor:
         """float32 scalar: the weighted sum of the negative log-likelihoods of the targets."""
@@ -173,7 +173,6 @@ class TargetLoss:
                 loss = _plain_loss(self._forward(self._model, batch).logits, batch)
                 fixed = loss.detach()
                 return fixed + self._form.gradients * (loss - fixed)
-            assert self._decoder is not None
             hidden = self._forward(self._decoder, batch).last_hidden_state
             return self._selected(hidden, batch)
 
@@ -203,7 +202,6 @@ class TargetLoss:
             torch.set_grad_enabled(True)  # for the head; the decoder's steps need not be kept
             return output
 
-        assert self._decoder is not None
         hook = self._decoder.register_forward_hook(cut)
         try:
             with (
@@ -211,7 +209,9 @@ class TargetLoss:
                 self._precision(batch),
                 attention.rows(batch.cu_seqlens, batch.ids.shape[1]),
             ):
-                logits = self._forward(self._model, batch).logits
+                # A model would round its soft cap or scale in half precision, and we do not.
+                with self._head.register_forward_hook(lambda _module, _in, out: out.float()):
+                    logits = self._forward(self._model, batch).logits
                 targets = replace(
                     batch, positions=torch.arange(len(batch.labels)).to(logits.device)
                 )

@@ -52,7 +52,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         tensors, slices = parameters, []
         _set_first_values(named, options.seed, device)
     run = shards.run if shards else None
-    packs = attention.choose(base_of(model), options.attention_backend, device, run)
+    packs = attention.choose(base_of(model), options.attention_backend, device, run, dtype)
     adapted = TrainableModel(
         model,
         names,

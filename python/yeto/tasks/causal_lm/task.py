@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch.devices import choose_device
 from yeto.backends.torch.task import Task
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
@@ -20,7 +21,7 @@ from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.targets import check_suffixes
 from yeto.learner.token_data import TokenData
-from yeto.tasks.causal_lm import artifact, liger
+from yeto.tasks.causal_lm import artifact, attention, liger, linear_attention
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss, probe_of
 from yeto.tasks.causal_lm.model import describe, load_adapted
@@ -45,6 +46,7 @@ class CausalLM(Task):
 
     @classmethod
     def fetch(cls, options: Options) -> BaseFolder:
+        attention.check_backend(options.attention_backend, *choose_device(options))
         base = open_model(options, fetch_weights=True)
         load_config(base)
         return base
@@ -61,7 +63,7 @@ class CausalLM(Task):
         self.model = model
         self._saver = artifact.Saver(model, options, base, tokenizer)
         self.packing = self._can_pack()
-        data = TokenData(options, dataset, self.packing)
+        data = TokenData(options, dataset, self._plans_packed())
         loss = TargetLoss(model.model, options.loss_chunk, model.compute, model.run)
         self.data, self.longest, self.loss = data, data.longest, loss
         probe = self.collate(self.longest[-1:]).to(model.device)
@@ -95,10 +97,26 @@ class CausalLM(Task):
         if self.model.packs:
             return True
         reason = "packed examples would attend to each other in this model"
-        if self._options.packing == "on":
+        if attention.scales_by_place(self.model.base):
+            reason = "this model's attention depends on a token's place in the packed sequence"
+        if self._options.packing == "on" and not self._was_packed_by_mistake():
             raise YetoError("E_MODEL", reason, "--packing on", "use --packing off")
         log.info(f"packing is disabled: {reason}")
         return False
+
+    def _plans_packed(self) -> bool:
+        """Whether the steps are made of packed sequences. A run of release 0.1.0 keeps the steps
+        that it had; `collate` computes either kind correctly."""
+        if self._options.recipe_version != 1 or self._options.packing == "off":
+            return self.packing
+        config = self.model.base.config.get_text_config()
+        unpacked = linear_attention.install(self.model.base) or hasattr(config, "index_topk")
+        if unpacked and self._options.packing == "auto":
+            return False
+        return self.packing or self._was_packed_by_mistake()
+
+    def _was_packed_by_mistake(self) -> bool:
+        return self._options.recipe_version == 1 and attention.scales_by_place(self.model.base)
 
 
 def quiet_libraries() -> None:
@@ -110,6 +128,8 @@ def quiet_libraries() -> None:
     from transformers.utils import logging
 
     logging.set_verbosity_error()
+    # This logger says when a layer runs without its fast kernel.
+    logging.get_logger("transformers.integrations.hub_kernels").setLevel(logging.WARNING)
     logging.disable_progress_bar()
 
 

@@ -21,7 +21,7 @@ inline constexpr DeviceKind kDevices[] = {
      .accelerator = true,
      .probe =
          "nvidia-smi --query-gpu=name,memory.total,driver_version --format=csv,noheader,nounits",
-     .extras = "qlora"},
+     .extras = "qlora,linear-attention"},
 };
 
 // Returns null for a kind of device that this build cannot run on.
