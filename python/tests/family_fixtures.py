@@ -121,7 +121,7 @@ PUBLISHED: dict[str, Family] = {
         "Gemma 4 without towers",
         _GEMMA4 | dict(attention_k_eq_v=True, num_global_key_value_heads=1),
         dict(
-            vision_config=dict(patch_size=2, mm_embed_dim=16, mm_posemb_size=8, output_proj_dims=16),
+            vision_config=dict(patch_size=2, mm_embed_dim=8, mm_posemb_size=8, output_proj_dims=8),
             audio_config=dict(audio_embed_dim=16),
         ),
     ),
@@ -169,7 +169,7 @@ PUBLISHED: dict[str, Family] = {
     "laguna": Family("Laguna", _HEADS | _EXPERTS | dict(shared_expert_intermediate_size=16)),
     "nemotron_h": Family(
         "Nemotron 3",
-        {key: value for key, value in _HEADS.items() if key != "num_hidden_layers"} | _ROUTED | dict(
+        {key: _HEADS[key] for key in _HEADS if key != "num_hidden_layers"} | _ROUTED | dict(
             layers_block_type=["mamba", "moe", "attention", "mlp"], ssm_state_size=4,
             mamba_num_heads=4, mamba_head_dim=8, n_groups=2, chunk_size=16,
             moe_shared_expert_intermediate_size=16,

@@ -12,7 +12,7 @@ _LEGACY, _FLAGS = "yeto.legacy.training", "yeto.legacy.flags"
 
 # Old modules of yeto.learner, and the modules that have their names.
 MODULES = {
-    "artifact": [f"{_LM}.artifact", "yeto.learner.manifest", _LEGACY],
+    "artifact": [f"{_LM}.artifact", f"{_LM}.whole_model", "yeto.learner.manifest", _LEGACY],
     "attention": [f"{_LM}.attention"],
     "autoscale": [f"{_TORCH}.autoscale"],
     "batch": [f"{_LM}.batch"],
@@ -25,7 +25,7 @@ MODULES = {
     "lora": [f"{_TORCH}.lora"],
     "loss": [f"{_LM}.loss"],
     "memory": [f"{_TORCH}.memory"],
-    "model": [f"{_LM}.model", f"{_TORCH}.model", f"{_TORCH}.memory", _LEGACY],
+    "model": [f"{_LM}.model", f"{_LM}.layers", f"{_TORCH}.model", f"{_TORCH}.memory", _LEGACY],
     "nf4": [f"{_TORCH}.nf4"],
     "optimize": [f"{_TORCH}.optimizer", "yeto.learner.non_finite"],
     "plot": ["yeto.report.loss", "yeto.report.chart"],
@@ -46,6 +46,7 @@ NAMES = {
     "metrics": {_LEGACY: "memory_bytes"},
     "options": {_FLAGS: "OPTIMIZERS parser"},
     "ranks": {f"{_TORCH}.distributed": "Group choose_card start"},
+    "targets": {_LEGACY: "check_suffixes"},
 }
 
 

@@ -106,7 +106,7 @@ def open_base(
     tensors: dict[str, tuple[int, ...]] = {}
     if weights_fetched:
         files, tensors = _weights(path)
-    if "quantization_config" in config:
+    if any("quantization_config" in part for part in (config, config.get("text_config") or {})):
         raise YetoError(
             "E_MODEL",
             "pre-quantized weights are not supported",

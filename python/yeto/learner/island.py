@@ -11,6 +11,7 @@ from yeto.errors import YetoError
 from yeto.learner.backend import load_backend
 from yeto.learner.checkpointer import (
     APART_S,
+    PARAMS,
     Checkpointer,
     exchange_in,
     trainer_state_in,
@@ -103,6 +104,8 @@ class Island:
         self._exchange = Exchange()
         state = self._checkpointer.find()
         if state is not None:
+            if not state.facts:  # weights alone, which may come from another release or trainer
+                state.tensors[PARAMS] = parameters.adopt(state.tensors[PARAMS])
             trainer.load_state_dict(trainer_state_in(state, parameters.names, ranks.rank))
             if state.facts:
                 self._loop.restore(state.facts)

@@ -101,6 +101,10 @@ class Parameters:
         for tensor, array in zip(self.tensors, arrays, strict=True):
             tensor[...], array[...] = array, tensor.copy()
 
+    def adopt(self, stored: Mapping[str, Any]) -> dict[str, Any]:
+        """Weights that another run saved, under this run's names."""
+        return dict(stored)
+
     def broadcast(self, indices: Sequence[int], ranks: Ranks) -> None:
         """Gives all ranks rank 0's values of these tensors."""
         for index in indices:

@@ -2,7 +2,7 @@
 """Which linear layers get an adapter: from a flag and the names of modules to suffixes."""
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
 from yeto.errors import YetoError
@@ -12,7 +12,9 @@ HEADS = frozenset({"lm_head", "embed_out", "output"})
 EMBEDDINGS = frozenset({"embed_tokens", "embed_in", "wte", "wpe", "word_embeddings"})
 # Linear layers that decide where a token goes, not what becomes of it.
 ROUTERS = frozenset({"gate", "router", "shared_expert_gate"})
-_ATTENTION = re.compile(r"(^|\.)(\w*attn\w*|\w*attention\w*)\.")
+_ATTENTION = re.compile(r"(^|\.)(\w*attn\w*|\w*attention\w*)\.|\.mixer\.[qkvo]_proj$")
+_FEED_FORWARD = re.compile(r"\.\w*(mlp|feed_forward|ffn|moe)\w*\.")
+_BLOCK = re.compile(r".*?\.\d+\.")
 _EXPERTS = re.compile(r"(^|\.)experts(\.|$)")
 
 
@@ -20,9 +22,9 @@ def resolve(flag: str, linear_names: Iterable[str], experts: bool = False) -> li
     """What to adapt, sorted: suffixes, or full names for a pattern. `linear_names` are the full
     names of all linear modules; `experts` says that the model is a mixture of experts.
 
-    auto is all linear layers of the blocks, and attention alone for a mixture of experts. The head
-    is taken only where it is named. Raises YetoError (E_MODEL) if nothing matches, listing the
-    suffixes there are.
+    auto is all linear layers of the blocks, and for a mixture of experts each block's attention or
+    what the block has in its place. The head is taken only where it is named. Raises YetoError
+    (E_MODEL) if nothing matches, listing the suffixes there are.
     """
     every = list(linear_names)
     experts = experts or any(_EXPERTS.search(name) for name in every)
@@ -30,13 +32,15 @@ def resolve(flag: str, linear_names: Iterable[str], experts: bool = False) -> li
     counts = Counter(name.rsplit(".", 1)[-1] for name in names)
     if flag.startswith("re:"):
         chosen = {name for name in names if re.fullmatch(flag[3:], name)}
-    elif flag == "attention" or (flag == "auto" and experts):
-        chosen = _attention(names)
+    elif flag == "attention":
+        chosen = _suffixes([name for name in names if _ATTENTION.search(name)], names)
+    elif flag == "auto" and experts:
+        chosen = _suffixes(_token_mixers(names), names)
     elif flag in PRESETS:
         chosen = set(counts) - HEADS - ROUTERS
     else:
         chosen = set(flag.split(","))
-        missing = {suffix for suffix in chosen if not _found(suffix, names)}
+        missing = {suffix for suffix in chosen if not any(matches([suffix], n) for n in names)}
         if missing:
             raise _no_match(flag, missing, counts, experts)
     if not chosen:
@@ -49,32 +53,33 @@ def is_plain(name: str) -> bool:
     return name.rsplit(".", 1)[-1] not in HEADS | ROUTERS
 
 
-def _attention(names: list[str]) -> set[str]:
-    """Suffixes of the linear layers inside attention modules: the last part of a name, with the
-    part before it where other layers end in the same word."""
-    inside = [name for name in names if _ATTENTION.search(name)]
+def matches(suffixes: Iterable[str], name: str) -> bool:
+    """Whether PEFT selects the module `name` for these target modules."""
+    return f".{name}".endswith(tuple(f".{suffix}" for suffix in suffixes))
+
+
+def _token_mixers(names: list[str]) -> list[str]:
+    """Of each block: its attention, else its convolution or state-space layers, else all."""
+    blocks = defaultdict(list)
+    for name in filter(is_plain, names):
+        if block := _BLOCK.match(name):
+            blocks[block[0]].append(name)
+    found = []
+    for layers in blocks.values():
+        attention = [name for name in layers if _ATTENTION.search(name)]
+        found += attention or [name for name in layers if not _FEED_FORWARD.search(name)] or layers
+    return found
+
+
+def _suffixes(inside: list[str], names: list[str]) -> set[str]:
+    """Suffixes that select `inside` among `names`: the last part of a name, with the part before
+    it where other layers end in the same word."""
     outside = {name.rsplit(".", 1)[-1] for name in set(names) - set(inside)}
     suffixes = set()
     for name in inside:
         leaf = name.rsplit(".", 1)[-1]
         suffixes.add(".".join(name.split(".")[-2:]) if leaf in outside else leaf)
     return suffixes
-
-
-def _found(suffix: str, names: list[str]) -> bool:
-    return any(name == suffix or name.endswith(f".{suffix}") for name in names)
-
-
-def check_suffixes(flag: str, tensors: Mapping[str, tuple[int, ...]]) -> None:
-    """The same refusal for named suffixes from weight names alone, before any model is built."""
-    if flag in PRESETS or flag.startswith("re:") or not tensors:
-        return
-    matrices = [
-        name.removesuffix(".weight")
-        for name, shape in tensors.items()
-        if name.endswith(".weight") and len(shape) == 2 and "embed" not in name
-    ]
-    resolve(flag, [*matrices, "lm_head"])  # a tied head has no weight of its own in the files
 
 
 def _no_match(flag: str, missing: set[str], counts: Mapping[str, int], experts: bool) -> YetoError:

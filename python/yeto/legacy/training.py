@@ -19,6 +19,7 @@ from yeto.learner.options import Options
 from yeto.learner.publish import publish_artifact, publish_description
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import State
+from yeto.learner.targets import PRESETS, resolve
 from yeto.tasks.causal_lm.artifact import Saver
 
 Adapted = TrainableModel
@@ -79,3 +80,15 @@ def save_description(
 ) -> None:
     saver = Saver(adapted, options, provenance.base, provenance.tokenizer)
     publish_description(path, options, provenance, saver.contents(), saver.save_config)
+
+
+def check_suffixes(flag: str, tensors: Mapping[str, tuple[int, ...]]) -> None:
+    """The same refusal for named suffixes from weight names alone, before any model is built."""
+    if flag in PRESETS or flag.startswith("re:") or not tensors:
+        return
+    matrices = [
+        name.removesuffix(".weight")
+        for name, shape in tensors.items()
+        if name.endswith(".weight") and len(shape) == 2 and "embed" not in name
+    ]
+    resolve(flag, [*matrices, "lm_head"])  # a tied head has no weight of its own in the files

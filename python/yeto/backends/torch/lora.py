@@ -83,6 +83,11 @@ def _dora_scale(
     return magnitude / norm
 
 
+def _has_own_forward(base: Any) -> bool:
+    """Whether this is a model's own subclass of Linear, which may compute more than x·Wᵀ + b."""
+    return isinstance(base, torch.nn.Linear) and type(base).__module__.startswith("transformers")
+
+
 class LoraLinear(Linear):
     """One active adapter on a frozen linear layer; whatever else goes PEFT's way."""
 
@@ -90,6 +95,7 @@ class LoraLinear(Linear):
         name = self.active_adapters[0] if len(self.active_adapters) == 1 else None
         simple = (
             name in self.lora_A
+            and not _has_own_forward(self.get_base_layer())
             and not (args or kwargs or self.disable_adapters or self.merged)
             and (not self.training or isinstance(self.lora_dropout[name], torch.nn.Identity))
         )

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A PyTorch model and its trained tensors."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -44,6 +44,10 @@ class TrainableModel(Parameters):
     shards: Shards | None = None
     slices: list[Slice] = field(default_factory=list)
     parameters: list[Any] = field(default_factory=list)
+    migrate: Callable[[Mapping[str, Any]], dict[str, Any]] = dict
+
+    def adopt(self, stored: Mapping[str, Any]) -> dict[str, Any]:
+        return self.migrate(stored)
 
     @property
     def framework(self) -> str:

@@ -15,8 +15,8 @@ from typing import Any
 import torch
 
 from yeto.backends.torch import nf4
-from yeto.learner import targets
-from yeto.tasks.causal_lm.model import linear_layers
+from yeto.tasks.causal_lm.layers import plain_layers
+from yeto.tasks.causal_lm.pretrained import auto_class
 
 PROMPTS = (
     "The capital of France is",
@@ -38,19 +38,28 @@ PROMPTS = (
 )
 
 
+def _open(folder: Path, adapter: Path) -> Any:
+    """The model in float32, with the class whose layers the adapter names."""
+    from safetensors import safe_open
+    from transformers import AutoConfig
+
+    with safe_open(adapter / "adapter_model.safetensors", framework="pt") as file:
+        loader = auto_class(AutoConfig.from_pretrained(folder), file.keys())
+    return loader.from_pretrained(folder, dtype=torch.float32)
+
+
 def as_trained(base: Path, adapter: Path, rows: int) -> Any:
     """The base with the adapter beside it, in 4 bits and with added rows if training had them."""
     from peft import PeftModel
-    from transformers import AutoModelForCausalLM
 
-    model: Any = AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32)
+    model = _open(base, adapter)
     if model.get_input_embeddings().num_embeddings != rows:
         model.resize_token_embeddings(rows, mean_resizing=False)
     manifest = adapter / "yeto_manifest.json"
     trained = json.loads(manifest.read_text()).get("adapter") if manifest.is_file() else None
     packed = (trained or {}).get("base_quant") or {}
     if packed.get("kind") == "nf4":
-        blocks = [name for name in linear_layers(model) if targets.is_plain(name)]
+        blocks = plain_layers(model)
         nf4.quantize_model(model, blocks, packed.get("double") is not False, torch.device("cpu"))
     return PeftModel.from_pretrained(model, adapter)
 
@@ -62,11 +71,11 @@ def logits_of(model: Any, texts: list[torch.Tensor]) -> list[torch.Tensor]:
 
 
 def compare(base: Path, adapter: Path, merged: Path, prompts: int) -> dict[str, Any]:
-    from transformers import AutoModelForCausalLM, AutoTokenizer
+    from transformers import AutoTokenizer
 
     tokenizer = AutoTokenizer.from_pretrained(merged)
     texts = [tokenizer(text, return_tensors="pt")["input_ids"] for text in PROMPTS[:prompts]]
-    model: Any = AutoModelForCausalLM.from_pretrained(merged, dtype=torch.float32)
+    model = _open(merged, adapter)
     found, rows = logits_of(model, texts), model.get_input_embeddings().num_embeddings
     del model  # one of the two is in memory at a time
     wanted = logits_of(as_trained(base, adapter, rows), texts)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model with what is trained of it, and the trained tensors by canonical name."""
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import torch
@@ -15,9 +17,9 @@ from yeto.learner import lora_init, targets
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.tasks.causal_lm import attention
+from yeto.tasks.causal_lm import attention, first_recipe, layers
 from yeto.tasks.causal_lm.placement import Placement
-from yeto.tasks.causal_lm.pretrained import load_tokenizer, token_count
+from yeto.tasks.causal_lm.pretrained import auto_class, load_config, load_tokenizer, token_count
 
 ADAPTER = "default"
 
@@ -32,9 +34,19 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         model = _load(base, torch.float32 if full and not shared_out else dtype)
     _fit_vocabulary(model, options, base)
     _settle_ties(model, options)
+    first = options.recipe_version == 1
+    # Snapshots and checkpoints know the tensors by these names.
+    run_name = layers.text_name if first and first_recipe.is_text_only(model) else str
     chosen: list[str] = []
-    if not full:
-        model, chosen = _add_adapter(model, options, device)
+    former: set[str] = set()
+    if full:
+        _freeze_others(model, (first_recipe.trained if first else layers.trained_by_text)(model))
+    else:
+        former = first_recipe.adapted_layers(model, options.lora_targets)
+        choose = first_recipe.choose_targets if first else layers.choose_targets
+        selected = choose(model, options.lora_targets)
+        chosen = sorted(map(run_name, selected.modules))
+        model = _add_adapter(model, selected, options, device)
     shards = None
     if shared_out:
         own = [] if full else [p for p in model.parameters() if p.requires_grad]
@@ -42,7 +54,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         placement.fill(model)
     else:
         model.to(device)
-    named = _trained_tensors(model)
+    named = {run_name(name): tensor for name, tensor in trained_tensors(model).items()}
     names = sorted(named)
     parameters = [named[name] for name in names]
     if full and shared_out:
@@ -66,10 +78,27 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         shards,
         slices,
         parameters if slices else [],
+        dict if full else partial(first_recipe.migrate, own=named, former=former),
     )
     adapted.set_checkpointing(options.gradient_checkpointing == "on")
     model.train()
     return adapted
+
+
+def check_targets(options: Options, base: BaseFolder) -> None:
+    """Refuses named `--lora-targets` as `load_adapted` would, without loading any weights."""
+    if options.tuning == "full" or options.lora_targets in targets.PRESETS:
+        return
+    config = load_config(base)
+    with torch.device("meta"):
+        model = auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
+    layers.choose_targets(model, options.lora_targets)
+
+
+def _freeze_others(model: Any, trained: Callable[[str], bool]) -> None:
+    for name, parameter in model.named_parameters():
+        if not trained(name):
+            parameter.requires_grad_(False)
 
 
 def _set_first_values(
@@ -101,10 +130,9 @@ def _is_shared_out(
 
 
 def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
-    from transformers import AutoModelForCausalLM
-
+    loader = auto_class(load_config(base), base.tensors)
     try:
-        loaded: Any = AutoModelForCausalLM.from_pretrained(
+        loaded: Any = loader.from_pretrained(
             base.path,
             dtype=dtype,
             use_safetensors=True,
@@ -120,7 +148,8 @@ def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
             "check that the weights match config.json",
         ) from error
     model, info = loaded
-    missing = sorted(info.get("missing_keys", ()))
+    # Some people remove the towers from a multimodal model's files.
+    missing = sorted(filter(layers.in_text_model(model), info.get("missing_keys", ())))
     if missing:  # the library would go on with random numbers in their place
         raise YetoError(
             "E_MODEL",
@@ -172,30 +201,17 @@ def _leaf(model: Any, wanted: Any) -> str:
     return next(n for n, module in model.named_modules() if module is wanted).rsplit(".", 1)[-1]
 
 
-def linear_layers(model: Any) -> dict[str, type]:
-    """The kind of each linear layer, by its name."""
-    from transformers.pytorch_utils import Conv1D
-
-    return {
-        name: type(module)
-        for name, module in model.named_modules()
-        if isinstance(module, torch.nn.Linear | Conv1D)
-    }
-
-
-def _add_adapter(model: Any, options: Options, device: torch.device) -> tuple[Any, list[str]]:
-    """The frozen model with a LoRA adapter, and the resolved names of its targets."""
+def _add_adapter(model: Any, chosen: layers.Targets, options: Options, device: torch.device) -> Any:
+    """The frozen model with a LoRA adapter."""
     from peft import LoraConfig, get_peft_model
     from transformers.pytorch_utils import Conv1D
 
     from yeto.backends.torch.lora import LoraLinear
 
     model.requires_grad_(False)
-    kinds = linear_layers(model)
-    experts = any(".experts" in name for name, _ in model.named_modules())
-    chosen = targets.resolve(options.lora_targets, kinds, experts)
+    kinds = layers.linear_layers(model)
     if options.base_quantization == "nf4":
-        blocks = [name for name in kinds if targets.is_plain(name)]
+        blocks = layers.plain_layers(model)
         if not blocks or Conv1D in {kinds[name] for name in blocks}:
             raise YetoError(
                 "E_MODEL",
@@ -210,7 +226,8 @@ def _add_adapter(model: Any, options: Options, device: torch.device) -> tuple[An
         r=options.lora_r,
         lora_alpha=alpha,
         lora_dropout=options.lora_dropout,
-        target_modules=chosen,
+        target_modules=chosen.modules,
+        exclude_modules=chosen.excluded,
         modules_to_save=[_leaf(model, full[name]) for name in options.train_modules] or None,
         use_rslora=options.rslora,
         use_dora=options.dora,
@@ -220,8 +237,10 @@ def _add_adapter(model: Any, options: Options, device: torch.device) -> tuple[An
     )
     config._register_custom_module({torch.nn.Linear: LoraLinear, Conv1D: LoraLinear})
     adapted = get_peft_model(model, config)
+    # PEFT made a set of it, whose order differs between processes.
+    adapted.peft_config[ADAPTER].target_modules = chosen.modules
     _join_copies(adapted)
-    return adapted, chosen
+    return adapted
 
 
 def _join_copies(model: Any) -> None:
@@ -238,7 +257,7 @@ def _join_copies(model: Any) -> None:
                 trained.register_forward_pre_hook(lambda _m, inputs: (inputs[0].float(),))
 
 
-def _trained_tensors(model: Any) -> dict[str, torch.nn.Parameter]:
+def trained_tensors(model: Any) -> dict[str, torch.nn.Parameter]:
     """The trainable parameters by the names under which they are saved."""
     trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
     if not hasattr(model, "get_base_model"):

@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """A base model's tokenizer and configuration as objects of Transformers."""
 
+from collections.abc import Iterable
 from typing import Any
 
 from yeto.errors import YetoError, first_line
 from yeto.learner.base import BaseFolder
 from yeto.text.tokenizer import cut_as_in_file, load_error, optional_json
+
+# Transformers has no causal class for these, but their image-text class trains on text alone.
+_IMAGE_TEXT_ONLY = ("kimi_k25", "mistral3")
 
 
 def token_count(tokenizer: Any) -> int:
@@ -46,7 +50,6 @@ def load_tokenizer(base: BaseFolder, grows: bool = False) -> Any:
 def load_config(base: BaseFolder) -> Any:
     """The model's configuration object; its kind must be a causal language model."""
     from transformers import AutoConfig
-    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING_NAMES
 
     try:
         config = AutoConfig.from_pretrained(base.path, trust_remote_code=base.code)
@@ -58,7 +61,7 @@ def load_config(base: BaseFolder) -> Any:
             "a model with custom code needs --trust-remote-code",
         ) from error
     own = base.code and "AutoModelForCausalLM" in getattr(config, "auto_map", {})
-    if not own and config.model_type not in MODEL_FOR_CAUSAL_LM_MAPPING_NAMES:
+    if not (own or causal_class_name(config) or config.model_type in _IMAGE_TEXT_ONLY):
         raise YetoError(
             "E_MODEL",
             f"a model of type {config.model_type} is not a causal language model",
@@ -66,6 +69,28 @@ def load_config(base: BaseFolder) -> Any:
             "use a text model with a language-model head",
         )
     return config
+
+
+def causal_class_name(config: Any) -> str | None:
+    """The class that AutoModelForCausalLM loads for a configuration."""
+    from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING_NAMES
+
+    return MODEL_FOR_CAUSAL_LM_MAPPING_NAMES.get(config.model_type)
+
+
+def auto_class(config: Any, tensor_names: Iterable[str]) -> Any:
+    """The Auto class whose model has tensors of these names, or the published ones if none are
+    known. For a multimodal model that is the whole model, as servers load it."""
+    import transformers
+    from transformers.models.auto.modeling_auto import MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING_NAMES
+
+    nested = ["language_model." in name for name in tensor_names]
+    whole = (
+        config.model_type in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING_NAMES
+        and (any(nested) or not nested or not causal_class_name(config))
+        and not type(config).__module__.startswith("transformers_modules")  # custom code
+    )
+    return transformers.AutoModelForImageTextToText if whole else transformers.AutoModelForCausalLM
 
 
 def stop_ids(base: BaseFolder, tokenizer: Any) -> set[int]:

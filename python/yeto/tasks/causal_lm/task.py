@@ -19,12 +19,11 @@ from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.learner.targets import check_suffixes
 from yeto.learner.token_data import TokenData
 from yeto.tasks.causal_lm import artifact, attention, liger, linear_attention
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss, probe_of
-from yeto.tasks.causal_lm.model import describe, load_adapted
+from yeto.tasks.causal_lm.model import check_targets, describe, load_adapted
 from yeto.tasks.causal_lm.pretrained import load_config, load_tokenizer
 from yeto.tasks.causal_lm.sample import Speaker
 
@@ -40,7 +39,7 @@ class CausalLM(Task):
     def check(cls, options: Options) -> dict[str, Any]:
         base = open_model(options, fetch_weights=False)
         config = load_config(base)
-        check_suffixes(options.lora_targets, base.tensors)
+        check_targets(options, base)
         load_tokenizer(base, options.trains_vocabulary)
         return check_inputs(options, base) | {"model_type": config.model_type}
 
@@ -83,7 +82,7 @@ class CausalLM(Task):
 
     @property
     def saved_dtype(self) -> torch.dtype:
-        return artifact.stored_dtype(self._base)
+        return self._saver.saved_dtype
 
     def save(self, folder: Path, trained: bool, gathered: Mapping[str, torch.Tensor]) -> None:
         self._saver.save(folder, trained, gathered)
