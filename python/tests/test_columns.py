@@ -8,6 +8,7 @@ the command that the native program starts.
 from __future__ import annotations
 
 import datetime
+import io
 import json
 import subprocess
 import sys
@@ -101,12 +102,20 @@ def test_a_file_that_expands_to_endless_rows_is_refused(tmp_path: Path) -> None:
     assert "in 3000000 rows" in told and "decompression bomb" in told
 
 
-def test_one_large_value_in_many_rows_is_not_expanded_at_once(tmp_path: Path) -> None:
-    path = tmp_path / "a.parquet"
+@pytest.mark.parametrize("name", ["a.parquet", "file.arrow"])
+def test_one_large_value_in_many_rows_is_not_expanded_at_once(name: str, tmp_path: Path) -> None:
     column = pyarrow.DictionaryArray.from_arrays([0] * 2000, ["x" * (8 << 20)])
-    table = pyarrow.table({"text": column})
-    parquet.write_table(table, path, compression="zstd", store_schema=False)
+    path = write(tmp_path / name, pyarrow.table({"text": column}))
     batch, _ = next(columns.batches(str(path)))
-    assert batch.nbytes < 100 << 20
+    assert batch.num_rows <= 8
+
+
+def test_a_file_that_expands_without_end_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(columns, "EXPANSION_BYTES", 1 << 20)
+    path = tmp_path / "a.parquet"
+    column = pyarrow.DictionaryArray.from_arrays([0] * 100_000, ["x" * 100_000])
+    parquet.write_table(pyarrow.table({"text": column}), path, compression="zstd")
     with pytest.raises(YetoError, match="expands to at least"):
-        columns.check_expansion(str(path), batch.nbytes * 2000 // batch.num_rows, 2000)
+        columns.write_file(str(path), io.BytesIO())

@@ -5,7 +5,9 @@ import csv
 import gzip
 import io
 import json
+import os
 import random
+import tracemalloc
 from dataclasses import dataclass, field
 
 import pyarrow
@@ -119,6 +121,11 @@ def test_a_header_of_unknown_names_is_found_by_its_width(read):
     ]
 
 
+def test_a_table_inside_a_cell_does_not_decide_the_layout(read):
+    cell = "Results:\n| input | output | text |\n" + "| a | b | c |\n" * 30
+    assert read(saved([["1", cell]] * 2, ["id", "text"])).rows == [{"id": "1", "text": cell}] * 2
+
+
 def test_commas_in_a_single_column_are_text(read):
     rows = read('text\nOne, two\n"Three\nfour, five"\nSix, seven\n').rows
     assert rows == [{"text": "One, two"}, {"text": "Three\nfour, five"}, {"text": "Six, seven"}]
@@ -192,6 +199,20 @@ def test_a_row_above_the_limit_is_skipped_to_its_end(read, cell):
     result = read(saved([["a", "b"], ["q", cell], ["c", "d"]]))
     assert result.dropped == {3: "+"}
     assert list(result.by_line) == [2, 4 + cell.count("\n")]
+
+
+def test_memory_depends_on_the_row_and_not_on_the_file(tmp_path):
+    row_bytes = 1 << 20
+    path = tmp_path / "rows.csv"
+    path.write_text(saved([["q", "x" * row_bytes]] * 50))
+    tracemalloc.start()
+    try:
+        with open(os.devnull, "wb") as out:
+            tables.write_tables([str(32 << 20), KNOWN, str(path), path.name], out)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 20 * row_bytes
 
 
 def test_an_open_quote_does_not_swallow_a_large_file(read):

@@ -21,8 +21,7 @@ from yeto.errors import YetoError
 
 BATCH_ROWS = 512
 BATCH_BYTES = 8 << 20  # Large rows come in smaller batches.
-# A file may expand to this many bytes, plus EXPANSION_RATIO_MAX for each of its own bytes. The
-# ratio is higher than for compressed text because dictionaries store a repeated value only once.
+# A file may expand to this many bytes, plus EXPANSION_RATIO_MAX for each of its own bytes.
 EXPANSION_BYTES = 256 << 20
 EXPANSION_RATIO_MAX = 1000
 # A file may have this many rows, plus ten for each of its bytes.
@@ -46,7 +45,7 @@ def batches(path: str) -> Iterator[tuple[Any, int]]:
         check_expansion(path, unpacked, table.metadata.num_rows)
         done = 0
         for index, group in enumerate(groups):
-            for batch in table.iter_batches(rows_per_batch(row_bytes(group), 1), [index]):
+            for batch in table.iter_batches(rows_per_batch(row_bytes(group)), [index]):
                 done += batch.num_rows
                 yield batch, size * done // max(table.metadata.num_rows, 1)
         return
@@ -63,14 +62,15 @@ def batches(path: str) -> Iterator[tuple[Any, int]]:
 
 
 def slices(batch: Any, behind: int) -> Iterator[tuple[Any, int]]:
-    step = rows_per_batch(batch.nbytes, batch.num_rows)
+    # Every row may refer to one large value of a dictionary.
+    shared = sum(one.dictionary.nbytes for one in batch.columns if hasattr(one, "dictionary"))
+    step = rows_per_batch(batch.nbytes // max(batch.num_rows, 1) + shared // 8)
     for begin in range(0, batch.num_rows, step):
         yield batch.slice(begin, step), behind
 
 
-def rows_per_batch(size: int, rows: int) -> int:
-    """How many rows to convert at once, if `rows` of them take `size` bytes."""
-    return max(1, min(BATCH_ROWS, BATCH_BYTES * rows // max(size, 1)))
+def rows_per_batch(row_size: int) -> int:
+    return max(1, min(BATCH_ROWS, BATCH_BYTES // max(row_size, 1)))
 
 
 def row_bytes(group: Any) -> int:
@@ -124,11 +124,12 @@ def line(row: dict[str, Any]) -> bytes:
 def write_file(path: str, out: BinaryIO) -> None:
     unpacked = count = 0
     for batch, behind in batches(path):
-        unpacked += batch.nbytes
-        count += batch.num_rows
-        check_expansion(path, unpacked, count)
         rows = batch.to_pylist(maps_as_pydicts="lossy")
-        out.write(b"\n".join([*map(line, rows), b"@%d\n" % behind]))
+        text = b"\n".join([*map(line, rows), b"@%d\n" % behind])
+        unpacked += len(text)
+        count += len(rows)
+        check_expansion(path, unpacked, count)
+        out.write(text)
     out.write(b".\n")
 
 

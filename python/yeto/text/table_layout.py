@@ -92,11 +92,12 @@ def find_layout(lines: list[str], separator: str, known: frozenset[str]) -> Layo
     return best if dialect == best.dialect else _layout(lines, dialect, known)
 
 
-def _fit(layout: Layout) -> tuple[int, float, int]:
+def _fit(layout: Layout) -> tuple[bool, int, int, int]:
+    """Layouts are compared by the text in full rows, since a cell may hold a table of its own."""
     width = len(layout.header)
-    explained = layout.share_of_full_rows * len(layout.sample) if width > 1 else 0
-    # A separator that only some cells contain must not turn the rows before them into a title.
-    return layout.known_names, explained - layout.rows_above, width
+    full = [row for row in layout.sample if len(row) == width > 1]
+    explained = sum(len(cell) + 1 for row in full for cell in row)
+    return layout.known_names > 0, explained, layout.known_names, width
 
 
 def _layout(lines: list[str], dialect: Dialect, known: frozenset[str]) -> Layout | None:

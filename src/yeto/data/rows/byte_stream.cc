@@ -179,18 +179,26 @@ Result<std::unique_ptr<ByteStream>> open_unlimited(const SourceFile& file) {
   return plain;
 }
 
-// Counts how far a compressed stream has expanded beyond kExpansionRatioMax. Ordinary data before
+// Text compresses 3 to 10 times, and padded token rows or shared prompts up to some hundred times
+// with zstd. One repeated row or character exceeds these ratios.
+constexpr std::uint64_t ratio_max(Packing packing) {
+  return packing == Packing::kGzip ? 150 : 1000;
+}
+
+// Counts how far a compressed stream has expanded beyond its ratio. Ordinary data before
 // a bomb earns it no credit, and ordinary data after a repetitive stretch pays that stretch off.
 class ExpansionMeter {
  public:
+  explicit ExpansionMeter(Packing packing) : ratio_(ratio_max(packing)) {}
   std::uint64_t add(std::uint64_t unpacked, std::uint64_t taken) {
     excess_ += unpacked;
-    excess_ -= std::min(excess_, (taken - taken_) * kExpansionRatioMax);
+    excess_ -= std::min(excess_, (taken - taken_) * ratio_);
     taken_ = taken;
     return excess_;
   }
 
  private:
+  const std::uint64_t ratio_;
   std::uint64_t excess_ = 0;
   std::uint64_t taken_ = 0;
 };
@@ -221,11 +229,11 @@ class LimitedBytes final : public ByteStream {
   // the whole file. Damage is left to the first stream, which still returns the rows before it.
   Status scan() const {
     YETO_ASSIGN(const std::unique_ptr<ByteStream> ahead, open_unlimited(file_));
-    ExpansionMeter meter;
+    ExpansionMeter meter(file_.packing);
     Bytes block(kBlock);
     while (const std::size_t got = ahead->read(block).value_or(0)) {
       if (meter.add(got, ahead->taken()) > allowance_) {
-        return too_much(strf("at over {} times its compressed size", kExpansionRatioMax));
+        return too_much(strf("at over {} times its compressed size", ratio_max(file_.packing)));
       }
     }
     return Unit{};
@@ -241,7 +249,7 @@ class LimitedBytes final : public ByteStream {
   const std::unique_ptr<ByteStream> stream_;
   const SourceFile file_;
   const std::uint64_t allowance_;
-  ExpansionMeter meter_;
+  ExpansionMeter meter_{file_.packing};
   std::uint64_t since_row_ = 0;
   bool scanned_ = false;
 };

@@ -25,11 +25,8 @@ class ByteStream {
   virtual void mark_row() {}
 };
 
-// Text compresses about 3 to 10 times, and a repeated row or character more than 250 times.
-inline constexpr std::uint64_t kExpansionRatioMax = 250;
-
-// The bytes that a compressed file may expand to without holding a row, and beyond
-// kExpansionRatioMax times its size: 256 MiB, or more if rows may be larger than by default.
+// The bytes that a compressed file may expand to without holding a row, and beyond the highest
+// plausible ratio: 256 MiB, or more if rows may be larger than by default.
 std::uint64_t expansion_allowance(std::uint64_t row_bytes_max);
 
 // Reading a compressed file fails with kData once it exceeds the allowance.

@@ -12,6 +12,7 @@ namespace yeto::data {
 namespace {
 
 constexpr std::uint64_t kLineBytesMax = std::uint64_t{1} << 30;
+constexpr std::uint64_t kOrdinaryRatio = 50;  // of the compression of a log, at most
 
 bool is_atif(JsonValue value) {
   return value.find("schema_version").text().starts_with("ATIF") ||
@@ -55,6 +56,9 @@ class FileConverter {
       }
       got = *piece;
       text.resize(before + got);
+      if (text.size() < kOrdinaryRatio * stream->taken()) {  // one large document is no bomb
+        stream->mark_row();
+      }
     }
     std::string_view whole = text;
     whole.remove_prefix(whole.starts_with("\xef\xbb\xbf") ? 3 : 0);
