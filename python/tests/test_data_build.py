@@ -9,6 +9,7 @@ import pytest
 from chat_fixtures import make_tokenizer, talk, write_rows
 
 from yeto._core import data
+from yeto.text.selftest import TALKS
 
 
 @pytest.fixture
@@ -54,6 +55,59 @@ def test_a_summary_names_the_flags_that_decide_about_turns(
     assert "--template-arg enable_thinking=false" in warning
     told = json.loads(data.summary({**recipe, "template_arg": ["enable_thinking=false"]}))
     assert not any("inference" in w for w in told["warnings"])
+
+
+def test_only_affected_rows_cause_warnings_and_fail_a_strict_check(recipe):
+    recipe = {**recipe, "val_rows": 0}
+    assert json.loads(data.summary({**recipe, "strict": True}))["warnings"] == []
+    thought = [*talk("q"), {"role": "assistant", "content": "a", "reasoning_content": "r"}]
+    write_rows(Path(recipe["data"][0]), [talk("q", "a"), thought, talk("<|eot_id|>", "a")])
+    omitted, spelled = json.loads(data.summary(recipe))["warnings"]
+    assert omitted.startswith("1 row kept") and "rows.jsonl:2: " in omitted
+    assert "<|eot_id|>" in spelled and "rows.jsonl:3: " in spelled
+    with pytest.raises(data.DataError, match="0 rows dropped and 2 noted"):
+        data.build({**recipe, "strict": True})
+    allowed = {"strict": True, "allow_special_tokens": True, "reasoning": "strip"}
+    assert json.loads(data.summary(recipe | allowed))["warnings"] == []
+
+
+def test_earlier_reasoning_is_listed_and_passes_a_strict_check(recipe, tmp_path):
+    make_tokenizer("qwen").save_pretrained(tmp_path / "qwen")
+    write_rows(Path(recipe["data"][0]), [TALKS["reasoning"]])
+    flags = {"model": str(tmp_path / "qwen"), "val_rows": 0, "strict": True}
+    (rule,) = json.loads(data.summary(recipe | flags))["rules"]
+    assert (rule["rule"], rule["noted"]) == ("earlier-reasoning", 1)
+
+
+def test_a_run_of_the_first_release_keeps_its_masks_in_a_cache_of_its_own(recipe):
+    row = {"prompt": "Say: ", "completion": "this"}
+    Path(recipe["data"][0]).write_text(json.dumps(row) + "\n")
+    recipe = {**recipe, "val_rows": 0}
+    old, new = (json.loads(data.summary({**recipe, "recipe_version": v})) for v in ("1", "2"))
+    assert old["cache"] != new["cache"] == data.build(recipe) and not new["found"]
+    assert (old["tokens"], old["targets"]) == (new["tokens"], 3) and new["targets"] == 4
+    assert "does not train 1 tokens" in old["warnings"][0] and new["warnings"] == []
+
+
+def test_the_cache_names_the_trained_tokens_that_end_generation(recipe, tmp_path):
+    tokenizer = make_tokenizer("oss")
+    tokenizer.save_pretrained(tmp_path / "oss")
+    write_rows(Path(recipe["data"][0]), [talk(*"abcdef")])
+    cache = data.TokenCache(data.build({**recipe, "model": str(tmp_path / "oss"), "val_rows": 0}))
+    meta = json.loads(cache.meta)
+    assert meta["trained_stop_ids"] == [tokenizer.convert_tokens_to_ids("<|return|>")]
+    assert len(meta["stop_ids"]) == 2 and meta["chat_rows"] == 1
+
+
+def test_another_tool_template_makes_another_cache(recipe):
+    model = Path(recipe["model"])
+    paths = {data.build(recipe)}
+    (model / "additional_chat_templates").mkdir()
+    for head in ("Tools: ", "Functions: "):
+        source = head + (model / "chat_template.jinja").read_text()
+        (model / "additional_chat_templates" / "tool_use.jinja").write_text(source)
+        paths.add(data.build(recipe))
+    assert len(paths) == 3
 
 
 def test_refusals_are_data_errors(recipe: dict[str, Any]) -> None:

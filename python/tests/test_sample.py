@@ -298,12 +298,32 @@ def test_text_needs_no_chat_template() -> None:
 # -- characters and tokens -----------------------------------------------------------------------
 
 
-def test_a_header_token_that_reaches_into_the_answer_is_counted_and_not_trained() -> None:
-    made = encoder("chatml")
+def test_a_header_token_that_reaches_into_the_answer_is_trained() -> None:
     # The line break of the header and the first one of the answer are one token.
-    result, sample = single(made, chat(talk("a", "\n\nb")))
+    row = chat(talk("a", "\n\nb"))
+    made = encoder("chatml")
+    result, sample = single(made, row)
+    assert result.straddling == 0
+    assert turns(made, sample) == ["\n\n\nb<|im_end|>"]
+    result, sample = single(encoder("chatml", first_release=True), row)
     assert result.straddling == 1
     assert turns(made, sample) == ["\nb<|im_end|>"]
+
+
+@pytest.mark.parametrize(
+    "shape, prompt, completion, trained",
+    [
+        ("chatml", "Say: ", "this", " this<|im_end|>"),
+        ("chatml", "Say he", "llo", "hello<|im_end|>"),
+        ("llama3", "he", "llo", "hello<|end_of_text|>"),
+        ("chatml", "he", "llo", "llo<|im_end|>"),  # Nothing would predict the joint token.
+    ],
+)
+def test_a_token_of_both_prompt_and_completion_is_trained(shape, prompt, completion, trained):
+    made = encoder(shape)
+    _, sample = single(made, {"kind": "completion", "prompt": prompt, "completion": completion})
+    assert parts(made, sample) == [(TEXT, trained)]
+    assert prompt + completion in decoded(made, sample.ids)
 
 
 def test_tokens_of_one_character_stay_together() -> None:

@@ -3,14 +3,17 @@
 
 A row is the object that `src/yeto/data/rows` writes: `kind` is chat, completion or text. Messages
 have a string `content`; `reasoning_content`, `tool_calls` ({name, arguments, id}), `tool_call_id`,
-`name` and `train` are there only where the source had them.
+`name` and `train` are there only where the source had them, and so are a chat row's `tools` and
+`template_args`.
 """
 
 import re
+from collections.abc import Iterator
 from typing import Any
 
 Message = dict[str, Any]
 
+THINK_OPEN, THINK_CLOSE = THINK_TAGS = "<think>", "</think>"
 _INLINE_REASONING = re.compile(r"\s*<think>.*?</think>\s*", re.DOTALL)
 
 
@@ -30,16 +33,42 @@ def trained_turns(messages: list[Message], train_on: str) -> tuple[int, ...]:
     return tuple(i for i in assistants if messages[i].get("train", i in last))
 
 
-def without_reasoning(messages: list[Message]) -> list[Message]:
+def split_reasoning(content: str) -> tuple[str, str]:
+    """The reasoning at the head of an answer, without its tags, and the rest. The opening tag may
+    be missing."""
+    head, closed, rest = content.partition(THINK_CLOSE)
+    return (head.replace(THINK_OPEN, "", 1).strip(), rest.lstrip()) if closed else ("", content)
+
+
+def without_reasoning(messages: list[Message], first_release: bool = False) -> list[Message]:
     """The messages without what the assistant thought, as a field or at the head of its text."""
     out = []
     for message in messages:
         if message["role"] == "assistant":
+            has_field = not is_blank(message.get("reasoning_content", ""))
             message = {key: v for key, v in message.items() if key != "reasoning_content"}
-            if "</think>" in message["content"]:
+            head, closed, rest = message["content"].partition(THINK_CLOSE)
+            # Beside a reasoning field, a closing tag in the middle of the answer is part of it.
+            lone = closed and THINK_OPEN not in head and (not has_field or is_blank(head))
+            if lone and not first_release:
+                message["content"] = rest.lstrip()
+            elif closed:
                 message["content"] = _INLINE_REASONING.sub("", message["content"], count=1)
         out.append(message)
     return out
+
+
+def strings_in(value: Any) -> Iterator[str]:
+    """All strings in a JSON value, keys included."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            yield key
+            yield from strings_in(item)
+    elif isinstance(value, list):
+        for item in value:
+            yield from strings_in(item)
 
 
 def is_blank(text: str) -> bool:

@@ -6,7 +6,8 @@ JSON text, in the calls' ids, and in whether they know the role `developer`.
 """
 
 import hashlib
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, replace
 from typing import Any
 
 from yeto.text.conversation import Message
@@ -57,15 +58,27 @@ class Dialect:
         return {**out, "id": call["id"]} if "id" in call else out
 
 
-def find_dialect(renderer: Renderer) -> Dialect:
+def find_dialect(renderer: Renderer, first_release: bool = False) -> Dialect:
     """Asks the template by rendering short conversations in each form."""
     as_text, short = _call_form(renderer)
-    return Dialect(
+    dialect = Dialect(
         reasoning=next((f for f in _REASONING_FIELDS if _shows_reasoning(renderer, f)), None),
         arguments_as_text=as_text,
         short_ids=short,
         developer="developer" in renderer.source,
     )
+    if dialect.reasoning or first_release:
+        return dialect
+    # Some templates write reasoning only beside a call, with tools, or in earlier turns.
+    call = {"name": "Fn", "arguments": {"Wk": "Wk"}, "id": _SHORT_ID}
+    answer = {"role": "assistant", "content": "", "reasoning_content": "Zjx7", "tool_calls": [call]}
+    named = [
+        replace(dialect, reasoning=name)
+        for name in (*_REASONING_FIELDS, "tool_plan")
+        if re.search(rf"""\.{name}\b|['"]{name}['"]""", renderer.source)
+    ]
+    shown = (one for one in named if "Zjx7" in renderer.try_text(one.messages([_QUESTION, answer])))
+    return next(shown, named[0] if named else dialect)
 
 
 def _shows_reasoning(renderer: Renderer, name: str) -> bool:

@@ -38,6 +38,7 @@ class Frame:
     # end mark.
     after_answer: str
     after_call: str
+    markers: tuple[str, ...] = ()  # The added tokens that stand between turns.
 
     def next_stop(self, text: str, begin: int, end: int | None = None) -> tuple[int, int] | None:
         """The range of the first stop in [begin, end)."""
@@ -59,7 +60,13 @@ class Frame:
         return max(ends, default=None)
 
 
-def find_frame(renderer: Renderer, dialect: Dialect, added: list[str], ends: list[str]) -> Frame:
+def find_frame(
+    renderer: Renderer,
+    dialect: Dialect,
+    added: list[str],
+    ends: list[str],
+    first_release: bool = False,
+) -> Frame:
     """`added` are the tokenizer's added tokens, `ends` those that end a text for the model."""
     talk = dialect.messages(list(_TALK))
     try:
@@ -74,7 +81,13 @@ def find_frame(renderer: Renderer, dialect: Dialect, added: list[str], ends: lis
     called = renderer.try_text(dialect.messages([_TALK[0], _CALL, _RESULT]))
     closing = _first(_after(one, PROBES[0]), [*added, *ends])
     between = _first(_after(two, PROBES[0]), [*added, *ends])
-    stops = sorted({*ends, closing, between} - {""}, key=lambda stop: (-len(stop), stop))
+    gap = _after(two, PROBES[0]).partition(_TALK[2]["content"])[0]
+    wrapped = ""
+    if closing and closing not in ends and not first_release:
+        question_end = _first(_after(question, _TALK[0]["content"]), added)
+        wrapped, closing = _past_wrapper(_after(one, PROBES[0]), gap, closing, ends, question_end)
+        between = closing if wrapped and wrapped in gap else between
+    stops = sorted({*ends, closing, between, wrapped} - {""}, key=lambda stop: (-len(stop), stop))
     prompt = asked[len(question) :] if asked.startswith(question) else ""
     header = ""
     if two.startswith(question):
@@ -91,7 +104,32 @@ def find_frame(renderer: Renderer, dialect: Dialect, added: list[str], ends: lis
         answer_stop=closing or between,
         after_answer="" if closing or not one else between,
         after_call="" if closing or not one else after_call,
+        markers=_markers(_after(two, _TALK[0]["content"]) + prompt, added),
     )
+
+
+def _past_wrapper(
+    tail: str, gap: str, closing: str, ends: list[str], question_end: str
+) -> tuple[str, str]:
+    """Some templates close an answer with a wrapper token and only then end the turn.
+
+    `tail` follows the last answer and `gap` an earlier one. Returns the text from `closing` to the
+    real end token, and that token; or "" and `closing` if it is no wrapper. Where the model's files
+    name no such token, it is the one that also ends a question.
+    """
+    rest = _after(tail, closing)
+    end = _first(rest, ends) or question_end
+    if not end or end == closing or end not in rest:
+        return "", closing
+    whole = closing + rest[: rest.index(end)] + end
+    follows = whole in gap or (end in ends and whole == closing + end)
+    return (whole, end) if follows else ("", closing)
+
+
+def _markers(text: str, added: list[str]) -> tuple[str, ...]:
+    """Added tokens can also be plain words, white space or thinking tags."""
+    marks = (t for t in added if len(t.strip()) > 2 and not t.strip()[0].isalnum())
+    return tuple(token for token in marks if token in text and "think" not in token.lower())
 
 
 def _after(text: str, answer: str) -> str:

@@ -2,14 +2,16 @@
 """Turns normalised rows into token ids with spans of targets, each row checked.
 
 The text of a row is tokenised once, with character offsets and without added special tokens. A
-token is a target if it begins inside a trained piece.
+token is a target if it holds a character of a trained piece.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, MutableSequence, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
+from yeto.text import omissions, special
+from yeto.text.choice import Templates
 from yeto.text.conversation import (
     Message,
     RowRefused,
@@ -20,9 +22,11 @@ from yeto.text.conversation import (
 from yeto.text.spans import CALL, REASONING, TEXT, Located, Piece
 from yeto.text.template import MASK_MODES, ChatTemplate, TemplateOptions
 from yeto.text.tokenizer import TextTokenizer
+from yeto.text.tokens import Edge, Tokens, tokenize
 
 # Raised when the ids or spans of an unchanged row change: caches made before are not used again.
-RENDERER = 2
+RENDERER = 3
+FIRST_RELEASE_RENDERER = 2
 
 
 @dataclass(frozen=True)
@@ -37,6 +41,9 @@ class TextOptions:
     train_reasoning: bool = True
     train_tool_calls: bool = True
     keep_empty: bool = False
+    allow_special_tokens: bool = False
+    # For a resumed run of release 0.1.0: the same ids and spans as then, and no further notes.
+    first_release: bool = False
 
     def __post_init__(self) -> None:
         """Raises YetoError (E_USAGE) for a value that no flag can have."""
@@ -75,7 +82,7 @@ class Span(NamedTuple):
 class Sample(NamedTuple):
     """What is trained as one row. Spans are in order and disjoint."""
 
-    ids: list[int]
+    ids: MutableSequence[int]
     spans: list[Span]
 
 
@@ -87,19 +94,20 @@ class Result:
     notes: list[tuple[str, str]] = field(default_factory=list)
     dropped: tuple[str, str] | None = None
     differing: int = 0  # trained turns that have other ids at inference
-    straddling: int = 0  # tokens that begin before a trained piece and end in it: no targets
+    straddling: int = 0  # with `first_release`: tokens that reach into a piece and are no targets
 
     def drop(self, refused: RowRefused) -> None:
         self.samples, self.dropped = [], (refused.rule, str(refused))
 
 
 class _Text(NamedTuple):
-    """One text to tokenise. `ends` are ids to put behind it."""
+    """One text to tokenise. `end` is an id to put behind it; `stops` close a turn."""
 
-    result: Result
     text: str
     pieces: Sequence[Piece]
-    ends: list[int]
+    end: int | None = None
+    stops: Collection[int] = ()
+    hidden: special.Hidden | None = None
 
 
 class Encoder:
@@ -109,56 +117,53 @@ class Encoder:
         """Raises YetoError. Without any chat template, text rows still work."""
         self.tokenizer = tokenizer
         self.options = options
-        self.template: ChatTemplate | None = None
-        if options.chat_template is not None or tokenizer.template is not None:
-            untrained = [] if options.train_reasoning else [REASONING]
-            untrained += [] if options.train_tool_calls else [CALL]
-            self.template = ChatTemplate(
-                tokenizer,
-                TemplateOptions(
-                    options.chat_template,
-                    options.template_args,
-                    options.mask_mode,
-                    options.reasoning == "keep",
-                    untrained,
-                    options.train_on != "all",
-                ),
-            )
-        self._stops = self.template.closing_ids if self.template else tokenizer.end_ids
+        untrained = [] if options.train_reasoning else [REASONING]
+        untrained += [] if options.train_tool_calls else [CALL]
+        self.templates = Templates(
+            tokenizer,
+            TemplateOptions(
+                options.chat_template,
+                options.template_args,
+                options.mask_mode,
+                options.reasoning == "keep",
+                untrained,
+                options.train_on != "all",
+                options.first_release,
+            ),
+        )
+        self.template = self.templates.default
+        self._special = special.SpecialText(
+            tokenizer, self.template.markers if self.template else ()
+        )
 
     def encode(self, rows: Sequence[dict[str, Any]]) -> list[Result]:
         """One result for each row, in order."""
         results = [Result() for _ in rows]
-        texts: list[_Text] = []
+        rendered: list[tuple[Result, list[_Text]]] = []
+        # Rendering all rows before tokenizing any is faster than taking turns.
         for row, result in zip(rows, results, strict=True):
             try:
-                texts += self._texts(row, result)
+                rendered.append((result, self._texts(row, result)))
             except RowRefused as refused:
                 result.drop(refused)
-        encodings = self.tokenizer.backend.encode_batch(
-            [item.text for item in texts], add_special_tokens=False
-        )
-        for item, encoding in zip(texts, encodings, strict=True):
-            if item.result.dropped is None:
-                try:
-                    item.result.samples.append(self._sample(item, encoding))
-                except RowRefused as refused:
-                    item.result.drop(refused)
+        for result, texts in rendered:
+            try:
+                result.samples = [self._sample(item, result) for item in texts]
+            except RowRefused as refused:
+                result.drop(refused)
         return results
 
     # -- from rows to texts ----------------------------------------------------------------------
 
     def _texts(self, row: dict[str, Any], result: Result) -> list[_Text]:
         if row["kind"] == "chat":
-            return self._chat(row["messages"], row.get("tools"), result)
+            return self._chat(row, result)
         prompt = row["prompt"] if row["kind"] == "completion" else ""
         text = prompt + (row["completion"] if row["kind"] == "completion" else row["text"])
         self._note_begin(text, result)
         if self.tokenizer.end_id is None:
             raise RowRefused("template", "the tokenizer has no EOS token to end the text with")
-        return [
-            _Text(result, text, [Piece(len(prompt), len(text), TEXT, 0)], [self.tokenizer.end_id])
-        ]
+        return [_Text(text, [Piece(len(prompt), len(text), TEXT, 0)], self.tokenizer.end_id)]
 
     def _note_begin(self, text: str, result: Result) -> None:
         begin = self.tokenizer.begin_id
@@ -167,40 +172,56 @@ class Encoder:
                 ("bos-in-text", "the text already starts with the BOS token, so none is added")
             )
 
-    def _chat(self, messages: list[Message], tools: Any, result: Result) -> list[_Text]:
-        if self.template is None:
-            raise RowRefused(
-                "template",
-                "the tokenizer has no chat template; give one with --chat-template FILE",
+    def _chat(self, row: dict[str, Any], result: Result) -> list[_Text]:
+        options = self.options
+        if options.reasoning == "strip":
+            row = {**row, "messages": without_reasoning(row["messages"], options.first_release)}
+        hidden = None
+        if not options.allow_special_tokens and not options.first_release:
+            hidden = self._special.hide(row)
+            row = hidden.row if hidden else row
+        template, unread = self.templates.of_row(row)
+        messages, tools = row["messages"], row.get("tools")
+        if not options.first_release:
+            messages = template.reasoning_forms.apply(messages)
+        texts = []
+        notes = dict([special.note(hidden)] if hidden else [])
+        for talk, trained in self._talks(messages):
+            found = (
+                self._everything(template, talk, tools)
+                if options.train_on == "all"
+                else template.locate(talk, tools, trained)
             )
-        if self.options.reasoning == "strip":
-            messages = without_reasoning(messages)
-        found = (
-            [self._everything(messages, tools)]
-            if self.options.train_on == "all"
-            else self._answers(messages, tools)
-        )
-        result.differing = sum(item.differing for item in found)
-        return [_Text(result, item.text, item.pieces, []) for item in found]
+            result.differing += found.differing
+            texts.append(_Text(found.text, found.pieces, None, template.closing_ids, hidden))
+            if not options.first_release:
+                notes.update(template.omissions.notes(talk, tools, found.text, trained))
+        if unread:
+            reason = f"the chat template does not read the template argument {', '.join(unread)}"
+            before = notes.get(omissions.OMITTED)
+            notes[omissions.OMITTED] = f"{before}; {reason}" if before else reason
+        result.notes += notes.items()
+        return texts
 
-    def _answers(self, messages: list[Message], tools: Any) -> list[Located]:
-        assert self.template is not None
+    def _talks(self, messages: list[Message]) -> list[tuple[list[Message], tuple[int, ...]]]:
+        """The conversation of each sample, and the indices of its trained answers."""
         trained = trained_turns(messages, self.options.train_on)
+        if self.options.train_on == "all":
+            return [(messages, trained)]
         for index in trained:  # one that only held reasoning may have become empty
             if is_empty(messages[index]) and not self.options.keep_empty:
                 raise RowRefused("empty-answer", f"the assistant message {index + 1} is empty")
         if self.options.reasoning != "expand":
-            return [self.template.locate(messages, tools, trained)]
-        return [self.template.locate(messages[: index + 1], tools, (index,)) for index in trained]
+            return [(messages, trained)]
+        return [(messages[: index + 1], (index,)) for index in trained]
 
-    def _everything(self, messages: list[Message], tools: Any) -> Located:
+    def _everything(self, template: ChatTemplate, messages: list[Message], tools: Any) -> Located:
         """Every token, but for messages that say `train: false` of themselves."""
-        assert self.template is not None
         excluded = tuple(i for i, message in enumerate(messages) if message.get("train") is False)
         if not excluded:
-            text = self.template.render(messages, tools)
+            text = template.render(messages, tools)
             return Located(text, (Piece(0, len(text), TEXT, 0),), 0)
-        located = self.template.stretches(messages, tools, excluded)
+        located = template.stretches(messages, tools, excluded)
         pieces, begin = [], 0
         for left_out in located.pieces:
             if left_out.begin > begin:
@@ -212,15 +233,34 @@ class Encoder:
 
     # -- from texts to samples -------------------------------------------------------------------
 
-    def _sample(self, item: _Text, encoding: Any) -> Sample:
-        ids = encoding.ids
-        spans, straddling = self._spans(item.pieces, encoding, ids, len(item.text))
-        if item.ends and ids[-1:] != item.ends:
-            ids += item.ends
+    def _tokens(self, item: _Text) -> Tokens:
+        backend, text = self.tokenizer.backend, item.text
+        places = {place for piece in item.pieces for place in (piece.begin, piece.end)}
+        if item.hidden:
+            return self._special.tokenize(item.hidden, text, places)
+        tokens = tokenize(backend, text, places)
+        if item.end is None or self.tokenizer.begin_id is not None or self.options.first_release:
+            return tokens
+        start = item.pieces[0].begin
+        if not tokens.edges[start].holding == 0 < tokens.edges[start].after:
+            return tokens
+        # The whole prompt and the start of the completion are one token, which nothing predicts.
+        prompt, ids = (tokenize(backend, part, ()).ids for part in (text[:start], text[start:]))
+        for token in reversed(prompt):
+            ids.insert(0, token)
+        edges = {start: len(prompt), len(text): len(ids)}
+        return Tokens(ids, {place: Edge(token, token) for place, token in edges.items()})
+
+    def _sample(self, item: _Text, result: Result) -> Sample:
+        tokens = self._tokens(item)
+        ids = tokens.ids
+        spans, straddling = self._spans(item, tokens)
+        if item.end is not None and (not ids or ids[-1] != item.end):
+            ids.append(item.end)
             last = spans.pop() if spans else Span(len(ids) - 1, len(ids), 1.0, TEXT, 0)
             spans.append(last._replace(end=len(ids)))
         begin = self.tokenizer.begin_id
-        if begin is not None and ids[:1] != [begin]:
+        if begin is not None and (not ids or ids[0] != begin):
             ids.insert(0, begin)
             spans = [span._replace(begin=span.begin + 1, end=span.end + 1) for span in spans]
         # Nothing predicts the first token.
@@ -230,45 +270,29 @@ class Encoder:
                 del spans[0]
         if not spans:
             raise RowRefused("no-target", "no token of the row contributes to the loss")
-        item.result.straddling += straddling
+        result.straddling += straddling
         return Sample(ids, spans)
 
-    def _spans(
-        self, pieces: Sequence[Piece], encoding: Any, ids: list[int], length: int
-    ) -> tuple[list[Span], int]:
+    def _spans(self, item: _Text, tokens: Tokens) -> tuple[list[Span], int]:
         """Maps characters to tokens; checks that each trained turn ends with a stop id."""
         spans: list[Span] = []
         straddling = end = 0
+        # With --train-on all, what stands before a piece of a chat is a message that is excluded.
+        inclusive = item.end is not None or self.options.train_on != "all"
         reached = -1
-        for piece in pieces:
-            if piece.begin == reached:
-                begin = end
+        for piece in item.pieces:
+            edge = Edge(end, end) if piece.begin == reached else tokens.edges[piece.begin]
+            if self.options.first_release:
+                begin = edge.after
+                straddling += edge.holding < edge.after
             else:
-                begin, straddles = _first_token(encoding, piece.begin, length, len(ids))
-                straddling += straddles
+                begin = max(end, edge.holding if inclusive else edge.after)
             reached = piece.end
-            end = _first_token(encoding, piece.end, length, len(ids))[0]
-            if piece.closes and (begin >= end or ids[end - 1] not in self._stops):
+            end = tokens.edges[piece.end].after
+            if piece.closes and (begin >= end or tokens.ids[end - 1] not in item.stops):
                 raise RowRefused(
                     "mask", "the trained tokens of a turn do not end with a stop token"
                 )
             if begin < end:
                 spans.append(Span(begin, end, 1.0, piece.role, piece.message))
         return spans, straddling
-
-
-def _first_token(encoding: Any, place: int, length: int, tokens: int) -> tuple[int, bool]:
-    """(the first token that begins at or after the character `place`, whether the one before it
-    reaches over that place)."""
-    token = None
-    while place < length and (token := encoding.char_to_token(place)) is None:
-        place += 1  # a character that the tokenizer's normaliser drops
-    if token is None:
-        return tokens, False
-    if encoding.token_to_chars(token)[0] >= place:
-        return token, False
-    # Several tokens may stand for one character; all of them begin with it.
-    begun = encoding.token_to_chars(token)[0]
-    while token < tokens and encoding.token_to_chars(token)[0] == begun:
-        token += 1
-    return token, True

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from yeto.text.conversation import Message, RowRefused
+from yeto.text.conversation import Message, RowRefused, strings_in
 from yeto.text.render import to_json
 from yeto.text.spans import Located, NoSpan, Piece
 
@@ -66,7 +66,7 @@ class _Hole:
             begin = text.rfind(before, 0, end) + len(before)
             # Had an argument held `before` itself, it would not be whole in what is left.
             whole = begin >= len(before) and all(
-                any(form in text[begin:end] for form in _forms(word)) for word in _words(value)
+                any(form in text[begin:end] for form in _forms(word)) for word in strings_in(value)
             )
             return begin if whole else None
         for form in _forms(value if isinstance(value, str) else to_json(value)):
@@ -276,19 +276,6 @@ def _at(messages: Any, path: Path) -> Any:
     for step in path:
         messages = messages[step]
     return messages
-
-
-def _words(value: Any) -> Iterator[str]:
-    """All strings in a value."""
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, dict):
-        for key, item in value.items():
-            yield key
-            yield from _words(item)
-    elif isinstance(value, list):
-        for item in value:
-            yield from _words(item)
 
 
 def _forms(value: str) -> Iterator[str]:

@@ -9,6 +9,7 @@ This is exact and slow: several renderings for each turn. `shapes.py` spares mos
 Places are characters of the text; a turn's end includes its stop token.
 """
 
+import re
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
@@ -24,6 +25,7 @@ TEXT, ANSWER, REASONING, CALL = range(4)
 _ALL = ("content", "reasoning", "calls")
 # Quotes, braces or tags that a template writes around one argument.
 _SIGNS_MAX = 32
+_OPENING = re.compile(r"\s*<think>\s*")
 
 
 class NoSpan(Exception):
@@ -72,6 +74,7 @@ class Finder:
         # Whether a thinking block that the template adds by itself could stand in the generation
         # prompt as well; then a turn without one differs from inference.
         self.block_is_switched = False
+        self.first_release = False
         self._reasoning = dialect.reasoning or "reasoning_content"
         self._frame = frame
         self._untrained = frozenset(untrained)
@@ -220,13 +223,22 @@ class Finder:
             raise NoSpan("the text around the answer depends on the answer")
         return head, max(head, len(text) - tail)
 
+    def _inline(self, content: str, probe: str) -> str:
+        """`content` with its reasoning and its answer replaced. A template may print the tags and
+        the white space before both as they are, so those stay."""
+        if self.first_release:
+            return f"<think>\n{probe}\n</think>\n\n{probe}"
+        opening, answer = _OPENING.match(content), content.rpartition("</think>")[2]
+        gap = answer.removesuffix(answer.lstrip())
+        return f"{opening[0] if opening else ''}{probe}\n</think>{gap}{probe}"
+
     def _replaced(self, talk: Talk, index: int, fields: tuple[str, ...], probe: str) -> str:
         """The text with the strings of one message replaced, keeping the message's shape."""
         message = dict(talk.messages[index])
         inside = message.get("tool_calls") or message.get(self._reasoning)
         if "content" in fields and (message["content"] or not inside or fields == ("content",)):
             inline = "</think>" in message["content"]
-            message["content"] = f"<think>\n{probe}\n</think>\n\n{probe}" if inline else probe
+            message["content"] = self._inline(message["content"], probe) if inline else probe
         if "reasoning" in fields and message.get(self._reasoning):
             message[self._reasoning] = probe
         if "calls" in fields and message.get("tool_calls"):

@@ -9,6 +9,7 @@ rows. Whether it works is tried on eight made-up conversations.
 import hashlib
 import re
 from collections.abc import Collection
+from copy import copy
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,6 +17,8 @@ from yeto.errors import YetoError
 from yeto.text.conversation import Message, RowRefused, trained_turns
 from yeto.text.dialect import find_dialect
 from yeto.text.frame import find_frame
+from yeto.text.omissions import Omissions
+from yeto.text.reasoning import ReasoningForms
 from yeto.text.render import Renderer
 from yeto.text.selftest import TALKS, TOOLS, unseen
 from yeto.text.shapes import Shapes
@@ -36,6 +39,7 @@ class TemplateOptions:
     keep_reasoning: bool = False
     untrained: Collection[int] = ()  # roles of `spans.py` that are context only
     turns_needed: bool = True  # else a template whose turns are not found is taken as well
+    first_release: bool = False  # As in `TextOptions`.
 
 
 @dataclass(frozen=True)
@@ -55,19 +59,26 @@ class ChatTemplate:
         self.source = _source(tokenizer, options)
         self._place = tokenizer.place
         renderer = Renderer(self.source, {**tokenizer.named, **options.arguments})
-        self._dialect = find_dialect(renderer)
+        if not options.first_release and not renderer.try_text(TALKS["one turn"]):
+            # A template for tool use may loop over the tools without looking whether there are any.
+            renderer.default_tools = TOOLS
+        self._dialect = find_dialect(renderer, options.first_release)
         if options.keep_reasoning:
             renderer = self._keeping(renderer)
         self._renderer = renderer
         self.knows_developer = self._dialect.developer
         added = tokenizer.added_tokens()
         ends = [added.get(i) or tokenizer.text_of(i) for i in sorted(tokenizer.end_ids)]
-        self._frame = find_frame(renderer, self._dialect, list(added.values()), ends)
+        self._frame = find_frame(
+            renderer, self._dialect, list(added.values()), ends, options.first_release
+        )
+        self.markers = {*self._frame.markers, *self._frame.stops}
         self.stop_texts = self._frame.stops
         # Ends generation; some templates close earlier turns with yet another token.
         self.stop_ids = tokenizer.end_ids | _ids(added, {self._frame.answer_stop})
         self.closing_ids = self.stop_ids | _ids(added, set(self.stop_texts))
         self._finder = Finder(renderer, self._dialect, self._frame, options.untrained)
+        self._finder.first_release = options.first_release
         self.switch = self._find_switch()
         self._finder.block_is_switched = self.switch is not None
         self.self_test: list[Tried] = []
@@ -77,7 +88,28 @@ class ChatTemplate:
         except YetoError:
             if options.turns_needed:
                 raise
-        self._shapes = Shapes(self._finder.locate)
+        self._shapes: Shapes | None = Shapes(self._finder.locate)
+        self.omissions = Omissions(self.render)
+        self.reasoning_forms = ReasoningForms(
+            lambda messages: renderer.try_text(self._dialect.messages(messages)),
+            has_field=self._dialect.reasoning is not None,
+        )
+        if renderer.default_tools:  # The made-up tools must not get into a row.
+            renderer.default_tools = []
+
+    def with_variables(self, variables: dict[str, Any]) -> "ChatTemplate":
+        """The template for one row with further variables, which do not change how turns end."""
+        changed = copy(self)
+        changed._finder = copy(self._finder)
+        changed._renderer = changed._finder.renderer = self._renderer.with_variables(variables)
+        changed._shapes = None
+        changed.omissions = Omissions(changed.render)
+        return changed
+
+    @property
+    def variables(self) -> frozenset[str]:
+        """The names that the template reads."""
+        return self._renderer.read_variables()
 
     @property
     def digest(self) -> str:
@@ -91,6 +123,8 @@ class ChatTemplate:
 
     def locate(self, messages: list[Message], tools: Any, trained: tuple[int, ...]) -> Located:
         """Renders a row and finds the pieces of its `trained` messages. Raises RowRefused."""
+        if self._shapes is None:
+            return self.locate_exactly(messages, tools, trained)
         talk = self._dialect.messages(messages)
         text = self._finder.whole(talk, tools)
         return self._shapes.transfer(text, talk, tools, trained) or self.locate_exactly(

@@ -24,6 +24,8 @@ FILES = (
     "chat_template.json",
 )
 CONFIGS = ("config.json", "generation_config.json")
+# Templates other than the default one, each in NAME.jinja.
+TEMPLATE_FOLDER = "additional_chat_templates"
 _NAMES = ("bos", "eos", "unk", "sep", "pad", "cls", "mask")
 
 
@@ -39,6 +41,7 @@ class TextTokenizer:
     begin_id: int | None  # what stands in front of a text, None if nothing does
     place: str = ""
     digest: str = ""
+    tool_template: str | None = None  # The template named tool_use.
 
     @property
     def vocabulary(self) -> int:
@@ -77,16 +80,18 @@ def open_tokenizer(model: str) -> TextTokenizer:
     if end_id is None and ends:  # older models name it in their configuration only
         end_id = ends[0]
         named["eos_token"] = str(backend.id_to_token(end_id))
+    templates = _templates(folder, config)
     return _finish(
         TextTokenizer(
             backend,
             named,
-            _template(folder, config),
+            templates.get("default"),
             frozenset([*ends, *([end_id] if end_id is not None else [])]),
             end_id,
             _begin_id(backend, named.get("bos_token"), config.get("add_bos_token")),
             str(folder),
             tree_digest(folder, [name for name in FILES if (folder / name).is_file()]),
+            templates.get("tool_use"),
         )
     )
 
@@ -98,18 +103,17 @@ def adopt(tokenizer: Any, end_ids: frozenset[int] = frozenset(), place: str = ""
     backend = Tokenizer.from_str(tokenizer.backend_tokenizer.to_str())
     named = {k: str(v) for k, v in tokenizer.special_tokens_map.items() if isinstance(v, str)}
     own = frozenset([] if tokenizer.eos_token_id is None else [tokenizer.eos_token_id])
-    template = tokenizer.chat_template
-    if isinstance(template, dict):
-        template = template.get("default")
+    templates = _by_name(tokenizer.chat_template)
     return _finish(
         TextTokenizer(
             backend,
             named,
-            template,
+            templates.get("default"),
             end_ids | own,
             tokenizer.eos_token_id,
             _begin_id(backend, tokenizer.bos_token, None),
             place or str(tokenizer.name_or_path),
+            tool_template=templates.get("tool_use"),
         )
     )
 
@@ -160,7 +164,8 @@ def _fetch(model: str) -> Path:
     try:
         from huggingface_hub import snapshot_download
 
-        return Path(snapshot_download(model, allow_patterns=[*FILES, *CONFIGS]))
+        patterns = [*FILES, *CONFIGS, f"{TEMPLATE_FOLDER}/*.jinja"]
+        return Path(snapshot_download(model, allow_patterns=patterns))
     except Exception as error:  # the hub client raises many kinds, all meaning: not to be had
         raise YetoError(
             "E_MODEL",
@@ -232,16 +237,23 @@ def _end_ids(folder: Path, backend: Any) -> list[int]:
     return [i for i in dict.fromkeys(found) if backend.id_to_token(i) is not None]
 
 
-def _template(folder: Path, config: dict[str, Any]) -> str | None:
-    path = folder / "chat_template.jinja"
-    if path.is_file():
-        return path.read_text(encoding="utf-8")
-    found = config.get("chat_template") or optional_json(folder / "chat_template.json").get(
+def _templates(folder: Path, config: dict[str, Any]) -> dict[str, str]:
+    """The chat templates by name. Files replace what the configuration has."""
+    files = {path.stem: path for path in (folder / TEMPLATE_FOLDER).glob("*.jinja")}
+    found = {name: path.read_text(encoding="utf-8") for name, path in files.items()}
+    if (path := folder / "chat_template.jinja").is_file():
+        return found | {"default": path.read_text(encoding="utf-8")}
+    stored = config.get("chat_template") or optional_json(folder / "chat_template.json").get(
         "chat_template"
     )
-    if isinstance(found, list):  # several, by name
-        found = {entry["name"]: entry["template"] for entry in found}.get("default")
-    return found
+    return _by_name(stored) | found
+
+
+def _by_name(stored: Any) -> dict[str, str]:
+    """`stored` is one template, a list of named ones, a mapping from names, or None."""
+    if isinstance(stored, list):
+        return {entry["name"]: entry["template"] for entry in stored}
+    return {"default": stored} if isinstance(stored, str) else dict(stored or {})
 
 
 def optional_json(path: Path) -> dict[str, Any]:

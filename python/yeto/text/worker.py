@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import dataclasses
 import gc
+import hashlib
 import json
 import os
 import struct
@@ -67,7 +68,8 @@ def answer(encoder: Encoder, frame: bytes) -> bytes:
     if frame.startswith(DECODE_HEAD):
         return answer_decode(encoder.tokenizer.backend, frame)
     results = encoder.encode(_rows(frame))
-    return b"".join([struct.pack("<I", len(results)), *map(_packed, results)])
+    parts = (part for result in results for part in _packed(result))
+    return b"".join([struct.pack("<I", len(results)), *parts])
 
 
 # -- frames --------------------------------------------------------------------------------------
@@ -122,25 +124,25 @@ def _malformed(why: str) -> YetoError:
     )
 
 
-def _packed(result: Result) -> bytes:
-    parts = [struct.pack("<I", len(result.notes))]
+def _packed(result: Result) -> list[bytes | memoryview]:
+    parts: list[bytes | memoryview] = [struct.pack("<I", len(result.notes))]
     parts += [_finding(rule, text) for rule, text in result.notes]
     if result.dropped is not None:
-        return b"".join([*parts, b"\1", _finding(*result.dropped)])
+        return [*parts, b"\1", _finding(*result.dropped)]
     parts.append(struct.pack("<BI", 0, len(result.samples)))
     for sample in result.samples:
         parts += _packed_sample(sample)
     parts.append(struct.pack("<II", result.differing, result.straddling))
-    return b"".join(parts)
+    return parts
 
 
-def _packed_sample(sample: Sample) -> list[bytes]:
-    ids = array("I", sample.ids)
+def _packed_sample(sample: Sample) -> list[bytes | memoryview]:
+    ids = sample.ids if isinstance(sample.ids, array) else array("I", sample.ids)
     if sys.byteorder == "big":
         ids.byteswap()
     return [
         struct.pack("<I", len(ids)),
-        ids.tobytes(),
+        memoryview(ids),
         struct.pack("<I", len(sample.spans)),
         *(_SPAN.pack(*span) for span in sample.spans),
     ]
@@ -187,22 +189,27 @@ def _encoder(options: Any) -> Encoder:
 
 
 def _facts(encoder: Encoder) -> bytes:
-    from yeto.text.sample import RENDERER
+    from yeto.text.sample import FIRST_RELEASE_RENDERER, RENDERER
 
     tokenizer, template = encoder.tokenizer, encoder.template
     stops = sorted(template.closing_ids if template else tokenizer.end_ids)
+    tool_source = encoder.templates.tool_source
     return _json(
         {
             "vocabulary": tokenizer.vocabulary,
             "tokenizer_sha256": tokenizer.digest,
             "template_sha256": template.digest if template else "",
+            "tool_template_sha256": tool_source
+            and hashlib.sha256(tool_source.encode()).hexdigest(),
             "method": template.method if template else "none",
             "begin_id": tokenizer.begin_id,
             "stop_ids": stops,
+            # Those of them that end generation; the others only close earlier turns.
+            "end_ids": sorted(template.stop_ids if template else tokenizer.end_ids),
             "stop_texts": [tokenizer.text_of(token_id) for token_id in stops],
             "knows_developer": template.knows_developer if template else False,
             "versions": {name: version(name) for name in ("tokenizers", "transformers")},
-            "renderer": RENDERER,
+            "renderer": FIRST_RELEASE_RENDERER if encoder.options.first_release else RENDERER,
             "self_test": [dataclasses.asdict(t) for t in template.self_test] if template else [],
             # Where the files lie, so that further workers need not ask the hub.
             "folder": tokenizer.place,

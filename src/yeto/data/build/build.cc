@@ -187,6 +187,7 @@ class Builder {
     }
     progress_.dropped += trained ? 0 : 1;
     tally_.source_rows += trained ? 1 : 0;
+    tally_.chat_rows += trained && row.row.kind == RowKind::kChat ? 1 : 0;
     tally_.unexpanded_tokens += trained ? row.encoded.samples.back().ids.size() : 0;
     tally_.differing_turns += row.encoded.differing_turns;
     tally_.straddling += row.encoded.straddling;
@@ -217,10 +218,22 @@ class Builder {
     } else if (rows_->sources().back().word.held_out) {
       data_keys_.push_back(key);
     }
+    count_ends(sample.ids, spans);
     ++tally_.lengths[static_cast<std::uint32_t>(sample.ids.size())];
     progress_.rows = writer_->counts().rows;
     progress_.tokens = writer_->counts().tokens;
     return Unit{};
+  }
+
+  void count_ends(const std::vector<std::uint32_t>& ids, const std::vector<Span>& spans) {
+    for (const std::uint32_t end_id : rows_->greeting().end_ids) {
+      for (const Span& span : spans) {
+        const auto first = ids.begin() + std::max(span.begin, 1U);
+        if (const auto found = std::count(first, ids.begin() + span.end, end_id); found > 0) {
+          tally_.ends[end_id] += static_cast<std::uint64_t>(found);
+        }
+      }
+    }
   }
 
   // Numbers of the rows of --data that --val-data has too: trained, they would flatter the score.

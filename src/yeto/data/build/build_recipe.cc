@@ -20,7 +20,7 @@ constexpr std::string_view kFlags[] = {
     "model",          "chat-template", "template-arg",    "assistant-mask-mode",
     "train-on",       "reasoning",     "train-reasoning", "train-tool-calls",
     "stream-workers", "cache-dir",     "cache-max",       "strict",
-    "max-dropped",    "cache-store",   "recipe-version"};
+    "max-dropped",    "cache-store",   "recipe-version",  "allow-special-tokens"};
 
 constexpr std::size_t kWorkersMax = 32;
 
@@ -116,6 +116,7 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
     rows.max_rows = flags.count("max-rows", 0);
   }
   rows.row_bytes_max = flags.count("max-row-bytes", kRowBytesMax);
+  rows.first_release = flags.choice("recipe-version", {"2", "1"}) == "1";
   rows.lossy = flags.on("lossy");
   rows.keep_empty = flags.on("keep-empty");
   const std::string dedup = flags.choice("dedup", {"off", "row", "prompt"});
@@ -162,6 +163,7 @@ Result<BuildRecipe> recipe_of(const FlagTexts& texts) {
   out.reasoning = flags.choice("reasoning", {"template", "strip", "keep", "expand"});
   out.train_reasoning = flags.choice("train-reasoning", {"yes", "no"}) == "yes";
   out.train_tool_calls = flags.choice("train-tool-calls", {"yes", "no"}) == "yes";
+  out.allow_special_tokens = flags.on("allow-special-tokens");
   out.rows.cache = flags.text("cache-dir", CacheFolder::default_dir().string()) + "/downloads";
   YETO_TRY(flags.status());
   return out;

@@ -40,6 +40,7 @@ struct BuildRecipe {
   std::string reasoning = "template";
   bool train_reasoning = true;
   bool train_tool_calls = true;
+  bool allow_special_tokens = false;
 };
 
 // What changes no byte of the cache.

@@ -45,11 +45,23 @@ std::string_view dedup_name(DedupBy by) {
 }
 
 Json masks_json(const BuildRecipe& recipe) {
-  return {{"mode", recipe.mask_mode},
-          {"train_on", recipe.train_on},
-          {"reasoning", recipe.reasoning},
-          {"train_reasoning", recipe.train_reasoning},
-          {"train_tool_calls", recipe.train_tool_calls}};
+  Json out{{"mode", recipe.mask_mode},
+           {"train_on", recipe.train_on},
+           {"reasoning", recipe.reasoning},
+           {"train_reasoning", recipe.train_reasoning},
+           {"train_tool_calls", recipe.train_tool_calls}};
+  if (recipe.allow_special_tokens) {
+    out["allow_special_tokens"] = true;
+  }
+  return out;
+}
+
+Json template_json(const BuildRecipe& recipe, const Greeting& greeting) {
+  Json out{{"sha256", greeting.template_sha256}, {"args", Json::parse(recipe.template_args)}};
+  if (!greeting.tool_template_sha256.empty()) {
+    out["tool_use_sha256"] = greeting.tool_template_sha256;
+  }
+  return out;
 }
 
 // Only what takes effect: another seed without a split is the same cache.
@@ -71,6 +83,7 @@ std::string worker_settings(const BuildRecipe& recipe) {
   out["chat_template"] = recipe.chat_template ? Json(*recipe.chat_template) : Json(nullptr);
   out["template_args"] = Json::parse(recipe.template_args);
   out["keep_empty"] = recipe.rows.keep_empty;
+  out["first_release"] = recipe.rows.first_release;
   return canonical(out);
 }
 
@@ -81,21 +94,19 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
     list.push_back(source_json(sources[i], formats[i]));
   }
   const RowsRecipe& rows = recipe.rows;
-  return canonical(
-      {{"format", kCacheFormat},
-       {"sources", std::move(list)},
-       {"max_rows", rows.max_rows ? Json(*rows.max_rows) : Json(nullptr)},
-       {"max_row_bytes", rows.row_bytes_max},
-       {"lossy", rows.lossy},
-       {"keep_empty", rows.keep_empty},
-       {"dedup", dedup_name(rows.dedup)},
-       {"split", split_json(recipe)},
-       {"tokenizer", greeting.tokenizer_sha256},
-       {"template",
-        {{"sha256", greeting.template_sha256}, {"args", Json::parse(recipe.template_args)}}},
-       {"masks", masks_json(recipe)},
-       {"renderer", greeting.renderer},
-       {"versions", Json::parse(greeting.versions)}});
+  return canonical({{"format", kCacheFormat},
+                    {"sources", std::move(list)},
+                    {"max_rows", rows.max_rows ? Json(*rows.max_rows) : Json(nullptr)},
+                    {"max_row_bytes", rows.row_bytes_max},
+                    {"lossy", rows.lossy},
+                    {"keep_empty", rows.keep_empty},
+                    {"dedup", dedup_name(rows.dedup)},
+                    {"split", split_json(recipe)},
+                    {"tokenizer", greeting.tokenizer_sha256},
+                    {"template", template_json(recipe, greeting)},
+                    {"masks", masks_json(recipe)},
+                    {"renderer", greeting.renderer},
+                    {"versions", Json::parse(greeting.versions)}});
 }
 
 Result<std::string> template_args_json(std::span<const std::string> words) {

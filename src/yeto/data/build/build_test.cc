@@ -494,6 +494,7 @@ TEST_F(Key, OnlyWhatChangesTheBytesChangesIt) {
                                           {{"train-reasoning", {"no"}}},
                                           {{"train-tool-calls", {"no"}}},
                                           {{"assistant-mask-mode", {"spans"}}},
+                                          {{"allow-special-tokens", {"true"}}},
                                           {{"keep-empty", {"true"}}},
                                           {{"lossy", {"true"}}},
                                           {{"dedup", {"row"}}},

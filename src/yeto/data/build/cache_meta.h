@@ -24,6 +24,8 @@ struct Tally {
   std::uint64_t differing_turns = 0;    // ids differ between inference and the whole conversation
   std::uint64_t straddling = 0;         // tokens across the beginning of a span, not trained
   std::uint64_t unexpanded_tokens = 0;  // if each row were one sample: the last of its samples
+  std::uint64_t chat_rows = 0;          // source rows that were rendered by a chat template
+  std::map<std::uint32_t, std::uint64_t> ends;  // how often each id that ends generation is trained
 };
 
 // The smallest length that at least `share` of the rows do not exceed.

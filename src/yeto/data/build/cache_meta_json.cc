@@ -1,4 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
+#include <algorithm>
 #include <limits>
 
 #include "yeto/base/format.h"
@@ -30,6 +31,17 @@ Json rule_counts_json(const RuleReport& rules) {
     out[std::string(rule_name(rule))] = {
         {"noted", count.noted}, {"dropped", count.dropped}, {"first", std::move(first)}};
   }
+  return out;
+}
+
+std::vector<std::uint32_t> most_frequent_first(const std::map<std::uint32_t, std::uint64_t>& ids) {
+  std::vector<std::uint32_t> out;
+  out.reserve(ids.size());
+  for (const auto& entry : ids) {
+    out.push_back(entry.first);
+  }
+  std::stable_sort(out.begin(), out.end(),
+                   [&](std::uint32_t a, std::uint32_t b) { return ids.at(a) > ids.at(b); });
   return out;
 }
 
@@ -93,6 +105,8 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
                     {"mask_method", greeting.method},
                     {"begin_id", greeting.begin_id ? Json(*greeting.begin_id) : Json(nullptr)},
                     {"stop_ids", greeting.stop_ids},
+                    {"trained_stop_ids", most_frequent_first(tally.ends)},
+                    {"chat_rows", tally.chat_rows},
                     {"self_test", std::move(self_test)},
                     {"rows_read", rules.read()},
                     {"source_rows", tally.source_rows},

@@ -23,11 +23,13 @@ struct SelfTest {
 struct Greeting {
   std::uint32_t vocabulary = 0;
   std::string tokenizer_sha256;
-  std::string template_sha256;  // empty: the tokenizer has no template
-  std::string method;           // how assistant spans are found: tag, prefix, probe, none
+  std::string template_sha256;       // empty: the tokenizer has no template
+  std::string tool_template_sha256;  // of the template for rows with tools, if it is another one
+  std::string method;                // how assistant spans are found: tag, prefix, probe, none
   std::optional<std::uint32_t> begin_id;
   std::vector<std::uint32_t> stop_ids;
-  std::string versions;  // canonical JSON: {"tokenizers":"…","transformers":"…"}
+  std::vector<std::uint32_t> end_ids;  // those of them that end generation
+  std::string versions;                // canonical JSON: {"tokenizers":"…","transformers":"…"}
   std::int64_t renderer = 0;
   // The flag that puts an empty thinking block into the generation prompt, as the rows have it.
   // Empty: the template has none, or it is given.

@@ -32,6 +32,7 @@ Greeting read_greeting(const Json& json) {
   out.vocabulary = json.at("vocabulary").get<std::uint32_t>();
   out.tokenizer_sha256 = text("tokenizer_sha256");
   out.template_sha256 = text("template_sha256");
+  out.tool_template_sha256 = text("tool_template_sha256");
   out.method = text("method");
   out.inference_flag = text("inference_flag");
   out.folder = text("folder");
@@ -40,6 +41,7 @@ Greeting read_greeting(const Json& json) {
     out.begin_id = begin.get<std::uint32_t>();
   }
   out.stop_ids = json.at("stop_ids").get<std::vector<std::uint32_t>>();
+  out.end_ids = json.value("end_ids", out.stop_ids);
   for (const Json& test : json.at("self_test").get_ref<const Json::array_t&>()) {
     const bool ok = test.is_object() && test.value("ok", Json()) == true;
     out.self_test.push_back({text_or_empty(test, "name"), ok, text_or_empty(test, "text")});

@@ -13,6 +13,12 @@ namespace {
 constexpr std::size_t kBarCells = 20;
 constexpr Nanos kLineEvery = 10 * kSecond;
 constexpr std::size_t kListed = 5;  // rows of each rule in a text
+// What the chat template and the tokenizer did to rows. `yeto launch` shows only warnings.
+constexpr std::pair<Rule, std::string_view> kTemplateWarnings[] = {
+    {Rule::kTemplate, "dropped"},
+    {Rule::kMask, "dropped"},
+    {Rule::kTemplateOmits, "kept with a part missing"},
+    {Rule::kSpecialToken, "with text that spells a special token"}};
 
 double share(std::uint64_t part, std::uint64_t whole) {
   return whole == 0 ? 0 : static_cast<double>(part) / static_cast<double>(whole);
@@ -56,15 +62,18 @@ std::vector<std::string> warnings_of(const DataSummary& summary) {
              summary.meta.differing_turns,
              flag.empty() ? "" : strf(", and {} to control empty thinking blocks", flag)));
   }
-  std::string lost;
-  for (const SelfTest& test : summary.meta.self_test) {
-    lost += test.ok ? "" : (lost.empty() ? "" : ", ") + test.name;
-  }
-  if (!lost.empty()) {
+  if (summary.meta.straddling > 0) {
     out.push_back(
-        strf("the chat template does not support these kinds of conversation: {}; this matters "
-             "only if your data has such rows, which would be dropped",
-             lost));
+        strf("--recipe-version 1 does not train {} tokens that hold the start of an answer",
+             summary.meta.straddling));
+  }
+  for (const auto& [rule, what] : kTemplateWarnings) {
+    const RuleCount& count = summary.meta.rules.of(rule);
+    if (const std::uint64_t rows = count.noted + count.dropped; rows > 0) {
+      out.push_back(strf("{} row{} {} (rule {}), such as {}: {}", grouped(rows),
+                         rows == 1 ? "" : "s", what, rule_name(rule),
+                         count.first.front().place.text, count.first.front().text));
+    }
   }
   return out;
 }

@@ -63,6 +63,7 @@ struct RowsRecipe {
   // Of the model, for rows of ready token ids. 0 and empty: not compared.
   std::uint32_t vocabulary = 0;
   std::string tokenizer_sha256{};
+  bool first_release = false;  // --recipe-version 1: rows and tokens are those of release 0.1.0
 };
 
 }  // namespace yeto::data

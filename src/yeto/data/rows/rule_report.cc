@@ -91,7 +91,8 @@ std::uint64_t RuleReport::noted() const {
 }
 
 Status RuleReport::judge(bool strict, double dropped_max) const {
-  if (strict && noted() + dropped() > 0) {
+  // Templates hide earlier reasoning on purpose, as they do at inference.
+  if (strict && noted() + dropped() > of(Rule::kEarlierReasoning).noted) {
     return fail(ErrorCode::kData,
                 strf("--strict: {} dropped and {} noted", rows_text(dropped()), noted()), text(),
                 "fix these rows, or remove --strict");

@@ -120,6 +120,12 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
     }
     out.insert(entry.path());
   }
+  for (const fs::directory_entry& entry :
+       fs::directory_iterator(model / "additional_chat_templates", problem)) {
+    if (entry.is_regular_file(problem) && entry.path().extension() == ".jinja") {
+      out.insert(entry.path());
+    }
+  }
   if (flags.has("chat-template")) {
     out.insert(flags.text("chat-template"));
   }

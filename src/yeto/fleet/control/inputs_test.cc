@@ -25,5 +25,17 @@ TEST(Inputs, AYetoignoreCannotTakeAwayWhatTheBasesDigestCovers) {
                                 model.path() / "tokenizer.json"}));
 }
 
+TEST(Inputs, NamedChatTemplatesAreSent) {
+  const testing::TemporaryFolder model;
+  const std::filesystem::path folder = model.path() / "additional_chat_templates";
+  std::filesystem::create_directory(folder);
+  ASSERT_TRUE(write_file_atomic(folder / "tool_use.jinja", "{{ tools }}"));
+  ASSERT_TRUE(write_file_atomic(folder / "notes.md", "text"));
+  const std::vector<std::string> line = {"--gpu=local:1xcpu", "--model=" + model.path().string()};
+  const auto sent = input_files(config::parse_line(config::kLaunch, line).values);
+  ASSERT_TRUE(sent) << sent.error().text();
+  EXPECT_EQ(*sent, std::vector{folder / "tool_use.jinja"});
+}
+
 }  // namespace
 }  // namespace yeto::fleet
