@@ -7,6 +7,7 @@ both on loopback, read by the real executable ($YETO_BIN) with its real helpers 
 
 from __future__ import annotations
 
+import gzip
 import hashlib
 import json
 import os
@@ -78,6 +79,20 @@ def test_rows_of_a_store_and_of_the_hub_are_trained_as_local_ones(
     hub.server.shutdown()
     hub.server.server_close()
     assert build(environment, tmp_path, f"org/set@{commit}") == of_hub
+
+
+def test_a_table_in_a_store_or_on_the_hub_is_read_as_a_local_one(
+    environment: dict[str, str], hub: Hub, s3: S3, tmp_path: Path
+) -> None:
+    content = gzip.compress(b"instruction;output\n2+2?;4\nAgent?;007\n")
+    (tmp_path / "rows.csv.gz").write_bytes(content)
+    hub.add("org/set", {"train.csv.gz": content, "notes.txt": b"rows"})
+    s3.put("rows/a.csv.gz", content)
+    sources = ("rows.csv.gz", "s3://runs/rows/", "org/set")
+    shown = read(environment, tmp_path, "data preview --rows 6", *sources)
+    for place in ("rows.csv.gz:3", "s3://runs/rows/a.csv.gz:3", "org/set/train.csv.gz:3"):
+        assert place in shown
+    assert shown.count("⟦007") == 3
 
 
 def test_machines_share_a_token_cache_through_a_store(

@@ -10,7 +10,7 @@ namespace yeto::data {
 namespace {
 
 // So many consecutive rows that cannot be read end the reading: the file is something else.
-constexpr std::uint64_t kUnreadableRowsMax = 100'000;
+constexpr std::uint64_t kUnreadableRowsMax = 10'000;
 
 const std::vector<std::string> kKnownColumns{
     "messages", "conversations", "instruction", "input", "output",

@@ -148,8 +148,8 @@ TEST(RowsReader, ALineThatIsNoObjectIsDroppedWithItsCause) {
 }
 
 TEST(RowsReader, AFileOfSomethingElseIsRefused) {
-  const ReadRows prose = read_lines(repeated("x\n", 100'001));
-  EXPECT_EQ(prose.what(), "100000 consecutive rows cannot be read");
+  const ReadRows prose = read_lines(repeated("x\n", 10'001));
+  EXPECT_EQ(prose.what(), "10000 consecutive rows cannot be read");
   EXPECT_NE(prose.error.value_or(Error{}).where.find("rows.jsonl:1: "), std::string::npos);
   EXPECT_TRUE(read_lines(gzipped(text_row("a"))).what().ends_with("is compressed with gzip"));
   EXPECT_TRUE(read_lines("version https://git-lfs.github.com").what().ends_with("LFS pointer"));
@@ -277,9 +277,10 @@ TEST(RowsReader, DamagedPackedFilesAreRefused) {
 
 TEST(RowsReader, EndlessCompressedInputIsRefusedBeforeItsRowsAreUsed) {
   const TestFolder folder;
+  const std::string row = text_row(std::string(200, 'a'));
   const std::pair<std::string, std::string> shapes[] = {
-      {"{\"text\":\"", "x"},     {"", "\n"}, {"[", " "}, {"[", "["}, {"[", text_row("a") + ","},
-      {"", text_row("a") + "\n"}};
+      {"{\"text\":\"", "x"}, {"", "\n"},      {"[", " "}, {"[", "["},
+      {"[", row + ","},      {"", row + "\n"}};
   for (const auto& [start, unit] : shapes) {
     const std::string frame = zstd_packed(repeated(repeated(unit, 1024), 1024 / unit.size()));
     const std::string path = folder.write("a.json.zst", zstd_packed(start) + repeated(frame, 4000));
@@ -287,7 +288,7 @@ TEST(RowsReader, EndlessCompressedInputIsRefusedBeforeItsRowsAreUsed) {
     EXPECT_NE(read.what().find("a.json.zst: the compressed file expands to more than"),
               std::string::npos)
         << unit << read.what();
-    EXPECT_LT(read.rows.size(), 100'000U);
+    EXPECT_LT(read.rows.size(), 10'000U);
   }
 }
 
