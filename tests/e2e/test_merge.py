@@ -63,7 +63,9 @@ def adapted(base: Path, folder: Path, dtype: Any = "auto", **config: Any) -> Any
     from peft import LoraConfig, get_peft_model
 
     defaults = {"r": 4, "lora_alpha": 6, "target_modules": "all-linear", "task_type": "CAUSAL_LM"}
-    model = get_peft_model(open_model(base, dtype), LoraConfig(**(defaults | config)))
+    model = open_model(base, dtype)
+    torch.manual_seed(2)  # PEFT draws the first values of A from the global generator.
+    model = get_peft_model(model, LoraConfig(**(defaults | config)))
     generator = torch.Generator().manual_seed(3)
     with torch.no_grad():
         for parameter in model.parameters():
@@ -80,12 +82,18 @@ def logits(model: Any, ids: torch.Tensor = IDS) -> torch.Tensor:
 
 
 def steps_apart(a: torch.Tensor, b: torch.Tensor) -> int:
-    """The largest distance of bf16 values in units of the last place."""
+    """The largest distance of bf16 values in units of the last place.
+
+    Both sides add W and the update in float32, in different orders. Where the two nearly cancel,
+    the float32 rounding errors of the terms are larger than a bf16 step of the result. Values that
+    differ by no more than those errors, two float32 steps of the largest value, count as equal.
+    """
     ordered = []
     for tensor in (a, b):
         bits = tensor.view(torch.int16).int()
         ordered.append(torch.where(bits < 0, -(bits & 0x7FFF), bits))
-    return int((ordered[0] - ordered[1]).abs().max())
+    noise = 2 * torch.finfo(torch.float32).eps * float(b.abs().max())
+    return int(((ordered[0] - ordered[1]).abs() * ((a.float() - b.float()).abs() > noise)).max())
 
 
 def assert_equal_tensors(merged: Any, wanted: Any) -> None:
