@@ -71,9 +71,9 @@ ops::Outcome<int> run_export(const VerbLine& line) {
   YETO_TRY(check_flags(line.values));
   exporting::DeliveryRequest request;
   exporting::ExportOptions& options = request.options;
-  YETO_TRY(choose_checkpoint(line, options));
   options.version = line.values.text("version");
   YETO_ASSIGN(const adapter::MergeOptions shared, merge_options(line.values));
+  YETO_TRY(choose_checkpoint(line, options));
   options.key = shared.key ? &*shared.key : nullptr;
   options.shard_bytes_max = shared.shard_bytes_max;
   options.workers = shared.workers;

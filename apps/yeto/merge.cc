@@ -77,6 +77,7 @@ ops::Outcome<int> run_merge(const VerbLine& line) {
 }
 
 Result<adapter::MergeOptions> merge_options(const config::FlagValues& values) {
+  YETO_TRY(adapter::refuse_gguf(values.text("out")));
   adapter::MergeOptions out;
   out.adapter = values.text("adapter");
   out.base = values.text("base");

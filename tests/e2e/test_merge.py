@@ -266,6 +266,8 @@ def test_all_files_of_a_model_are_there(tmp_path: Path) -> None:
     for name in ("chat_template.jinja", "added_tokens.json", "modeling_own.py", "LICENSE"):
         (base / name).write_text("{}")
     (base / "README.md").write_text("of the base")
+    (base / "additional_chat_templates").mkdir()
+    (base / "additional_chat_templates" / "tool_use.jinja").write_text("tools")
     shutil.move(base, tmp_path / "moved")
     given = ["--adapter", tmp_path / "adapter", "--out", tmp_path / "out"]
     refused = yeto(*given, code=66)
@@ -274,6 +276,7 @@ def test_all_files_of_a_model_are_there(tmp_path: Path) -> None:
     names = {path.name for path in (tmp_path / "out").iterdir()}
     assert names >= {"chat_template.jinja", "added_tokens.json", "modeling_own.py", "LICENSE",
                      "generation_config.json", "tokenizer.json"}  # fmt: skip
+    assert (tmp_path / "out/additional_chat_templates/tool_use.jinja").read_text() == "tools"
     assert not names & {"README.md", "merge_progress.txt"}
     config = json.loads((tmp_path / "out" / "config.json").read_text())
     assert "quantization_config" not in config and config["torch_dtype"] == "bfloat16"

@@ -2,7 +2,7 @@
 yeto_room(adapter
   SPEED hot
   SOURCES base_model_json.cc merge.cc merge_plan.cc merge_report.cc model_config_json.cc peft_adapter.cc
-    peft_config_json.cc prepare_merge.cc tensor_maker.cc
+    peft_config_json.cc prepare_merge.cc stop_token_json.cc tensor_maker.cc tensor_names.cc
   DEPS bridge tensor weights artifact
   PRIVATE_LIBS yeto::dep::json
   TESTS adapter_merge_test.cc)

@@ -12,6 +12,7 @@
 #include <sstream>
 #include <utility>
 
+#include "yeto/adapter/stop_token.h"
 #include "yeto/adapter/tensor_maker.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
@@ -25,6 +26,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr std::string_view kProgressName = "merge_progress.txt";
+constexpr std::string_view kNamedTemplates = "additional_chat_templates";
 constexpr std::array<std::string_view, 8> kTokenizerNames = {
     "added_tokens", "chat_template",      "merges",    "sentencepiece",
     "spiece",       "special_tokens_map", "tokenizer", "vocab"};
@@ -34,7 +36,7 @@ bool is_tokenizer(const std::string& name) {
 }
 // What else a model needs beside its weights and configuration.
 bool is_companion(const std::string& name) {
-  return name == "generation_config.json" || name.ends_with("processor_config.json") ||
+  return name == kGenerationConfigName || name.ends_with("processor_config.json") ||
          name.ends_with(".py") || name.starts_with("LICENSE") || name.starts_with("NOTICE");
 }
 
@@ -265,9 +267,18 @@ class Merge {
     YETO_TRY(write_draft_file(folder / "config.json", changed_config(job_.config, changes)));
     YETO_TRY(weights::write_index(folder, job_.shards));
     YETO_TRY(copy_some(job_.base.path(), folder, is_companion));
+    if (!job_.generation_config.empty()) {
+      YETO_TRY(write_draft_file(folder / kGenerationConfigName, job_.generation_config));
+    }
     // A tokenizer's files belong together, so all are from one place.
     const bool own = fs::exists(options_.adapter / "tokenizer_config.json");
-    YETO_TRY(copy_some(own ? options_.adapter : job_.base.path(), folder, is_tokenizer));
+    const fs::path& tokenizer = own ? options_.adapter : job_.base.path();
+    YETO_TRY(copy_some(tokenizer, folder, is_tokenizer));
+    if (std::error_code error; fs::is_directory(tokenizer / kNamedTemplates, error)) {
+      fs::create_directory(folder / kNamedTemplates, error);  // A failure shows in the next step.
+      YETO_TRY(copy_some(tokenizer / kNamedTemplates, folder / kNamedTemplates,
+                         [](const std::string& name) { return name.ends_with(".jinja"); }));
+    }
     const std::string of_base = read_chat_template(job_.base.path());
     if (!of_base.empty() && read_chat_template(folder).empty()) {
       return write_draft_file(folder / kChatTemplateName, of_base);

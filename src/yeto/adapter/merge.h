@@ -22,6 +22,9 @@ namespace yeto::adapter {
 // "bf16", "fp16" or "fp32".
 std::string_view dtype_word(DType dtype);
 
+// Yeto writes no GGUF. kUsage, with the commands that convert, for a name that ends in ".gguf".
+Status refuse_gguf(std::string_view target);
+
 struct MergeOptions {
   std::filesystem::path adapter;
   std::string base;  // a folder, or a model of the Hub; empty: what the adapter says
@@ -44,6 +47,7 @@ struct MergeJob {
   weights::ModelFolder base;
   ModelConfig config;
   MergePlan plan;
+  std::string generation_config;  // The file's text; empty if the base's is copied.
   std::vector<weights::Shard> shards;
   std::uint64_t bytes = 0;         // of all tensors
   DType dtype = DType::kF32;       // of most of them

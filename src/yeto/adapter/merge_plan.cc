@@ -6,6 +6,7 @@
 #include <map>
 #include <set>
 
+#include "yeto/adapter/tensor_names.h"
 #include "yeto/base/format.h"
 #include "yeto/tensor/values.h"
 
@@ -17,49 +18,13 @@ using weights::TensorRef;
 
 constexpr std::string_view kWeight = ".weight";
 constexpr std::size_t kListed = 10;
-// Last parts of modules' names, as the learner knows them.
-constexpr std::array<std::string_view, 3> kHeads = {"lm_head", "embed_out", "output"};
-constexpr std::array<std::string_view, 4> kEmbeddings = {"embed_tokens", "embed_in", "wte",
-                                                         "word_embeddings"};
-constexpr std::array<std::string_view, 3> kRouters = {"gate", "router", "shared_expert_gate"};
+constexpr const char* kSaveRowsHint =
+    "after adding tokens, save the adapter with save_embedding_layers=True and with each of "
+    "embed_tokens and lm_head in target_modules or modules_to_save; or pass the resized model "
+    "with --base PATH";
 // Models whose linear layers are [in, out].
 constexpr std::array<std::string_view, 4> kTransposedTypes = {"gpt2", "openai-gpt", "imagegpt",
                                                               "decision_transformer"};
-// Where models of several parts keep their text model: in memory, and in the files of older ones.
-constexpr std::array<std::array<std::string_view, 2>, 3> kMoved = {
-    {{"model.language_model.", "language_model.model."},
-     {"model.language_model.", "model."},
-     {"lm_head.", "language_model.lm_head."}}};
-
-template <std::size_t N>
-bool is_one_of(const std::array<std::string_view, N>& words, std::string_view word) {
-  return std::find(words.begin(), words.end(), word) != words.end();
-}
-
-// "lm_head" of "lm_head.weight"; nothing for a bias.
-std::string_view leaf_of(std::string_view tensor) {
-  if (!tensor.ends_with(kWeight)) {
-    return "";
-  }
-  tensor.remove_suffix(kWeight.size());
-  return tensor.substr(tensor.rfind('.') + 1);
-}
-bool is_head(std::string_view tensor) { return is_one_of(kHeads, leaf_of(tensor)); }
-bool is_embedding(std::string_view tensor) { return is_one_of(kEmbeddings, leaf_of(tensor)); }
-
-// A name of the trained model as files may have it: Transformers adds, drops and moves the first
-// parts when it loads.
-std::vector<std::string> names_in_files(const std::string& name) {
-  std::vector<std::string> out = {name};
-  for (const auto& [now, before] : kMoved) {
-    if (name.starts_with(now)) {
-      out.push_back(std::string(before) + name.substr(now.size()));
-    }
-  }
-  out.push_back(name.substr(name.find('.') + 1));
-  out.push_back("model." + name);
-  return out;
-}
 
 bool is_zero(const TensorRef& tensor) {
   const ByteView bytes = tensor.bytes();
@@ -68,11 +33,16 @@ bool is_zero(const TensorRef& tensor) {
   return std::all_of(values.begin(), values.end(), [](float value) { return value == 0.0F; });
 }
 
+bool is_idle(const LoraFactors& factors) { return is_zero(factors.b) || is_zero(factors.a); }
+
 // What the adapter does to one tensor.
 struct Trained {
   const LoraFactors* factors = nullptr;
   const FullCopy* copy = nullptr;
-  explicit operator bool() const { return factors != nullptr || copy != nullptr; }
+  const TokenRows* rows = nullptr;
+  explicit operator bool() const {
+    return factors != nullptr || copy != nullptr || rows != nullptr;
+  }
 };
 
 class Planner {
@@ -84,7 +54,8 @@ class Planner {
   Result<MergePlan> make() {
     for (const TensorRef& tensor : base_.tensors()) {
       by_name_.emplace(tensor.info->name, plan_.tensors.size());
-      plan_.tensors.push_back({*tensor.info, tensor, {}, {}, {}});
+      by_canonical_.emplace(canonical(tensor.info->name), plan_.tensors.size());
+      plan_.tensors.push_back({*tensor.info, tensor, {}, nullptr, {}, {}});
     }
     YETO_TRY(collect());
     YETO_TRY(check_does_something());
@@ -93,18 +64,23 @@ class Planner {
     YETO_TRY(place_all());
     YETO_TRY(check_vocabulary());
     for (MergedTensor& tensor : plan_.tensors) {
-      if (rules_.nf4 && was_packed(tensor.info)) {
+      if (rules_.nf4 && tensor.info.shape.size() == 2 && is_weight_dtype(tensor.info.dtype) &&
+          is_quantized_in_training(canonical(tensor.info.name), !tensor.changes.empty())) {
         tensor.nf4 = rules_.nf4;
       }
       if (rules_.dtype && is_weight_dtype(tensor.info.dtype)) {
         tensor.info.dtype = *rules_.dtype;
       }
-      plan_.changed += tensor.before ? 1 : 0;
+      if (tensor.before) {
+        ++(tensor.changes.empty() ? plan_.replaced : plan_.merged);
+      }
     }
     return std::move(plan_);
   }
 
  private:
+  std::string canonical(std::string_view name) const { return canonical_name(config_.type, name); }
+
   // By the tensor's name in the trained model. A copy of the base's own values takes their place at
   // once: it is saved where rows for new tokens were added.
   Status collect() {
@@ -114,34 +90,41 @@ class Planner {
         continue;
       }
       const std::optional<std::size_t> home = home_of(copy.tensor);
-      const std::optional<std::size_t> place = home || !is_head(copy.tensor) ? home : embedding();
+      const std::optional<std::size_t> place =
+          home || !is_head(canonical(copy.tensor)) ? home : find_stored(is_embedding);
       if (place) {
         plan_.tensors[*place].before = plan_.tensors[*place].source;
         YETO_TRY(replace(plan_.tensors[*place], copy));
       }
     }
     for (const LoraFactors& factors : adapter_.factors) {
-      trained_[factors.module + std::string(kWeight)].factors = &factors;
+      const std::string name = factors.module + std::string(kWeight);
+      // Text never reaches the adapters of a tower, so it is no loss if its names are not known.
+      if (!home_of(name) && is_outside_text_model(canonical(name)) && is_idle(factors)) {
+        ++plan_.skipped;
+      } else {
+        trained_[name].factors = &factors;
+      }
+    }
+    for (const TokenRows& rows : adapter_.token_rows) {
+      trained_[rows.tensor].rows = &rows;
     }
     return Unit{};
   }
 
-  std::optional<std::size_t> embedding() const {
-    const auto found = std::find_if(plan_.tensors.begin(), plan_.tensors.end(),
-                                    [](const auto& one) { return is_embedding(one.info.name); });
-    return found == plan_.tensors.end()
-               ? std::nullopt
-               : std::optional(static_cast<std::size_t>(found - plan_.tensors.begin()));
+  std::optional<std::size_t> find_stored(bool (*is_it)(std::string_view)) const {
+    const auto found =
+        std::ranges::find_if(by_canonical_, [&](const auto& entry) { return is_it(entry.first); });
+    return found == by_canonical_.end() ? std::nullopt : std::optional(found->second);
   }
 
   Status check_does_something() const {
     const bool idle = std::all_of(
-        adapter_.factors.begin(), adapter_.factors.end(), [](const LoraFactors& factors) {
-          return !factors.magnitude && (is_zero(factors.b) || is_zero(factors.a));
-        });
+        adapter_.factors.begin(), adapter_.factors.end(),
+        [](const LoraFactors& factors) { return !factors.magnitude && is_idle(factors); });
     const bool copies = std::any_of(adapter_.copies.begin(), adapter_.copies.end(),
                                     [](const FullCopy& copy) { return !copy.of_base; });
-    if (!copies && idle) {
+    if (!copies && adapter_.token_rows.empty() && idle) {
       return fail(ErrorCode::kModel,
                   adapter_.factors.empty() ? "the adapter has no tensors"
                                            : "the adapter changes nothing: every B·A is zero",
@@ -152,8 +135,15 @@ class Planner {
 
   // The place in plan_.tensors, or none.
   std::optional<std::size_t> home_of(const std::string& name) const {
-    for (const std::string& candidate : names_in_files(name)) {
-      if (const auto found = by_name_.find(candidate); found != by_name_.end()) {
+    if (const auto found = by_name_.find(name); found != by_name_.end()) {
+      return found->second;
+    }
+    if (const std::string key = canonical(name); by_canonical_.count(key) == 1) {
+      return by_canonical_.find(key)->second;
+    }
+    // The files may be those of the model without its head, whose names lack the first part.
+    for (const std::string& other : {name.substr(name.find('.') + 1), "model." + name}) {
+      if (const auto found = by_name_.find(other); found != by_name_.end()) {
         return found->second;
       }
     }
@@ -165,17 +155,18 @@ class Planner {
     for (const LoraFactors& factors : adapter_.factors) {
       const std::string name = factors.module + std::string(kWeight);
       const std::optional<std::size_t> home = home_of(name);
-      if (home && !factors.embedding && !is_head(name) && factors.inputs() != factors.outputs()) {
+      if (home && !factors.embedding && !is_head(canonical(name)) &&
+          factors.inputs() != factors.outputs()) {
         const std::vector<std::uint64_t>& shape = plan_.tensors[*home].info.shape;
         return shape == std::vector{factors.inputs(), factors.outputs()};
       }
     }
-    return is_one_of(kTransposedTypes, config_.type);
+    return std::ranges::find(kTransposedTypes, config_.type) != kTransposedTypes.end();
   }
 
   std::pair<std::string, Trained> find_trained(bool (*is_it)(std::string_view)) const {
     for (const auto& [name, trained] : trained_) {
-      if (is_it(name)) {
+      if (is_it(canonical(name))) {
         return {name, trained};
       }
     }
@@ -186,17 +177,15 @@ class Planner {
   Status settle_tie() {
     const auto [head_name, head] = find_trained(is_head);
     const auto [embedding_name, table] = find_trained(is_embedding);
-    const std::optional<std::size_t> shared = embedding();
-    const auto own = std::find_if(by_name_.begin(), by_name_.end(),
-                                  [](const auto& entry) { return is_head(entry.first); });
-    const bool stored = own != by_name_.end();  // a second time, beside the embedding
+    const std::optional<std::size_t> shared = find_stored(is_embedding);
+    const std::optional<std::size_t> own = find_stored(is_head);  // beside the embedding
     // Without an embedding it is reported with what finds no place.
-    if ((!head && !table) || !shared || !config_.tied.value_or(!stored)) {
+    if ((!head && !table) || !shared || !config_.tied.value_or(!own)) {
       return Unit{};
     }
     trained_.erase(head_name);
     trained_.erase(embedding_name);
-    if (adapter_.config.shares_tied || are_equal_copies(head, table)) {
+    if (were_trained_as_one(head, table)) {
       plan_.tied = "shared";
       YETO_TRY(change(*shared, table ? table : head));
     } else if (rules_.tied == TiedRule::kRefuse) {
@@ -211,24 +200,50 @@ class Planner {
       YETO_TRY(change(*shared, head));
     } else {
       plan_.tied = "untie";
-      if (!stored) {
+      const std::size_t place = own.value_or(plan_.tensors.size());
+      if (!own) {
         plan_.tensors.push_back(plan_.tensors[*shared]);
-        plan_.tensors.back().info.name = head ? head_name : "lm_head.weight";
+        plan_.tensors.back().info.name = stored_head_name(*shared, head_name);
+      } else if (plan_.tensors[place].info.shape != plan_.tensors[*shared].info.shape) {
+        copy_tensor(*shared, place);  // Only the embedding was saved with its new rows.
       }
       YETO_TRY(change(*shared, table));
-      return change(stored ? own->second : plan_.tensors.size() - 1, head);
+      return change(place, head);
     }
-    if (stored) {
-      plan_.tensors[own->second] = plan_.tensors[*shared];
-      plan_.tensors[own->second].info.name = own->first;
+    if (own) {
+      copy_tensor(*shared, *own);
     }
     return Unit{};
   }
 
-  static bool are_equal_copies(const Trained& head, const Trained& embedding) {
-    return head.copy != nullptr && embedding.copy != nullptr && !head.factors &&
-           !embedding.factors &&
-           std::ranges::equal(head.copy->values.bytes(), embedding.copy->values.bytes());
+  void copy_tensor(std::size_t from, std::size_t to) {
+    std::string name = std::move(plan_.tensors[to].info.name);
+    plan_.tensors[to] = plan_.tensors[from];
+    plan_.tensors[to].info.name = std::move(name);
+  }
+
+  // Files that keep the whole text model under "language_model" have the head there too.
+  std::string stored_head_name(std::size_t embedding, const std::string& trained_name) const {
+    const std::string prefix = "language_model.";
+    if (plan_.tensors[embedding].info.name.starts_with(prefix)) {
+      return prefix + "lm_head.weight";
+    }
+    return trained_name.empty() || trained_name.starts_with(prefix) ? "lm_head.weight"
+                                                                    : trained_name;
+  }
+
+  bool were_trained_as_one(const Trained& head, const Trained& table) const {
+    const auto equal = [](const auto* a, const auto* b) {
+      return a != nullptr && b != nullptr &&
+             std::ranges::equal(a->values.bytes(), b->values.bytes());
+    };
+    if (table.rows != nullptr || head.rows != nullptr) {
+      // PEFT gives the head the embedding's trainable tokens, unless it has others of its own.
+      return table.rows != nullptr &&
+             (!head || (equal(head.rows, table.rows) && head.rows->indices == table.rows->indices));
+    }
+    return adapter_.config.shares_tied ||
+           (equal(head.copy, table.copy) && head.factors == nullptr && table.factors == nullptr);
   }
 
   Status check_both(const Trained& head, const Trained& table) const {
@@ -286,6 +301,9 @@ class Planner {
     if (trained.copy != nullptr) {
       YETO_TRY(replace(tensor, *trained.copy));
     }
+    if (trained.rows != nullptr) {
+      YETO_TRY(replace_rows(tensor, *trained.rows));
+    }
     if (trained.factors != nullptr) {
       YETO_ASSIGN(const bool transposed, orientation(tensor.info, *trained.factors));
       tensor.changes.push_back({trained.factors, transposed});
@@ -302,7 +320,7 @@ class Planner {
   Status replace(MergedTensor& tensor, const FullCopy& copy) const {
     const std::vector<std::uint64_t>& shape = copy.values.info->shape;
     std::vector<std::uint64_t> rest = tensor.info.shape;
-    if (is_head(tensor.info.name) || is_embedding(tensor.info.name)) {
+    if (!rest.empty() && has_row_per_token(canonical(tensor.info.name))) {
       rest[0] = shape[0];
     }
     if (rest != shape) {
@@ -310,6 +328,26 @@ class Planner {
     }
     tensor.info.shape = shape;
     tensor.source = copy.values;
+    return Unit{};
+  }
+
+  // If the resized tensor was not saved, every new row must be a trained one.
+  Status replace_rows(MergedTensor& tensor, const TokenRows& rows) const {
+    std::vector<std::uint64_t>& shape = tensor.info.shape;
+    if (shape.size() != 2 || shape[1] != rows.values.info->shape[1]) {
+      return misfit(tensor.info, "the adapter's rows for trainable tokens have a different width");
+    }
+    for (const std::uint64_t id : std::set(rows.indices.begin(), rows.indices.end())) {
+      if (id > shape[0]) {
+        return fail(ErrorCode::kModel,
+                    strf("the adapter trains token {}, but neither it nor the base model has a "
+                         "row for token {}",
+                         id, shape[0]),
+                    strf("{}, tensor {}", base_.path().string(), tensor.info.name), kSaveRowsHint);
+      }
+      shape[0] = std::max(shape[0], id + 1);
+    }
+    tensor.token_rows = &rows;
     return Unit{};
   }
 
@@ -329,7 +367,8 @@ class Planner {
           info, strf("the base weight has shape {} × {}, but the adapter was trained on {} × {}",
                      info.shape[0], info.shape[1], factors.outputs(), factors.inputs()));
     }
-    return factors.embedding || !plain || (transposed && transposed_layers_ && !is_head(info.name));
+    return factors.embedding || !plain ||
+           (transposed && transposed_layers_ && !is_head(canonical(info.name)));
   }
 
   tl::unexpected<Error> misfit(const TensorInfo& info, std::string what) const {
@@ -340,8 +379,8 @@ class Planner {
   Status check_vocabulary() {
     std::set<std::uint64_t> before;
     std::set<std::uint64_t> now;
-    const auto add_rows = [](const TensorInfo& info, std::set<std::uint64_t>& rows) {
-      if (is_embedding(info.name) || is_head(info.name)) {
+    const auto add_rows = [&](const TensorInfo& info, std::set<std::uint64_t>& rows) {
+      if (!info.shape.empty() && has_row_per_token(canonical(info.name))) {
         rows.insert(info.shape[0]);
       }
     };
@@ -352,22 +391,12 @@ class Planner {
                   strf("the embedding and the LM head of the merged model would have different "
                        "sizes: {} and {} rows",
                        *now.begin(), *now.rbegin()),
-                  base_.path().string(),
-                  "when you add tokens, train and save both the embedding and the LM head");
+                  base_.path().string(), kSaveRowsHint);
     }
     if (now != before) {
       plan_.vocabulary = *now.begin();
     }
     return Unit{};
-  }
-
-  // What the learner packs: linear layers of blocks. Fused experts are none.
-  static bool was_packed(const TensorInfo& info) {
-    const std::string_view leaf = leaf_of(info.name);
-    return info.shape.size() == 2 && info.name.ends_with(kWeight) && is_weight_dtype(info.dtype) &&
-           !is_one_of(kHeads, leaf) && !is_one_of(kRouters, leaf) &&
-           !is_one_of(kEmbeddings, leaf) && leaf.find("embed") == leaf.npos &&
-           info.name.find(".experts.") == std::string::npos;
   }
 
   const weights::ModelFolder& base_;
@@ -376,6 +405,7 @@ class Planner {
   const MergeRules& rules_;
   MergePlan plan_;
   std::map<std::string, std::size_t, std::less<>> by_name_;
+  std::multimap<std::string, std::size_t> by_canonical_;
   std::map<std::string, Trained> trained_;
   bool transposed_layers_ = false;
 };

@@ -35,16 +35,22 @@ struct MergedTensor {
   weights::TensorInfo info;                  // of the result; its place comes with the shards
   weights::TensorRef source;                 // of the base, or a copy that was trained whole
   std::optional<weights::TensorRef> before;  // what the base has there, if the adapter changes it
+  // They replace rows of the source, or follow its last one.
+  const TokenRows* token_rows = nullptr;
   std::vector<Change> changes;
   std::optional<bool> nf4;
 };
 
 struct MergePlan {
   std::vector<MergedTensor> tensors;  // in the order of the base
-  std::size_t changed = 0;            // by the adapter
+  std::size_t merged = 0;             // Tensors to which a LoRA update is added.
+  std::size_t replaced = 0;           // Other tensors that the adapter replaces, or rows of them.
+  std::size_t skipped = 0;            // Untrained LoRA modules that have no tensor in the base.
   // What became of a shared embedding and head that the adapter changes: "shared", "untie", "both".
   std::string tied;
   std::optional<std::uint64_t> vocabulary;  // where the embedding has other rows than the base's
+
+  std::size_t changed() const { return merged + replaced; }
 };
 
 // `adapter` must outlive the plan. kModel for an adapter of another model, with the tensors that

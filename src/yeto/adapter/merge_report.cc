@@ -38,11 +38,12 @@ std::string merge_text(const MergeJob& job, const MergeReport& report) {
   for (const std::string& note : job.notes) {
     out += strf("note: {}\n", note);
   }
-  out +=
-      strf("{}: {} of {} tensors {} by the adapter; {} of {} in {} file{}\n", report.folder,
-           job.plan.changed, job.plan.tensors.size(), report.written ? "changed" : "to be changed",
-           human_bytes(static_cast<double>(job.bytes)), dtype_word(job.dtype), job.shards.size(),
-           job.shards.size() == 1 ? "" : "s");
+  out += strf(
+      "{}: {} of {} tensors {} by the adapter; {} merged, {} replaced; {} of {} in {} file{}\n",
+      report.folder, job.plan.changed(), job.plan.tensors.size(),
+      report.written ? "changed" : "to be changed", job.plan.merged, job.plan.replaced,
+      human_bytes(static_cast<double>(job.bytes)), dtype_word(job.dtype), job.shards.size(),
+      job.shards.size() == 1 ? "" : "s");
   if (report.signer) {
     out += strf("signed by the key {}\n", hex(*report.signer));
   }
@@ -67,7 +68,9 @@ std::string merge_json(const MergeJob& job, const MergeReport& report) {
                      {"written", report.written},
                      {"base", job.base.path().string()},
                      {"tensors", job.plan.tensors.size()},
-                     {"changed", job.plan.changed},
+                     {"changed", job.plan.changed()},
+                     {"merged", job.plan.merged},
+                     {"replaced", job.plan.replaced},
                      {"bytes", job.bytes},
                      {"dtype", dtype_word(job.dtype)},
                      {"files", std::move(files)},

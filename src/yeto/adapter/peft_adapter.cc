@@ -3,7 +3,9 @@
 
 #include <algorithm>
 #include <array>
+#include <cmath>
 #include <map>
+#include <utility>
 
 #include "yeto/base/format.h"
 #include "yeto/tensor/values.h"
@@ -13,17 +15,22 @@ namespace {
 
 constexpr std::string_view kPrefix = "base_model.model.";
 
-enum class Role { kA, kB, kMagnitude, kCopy };
+enum class Role { kA, kB, kMagnitude, kCopy, kTokenRows, kTrainingState };
 struct Mark {
   std::string_view word;
   Role role;
   bool embedding;
 };
-constexpr std::array<Mark, 5> kMarks = {{{"lora_A", Role::kA, false},
-                                         {"lora_B", Role::kB, false},
-                                         {"lora_embedding_A", Role::kA, true},
-                                         {"lora_embedding_B", Role::kB, true},
-                                         {"lora_magnitude_vector", Role::kMagnitude, false}}};
+constexpr std::array<Mark, 8> kMarks = {{
+    {"lora_A", Role::kA, false},
+    {"lora_B", Role::kB, false},
+    {"lora_embedding_A", Role::kA, true},
+    {"lora_embedding_B", Role::kB, true},
+    {"lora_magnitude_vector", Role::kMagnitude, false},
+    {"trainable_tokens_delta", Role::kTokenRows, false},
+    {"trainable_tokens_original", Role::kTrainingState, false},
+    {"lora_velora_embed", Role::kTrainingState, false},
+}};
 
 // What a name in the file stands for: "….q_proj.lora_A.weight". Between the mark and "weight" an
 // adapter's own name may stand.
@@ -49,13 +56,17 @@ Key parse_key(std::string_view name) {
     }
     if (part == "modules_to_save") {
       name.remove_prefix(name.find('.') == name.npos ? 0 : name.find('.') + 1);
-    } else if (part == "base_layer") {
+    } else if (part == "base_layer" || part == "original_module") {
       key.of_base = true;
-    } else {
+    } else if (part != "token_adapter") {
       key.place += (key.place.empty() ? "" : ".") + std::string(part);
     }
   }
   return key;
+}
+
+bool have_equal_values(const weights::TensorRef& a, const weights::TensorRef& b) {
+  return a.info->shape == b.info->shape && std::ranges::equal(a.bytes(), b.bytes());
 }
 
 class Sorter {
@@ -64,15 +75,24 @@ class Sorter {
 
   Status add(const weights::TensorRef& tensor) {
     Key key = parse_key(tensor.info->name);
+    if (key.role == Role::kTrainingState) {
+      return Unit{};
+    }
     if (!is_weight_dtype(tensor.info->dtype) || tensor.info->shape.empty()) {
       return refuse(strf("a tensor has the unsupported type {} with {} dimensions",
                          dtype_name(tensor.info->dtype), tensor.info->shape.size()),
                     tensor.info->name);
     }
-    if (key.role == Role::kCopy) {
-      return copies_.emplace(key.place, FullCopy{key.place, tensor, key.of_base}).second
+    if (key.role == Role::kCopy || key.role == Role::kTokenRows) {
+      // After tokens were added, PEFT saves embedding and head under several names.
+      auto& saved = key.role == Role::kTokenRows ? token_rows_
+                    : key.of_base                ? base_copies_
+                                                 : copies_;
+      const auto [entry, is_new] = saved.emplace(key.place, tensor);
+      return is_new || have_equal_values(entry->second, tensor)
                  ? Status(Unit{})
-                 : refuse("a tensor appears more than once", key.place);
+                 : refuse("a tensor appears more than once, with different values", key.place,
+                          "save only one adapter, with PEFT's save_pretrained");
     }
     Found& found = modules_[key.place];
     std::optional<weights::TensorRef>& place = key.role == Role::kA   ? found.a
@@ -104,12 +124,23 @@ class Sorter {
                                  b[0] * dtype_bytes(found.magnitude->info->dtype)) {
         return refuse("the DoRA magnitude vector does not have one value per output", module);
       }
-      const auto scale = static_cast<float>(config.scale_of(module, a[0]));
+      YETO_ASSIGN(const float scale, scale_of(config, module, a[0]));
+      YETO_TRY(check_dora(config, module, found.magnitude.has_value()));
       out.factors.push_back({module, std::move(*found.a), std::move(*found.b),
                              std::move(found.magnitude), found.embedding, scale});
     }
-    for (auto& [tensor, copy] : copies_) {
-      out.copies.push_back(std::move(copy));
+    for (const auto& [tensor, values] : base_copies_) {
+      out.copies.push_back({tensor, values, true});
+    }
+    for (const auto& [tensor, values] : copies_) {
+      out.copies.push_back({tensor, values, false});
+    }
+    for (const auto& [module, values] : token_rows_) {
+      YETO_ASSIGN(TokenRows rows, token_rows_of(config, module, values));
+      out.token_rows.push_back(std::move(rows));
+    }
+    if (token_rows_.empty() && !config.token_indices.empty()) {
+      return contradiction("lists trainable tokens, but their rows were not saved", "embedding");
     }
     out.config = std::move(config);
     return out;
@@ -123,14 +154,65 @@ class Sorter {
     bool embedding = false;
   };
 
-  tl::unexpected<Error> refuse(std::string what, std::string_view place) const {
-    return fail(ErrorCode::kModel, "the adapter cannot be merged: " + std::move(what),
-                strf("{}, {}", where_, place));
+  // alpha/r, or alpha/√r.
+  Result<float> scale_of(const PeftConfig& config, const std::string& module,
+                         std::uint64_t rank) const {
+    const ModuleSettings settings = config.settings_of(module);
+    if (settings.rank && *settings.rank != rank) {
+      return contradiction(
+          strf("gives rank {}, but the LoRA matrices have rank {}", *settings.rank, rank), module);
+    }
+    if (!settings.excluded_by.empty()) {
+      return contradiction(
+          strf("leaves out a module that has LoRA matrices ({})", settings.excluded_by), module);
+    }
+    const auto r = static_cast<double>(rank);
+    return static_cast<float>(settings.alpha / (config.rslora ? std::sqrt(r) : r));
+  }
+
+  Status check_dora(const PeftConfig& config, const std::string& module, bool has_magnitude) const {
+    if (config.dora.value_or(has_magnitude) == has_magnitude) {
+      return Unit{};
+    }
+    return contradiction(strf("sets use_dora to {}, but the module has {} DoRA magnitude vector",
+                              !has_magnitude, has_magnitude ? "a" : "no"),
+                         module);
+  }
+
+  // A head that is tied to the embedding is not listed, and has the embedding's indices.
+  Result<TokenRows> token_rows_of(const PeftConfig& config, const std::string& module,
+                                  const weights::TensorRef& values) const {
+    const auto& lists = config.token_indices;
+    auto list =
+        std::ranges::find_if(lists, [&](const auto& one) { return module.ends_with(one.first); });
+    list = lists.size() == 1 ? lists.begin() : list;
+    const std::size_t listed = list == lists.end() ? 0 : list->second.size();
+    const std::vector<std::uint64_t>& shape = values.info->shape;
+    if (listed == 0 || shape.size() != 2 || shape[0] != listed) {
+      return contradiction(strf("lists {} trainable tokens (trainable_token_indices), but {} rows "
+                                "were saved",
+                                listed, shape[0]),
+                           module);
+    }
+    return TokenRows{module + ".weight", values, list->second};
+  }
+
+  tl::unexpected<Error> contradiction(const std::string& what, std::string_view place) const {
+    return refuse(strf("{} {}", kAdapterConfig, what), place,
+                  strf("use the {} that was saved with these weights", kAdapterConfig));
+  }
+
+  tl::unexpected<Error> refuse(const std::string& what, std::string_view place,
+                               std::string hint = "") const {
+    return fail(ErrorCode::kModel, "the adapter cannot be merged: " + what,
+                strf("{}, {}", where_, place), std::move(hint));
   }
 
   std::string where_;
   std::map<std::string, Found> modules_;
-  std::map<std::string, FullCopy> copies_;
+  std::map<std::string, weights::TensorRef> copies_;
+  std::map<std::string, weights::TensorRef> base_copies_;
+  std::map<std::string, weights::TensorRef> token_rows_;  // By module.
 };
 
 }  // namespace

@@ -3,7 +3,9 @@
 // change. Thread-safe.
 #pragma once
 
+#include <cstdint>
 #include <filesystem>
+#include <functional>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -39,27 +41,44 @@ struct FullCopy {
   bool of_base = false;  // not trained: the base's own, perhaps with rows for new tokens
 };
 
+// Rows of an embedding or head that were trained alone (PEFT's trainable tokens). They take the
+// place of the tensor's own rows.
+struct TokenRows {
+  std::string tensor;                  // "model.embed_tokens.weight"
+  weights::TensorRef values;           // [indices.size(), columns]
+  std::vector<std::uint64_t> indices;  // The token id of each row.
+};
+
+// What the configuration says about the LoRA matrices of one module.
+struct ModuleSettings {
+  std::optional<std::uint64_t> rank;
+  double alpha = 0;
+  std::string excluded_by;  // The field because of which PEFT ignores the module; empty if none.
+};
+
 struct PeftConfig {
   std::string base;          // name or path of the base; may be empty
+  std::string revision;      // of a base on the Hub; may be empty
   bool shares_tied = false;  // embedding and head were trained as one
   bool rslora = false;
-  double alpha = 0;
-  std::vector<std::pair<std::string, double>> alpha_pattern;  // patterns of modules' names
-
-  // alpha/r, or alpha/√r.
-  double scale_of(const std::string& module, std::uint64_t rank) const;
+  std::optional<bool> dora;
+  std::function<ModuleSettings(const std::string& module)> settings_of;
+  // The ids of trainable tokens, by the end of a module's name, which may be empty.
+  std::vector<std::pair<std::string, std::vector<std::uint64_t>>> token_indices;
 };
 // kModel for what cannot be merged, by its name: adapters of another kind, those whose first values
-// changed the base, and variants whose change is more than scale·B·A; kNotFound.
+// changed the base, variants whose change is more than scale·B·A, and unknown fields that are set;
+// kNotFound.
 Result<PeftConfig> read_peft_config(const std::filesystem::path& folder);
 
 struct PeftAdapter {
   PeftConfig config;
   std::vector<LoraFactors> factors;
   std::vector<FullCopy> copies;
+  std::vector<TokenRows> token_rows;
 };
-// Errors as above, and kModel for a tensor that is not understood, a missing factor, and more than
-// one adapter on a module.
+// Errors as above, and kModel for a tensor that is not understood, a missing factor, more than one
+// adapter on a module, and tensors that contradict the configuration.
 Result<PeftAdapter> open_adapter(const std::filesystem::path& folder);
 
 }  // namespace yeto::adapter

@@ -5,8 +5,10 @@
 
 #include "yeto/adapter/base_model.h"
 #include "yeto/adapter/merge.h"
+#include "yeto/adapter/stop_token.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/tensor/values.h"
 
 namespace yeto::adapter {
@@ -17,8 +19,11 @@ namespace fs = std::filesystem;
 // Where the adapter says that its base is.
 std::string own_base(const PeftConfig& config, const artifact::BasePart& base) {
   std::error_code error;
-  if (fs::is_directory(config.base, error) || base.source != "hub" || !base.id) {
+  if (fs::is_directory(config.base, error)) {
     return config.base;
+  }
+  if (base.source != "hub" || !base.id) {
+    return config.base + (config.revision.empty() ? "" : "@" + config.revision);
   }
   return *base.id + (base.revision ? "@" + *base.revision : "");
 }
@@ -107,6 +112,13 @@ void add_notes(MergeJob& job) {
     job.notes.push_back("these weight files are not part of the base model and were ignored: " +
                         names);
   }
+  if (job.plan.skipped > 0) {
+    job.notes.push_back(
+        strf("{} untrained LoRA modules outside the text model were skipped", job.plan.skipped));
+  }
+  if (job.plan.vocabulary) {
+    job.notes.push_back(strf("the vocabulary was resized to {} tokens", *job.plan.vocabulary));
+  }
   if (job.plan.tied == "untie") {
     job.notes.emplace_back(
         "the embedding and the LM head are tied in the base model and untied in the merged model");
@@ -141,6 +153,16 @@ std::string_view dtype_word(DType dtype) {
   return dtype == DType::kBf16 ? "bf16" : dtype == DType::kF16 ? "fp16" : "fp32";
 }
 
+Status refuse_gguf(std::string_view target) {
+  if (!plain_name(target.substr(0, target.find_last_not_of('/') + 1)).ends_with(".gguf")) {
+    return Unit{};
+  }
+  return fail(ErrorCode::kUsage, "Yeto writes a folder of safetensors files, not GGUF",
+              strf("--out {}", target),
+              "merge into a folder with --out DIR (yeto export also needs --merge), then run "
+              "llama.cpp's converter: python convert_hf_to_gguf.py DIR --outfile model.gguf");
+}
+
 Result<MergeJob> prepare_merge(const MergeOptions& options) {
   YETO_TRY(artifact::check_target(options.out));
   MergeJob job;
@@ -168,6 +190,11 @@ Result<MergeJob> prepare_merge(const MergeOptions& options) {
   job.dtype = most_common(infos);
   YETO_ASSIGN(job.shards, weights::plan_shards(std::move(infos), options.shard_bytes_max));
   add_notes(job);
+  YETO_ASSIGN(Generation generation, choose_generation(options.adapter, folder));
+  job.generation_config = std::move(generation.config);
+  if (!generation.note.empty()) {
+    job.notes.push_back(std::move(generation.note));
+  }
   return job;
 }
 

@@ -106,7 +106,10 @@ TensorMaker::Rows TensorMaker::rows_of(std::size_t piece) const {
 
 ByteView TensorMaker::bytes_of(const weights::TensorRef& tensor, Rows rows) const {
   const std::uint64_t row = as_is_ ? 1 : columns_ * dtype_bytes(tensor.info->dtype);
-  return tensor.bytes().subspan(rows.first * row, rows.count * row);
+  // Rows for new tokens may lie beyond the end of the source.
+  const ByteView all = tensor.bytes();
+  const ByteView rest = all.subspan(std::min<std::uint64_t>(rows.first * row, all.size()));
+  return rest.first(std::min<std::uint64_t>(rows.count * row, rest.size()));
 }
 
 Result<ByteView> TensorMaker::make(std::size_t piece, Workspace& work) {
@@ -205,7 +208,19 @@ void TensorMaker::prepare_columns(Whole& whole) const {
 
 void TensorMaker::load(const Whole& whole, Rows rows, Workspace& work) const {
   work.values.resize(rows.count * columns_);
-  decode_values(tensor_.source.info->dtype, bytes_of(tensor_.source, rows), work.values);
+  const DType dtype = tensor_.source.info->dtype;
+  const ByteView source = bytes_of(tensor_.source, rows);
+  decode_values(dtype, source, std::span(work.values).first(source.size() / dtype_bytes(dtype)));
+  if (const TokenRows* const tokens = tensor_.token_rows) {
+    const std::uint64_t width = columns_ * dtype_bytes(tokens->values.info->dtype);
+    for (std::size_t i = 0; i < tokens->indices.size(); ++i) {
+      const std::uint64_t id = tokens->indices[i];
+      if (id >= rows.first && id - rows.first < rows.count) {
+        decode_values(tokens->values.info->dtype, tokens->values.bytes().subspan(i * width, width),
+                      std::span(work.values).subspan((id - rows.first) * columns_, columns_));
+      }
+    }
+  }
   if (whole.nf4) {
     whole.nf4->round(rows.first * columns_ / weights::kNf4Block, work.values);
   }

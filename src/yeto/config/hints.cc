@@ -18,6 +18,11 @@ struct Hint {
   std::string_view text = {};
 };
 
+constexpr std::string_view kGguf =
+    "Yeto writes safetensors, not GGUF: merge into a folder with --out DIR (yeto export also needs "
+    "--merge), then run llama.cpp's converter: python convert_hf_to_gguf.py DIR --outfile "
+    "model.gguf";
+
 // The first row counts whose flag the command has. Without a text, the hint is "use --FLAG".
 // clang-format off
 constexpr Hint kFlagHints[] = {
@@ -28,6 +33,8 @@ constexpr Hint kFlagHints[] = {
     {"output-dir|out-dir|out", "output"},
     {"output|output-dir|out-dir", "out"},
     {"output|output-dir|out", "out-dir"},
+    {"gguf*|to-gguf|save-gguf|export-gguf|format|output-format|out-format|export-format|outtype|outfile|quantize|quantization-method",
+     "max-shard", kGguf},
     {"push-to-hub|hub-model-id", "output", "use --output hf://org/name"},
     {"hub-private-repo", "hf-public", "Hub repositories are private unless you add --hf-public"},
     {"run-name|job-name|cluster|c|n", "cluster-prefix", "use --name"},
@@ -127,6 +134,7 @@ constexpr Hint kValueHints[] = {
      "there is no such schedule; use cosine, linear, constant or wsd"},
     {"adamw_8bit|adamw_bnb_8bit|adamw_torch_8bit|paged_adamw_8bit", "optimizer", "use adamw-8bit"},
     {"adamw_*|paged_adamw_32bit", "optimizer", "use adamw"},
+    {"gguf|GGUF", "o", kGguf},
     {"bfloat16", "dtype", "use bf16"},
     {"float16", "dtype", "use fp16"},
     {"float32", "dtype", "use fp32"},

@@ -23,6 +23,8 @@ Result<artifact::Manifest> export_merged(const DeliveryRequest& request,
   YETO_ASSIGN(adapter::MergeJob job, adapter::prepare_merge(merge));
   job.manifest.checkpoint = exported.checkpoint;
   delivery.notes = job.notes;
+  delivery.merged = job.plan.merged;
+  delivery.replaced = job.plan.replaced;
   return request.run_merge(job, merge);
 }
 
@@ -54,6 +56,9 @@ std::string delivery_text(const Delivery& delivery) {
   for (const std::string& note : delivery.notes) {
     out += strf("note: {}\n", note);
   }
+  if (delivery.merged && delivery.replaced) {
+    out += strf("{} tensors merged, {} replaced\n", *delivery.merged, *delivery.replaced);
+  }
   const artifact::Count step = delivery.manifest.run.global_step;
   for (const std::string& place : {delivery.folder, delivery.sent}) {
     if (!place.empty()) {
@@ -74,6 +79,8 @@ std::string delivery_json(const Delivery& delivery) {
        {"tree_sha256", or_null(manifest.tree_sha256 ? hex(*manifest.tree_sha256) : "")},
        {"folder", or_null(delivery.folder)},
        {"sent", or_null(delivery.sent)},
+       {"merged", or_null(delivery.merged)},
+       {"replaced", or_null(delivery.replaced)},
        {"notes", delivery.notes}});
 }
 

@@ -24,6 +24,9 @@ struct Delivery {
   std::string folder;
   std::string sent;  // Where the upload went.
   std::vector<std::string> notes;
+  // The counts of adapter::MergePlan; none without a merge.
+  std::optional<std::size_t> merged;
+  std::optional<std::size_t> replaced;
 };
 
 // A remote place that cannot be used is refused before any work. Errors of export_checkpoint,

@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+// Matches the names of a loaded model, which adapters use, with the names in its weight files.
+// Transformers adds, drops and renames parts of them when it loads. Pure functions.
+#pragma once
+
+#include <string>
+#include <string_view>
+
+namespace yeto::adapter {
+
+// The name that a tensor has whichever class holds it, in memory or in a file:
+// "layers.0.mlp.up_proj.weight" for "model.language_model.layers.0.mlp.up_proj.weight".
+// `model_type` is that of config.json. The functions below take such names.
+std::string canonical_name(std::string_view model_type, std::string_view tensor);
+
+// Whether the tensor belongs to a vision or audio tower, or to multi-token prediction.
+bool is_outside_text_model(std::string_view name);
+bool is_head(std::string_view name);       // The weight of the LM head.
+bool is_embedding(std::string_view name);  // The weight of the token embedding.
+// Whether the first dimension is the vocabulary: embedding, head, or the head's bias.
+bool has_row_per_token(std::string_view name);
+// Whether the learner quantizes a matrix of this name: linear layers of blocks, but no experts.
+// An indexer or a grouped projection is quantized only if it has an adapter.
+bool is_quantized_in_training(std::string_view name, bool has_adapter);
+
+}  // namespace yeto::adapter
