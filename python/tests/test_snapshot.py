@@ -413,7 +413,7 @@ def test_another_recipe_is_refused_by_name(
     assert island([*line, "--inner-lr", "0.5", "--seed", "4"]) == 64
     err = capfd.readouterr().err
     assert "the training settings differ" in err
-    assert "inner_lr: 0.01 → 0.5" in err and "seed: 0 → 4" in err
+    assert "--inner-lr: 0.01 → 0.5" in err and "--seed: 0 → 4" in err
 
 
 def test_other_data_are_refused_by_name(

@@ -116,6 +116,7 @@ def test_a_training_goes_on_from_a_snapshot_only_as_it_was(islands: Islands) -> 
         assert difference in text, text
     assert "--matrix-merge: rda → avg" in text
     assert text.count("error[E_CONFLICT]") == 4, text
+    assert "pass --seed 0" in text and "--branch-from" not in text, "it takes no snapshot"
 
     second = islands.launch("second", 1, "--resume-from", str(newest), *ENDLESS)
     second.wait_for_step(2)
@@ -129,8 +130,14 @@ def test_a_training_goes_on_from_a_snapshot_only_as_it_was(islands: Islands) -> 
     assert seen.returncode == 0 and "snapshot   ok" in seen.stdout, seen.stdout
 
     weights = ["--resume-from", str(second.output), *same, *ENDLESS]
-    assert "holds only weights" in refusal(islands, *weights)
+    text = refusal(islands, *weights)
+    assert "holds only weights" in text and "add --allow-weights-only" in text
+    text = refusal(islands, *weights, "--seed", "4")
+    assert "add --allow-weights-only" not in text and "--branch-from in place of" in text
+    text = refusal(islands, *weights, "--allow-weights-only", "--lora-alpha", "5")
+    assert "pass --lora-alpha 32" in text and "--branch-from" not in text
+    targets = json.loads((second.output / "adapter_config.json").read_text())["target_modules"]
     allowed = ["--resume-from", str(second.output), "--allow-weights-only", *ENDLESS]
-    third = islands.launch("third", 2, *allowed)
+    third = islands.launch("third", 2, *allowed, "--lora-targets", ",".join(reversed(targets)))
     third.wait_for_step(1)
     assert third.json("lineage.json")["parent"]["differences"] == [["seats", 1, 2]]

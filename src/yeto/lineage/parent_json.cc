@@ -128,8 +128,11 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
   };
   try {
     if (config.value("peft_type", "") != "LORA") {
-      return refuse(strf("training an adapter of type \"{}\" is not supported",
-                         config.value("peft_type", "")));
+      return fail(ErrorCode::kModel,
+                  strf("training an adapter of type \"{}\" is not supported",
+                       config.value("peft_type", "")),
+                  path.string(),
+                  "merge it with PEFT's merge_and_unload, and train the merged model");
     }
     for (const char* key : {"rank_pattern", "alpha_pattern"}) {
       if (!config.value(key, Json::object()).empty()) {
@@ -270,6 +273,9 @@ Result<Parent> open_adapter(const fs::path& folder, const ParentTrust& trust) {
     out.form["untie"] = untied->second.text;
   }
   out.recipe = recipe_of(*manifest);
+  if (!manifest->recipe.empty()) {
+    out.recipe.fields["targets"].text = Json(out.form["lora-targets"]).dump();
+  }
   out.manifest = std::move(*manifest);
   return out;
 }

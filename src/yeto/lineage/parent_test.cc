@@ -153,10 +153,10 @@ TEST(Recipe, EachDifferenceIsNamedWithBothValues) {
   EXPECT_EQ(
       changes(R"({"lora_r": 8, "inner_lr": 0.01, "betas": [0.9, 0.99], "outer": "sgd"})",
               R"({"lora_r": 8, "inner_lr": 0.5, "betas": [0.9, 0.9], "outer": "auto"})", true),
-      "inner_lr: 0.01 → 0.5; betas: [0.9,0.99] → [0.9,0.9]; outer: sgd → auto");
+      "--inner-lr: 0.01 → 0.5; --betas: 0.9,0.99 → 0.9,0.9; --outer: sgd → auto");
   EXPECT_EQ(changes(R"({"micro_batch_size": 1, "log_every": 1})",
                     R"({"micro_batch_size": 2, "log_every": 9})", true),
-            "free micro_batch_size: 1 → 2");
+            "free --micro-batch-size: 1 → 2");
 }
 
 TEST(Recipe, AFlagThatAStoredRecipeLacksHadItsDefault) {
@@ -166,12 +166,56 @@ TEST(Recipe, AFlagThatAStoredRecipeLacksHadItsDefault) {
                     true),
             "");
   EXPECT_EQ(changes(stored, R"({"seed": 0, "island_backend": "other"})", true),
-            "island_backend: null → other");
-  EXPECT_EQ(changes("{}", R"({"lora_r": 16})", true), "lora_r: null → 16") << "not made by Yeto";
+            "--island-backend: not set → other");
+  EXPECT_EQ(changes("{}", R"({"lora_r": 16})", true), "--lora-r: not set → 16")
+      << "not made by Yeto";
+}
+
+TEST(Recipe, AnotherSpellingIsNoDifference) {
+  const char* const same[][2] = {
+      {R"({"lora_targets": "q_proj,v_proj"})", R"({"lora_targets": "v_proj,q_proj,v_proj"})"},
+      {R"({"lora_targets": "auto", "targets": "a,b"})", R"({"lora_targets": "b,a"})"},
+      {R"({"lora_targets": "auto", "targets": "a,b"})",
+       R"({"lora_targets": "all-linear", "targets": "b,a"})"},
+      {R"({"train_modules": ["a", "b"]})", R"({"train_modules": ["b", "a"]})"},
+      {R"({"template_arg": ["a=1", "b=2"]})", R"({"template_arg": ["b=2", "a=1"]})"},
+      {R"({"lora_alpha": 8})", R"({"lora_alpha": 8.0})"},
+      {R"({"schedule": "cosine", "decay_share": 0.2})",
+       R"({"schedule": "cosine", "decay_share": 0.5})"},
+      {R"({"wire_dtype": "q4", "push_dtype": null})",
+       R"({"wire_dtype": "q4", "push_dtype": "q4"})"},
+  };
+  for (const auto& [before, now] : same) {
+    EXPECT_EQ(changes(before, now, true), "") << now;
+  }
+  const char* const different[][2] = {
+      {R"({"lora_targets": "auto", "targets": "a,b"})", R"({"lora_targets": "a"})"},
+      {R"({"lora_targets": "re:a{1,2,3}"})", R"({"lora_targets": "re:a{1,2,2,3}"})"},
+      {R"({"template_arg": ["a=1", "a=2"]})", R"({"template_arg": ["a=2", "a=1"]})"},
+      {R"({"schedule": "wsd", "decay_share": 0.2})", R"({"schedule": "wsd", "decay_share": 0.5})"},
+  };
+  for (const auto& [before, now] : different) {
+    EXPECT_NE(changes(before, now, true), "") << now;
+  }
+}
+
+TEST(Recipe, TheRemedyIsWhatAUserTypes) {
+  const auto remedy = [](const char* field, const char* before) {
+    return Change{field, {before}, {"0"}, ""}.remedy();
+  };
+  EXPECT_EQ(remedy("warmup", "0.03"), "pass --warmup 3");
+  EXPECT_EQ(remedy("betas", "[0.9, 0.99]"), "pass --betas 0.9,0.99");
+  EXPECT_EQ(remedy("nf4_double", "false"), "pass --nf4-double off");
+  EXPECT_EQ(remedy("dora", "true"), "pass --dora");
+  EXPECT_EQ(remedy("dora", "false"), "remove --dora");
+  EXPECT_EQ(remedy("train_modules", "[]"), "remove --train-modules");
+  EXPECT_EQ(remedy("lora_targets", R"("re:.*_proj")"), "pass --lora-targets 're:.*_proj'");
+  EXPECT_EQ(remedy("template_arg", R"(["a=1", "b=2"])"),
+            "pass --template-arg a=1 --template-arg b=2");
 }
 
 TEST(Recipe, WhatIsNotToldIsNoDifference) {
-  EXPECT_EQ(changes("{}", R"({"dedup": "row"})", true), "dedup: null → row");
+  EXPECT_EQ(changes("{}", R"({"dedup": "row"})", true), "--dedup: not set → row");
   EXPECT_EQ(changes("{}", R"({"dedup": "row"})", false), "");
   EXPECT_EQ(changes("{}", R"({"base": "ab"})", true), "") << "nobody looked";
   EXPECT_FALSE(recipe_from_json("[]", true));

@@ -28,10 +28,18 @@ struct Change {
   std::string field;
   artifact::Json before, after;
   std::string reason;        // why training cannot go on with it; empty: it can
-  std::string text() const;  // "lora_r: 16 → 8 (…)"
+  std::string text() const;  // "--lora-r: 16 → 8 (…)"
+  // What undoes the change: "pass --lora-r 16".
+  std::string remedy() const;
+  // The flag that sets the field, as in "--lora-r"; empty for a digest or a version.
+  std::string flag() const;
 };
+
+// Whether two values of --lora-targets or --train-modules have the same names, in any order.
+bool same_modules(std::string_view a, std::string_view b);
+
 // Compares digests and library versions, then the flags whose row in the flag table says what they
-// affect. Any other field may change silently.
+// affect. Any other field may change silently, and another spelling of a value is no change.
 std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now);
 
 }  // namespace yeto::lineage

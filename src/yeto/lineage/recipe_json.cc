@@ -1,7 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/lineage/recipe.h"
 
+#include <algorithm>
+#include <map>
 #include <optional>
+#include <set>
 
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
@@ -80,10 +83,115 @@ std::string text_of(const Json& value) {
   return value.dump(-1, ' ', false, Json::error_handler_t::replace);
 }
 
-// A text without its quotes.
-std::string shown(const artifact::Json& value) {
-  const Json json = Json::parse(value.text, nullptr, false);
-  return json.is_string() ? json.get<std::string>() : value.text;
+// How a message names a digest, and what to pass to get the recorded one.
+struct DigestWords {
+  std::string_view field;
+  std::string_view name;
+  std::string_view remedy;
+};
+constexpr std::string_view kSameModel = "pass the --model that the parent was trained on";
+constexpr DigestWords kDigestWords[] = {
+    {"base", "the digest of --model", kSameModel},
+    {"tokenizer", "the tokenizer of --model", kSameModel},
+    {"tokenizer_sha256", "the tokenizer files of --model", kSameModel},
+    {"template_sha256", "the chat template", "pass the parent's --chat-template"},
+    {"targets", "the modules that --lora-targets selects", "pass the parent's --lora-targets"},
+    {"data", "the tokenized rows of --data", "pass the parent's --data and data flags"},
+    {"mixture", "the mixture of --data", "pass the parent's --data weights and --epoch-rows"},
+};
+
+const DigestWords* words_for(std::string_view field) {
+  const auto* const found = std::ranges::find(kDigestWords, field, &DigestWords::field);
+  return found == std::end(kDigestWords) ? nullptr : found;
+}
+
+const config::FlagSpec* flag_for(std::string_view field) {
+  for (const Rule& rule : recipe_rules()) {
+    if (rule.field == field) {
+      return rule.flag;
+    }
+  }
+  return nullptr;
+}
+
+// A recorded value as it is typed after its flag, which may be null; empty if there is none.
+std::string as_typed(const config::FlagSpec* flag, const Json& value) {
+  if (value.is_null()) {
+    return "";
+  }
+  if (value.is_array()) {
+    const std::string separator = flag != nullptr && flag->repeats ? " " : ",";
+    std::string out;
+    for (const Json& one : value) {
+      out += (out.empty() ? "" : separator) +
+             (one.is_string() ? one.get<std::string>() : text_of(one));
+    }
+    return out;
+  }
+  if (flag != nullptr && flag->type == config::FlagType::kPercent && value.is_number()) {
+    return strf("{:.12g}", 100 * value.get<double>());
+  }
+  if (flag != nullptr && flag->type == config::FlagType::kChoice && value.is_boolean()) {
+    return value.get<bool>() ? "on" : "off";
+  }
+  return value.is_string() ? value.get<std::string>() : text_of(value);
+}
+
+std::string shell_word(const std::string& word) {
+  return word.find_first_of(" *?()[]{}|\\$&;<>^\"") == word.npos ? word : "'" + word + "'";
+}
+
+// Empty if the recipe does not have the field.
+std::string typed_field(const Recipe& recipe, const std::string& field) {
+  const auto found = recipe.fields.find(field);
+  return found == recipe.fields.end()
+             ? ""
+             : as_typed(nullptr, Json::parse(found->second.text, nullptr, false));
+}
+
+// Whether the recipe rules out a condition of the form "flag=value", so the flag does nothing.
+bool has_no_effect(const config::FlagSpec& flag, const Recipe& recipe) {
+  std::vector<std::string> condition = split(flag.only_with, '=');
+  if (condition.size() != 2 || flag.only_with.find_first_of(" |!") != std::string_view::npos) {
+    return false;
+  }
+  std::ranges::replace(condition[0], '-', '_');
+  const std::string value = typed_field(recipe, condition[0]);
+  return !value.empty() && value != condition[1];
+}
+
+// A later value of a variable wins, so order matters only between values of one name.
+Json sorted_by_name(const Json& assignments) {
+  std::multimap<std::string, Json> by_name;
+  for (const Json& one : assignments) {
+    by_name.emplace(split(text_of(one), '=').front(), one);
+  }
+  Json out = Json::array();
+  for (const auto& [name, one] : by_name) {
+    out.push_back(one);
+  }
+  return out;
+}
+
+// Whether two values that are written differently lead to the same training.
+bool mean_the_same(const Rule& rule, const Recipe& before, const Recipe& now) {
+  const std::string old = typed_field(before, rule.field);
+  const std::string fresh = typed_field(now, rule.field);
+  if (rule.flag != nullptr && has_no_effect(*rule.flag, before) && has_no_effect(*rule.flag, now)) {
+    return true;
+  }
+  if (rule.field == "lora_targets") {
+    // "targets" holds the modules that the flag selected, where a model was at hand.
+    const std::string selected = typed_field(before, "targets");
+    return same_modules(old, fresh) ||
+           (!selected.empty() &&
+            (same_modules(selected, fresh) || same_modules(selected, typed_field(now, "targets"))));
+  }
+  if (rule.field == "push_dtype" || rule.field == "bcast_dtype") {
+    return (old.empty() ? typed_field(before, "wire_dtype") : old) ==
+           (fresh.empty() ? typed_field(now, "wire_dtype") : fresh);
+  }
+  return (rule.field == "train_modules" || rule.field == "targets") && same_modules(old, fresh);
 }
 
 // Nothing if the recipe does not tell the field.
@@ -93,6 +201,9 @@ std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
     return recipe.whole && rule.flag != nullptr ? std::optional(Json(nullptr)) : std::nullopt;
   }
   Json value = Json::parse(found->second.text, nullptr, false);
+  if (rule.field == "template_arg" && value.is_array()) {
+    return sorted_by_name(value);
+  }
   return value.is_discarded() ? Json(nullptr) : value;
 }
 
@@ -110,9 +221,49 @@ Result<Recipe> recipe_from_json(std::string_view text, bool whole) {
   return out;
 }
 
+bool same_modules(std::string_view a, std::string_view b) {
+  const auto names = [](std::string_view text) {
+    const std::vector<std::string> all = split(text, ',');
+    return std::set<std::string>(all.begin(), all.end());
+  };
+  return a.starts_with("re:") ? a == b : names(a) == names(b);
+}
+
+std::string Change::flag() const {
+  const config::FlagSpec* const spec = flag_for(field);
+  return spec == nullptr ? "" : strf("--{}", spec->name);
+}
+
 std::string Change::text() const {
-  return strf("{}: {} → {}{}", field, shown(before), shown(after),
+  const config::FlagSpec* const spec = flag_for(field);
+  const auto shown = [&](const artifact::Json& value) {
+    const std::string typed = as_typed(spec, Json::parse(value.text, nullptr, false));
+    return typed.empty() ? "not set" : typed;
+  };
+  const DigestWords* const words = words_for(field);
+  const std::string name = words != nullptr  ? std::string(words->name)
+                           : spec != nullptr ? flag()
+                                             : field;
+  return strf("{}: {} → {}{}", name, shown(before), shown(after),
               reason.empty() ? "" : strf(" ({})", reason));
+}
+
+std::string Change::remedy() const {
+  const config::FlagSpec* const spec = flag_for(field);
+  if (spec == nullptr) {
+    const DigestWords* const words = words_for(field);
+    return words == nullptr ? "use the parent's value" : std::string(words->remedy);
+  }
+  const Json old = Json::parse(before.text, nullptr, false);
+  const bool is_switch = spec->type == config::FlagType::kBool;
+  if (as_typed(spec, old).empty() || (is_switch && old == false)) {
+    return "remove " + flag();
+  }
+  std::string out = "pass";
+  for (const Json& one : spec->repeats&& old.is_array() ? old : Json::array({old})) {
+    out += " " + flag() + (is_switch ? "" : " " + shell_word(as_typed(spec, one)));
+  }
+  return out;
 }
 
 std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now) {
@@ -120,7 +271,7 @@ std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now) {
   for (const Rule& rule : recipe_rules()) {
     const std::optional<Json> old = value_of(before, rule);
     const std::optional<Json> fresh = value_of(now, rule);
-    if (!old || !fresh || *old == *fresh) {
+    if (!old || !fresh || *old == *fresh || mean_the_same(rule, before, now)) {
       continue;
     }
     // A recipe that was written before a flag existed had its default.

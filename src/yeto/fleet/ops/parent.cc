@@ -38,25 +38,25 @@ std::optional<std::string> told_by(const lineage::Parent& parent, const std::str
   return found == parent.recipe.fields.end() ? std::nullopt : std::optional(found->second.text);
 }
 
-Status check_resume(const lineage::Parent& parent, const FlagValues& flags, std::size_t islands) {
+Status check_islands(const lineage::Parent& parent, std::size_t islands) {
   const std::string where = parent.folder.string();
-  if (!parent.snapshot) {
-    return flags.on("allow-weights-only")
-               ? Status(Unit{})
-               : fail(ErrorCode::kConflict,
-                      "--resume-from holds only weights: the optimizer, step count and data "
-                      "position would be reset",
-                      where,
-                      "pass a full snapshot, add --allow-weights-only, or use --branch-from");
-  }
   const std::string before = told_by(parent, "seats").value_or("1");
   if (islands != 1 || before != "1") {
     return fail(ErrorCode::kConflict,
                 strf("a snapshot resumes a single island, but its run had {} and --gpu names {}",
                      before, islands),
-                where, "resume the whole run with --resume-run, or pass its adapter");
+                where,
+                "resume the whole run with --resume-run, or pass its adapter with --branch-from");
   }
   return Unit{};
+}
+
+// Whether the flag has the value that the adapter's configuration gives it.
+bool has_value(const FlagValues& flags, const std::string& name, const std::string& value) {
+  if (name == "lora-alpha") {
+    return flags.number(name) == std::strtod(value.c_str(), nullptr);
+  }
+  return lineage::same_modules(flags.text(name, "false"), value);
 }
 
 // Values of an adapter mean nothing in one of another form.
@@ -64,23 +64,26 @@ Status take_form(const lineage::Parent& parent, FlagValues& flags) {
   const std::string where = parent.folder.string();
   if (parent.snapshot || parent.form.empty()) {
     return fail(ErrorCode::kConflict, "--branch-from takes an adapter, this is a snapshot", where,
-                "pass the run's final adapter, or use --resume-from");
+                "pass the run's adapter; yeto export NAME --out DIR writes it");
   }
   if (flags.text("tuning") == "full") {
-    return fail(ErrorCode::kConflict, "--branch-from and --tuning full exclude each other", where,
-                "merge the adapter with yeto merge and pass the result as --model");
+    return fail(ErrorCode::kConflict, "an adapter cannot be trained further with --tuning full",
+                where, "merge the adapter with yeto merge and pass the result as --model");
+  }
+  constexpr const char* kRemove = "remove the flag: the adapter keeps its LoRA settings";
+  if (flags.given("train-modules") && !parent.form.contains("train-modules")) {
+    return fail(ErrorCode::kConflict, "the adapter was trained without --train-modules", where,
+                kRemove);
   }
   for (const auto& [name, value] : parent.form) {
     const std::string now = flags.text(name, "false");
     if (name == "lora-targets" && told_by(parent, "lora_targets") == strf("\"{}\"", now)) {
       continue;  // the word that the parent's list was made from
     }
-    const bool same = now == value || (flags.find(name) != nullptr && name == "lora-alpha" &&
-                                       flags.number(name) == std::strtod(value.c_str(), nullptr));
-    if (flags.given(name) && !same) {
+    if (flags.given(name) && !has_value(flags, name, value)) {
       return fail(ErrorCode::kConflict,
                   strf("--{} {}: the adapter was trained with {}", name, now, value), where,
-                  "remove the flag: a branch keeps its adapter's LoRA settings");
+                  kRemove);
     }
     set_by_rule(flags, name, value);
   }
@@ -99,18 +102,33 @@ void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
   }
 }
 
-FlagError refusal_of(lineage::Change change) {
-  std::string flag = change.field;
-  std::ranges::replace(flag, '_', '-');
-  const bool is_flag = config::find_flag(config::kLaunch, flag) != nullptr;
-  const char* hint = change.field == "base"
-                         ? "pass the model that the parent was trained on"
-                         : "use the parent's value, or start a new training with --branch-from";
-  if (is_flag) {
-    change.field = "--" + flag;
+// The refusals of a parent for `changes`. Their hints offer only what would be accepted.
+std::vector<FlagError> refusals_of(const StartingPoint& begin, FlagValues flags,
+                                   const std::vector<lineage::Change>& changes) {
+  const bool allowed = flags.on("allow-weights-only");
+  const bool same_model =
+      std::ranges::find(changes, "base", &lineage::Change::field) == changes.end();
+  std::string branch;
+  if (begin.mode == "resume" && same_model && take_form(begin.parent, flags)) {
+    branch = strf(", or start a new training with --branch-from in place of --resume-from{}",
+                  allowed ? " and --allow-weights-only" : "");
   }
-  return flag_error(ErrorCode::kConflict, is_flag ? change.field : "--resume-from", change.text(),
-                    "", {hint});
+  std::vector<FlagError> out;
+  if (!begin.parent.snapshot && !allowed) {
+    out.push_back(
+        flag_error(ErrorCode::kConflict, "--resume-from",
+                   "--resume-from holds only weights: the optimizer, step count and data "
+                   "position would be reset",
+                   begin.parent.folder.string(),
+                   {strf("pass a full snapshot{}{}",
+                         changes.empty() ? ", or add --allow-weights-only" : "", branch)}));
+  }
+  for (const lineage::Change& change : changes) {
+    const std::string flag = change.flag();
+    out.push_back(flag_error(ErrorCode::kConflict, flag.empty() ? "--resume-from" : flag,
+                             change.text(), "", {change.remedy() + branch}));
+  }
+  return out;
 }
 
 }  // namespace
@@ -133,8 +151,18 @@ Status find_parent(Launch& launch, const Registry& registry) {
   out.scratch = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
   YETO_ASSIGN(const lineage::ParentTrust trust, trust_of(flags));
   YETO_ASSIGN(out.parent, lineage::open_parent(place, trust, out.scratch->path()));
-  YETO_TRY(branch ? take_form(out.parent, flags)
-                  : check_resume(out.parent, flags, launch.record.islands.size()));
+  // Of an adapter that Yeto did not train, only the LoRA settings are known.
+  const bool is_foreign = !out.parent.form.empty() && out.parent.manifest.recipe.empty();
+  if (branch || is_foreign) {
+    YETO_TRY(take_form(out.parent, flags));
+  } else if (out.parent.snapshot) {
+    YETO_TRY(check_islands(out.parent, launch.record.islands.size()));
+  }
+  if (is_foreign && !branch) {
+    out.parent.recipe.whole = false;
+    launch.notes.emplace_back(
+        "the adapter does not record how it was trained, so only its LoRA settings are compared");
+  }
   // A snapshot lies in islands/<seat>/snapshots/step-<n> below the folder of its run.
   if (out.parent.snapshot) {
     const fs::path root = out.parent.folder.parent_path().parent_path().parent_path().parent_path();
@@ -170,18 +198,21 @@ Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
         "the snapshot is outside its run's folder, so the outer optimizer settings are not "
         "compared");
   }
-  std::vector<FlagError> errors;
+  std::vector<lineage::Change> refused;
   begin.child = artifact::child_of(begin.parent.manifest, begin.mode);
   for (const lineage::Change& change : lineage::compare_recipes(begin.parent.recipe, now)) {
+    if (change.field == "targets") {
+      continue;  // It only tells whether two values of --lora-targets mean the same.
+    }
     const bool strict = begin.mode == "resume" || change.field == "base";
     if (strict && !change.reason.empty()) {
-      errors.push_back(refusal_of(change));
+      refused.push_back(change);
       continue;
     }
     begin.child.parent->differences.push_back({change.field, change.before, change.after});
     notes.push_back("changed since the parent: " + change.text());
   }
-  return fail_if_any({errors});
+  return fail_if_any({refusals_of(begin, record.flags, refused)});
 }
 
 Status keep_parent(const StartingPoint& begin, const RunPaths& paths, FlagValues& flags) {

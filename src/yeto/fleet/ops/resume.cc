@@ -218,7 +218,7 @@ Status check_remote_run(const RunLook& run) {
   if (run.is_over()) {
     return fail(ErrorCode::kNotInBuild,
                 "resuming a run that ended on a head node is not in this build", "",
-                "start from its result: --resume-from ADAPTER --allow-weights-only");
+                "start a new run from its result with --branch-from ADAPTER");
   }
   if (run.controller_alive) {
     return Unit{};
