@@ -7,6 +7,7 @@ from yeto.learner.base import BaseFolder
 from yeto.learner.dataset import check_share, open_dataset, plan, planned_steps, step_bins
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
+from yeto.learner.stop_tokens import trained_stop_ids
 
 LISTED = 20
 
@@ -35,6 +36,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "fill": survey["fill"],
         "steps": planned_steps(options, survey, step_bins(options, survey)),
         "mask_method": data.summary["mask_method"],
+        "stop_ids": trained_stop_ids(options, base, data),
         "seq_len": options.seq_len,
         "heldout_rows": data.heldout_rows,
         "heldout_targets": data.summary["heldout_targets"],

@@ -21,6 +21,7 @@ from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import State
 from yeto.learner.targets import PRESETS, resolve
 from yeto.tasks.causal_lm.artifact import Saver
+from yeto.tasks.causal_lm.serving import ServingFiles
 
 Adapted = TrainableModel
 
@@ -70,7 +71,9 @@ def publish(
     provenance: Provenance,
     gathered: Mapping[str, Any] | None = None,
 ) -> Path:
-    saver = Saver(adapted, options, provenance.base, provenance.tokenizer)
+    saver = Saver(
+        adapted, options, provenance.base, ServingFiles(provenance.base, provenance.tokenizer)
+    )
     save = partial(saver.save, gathered=gathered or {})
     return publish_artifact(out_dir, options, provenance, saver.contents(), save)
 
@@ -78,7 +81,9 @@ def publish(
 def save_description(
     path: Path, adapted: TrainableModel, options: Options, provenance: Provenance
 ) -> None:
-    saver = Saver(adapted, options, provenance.base, provenance.tokenizer)
+    saver = Saver(
+        adapted, options, provenance.base, ServingFiles(provenance.base, provenance.tokenizer)
+    )
     publish_description(path, options, provenance, saver.contents(), saver.save_config)
 
 

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import reduce
 from pathlib import Path
-from typing import Any
 
 import torch
 
@@ -17,6 +16,7 @@ from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.tasks.causal_lm.model import ADAPTER, trained_tensors
+from yeto.tasks.causal_lm.serving import ServingFiles
 from yeto.tasks.causal_lm.whole_model import WholeModel, check_tensor
 
 WEIGHTS = "adapter_model.safetensors"
@@ -29,7 +29,7 @@ class Saver:
     adapted: TrainableModel
     options: Options
     base: BaseFolder
-    tokenizer: Any
+    serving: ServingFiles
 
     def contents(self) -> Contents:
         adapted = self.adapted
@@ -50,7 +50,7 @@ class Saver:
         else:
             _write_adapter(folder, adapted, self.base)
             _check_adapter(folder / WEIGHTS, adapted, trained)
-        self.tokenizer.save_pretrained(folder)
+        self.serving.write(folder)
 
     def save_config(self, folder: Path) -> bool:
         if self.options.tuning != "full":
@@ -60,7 +60,7 @@ class Saver:
             whole.write_config(folder)
         else:
             return False
-        self.tokenizer.save_pretrained(folder)
+        self.serving.write(folder)
         return True
 
 

@@ -85,14 +85,16 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
     return adapted
 
 
-def check_targets(options: Options, base: BaseFolder) -> None:
-    """Refuses named `--lora-targets` as `load_adapted` would, without loading any weights."""
-    if options.tuning == "full" or options.lora_targets in targets.PRESETS:
-        return
+def check_targets(options: Options, base: BaseFolder) -> list[str]:
+    """Refuses named `--lora-targets` as `load_adapted` would, without loading any weights. Returns
+    the target modules; for a preset only if they will be compared with those of a parent."""
+    compared = options.resume_from is not None and options.recipe_version != 1
+    if options.tuning == "full" or (options.lora_targets in targets.PRESETS and not compared):
+        return []
     config = load_config(base)
     with torch.device("meta"):
         model = auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
-    layers.choose_targets(model, options.lora_targets)
+    return sorted(layers.choose_targets(model, options.lora_targets).modules)
 
 
 def _freeze_others(model: Any, trained: Callable[[str], bool]) -> None:

@@ -19,6 +19,7 @@ from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
+from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.token_data import TokenData
 from yeto.tasks.causal_lm import artifact, attention, liger, linear_attention
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
@@ -26,6 +27,7 @@ from yeto.tasks.causal_lm.loss import TargetLoss, probe_of
 from yeto.tasks.causal_lm.model import check_targets, describe, load_adapted
 from yeto.tasks.causal_lm.pretrained import load_config, load_tokenizer
 from yeto.tasks.causal_lm.sample import Speaker
+from yeto.tasks.causal_lm.serving import ServingFiles, stop_token_notes
 
 
 class CausalLM(Task):
@@ -39,9 +41,13 @@ class CausalLM(Task):
     def check(cls, options: Options) -> dict[str, Any]:
         base = open_model(options, fetch_weights=False)
         config = load_config(base)
-        check_targets(options, base)
-        load_tokenizer(base, options.trains_vocabulary)
-        return check_inputs(options, base) | {"model_type": config.model_type}
+        targets = check_targets(options, base)
+        tokenizer = load_tokenizer(base, options.trains_vocabulary)
+        findings = check_inputs(options, base)
+        findings["warnings"] += stop_token_notes(base, tokenizer, findings["stop_ids"])
+        if targets and "recipe" in findings:
+            findings["recipe"]["targets"] = ",".join(targets)
+        return findings | {"model_type": config.model_type}
 
     @classmethod
     def fetch(cls, options: Options) -> BaseFolder:
@@ -60,7 +66,11 @@ class CausalLM(Task):
         model = load_adapted(options, base, ranks)
         log.info(describe(model, base))
         self.model = model
-        self._saver = artifact.Saver(model, options, base, tokenizer)
+        stops = trained_stop_ids(options, base, dataset)
+        for note in stop_token_notes(base, tokenizer, stops):
+            log.info(note)
+        serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset))
+        self._saver = artifact.Saver(model, options, base, serving)
         self.packing = self._can_pack()
         data = TokenData(options, dataset, self._plans_packed())
         loss = TargetLoss(model.model, options.loss_chunk, model.compute, model.run)

@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The tokens with which training ends an answer, and a generation config that stops at them."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from yeto.learner.base import BaseFolder
+from yeto.learner.dataset import Dataset
+from yeto.learner.options import Options
+from yeto.text.template import ChatTemplate, TemplateOptions
+from yeto.text.tokenizer import open_tokenizer, optional_json
+
+GENERATION_CONFIG = "generation_config.json"
+_STOPS = "eos_token_id"
+_FORMATS_WITHOUT_TEMPLATE = ("text", "prompt-completion", "tokens")
+
+
+def uses_chat_template(dataset: Dataset) -> bool:
+    """Whether some rows are conversations."""
+    if "chat_rows" in dataset.meta:
+        return bool(dataset.meta["chat_rows"])
+    formats = (source["format"] for source in dataset.summary["sources"])
+    return any(name not in _FORMATS_WITHOUT_TEMPLATE for name in formats)
+
+
+def trained_stop_ids(options: Options, base: BaseFolder, dataset: Dataset) -> list[int]:
+    """The ids at which generation should stop, the most frequent first."""
+    if "trained_stop_ids" in dataset.meta:
+        return list(dataset.meta["trained_stop_ids"])
+    # The first release did not record them in its token caches.
+    if not uses_chat_template(dataset):
+        return []
+    path = options.recipe.get("chat_template")
+    source = Path(path).read_text(encoding="utf-8") if path else None
+    tokenizer = open_tokenizer(str(base.path))
+    stops = ChatTemplate(tokenizer, TemplateOptions(source=source, turns_needed=False)).stop_ids
+    return sorted(stops, key=lambda i: (i in tokenizer.end_ids, i))
+
+
+def missing_stop_ids(base: BaseFolder, trained: Sequence[int]) -> list[int]:
+    """Those of `trained` at which generation with the base model's settings does not stop."""
+    known = _listed(_base_generation(base))
+    return [token_id for token_id in trained if token_id not in known]
+
+
+def generation_config(base: BaseFolder, stops: Sequence[int]) -> dict[str, Any]:
+    """The contents of the base model's generation_config.json, with `stops` added."""
+    config = _base_generation(base)
+    if missing := missing_stop_ids(base, stops):
+        config[_STOPS] = list(dict.fromkeys([*missing, *_listed(config)]))
+        config.pop("_from_model_config", None)  # Transformers would rebuild such a file's values.
+    return config
+
+
+def _base_generation(base: BaseFolder) -> dict[str, Any]:
+    """Without the file, Transformers takes the token ids from config.json."""
+    if (base.path / GENERATION_CONFIG).is_file():
+        return optional_json(base.path / GENERATION_CONFIG)
+    parts = (base.config.get("text_config") or {}, base.config)
+    names = ("bos_token_id", _STOPS, "pad_token_id")
+    return {name: part[name] for part in parts for name in names if part.get(name) is not None}
+
+
+def _listed(config: dict[str, Any]) -> list[int]:
+    ids = config.get(_STOPS)
+    return [] if ids is None else ids if isinstance(ids, list) else [ids]
