@@ -140,6 +140,16 @@ OMISSIONS = [
     (NO_SYSTEM, chat(talk("Hi", "Hi", system="Hi")), "the text of system message 1"),
     (CHATML, chat(talk("q", "a"), TOOLS), "the tool list"),
     (chatml("{{ m.content }}" + CALLS), chat(CALLING, TOOLS[1:]), "the tool list"),
+    (
+        "{% for t in tools or [] %}{{ t.function.name }}{% endfor %}" + CHATML,
+        chat(talk("q", "a"), TOOLS),
+        "part of the tool list",
+    ),
+    (
+        FIRST_CALL.replace("arguments | tojson", "arguments.items() | list | first | tojson"),
+        chat([*talk("Sky?"), says("", tool_calls=[call(day="Monday", place="river")])]),
+        "part of the arguments",
+    ),
     (FIRST_CALL, chat(TWICE), "the tool call of assistant message 2"),
     (CHATML, chat([CALLING[0], {**CALLING[1], "train": False}, *RESULT[2:]]), "the tool call"),
     (FIRST_CALL.replace("in messages", "in messages if m.role != 'tool'"), chat(RESULT), "of tool"),

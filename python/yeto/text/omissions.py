@@ -13,7 +13,14 @@ from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache
 from typing import Any
 
-from yeto.text.conversation import THINK_CLOSE, THINK_OPEN, Message, RowRefused, split_reasoning
+from yeto.text.conversation import (
+    THINK_CLOSE,
+    THINK_OPEN,
+    Message,
+    RowRefused,
+    split_reasoning,
+    strings_in,
+)
 from yeto.text.selftest import TOOLS
 
 OMITTED = "template-omits"
@@ -143,7 +150,8 @@ def _cut(messages: list[Message], tools: Any, text: str, lost: Collection[_Part]
 
 def _strings(messages: list[Message], tools: Any) -> Iterator[tuple[_Part, str]]:
     for tool in tools or ():
-        yield _TOOL_LIST, str(_function(tool).get("name", ""))
+        for field in ("name", "description"):
+            yield _TOOL_LIST, str(_function(tool).get(field) or "")
     for index, message in enumerate(messages):
         content = message["content"]
         if "reasoning_content" in message:
@@ -154,6 +162,8 @@ def _strings(messages: list[Message], tools: Any) -> Iterator[tuple[_Part, str]]
         yield (index, _TEXT), content
         for call in message.get("tool_calls", ()):
             yield (index, _CALL), call["name"]
+            for value in strings_in(call.get("arguments")):
+                yield (index, _ARGUMENTS), value
 
 
 def _function(tool: dict[str, Any]) -> dict[str, Any]:
