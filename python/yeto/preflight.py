@@ -85,6 +85,7 @@ def least_host_bytes(flags: argparse.Namespace, weights: Weights) -> float:
         # The anchor of each value is in the host's memory; on cores also value and gradient.
         each = 4.0 if flags.cards else 12.0
     else:
+        # On GPUs the host has only the mapped files, and one tensor at a time (see Placement).
         each = 0.0 if flags.cards else 0.5 if flags.base_quantization == "nf4" else 2.0
     share = 1.0 if flags.shard == "ddp" else flags.ranks_here / max(flags.ranks, flags.ranks_here)
     return float(parameters * each * share)

@@ -23,7 +23,7 @@ import torch
 from yeto.backends.torch import distributed
 from yeto.backends.torch.devices import device_kind
 from yeto.learner.ranks import Ranks
-from yeto.self_test.cases import CASES, Case, Finding, skipped
+from yeto.self_test.cases import CASES, SHOW_LOG, Case, Finding, skipped
 from yeto.self_test.compare import failure, run_case
 from yeto.self_test.inputs import write_inputs
 from yeto.tasks.causal_lm.task import quiet_libraries
@@ -78,9 +78,8 @@ def run_on_ranks(cases: Sequence[Case], folder: Path) -> Iterator[Finding]:
     lines = (folder / _FINDINGS).read_text(encoding="utf-8").splitlines()
     # Of several findings for a case the first counts: the other ranks only lost the failed one.
     found = {one["check"]: Finding(**one) for one in map(json.loads, reversed(lines))}
-    hint = "python -m yeto.self_test"
     for case in cases:
-        yield found.get(case.name) or Finding(case.name, "bad", f"no result: {problem}", hint)
+        yield found.get(case.name) or Finding(case.name, "bad", f"no result: {problem}", SHOW_LOG)
 
 
 def _wait(children: Sequence["subprocess.Popen[bytes]"]) -> str:

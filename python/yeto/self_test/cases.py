@@ -8,6 +8,8 @@ import torch
 
 from yeto.backends.torch.device import Device
 
+SHOW_LOG = "python -m yeto.self_test"  # the command that shows why a case has failed
+
 
 @dataclass(frozen=True)
 class Case:

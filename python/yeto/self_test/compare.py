@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Trains one case with the learner's trainer and with the reference, and compares the two."""
 
+import traceback
 from contextlib import closing
 from dataclasses import astuple, dataclass
 from pathlib import Path
@@ -14,7 +15,7 @@ from yeto.backends.torch.trainer import TorchTrainer
 from yeto.errors import YetoError, first_line
 from yeto.learner.options import Options, parse
 from yeto.learner.ranks import Ranks
-from yeto.self_test.cases import Case, Finding
+from yeto.self_test.cases import SHOW_LOG, Case, Finding
 from yeto.self_test.reference import Reference
 
 _STEPS = 3
@@ -64,10 +65,11 @@ def run_case(case: Case, folder: Path, ranks: Ranks) -> Finding:
 
 
 def failure(case: Case, error: Exception) -> Finding:
-    """The finding for a case that raised."""
+    """The finding for a case that raised. The traceback goes to stderr."""
+    traceback.print_exception(error)
     if isinstance(error, YetoError):
         return Finding(case.name, "bad", error.what, error.hint)
-    return Finding(case.name, "bad", f"{type(error).__name__}: {first_line(error)}")
+    return Finding(case.name, "bad", f"{type(error).__name__}: {first_line(error)}", SHOW_LOG)
 
 
 def _train(options: Options, ranks: Ranks) -> Errors:

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Goal: `yeto doctor --self-test` passes on a sound machine and exits with 1 on a broken one.
+
+Method: the real executable and the real self-test, on the CPU and with the Hub switched off.
+"""
+
+import json
+import sys
+
+import pytest
+from cli_fakes import write_program
+from test_cli import ROOT, yeto
+
+assert yeto  # a fixture
+
+# The self-test with two of its cases, and with a matrix product that is 20 % off in bf16.
+BROKEN = f"""#!{sys.executable}
+import sys
+if sys.argv[1:] == ["-m", "yeto.self_test"]:
+    import torch
+    from yeto.self_test import __main__ as program
+    honest = torch.nn.functional.linear
+    wrong = lambda x, *more: honest(x, *more) * (1.2 if x.dtype == torch.bfloat16 else 1)
+    torch.nn.functional.linear = wrong
+    program.CASES = program.CASES[:2]
+    sys.exit(program.main([]))
+"""
+
+
+def self_test(yeto, python):
+    scratch = yeto.folder / "scratch"
+    scratch.mkdir()
+    yeto.env |= {"YETO_PYTHON": str(python), "PYTHONPATH": str(ROOT / "python")}
+    yeto.env |= {"HF_HUB_OFFLINE": "1", "CUDA_VISIBLE_DEVICES": "", "TMPDIR": str(scratch)}
+    running = yeto.start("doctor", "--self-test", "-o", "json")
+    report = json.loads(running.communicate()[0])
+    assert not list(scratch.glob("yeto-*")) and not (yeto.home / "cache").exists()
+    return running.returncode, {row["check"]: row for row in report["rows"]}
+
+
+@pytest.mark.slow(reason="all paths in three processes; python/tests takes some of them in one")
+def test_every_path_that_a_cpu_can_take_agrees_with_the_reference(yeto):
+    code, rows = self_test(yeto, sys.executable)
+    assert code == 0, rows
+    skipped = {name for name, row in rows.items() if row["verdict"] == "skipped"}
+    assert skipped == {"8-bit AdamW", "FlashAttention 2", "Liger"}
+    for name in ("bf16", "packing, 16-bit", "NF4", "FSDP, LoRA", "FSDP, full tuning"):
+        assert rows[name]["verdict"] == "ok" and "update" in rows[name]["found"]
+
+
+@pytest.mark.slow(reason="imports PyTorch in another process; fleet_ops_tests check the exit code")
+def test_a_wrong_kernel_fails_its_path_and_the_command(yeto):
+    code, rows = self_test(yeto, write_program(yeto.folder / "broken", BROKEN))
+    assert (code, rows["fp32"]["verdict"], rows["bf16"]["verdict"]) == (1, "ok", "FAILED")
+    assert "(limit " in rows["bf16"]["found"]
