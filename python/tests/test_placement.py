@@ -16,8 +16,11 @@ from torch.distributed.tensor.debug import _clear_sharding_prop_cache
 from torch.testing._internal.distributed.fake_pg import FakeStore
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
 
+from yeto.backends.torch import nf4
 from yeto.backends.torch.shard import Shards
+from yeto.errors import YetoError
 from yeto.learner.base import open_base
+from yeto.tasks.causal_lm.layers import plain_layers
 from yeto.tasks.causal_lm.model import load_adapted
 from yeto.tasks.causal_lm.placement import Placement
 
@@ -162,8 +165,32 @@ def test_unsharded_weights_move_to_the_device_one_at_a_time(tmp_path, quantized)
         model = AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float16, use_kernels=False)
     on_host = {name for name, parameter in model.named_parameters() if not parameter.is_meta}
     linear = {f"{n}.weight" for n, m in model.named_modules() if isinstance(m, torch.nn.Linear)}
-    assert on_host == (linear if quantized else set())
+    assert on_host == (linear - {"lm_head.weight"} if quantized else set())
     assert counted.peak < 2 / 8 * sum(parameter.nbytes for parameter in model.parameters())
+
+
+@pytest.mark.parametrize("dtype", ["fp32", "fp16"])
+def test_nf4_casts_one_layer_at_a_time_and_gives_the_same_codes(tmp_path, dtype):
+    folder = make_published(tmp_path, "llama", num_hidden_layers=24, intermediate_size=256)
+    kind = {"fp32": torch.float32, "fp16": torch.float16}[dtype]
+    plain = open_published(folder, kind)
+    size = sum(parameter.nbytes for parameter in plain.parameters())
+    with OnHost() as counted, Placement(CPU, sharded=False, quantized=True).loading():
+        model = AutoModelForCausalLM.from_pretrained(folder, dtype=kind)
+        nf4.quantize_model(model, plain_layers(model), True, CPU, kind)
+    assert counted.peak < size / 2
+    nf4.quantize_model(plain, plain_layers(plain), True, CPU)
+    torch.testing.assert_close(model.state_dict(), plain.state_dict(), rtol=0, atol=0)
+    assert model.model.layers[0].mlp.up_proj.weight.dtype == kind
+
+
+def test_a_model_that_does_not_fit_the_device_is_not_called_damaged(llama_folder, monkeypatch):
+    def full(*_, **__):
+        raise torch.OutOfMemoryError("Tried to allocate 2 GiB")
+
+    monkeypatch.setattr(AutoModelForCausalLM, "from_pretrained", full)
+    with pytest.raises(YetoError, match="out of memory while loading"):
+        load(llama_folder)
 
 
 def test_a_loaded_model_will_not_fetch_kernels_from_the_hub(llama_folder):

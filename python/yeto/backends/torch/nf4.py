@@ -135,12 +135,20 @@ class Nf4Linear(torch.nn.Linear):
         return _FrozenLinear.apply(x, self)
 
 
-def quantize_model(model: Any, names: list[str], doubled: bool, device: torch.device) -> int:
-    """Replaces the named linear layers; the values that now are in 4 bits."""
+def quantize_model(
+    model: Any,
+    names: list[str],
+    doubled: bool,
+    device: torch.device,
+    dtype: torch.dtype | None = None,
+) -> int:
+    """Replaces the named linear layers; the values that now are in 4 bits. With `dtype` each
+    weight is cast just before, so that it can stay a mapped file until then."""
     values = 0
     for name in names:
         parent, _, leaf = name.rpartition(".")
         layer = model.get_submodule(name)
+        layer.weight.data = layer.weight.data.to(dtype or layer.weight.dtype)
         values += layer.weight.numel()
         replaced = _on_cuda(layer, doubled) if device.type == "cuda" else Nf4Linear(layer, doubled)
         setattr(model.get_submodule(parent), leaf, replaced.to(device))

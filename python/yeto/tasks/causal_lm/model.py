@@ -131,7 +131,7 @@ def _is_shared_out(
     return not Memory(options, base.config, device, dtype).fits_whole(base.parameters or 0)
 
 
-def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
+def _load(base: BaseFolder, dtype: torch.dtype) -> Any:
     loader = auto_class(load_config(base), base.tensors)
     try:
         loaded: Any = loader.from_pretrained(
@@ -142,6 +142,13 @@ def _load(base: BaseFolder, dtype: torch.dtype | str) -> Any:
             output_loading_info=True,
             trust_remote_code=base.code,
         )
+    except torch.OutOfMemoryError as error:
+        raise YetoError(
+            "E_CONFLICT",
+            "out of memory while loading the model",
+            first_line(error),
+            "use --base-quantization nf4, --shard fsdp with more GPUs, or a smaller model",
+        ) from error
     except Exception as error:  # the library raises many kinds, all meaning: not loadable
         raise YetoError(
             "E_MODEL",
@@ -221,7 +228,8 @@ def _add_adapter(model: Any, chosen: layers.Targets, options: Options, device: t
                 options.model,
                 "remove --base-quantization",
             )
-        nf4.quantize_model(model, blocks, options.nf4_double, device)
+        dtype = model.get_input_embeddings().weight.dtype
+        nf4.quantize_model(model, blocks, options.nf4_double, device, dtype)
     full = {"embed_tokens": model.get_input_embeddings(), "lm_head": model.get_output_embeddings()}
     alpha: Any = int(options.lora_alpha) if options.lora_alpha.is_integer() else options.lora_alpha
     config = LoraConfig(

@@ -11,7 +11,7 @@ stored tensors into rows before it converts them, which is wrong for most conver
 
 import os
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
@@ -20,15 +20,17 @@ import torch
 from torch.nn.modules.module import register_module_parameter_registration_hook
 
 from yeto.backends.torch.shard import blocks, rank_mesh
+from yeto.tasks.causal_lm.layers import plain_layers
 
 _Slot = tuple[torch.nn.Module, str]  # a module and the name of one of its parameters
+_Hook = Callable[[Any, str, Any], torch.nn.Parameter | None]  # may replace a parameter as it is set
 
 
 class Placement:
     """Call `from_pretrained` inside `loading()`. If `sharded`, call `fill` after applying FSDP.
 
     Unless `sharded`, each weight moves to `device` as soon as it is loaded. If `quantized`, those
-    of linear layers stay on the host, because the device has room only for their 4-bit form.
+    that NF4 will replace stay views of the files, in their stored type.
 
     If `sharded`, only this rank's rows of the matrices inside blocks are kept, and the model has
     meta tensors in their place until `fill`.
@@ -44,7 +46,7 @@ class Placement:
     def loading(self, *, master_weights: bool = False) -> Iterator[None]:
         """With `master_weights`, a sharded model's parameters are read as float32, so that none
         is rounded. Its buffers keep the type that the model is loaded in."""
-        if self._mesh is None and self._device.type == "cpu":
+        if self._mesh is None and self._device.type == "cpu" and not self._quantized:
             yield
             return
         from transformers import modeling_utils
@@ -55,10 +57,9 @@ class Placement:
             if master_weights:  # the library casts to the type of the empty parameter
                 for empty in filter(torch.is_floating_point, model.parameters()):
                     empty.data = empty.data.float()
-            place = self._move
-            if self._mesh is not None:
-                place = self._prepare_rows(model, state_dict, load_config.weight_mapping or [])
-            with register_module_parameter_registration_hook(place):
+            sources = _sources(model, state_dict, load_config.weight_mapping or [])
+            prepare = self._prepare_moves if self._mesh is None else self._prepare_rows
+            with register_module_parameter_registration_hook(prepare(model, sources)):
                 return original(model, state_dict, load_config, **more)
 
         with (
@@ -85,23 +86,31 @@ class Placement:
                     setattr(module, name, torch.nn.Parameter(real, empty.requires_grad))
         _set_dora_magnitudes(model)
 
-    def _move(self, module: Any, name: str, value: Any) -> torch.nn.Parameter | None:
-        if self._quantized and isinstance(module, torch.nn.Linear):
-            return None
-        return _loaded(value.detach().to(self._device), value)
+    def _prepare_moves(self, model: Any, sources: Mapping[str, Any]) -> _Hook:
+        """Returns the hook that moves each loaded weight."""
+        staying = set()
+        for path in plain_layers(model) if self._quantized else ():
+            layer = model.get_submodule(path)
+            staying.add(layer)
+            if (stored := sources.get(f"{path}.weight")) is not None:
+                layer.weight.data = layer.weight.data.to(stored[:1].dtype)
 
-    def _prepare_rows(self, model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> Any:
+        def move(module: Any, name: str, value: Any) -> torch.nn.Parameter | None:
+            return None if module in staying else _loaded(value.detach().to(self._device), value)
+
+        return move
+
+    def _prepare_rows(self, model: Any, sources: Mapping[str, Any]) -> _Hook:
         """Asks the library for only this rank's rows wherever that is right, by giving it DTensors.
         Returns the hook that takes the rows of each loaded matrix."""
         from torch.distributed.tensor import DTensor
 
         ranks, rank = self._mesh.size(), self._mesh.get_local_rank()
-        sliceable = _sliceable(model, stored, mapping)
         wanted: dict[_Slot, torch.Tensor] = {}
         for path, (module, name) in _block_matrices(model).items():
             empty = wanted[module, name] = getattr(module, name)
             # The library cannot stack the experts of a rank that gets none.
-            if path in sliceable and len(empty.chunk(ranks)) == ranks:
+            if path in sources and len(empty.chunk(ranks)) == ranks:
                 part = self._distributed(empty.detach().chunk(ranks)[rank], empty)
                 setattr(module, name, torch.nn.Parameter(part, empty.requires_grad))
 
@@ -147,8 +156,9 @@ def _block_matrices(model: Any) -> dict[str, _Slot]:
     }
 
 
-def _sliceable(model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> set[str]:
-    """The parameters whose rows are rows of a stored tensor, or stored experts."""
+def _sources(model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> dict[str, Any]:
+    """The parameters whose rows are rows of a stored tensor, or stored experts. Each name has the
+    safetensors slice of that tensor, or of the first expert."""
     from transformers import core_model_loading as library
 
     def stacks_experts(first: Any, *others: Any) -> bool:
@@ -171,7 +181,7 @@ def _sliceable(model: Any, stored: Mapping[str, Any], mapping: list[Any]) -> set
         if list(expected[name].shape[:1])
         != ([len(tensors)] if pattern else tensors[0].get_shape()[:1])
     }
-    return {name for name, _ in sources} - wrong
+    return {name: tensors[0] for (name, _), tensors in sources.items() if name not in wrong}
 
 
 @torch.no_grad()
