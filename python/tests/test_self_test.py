@@ -17,7 +17,8 @@ from yeto.self_test import cases
 from yeto.self_test.cases import CASES, Case, skipped
 from yeto.self_test.compare import run_case
 from yeto.self_test.inputs import write_inputs
-from yeto.tasks.causal_lm import task
+from yeto.tasks.causal_lm import kernel_check, task
+from yeto.tasks.causal_lm.attention_kernels import VARLEN, Kernel
 from yeto.tasks.causal_lm.placement import Placement
 
 BY_NAME = {case.name: case for case in CASES}
@@ -90,6 +91,13 @@ def test_fsdp_passes_until_one_rank_loads_wrong_rows(inputs):
         assert run_case(case, inputs, ranks).verdict == "bad"
 
     assert on_ranks(2, main) == [0, 0]
+
+
+def test_a_rejected_kernel_is_named_in_the_row_of_the_path_that_replaced_it(inputs, monkeypatch):
+    monkeypatch.setattr(Kernel, "fits_varlen", lambda *_: True)  # which a CPU cannot run
+    monkeypatch.setattr(kernel_check, "_verdicts", {})
+    finding = run_case(BY_NAME["packing, 16-bit"], inputs, Ranks())
+    assert finding.verdict == "ok" and f"warning: {VARLEN} is not used" in finding.found
 
 
 def test_a_path_that_raises_fails_and_the_others_still_run(tmp_path, monkeypatch):

@@ -5,6 +5,7 @@ Method: the real executable and the real self-test, on the CPU and with the Hub 
 """
 
 import json
+import subprocess
 import sys
 
 import pytest
@@ -32,10 +33,11 @@ def self_test(yeto, python):
     scratch.mkdir()
     yeto.env |= {"YETO_PYTHON": str(python), "PYTHONPATH": str(ROOT / "python")}
     yeto.env |= {"HF_HUB_OFFLINE": "1", "CUDA_VISIBLE_DEVICES": "", "TMPDIR": str(scratch)}
-    running = yeto.start("doctor", "--self-test", "-o", "json")
-    report = json.loads(running.communicate()[0])
+    command = [yeto.program, "doctor", "--self-test", "-o", "json"]
+    done = subprocess.run(command, env=yeto.env, cwd=yeto.folder, stdout=subprocess.PIPE)
+    report = json.loads(done.stdout)
     assert not list(scratch.glob("yeto-*")) and not (yeto.home / "cache").exists()
-    return running.returncode, {row["check"]: row for row in report["rows"]}
+    return done.returncode, {row["check"]: row for row in report["rows"]}
 
 
 @pytest.mark.slow(reason="all paths in three processes; python/tests takes some of them in one")

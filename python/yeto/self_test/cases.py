@@ -39,6 +39,8 @@ CASES = [
     Case("gradient checkpointing", "half", "--gradient-checkpointing on"),
     Case("sliding window", "half", "--packing on", model="mistral"),
     Case("attention sinks", "half", "--packing on", model="gpt_oss"),
+    Case("gated delta rule", "half", "--packing on", model="qwen3_5_text"),
+    Case("Mamba-2", "half", "--packing on", model="granitemoehybrid"),
     Case("NF4", "half", "--base-quantization nf4", gpu_package=_BITSANDBYTES),
     Case("full tuning", "half", "--tuning full"),
     Case("AdamW", "fp32", "--optimizer adamw"),

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Trains one case with the learner's trainer and with the reference, and compares the two."""
 
+import logging
 import traceback
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
@@ -13,6 +15,7 @@ from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.errors import YetoError, first_line
+from yeto.learner.log import log
 from yeto.learner.options import Options, parse
 from yeto.learner.ranks import Ranks
 from yeto.self_test.cases import SHOW_LOG, Case, Finding
@@ -52,7 +55,9 @@ def run_case(case: Case, folder: Path, ranks: Ranks) -> Finding:
     line += [f"--out-dir={folder}", f"--dtype={dtype}", f"--ranks={ranks.size}"]
     line += [] if "--optimizer" in case.flags else [_OPTIMIZER]
     options = parse([*line, *_FLAGS, *case.flags.split()])
-    errors = Errors(*np.max(ranks.gather(astuple(_train(options, ranks))), axis=0))
+    with _warnings() as warnings:
+        own = _train(options, ranks)
+    errors = Errors(*np.max(ranks.gather(astuple(own)), axis=0))
     limits = _LIMITS[dtype if options.optimizer == "sgd" else options.optimizer]
     parts, passed = [], True
     for name, error, limit in zip(
@@ -61,7 +66,9 @@ def run_case(case: Case, folder: Path, ranks: Ranks) -> Finding:
         within = error <= limit  # False for NaN
         parts.append(f"{name} {error:.1e}" + ("" if within else f" (limit {limit:.0e})"))
         passed = passed and within
-    return Finding(case.name, "ok" if passed else "bad", f"{dtype} error: {', '.join(parts)}")
+    # A warning says, for example, that a fast kernel was rejected and a slower one was tested.
+    found = "; ".join([f"{dtype} error: {', '.join(parts)}", *warnings[:1]])
+    return Finding(case.name, "ok" if passed else "bad", found)
 
 
 def failure(case: Case, error: Exception) -> Finding:
@@ -70,6 +77,23 @@ def failure(case: Case, error: Exception) -> Finding:
     if isinstance(error, YetoError):
         return Finding(case.name, "bad", error.what, error.hint)
     return Finding(case.name, "bad", f"{type(error).__name__}: {first_line(error)}", SHOW_LOG)
+
+
+@contextmanager
+def _warnings() -> Iterator[list[str]]:
+    """Collects the warnings that the learner logs."""
+    texts: list[str] = []
+
+    def note(record: logging.LogRecord) -> bool:
+        if record.levelno >= logging.WARNING:
+            texts.append(f"warning: {record.getMessage()}")
+        return True
+
+    log.addFilter(note)
+    try:
+        yield texts
+    finally:
+        log.removeFilter(note)
 
 
 def _train(options: Options, ranks: Ranks) -> Errors:

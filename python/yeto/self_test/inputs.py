@@ -22,8 +22,16 @@ _MODELS: dict[str, dict[str, Any]] = {
     "llama": {"tie_word_embeddings": True},
     "mistral": {"sliding_window": 16},
     "gpt_oss": {"sliding_window": 16, "num_local_experts": 2, "num_experts_per_tok": 2},
+    "qwen3_5_text": dict(
+        layer_types=["linear_attention", "full_attention"], linear_num_key_heads=1,
+        linear_num_value_heads=2, linear_key_head_dim=64, linear_value_head_dim=64,
+    ),
+    "granitemoehybrid": dict(
+        layer_types=["mamba", "attention"], num_local_experts=0, shared_intermediate_size=192,
+        mamba_n_heads=4, mamba_d_state=32, mamba_chunk_size=64, head_dim=32,
+    ),
     "qwen3_moe": {"num_experts": 5, "num_experts_per_tok": 2, "moe_intermediate_size": 32},
-}
+}  # fmt: skip
 
 
 def write_inputs(folder: Path) -> None:

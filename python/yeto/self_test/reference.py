@@ -65,7 +65,9 @@ class Reference:
 def _with_adapter(model: Any, options: Options, adapter: Mapping[str, torch.Tensor]) -> Any:
     from peft import LoraConfig, get_peft_model, set_peft_model_state_dict
 
-    targets = sorted({name.split(".")[-3] for name in adapter})
+    targets = sorted(
+        {name.removeprefix("base_model.model.").partition(".lora_")[0] for name in adapter}
+    )
     config = LoraConfig(
         r=options.lora_r, lora_alpha=int(options.lora_alpha), target_modules=targets
     )
