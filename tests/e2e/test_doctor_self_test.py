@@ -16,7 +16,7 @@ assert yeto  # a fixture
 
 # The self-test with two of its cases, and with a matrix product that is 20 % off in bf16.
 BROKEN = f"""#!{sys.executable}
-import sys
+import os, sys
 if sys.argv[1:] == ["-m", "yeto.self_test"]:
     import torch
     from yeto.self_test import __main__ as program
@@ -25,6 +25,7 @@ if sys.argv[1:] == ["-m", "yeto.self_test"]:
     torch.nn.functional.linear = wrong
     program.CASES = program.CASES[:2]
     sys.exit(program.main([]))
+os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 """
 
 
@@ -53,5 +54,5 @@ def test_every_path_that_a_cpu_can_take_agrees_with_the_reference(yeto):
 @pytest.mark.slow(reason="imports PyTorch in another process; fleet_ops_tests check the exit code")
 def test_a_wrong_kernel_fails_its_path_and_the_command(yeto):
     code, rows = self_test(yeto, write_program(yeto.folder / "broken", BROKEN))
-    assert (code, rows["fp32"]["verdict"], rows["bf16"]["verdict"]) == (1, "ok", "FAILED")
+    assert (code, rows["fp32"]["verdict"], rows["bf16"]["verdict"]) == (1, "ok", "FAILED"), rows
     assert "(limit " in rows["bf16"]["found"]
