@@ -11,8 +11,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
+from safetensors.numpy import save_file
 from shape_fixtures import CONFIG
+
+from yeto.json_text import parse_json
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "python" / "tests"))
 
@@ -21,6 +25,11 @@ from chat_fixtures import make_tokenizer  # noqa: E402
 ESCAPES = "\x1b]0;title\x07\x1b[8m\r\u009b2J"
 SHOWN = "␛]0;title␇␛[8m␍\\u009b2J"
 CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+COMMANDS = {
+    "merge": "merge --adapter adapter --base model --out merged",
+    "shape": "shape --offline --model ./model --gpu aws:8xh100",
+    "data": "data check --model model --data rows.jsonl",
+}
 
 
 @pytest.fixture
@@ -60,6 +69,50 @@ def test_control_characters_in_rows_and_names_are_shown_as_signs(yeto, tmp_path)
     as_json = yeto("data", "preview", *data, "-o", "json")[1]
     assert not CONTROL.search(as_json)
     assert ESCAPES in "".join(piece["text"] for piece in json.loads(as_json)["rows"][0]["pieces"])
+
+
+def nest_deeply(file):
+    rest = file.read_text().lstrip()[1:]
+    file.write_text('{"note": ' + "[" * 200_000 + "]" * 200_000 + ", " + rest)
+
+
+@pytest.mark.parametrize(
+    ("name", "command"),
+    [
+        ("adapter/adapter_config.json", "merge"),
+        ("model/config.json", "merge"),
+        ("model/config.json", "shape"),
+        ("model/config.json", "data"),
+        ("model/tokenizer_config.json", "data"),
+        ("model/generation_config.json", "data"),
+    ],
+)
+def test_deep_nesting_in_a_json_file_is_refused_by_name(yeto, tmp_path, name, command):
+    model, adapter = tmp_path / "model", tmp_path / "adapter"
+    make_tokenizer("chatml").save_pretrained(model)
+    (model / "config.json").write_text(json.dumps(CONFIG))
+    (model / "generation_config.json").write_text('{"eos_token_id": 0}')
+    layer = "model.layers.0.self_attn.q_proj"
+    save_file({f"{layer}.weight": np.ones((4, 4), np.float32)}, model / "model.safetensors")
+    adapter.mkdir()
+    settings = {"peft_type": "LORA", "r": 4, "lora_alpha": 4, "target_modules": ["q_proj"]}
+    (adapter / "adapter_config.json").write_text(json.dumps(settings))
+    factors = {
+        f"base_model.model.{layer}.lora_{side}.weight": np.ones((4, 4), np.float32) for side in "AB"
+    }
+    save_file(factors, adapter / "adapter_model.safetensors")
+    (tmp_path / "rows.jsonl").write_text('{"text": "Hello"}\n')
+    nest_deeply(tmp_path / name)
+
+    code, text = yeto(*COMMANDS[command].split())
+
+    assert code == 65 and "nested too deeply" in text and Path(name).name in text, text
+
+
+def test_python_allows_200_levels_of_nesting():
+    assert parse_json("[" * 200 + "1" + "]" * 200)
+    with pytest.raises(ValueError, match="nested too deeply"):
+        parse_json("[" * 201 + "]" * 201)
 
 
 def test_islands_of_a_pool_cost_what_their_own_hosts_cost(yeto, tmp_path):

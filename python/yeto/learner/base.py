@@ -2,7 +2,6 @@
 """The base model as files: found, checked and digested without loading a single weight."""
 
 import contextlib
-import json
 import math
 import os
 import struct
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError, first_line
+from yeto.json_text import parse_json
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.text.tokenizer import CONFIGS, optional_json, tree_digest
@@ -198,7 +198,7 @@ def _header(path: Path) -> dict[str, tuple[int, ...]]:
             length = struct.unpack("<Q", handle.read(8))[0]
             if length > min(_HEADER_BYTES_MAX, size - 8):
                 raise ValueError("the header is longer than the file")
-            header = json.loads(handle.read(length))
+            header = parse_json(handle.read(length))
         header.pop("__metadata__", None)
         end = max((entry["data_offsets"][1] for entry in header.values()), default=0)
         if 8 + length + end != size:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.json_text import parse_json
 from yeto.learner import snapshot
 from yeto.learner.exchange import Exchange
 from yeto.learner.log import log
@@ -198,7 +199,7 @@ def with_saved_rules(options: Options) -> Options:
     own = [path for _, path in snapshot.folders(Path(options.out_dir) / FOLDER)]
     for path in [Path(options.resume_from)] if options.resume_from else own:
         try:
-            manifest = json.loads((path / snapshot.MANIFEST).read_text(encoding="utf-8"))
+            manifest = parse_json((path / snapshot.MANIFEST).read_text(encoding="utf-8"))
             version = manifest.get("flags", {}).get("recipe_version", "1")
         except (OSError, ValueError, AttributeError):
             continue  # `Checkpointer.find` reports what is wrong with it.

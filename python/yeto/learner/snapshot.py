@@ -24,6 +24,7 @@ from typing import Any, Protocol
 import numpy as np
 
 from yeto.errors import YetoError
+from yeto.json_text import parse_json
 from yeto.learner.log import log
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
@@ -184,7 +185,7 @@ def newest(root: Path) -> tuple[Found | None, list[str]]:
 def check(path: Path) -> dict[str, Any]:
     """The manifest of a complete snapshot. Raises YetoError (E_DAMAGED) if it is not one."""
     try:
-        manifest = json.loads((path / MANIFEST).read_text(encoding="utf-8"))
+        manifest = parse_json((path / MANIFEST).read_text(encoding="utf-8"))
         files = manifest["files"].items()
         if manifest["schema"] != SCHEMA:
             raise ValueError(f"its schema is {manifest['schema']}")

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.json_text import parse_json
 from yeto.learner.log import log
 from yeto.learner.snapshot import MANIFEST, check
 
@@ -144,7 +145,7 @@ def _step(name: str) -> int:
 def _sizes(manifest: Path) -> dict[str, int]:
     """Bytes of each file that a manifest names. The file comes from the store: any text."""
     try:
-        files: dict[str, Any] = json.loads(manifest.read_text(encoding="utf-8"))["files"]
+        files: dict[str, Any] = parse_json(manifest.read_text(encoding="utf-8"))["files"]
         sizes = {str(name): int(entry["bytes"]) for name, entry in files.items()}
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise YetoError("E_DAMAGED", f"its manifest cannot be read: {error}") from error

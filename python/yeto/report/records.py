@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads the JSON Lines files of a run, and formats its durations."""
 
-import json
 from pathlib import Path
 from typing import Any
+
+from yeto.json_text import parse_json
 
 
 def read_metrics(path: Path) -> list[dict[str, Any]]:
@@ -15,7 +16,7 @@ def read_metrics(path: Path) -> list[dict[str, Any]]:
         return []
     for line in lines:
         try:
-            value = json.loads(line)
+            value = parse_json(line)
         except ValueError:
             continue
         if isinstance(value, dict):

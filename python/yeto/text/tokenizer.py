@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError, first_line
+from yeto.json_text import parse_json
 
 # What the digest of a tokenizer covers.
 FILES = (
@@ -259,7 +260,7 @@ def _by_name(stored: Any) -> dict[str, str]:
 def optional_json(path: Path) -> dict[str, Any]:
     """The object in a file of a model folder; empty if there is no such file."""
     try:
-        value = json.loads(path.read_text(encoding="utf-8"))
+        value = parse_json(path.read_text(encoding="utf-8"))
     except FileNotFoundError:
         return {}
     except (OSError, ValueError) as error:
