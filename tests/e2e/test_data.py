@@ -158,6 +158,30 @@ def test_every_broken_row_gets_a_rule_and_a_line(data: Data) -> None:
     assert "rows.jsonl:3" in refused.stderr and "--max-dropped" in refused.stderr
 
 
+def test_unused_fields_are_reported_also_from_a_reused_cache(data: Data) -> None:
+    rows = data.rows(
+        {"id": 1, "Frage": "one", "answer": "yes"},
+        {"id": 2, "Frage": "two", "answer": "no", "imput": "word"},
+    )
+    common = ("--model", data.model("qwen"), "--data", rows)
+    mapped = (*common, "--data-columns", "instruction=Frage")
+    built, reused = data.json("check", *mapped), data.json("stats", *mapped)
+    assert (built["found"], reused["found"]) == (False, True)
+    assert built["unused_fields"] == reused["unused_fields"]
+    assert [
+        (field["field"], field["rows"], field["first"], field["affects_training"])
+        for field in reused["unused_fields"]
+    ] == [("id", 2, f"{rows}:1", False), ("imput", 1, f"{rows}:2", True)]
+    refused = data("check", *mapped, "--strict")
+    assert refused.returncode == 65 and f"{rows}:2: unused field `imput`" in refused.stderr
+
+    config = data.folder / "run.yaml"
+    config.write_text("data-columns: [instruction=Frage, input=imput]\n")
+    passed = data("check", *common, "--config", config, "--strict")
+    assert passed.returncode == 0 and "unused field `id` in 2 rows (metadata)" in passed.stdout
+    assert "imput" not in passed.stdout
+
+
 def test_rows_without_a_target_after_the_length_policy(data: Data) -> None:
     """They leave and are listed; if none stays, or with --strict, the data is refused."""
     long = [{"messages": talk("word " * 200, "yes")}] * 8

@@ -30,6 +30,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "lengths": {key: lengths[key] for key in ("p50", "p90", "p99", "longest", "above")},
         "lost": {rule: rows for rule, (rows, _) in lengths["lost"].items() if rows},
         "rules": data.summary["rules"],
+        "unused_fields": data.summary.get("unused_fields", []),
         "tokens": lengths["sample_tokens"],
         "targets": lengths["sample_targets"],
         "bins": survey["bins"],

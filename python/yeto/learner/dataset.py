@@ -89,7 +89,7 @@ class Dataset:
             counts = f"{rule['dropped']} rows dropped, {rule['noted']} flagged"
             out.append(f"data check {rule['rule']}: {counts}")
             out += [f"  {row['row']}: {row['text']}" for row in rule["first"][:_LISTED]]
-        return out
+        return out + [field["text"] for field in self.summary.get("unused_fields", [])]
 
 
 def _kind(source: dict[str, Any]) -> str:

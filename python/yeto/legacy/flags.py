@@ -9,7 +9,8 @@ from yeto.learner.options import FLAGS, parse
 
 OPTIMIZERS = ("adamw", "adamw-8bit", "sgd")
 _DATA_FLAGS = [flag.name for flag in FLAGS if flag.builds_token_cache]
-_SWITCHES, _REPEATED = ("lossy", "keep_empty", "strict"), ("data", "val_data", "template_arg")
+_SWITCHES = ("lossy", "keep_empty", "strict")
+_REPEATED = ("data", "val_data", "template_arg", "data_columns")
 
 
 class _Parser(argparse.ArgumentParser):

@@ -20,7 +20,8 @@ constexpr std::string_view kFlags[] = {
     "model",          "chat-template", "template-arg",    "assistant-mask-mode",
     "train-on",       "reasoning",     "train-reasoning", "train-tool-calls",
     "stream-workers", "cache-dir",     "cache-max",       "strict",
-    "max-dropped",    "cache-store",   "recipe-version",  "allow-special-tokens"};
+    "max-dropped",    "cache-store",   "recipe-version",  "allow-special-tokens",
+    "data-columns"};
 
 constexpr std::size_t kWorkersMax = 32;
 
@@ -112,6 +113,7 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
   } else if (format != "auto") {
     flags.refuse(ErrorCode::kType, "data-format", strf("\"{}\" is not a row format", format));
   }
+  YETO_ASSIGN(rows.columns, parse_columns(flags.list("data-columns")));
   if (flags.has("max-rows")) {
     rows.max_rows = flags.count("max-rows", 0);
   }

@@ -16,6 +16,7 @@
 #include "yeto/base/result.h"
 #include "yeto/data/build/greeting.h"
 #include "yeto/data/rows/recipe.h"
+#include "yeto/data/rows/rule_report.h"
 #include "yeto/data/rows/sources.h"
 
 namespace yeto::data {
@@ -51,7 +52,7 @@ struct BuildSettings {
   std::string store;    // URL of caches that machines share; empty: none
   bool publish = true;  // false: that store is only read
   bool strict = false;
-  double dropped_max = 0.05;  // a share
+  double dropped_max = kDroppedMaxDefault;  // a share
 };
 
 // kUsage for a name that is none of recipe_flags(), kType, kRange, kConflict, kNotFound for a

@@ -92,6 +92,9 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
   Json list = Json::array();
   for (std::size_t i = 0; i < sources.size(); ++i) {
     list.push_back(source_json(sources[i], formats[i]));
+    for (const ColumnMapping& mapping : recipe.rows.columns) {
+      list.back()["columns"].push_back(mapping.field + "=" + mapping.column);
+    }
   }
   const RowsRecipe& rows = recipe.rows;
   return canonical({{"format", kCacheFormat},

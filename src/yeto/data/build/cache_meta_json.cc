@@ -45,6 +45,18 @@ std::vector<std::uint32_t> most_frequent_first(const std::map<std::uint32_t, std
   return out;
 }
 
+Json unused_meta(const RuleReport& rules) {
+  Json out = Json::array();
+  for (const UnusedField& field : rules.unused()) {
+    out.push_back({{"name", field.name},
+                   {"rows", field.rows},
+                   {"affects_training", field.affects_training},
+                   {"similar", field.similar},
+                   {"first", {field.first.source, field.first.file, field.first.number}}});
+  }
+  return out;
+}
+
 RowPlace place_of(const Json& entry, const std::vector<Source>& sources) {
   RowPlace out{entry.at(0).get<std::uint32_t>(), entry.at(1).get<std::uint32_t>(),
                entry.at(2).get<std::uint64_t>(), ""};
@@ -111,6 +123,7 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
                     {"rows_read", rules.read()},
                     {"source_rows", tally.source_rows},
                     {"rules", rule_counts_json(rules)},
+                    {"unused_fields", unused_meta(rules)},
                     {"differing_turns", tally.differing_turns},
                     {"straddling_tokens", tally.straddling},
                     {"unexpanded_tokens", tally.unexpanded_tokens},
@@ -143,6 +156,12 @@ Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& s
     }
     out.rules.count_read(json.at("rows_read").get<std::uint64_t>());
     read_rules(json.at("rules"), sources, out.rules);
+    for (const Json& field : json.value("unused_fields", Json::array())) {
+      out.rules.add_unused(
+          {{field.at("name").get<std::string>(), field.at("rows").get<std::uint64_t>(),
+            field.at("affects_training").get<bool>(), field.at("similar").get<std::string>(),
+            place_of(field.at("first"), sources)}});
+    }
     return out;
   } catch (const nlohmann::json::exception& problem) {
     return fail(ErrorCode::kDamaged,

@@ -144,6 +144,9 @@ Result<std::vector<PreviewRow>> preview_rows(const TokenRow& row, EncodedRows& r
     if (!row.row.odd_order.empty()) {
       one.notes.push_back({"order", row.row.odd_order});
     }
+    for (const RowNote& note : row.row.notes) {
+      one.notes.push_back({std::string(rule_name(note.rule)), note.text});
+    }
     if (!row.row.tail.empty()) {
       one.notes.push_back({"tail", row.row.tail});
     }

@@ -55,6 +55,8 @@ class PreviewReader {
     }
     return rule_.empty() || (rule_ == "order" && !row.row.odd_order.empty()) ||
            (rule_ == "tail" && !row.row.tail.empty()) ||
+           std::ranges::any_of(
+               row.row.notes, [&](const RowNote& note) { return rule_name(note.rule) == rule_; }) ||
            (row.encoded.dropped && is_rule(*row.encoded.dropped)) ||
            std::any_of(row.encoded.notes.begin(), row.encoded.notes.end(), is_rule);
   }

@@ -179,7 +179,7 @@ std::string summary_text(const DataSummary& summary) {
   for (const std::string& warning : summary.warnings) {
     out += strf("warning   {}\n", warning);
   }
-  out += summary.meta.rules.text(kListed);
+  out += summary.meta.rules.text(kListed) + summary.meta.rules.metadata_text();
   out += strf("cache     {}{}\n", summary.cache, summary.found ? " (reused)" : "");
   return out;
 }
@@ -234,7 +234,8 @@ void ProgressPrinter::clear() {
 
 std::string check_text(const DataSummary& summary) {
   const std::string rules = summary.meta.rules.text();
-  return strf("{}{} of {} rows can be trained{}\n", rules, summary.source_rows, summary.rows_read,
+  return strf("{}{}{} of {} rows can be trained{}\n", rules, summary.meta.rules.metadata_text(),
+              summary.source_rows, summary.rows_read,
               rules.empty() ? "; no rule matched any row" : "");
 }
 

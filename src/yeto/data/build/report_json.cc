@@ -28,6 +28,18 @@ OrderedJson rules_json(const RuleReport& rules) {
   return out;
 }
 
+OrderedJson unused_json(const RuleReport& rules) {
+  OrderedJson out = OrderedJson::array();
+  for (const UnusedField& field : rules.unused()) {
+    out.push_back({{"field", field.name},
+                   {"rows", field.rows},
+                   {"first", field.first.text},
+                   {"affects_training", field.affects_training},
+                   {"text", field.text()}});
+  }
+  return out;
+}
+
 OrderedJson fetched_json(const std::vector<SourceFile>& files) {
   OrderedJson out = OrderedJson::array();
   for (const SourceFile& file : files) {
@@ -99,6 +111,7 @@ std::string summary_json(const DataSummary& summary, const Samples* samples) {
                   {"sources", std::move(sources)},
                   {"mixture", summary.mixture},
                   {"rules", rules_json(summary.meta.rules)},
+                  {"unused_fields", unused_json(summary.meta.rules)},
                   {"warnings", summary.warnings}};
   if (samples != nullptr) {
     out["at_seq_len"] = lengths_json(*samples);

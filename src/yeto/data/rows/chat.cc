@@ -74,6 +74,10 @@ std::string text_in(const Conversation& chat, Order order, std::size_t left_out)
     }
   }
   out += ']';
+  if (!chat.template_args.written.empty()) {
+    out += R"(,"template_args":)";
+    out += in_order(chat.template_args, order);
+  }
   if (!chat.tools.written.empty()) {
     out += R"(,"tools":)";
     out += in_order(chat.tools, order);
@@ -84,6 +88,7 @@ std::string text_in(const Conversation& chat, Order order, std::size_t left_out)
 
 bool orders_differ(const Conversation& chat) {
   return chat.tools.written != chat.tools.sorted ||
+         chat.template_args.written != chat.template_args.sorted ||
          std::any_of(chat.messages.begin(), chat.messages.end(), [](const Message& message) {
            return std::any_of(message.calls.begin(), message.calls.end(), [](const ToolCall& call) {
              return call.arguments.written != call.arguments.sorted;
@@ -123,6 +128,13 @@ bool Normaliser::finish_chat() {
   cut_tail();
   if (!trained_turns()) {
     return false;
+  }
+  const auto empty = std::ranges::find_if(chat_.messages, [](const Message& message) {
+    return message.role == Role::kUser && is_blank(message.content);
+  });
+  if (empty != chat_.messages.end() && !recipe_.first_release) {
+    out_.row.notes.push_back({Rule::kEmptyPrompt, strf("message {}, a user turn, is empty",
+                                                       empty - chat_.messages.begin() + 1)});
   }
   out_.row.kind = RowKind::kChat;
   out_.row.odd_order = odd_order();

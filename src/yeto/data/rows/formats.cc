@@ -1,80 +1,34 @@
 // SPDX-License-Identifier: Apache-2.0
-// One function per row format, and what they are told apart by.
+// One function per row format. Rows of token ids are in token_rows.cc.
 #include <algorithm>
-#include <charconv>
-#include <span>
 
 #include "yeto/base/format.h"
 #include "yeto/data/rows/normaliser.h"
+#include "yeto/data/rows/unused_fields.h"
 
 namespace yeto::data {
 namespace {
+
+// Variables that the rendering sets itself, and arguments of apply_chat_template that are not
+// variables at all.
+constexpr Names kReservedTemplateArgs =
+    "messages tools add_generation_prompt continue_final_message chat_template tokenize";
 
 std::string joined_lines(std::string_view a, std::string_view b) {
   return strf("{}{}{}", a, a.empty() || b.empty() ? "" : "\\n", b);
 }
 
-template <class T>
-bool whole_number(JsonValue value, T& out) {
-  const std::string_view text = value.text();
-  const char* const end = text.data() + text.size();
-  return value.is(JsonKind::kNumber) && std::from_chars(text.data(), end, out).ptr == end;
-}
-
 }  // namespace
 
-bool has_fields_of(RowFormat format, JsonValue row) {
-  const auto has = [&](std::string_view name) { return !row.find(name).absent(); };
+bool Normaliser::format(Fields& row, RowFormat format) {
   switch (format) {
     case RowFormat::kOpenai:
-      return has("messages");
     case RowFormat::kSharegpt:
-      return has("conversations");
+      return no_media(row) && conversation(row, format);
     case RowFormat::kAlpaca:
-      return has("output") && (has("instruction") || has("input"));
+      return no_media(row) && alpaca(row);
     case RowFormat::kPromptCompletion:
-      return has("prompt") && has("completion");
-    case RowFormat::kText:
-      return has("text");
-    case RowFormat::kTokens:
-      return has("input_ids");
-    case RowFormat::kAuto:
-      break;
-  }
-  return false;
-}
-
-bool is_preference(JsonValue row) {
-  return !row.find("chosen").absent() && !row.find("rejected").absent();
-}
-
-bool Normaliser::refuse(Rule rule, std::string text) {
-  out_.refusal = Refusal{rule, std::move(text)};
-  return false;
-}
-
-Normalised Normaliser::run(JsonValue row, RowFormat format) {
-  chat_ = {};
-  made_.clear();
-  out_ = {};
-  if (is_preference(row) && !has_fields_of(format, row)) {
-    refuse(Rule::kSchema, std::string(kNoPreferences));
-  } else if (this->format(row, format) && out_.row.digest == Sha256{}) {
-    out_.row.digest = sha256(as_bytes_view(out_.row.json));
-  }
-  return std::move(out_);
-}
-
-bool Normaliser::format(JsonValue row, RowFormat format) {
-  switch (format) {
-    case RowFormat::kOpenai:
-      return openai(row);
-    case RowFormat::kSharegpt:
-      return sharegpt(row);
-    case RowFormat::kAlpaca:
-      return alpaca(row);
-    case RowFormat::kPromptCompletion:
-      return prompt_completion(row);
+      return no_media(row) && prompt_completion(row);
     case RowFormat::kText:
       return text(row);
     case RowFormat::kTokens:
@@ -87,71 +41,90 @@ bool Normaliser::format(JsonValue row, RowFormat format) {
 }
 
 // Data sets for models that see keep their pictures beside the text, with a mark in it.
-bool Normaliser::no_media(JsonValue row) {
-  for (const std::string_view name : {"images", "audios", "videos"}) {
-    const JsonValue list = row.find(name);
-    if (list.is(JsonKind::kArray) && list.size() > 0) {
-      return refuse(Rule::kMedia, strf("the row has `{}`, but only text is supported", name));
+bool Normaliser::no_media(Fields& from) {
+  for (Names names = "images audios videos image audio video"; !names.empty();) {
+    const Field found = from.take(next_name(names));
+    if (!is_empty_value(found.value) && !found.value.is(JsonKind::kFalse) &&
+        (!recipe_.first_release || found.value.is(JsonKind::kArray))) {
+      return refuse(Rule::kMedia,
+                    strf("{} has `{}`, but only text is supported",
+                         found.level == Level::kRow ? "the row" : here(), found.name));
     }
   }
   return true;
 }
 
-bool Normaliser::openai(JsonValue row) {
-  return no_media(row) && messages(row.find("messages"), "messages") && tools(row.find("tools")) &&
-         finish_chat();
+bool Normaliser::conversation(Fields& row, RowFormat format) {
+  const bool sharegpt = format == RowFormat::kSharegpt;
+  return messages(row.take(sharegpt ? field::kConversations : field::kMessages), format) &&
+         system(row, sharegpt) && chat_options(row) && finish_chat();
 }
 
-bool Normaliser::sharegpt(JsonValue row) {
-  const JsonValue turns = row.find("conversations");
-  if (!turns.is(JsonKind::kArray)) {
-    return refuse(Rule::kSchema,
-                  strf("`conversations` must be a list, it is {}", json_kind_name(turns.kind())));
+// Puts the row's system prompt before its messages. Unless `always` is set, a system message of
+// the conversation wins, as it does in other trainers, and the field stays unused.
+bool Normaliser::system(Fields& row, bool always) {
+  std::vector<Message>& all = chat_.messages;
+  if (!always && !all.empty() && all.front().role == Role::kSystem) {
+    return true;
   }
-  std::string_view system;
-  if (!no_media(row) || !optional_text(row, "system", system)) {
+  Field found = row.take(field::kSystem);
+  Message message;
+  message.role = Role::kSystem;
+  path_ = strf("{}.", found.name);
+  if (found.value.is(JsonKind::kObject) && !recipe_.first_release) {  // As Gemini writes it.
+    Fields inner = open(found.value, Level::kNested, "");
+    inner.take("role");
+    found.value = inner.take("content parts text").value;
+    close(inner, path_);
+  }
+  const bool has_parts = found.value.is(JsonKind::kArray) && !recipe_.first_release;
+  if (has_parts ? !content(found, message) : !optional_text(found, message.content)) {
     return false;
   }
-  if (!system.empty()) {
-    add(Role::kSystem, system);
+  if (!message.content.empty()) {
+    all.insert(all.begin(), std::move(message));
   }
-  for (JsonValue item = turns.first(); item; item = item.next()) {
-    if (!turn(item)) {
-      return false;
+  return true;
+}
+
+bool Normaliser::alpaca(Fields& row) {
+  // `input` and `output` are a whole example, so a `prompt` or `user` beside them may be anything.
+  const bool whole = row.find(field::kInput).match == Match::kExact &&
+                     row.find(field::kOutput).match == Match::kExact;
+  const Field instruction = row.take(whole ? "instruction" : field::kInstruction);
+  // A `context` that is not text stays unused.
+  const Field context = row.find(field::kInput);
+  const bool usable = context.match != Match::kAlias || scalar_text(context.value);
+  const Field input = usable ? row.take(field::kInput) : Field{};
+  const Field output = row.take(field::kOutput);
+  for (const Field& found : {instruction, input}) {
+    if (!found.value.absent() && !scalar_text(found.value)) {
+      return refuse_type(found, "a string");
     }
   }
-  return tools(row.find("tools")) && finish_chat();
-}
-
-bool Normaliser::alpaca(JsonValue row) {
-  std::string_view system;
-  std::string_view instruction;
-  std::string_view input;
-  if (!optional_text(row, "system", system) || !optional_text(row, "instruction", instruction) ||
-      !optional_text(row, "input", input)) {
-    return false;
+  const std::optional<std::string_view> answer = scalar_text(output.value);
+  if (!answer) {
+    return refuse_type(output, "a string");
   }
-  const JsonValue output = row.find("output");
-  if (!output.is(JsonKind::kString) || (instruction.empty() && input.empty())) {
+  std::string question = joined_lines(scalar_text(instruction.value).value_or(""),
+                                      scalar_text(input.value).value_or(""));
+  if (question.empty()) {
     return refuse(Rule::kSchema,
-                  output.is(JsonKind::kString)
-                      ? "`instruction` and `input` are both empty"
-                      : strf("`output` must be a string, it is {}", json_kind_name(output.kind())));
+                  strf("`{}` and `{}` are both empty", instruction.name, context.name));
   }
-  if (!system.empty()) {
-    add(Role::kSystem, system);
-  }
-  if (!history(row.find("history"))) {
+  if (!history(row.take(field::kHistory))) {
     return false;
   }
-  add(Role::kUser, keep(joined_lines(instruction, input)));
-  add(Role::kAssistant, output.text());
-  return finish_chat();
+  add(Role::kUser, keep(std::move(question)));
+  add(Role::kAssistant, *answer);
+  return optional_text(row.take("reasoning_content"), chat_.messages.back().reasoning) &&
+         system(row, true) && chat_options(row) && finish_chat();
 }
 
-bool Normaliser::history(JsonValue pairs) {
+bool Normaliser::history(const Field& found) {
+  const JsonValue pairs = cell(found.value);
   if (!pairs.absent() && !pairs.is(JsonKind::kArray)) {
-    return refuse(Rule::kSchema, "`history` must be a list of pairs");
+    return refuse_type(found, "a list of pairs");
   }
   for (JsonValue pair = pairs.first(); pair; pair = pair.next()) {
     const JsonValue asked = pair.first();
@@ -166,50 +139,60 @@ bool Normaliser::history(JsonValue pairs) {
   return true;
 }
 
-bool Normaliser::prompt_completion(JsonValue row) {
-  const JsonValue prompt = row.find("prompt");
-  const JsonValue completion = row.find("completion");
-  if (prompt.is(JsonKind::kString) && completion.is(JsonKind::kString)) {
-    if (is_blank(completion.text()) && !recipe_.keep_empty) {
-      return refuse(Rule::kEmptyAnswer, "`completion` is empty");
+bool Normaliser::prompt_completion(Fields& row) {
+  const Field prompt = row.take(field::kPrompt);
+  const Field completion = row.take(field::kCompletion);
+  const auto is_list = [&](JsonValue value) {  // A table's cell has its messages as JSON.
+    return value.is(JsonKind::kArray) ||
+           (value.text().starts_with('[') && cell(value).first().find("role"));
+  };
+  if (is_list(prompt.value) && is_list(completion.value)) {
+    if (!messages(prompt, RowFormat::kOpenai) || !system(row, false)) {
+      return false;
     }
-    out_.row.kind = RowKind::kCompletion;
-    out_.row.json = strf(R"({{"completion":"{}","kind":"completion","prompt":"{}"}})",
-                         completion.text(), prompt.text());
-    if (recipe_.dedup == DedupBy::kPrompt) {
-      out_.row.prompt_digest = sha256(as_bytes_view(prompt.text()));
+    const std::size_t context = chat_.messages.size();
+    if (!messages(completion, RowFormat::kOpenai) || !chat_options(row)) {
+      return false;
     }
-    return true;
+    for (std::size_t i = 0; i < chat_.messages.size(); ++i) {
+      Message& message = chat_.messages[i];
+      if (i < context && message.train == true) {  // A prompt is never trained.
+        leftovers_.push_back({strf("{}[].", prompt.name), "train", prompt.value, Level::kNested});
+      }
+      message.train =
+          i >= context && message.role == Role::kAssistant && message.train.value_or(true);
+    }
+    return finish_chat();
   }
-  if (!prompt.is(JsonKind::kArray) || !completion.is(JsonKind::kArray)) {
+  const std::optional<std::string_view> before = scalar_text(prompt.value);
+  const std::optional<std::string_view> answer = scalar_text(completion.value);
+  if (!before || !answer) {
     return refuse(Rule::kSchema,
-                  strf("`prompt` and `completion` must both be strings or both lists of messages, "
+                  strf("`{}` and `{}` must both be strings or both lists of messages, "
                        "they are {} and {}",
-                       json_kind_name(prompt.kind()), json_kind_name(completion.kind())));
+                       prompt.name, completion.name, json_kind_name(prompt.value.kind()),
+                       json_kind_name(completion.value.kind())));
   }
-  if (!messages(prompt, "prompt")) {
-    return false;
+  if (is_blank(*answer) && !recipe_.keep_empty) {
+    return refuse(Rule::kEmptyAnswer, strf("`{}` is empty", completion.name));
   }
-  const std::size_t context = chat_.messages.size();
-  if (!messages(completion, "completion") || !tools(row.find("tools"))) {
-    return false;
+  out_.row.kind = RowKind::kCompletion;
+  out_.row.json =
+      strf(R"({{"completion":"{}","kind":"completion","prompt":"{}"}})", *answer, *before);
+  if (recipe_.dedup == DedupBy::kPrompt) {
+    out_.row.prompt_digest = sha256(as_bytes_view(*before));
   }
-  for (std::size_t i = 0; i < chat_.messages.size(); ++i) {
-    Message& message = chat_.messages[i];
-    message.train =
-        i >= context && message.role == Role::kAssistant && message.train.value_or(true);
-  }
-  return finish_chat();
+  return true;
 }
 
-bool Normaliser::text(JsonValue row) {
-  const JsonValue text = row.find("text");
+bool Normaliser::text(Fields& row) {
+  const Field found = row.take(field::kText);
+  const JsonValue text = found.value;
   if (!text.is(JsonKind::kString)) {
-    return refuse(Rule::kSchema,
-                  strf("`text` must be a string, it is {}", json_kind_name(text.kind())));
+    return refuse_type(found, "a string");
   }
   if (is_blank(text.text()) && !recipe_.keep_empty) {
-    return refuse(Rule::kEmptyAnswer, "`text` is empty");
+    return refuse(Rule::kEmptyAnswer, strf("`{}` is empty", found.name));
   }
   out_.row.kind = RowKind::kText;
   out_.row.json = strf(R"({{"kind":"text","text":"{}"}})", text.text());
@@ -219,118 +202,45 @@ bool Normaliser::text(JsonValue row) {
   return true;
 }
 
-// ---- token ids
-// -----------------------------------------------------------------------------------
-
-namespace {
-
-std::string ids_text(const std::vector<std::uint32_t>& ids, std::size_t count) {
-  std::string out = R"({"ids":[)";
-  for (std::size_t i = 0; i < count; ++i) {
-    char digits[16];
-    const char* const end = std::to_chars(digits, digits + sizeof digits, ids[i]).ptr;
-    out += i == 0 ? "" : ",";
-    out += std::string_view(digits, static_cast<std::size_t>(end - digits));
-  }
-  return out + R"(],"kind":"tokens")";
+// The fields that any conversation can have beside its messages.
+bool Normaliser::chat_options(Fields& row) {
+  const Field found = row.take("tools");
+  const bool use_functions = is_empty_value(found.value) && row.find("functions").value;
+  return tools(use_functions ? row.take("functions") : found) && template_args(row);
 }
 
-// Tokens before the last stretch that is trained; all of them where nothing stands before it.
-std::size_t prompt_tokens(std::span<const float> weights, std::size_t tokens) {
-  std::size_t count = weights.size();
-  for (const bool trained : {false, true}) {
-    while (count > 0 && (weights[count - 1] > 0) == trained) {
-      --count;
+bool Normaliser::template_args(Fields& row) {
+  const Field found = row.take(field::kTemplateArgs);
+  const JsonValue object = cell(found.value);
+  if (!object.absent() && !object.is(JsonKind::kObject)) {
+    return refuse_type(found, "an object");
+  }
+  std::string members;
+  const auto append = [&](std::string_view name, JsonValue value) {
+    members += strf("{}\"{}\":", members.empty() ? "" : ",", name);
+    append_as_written(value, members);
+  };
+  for (JsonValue key = object.first(); key; key = key.next().next()) {
+    if (key.next().absent()) {
+      continue;  // Parquet fills in null for the arguments that only other rows have.
     }
-  }
-  return count > 0 ? count : tokens;
-}
-
-}  // namespace
-
-bool Normaliser::tokens(JsonValue row) {
-  const JsonValue list = row.find("input_ids");
-  if (!list.is(JsonKind::kArray) || list.size() == 0) {
-    return refuse(Rule::kSchema, "`input_ids` must be a list of token ids");
-  }
-  std::vector<std::uint32_t>& ids = out_.row.ids;
-  ids.reserve(list.size());
-  for (JsonValue item = list.first(); item; item = item.next()) {
-    std::uint32_t id = 0;
-    if (!whole_number(item, id)) {
-      return refuse(Rule::kSchema, strf("`input_ids`[{}] is not a token id", ids.size()));
-    }
-    if (recipe_.vocabulary > 0 && id >= recipe_.vocabulary) {
-      return refuse(Rule::kSchema,
-                    strf("token id {} is outside the model's vocabulary of {} tokens", id,
-                         recipe_.vocabulary));
-    }
-    ids.push_back(id);
-  }
-  if (!known_tokenizer(row) || !token_weights(row)) {
-    return false;
-  }
-  out_.row.kind = RowKind::kTokens;
-  out_.row.json = ids_text(ids, ids.size());
-  const std::vector<float>& weights = out_.row.weights;
-  for (std::size_t i = 0; i < weights.size(); ++i) {
-    out_.row.json += strf("{}{}", i == 0 ? R"(,"weights":[)" : ",", weights[i]);
-  }
-  out_.row.json += weights.empty() ? "}" : "]}";
-  if (recipe_.dedup == DedupBy::kPrompt) {
-    out_.row.prompt_digest =
-        sha256(as_bytes_view(ids_text(ids, prompt_tokens(weights, ids.size()))));
-  }
-  return true;
-}
-
-bool Normaliser::known_tokenizer(JsonValue row) {
-  const JsonValue made_with = row.find("tokenizer_sha256");
-  if (made_with.absent() || recipe_.tokenizer_sha256.empty() ||
-      made_with.text() == recipe_.tokenizer_sha256) {
-    return true;
-  }
-  return refuse(Rule::kSchema,
-                strf("the ids come from a different tokenizer ({}) than the model's ({})",
-                     made_with.text(), recipe_.tokenizer_sha256));
-}
-
-// Left empty where all are 1.
-bool Normaliser::token_weights(JsonValue row) {
-  const JsonValue labels = row.find("labels");
-  const JsonValue given = row.find("loss_weights");
-  const JsonValue list = labels.absent() ? given : labels;
-  const std::vector<std::uint32_t>& ids = out_.row.ids;
-  if (list.absent()) {
-    return true;
-  }
-  if (!labels.absent() && !given.absent()) {
-    return refuse(Rule::kSchema, "a row cannot have both `labels` and `loss_weights`");
-  }
-  if (!list.is(JsonKind::kArray) || list.size() != ids.size()) {
-    return refuse(Rule::kSchema, strf("`{}` must be a list as long as `input_ids` ({})",
-                                      labels.absent() ? "loss_weights" : "labels", ids.size()));
-  }
-  std::vector<float>& weights = out_.row.weights;
-  weights.reserve(ids.size());
-  for (JsonValue item = list.first(); item; item = item.next()) {
-    const std::size_t at = weights.size();
-    float weight = 0;
-    std::int64_t label = 0;
-    if (labels.absent()) {
-      if (!whole_number(item, weight) || !(weight >= 0 && weight <= 1)) {
-        return refuse(Rule::kSchema, strf("`loss_weights`[{}] is not a number from 0 to 1", at));
-      }
-    } else if (!whole_number(item, label) || (label != -100 && label != ids[at])) {
-      return refuse(Rule::kSchema,
-                    strf("`labels`[{}] is neither -100 nor the token id at that position", at));
+    if (has_name(kReservedTemplateArgs, key.text())) {
+      leftovers_.push_back({strf("{}.", found.name), key.text(), key.next(), Level::kNested});
     } else {
-      weight = label == -100 ? 0.0F : 1.0F;
+      append(key.text(), key.next());
     }
-    weights.push_back(weight == 0 ? 0.0F : weight);  // no −0
   }
-  if (std::all_of(weights.begin(), weights.end(), [](float weight) { return weight == 1; })) {
-    weights.clear();
+  const std::optional<bool> thinking = boolean_of(row.find("enable_thinking").value);
+  if (thinking && object.find("enable_thinking").absent()) {
+    row.take("enable_thinking");
+    members += strf("{}\"enable_thinking\":{}", members.empty() ? "" : ",", *thinking);
+  }
+  if (!members.empty()) {
+    chat_.template_args.written = "{" + members + "}";
+    JsonTree tree;
+    YETO_CHECK(!tree.parse(chat_.template_args.written),
+               "arguments that were just written are JSON");
+    append_sorted(tree.root(), chat_.template_args.sorted);
   }
   return true;
 }

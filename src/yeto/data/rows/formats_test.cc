@@ -227,7 +227,7 @@ TEST(RowsFormats, MediaAndPreferencesAreRefusedInWords) {
                 .find("rule media"),
             std::string::npos);
   const ReadRows pairs = read_lines(R"({"prompt":"a","chosen":"b","rejected":"c"})");
-  EXPECT_NE(pairs.what().find("preference pair"), std::string::npos) << pairs.what();
+  EXPECT_NE(pairs.error->text().find("preference pair"), std::string::npos) << pairs.what();
 }
 
 TEST(RowsFormats, OddTurnsAreNotedWithTheirPlace) {
@@ -283,8 +283,8 @@ TEST(RowsFormats, ExactlyOneFormatMustFit) {
   EXPECT_EQ(both.what(),
             "the format is ambiguous: prompt-completion and text match the first 1 rows");
   EXPECT_NE(both.error->where.find("keys completion, prompt, text"), std::string::npos);
-  const ReadRows none = read_lines("{\"text\":\"t\"}\n{\"question\":\"q\"}\n");
-  EXPECT_EQ(none.what(), "the first 2 rows match no supported format");
+  const ReadRows none = read_lines("{\"text\":\"t\"}\n{\"question\":\"q\"}\n{\"a\":1}\n");
+  EXPECT_EQ(none.what(), "the first 3 rows match no supported format");
   EXPECT_NE(none.error->hint.find("--data-format"), std::string::npos);
   EXPECT_EQ(
       read_lines(R"({"text":"t","prompt":"p","completion":"c"})", {.format = RowFormat::kText})

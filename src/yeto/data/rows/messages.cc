@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Messages, tool calls and tools: the parts of rows that several formats share.
+// Messages, their roles, content parts and training switches.
 #include <algorithm>
-#include <cctype>
+#include <iterator>
 
 #include "yeto/base/format.h"
 #include "yeto/data/rows/normaliser.h"
@@ -9,17 +9,20 @@
 namespace yeto::data {
 namespace {
 
-constexpr std::pair<std::string_view, Role> kRoles[] = {
-    {"system", Role::kSystem},       {"developer", Role::kDeveloper}, {"user", Role::kUser},
-    {"assistant", Role::kAssistant}, {"tool", Role::kTool},           {"function", Role::kTool},
-};
-// Names that only `conversations` use.
-constexpr std::pair<std::string_view, Role> kTurnRoles[] = {
-    {"human", Role::kUser},       {"gpt", Role::kAssistant},
-    {"model", Role::kAssistant},  {"function_call", Role::kAssistant},
-    {"observation", Role::kTool},
-};
-constexpr std::string_view kNoParameters = R"({"type":"object","properties":{}})";
+// In the order of Role. The first name is the standard one.
+constexpr Names kRoleNames[] = {
+    "system", "developer", "user human prompter",
+    "assistant gpt model function_call tool_call bot ai chatgpt",
+    "tool function observation tool_response function_response ipython"};
+constexpr Names kFirstReleaseRoles = "system developer user assistant tool function";
+constexpr Names kFirstReleaseTurnRoles = "human gpt model function_call observation";
+constexpr Names kFirstReleaseMessageFields =
+    "role content reasoning_content reasoning thinking name tool_call_id tool_calls function_call "
+    "train weight";
+constexpr Names kFirstReleaseTurnFields = "from value train weight";
+// Switches of Axolotl, ms-swift, LLaMA-Factory and others. torchtune's `masked` means the opposite.
+constexpr Names kSwitches =
+    "train weight training trainable loss loss_weight loss_scale loss_mask step_loss_mask masked";
 
 std::string trimmed_lower(std::string_view canonical) {
   constexpr std::string_view kBlanks = " \t\r\n";
@@ -32,23 +35,12 @@ std::string trimmed_lower(std::string_view canonical) {
   return out;
 }
 
-// An object's text, taken out of the strings it may be written into.
-struct Unwrapped {
-  JsonTree tree;
-  std::string text;
-  // The value itself, or what its text says. Missing if the text is no JSON.
-  JsonValue open(JsonValue value) {
-    if (!value.is(JsonKind::kString)) {
-      return value;
-    }
-    text = plain_text(value.text());
-    return tree.parse(text) ? JsonValue() : tree.root();
-  }
-};
-
 }  // namespace
 
-std::string_view role_name(Role role) { return kRoles[static_cast<std::size_t>(role)].first; }
+std::string_view role_name(Role role) {
+  Names names = kRoleNames[static_cast<std::size_t>(role)];
+  return next_name(names);
+}
 
 std::string Normaliser::here() const { return strf("message {}", chat_.messages.size() + 1); }
 
@@ -59,272 +51,212 @@ void Normaliser::add(Role role, std::string_view content) {
   chat_.messages.push_back(std::move(message));
 }
 
-bool Normaliser::messages(JsonValue list, std::string_view name) {
+bool Normaliser::messages(const Field& found, RowFormat format) {
+  const JsonValue list = cell(found.value);
   if (!list.is(JsonKind::kArray)) {
-    return refuse(Rule::kSchema, strf("`{}` must be a list of messages, it is {}", name,
-                                      json_kind_name(list.kind())));
+    return refuse_type(found, "a list of messages");
   }
+  path_ = strf("{}[].", found.name);
   for (JsonValue item = list.first(); item; item = item.next()) {
-    if (!message(item)) {
+    if (!message(item, format)) {
       return false;
     }
   }
   return true;
 }
 
-bool Normaliser::message(JsonValue from) {
-  if (!from.is(JsonKind::kObject)) {
+bool Normaliser::message(JsonValue object, RowFormat format) {
+  if (!object.is(JsonKind::kObject)) {
     return refuse(Rule::kSchema,
-                  strf("{} must be an object, it is {}", here(), json_kind_name(from.kind())));
+                  strf("{} must be an object, it is {}", here(), json_kind_name(object.kind())));
   }
+  // ShareGPT's turns have `from` and `value`, but many datasets mix the two forms.
+  const bool is_turn =
+      format == RowFormat::kSharegpt && (object.find("from") || !object.find("role"));
+  Fields from =
+      open(object, Level::kMessage, is_turn ? kFirstReleaseTurnFields : kFirstReleaseMessageFields);
+  const Field who = from.take(is_turn ? "from role speaker" : "role from speaker");
+  const Field said = from.take(is_turn ? "value content text parts" : "content value text parts");
   Message message;
-  if (!role(from.find("role"), message) || !content(from.find("content"), message) ||
-      !reasoning(from, message) || !optional_text(from, "name", message.name) ||
-      !optional_text(from, "tool_call_id", message.tool_call_id) ||
-      !calls(from.find("tool_calls"), message) || !train_switch(from, message)) {
+  if (!role(who, is_turn, message) || !no_media(from)) {
+    return false;
+  }
+  const std::string name = trimmed_lower(who.value.text());
+  const std::size_t before = chat_.messages.size();
+  if (name == "function_call" || name == "tool_call" ? !called_function(said.value, message)
+                                                     : !content(said, message)) {
+    return false;
+  }
+  if (!reasoning(from, message) || !optional_text(from.take("name"), message.name) ||
+      !optional_text(from.take("tool_call_id tool_use_id call_id"), message.tool_call_id) ||
+      !calls(cell(from.take("tool_calls").value), message) || !train_switch(from, message)) {
     return false;
   }
   // The form that calls had before there could be several.
-  const JsonValue single = from.find("function_call");
+  const JsonValue single = cell(from.take("function_call").value);
   if (!single.absent() && !call(single, message)) {
     return false;
   }
-  chat_.messages.push_back(std::move(message));
+  close(from, path_);
+  append(std::move(message), name == "tool_call", before);
   return true;
 }
 
-bool Normaliser::role(JsonValue name, Message& message) {
-  if (!name.is(JsonKind::kString)) {
-    return refuse(Rule::kSchema, strf("{} has no string `role`", here()));
+// `first` is the index of the tool results that the message's content parts gave, if there are any.
+void Normaliser::append(Message message, bool continues, std::size_t first) {
+  std::vector<Message>& all = chat_.messages;
+  for (std::size_t i = first; i < all.size(); ++i) {
+    all[i].train = message.train;
   }
-  const std::string wanted = trimmed_lower(name.text());
-  for (const auto& [known, role] : kRoles) {
-    if (known == wanted) {
-      message.role = role;
+  if (all.size() > first && message.role != Role::kAssistant && message.content.empty()) {
+    return;
+  }
+  // ms-swift gives each call a message of its own, and renders them as one assistant turn.
+  if (continues && !all.empty() && all.back().role == Role::kAssistant &&
+      all.back().train.value_or(true) == message.train.value_or(true) &&
+      message.reasoning.empty()) {
+    std::ranges::move(message.calls, std::back_inserter(all.back().calls));
+  } else {
+    all.push_back(std::move(message));
+  }
+}
+
+bool Normaliser::role(const Field& found, bool is_turn, Message& message) {
+  if (!found.value.is(JsonKind::kString)) {
+    return refuse(Rule::kSchema, strf("{} has no string `{}`", here(), found.name));
+  }
+  const std::string name = trimmed_lower(found.value.text());
+  const bool allowed = !recipe_.first_release || has_name(kFirstReleaseRoles, name) ||
+                       (is_turn && has_name(kFirstReleaseTurnRoles, name));
+  for (std::size_t i = 0; allowed && i < std::size(kRoleNames); ++i) {
+    if (has_name(kRoleNames[i], name)) {
+      message.role = static_cast<Role>(i);
       return true;
     }
   }
-  return refuse(Rule::kRole, strf("{} has the unknown role \"{}\"", here(), name.text()));
+  return refuse(Rule::kRole, strf("{} has the unknown role \"{}\"", here(), found.value.text()));
 }
 
-bool Normaliser::content(JsonValue value, Message& message) {
-  if (value.absent() || value.is(JsonKind::kString)) {
-    message.content = value.text();
+bool Normaliser::content(const Field& found, Message& message) {
+  const std::optional<std::string_view> text = scalar_text(found.value);
+  if (text || found.value.absent()) {
+    message.content = text.value_or("");
     return true;
   }
-  if (!value.is(JsonKind::kArray)) {
-    return refuse(Rule::kSchema, strf("{}: `content` must be a string, it is {}", here(),
-                                      json_kind_name(value.kind())));
+  if (!found.value.is(JsonKind::kArray)) {
+    return refuse_type(found, "a string");
   }
   std::string all;
-  for (JsonValue part = value.first(); part; part = part.next()) {
-    const JsonValue type = part.find("type");
-    const JsonValue text = part.find("text");
-    if (type.is(JsonKind::kString) && type.text() != "text") {
-      return refuse(Rule::kMedia,
-                    strf("{} has a content part of type \"{}\", but only text is supported", here(),
-                         type.text()));
+  std::string thought;
+  for (JsonValue item = found.value.first(); item; item = item.next()) {
+    Message one;
+    if (!part(item, one)) {
+      return false;
     }
+    all += one.content;
+    thought += one.reasoning;
+    std::ranges::move(one.calls, std::back_inserter(message.calls));
+  }
+  message.content = keep(std::move(all));
+  message.reasoning = keep(std::move(thought));
+  return true;
+}
+
+// One content part, as OpenAI, Anthropic, Gemini or LLaMA-Factory writes it.
+bool Normaliser::part(JsonValue object, Message& message) {
+  if (object.is(JsonKind::kString) && !recipe_.first_release) {
+    message.content = object.text();
+    return true;
+  }
+  Fields from = open(object, Level::kNested, "type text");
+  const JsonValue given = from.take("type").value;
+  const std::string_view type = given.is(JsonKind::kString) ? given.text() : "text";
+  const Names known = recipe_.first_release ? "text"
+                                            : "text input_text output_text thinking reasoning "
+                                              "tool_use tool_call tool_result";
+  if (!has_name(known, type)) {
+    return refuse(
+        Rule::kMedia,
+        strf("{} has a content part of type \"{}\", but only text is supported", here(), type));
+  }
+  if (type == "tool_use" || (type == "tool_call" && !from.find("value").value)) {
+    return call(object, message);
+  }
+  if (type == "tool_call" || type == "tool_result") {
+    if (type == "tool_call" ? !called_function(from.take("value").value, message)
+                            : !tool_result(from)) {
+      return false;
+    }
+  } else {
+    const bool thinks = type == "thinking" || type == "reasoning";
+    const JsonValue text =
+        from.take(thinks ? "thinking reasoning text value" : "text value content").value;
     if (!text.is(JsonKind::kString)) {
       return refuse(Rule::kSchema, strf("{} has a content part without `text`", here()));
     }
-    all += text.text();
+    (thinks ? message.reasoning : message.content) = text.text();
   }
-  message.content = value.size() == 1 ? value.first().find("text").text() : keep(std::move(all));
+  close(from, path_ + "content[].");
   return true;
 }
 
-bool Normaliser::reasoning(JsonValue from, Message& message) {
-  for (const std::string_view name : {"reasoning_content", "reasoning", "thinking"}) {
-    if (!optional_text(from, name, message.reasoning)) {
-      return false;
-    }
-    if (!message.reasoning.empty()) {
-      break;
-    }
-  }
-  return true;
-}
-
-bool Normaliser::optional_text(JsonValue from, std::string_view name, std::string_view& out) {
-  const JsonValue value = from.find(name);
-  if (!value.absent() && !value.is(JsonKind::kString)) {
-    return refuse(Rule::kSchema, strf("{}: `{}` must be a string, it is {}", here(), name,
-                                      json_kind_name(value.kind())));
-  }
-  out = value.text();
-  return true;
-}
-
-bool Normaliser::train_switch(JsonValue from, Message& message) {
-  const JsonValue train = from.find("train");
-  if (!train.absent()) {
-    if (!train.is(JsonKind::kTrue) && !train.is(JsonKind::kFalse)) {
-      return refuse(Rule::kSchema, strf("{}: `train` must be true or false", here()));
-    }
-    message.train = train.is(JsonKind::kTrue);
-    return true;
-  }
-  const JsonValue weight = from.find("weight");
-  if (!weight.absent()) {
-    const std::string_view text = weight.text();
-    const bool one = text == "1" || text == "1.0";
-    if (!weight.is(JsonKind::kNumber) || (!one && text != "0" && text != "0.0")) {
-      return refuse(Rule::kSchema, strf("{}: `weight` must be 0 or 1", here()));
-    }
-    message.train = one;
-  }
-  return true;
-}
-
-// ---- tools
-// ---------------------------------------------------------------------------------------
-
-bool Normaliser::calls(JsonValue list, Message& message) {
-  if (list.absent()) {
-    return true;
-  }
-  if (!list.is(JsonKind::kArray)) {
-    return refuse(Rule::kToolShape, strf("{}: `tool_calls` must be a list, it is {}", here(),
-                                         json_kind_name(list.kind())));
-  }
-  for (JsonValue item = list.first(); item; item = item.next()) {
-    if (!call(item, message)) {
-      return false;
-    }
-  }
-  return true;
-}
-
-bool Normaliser::call(JsonValue value, Message& message) {
-  const JsonValue inner = value.find("function");
-  const JsonValue function = inner.is(JsonKind::kObject) ? inner : value;
-  const JsonValue name = function.find("name");
-  if (!name.is(JsonKind::kString) || name.text().empty()) {
-    return refuse(Rule::kToolShape, strf("{} has a tool call without a name", here()));
-  }
-  ToolCall call;
-  call.name = name.text();
-  if (!arguments(function.find("arguments"), call.arguments) ||
-      !optional_text(value, "id", call.id)) {
+// Anthropic puts tool results into a user message. Chat templates expect a message for each.
+bool Normaliser::tool_result(Fields& part) {
+  Message result;
+  result.role = Role::kTool;
+  if (!optional_text(part.take("tool_use_id tool_call_id"), result.tool_call_id) ||
+      !content(part.take("content value text"), result)) {
     return false;
   }
-  message.calls.push_back(std::move(call));
+  if (part.find("is_error").value.is(JsonKind::kFalse)) {
+    part.take("is_error");
+  }
+  chat_.messages.push_back(std::move(result));
   return true;
 }
 
-// Some writers encode the arguments into a string, some twice; templates get one object.
-bool Normaliser::arguments(JsonValue value, TwoOrders& out) {
-  Unwrapped once;
-  Unwrapped twice;
-  if (value.absent() || (value.is(JsonKind::kString) && is_blank(value.text()))) {
-    out = {"{}", "{}"};
-    return true;
-  }
-  const JsonValue object = twice.open(once.open(value));
-  if (!object.is(JsonKind::kObject)) {
-    return refuse(Rule::kToolShape,
-                  strf("{}: the arguments of a tool call are not a JSON object", here()));
-  }
-  append_as_written(object, out.written);
-  append_sorted(object, out.sorted);
-  return true;
-}
-
-bool Normaliser::tools(JsonValue value) {
-  Unwrapped opened;
-  if (value.absent() || (value.is(JsonKind::kString) && is_blank(value.text()))) {
-    return true;
-  }
-  const JsonValue list = opened.open(value);
-  if (!list.is(JsonKind::kArray)) {
-    return refuse(Rule::kToolShape, "`tools` must be a list, or a string that holds one as JSON");
-  }
-  if (list.size() == 0) {
-    return true;
-  }
-  std::string& written = chat_.tools.written;
-  for (JsonValue entry = list.first(); entry; entry = entry.next()) {
-    written += written.empty() ? '[' : ',';
-    if (!tool(entry, written)) {
-      return false;
+// The first field that has reasoning is used. A later one is used too if it says the same.
+bool Normaliser::reasoning(Fields& from, Message& message) {
+  for (const Names name : {"reasoning_content", "reasoning", "thinking"}) {
+    if (message.reasoning.empty()) {
+      if (!optional_text(from.take(name), message.reasoning)) {
+        return false;
+      }
+    } else if (from.find(name).value.text() == message.reasoning) {
+      from.take(name);
     }
   }
-  written += ']';
-  JsonTree again;
-  YETO_CHECK(!again.parse(written), "a list of tools that was just written is JSON");
-  append_sorted(again.root(), chat_.tools.sorted);
   return true;
 }
 
-// In the form {"type":"function","function":{…}}, whichever of the two the entry had.
-bool Normaliser::tool(JsonValue entry, std::string& out) {
-  const JsonValue inner = entry.find("function");
-  const JsonValue function = inner.is(JsonKind::kObject) ? inner : entry;
-  const JsonValue name = function.find("name");
-  if (!name.is(JsonKind::kString) || name.text().empty()) {
-    return refuse(Rule::kToolShape, "`tools` has a tool without a name");
-  }
-  out += R"({"type":"function","function":{)";
-  for (JsonValue key = function.first(); key; key = key.next().next()) {
-    const bool envelope = !inner && key.text() == "type";
-    if (envelope || (key.text() == "parameters" && key.next().absent())) {
+// The first switch decides. One that contradicts it, a weight other than 0 or 1, and a switch that
+// cannot take effect stay unused.
+bool Normaliser::train_switch(Fields& from, Message& message) {
+  for (Names names = kSwitches; !names.empty();) {
+    const std::string_view name = next_name(names);
+    const Field found = from.find(name);
+    if (found.value.absent()) {
       continue;
     }
-    out += strf("\"{}\":", key.text());
-    append_as_written(key.next(), out);
-    out += ',';
-  }
-  if (function.find("parameters").absent()) {
-    out += strf("\"parameters\":{},", kNoParameters);
-  }
-  out.back() = '}';
-  out += '}';
-  return true;
-}
-
-// ---- turns of `conversations`
-// --------------------------------------------------------------------
-
-bool Normaliser::turn(JsonValue from) {
-  const JsonValue who = from.find("from");
-  if (!who && from.find("role")) {
-    return message(from);  // many data sets call their messages so
-  }
-  if (!who.is(JsonKind::kString)) {
-    return refuse(Rule::kSchema, strf("{} has no string `from`", here()));
-  }
-  Message message;
-  const std::string name = trimmed_lower(who.text());
-  const auto* const known = std::find_if(std::begin(kTurnRoles), std::end(kTurnRoles),
-                                         [&](const auto& entry) { return entry.first == name; });
-  if (known != std::end(kTurnRoles)) {
-    message.role = known->second;
-  } else if (!role(who, message)) {
-    return false;
-  }
-  if (!train_switch(from, message)) {
-    return false;
-  }
-  const JsonValue value = from.find("value");
-  if (name == "function_call" ? !called_function(value, message) : !content(value, message)) {
-    return false;
-  }
-  chat_.messages.push_back(std::move(message));
-  return true;
-}
-
-// One call or a list of them, as JSON or as a string that holds it.
-bool Normaliser::called_function(JsonValue value, Message& message) {
-  Unwrapped opened;
-  const JsonValue made = opened.open(value);
-  const std::size_t before = message.calls.size();
-  if (made.is(JsonKind::kArray) ? !calls(made, message) : !call(made, message)) {
-    return false;
-  }
-  for (std::size_t i = before; i < message.calls.size(); ++i) {  // `opened` ends here
-    message.calls[i].name = keep(std::string(message.calls[i].name));
-    message.calls[i].id = keep(std::string(message.calls[i].id));
+    std::optional<bool> on = boolean_of(found.value);
+    if (recipe_.first_release && (found.value.is(JsonKind::kString) ||
+                                  found.value.is(JsonKind::kNumber) != (name == "weight"))) {
+      on.reset();
+    }
+    if (!on && !message.train && (name == "train" || name == "weight")) {
+      return refuse(Rule::kSchema, strf("{}: `{}` must be {}", here(), found.name,
+                                        name == "train" ? "true or false" : "0 or 1"));
+    }
+    if (!on) {
+      continue;
+    }
+    const bool train = *on != (name == "masked");
+    message.train = message.train.value_or(train);
+    const bool possible =
+        !train || message.role == Role::kAssistant || recipe_.train_on == TrainOn::kAll;
+    if (message.train == train && possible) {
+      from.take(name);
+    }
   }
   return true;
 }

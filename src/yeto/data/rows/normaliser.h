@@ -7,11 +7,13 @@
 #include <cstdint>
 #include <deque>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <utility>
 #include <vector>
 
+#include "yeto/data/rows/fields.h"
 #include "yeto/data/rows/json_tree.h"
 #include "yeto/data/rows/recipe.h"
 #include "yeto/data/rows/row.h"
@@ -46,7 +48,8 @@ struct Message {
 
 struct Conversation {
   std::vector<Message> messages;
-  TwoOrders tools;  // lists; empty: none
+  TwoOrders tools;          // lists; empty: none
+  TwoOrders template_args;  // Objects; empty if the row has none.
 };
 
 struct Refusal {
@@ -58,6 +61,7 @@ struct Refusal {
 struct Normalised {
   NormalRow row;
   std::optional<Refusal> refusal;
+  std::vector<UnusedField> unused;  // Without their place.
 };
 
 class Normaliser {
@@ -65,37 +69,71 @@ class Normaliser {
   explicit Normaliser(const RowsRecipe& recipe) : recipe_(recipe) {}
   // `row` is an object; the format is not kAuto.
   Normalised run(JsonValue row, RowFormat format);
+  // Whether any row so far had the column that --data-columns maps to this field.
+  bool has_mapped(std::string_view name) const { return mapped_.contains(folded_name(name)); }
 
  private:
+  // A member that nothing read.
+  struct Leftover {
+    std::string path;
+    std::string_view name;
+    JsonValue value;
+    Level level = Level::kRow;
+    bool ignored = false;
+  };
+
   // Each returns false after refuse().
   bool refuse(Rule rule, std::string text);
-  bool format(JsonValue row, RowFormat format);
-  bool openai(JsonValue row);
-  bool sharegpt(JsonValue row);
-  bool alpaca(JsonValue row);
-  bool history(JsonValue pairs);
-  bool prompt_completion(JsonValue row);
-  bool text(JsonValue row);
-  bool tokens(JsonValue row);
-  bool token_weights(JsonValue row);
-  bool known_tokenizer(JsonValue row);
+  bool refuse_type(const Field& found, std::string_view wanted);
+  bool format(Fields& row, RowFormat format);
+  bool conversation(Fields& row, RowFormat format);
+  bool system(Fields& row, bool always);
+  bool alpaca(Fields& row);
+  bool history(const Field& found);
+  bool prompt_completion(Fields& row);
+  bool text(Fields& row);
+  bool chat_options(Fields& row);
+  bool template_args(Fields& row);
+  bool no_media(Fields& from);
 
-  bool messages(JsonValue list, std::string_view name);
-  bool message(JsonValue from);
-  bool turn(JsonValue from);
-  bool called_function(JsonValue value, Message& message);
-  bool role(JsonValue name, Message& message);
-  bool content(JsonValue value, Message& message);
-  bool reasoning(JsonValue from, Message& message);
-  bool train_switch(JsonValue from, Message& message);
+  bool tokens(Fields& row);
+  bool token_list(const Field& found, JsonValue& list);
+  bool token_weights(Fields& row);
+  bool token_mask(const Field& found, std::vector<bool>& mask);
+  bool token_masks(Fields& row);
+  bool known_tokenizer(Fields& row);
+
+  bool messages(const Field& found, RowFormat format);
+  bool message(JsonValue object, RowFormat format);
+  bool role(const Field& found, bool is_turn, Message& message);
+  bool content(const Field& found, Message& message);
+  bool part(JsonValue object, Message& message);
+  bool tool_result(Fields& part);
+  bool reasoning(Fields& from, Message& message);
+  bool train_switch(Fields& from, Message& message);
+
   bool calls(JsonValue list, Message& message);
   bool call(JsonValue value, Message& message);
+  bool called_function(JsonValue value, Message& message);
   bool arguments(JsonValue value, TwoOrders& out);
-  bool tools(JsonValue value);
+  bool tools(const Field& found);
   bool tool(JsonValue entry, std::string& out);
-  bool optional_text(JsonValue from, std::string_view name, std::string_view& out);
-  bool no_media(JsonValue row);
+
+  bool optional_text(const Field& found, std::string_view& out);
+  // A string, or a number or boolean as it was written.
+  std::optional<std::string_view> scalar_text(JsonValue value) const;
+  // The value itself, or the JSON in it if it is a string. Missing if that string is not JSON.
+  JsonValue parsed(JsonValue value);
+  // For cells of a table: a blank string is missing, and one that holds JSON is parsed.
+  JsonValue cell(JsonValue value);
   void add(Role role, std::string_view content);
+  void append(Message message, bool continues, std::size_t first);
+
+  Fields open(JsonValue object, Level level, Names first_release_names);
+  // Keeps the members that were not used. `path` stands before their names in the report.
+  void close(const Fields& fields, std::string_view path);
+  bool repeats_content(const Leftover& leftover) const;
+  void report_unused();
 
   bool finish_chat();
   bool trained_turns();
@@ -109,6 +147,10 @@ class Normaliser {
   const RowsRecipe& recipe_;
   Conversation chat_;
   std::deque<std::string> made_;  // texts that stand nowhere in the row
+  std::deque<JsonTree> trees_;    // JSON that was inside strings.
+  std::string path_;              // Of the messages being read, such as "messages[].".
+  std::vector<Leftover> leftovers_;
+  std::set<std::string> mapped_;  // Folded names of fields.
   Normalised out_;
 };
 
@@ -116,11 +158,5 @@ class Normaliser {
 TwoOrders chat_text(const Conversation& chat);
 // The chat without its last assistant message.
 std::string prompt_text(const Conversation& chat);
-
-// Whether the row has the fields of that format. `row` is an object.
-bool has_fields_of(RowFormat format, JsonValue row);
-bool is_preference(JsonValue row);
-inline constexpr std::string_view kNoPreferences =
-    "preference pairs (chosen, rejected) are not supported in supervised fine-tuning";
 
 }  // namespace yeto::data

@@ -4,6 +4,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
 #include "yeto/base/utf8.h"
+#include "yeto/data/rows/fields.h"
 #include "yeto/data/rows/json_hints.h"
 
 namespace yeto::data {
@@ -11,10 +12,6 @@ namespace {
 
 // So many consecutive rows that cannot be read end the reading: the file is something else.
 constexpr std::uint64_t kUnreadableRowsMax = 10'000;
-
-const std::vector<std::string> kKnownColumns{
-    "messages", "conversations", "instruction", "input", "output",
-    "system",   "prompt",        "completion",  "text",  "input_ids"};
 
 constexpr std::string_view kConvertHint =
     "save the file as UTF-8, or convert it, for example with "
@@ -52,7 +49,8 @@ Status ParsedRows::open_file() {
     records_ = columns_->next_file();
   } else if (is_table(file.kind)) {
     if (tables_ == nullptr) {
-      YETO_ASSIGN(tables_, ColumnReader::for_tables(source_.files, row_bytes_max, kKnownColumns));
+      YETO_ASSIGN(tables_,
+                  ColumnReader::for_tables(source_.files, row_bytes_max, known_columns(recipe_)));
     }
     records_ = tables_->next_file();
   } else {

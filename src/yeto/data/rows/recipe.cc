@@ -6,9 +6,11 @@
 #include <cmath>
 #include <limits>
 #include <set>
+#include <tuple>
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/data/rows/fields.h"
 
 namespace yeto::data {
 namespace {
@@ -102,7 +104,60 @@ Status set_option(const Option& option, SourceWord& word) {
   return Unit{};
 }
 
+Result<ColumnMapping> parse_mapping(std::string_view text) {
+  const auto trimmed = [](std::string_view part) {
+    part.remove_prefix(std::min(part.find_first_not_of(' '), part.size()));
+    return part.substr(0, part.find_last_not_of(' ') + 1);
+  };
+  const auto is_field = [](std::string_view name) {
+    return name == kIgnoreColumn || has_name(kMappableRowFields, name) ||
+           has_name(kMappableMessageFields, name);
+  };
+  const std::size_t equals = std::min(text.find('='), text.size());
+  const std::string_view name = trimmed(text.substr(0, equals));
+  const std::string_view column = trimmed(text.substr(std::min(equals + 1, text.size())));
+  if (column.empty()) {
+    return fail(ErrorCode::kUsage, strf("--data-columns: \"{}\" is not FIELD=COLUMN", text), "",
+                "write it like instruction=Question,output=Answer");
+  }
+  if (!is_field(name)) {
+    return fail(ErrorCode::kUsage, strf("--data-columns: \"{}\" is not a field", name), "",
+                is_field(column) ? strf("the field comes first: {}={}", column, name)
+                                 : strf("fields of a row: {}; of a message: {}", kMappableRowFields,
+                                        kMappableMessageFields));
+  }
+  return ColumnMapping{std::string(name), canonical_text(column)};
+}
+
 }  // namespace
+
+Result<std::vector<ColumnMapping>> parse_columns(std::span<const std::string> words) {
+  std::vector<ColumnMapping> out;
+  for (std::string_view rest : words) {
+    do {
+      // A comma that no FIELD= follows belongs to the column's name.
+      const std::size_t second = rest.find('=', std::min(rest.find('='), rest.size()) + 1);
+      const std::size_t end = second == std::string_view::npos
+                                  ? rest.size()
+                                  : std::min(rest.rfind(',', second), rest.size());
+      YETO_ASSIGN(ColumnMapping mapping, parse_mapping(rest.substr(0, end)));
+      rest.remove_prefix(std::min(end + 1, rest.size()));
+      for (const ColumnMapping& earlier : out) {
+        const bool same_field = earlier.field == mapping.field && mapping.field != kIgnoreColumn;
+        if (same_field || earlier.column == mapping.column) {
+          return fail(ErrorCode::kConflict,
+                      strf("--data-columns: {} is given twice",
+                           same_field ? mapping.field : mapping.column),
+                      "", "remove one of them");
+        }
+      }
+      out.push_back(std::move(mapping));
+    } while (!rest.empty());
+  }
+  std::ranges::sort(out, {},
+                    [](const ColumnMapping& one) { return std::tie(one.field, one.column); });
+  return out;
+}
 
 std::string_view format_name(RowFormat format) {
   for (const auto& [value, name] : kFormats) {

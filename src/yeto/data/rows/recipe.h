@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <filesystem>
 #include <optional>
+#include <span>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -48,10 +49,26 @@ std::string text_at_commit(const SourceWord& word, std::string_view commit);
 // kConflict if some sources have a weight and some have none; held-out ones are not asked.
 Status check_weights(const std::vector<SourceWord>& words);
 
+// One FIELD=COLUMN of --data-columns.
+struct ColumnMapping {
+  std::string field;   // One of the names below, or kIgnoreColumn.
+  std::string column;  // Canonical JSON text (json_tree.h).
+};
+inline constexpr std::string_view kIgnoreColumn = "ignore";
+inline constexpr std::string_view kMappableRowFields =
+    "messages conversations instruction input output prompt completion text system history "
+    "reasoning_content tools chat_template_kwargs input_ids labels loss_mask loss_weights";
+inline constexpr std::string_view kMappableMessageFields = "role content reasoning_content train";
+
+// Parses words of the form FIELD=COLUMN[,FIELD=COLUMN…]. The result is sorted, so the order of the
+// words does not matter. Fails with kUsage, or kConflict for a field or column that is given twice.
+Result<std::vector<ColumnMapping>> parse_columns(std::span<const std::string> words);
+
 struct RowsRecipe {
   std::vector<SourceWord> sources{};        // --data, in the order given
   std::string revision{};                   // --data-revision, for a single Hub source
   RowFormat format = RowFormat::kAuto;      // --data-format
+  std::vector<ColumnMapping> columns{};     // --data-columns
   std::optional<std::uint64_t> max_rows{};  // --max-rows, of all sources together
   std::uint64_t row_bytes_max = kRowBytesMax;
   bool lossy = false;       // --lossy: damaged text is replaced and counted, not refused

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // NormalRow: one training example, whatever format it came in, as JSON text. It is one of
-//   {"kind":"chat","messages":[{"content":"…","role":"user"},…],"tools":[…]}
+//   {"kind":"chat","messages":[{"content":"…","role":"user"},…],"template_args":{…},"tools":[…]}
 //   {"completion":"…","kind":"completion","prompt":"…"}
 //   {"kind":"text","text":"…"}
 //   {"ids":[…],"kind":"tokens","weights":[…]}
@@ -22,6 +22,11 @@ namespace yeto::data {
 
 enum class RowKind { kChat, kCompletion, kText, kTokens };
 
+struct RowNote {
+  Rule rule = Rule::kSchema;
+  std::string text;
+};
+
 struct NormalRow {
   RowKind kind = RowKind::kChat;
   std::string json;
@@ -32,6 +37,7 @@ struct NormalRow {
   // whether the template renders the row adds a note or a drop by Rule::kOrder.
   std::string odd_order;
   std::string tail;  // what was cut off behind the last answer; mostly empty. The report has it
+  std::vector<RowNote> notes;  // What other rules noted. The report has them.
   // kTokens only: the row needs no tokenizer. Empty weights: all 1.
   std::vector<std::uint32_t> ids;
   std::vector<float> weights;

@@ -1,87 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/data/rows/row_stream.h"
 
-#include <algorithm>
-#include <set>
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/data/rows/detect.h"
 #include "yeto/data/rows/normaliser.h"
 #include "yeto/data/rows/parsed_rows.h"
 
 namespace yeto::data {
 namespace {
-
-constexpr std::size_t kRowsLookedAt = 100;
-constexpr std::size_t kKeysNamed = 12;
-constexpr RowFormat kKnownFormats[] = {RowFormat::kOpenai, RowFormat::kSharegpt,
-                                       RowFormat::kAlpaca, RowFormat::kPromptCompletion,
-                                       RowFormat::kText,   RowFormat::kTokens};
-
-// What the first rows of a source have in common.
-struct FirstRows {
-  std::set<std::string, std::less<>> keys;
-  std::vector<RowFormat> fitting{std::begin(kKnownFormats), std::end(kKnownFormats)};
-  std::size_t preferences = 0;
-  std::size_t count = 0;
-
-  void add(JsonValue row) {
-    ++count;
-    preferences += is_preference(row) ? 1 : 0;
-    std::erase_if(fitting, [&](RowFormat format) { return !has_fields_of(format, row); });
-    for (JsonValue key = row.first(); key; key = key.next().next()) {
-      keys.emplace(key.text());
-    }
-  }
-  std::string named_keys() const {
-    std::string out;
-    std::size_t named = 0;
-    for (const std::string& key : keys) {
-      if (++named > kKeysNamed) {
-        return out + ", …";
-      }
-      out += (out.empty() ? "" : ", ") + key;
-    }
-    return out.empty() ? "none" : out;
-  }
-};
-
-Result<RowFormat> find_format(const Source& source, std::uint32_t index, const RowsRecipe& recipe) {
-  const RowFormat asked =
-      source.word.format == RowFormat::kAuto ? recipe.format : source.word.format;
-  if (asked != RowFormat::kAuto) {
-    return asked;
-  }
-  ParsedRows rows(source, index, recipe);
-  FirstRows first;
-  RuleReport ignored;
-  while (first.count < std::min<std::uint64_t>(kRowsLookedAt, source.word.rows.value_or(-1))) {
-    YETO_ASSIGN(const bool more, rows.next(ignored));
-    if (!more) {
-      break;
-    }
-    first.add(rows.row());
-  }
-  if (first.count == 0 || first.fitting.size() == 1) {
-    return first.count == 0 ? RowFormat::kText : first.fitting.front();
-  }
-  if (first.fitting.empty() && first.preferences > 0) {
-    return fail(ErrorCode::kData, strf("the rows cannot be used: {}", kNoPreferences),
-                source.word.text, "use a dataset of conversations, or of prompts and completions");
-  }
-  std::string formats;
-  for (const RowFormat format : first.fitting) {
-    formats += strf("{}{}", formats.empty() ? "" : " and ", format_name(format));
-  }
-  return fail(
-      ErrorCode::kData,
-      first.fitting.empty()
-          ? strf("the first {} rows match no supported format", first.count)
-          : strf("the format is ambiguous: {} match the first {} rows", formats, first.count),
-      strf("{}: keys {}", source.word.text, first.named_keys()),
-      "set the format with SRC#format=NAME or --data-format NAME (openai, sharegpt, alpaca, "
-      "prompt-completion, text, tokens)");
-}
 
 class Stream final : public RowStream {
  public:
@@ -93,6 +21,7 @@ class Stream final : public RowStream {
     for (;;) {
       YETO_ASSIGN(const bool more, next_parsed());
       if (!more) {
+        YETO_TRY(check_columns());
         return std::nullopt;
       }
       Normalised made = normaliser_.run(rows_->row(), formats_[source_]);
@@ -103,6 +32,13 @@ class Stream final : public RowStream {
       if (!made.row.tail.empty()) {
         report_.add(Rule::kTail, Verdict::kNote, rows_->place(), made.row.tail);
       }
+      for (const RowNote& note : made.row.notes) {
+        report_.add(note.rule, Verdict::kNote, rows_->place(), note.text);
+      }
+      for (UnusedField& field : made.unused) {
+        field.first = rows_->place();
+      }
+      report_.add_unused(made.unused);
       made.row.place = rows_->place();
       return std::move(made.row);
     }
@@ -115,6 +51,18 @@ class Stream final : public RowStream {
   std::uint64_t bytes_total() const override { return bytes_of(sources_.size()); }
 
  private:
+  // A mapping that no row has a column for is a typing error.
+  Status check_columns() const {
+    for (const ColumnMapping& mapping : recipe_.columns) {
+      if (mapping.field != kIgnoreColumn && !normaliser_.has_mapped(mapping.field)) {
+        return fail(ErrorCode::kData, strf("no row has the column `{}`", mapping.column),
+                    strf("--data-columns {}={}", mapping.field, mapping.column),
+                    "check its spelling; the field comes first, then the name in your data");
+      }
+    }
+    return Unit{};
+  }
+
   std::uint64_t bytes_of(std::size_t sources) const {
     std::uint64_t sum = 0;
     for (std::size_t i = 0; i < sources; ++i) {

@@ -18,6 +18,9 @@ constexpr std::string_view kExamples[] = {
     R"({"prompt":[{"role":"user","content":"q"}],"completion":[{"role":"assistant","content":"a"}]})",
     R"({"prompt":"p","completion":"c"})",
     R"({"text":"t"})",
+    R"({"System":"s","id":1,"chat_template_kwargs":{"b":1,"a":2},"functions":[{"name":"f","input_schema":{}}],"messages":[{"role":"human","text":"q","x":1},{"role":"assistant","loss":true,"content":[{"type":"thinking","thinking":"r"},{"type":"tool_use","id":"1","name":"f","input":{}}]},{"role":"user","content":[{"type":"tool_result","tool_use_id":"1","content":"x"}]},{"role":"tool_call","content":"{\"name\":\"f\"}"}]})",
+    R"({"Question":"q","context":"c","answer":4,"history":"[]","label":1})",
+    R"({"input_ids":"[1,2,3]","completion_mask":[0,1,1],"attention_mask":[1,1,0]})",
     R"({"input_ids":[1,2,3],"labels":[-100,2,3]})",
     R"([{"text":"t"},{"text":"u"}])",
 };

@@ -42,6 +42,16 @@ std::string rows_text(std::uint64_t count) {
   return strf("{} row{}", count, count == 1 ? "" : "s");
 }
 
+std::string unused_lines(const std::vector<UnusedField>& fields, bool affects_training) {
+  std::string out;
+  for (const UnusedField& field : fields) {
+    if (field.affects_training == affects_training) {
+      out += strf("{}{}\n", affects_training ? "  " : "", field.text());
+    }
+  }
+  return out;
+}
+
 }  // namespace
 
 std::string_view rule_name(Rule rule) { return kInfo[static_cast<std::size_t>(rule)].name; }
@@ -63,7 +73,47 @@ void RuleReport::add(Rule rule, Verdict verdict, const RowPlace& place, std::str
   }
 }
 
+std::string UnusedField::text() const {
+  const std::string head = strf("{}: unused field `{}` in {}", first.text, name, rows_text(rows));
+  if (!affects_training) {
+    return head + " (metadata)";
+  }
+  return strf("{} could change what is trained; {}", head,
+              similar.empty() ? "map or ignore it with --data-columns"
+                              : strf("did you mean `{}`?", similar));
+}
+
+void RuleReport::add_unused(const std::vector<UnusedField>& fields) {
+  const auto merge = [](UnusedField& into, const UnusedField& field) {
+    if (field.affects_training && !into.affects_training) {
+      into.affects_training = true;
+      into.first = field.first;
+    }
+  };
+  std::optional<UnusedField> others;
+  const auto add_one = [&](const UnusedField& field, std::size_t size_max) {
+    const auto known = std::ranges::find(unused_, field.name, &UnusedField::name);
+    if (known != unused_.end()) {
+      known->rows += field.rows;
+      merge(*known, field);
+    } else if (unused_.size() < size_max) {
+      unused_.push_back(field);
+    } else if (others) {
+      merge(*others, field);
+    } else {
+      others = {"(other fields)", field.rows, field.affects_training, "", field.first};
+    }
+  };
+  for (const UnusedField& field : fields) {
+    add_one(field, kUnusedFieldsMax);
+  }
+  if (others) {
+    add_one(*others, kUnusedFieldsMax + 1);
+  }
+}
+
 void RuleReport::join(const RuleReport& other) {
+  add_unused(other.unused_);
   read_ += other.read_;
   for (std::size_t i = 0; i < kRules; ++i) {
     counts_[i].noted += other.counts_[i].noted;
@@ -101,7 +151,8 @@ Status RuleReport::judge(bool strict, double dropped_max) const {
   for (std::size_t i = 0; i < kRules; ++i) {
     broken += kInfo[i].counts ? counts_[i].dropped : 0;
   }
-  if (static_cast<double>(broken) > dropped_max * static_cast<double>(read_)) {
+  const bool tolerated = broken == 1 && read_ > 1 && dropped_max >= kDroppedMaxDefault;
+  if (!tolerated && static_cast<double>(broken) > dropped_max * static_cast<double>(read_)) {
     return fail(ErrorCode::kData,
                 strf("{} of {} rows are invalid, more than --max-dropped {:.4g}% allows", broken,
                      read_, dropped_max * 100),
@@ -121,6 +172,10 @@ std::string RuleReport::text(std::size_t listed) const {
       }
       out += strf("{} {} by rule {} ({})\n", rows_text(met),
                   verdict == Verdict::kDrop ? "dropped" : "noted", kInfo[i].name, kInfo[i].words);
+      if (static_cast<Rule>(i) == Rule::kUnusedField) {
+        out += unused_lines(unused_, true);
+        continue;
+      }
       std::size_t shown = 0;
       for (const RuleEntry& entry : count.first) {
         if (entry.verdict == verdict && shown < listed) {
@@ -135,5 +190,7 @@ std::string RuleReport::text(std::size_t listed) const {
   }
   return out;
 }
+
+std::string RuleReport::metadata_text() const { return unused_lines(unused_, false); }
 
 }  // namespace yeto::data

@@ -25,6 +25,7 @@ inline constexpr std::size_t kRules = 0
 #undef YETO_RULE
     ;
 inline constexpr std::size_t kListedPerRule = 20;
+inline constexpr double kDroppedMaxDefault = 0.05;  // --max-dropped, as a share
 
 std::string_view rule_name(Rule rule);
 std::optional<Rule> rule_of(std::string_view name);
@@ -51,9 +52,25 @@ struct RuleCount {
   std::vector<RuleEntry> first;  // at most kListedPerRule, in reading order
 };
 
+// A field that rows have and that was not used.
+struct UnusedField {
+  std::string name;  // With its path, such as "messages[].mask".
+  std::uint64_t rows = 1;
+  bool affects_training = false;  // It could, in at least one row. Otherwise it is metadata.
+  std::string similar{};          // The known field that it may be a misspelling of.
+  RowPlace first{};               // The first row in which it could affect training, if any.
+
+  // One line that starts with FILE:ROW, without a line end.
+  std::string text() const;
+};
+// Further fields are counted together, under one name.
+inline constexpr std::size_t kUnusedFieldsMax = 100;
+
 class RuleReport {
  public:
   void add(Rule rule, Verdict verdict, const RowPlace& place, std::string_view text);
+  // Adds fields with distinct names. Calls come in reading order.
+  void add_unused(const std::vector<UnusedField>& fields);
   void count_read(std::uint64_t rows = 1) { read_ += rows; }
   void join(const RuleReport& other);
 
@@ -61,17 +78,22 @@ class RuleReport {
   std::uint64_t dropped() const;                // by all rules
   std::uint64_t noted() const;
   const RuleCount& of(Rule rule) const { return counts_[static_cast<std::size_t>(rule)]; }
+  const std::vector<UnusedField>& unused() const { return unused_; }  // In reading order.
 
   // kData, with the table, if `strict` and anything was noted or dropped, or if more than
   // `dropped_max` (a share) of the rows read were dropped by rules that speak of broken rows.
+  // One broken row is allowed however few rows there are, unless the share is below the default.
   Status judge(bool strict, double dropped_max) const;
   // A head for each rule met, then its first rows: "3 rows dropped by rule role (…)\n  a.jsonl:7:
   // …\n".
   std::string text(std::size_t listed = kListedPerRule) const;
+  // A line for each unused field that is plain metadata; text() lists the others.
+  std::string metadata_text() const;
 
  private:
   std::uint64_t read_ = 0;
   std::array<RuleCount, kRules> counts_;
+  std::vector<UnusedField> unused_;
 };
 
 }  // namespace yeto::data

@@ -49,6 +49,17 @@ TEST(RuleReport, TooManyBrokenRowsAreRefusedWithTheTable) {
   EXPECT_NE(refused.error().where.find("a.jsonl:5: odd"), std::string::npos);
 }
 
+TEST(RuleReport, OneBrokenRowDoesNotRefuseASmallFile) {
+  RuleReport report;
+  report.count_read(4);
+  report.add(Rule::kSchema, Verdict::kDrop, place(1), "odd");
+  EXPECT_TRUE(report.judge(false, kDroppedMaxDefault));
+  EXPECT_FALSE(report.judge(false, 0.01));
+  EXPECT_FALSE(report.judge(true, kDroppedMaxDefault));
+  report.add(Rule::kRole, Verdict::kDrop, place(2), "odd");
+  EXPECT_FALSE(report.judge(false, kDroppedMaxDefault));
+}
+
 TEST(RuleReport, StrictAllowsNothing) {
   RuleReport report;
   report.count_read(100);

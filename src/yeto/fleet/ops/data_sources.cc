@@ -96,6 +96,10 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
     errors.push_back(about_word("data", even.error().where, even.error()));
   }
   check_template_args(values, errors);
+  if (const auto columns = data::parse_columns(values.list("data-columns")); !columns) {
+    errors.push_back(
+        about_word("data-columns", values.list("data-columns").back(), columns.error()));
+  }
 }
 
 void pin_sources(FlagValues& values, const LearnerCheck& check) {

@@ -26,6 +26,7 @@ struct LearnerCheck {
   std::vector<std::string> source_revisions;
   std::string recipe_json = "null";  // The input of lineage::recipe_from_json.
   Notes mixture, warnings;
+  Notes metadata_fields{};  // A line for each unused field that cannot change what is trained.
 };
 LearnerCheck parse_learner_check(const std::string& text);
 

@@ -33,6 +33,9 @@ std::string check_text(const LearnerCheck& check) {
   for (const std::string& line : check.mixture) {
     out += strf("            {}\n", line);
   }
+  for (const std::string& line : check.metadata_fields) {
+    out += strf("            {}\n", line);
+  }
   return out + strf("            validation: {} rows, {} trained tokens\n",
                     count(check.heldout_rows), count(check.heldout_targets));
 }

@@ -19,7 +19,7 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
 std::optional<FlagError> busy_name(const Registry& registry, const std::string& name);
 
 // data_sources.cc
-// Checks --data, --val-data and --template-arg.
+// Checks --data, --val-data, --data-columns and --template-arg.
 void check_sources(FlagValues& values, std::vector<FlagError>& errors);
 // Pins Hub models and datasets to the checked commits, so that a restarted island reads the same.
 void pin_sources(FlagValues& values, const LearnerCheck& check);

@@ -41,6 +41,18 @@ TEST_F(LaunchTest, TheLearnersReportPinsTheModelAndLowersTheSyncInterval) {
   EXPECT_TRUE(has(launched_json(launch), "short rows"));
 }
 
+TEST_F(LaunchTest, UnusedFieldsAndDroppedRowsAreNamed) {
+  learner_reports(
+      R"({"unused_fields": [{"affects_training": false, "text": "about id"}, )"
+      R"({"affects_training": true, "text": "about mask"}], "rules": [{"rule": "media", )"
+      R"("dropped": 2, "first": [{"row": "a.jsonl:7", "verdict": "drop", "text": "a picture"}]}]})");
+  const Launch launch = written("--gpu local:1xcpu --model org/name");
+  const std::string text = launched_text(launch);
+  EXPECT_TRUE(has(text, "            about id\n") && has(text, "note      about mask\n")) << text;
+  EXPECT_TRUE(has(text, "2 rows dropped by rule media, first a.jsonl:7: a picture")) << text;
+  EXPECT_TRUE(has(launched_json(launch), "about id"));
+}
+
 TEST(LearnerCheck, ValuesOfTheWrongTypeAreUnknown) {
   for (const char* text :
        {"", "[]", R"({"rows": "x", "steps": 1e99, "sources": 3, "warnings": {}})"}) {

@@ -57,6 +57,30 @@ Failure failure_of_check(const Captured& ran, const std::string& python) {
   return out;
 }
 
+// Names the rows that rules dropped and the fields that were not used.
+void add_row_findings(const Json& json, LearnerCheck& out) {
+  for (const Json& rule : member(json, "rules")) {
+    const std::string name = text_of(member(rule, "rule"));
+    const std::int64_t dropped = whole_number<std::int64_t>(member(rule, "dropped")).value_or(0);
+    // Rows without trained tokens have a note of their own, and --dedup asks for its drops.
+    if (dropped == 0 || name == "empty-answer" || name == "no-target" || name == "duplicate") {
+      continue;
+    }
+    std::string note = strf("{} row{} dropped by rule {}", dropped, dropped == 1 ? "" : "s", name);
+    for (const Json& row : member(rule, "first")) {
+      if (text_of(member(row, "verdict")) == "drop") {
+        note += strf(", first {}: {}", text_of(member(row, "row")), text_of(member(row, "text")));
+        break;
+      }
+    }
+    out.warnings.push_back(std::move(note));
+  }
+  for (const Json& field : member(json, "unused_fields")) {
+    (member(field, "affects_training") == true ? out.warnings : out.metadata_fields)
+        .push_back(text_of(member(field, "text")));
+  }
+}
+
 }  // namespace
 
 LearnerCheck parse_learner_check(const std::string& text) {
@@ -91,6 +115,7 @@ LearnerCheck parse_learner_check(const std::string& text) {
         out.warnings.begin(),
         strf("{} rows have no trained tokens and are skipped: {}", without, places));
   }
+  add_row_findings(json, out);
   return out;
 }
 

@@ -1,0 +1,234 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/data/rows/detect.h"
+
+#include <algorithm>
+#include <array>
+#include <set>
+
+#include "yeto/base/format.h"
+#include "yeto/data/rows/json_hints.h"
+#include "yeto/data/rows/parsed_rows.h"
+#include "yeto/data/rows/unused_fields.h"
+
+namespace yeto::data {
+namespace {
+
+constexpr std::size_t kRowsLookedAt = 100;
+constexpr std::size_t kKeysNamed = 12;
+constexpr std::size_t kRowsNamed = 3;
+// Where aliases make several formats fit, the earlier one is taken.
+constexpr std::array kKnownFormats = {
+    RowFormat::kOpenai, RowFormat::kSharegpt, RowFormat::kPromptCompletion,
+    RowFormat::kAlpaca, RowFormat::kText,     RowFormat::kTokens};
+constexpr Names kFirstReleaseFormatFields =
+    "messages conversations instruction input output prompt completion text input_ids";
+
+Match match_of(const Fields& row, Names names) {
+  const Field found = row.find(names);
+  return found.value.absent() ? Match::kNone : found.match;
+}
+
+// Two fields that a format needs. Mapping one of them is enough to ask for that format.
+Match match_of_both(Match a, Match b) {
+  const auto [weaker, stronger] = std::minmax(a, b);
+  return weaker != Match::kNone && stronger == Match::kMapped ? stronger : weaker;
+}
+
+Match format_match(RowFormat format, const Fields& row) {
+  switch (format) {
+    case RowFormat::kOpenai:
+      return match_of(row, field::kMessages);
+    case RowFormat::kSharegpt:
+      return match_of(row, field::kConversations);
+    case RowFormat::kAlpaca:
+      return match_of_both(
+          match_of(row, field::kOutput),
+          std::max(match_of(row, field::kInstruction), match_of(row, field::kInput)));
+    case RowFormat::kPromptCompletion:
+      return match_of_both(match_of(row, field::kPrompt), match_of(row, field::kCompletion));
+    case RowFormat::kText:
+      return match_of(row, field::kText);
+    case RowFormat::kTokens:
+      return match_of(row, field::kInputIds);
+    case RowFormat::kAuto:
+      break;
+  }
+  return Match::kNone;
+}
+
+// The original Alpaca data has a `text` column with the other columns in a prompt template.
+bool text_repeats_output(const Fields& row) {
+  const Field text = row.find(field::kText);
+  const std::string_view output = row.find(field::kOutput).value.text();
+  return text.match != Match::kMapped && format_match(RowFormat::kAlpaca, row) == Match::kExact &&
+         !output.empty() && text.value.text().ends_with(output);
+}
+
+// What the first rows of a source say about its format.
+class FormatVotes {
+ public:
+  void add(JsonValue object, const RowPlace& place, const RowsRecipe& recipe) {
+    const Fields row(object, Level::kRow, recipe, kFirstReleaseFormatFields);
+    if (++rows_ == 1) {
+      std::string text;
+      append_as_written(object, text);
+      wrapped_hint_ = wrapped_rows_hint(text);
+    }
+    if (const std::string reason = preference_reason(row); !reason.empty() && ++preferences_ == 1) {
+      first_preference_ = strf("{}: {}", place.text, reason);
+    }
+    renderings_ += !recipe.first_release && text_repeats_output(row) ? 1 : 0;
+    for (std::size_t i = 0; i < kKnownFormats.size(); ++i) {
+      matches_[i].push_back(format_match(kKnownFormats[i], row));
+    }
+    for (const Fields::Member& member : row.members()) {
+      keys_.emplace(member.name);
+    }
+  }
+
+  std::size_t rows() const { return rows_; }
+
+  Result<RowFormat> decide(const Source& source, const RuleReport& unreadable) const {
+    if (2 * preferences_ >= rows_) {
+      return fail(ErrorCode::kData,
+                  "preference data (DPO, KTO) is not supported in supervised fine-tuning",
+                  first_preference_,
+                  "keep only the good answers; for pairs, --data-columns output=chosen or "
+                  "messages=chosen does that. If the column means something else, pass "
+                  "--data-columns ignore=COLUMN");
+    }
+    for (const Match least : {Match::kMapped, Match::kExact, Match::kAlias}) {
+      const std::vector<RowFormat> best = most_common(least);
+      if (best.size() > 1 && least == Match::kExact) {
+        return fail(ErrorCode::kData,
+                    strf("the format is ambiguous: {} and {} match the first {} rows",
+                         format_name(best[0]), format_name(best[1]), rows_),
+                    keys_text(source), "set the format with SRC#format=NAME or --data-format NAME");
+      }
+      if (!best.empty()) {
+        return best.front();
+      }
+    }
+    const std::string dropped = unreadable.dropped() > 0 ? "\n" + unreadable.text(kRowsNamed) : "";
+    const std::string wrapped =
+        rows_ == 1 && !wrapped_hint_.empty() ? wrapped_hint_ + "\nOtherwise, " : "";
+    return fail(
+        ErrorCode::kData, strf("the first {} rows match no supported format", rows_),
+        keys_text(source) + dropped,
+        wrapped +
+            "name the columns to train on with --data-columns: "
+            "instruction=COLUMN,output=COLUMN for questions and answers, messages=COLUMN for "
+            "conversations, or text=COLUMN for plain text. If only a few rows have a format's "
+            "fields, set it with --data-format");
+  }
+
+ private:
+  // The formats that the most rows match at least that well, if that is half of the rows or more.
+  std::vector<RowFormat> most_common(Match least) const {
+    std::vector<RowFormat> out;
+    std::size_t most = (rows_ + 1) / 2;
+    for (std::size_t i = 0; i < kKnownFormats.size(); ++i) {
+      const auto count = static_cast<std::size_t>(
+          std::ranges::count_if(matches_[i], [&](Match match) { return match >= least; }));
+      if (count < most || (kKnownFormats[i] == RowFormat::kText && text_is_a_copy())) {
+        continue;
+      }
+      if (count > most) {
+        out.clear();
+      }
+      most = count;
+      out.push_back(kKnownFormats[i]);
+    }
+    return out;
+  }
+
+  bool text_is_a_copy() const { return 2 * renderings_ > rows_; }
+
+  std::string keys_text(const Source& source) const {
+    std::string out;
+    std::size_t named = 0;
+    for (const std::string& key : keys_) {
+      if (++named > kKeysNamed) {
+        out += ", …";
+        break;
+      }
+      out += (out.empty() ? "" : ", ") + key;
+    }
+    return strf("{}: keys {}", source.word.text, out.empty() ? "none" : out);
+  }
+
+  std::array<std::vector<Match>, kKnownFormats.size()> matches_;
+  std::set<std::string, std::less<>> keys_;
+  std::size_t rows_ = 0;
+  std::size_t renderings_ = 0;
+  std::size_t preferences_ = 0;
+  std::string first_preference_;
+  std::string wrapped_hint_;  // Set if the first row looks like a whole dataset.
+};
+
+// Text, a message or a list of messages, as opposed to a flag such as "rejected": false.
+bool is_answer(const Field& found) {
+  return !is_empty_value(found.value) && found.value.kind() >= JsonKind::kString;
+}
+
+// Some datasets repeat the chosen conversation as `messages`, for supervised fine-tuning.
+bool chosen_is_messages(const Fields& row, JsonValue chosen) {
+  std::string a;
+  std::string b;
+  append_sorted(chosen, a);
+  append_sorted(row.find(field::kMessages).value, b);
+  return a == b;
+}
+
+}  // namespace
+
+std::string preference_reason(const Fields& row) {
+  const Field chosen = row.find(
+      "chosen chosen_response chosen_messages chosen_answer response_chosen preferred_output");
+  const Field rejected = row.find(
+      "rejected rejected_response rejected_messages rejected_answer response_rejected "
+      "non_preferred_output");
+  if (is_answer(chosen) && is_answer(rejected) && !chosen_is_messages(row, chosen.value)) {
+    return strf("`{}` and `{}` are a preference pair (DPO)", chosen.name, rejected.name);
+  }
+  // In ms-swift's pairs the chosen answer is the row's own.
+  const Field other = row.find("rejected_response rejected_messages");
+  const bool answer_is_mapped = row.find(field::kOutput).match == Match::kMapped ||
+                                row.find(field::kMessages).match == Match::kMapped;
+  if (!is_answer(chosen) && is_answer(other) && !answer_is_mapped) {
+    return strf("`{}` is the worse answer of a preference pair (DPO)", other.name);
+  }
+  const Field label = row.find("kto_tag label");
+  const bool is_boolean = label.value.is(JsonKind::kTrue) || label.value.is(JsonKind::kFalse) ||
+                          has_name("true false True False TRUE FALSE", label.value.text()) ||
+                          (folded_name(label.name) == "ktotag" && !is_empty_value(label.value));
+  if (is_boolean && (row.find(field::kMessages).value || row.find(field::kConversations).value ||
+                     row.find(field::kOutput).value)) {
+    return strf("`{}` marks the answer as good or bad (KTO)", label.name);
+  }
+  return {};
+}
+
+Result<RowFormat> find_format(const Source& source, std::uint32_t index, const RowsRecipe& recipe) {
+  const RowFormat asked =
+      source.word.format == RowFormat::kAuto ? recipe.format : source.word.format;
+  if (asked != RowFormat::kAuto) {
+    return asked;
+  }
+  ParsedRows rows(source, index, recipe);
+  FormatVotes votes;
+  RuleReport unreadable;
+  while (votes.rows() < std::min<std::uint64_t>(kRowsLookedAt, source.word.rows.value_or(-1))) {
+    YETO_ASSIGN(const bool more, rows.next(unreadable));
+    if (!more) {
+      break;
+    }
+    votes.add(rows.row(), rows.place(), recipe);
+  }
+  if (votes.rows() == 0) {
+    return RowFormat::kText;
+  }
+  return votes.decide(source, unreadable);
+}
+
+}  // namespace yeto::data

@@ -1,0 +1,21 @@
+// SPDX-License-Identifier: Apache-2.0
+// Finds the row format of a source from the fields of its first rows. Internal to this module.
+#pragma once
+
+#include <cstdint>
+#include <string>
+
+#include "yeto/base/result.h"
+#include "yeto/data/rows/fields.h"
+#include "yeto/data/rows/sources.h"
+
+namespace yeto::data {
+
+// The format that the user set, or else the one that at least half of the first rows have. Fails
+// with kData for preference data, and if no format fits or two fit equally well.
+Result<RowFormat> find_format(const Source& source, std::uint32_t index, const RowsRecipe& recipe);
+
+// Says why the row is preference data (DPO or KTO); empty if it is not.
+std::string preference_reason(const Fields& row);
+
+}  // namespace yeto::data

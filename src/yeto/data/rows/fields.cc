@@ -1,0 +1,167 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/data/rows/fields.h"
+
+#include <algorithm>
+
+namespace yeto::data {
+namespace {
+
+// What names of one field may differ by: escaped white space, a no-break space, a zero-width space
+// and a byte-order mark, as well as the ASCII separators.
+constexpr std::string_view kNameSeparators[] = {
+    " ", "_", "-", "\\t", "\\n", "\\r", "\xC2\xA0", "\xE2\x80\x8B", "\xEF\xBB\xBF"};
+
+// `name` is one of our own names: lower case, with underscores.
+bool folds_to(std::string_view name, std::string_view folded) {
+  for (const char c : name) {
+    if (c != '_') {
+      if (!folded.starts_with(c)) {
+        return false;
+      }
+      folded.remove_prefix(1);
+    }
+  }
+  return folded.empty();
+}
+
+}  // namespace
+
+std::string_view next_name(Names& names) {
+  const std::string_view name = names.substr(0, names.find(' '));
+  names.remove_prefix(std::min(name.size() + 1, names.size()));
+  return name;
+}
+
+bool has_name(Names names, std::string_view name) {
+  while (!names.empty()) {
+    if (next_name(names) == name) {
+      return true;
+    }
+  }
+  return false;
+}
+
+std::string folded_name(std::string_view canonical) {
+  std::string out;
+  while (!canonical.empty()) {
+    const char c = canonical.front();
+    const auto* const separator =
+        c >= 'a' && c <= 'z' ? std::end(kNameSeparators)
+                             : std::ranges::find_if(kNameSeparators, [&](std::string_view one) {
+                                 return canonical.starts_with(one);
+                               });
+    if (separator == std::end(kNameSeparators)) {
+      out += c >= 'A' && c <= 'Z' ? static_cast<char>(c - 'A' + 'a') : c;
+      canonical.remove_prefix(1);
+    } else {
+      canonical.remove_prefix(separator->size());
+    }
+  }
+  return out;
+}
+
+std::optional<bool> boolean_of(JsonValue value) {
+  if (value.is(JsonKind::kTrue) || has_name("1 1.0 true True TRUE", value.text())) {
+    return true;
+  }
+  if (value.is(JsonKind::kFalse) || has_name("0 0.0 false False FALSE", value.text())) {
+    return false;
+  }
+  return std::nullopt;
+}
+
+std::vector<std::string> known_columns(const RowsRecipe& recipe) {
+  std::vector<std::string> out;
+  for (Names names : {field::kMessages, field::kConversations, field::kSystem, field::kInstruction,
+                      field::kInput, field::kOutput, field::kHistory, field::kText,
+                      field::kInputIds, Names("chosen rejected")}) {
+    while (!names.empty()) {
+      out.emplace_back(next_name(names));
+    }
+  }
+  for (const ColumnMapping& mapping : recipe.columns) {
+    out.push_back(plain_text(mapping.column));
+  }
+  return out;
+}
+
+Fields::Fields(JsonValue object, Level level, const RowsRecipe& recipe, Names first_release_names)
+    : level_(level), first_release_(recipe.first_release) {
+  if (!object.is(JsonKind::kObject)) {
+    return;
+  }
+  members_.reserve(object.size());
+  for (JsonValue key = object.first(); key; key = key.next().next()) {
+    if (!first_release_ || has_name(first_release_names, key.text())) {
+      members_.push_back({key.text(), folded_name(key.text()), key.next()});
+    }
+  }
+  unused_ = members_.size();
+  for (const ColumnMapping& mapping : recipe.columns) {
+    map_column(mapping, object);
+  }
+}
+
+void Fields::map_column(const ColumnMapping& mapping, JsonValue object) {
+  const bool ignore = mapping.field == kIgnoreColumn;
+  const bool applies = level_ == Level::kRow ? has_name(kMappableRowFields, mapping.field)
+                                             : level_ == Level::kMessage &&
+                                                   has_name(kMappableMessageFields, mapping.field);
+  if (!ignore && !applies) {
+    return;
+  }
+  const bool exact = static_cast<bool>(object.find(mapping.column));
+  const std::string folded = folded_name(mapping.column);
+  for (Member& member : members_) {
+    if (exact ? member.name != mapping.column : member.mapped || member.folded != folded) {
+      continue;
+    }
+    if (ignore) {
+      member.ignored = true;
+    } else {
+      member.mapped = true;
+      member.folded = folded_name(mapping.field);
+    }
+  }
+}
+
+std::pair<std::size_t, Match> Fields::search(Names names) const {
+  std::pair<std::size_t, Match> best{0, Match::kNone};
+  for (bool standard = true; unused_ > 0 && !names.empty(); standard = false) {
+    const std::string_view name = next_name(names);
+    // Backwards, because the last of two members with one name counts.
+    for (std::size_t i = members_.size(); i-- > 0;) {
+      const Member& member = members_[i];
+      // Only columns can be hidden: ignore=id must not take the ids away from tool calls.
+      const bool hidden = member.ignored && level_ == Level::kRow;
+      if (member.used || hidden || !folds_to(name, member.folded)) {
+        continue;
+      }
+      const Match match = member.mapped                     ? Match::kMapped
+                          : standard && member.name == name ? Match::kExact
+                                                            : Match::kAlias;
+      if (match > best.second && (!first_release_ || match == Match::kExact)) {
+        best = {i, match};
+      }
+    }
+  }
+  return best;
+}
+
+Field Fields::find(Names names) const {
+  const auto [index, match] = search(names);
+  return match == Match::kNone ? Field{next_name(names), {}, match, level_}
+                               : Field{members_[index].name, members_[index].value, match, level_};
+}
+
+Field Fields::take(Names names) {
+  const auto [index, match] = search(names);
+  if (match == Match::kNone) {
+    return {next_name(names), {}, match, level_};
+  }
+  members_[index].used = true;
+  --unused_;
+  return {members_[index].name, members_[index].value, match, level_};
+}
+
+}  // namespace yeto::data

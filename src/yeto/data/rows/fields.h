@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+// Fields: the members of one JSON object of a row. It finds a field under each name that people
+// give it, and remembers which members were read, so that the others can be reported.
+// Not thread-safe. Names and values point into the row's JsonTree.
+#pragma once
+
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <string_view>
+#include <utility>
+#include <vector>
+
+#include "yeto/data/rows/json_tree.h"
+#include "yeto/data/rows/recipe.h"
+
+namespace yeto::data {
+
+// Names separated by spaces. For a field, the standard name comes first and its aliases follow in
+// order of preference.
+using Names = std::string_view;
+
+namespace field {
+inline constexpr Names kMessages = "messages conversation contents";
+inline constexpr Names kConversations = "conversations";
+inline constexpr Names kSystem = "system system_prompt system_message system_instruction";
+inline constexpr Names kInstruction = "instruction question query prompt problem user human";
+inline constexpr Names kInput = "input inputs context";
+inline constexpr Names kOutput =
+    "output response completion solution answer target targets outputs assistant reply";
+inline constexpr Names kHistory = "history";
+inline constexpr Names kPrompt = "prompt";
+inline constexpr Names kCompletion = "completion";
+inline constexpr Names kText = "text";
+inline constexpr Names kInputIds = "input_ids token_ids";
+inline constexpr Names kTemplateArgs = "chat_template_kwargs template_args";
+}  // namespace field
+
+// Removes the first name from `names` and returns it.
+std::string_view next_name(Names& names);
+bool has_name(Names names, std::string_view name);
+// The name in lower case, without white space, underscores and hyphens.
+std::string folded_name(std::string_view canonical);
+
+// True or false, 1 or 0, also as text; nothing for any other value.
+std::optional<bool> boolean_of(JsonValue value);
+
+// The names that columns with content usually have, and the columns of --data-columns.
+std::vector<std::string> known_columns(const RowsRecipe& recipe);
+
+enum class Level : std::uint8_t { kRow, kMessage, kNested };
+
+// How a member's name matches a field, from the weakest to the strongest evidence.
+enum class Match : std::uint8_t { kNone, kAlias, kExact, kMapped };
+
+struct Field {
+  std::string_view name;  // As written; the standard name if the field is missing.
+  JsonValue value;
+  Match match = Match::kNone;
+  Level level = Level::kRow;
+};
+
+class Fields {
+ public:
+  struct Member {
+    std::string_view name;
+    std::string folded;  // Of the field that --data-columns maps it to, if it is mapped.
+    JsonValue value;
+    bool mapped = false;
+    bool ignored = false;  // By --data-columns ignore=NAME.
+    bool used = false;
+  };
+
+  // A value that is not an object has no members. With RowsRecipe::first_release, only the members
+  // in `first_release_names` exist, and only standard names find them.
+  Fields(JsonValue object, Level level, const RowsRecipe& recipe, Names first_release_names);
+
+  // The best match among the members that are not used yet, even if its value is null.
+  Field find(Names names) const;
+  // Finds a field and marks it as used.
+  Field take(Names names);
+
+  const std::vector<Member>& members() const { return members_; }
+
+ private:
+  // The index of the best match, and how it matches.
+  std::pair<std::size_t, Match> search(Names names) const;
+  void map_column(const ColumnMapping& mapping, JsonValue object);
+
+  std::vector<Member> members_;
+  std::size_t unused_ = 0;
+  Level level_;
+  bool first_release_;
+};
+
+}  // namespace yeto::data

@@ -1,0 +1,187 @@
+// SPDX-License-Identifier: Apache-2.0
+// What all row formats share: reading values, and accounting for every field of a row.
+#include "yeto/data/rows/normaliser.h"
+
+#include <algorithm>
+#include <map>
+
+#include "yeto/base/format.h"
+#include "yeto/data/rows/detect.h"
+#include "yeto/data/rows/unused_fields.h"
+
+namespace yeto::data {
+namespace {
+
+constexpr std::size_t kFieldNameBytesMax = 100;
+constexpr std::size_t kFieldsPerNote = 5;
+
+// The columns that release 0.1.0 read in each format.
+Names first_release_columns(RowFormat format) {
+  switch (format) {
+    case RowFormat::kOpenai:
+      return "messages tools images audios videos";
+    case RowFormat::kSharegpt:
+      return "conversations system tools images audios videos";
+    case RowFormat::kAlpaca:
+      return "system instruction input output history";
+    case RowFormat::kPromptCompletion:
+      return "prompt completion tools";
+    default:
+      return "text input_ids labels loss_weights tokenizer_sha256";
+  }
+}
+
+std::string shortened_name(std::string name) {
+  if (name.size() <= kFieldNameBytesMax) {
+    return name;
+  }
+  std::size_t size = kFieldNameBytesMax;
+  while (size > 0 && (static_cast<unsigned char>(name[size]) & 0xC0U) == 0x80U) {
+    --size;
+  }
+  return name.substr(0, size) + "…";
+}
+
+}  // namespace
+
+Normalised Normaliser::run(JsonValue row, RowFormat format) {
+  chat_ = {};
+  made_.clear();
+  trees_.clear();
+  leftovers_.clear();
+  out_ = {};
+  Fields fields = open(row, Level::kRow, first_release_columns(format));
+  if (std::string reason = preference_reason(fields); !reason.empty()) {
+    refuse(Rule::kPreference, std::move(reason));
+  } else if (this->format(fields, format)) {
+    if (out_.row.digest == Sha256{}) {
+      out_.row.digest = sha256(as_bytes_view(out_.row.json));
+    }
+    close(fields, "");
+    report_unused();
+  }
+  return std::move(out_);
+}
+
+bool Normaliser::refuse(Rule rule, std::string text) {
+  out_.refusal = Refusal{rule, std::move(text)};
+  return false;
+}
+
+bool Normaliser::refuse_type(const Field& found, std::string_view wanted) {
+  // pandas writes the lists in a CSV file as Python prints them.
+  const std::string_view text = found.value.text();
+  const bool python = text.starts_with("[{'") || text.starts_with("[['") || text.starts_with("{'");
+  return refuse(Rule::kSchema,
+                strf("{}`{}` must be {}, it is {}", found.level == Level::kRow ? "" : here() + ": ",
+                     found.name, wanted,
+                     python ? "a Python literal; write it as JSON, with json.dumps"
+                            : json_kind_name(found.value.kind())));
+}
+
+bool Normaliser::optional_text(const Field& found, std::string_view& out) {
+  if (!found.value.absent() && !found.value.is(JsonKind::kString)) {
+    return refuse_type(found, "a string");
+  }
+  out = found.value.text();
+  return true;
+}
+
+std::optional<std::string_view> Normaliser::scalar_text(JsonValue value) const {
+  if (value.is(JsonKind::kString) || (value.is(JsonKind::kNumber) && !recipe_.first_release)) {
+    return value.text();
+  }
+  if ((value.is(JsonKind::kTrue) || value.is(JsonKind::kFalse)) && !recipe_.first_release) {
+    return value.is(JsonKind::kTrue) ? "true" : "false";
+  }
+  return std::nullopt;
+}
+
+JsonValue Normaliser::parsed(JsonValue value) {
+  if (!value.is(JsonKind::kString)) {
+    return value;
+  }
+  JsonTree& tree = trees_.emplace_back();
+  return tree.parse(keep(plain_text(value.text()))) ? JsonValue() : tree.root();
+}
+
+JsonValue Normaliser::cell(JsonValue value) {
+  if (!value.is(JsonKind::kString) || recipe_.first_release) {
+    return value;
+  }
+  const JsonValue inner = parsed(value);
+  return inner || is_blank(value.text()) ? inner : value;
+}
+
+Fields Normaliser::open(JsonValue object, Level level, Names first_release_names) {
+  Fields fields(object, level, recipe_, first_release_names);
+  for (const Fields::Member& member : fields.members()) {
+    if (member.mapped) {
+      mapped_.insert(member.folded);
+    }
+  }
+  return fields;
+}
+
+void Normaliser::close(const Fields& fields, std::string_view path) {
+  const Level level = path.empty() ? Level::kRow : Level::kNested;
+  for (const Fields::Member& member : fields.members()) {
+    if (!member.used && !member.value.absent()) {
+      leftovers_.push_back({std::string(path), member.name, member.value, level, member.ignored});
+    }
+  }
+}
+
+// A column that repeats a message, as `prompt` does beside `messages` in many datasets, or that
+// holds the same example in a prompt template, adds nothing.
+bool Normaliser::repeats_content(const Leftover& leftover) const {
+  const std::string_view text = leftover.value.text();
+  if (leftover.level != Level::kRow || !leftover.value.is(JsonKind::kString) ||
+      chat_.messages.empty()) {
+    return false;
+  }
+  if (leftover.name == "text" && text.ends_with(chat_.messages.back().content)) {
+    return !chat_.messages.back().content.empty();
+  }
+  return std::ranges::any_of(chat_.messages,
+                             [&](const Message& message) { return message.content == text; });
+}
+
+void Normaliser::report_unused() {
+  if (recipe_.first_release) {
+    return;
+  }
+  // The row's own columns come last in `leftovers_`, and first in the report.
+  std::ranges::stable_sort(leftovers_, {}, &Leftover::level);
+  std::map<std::string, std::size_t> indexes;
+  std::vector<std::string> affecting;
+  for (const Leftover& leftover : leftovers_) {
+    std::string name = shortened_name(leftover.path + std::string(leftover.name));
+    const auto [at, added] = indexes.emplace(name, out_.unused.size());
+    if (added) {
+      out_.unused.push_back({std::move(name)});
+    }
+    UnusedField& field = out_.unused[at->second];
+    // The bound keeps the time linear for a row with very many fields and messages.
+    const bool compare = at->second < kUnusedFieldsMax && added;
+    if (!field.affects_training && !leftover.ignored &&
+        could_affect_training(leftover.name, leftover.value, leftover.level) &&
+        !(compare && repeats_content(leftover))) {
+      field.affects_training = true;
+      field.similar = similar_field(leftover.name);
+      affecting.push_back(field.name);
+    }
+  }
+  std::string names;
+  for (std::size_t i = 0; i < std::min(affecting.size(), kFieldsPerNote); ++i) {
+    names += strf("{}`{}`", i == 0 ? "" : ", ", affecting[i]);
+  }
+  if (!affecting.empty()) {
+    out_.row.notes.push_back(
+        {Rule::kUnusedField,
+         strf("{}{} {} not used", names, affecting.size() > kFieldsPerNote ? " and others" : "",
+              affecting.size() == 1 ? "is" : "are")});
+  }
+}
+
+}  // namespace yeto::data

@@ -1,0 +1,142 @@
+// SPDX-License-Identifier: Apache-2.0
+// Tool calls and tool definitions.
+#include "yeto/base/format.h"
+#include "yeto/data/rows/normaliser.h"
+
+namespace yeto::data {
+namespace {
+
+constexpr std::string_view kNoParameters = R"({"type":"object","properties":{}})";
+
+}  // namespace
+
+bool Normaliser::calls(JsonValue list, Message& message) {
+  if (list.absent()) {
+    return true;
+  }
+  if (!list.is(JsonKind::kArray)) {
+    return refuse(Rule::kToolShape, strf("{}: `tool_calls` must be a list, it is {}", here(),
+                                         json_kind_name(list.kind())));
+  }
+  for (JsonValue item = list.first(); item; item = item.next()) {
+    if (!call(item, message)) {
+      return false;
+    }
+  }
+  return true;
+}
+
+bool Normaliser::call(JsonValue value, Message& message) {
+  constexpr Names kFirstRelease = "function id name arguments";
+  Fields outer = open(value, Level::kNested, kFirstRelease);
+  const bool wrapped = outer.find("function").value.is(JsonKind::kObject);
+  Fields inner =
+      open(wrapped ? outer.take("function").value : JsonValue(), Level::kNested, kFirstRelease);
+  Fields& function = wrapped ? inner : outer;
+  const JsonValue name = function.take("name").value;
+  if (!name.is(JsonKind::kString) || name.text().empty()) {
+    return refuse(Rule::kToolShape, strf("{} has a tool call without a name", here()));
+  }
+  ToolCall call;
+  call.name = name.text();
+  if (!arguments(function.take("arguments parameters input args").value, call.arguments) ||
+      !optional_text(outer.take("id call_id tool_call_id"), call.id)) {
+    return false;
+  }
+  outer.take("type");
+  close(outer, path_ + "tool_calls[].");
+  close(inner, path_ + "tool_calls[].function.");
+  message.calls.push_back(std::move(call));
+  return true;
+}
+
+// One call or a list of them, as JSON or as a string that holds it.
+bool Normaliser::called_function(JsonValue value, Message& message) {
+  const JsonValue made = parsed(value);
+  return made.is(JsonKind::kArray) ? calls(made, message) : call(made, message);
+}
+
+// Some writers encode the arguments into a string, some twice; templates get one object.
+bool Normaliser::arguments(JsonValue value, TwoOrders& out) {
+  if (value.absent() || (value.is(JsonKind::kString) && is_blank(value.text()))) {
+    out = {"{}", "{}"};
+    return true;
+  }
+  const JsonValue object = parsed(parsed(value));
+  if (!object.is(JsonKind::kObject)) {
+    return refuse(Rule::kToolShape,
+                  strf("{}: the arguments of a tool call are not a JSON object", here()));
+  }
+  append_as_written(object, out.written);
+  append_sorted(object, out.sorted);
+  return true;
+}
+
+bool Normaliser::tools(const Field& found) {
+  const JsonValue value = found.value;
+  if (value.absent() || (value.is(JsonKind::kString) && is_blank(value.text()))) {
+    return true;
+  }
+  const JsonValue list = parsed(value);
+  if (!list.is(JsonKind::kArray)) {
+    return refuse(Rule::kToolShape,
+                  strf("`{}` must be a list, or a string that holds one as JSON", found.name));
+  }
+  if (list.size() == 0) {
+    return true;
+  }
+  std::string& written = chat_.tools.written;
+  for (JsonValue entry = list.first(); entry; entry = entry.next()) {
+    written += written.empty() ? '[' : ',';
+    if (!tool(entry, written)) {
+      return false;
+    }
+  }
+  written += ']';
+  JsonTree again;
+  if (again.parse(written)) {
+    return refuse(Rule::kToolShape, strf("`{}` is nested too deeply", found.name));
+  }
+  append_sorted(again.root(), chat_.tools.sorted);
+  return true;
+}
+
+// In the form {"type":"function","function":{…}}, whichever of the two the entry had. The template
+// gets every field of the function.
+bool Normaliser::tool(JsonValue entry, std::string& out) {
+  const JsonValue inner = entry.find("function");
+  const JsonValue function = inner.is(JsonKind::kObject) ? inner : entry;
+  const JsonValue name = function.find("name");
+  if (!name.is(JsonKind::kString) || name.text().empty()) {
+    return refuse(Rule::kToolShape, "`tools` has a tool without a name");
+  }
+  if (inner.is(JsonKind::kObject)) {
+    Fields envelope = open(entry, Level::kNested, "");
+    envelope.take("type");
+    envelope.take("function");
+    close(envelope, "tools[].");
+  }
+  // Anthropic and MCP call the parameters `input_schema` and `inputSchema`.
+  const Field schema = function.find("parameters").absent()
+                           ? open(function, Level::kNested, "").find("input_schema")
+                           : Field{};
+  out += R"({"type":"function","function":{)";
+  for (JsonValue key = function.first(); key; key = key.next().next()) {
+    const bool envelope = !inner && key.text() == "type";
+    if (envelope || (key.text() == "parameters" && key.next().absent())) {
+      continue;
+    }
+    const bool is_schema = !schema.value.absent() && key.text() == schema.name;
+    out += strf("\"{}\":", is_schema ? "parameters" : key.text());
+    append_as_written(key.next(), out);
+    out += ',';
+  }
+  if (function.find("parameters").absent() && schema.value.absent()) {
+    out += strf("\"parameters\":{},", kNoParameters);
+  }
+  out.back() = '}';
+  out += '}';
+  return true;
+}
+
+}  // namespace yeto::data
