@@ -87,10 +87,10 @@ def test_a_table_in_a_store_or_on_the_hub_is_read_as_a_local_one(
     content = gzip.compress(b"instruction;output\n2+2?;4\nAgent?;007\n")
     (tmp_path / "rows.csv.gz").write_bytes(content)
     hub.add("org/set", {"train.csv.gz": content, "notes.txt": b"rows"})
-    s3.put("rows/a.csv.gz", content)
-    sources = ("rows.csv.gz", "s3://runs/rows/", "org/set")
+    s3.put("tables/a.csv.gz", content)
+    sources = ("rows.csv.gz", "s3://runs/tables/", "org/set")
     shown = read(environment, tmp_path, "data preview --rows 6", *sources)
-    for place in ("rows.csv.gz:3", "s3://runs/rows/a.csv.gz:3", "org/set/train.csv.gz:3"):
+    for place in ("rows.csv.gz:3", "s3://runs/tables/a.csv.gz:3", "org/set/train.csv.gz:3"):
         assert place in shown
     assert shown.count("⟦007") == 3
 
