@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import torch
+from meta_counter import Counted
 from torch.nn import functional
 
 from yeto.tasks.causal_lm.batch import Batch
@@ -165,3 +166,11 @@ def test_a_soft_cap_in_bf16_keeps_the_chunked_loss(size):
     with torch.no_grad():
         model.head.weight.mul_(size)
     assert TargetLoss(model.bfloat16()).agrees(make_batch(1000, False))
+
+
+def test_one_chunk_of_float32_logits_exists_at_a_time():
+    model, batch = Model(50_000, bias=False), make_batch(50_000, False, 100)
+    model.head.requires_grad_(False)
+    with Counted() as counted:
+        TargetLoss(model, chunk_bytes=4 << 20)(batch).backward()
+    assert counted.peak < 1.1 * (4 << 20)

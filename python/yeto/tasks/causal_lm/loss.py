@@ -85,6 +85,7 @@ class _HeadLoss(torch.autograd.Function):
         plain = type(head) is torch.nn.Linear and hidden.dtype == head.weight.dtype
         plain = plain and not torch.is_autocast_enabled(hidden.device.type)
         for begin in range(0, hidden.shape[0], rows):
+            outputs = logits = step = None  # The last chunk is freed before the next one is made.
             part = slice(begin, begin + rows)
             x = hidden[part].detach().requires_grad_(needs_grad)
             with torch.set_grad_enabled(needs_grad and not plain):
