@@ -21,8 +21,9 @@ from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.token_data import TokenData
-from yeto.tasks.causal_lm import artifact, attention, liger, linear_attention
+from yeto.tasks.causal_lm import artifact, attention, liger
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
+from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.loss import TargetLoss, probe_of
 from yeto.tasks.causal_lm.model import check_targets, describe, load_adapted
 from yeto.tasks.causal_lm.pretrained import load_config, load_tokenizer
@@ -118,9 +119,10 @@ class CausalLM(Task):
         that it had; `collate` computes either kind correctly."""
         if self._options.recipe_version != 1 or self._options.packing == "off":
             return self.packing
-        config = self.model.base.config.get_text_config()
-        unpacked = linear_attention.install(self.model.base) or hasattr(config, "index_topk")
-        if unpacked and self._options.packing == "auto":
+        # That release did not pack recurrent layers, which all have a convolution, nor GLM-5.
+        decoder = decoder_of(self.model.base)
+        recurrent = any(isinstance(layer, torch.nn.Conv1d) for layer in decoder.modules())
+        if (recurrent or hasattr(decoder.config, "index_topk")) and self._options.packing == "auto":
             return False
         return self.packing or self._was_packed_by_mistake()
 

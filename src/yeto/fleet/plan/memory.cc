@@ -11,6 +11,8 @@ constexpr double kNetworkBytes = 0.4 * kGb;
 constexpr double kNf4Bytes = 0.5159;      // a value's code, and its part of the scales
 constexpr double kValueAndGradient = 8;   // of a trained value, in f32
 constexpr double kLogitBytes = 12;        // logits, their exponentials and gradients
+constexpr double kBlockScores = 1 << 26;  // The most scores in a block of queries.
+constexpr double kScoreBytes = 20;        // A score, its softmax, and their gradients.
 constexpr double kCoarseNf4 = 0.3;        // share of the bf16 weights, embeddings included
 constexpr double kCoarseTrained = 0.005;  // share of the parameters in an adapter of rank 16
 
@@ -26,14 +28,13 @@ double layer_bytes(const ModelShape& m, const TrainShape& t) {
   const double inputs = (1 + (mlp ? 1 : 0)) * m.hidden;
   const double attention = (m.joined_values ? 3 : 2) * (m.heads + m.kv_heads) * m.head_dim;
   const double feed_forward = ((m.gated ? 3 : 1) + m.activation_steps + (mlp ? 1 : 0)) * width;
-  const double scores = m.scores ? m.heads * t.seq_len * (8 + t.value_bytes) : 0;
   const double routed = 4 * m.experts + 4 * m.experts_used * m.hidden;
   double copies = 0;
   for (const Linear& linear : t.f32_adapter && !t.full ? m.linears() : std::vector<Linear>{}) {
     copies += linear.attention || !t.attention_only ? 4 * linear.in : 0;
   }
   return copies + norm * normed + t.value_bytes * (inputs + attention + feed_forward) +
-         4 * m.heads + scores + (m.experts > 0 ? routed : 0);
+         4 * m.heads + (m.experts > 0 ? routed : 0);
 }
 
 double weight_bytes(const ModelShape& m, const TrainShape& t) {
@@ -101,6 +102,7 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   const double layer = layer_bytes(m, t);
   const double width = m.ff > 0 ? m.ff : m.experts_used * m.expert_ff;
   const double chunk = t.loss_chunk_bytes > 0 ? t.loss_chunk_bytes / (4 * m.vocabulary) : tokens;
+  const double scores = m.scores ? std::min(kBlockScores, m.heads * t.seq_len * t.seq_len) : 0;
   MemoryEstimate out;
   out.terms = {
       {"weights", weight_bytes(m, t)},
@@ -108,7 +110,7 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
       {"adapter", t.full ? 0 : (kValueAndGradient + t.moment_bytes) * trained_values(m, t)},
       {"activations",
        tokens * (t.checkpointing ? t.value_bytes * m.hidden * m.layers + layer : m.layers * layer)},
-      {"backward pass", t.value_bytes * tokens * (2 * width + m.hidden)},
+      {"backward pass", t.value_bytes * tokens * (2 * width + m.hidden) + kScoreBytes * scores},
       {"logits", kLogitBytes * std::min(tokens, chunk) * m.vocabulary},
   };
   out.kappa = t.kappa[t.checkpointing ? 1 : 0];

@@ -32,7 +32,7 @@ struct ModelShape {
   bool fused_norms = false;     // one kernel a norm
   bool head_norms = false;      // more of them over queries and keys
   bool joined_values = false;   // values are a part of one tensor with queries and keys
-  bool scores = false;          // attention keeps a score for each pair of tokens
+  bool scores = false;          // Attention is computed in blocks of queries.
   double activation_steps = 0;  // further values that its activation function keeps
   double experts = 0;
   double experts_used = 0;  // by one token

@@ -31,7 +31,7 @@ const Family* find_family(std::string_view type) {
       {"gemma3_text", true, {.norms = 4, .head_norms = true}},
       {"mixtral"},
       {"qwen3_moe", false, head_norms},
-      {"gpt_oss", false, {.scores = true}},
+      {"gpt_oss", false, {.scores = true, .activation_steps = 3}},  // Its gate is clamped.
       {"phi", false, plain},
       {"gpt_neox", false, {.gated = false, .fused_norms = true, .joined_values = true}},
       {"gpt2", true, plain},
