@@ -12,6 +12,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "shared")]
 
@@ -141,3 +143,24 @@ def test_a_training_goes_on_from_a_snapshot_only_as_it_was(islands: Islands) -> 
     third = islands.launch("third", 2, *allowed, "--lora-targets", ",".join(reversed(targets)))
     third.wait_for_step(1)
     assert third.json("lineage.json")["parent"]["differences"] == [["seats", 1, 2]]
+
+
+@pytest.mark.slow(reason="starts PyTorch several times; lineage_tests has the rules themselves")
+def test_target_modules_are_compared_by_what_they_select(islands: Islands) -> None:
+    islands.use_torch()
+    adapter = finished(islands, "parent", "--local-steps", "2").output
+    modules = json.loads((adapter / "adapter_config.json").read_text())["target_modules"]
+    resume = ["--resume-from", str(adapter), "--allow-weights-only", "--local-steps", "2"]
+    for number, targets in enumerate((",".join(sorted(modules, reverse=True)), "all-linear")):
+        child = islands.launch(f"child-{number}", 1, *resume, "--lora-targets", targets)
+        assert child.json("lineage.json")["parent"]["differences"] == []
+        assert islands("down", f"child-{number}").returncode == 0
+
+
+def test_of_an_adapter_from_elsewhere_only_the_lora_settings_are_compared(islands: Islands) -> None:
+    adapter = finished(islands, "parent", "--local-steps", "2").output
+    (adapter / "yeto_manifest.json").unlink()
+    resume = ["--resume-from", str(adapter), "--allow-weights-only", "--local-steps", "2"]
+    assert "was trained with 4" in refusal(islands, *resume, "--lora-r", "8")
+    child = finished(islands, "child", *resume, "--seed", "7")
+    assert manifest_of(child.output)["parent"]["mode"] == "resume"
