@@ -432,7 +432,7 @@ def test_other_data_are_refused_by_name(
     template.write_text("{# another #}" + TEMPLATES["llama3"])
     more = ["--local-steps", "3", "--chat-template", str(template)]
     assert island(flags(llama_folder, data, tmp_path, *more)) == 64
-    assert re.search(r"template_sha256: \w+ → \w+", capfd.readouterr().err)
+    assert re.search(r"the chat template: \w+ → \w+", capfd.readouterr().err)
 
 
 def test_weights_alone_are_no_snapshot_unless_allowed(
