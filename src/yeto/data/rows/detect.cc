@@ -23,18 +23,18 @@ constexpr std::array kKnownFormats = {
 constexpr Names kFirstReleaseFormatFields =
     "messages conversations instruction input output prompt completion text input_ids";
 
-Match match_of(const Fields& row, Names names) {
+NameMatch match_of(const Fields& row, Names names) {
   const Field found = row.find(names);
-  return found.value.absent() ? Match::kNone : found.match;
+  return found.value.absent() ? NameMatch::kNone : found.match;
 }
 
 // Two fields that a format needs. Mapping one of them is enough to ask for that format.
-Match match_of_both(Match a, Match b) {
+NameMatch match_of_both(NameMatch a, NameMatch b) {
   const auto [weaker, stronger] = std::minmax(a, b);
-  return weaker != Match::kNone && stronger == Match::kMapped ? stronger : weaker;
+  return weaker != NameMatch::kNone && stronger == NameMatch::kMapped ? stronger : weaker;
 }
 
-Match format_match(RowFormat format, const Fields& row) {
+NameMatch format_match(RowFormat format, const Fields& row) {
   switch (format) {
     case RowFormat::kOpenai:
       return match_of(row, field::kMessages);
@@ -53,15 +53,16 @@ Match format_match(RowFormat format, const Fields& row) {
     case RowFormat::kAuto:
       break;
   }
-  return Match::kNone;
+  return NameMatch::kNone;
 }
 
 // The original Alpaca data has a `text` column with the other columns in a prompt template.
 bool text_repeats_output(const Fields& row) {
   const Field text = row.find(field::kText);
   const std::string_view output = row.find(field::kOutput).value.text();
-  return text.match != Match::kMapped && format_match(RowFormat::kAlpaca, row) == Match::kExact &&
-         !output.empty() && text.value.text().ends_with(output);
+  return text.match != NameMatch::kMapped &&
+         format_match(RowFormat::kAlpaca, row) == NameMatch::kExact && !output.empty() &&
+         text.value.text().ends_with(output);
 }
 
 // What the first rows of a source say about its format.
@@ -97,9 +98,9 @@ class FormatVotes {
                   "messages=chosen does that. If the column means something else, pass "
                   "--data-columns ignore=COLUMN");
     }
-    for (const Match least : {Match::kMapped, Match::kExact, Match::kAlias}) {
+    for (const NameMatch least : {NameMatch::kMapped, NameMatch::kExact, NameMatch::kAlias}) {
       const std::vector<RowFormat> best = most_common(least);
-      if (best.size() > 1 && least == Match::kExact) {
+      if (best.size() > 1 && least == NameMatch::kExact) {
         return fail(ErrorCode::kData,
                     strf("the format is ambiguous: {} and {} match the first {} rows",
                          format_name(best[0]), format_name(best[1]), rows_),
@@ -124,12 +125,12 @@ class FormatVotes {
 
  private:
   // The formats that the most rows match at least that well, if that is half of the rows or more.
-  std::vector<RowFormat> most_common(Match least) const {
+  std::vector<RowFormat> most_common(NameMatch least) const {
     std::vector<RowFormat> out;
     std::size_t most = (rows_ + 1) / 2;
     for (std::size_t i = 0; i < kKnownFormats.size(); ++i) {
       const auto count = static_cast<std::size_t>(
-          std::ranges::count_if(matches_[i], [&](Match match) { return match >= least; }));
+          std::ranges::count_if(matches_[i], [&](NameMatch match) { return match >= least; }));
       if (count < most || (kKnownFormats[i] == RowFormat::kText && text_is_a_copy())) {
         continue;
       }
@@ -157,7 +158,7 @@ class FormatVotes {
     return strf("{}: keys {}", source.word.text, out.empty() ? "none" : out);
   }
 
-  std::array<std::vector<Match>, kKnownFormats.size()> matches_;
+  std::array<std::vector<NameMatch>, kKnownFormats.size()> matches_;
   std::set<std::string, std::less<>> keys_;
   std::size_t rows_ = 0;
   std::size_t renderings_ = 0;
@@ -193,8 +194,8 @@ std::string preference_reason(const Fields& row) {
   }
   // In ms-swift's pairs the chosen answer is the row's own.
   const Field other = row.find("rejected_response rejected_messages");
-  const bool answer_is_mapped = row.find(field::kOutput).match == Match::kMapped ||
-                                row.find(field::kMessages).match == Match::kMapped;
+  const bool answer_is_mapped = row.find(field::kOutput).match == NameMatch::kMapped ||
+                                row.find(field::kMessages).match == NameMatch::kMapped;
   if (!is_answer(chosen) && is_answer(other) && !answer_is_mapped) {
     return strf("`{}` is the worse answer of a preference pair (DPO)", other.name);
   }

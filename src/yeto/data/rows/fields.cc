@@ -125,8 +125,8 @@ void Fields::map_column(const ColumnMapping& mapping, JsonValue object) {
   }
 }
 
-std::pair<std::size_t, Match> Fields::search(Names names) const {
-  std::pair<std::size_t, Match> best{0, Match::kNone};
+std::pair<std::size_t, NameMatch> Fields::search(Names names) const {
+  std::pair<std::size_t, NameMatch> best{0, NameMatch::kNone};
   for (bool standard = true; unused_ > 0 && !names.empty(); standard = false) {
     const std::string_view name = next_name(names);
     // Backwards, because the last of two members with one name counts.
@@ -137,10 +137,10 @@ std::pair<std::size_t, Match> Fields::search(Names names) const {
       if (member.used || hidden || !folds_to(name, member.folded)) {
         continue;
       }
-      const Match match = member.mapped                     ? Match::kMapped
-                          : standard && member.name == name ? Match::kExact
-                                                            : Match::kAlias;
-      if (match > best.second && (!first_release_ || match == Match::kExact)) {
+      const NameMatch match = member.mapped                     ? NameMatch::kMapped
+                              : standard && member.name == name ? NameMatch::kExact
+                                                                : NameMatch::kAlias;
+      if (match > best.second && (!first_release_ || match == NameMatch::kExact)) {
         best = {i, match};
       }
     }
@@ -150,13 +150,14 @@ std::pair<std::size_t, Match> Fields::search(Names names) const {
 
 Field Fields::find(Names names) const {
   const auto [index, match] = search(names);
-  return match == Match::kNone ? Field{next_name(names), {}, match, level_}
-                               : Field{members_[index].name, members_[index].value, match, level_};
+  return match == NameMatch::kNone
+             ? Field{next_name(names), {}, match, level_}
+             : Field{members_[index].name, members_[index].value, match, level_};
 }
 
 Field Fields::take(Names names) {
   const auto [index, match] = search(names);
-  if (match == Match::kNone) {
+  if (match == NameMatch::kNone) {
     return {next_name(names), {}, match, level_};
   }
   members_[index].used = true;

@@ -51,12 +51,12 @@ std::vector<std::string> known_columns(const RowsRecipe& recipe);
 enum class Level : std::uint8_t { kRow, kMessage, kNested };
 
 // How a member's name matches a field, from the weakest to the strongest evidence.
-enum class Match : std::uint8_t { kNone, kAlias, kExact, kMapped };
+enum class NameMatch : std::uint8_t { kNone, kAlias, kExact, kMapped };
 
 struct Field {
   std::string_view name;  // As written; the standard name if the field is missing.
   JsonValue value;
-  Match match = Match::kNone;
+  NameMatch match = NameMatch::kNone;
   Level level = Level::kRow;
 };
 
@@ -84,7 +84,7 @@ class Fields {
 
  private:
   // The index of the best match, and how it matches.
-  std::pair<std::size_t, Match> search(Names names) const;
+  std::pair<std::size_t, NameMatch> search(Names names) const;
   void map_column(const ColumnMapping& mapping, JsonValue object);
 
   std::vector<Member> members_;

@@ -89,12 +89,12 @@ bool Normaliser::system(Fields& row, bool always) {
 
 bool Normaliser::alpaca(Fields& row) {
   // `input` and `output` are a whole example, so a `prompt` or `user` beside them may be anything.
-  const bool whole = row.find(field::kInput).match == Match::kExact &&
-                     row.find(field::kOutput).match == Match::kExact;
+  const bool whole = row.find(field::kInput).match == NameMatch::kExact &&
+                     row.find(field::kOutput).match == NameMatch::kExact;
   const Field instruction = row.take(whole ? "instruction" : field::kInstruction);
   // A `context` that is not text stays unused.
   const Field context = row.find(field::kInput);
-  const bool usable = context.match != Match::kAlias || scalar_text(context.value);
+  const bool usable = context.match != NameMatch::kAlias || scalar_text(context.value);
   const Field input = usable ? row.take(field::kInput) : Field{};
   const Field output = row.take(field::kOutput);
   for (const Field& found : {instruction, input}) {
