@@ -12,6 +12,8 @@ import pytest
 
 from yeto.learner.plot import load_picture, main, render_html, short, smooth, thin, ticks
 from yeto.report import timeline
+from yeto.report.chart import Line
+from yeto.report.loss import loss_report
 from yeto.report.output import Fact, Report, to_html, to_png
 
 
@@ -79,7 +81,7 @@ def test_tokens_go_on_over_a_restart(tmp_path: Path) -> None:
     assert [x for x, _ in curve.points] == [10, 20, 30, 40]
 
 
-def test_a_resumed_island_draws_over_what_it_lost(tmp_path: Path) -> None:
+def test_a_resumed_island_continues_to_the_right_after_a_gap(tmp_path: Path) -> None:
     rows = [
         {"step": step, "tokens": 10 * step, "loss": 1.0, "lr": 0.5 / step} for step in (1, 2, 3)
     ]
@@ -88,10 +90,59 @@ def test_a_resumed_island_draws_over_what_it_lost(tmp_path: Path) -> None:
     path = tmp_path / "metrics.jsonl"
     path.write_text("".join(json.dumps(row) + "\n" for row in (*rows, resume, score, *rows[1:])))
     picture = load_picture(None, [path])
-    assert [x for x, _ in picture.curves[0].points] == [10, 20, 30, 20, 30]
+    assert [x for x, _ in picture.curves[0].points] == [10, 20, 30, 40, 50]
+    assert picture.curves[0].breaks == [3]
     assert picture.curves[0].tokens == 30 and picture.evals == [(15.0, 2.0, "during")]
     page = render_html(picture)
-    assert "learning rate, peak 0.5" in page and "validation loss: 2.0000" in page
+    assert "learning rate, highest logged 0.5" in page and "validation loss: 2.0000" in page
+
+
+def write_islands(folder: Path, *islands: list[dict]) -> list[Path]:
+    paths = [folder / f"{seat}.jsonl" for seat in range(len(islands))]
+    for path, rows in zip(paths, islands, strict=True):
+        path.write_text("".join(json.dumps(row) + "\n" for row in rows))
+    return paths
+
+
+def step_at(ts: float, step: int, run_tokens: int) -> dict:
+    return {"ts": ts, "step": step, "tokens": 10 * step, "tokens_global": run_tokens, "loss": 1.0}
+
+
+def test_no_line_crosses_the_absence_of_an_island(tmp_path: Path) -> None:
+    present = [step_at(t, t, 20 * t) for t in range(1, 91)]
+    paused = [step_at(t, n, 20 * t) for n, t in enumerate([*range(1, 31), *range(61, 91)], 1)]
+    picture = load_picture(None, write_islands(tmp_path, present, paused))
+    assert [curve.breaks for curve in picture.curves] == [[], [30]]
+    (chart,) = loss_report(picture).charts
+    middle, _ = chart.pixel((900, 0))
+    crossing = [
+        shape.tooltip
+        for shape in chart.shapes
+        if isinstance(shape, Line) and shape.points[0][0] < middle < shape.points[-1][0]
+    ]
+    assert "island 0" in crossing and "island 1" not in crossing
+
+
+def test_a_restart_from_an_older_snapshot_sets_no_curve_and_no_mark_back(tmp_path: Path) -> None:
+    resume = {"ts": 10.6, "event": "resume", "tokens": 20, "lost_tokens": 80}
+    steady = [step_at(t, t, 20 * t - (80 if t > 10 else 0)) for t in range(1, 21)]
+    restarted = [*steady[:10], resume, *(step_at(t, t - 8, 20 * t - 80) for t in range(11, 21))]
+    tape = tmp_path / "tape.jsonl"
+    tape.write_text(json.dumps({"ts": 11.5, "event": "join", "seat": 1}))
+    picture = load_picture(tape, write_islands(tmp_path, steady, restarted))
+    assert [x for x, _ in picture.curves[1].points] == list(range(20, 401, 20))
+    assert [x for x, _ in picture.curves[0].points] == list(range(10, 400, 20))
+    assert picture.marks[0].x == 220
+
+
+@pytest.mark.parametrize(("during", "pointed"), [(3.28, True), (3.73, False)])
+def test_a_better_earlier_version_is_pointed_to(tmp_path: Path, during, pointed) -> None:
+    scores = [
+        {"event": "eval", "when": when, "loss": loss}
+        for when, loss in (("before", 5.0), ("during", during), ("after", 3.74))
+    ]
+    page = render_html(load_picture(None, write_islands(tmp_path, [step_at(1, 1, 10), *scores])))
+    assert ("yeto export --version best" in page) == pointed
 
 
 def test_the_page_is_self_contained_and_well_formed(tmp_path: Path) -> None:

@@ -6,9 +6,11 @@
 """
 
 import argparse
+import statistics
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,9 @@ from yeto.report.records import clock_text, read_metrics
 _SIGNS = {"join": "▲", "leave": "▼", "lost": "✕", "finish": "■"}
 _SMOOTH_SHARE = 0.06
 _SMOOTH_MIN_POINTS = 24
+# An island was absent if its next point is so many times further away than usual, in both time and
+# tokens, and the run advanced by at least this share meanwhile.
+_GAP_FACTOR, _GAP_SHARE = 5, 0.02
 
 
 @dataclass
@@ -30,6 +35,11 @@ class Curve:
     rates: list[Point] = field(default_factory=list)  # learning rate
     tokens: int = 0
     seconds: float = 0.0
+    breaks: list[int] = field(default_factory=list)  # the points that follow a restart or absence
+
+    def stretches(self, points: list[Point]) -> list[list[Point]]:
+        """`points` or `rates`, cut where the island did not train."""
+        return [points[begin:end] for begin, end in pairwise([0, *self.breaks, len(points)])]
 
 
 @dataclass(frozen=True)
@@ -78,6 +88,7 @@ def load_picture(tape: Path | None, metrics: Sequence[Path]) -> Picture:
         for event in events:
             if event.get("event") == "metric" and isinstance(event.get("data"), dict):
                 objects.setdefault(int(event.get("seat", 0)), []).append(event["data"])
+    _recount_after_restarts(objects)
     curves = [_curve(seat, rows) for seat, rows in sorted(objects.items())]
     end = max((p[0] for c in curves for p in c.points), default=0.0)
     evals = [
@@ -90,6 +101,36 @@ def load_picture(tape: Path | None, metrics: Sequence[Path]) -> Picture:
     return Picture([c for c in curves if c.points], evals, _marks(events, objects), commits)
 
 
+def _recount_after_restarts(objects: dict[int, list[dict[str, Any]]]) -> None:
+    """An island that resumes from an older snapshot sets the run's token count back. Then
+    `tokens_global` is replaced by the sum of all work so far, including what was done twice."""
+    counts = (
+        [row.get("tokens_global") for row in rows if _is_step(row)] for rows in objects.values()
+    )
+    if not any(b < a for some in counts for a, b in pairwise(filter(None, some))):
+        return
+    work = [pair for rows in objects.values() for pair in _work(rows)]
+    total = 0
+    for row, tokens in sorted(work, key=lambda pair: pair[0].get("ts", 0)):
+        total += tokens
+        row["tokens_global"] = total
+
+
+def _is_step(row: dict[str, Any]) -> bool:
+    return "event" not in row and isinstance(row.get("loss"), int | float)
+
+
+def _work(rows: list[dict[str, Any]]) -> Iterator[tuple[dict[str, Any], int]]:
+    """Each object of an island, with the tokens that it trained since the one before."""
+    last = 0
+    for row in rows:
+        if row.get("event") == "resume":
+            last = int(row["tokens"])
+        tokens = int(row.get("tokens", 0)) if _is_step(row) else last
+        yield row, tokens - last if tokens >= last else tokens  # a restart counts from zero
+        last = tokens
+
+
 def _eval_place(row: dict[str, Any], end: float) -> float:
     """In tokens of the run."""
     places = {"before": 0.0, "during": float(row.get("tokens_global", end))}
@@ -99,25 +140,37 @@ def _eval_place(row: dict[str, Any], end: float) -> float:
 def _curve(seat: int, rows: list[dict[str, Any]]) -> Curve:
     curve = Curve(seat)
     stamps = []
-    last = 0
-    for row in rows:
+    step, worked, resumed = 0, 0, False
+    for row, tokens in _work(rows):
         if row.get("event") == "resume":  # what came after the snapshot is trained again
-            last = int(row["tokens"])
             curve.tokens -= int(row.get("lost_tokens", 0))
-        if "event" in row or not isinstance(row.get("loss"), int | float):
+            resumed = True
+        if not _is_step(row):
             continue
-        tokens = int(row.get("tokens", 0))
-        curve.tokens += tokens - last if tokens >= last else tokens  # a restart counts from zero
-        last = tokens
+        if curve.points and (resumed or row.get("step", step + 1) <= step):
+            curve.breaks.append(len(curve.points))
+        step, resumed = row.get("step", step + 1), False
+        curve.tokens += tokens
+        worked += tokens
         # A run's tokens are known to all islands; alone an island's own are the run's.
-        x = float(row.get("tokens_global") or curve.tokens)
+        x = float(row.get("tokens_global") or worked)
         curve.points.append((x, float(row["loss"])))
         curve.rates.append((x, float(row.get("lr", 0.0))))
         if "ts" in row:
             stamps.append(float(row["ts"]))
     if len(stamps) > 1:
         curve.seconds = stamps[-1] - stamps[0]
+    if len(stamps) == len(curve.points) > 2:
+        curve.breaks = sorted({*curve.breaks, *_absences([x for x, _ in curve.points], stamps)})
     return curve
+
+
+def _absences(xs: list[float], stamps: list[float]) -> list[int]:
+    """The points before which the run advanced for long without this island."""
+    tokens, seconds = ([b - a for a, b in pairwise(values)] for values in (xs, stamps))
+    far = max(_GAP_FACTOR * statistics.median(tokens), _GAP_SHARE * xs[-1])
+    long = _GAP_FACTOR * statistics.median(seconds)
+    return [i + 1 for i in range(len(tokens)) if tokens[i] > far and seconds[i] > long]
 
 
 def _marks(events: list[dict[str, Any]], objects: dict[int, list[dict[str, Any]]]) -> list[Mark]:
@@ -166,9 +219,9 @@ def color_of(seat: int) -> str:
 
 
 def rate_curve(picture: Picture) -> tuple[list[Point], float]:
-    """The learning rate, which is one for all islands, and its peak; empty if there was none."""
+    """The learning rate, the same on all islands, and its highest value; empty without one."""
     longest = max((curve.rates for curve in picture.curves), key=len, default=[])
-    peak = max((rate for _, rate in longest), default=0.0)
+    peak = max((rate for curve in picture.curves for _, rate in curve.rates), default=0.0)
     return (thin(longest), peak) if peak > 0 and len(longest) > 1 else ([], 0.0)
 
 
@@ -176,10 +229,12 @@ def loss_report(picture: Picture) -> Report:
     chart = Chart(("tokens trained by the run", "loss"), picture.x_max * 1.02, picture.y_range)
     legend = [("◆ validation loss", INK)] if picture.evals else []
     rates, peak = rate_curve(picture)
-    if rates:  # It has its own scale, from 0 at the bottom to its peak at the top.
-        scaled = [(x, chart.low + rate / peak * (chart.high - chart.low)) for x, rate in rates]
-        name = f"learning rate, peak {peak:.3g}"
-        chart.plot(Line(scaled, SOFT, 1.5, dashes=(1.5, 4), tooltip=name))
+    if rates:  # It has its own scale, from 0 at the bottom to its highest value at the top.
+        name = f"learning rate, highest logged {peak:.3g}"
+        longest = max(picture.curves, key=lambda curve: len(curve.rates))
+        for part in map(thin, longest.stretches(longest.rates)):
+            scaled = [(x, chart.low + rate / peak * (chart.high - chart.low)) for x, rate in part]
+            chart.plot(Line(scaled, SOFT, 1.5, dashes=(1.5, 4), tooltip=name))
         legend.append((f"··· {name}", SOFT))
     for mark in picture.marks:
         _draw_mark(chart, mark)
@@ -201,14 +256,18 @@ def loss_report(picture: Picture) -> Report:
 
 def _draw_curve(chart: Chart, curve: Curve) -> None:
     color, name = color_of(curve.seat), f"island {curve.seat}"
-    raw, smoothed = thin(curve.points), thin(smooth(curve.points))
-    if raw != smoothed:
-        chart.plot(Line(raw, color, opacity=0.28))
-    chart.plot(Line(smoothed, color, 2.2, tooltip=name))
-    for number, (x, y) in enumerate(raw, 1):
+    alone = set()  # A stretch of one point has no line.
+    for part in curve.stretches(curve.points):
+        raw, smoothed = thin(part), thin(smooth(part))
+        if raw != smoothed:
+            chart.plot(Line(raw, color, opacity=0.28))
+        chart.plot(Line(smoothed, color, 2.2, tooltip=name))
+        if len(part) == 1:
+            alone.add(part[0])
+    for number, (x, y) in enumerate(thin(curve.points), 1):
         tooltip = f"{name}, point {number}: loss {y:.4f} at {x:,.0f} tokens"
         at = chart.pixel((x, y))
-        chart.shapes.append(Marker(at, color, hover_only=len(raw) > 1, tooltip=tooltip))
+        chart.shapes.append(Marker(at, color, hover_only=(x, y) not in alone, tooltip=tooltip))
 
 
 def _draw_mark(chart: Chart, mark: Mark) -> None:
@@ -240,6 +299,9 @@ def _facts(picture: Picture) -> list[Fact]:
         before, after = losses["before"], losses["after"]
         change = 100 * (after / before - 1)
         facts.append(Fact(f"{before:.3f} → {after:.3f}", f"validation loss, {change:+.1f} %"))
+    best = min((loss for _, loss, when in picture.evals if when == "during"), default=None)
+    if best is not None and "after" in losses and best <= 0.99 * losses["after"]:
+        facts.append(Fact(f"{best:.3f}", "an earlier version: yeto export --version best"))
     for curve in picture.curves:
         pace = f", {curve.tokens / curve.seconds:,.0f}/s" if curve.seconds > 0 else ""
         work = f"{curve.tokens:,} tokens in {clock_text(curve.seconds)}{pace}"
