@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The demo: two islands on this machine fine-tune a small model on questions about Yeto.
+"""The demo: two islands on this machine teach a small model to route customer messages.
 
     make demo
 
-Starts an ordinary run with `yeto launch`, follows it with `yeto status -o json`, and reports from
-the run's own summary.json. Fails if the run fails, or if the held-out loss falls by less than a
-fifth. Nothing here is known to the product: each step is a command that a user could type.
+Starts an ordinary run with `yeto launch`, follows it with `yeto status -o json`, and asks the model
+with and without the adapter where held-out messages belong. Fails if the run fails, or if the
+accuracy does not rise clearly. The messages and their labels are model-written.
+Nothing here is known to the product: each step is a command that a user could type.
 """
 
 from __future__ import annotations
@@ -17,16 +18,19 @@ import shutil
 import subprocess
 import sys
 import time
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import demo_answers
 import demo_model
+from demo_answers import Answer, is_right
 
 ROOT = Path(__file__).resolve().parent.parent
-DATA = ROOT / "examples" / "data"
-PROMPT = "What is an island in Yeto?"
-DROP_MIN = 0.20
+ROWS = ROOT / "examples" / "data" / "routing.jsonl"
+HELD_OUT = ROWS.with_name("routing_heldout.jsonl")
+# There are four labels, so guessing one gets 25 %.
+ACCURACY_MIN, GAIN_MIN = 0.70, 0.30
+SHOWN, MISTAKES_SHOWN = 5, 2
 NAMES = ["demo", *(f"demo{number}" for number in range(2, 10))]
 NAME_TAKEN = 73
 TERMINAL = ("SUCCEEDED", "STOPPED", "FAILED", "DOWN")
@@ -34,14 +38,6 @@ POLL_SECONDS = 1.0
 LINE_SECONDS = 5.0
 # A status that cannot be read now and then is no failure of the run.
 FAILED_POLLS_MAX = 20
-
-# Small enough for one core per island and about four minutes; everything else is the default.
-TRAINING_FLAGS = [
-    "--seq-len", "256", "--grad-accum", "1", "--micro-batch-size", "1",
-    "--sync-interval-steps", "8", "--fragments", "4", "--total-steps", "32",
-    "--lora-r", "8", "--lora-alpha", "16", "--lora-targets", "all-linear",
-    "--inner-lr", "2e-3", "--eval-every", "50",
-]  # fmt: skip
 
 
 class DemoError(Exception):
@@ -66,9 +62,9 @@ def launch(model: Path, out_root: Path) -> tuple[str, Path]:
     for name in NAMES:
         output = out_root / f"{name}-{stamp}"
         command = [yeto_program(), "launch", "--gpu", "local:1xcpu,local:1xcpu"]
-        command += ["--model", str(model), "--data", str(DATA / "yeto_faq.jsonl")]
-        command += ["--val-data", str(DATA / "yeto_faq_heldout.jsonl"), "--output", str(output)]
-        command += ["--cluster-prefix", name, *TRAINING_FLAGS, "--sample-prompt", PROMPT]
+        command += ["--model", str(model), "--data", str(ROWS)]
+        command += ["--val-data", str(HELD_OUT), "--eval-every", "0"]
+        command += ["--cluster-prefix", name, "--output", str(output)]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode == NAME_TAKEN:
             print(f"demo: the name {name} is taken by a run that is alive; trying the next one")
@@ -100,15 +96,15 @@ def clock(seconds: float) -> str:
 
 
 def progress_line(status: dict[str, Any], seconds: float, width: int = 20) -> str:
-    step, total = status.get("global_step"), status.get("total_steps")
-    share = min(1.0, step / total) if step is not None and total else 0.0
+    share, left = status.get("progress") or 0.0, status.get("eta_s")
     bar = "#" * round(share * width)
     islands = " ".join(
         f"{island.get('id')}:{str(island.get('state', 'unknown')).lower()}"
         for island in status.get("islands", [])
     )
     return (
-        f"[{bar:-<{width}}] {clock(seconds)}  round {number(step)}/{number(total)}  "
+        f"[{bar:-<{width}}] {int(100 * share):3}%  {clock(seconds)}"
+        f"{'' if left is None else f', {clock(left)} left'}  "
         f"loss {number(status.get('loss'), '{:.3f}')}  "
         f"{number(status.get('tokens_per_s'))} tokens/s  islands {islands}"
     )
@@ -153,35 +149,40 @@ def follow(name: str) -> dict[str, Any]:
         time.sleep(POLL_SECONDS)
 
 
-@dataclass(frozen=True)
-class Drop:
-    before: float
-    after: float
-
-    @property
-    def share(self) -> float:
-        return 1.0 - self.after / self.before
-
-
-def heldout_drop(summary: dict[str, Any]) -> Drop:
-    before, after = summary.get("heldout_loss_before"), summary.get("heldout_loss_after")
-    if not isinstance(before, int | float) or not isinstance(after, int | float) or before <= 0:
-        raise DemoError(f"the held-out loss is unknown: before {before}, after {after}")
-    return Drop(float(before), float(after))
+def accuracies(answers: list[Answer]) -> tuple[float, float]:
+    """The shares of right answers before and after training."""
+    before = sum(is_right(one.before, one.expected) for one in answers)
+    after = sum(is_right(one.after, one.expected) for one in answers)
+    return before / len(answers), after / len(answers)
 
 
 def megabytes(value: float | None) -> str:
     return "unknown" if value is None else f"{value / 1e6:.1f} MB"
 
 
-def indent(text: str | None) -> str:
-    return " ".join((text or "unknown").split())
+def answer_lines(answers: list[Answer]) -> list[str]:
+    """The first answers and the first mistakes of the adapter, then the accuracy of all."""
+
+    def judged(answer: str, expected: str) -> str:
+        return f"{'right' if is_right(answer, expected) else 'wrong'}  {' '.join(answer.split())}"
+
+    mistakes = [one for one in answers[SHOWN:] if not is_right(one.after, one.expected)]
+    lines = []
+    for one in answers[:SHOWN] + mistakes[:MISTAKES_SHOWN]:
+        lines += [
+            f'"{one.message}"  ({one.expected})',
+            f"  before       {judged(one.before, one.expected)}",
+            f"  after        {judged(one.after, one.expected)}",
+        ]
+    before, after = accuracies(answers)
+    exact = f"exact answers to {len(answers)} held-out messages"
+    return [*lines, "", f"Accuracy       {before:.0%} → {after:.0%}  ({exact})"]
 
 
-def report(summary: dict[str, Any], drop: Drop) -> list[str]:
+def run_lines(summary: dict[str, Any]) -> list[str]:
+    losses = (number(summary.get(f"heldout_loss_{when}"), "{:.3f}") for when in ("before", "after"))
     lines = [
-        "",
-        f"Held-out loss  {drop.before:.3f} → {drop.after:.3f}  ({-drop.share:+.0%})",
+        f"Held-out loss  {' → '.join(losses)}",
         f"Training       {number(summary.get('train_seconds'))} s, "
         f"{number(summary.get('tokens'))} tokens, {number(summary.get('commits'))} commits",
     ]
@@ -191,14 +192,7 @@ def report(summary: dict[str, Any], drop: Drop) -> list[str]:
             f"{number(island.get('pushes'))} pushes, {megabytes(island.get('bytes_pushed'))} "
             f"pushed, {megabytes(island.get('bytes_received'))} received"
         )
-    lines += [
-        "",
-        f"Asked          {summary.get('prompt') or PROMPT}",
-        f"  before       {indent(summary.get('sample_before'))}",
-        f"  after        {indent(summary.get('sample_after'))}",
-        "",
-    ]
-    return lines
+    return [*lines, ""]
 
 
 def run_folder(name: str) -> Path:
@@ -243,11 +237,14 @@ def run_demo() -> None:
         summary = json.loads((output / "summary.json").read_text())
     except (OSError, ValueError) as error:
         raise DemoError(f"the run delivered no readable summary: {error}") from error
-    drop = heldout_drop(summary)
-    print("\n".join(report(summary, drop) + files(name, output)))
-    if drop.share < DROP_MIN:
+    print("\nAsking the model with and without the adapter\n", flush=True)
+    answers = demo_answers.ask(model, output, HELD_OUT)
+    print("\n".join(answer_lines(answers) + run_lines(summary) + files(name, output)))
+    before, after = accuracies(answers)
+    if after < max(ACCURACY_MIN, before + GAIN_MIN):
         raise DemoError(
-            f"the held-out loss fell by {drop.share:.1%}, expected at least {DROP_MIN:.0%}"
+            f"the accuracy went from {before:.0%} to {after:.0%}; expected at least "
+            f"{ACCURACY_MIN:.0%}, and {100 * GAIN_MIN:.0f} points more than before"
         )
 
 

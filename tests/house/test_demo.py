@@ -61,13 +61,13 @@ SUMMARY = {
         {"id": 0, "tokens": 20480, "pushes": 36, "bytes_pushed": 4e6, "bytes_received": 5e6},
         {"id": 1, "tokens": 20480, "pushes": 35, "bytes_pushed": 4e6, "bytes_received": None},
     ],
-    "prompt": "What is an island?",
-    "sample_before": "An island is land.",
-    "sample_after": "An island is one\ntraining job.",
 }
-RUNNING = {"state": "RUNNING", "global_step": 9, "total_steps": 36, "loss": None,
+# Message, expected answer, and the answers before and after training.
+RIGHT = ["Where is my parcel?", "delivery", "I am\nsorry", "delivery"]
+WRONG = ["I forgot my password.", "account", "Account.", "billing"]
+RUNNING = {"state": "RUNNING", "progress": 0.25, "eta_s": 75, "loss": None,
            "tokens_per_s": 170.2, "islands": [{"id": 0, "state": "RUNNING"}]}  # fmt: skip
-DONE = RUNNING | {"state": "SUCCEEDED", "exit": 0, "global_step": 36}
+DONE = RUNNING | {"state": "SUCCEEDED", "exit": 0, "progress": 1.0, "eta_s": None}
 
 
 class Demo:
@@ -82,6 +82,7 @@ class Demo:
             "taken": [],
             "launch": 0,
             "summary": SUMMARY,
+            "answers": [RIGHT] * 9 + [WRONG],
             "status": [RUNNING, DONE],
         }
 
@@ -90,6 +91,8 @@ class Demo:
         code = (
             "import sys, pathlib; sys.path.insert(0, sys.argv[1]); import demo\n"
             "demo.ROOT = pathlib.Path(sys.argv[2]); demo.POLL_SECONDS = 0.01\n"
+            f"answers = [demo.Answer(*one) for one in {self.play['answers']!r}]\n"
+            "demo.demo_answers.ask = lambda *_: answers\n"
             "demo.demo_model.fetch = lambda: pathlib.Path('model'); sys.exit(demo.main())\n"
         )
         command = [sys.executable, "-c", code, str(ROOT / "scripts"), str(self.folder)]
@@ -117,18 +120,19 @@ def demo(tmp_path: Path) -> Demo:
     return Demo(tmp_path)
 
 
-def test_shows_losses_samples_and_bytes_per_island(demo: Demo) -> None:
+def test_shows_accuracy_answers_and_bytes_per_island(demo: Demo) -> None:
     code, text = demo.run()
     assert code == 0, text
     for part in (
-        "3.000 → 2.100  (-30%)",
+        "3.000 → 2.100",
+        "Accuracy       10% → 90%  (exact answers to 10 held-out messages)",
         "36 commits",
         "island 0     20,480 tokens, 36 pushes, 4.0 MB pushed, 5.0 MB received",
         "island 1     20,480 tokens, 35 pushes, 4.0 MB pushed, unknown received",
-        "before       An island is land.",
-        "after        An island is one training job.",
+        "before       wrong  I am sorry\n  after        right  delivery",
+        "before       right  Account.\n  after        wrong  billing",
         "summary.json",
-        "round 9/36  loss unknown  170 tokens/s  islands 0:running",
+        ", 1:15 left  loss unknown  170 tokens/s  islands 0:running",
     ):
         assert part in text
 
@@ -147,7 +151,7 @@ def test_terminal_gets_one_redrawn_line(demo: Demo) -> None:
             pass
     errors = process.communicate(timeout=60)[1]
     assert process.returncode == 0, errors
-    progress = [line for line in text.split("\r\n") if "round 36/36" in line]
+    progress = [line for line in text.split("\r\n") if "100%" in line]
     assert len(progress) == 1 and progress[0].count("\r") >= 4
 
 
@@ -167,17 +171,31 @@ def test_takes_the_next_name_if_one_is_alive(demo: Demo) -> None:
     assert demo.calls()[-1][:2] == ["status", "demo3"]
 
 
-def test_loss_that_falls_too_little_is_a_failure(demo: Demo) -> None:
-    demo.play["summary"] = SUMMARY | {"heldout_loss_after": 2.41}
+@pytest.mark.parametrize(
+    ("answers", "said"),
+    [
+        ([RIGHT] * 6 + [["?", "account", "", ""]] * 4, "from 0% to 60%"),
+        ([RIGHT] * 2 + [["?", "account", "account", "account"]] * 8, "from 80% to 100%"),
+    ],
+)
+def test_accuracy_that_does_not_rise_clearly_is_a_failure(demo: Demo, answers, said) -> None:
+    demo.play["answers"] = answers
     code, text = demo.run()
-    assert code == 1
-    assert "fell by 19.7%, expected at least 20%" in text
+    assert code == 1 and said in text
 
 
-def test_unknown_loss_is_a_failure(demo: Demo) -> None:
+def test_no_held_out_message_is_trained() -> None:
+    trained, held_out = (
+        {json.loads(line)["messages"][1]["content"] for line in file.read_text().splitlines()}
+        for file in sorted((ROOT / "examples" / "data").glob("routing*.jsonl"))
+    )
+    assert (len(trained), len(held_out), trained & held_out) == (160, 40, set())
+
+
+def test_unknown_loss_is_shown_as_unknown(demo: Demo) -> None:
     demo.play["summary"] = SUMMARY | {"heldout_loss_after": None}
     code, text = demo.run()
-    assert code == 1 and "the held-out loss is unknown" in text
+    assert code == 0 and "3.000 → unknown" in text
 
 
 def test_failed_run_is_a_failure(demo: Demo) -> None:
@@ -215,7 +233,7 @@ def test_ctrl_c_tells_how_to_go_on(demo: Demo) -> None:
     process = demo.start()
     assert process.stdout
     for line in process.stdout:
-        if "round 9/36" in line:
+        if " 25%" in line:
             break
     process.send_signal(signal.SIGINT)
     rest = process.communicate(timeout=60)[0]
