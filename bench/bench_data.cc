@@ -77,7 +77,7 @@ std::shared_ptr<const Samples> samples_of(const testing_caches::Folder& folder, 
   return *Samples::make(*TokenCache::open(path), {kSeqLen, Overlong::kDrop, false, {}});
 }
 
-std::unique_ptr<Plan> plan_of(std::shared_ptr<const Samples> samples, std::uint64_t epochs = 1) {
+std::unique_ptr<Plan> plan_of(std::shared_ptr<const Samples> samples, double epochs = 1) {
   PlanOptions options;
   options.epochs = epochs;
   return std::move(*Plan::make(std::move(samples), options));

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cmath>
 #include <cstdio>
 
 #include "verbs.h"
@@ -11,6 +12,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/terminal.h"
 #include "yeto/fleet/ops/follow.h"
+#include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/view/run_view.h"
 
 namespace yeto::apps {
@@ -38,12 +40,14 @@ TableRow run_row(const RunStatus& run) {
           shown(run.loss, 4),
           shown(run.tokens_per_s, 0),
           shown(run.usd_h, 2),
-          shown(run.spent_usd, 2)};
+          shown(run.spent_usd, 2),
+          run.progress ? strf("{:.0f}%", std::floor(100 * *run.progress + 1e-6)) : "-",
+          run.eta_s ? human_seconds(*run.eta_s) : "-"};
 }
 
 std::string runs_table(const std::vector<RunStatus>& runs) {
-  Table rows = {
-      {"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS", "TOKENS/S", "$/H", "SPENT"}};
+  Table rows = {{"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS", "TOKENS/S", "$/H",
+                 "SPENT", "PROGRESS", "ETA"}};
   for (const RunStatus& run : runs) {
     rows.push_back(run_row(run));
   }
@@ -69,6 +73,12 @@ std::string details(const RunStatus& run) {
   }
   if (!run.artifact.empty()) {
     out += strf("  artifact: {}\n", run.artifact);
+    if (const auto better = fleet::read_better_version(run.paths.artifacts() / "summary.json")) {
+      out += strf(
+          "  an earlier version has a lower validation loss ({:.4f}, not {:.4f}); to save it:\n"
+          "  yeto export {} --version best --out DIR\n",
+          better->best, better->delivered, run.name);
+    }
   }
   for (const IslandStatus& line : run.islands) {
     const std::string tail =

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """One pass over the rows by one trainer, on one thread and in a process of its own.
 
-    python -m bench.sft.arms yeto|trl|trl-unpacked MODEL ROWS OUT
+    python -m bench.sft.arms yeto|trl|trl-unpacked|trl-default MODEL ROWS OUT
 
 Leaves OUT/adapter and OUT/result.json. Time is that of the steps alone; memory is the largest
 resident size of the whole process.
@@ -23,13 +23,13 @@ import torch
 from peft import LoraConfig
 from transformers import AutoModelForCausalLM, PreTrainedTokenizerFast
 
-from bench.sft.rows import MARKED_TEMPLATE, SEQ_LEN
+from bench.sft.rows import MARKED_TEMPLATE, SEQ_LEN, Row
 from yeto.learner.lora_init import initial_values
-from yeto.learner.schedule import RAMP_STEPS
 
 STEP_BINS = 2
 UNPACKED_ROWS = 4  # more rows a pass would need more padding
 RATE = 3e-4
+WARMUP_STEPS = 20
 
 
 @contextmanager
@@ -55,8 +55,8 @@ def train_yeto(base: str, rows: str, out: Path) -> dict[str, float]:
     flags = [
         "--model", base, "--data", rows, "--out-dir", out, "--cache-dir", out.parent / "cache",
         "--seq-len", SEQ_LEN, "--micro-batch-size", STEP_BINS, "--grad-accum", 1, "--epochs", 1,
-        "--inner-lr", RATE, "--schedule", "constant", "--warmup", 0, "--threads", 1,
-        "--gradient-checkpointing", "on", "--device", "cpu",
+        "--inner-lr", RATE, "--schedule", "constant", "--warmup-steps", WARMUP_STEPS,
+        "--gradient-checkpointing", "on", "--device", "cpu", "--threads", 1,
     ]  # fmt: skip
     begin = time.perf_counter()
     with watched(model, "_load") as load, watched(island.Loop, "run") as steps:
@@ -74,7 +74,7 @@ def train_trl(base: str, rows: str, out: Path, packing: bool) -> dict[str, float
     from datasets import Dataset
     from trl import SFTConfig, SFTTrainer
 
-    data = Dataset.from_list([json.loads(line) for line in Path(rows).read_text().splitlines()])
+    data = Dataset.from_list(read_rows(rows))
     config = SFTConfig(
         output_dir=str(out), use_cpu=True, bf16=False, max_length=SEQ_LEN, packing=packing,
         per_device_train_batch_size=STEP_BINS if packing else UNPACKED_ROWS,
@@ -86,9 +86,7 @@ def train_trl(base: str, rows: str, out: Path, packing: bool) -> dict[str, float
         config,
         train_dataset=data,
         processing_class=marked_tokenizer(base),
-        peft_config=LoraConfig(
-            r=16, lora_alpha=32, target_modules="all-linear", task_type="CAUSAL_LM"
-        ),
+        peft_config=lora_config(),
     )
     # The same first values and the same rates as Yeto's.
     for name, tensor in trainer.model.named_parameters():
@@ -96,7 +94,7 @@ def train_trl(base: str, rows: str, out: Path, packing: bool) -> dict[str, float
             first = initial_values(0, name.replace(".default", ""), tuple(tensor.shape))
             tensor.data.copy_(torch.from_numpy(first))
     trainer.lr_scheduler = torch.optim.lr_scheduler.LambdaLR(
-        trainer.create_optimizer(), lambda step: min(1.0, (step + 1) / RAMP_STEPS)
+        trainer.create_optimizer(), lambda step: min(1.0, (step + 1) / WARMUP_STEPS)
     )
     labels = (batch["labels"][:, 1:] for batch in trainer.get_train_dataloader())
     targets = sum(int((some != -100).sum()) for some in labels)
@@ -107,6 +105,37 @@ def train_trl(base: str, rows: str, out: Path, packing: bool) -> dict[str, float
     return {"steps": done.global_step, "targets": targets, "seconds": done.metrics["train_runtime"]}
 
 
+def train_trl_default(base: str, rows: str, out: Path) -> dict[str, float]:
+    """TRL's own batch, epochs and schedule, with Yeto's rate, adapter and loss on answers only.
+    Gradient checkpointing would change only the time."""
+    from datasets import Dataset
+    from trl import SFTConfig, SFTTrainer
+
+    config = SFTConfig(
+        output_dir=str(out), use_cpu=True, bf16=False, gradient_checkpointing=False,
+        assistant_only_loss=True, learning_rate=RATE,
+        save_strategy="no", report_to="none", disable_tqdm=True,
+    )  # fmt: skip
+    trainer = SFTTrainer(
+        AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32),
+        config,
+        train_dataset=Dataset.from_list(read_rows(rows)),
+        processing_class=marked_tokenizer(base),
+        peft_config=lora_config(),
+    )
+    done = trainer.train()
+    trainer.model.save_pretrained(out / "adapter")
+    return {"steps": done.global_step}
+
+
+def read_rows(file: str) -> list[Row]:
+    return [json.loads(line) for line in Path(file).read_text().splitlines()]
+
+
+def lora_config() -> LoraConfig:
+    return LoraConfig(r=16, lora_alpha=32, target_modules="all-linear", task_type="CAUSAL_LM")
+
+
 def marked_tokenizer(base: str | Path) -> Any:
     """As tokenizer.json has it: the class that AutoTokenizer chooses cuts numbers another way."""
     return PreTrainedTokenizerFast.from_pretrained(base, chat_template=MARKED_TEMPLATE)
@@ -115,9 +144,12 @@ def marked_tokenizer(base: str | Path) -> Any:
 def main() -> None:
     arm, base, rows, folder = sys.argv[1:]
     out = Path(folder)
-    torch.set_num_threads(1)
+    if arm != "trl-default":  # which is not timed
+        torch.set_num_threads(1)
     if arm == "yeto":
         result = train_yeto(base, rows, out)
+    elif arm == "trl-default":
+        result = train_trl_default(base, rows, out)
     else:
         result = train_trl(base, rows, out, packing=arm == "trl")
     # Not getrusage: that counts what the parent had when it started this process.

@@ -66,25 +66,35 @@ class Contest:
         print(f"held-out loss: untrained {before:.4f}, yeto {ours:.4f}, trl {theirs:.4f}")
         print_figure(Figure(name, "% from TRL", limit=0.5, aim=0.1), [100 * abs(ours / theirs - 1)])
 
-    @torch.no_grad()
     def _loss(self, arm: str | None) -> float:
-        model = AutoModelForCausalLM.from_pretrained(self._base, dtype=torch.float32)
-        if arm is not None:
-            model = PeftModel.from_pretrained(model, self._folder / f"{arm}-0" / "adapter")
-        total = count = 0.0
-        for row in map(self._encode, self._held_out):
-            ids, mask = row["input_ids"], row["assistant_masks"]
-            total += float(model(ids, labels=ids.where(mask == 1, -100)).loss * mask.sum())
-            count += int(mask.sum())
-        return total / count
+        adapter = None if arm is None else self._folder / f"{arm}-0" / "adapter"
+        return held_out_loss(self._base, adapter, self._held_out)
 
     def _encode(self, row: Row) -> Any:
-        return self._tokenizer.apply_chat_template(
-            row["messages"], return_assistant_tokens_mask=True, return_tensors="pt"
-        )
+        return encode(self._tokenizer, row)
 
     def _length(self, row: Row) -> int:
         return int(self._encode(row)["input_ids"].numel())
+
+
+def encode(tokenizer: Any, row: Row) -> Any:
+    return tokenizer.apply_chat_template(
+        row["messages"], return_assistant_tokens_mask=True, return_tensors="pt"
+    )
+
+
+@torch.no_grad()
+def held_out_loss(base: Path, adapter: Path | None, rows: list[Row]) -> float:
+    """The mean over the answers' tokens, by plain Transformers and PEFT."""
+    model = AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32)
+    if adapter is not None:
+        model = PeftModel.from_pretrained(model, adapter)
+    tokenizer, total, count = marked_tokenizer(base), 0.0, 0
+    for row in (encode(tokenizer, row) for row in rows):
+        ids, mask = row["input_ids"], row["assistant_masks"]
+        total += float(model(ids, labels=ids.where(mask == 1, -100)).loss * mask.sum())
+        count += int(mask.sum())
+    return total / count
 
 
 def run(*words: object) -> str:

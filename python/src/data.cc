@@ -358,8 +358,9 @@ void construct_plan(PyPlan* self, const PyCache& cache, std::uint64_t seed, std:
                     const std::string& overlong, bool packing, std::uint32_t lookahead,
                     std::uint32_t batch, std::optional<std::vector<double>> weights,
                     std::optional<std::vector<std::uint32_t>> repeats, std::uint64_t epoch_rows,
-                    std::uint32_t seat, std::uint32_t seats, std::uint64_t epochs, bool validation,
-                    std::optional<std::uint32_t> source, bool strict, nb::object next_rows) {
+                    std::uint32_t seat, std::uint32_t seats, double epochs, bool validation,
+                    std::optional<std::uint32_t> source, bool strict, nb::object next_rows,
+                    std::uint32_t bin_tokens) {
   const std::optional<Overlong> policy = overlong_of(overlong);
   if (!policy) {
     raise_error(data_error_type,
@@ -377,6 +378,7 @@ void construct_plan(PyPlan* self, const PyCache& cache, std::uint64_t seed, std:
   options.seat = seat;
   options.seats = seats;
   options.epochs = epochs;
+  options.bin_tokens = bin_tokens;
   new (self) PyPlan(cache, {seq_len, *policy, validation, source, strict}, std::move(options),
                     std::move(next_rows));
 }
@@ -389,7 +391,7 @@ void bind_plan(nb::module_& module) {
            nb::arg("repeats").none() = nb::none(), nb::arg("epoch_rows") = 0, nb::arg("seat") = 0,
            nb::arg("seats") = 1, nb::arg("epochs") = 1, nb::arg("validation") = false,
            nb::arg("source").none() = nb::none(), nb::arg("strict") = false,
-           nb::arg("next_rows").none() = nb::none())
+           nb::arg("next_rows").none() = nb::none(), nb::arg("bin_tokens") = 0)
       .def_prop_ro("rows", [](const PyPlan& self) { return self.plan().rows(); })
       .def_prop_ro("lengths", &PyPlan::lengths)
       .def_prop_ro("sources", &PyPlan::sources)

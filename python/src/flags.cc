@@ -81,10 +81,13 @@ nb::object typed_value(const FlagSpec& flag, const config::FlagValues& values) {
       break;
   }
   if (!number_of(text)) {
-    return text == "auto" ? nb::none() : nb::cast(text);
+    return text == "auto" && !flag.preset.empty() ? nb::none() : nb::cast(text);
   }
   const bool whole = flag.type == FlagType::kInt || flag.type == FlagType::kIntOr ||
                      flag.type == FlagType::kCount || flag.type == FlagType::kBytesOr;
+  if (flag.name == "epochs" && text.find_first_not_of("0123456789") == text.npos) {
+    return nb::cast(values.integer(flag.name));
+  }
   return whole ? nb::cast(values.integer(flag.name)) : nb::cast(values.number(flag.name));
 }
 

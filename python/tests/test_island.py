@@ -279,7 +279,7 @@ def test_a_smaller_micro_batch_after_a_snapshot_keeps_the_steps(lab: Lab) -> Non
 
 
 def test_the_last_version_may_be_the_best(lab: Lab, judged: tuple[str, str]) -> None:
-    rows = lab.run(*judged, "--local-steps", "4", "--eval-every", "50")
+    rows = lab.run(*judged, "--local-steps", "4", "--eval-every", "50", "--inner-lr", "0.001")
     best = json.loads((lab.out / "best" / "adapter" / "yeto_manifest.json").read_text())
     assert rows[-1]["when"] == "after" and best["score"]["eval_loss"] == rows[-1]["loss"]
 

@@ -175,10 +175,10 @@ def test_a_late_island_takes_the_rate_of_the_others() -> None:
     assert late.rate(10) == early.rate(10) == pytest.approx(0.25)
 
 
-def test_moments_that_begin_anew_get_a_ramp() -> None:
-    fresh = Schedule(
-        parse(["--model", "m", "--data", "d", "--out-dir", "o", "--inner-lr", "1"]), Budget()
-    )
+def test_only_runs_of_the_first_release_get_a_ramp_on_top_of_the_schedule() -> None:
+    line = ["--model", "m", "--data", "d", "--out-dir", "o", "--inner-lr", "1"]
+    assert rates_of(Schedule(parse(line), Budget()), 2) == [1, 1]
+    fresh = Schedule(parse([*line, "--recipe-version", "1"]), Budget())
     rates = []
     for _ in range(RAMP_STEPS + 2):
         rates.append(fresh.rate(1))

@@ -137,7 +137,7 @@ def test_tokens_may_have_a_unit(text: str, tokens: int) -> None:
 
 def test_defaults() -> None:
     got = options()
-    assert (got.seq_len, got.micro_batch_size, got.grad_accum, got.lora_r) == (2048, None, 4, 16)
+    assert (got.seq_len, got.micro_batch_size, got.grad_accum, got.lora_r) == (2048, None, None, 16)
     assert (got.lora_alpha, got.inner_lr, got.clip, got.warmup) == (32.0, 3e-4, 1.0, 0.03)
     assert (got.fragments, got.matrix_merge, got.nan_policy, got.seats) == (8, "rda", "skip", 1)
 

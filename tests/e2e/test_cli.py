@@ -27,6 +27,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 STATUS_KEYS = [
     "schema", "name", "run_id", "state", "phase", "exit", "global_step", "total_steps", "loss",
     "tokens_per_s", "usd_per_h", "spent_usd", "checked_at", "age_s", "islands", "warnings",
+    "progress", "eta_s",
 ]  # fmt: skip
 ISLAND_KEYS = [
     "id", "state", "name", "attempt", "offer",

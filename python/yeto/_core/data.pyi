@@ -141,11 +141,12 @@ class Plan:
         epoch_rows: int = 0,
         seat: int = 0,
         seats: int = 1,
-        epochs: int = 1,
+        epochs: float = 1,
         validation: bool = False,
         source: int | None = None,
         strict: bool = False,
         next_rows: Callable[[int, int], tuple[int, int, int, int]] | None = None,
+        bin_tokens: int = 0,
     ) -> None:
         """Applies the length policy and prepares the order. Raises `DataError`.
 
@@ -156,6 +157,8 @@ class Plan:
         `source`: only one. `strict` refuses data of which a row has to leave. `next_rows` is
         `Boundary.request_rows` where the syncer leases positions; without it the island has those
         that leave `seat` when divided by `seats`. With several ranks each must return the same.
+        With `bin_tokens` a bin is filled only up to so many tokens; without `packing` it then holds
+        samples of similar lengths, whose padding counts too.
         """
     @property
     def rows(self) -> int:

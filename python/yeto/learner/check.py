@@ -4,9 +4,10 @@
 from typing import Any
 
 from yeto.learner.base import BaseFolder
-from yeto.learner.dataset import check_share, open_dataset, plan, planned_steps, step_bins
+from yeto.learner.dataset import check_share, open_dataset, plan
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
+from yeto.learner.step_size import plan_training
 from yeto.learner.stop_tokens import trained_stop_ids
 
 LISTED = 20
@@ -16,10 +17,12 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
     """The yeto.check/1 report of a text model and its data. Raises YetoError if a run would be
     refused. The token cache that it builds is the one that the islands will train from."""
     data = open_dataset(options, base.path)
-    trained = plan(options, data, options.packing != "off")
+    packing = options.packing != "off"
+    trained = plan(options, data, packing)
     lengths = trained.lengths
     check_share(options, lengths["samples"])
-    survey = trained.survey()
+    training = plan_training(options, data, trained, packing)
+    options, survey = training.options, training.survey
     without, listed = _without_target(data.summary, lengths)
     findings = {
         "schema": "yeto.check/1",
@@ -35,7 +38,9 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "targets": lengths["sample_targets"],
         "bins": survey["bins"],
         "fill": survey["fill"],
-        "steps": planned_steps(options, survey, step_bins(options, survey)),
+        "steps": training.steps,
+        "epochs": options.epochs,
+        "training": training.describe(),
         "mask_method": data.summary["mask_method"],
         "stop_ids": trained_stop_ids(options, base, data),
         "seq_len": options.seq_len,
@@ -51,7 +56,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "model_parameters": base.parameters,
         "vocabulary": base.vocabulary,
         "max_length": base.config.get("max_position_embeddings"),
-        "warnings": data.summary["warnings"],
+        "warnings": [*data.summary["warnings"], *training.warnings()],
     }
     if options.resume_from is not None:  # launch compares this with the parent's manifest
         findings["recipe"] = {

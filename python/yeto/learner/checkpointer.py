@@ -5,7 +5,6 @@ import json
 import os
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -194,18 +193,16 @@ class Checkpointer:
         return copies is None or 2 * copies.seconds < seconds
 
 
-def with_saved_rules(options: Options) -> Options:
-    """`options` with the --recipe-version of the snapshot that the island will resume from."""
+def saved_recipe_version(options: Options) -> int:
+    """The --recipe-version of the snapshot that the island will resume from, or else the flag's."""
     own = [path for _, path in snapshot.folders(Path(options.out_dir) / FOLDER)]
     for path in [Path(options.resume_from)] if options.resume_from else own:
         try:
             manifest = parse_json((path / snapshot.MANIFEST).read_text(encoding="utf-8"))
-            version = manifest.get("flags", {}).get("recipe_version", "1")
-        except (OSError, ValueError, AttributeError):
+            return int(manifest.get("flags", {}).get("recipe_version", 1))
+        except (OSError, ValueError, TypeError, AttributeError):
             continue  # `Checkpointer.find` reports what is wrong with it.
-        options = replace(options, recipe=options.recipe | {"recipe_version": version})
-        break
-    return options
+    return options.recipe_version
 
 
 def exchange_in(state: State) -> Exchange:

@@ -14,6 +14,7 @@ from yeto.errors import YetoError
 from yeto.learner.options import Options
 
 _LISTED = 3
+FULL_GRAD_ACCUM = 4  # What --grad-accum auto is for a large data set.
 
 
 @dataclass(frozen=True)
@@ -128,6 +129,7 @@ def plan(
     packing: bool,
     *,
     batch: int = 1,
+    sequence_tokens: int = 0,
     share: tuple[int, int] = (0, 1),
     leases: Callable[[int, int], tuple[int, int, int, int]] | None = None,
     validation: bool = False,
@@ -146,9 +148,10 @@ def plan(
         packing=packing,
         lookahead=options.pack_lookahead,
         batch=batch,
+        bin_tokens=sequence_tokens,
         seat=seat,
         seats=seats,
-        epochs=1 if validation else options.epochs or 0,
+        epochs=1 if validation or options.epochs == "auto" else options.epochs or 0,
         validation=validation,
         strict=not validation and "strict" in options.recipe,
         source=source,
@@ -160,7 +163,9 @@ def plan(
 def step_bins(options: Options, survey: dict[str, Any]) -> int:
     """Bins of a step on all ranks; what has fewer than that trains with what there is. `survey` is
     that of a plan."""
-    wanted = (options.micro_batch_size or 1) * options.grad_accum * options.ranks
+    wanted = (
+        (options.micro_batch_size or 1) * (options.grad_accum or FULL_GRAD_ACCUM) * options.ranks
+    )
     if options.batch_tokens is not None:
         wanted = -(-options.batch_tokens * survey["bins"] // survey["tokens"])
     return int(max(1, min(wanted, survey["bins"] // options.seats)))
@@ -173,7 +178,7 @@ def planned_steps(options: Options, survey: dict[str, Any], size: int) -> int | 
     if options.local_steps is not None:
         limits.append(options.local_steps)
     if options.epochs is not None:
-        bins = max(options.epochs, -(-survey["bins"] * options.epochs // options.seats))
+        bins = math.ceil(options.epochs * max(1, survey["bins"] / options.seats))
         limits.append(-(-bins // size))
     if options.tokens is not None:
         of_step = survey["tokens"] / survey["bins"] * size * options.seats

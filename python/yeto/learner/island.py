@@ -2,6 +2,7 @@
 """An island from its flags to its published adapter, in the order in which it happens."""
 
 import gc
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,8 +15,8 @@ from yeto.learner.checkpointer import (
     PARAMS,
     Checkpointer,
     exchange_in,
+    saved_recipe_version,
     trainer_state_in,
-    with_saved_rules,
 )
 from yeto.learner.evaluator import Evaluator
 from yeto.learner.exchange import Alone, Boundary, Exchange, connect
@@ -30,6 +31,7 @@ from yeto.learner.recipe import contract, recipe
 from yeto.learner.schedule import Budget, Schedule
 from yeto.learner.signals import PREEMPTED, Preempted, StopRequest
 from yeto.learner.snapshot import State
+from yeto.learner.step_size import StepSize
 from yeto.learner.trainer import Score, Trainer
 
 
@@ -49,13 +51,13 @@ def run_island(options: Options, arguments: Sequence[str] = ()) -> int:
     stop = StopRequest(options.preempt_grace)
     stop.install(ignore=follows())
     if options.syncer is None and not (options.epochs or options.tokens or options.local_steps):
-        options = replace(options, epochs=1)  # alone nobody else would end the run
+        options = replace(options, epochs="auto")  # alone nobody else would end the run
     metrics = _open_metrics(None if follows() else Path(options.out_dir))
     ranks, failed = Ranks(), True
     try:
         ranks = backend.start_ranks(options, arguments)
         options = replace(options, ranks=ranks.size)  # torchrun may have said so
-        options = replace(options, recipe=ranks.share(with_saved_rules(options).recipe))
+        options = options.with_recipe_version(ranks.share(saved_recipe_version(options)))
         if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
             log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
         log.info(f"loading model {options.model} and the data")
@@ -80,7 +82,7 @@ class Island:
     """One island's run once everything is loaded. Each method is called once, in this order."""
 
     def __init__(self, options: Options, trainer: Trainer, process: Process) -> None:
-        self._options = options
+        self._options = options = replace(options, epochs=trainer.data.training.options.epochs)
         self._trainer = trainer
         self._parameters = parameters = trainer.parameters()
         self._ranks = ranks = process.ranks
@@ -109,6 +111,9 @@ class Island:
             trainer.load_state_dict(trainer_state_in(state, parameters.names, ranks.rank))
             if state.facts:
                 self._loop.restore(state.facts)
+                if sequences := state.facts.get("bins_per_step"):
+                    size = StepSize(sequences, state.facts.get("sequence_tokens", 0))
+                    trainer.data.keep_step_size(size)
                 self._cursor = state.facts["cursor"]
                 self._exchange = exchange_in(state)
                 self._note_resume(state)
@@ -120,11 +125,14 @@ class Island:
         targets = self._trainer.contents().targets
         lora = f", LoRA target modules: {', '.join(targets)}" if targets else ""
         log.info(f"learning rate {options.inner_lr:g}, weight decay {options.weight_decay:g}{lora}")
-        steps = data.planned_steps(data.step_size)
+        steps, size = data.training.steps, data.training.size.sequences
         log.info(
             f"optimizer steps: {'unknown' if steps is None else f'{steps:,}'}, batch size "
-            f"{data.step_size}, a snapshot every {max(APART_S, options.snapshot_every):g} s"
+            f"{size}, a snapshot every {max(APART_S, options.snapshot_every):g} s"
         )
+        log.info(f"training: {data.training.describe()}")
+        for warning in data.training.warnings():
+            log.warning(warning)
 
     def _note_resume(self, state: State) -> None:
         steps, tokens = self._checkpointer.lost or (None, None)
@@ -196,12 +204,11 @@ class Island:
     def _steps(self, boundary: Boundary, ready: dict[str, Any]) -> End:
         options, data = self._options, self._trainer.data
         seat, leased = int(ready["seat"]), ready["data_leases"]
-        size = self._loop.step_bins or data.step_size
         leases = boundary.request_rows if leased else None
-        feed = data.feed(size, (seat % options.seats, options.seats), leases)
+        feed = data.feed((seat % options.seats, options.seats), leases)
         if self._cursor is not None:
             feed.go_on(self._cursor, positions=not leased)
-        steps = data.planned_steps(size)
+        steps, size = data.training.steps, feed.size
         every = log_interval(options.log_every, steps)
         progress = Progress(steps, done=self._loop.counts.steps, every=every)
         try:
@@ -252,7 +259,7 @@ class Island:
         if options.tokens is not None:
             limits.append(options.tokens)
         if options.epochs is not None:
-            limits.append(options.epochs * self._trainer.data.epoch_tokens)
+            limits.append(math.ceil(options.epochs * self._trainer.data.training.survey["tokens"]))
         return Budget(min(limits, default=None), options.local_steps)
 
     def _keep_last(self) -> None:

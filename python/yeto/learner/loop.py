@@ -68,11 +68,11 @@ class Loop:
         self._run_tokens = 0
         self._loss = 0.0  # of training, a moving mean
         self._enough = False
+        self._complete = False  # all that was planned is trained
         self.counts = Counts()
         self._feed: Feed | None = None
         self._boundary: Boundary | None = None
         self._kept = Counts()  # of the newest snapshot
-        self.step_bins: int | None = None  # with which the island began, if it goes on
 
     def state(self) -> dict[str, Any]:
         """What a snapshot keeps of the loop; plain values."""
@@ -85,6 +85,7 @@ class Loop:
             "judge": self._tools.evaluator.state() if self._tools.evaluator else None,
             "cursor": self._feed.cursor() if self._feed else None,
             "bins_per_step": self._feed.size if self._feed else None,
+            "sequence_tokens": self._tools.trainer.data.training.size.sequence_tokens,
         }
 
     def restore(self, state: dict[str, Any]) -> None:
@@ -94,7 +95,6 @@ class Loop:
         self._tools.schedule.restore(state["schedule"])
         self._window = Window.restored(state["window"])
         self._loss = float(state["loss"])
-        self.step_bins = state.get("bins_per_step")
         if self._tools.evaluator and state["judge"]:
             self._tools.evaluator.restore(state["judge"])
 
@@ -103,6 +103,7 @@ class Loop:
         self._feed, self._boundary, begun = feed, boundary, time.monotonic()
         reason, self._run_tokens = "limit", self.counts.tokens
         boundary.set_phase("train")
+        progress.begin(self._tools.schedule.progress)
 
         def leave() -> None:
             boundary.leave("preempted")
@@ -134,8 +135,12 @@ class Loop:
             if report["draining"]:
                 reason = "drain"
                 break
+        # The schedule's progress is an estimate that may stop just short of 1.
+        self._complete = reason == "limit" and not self._enough
         if unlogged is not None:
             self._log(*unlogged, metrics, progress)
+        if self._complete:
+            progress.complete(self.counts.steps)
         self._await_score(boundary, metrics)
         if self._tools.ranks.share(self._stop.requested):
             raise Preempted
@@ -287,6 +292,9 @@ class Loop:
             "nan_steps": self._guard.skipped,
             **self._tools.trainer.step_metrics(window.tokens / max(1e-9, window.seconds)),
         }
+        if self._complete or self._tools.schedule.has_end:
+            share = 1.0 if self._complete else self._tools.schedule.progress
+            line.update(progress=share, eta_s=progress.seconds_left(share))
         if window.pushes or window.applied:
             line.update(
                 versions=report["versions"],

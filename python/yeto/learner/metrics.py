@@ -181,6 +181,8 @@ class Progress:
         self._done = done
         self._stream = stream if stream is not None else sys.stdout
         self._begun = time.monotonic()
+        self._first_share = 0.0
+        self._share = 0.0
         self._bar: Any = None
         if self._stream.isatty():
             from tqdm import tqdm
@@ -202,6 +204,25 @@ class Progress:
             self._stream.write(text + "\n")
             self._stream.flush()
 
+    def begin(self, share: float) -> None:
+        """Training starts now, and `share` of the run is done already."""
+        self._begun, self._first_share = time.monotonic(), share
+
+    def seconds_left(self, share: float) -> float | None:
+        """When `share` of the run is done, at the pace since `begin`. None if there is no pace."""
+        if share <= self._first_share:
+            return None
+        return (time.monotonic() - self._begun) * (1 - share) / (share - self._first_share)
+
+    def complete(self, step: int) -> None:
+        """The island has trained all that was planned, in `step` steps."""
+        if self._bar is not None:
+            self._bar.n = self._bar.total = step
+        elif self._share < 1:
+            self.say(
+                f"step {step}/{step} 100% elapsed {clock_text(time.monotonic() - self._begun)}"
+            )
+
     def step(self, line: dict[str, Any], live: int, versions: list[int]) -> None:
         """`line` is the object of metrics.jsonl for this step."""
         step = line["step"]
@@ -217,18 +238,38 @@ class Progress:
         if versions:
             tail.append(f"global step {line['global_step']}")
             tail.append("fragment versions " + ",".join(str(version) for version in versions))
+        share, left = line.get("progress"), line.get("eta_s")
+        elapsed = time.monotonic() - self._begun
+        if share is None and self._total and step <= self._total:
+            share = step / self._total
+            left = elapsed / max(1, step - self._done) * (self._total - step)
+        self._share = share or 0.0
+        total = self._expected(step, self._share)
         if self._bar is not None:
-            self._bar.n = step
+            self._bar.n, self._bar.total = step, total
             self._bar.set_postfix_str(" ".join(parts + tail))
             return
-        elapsed = time.monotonic() - self._begun
         head = f"step {step}"
         clock = [f"elapsed {clock_text(elapsed)}"]
-        if self._total and step <= self._total:  # with leased rows the total is an estimate
-            head += f"/{self._total} {100 * step // self._total}%"
-            left = elapsed / max(1, step - self._done) * (self._total - step)
+        if share is not None:
+            head += (f"/{total}" if total else "") + f" {math.floor(100 * share + 1e-6)}%"
+        if left is not None:
             clock.append(f"eta {clock_text(left)}")
         self.say(" ".join([head, *parts, *clock, *tail]))
+
+    def _expected(self, step: int, share: float) -> int | None:
+        """The steps that this island will have made in the end. A faster island makes more than
+        planned, and a slower or later one fewer."""
+        if not share:
+            return self._total
+        if (
+            self._total
+            and step < self._total
+            and share < 1
+            and abs(step / self._total - share) < 0.05
+        ):
+            return self._total
+        return step + math.ceil((1 - share) * (self._total or step / share) - 1e-6)
 
     def close(self) -> None:
         if self._bar is not None:

@@ -8,7 +8,7 @@ import os
 import re
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, make_dataclass, replace
 from typing import Any, NamedTuple
 
 from yeto._core.flags import learner_flags, parse_learner
@@ -46,7 +46,8 @@ class Options(_Values):
     """A frozen dataclass with one attribute per flag, such as `lora_r` for --lora-r.
 
     None means that the flag was not given, or is `auto` in place of a number. Percentages are
-    fractions. `_derive` sets the few values that are more than the row's type.
+    fractions. `epochs` may be "auto" until the data is known. `_derive` sets the few values that
+    are more than the row's type.
     """
 
     recipe: dict[str, Any]  # The given flags of the token cache, for `yeto._core.data.build`.
@@ -55,6 +56,14 @@ class Options(_Values):
     def recipe_version(self) -> int:
         """The rules for tokens, batches and warmup; 1 stands for those of release 0.1.0."""
         return int(self.recipe.get("recipe_version", 2))
+
+    def with_recipe_version(self, version: int) -> "Options":
+        """These options under the rules of `version`, with its default for --grad-accum."""
+        if version == 1 and self.grad_accum is None:
+            return replace(self, grad_accum=4).with_recipe_version(1)
+        if version == self.recipe_version:
+            return self
+        return replace(self, recipe=self.recipe | {"recipe_version": str(version)})
 
     @property
     def trains_vocabulary(self) -> bool:
@@ -254,4 +263,5 @@ def parse(argv: Sequence[str] | None = None) -> Options:
                 hint="add --out-dir DIR for metrics and the result",
             )
         values["out_dir"] = ""
-    return Options(**values)
+    options = Options(**values)
+    return options.with_recipe_version(options.recipe_version)

@@ -12,8 +12,8 @@ from typing import Any
 
 from yeto.learner.options import Options
 
-# AdamW's first updates are as large as they can be, because its moments start at zero. So every
-# island ramps the rate up over its first steps. --warmup-steps replaces this number.
+# With --recipe-version 1 and without --warmup-steps, each island ramps the rate up over so many
+# steps, on top of the schedule.
 RAMP_STEPS = 20
 
 
@@ -59,7 +59,8 @@ class Schedule:
 
     def __init__(self, options: Options, budget: Budget) -> None:
         self._warmup_steps: int = options.warmup_steps or 0
-        self._ramp_steps = RAMP_STEPS if options.warmup_steps is None else self._warmup_steps or 1
+        ramps = options.recipe_version == 1 and options.warmup_steps is None
+        self._ramp_steps = RAMP_STEPS if ramps else self._warmup_steps or 1
         warmup = 0.0 if self._warmup_steps else options.warmup
         self._curve = Curve(options.schedule, warmup, options.min_lr_ratio, options.decay_share)
         # The share of the run that --warmup-steps took, after which the decay begins. It is
@@ -111,6 +112,11 @@ class Schedule:
     @property
     def progress(self) -> float:
         return self._progress
+
+    @property
+    def has_end(self) -> bool:
+        """Whether a limit is known that `progress` is measured against."""
+        return self._budget.known
 
     def state(self) -> dict[str, Any]:
         return {

@@ -4,37 +4,54 @@
 from typing import Any
 
 from yeto.learner.batches import Feed, Leases, Step
-from yeto.learner.dataset import Dataset, check_share, plan, planned_steps, step_bins
+from yeto.learner.dataset import Dataset, check_share, plan
 from yeto.learner.options import Options
+from yeto.learner.step_size import StepSize, plan_training
 
 _SEEN = 64  # sequences that are searched for the longest ones
 
 
 class TokenData:
     """The sequences of a `Step` are `yeto._core.data.Bin` objects. With `packing` each holds
-    several examples, and otherwise one. Raises YetoError if an island would get no example."""
+    several examples, and otherwise one, or a group of similar lengths that is padded. Raises
+    YetoError if an island would get no example."""
 
     def __init__(self, options: Options, dataset: Dataset, packing: bool) -> None:
         self._options = options
         self._dataset = dataset
         self._packing = packing
-        training = plan(options, dataset, packing)
-        self.lengths = training.lengths
+        rows = plan(options, dataset, packing)
+        self.lengths = rows.lengths
         check_share(options, self.lengths["samples"])
-        self.survey = training.survey()
-        self.epoch_tokens: int = self.survey["tokens"]
-        self.step_size = step_bins(options, self.survey)
-        # Longest first, for probing how much fits into memory.
-        self.longest = sorted(training.next(_SEEN), key=lambda one: one.tokens, reverse=True)
+        self.training = plan_training(options, dataset, rows, packing)
+        if tokens := self.training.size.sequence_tokens:
+            rows = plan(options, dataset, packing, sequence_tokens=tokens)
+        # Longest first, for probing how much fits into memory. A group of padded examples takes a
+        # pass of its own: with another group it would be padded to the longer one.
+        self.longest = sorted(rows.next(_SEEN), key=lambda one: one.tokens, reverse=True)
+        if tokens and not packing:
+            del self.longest[1:]
         self.heldout = self._heldout() if dataset.heldout_rows else {}
 
-    def planned_steps(self, size: int) -> int | None:
-        return planned_steps(self._options, self.survey, size)
+    def keep_step_size(self, size: StepSize) -> None:
+        if size != self.training.size:
+            options, dataset, packing = self._options, self._dataset, self._packing
+            rows = plan(options, dataset, packing)
+            self.training = plan_training(options, dataset, rows, packing, size)
 
-    def feed(self, size: int, share: tuple[int, int], leases: Leases | None) -> Feed:
-        options, dataset = self._options, self._dataset
-        rows = plan(options, dataset, self._packing, batch=size, share=share, leases=leases)
-        return Feed(dataset.cache, rows, size, options.loader_threads, leased=leases is not None)
+    def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
+        options, dataset, size = self.training.options, self._dataset, self.training.size
+        rows = plan(
+            options,
+            dataset,
+            self._packing,
+            batch=size.sequences,
+            sequence_tokens=size.sequence_tokens,
+            share=share,
+            leases=leases,
+        )
+        threads = options.loader_threads
+        return Feed(dataset.cache, rows, size.sequences, threads, leased=leases is not None)
 
     def digests(self) -> dict[str, str]:
         return self._dataset.digests(self._options.epoch_rows)
@@ -43,7 +60,7 @@ class TokenData:
         return self._dataset.sources()
 
     def describe(self) -> list[str]:
-        lengths, survey, summary = self.lengths, self.survey, self._dataset.summary
+        lengths, summary = self.lengths, self._dataset.summary
         share = 100 * lengths["sample_targets"] / lengths["sample_tokens"]
         warning = "; below 1 %, check the loss masks with yeto data preview" if share < 1 else ""
         lost = [f"{rows:,} {rule}" for rule, (rows, _) in lengths["lost"].items() if rows]
@@ -55,12 +72,19 @@ class TokenData:
             f"loss mask method: {summary['mask_method']}",
             f"example lengths in tokens: median {lengths['p50']}, p90 {lengths['p90']}, "
             f"p99 {lengths['p99']}, max {lengths['longest']}; dropped: {', '.join(lost) or 'none'}",
-            f"{survey['bins']:,} packed sequences per epoch, {100 * survey['fill']:.1f} % full, "
-            f"median {survey['samples_median']} examples each"
-            if self._packing
-            else f"{survey['bins']:,} sequences per epoch, not packed",
+            self._describe_sequences(),
             *(f"mixture per epoch: {line}" for line in summary["mixture"]),
         ]
+
+    def _describe_sequences(self) -> str:
+        survey, tokens = self.training.survey, self.training.size.sequence_tokens
+        count, each = f"{survey['bins']:,}", f"median {survey['samples_median']} examples each"
+        if tokens:
+            kind = "packed sequences" if self._packing else "groups of padded examples"
+            return f"{count} {kind} per epoch, filled up to {tokens:,} tokens, {each}"
+        if self._packing:
+            return f"{count} packed sequences per epoch, {100 * survey['fill']:.1f} % full, {each}"
+        return f"{count} sequences per epoch, not packed"
 
     def _heldout(self) -> dict[str, list[Step]]:
         """At most --eval-rows held-out rows, of each source by its share; always the same ones in

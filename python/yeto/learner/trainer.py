@@ -20,6 +20,7 @@ from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.parameters import Parameters
 from yeto.learner.ranks import Ranks
+from yeto.learner.step_size import StepSize, Training
 
 # In one event: more of the longest file names would not fit into a metric of the tape.
 SOURCES_NAMED = 20
@@ -73,13 +74,12 @@ class Data(Protocol):
     """The training and held-out data of an island. `TokenData` implements it for text."""
 
     heldout: dict[str, list[Step]]  # evaluation micro-batches by source; empty if there are none
-    epoch_tokens: int
-    step_size: int  # sequences per optimizer step, on all ranks together
+    training: Training  # the step size, the epochs and the expected number of steps
 
-    def planned_steps(self, size: int) -> int | None:
-        """The expected number of steps of `size` sequences; None if the syncer ends the run."""
+    def keep_step_size(self, size: StepSize) -> None:
+        """Makes `training` use the step size of a snapshot."""
 
-    def feed(self, size: int, share: tuple[int, int], leases: Leases | None) -> Feed:
+    def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
         """The steps of island `share[0]` out of `share[1]`, or those of the leased rows."""
 
     def digests(self) -> dict[str, str]:

@@ -32,7 +32,7 @@ class Parts(TorchTrainer):
         task: Any = self._task
         self.adapted, self.tokenizer, self.loss = task.model, task.tokenizer, task.loss
         self.packing, self.collate, self.fullest = task.packing, task.collate, task.longest
-        self.lengths, self.survey = task.data.lengths, task.data.survey
+        self.lengths, self.survey = task.data.lengths, task.data.training.survey
         self.heldout = {
             name: [task.collate(batch.bins) for batch in batches]
             for name, batches in self.data.heldout.items()

@@ -40,6 +40,7 @@ TEST(Aliases, GiveTheSameRunAsTheFlag) {
       {"--learning-rate 2e-4", "learning_rate: 2e-4", "inner-lr: 2e-4\n"},
       {"--learning_rate=2e-4", R"({"learning_rate": 2e-4})", "inner-lr: 2e-4\n"},
       {"--lr 2e-4", "lr: 2e-4", "inner-lr: 2e-4\n"},
+      {"--num-train-epochs 0.5", "num_train_epochs: 0.5", "epochs: 0.5\n"},
       {"--num-train-epochs 3.0", "num_train_epochs: 3.0", "epochs: 3\n"},
       {"--max-steps 50", "max_steps: 50", "local-steps: 50\n"},
       {"--max-steps -1", "max_steps: -1", ""},

@@ -122,8 +122,6 @@ constexpr Hint kFlagHints[] = {
 
 // FRACTION stands for any number with a decimal point.
 constexpr Hint kValueHints[] = {
-    {"FRACTION", "epochs",
-     "for part of an epoch, limit the run with --max-steps or --tokens, or the data with --max-rows"},
     {"FRACTION", "warmup-steps", "for a fraction of the run, use --warmup-ratio"},
     {"0|0.0", "clip", "clipping cannot be turned off; a large norm such as 1e6 has the same effect"},
     {"warmup_stable_decay", "schedule",

@@ -21,8 +21,6 @@ TEST(Hints, AFlagOrValueOfAnotherToolGetsItsEquivalent) {
       {kLaunch, "--output-dir out", "use --output"},
       {kLaunch, "--dataset org/name", "use --data "},
       {kLaunch, "--max-seq-length 512", "use --seq-len"},
-      {kLaunch, "--epochs 0.5", "for part of an epoch"},
-      {kLaunch, "--num_train_epochs 12.5", "for part of an epoch"},
       {kLaunch, "--warmup-steps 0.1", "use --warmup-ratio"},
       {kLaunch, "--max-grad-norm 0", "cannot be turned off"},
       {kLaunch, "--lr-scheduler-type warmup_stable_decay", "use --schedule wsd"},

@@ -150,7 +150,8 @@ class TorchTrainer(Trainer):
         if self._model.sharded and not self._kind.is_host:
             log.info("automatic micro-batch size is not supported with FSDP; using 1")
             return 1
-        longest = self._task.longest[: self._options.grad_accum]
+        own = -(-self.data.training.size.sequences // self._ranks.size)
+        longest = self._task.longest[: self._options.grad_accum or own]
         size = self._passes.find_size(self._optimizer, longest, self._memory.fits)
         positions = self._task.collate(longest[:size]).padded_tokens
         if self._ranks.rank == 0 and (event := self._memory.calibrate(size, positions)):

@@ -10,7 +10,13 @@
 namespace yeto::data {
 namespace {
 
-constexpr std::uint64_t kStepsSorted = 64;
+template <class T>
+void shuffle_with(std::vector<T>& items, std::uint64_t seed) {
+  Rng rng(seed);
+  for (std::size_t i = items.size(); i > 1; --i) {
+    std::swap(items[i - 1], items[rng.below(i)]);
+  }
+}
 
 class BestFit final : public Arranger {
  public:
@@ -47,6 +53,10 @@ void BestFit::open(std::uint32_t tokens, std::size_t slot) {
 }
 
 void BestFit::add(const Item& item, std::vector<ItemList>& out) {
+  if (item.tokens > seq_len_) {
+    out.push_back({item});
+    return;
+  }
   const std::uint64_t need = std::uint64_t{item.tokens} << 32U;
   const auto at = std::lower_bound(keys_.begin(), keys_.end(), need);
   if (at == keys_.end()) {
@@ -135,11 +145,12 @@ void BestFit::restore(Held held) {
 
 class ByLength final : public Arranger {
  public:
-  ByLength(std::uint32_t batch, std::uint64_t seed) : batch_(batch), seed_(seed) {}
+  ByLength(std::uint32_t batch, std::uint64_t steps, std::uint64_t seed)
+      : batch_(batch), steps_(steps), seed_(seed) {}
 
   void add(const Item& item, std::vector<ItemList>& out) override {
     waiting_.push_back(item);
-    if (waiting_.size() + emitted_ % batch_ == kStepsSorted * batch_) {
+    if (waiting_.size() + emitted_ % batch_ == steps_ * batch_) {
       flush(out);
     }
   }
@@ -152,6 +163,7 @@ class ByLength final : public Arranger {
 
  private:
   const std::uint64_t batch_;
+  const std::uint64_t steps_;
   const std::uint64_t seed_;
   ItemList waiting_;
   std::uint64_t emitted_ = 0;
@@ -170,10 +182,7 @@ void ByLength::flush(std::vector<ItemList>& out) {
   for (std::uint64_t i = 0; i < steps; ++i) {
     order[i] = head + tail + i * batch_;
   }
-  Rng rng(seed_ ^ mix64(emitted_));
-  for (std::uint64_t i = steps; i > 1; --i) {
-    std::swap(order[i - 1], order[rng.below(i)]);
-  }
+  shuffle_with(order, seed_ ^ mix64(emitted_));
   const auto emit = [&](std::uint64_t first, std::uint64_t bins) {
     for (std::uint64_t i = first; i < first + bins; ++i) {
       out.push_back({waiting_[i]});
@@ -188,14 +197,85 @@ void ByLength::flush(std::vector<ItemList>& out) {
   waiting_.clear();
 }
 
+class PaddedGroups final : public Arranger {
+ public:
+  PaddedGroups(std::uint32_t capacity, std::uint32_t lookahead, std::uint64_t seed)
+      : capacity_(capacity), lookahead_(lookahead), seed_(seed) {}
+
+  void add(const Item& item, std::vector<ItemList>& out) override {
+    hold(item);
+    if (tokens_ > capacity_ * lookahead_) {
+      std::vector<ItemList> bins = cut();
+      hold_all(bins.back());  // It may have room left.
+      bins.pop_back();
+      emit(std::move(bins), out);
+    }
+  }
+  void flush(std::vector<ItemList>& out) override { emit(cut(), out); }
+  Held held() const override { return {{waiting_}, emitted_}; }
+  void restore(Held held) override {
+    for (const ItemList& items : held.lists) {
+      hold_all(items);
+    }
+    emitted_ = held.emitted;
+  }
+
+ private:
+  void hold(const Item& item) {
+    waiting_.push_back(item);
+    tokens_ += item.tokens;
+  }
+  void hold_all(const ItemList& items) {
+    for (const Item& item : items) {
+      hold(item);
+    }
+  }
+  std::vector<ItemList> cut();
+  void emit(std::vector<ItemList> bins, std::vector<ItemList>& out);
+
+  const std::uint64_t capacity_;
+  const std::uint64_t lookahead_;
+  const std::uint64_t seed_;
+  ItemList waiting_;
+  std::uint64_t tokens_ = 0;  // of the waiting samples
+  std::uint64_t emitted_ = 0;
+};
+
+// Takes all waiting samples as bins, the longest first.
+std::vector<ItemList> PaddedGroups::cut() {
+  std::stable_sort(waiting_.begin(), waiting_.end(),
+                   [](const Item& a, const Item& b) { return a.tokens > b.tokens; });
+  std::vector<ItemList> bins;
+  for (const Item& item : waiting_) {
+    if (bins.empty() || (bins.back().size() + 1) * bins.back().front().tokens > capacity_) {
+      bins.emplace_back();
+    }
+    bins.back().push_back(item);
+  }
+  waiting_.clear();
+  tokens_ = 0;
+  return bins;
+}
+
+void PaddedGroups::emit(std::vector<ItemList> bins, std::vector<ItemList>& out) {
+  shuffle_with(bins, seed_ ^ mix64(emitted_));
+  emitted_ += bins.size();
+  out.insert(out.end(), bins.begin(), bins.end());
+}
+
 }  // namespace
 
 std::unique_ptr<Arranger> best_fit(std::uint32_t seq_len, std::uint32_t lookahead) {
   return std::make_unique<BestFit>(seq_len, lookahead);
 }
 
-std::unique_ptr<Arranger> by_length(std::uint32_t batch, std::uint64_t seed) {
-  return std::make_unique<ByLength>(batch, seed);
+std::unique_ptr<Arranger> by_length(std::uint32_t batch, std::uint64_t steps, std::uint64_t seed) {
+  return std::make_unique<ByLength>(batch, steps, seed);
+}
+
+std::unique_ptr<Arranger> padded_groups(std::uint32_t capacity, std::uint32_t lookahead,
+                                        std::uint64_t seed) {
+  return std::make_unique<PaddedGroups>(capacity, lookahead, seed);
 }
 
 }  // namespace yeto::data

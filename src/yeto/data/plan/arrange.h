@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Arranger: puts samples, as they come in the order of an epoch, together to bins. Two ways behind
-// one interface: best fit with lookahead, and bins of one sample with similar lengths side by side.
+// Arranger: puts samples, as they come in the order of an epoch, together to bins. Three ways
+// behind one interface: best fit with lookahead, bins of one sample, and groups of similar lengths.
 // What it holds can be taken out and put into another one, which goes on with the same bins.
 #pragma once
 
@@ -39,11 +39,18 @@ class Arranger {
 
 // Up to `lookahead` bins are open. A sample goes to the one with the least space that still holds
 // it, the oldest of equals; if none does, a new bin opens, and at the limit the fullest leaves. At
-// the end all that is held is packed again, first fit decreasing.
+// the end all that is held is packed again, first fit decreasing. A sample that is longer than
+// `seq_len` leaves at once, alone.
 std::unique_ptr<Arranger> best_fit(std::uint32_t seq_len, std::uint32_t lookahead);
 
-// Bins of one sample. Those of 64 steps are sorted by length and cut into steps of `batch` bins,
-// whose order is shuffled again.
-std::unique_ptr<Arranger> by_length(std::uint32_t batch, std::uint64_t seed);
+// Bins of one sample. Those of `steps` steps are sorted by length and cut into steps of `batch`
+// bins, whose order is shuffled again.
+std::unique_ptr<Arranger> by_length(std::uint32_t batch, std::uint64_t steps, std::uint64_t seed);
+
+// For samples that are padded to the longest in their bin. The samples of `lookahead` bins are
+// sorted by length and cut into bins of at most `capacity` positions, or of one sample, whose order
+// is shuffled again.
+std::unique_ptr<Arranger> padded_groups(std::uint32_t capacity, std::uint32_t lookahead,
+                                        std::uint64_t seed);
 
 }  // namespace yeto::data

@@ -89,6 +89,9 @@ Sha256 Plan::Impl::recipe() const {
                           rows.source ? *rows.source + std::uint64_t{1} : 0, options_.seed);
   text += options_.packing ? strf(" pack {}", lookahead_) : strf(" sort {}", options_.batch);
   text += strf(" {} {} of {}", options_.epoch_rows, options_.seat, options_.seats);
+  if (options_.bin_tokens != 0) {
+    text += strf(" b{}", options_.bin_tokens);
+  }
   for (const double weight : options_.weights) {
     text += strf(" w{}", weight);
   }

@@ -2,6 +2,7 @@
 #include "yeto/data/plan/plan.h"
 
 #include <algorithm>
+#include <cmath>
 #include <map>
 #include <utility>
 
@@ -17,6 +18,7 @@ constexpr std::uint32_t kLookaheadMost = 1024;
 // With leases the open bins of one island hold at most this share of its part of an epoch, so that
 // a small data set is not in one island's hands.
 constexpr std::uint64_t kHeldShare = 8;
+constexpr std::uint64_t kStepsSorted = 64;
 
 Status check(const PlanOptions& options) {
   if (options.lookahead == 0 || options.lookahead > kLookaheadMost) {
@@ -30,16 +32,56 @@ Status check(const PlanOptions& options) {
                      "be below the number of islands, and a step needs at least one sequence",
                      options.seat, options.seats, options.batch));
   }
+  if (!(options.epochs >= 0)) {
+    return fail(ErrorCode::kRange, "the number of epochs must not be negative", "--epochs");
+  }
   return Unit{};
 }
 
+std::uint32_t capacity_of(const Samples& samples, const PlanOptions& options) {
+  const std::uint32_t seq_len = samples.options().seq_len;
+  return options.bin_tokens == 0 ? seq_len : std::min(options.bin_tokens, seq_len);
+}
+
+// The bins that fill up an epoch, if none has room left.
+std::uint64_t full_bins(const Samples& samples, const PlanOptions& options) {
+  const std::uint64_t capacity = capacity_of(samples, options);
+  return (samples.report().sample_tokens + capacity - 1) / capacity;
+}
+
 std::uint32_t lookahead_of(const Samples& samples, const PlanOptions& options, bool leased) {
-  if (!options.packing || !leased) {
-    return options.packing ? options.lookahead : 1;
+  if (!options.packing && options.bin_tokens == 0) {
+    return 1;
+  }
+  if (!leased && options.bin_tokens == 0) {
+    return options.lookahead;
+  }
+  // Also without leases: what is held at the end of an epoch leaves it sorted by length.
+  const std::uint64_t part = full_bins(samples, options) / (kHeldShare * options.seats);
+  return static_cast<std::uint32_t>(std::clamp<std::uint64_t>(part, 1, options.lookahead));
+}
+
+std::unique_ptr<Arranger> arranger_of(const Samples& samples, const PlanOptions& options,
+                                      bool leased) {
+  const std::uint32_t lookahead = lookahead_of(samples, options, leased);
+  if (options.packing) {
+    return best_fit(capacity_of(samples, options), lookahead);
+  }
+  if (options.bin_tokens != 0) {
+    return padded_groups(capacity_of(samples, options), lookahead, options.seed);
   }
   const std::uint64_t part =
-      bins_least(samples, samples.report().sample_tokens) / (kHeldShare * options.seats);
-  return static_cast<std::uint32_t>(std::clamp<std::uint64_t>(part, 1, options.lookahead));
+      samples.report().samples / (kHeldShare * options.seats * options.batch);
+  return by_length(options.batch,
+                   leased ? std::clamp<std::uint64_t>(part, 1, kStepsSorted) : kStepsSorted,
+                   options.seed);
+}
+
+// How many of the `rows` positions of an epoch are trained. The syncer's leases count the same way.
+std::uint64_t positions_of(double epochs, std::uint64_t epoch, std::uint64_t rows) {
+  const double share = epochs == 0 ? 1 : std::clamp(epochs - static_cast<double>(epoch), 0.0, 1.0);
+  const auto count = static_cast<std::uint64_t>(std::llround(share * static_cast<double>(rows)));
+  return std::max<std::uint64_t>(count, epoch == 0 ? 1 : 0);
 }
 
 }  // namespace
@@ -71,19 +113,24 @@ Plan::Impl::Impl(std::shared_ptr<const Samples> samples, PlanOptions options, Sa
       leases_(std::move(leases)),
       lookahead_(lookahead_of(*samples_, options_, static_cast<bool>(leases_))),
       order_(std::move(order)),
-      arranger_(options_.packing ? best_fit(samples_->options().seq_len, lookahead_)
-                                 : by_length(options_.batch, options_.seed)) {}
+      arranger_(arranger_of(*samples_, options_, static_cast<bool>(leases_))) {}
 
 Positions Plan::Impl::own_positions(std::uint64_t most) {
   const std::uint64_t rows = order_.rows();
-  const std::uint64_t share =
-      options_.seat < rows ? (rows - options_.seat + options_.seats - 1) / options_.seats : 0;
-  const std::uint64_t epoch = share == 0 ? 0 : taken_ / share;
-  if (share == 0 || (options_.epochs != 0 && epoch >= options_.epochs)) {
+  const auto own = [&](std::uint64_t all) {
+    return options_.seat < all ? (all - options_.seat + options_.seats - 1) / options_.seats : 0;
+  };
+  const std::uint64_t share = own(rows);
+  if (share == 0) {
     return {};
   }
+  const std::uint64_t epoch = taken_ / share;
   const std::uint64_t at = taken_ % share;
-  const Positions out{epoch, options_.seat + at * options_.seats, std::min(most, share - at),
+  const std::uint64_t end = own(positions_of(options_.epochs, epoch, rows));
+  if (at >= end) {
+    return {};
+  }
+  const Positions out{epoch, options_.seat + at * options_.seats, std::min(most, end - at),
                       options_.seats};
   taken_ += out.count;
   return out;
@@ -92,8 +139,9 @@ Positions Plan::Impl::own_positions(std::uint64_t most) {
 // Takes positions and arranges their samples.
 Status Plan::Impl::refill(std::size_t bins) {
   const LengthReport& report = samples_->report();
-  const std::uint64_t per_bin =
-      options_.packing ? 1 + report.samples / (bins_least(*samples_, report.sample_tokens)) : 1;
+  const std::uint64_t per_bin = options_.packing || options_.bin_tokens != 0
+                                    ? 1 + report.samples / full_bins(*samples_, options_)
+                                    : 1;
   const std::uint64_t most = std::clamp<std::uint64_t>(per_bin * bins, 1, kPositionsMost);
   Positions range;
   if (leases_) {
@@ -250,7 +298,7 @@ PlanStatistics Plan::Impl::survey(std::uint64_t epoch) const {
   PlanOptions options = options_;
   options.seats = 1;
   options.seat = 0;
-  options.epochs = epoch + 1;
+  options.epochs = static_cast<double>(epoch + 1);
   Impl alone(samples_, options, order_, {});
   alone.taken_ = epoch * order_.rows();
   alone.epoch_ = epoch;

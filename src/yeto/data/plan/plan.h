@@ -51,7 +51,10 @@ struct PlanOptions {
   // The positions of this island where nobody leases them: i with i mod seats = seat.
   std::uint32_t seat = 0;
   std::uint32_t seats = 1;
-  std::uint64_t epochs = 1;  // 0: without end
+  double epochs = 1;  // 0: without end. A fraction is that share of the last epoch's positions.
+  // If not 0, bins are filled only up to so many tokens, and a longer sample gets a bin of its own.
+  // Without packing a bin then holds samples of similar lengths, and their padding counts too.
+  std::uint32_t bin_tokens = 0;
 };
 
 // A place in a bin.

@@ -294,6 +294,75 @@ TEST_F(PlanTest, IslandsShareAnEpochWithoutOverlap) {
   EXPECT_EQ(std::set<std::uint32_t>(seen.begin(), seen.end()).size(), 101U);
 }
 
+TEST_F(PlanTest, AFractionOfAnEpochIsSharedByAllIslands) {
+  const auto all = random_samples(101, 64, 8);
+  for (const auto& [epochs, wanted] : {std::pair{0.5, 51U}, {2.1, 212U}, {0.001, 1U}}) {
+    std::set<std::pair<std::uint32_t, std::uint32_t>> seen;
+    for (std::uint32_t seat = 0; seat < 3; ++seat) {
+      PlanOptions options;
+      options.seat = seat;
+      options.seats = 3;
+      options.epochs = epochs;
+      for (const Bin& bin : all_bins(*plan(all, options))) {
+        for (const Piece& piece : bin.pieces) {
+          EXPECT_TRUE(seen.emplace(piece.epoch, piece.sample).second);
+        }
+      }
+    }
+    EXPECT_EQ(seen.size(), wanted) << epochs;
+  }
+}
+
+TEST_F(PlanTest, ShortBinsHoldEverySampleOnceAndResumeFromACursor) {
+  const auto all = random_samples(500, 64, 8);
+  for (const bool packing : {true, false}) {
+    PlanOptions options;
+    options.packing = packing;
+    options.bin_tokens = 48;
+    const std::vector<Bin> bins = all_bins(*plan(all, options));
+    std::multiset<std::uint32_t> seen;
+    for (const Bin& bin : bins) {
+      std::size_t longest = 0;
+      for (const Piece& piece : bin.pieces) {
+        seen.insert(piece.sample);
+        longest = std::max<std::size_t>(longest, all->all()[piece.sample].tokens);
+      }
+      const std::size_t positions = packing ? bin.tokens : longest * bin.pieces.size();
+      EXPECT_TRUE(positions <= 48 || bin.pieces.size() == 1) << positions;
+    }
+    EXPECT_EQ(seen.size(), 500U);
+    EXPECT_EQ(std::set<std::uint32_t>(seen.begin(), seen.end()).size(), 500U);
+    EXPECT_LT(bins.size(), 420U);
+
+    const auto first = plan(all, options);
+    ASSERT_TRUE(first->next(103) && first->done(100));
+    const auto second = plan(all, options);
+    ASSERT_TRUE(second->restore(first->state()));
+    EXPECT_EQ(all_bins(*second), std::vector<Bin>(bins.begin() + 100, bins.end()));
+    options.bin_tokens = 40;
+    EXPECT_EQ(plan(all, options)->restore(first->state()).error().code, ErrorCode::kConflict);
+  }
+}
+
+TEST_F(PlanTest, AnIslandDoesNotLeaseMostOfASmallEpochForItsFirstStep) {
+  const auto all = random_samples(200, 64, 8);
+  for (const std::uint32_t bin_tokens : {0U, 64U}) {
+    PlanOptions options;
+    options.packing = false;
+    options.batch = 4;
+    options.seats = 2;
+    options.bin_tokens = bin_tokens;
+    std::uint64_t granted = 0;
+    const auto leased = plan(all, options, [&](std::uint64_t rows, std::uint64_t most) {
+      const std::uint64_t count = std::min(most, rows - granted);
+      granted += count;
+      return Result<Positions>(Positions{0, granted - count, count, 1});
+    });
+    EXPECT_EQ(leased->next(4)->size(), 4U);
+    EXPECT_LE(granted, 25U);
+  }
+}
+
 TEST_F(PlanTest, LeasedPositionsAreNamedWhenTheirStepIsDone) {
   const auto all = random_samples(200, 64, 8);
   std::uint64_t granted = 0;

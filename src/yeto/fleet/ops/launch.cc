@@ -59,7 +59,7 @@ Checked check_line(config::ParsedLine line, Launch& launch, const Registry& regi
                         plan_conflicts(flags), machine_conflicts(flags),
                         check_places(flags, registry)}));
   if (config::apply_limit_rule(flags)) {
-    launch.notes.emplace_back("no limit was given: --epochs 1");
+    set_by_rule(flags, "epochs", "auto");  // The learner's check knows the data.
   }
   return Unit{};
 }
@@ -102,6 +102,37 @@ void lower_sync_interval(Launch& launch) {
              "should be "
              "merged at least {} times",
              interval, lowered, steps, kMergesWanted));
+  }
+}
+
+// An island leases the rows of several steps ahead, so in a very short run the first one to ask
+// would get them all. An island that joins by itself may never come, and cannot have a fixed share.
+void share_few_rows(Launch& launch) {
+  constexpr std::int64_t kStepsLeased = 8;
+  FlagValues& flags = launch.record.flags;
+  const std::int64_t steps = launch.check.steps.value_or(kStepsLeased);
+  const bool all_come = flags.integer("external-learners") == 0 &&
+                        std::ranges::none_of(launch.record.islands,
+                                             [](const Slot& slot) { return slot.has("optional"); });
+  if (steps < kStepsLeased && flags.has("epochs") && launch.record.seats() > 1 && all_come &&
+      flags.text("data-sharding") == "auto") {
+    set_by_rule(flags, "data-sharding", "static");
+    launch.notes.emplace_back(
+        "--data-sharding auto -> static: the run is so short that one island could get all rows");
+  }
+}
+
+// The learner's check warns of the other limits, but does not know this one.
+void warn_of_few_rounds(Launch& launch) {
+  constexpr std::int64_t kStepsToLearn = 20;
+  const FlagValues& flags = launch.record.flags;
+  const std::int64_t steps = flags.integer("total-steps") * flags.integer("sync-interval-steps") /
+                             flags.integer("fragments", 1);
+  if (steps > 0 && steps < kStepsToLearn) {
+    launch.notes.push_back(
+        strf("the run may be too short to learn: --total-steps {} ends it after about {} optimizer "
+             "steps per island; raise it, or use --epochs instead",
+             flags.text("total-steps"), steps));
   }
 }
 
@@ -185,10 +216,16 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   record.output = record.flags.text("output");
   note_island_sizes(record, launch.notes);
   YETO_TRY(find_parent(launch, context.registry));
+  const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
   YETO_TRY(run_learner_check(launch, context));
+  if (has_no_limit) {
+    launch.notes.push_back("no limit was given: --epochs " + record.flags.text("epochs"));
+  }
   std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
   pin_sources(record.flags, launch.check);
   lower_sync_interval(launch);
+  share_few_rows(launch);
+  warn_of_few_rounds(launch);
   if (launch.start) {
     YETO_TRY(compare_with_parent(*launch.start, record, launch.check, launch.notes));
   }

@@ -20,6 +20,8 @@ struct LearnerCheck {
   std::optional<std::int64_t> parameters, vocabulary;
   std::optional<std::int64_t> rows, trainable_rows, tokens, targets, heldout_rows, heldout_targets;
   std::optional<std::int64_t> steps;  // Optimizer steps per island.
+  std::string epochs;                 // What --epochs auto stands for.
+  std::string training;               // Length, batch size and learning rate, in words.
   std::string tokenizer_digest, template_digest, cache_digest;
   // Commits on the Hub, empty for local files. Sources are in the order of the command line.
   std::string model_revision;

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // What `yeto launch` answers, as JSON and as text.
+#include <cmath>
+
 #include "yeto/base/json_output.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/ops/launch.h"
@@ -13,7 +15,12 @@ using Json = nlohmann::ordered_json;
 Json limits_json(const FlagValues& flags) {
   Json out = Json::object();
   for (const char* limit : {"total-steps", "epochs", "tokens", "local-steps"}) {
-    out[limit] = flags.has(limit) ? Json(flags.integer(limit)) : Json(nullptr);
+    out[limit] = nullptr;
+    if (flags.has(limit)) {
+      const double value = flags.number(limit);  // Only epochs can have a fraction.
+      out[limit] =
+          value == std::floor(value) ? Json(static_cast<std::int64_t>(value)) : Json(value);
+    }
   }
   return out;
 }
@@ -36,8 +43,9 @@ std::string check_text(const LearnerCheck& check) {
   for (const std::string& line : check.metadata_fields) {
     out += strf("            {}\n", line);
   }
-  return out + strf("            validation: {} rows, {} trained tokens\n",
-                    count(check.heldout_rows), count(check.heldout_targets));
+  out += strf("            validation: {} rows, {} trained tokens\n", count(check.heldout_rows),
+              count(check.heldout_targets));
+  return check.training.empty() ? out : out + strf("  training  {}\n", check.training);
 }
 
 }  // namespace

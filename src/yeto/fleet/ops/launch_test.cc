@@ -29,6 +29,31 @@ TEST_F(LaunchTest, PathsBecomeAbsoluteAndOneEpochIsTheDefaultLimit) {
   EXPECT_TRUE(context_.registry.list().empty());
 }
 
+TEST_F(LaunchTest, TheLearnerChoosesTheEpochsUnlessALimitIsGiven) {
+  learner_reports(R"({"epochs": 3, "steps": 150, "training": "3 epochs, about 150 steps"})");
+  const Launch launch = prepared("--gpu 2*local:1xcpu");
+  EXPECT_EQ(launch.record.flags.text("epochs"), "3");
+  EXPECT_EQ(launch.record.flags.text("data-sharding"), "auto");
+  EXPECT_TRUE(has(launched_text(launch), "no limit was given: --epochs 3"));
+  EXPECT_TRUE(has(launched_text(launch), "training  3 epochs, about 150 steps"));
+  EXPECT_TRUE(has(launched_json(prepared("--gpu local:1xcpu --epochs 0.5")), "0.5"));
+  EXPECT_FALSE(prepared("--gpu local:1xcpu --local-steps 9").record.flags.has("epochs"));
+}
+
+TEST_F(LaunchTest, AVeryShortRunGivesEachIslandAFixedShare) {
+  learner_reports(R"({"steps": 2})");
+  const auto sharding = [&](const std::string& more) {
+    return prepared("--gpu 2*local:1xcpu " + more).record.flags.text("data-sharding");
+  };
+  EXPECT_EQ(sharding("--epochs 1"), "static");
+  EXPECT_EQ(sharding("--data-sharding lease"), "lease");
+}
+
+TEST_F(LaunchTest, FewRoundsAreReportedAsTooShortToLearn) {
+  EXPECT_TRUE(has(launched_text(prepared("--gpu local:1xcpu --total-steps 4")), "about 12 optim"));
+  EXPECT_FALSE(has(launched_text(prepared("--gpu local:1xcpu --total-steps 40")), "too short"));
+}
+
 TEST_F(LaunchTest, TheLearnersReportPinsTheModelAndLowersTheSyncInterval) {
   learner_reports(
       R"({"steps": 8, "model_revision": "abc", "rows": 3, "warnings": ["short rows"]})");

@@ -5,6 +5,7 @@
 #include "yeto/base/process.h"
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/json_fields.h"
 
 namespace yeto::fleet::ops {
@@ -81,6 +82,16 @@ void add_row_findings(const Json& json, LearnerCheck& out) {
   }
 }
 
+// The island with the most processes makes the fewest steps.
+int most_ranks(const RunRecord& record) {
+  int out = 1;
+  for (int seat = 0; const Slot& slot : record.islands) {
+    const IslandSpec spec = record.spec(seat++);
+    out = std::max(out, spec.trains() ? slot.nodes * ranks_per_node(record.flags, slot, spec) : 1);
+  }
+  return out;
+}
+
 }  // namespace
 
 LearnerCheck parse_learner_check(const std::string& text) {
@@ -98,6 +109,8 @@ LearnerCheck parse_learner_check(const std::string& text) {
                    .heldout_rows = count("heldout_rows"),
                    .heldout_targets = count("heldout_targets"),
                    .steps = count("steps"),
+                   .epochs = word("epochs"),
+                   .training = word("training"),
                    .tokenizer_digest = word("tokenizer"),
                    .template_digest = word("template"),
                    .cache_digest = word("cache"),
@@ -123,8 +136,11 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   std::vector<std::string> argv = record.programs.learner;
   argv.emplace_back("--check");
-  std::ranges::move(config::forward_argv(record.flags, config::kToLearner),
-                    std::back_inserter(argv));
+  FlagValues flags = record.flags;
+  if (flags.text("island-backend") == "torch") {  // Another one may not support several ranks.
+    set_by_rule(flags, "ranks", std::to_string(most_ranks(record)));
+  }
+  std::ranges::move(config::forward_argv(flags, config::kToLearner), std::back_inserter(argv));
   argv.push_back(strf("--seats={}", record.seats()));
   if (!record.flags.has("recipe-version")) {
     // By this the learner recognises a run of release 0.1.0, whose own learner lacks that flag.
@@ -149,6 +165,9 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   }
   record.check_json = ran->out;
   launch.check = parse_learner_check(ran->out);
+  if (record.flags.text("epochs") == "auto") {
+    set_by_rule(record.flags, "epochs", launch.check.epochs.empty() ? "1" : launch.check.epochs);
+  }
   return Unit{};
 }
 

@@ -52,7 +52,8 @@ std::vector<FlagError> flags_that_are_recorded(const FlagValues& given) {
 // What a run had reached when it ended; unknown figures are empty.
 struct Reached {
   std::optional<sync::CoreState> state;  // of its checkpoint
-  std::optional<std::int64_t> rounds, tokens, epochs;
+  std::optional<std::int64_t> rounds, tokens;
+  std::optional<double> epochs;
   std::vector<std::optional<std::int64_t>> steps;  // of each island's newest snapshot
 };
 
@@ -86,7 +87,7 @@ Result<Reached> find_reached(const RunLook& run) {
     out.steps.push_back(newest_snapshot(run.paths.island(static_cast<int>(seat))));
   }
   if (run.state->state == RunState::kSucceeded && record.flags.has("epochs")) {
-    out.epochs = record.flags.integer("epochs");
+    out.epochs = record.flags.number("epochs");
   }
   return out;
 }
@@ -96,8 +97,8 @@ Result<Reached> find_reached(const RunLook& run) {
 std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reached,
                                    FlagValues& flags) {
   std::vector<FlagError> out;
-  const auto refuse_low = [&](const char* flag, const std::optional<std::int64_t>& done) {
-    if (given.given(flag) && done && given.integer(flag) <= *done) {
+  const auto refuse_low = [&](const char* flag, const auto& done) {
+    if (given.given(flag) && done && given.number(flag) <= static_cast<double>(*done)) {
       out.push_back(flag_error(
           ErrorCode::kRange, strf("--{}", flag),
           strf("--{} {}: the run has already reached {}", flag, given.text(flag), *done),

@@ -39,9 +39,17 @@ event::Report report_of(const SyncerStatus& status);
 
 // The newest step line of an island's metrics.jsonl; only the file's end is read.
 struct IslandMetrics {
-  std::optional<double> loss, tokens_per_s;
+  std::optional<double> loss, tokens_per_s, progress, eta_s;
   std::optional<std::int64_t> step, targets;
 };
 IslandMetrics read_last_metrics(const std::filesystem::path& path);
+
+// The validation losses of a saved version and of the delivered one.
+struct BetterVersion {
+  double best = 0;
+  double delivered = 0;
+};
+// From a run's summary.json. Nothing unless a saved version is at least 1 % better.
+std::optional<BetterVersion> read_better_version(const std::filesystem::path& summary);
 
 }  // namespace yeto::fleet

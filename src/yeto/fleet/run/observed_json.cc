@@ -92,6 +92,16 @@ event::Report report_of(const SyncerStatus& status) {
   return out;
 }
 
+std::optional<BetterVersion> read_better_version(const std::filesystem::path& summary) {
+  const Json json = Json::parse(tail_of(summary, 1 << 20), nullptr, false);
+  const std::optional<double> best = number_in(json, "heldout_loss_best");
+  const std::optional<double> delivered = number_in(json, "heldout_loss_after");
+  if (!best || !delivered || *best > 0.99 * *delivered) {
+    return std::nullopt;
+  }
+  return BetterVersion{*best, *delivered};
+}
+
 IslandMetrics read_last_metrics(const std::filesystem::path& path) {
   IslandMetrics out;
   const std::string body = tail_of(path, 1 << 16);
@@ -104,6 +114,8 @@ IslandMetrics read_last_metrics(const std::filesystem::path& path) {
     if (json.is_object() && !json.contains("event") && json.contains("step")) {
       out.loss = number_in(json, "loss");
       out.tokens_per_s = number_in(json, "tok_s");
+      out.progress = number_in(json, "progress");
+      out.eta_s = number_in(json, "eta_s");
       out.step = whole_number<std::int64_t>(member(json, "step"));
       out.targets = whole_number<std::int64_t>(member(json, "targets"));
       return out;

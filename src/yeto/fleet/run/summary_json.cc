@@ -18,6 +18,7 @@ struct Figures {
   std::map<std::string, Json> eval;         // "before", "after" → loss
   std::map<std::string, Json> sample;
   Json prompt;
+  std::optional<double> best;  // The lowest validation loss after the start.
   std::int64_t commits = 0;
 };
 
@@ -27,6 +28,9 @@ void take_metric(const Json& json, Figures& out) {
   const std::string when = json.value("when", "");
   if (event == "eval" && json.contains("loss")) {
     out.eval[when] = json["loss"];
+    if (const auto loss = json["loss"].get<double>(); when != "before") {
+      out.best = std::min(out.best.value_or(loss), loss);
+    }
   } else if (event == "sample") {
     out.sample[when] = json.contains("text") ? json["text"] : Json();
     if (json.contains("prompt")) {
@@ -106,6 +110,9 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
   for (std::size_t seat = 0; seat < view.islands.size(); ++seat) {
     islands.push_back(island_json(static_cast<int>(seat), status, view));
   }
+  if (record.flags.integer("keep-best", 1) == 0) {
+    figures.best.reset();  // That version was not saved.
+  }
   Json train_seconds;
   if (figures.first_ts && figures.last_ts) {
     train_seconds = *figures.last_ts - *figures.first_ts - seconds_at_rest(paths.journal());
@@ -117,6 +124,7 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
                     {"run_id", record.run_id},
                     {"heldout_loss_before", figures.eval["before"]},
                     {"heldout_loss_after", figures.eval["after"]},
+                    {"heldout_loss_best", or_null(figures.best)},
                     {"train_seconds", train_seconds},
                     {"tokens", or_null(status.run_tokens)},
                     {"commits", commits},

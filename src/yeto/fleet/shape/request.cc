@@ -160,9 +160,11 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   job.freedom.shard = flags.text("shard") == "auto" && !job.train.nf4 && !flags.on("eval-worker") &&
                       flags.text("kernel-backend") != "liger";
   job.freedom.checkpointing = flags.text("gradient-checkpointing") == "auto";
-  job.freedom.rows = any_batch ? static_cast<int>(flags.integer("grad-accum")) : 0;
+  // `auto` is planned at its largest, which a large data set gets.
+  const double passes = flags.text("grad-accum") == "auto" ? 4 : flags.number("grad-accum");
+  job.freedom.rows = any_batch ? static_cast<int>(passes) : 0;
   job.dtype = flags.text("dtype");
-  job.rows = flags.number("grad-accum") * job.train.micro_batch;
+  job.rows = passes * job.train.micro_batch;
   job.step_tokens = number(flags, "batch-tokens");
   job.kernels = flags.text("kernel-backend");
   job.host_gb = host_gb();

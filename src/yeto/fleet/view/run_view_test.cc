@@ -204,6 +204,26 @@ TEST_F(RunViewTest, StatusWeighsTheLossAndCountsOnlyRunningIslandsForSpeed) {
   EXPECT_EQ(status.global_step, std::nullopt);
 }
 
+TEST_F(RunViewTest, ProgressIsThatOfTheSlowestRunningIslandAndEndsAtOne) {
+  append(run_.metrics(0), "{\"step\":5,\"progress\":0.5,\"eta_s\":10}\n");
+  append(run_.metrics(1), "{\"step\":4,\"progress\":0.4,\"eta_s\":15}\n");
+  append(run_.metrics(2), "{\"step\":1,\"progress\":0.1,\"eta_s\":90}\n");
+  StoredState state{.state = RunState::kRunning,
+                    .phase = "DEGRADED",
+                    .islands = {{0, "RUNNING"}, {1, "RUNNING"}, {2, "WAITING"}}};
+  ASSERT_TRUE(write_state(run_, state));
+  ASSERT_TRUE(write_controller(run_, own_handle()));
+  EXPECT_EQ(view_.status().progress, 0.4);
+  EXPECT_EQ(view_.status().eta_s, 15);
+  state.state = RunState::kStopped;
+  ASSERT_TRUE(write_state(run_, state));
+  EXPECT_EQ(view_.status().progress, 0.5);
+  EXPECT_EQ(view_.status().eta_s, std::nullopt);
+  state.state = RunState::kSucceeded;
+  ASSERT_TRUE(write_state(run_, state));
+  EXPECT_EQ(view_.status().progress, 1);
+}
+
 TEST_F(RunViewTest, ADamagedStateIsShownAsUnknown) {
   append(run_.state_json(), "{\"sta");
   const RunStatus status = view_.status();

@@ -94,10 +94,11 @@ void fill_from_syncer(const RunLook& look, RunStatus& out) {
 }
 
 // Loss: mean over the islands' newest steps, weighted by their targets. Rate: sum of the islands
-// that run.
+// that run. Progress and time left: of the running island that is furthest behind.
 void fill_from_metrics(const RunLook& look, RunStatus& out) {
   double weighted = 0;
   double weight = 0;
+  std::optional<double> furthest;
   for (const IslandStatus& line : out.islands) {
     const IslandMetrics metrics = read_last_metrics(look.paths.metrics(line.id));
     if (metrics.loss) {
@@ -105,12 +106,25 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
       weighted += *metrics.loss * targets;
       weight += targets;
     }
+    furthest = std::max(furthest, metrics.progress);
+    if (metrics.progress && line.present) {
+      out.progress = std::min(out.progress.value_or(1), *metrics.progress);
+      out.eta_s = std::max(out.eta_s, metrics.eta_s);
+    }
     if (metrics.tokens_per_s && line.present) {
       out.tokens_per_s = out.tokens_per_s.value_or(0) + *metrics.tokens_per_s;
     }
   }
   if (weight > 0) {
     out.loss = weighted / weight;
+  }
+  if (out.state == "SUCCEEDED") {
+    out.progress = 1;
+  } else if (!out.progress) {
+    out.progress = furthest;
+  }
+  if (out.phase == "CONTROL_LOST") {
+    out.eta_s.reset();
   }
 }
 
@@ -143,7 +157,9 @@ OrderedJson run_json(const RunStatus& run) {
           {"checked_at", utc_text(run.checked_at)},
           {"age_s", or_null(run.age_s)},
           {"islands", islands},
-          {"warnings", run.warnings}};
+          {"warnings", run.warnings},
+          {"progress", or_null(run.progress)},
+          {"eta_s", or_null(run.eta_s)}};
 }
 
 }  // namespace
@@ -165,6 +181,7 @@ RunStatus read_status(const RunPaths& paths) {
   if (look.far && !out.over && !look.controller_alive && !look.launching) {
     const double heard = last_heard(paths);
     out.tokens_per_s.reset();
+    out.eta_s.reset();
     out.warnings.push_back(
         strf("the controller of {} has {}; its current state is unknown", out.name,
              heard > 0 ? strf("not responded for {}", human_seconds(out.checked_at - heard))

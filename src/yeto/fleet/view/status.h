@@ -27,6 +27,7 @@ struct RunStatus {
   std::optional<int> exit;
   std::optional<std::int64_t> global_step, total_steps;
   std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
+  std::optional<double> progress, eta_s;  // From 0 to 1, and the seconds of training left.
   std::vector<IslandStatus> islands;
   double checked_at = 0;
   std::optional<double> age_s;

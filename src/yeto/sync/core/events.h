@@ -404,7 +404,7 @@ struct CoreOptions {
   Nanos recover_timeout = 600 * kSecond;  // of the fixed roster: how long a lost seat is awaited
   std::uint64_t max_buffer = 0;           // bytes, see buffer_budget.h; 0: auto
   bool data_leases = false;
-  std::uint64_t epochs = 0;  // of the data leases; 0: without end
+  double epochs = 0;  // of the data leases; 0: without end
   // None: f32 under 64 M values, else bf16.
   std::optional<CodecId> push_codec;
   std::optional<CodecId> broadcast_codec;

@@ -115,7 +115,7 @@ void read_fixed_roster(const FlagValues& flags, SyncerRequest& request) {
 
 void read_data_leases(const FlagValues& flags, SyncerRequest& request) {
   request.options.core.data_leases = flags.on("data-leases");
-  request.options.core.epochs = static_cast<std::uint64_t>(flags.integer("data-epochs"));
+  request.options.core.epochs = flags.number("data-epochs");
   if (flags.has("data-epochs") && !flags.on("data-leases")) {
     request.errors.push_back(error_at(ErrorCode::kConflict, flags, "data-epochs",
                                       "--data-epochs requires --data-leases",

@@ -2,6 +2,7 @@
 #include "yeto/sync/session/data_leases.h"
 
 #include <algorithm>
+#include <cmath>
 #include <utility>
 
 #include "yeto/base/format.h"
@@ -126,6 +127,15 @@ std::optional<DataRange> DataLeases::take_returned(std::uint64_t count) {
   return out;
 }
 
+// How many positions of an epoch are given out. A plan without leases counts the same way.
+std::uint64_t DataLeases::positions_of(std::uint64_t epoch) const {
+  const double share =
+      epochs_ == 0 ? 1 : std::clamp(epochs_ - static_cast<double>(epoch), 0.0, 1.0);
+  const auto count =
+      static_cast<std::uint64_t>(std::llround(share * static_cast<double>(state_.rows)));
+  return std::max<std::uint64_t>(count, epoch == 0 ? 1 : 0);
+}
+
 // The next positions that nobody had. After a restart some of them may be settled already: they
 // were given out after the last checkpoint, and their process lived on.
 std::optional<DataRange> DataLeases::take_new(std::uint64_t count) {
@@ -133,11 +143,11 @@ std::optional<DataRange> DataLeases::take_new(std::uint64_t count) {
     if (state_.next.first == state_.rows) {
       state_.next = {state_.next.epoch + 1, 0, 0};
     }
-    if (epochs_ != 0 && state_.next.epoch >= epochs_) {
+    const std::uint64_t end = positions_of(state_.next.epoch);
+    if (state_.next.first >= end) {
       return std::nullopt;
     }
-    DataRange out{state_.next.epoch, state_.next.first,
-                  std::min(count, state_.rows - state_.next.first)};
+    DataRange out{state_.next.epoch, state_.next.first, std::min(count, end - state_.next.first)};
     const auto done = std::find_if(
         state_.settled.begin(), state_.settled.end(),
         [&](const DataRange& it) { return it.epoch == out.epoch && end_of(it) > out.first; });
@@ -175,7 +185,7 @@ std::vector<DataRange> DataLeases::take_out(std::uint32_t seat, const DataRange&
 
 std::vector<DataRange> DataLeases::complete(std::uint32_t seat, const DataRange& range) {
   if (state_.rows == 0 || range.first > state_.rows || range.count > state_.rows - range.first ||
-      (epochs_ != 0 && range.epoch >= epochs_)) {
+      positions_of(range.epoch) == 0) {
     return {};
   }
   std::vector<DataRange> done = take_out(seat, range);

@@ -46,8 +46,8 @@ class DataLeases {
   // Positions per epoch at most, so that sums of positions never overflow.
   static constexpr std::uint64_t kMaxRows = std::uint64_t{1} << 48;
 
-  // `epochs` 0: without end.
-  explicit DataLeases(std::uint64_t epochs = 0) : epochs_(epochs) {}
+  // `epochs` 0: without end. A fraction is that share of the last epoch's positions.
+  explicit DataLeases(double epochs = 0) : epochs_(epochs) {}
   // Of an earlier life of the syncer. Its processes may have died with it: all that was out is
   // given out again, unless it is settled before.
   void restore(DataState state);
@@ -68,11 +68,12 @@ class DataLeases {
   std::vector<DataRange> held_by(std::uint32_t seat) const;
 
  private:
+  std::uint64_t positions_of(std::uint64_t epoch) const;
   std::optional<DataRange> take_returned(std::uint64_t count);
   std::optional<DataRange> take_new(std::uint64_t count);
   std::vector<DataRange> take_out(std::uint32_t seat, const DataRange& range);
 
-  const std::uint64_t epochs_;
+  const double epochs_;
   DataState state_;
   bool restored_ = false;
 };

@@ -33,6 +33,19 @@ TEST(DataLeasesTest, PositionsAreGivenOutInOrderAndRangesStayInTheirEpoch) {
   EXPECT_EQ(leases.state().repeated, 0u);
 }
 
+TEST(DataLeasesTest, AFractionOfAnEpochIsThatShareOfItsPositions) {
+  DataLeases leases(1.3);
+  EXPECT_EQ(leases.grant(0, 20, 10), (DataRange{0, 0, 10}));
+  EXPECT_EQ(leases.grant(1, 20, 10), (DataRange{1, 0, 3}));
+  EXPECT_EQ(leases.grant(0, 20, 10).count, 0u);
+  EXPECT_EQ(leases.complete(1, {1, 0, 3}).size(), 1u);
+  DataLeases longer(2);
+  longer.restore(leases.state());
+  EXPECT_EQ(longer.grant(0, 20, 10), (DataRange{0, 0, 10})) << "it was not settled";
+  EXPECT_EQ(longer.grant(0, 20, 10), (DataRange{1, 3, 7}));
+  EXPECT_EQ(DataLeases(0.001).grant(0, 20, 10).count, 1u);
+}
+
 TEST(DataLeasesTest, RangeOfALostLearnerIsGivenOutFirst) {
   DataLeases leases;
   leases.grant(0, 4, 100);

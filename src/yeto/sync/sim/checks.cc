@@ -401,9 +401,9 @@ void Checks::run_ended(const CoreStatus& status, int exit_code) {
   for (const DataRange& range : status.data.settled) {
     settled += range.count;
   }
-  if (settled != plan_.rows * plan_.core.epochs) {
-    violate(
-        strf("the run ended with {} of {} rows settled", settled, plan_.rows * plan_.core.epochs));
+  const std::uint64_t planned = plan_.rows * static_cast<std::uint64_t>(plan_.core.epochs);
+  if (settled != planned) {
+    violate(strf("the run ended with {} of {} rows settled", settled, planned));
   }
 }
 

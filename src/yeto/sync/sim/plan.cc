@@ -187,7 +187,7 @@ Plan plan_of_seed(std::uint64_t seed) {
   }
   if (chance(rng, 0.15)) {
     plan.core.data_leases = true;
-    plan.core.epochs = 1 + rng.below(2);
+    plan.core.epochs = static_cast<double>(1 + rng.below(2));
     plan.rows = 50 + rng.below(400);
     for (IslandShape& island : plan.islands) {
       island.rows = 1 + rng.below(8);
