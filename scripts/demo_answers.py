@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import warnings
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -30,6 +31,7 @@ def ask(base: Path, adapter: Path, rows_file: Path) -> list[Answer]:
     from transformers import AutoModelForCausalLM, AutoTokenizer
     from transformers.utils import logging
 
+    warnings.filterwarnings("ignore", category=FutureWarning)  # PEFT calls deprecated functions.
     logging.set_verbosity_error()
     logging.disable_progress_bar()
     chats = [json.loads(line)["messages"] for line in rows_file.read_text().splitlines()]
