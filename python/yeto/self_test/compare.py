@@ -18,8 +18,8 @@ from yeto.errors import YetoError, first_line
 from yeto.learner.log import log
 from yeto.learner.options import Options, parse
 from yeto.learner.ranks import Ranks
-from yeto.self_test.cases import SHOW_LOG, Case, Finding
 from yeto.learner.step_size import StepSize
+from yeto.self_test.cases import SHOW_LOG, Case, Finding
 from yeto.self_test.reference import Reference
 
 _STEPS = 3
