@@ -52,10 +52,10 @@ def default_gain(base: Path, rows: list[Row], islands: int, folder: Path) -> Non
         raise SystemExit(f"sft: this Python's library gives only {len(chosen)} short rows")
     folder.mkdir()
     file = write(folder / "rows.jsonl", data)
-    ours = launch(base, file, islands, folder / "home")
     run(
         python_with("trl", [TRL]), "-m", "bench.sft.arms", "trl-default", base, file, folder / "trl"
     )
+    ours = launch(base, file, islands, folder / "home")
     before, yeto, trl = (
         held_out_loss(base, adapter, held_out) for adapter in (None, ours, folder / "trl/adapter")
     )
