@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which models are packed, and that their packed rows equal the same rows alone in Transformers."""
 
+import json
 import os
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from family_fixtures import PUBLISHED, make_published, open_published
 from model_fixtures import make_bin, split_bin
 from torch.nn import functional
 
+from yeto.learner.cli import main
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention
@@ -87,6 +89,23 @@ def test_the_real_smollm2_is_packed_in_bf16():
     model = open_published(Path(folder.strip()), torch.bfloat16).requires_grad_(False)
     assert attention.choose(model, "auto", CPU)
     assert model.config._attn_implementation == attention.OWN
+
+
+@pytest.mark.parametrize(("before", "after"), [(False, True), (True, False), (True, True)])
+def test_a_resumed_island_keeps_its_steps_whatever_the_check_decides(
+    before, after, llama_folder, rows_file, tmp_path, monkeypatch
+):
+    def train(out, steps, packs):
+        monkeypatch.setattr(attention, "choose", lambda *a: choose(*a) and packs)
+        line = ["--model", llama_folder, "--data", rows_file, "--out-dir", out, "--seq-len", 256]
+        line += ["--grad-accum", 1, "--micro-batch-size", 1, "--local-steps", steps]
+        assert main([str(word) for word in [*line, "--device", "cpu"]]) == 0
+        newest = max((out / "snapshots").glob("step-*/MANIFEST.json"))
+        return json.loads(newest.read_text())["tokens"]
+
+    choose = attention.choose
+    train(tmp_path / "resumed", 1, before)
+    assert train(tmp_path / "resumed", 3, after) == train(tmp_path / "whole", 3, before)
 
 
 @pytest.mark.parametrize(

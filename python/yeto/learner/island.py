@@ -32,6 +32,7 @@ from yeto.learner.schedule import Budget, Schedule
 from yeto.learner.signals import PREEMPTED, Preempted, StopRequest
 from yeto.learner.snapshot import State
 from yeto.learner.step_size import StepSize
+from yeto.learner.token_data import TokenData
 from yeto.learner.trainer import Score, Trainer
 
 
@@ -205,7 +206,10 @@ class Island:
         options, data = self._options, self._trainer.data
         seat, leased = int(ready["seat"]), ready["data_leases"]
         leases = boundary.request_rows if leased else None
-        feed = data.feed((seat % options.seats, options.seats), leases)
+        share = (seat % options.seats, options.seats)
+        if self._cursor is not None and isinstance(data, TokenData) and options.packing == "auto":
+            data.keep_packing(self._cursor, share)
+        feed = data.feed(share, leases)
         if self._cursor is not None:
             feed.go_on(self._cursor, positions=not leased)
         steps, size = data.training.steps, feed.size

@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Text as a trainer's `Data`: the token cache with the length policy and packing applied."""
 
+import base64
+from functools import partial
 from typing import Any
 
+from yeto._core.data import DataError
 from yeto.learner.batches import Feed, Leases, Step
 from yeto.learner.dataset import Dataset, check_share, plan
+from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.step_size import StepSize, plan_training
 
@@ -38,6 +42,22 @@ class TokenData:
             options, dataset, packing = self._options, self._dataset, self._packing
             rows = plan(options, dataset, packing)
             self.training = plan_training(options, dataset, rows, packing, size)
+
+    def keep_packing(self, cursor: str, share: tuple[int, int]) -> None:
+        """Packs exactly if the island that saved `cursor` did. The check behind `--packing auto`
+        may decide otherwise in another release or on another device."""
+        options, dataset, size = self.training.options, self._dataset, self.training.size
+        packing = not self._packing
+        rows = partial(plan, options, dataset, packing)
+        other = rows(batch=size.sequences, sequence_tokens=size.sequence_tokens, share=share)
+        try:
+            other.restore(base64.b64decode(cursor), True)
+        except DataError:  # The cursor is not one of the other kind.
+            return
+        self._packing = packing
+        self.training = plan_training(options, dataset, rows(), packing, size)
+        self.heldout = self._heldout() if dataset.heldout_rows else {}
+        log.info(f"examples are {'' if packing else 'not '}packed, as before the snapshot")
 
     def feed(self, share: tuple[int, int], leases: Leases | None) -> Feed:
         options, dataset, size = self.training.options, self._dataset, self.training.size
