@@ -5,6 +5,7 @@ also for runs that release 0.1.0 started."""
 import hashlib
 import json
 import shutil
+import subprocess
 from dataclasses import replace
 from functools import cache
 
@@ -14,7 +15,7 @@ from family_fixtures import make_published, open_published
 from model_fixtures import load, make_options, stir
 from safetensors.torch import load_file, save_file
 from test_families import provenance
-from test_family_matrix import HELDOUT, Run, heldout_loss, logits
+from test_family_matrix import HELDOUT, UNTRAINED, YETO, Run, heldout_loss, logits
 
 from yeto.errors import YetoError
 from yeto.learner.base import open_base
@@ -150,6 +151,18 @@ def test_a_target_that_cannot_work_is_refused_by_the_check(base, family, name, r
 def test_a_target_that_cannot_work_is_left_out_with_a_warning(base, capsys):
     assert load(base("deepseek_v4"), "--lora-targets", "q_a_proj,o_a_proj").targets == ["q_a_proj"]
     assert "o_a_proj cannot have an adapter" in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("family", ["qwen3_5", "deepseek_v4"])
+def test_a_merge_rounds_the_layers_that_nf4_training_rounded(base, tmp_path, family):
+    adapted, saved = delivered(base(family), tmp_path, "--base-quantization", "nf4")
+    line = [YETO, "merge", "--adapter", saved, "--out", tmp_path / "merged", "--dtype", "fp32"]
+    subprocess.run(line, check=True)
+    merged = open_published(tmp_path / "merged")
+    expect_same_logits(adapted.model, merged)
+    ours = adapted.base.state_dict()
+    for name, tensor in merged.state_dict().items():
+        assert not UNTRAINED.search(name) or torch.equal(tensor, ours[name]), name
 
 
 def test_layers_that_no_gradient_reached_are_reported(base, tmp_path, capsys):

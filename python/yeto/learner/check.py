@@ -24,6 +24,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
     training = plan_training(options, data, trained, packing)
     options, survey = training.options, training.survey
     without, listed = _without_target(data.summary, lengths)
+    text_config = base.config.get("text_config") or base.config
     findings = {
         "schema": "yeto.check/1",
         "rows": data.summary["rows_read"],
@@ -55,7 +56,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "model_revision": base.revision,
         "model_parameters": base.parameters,
         "vocabulary": base.vocabulary,
-        "max_length": base.config.get("max_position_embeddings"),
+        "max_length": text_config.get("max_position_embeddings"),
         "warnings": [*data.summary["warnings"], *training.warnings()],
     }
     if options.resume_from is not None:  # launch compares this with the parent's manifest

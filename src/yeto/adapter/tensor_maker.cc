@@ -7,6 +7,7 @@
 #include <optional>
 #include <span>
 
+#include "yeto/artifact/weights_check.h"
 #include "yeto/base/format.h"
 #include "yeto/tensor/kernels.h"
 #include "yeto/tensor/values.h"
@@ -129,7 +130,8 @@ Result<ByteView> TensorMaker::make(std::size_t piece, Workspace& work) {
   }
   scale_outputs(*whole, rows, work);
   work.out.resize(rows.count * row_bytes_);
-  if (!encode_values(tensor_.info.dtype, work.values, work.out)) {
+  if (!encode_values(tensor_.info.dtype, work.values, work.out) &&
+      !artifact::is_clipping_bound(tensor_.info.name)) {
     return fail(not_finite(work));
   }
   if (tensor_.before && !changed_ && !equals_base(rows, work)) {
@@ -144,7 +146,7 @@ Result<ByteView> TensorMaker::make(std::size_t piece, Workspace& work) {
 
 Result<ByteView> TensorMaker::give_source(Rows rows, Workspace& work) const {
   const ByteView bytes = bytes_of(tensor_.source, rows);
-  if (!all_finite(tensor_.info.dtype, bytes)) {
+  if (!all_finite(tensor_.info.dtype, bytes) && !artifact::is_clipping_bound(tensor_.info.name)) {
     return fail(not_finite(work));
   }
   work.given = &tensor_.source;

@@ -38,7 +38,7 @@ Status check_tensor(const fs::path& path, const weights::TensorInfo& tensor, Byt
   if (wanted == nullptr && !rules.tensors.empty()) {
     return damaged(strf("the saved weights contain the unexpected tensor {}", tensor.name));
   }
-  if (!all_finite(tensor.dtype, bytes)) {
+  if (!all_finite(tensor.dtype, bytes) && !is_clipping_bound(tensor.name)) {
     return damaged(strf("{} has NaN or infinite values", tensor.name),
                    "lower --inner-lr and train again");
   }
@@ -49,6 +49,11 @@ Status check_tensor(const fs::path& path, const weights::TensorInfo& tensor, Byt
 }
 
 }  // namespace
+
+bool is_clipping_bound(std::string_view tensor) {
+  return tensor.ends_with(".input_min") || tensor.ends_with(".input_max") ||
+         tensor.ends_with(".output_min") || tensor.ends_with(".output_max");
+}
 
 Status check_weights(const fs::path& folder, const std::vector<std::string>& names,
                      const WeightRules& rules) {

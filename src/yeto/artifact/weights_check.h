@@ -29,4 +29,7 @@ struct WeightRules {
 Status check_weights(const std::filesystem::path& folder, const std::vector<std::string>& names,
                      const WeightRules& rules);
 
+// Whether a tensor is a clipping bound of Gemma 4's towers, for which infinity means no clipping.
+bool is_clipping_bound(std::string_view tensor);
+
 }  // namespace yeto::artifact

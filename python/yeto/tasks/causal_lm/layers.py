@@ -5,7 +5,7 @@ Everything is decided from the model's structure, so it works on the meta device
 """
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -40,10 +40,15 @@ def linear_layers(model: Any) -> dict[str, type]:
     }
 
 
-def plain_layers(model: Any) -> list[str]:
-    """The linear layers that NF4 quantizes: all but the head, routers and grouped layers."""
-    names = filter(targets.is_plain, linear_layers(model))
-    return [name for name in names if _is_one_product(model.get_submodule(name))]
+def plain_layers(model: Any, adapted: Container[str] = ()) -> list[str]:
+    """The linear layers that NF4 quantizes, as `yeto merge` expects: those that text trains or that
+    are `adapted`, but not the head, routers and grouped layers."""
+    trained = trained_by_text(model)
+    return [
+        name
+        for name in filter(targets.is_plain, linear_layers(model))
+        if (trained(name) or name in adapted) and _is_one_product(model.get_submodule(name))
+    ]
 
 
 def text_name(name: str) -> str:

@@ -220,7 +220,7 @@ def _add_adapter(model: Any, chosen: layers.Targets, options: Options, device: t
     model.requires_grad_(False)
     kinds = layers.linear_layers(model)
     if options.base_quantization == "nf4":
-        blocks = layers.plain_layers(model)
+        blocks = layers.plain_layers(model, chosen.layers)
         if not blocks or Conv1D in {kinds[name] for name in blocks}:
             raise YetoError(
                 "E_MODEL",
