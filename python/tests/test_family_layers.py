@@ -39,7 +39,9 @@ def delivered(folder, out, *flags):
     adapted = load(folder, *flags)
     stir(adapted)
     adapted.model.eval()
-    return adapted, publish(out, adapted, make_options(folder, *flags), provenance(folder))
+    given = provenance(folder)
+    given = replace(given, base_sha256=given.base.digest())
+    return adapted, publish(out, adapted, make_options(folder, *flags), given)
 
 
 def expect_same_logits(ours, theirs, tolerance=1e-4):
@@ -157,7 +159,7 @@ def test_a_target_that_cannot_work_is_left_out_with_a_warning(base, capsys):
 def test_a_merge_rounds_the_layers_that_nf4_training_rounded(base, tmp_path, family):
     adapted, saved = delivered(base(family), tmp_path, "--base-quantization", "nf4")
     line = [YETO, "merge", "--adapter", saved, "--out", tmp_path / "merged", "--dtype", "fp32"]
-    subprocess.run(line, check=True)
+    subprocess.run([*line, "--nf4-base"], check=True)
     merged = open_published(tmp_path / "merged")
     expect_same_logits(adapted.model, merged)
     ours = adapted.base.state_dict()

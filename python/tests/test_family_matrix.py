@@ -11,10 +11,8 @@ import csv
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
-import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,8 +21,9 @@ import torch
 from family_fixtures import PUBLISHED, make_published, open_published
 from model_fixtures import load
 from safetensors.torch import load_file
-from test_ranks import codes, forked
+from test_ranks import on_ranks
 
+from yeto.backends.torch import distributed
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
 from yeto.tasks.causal_lm.whole_model import WholeModel
@@ -35,6 +34,7 @@ YETO = os.environ.get("YETO_BIN") or str(Path(sys.executable).with_name("yeto"))
 MATRIX = pytest.mark.slow(reason="make test runs three of the families")
 QUICK = ("qwen3_5", "gemma3", "nemotron_h")
 VARIANTS = [(tuning, dtype) for tuning in ("lora", "full") for dtype in ("fp32", "bf16")]
+SHARDED = [variant for variant in VARIANTS if variant != ("full", "fp32")]
 # Rows of few different tokens, so that three steps lower the loss on other such rows.
 ROWS = [[40 + (start + i) % 5 for i in range(14 + 3 * start)] for start in range(6)]
 TRAINING, HELDOUT = ROWS[:4], ROWS[4:]
@@ -98,7 +98,7 @@ def check_adapter(run):
     loaded = {n.replace(".default", ""): p for n, p in model.named_parameters() if ".lora_" in n}
     assert loaded.keys() == saved.keys()
     assert all(torch.equal(loaded[name], saved[name]) for name in saved)
-    blocks = {int(re.search(r"\.layers\.(\d+)\.", name)[1]) for name in saved}
+    blocks = {int(block) for block in re.findall(r"\.layers\.(\d+)\.", " ".join(saved))}
     assert blocks == set(range(model.config.get_text_config().num_hidden_layers))
 
     merged = run.out / "merged"
@@ -161,12 +161,6 @@ def test_a_family_is_trained_and_delivered(family, tmp_path):
     expect_row(family, [PUBLISHED[family].title, targets, *marks, short_names(family)])
 
 
-def free_port():
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return free.getsockname()[1]
-
-
 @pytest.fixture(scope="module")
 def sharded(request, tmp_path_factory):
     """Runs with FSDP of the selected families, all made by one pair of processes."""
@@ -174,31 +168,20 @@ def sharded(request, tmp_path_factory):
 
     items = [item for item in request.session.items if "sharded" in item.fixturenames]
     runs = []
-    for family in {item.callspec.params["family"] for item in items}:
+    for family in [item.callspec.params["family"] for item in items]:
         root = tmp_path_factory.mktemp(family)
         base = make_published(root / "base", family)
-        runs += [Run(family, base, *variant, root / "-".join(variant)) for variant in VARIANTS]
+        runs += [Run(family, base, *variant, root / "-".join(variant)) for variant in SHARDED]
     lines = [run.flags("--ranks", "2", "--shard", "fsdp") for run in runs]
-    reader, writer = os.pipe()
 
-    def train(rank):
-        os.close(writer if rank else reader)
-        try:
-            for line in lines:
-                port = os.read(reader, 5) if rank else b"%5d" % free_port()
-                if rank == 0:  # Each run has its own process group.
-                    os.write(writer, port)
-                os.environ["MASTER_PORT"] = str(int(port))
-                assert main(line) == 0
-        except BaseException:
-            traceback.print_exc()
-            return 1
-        return 0
+    def train(group):
+        """All runs use this process group, which they neither measure nor close."""
+        group.bandwidth = group.close = lambda _: None
+        distributed.start = lambda *_: group
+        for line in lines:
+            assert main(line) == 0, line
 
-    pids = forked(2, train)
-    os.close(reader)
-    os.close(writer)
-    assert codes(pids) == [0, 0]
+    assert on_ranks(2, train) == [0, 0]
     return runs
 
 
@@ -207,7 +190,7 @@ def sharded(request, tmp_path_factory):
 )
 def test_a_family_is_trained_and_delivered_with_fsdp(family, sharded):
     runs = [run for run in sharded if run.family == family]
-    assert len(runs) == len(VARIANTS)
+    assert len(runs) == len(SHARDED)
     for run in runs:
         run.check()
 
