@@ -129,11 +129,11 @@ def plan(
     packing: bool,
     *,
     batch: int = 1,
-    sequence_tokens: int = 0,
     share: tuple[int, int] = (0, 1),
     leases: Callable[[int, int], tuple[int, int, int, int]] | None = None,
     validation: bool = False,
     source: int | None = None,
+    sequence_tokens: int = 0,
 ) -> Any:
     """What is trained, in order: the rows of (seat, seats), or those that are leased. With
     `validation` the held-out rows, all of them once; with `source` those of one source only."""
