@@ -269,12 +269,27 @@ std::string absolute_place(const std::string& place) {
   return folder + "/" + out;
 }
 
+namespace {
+
+// org/name.csv is a Hub id unless there is a folder org: datasets do have such names.
+bool names_data_file(const std::string& place) {
+  const std::string suffix = data_suffix(place);
+  if (suffix.empty()) {
+    return false;
+  }
+  const FileKind kind = kind_of(suffix.substr(0, suffix.find('.', 1)))->kind;
+  const bool table = kind == FileKind::kCsv || kind == FileKind::kTsv || kind == FileKind::kText;
+  return !table || std::ranges::count(place, '/') != 1 || is_there(fs::path(place).parent_path());
+}
+
+}  // namespace
+
 Result<bool> find_local(Source& source) {
   const std::string place = with_home(source.word.place);
   const bool there = is_there(place);
   const bool path_shaped = place.starts_with('/') || place.starts_with("./") ||
                            place.starts_with("../") || place.starts_with('~') || place == "." ||
-                           place == ".." || !data_suffix(place).empty();
+                           place == ".." || names_data_file(place);
   if (!there && !path_shaped && !has_glob(place)) {
     return false;
   }

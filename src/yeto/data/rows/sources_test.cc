@@ -111,6 +111,8 @@ TEST(Sources, WhatIsOnThisMachineIsFoundWithoutANetwork) {
   EXPECT_EQ(here("s3://bucket/rows/"), "away");
   EXPECT_EQ(here("org/name@main"), "away");
   EXPECT_EQ(here("org/rows.jsonl"), "there is no such file or folder");
+  EXPECT_EQ(here("org/rows.csv"), "away");
+  EXPECT_EQ(here("rows.csv"), "there is no such file or folder");
   EXPECT_EQ(here("ftp://a/b.jsonl"), "the URL scheme is not supported");
 }
 
