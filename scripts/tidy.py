@@ -35,7 +35,7 @@ FAST_MATH = "-ffast-" + "math"
 LAMBDA_AWAIT = re.compile(r"co_await[^;\n]*\[[&=\w, ]*\]\s*[({]")
 JSON_LIBRARY = re.compile(r"#include [<\"]nlohmann/")
 JSON_HEADER = "yeto/base/json_impl.h"
-HEAVY = re.compile(r"#include [<\"](yeto/base/json_|asio(\.hpp|/)|fmt/(?!core\.h))")
+HEAVY = re.compile(r"#include [<\"](yeto/base/json_(impl|output)|asio(\.hpp|/)|fmt/(?!core\.h))")
 
 
 @dataclass(frozen=True)

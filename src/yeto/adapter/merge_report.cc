@@ -24,7 +24,7 @@ Result<LogitCheck> check_logits(const std::string& python, const MergeJob& job,
         options.out.string());
   }
   try {
-    const OrderedJson json = OrderedJson::parse(run.out);
+    const OrderedJson json = parse_json<OrderedJson>(run.out);
     return LogitCheck{json.at("prompts"), json.at("tokens"), json.at("largest"), json.at("mean"),
                       json.at("equal_argmax")};
   } catch (const OrderedJson::exception& problem) {

@@ -66,7 +66,7 @@ Result<ModelConfig> read_model_config(const std::filesystem::path& folder) {
                 "pass a model folder in Hugging Face Transformers format");
   }
   out.text = std::move(*text);
-  const Json config = Json::parse(out.text, nullptr, false);
+  const Json config = try_parse_json<Json>(out.text);
   if (!config.is_object()) {
     return fail(ErrorCode::kModel, strf("the model's {} is not a JSON object", kName), where);
   }
@@ -89,7 +89,7 @@ std::string read_chat_template(const std::filesystem::path& folder) {
     return *text;
   }
   const Json config =
-      Json::parse(read_text_file(folder / "tokenizer_config.json").value_or(""), nullptr, false);
+      try_parse_json<Json>(read_text_file(folder / "tokenizer_config.json").value_or(""));
   const auto member = [](const Json& object, const char* key) {
     return object.is_object() ? object.value(key, Json()) : Json();
   };
@@ -104,7 +104,7 @@ std::string read_chat_template(const std::filesystem::path& folder) {
 }
 
 std::string changed_config(const ModelConfig& config, const ConfigChanges& changes) {
-  Json json = Json::parse(config.text);
+  Json json = parse_json<Json>(config.text);
   if (!json.contains(kDtypes[0]) && !json.contains(kDtypes[1])) {
     json[kDtypes[0]] = nullptr;
   }

@@ -218,7 +218,7 @@ Result<PeftConfig> read_peft_config(const std::filesystem::path& folder) {
   }
   YETO_TRY(text);
   try {
-    const Json json = Json::parse(*text);
+    const Json json = parse_json<Json>(*text);
     YETO_TRY(check_kind(json, where));
     return config_of(json);
   } catch (const std::exception& problem) {  // of JSON and of patterns

@@ -43,7 +43,7 @@ std::optional<Repository> repository_of(std::string_view place) {
 
 Result<Json> ask(bridge::Bridge& bridge, const char* method, const Json& params) {
   YETO_ASSIGN(const std::string text, bridge.call(method, params.dump(), kCallTimeout));
-  Json answer = Json::parse(text, nullptr, false);
+  Json answer = try_parse_json<Json>(text);
   if (!answer.is_object()) {
     return fail(ErrorCode::kProtocol, "the Python helper process did not return a JSON object",
                 method);

@@ -14,7 +14,10 @@
 #include <nlohmann/json.hpp>
 #include <optional>
 #include <string>
+#include <string_view>
 #include <utility>
+
+#include "yeto/base/json_text.h"
 
 namespace yeto {
 
@@ -39,6 +42,24 @@ std::optional<T> whole_number(const Json& json) {
     return if_in_range(static_cast<std::int64_t>(*value));
   }
   return std::nullopt;
+}
+
+// As Json::parse, but a text that is nested too deeply is a Json::parse_error too.
+template <class Json>
+Json parse_json(std::string_view text) {
+  if (nested_too_deeply(text)) {
+    constexpr int kSyntaxError = 101;  // the library's own number for it
+    throw Json::parse_error::create(kSyntaxError, 0, "it is nested too deeply",
+                                    static_cast<const Json*>(nullptr));
+  }
+  return Json::parse(text);
+}
+
+// The same without exceptions: the value is_discarded() if the text is refused.
+template <class Json>
+Json try_parse_json(std::string_view text) {
+  return nested_too_deeply(text) ? Json(Json::value_t::discarded)
+                                 : Json::parse(text, nullptr, false);
 }
 
 // The value, or null if there is none.

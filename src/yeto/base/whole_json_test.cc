@@ -49,5 +49,12 @@ TEST(WholeNumber, IsWrittenAsItIs) {
             "[-9223372036854775808,18446744073709551615,7,true]");
 }
 
+TEST(WholeJson, DeepNestingIsAParseError) {
+  const std::string deep = std::string(100000, '[') + std::string(100000, ']');
+  EXPECT_THROW(parse_json<nlohmann::json>(deep), nlohmann::json::parse_error);
+  EXPECT_TRUE(try_parse_json<nlohmann::json>(deep).is_discarded());
+  EXPECT_EQ(parse_json<nlohmann::json>("[[1]]").dump(), "[[1]]");
+}
+
 }  // namespace
 }  // namespace yeto

@@ -33,7 +33,7 @@ tl::unexpected<Error> no_reply(std::string_view line) {
 
 Result<std::string> request_line(std::uint64_t id, std::string_view method,
                                  std::string_view params) {
-  Json json = Json::parse(params, nullptr, false);
+  Json json = try_parse_json<Json>(params);
   if (!json.is_object()) {
     return fail(ErrorCode::kInternal, "the parameters of a call are not a JSON object",
                 std::string(method));
@@ -43,7 +43,7 @@ Result<std::string> request_line(std::uint64_t id, std::string_view method,
 }
 
 Result<std::string> parse_reply(std::string_view line, std::uint64_t id) {
-  const Json json = Json::parse(line, nullptr, false);
+  const Json json = try_parse_json<Json>(line);
   if (!json.is_object() || json.value("jsonrpc", Json()) != "2.0" ||
       json.value("id", Json()) != id) {
     return no_reply(line);

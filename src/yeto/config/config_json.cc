@@ -61,7 +61,7 @@ Json schema_of(const FlagSpec& spec) {
   forms.push_back(Json::object({{"$ref", "#"}}));  // a group may have a flag's name
   Json out{{"description", spec.help}, {"anyOf", forms}};
   if (!spec.preset.empty()) {
-    const Json typed = Json::parse(spec.preset, nullptr, false);
+    const Json typed = try_parse_json<Json>(spec.preset);
     out["default"] = typed.is_discarded() ? Json(spec.preset) : typed;
   }
   return out;

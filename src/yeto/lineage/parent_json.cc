@@ -95,7 +95,7 @@ Result<fs::path> bring_here(const std::string& place, const ParentTrust& trust,
 
 Result<Json> read_object(const fs::path& path) {
   YETO_ASSIGN(const std::string text, read_json_text(path, artifact::kMaxManifestBytes));
-  Json json = Json::parse(text, nullptr, false);
+  Json json = try_parse_json<Json>(text);
   if (!json.is_object()) {
     return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string(),
                 "use another copy of the adapter or snapshot");

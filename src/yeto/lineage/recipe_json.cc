@@ -144,9 +144,8 @@ std::string shell_word(const std::string& word) {
 // Empty if the recipe does not have the field.
 std::string typed_field(const Recipe& recipe, const std::string& field) {
   const auto found = recipe.fields.find(field);
-  return found == recipe.fields.end()
-             ? ""
-             : as_typed(nullptr, Json::parse(found->second.text, nullptr, false));
+  return found == recipe.fields.end() ? ""
+                                      : as_typed(nullptr, try_parse_json<Json>(found->second.text));
 }
 
 // Whether the recipe rules out a condition of the form "flag=value", so the flag does nothing.
@@ -200,7 +199,7 @@ std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
   if (found == recipe.fields.end()) {
     return recipe.whole && rule.flag != nullptr ? std::optional(Json(nullptr)) : std::nullopt;
   }
-  Json value = Json::parse(found->second.text, nullptr, false);
+  Json value = try_parse_json<Json>(found->second.text);
   if (rule.field == "template_arg" && value.is_array()) {
     return sorted_by_name(value);
   }
@@ -210,7 +209,7 @@ std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
 }  // namespace
 
 Result<Recipe> recipe_from_json(std::string_view text, bool whole) {
-  const Json json = Json::parse(text, nullptr, false);
+  const Json json = try_parse_json<Json>(text);
   if (!json.is_object()) {
     return fail(ErrorCode::kDamaged, "the recipe is not a JSON object");
   }
@@ -237,7 +236,7 @@ std::string Change::flag() const {
 std::string Change::text() const {
   const config::FlagSpec* const spec = flag_for(field);
   const auto shown = [&](const artifact::Json& value) {
-    const std::string typed = as_typed(spec, Json::parse(value.text, nullptr, false));
+    const std::string typed = as_typed(spec, try_parse_json<Json>(value.text));
     return typed.empty() ? "not set" : typed;
   };
   const DigestWords* const words = words_for(field);
@@ -254,7 +253,7 @@ std::string Change::remedy() const {
     const DigestWords* const words = words_for(field);
     return words == nullptr ? "use the parent's value" : std::string(words->remedy);
   }
-  const Json old = Json::parse(before.text, nullptr, false);
+  const Json old = try_parse_json<Json>(before.text);
   const bool is_switch = spec->type == config::FlagType::kBool;
   if (as_typed(spec, old).empty() || (is_switch && old == false)) {
     return "remove " + flag();

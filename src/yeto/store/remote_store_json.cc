@@ -67,7 +67,7 @@ tl::unexpected<Error> odd_answer(const std::string& url) {
               url);
 }
 
-Json parse(const std::string& text) { return Json::parse(text, nullptr, false); }
+Json parse(const std::string& text) { return try_parse_json<Json>(text); }
 
 }  // namespace
 

@@ -57,7 +57,7 @@ Json masks_json(const BuildRecipe& recipe) {
 }
 
 Json template_json(const BuildRecipe& recipe, const Greeting& greeting) {
-  Json out{{"sha256", greeting.template_sha256}, {"args", Json::parse(recipe.template_args)}};
+  Json out{{"sha256", greeting.template_sha256}, {"args", parse_json<Json>(recipe.template_args)}};
   if (!greeting.tool_template_sha256.empty()) {
     out["tool_use_sha256"] = greeting.tool_template_sha256;
   }
@@ -81,7 +81,7 @@ std::string worker_settings(const BuildRecipe& recipe) {
   out.erase("mode");
   out["model"] = recipe.model;
   out["chat_template"] = recipe.chat_template ? Json(*recipe.chat_template) : Json(nullptr);
-  out["template_args"] = Json::parse(recipe.template_args);
+  out["template_args"] = parse_json<Json>(recipe.template_args);
   out["keep_empty"] = recipe.rows.keep_empty;
   out["first_release"] = recipe.rows.first_release;
   return canonical(out);
@@ -109,7 +109,7 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
                     {"template", template_json(recipe, greeting)},
                     {"masks", masks_json(recipe)},
                     {"renderer", greeting.renderer},
-                    {"versions", Json::parse(greeting.versions)}});
+                    {"versions", parse_json<Json>(greeting.versions)}});
 }
 
 Result<std::string> template_args_json(std::span<const std::string> words) {
@@ -126,7 +126,7 @@ Result<std::string> template_args_json(std::span<const std::string> words) {
                   "remove one of them");
     }
     const std::string value = word.substr(equals + 1);
-    const Json parsed = Json::parse(value, nullptr, false);
+    const Json parsed = try_parse_json<Json>(value);
     out[name] = parsed.is_discarded() ? Json(value) : parsed;
   }
   return canonical(out);

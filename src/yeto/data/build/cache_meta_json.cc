@@ -113,7 +113,7 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
   for (const SelfTest& test : greeting.self_test) {
     self_test.push_back({{"name", test.name}, {"ok", test.ok}, {"text", test.text}});
   }
-  return meta_text({{"recipe", Json::parse(recipe_json)},
+  return meta_text({{"recipe", parse_json<Json>(recipe_json)},
                     {"mask_method", greeting.method},
                     {"begin_id", greeting.begin_id ? Json(*greeting.begin_id) : Json(nullptr)},
                     {"stop_ids", greeting.stop_ids},
@@ -135,7 +135,7 @@ std::string meta_json(std::string_view recipe_json, const Greeting& greeting, co
 }
 
 Result<CacheMeta> parse_meta(std::string_view text, const std::vector<Source>& sources) {
-  const Json json = Json::parse(text, nullptr, false);
+  const Json json = try_parse_json<Json>(text);
   try {
     CacheMeta out;
     out.mask_method = json.at("mask_method").get<std::string>();

@@ -53,7 +53,7 @@ Greeting read_greeting(const Json& json) {
 }  // namespace
 
 Result<Greeting> parse_greeting(std::string_view text) {
-  const Json json = Json::parse(text, nullptr, false);
+  const Json json = try_parse_json<Json>(text);
   if (json.contains("error")) {
     const Json& error = json["error"];
     return fail(code_of(text_or_empty(error, "code")), text_or_empty(error, "what"),
@@ -75,7 +75,7 @@ Result<Greeting> parse_greeting(std::string_view text) {
 }
 
 std::string settings_for_more(const std::string& settings, const Greeting& greeting) {
-  Json json = Json::parse(settings, nullptr, false);
+  Json json = try_parse_json<Json>(settings);
   if (!json.is_object() || greeting.folder.empty()) {
     return settings;
   }

@@ -120,7 +120,7 @@ std::string summary_json(const DataSummary& summary, const Samples* samples) {
 }
 
 std::optional<BuildProgress> parse_progress(std::string_view line) {
-  const OrderedJson json = OrderedJson::parse(line, nullptr, false);
+  const OrderedJson json = try_parse_json<OrderedJson>(line);
   if (!json.is_object() || json.value("event", OrderedJson()) != "data") {
     return std::nullopt;
   }
@@ -157,7 +157,7 @@ std::string files_json(const std::vector<CacheFile>& files) {
 std::string source_names(const std::filesystem::path& cache) {
   constexpr std::size_t kNamed = 3;
   const OrderedJson json =
-      OrderedJson::parse(read_text_file(names_file(cache)).value_or(""), nullptr, false);
+      try_parse_json<OrderedJson>(read_text_file(names_file(cache)).value_or(""));
   std::vector<std::string> names;
   for (const OrderedJson& source :
        json.is_object() ? json.value("sources", OrderedJson::array()) : OrderedJson::array()) {

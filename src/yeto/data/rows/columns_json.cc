@@ -71,7 +71,7 @@ ErrorCode code_of(std::string_view name) {
 }
 
 tl::unexpected<Error> told_error(std::string_view text) {
-  const nlohmann::json told = nlohmann::json::parse(text, nullptr, false);
+  const nlohmann::json told = try_parse_json<nlohmann::json>(text);
   const auto part = [&](const char* name) {
     return told.is_object() && told.contains(name) && told[name].is_string()
                ? told[name].get<std::string>()

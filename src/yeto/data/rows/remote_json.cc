@@ -151,7 +151,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
   source.kind = SourceKind::kHub;
   if (is_commit(wanted)) {
     const Result<std::string> known = read_text_file(record_of(wanted));
-    if (known && take_hub_files(Json::parse(*known, nullptr, false), source)) {
+    if (known && take_hub_files(try_parse_json<Json>(*known), source)) {
       return Unit{};
     }
   }
@@ -159,7 +159,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
       const std::string text,
       call(hub_, "resolve",
            Json{{"id", id}, {"revision", wanted}, {"config", config}, {"split", split}}.dump()));
-  Json listing = Json::parse(text, nullptr, false);
+  Json listing = try_parse_json<Json>(text);
   const std::string commit = text_at(listing, "commit");
   std::vector<std::string> names;
   for (const Json& entry : list_at(listing, "files")) {
@@ -170,7 +170,7 @@ Status Remote::find_hub(Source& source, const std::string& revision) {
     const std::string name = text_at(entry, "name");
     const Json params{{"id", id}, {"commit", commit}, {"name", name}};
     YETO_ASSIGN(const std::string fetched, call(hub_, "fetch", params.dump()));
-    entry = Json::parse(fetched, nullptr, false);
+    entry = try_parse_json<Json>(fetched);
     entry["name"] = strf("{}/{}", id, name);
   }
   if (!is_commit(commit) || !take_hub_files(listing, source)) {
@@ -240,7 +240,7 @@ Result<Remote::Object> Remote::look_at(const std::string& url) {
   YETO_ASSIGN(
       const std::string text,
       call(store_, "head", Json{{"url", object.store}, {"key", object.key}}.dump(), look_timeout_));
-  const Json found = Json::parse(text, nullptr, false);
+  const Json found = try_parse_json<Json>(text);
   object.bytes = number_at(found, "bytes");
   object.tag = text_at(found, "tag");
   return object;
@@ -261,7 +261,7 @@ Result<std::vector<Remote::Object>> Remote::list_objects(const std::string& url)
   YETO_ASSIGN(const std::string text, call(store_, "list_below", Json{{"url", folder}}.dump()));
   std::vector<Object> found;
   std::vector<std::string> names;
-  for (const Json& entry : list_at(Json::parse(text, nullptr, false), "objects")) {
+  for (const Json& entry : list_at(try_parse_json<Json>(text), "objects")) {
     const std::string name = text_at(entry, "name");
     if (matches_glob(pattern, name)) {
       names.push_back(name);
@@ -338,7 +338,7 @@ Result<bool> Remote::download_parts(const Object& object, const fs::path& part) 
     const Json params{{"url", object.store}, {"key", object.key}, {"path", part.string()},
                       {"begin", have},       {"end", end},        {"tag", object.tag}};
     YETO_ASSIGN(const std::string text, call(store_, "get_part", params.dump()));
-    if (!Json::parse(text, nullptr, false).value("same", false)) {
+    if (!try_parse_json<Json>(text).value("same", false)) {
       return false;
     }
     have = end;

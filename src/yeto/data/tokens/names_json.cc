@@ -6,7 +6,7 @@ namespace yeto::data {
 
 std::optional<std::string> file_name(std::string_view names, std::uint32_t source,
                                      std::uint32_t file) {
-  const auto json = nlohmann::json::parse(names, nullptr, /*allow_exceptions=*/false);
+  const auto json = try_parse_json<nlohmann::json>(names);
   const auto at = [](const nlohmann::json* list, std::uint32_t index) -> const nlohmann::json* {
     return list != nullptr && list->is_array() && index < list->size() ? &(*list)[index] : nullptr;
   };

@@ -61,7 +61,7 @@ Status Rationales::fill(TraceChat& chat, TraceCounts& counts) {
     return fail(reply.error());
   }
   answered_ = true;
-  const Json answer = Json::parse(*reply, nullptr, false);
+  const Json answer = try_parse_json<Json>(*reply);
   const std::string text = answer.is_object() ? answer.value("text", std::string()) : "";
   if (text.empty()) {
     ++counts.noted["reasoning-not-given"];

@@ -16,7 +16,7 @@ Result<std::string> signpost_url(const RunRecord& record) {
   YETO_ASSIGN(const std::string answer,
               bridge::Bridge({"store", {}}).call("sign", params.dump(), 20 * kSecond));
   try {
-    return Json::parse(answer).at("url").get<std::string>();
+    return parse_json<Json>(answer).at("url").get<std::string>();
   } catch (const Json::exception&) {
     return fail(ErrorCode::kProtocol, "the control store returned no signed URL", folder);
   }

@@ -31,7 +31,7 @@ Result<std::vector<Diagnosis>> ask_skypilot(bridge::Bridge& sky, const char* met
   YETO_ASSIGN(const std::string answer, sky.call(method, params.dump(), 300 * kSecond));
   std::vector<Diagnosis> out;
   try {
-    const auto json = Json::parse(answer);
+    const auto json = parse_json<Json>(answer);
     for (const auto& one : json.at("findings")) {
       out.push_back(diagnosis_of(one));
     }
@@ -54,7 +54,7 @@ std::vector<Diagnosis> run_self_test(const Context& context) {
   std::vector<Diagnosis> out;
   for (const auto& line : split(ran->out, '\n')) {
     try {
-      out.push_back(diagnosis_of(Json::parse(line)));
+      out.push_back(diagnosis_of(parse_json<Json>(line)));
     } catch (const Json::exception&) {
       continue;  // A library printed this line.
     }

@@ -53,7 +53,7 @@ std::string check_text(const LearnerCheck& check) {
 std::string plan_json(const Launch& launch, const Context& context) {
   const RunRecord& record = launch.record;
   const RunPaths& paths = launch.paths;
-  const Json stored = Json::parse(run_record_json(record));
+  const Json stored = parse_json<Json>(run_record_json(record));
   Json islands = stored["islands"];
   Json secrets = Json::array({record.has_nodes() ? "security/ca.pem" : "security/run.token"});
   for (std::size_t i = 0; i < islands.size(); ++i) {
@@ -90,7 +90,7 @@ std::string plan_json(const Launch& launch, const Context& context) {
 
 std::string launched_json(const Launch& launch) {
   const RunRecord& record = launch.record;
-  const Json stored = Json::parse(run_record_json(record));
+  const Json stored = parse_json<Json>(run_record_json(record));
   return json_document({{"schema", "yeto.launch/1"},
                         {"name", record.name},
                         {"run_id", record.run_id},

@@ -95,7 +95,7 @@ int most_ranks(const RunRecord& record) {
 }  // namespace
 
 LearnerCheck parse_learner_check(const std::string& text) {
-  const Json json = Json::parse(text, nullptr, false);
+  const Json json = try_parse_json<Json>(text);
   const auto word = [&](const char* key) { return text_of(member(json, key)); };
   const auto count = [&](const char* key) { return whole_number<std::int64_t>(member(json, key)); };
   LearnerCheck out{.model_type = word("model_type"),

@@ -113,7 +113,7 @@ double ModelShape::block_parameters() const {
 }
 
 Result<ModelShape> read_model_shape(std::string_view config_json) {
-  Json json = Json::parse(config_json, nullptr, false);
+  Json json = try_parse_json<Json>(config_json);
   if (!json.is_object()) {
     return fail(ErrorCode::kModel, "config.json is not a JSON object");
   }

@@ -56,7 +56,7 @@ template <class Read>
 auto read(const Result<std::string>& answer, Read fields) -> Result<decltype(fields(Json()))> {
   YETO_TRY(answer);
   try {
-    return fields(Json::parse(*answer));
+    return fields(parse_json<Json>(*answer));
   } catch (const Json::exception& problem) {
     return fail(ErrorCode::kProtocol,
                 strf("invalid reply from the cloud helper process: {}", problem.what()));

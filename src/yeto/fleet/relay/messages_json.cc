@@ -42,7 +42,7 @@ template <class Message>
 Result<Message> decode(std::string_view message) {
   const std::size_t end = std::min(message.find('\n'), message.size());
   try {
-    Json json = Json::parse(message.substr(0, end));
+    Json json = parse_json<Json>(message.substr(0, end));
     if (json.contains("error")) {
       return fail(code_of(json.value("error", "")), json.value("what", ""), "the relay",
                   json.value("hint", ""));
@@ -84,7 +84,9 @@ Result<Ticket> decode_ticket(std::string_view text) {
   text = text.substr(0, text.find_last_not_of(" \r\n") + 1);
   const auto bytes = from_hex(text.starts_with(kTicketMark) ? text.substr(kTicketMark.size()) : "");
   try {
-    return Json::parse(bytes.value_or(Bytes())).get<Ticket>();
+    const std::string json =
+        bytes ? std::string(reinterpret_cast<const char*>(bytes->data()), bytes->size()) : "";
+    return parse_json<Json>(json).get<Ticket>();
   } catch (const Json::exception&) {
     return fail(ErrorCode::kTicket, "the ticket is invalid or incomplete", "",
                 "create one with yeto join RUN --issue > FILE, and use it with yeto join @FILE");
@@ -112,7 +114,7 @@ std::string endpoint_json(const std::string& run_id, const std::string& host, in
 
 int endpoint_port(std::string_view json) {
   try {
-    return Json::parse(json).value("port", 0);
+    return parse_json<Json>(json).value("port", 0);
   } catch (const Json::exception&) {
     return 0;
   }

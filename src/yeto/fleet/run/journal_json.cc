@@ -108,7 +108,7 @@ std::optional<JournalEntry> parse_journal_line(std::string_view line) {
     return std::nullopt;
   }
   try {
-    const Json json = Json::parse(body);
+    const Json json = parse_json<Json>(body);
     JournalEntry out;
     out.seq = json.value("seq", std::uint64_t{0});
     out.ts = json.value("ts", 0.0);

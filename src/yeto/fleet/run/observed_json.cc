@@ -53,7 +53,7 @@ std::string tail_of(const std::filesystem::path& path, std::size_t most) {
 
 Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
   YETO_ASSIGN(const std::string body, read_json_text(path, std::size_t{1} << 26));
-  const Json json = Json::parse(body, nullptr, false);
+  const Json json = try_parse_json<Json>(body);
   if (!json.is_object()) {
     return fail(ErrorCode::kDamaged, "the file is not a JSON object", path.string());
   }
@@ -109,8 +109,7 @@ IslandMetrics read_last_metrics(const std::filesystem::path& path) {
   for (std::size_t end = body.size(); end > 0;) {
     const std::size_t newline = body.rfind('\n', end - 1);
     const std::size_t begin = newline == std::string::npos ? 0 : newline + 1;
-    const Json json = Json::parse(body.begin() + static_cast<std::ptrdiff_t>(begin),
-                                  body.begin() + static_cast<std::ptrdiff_t>(end), nullptr, false);
+    const Json json = try_parse_json<Json>(std::string_view(body).substr(begin, end - begin));
     if (json.is_object() && !json.contains("event") && json.contains("step")) {
       out.loss = number_in(json, "loss");
       out.tokens_per_s = number_in(json, "tok_s");

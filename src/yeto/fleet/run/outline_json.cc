@@ -39,7 +39,7 @@ std::map<std::string, std::string_view> members_of(std::string_view object) {
   for (std::size_t at = object.find('{'); at < object.size() && object[at] != '}';) {
     const std::string_view key = value_at(object, at + 1);
     const std::string_view value = value_at(object, at + key.size() + 2);
-    out[nlohmann::json::parse(key).get<std::string>()] = value;
+    out[parse_json<nlohmann::json>(key).get<std::string>()] = value;
     at += key.size() + value.size() + 2;
   }
   return out;
@@ -52,8 +52,8 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
   RunOutline out;
   try {
     auto members = members_of(text);
-    out.created_at = nlohmann::json::parse(members["created_at"]).get<double>();
-    for (const nlohmann::json& island : nlohmann::json::parse(members["islands"])) {
+    out.created_at = parse_json<nlohmann::json>(members["created_at"]).get<double>();
+    for (const nlohmann::json& island : parse_json<nlohmann::json>(members["islands"])) {
       const FleetSpec fleet = parse_fleet(island.at("slot").get<std::string>()).fleet;
       out.names.push_back(fleet.slots.empty() ? "" : fleet.slots.front().option("name"));
     }
@@ -61,8 +61,8 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
     constexpr std::string_view kSeats = R"("external-learners":)";
     if (const std::size_t at = members["flags"].find(kSeats); at != kSeats.npos) {
       const std::string_view seats = value_at(members["flags"], at + kSeats.size());
-      const nlohmann::json count =
-          nlohmann::json::parse(nlohmann::json::parse(seats).at("text").get<std::string>());
+      const nlohmann::json count = parse_json<nlohmann::json>(
+          parse_json<nlohmann::json>(seats).at("text").get<std::string>());
       out.external_seats = static_cast<int>(std::clamp<double>(count.get<double>(), 0, kSlotsMax));
     }
   } catch (const nlohmann::json::exception& problem) {

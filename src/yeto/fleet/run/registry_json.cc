@@ -77,7 +77,7 @@ std::optional<Claim> Registry::read_claim(const std::string& name) const {
     return std::nullopt;
   }
   try {
-    const auto json = nlohmann::json::parse(*text);
+    const auto json = parse_json<nlohmann::json>(*text);
     return Claim{json.at("run_id").get<std::string>(),
                  json.at("folder").get<std::string>(),
                  {json.value("pid", std::int64_t{0}), json.value("start_time", std::uint64_t{0})},

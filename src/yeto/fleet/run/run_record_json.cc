@@ -20,7 +20,7 @@ using Json = nlohmann::ordered_json;
 template <class Fill>
 Status read_object(const std::filesystem::path& path, const std::string& kind, Fill fill) {
   YETO_ASSIGN(const std::string text, read_json_text(path, std::size_t{1} << 26));
-  const Json json = Json::parse(text, nullptr, false);
+  const Json json = try_parse_json<Json>(text);
   const auto damaged = [&](const std::string& what) {
     return fail(ErrorCode::kDamaged, what, path.string(),
                 "the file is corrupt or truncated; restore it from a backup");
@@ -68,7 +68,7 @@ Json typed(const FlagValues& flags, std::string_view name, const config::Setting
     if (spec->type == config::FlagType::kBool) {
       return setting.text == "true";
     }
-    const Json parsed = number ? Json::parse(setting.text, nullptr, false) : Json();
+    const Json parsed = number ? try_parse_json<Json>(setting.text) : Json();
     if (parsed.is_number()) {
       return parsed;
     }
@@ -165,8 +165,7 @@ std::string run_record_json(const RunRecord& record) {
           {{"slot", offer.slot.text()}, {"usd_h", offer.usd_h}});
     }
   }
-  const Json check =
-      record.check_json.empty() ? Json() : Json::parse(record.check_json, nullptr, false);
+  const Json check = record.check_json.empty() ? Json() : try_parse_json<Json>(record.check_json);
   Json out = {{"schema", "yeto.run/1"},
               {"name", record.name},
               {"run_id", record.run_id},
@@ -266,7 +265,7 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
   Json syncer = Json::object();
   handle_into(syncer, state.syncer.handle);
   syncer["restarts"] = state.syncer.restarts;
-  Json all = Json::parse(read_text_file(paths.state_json()).value_or(""), nullptr, false);
+  Json all = try_parse_json<Json>(read_text_file(paths.state_json()).value_or(""));
   if (!all.is_object()) {
     all = Json::object();
   } else if (all.contains("schema") && all["schema"] != "yeto.state/1") {

@@ -59,7 +59,7 @@ template <class Take>
 void each_line(const std::filesystem::path& path, Take take) {
   std::ifstream in(path);
   for (std::string line; std::getline(in, line);) {
-    const Json json = Json::parse(line, nullptr, false);
+    const Json json = try_parse_json<Json>(line);
     if (json.is_object()) {
       try {
         take(json);

@@ -23,7 +23,7 @@ constexpr double kVendorFreshS = 900;  // of prices that a cloud tells itself
 constexpr double kStaleS = 24 * 3600;
 
 Json list_in(const std::string& text, const char* key) {
-  const Json list = member(Json::parse(text, nullptr, false), key);
+  const Json list = member(try_parse_json<Json>(text), key);
   return list.is_array() ? list : Json::array();
 }
 
@@ -124,7 +124,7 @@ std::vector<Offer> MarketData::live_offers(const std::string& cloud) {
     notes_.push_back(strf("cannot fetch the prices of {}: {}", cloud, told.error().what));
     told = recall(question).value_or(CloudAnswer{});
   }
-  if (std::string note = text_in(Json::parse(told->text, nullptr, false), "note"); !note.empty()) {
+  if (std::string note = text_in(try_parse_json<Json>(told->text), "note"); !note.empty()) {
     notes_.push_back(std::move(note));
   }
   Offer common;

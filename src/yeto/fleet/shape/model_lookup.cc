@@ -39,7 +39,7 @@ Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags) {
   YETO_ASSIGN(
       const std::string text,
       hub.call("model_config", Json{{"id", id}, {"revision", revision}}.dump(), kHubTimeout));
-  const std::string path = text_in(Json::parse(text, nullptr, false), "path");
+  const std::string path = text_in(try_parse_json<Json>(text), "path");
   if (path.empty()) {
     return fail(ErrorCode::kProtocol, "the Python helper process returned no path for config.json",
                 id);

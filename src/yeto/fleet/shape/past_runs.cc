@@ -86,7 +86,7 @@ void read_metrics(RunView& run, int seat, std::vector<Life>& lives, Experience& 
 
 void add_link(std::string_view text, History& history) {
   try {
-    const Json line = Json::parse(text);
+    const Json line = parse_json<Json>(text);
     history.add_link(
         {line.at("from").get<std::string>(), line.at("to").get<std::string>()},
         {1e6 * line.at("up_mbit").get<double>(), 1e6 * line.at("down_mbit").get<double>(),
@@ -138,7 +138,7 @@ std::optional<Experience> recall(const Json& index, const std::string& stamp) {
 Experience read_runs(const FlagValues& flags, std::vector<std::string>& notes) {
   const fs::path file = data::CacheFolder::default_dir() / "history.json";
   const Json before =
-      Json::parse(flags.on("cache") ? read_text_file(file).value_or("") : "", nullptr, false);
+      try_parse_json<Json>(flags.on("cache") ? read_text_file(file).value_or("") : "");
   const std::vector<RunPaths> runs = Registry(Registry::default_dir()).list();
   Json index;
   Experience out;
@@ -179,7 +179,7 @@ Status read_priors(Priors& priors) {
   if (!text && text.error().code != ErrorCode::kNotFound) {
     return fail(text.error());
   }
-  const Json told = Json::parse(text.value_or("{}"), nullptr, false);
+  const Json told = try_parse_json<Json>(text.value_or("{}"));
   if (!told.is_object()) {
     return wrong("efficiency.json is not a JSON object");
   }

@@ -11,7 +11,7 @@ namespace {
 
 std::optional<Metric> metric_of(std::string_view text) {
   try {
-    const auto line = nlohmann::json::parse(text);
+    const auto line = parse_json<nlohmann::json>(text);
     return Metric{line.at("ts").get<double>(), line.value("event", ""), line.value("work", ""),
                   number_in(line, "tflops"), text};
   } catch (const nlohmann::json::exception&) {

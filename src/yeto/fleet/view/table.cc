@@ -36,7 +36,7 @@ std::string table_json(const Table& rows, const std::vector<std::string>& warnin
                            [](unsigned char c) { return static_cast<char>(std::tolower(c)); });
     for (std::size_t row = 1; row < rows.size(); ++row) {
       const std::string& text = rows[row][column];
-      const OrderedJson number = OrderedJson::parse(text, nullptr, false);
+      const OrderedJson number = try_parse_json<OrderedJson>(text);
       out["rows"][row - 1][key] = number.is_number() ? number
                                   : text == "-"      ? OrderedJson()
                                                      : OrderedJson(text);
@@ -46,7 +46,7 @@ std::string table_json(const Table& rows, const std::vector<std::string>& warnin
 }
 
 std::string json_lines(const std::string& text) {
-  const OrderedJson json = OrderedJson::parse(text, nullptr, false);
+  const OrderedJson json = try_parse_json<OrderedJson>(text);
   if (!json.is_array()) {
     return json.is_object() ? json_line(json) : text;
   }

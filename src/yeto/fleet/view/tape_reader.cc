@@ -31,7 +31,7 @@ std::map<int, IslandRounds> parts_of(const Json& round) {
 
 bool TapeReader::take(std::string_view text) {
   try {
-    const Json line = Json::parse(text);
+    const Json line = parse_json<Json>(text);
     const auto event = line.at("event").get<std::string>();
     if (event == "join" || event == "lost") {
       IslandRounds& island = outside_rounds_.islands[line.at("seat").get<int>()];

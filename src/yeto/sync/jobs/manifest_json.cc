@@ -428,14 +428,14 @@ std::string manifest_to_json(const Manifest& manifest) {
   }
   // Texts that are no UTF-8 (a seat's free text, say) are replaced rather than thrown upon.
   const auto replace = Json::error_handler_t::replace;
-  json = Json::parse(json.dump(-1, ' ', false, replace));
+  json = parse_json<Json>(json.dump(-1, ' ', false, replace));
   json[kSelfDigest] = self_digest(json);
   return json.dump(2) + "\n";
 }
 
 Result<Manifest> manifest_from_json(std::string_view text, std::string_view where) {
   try {
-    const Json json = Json::parse(text);
+    const Json json = parse_json<Json>(text);
     YETO_TRY(check_schema(json, where));
     return manifest_of(json);
   } catch (const Bad& bad) {

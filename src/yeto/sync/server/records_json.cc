@@ -140,7 +140,7 @@ struct RecordWriter {
   }
   Json operator()(const TapeMetric& r) const {
     Json out = tape_json(head, "metric", {{"seat", r.seat}});
-    Json data = Json::parse(r.json, nullptr, false);
+    Json data = try_parse_json<Json>(r.json);
     if (data.is_object()) {
       out["data"] = std::move(data);
     } else {
@@ -229,7 +229,7 @@ std::string tape_run_line(const TapeHead& head, const RunRecord& record) {
 }
 
 std::optional<std::uint64_t> seq_of_tape_line(std::string_view line) {
-  const Json json = Json::parse(line, nullptr, false);
+  const Json json = try_parse_json<Json>(line);
   if (!json.is_object() || !json.contains("seq") || !json["seq"].is_number_unsigned()) {
     return std::nullopt;
   }
@@ -241,7 +241,7 @@ std::optional<CommittedRound> committed_round_of(std::string_view line) {
   if (line.find("\"event\":\"round\"") == std::string_view::npos) {
     return std::nullopt;
   }
-  const Json json = Json::parse(line, nullptr, false);
+  const Json json = try_parse_json<Json>(line);
   if (!json.is_object() || json.value("committed", Json()) != true) {
     return std::nullopt;
   }
@@ -306,7 +306,7 @@ Result<EndpointRecord> parse_endpoint(std::string_view text, const std::string& 
     return fail(ErrorCode::kConfig, std::move(what), where,
                 "the file is written by `yeto syncer` when it listens");
   };
-  const Json json = Json::parse(text, nullptr, false);
+  const Json json = try_parse_json<Json>(text);
   if (!json.is_object()) {
     return bad("the endpoint file is not a JSON object");
   }
