@@ -111,6 +111,7 @@ def test_a_model_that_cannot_use_flash_attn_gets_our_attention(
     changes = {"use_bidirectional_attention": "vision"} if family != "gpt_oss" else {}
     model = open_published(make_published(tmp_path, family, **changes), torch.bfloat16)
     assert attention.choose(model, "auto", CPU) and not asked
+    attention.report(model, CPU)
     said = capsys.readouterr()
     assert "attention flash_attention_2 is not used" in said.err
     assert "attention: yeto_rows (" in said.out
@@ -210,7 +211,9 @@ def test_the_variable_length_kernel_is_given_rows_windows_and_sinks(flash, windo
 @pytest.mark.parametrize("fault", [None, "old GPU", "leak", "gradient"])
 def test_a_wrong_variable_length_kernel_is_left_at_start(flash, fault, tmp_path, capsys):
     flash.fault = fault
-    assert load(make_family(tmp_path, "llama"), "--dtype", "bf16").packs
+    adapted = load(make_family(tmp_path, "llama"), "--dtype", "bf16")
+    assert adapted.packs
+    attention.report(adapted.base, CPU)
     said = capsys.readouterr()
     taken = "scaled_dot_product_attention" if fault else attention_kernels.VARLEN
     assert f"attention: yeto_rows ({taken})" in said.out
@@ -218,7 +221,9 @@ def test_a_wrong_variable_length_kernel_is_left_at_start(flash, fault, tmp_path,
 
 
 def test_full_tuning_takes_the_variable_length_kernel_under_autocast(flash, tmp_path, capsys):
-    assert load(make_family(tmp_path, "gpt_oss"), "--dtype", "bf16", "--tuning", "full").packs
+    adapted = load(make_family(tmp_path, "gpt_oss"), "--dtype", "bf16", "--tuning", "full")
+    assert adapted.packs
+    attention.report(adapted.base, CPU)
     assert f"attention: yeto_rows ({attention_kernels.VARLEN})" in capsys.readouterr().out
 
 

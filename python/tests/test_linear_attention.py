@@ -120,6 +120,7 @@ def on_gpu(tmp_path, monkeypatch):
 def test_installed_kernels_get_all_rows_in_one_call(on_gpu, family, packages, calls, capsys):
     model, kernels = on_gpu(family, packages)
     assert attention.choose(model, "auto", CPU)
+    attention.report(model, CPU)
     said = capsys.readouterr()
     assert "of flash-linear-attention" in said.out and "slower" not in said.out + said.err
     kernels.calls.clear()
@@ -133,6 +134,7 @@ def test_a_broken_kernel_leaves_the_rows_to_the_reference_code(on_gpu, fault, ca
     model, kernels = on_gpu("qwen3_5", {"fla"})
     kernels.fault = fault
     assert attention.choose(model, "auto", CPU)
+    attention.report(model, CPU)
     said = capsys.readouterr()
     assert "the gated delta rule of flash-linear-attention is not used" in said.err
     assert "the gated delta rule in reference code" in said.out and "much slower" in said.out
@@ -142,7 +144,7 @@ def test_a_broken_kernel_leaves_the_rows_to_the_reference_code(on_gpu, fault, ca
 def test_the_warning_on_cuda_names_an_extra_that_nodes_install(monkeypatch, capsys):
     monkeypatch.setattr(kernel_check, "used", {f"a layer in {linear_attention.REFERENCE}"})
     model = SimpleNamespace(config=SimpleNamespace(_attn_implementation=attention.OWN))
-    attention._report(model, torch.device("cuda"))
+    attention.report(model, torch.device("cuda"))
     assert "pip install 'yeto[linear-attention]'" in capsys.readouterr().err
     root = Path(__file__).resolve().parents[2]
     extras = tomllib.loads((root / "pyproject.toml").read_text())["project"]

@@ -78,6 +78,7 @@ def test_attention_that_is_wrong_without_a_leak_is_left(dtype, tmp_path, monkeyp
     monkeypatch.setattr(attention, "_row", lambda _kernel, query, *_: [query])
     model = open_published(make_published(tmp_path, "llama"), dtype)
     assert attention.choose(model, "auto", CPU)
+    attention.report(model, CPU)
     said = capsys.readouterr().out
     assert "yeto_rows is not used: hidden states differ" in said and "attention: sdpa" in said
 
@@ -113,10 +114,11 @@ def test_a_resumed_island_keeps_its_steps_whatever_the_check_decides(
     [("qwen3_next", "auto", False), ("llama4", "auto", True), ("llama4", "on", True)],
 )
 def test_a_run_of_the_first_release_keeps_its_kind_of_steps(
-    family, packing, packed, rows_file, tmp_path
+    family, packing, packed, rows_file, tmp_path, capsys
 ):
     line = ["--model", make_published(tmp_path, family), "--data", rows_file, "--out-dir", "unused"]
     options = parse([*map(str, line), "--recipe-version", "1", "--packing", packing])
     task = CausalLM(options, CausalLM.fetch(options), Ranks())
+    assert "attention: yeto_rows (" in capsys.readouterr().out
     assert (len(task.longest[0].rows) > 1) == packed
     assert (task.collate(task.longest).cu_seqlens is None) == packed

@@ -24,13 +24,15 @@ from yeto.tasks.causal_lm.kernel_check import Sample
 from yeto.tasks.causal_lm.packing_check import PackingCheck, Run
 from yeto.tasks.causal_lm.rows import Ends, current, lengths, offsets, rows
 
-__all__ = ["OWN", "RowMask", "Run", "check_backend", "choose", "rows", "scales_by_place"]
+__all__ = ["OWN", "RowMask", "Run", "check_backend", "choose", "report", "rows", "scales_by_place"]
 
 OWN = "yeto_rows"
 _ROW_BY_ROW = "yeto_row_by_row"  # The same without the variable-length kernel.
 _MASKED = "yeto_masked"  # Our kernels with the library's masks, for models that edit their masks.
 _FLASH, _FLEX = "flash_attention_2", "flex_attention"
 _CHECKED_WINDOW = 5
+
+_rejected: dict[str, str] = {}  # Why the last `choose` passed over these attentions.
 
 
 @dataclass(frozen=True)
@@ -154,7 +156,7 @@ def choose(
     dtype: torch.dtype | None = None,
 ) -> bool:
     """Gives the model the attention that `--attention-backend` names, or else the next one that
-    passes `PackingCheck`. Logs which one it is, and returns whether rows can be packed with it.
+    passes `PackingCheck`. Returns whether rows can be packed with it. `report` logs the choice.
 
     `run` calls what passes data through a model that ranks share. `dtype` is the precision that the
     model computes in, if its parameters have another one. Raises what `check_backend` raises.
@@ -182,23 +184,17 @@ def choose(
             kernel_check.used.clear()
     finally:
         model.train(training)
-    _report(model, device)
     return packs
 
 
 def _settle(model: Any, names: list[str], find_problem: Callable[[], str | None]) -> bool:
-    """Gives the model the first of `names` that has no problem, and logs why not the earlier ones.
-    Returns False if all have one."""
-    rejected: dict[str, str] = {}
+    """Gives the model the first of `names` that has no problem. False if all have one."""
+    _rejected.clear()
     for name in dict.fromkeys(names):
         problem = _try(model, name, find_problem)
-        if problem is not None:
-            rejected[name] = problem
-            continue
-        for other, why in rejected.items():
-            say = log.warning if other in (_FLASH, _FLEX) else log.info
-            say(f"attention {other} is not used: {why}")
-        return True
+        if problem is None:
+            return True
+        _rejected[name] = problem
     return False
 
 
@@ -230,7 +226,11 @@ def _try(model: Any, name: str, find_problem: Callable[[], str | None]) -> str |
         return f"{type(error).__name__}: {first_line(error)}"
 
 
-def _report(model: Any, device: torch.device) -> None:
+def report(model: Any, device: torch.device) -> None:
+    """Logs what `choose` has just given the model, and why not an earlier choice."""
+    for other, problem in _rejected.items():
+        say = log.warning if other in (_FLASH, _FLEX) else log.info
+        say(f"attention {other} is not used: {problem}")
     name, kernels = model.config._attn_implementation, sorted(kernel_check.used)
     log.info(f"attention: {name}" + (f" ({', '.join(kernels)})" if kernels else ""))
     if any(linear_attention.REFERENCE in kernel for kernel in kernels):

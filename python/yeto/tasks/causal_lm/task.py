@@ -66,6 +66,7 @@ class CausalLM(Task):
             tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
         model = load_adapted(options, base, ranks)
         log.info(describe(model, base))
+        attention.report(model.base, model.device)
         self.model = model
         stops = trained_stop_ids(options, base, dataset)
         for note in stop_token_notes(base, tokenizer, stops):
