@@ -93,7 +93,7 @@ event::Report report_of(const SyncerStatus& status) {
 }
 
 std::optional<BetterVersion> read_better_version(const std::filesystem::path& summary) {
-  const Json json = Json::parse(tail_of(summary, 1 << 20), nullptr, false);
+  const Json json = try_parse_json<Json>(tail_of(summary, 1 << 20));
   const std::optional<double> best = number_in(json, "heldout_loss_best");
   const std::optional<double> delivered = number_in(json, "heldout_loss_after");
   if (!best || !delivered || *best > 0.99 * *delivered) {
