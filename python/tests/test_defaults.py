@@ -72,7 +72,8 @@ def test_each_island_makes_as_many_steps_as_announced_and_as_trl(inputs, islands
     flags = f"--epochs auto --seats {islands}"
     found = check(inputs, flags)
     made = [steps_of(inputs, flags, packing, (seat, islands)) for seat in range(islands)]
-    assert found["epochs"] == 3 and sum(map(rows_in, made)) == 600
+    epochs = 2 if islands <= 2 else 3
+    assert found["epochs"] == epochs and sum(map(rows_in, made)) == 200 * epochs
     assert "too short" not in " ".join(found["warnings"])
     for steps in made:
         assert len(steps) >= (75 if islands < 8 else 60)

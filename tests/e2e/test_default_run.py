@@ -97,7 +97,7 @@ def slow(islands: int):
 def test_default_flags_learn_as_much_as_a_plain_loop(contest, islands, monkeypatch):
     monkeypatch.delitem(contest.islands.env, "PYTHONPATH")  # It hides PyTorch.
     run, said = contest.launch(f"plain{islands}", islands)
-    assert re.search(r"training  3 epochs, about \d+ optimizer steps per island", said)
+    assert re.search(r"training  [23] epochs, about \d+ optimizer steps per island", said)
     assert contest.gain_of(run.output) >= contest.plain_gain > 0
     assert run.status()["progress"] == 1
     for seat in range(islands):

@@ -18,8 +18,8 @@ from yeto.learner.options import Options
 _EXAMPLES_PER_STEP = 4
 # Steps shrink to reach the first number, and grow to their full size to stay below the second.
 _EPOCH_STEPS_MIN, _EPOCH_STEPS_MAX = 32, 500
-# --epochs auto repeats the data up to three times, as long as that gives at most so many examples.
-_EPOCHS_MAX, _REPEATED_EXAMPLES_MAX = 3, 6000
+# --epochs auto repeats the data only as long as that gives at most so many examples.
+_REPEATED_EXAMPLES_MAX = 6000
 _STEPS_TO_LEARN = 20
 
 
@@ -88,7 +88,9 @@ def plan_training(
     """`rows` is `plan(options, data, packing)`. `saved` is the step size of a snapshot."""
     automatic = options.grad_accum is None and options.batch_tokens is None
     if options.epochs == "auto":
-        repeats = min(_EPOCHS_MAX, _REPEATED_EXAMPLES_MAX // rows.rows) if automatic else 1
+        # A third epoch of such small steps overfits, unless many islands share the examples.
+        most = 2 if options.seats <= 2 else 3
+        repeats = min(most, _REPEATED_EXAMPLES_MAX // rows.rows) if automatic else 1
         options = replace(options, epochs=max(1, repeats))
     size = saved or (_size_for(options, rows, packing) if automatic else None)
     if size is not None:
