@@ -11,6 +11,7 @@ from test_template import ALL, chat, decoded, encoder, text_tokenizer, turns
 from tokenizers import AddedToken
 from transformers import AutoTokenizer
 
+from yeto.text.omissions import _is_shown
 from yeto.text.sample import Encoder, TextOptions
 from yeto.text.selftest import TALKS, TOOLS
 from yeto.text.tokenizer import adopt, open_tokenizer
@@ -301,3 +302,8 @@ def test_turn_markers_stay_text_though_not_special_and_thinking_tags_stay_tokens
     _, other = single(made, chat(talk("<｜Turn｜> <think>", messages[1]["content"])))
     assert [i for i in other.ids if i > 266] == [i for i in sample.ids if i > 266]
     assert "<｜Turn｜>user\n<｜Turn｜> <think>" in decoded(made, other.ids)
+
+
+def test_a_word_that_only_begins_another_one_is_not_shown():
+    assert not _is_shown("Use it", "user\nit")
+    assert _is_shown("Use\nit", "user: 'use\\nit'")

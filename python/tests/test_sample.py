@@ -287,6 +287,12 @@ def test_of_prompt_and_completion_only_the_completion_is_trained() -> None:
     assert parts(made, sample) == [(TEXT, "4<|end_of_text|>")]
 
 
+def test_a_text_that_ends_with_an_end_token_gets_no_second_one():
+    made = encoder("chatml")
+    _, sample = single(made, {"kind": "text", "text": "<|im_start|>user\nq<|im_end|>\n"})
+    assert decoded(made, sample.ids) == "<|im_start|>user\nq<|im_end|>"
+
+
 def test_text_needs_no_chat_template() -> None:
     tokenizer = text_tokenizer("chatml")
     made = Encoder(

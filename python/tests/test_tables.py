@@ -272,3 +272,10 @@ def test_random_tables_are_read_back_and_random_damage_never_crashes(read):
                 read(damaged, rng.choice(["a.csv", "a.tsv", "a.txt"]))
             except YetoError as error:
                 assert error.code == "E_DATA"
+
+
+@pytest.mark.parametrize(("name", "separator"), [("rows.csv", ","), ("rows.tsv", "\t")])
+def test_rows_between_two_stray_quotes_are_named(read, name, separator):
+    text = f'prompt,completion\n{GOOD}q,"Well he said\nq,a\nq,that is all"\n'
+    (notice,) = read(text.replace(",", separator), name).notices
+    assert "lines 7 to 9 look like rows" in notice

@@ -179,10 +179,13 @@ def _is_shown(value: str, text: str) -> bool:
         return True
     place, text = 0, text.casefold()
     for word in _WORD.finditer(value.casefold()):
-        place = text.find(word[0], place)
-        if place < 0:
+        # Only its end is a boundary: an escape such as \n may stand right before it.
+        while (place := text.find(word[0], place)) >= 0:
+            place += len(word[0])
+            if not text[place : place + 1].isalnum():
+                break
+        else:
             return False
-        place += len(word[0])
     return True
 
 

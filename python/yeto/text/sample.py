@@ -7,6 +7,7 @@ token is a target if it holds a character of a trained piece.
 
 from collections.abc import Collection, MutableSequence, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
@@ -163,7 +164,18 @@ class Encoder:
         self._note_begin(text, result)
         if self.tokenizer.end_id is None:
             raise RowRefused("template", "the tokenizer has no EOS token to end the text with")
-        return [_Text(text, [Piece(len(prompt), len(text), TEXT, 0)], self.tokenizer.end_id)]
+        end = self.tokenizer.end_id
+        if not self.options.first_release:  # A text that brings its end token gets no second one.
+            bare = text.rstrip()
+            for end_id, spelling in self._end_spellings:
+                if bare.endswith(spelling, len(prompt)):
+                    text, end = bare, end_id
+        return [_Text(text, [Piece(len(prompt), len(text), TEXT, 0)], end)]
+
+    @cached_property
+    def _end_spellings(self) -> list[tuple[int, str]]:
+        added = self.tokenizer.added_tokens()
+        return [(end, added[end]) for end in sorted(self.tokenizer.end_ids) if end in added]
 
     def _note_begin(self, text: str, result: Result) -> None:
         begin = self.tokenizer.begin_id

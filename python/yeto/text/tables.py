@@ -190,7 +190,23 @@ class Table:
             blank = not any(map(str.strip, cells))
             lines.count_blank(blank)
             if not blank:
+                if self._may_be_several_rows():
+                    yield (
+                        f"~{lines.name}: lines {number} to {lines.number} look like rows, but are "
+                        f"read as one because of a quote on line {number}; if that quote is text, "
+                        'write it as "" inside a quoted cell'
+                    )
                 yield self._row(number, cells)
+
+    def _may_be_several_rows(self) -> bool:
+        """Whether each line of a row with a quoted line break has as many cells as the header."""
+        separator, lines = self._layout.dialect.separator, self._lines.row
+        least = 2 if separator == "\t" else 3  # Prose has commas, but hardly tabs.
+        return (
+            len(lines) >= least
+            and self._width > 1
+            and all(line.count(separator) == self._width - 1 for line in lines)
+        )
 
     def _has_full_width(self, cells: list[str]) -> bool:
         if len(cells) <= len(self._names):

@@ -61,8 +61,8 @@ bool text_repeats_output(const Fields& row) {
   const Field text = row.find(field::kText);
   const std::string_view output = row.find(field::kOutput).value.text();
   return text.match != NameMatch::kMapped &&
-         format_match(RowFormat::kAlpaca, row) == NameMatch::kExact && !output.empty() &&
-         text.value.text().ends_with(output);
+         format_match(RowFormat::kAlpaca, row) == NameMatch::kExact &&
+         ends_with_answer(text.value.text(), output);
 }
 
 // What the first rows of a source say about its format.
@@ -182,6 +182,13 @@ bool chosen_is_messages(const Fields& row, JsonValue chosen) {
 }
 
 }  // namespace
+
+bool ends_with_answer(std::string_view text, std::string_view answer) {
+  const std::size_t marker = text.ends_with('>') ? text.rfind('<') : std::string_view::npos;
+  std::string_view bare = text.substr(0, marker);
+  bare.remove_suffix(bare.ends_with(' ') ? 1 : 0);
+  return !answer.empty() && (text.ends_with(answer) || bare.ends_with(answer));
+}
 
 std::string preference_reason(const Fields& row) {
   const Field chosen = row.find(

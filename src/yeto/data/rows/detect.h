@@ -18,4 +18,7 @@ Result<RowFormat> find_format(const Source& source, std::uint32_t index, const R
 // Says why the row is preference data (DPO or KTO); empty if it is not.
 std::string preference_reason(const Fields& row);
 
+// Whether the text ends with the answer, apart from an end marker such as </s>.
+bool ends_with_answer(std::string_view text, std::string_view answer);
+
 }  // namespace yeto::data

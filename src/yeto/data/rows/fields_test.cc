@@ -76,6 +76,45 @@ TEST(RowFields, CommonNamesAndSpellingsAreRead) {
       strf(R"({{"prompt":[{}],"completion":[{}]}})", kQuestion, kAnswer));
 }
 
+TEST(RowFields, AListOfMessagesMayBeAnsweredByAString) {
+  const std::string standard = strf(R"({{"prompt":[{}],"completion":[{}]}})", kQuestion, kAnswer);
+  expect_same_row(strf(R"({{"prompt":[{}],"completion":"a"}})", kQuestion), standard);
+  expect_same_row(strf(R"({{"input":[{}],"output":"a"}})", kQuestion), standard);
+  expect_same_row(R"({"prompt":"[{\"role\":\"user\",\"content\":\"q\"}]","response":"a"})",
+                  standard);
+  const ReadRows python =
+      read_lines(R"({"prompt":"[{'role': 'user', 'content': 'q'}]","completion":"a"})");
+  EXPECT_TRUE(python.rows.empty());
+  EXPECT_NE((python.what() + python.report.text()).find("Python literal"), std::string::npos);
+}
+
+TEST(RowFields, StructuredToolResultsStayJsonAndListsAreNotGlued) {
+  const auto with_result = [](std::string_view result) {
+    return strf(
+        R"({{"messages":[{},{{"role":"assistant","tool_calls":[{{"name":"f","arguments":{{}}}}]}},{{"role":"tool","content":{}}},{}]}})",
+        kQuestion, result, kAnswer);
+  };
+  expect_same_row(with_result(R"({"sum":"a\nb"})"), with_result(R"("{\"sum\":\"a\\nb\"}")"));
+  expect_same_row(with_result(R"(["x","y"])"), with_result(R"("[\"x\",\"y\"]")"));
+  expect_same_row(with_result(R"([{"title":"x","text":"y"}])"),
+                  with_result(R"("[{\"title\":\"x\",\"text\":\"y\"}]")"));
+  expect_same_row(with_result(R"([{"type":"text","text":"y"}])"), with_result(R"("y")"));
+  EXPECT_TRUE(read_lines(strf(R"({{"messages":[{},{{"role":"assistant","content":["x","y"]}}]}})",
+                              kQuestion))
+                  .rows.empty());
+}
+
+TEST(RowFields, ContentIsNotTakenForMetadata) {
+  EXPECT_EQ(unused_of(chat_with(R"("clinical_note":"The patient has had a fever.")")),
+            "clinical_note!");
+  EXPECT_EQ(unused_of(chat_with(R"("A":"yes")")), "A!");
+  EXPECT_EQ(unused_of(chat_with(R"("column 3":"it is")")), "column 3!");
+  EXPECT_EQ(unused_of(chat_with(R"("column 1":"17")")), "column 1");
+  EXPECT_EQ(unused_of(chat_with(R"("source":"the second edition of our own handbook")")), "source");
+  EXPECT_EQ(unused_of(R"({"instruction":"q","output":"a","text":"[INST] q [/INST] a </s>"})"),
+            "text");
+}
+
 TEST(RowFields, NumbersAndBooleansAreAnswersAsWritten) {
   expect_same_row(R"({"question":"q","answer":4.50})", R"({"input":"q","output":"4.50"})");
   expect_same_row(R"({"prompt":"q","completion":false})", R"({"prompt":"q","completion":"false"})");

@@ -97,6 +97,11 @@ bool Normaliser::alpaca(Fields& row) {
   const bool usable = context.match != NameMatch::kAlias || scalar_text(context.value);
   const Field input = usable ? row.take(field::kInput) : Field{};
   const Field output = row.take(field::kOutput);
+  if (const Field& asked = instruction.value.absent() ? input : instruction;
+      !recipe_.first_release && (instruction.value.absent() || is_empty_value(input.value)) &&
+      is_message_list(asked.value)) {
+    return continued_chat(row, asked, output);
+  }
   for (const Field& found : {instruction, input}) {
     if (!found.value.absent() && !scalar_text(found.value)) {
       return refuse_type(found, "a string");
@@ -139,30 +144,46 @@ bool Normaliser::history(const Field& found) {
   return true;
 }
 
+// A table's cell has its messages as JSON, or as Python prints them, which `messages` refuses.
+bool Normaliser::is_message_list(JsonValue value) {
+  const std::string_view text = value.text();
+  const bool python = text.starts_with("[{'role': ") || text.starts_with("[{'content': ");
+  return value.is(JsonKind::kArray) || (python && !recipe_.first_release) ||
+         (text.starts_with('[') && cell(value).first().find("role"));
+}
+
+// A list of messages, and what follows it: more messages, or the assistant's answer as a string.
+bool Normaliser::continued_chat(Fields& row, const Field& prompt, const Field& completion) {
+  if (!messages(prompt, RowFormat::kOpenai) || !system(row, false)) {
+    return false;
+  }
+  const std::size_t context = chat_.messages.size();
+  if (const auto answer = scalar_text(completion.value);
+      answer && !is_message_list(completion.value)) {
+    add(Role::kAssistant, *answer);
+  } else if (!messages(completion, RowFormat::kOpenai)) {
+    return false;
+  }
+  if (!chat_options(row)) {
+    return false;
+  }
+  for (std::size_t i = 0; i < chat_.messages.size(); ++i) {
+    Message& message = chat_.messages[i];
+    if (i < context && message.train == true) {  // A prompt is never trained.
+      leftovers_.push_back({strf("{}[].", prompt.name), "train", prompt.value, Level::kNested});
+    }
+    message.train =
+        i >= context && message.role == Role::kAssistant && message.train.value_or(true);
+  }
+  return finish_chat();
+}
+
 bool Normaliser::prompt_completion(Fields& row) {
   const Field prompt = row.take(field::kPrompt);
   const Field completion = row.take(field::kCompletion);
-  const auto is_list = [&](JsonValue value) {  // A table's cell has its messages as JSON.
-    return value.is(JsonKind::kArray) ||
-           (value.text().starts_with('[') && cell(value).first().find("role"));
-  };
-  if (is_list(prompt.value) && is_list(completion.value)) {
-    if (!messages(prompt, RowFormat::kOpenai) || !system(row, false)) {
-      return false;
-    }
-    const std::size_t context = chat_.messages.size();
-    if (!messages(completion, RowFormat::kOpenai) || !chat_options(row)) {
-      return false;
-    }
-    for (std::size_t i = 0; i < chat_.messages.size(); ++i) {
-      Message& message = chat_.messages[i];
-      if (i < context && message.train == true) {  // A prompt is never trained.
-        leftovers_.push_back({strf("{}[].", prompt.name), "train", prompt.value, Level::kNested});
-      }
-      message.train =
-          i >= context && message.role == Role::kAssistant && message.train.value_or(true);
-    }
-    return finish_chat();
+  if (is_message_list(prompt.value) &&
+      (!recipe_.first_release || is_message_list(completion.value))) {
+    return continued_chat(row, prompt, completion);
   }
   const std::optional<std::string_view> before = scalar_text(prompt.value);
   const std::optional<std::string_view> answer = scalar_text(completion.value);

@@ -35,6 +35,31 @@ std::string trimmed_lower(std::string_view canonical) {
   return out;
 }
 
+// Whether a tool's result is data, such as a list of search hits, and not a list of content parts.
+bool is_structured_result(JsonValue value) {
+  for (JsonValue item = value.first(); value.is(JsonKind::kArray) && item; item = item.next()) {
+    if (!item.is(JsonKind::kObject) ||
+        !(item.find("type") || (item.size() == 1 && item.find("text")))) {
+      return true;
+    }
+  }
+  return value.is(JsonKind::kObject);
+}
+
+// The value's JSON as the canonical text of a string.
+std::string json_as_text(JsonValue value) {
+  std::string json;
+  append_as_written(value, json);
+  std::string out;
+  for (const char c : json) {
+    if (c == '"' || c == '\\') {
+      out += '\\';
+    }
+    out += c;
+  }
+  return out;
+}
+
 }  // namespace
 
 std::string_view role_name(Role role) {
@@ -143,8 +168,17 @@ bool Normaliser::content(const Field& found, Message& message) {
     message.content = text.value_or("");
     return true;
   }
+  if (message.role == Role::kTool && !recipe_.first_release && is_structured_result(found.value)) {
+    message.content = keep(json_as_text(found.value));
+    return true;
+  }
   if (!found.value.is(JsonKind::kArray)) {
     return refuse_type(found, "a string");
+  }
+  if (const JsonValue first = found.value.first();
+      first.is(JsonKind::kString) && first.next().is(JsonKind::kString)) {
+    return refuse(Rule::kSchema,
+                  strf("{}: `{}` is a list of strings; join them into one", here(), found.name));
   }
   std::string all;
   std::string thought;

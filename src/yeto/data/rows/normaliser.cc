@@ -140,8 +140,8 @@ bool Normaliser::repeats_content(const Leftover& leftover) const {
       chat_.messages.empty()) {
     return false;
   }
-  if (leftover.name == "text" && text.ends_with(chat_.messages.back().content)) {
-    return !chat_.messages.back().content.empty();
+  if (leftover.name == "text" && ends_with_answer(text, chat_.messages.back().content)) {
+    return true;
   }
   return std::ranges::any_of(chat_.messages,
                              [&](const Message& message) { return message.content == text; });

@@ -91,6 +91,7 @@ class Normaliser {
   bool alpaca(Fields& row);
   bool history(const Field& found);
   bool prompt_completion(Fields& row);
+  bool continued_chat(Fields& row, const Field& prompt, const Field& completion);
   bool text(Fields& row);
   bool chat_options(Fields& row);
   bool template_args(Fields& row);
@@ -126,6 +127,7 @@ class Normaliser {
   JsonValue parsed(JsonValue value);
   // For cells of a table: a blank string is missing, and one that holds JSON is parsed.
   JsonValue cell(JsonValue value);
+  bool is_message_list(JsonValue value);
   void add(Role role, std::string_view content);
   void append(Message message, bool continues, std::size_t first);
 

@@ -87,6 +87,20 @@ bool holds_prose(JsonValue value) {
          std::ranges::count_if(text, is_wide) >= kProseWideBytes;
 }
 
+// A choice (`A`), text under an empty heading (`column 3`), or a sentence named like metadata.
+bool is_disguised_content(const std::vector<std::string>& words, JsonValue value) {
+  const std::string_view text = value.text();
+  if (words.empty() || text.empty()) {
+    return false;
+  }
+  if (words.size() == 2 && words.front() == "column") {
+    return text.find_first_not_of("0123456789") != std::string_view::npos;
+  }
+  const bool is_sentence = holds_prose(value) && has_name(". ? !", text.substr(text.size() - 1));
+  return (words.size() == 1 && has_name("a b c d e", words.front())) ||
+         (is_sentence && has_name("note notes comment comments source src", words.back()));
+}
+
 }  // namespace
 
 bool is_empty_value(JsonValue value) {
@@ -103,6 +117,9 @@ bool could_affect_training(std::string_view name, JsonValue value, Level level) 
   }
   const std::vector<std::string> words = words_of_name(name);
   const std::string folded = folded_name(name);
+  if (level == Level::kRow && is_disguised_content(words, value)) {
+    return true;
+  }
   // `prompt_tokens` and `num_messages` count something.
   const bool is_count = value.is(JsonKind::kNumber) && words.size() > 1 &&
                         (words.back() == "tokens" || has_name("n num", words.front()));
