@@ -14,7 +14,9 @@ from yeto.learner.options import Options, parse
 from yeto.terminal import show_controls
 
 # What the wheel does not bring along (the extra `train` of pyproject.toml).
-_TRAIN_EXTRA = frozenset({"numpy", "peft", "safetensors", "tokenizers", "torch", "transformers"})
+_TRAIN_EXTRA = frozenset(
+    {"jinja2", "numpy", "peft", "safetensors", "tokenizers", "torch", "transformers"}
+)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
