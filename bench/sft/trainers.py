@@ -110,10 +110,10 @@ def compare(contest: Contest, short: Contest, runs: int) -> None:
     """TRL without packing is the slowest and no close call: it trains `short`, once."""
     pairs = [(contest.train("yeto", turn), contest.train("trl", turn)) for turn in range(runs)]
     unpacked = short.train("trl-unpacked")
-    speed = Figure("sft/speed", "x TRL packed", goal=1.1, aim=1.25)
+    speed = Figure("sft/speed", "x TRL packed", goal=1.7, aim=2)
     print_figure(speed, [ours["speed"] / theirs["speed"] for ours, theirs in pairs])
     speed = Figure("sft/speed_unpacked", "x TRL unpacked", goal=1.5, aim=2)
     print_figure(speed, [pairs[-1][0]["speed"] / unpacked["speed"]])
-    memory = Figure("sft/memory", "x TRL packed", limit=0.75, aim=0.5)
+    memory = Figure("sft/memory", "x TRL packed", limit=0.55, aim=0.5)
     print_figure(memory, [ours["bytes"] / theirs["bytes"] for ours, theirs in pairs])
     contest.print_loss_gap("sft/held_out_loss")
