@@ -102,8 +102,9 @@ def compile_targets(names: list[str]) -> dict[str, Path]:
 
 
 def helper_environment(programs: dict[str, Path]) -> dict[str, str]:
-    """YETO_BIN, TIMER_LEARNER_BIN: where the packages find their programs."""
-    return {f"{name.upper()}_BIN": str(path) for name, path in programs.items()}
+    """YETO_BIN, TIMER_LEARNER_BIN and YETO_PYTHON: where the packages find their programs."""
+    native = {f"{name.upper()}_BIN": str(path) for name, path in programs.items()}
+    return native | {"YETO_PYTHON": sys.executable}
 
 
 def prepare_helpers() -> dict[str, Path]:

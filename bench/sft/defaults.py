@@ -33,8 +33,7 @@ def short_rows(rows: list[Row]) -> list[Row]:
 def launch(base: Path, data: Path, islands: int, folder: Path) -> Path:
     """Trains with only --gpu, --model and --data, and returns the adapter's folder."""
     yeto = os.environ.get("YETO_BIN") or Path(sys.executable).with_name("yeto")
-    places = {"YETO_HOME": str(folder), "YETO_RUNS_DIR": str(folder / "runs")}
-    with patch.dict(os.environ, places, YETO_PYTHON=sys.executable):
+    with patch.dict(os.environ, YETO_HOME=str(folder), YETO_RUNS_DIR=str(folder / "runs")):
         run(yeto, "launch", "--gpu", f"{islands}*local:1xcpu", "--model", base, "--data", data)
         try:
             run(yeto, "status", "yeto", "--watch")
