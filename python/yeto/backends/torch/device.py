@@ -61,9 +61,6 @@ class Device:
     def empty_cache(self) -> None:
         self.module.empty_cache()
 
-    def cache_allocations(self) -> None:
-        """Lets a step reuse the memory that the last one freed. PyTorch does that on GPUs."""
-
     def problem(self, count: int) -> str | None:
         """Why one of the first `count` devices cannot multiply in bf16. The probe command cannot
         tell, because the driver that is needed depends on the build of PyTorch."""

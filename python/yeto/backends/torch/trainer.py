@@ -69,7 +69,6 @@ class TorchTrainer(Trainer):
         self._task = task(options, self.base, ranks)
         self._model = self._task.model
         self._kind = device_kind(self._model.device.type)
-        self._kind.cache_allocations()  # after loading, whose buffers should go back
         self._gathered: dict[str, torch.Tensor] = {}
         self.data = self._task.data
 
