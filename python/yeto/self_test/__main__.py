@@ -89,7 +89,7 @@ def _wait(children: Sequence["subprocess.Popen[bytes]"]) -> str:
         codes = [child.poll() for child in children]
         if any(codes) or None not in codes:
             return f"a rank exited with code {next(filter(None, codes), 0)}"
-        time.sleep(0.1)
+        time.sleep(0.1)  # Popen cannot wait for the first of several processes to end.
     return f"the ranks did not finish within {_RANKS_TIMEOUT_S} s"
 
 

@@ -16,9 +16,11 @@
 #include <string_view>
 #include <vector>
 
+#include "yeto/base/json_text.h"
+
 namespace yeto::data {
 
-inline constexpr std::size_t kJsonDepthMax = 200;
+inline constexpr std::size_t kJsonDepthMax = yeto::kJsonDepthMax;
 
 enum class JsonKind : std::uint8_t {
   kMissing,
