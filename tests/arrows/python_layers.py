@@ -19,6 +19,7 @@ LAYERS = {
     "learner": 4,
     "backends": 5,
     "tasks": 6,
+    "rl": 7,
     "legacy": 7,
     "preflight": 7,
     "self_test": 7,

@@ -112,7 +112,6 @@ TEST(Flags, LaunchTakesWhatDecidesATokenCache) {
 TEST(Flags, LaterNamesAreNoFlagsOfThisBuild) {
   for (const char* name : {
 #include "yeto/config/flags/later.def"
-           "rl-algorithm-spec",
            "rl-runtime",
            "rl-sync-preset",
        }) {

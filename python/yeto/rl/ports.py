@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The interfaces through which RL reaches engines, agents, rewards and stores. The fifth,
+`PolicyTrainer`, is in trainers/. Every call has a deadline, and raises YetoError when it fails."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from yeto.rl.samples import Episode, Prompt, VersionSpan
+
+
+@dataclass(frozen=True)
+class Sampling:
+    max_tokens: int
+    stop_ids: Sequence[int]  # A generated stop token is part of the result.
+    temperature: float = 1.0
+    top_p: float = 1.0
+    top_k: int = 0  # 0: off.
+    seed: int | None = None
+
+
+@dataclass(frozen=True)
+class Generation:
+    """New tokens, with their log-probs after temperature and truncation."""
+
+    ids: Sequence[int]
+    logprobs: Sequence[float]
+    versions: Sequence[VersionSpan]  # Positions in `ids`.
+    finish: str  # "stop" or "length".
+
+
+@dataclass(frozen=True)
+class Probe:
+    """The trainer's log-probs of ids[1:] at temperature 1, which an engine must reproduce."""
+
+    ids: Sequence[int]
+    logprobs: Sequence[float]
+    tolerance: float  # Of the mean absolute difference.
+
+
+@dataclass(frozen=True)
+class Policy:
+    """Verified weights on this machine: a PEFT adapter or a Transformers model."""
+
+    folder: Path
+    version: int
+    is_adapter: bool
+    probe: Probe | None = None
+
+
+class Engine(Protocol):
+    """Generates tokens. Calls may run concurrently, and all belong to one event loop."""
+
+    async def generate(self, ids: Sequence[int], sampling: Sampling) -> Generation:
+        """Continues `ids`. The call survives an activation and the death of a server."""
+
+    async def activate(self, policy: Policy) -> None:
+        """Serves these weights from now on. Their folder must stay until the next activation."""
+
+    async def sleep(self) -> None:
+        """Frees the devices for a trainer that shares them, until the next activation."""
+
+
+class Agent(Protocol):
+    async def run(self, prompt: Prompt, sampling: Sampling) -> Episode:
+        """One episode of at most `sampling.max_tokens` tokens after the prompt. If it comes with a
+        reward, such as an environment's, reward functions add to that. A failure of the user's
+        code is an episode with `error`, not an exception."""
+
+
+class Reward(Protocol):
+    async def score(self, prompt: Prompt, episodes: Sequence[Episode]) -> list[Episode]:
+        """The episodes of one prompt, each with a reward or an error."""
+
+
+class Store(Protocol):
+    """Objects that exist whole or not at all. Keys are plain file names. Calls block, and are
+    thread-safe. A missing object is E_NOT_FOUND; any other error may go away by itself."""
+
+    url: str
+    poll_seconds: float  # How often it is reasonable to look for changes.
+
+    def child(self, name: str) -> "Store":
+        """The store in a subfolder."""
+
+    def put(self, key: str, content: bytes | Path) -> None:
+        """Creates or replaces an object. When this returns, it is durable and others can see it."""
+
+    def get(self, key: str, max_bytes: int) -> bytes: ...
+
+    def download(self, key: str, path: Path, max_bytes: int) -> None: ...
+
+    def keys(self) -> list[str]:
+        """In ascending order, without subfolders."""
+
+    def delete(self, key: str) -> None:
+        """A missing object is no error."""
