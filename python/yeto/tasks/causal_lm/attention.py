@@ -17,7 +17,7 @@ import torch
 
 from yeto.errors import YetoError, first_line
 from yeto.learner.log import log
-from yeto.tasks.causal_lm import kernel_check, linear_attention
+from yeto.tasks.causal_lm import kernel_check, linear_attention, prefixes
 from yeto.tasks.causal_lm.attention_kernels import VARLEN, Kernel
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.kernel_check import Sample
@@ -38,10 +38,11 @@ _rejected: dict[str, str] = {}  # Why the last `choose` passed over these attent
 @dataclass(frozen=True)
 class RowMask:
     """Row k is [cu_seqlens[k], cu_seqlens[k + 1]); a token sees itself and the `window - 1` tokens
-    of its row before it, or all of them."""
+    of its row before it, or all of them. With `shared`, the layers get only the tokens it keeps."""
 
     cu_seqlens: tuple[int, ...]
     window: int | None
+    shared: prefixes.SharedPrefixes | None = None
 
     def __getitem__(self, index: tuple[slice, ...]) -> "RowMask":
         """Gemma 4 slices its masks to the queries that it keeps, which in training are all."""
@@ -61,8 +62,8 @@ def _mask(**arguments: Any) -> Any:
     if size and size == getattr(arguments.get("config"), "attention_chunk_size", None):
         # Attention does not cross a chunk, so each chunk is like a row.
         starts = [start for begin, end in pairwise(ends) for start in range(begin, end, size)]
-        return RowMask((*starts, ends[-1]), None)
-    return RowMask(ends, size)
+        return RowMask((*starts, ends[-1]), None, prefixes.current.get())
+    return RowMask(ends, size, prefixes.current.get())
 
 
 def _attend(
@@ -91,6 +92,9 @@ def _attend(
         out = kernel(inputs[0], inputs[1], inputs[2], attention_mask, causal)
         return out.transpose(1, 2).contiguous(), None
     ends, window = attention_mask.cu_seqlens, attention_mask.window
+    if shared := attention_mask.shared:
+        whole = tuple(shared.spread(tensor) for tensor in inputs)
+        return shared.select(_row_by_row(kernel, whole, ends, window)), None
     if varlen and _takes_varlen(kernel, inputs, window is not None):
         kernel_check.used.add(VARLEN)
         return kernel.varlen(inputs, ends, window), None

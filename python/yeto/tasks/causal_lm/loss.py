@@ -10,6 +10,7 @@ logits in a way this file does not know is found by `agrees` and goes through it
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import torch
@@ -17,7 +18,7 @@ from torch.nn import functional
 
 from yeto.backends.torch.device import Device
 from yeto.backends.torch.devices import DEVICES
-from yeto.tasks.causal_lm import attention
+from yeto.tasks.causal_lm import attention, linear_attention, prefixes
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.decoder import decoder_of
 
@@ -25,6 +26,8 @@ __all__ = ["Batch", "TargetLoss", "probe_of"]
 
 CHUNK_BYTES = {kind.name: kind.loss_chunk_bytes for kind in DEVICES}
 _PROBE_TARGETS = 64
+_PREFIX_PROBE = ((11, 12, 13, 14), (11, 12, 15, 16))
+_PREFIX_TOLERANCE = 1e-4  # Of a token's hidden state, relative.
 
 
 @dataclass(frozen=True)
@@ -158,6 +161,7 @@ class TargetLoss:
             chunk_bytes or CHUNK_BYTES.get(device, Device.loss_chunk_bytes),
         )
         self.selective = self._decoder is not base and hasattr(self._head, "weight")
+        self._shares_prefixes = False
 
     def __call__(self, batch: Batch) -> torch.Tensor:
         """float32 scalar: the weighted sum of the negative log-likelihoods of the targets."""
@@ -174,8 +178,45 @@ class TargetLoss:
                 loss = _plain_loss(self._forward(self._model, batch).logits, batch)
                 fixed = loss.detach()
                 return fixed + self._form.gradients * (loss - fixed)
-            hidden = self._forward(self._decoder, batch).last_hidden_state
-            return self._selected(hidden, batch)
+            return self._selected(*self._states(batch, self._shares_prefixes))
+
+    def _states(self, batch: Batch, share: bool) -> tuple[torch.Tensor, Batch]:
+        """The decoder's output, and the batch whose positions refer to it."""
+        with prefixes.computed_once(batch) if share else nullcontext(batch) as computed:
+            return self._forward(self._decoder, computed).last_hidden_state, computed
+
+    def share_prefixes(self) -> bool:
+        """Makes packed rows compute their common first tokens once, if that gives this model the
+        same hidden states. It does where tokens meet only in our attention. Only float32 shows
+        that beyond doubt, and on a GPU the search would wait for the device in every pass."""
+        parameter = next(self._decoder.parameters())
+        if not (
+            self.selective
+            and (parameter.device.type, parameter.dtype) == ("cpu", torch.float32)
+            and self._compute is None
+            and self._decoder.config._attn_implementation == attention.OWN
+            and not linear_attention.install(self._decoder)
+        ):
+            return False
+        training = self._model.training
+        self._model.eval()
+        try:
+            plain, shared = (self._run(partial(self._probe_states, on)) for on in (False, True))
+            apart = (shared - plain).norm(dim=-1)
+            self._shares_prefixes = bool((apart <= _PREFIX_TOLERANCE * plain.norm(dim=-1)).all())
+        except (IndexError, RuntimeError, ValueError):  # Some layer needs the whole rows.
+            self._shares_prefixes = False
+        self._model.train(training)
+        return self._shares_prefixes
+
+    def _probe_states(self, share: bool) -> torch.Tensor:
+        length = len(_PREFIX_PROBE[0])
+        ids, every = torch.tensor(_PREFIX_PROBE).view(1, -1), torch.arange(2 * length)
+        ends = (0, length, 2 * length)
+        batch = Batch(ids, every, ids[0], len(every), (), None, every[None] % length, ends)
+        with torch.no_grad(), attention.rows(ends, len(every)):
+            states, computed = self._states(batch, share)
+        return states[0, computed.positions]
 
     def agrees(self, batch: Batch) -> bool:
         """Compares loss and hidden gradient of both ways on a few targets; on a difference the

@@ -80,6 +80,8 @@ class CausalLM(Task):
         probe = self.collate(self.longest[-1:]).to(model.device)
         if not loss.agrees(probe):
             log.info("chunked cross-entropy does not match this model's head; using full logits")
+        if self.packing and loss.share_prefixes():
+            log.info("packed examples that begin with the same tokens compute them once")
         if options.kernel_backend == "liger":
             liger.switch(model, loss, probe_of(probe))
 
