@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Object stores of all clouds by obstore: s3://, gs://, az://, file:// and memory://.
+"""Object stores of all clouds by obstore: s3://, oss://, gs://, az://, file:// and memory://.
 
 Keys are plain names below the URL. Credentials and endpoints come from the environment and the
 usual files, as with each cloud's own tools; they never appear in a message.
@@ -7,7 +7,9 @@ usual files, as with each cloud's own tools; they never appear in a message.
 
 import os
 import re
+import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
@@ -34,8 +36,32 @@ S3_ELSEWHERE = ("r2", "oss")
 # Short enough that a caller hears of a dead network soon; it tries again by itself.
 RETRY = {"max_retries": 4, "retry_timeout": timedelta(seconds=60)}
 CLIENT = {"connect_timeout": timedelta(seconds=10), "timeout": timedelta(seconds=300)}
+# A quick request sends little, so this much silence means that the connection is dead.
+SILENCE = timedelta(seconds=30)
+QUICK_BYTES = 1 << 20
+PART_BYTES = 32 << 20  # Of a download, so that no single request reaches the client's timeout.
+# The variables of Alibaba Cloud's SDKs and tools: key id, secret and session token.
+OSS_CREDENTIALS = (
+    ("OSS_ACCESS_KEY_ID", "OSS_ACCESS_KEY_SECRET", "OSS_SESSION_TOKEN"),
+    (
+        "ALIBABA_CLOUD_ACCESS_KEY_ID",
+        "ALIBABA_CLOUD_ACCESS_KEY_SECRET",
+        "ALIBABA_CLOUD_SECURITY_TOKEN",
+    ),
+    ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
+)
 
-_stores: dict[str, Any] = {}
+_stores: dict[tuple[str, bool], Any] = {}
+
+
+def module_for(url: str) -> Any:
+    """The module that serves this URL. Both have check, put, get, write, read, download,
+    list_keys and delete."""
+    if url.startswith("modal://"):
+        from yeto.bridge import modal_volume
+
+        return modal_volume
+    return sys.modules[__name__]
 
 
 def _aws_credentials() -> Any:
@@ -51,17 +77,60 @@ def _aws_credentials() -> Any:
     return Boto3CredentialProvider(session) if session.get_credentials() else None
 
 
-def _options(url: str) -> dict[str, Any]:
+def _s3_endpoint() -> str:
+    return os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL", "")
+
+
+def _oss_endpoint(url: str) -> str:
+    """The endpoint of an oss:// URL. Empty for other URLs, and for a plain S3 server in its place."""
+    if not url.startswith("oss://"):
+        return ""
+    if endpoint := os.environ.get("OSS_ENDPOINT"):
+        return endpoint if "://" in endpoint else f"https://{endpoint}"
+    if region := os.environ.get("OSS_REGION"):
+        return f"https://oss-{region.removeprefix('oss-')}.aliyuncs.com"
+    return _s3_endpoint() if ".aliyuncs.com" in _s3_endpoint() else ""
+
+
+def _oss_options(url: str, endpoint: str) -> dict[str, Any]:
+    """OSS speaks S3, but takes the bucket only as part of the host name."""
+    bucket, (scheme, host, *_) = urlsplit(url).netloc, urlsplit(endpoint)
+    host = host.removeprefix(f"{bucket}.")
+    named = re.search(r"oss-([a-z0-9-]+?)(-internal)?\.", host)
+    region = os.environ.get("OSS_REGION") or (named[1] if named else "us-east-1")
+    options: dict[str, Any] = {
+        # Both keys are set, because an AWS variable would override one that is left out.
+        "endpoint": f"{scheme}://{bucket}.{host}",
+        "aws_endpoint_url_s3": f"{scheme}://{bucket}.{host}",
+        "region": region.removeprefix("oss-"),
+        "virtual_hosted_style_request": True,
+        "disable_bulk_delete": True,  # OSS rejects the bulk request that obstore sends.
+    }
+    for names in OSS_CREDENTIALS:
+        key, secret, token = (os.environ.get(name) or None for name in names)
+        if key and secret:
+            found = dict(access_key_id=key, secret_access_key=secret, token=token, expires_at=None)
+            return options | {"credential_provider": found.copy}
+    if "AWS_PROFILE" in os.environ or Path("~/.aws/credentials").expanduser().exists():
+        return options | {"credential_provider": _aws_credentials()}
+    hint = "set OSS_ACCESS_KEY_ID and OSS_ACCESS_KEY_SECRET"
+    raise YetoError("E_CREDENTIALS", "there are no credentials for OSS", url, hint)
+
+
+def _options(url: str, quick: bool) -> dict[str, Any]:
     scheme = urlsplit(url).scheme
     if scheme == "file":
         return {"mkdir": True}
     if scheme == "memory":
         return {}
-    client: dict[str, Any] = dict(CLIENT)
+    client: dict[str, Any] = CLIENT | ({"read_timeout": SILENCE} if quick else {})
     options: dict[str, Any] = {"retry_config": RETRY, "client_options": client}
-    if scheme in ("s3", "s3a", *S3_ELSEWHERE):
+    if endpoint := _oss_endpoint(url):
+        client["allow_http"] = endpoint.startswith("http://")
+        options |= _oss_options(url, endpoint)
+    elif scheme in ("s3", "s3a", *S3_ELSEWHERE):
         # An endpoint that somebody names as plain http (a store on this machine, say) is meant so.
-        endpoint = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL", "")
+        endpoint = _s3_endpoint()
         if endpoint:
             options["endpoint"] = endpoint
         elif scheme in S3_ELSEWHERE:
@@ -69,7 +138,9 @@ def _options(url: str) -> dict[str, Any]:
                 "E_CONFIG",
                 f"{scheme}:// needs an endpoint URL, but none is set",
                 url,
-                "set AWS_ENDPOINT_URL_S3 to your provider's S3 endpoint",
+                "set OSS_ENDPOINT, for example to oss-cn-hangzhou.aliyuncs.com"
+                if scheme == "oss"
+                else "set AWS_ENDPOINT_URL_S3 to your provider's S3 endpoint",
             )
         client["allow_http"] = endpoint.startswith("http://")
         credentials = _aws_credentials()
@@ -78,19 +149,20 @@ def _options(url: str) -> dict[str, Any]:
     return options
 
 
-def _store(url: str) -> Any:
-    if url not in _stores:
-        scheme = urlsplit(url).scheme
+def _store(url: str, quick: bool = False) -> Any:
+    scheme = urlsplit(url).scheme
+    quick = quick and scheme != "memory"  # A second client would be another store.
+    if (url, quick) not in _stores:
         if scheme not in SCHEMES:
             names = ", ".join(f"{name}://" for name in SCHEMES)
             raise YetoError("E_CONFIG", f"the URL scheme {scheme} is not supported", url, names)
         try:
             known = f"s3{url.removeprefix(scheme)}" if scheme in S3_ELSEWHERE else url
-            _stores[url] = from_url(known, **_options(url))
+            _stores[url, quick] = from_url(known, **_options(url, quick))
         except (exceptions.BaseError, ValueError, TypeError) as error:
             text = f"the object store URL is invalid: {_first_line(error)}"
             raise YetoError("E_CONFIG", text, url) from error
-    return _stores[url]
+    return _stores[url, quick]
 
 
 def _first_line(error: Exception) -> str:
@@ -138,6 +210,9 @@ def check(url: str) -> dict[str, Any]:
 
 def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
     """The file becomes the object, whole or not at all. create: only if there is none."""
+    if create and _oss_endpoint(url):
+        what = "OSS has no conditional writes, which this use of a store needs"
+        raise YetoError("E_CONFIG", what, url, "use a folder, or an s3://, gs:// or az:// URL")
     with _guarded(f"{url}/{key}"):
         try:
             # One request for `create`: a condition holds for single uploads only.
@@ -149,17 +224,53 @@ def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
         return {"created": True}
 
 
+def write(url: str, key: str, content: bytes | Path) -> None:
+    """Creates or replaces the object, whole or not at all."""
+    with _guarded(f"{url}/{key}"):
+        size = content.stat().st_size if isinstance(content, Path) else len(content)
+        part = max(5 << 20, size // 9000)  # An upload may have 10,000 parts.
+        obstore.put(_store(url, quick=size <= QUICK_BYTES), key, content, chunk_size=part)
+
+
+def _check_size(size: int, max_bytes: int, where: str) -> None:
+    if size > max_bytes:
+        what = f"the object has {size} bytes, more than the limit of {max_bytes}"
+        raise YetoError("E_DATA", what, where)
+
+
+def read(url: str, key: str, max_bytes: int) -> bytes:
+    with _guarded(f"{url}/{key}"):
+        found = obstore.get(_store(url, quick=True), key)
+        _check_size(found.meta["size"], max_bytes, f"{url}/{key}")
+        return bytes(found.bytes())
+
+
+def download(url: str, key: str, path: Path, max_bytes: int) -> None:
+    """As `get`, but a large object comes in parts, four at a time."""
+    with _guarded(f"{url}/{key}"):
+        if max_bytes <= PART_BYTES:
+            path.write_bytes(read(url, key, max_bytes))
+            return
+        found = _described(obstore.head(_store(url, quick=True), key))
+        size = found["bytes"]
+        _check_size(size, max_bytes, f"{url}/{key}")
+        path.write_bytes(b"")
+
+    def part(begin: int) -> bool:
+        end = min(begin + PART_BYTES, size)
+        return bool(get_part(url, key, str(path), begin, end, found["tag"])["same"])
+
+    with ThreadPoolExecutor(4) as pool:
+        if not all(pool.map(part, range(0, size, PART_BYTES))):
+            raise YetoError("E_IO", "the object changed during its download", f"{url}/{key}")
+
+
 def get(url: str, key: str, path: str, max_bytes: int) -> dict[str, Any]:
     """The object becomes the file. Refused before anything is written if it is larger."""
     with _guarded(f"{url}/{key}"):
         found = obstore.get(_store(url), key)
         size = found.meta["size"]
-        if size > max_bytes:
-            raise YetoError(
-                "E_DATA",
-                f"the object has {size} bytes, more than the limit of {max_bytes}",
-                f"{url}/{key}",
-            )
+        _check_size(size, max_bytes, f"{url}/{key}")
         with open(path, "wb") as file:
             for chunk in found.stream(min_chunk_size=4 << 20):
                 file.write(chunk)
@@ -206,7 +317,7 @@ def list_below(url: str) -> dict[str, Any]:
 def list_keys(url: str) -> dict[str, Any]:
     """Names directly below the URL, ascending."""
     with _guarded(url):
-        found = obstore.list_with_delimiter(_store(url))["objects"]
+        found = obstore.list_with_delimiter(_store(url, quick=True))["objects"]
         return {"keys": sorted(one["path"] for one in found)}
 
 
@@ -220,7 +331,7 @@ def sign(url: str, key: str, seconds: int) -> dict[str, Any]:
 def delete(url: str, key: str) -> dict[str, Any]:
     """No error if there is none."""
     with _guarded(f"{url}/{key}"), suppress(exceptions.NotFoundError, FileNotFoundError):
-        obstore.delete(_store(url), key)
+        obstore.delete(_store(url, quick=True), key)
     return {}
 
 

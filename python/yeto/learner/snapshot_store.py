@@ -32,8 +32,8 @@ class Copies:
     def __init__(self, url: str, keep: int) -> None:
         from yeto.bridge import store
 
-        store.check(url)
-        self._store = store
+        self._store = store.module_for(url)
+        self._store.check(url)
         self._url = url
         self._keep = keep
         self._changed = threading.Condition()

@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A Modal Volume as an object store, modal://VOLUME/PATH, with the functions of store.py.
+
+It uses Modal's API and no mount. So it works from any machine, an upload is committed when it
+returns, and a reader needs no reload.
+"""
+
+import asyncio
+import functools
+import io
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from pathlib import Path, PurePosixPath
+from typing import Any, BinaryIO, TypeVar
+from urllib.parse import urlsplit
+
+from yeto.bridge.modal import exception, modal
+from yeto.errors import YetoError, first_line
+
+CALL_SECONDS = 90.0  # A commit can take 30 s.
+_SLOWEST_BYTES_PER_S = 250_000  # A transfer gets more time, as if at this rate.
+
+_Result = TypeVar("_Result")
+_volumes: dict[str, Any] = {}
+
+
+@functools.cache
+def _loop() -> asyncio.AbstractEventLoop:
+    """Only the SDK's asynchronous calls can be cancelled at a deadline."""
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, name="modal volume", daemon=True).start()
+    return loop
+
+
+async def _volume(name: str) -> Any:
+    if name not in _volumes:
+        try:
+            _volumes[name] = await modal.Volume.from_name(name).hydrate.aio()
+        except exception.NotFoundError as error:
+            hint = f"run modal volume create {name}, or correct the URL"
+            raise YetoError("E_CONFIG", "there is no such Modal Volume", name, hint) from error
+    return _volumes[name]
+
+
+def _call(
+    url: str, key: str, work: Callable[[Any, str], Awaitable[_Result]], size: int = 0
+) -> _Result:
+    """Runs `work(volume, path in the volume)`, which moves at most `size` bytes."""
+    parts, where = urlsplit(url), f"{url}/{key}"
+    seconds = CALL_SECONDS + size / _SLOWEST_BYTES_PER_S
+
+    async def run() -> _Result:
+        async with asyncio.timeout(seconds):
+            return await work(await _volume(parts.netloc), str(PurePosixPath("/", parts.path, key)))
+
+    try:
+        return asyncio.run_coroutine_threadsafe(run(), _loop()).result()
+    except YetoError:
+        raise
+    except (FileNotFoundError, exception.NotFoundError) as error:
+        raise YetoError("E_NOT_FOUND", "there is no such object", where) from error
+    except (exception.AuthError, exception.PermissionDeniedError) as error:
+        what = f"Modal rejected the credentials: {first_line(error)}"
+        raise YetoError("E_CREDENTIALS", what, where, "run modal token new") from error
+    except TimeoutError as error:
+        raise YetoError("E_UNREACHABLE", "Modal did not answer in time", where) from error
+    except exception.InvalidError as error:
+        code = "E_NOT_FOUND" if "no such file" in str(error).lower() else "E_IO"
+        raise YetoError(code, f"Modal reports: {first_line(error)}", where) from error
+    except Exception as error:  # The SDK lets errors of gRPC and HTTP libraries through.
+        raise YetoError("E_UNREACHABLE", f"Modal reports: {first_line(error)}", where) from error
+
+
+def check(url: str) -> dict[str, Any]:
+    """The URL can be understood. Nothing is asked over the network."""
+    try:
+        modal.Volume.from_name(urlsplit(url).netloc)
+    except exception.InvalidError as error:
+        hint = "use modal://VOLUME/PATH"
+        raise YetoError("E_CONFIG", "the name of the Modal Volume is invalid", url, hint) from error
+    return {}
+
+
+def write(url: str, key: str, content: bytes | Path) -> None:
+    async def upload(volume: Any, path: str) -> None:
+        async with volume.batch_upload.aio(force=True) as batch:
+            batch.put_file(content if isinstance(content, Path) else io.BytesIO(content), path)
+
+    _call(url, key, upload, content.stat().st_size if isinstance(content, Path) else len(content))
+
+
+def _read_into(url: str, key: str, file: BinaryIO, max_bytes: int) -> None:
+    async def copy(volume: Any, path: str) -> None:
+        # The size is not known yet, so each block gets a deadline of its own.
+        async with aclosing(volume.read_file.aio(path)) as blocks:
+            while block := await asyncio.wait_for(anext(blocks, b""), CALL_SECONDS):
+                if file.tell() + len(block) > max_bytes:
+                    what = f"the object has more bytes than the limit of {max_bytes}"
+                    raise YetoError("E_DATA", what, f"{url}/{key}")
+                await asyncio.to_thread(file.write, block)
+
+    _call(url, key, lambda volume, path: asyncio.sleep(0))  # The lookup has the short deadline.
+    _call(url, key, copy, max_bytes)
+
+
+def read(url: str, key: str, max_bytes: int) -> bytes:
+    content = io.BytesIO()
+    _read_into(url, key, content, max_bytes)
+    return content.getvalue()
+
+
+def download(url: str, key: str, path: Path, max_bytes: int) -> None:
+    try:
+        with open(path, "wb") as file:
+            _read_into(url, key, file, max_bytes)
+    except OSError as error:
+        raise YetoError("E_IO", f"the file cannot be written: {error}", str(path)) from error
+
+
+def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
+    if create:
+        raise YetoError("E_CONFIG", "conditional writes to a Modal Volume are not supported", url)
+    write(url, key, Path(path))
+    return {"created": True}
+
+
+def get(url: str, key: str, path: str, max_bytes: int) -> dict[str, Any]:
+    download(url, key, Path(path), max_bytes)
+    return {"bytes": Path(path).stat().st_size}
+
+
+def list_keys(url: str) -> dict[str, Any]:
+    async def names(volume: Any, path: str) -> list[str]:
+        with suppress(exception.NotFoundError):  # A folder exists only after its first file.
+            entries = await volume.listdir.aio(path)
+            return [PurePosixPath(one.path).name for one in entries if one.type.name == "FILE"]
+        return []
+
+    return {"keys": sorted(_call(url, "", names))}
+
+
+def delete(url: str, key: str) -> dict[str, Any]:
+    try:
+        _call(url, key, lambda volume, path: volume.remove_file.aio(path))
+    except YetoError as error:
+        if error.code != "E_NOT_FOUND":
+            raise
+    return {}
