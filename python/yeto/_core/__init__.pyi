@@ -258,3 +258,9 @@ def seal_trained(folder: str, setup: object, provenance: object, contents: objec
 def recipe_changes(before: str, now: str) -> list[str]:
     """Why a training cannot go on: `field: old → new (reason)` for each difference of two recipes
     that counts. Both are JSON objects; what only one of them tells is not compared."""
+
+def encode_delta(old: Any, new: Any) -> bytes:
+    """The lossless delta between two uint16 arrays of equal length (src/yeto/rl/delta)."""
+
+def apply_delta(delta: bytes, values: Any) -> bool:
+    """Changes the old values into the new ones. False if the delta is damaged or does not fit."""
