@@ -7,6 +7,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
 #include "yeto/config/config.h"
+#include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::apps {
 namespace {
@@ -31,8 +32,9 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
              "--apply launches the fleet instead of describing it", "remove one of them");
     }
   }
+  std::ranges::move(fleet::rl_conflicts(flags), std::back_inserter(out));
   if (flags.has("gpu")) {
-    const fleet::FleetParse parse = fleet::parse_fleet(flags.text("gpu"));
+    const fleet::FleetParse parse = fleet::parse_islands(flags);
     out.insert(out.end(), parse.errors.begin(), parse.errors.end());
     for (const fleet::Slot& slot : parse.fleet.slots) {
       if (slot.gpu.empty() && !flags.on("apply")) {

@@ -101,6 +101,9 @@ void seal_trained(const std::string& folder, nb::handle setup, nb::handle proven
     assign(out.score.eval_loss, score[0]);  // JSON has null for a loss that is not finite.
     assign(out.score.eval_targets, score[1]);
   }
+  if (const nb::object rl = setup.attr("rl"); !rl.is_none()) {
+    assign(out.others["rl"], rl);
+  }
   assign_digest(out.code.source_sha256, setup, "source_sha256");
   const nb::object version_of = setup.attr("libraries").attr("get");
   assign(out.code.torch, version_of("torch"));

@@ -11,6 +11,7 @@
 
 #include "bindings.h"
 #include "yeto/base/words.h"
+#include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
 
 namespace nb = nanobind;
@@ -37,7 +38,7 @@ nb::list learner_flags() {
       const bool shapes_snapshot = flag.affects >= config::Affects::kTensors &&
                                    flag.affects <= config::Affects::kOptimization;
       out.append(nb::make_tuple(flag.field(), kRoles[static_cast<int>(flag.role)], shapes_snapshot,
-                                builds_token_cache(flag)));
+                                builds_token_cache(flag), config::is_rl_flag(flag)));
     }
   }
   return out;

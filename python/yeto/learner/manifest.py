@@ -15,7 +15,8 @@ from yeto.text.tokenizer import tree_digest
 def trained_by(options: Options) -> dict[str, Any]:
     """The flags whose role in the flag table says that they describe what was trained."""
     values = asdict(options) | options.recipe | {"recipe_version": str(options.recipe_version)}
-    names = [flag.name for flag in FLAGS if flag.role in ("recipe", "contract")]
+    flags = [flag for flag in FLAGS if options.is_rl or not flag.is_rl]
+    names = [flag.name for flag in flags if flag.role in ("recipe", "contract")]
     return {name: values[name] for name in names if name in values}
 
 
@@ -23,6 +24,18 @@ def library_versions() -> dict[str, str]:
     """The versions of those training libraries that are installed."""
     names = ("torch", "transformers", "tokenizers")
     return {name: found for name in names if (found := version(name))}
+
+
+@dataclass(frozen=True)
+class RlProvenance:
+    """The manifest's `rl` object, which only the result of an RL run has. None is unknown."""
+
+    algorithm: str
+    spec_sha256: str
+    rewards: list[str]  # The values of --reward-function, and that of --rl-env.
+    code_sha256: str | None  # Of the user's packed code.
+    rounds: int | None
+    heldout_reward: float | None  # The mean on the held-out prompts, with the delivered weights.
 
 
 @dataclass(frozen=True)
@@ -40,6 +53,7 @@ class Provenance:
     run_targets: int | None
     score: tuple[float, int] | None
     trained: bool  # some step had a rate above zero, here or on another island
+    rl: RlProvenance | None = None
 
 
 @dataclass(frozen=True)
@@ -63,6 +77,7 @@ class _Setup:
     tokenizer_sha256: str
     source_sha256: str
     libraries: dict[str, str]
+    rl: dict[str, Any] | None
 
 
 def seal(folder: Path, options: Options, provenance: Provenance, contents: Contents) -> None:
@@ -76,6 +91,7 @@ def seal(folder: Path, options: Options, provenance: Provenance, contents: Conte
         tokenizer_sha256=base.tokenizer_digest(),
         source_sha256=_source_digest(),
         libraries=library_versions(),
+        rl=None if provenance.rl is None else asdict(provenance.rl),
     )
     try:
         _core.seal_trained(str(folder), setup, provenance, contents)

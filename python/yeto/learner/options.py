@@ -4,6 +4,7 @@
 A row that the learner receives becomes an attribute of `Options` without any change here.
 """
 
+import math
 import os
 import re
 import sys
@@ -22,6 +23,7 @@ class Flag(NamedTuple):
     role: str  # "runtime", "recipe", "contract" or "secret".
     shapes_snapshot: bool  # A snapshot can only be resumed with the same value.
     builds_token_cache: bool  # `yeto data build` has it too; its value is in `Options.recipe`.
+    is_rl: bool = False  # Only RL runs record it.
 
 
 FLAGS = tuple(Flag(*row) for row in learner_flags())
@@ -64,6 +66,24 @@ class Options(_Values):
         if version == self.recipe_version:
             return self
         return replace(self, recipe=self.recipe | {"recipe_version": str(version)})
+
+    @property
+    def is_rl(self) -> bool:
+        return bool(self.training_mode == "rl")
+
+    @property
+    def rl_placement(self) -> str:
+        """Where the engines run: "colocated", "partitioned" or "decoupled"."""
+        if self.rl_rollout_fleet:
+            return "decoupled"
+        return "partitioned" if self.rl_rollout_gpus else "colocated"
+
+    def rl_round_count(self, prompts: int) -> int:
+        """The rounds of an RL run over so many training prompts; the lower limit counts."""
+        limits = [] if self.rl_rounds is None else [self.rl_rounds]
+        if self.epochs is not None:
+            limits.append(math.ceil(self.epochs * prompts / self.rollout_batch_size))
+        return int(min(limits))
 
     @property
     def trains_vocabulary(self) -> bool:
@@ -176,9 +196,21 @@ def _check_evaluation(values: dict[str, Any]) -> None:
         )
 
 
+def _resolve_rl_auto(values: dict[str, Any]) -> None:
+    if values["inner_lr"] is None and values["tuning"] == "full":
+        values["inner_lr"] = 1e-6
+    if values["rl_max_policy_age"] is None:
+        colocated = not (values["rl_rollout_fleet"] or values["rl_rollout_gpus"])
+        values["rl_max_policy_age"] = 0 if colocated else 2
+    if values["epochs"] == "auto" or (values["epochs"] is None and values["rl_rounds"] is None):
+        values["epochs"] = 1
+
+
 def _resolve_auto(values: dict[str, Any]) -> None:
     """Defaults that depend on what is trained."""
     full = values.get("tuning") == "full"
+    if values.get("training_mode") == "rl":
+        _resolve_rl_auto(values)
     if values["inner_lr"] is None:
         values["inner_lr"] = 1e-5 if full else 3e-4
     if values["weight_decay"] is None:
@@ -195,7 +227,8 @@ def _resolve_auto(values: dict[str, Any]) -> None:
 
 def _check_seat(values: dict[str, Any]) -> None:
     seat, seats = values["seat"], values["seats"]
-    if seat is not None and seat >= seats:
+    may_be_rollout = values["training_mode"] == "rl" and not values["syncer"]
+    if seat is not None and seat >= seats and not may_be_rollout:  # --seats counts the trainers.
         raise YetoError(
             "E_RANGE",
             f"--seat {seat} is out of range with --seats {seats}",

@@ -6,13 +6,15 @@ from typing import Any
 
 from yeto.learner.options import FLAGS, Options
 
-RECIPE = tuple(flag.name for flag in FLAGS if flag.shapes_snapshot and not flag.builds_token_cache)
+_SHAPING = [flag for flag in FLAGS if flag.shapes_snapshot and not flag.builds_token_cache]
+RECIPE = tuple(flag.name for flag in _SHAPING if not flag.is_rl)
+RL_RECIPE = tuple(flag.name for flag in _SHAPING)
 
 
 def recipe(options: Options, facts: dict[str, str]) -> dict[str, Any]:
     """What a resumed island must have in common with its snapshot. `facts` holds digests, one of
     which covers the flags of the token cache."""
-    values = {name: getattr(options, name) for name in RECIPE}
+    values = {name: getattr(options, name) for name in (RL_RECIPE if options.is_rl else RECIPE)}
     # JSON gives a tuple back as a list.
     return {name: list(v) if isinstance(v, tuple) else v for name, v in values.items()} | facts
 
@@ -31,5 +33,5 @@ def contract(options: Options, facts: dict[str, str]) -> dict[str, str]:
         "recipe": json.dumps(recipe, sort_keys=True),
         "data": facts["data"],
         "seq-len": str(options.seq_len),
-        "loss": "cross_entropy",
+        "loss": "policy_gradient" if options.is_rl else "cross_entropy",
     }

@@ -76,4 +76,10 @@ std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
   return warnings;
 }
 
+bool is_rl(const FlagValues& values) { return values.text("training-mode") == "rl"; }
+
+bool is_rl_flag(const FlagSpec& spec) {
+  return spec.name == "training-mode" || spec.only_with.starts_with("training-mode=rl");
+}
+
 }  // namespace yeto::config

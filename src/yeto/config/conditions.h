@@ -27,4 +27,10 @@ using MissingFacts = std::map<std::string_view, std::string_view>;
 std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
                                            const MissingFacts& missing = {});
 
+// Whether the flags ask for reinforcement learning.
+bool is_rl(const FlagValues& values);
+// Whether this is --training-mode or a flag that requires --training-mode rl. An SFT run has no
+// values for them, so they appear in none of its records and command lines.
+bool is_rl_flag(const FlagSpec& spec);
+
 }  // namespace yeto::config

@@ -62,7 +62,23 @@ bool is_later(Verb verb, const std::string& name) {
     return name == "backend";
   }
   return (verb & (kLaunch | kShape | kSyncer | kLearner)) != 0 &&
-         (std::ranges::count(kLaterNames, name) > 0 || name.starts_with("rl-"));
+         std::ranges::count(kLaterNames, name) > 0;
+}
+
+// The defaults that differ in RL.
+void set_rl_defaults(FlagValues& values) {
+  const FlagRange lengths = range_of(find_flag(kLaunch, "seq-len")->range);
+  const double length =
+      values.number("rollout-max-prompt-len") + values.number("rollout-max-response-len");
+  const std::pair<const char*, std::string> defaults[] = {
+      {"schedule", "constant"},
+      {"warmup", "0"},
+      {"seq-len", strf("{:.0f}", std::clamp(length, lengths.low, lengths.high))}};
+  for (const auto& [name, text] : defaults) {
+    if (!values.given(name)) {
+      values.set(name, {text, "", "default"});
+    }
+  }
 }
 
 const FlagSpec* find_on_any(unsigned verbs, std::string_view name) {
@@ -254,7 +270,7 @@ class LineReader {
       FlagError& error =
           refuse(ErrorCode::kNotInBuild, shown, strf("{} is not in this build", shown));
       error.why = "it belongs to a feature that this version does not have";
-      error.hints = {"remove it"};
+      error.hints = {equivalent.empty() ? "remove it" : equivalent};
       return;
     }
     FlagError& error = refuse(ErrorCode::kFlagUnknown, shown,
@@ -318,8 +334,10 @@ class LineReader {
       refuse(ErrorCode::kConflict, "-o", "--print-config always prints YAML").hints = {"remove -o"};
     }
     out_.warnings = reconcile_aliases(verb_, out_.values);
+    const bool omits_rl = verb_ != kLearner && !is_rl(out_.values);
     for (const FlagSpec& spec : flag_table()) {
-      if ((spec.verbs & verb_) == 0 || out_.values.has(spec.name)) {
+      if ((spec.verbs & verb_) == 0 || out_.values.has(spec.name) ||
+          (omits_rl && is_rl_flag(spec))) {
         continue;
       }
       if (!spec.preset.empty()) {
@@ -331,6 +349,9 @@ class LineReader {
         error.why = std::string(spec.help);
         error.hints = {strf("add {} {}", dashed(spec.name), spec.value_name)};
       }
+    }
+    if (is_rl(out_.values)) {
+      set_rl_defaults(out_.values);
     }
     check_explain();
     if (!out_.values.has("explain") || !out_.positionals.empty()) {
@@ -412,6 +433,10 @@ class LineReader {
                                  : "one run name");
       if (find_flag(verb_, word) != nullptr) {
         error.hints = {strf("did you mean --{}", word)};
+      } else if (const std::string hint =
+                     hint_for_flag(verb_, plain_name(split(word, '=').front()));
+                 !hint.empty() && word.find('=') != word.npos) {
+        error.hints = {hint};  // verl's settings are written NAME=VALUE.
       }
     }
     if ((needs_run || folder) && out_.positionals.empty() && !out_.help) {

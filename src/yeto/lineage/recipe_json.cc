@@ -9,7 +9,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
-#include "yeto/config/flags.h"
+#include "yeto/config/conditions.h"
 
 namespace yeto::lineage {
 namespace {
@@ -55,11 +55,14 @@ std::vector<Rule> recipe_rules() {
                            {"targets", reason_of(Affects::kTensors)},
                            {"data", reason_of(Affects::kOrder)},
                            {"mixture", reason_of(Affects::kOrder)},
+                           {"algorithm", reason_of(Affects::kOptimization)},
                            {"torch", ""},
                            {"transformers", ""},
                            {"tokenizers", ""}};
   for (const config::FlagSpec& flag : config::flag_table()) {
-    if (flag.affects != Affects::kNothing) {
+    if (flag.name == "training-mode") {
+      out.push_back({flag.field(), "SFT and RL cannot resume each other", &flag});
+    } else if (flag.affects != Affects::kNothing) {
       out.push_back({flag.field(), reason_of(flag.affects), &flag});
     }
   }
@@ -98,6 +101,7 @@ constexpr DigestWords kDigestWords[] = {
     {"targets", "the modules that --lora-targets selects", "pass the parent's --lora-targets"},
     {"data", "the tokenized rows of --data", "pass the parent's --data and data flags"},
     {"mixture", "the mixture of --data", "pass the parent's --data weights and --epoch-rows"},
+    {"algorithm", "the digest of the RL algorithm", "pass the parent's --rl-algorithm and spec"},
 };
 
 const DigestWords* words_for(std::string_view field) {
@@ -197,6 +201,9 @@ bool mean_the_same(const Rule& rule, const Recipe& before, const Recipe& now) {
 std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
   const auto found = recipe.fields.find(rule.field);
   if (found == recipe.fields.end()) {
+    if (rule.field == "training_mode" && (recipe.whole || !recipe.fields.empty())) {
+      return Json("sft");  // Only RL records its mode.
+    }
     return recipe.whole && rule.flag != nullptr ? std::optional(Json(nullptr)) : std::nullopt;
   }
   Json value = try_parse_json<Json>(found->second.text);
@@ -267,7 +274,12 @@ std::string Change::remedy() const {
 
 std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now) {
   std::vector<Change> out;
+  const bool same_mode = typed_field(before, "training_mode") == typed_field(now, "training_mode");
   for (const Rule& rule : recipe_rules()) {
+    if (!same_mode && rule.flag != nullptr && config::is_rl_flag(*rule.flag) &&
+        rule.field != "training_mode") {
+      continue;  // The change of the mode implies these.
+    }
     const std::optional<Json> old = value_of(before, rule);
     const std::optional<Json> fresh = value_of(now, rule);
     if (!old || !fresh || *old == *fresh || mean_the_same(rule, before, now)) {

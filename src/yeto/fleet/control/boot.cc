@@ -119,9 +119,9 @@ Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Mac
 
 Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machine& machine,
                      const fs::path& folder, CloudProvider& clouds) {
-  std::vector<fs::path> places = {paths.run_json(),   paths.lineage_json(), paths.parent(),
-                                  paths.inputs(),     paths.input_list(),   paths.wheels(),
-                                  paths.known_hosts()};
+  std::vector<fs::path> places = {paths.run_json(),    paths.lineage_json(), paths.parent(),
+                                  paths.inputs(),      paths.input_list(),   paths.wheels(),
+                                  paths.known_hosts(), paths.code()};
   for (const char* who : {"ca", "syncer", "controller"}) {
     places.insert(places.end(), {paths.certificate(who), paths.private_key(who)});
   }

@@ -7,6 +7,7 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/words.h"
+#include "yeto/config/conditions.h"
 #include "yeto/config/secrets.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/providers/clouds.h"
@@ -80,7 +81,8 @@ std::string hub_token() {
 
 // Of the places that the holder reads or writes: "s3", "hf" …
 std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
-  std::vector<const char*> names = {"model", "data", "val-data", "snapshot-store", "cache-store"};
+  std::vector<const char*> names = {"model",          "data",        "val-data",
+                                    "snapshot-store", "cache-store", "rl-store"};
   if (holder == Holder::kHead) {
     names.insert(names.end(), {"output", "control-store", "checkpoint-copy"});
   }
@@ -150,7 +152,7 @@ Status stage_inputs(const RunPaths& paths, const RunRecord& record) {
   }
   std::string list;  // as sha256sum writes it
   for (const fs::path& place :
-       {paths.run_json(), paths.lineage_json(), paths.parent(), paths.inputs()}) {
+       {paths.run_json(), paths.lineage_json(), paths.parent(), paths.code(), paths.inputs()}) {
     for (const FileEntry& file : files_in(paths.root, place)) {
       YETO_ASSIGN(const Sha256 digest, sha256_file(paths.root / file.name));
       list += strf("{}  {}\n", hex(digest), file.name);
@@ -179,6 +181,7 @@ std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
       {"gs", "GOOGLE_SERVICE_ACCOUNT_KEY"},
       {"az abfs abfss",
        "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_SAS_KEY"},
+      {"modal", "MODAL_TOKEN_ID MODAL_TOKEN_SECRET MODAL_ENVIRONMENT"},
       {"hf", "HF_TOKEN HF_ENDPOINT"}};
   const std::set<std::string> used = schemes_for(holder, flags);
   std::vector<std::string> out;
@@ -190,6 +193,11 @@ std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
           !value.empty()) {
         out.push_back(strf("{}={}", name, value));
       }
+    }
+  }
+  for (const std::string& name : flags.list("reward-env")) {
+    if (const std::string value = variable(name); !value.empty()) {
+      out.push_back(strf("{}={}", name, value));
     }
   }
   return out;
@@ -222,8 +230,11 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   const std::string_view for_device = island.device_on(slot).extras;
   out.extras = strf("train,data,object-store{}{}{}", for_device.empty() ? "" : ",", for_device,
                     flags.text("kernel-backend") == "liger" ? ",a100-liger" : "");
+  out.extras += config::is_rl(flags) ? ",rl" : "";
+  out.extras += flags.text("rl-store").starts_with("modal://") ? ",modal" : "";
   out.flags = island_flags(copy, there, seat, slot);
   out.env = island_env(record, slot, island);
+  std::ranges::move(code_env(record, there), std::back_inserter(out.env));
   out.env.push_back("YETO_BASE_FOLDER=" + record.flags.text("model"));
   out.env.emplace_back("YETO_FIRST_CARD=0");
   if (const std::string store = flags.text("model-store"); !store.empty()) {

@@ -15,7 +15,8 @@ Status stage_inputs(const RunPaths& paths, const RunRecord& record);
 Result<std::vector<FileEntry>> read_inputs(const RunPaths& paths);
 
 enum class Holder { kNode, kHead };
-// NAME=VALUE of this environment, for the Hub and the stores that the run's flags name.
+// NAME=VALUE of this environment, for the Hub and the stores that the run's flags name, and those
+// of --reward-env.
 std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags);
 
 // Without inputs and rank. Thread-safe.

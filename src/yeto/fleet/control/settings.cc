@@ -55,7 +55,9 @@ RentConfig rent_config(const RunRecord& record) {
   }
   out.began = from_seconds(record.created_at);
   out.head_usd_h = record.has_head() ? head_offer(record).usd_h : 0;
-  out.islands_min = core_config(record).islands_min;
+  // The dearest island of an RL run may be its only trainer, so none is given up for the budget.
+  out.islands_min =
+      record.trainer_seats() < record.seats() ? record.seats() : core_config(record).islands_min;
   out.keep_done = record.flags.on("keep");
   out.keep_failed = out.keep_done || record.flags.on("keep-abandoned");
   out.credentials_end = clouds_of(record).contains("aws") ? aws_credentials_end() : std::nullopt;

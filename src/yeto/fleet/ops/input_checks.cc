@@ -138,6 +138,16 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
     make_absolute(path);
     return Unit{};
   });
+  for (const char* flag : {"rl-store", "rollout-python"}) {
+    check(flag, [&](std::string& place) {
+      // A program's name without a folder is looked up in PATH.
+      const bool is_name = place.find('/') == place.npos && flag != std::string_view("rl-store");
+      if (place.find("://") == place.npos && !is_name) {
+        make_absolute(place);
+      }
+      return Unit{};
+    });
+  }
   check("hf-public", [&](const std::string& on) {
     return on != "true" || artifact::is_on_hub(values.text("output"))
                ? Status()

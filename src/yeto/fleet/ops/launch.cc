@@ -5,6 +5,7 @@
 #include <limits>
 #include <thread>
 
+#include "yeto/artifact/draft.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/control/inputs.h"
@@ -16,6 +17,7 @@
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
+#include "yeto/fleet/spec/rl_rules.h"
 #include "yeto/fleet/view/line_reader.h"
 
 namespace yeto::fleet::ops {
@@ -47,19 +49,17 @@ Checked check_line(config::ParsedLine line, Launch& launch, const Registry& regi
   if (!line.errors.empty() && flags.has("config") && !flags.has("gpu")) {
     return fail(line.errors);  // The fleet may be in the file that was refused.
   }
-  FleetParse parsed;
-  if (flags.has("gpu")) {
-    parsed = parse_fleet(flags.text("gpu"));
-    if (parsed.errors.empty()) {
-      parsed.errors = launch_refusals(parsed.fleet, flags.text("gpu"));
-    }
-  }
-  const std::size_t islands = parsed.errors.empty() ? parsed.fleet.slots.size() : 0;
-  YETO_TRY(fail_if_any({line.errors, parsed.errors, launch_conflicts(flags, islands),
-                        plan_conflicts(flags), machine_conflicts(flags),
-                        check_places(flags, registry)}));
+  const std::vector<FlagError> refused = island_refusals(flags);
+  const std::size_t islands =
+      flags.has("gpu") && refused.empty() ? parse_fleet(flags.text("gpu")).fleet.slots.size() : 0;
+  YETO_TRY(
+      fail_if_any({line.errors, refused, launch_conflicts(flags, islands), plan_conflicts(flags),
+                   machine_conflicts(flags), check_places(flags, registry)}));
   if (config::apply_limit_rule(flags)) {
     set_by_rule(flags, "epochs", "auto");  // The learner's check knows the data.
+  }
+  if (config::is_rl(flags)) {
+    set_single_trainer_sync(flags);
   }
   return Unit{};
 }
@@ -82,7 +82,7 @@ void note_island_sizes(const RunRecord& record, Notes& notes) {
     notes.push_back(strf("--ranks {}: an island has {} core{}, which its processes share", ranks,
                          fewest, fewest == 1 ? "" : "s"));
   }
-  if (record.seats() == 1) {
+  if (record.seats() == 1 && !config::is_rl(record.flags)) {
     notes.emplace_back("one island: there are no other updates to merge with");
   }
 }
@@ -141,6 +141,8 @@ Status fill_folder(Launch& launch, const Registry& registry) {
   const RunPaths& paths = launch.paths;
   YETO_TRY(write_secrets(paths, static_cast<int>(record.islands.size())));
   YETO_TRY(launch.start ? keep_parent(*launch.start, paths, record.flags) : Unit{});
+  YETO_TRY(launch.code ? artifact::copy_files(RunPaths{launch.code->path()}.code(), paths.code())
+                       : Unit{});
   const bool stored = record.flags.has("control-store");
   if (stored && !record.flags.has("checkpoint-copy")) {
     set_by_rule(record.flags, "checkpoint-copy", checkpoint_url(record));
@@ -223,9 +225,11 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   }
   std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
   pin_sources(record.flags, launch.check);
-  lower_sync_interval(launch);
-  share_few_rows(launch);
-  warn_of_few_rounds(launch);
+  if (!config::is_rl(record.flags)) {
+    lower_sync_interval(launch);
+    share_few_rows(launch);
+    warn_of_few_rounds(launch);
+  }
   if (launch.start) {
     YETO_TRY(compare_with_parent(*launch.start, record, launch.check, launch.notes));
   }
@@ -240,7 +244,9 @@ Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const C
     return true;
   }
   if (launch.kind == Launch::Kind::kResume) {
-    return context.ask(given, strf("this rents {} again\n", record.flags.text("gpu")));
+    const std::string rollout = record.flags.text("rl-rollout-fleet");
+    return context.ask(given, strf("this rents {}{}{} again\n", record.flags.text("gpu"),
+                                   rollout.empty() ? "" : " and ", rollout));
   }
   std::string text = launch.offer_table;
   if (record.has_head()) {

@@ -29,6 +29,7 @@ struct LearnerCheck {
   std::string recipe_json = "null";  // The input of lineage::recipe_from_json.
   Notes mixture, warnings;
   Notes metadata_fields{};  // A line for each unused field that cannot change what is trained.
+  Notes rl_plan{};          // Lines about placement, algorithm, rewards, engine and store.
 };
 LearnerCheck parse_learner_check(const std::string& text);
 
@@ -50,6 +51,8 @@ struct Launch {
   std::optional<StartingPoint> start;
   std::string offer_table;  // What is rented.
   Notes notes;
+  std::vector<double> memory_gb;                     // Per device, by seat; empty if unknown.
+  std::shared_ptr<exporting::TemporaryFolder> code;  // The check of an RL run packs code/ into it.
 };
 
 // Runs every check, the learner's included. Creates no run and rents nothing.

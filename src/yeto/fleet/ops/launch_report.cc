@@ -3,7 +3,9 @@
 #include <cmath>
 
 #include "yeto/base/json_output.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/launch.h"
 #include "yeto/fleet/run/commands.h"
 
@@ -34,6 +36,14 @@ std::string check_text(const LearnerCheck& check) {
       strf("  model     {}, {}, vocabulary {}\n", text(check.model_type),
            check.parameters ? strf("{} parameters", *check.parameters) : "size unknown",
            count(check.vocabulary));
+  if (!check.rl_plan.empty()) {
+    out += strf("  prompts   {} for training, {} held out\n  training  {}\n",
+                count(check.trainable_rows), count(check.heldout_rows), check.training);
+    for (const std::string& line : check.rl_plan) {
+      out += strf("            {}\n", line);
+    }
+    return out;
+  }
   out += strf("  data      {} rows, {} trainable, {} tokens ({} trained), loss mask method: {}\n",
               count(check.rows), count(check.trainable_rows), count(check.tokens),
               count(check.targets), text(check.mask_method));
@@ -46,6 +56,27 @@ std::string check_text(const LearnerCheck& check) {
   out += strf("            validation: {} rows, {} trained tokens\n", count(check.heldout_rows),
               count(check.heldout_targets));
   return check.training.empty() ? out : out + strf("  training  {}\n", check.training);
+}
+
+// Where each role runs, and what that takes. Prices are those of the first offers.
+Json rl_json(const Launch& launch) {
+  const RunRecord& record = launch.record;
+  double usd_h = record.has_head() ? head_offer(record).usd_h : 0;
+  Json islands = Json::array();
+  for (int seat = 0; const Slot& slot : record.islands) {
+    const PricedSlot first =
+        record.offers.contains(seat) ? record.offers.at(seat).front() : PricedSlot{slot};
+    const bool estimated = seat < std::ssize(launch.memory_gb);
+    islands.push_back(
+        {{"role", record.spec(seat).trains() ? "trainer" : "rollout"},
+         {"slot", first.slot.text()},
+         {"memory_gb_per_device",
+          estimated ? Json(std::ceil(10 * launch.memory_gb[islands.size()]) / 10) : Json()},
+         {"usd_per_h", first.usd_h}});
+    usd_h += first.usd_h;
+    ++seat;
+  }
+  return {{"islands", islands}, {"usd_per_h", usd_h}, {"plan", launch.check.rl_plan}};
 }
 
 }  // namespace
@@ -63,6 +94,9 @@ std::string plan_json(const Launch& launch, const Context& context) {
     islands[i][far ? "flags" : "argv"] =
         far ? node_spec(record, seat, slot).flags : island_argv(record, paths, seat);
     islands[i]["env"] = island_env(record, slot, record.spec(seat));
+    for (const std::string& variable : code_env(record, far ? RunPaths{"."} : paths)) {
+      islands[i]["env"].push_back(variable);
+    }
     if (!record.has_nodes()) {
       secrets.push_back(strf("security/seat-{}.key", seat));
     }
@@ -73,19 +107,22 @@ std::string plan_json(const Launch& launch, const Context& context) {
       secrets.push_back(one.substr(0, one.find('=')));
     }
   }
-  return json_document(
-      {{"schema", "yeto.plan/1"},
-       {"name", record.name},
-       {"folder", paths.root.string()},
-       {"output", stored["output"]},
-       {"islands", islands},
-       {"syncer", {{"argv", syncer_argv(record, paths, record.resumed > 0)}}},
-       {"controller", {{"argv", {context.program, "_controller", paths.root.string()}}}},
-       {"secrets", secrets},
-       {"limits", limits_json(record.flags)},
-       {"flags", stored["flags"]},
-       {"check", stored["check"]},
-       {"warnings", launch.notes}});
+  Json out = {{"schema", "yeto.plan/1"},
+              {"name", record.name},
+              {"folder", paths.root.string()},
+              {"output", stored["output"]},
+              {"islands", islands},
+              {"syncer", {{"argv", syncer_argv(record, paths, record.resumed > 0)}}},
+              {"controller", {{"argv", {context.program, "_controller", paths.root.string()}}}},
+              {"secrets", secrets},
+              {"limits", limits_json(record.flags)},
+              {"flags", stored["flags"]},
+              {"check", stored["check"]},
+              {"warnings", launch.notes}};
+  if (config::is_rl(record.flags)) {
+    out["rl"] = rl_json(launch);
+  }
+  return json_document(out);
 }
 
 std::string launched_json(const Launch& launch) {

@@ -3,6 +3,7 @@
 #include "yeto/base/capture.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
+#include "yeto/config/conditions.h"
 #include "yeto/data/build/report.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/run/commands.h"
@@ -92,6 +93,32 @@ int most_ranks(const RunRecord& record) {
   return out;
 }
 
+// The check of a new RL run packs the user's code. That of a resumed one loads the packed copy.
+Status add_rl_flags(Launch& launch, std::vector<std::string>& argv) {
+  const RunRecord& record = launch.record;
+  const auto device = [&](int seat) {
+    const auto offers = record.offers.find(seat);
+    return slot_device(offers == record.offers.end()
+                           ? record.islands[static_cast<std::size_t>(seat)]
+                           : offers->second.front().slot)
+        .name;
+  };
+  if (record.flags.text("device") == "auto") {
+    argv.push_back(strf("--device={}", device(0)));
+  }
+  if (record.trainer_seats() < record.seats()) {
+    argv.push_back(strf("--rollout-device={}", device(record.trainer_seats())));
+  }
+  if (launch.kind != Launch::Kind::kNew) {
+    argv.push_back("--run-dir=" + launch.paths.root.string());
+    return Unit{};
+  }
+  YETO_ASSIGN(auto scratch, exporting::TemporaryFolder::make());
+  launch.code = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
+  argv.push_back("--out-dir=" + launch.code->path().string());
+  return Unit{};
+}
+
 }  // namespace
 
 LearnerCheck parse_learner_check(const std::string& text) {
@@ -118,7 +145,8 @@ LearnerCheck parse_learner_check(const std::string& text) {
                    .source_revisions = texts_of(member(json, "sources"), "revision"),
                    .recipe_json = member(json, "recipe").dump(),
                    .mixture = texts_of(member(json, "mixture")),
-                   .warnings = texts_of(member(json, "warnings"))};
+                   .warnings = texts_of(member(json, "warnings")),
+                   .rl_plan = texts_of(member(member(json, "rl"), "plan"))};
   if (const std::int64_t without = count("rows_without_target").value_or(0); without > 0) {
     std::string places;
     for (const std::string& place : texts_of(member(json, "rows_without_target_listed"))) {
@@ -140,8 +168,9 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   if (flags.text("island-backend") == "torch") {  // Another one may not support several ranks.
     set_by_rule(flags, "ranks", std::to_string(most_ranks(record)));
   }
-  std::ranges::move(config::forward_argv(flags, config::kToLearner), std::back_inserter(argv));
-  argv.push_back(strf("--seats={}", record.seats()));
+  std::ranges::move(learner_flags(flags), std::back_inserter(argv));
+  argv.push_back(strf("--seats={}", record.trainer_seats()));
+  YETO_TRY(config::is_rl(flags) ? add_rl_flags(launch, argv) : Unit{});
   if (!record.flags.has("recipe-version")) {
     // By this the learner recognises a run of release 0.1.0, whose own learner lacks that flag.
     argv.push_back("--run-dir=" + launch.paths.root.string());

@@ -156,7 +156,7 @@ Status find_parent(Launch& launch, const Registry& registry) {
   if (branch || is_foreign) {
     YETO_TRY(take_form(out.parent, flags));
   } else if (out.parent.snapshot) {
-    YETO_TRY(check_islands(out.parent, launch.record.islands.size()));
+    YETO_TRY(check_islands(out.parent, launch.record.islands.size() - launch.record.specs.size()));
   }
   if (is_foreign && !branch) {
     out.parent.recipe.whole = false;

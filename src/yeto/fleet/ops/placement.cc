@@ -16,6 +16,7 @@
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/hosts.h"
+#include "yeto/fleet/spec/rl_rules.h"
 #include "yeto/store/remote_store.h"
 
 namespace yeto::fleet::ops {
@@ -42,8 +43,8 @@ Result<std::vector<Slot>> spelled_out(Slot choice) {
   return std::vector{choice};
 }
 
-Status spell_out_hosts(FlagValues& flags) {
-  const FleetSpec given = parse_fleet(flags.text("gpu")).fleet;
+Status spell_out_hosts(FlagValues& flags, const char* flag) {
+  const FleetSpec given = parse_fleet(flags.text(flag)).fleet;
   FleetSpec out;
   for (const Slot& slot : given.slots) {
     std::vector<Slot> all;
@@ -55,15 +56,18 @@ Status spell_out_hosts(FlagValues& flags) {
     out.slots.back().others.assign(all.begin() + 1, all.end());
   }
   if (out != given) {
-    flags.set("gpu", {out.text(), flags.find("gpu")->given, flags.find("gpu")->origin});
+    flags.set(flag, {out.text(), flags.find(flag)->given, flags.find(flag)->origin});
   }
   return Unit{};
 }
 
 // Whatever a seat may be on.
-std::vector<Slot> all_choices(const RunRecord& record) {
+std::vector<Slot> all_choices(const RunRecord& record, bool trainers_only = false) {
   std::vector<Slot> out;
   for (int seat = 0; seat < std::ssize(record.islands); ++seat) {
+    if (trainers_only && !record.spec(seat).trains()) {
+      break;
+    }
     if (record.offers.contains(seat)) {
       std::ranges::transform(record.offers.at(seat), std::back_inserter(out), &PricedSlot::slot);
     } else {
@@ -148,7 +152,7 @@ Status fit_flags(RunRecord& record, Notes& notes) {
   FlagValues& flags = record.flags;
   int fewest = std::numeric_limits<int>::max();
   std::set<int> cards_here;
-  for (const Slot& slot : all_choices(record)) {
+  for (const Slot& slot : all_choices(record, true)) {
     fewest = std::min(fewest, slot.nodes * ranks_per_node(flags, slot));
     if (slot.gpu != "cpu" && (flags.given("ranks") || flags.text("device") == "cpu")) {
       return fail(ErrorCode::kConflict, strf("{} always runs one process per GPU", slot.text()), "",
@@ -160,6 +164,8 @@ Status fit_flags(RunRecord& record, Notes& notes) {
                        slot.text()),
                   "", "remove --snapshot-store");
     }
+  }
+  for (const Slot& slot : all_choices(record)) {
     if (slot.cloud == "local" && slot.gpu != "cpu" && cards_here.insert(slot.count).second &&
         cards_here.size() > 1) {
       return fail(ErrorCode::kConflict, "the local: islands have different numbers of GPUs", "",
@@ -170,12 +176,13 @@ Status fit_flags(RunRecord& record, Notes& notes) {
     set_by_rule(flags, "ranks", std::to_string(fewest));
   }
   const auto awaited =
-      std::ranges::count_if(record.islands, [](const Slot& slot) { return !slot.has("optional"); });
+      std::ranges::count_if(parse_fleet(flags.text("gpu")).fleet.slots,
+                            [](const Slot& slot) { return !slot.has("optional"); });
   if (awaited == 0) {
     return fail(ErrorCode::kConflict, "all islands are optional", "",
                 "remove the option from at least one island");
   }
-  if (!record.offers.empty() && !flags.has("start-quorum")) {
+  if (!record.offers.empty() && !flags.has("start-quorum") && !config::is_rl(flags)) {
     const bool all = flags.on("lockstep") || flags.text("roster") == "fixed";
     const std::int64_t enough =
         all ? awaited
@@ -236,6 +243,16 @@ void add_warnings(const RunRecord& record, Notes& notes) {
     notes.emplace_back(
         "without --control-store, losing the head node ends the run, and the head stays up until "
         "this machine has downloaded the result");
+  }
+  if (config::is_rl(record.flags) && record.offers.contains(0) &&
+      !record.flags.has("snapshot-store")) {
+    notes.emplace_back(
+        "without --rl-checkpoint-store, a restarted or resumed trainer on another machine has no "
+        "snapshot and starts again at round 0");
+  }
+  if (record.flags.text("rl-store").starts_with('/') && record.flags.has("rl-rollout-fleet") &&
+      !record.offers.empty()) {
+    notes.emplace_back("--rl-store is a folder: all islands must mount it at that path");
   }
   if (record.flags.has("max-cost") && record.flags.number("max-cost") <= reserve_usd(record)) {
     notes.push_back(
@@ -387,13 +404,22 @@ Checked place_islands(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   FlagValues& flags = record.flags;
   Notes& notes = launch.notes;
-  YETO_TRY(spell_out_hosts(flags));
+  for (const char* flag : kFleetFlags) {
+    YETO_TRY(spell_out_hosts(flags, flag));
+  }
   const ChosenFleet chosen = choose_fleet(flags);
   YETO_TRY(fail_if_any({chosen.errors}));
   launch.offer_table = chosen.table;
   notes.insert(notes.end(), chosen.notes.begin(), chosen.notes.end());
+  launch.memory_gb = chosen.memory_gb;
   record.islands = chosen.slots;
+  const std::size_t trainers = parse_fleet(flags.text("gpu")).fleet.slots.size();
   for (std::size_t seat = 0; seat < chosen.slots.size(); ++seat) {
+    if (seat >= trainers) {
+      record.specs[static_cast<int>(seat)] = {.role = IslandRole::kRollout,
+                                              .program = {"-m", "yeto.rl.rollout"},
+                                              .heartbeat = HeartbeatSource::kFile};
+    }
     if (const Slot& slot = chosen.slots[seat];
         slot.cloud != "local" || slot.nodes > 1 || !slot.others.empty()) {
       record.offers[static_cast<int>(seat)] = chosen.offers[seat];
@@ -413,9 +439,7 @@ Checked place_islands(Launch& launch, const Context& context) {
   }
   add_warnings(record, notes);
   // A fleet that the planner chose has not been checked yet.
-  const std::string text = flags.text("gpu");
-  YETO_TRY(fail_if_any({launch_refusals(parse_fleet(text).fleet, text),
-                        launch_conflicts(flags, record.islands.size())}));
+  YETO_TRY(fail_if_any({island_refusals(flags), launch_conflicts(flags, trainers)}));
   return fail_if_any({check_access(record, notes, context)});
 }
 

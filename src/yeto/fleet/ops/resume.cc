@@ -10,6 +10,8 @@
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/run/observed.h"
+#include "yeto/fleet/spec/rl_rules.h"
 #include "yeto/store/object_store.h"
 #include "yeto/sync/jobs/checkpoint.h"
 
@@ -83,8 +85,13 @@ Result<Reached> find_reached(const RunLook& run) {
     }
   }
   const RunRecord& record = *run.record;
-  for (std::size_t seat = 0; seat < record.islands.size(); ++seat) {
-    out.steps.push_back(newest_snapshot(run.paths.island(static_cast<int>(seat))));
+  for (int seat = 0; seat < std::ssize(record.islands) && record.spec(seat).trains(); ++seat) {
+    out.steps.push_back(newest_snapshot(run.paths.island(seat)));
+  }
+  if (config::is_rl(record.flags)) {
+    // The snapshots of a remote trainer are not here, but its metrics are.
+    const bool finished = run.state->state == RunState::kSucceeded;
+    out.rounds = finished ? read_last_metrics(run.paths.metrics(0)).step : out.steps.front();
   }
   if (run.state->state == RunState::kSucceeded && record.flags.has("epochs")) {
     out.epochs = record.flags.number("epochs");
@@ -134,10 +141,12 @@ std::vector<FlagError> refuse_ended(const RunLook& run, const FlagValues& given,
   if (run.state->state != RunState::kSucceeded || any_limit(given)) {
     return {};
   }
-  return {
-      cannot_resume(strf("run {} has already finished", run.name),
-                    strf("its result is in {}", run.state->artifact),
-                    {"set a higher limit: --total-steps, --epochs, --tokens or --local-steps"})};
+  return {cannot_resume(
+      strf("run {} has already finished", run.name),
+      strf("its result is in {}", run.state->artifact),
+      {config::is_rl(run.record->flags)
+           ? "set a higher limit: --total-steps or --epochs"
+           : "set a higher limit: --total-steps, --epochs, --tokens or --local-steps"})};
 }
 
 // The controller would rent machines and stop the run again before they train.
@@ -180,7 +189,12 @@ std::vector<FlagError> check_recorded_places(const FlagValues& given, const RunP
   return errors;
 }
 
-std::vector<std::string> notes_of(const Reached& reached) {
+std::vector<std::string> notes_of(const Reached& reached, const FlagValues& flags) {
+  if (config::is_rl(flags)) {
+    return {reached.steps.front()         ? strf("resuming after round {}", *reached.steps.front())
+            : flags.has("snapshot-store") ? "resuming from the checkpoint store"
+                                          : "the trainer has no snapshot: it starts at round 0"};
+  }
   if (!reached.state) {
     return {"the run has no checkpoint, so it starts from the beginning"};
   }
@@ -268,11 +282,12 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
       fail_if_any({refuse_ended(run, given, reached), take_limits(given, reached, record.flags),
                    only_delivery ? std::vector<FlagError>() : refuse_spent_cost(run, record),
                    check_recorded_places(given, run.paths, context.registry, record)}));
+  YETO_TRY(fail_if_any({rl_conflicts(record.flags)}));  // A new limit may be one of SFT.
   record.ended_term = reached.state && !only_delivery ? reached.state->term : 0;
   record.resumed += 1;
   const LearnerCheck before = launch.check;
   YETO_TRY(run_learner_check(launch, context));
-  launch.notes = notes_of(reached);
+  launch.notes = notes_of(reached, record.flags);
   return check_same_data(before, launch.check);
 }
 

@@ -101,7 +101,7 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
   }
   const std::string& name = request.name;
   const bool input = name.starts_with("inputs/") || name.starts_with("parent/") ||
-                     name == "run.json" || name == "lineage.json";
+                     name.starts_with("code/") || name == "run.json" || name == "lineage.json";
   return request.method == "get" && input && is_plain_name(name) ? get(request)
                                                                  : not_allowed(request);
 }

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <system_error>
 
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/run/ulid.h"
 
 namespace yeto::fleet {
@@ -30,8 +31,10 @@ std::vector<std::string> proof_of(const RunRecord& record, const RunPaths& paths
           "--tls-ca=" + paths.certificate("ca").string()};
 }
 
-std::string threads_of(const Slot& slot) {
-  return slot.option("threads", std::to_string(slot.count));
+// On a CPU island, the cores of --rl-rollout-gpus belong to the engine.
+std::int64_t threads_of(const FlagValues& flags, const Slot& slot) {
+  const std::int64_t all = std::stoll(slot.option("threads", std::to_string(slot.count)));
+  return std::max<std::int64_t>(1, all - flags.integer("rl-rollout-gpus"));
 }
 
 }  // namespace
@@ -64,7 +67,11 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
                "--endpoint=" + paths.endpoint_json().string(),
                "--status=" + paths.status_json().string(), "--tape=" + paths.tape().string(),
                "--description=" + paths.description().string()});
-  append(out, config::forward_argv(record.flags, config::kToSyncer));
+  FlagValues flags = record.flags;
+  if (config::is_rl(flags)) {
+    flags.forget("total-steps");  // The trainer counts them.
+  }
+  append(out, config::forward_argv(flags, config::kToSyncer));
   // A fixed roster waits for a lost island as long as the controller tries to bring it back.
   if (record.flags.text("roster") == "fixed") {
     out.push_back("--recover-timeout=" + record.flags.text("recover-timeout"));
@@ -100,19 +107,24 @@ std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& pa
 }
 
 int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& spec) {
-  return spec.device_on(slot).accelerator ? slot.count
-         : flags.given("ranks")           ? static_cast<int>(flags.integer("ranks"))
-                                          : 1;
+  if (spec.device_on(slot).accelerator) {
+    return slot.count - static_cast<int>(flags.integer("rl-rollout-gpus"));
+  }
+  return spec.trains() && flags.given("ranks") ? static_cast<int>(flags.integer("ranks")) : 1;
+}
+
+std::vector<std::string> learner_flags(const FlagValues& flags) {
+  std::vector<std::string> out = config::forward_argv(flags, config::kToLearner);
+  if (config::is_rl(flags) && flags.has("total-steps")) {
+    out.push_back("--rl-rounds=" + flags.text("total-steps"));
+  }
+  return out;
 }
 
 std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& paths, int seat,
                                       const Slot& slot) {
   const IslandSpec spec = record.spec(seat);
   const DeviceKind& device = spec.device_on(slot);
-  if (!spec.trains()) {  // It finds the run's flags in run.json.
-    return {"--run-id=" + record.run_id, strf("--seat={}", seat), strf("--device={}", device.name),
-            "--run-dir=" + paths.root.string(), "--out-dir=" + paths.island(seat).string()};
-  }
   FlagValues flags = record.flags;
   const auto set = [&](const char* flag, std::string text) {
     flags.set(flag, {std::move(text), "", "rule"});
@@ -123,20 +135,28 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
       flags.forget(flag);
     }
   }
-  if (joins || slot.nodes > 1 || device.accelerator || !spec.device.empty()) {
+  if (joins || slot.nodes > 1 || device.accelerator || !spec.device.empty() || !spec.trains()) {
     set("ranks", std::to_string(slot.nodes * ranks_per_node(flags, slot, spec)));
     set("device", std::string(device.name));
+  }
+  if (config::is_rl(flags) && flags.text("device") == "auto") {
+    set("device", std::string(device.name));  // The choice of the engine depends on it.
   }
   if (slot.has("micro-batch")) {
     set("micro-batch-size", slot.option("micro-batch"));
   }
-  std::vector<std::string> out = config::forward_argv(flags, config::kToLearner);
-  append(out, {"--syncer=@" + paths.endpoint_json().string(), "--run-id=" + record.run_id,
-               strf("--seat={}", seat), strf("--seats={}", record.trainer_seats())});
-  append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));
+  std::vector<std::string> out = learner_flags(flags);
+  if (spec.trains()) {
+    out.push_back("--syncer=@" + paths.endpoint_json().string());
+  }
+  append(out, {"--run-id=" + record.run_id, strf("--seat={}", seat),
+               strf("--seats={}", record.trainer_seats())});
+  if (spec.trains()) {
+    append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));
+  }
   append(out, {"--run-dir=" + paths.root.string(), "--out-dir=" + paths.island(seat).string()});
   if (!device.accelerator) {
-    out.push_back(strf("--threads={}", slot.nodes * std::stoll(threads_of(slot))));
+    out.push_back(strf("--threads={}", slot.nodes * threads_of(flags, slot)));
   }
   return out;
 }
@@ -145,10 +165,17 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
                                     const IslandSpec& spec) {
   std::vector<std::string> out = record.flags.list("env");
   if (!spec.device_on(slot).accelerator) {
-    out.push_back("OMP_NUM_THREADS=" + threads_of(slot));
+    out.push_back(strf("OMP_NUM_THREADS={}", threads_of(record.flags, slot)));
   }
   append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false", "YETO_LOG_TIMES=1"});
   return out;
+}
+
+std::vector<std::string> code_env(const RunRecord& record, const RunPaths& paths) {
+  if (!config::is_rl(record.flags)) {
+    return {};
+  }
+  return {"YETO_RL_CODE=" + paths.code().string()};
 }
 
 std::vector<std::string> export_argv(const RunRecord& record, const RunPaths& paths) {

@@ -13,13 +13,18 @@ namespace yeto::fleet {
 std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& paths, bool resume);
 // Of an island on the controller's machine.
 std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& paths, int seat);
+// The run's flags that learners and rollout workers receive.
+std::vector<std::string> learner_flags(const FlagValues& flags);
 // The flags of the island's program, on machines like `slot`.
 std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& paths, int seat,
                                       const Slot& slot);
 // Variables set for an island besides those inherited.
 std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
                                     const IslandSpec& spec = {});
-// Processes on each node: one for each card; on cores as many as --ranks says.
+// The variable by which the islands of an RL run find the user's code; none for SFT.
+std::vector<std::string> code_env(const RunRecord& record, const RunPaths& paths);
+// Processes on each node: one for each card; on cores as many as --ranks says. The GPUs of
+// --rl-rollout-gpus are left out.
 int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& spec = {});
 // Where the syncer listens; the relay takes the next port. Port 0: any, for both.
 net::Address listen_address(const RunRecord& record);

@@ -510,6 +510,9 @@ void FleetCore::advance_running(Nanos now) {
   if (stage_ == Stage::kRunning && !stop_) {
     check_enough(now);
   }
+  if (stage_ == Stage::kRunning && !stop_) {
+    check_rollouts(now);
+  }
   if (stage_ == Stage::kRunning && syncer_.waiting && now >= syncer_.next_start) {
     start(kSyncerSeat);
   }
@@ -613,11 +616,24 @@ void FleetCore::check_enough(Nanos now) {
   }
 }
 
+// Without a rollout island, a trainer that has not finished would wait for samples for ever.
+void FleetCore::check_rollouts(Nanos now) {
+  const auto generates = [&](const Island& i) { return !i.trains && !settled(i); };
+  const bool finishing = settled_since_ || syncer_phase_ == "sweeping" ||
+                         syncer_phase_ == "final" || syncer_phase_ == "ended";
+  if (finishing || islands_.back().trains || std::ranges::any_of(islands_, generates)) {
+    return;
+  }
+  failure_ = failure_exit(false);
+  error_ = strf("no rollout island is left{}{}", error_.empty() ? "" : "; ", error_);
+  stop_all(now, "no rollout island is left");
+}
+
 // The exit code of a run whose islands failed: what they agree on, else "quorum lost".
-int FleetCore::failure_exit() const {
+int FleetCore::failure_exit(bool of_trainers) const {
   std::optional<int> common;
   for (const Island& island : islands_) {
-    if (!island.trains || !settled(island)) {
+    if (island.trains != of_trainers || !settled(island)) {
       continue;
     }
     const int code = island.state == IslandState::kSetupFailed             ? 11

@@ -252,6 +252,7 @@ class FleetCore {
   void advance_finish(Nanos now);
   void check_settled(Nanos now);
   void check_enough(Nanos now);
+  void check_rollouts(Nanos now);
   void start_no_more(Nanos now, const std::string& why);
   void escalate(int who, Process& process, Nanos now);
 
@@ -274,7 +275,7 @@ class FleetCore {
   bool finished(const Island& island, const event::Exited& e) const;
   bool settled(const Island& island) const;
   bool anything_up() const;
-  int failure_exit() const;
+  int failure_exit(bool of_trainers = true) const;
 
   const CoreConfig config_;
   Stage stage_ = Stage::kRunning;

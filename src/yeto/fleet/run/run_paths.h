@@ -37,6 +37,7 @@ struct RunPaths {
   // What nodes get: links to files of the submitter's machine, their digests, and this program.
   std::filesystem::path inputs() const { return root / "inputs"; }
   std::filesystem::path input_list() const { return root / "inputs.txt"; }
+  std::filesystem::path code() const { return root / "code"; }  // rewards and agents of an RL run
   std::filesystem::path wheels() const { return root / "wheels"; }
   std::filesystem::path links() const { return root / "links.jsonl"; }  // as nodes measured them
   std::filesystem::path relay_address() const { return root / "relay"; }

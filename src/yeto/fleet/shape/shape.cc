@@ -8,6 +8,7 @@
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/shape/market_data.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::fleet {
 namespace {
@@ -20,7 +21,7 @@ constexpr int kAsksFirst = 16;
 constexpr int kAsksMax = 24;
 constexpr int kRoundsMax = 3;
 
-// Those of --gpu, with what flags say where their options leave it open.
+// Those of --gpu and --rl-rollout-fleet, with what flags say where their options leave it open.
 std::vector<Slot> named_slots(const FlagValues& flags) {
   const auto fill = [&](Slot& choice) {
     if (choice.is_rented() && flags.has("learner-cpus")) {
@@ -36,7 +37,7 @@ std::vector<Slot> named_slots(const FlagValues& flags) {
       }
     }
   };
-  std::vector<Slot> out = parse_fleet(flags.text("gpu")).fleet.slots;
+  std::vector<Slot> out = parse_islands(flags).fleet.slots;
   for (Slot& slot : out) {
     fill(slot);
     std::ranges::for_each(slot.others, fill);
@@ -248,7 +249,15 @@ void check_limits(ShapeAnswer& answer) {
   compare("max-cost", "$", figures.usd, request.usd_max);
 }
 
-void price_fleet(MarketData& clouds, ShapeAnswer& answer) {
+// A rollout island trains nothing. It needs at least the weights and the activations of a sequence.
+Job rollout_job(Job job, const FlagValues& flags) {
+  job.train = {.lora_r = 0, .seq_len = job.train.seq_len, .checkpointing = true};
+  job.freedom = {.shard = flags.integer("rollout-num-gpus-per-engine") > 1};
+  job.exchange.values = 0;
+  return job;
+}
+
+void price_fleet(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answer) {
   Job& job = answer.request.job;
   ChosenFleet& out = answer.chosen;
   // Islands on this machine share its memory.
@@ -256,17 +265,26 @@ void price_fleet(MarketData& clouds, ShapeAnswer& answer) {
       1.0, static_cast<double>(std::ranges::count(out.slots, std::string("local"), &Slot::cloud)));
   const HostAssignment assigned = assign_hosts(out.slots, job.hosts);
   out.notes.insert(out.notes.end(), assigned.shortages.begin(), assigned.shortages.end());
+  const std::size_t trainers = parse_fleet(flags.text("gpu")).fleet.slots.size();
+  const Job serving = rollout_job(job, flags);
+  const auto job_of = [&](std::size_t seat) -> const Job& {
+    return seat < trainers ? job : serving;
+  };
   const auto rent = [&] {
     std::vector<Island> islands;
     for (const Slot& slot : assigned.slots) {
-      islands.push_back(rent_island(job, slot));
+      islands.push_back(rent_island(job_of(islands.size()), slot));
+      if (config::is_rl(flags)) {  // The planner knows only the speed of supervised training.
+        islands.back().pace.tokens_per_s = 0;
+      }
     }
     return islands;
   };
   clouds.ask(asks_of(rent()), kAsksMax);
   answer.plan = plan_of(answer.request, rent());
   for (std::size_t seat = 0; seat < out.slots.size(); ++seat) {
-    const std::vector<Island> ways = ways_to_rent(job, out.slots[seat], kOffersMax);
+    const std::vector<Island> ways = ways_to_rent(job_of(seat), out.slots[seat], kOffersMax);
+    out.memory_gb.push_back(answer.plan.islands[seat].fitted.memory.total_bytes() / kGb);
     std::ranges::transform(ways, std::back_inserter(out.offers.emplace_back()), priced);
     const auto error = refuse_slot(answer.request, answer.plan.islands[seat], ways);
     if (error && (out.errors.empty() || out.errors.back().what != error->what)) {
@@ -318,6 +336,9 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
     if (flags.text(flag, "false") != "false") {
       notes.push_back(strf("the memory estimate does not include --{}", flag));
     }
+  }
+  if (config::is_rl(flags)) {
+    notes.emplace_back("the memory estimate does not include the engine's KV cache");
   }
   for (const Island& island : answer.plan.islands) {
     note_island(island, notes);
@@ -411,7 +432,7 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
   MarketData clouds(flags, out.chosen.notes);
   place_syncer(flags, open_market(flags, clouds, out), clouds, out);
   if (flags.has("gpu")) {
-    price_fleet(clouds, out);
+    price_fleet(flags, clouds, out);
   } else {
     search_fleet(clouds, out);
   }
@@ -442,6 +463,9 @@ ChosenFleet choose_fleet(FlagValues& flags) {
     }
     check_budget_of_hosts(flags, out);
     out.notes = doubts_of_own_cards(flags, out.slots);
+    if (FlagValues copy = flags; config::is_rl(flags) && flags.on("dry-run")) {
+      out.memory_gb = make_plan(copy).value_or(ShapeAnswer{}).chosen.memory_gb;
+    }
     return out;
   }
   const Result<ShapeAnswer> answer = make_plan(flags);

@@ -18,6 +18,7 @@ struct ChosenFleet {
   std::string table;  // to be shown before money is spent; empty if nothing is rented
   std::vector<std::string> notes;
   std::vector<FlagError> errors;
+  std::vector<double> memory_gb;  // Estimated per device, for each named seat; empty if unknown.
 };
 
 // What is wrong with the flags of a plan, but for what parse_fleet says. Asks no network.

@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
+#include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::fleet {
 namespace {
@@ -24,8 +25,9 @@ bool any_choice(const FleetSpec& fleet, Holds holds) {
 // Of the islands that --gpu names.
 bool has_single_process(const FlagValues& values) {
   return values.integer("ranks", 1) == 1 &&
-         any_choice(parse_fleet(values.text("gpu")).fleet, [](const Slot& slot) {
-           return slot.nodes == 1 && (slot.gpu == "cpu" || (!slot.gpu.empty() && slot.count == 1));
+         any_choice(parse_fleet(values.text("gpu")).fleet, [&](const Slot& slot) {
+           const std::int64_t devices = slot.count - values.integer("rl-rollout-gpus");
+           return slot.nodes == 1 && (slot.gpu == "cpu" || (!slot.gpu.empty() && devices == 1));
          });
 }
 
@@ -71,7 +73,7 @@ std::vector<FlagError> rental_flags_without_rentals(const FlagValues& values,
 // Flags that the machines of the run would pass over, or fail at when they are paid for.
 std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
   const FleetParse parse = parse_fleet(values.text("gpu"));
-  std::vector<FlagError> out = rental_flags_without_rentals(values, parse);
+  std::vector<FlagError> out = rental_flags_without_rentals(values, parse_islands(values));
   const bool on_cpu = parse.errors.empty() && values.text("device") != "cuda" &&
                       any_choice(parse.fleet, [](const Slot& slot) { return slot.gpu == "cpu"; });
   for (const auto& [flag, value] :
@@ -139,12 +141,13 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
              "add --resume-from SOURCE, or remove it");
     }
   }
+  std::ranges::move(rl_conflicts(values), std::back_inserter(out));
   std::ranges::move(config::merge_conflicts(values), std::back_inserter(out));
   return out;
 }
 
 std::vector<std::string> fleet_warnings(config::Verb verb, const FlagValues& values) {
-  const FleetParse parse = parse_fleet(values.text("gpu"));
+  const FleetParse parse = parse_islands(values);
   const std::string place = values.text("syncer-region", "auto");
   config::MissingFacts missing;
   if (!rents_island(parse) && !rents_head(values, parse)) {

@@ -1,0 +1,155 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`--check` of an RL run. It refuses what cannot work before anything starts, and loads no weights.
+The rules about machines are in src/yeto/fleet/spec/rl_rules.cc."""
+
+import os
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from yeto.errors import YetoError
+from yeto.learner.base import open_model
+from yeto.learner.manifest import library_versions, trained_by
+from yeto.learner.options import Options
+from yeto.rl import user_code
+from yeto.rl.agents import check_agent
+from yeto.rl.algorithms import AlgorithmSpec, load_spec
+from yeto.rl.engines import check_engine, engine_name
+from yeto.rl.prompts import Prompts
+from yeto.rl.rewards import check_rewards
+from yeto.rl.stores import check_store
+from yeto.rl.trainers import find_trainer
+
+_PLACEMENTS = {
+    "colocated": "trainer and engine take turns on the island's devices",
+    "partitioned": "trainer and engine each have a part of the island's devices",
+    "decoupled": "the engines run on their own islands",
+}
+
+
+def check(options: Options) -> dict[str, Any]:
+    """The yeto.check/1 report with an `rl` object. Raises YetoError if the run would be refused.
+
+    With --run-dir, the user's code is that of the run. Otherwise it is packed into `code` below
+    --out-dir, if there is one."""
+    if options.run_dir:
+        os.environ["YETO_RL_CODE"] = str(Path(options.run_dir) / "code")
+    spec = load_spec(options)
+    _check_flags(options, spec)
+    base = open_model(options, fetch_weights=False)
+    rollout = replace(options, device=options.rollout_device or options.device)
+    plan = [
+        f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",
+        f"algorithm: {spec.describe()}",
+        *check_agent(options),
+        *check_engine(rollout, base),
+    ]
+    prompts = Prompts(options, base)
+    plan += [*check_rewards(options, prompts), *_check_stores(options)]
+    model = find_trainer(options).check(options)
+    if options.out_dir and not options.run_dir:
+        folder = Path(options.out_dir) / "code"
+        folder.mkdir(parents=True, exist_ok=True)
+        user_code.pack(options, folder)
+    digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
+    findings = {
+        "schema": "yeto.check/1",
+        "model_type": base.config.get("model_type"),
+        "model_revision": base.revision,
+        "model_parameters": base.parameters,
+        "vocabulary": base.vocabulary,
+        "warnings": [],
+        **model,
+        "rows": len(prompts) + len(prompts.heldout),
+        "trainable_rows": len(prompts),
+        "heldout_rows": len(prompts.heldout),
+        "steps": rounds * options.rl_mini_batches * options.rl_update_epochs,
+        "epochs": options.epochs,
+        "training": f"{rounds} rounds of {options.rollout_batch_size} prompts with "
+        f"{options.n_samples_per_prompt} responses each, learning rate {options.inner_lr:g}",
+        "seq_len": options.seq_len,
+        "cache": digests["data"],
+        "tokenizer": digests["tokenizer"],
+        "template": digests["template_sha256"],
+        "sources": prompts.sources(),
+        "rl": {
+            "placement": options.rl_placement,
+            "algorithm": options.rl_algorithm,
+            "spec_sha256": spec.sha256,
+            "engine": engine_name(rollout),
+            "rounds": rounds,
+            "max_policy_age": options.rl_max_policy_age,
+            "plan": plan,
+        },
+    }
+    if options.resume_from is not None:  # Launch compares this with the parent's manifest.
+        findings["recipe"] = {
+            **trained_by(options),
+            **library_versions(),
+            **digests,
+            "algorithm": spec.sha256,
+            "tokenizer_sha256": base.tokenizer_digest(),
+        }
+    return findings
+
+
+def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
+    """Refuses combinations of flags that cannot work with any model or prompts."""
+    samples = options.n_samples_per_prompt
+    batch = options.rollout_batch_size * samples
+    length = options.rollout_max_prompt_len + options.rollout_max_response_len
+    rules = [
+        (
+            not (options.reward_function or options.rl_env or options.custom_agent_function_path),
+            "RL needs a reward",
+            "add --reward-function MODULE:NAME, or an --rl-env that gives rewards",
+        ),
+        (
+            samples < spec.min_rewarded_episodes,
+            f"--rl-algorithm {options.rl_algorithm} compares the responses to a prompt, but "
+            f"--n-samples-per-prompt is {samples}",
+            f"use at least {spec.min_rewarded_episodes}, or --rl-algorithm reinforce_pp or ppo",
+        ),
+        (
+            options.rl_mini_batches > batch,
+            f"--rl-mini-batches {options.rl_mini_batches} is more than the {batch} samples of "
+            "a round",
+            "lower it, or raise --rollout-batch-size or --n-samples-per-prompt",
+        ),
+        (
+            options.seq_len < length,
+            f"--seq-len {options.seq_len} is less than the {length} tokens of the longest prompt "
+            "and response",
+            "remove --seq-len, or lower --rollout-max-prompt-len or --rollout-max-response-len",
+        ),
+        (
+            options.rl_release_format == "adapter" and options.tuning == "full",
+            "--rl-release-format adapter and --tuning full exclude each other",
+            "full fine-tuning has no adapter; use --rl-release-format delta or full",
+        ),
+        (
+            bool(options.rl_rollout_gpus and options.rl_rollout_fleet),
+            "--rl-rollout-gpus and --rl-rollout-fleet exclude each other",
+            "remove one of them",
+        ),
+    ]
+    for broken, what, hint in rules:
+        if broken:
+            raise YetoError("E_CONFLICT", what, hint=hint)
+
+
+def _check_stores(options: Options) -> list[str]:
+    """Tries each store from this machine, and returns lines for the plan."""
+    lines = []
+    stores = {"--rl-store": options.rl_store, "--rl-checkpoint-store": options.snapshot_store}
+    for flag, url in stores.items():
+        if url is None:
+            continue
+        try:
+            check_store(url)
+        except YetoError as error:
+            hint = error.hint or "check the URL, your credentials and the network"
+            what = f"{flag} cannot be used: {error.what}"
+            raise YetoError(error.code, what, error.where, hint) from error
+        lines.append(f"{flag}: {url}")
+    return lines

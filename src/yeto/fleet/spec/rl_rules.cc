@@ -1,0 +1,251 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/spec/rl_rules.h"
+
+#include <algorithm>
+#include <iterator>
+
+#include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/config/secrets.h"
+
+namespace yeto::fleet {
+namespace {
+
+struct SftOnly {
+  std::string_view flags;  // Separated by spaces.
+  const char* hint;
+};
+constexpr SftOnly kSftOnly[] = {
+    {"tokens local-steps", "use --total-steps, which counts training rounds, or --epochs"},
+    {"grad-accum batch-tokens",
+     "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
+    {"eval-every", "use --rl-eval-every ROUNDS"},
+    {"island-backend", "use --rl-backend"},
+    {"overlong", "limit the lengths with --rollout-max-prompt-len and --rollout-max-response-len"},
+    {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",
+     "remove it: RL trains on all generated tokens"},
+    {"sample-prompt", "remove it; yeto rl samples shows responses"},
+    {"early-stop eval-worker keep-best log-every loader-threads pack-lookahead epoch-rows "
+     "recipe-version stream-workers cache-store cache-max",
+     "remove it"},
+};
+// The flags of the group "sync" that neither change nor delay a single trainer.
+constexpr std::string_view kSyncFlagsOfRl[] = {"fragments", "streams",       "max-alone",
+                                               "lease-ms",  "round-timeout", "max-buffer",
+                                               "http",      "final-timeout"};
+
+// The parser of a fleet names --gpu in its errors.
+void add_fleet_errors(std::vector<FlagError> errors, const char* flag,
+                      std::vector<FlagError>& out) {
+  constexpr std::string_view kGpu = "--gpu";
+  for (FlagError& error : errors) {
+    error.flag = config::dashed(flag);
+    if (error.what.starts_with(kGpu)) {
+      error.what.replace(0, kGpu.size(), error.flag);
+    }
+    out.push_back(std::move(error));
+  }
+}
+
+// Every machine that an island of this flag may run on, if its type is known already.
+std::vector<Slot> known_machines(const FlagValues& values, const char* flag) {
+  const FleetParse parse = parse_fleet(values.text(flag));
+  std::vector<Slot> out;
+  for (const Slot& slot : parse.errors.empty() ? parse.fleet.slots : std::vector<Slot>()) {
+    out.push_back(slot);
+    out.back().others.clear();
+    out.insert(out.end(), slot.others.begin(), slot.others.end());
+  }
+  std::erase_if(out, [](const Slot& slot) { return slot.gpu.empty(); });
+  return out;
+}
+
+class RlRules {
+ public:
+  explicit RlRules(const FlagValues& values) : values_(values) {}
+
+  std::vector<FlagError> check() {
+    if (config::is_rl(values_)) {
+      check_flags();
+      check_trainers();
+      check_devices();
+      check_store();
+    } else {
+      check_sft();
+    }
+    return std::move(out_);
+  }
+
+ private:
+  // Copies of one island are one mistake.
+  void refuse(std::string_view flag, std::string what, std::string why, std::string hint,
+              ErrorCode code = ErrorCode::kConflict) {
+    if (std::ranges::count(out_, what, &FlagError::what) == 0) {
+      out_.push_back(flag_error(code, config::dashed(flag), std::move(what), std::move(why),
+                                {std::move(hint)}));
+    }
+  }
+
+  void check_sft() {
+    for (const config::FlagSpec& spec : config::flag_table()) {
+      if (config::is_rl_flag(spec) && spec.name != "training-mode" && values_.given(spec.name)) {
+        refuse(spec.name, strf("--{} needs --training-mode rl", values_.typed_name(spec.name)),
+               "the default is supervised fine-tuning", "add --training-mode rl");
+        return;
+      }
+    }
+  }
+
+  void check_flags() {
+    for (const auto& [flags, hint] : kSftOnly) {
+      for (const std::string& flag : split(flags, ' ')) {
+        if (values_.given(flag)) {
+          refuse(flag, strf("--{} does not apply to RL", values_.typed_name(flag)),
+                 "it is a flag of supervised fine-tuning", hint);
+        }
+      }
+    }
+    for (const config::FlagSpec& spec : config::flag_table()) {
+      if (spec.section == "sync" && (spec.verbs & config::kLaunch) != 0 &&
+          values_.given(spec.name) && std::ranges::count(kSyncFlagsOfRl, spec.name) == 0) {
+        refuse(spec.name, strf("--{} does not apply to RL", values_.typed_name(spec.name)),
+               "an RL run has one trainer island, so there are no updates to merge", "remove it");
+      }
+    }
+    for (const char* flag : {"reward-function", "rl-env", "rollout-url", "rl-store"}) {
+      for (const std::string& value : values_.list(flag)) {
+        const bool is_url = value.starts_with("http") || value.starts_with("ws") ||
+                            value.starts_with("s3:") || value.starts_with("oss:");
+        if (is_url && config::looks_secret("URL=" + value)) {
+          refuse(flag, strf("the URL of --{} contains a password or key", flag),
+                 "flags are stored in the run's folder, and other users can read command lines",
+                 "remove it from the URL, and pass credentials in environment variables",
+                 ErrorCode::kUnsafe);
+        }
+      }
+    }
+  }
+
+  void check_trainers() {
+    const FleetParse parse = parse_fleet(values_.text("gpu"));
+    if (!values_.has("gpu")) {
+      refuse("gpu", "choosing a fleet for RL is not in this build", "--gpu is missing",
+             "name the trainer's machine, such as --gpu aws:8xh100", ErrorCode::kNotInBuild);
+    } else if (parse.errors.empty() && parse.fleet.slots.size() > 1) {
+      refuse("gpu", "RL with several trainer islands is not in this build",
+             strf("--gpu names {} islands", parse.fleet.slots.size()),
+             "keep one island in --gpu, and move the others to --rl-rollout-fleet",
+             ErrorCode::kNotInBuild);
+    }
+    if (values_.integer("external-learners") > 0) {
+      refuse("external-learners", "RL with several trainer islands is not in this build",
+             "--external-learners lets more trainers join", "remove it", ErrorCode::kNotInBuild);
+    }
+  }
+
+  void check_devices() {
+    const std::int64_t taken = values_.integer("rl-rollout-gpus");
+    if (values_.has("rl-rollout-fleet")) {
+      if (taken > 0) {
+        refuse("rl-rollout-gpus", "--rl-rollout-gpus and --rl-rollout-fleet exclude each other",
+               "the engines run either on the trainer's island or on their own islands",
+               "remove one of them");
+      }
+      for (const Slot& slot : known_machines(values_, "rl-rollout-fleet")) {
+        if (slot.nodes > 1) {
+          refuse("rl-rollout-fleet", strf("the rollout island {} has several nodes", slot.text()),
+                 "an engine runs on one machine", "name each machine as an island of its own");
+        }
+        check_engine_size(slot, slot.count);
+      }
+      return;
+    }
+    for (const Slot& slot : known_machines(values_, "gpu")) {
+      if (slot.nodes > 1) {
+        refuse("gpu", strf("{} has several nodes, so it cannot also run the engine", slot.text()),
+               "an engine can share only a single machine with the trainer",
+               "add --rl-rollout-fleet FLEET and --rl-store URL");
+      } else if (taken >= slot.count) {
+        refuse("rl-rollout-gpus", strf("--rl-rollout-gpus {} leaves the trainer no device", taken),
+               strf("{} has {}", slot.text(), slot.count),
+               "use a larger island or a lower number; without the flag, both share all devices");
+      } else {
+        check_engine_size(slot, taken > 0 ? taken : slot.count);
+      }
+    }
+  }
+
+  void check_engine_size(const Slot& slot, std::int64_t devices) {
+    const std::int64_t each = values_.integer("rollout-num-gpus-per-engine");
+    if (slot.gpu != "cpu" && each > 0 && devices % each != 0) {
+      refuse("rollout-num-gpus-per-engine",
+             strf("--rollout-num-gpus-per-engine {} does not divide the {} rollout GPUs of {}",
+                  each, devices, slot.text()),
+             "every engine uses that many GPUs", strf("use a divisor of {}", devices));
+    }
+  }
+
+  void check_store() {
+    const FleetParse parse = parse_islands(values_);
+    if (!values_.has("rl-rollout-fleet") || !parse.errors.empty()) {
+      return;
+    }
+    bool apart = false;
+    bool rented = false;
+    for (const Slot& slot : parse.fleet.slots) {
+      apart = apart || slot.cloud != "local" || slot.nodes > 1 || !slot.others.empty();
+      rented = rented || slot.is_rented() || std::ranges::any_of(slot.others, &Slot::is_rented);
+    }
+    const std::string store = values_.text("rl-store");
+    constexpr const char* kWhy = "trainer and rollout islands exchange samples and weights there";
+    if (apart && store.empty()) {
+      refuse("rl-store", "rollout islands on other machines than the trainer need --rl-store", kWhy,
+             "add --rl-store with an s3://, oss:// or modal:// URL, or a folder that all mount");
+    } else if (rented && (store.find("://") == store.npos || store.starts_with("file:"))) {
+      refuse("rl-store", "rented machines cannot share a folder as --rl-store", kWhy,
+             "use an s3://, oss:// or modal:// URL");
+    }
+  }
+
+  const FlagValues& values_;
+  std::vector<FlagError> out_;
+};
+
+}  // namespace
+
+FleetParse parse_islands(const FlagValues& values) {
+  FleetParse out = parse_fleet(values.text("gpu"));
+  if (values.has("rl-rollout-fleet")) {
+    FleetParse rollout = parse_fleet(values.text("rl-rollout-fleet"));
+    std::ranges::move(rollout.fleet.slots, std::back_inserter(out.fleet.slots));
+    add_fleet_errors(std::move(rollout.errors), "rl-rollout-fleet", out.errors);
+  }
+  return out;
+}
+
+std::vector<FlagError> island_refusals(const FlagValues& values) {
+  std::vector<FlagError> out;
+  for (const char* flag : kFleetFlags) {
+    if (values.has(flag)) {
+      const FleetParse parse = parse_fleet(values.text(flag));
+      add_fleet_errors(
+          parse.errors.empty() ? launch_refusals(parse.fleet, values.text(flag)) : parse.errors,
+          flag, out);
+    }
+  }
+  return out;
+}
+
+std::vector<FlagError> rl_conflicts(const FlagValues& values) { return RlRules(values).check(); }
+
+void set_single_trainer_sync(FlagValues& values) {
+  for (const auto& [flag, text] : {std::pair("sync-interval-steps", "1000000"),
+                                   {"data-sharding", "static"},
+                                   {"outer", "direct"},
+                                   {"matrix-merge", "avg"},
+                                   {"wire-dtype", "f32"}}) {
+    values.set(flag, {text, "", "rule"});
+  }
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,28 @@
+// SPDX-License-Identifier: Apache-2.0
+// What --training-mode rl means for the fleet and for the other flags of a launch. Pure functions.
+#pragma once
+
+#include <vector>
+
+#include "yeto/config/conditions.h"
+#include "yeto/fleet/spec/gpu.h"
+
+namespace yeto::fleet {
+
+// The flags that name islands, in the order of the seats: trainers come first.
+inline constexpr const char* kFleetFlags[] = {"gpu", "rl-rollout-fleet"};
+
+// The islands of --gpu, followed by those of --rl-rollout-fleet. Without --gpu it has an error.
+FleetParse parse_islands(const FlagValues& values);
+// The errors of parse_islands, or else the islands that this build cannot start.
+std::vector<FlagError> island_refusals(const FlagValues& values);
+
+// RL flags in an SFT run; in an RL run, the flags and placements that cannot work. The learner's
+// check has the rules that need the algorithm, the model or the prompts.
+std::vector<FlagError> rl_conflicts(const FlagValues& values);
+
+// Sets up the syncer for the only trainer of an RL run: it merges once, at the end, and keeps the
+// trainer's weights as they are.
+void set_single_trainer_sync(FlagValues& values);
+
+}  // namespace yeto::fleet
