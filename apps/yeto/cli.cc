@@ -18,6 +18,7 @@
 #include "yeto/base/words.h"
 #include "yeto/config/aliases.h"
 #include "yeto/config/config.h"
+#include "yeto/config/nearest.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/merge/merge.h"
@@ -164,6 +165,26 @@ int run_command(config::Verb verb, int argc, char** argv, Command command) {
   const VerbLine line = read_verb_line(verb, argc, argv);
   const int exit = line.exit ? *line.exit : exit_code(command(line), line.json);
   return exit != 0 && interrupted() ? kInterrupted : exit;
+}
+
+int run_subcommand(std::string_view parent, int argc, char** argv,
+                   std::initializer_list<std::pair<config::Verb, Command>> commands) {
+  const std::string_view word = argc < 2 ? "" : argv[1];
+  std::vector<std::string> names;
+  for (const auto& [verb, command] : commands) {
+    names.emplace_back(config::verb_name(verb).substr(parent.size() + 1));
+    if (names.back() == word) {
+      return run_command(verb, argc - 1, argv + 1, command);
+    }
+  }
+  config::FlagError error;
+  error.what = word.empty() ? strf("yeto {} needs a subcommand", parent)
+                            : strf("yeto {} has no subcommand \"{}\"", parent, word);
+  const std::vector<std::string> near = config::nearest(word, names, 1);
+  error.hints = {near.empty() ? strf("use {}", config::or_list(names))
+                              : strf("did you mean yeto {} {}", parent, near.front()),
+                 strf("yeto {} --help explains them", parent)};
+  return report(error, false);
 }
 
 ops::Context terminal() {

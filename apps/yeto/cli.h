@@ -53,6 +53,9 @@ VerbLine read_verb_line(config::Verb verb, int argc, char** argv);
 // Reads the line of a command, calls the command, and returns its exit code.
 using Command = ops::Outcome<int> (*)(const VerbLine&);
 int run_command(config::Verb verb, int argc, char** argv, Command command);
+// The same for `yeto PARENT SUBCOMMAND`, where argv[1] names one of `commands`.
+int run_subcommand(std::string_view parent, int argc, char** argv,
+                   std::initializer_list<std::pair<config::Verb, Command>> commands);
 
 // The context of this process: messages go to stderr, and questions are asked on the terminal.
 ops::Context terminal();

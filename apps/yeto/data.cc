@@ -186,28 +186,13 @@ int run_data(int argc, char** argv) {
     print_answer(config::data_overview_text());
     return 0;
   }
-  const std::tuple<const char*, config::Verb, Command> commands[] = {
-      {"check", config::kDataCheck, read_rows<config::kDataCheck>},
-      {"stats", config::kDataStats, read_rows<config::kDataStats>},
-      {"preview", config::kDataPreview, preview_data},
-      {"build", config::kDataBuild, read_rows<config::kDataBuild>},
-      {"ls", config::kDataLs, list_caches},
-      {"gc", config::kDataGc, clean_caches}};
-  std::vector<std::string> names;
-  for (const auto& [name, verb, command] : commands) {
-    if (name == word) {
-      return run_command(verb, argc - 1, argv + 1, command);
-    }
-    names.emplace_back(name);
-  }
-  config::FlagError error;
-  error.what = word.empty() ? "yeto data needs a subcommand"
-                            : strf("yeto data has no subcommand \"{}\"", word);
-  const std::vector<std::string> near = config::nearest(word, names, 1);
-  error.hints = {near.empty() ? strf("use {}", config::or_list(names))
-                              : strf("did you mean yeto data {}", near.front()),
-                 "yeto data --help explains them"};
-  return report(error, false);
+  return run_subcommand("data", argc, argv,
+                        {{config::kDataCheck, read_rows<config::kDataCheck>},
+                         {config::kDataStats, read_rows<config::kDataStats>},
+                         {config::kDataPreview, preview_data},
+                         {config::kDataBuild, read_rows<config::kDataBuild>},
+                         {config::kDataLs, list_caches},
+                         {config::kDataGc, clean_caches}});
 }
 
 }  // namespace yeto::apps

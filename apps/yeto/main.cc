@@ -11,6 +11,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/terminal.h"
 #include "yeto/base/words.h"
+#include "yeto/config/commands.h"
 #include "yeto/config/flags.h"
 #include "yeto/config/hints.h"
 
@@ -53,6 +54,8 @@ constexpr VerbRow kVerbs[] = {
     {"learner", run_learner},
     {"sim", parsed<config::kSim, run_sim>},
     {"data", run_data},
+    {"rl", run_rl},
+    {"rl-export", parsed<config::kRlExport, run_rl_export>},
     {"merge", parsed<config::kMerge, run_merge>},
     {"sign", parsed<config::kSign, run_sign>},
     {"verify", parsed<config::kVerify, run_verify>},

@@ -48,8 +48,16 @@ TableRow run_row(const RunStatus& run) {
 std::string runs_table(const std::vector<RunStatus>& runs) {
   Table rows = {{"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS", "TOKENS/S", "$/H",
                  "SPENT", "PROGRESS", "ETA"}};
+  const bool any_rl =
+      std::ranges::any_of(runs, [](const RunStatus& run) { return run.rl.has_value(); });
+  if (any_rl) {
+    rows.front().emplace_back("REWARD");
+  }
   for (const RunStatus& run : runs) {
     rows.push_back(run_row(run));
+    if (any_rl) {
+      rows.back().push_back(run.rl ? shown(run.rl->reward, 3) : "-");
+    }
   }
   return table_text(rows);
 }
@@ -57,14 +65,20 @@ std::string runs_table(const std::vector<RunStatus>& runs) {
 std::string details(const RunStatus& run) {
   Table rows = {
       {"ISLAND", "STATE", "PID", "LAG", "PARTICIPATION", "TOKENS", "HEARTBEAT", "MACHINE"}};
+  if (run.rl) {
+    rows.front().insert(rows.front().begin() + 1, "ROLE");
+  }
   for (const IslandStatus& line : run.islands) {
     rows.push_back({strf("{} {}", line.id, line.name), line.state, shown(line.pid),
                     shown(line.version_lag), shown(line.participation, 2), shown(line.tokens),
                     line.heartbeat_age_s ? strf("{:.1f} s ago", *line.heartbeat_age_s) : "-",
                     line.offer.empty() ? "-" : line.offer});
+    if (run.rl) {
+      rows.back().insert(rows.back().begin() + 1, line.role);
+    }
   }
-  std::string out =
-      table_text(rows, "  ") + strf("  run {}  folder {}\n", run.run_id, run.paths.root.string());
+  std::string out = table_text(rows, "  ") + (run.rl ? rl_status_text(*run.rl) : "");
+  out += strf("  run {}  folder {}\n", run.run_id, run.paths.root.string());
   if (run.exit) {
     out += strf("  exit {}\n", *run.exit);
   }

@@ -44,6 +44,10 @@ def export() -> int:
     return run("yeto-export")
 
 
+def rl_export() -> int:
+    return run("yeto-rl-export")
+
+
 def codex_traces() -> int:
     return run("yeto-codex-traces")
 

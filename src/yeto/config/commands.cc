@@ -133,6 +133,37 @@ Needs only the tokenizer files, not the weights.
 "Deletes caches until their total size is within --cache-max. Caches that are in use are kept.\n",
 "  yeto data gc --cache-max 20GB\n"},
 
+{kRlLedger, "rl ledger", "show what became of every group of samples in an RL run",
+"yeto rl ledger NAME [flags]",
+R"(A group is the responses to one prompt. Each group that the trainer received is trained, filtered,
+stale, duplicate, failed, invalid or still waiting. Exits with 82 if these do not add up.
+)",
+"  yeto rl ledger yeto\n"},
+
+{kRlSamples, "rl samples", "show or export the samples of an RL run",
+"yeto rl samples NAME [flags]",
+R"(Lists the episodes in the run's buffer. Trained samples are deleted once a snapshot covers them,
+unless the run was launched with --rl-keep-samples; groups with a failed episode are always kept.
+)",
+R"(  yeto rl samples yeto --failed
+  yeto rl samples yeto --position 12 --episode 0
+  yeto rl samples yeto --out samples.parquet
+)"},
+
+{kRlReleases, "rl releases", "list the policy releases of an RL run",
+"yeto rl releases NAME [flags]",
+"A release is the weights after one round: an adapter, a full model, or a delta against its parent.\n",
+"  yeto rl releases yeto\n"},
+
+{kRlExport, "rl export", "export an adapter or model from an RL run, during or after the run",
+"yeto rl export NAME --out DIR [flags] | yeto rl export --from DIR|URL --out DIR [flags]",
+R"(The result is a PEFT adapter or a Transformers model, with a manifest for yeto verify. Also
+installed as yeto-rl-export.
+)",
+R"(  yeto rl export yeto --out ./adapter
+  yeto rl export yeto --version 8 --out ./round-8
+)"},
+
 {kExport, "export", "export an adapter or model from a run's checkpoint, during or after the run",
 "yeto export NAME --out DIR [flags] | yeto export --checkpoint DIR|URL --out DIR [flags]",
 R"(The checkpoint describes itself, so the run's flags are not needed, and the base model only for
@@ -153,7 +184,7 @@ R"(  yeto merge --adapter ./adapter --out ./merged
       --dtype bf16 --check 8
 )"},
 
-{kPlot, "plot", "plot the loss curves of a run",
+{kPlot, "plot", "plot the loss or reward curves of a run",
 "yeto plot NAME [--out DIR]",
 "Works during and after the run, from its metrics and event tape.\n",
 "  yeto plot yeto --out plots\n"},

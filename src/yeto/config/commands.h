@@ -3,11 +3,20 @@
 #pragma once
 
 #include <span>
+#include <string>
 #include <string_view>
 
 #include "yeto/config/flags.h"
 
 namespace yeto::config {
+
+// The commands of `yeto rl`. They continue the bits of Verb.
+inline constexpr Verb kRlLedger{kFinish << 1U};
+inline constexpr Verb kRlSamples{kFinish << 2U};
+inline constexpr Verb kRlReleases{kFinish << 3U};
+inline constexpr Verb kRlExport{kFinish << 4U};
+inline constexpr unsigned kRlInspect = kRlLedger | kRlSamples | kRlReleases;
+inline constexpr unsigned kRlCommands = kRlInspect | kRlExport;
 
 struct Command {
   Verb verb;
@@ -23,5 +32,7 @@ struct Command {
 // All commands, in the order of `yeto --help`.
 std::span<const Command> commands();
 const Command& command_of(Verb verb);
+// The text of `yeto rl --help`.
+std::string rl_overview_text();
 
 }  // namespace yeto::config

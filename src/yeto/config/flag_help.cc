@@ -112,6 +112,17 @@ std::string command_list(unsigned verbs) {
   return out;
 }
 
+std::string subcommands_text(std::string_view name, std::string_view purpose, unsigned verbs) {
+  std::string examples;
+  for (const Command& command : commands()) {
+    examples += (command.verb & verbs) != 0 ? command.example : "";
+  }
+  return strf(
+      "yeto {0}: {1}\n\nusage: yeto {0} COMMAND [flags]\n\ncommands:\n{2}\nexamples:\n{3}\n"
+      "yeto {0} COMMAND --help describes a command and its flags.\n",
+      name, purpose, command_list(verbs), examples);
+}
+
 // What may follow the word `before` on a command line.
 std::vector<std::string> words_after(Verb verb, const std::string& before, bool wants_flag) {
   const std::size_t dashes = std::min(before.find_first_not_of('-'), before.size());
@@ -202,15 +213,12 @@ std::string help_text(Verb verb, std::string_view topic) {
 }
 
 std::string data_overview_text() {
-  std::string examples;
-  for (const Command& command : commands()) {
-    examples += (command.verb & kData) != 0 ? command.example : "";
-  }
-  return strf(
-      "yeto data: check, preview and tokenize datasets\n\n"
-      "usage: yeto data COMMAND [flags]\n\ncommands:\n{}\nexamples:\n{}\n"
-      "yeto data COMMAND --help describes a command and its flags.\n",
-      command_list(kData), examples);
+  return subcommands_text("data", "check, preview and tokenize datasets", kData);
+}
+
+std::string rl_overview_text() {
+  return subcommands_text("rl", "inspect and export runs of yeto launch --training-mode rl",
+                          kRlCommands);
 }
 
 std::string overview_text() {

@@ -421,9 +421,10 @@ class LineReader {
       }
       return;
     }
-    const bool needs_run = verb_ == kLogs || verb_ == kStopRun || verb_ == kDown || verb_ == kPlot;
+    const bool needs_run = (verb_ & (kLogs | kStopRun | kDown | kPlot | kRlInspect)) != 0;
     const bool folder = verb_ == kVerify || verb_ == kSign;
-    const std::size_t most = needs_run || verb_ == kStatus || verb_ == kExport || folder ? 1 : 0;
+    const std::size_t most =
+        needs_run || folder || (verb_ & (kStatus | kExport | kRlExport)) != 0 ? 1 : 0;
     for (std::size_t i = most; i < out_.positionals.size(); ++i) {
       const std::string& word = out_.positionals[i];
       FlagError& error = refuse(ErrorCode::kUsage, "", strf("unexpected argument \"{}\"", word));

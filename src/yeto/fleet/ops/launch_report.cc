@@ -151,13 +151,15 @@ std::string launched_text(const Launch& launch) {
   for (const std::string& note : launch.notes) {
     out += strf("  note      {}\n", note);
   }
+  const std::string samples =
+      strf("  yeto rl samples {}       read the responses and their rewards\n", record.name);
   return out + strf(
                    "next:\n"
                    "  yeto status {0} --watch   watch its progress\n"
-                   "  yeto logs {0} -f          follow its logs\n"
+                   "  yeto logs {0} -f          follow its logs\n{1}"
                    "  yeto stop-run {0}         stop it and save the result\n"
                    "  yeto down {0}             terminate it without saving\n",
-                   record.name);
+                   record.name, record.flags.text("training-mode") == "rl" ? samples : "");
 }
 
 }  // namespace yeto::fleet::ops

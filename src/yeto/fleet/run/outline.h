@@ -3,6 +3,7 @@
 // whole. Thread-safe.
 #pragma once
 
+#include <set>
 #include <string>
 #include <vector>
 
@@ -15,6 +16,8 @@ struct RunOutline {
   double created_at = 0;           // wall seconds
   std::vector<std::string> names;  // of the slots, by their option name=; else empty texts
   int external_seats = 0;
+  std::set<int> rollout_islands;
+  bool is_rl = false;
 };
 
 // kNotFound, kIo, kDamaged. None of it changes when a run is resumed.

@@ -5,6 +5,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/spec/gpu.h"
 
@@ -45,6 +46,16 @@ std::map<std::string, std::string_view> members_of(std::string_view object) {
   return out;
 }
 
+// The value of a flag in the text of a record's flags. Throws if its entry is damaged.
+std::string stored_flag(std::string_view flags, std::string_view name, const char* fallback) {
+  const std::string key = strf(R"("{}":)", name);  // Inside a text its quotes would be escaped.
+  const std::size_t at = flags.find(key);
+  return at == std::string_view::npos ? fallback
+                                      : parse_json<nlohmann::json>(value_at(flags, at + key.size()))
+                                            .at("text")
+                                            .get<std::string>();
+}
+
 }  // namespace
 
 Result<RunOutline> read_outline(const RunPaths& paths) {
@@ -55,16 +66,15 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
     out.created_at = parse_json<nlohmann::json>(members["created_at"]).get<double>();
     for (const nlohmann::json& island : parse_json<nlohmann::json>(members["islands"])) {
       const FleetSpec fleet = parse_fleet(island.at("slot").get<std::string>()).fleet;
+      if (text_in(member(island, "spec"), "role") == "rollout") {
+        out.rollout_islands.insert(static_cast<int>(out.names.size()));
+      }
       out.names.push_back(fleet.slots.empty() ? "" : fleet.slots.front().option("name"));
     }
-    // Inside a text its quotes would be escaped.
-    constexpr std::string_view kSeats = R"("external-learners":)";
-    if (const std::size_t at = members["flags"].find(kSeats); at != kSeats.npos) {
-      const std::string_view seats = value_at(members["flags"], at + kSeats.size());
-      const nlohmann::json count = parse_json<nlohmann::json>(
-          parse_json<nlohmann::json>(seats).at("text").get<std::string>());
-      out.external_seats = static_cast<int>(std::clamp<double>(count.get<double>(), 0, kSlotsMax));
-    }
+    const auto seats =
+        parse_json<nlohmann::json>(stored_flag(members["flags"], "external-learners", "0"));
+    out.external_seats = static_cast<int>(std::clamp<double>(seats.get<double>(), 0, kSlotsMax));
+    out.is_rl = stored_flag(members["flags"], "training-mode", "sft") == "rl";
   } catch (const nlohmann::json::exception& problem) {
     return fail(ErrorCode::kDamaged, problem.what(), paths.run_json().string(),
                 "the file is corrupt or truncated; restore it from a backup");

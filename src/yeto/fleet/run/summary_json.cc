@@ -6,6 +6,7 @@
 #include "yeto/base/json_output.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
@@ -20,7 +21,26 @@ struct Figures {
   Json prompt;
   std::optional<double> best;  // The lowest validation loss after the start.
   std::int64_t commits = 0;
+  // Of an RL run: the held-out rewards, the best of them after the start, and the finished rounds.
+  std::optional<double> reward_before, reward_after, reward_best;
+  Json best_round, rounds;
 };
+
+void take_rl_evaluation(const Json& json, Figures& out) {
+  const std::optional<double> reward = number_in(json, "reward");
+  const std::string when = text_in(json, "when");
+  if (when == "before") {
+    out.reward_before = out.reward_before ? out.reward_before : reward;
+    return;
+  }
+  if (when == "after") {
+    out.reward_after = reward;
+  }
+  if (reward > out.reward_best) {
+    out.reward_best = reward;
+    out.best_round = member(json, "version");
+  }
+}
 
 // One object of an island: a step, an evaluation or a sample.
 void take_metric(const Json& json, Figures& out) {
@@ -31,14 +51,17 @@ void take_metric(const Json& json, Figures& out) {
     if (const auto loss = json["loss"].get<double>(); when != "before") {
       out.best = std::min(out.best.value_or(loss), loss);
     }
+  } else if (event == "rl_eval") {
+    take_rl_evaluation(json, out);
   } else if (event == "sample") {
     out.sample[when] = json.contains("text") ? json["text"] : Json();
     if (json.contains("prompt")) {
       out.prompt = json["prompt"];
     }
   } else if (event.empty() && json.contains("step") && json.contains("ts")) {
+    out.rounds = json["step"];
     const double ts = json["ts"].get<double>();
-    const double begin = ts - json.value("step_s", 0.0);
+    const double begin = ts - number_in(json, "step_s").value_or(0);
     out.first_ts = std::min(out.first_ts.value_or(begin), begin);
     out.last_ts = std::max(out.last_ts.value_or(ts), ts);
   }
@@ -119,19 +142,26 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
   }
   // The tape repeats rounds that a restarted syncer did again; global_step counts each merge once.
   const std::int64_t commits = status.global_step.value_or(figures.commits);
-  const Json out = {{"schema", "yeto.summary/1"},
-                    {"name", record.name},
-                    {"run_id", record.run_id},
-                    {"heldout_loss_before", figures.eval["before"]},
-                    {"heldout_loss_after", figures.eval["after"]},
-                    {"heldout_loss_best", or_null(figures.best)},
-                    {"train_seconds", train_seconds},
-                    {"tokens", or_null(status.run_tokens)},
-                    {"commits", commits},
-                    {"islands", islands},
-                    {"prompt", figures.prompt},
-                    {"sample_before", figures.sample["before"]},
-                    {"sample_after", figures.sample["after"]}};
+  Json out = {{"schema", "yeto.summary/1"},
+              {"name", record.name},
+              {"run_id", record.run_id},
+              {"heldout_loss_before", figures.eval["before"]},
+              {"heldout_loss_after", figures.eval["after"]},
+              {"heldout_loss_best", or_null(figures.best)},
+              {"train_seconds", train_seconds},
+              {"tokens", or_null(status.run_tokens)},
+              {"commits", commits},
+              {"islands", islands},
+              {"prompt", figures.prompt},
+              {"sample_before", figures.sample["before"]},
+              {"sample_after", figures.sample["after"]}};
+  if (record.flags.text("training-mode") == "rl") {
+    out["rounds"] = figures.rounds;
+    out["heldout_reward_before"] = or_null(figures.reward_before);
+    out["heldout_reward_after"] = or_null(figures.reward_after);
+    out["heldout_reward_best"] = or_null(figures.reward_best);
+    out["heldout_reward_best_round"] = figures.best_round;
+  }
   return json_document(out);
 }
 

@@ -10,6 +10,7 @@
 
 #include "yeto/base/clock.h"
 #include "yeto/base/json_output.h"
+#include "yeto/fleet/run/outline.h"
 
 namespace yeto::fleet {
 namespace {
@@ -43,6 +44,11 @@ std::string log_line_json(const LogSource& source, std::string_view line) {
   out.pop_back();
   return out;
 }
+
+LogReader::LogReader(RunPaths paths, LogFilter filter)
+    : paths_(std::move(paths)),
+      filter_(std::move(filter)),
+      rollout_islands_(read_outline(paths_).value_or(RunOutline{}).rollout_islands) {}
 
 void LogReader::read(const Take& take) {
   if (filter_.controller) {
@@ -84,7 +90,8 @@ void LogReader::read_islands(const std::string& stream, const Take& take) {
     if (filter_.island.value_or(island) == island && filter_.attempt.value_or(attempt) == attempt &&
         filter_.node.value_or(node) == node) {
       const std::string label =
-          strf("{} a{}{}{}", island < 0 ? "head" : strf("island {}", island), attempt,
+          strf("{}{} a{}{}{}", rollout_islands_.contains(island) ? "rollout " : "",
+               island < 0 ? "head" : strf("island {}", island), attempt,
                node > 0 ? strf(" n{}", node) : "", stream == "learner" ? "" : " " + stream);
       read_file(path,
                 {label, stream, island < 0 ? std::nullopt : std::optional(island), attempt, node},

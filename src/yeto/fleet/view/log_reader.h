@@ -6,6 +6,7 @@
 #include <functional>
 #include <map>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 
@@ -25,7 +26,7 @@ struct LogFilter {
 };
 
 struct LogSource {
-  std::string label;   // "syncer", "island 0 a1"
+  std::string label;   // "syncer", "island 0 a1", "rollout island 1 a0"
   std::string stream;  // controller, syncer, learner or provision
   std::optional<int> island = {}, attempt = {}, node = {};
 };
@@ -34,8 +35,7 @@ class LogReader {
  public:
   using Take = std::function<void(const LogSource& source, std::string_view line)>;
 
-  LogReader(RunPaths paths, LogFilter filter)
-      : paths_(std::move(paths)), filter_(std::move(filter)) {}
+  LogReader(RunPaths paths, LogFilter filter);
   // Passes on the complete lines that are new, file by file, including files that have appeared.
   void read(const Take& take);
   // Passes on the last lines that lack their newline. Call it once, after the last read.
@@ -53,6 +53,7 @@ class LogReader {
 
   RunPaths paths_;
   LogFilter filter_;
+  std::set<int> rollout_islands_;
   std::map<std::filesystem::path, File> files_;
 };
 

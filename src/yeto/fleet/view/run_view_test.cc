@@ -224,6 +224,52 @@ TEST_F(RunViewTest, ProgressIsThatOfTheSlowestRunningIslandAndEndsAtOne) {
   EXPECT_EQ(view_.status().progress, 1);
 }
 
+constexpr std::string_view kRlRecord =
+    R"({"created_at":1,"flags":{"training-mode":{"text":"rl"}},"islands":[{"slot":"local:1xcpu"},)"
+    R"({"slot":"local:1xcpu","spec":{"role":"rollout"}}]})";
+
+TEST_F(RunViewTest, AnRlRunCountsRoundsAndSaysWhoWaits) {
+  append(run_.run_json(), kRlRecord);
+  EXPECT_EQ(view_.status().rl.value_or(RlStatus{}).round, std::nullopt);
+  append(
+      run_.metrics(0),
+      R"({"ts":1,"event":"rl_eval","when":"before","version":0,"reward":0.5,"pass_at_k":0.75,"k":4})"
+      "\n" +
+          std::string(5000, '\n') +
+          R"({"ts":2,"step":4,"loss":null,"rl":{"reward":0.25,"response_len":3,"policy_lag":1}})"
+          "\n"
+          R"({"ts":3,"event":"rl_eval","when":"during","version":4,"reward":0.9,"k":4})"
+          "\n"
+          R"({"ts":4,"event":"rl_state","round":3,"rounds":12,"waiting_for":"samples",)"
+          R"("buffer_groups":2,"ledger":{"trained":12,"stale":0},"workers":[)"
+          R"({"name":"one","alive":true,"version":3,"waiting_for":"a release","note":""},)"
+          R"({"name":"two","alive":false,"version":null,"note":"engine restarts"}]})"
+          "\n"
+          R"({"ts":5,"step":5,"rl":{"rew)");
+  const RunStatus status = view_.status();
+  EXPECT_EQ(status.global_step, 3);  // The trainer has gone back to a snapshot.
+  EXPECT_EQ(status.total_steps, 12);
+  EXPECT_EQ(status.loss, std::nullopt);
+  EXPECT_EQ(status.islands.at(1).role, "rollout");
+  EXPECT_EQ(
+      rl_status_text(status.rl.value_or(RlStatus{})),
+      "  round 3/12       reward 0.250, response length 3.0 tokens, policy lag 1.0\n"
+      "  held-out reward  0.500 before training (pass@4 0.750), 0.900 after round 4 (pass@4 -)\n"
+      "  buffer           2 groups ready, 12 trained\n"
+      "  trainer          is waiting for samples\n"
+      "  one              is waiting for a release (policy version 3)\n"
+      "  two              is not responding (policy version -); engine restarts\n");
+  EXPECT_TRUE(read_rl_status(run_, true).workers.empty());
+}
+
+TEST_F(RunViewTest, LogsNameRolloutIslands) {
+  append(run_.run_json(), kRlRecord);
+  append(run_.learner_log(0, 0), "trains\n");
+  append(run_.learner_log(1, 0), "generates\n");
+  LogReader logs = view_.logs({});
+  EXPECT_EQ(read(logs), (Lines{"island 0 a0|trains", "rollout island 1 a0|generates"}));
+}
+
 TEST_F(RunViewTest, ADamagedStateIsShownAsUnknown) {
   append(run_.state_json(), "{\"sta");
   const RunStatus status = view_.status();

@@ -60,6 +60,10 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
       out.islands.back().state = slot ? "PLANNED" : "OPEN";
     }
     out.islands[index].name = slot ? run->names[index] : "";
+    out.islands[index].role = run->rollout_islands.contains(seat) ? "rollout" : "trainer";
+  }
+  if (run->is_rl) {
+    out.rl = read_rl_status(paths, out.over);
   }
 }
 
@@ -128,6 +132,39 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
   }
 }
 
+OrderedJson evaluation_json(const std::optional<RlEvaluation>& score) {
+  if (!score) {
+    return {};
+  }
+  return {{"version", or_null(score->version)},
+          {"reward", or_null(score->reward)},
+          {"pass_at_k", or_null(score->pass_at_k)},
+          {"k", or_null(score->k)}};
+}
+
+OrderedJson rl_json(const RlStatus& rl) {
+  OrderedJson workers = OrderedJson::array();
+  for (const RlWorker& worker : rl.workers) {
+    workers.push_back({{"name", worker.name},
+                       {"alive", worker.alive},
+                       {"version", or_null(worker.version)},
+                       {"waiting_for", or_null(worker.waiting_for)},
+                       {"note", or_null(worker.note)}});
+  }
+  return {{"round", or_null(rl.round)},
+          {"rounds", or_null(rl.rounds)},
+          {"reward", or_null(rl.reward)},
+          {"response_len", or_null(rl.response_len)},
+          {"policy_lag", or_null(rl.policy_lag)},
+          {"buffer_groups", or_null(rl.buffer_groups)},
+          {"heldout_before", evaluation_json(rl.before)},
+          {"heldout_latest", evaluation_json(rl.latest)},
+          {"heldout_reward_best", or_null(rl.best_reward)},
+          {"waiting_for", or_null(rl.waiting_for)},
+          {"ledger", rl.ledger},
+          {"workers", workers}};
+}
+
 OrderedJson run_json(const RunStatus& run) {
   OrderedJson islands = OrderedJson::array();
   for (const IslandStatus& island : run.islands) {
@@ -141,25 +178,32 @@ OrderedJson run_json(const RunStatus& run) {
                        {"participation", or_null(island.participation)},
                        {"tokens", or_null(island.tokens)},
                        {"heartbeat_age_s", or_null(island.heartbeat_age_s)}});
+    if (run.rl) {
+      islands.back()["role"] = island.role;
+    }
   }
-  return {{"schema", "yeto.status/1"},
-          {"name", run.name},
-          {"run_id", or_null(run.run_id)},
-          {"state", run.state},
-          {"phase", or_null(run.phase)},
-          {"exit", or_null(run.exit)},
-          {"global_step", or_null(run.global_step)},
-          {"total_steps", or_null(run.total_steps)},
-          {"loss", or_null(run.loss)},
-          {"tokens_per_s", or_null(run.tokens_per_s)},
-          {"usd_per_h", or_null(run.usd_h)},
-          {"spent_usd", or_null(run.spent_usd)},
-          {"checked_at", utc_text(run.checked_at)},
-          {"age_s", or_null(run.age_s)},
-          {"islands", islands},
-          {"warnings", run.warnings},
-          {"progress", or_null(run.progress)},
-          {"eta_s", or_null(run.eta_s)}};
+  OrderedJson out = {{"schema", "yeto.status/1"},
+                     {"name", run.name},
+                     {"run_id", or_null(run.run_id)},
+                     {"state", run.state},
+                     {"phase", or_null(run.phase)},
+                     {"exit", or_null(run.exit)},
+                     {"global_step", or_null(run.global_step)},
+                     {"total_steps", or_null(run.total_steps)},
+                     {"loss", or_null(run.loss)},
+                     {"tokens_per_s", or_null(run.tokens_per_s)},
+                     {"usd_per_h", or_null(run.usd_h)},
+                     {"spent_usd", or_null(run.spent_usd)},
+                     {"checked_at", utc_text(run.checked_at)},
+                     {"age_s", or_null(run.age_s)},
+                     {"islands", islands},
+                     {"warnings", run.warnings},
+                     {"progress", or_null(run.progress)},
+                     {"eta_s", or_null(run.eta_s)}};
+  if (run.rl) {
+    out["rl"] = rl_json(*run.rl);
+  }
+  return out;
 }
 
 }  // namespace
@@ -178,6 +222,10 @@ RunStatus read_status(const RunPaths& paths) {
   fill_from_record(paths, out);
   fill_from_syncer(look, out);
   fill_from_metrics(look, out);
+  if (out.rl) {
+    out.global_step = out.rl->round;
+    out.total_steps = out.rl->rounds;
+  }
   if (look.far && !out.over && !look.controller_alive && !look.launching) {
     const double heard = last_heard(paths);
     out.tokens_per_s.reset();

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "yeto/fleet/run/run_paths.h"
+#include "yeto/fleet/view/rl_status.h"
 
 namespace yeto::fleet {
 
@@ -15,7 +16,8 @@ struct IslandStatus {
   int id = 0;
   std::string state;  // PLANNED, RUNNING, …
   std::string offer, name;
-  bool present = false;  // It has joined and has not ended.
+  std::string role = "trainer";  // or "rollout"
+  bool present = false;          // It has joined and has not ended.
   std::optional<std::int64_t> attempt, pid, version_lag, tokens;
   std::optional<double> participation, heartbeat_age_s;
 };
@@ -29,6 +31,7 @@ struct RunStatus {
   std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
   std::optional<double> progress, eta_s;  // From 0 to 1, and the seconds of training left.
   std::vector<IslandStatus> islands;
+  std::optional<RlStatus> rl;  // Only of an RL run, whose steps above are its rounds.
   double checked_at = 0;
   std::optional<double> age_s;
   std::vector<std::string> warnings;  // What could not be read or is out of date.

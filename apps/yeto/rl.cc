@@ -1,0 +1,78 @@
+// SPDX-License-Identifier: Apache-2.0
+// `yeto rl`: finds the run, and lets Python read its samples and policy releases.
+#include <string>
+#include <vector>
+
+#include "verbs.h"
+#include "yeto/base/format.h"
+#include "yeto/base/process.h"
+#include "yeto/base/words.h"
+#include "yeto/config/commands.h"
+
+namespace yeto::apps {
+namespace {
+
+// The flags that tell Python where the run keeps its data.
+Result<std::vector<std::string>> rl_run_flags(const std::string& name) {
+  YETO_ASSIGN(const fleet::RunPaths paths, open_registry().find(name));
+  YETO_ASSIGN(const fleet::RunRecord record, fleet::read_run_record(paths));
+  if (record.flags.text("training-mode") != "rl") {
+    return fail(ErrorCode::kConflict, strf("{} is not an RL run", record.name), paths.root.string(),
+                "yeto rl needs a run that was launched with --training-mode rl");
+  }
+  std::vector<std::string> out = {"--run-dir=" + paths.root.string(), "--run-id=" + record.run_id,
+                                  "--model=" + record.flags.text("model")};
+  if (record.flags.has("rl-store")) {
+    out.push_back("--store=" + record.flags.text("rl-store"));
+  }
+  if (record.flags.has("snapshot-store")) {
+    out.push_back("--snapshot-store=" + record.flags.text("snapshot-store"));
+  }
+  return out;
+}
+
+// Replaces this process by `python -m MODULE...`, with the flags of the line and those of its run.
+ops::Outcome<int> run_rl_python(const VerbLine& line, std::vector<std::string> words) {
+  if (!line.name.empty()) {
+    YETO_ASSIGN(const std::vector<std::string> run, rl_run_flags(line.name));
+    words.insert(words.end(), run.begin(), run.end());
+  }
+  for (const auto& [name, setting] : line.values.all()) {
+    if (setting.text != "false") {
+      words.push_back(strf("--{}={}", name, setting.text));
+    }
+  }
+  YETO_ASSIGN(const std::string python, find_python());
+  words.insert(words.begin(), {python, "-m"});
+  return become(std::move(words));
+}
+
+template <config::Verb verb>
+ops::Outcome<int> inspect_rl(const VerbLine& line) {
+  return run_rl_python(line, {"yeto.rl.commands", split(config::verb_name(verb), ' ').back()});
+}
+
+}  // namespace
+
+ops::Outcome<int> run_rl_export(const VerbLine& line) {
+  if (line.name.empty() != line.values.has("from")) {
+    return fail(ErrorCode::kUsage, "yeto rl export needs either the name of a run or --from", "",
+                "yeto rl export NAME --out DIR; yeto status lists the runs");
+  }
+  return run_rl_python(line, {"yeto.rl.export"});
+}
+
+int run_rl(int argc, char** argv) {
+  const std::string_view word = argc < 2 ? "--help" : argv[1];
+  if (word == "--help" || word == "-h") {
+    print_answer(config::rl_overview_text());
+    return 0;
+  }
+  return run_subcommand("rl", argc, argv,
+                        {{config::kRlLedger, inspect_rl<config::kRlLedger>},
+                         {config::kRlSamples, inspect_rl<config::kRlSamples>},
+                         {config::kRlReleases, inspect_rl<config::kRlReleases>},
+                         {config::kRlExport, run_rl_export}});
+}
+
+}  // namespace yeto::apps

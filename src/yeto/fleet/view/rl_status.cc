@@ -1,0 +1,156 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/view/rl_status.h"
+
+#include <algorithm>
+#include <fstream>
+
+#include "yeto/base/files.h"
+#include "yeto/base/json_output.h"
+#include "yeto/base/json_text.h"
+#include "yeto/base/words.h"
+#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/view/line_reader.h"
+#include "yeto/fleet/view/table.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr std::size_t kRlLinesMax = 4096;  // Read from each end of the metrics.
+
+std::optional<std::int64_t> count_in(const OrderedJson& json, const char* key) {
+  return whole_number<std::int64_t>(member(json, key));
+}
+
+// The newest or oldest object whose line contains `mark`, or null. Other lines are not parsed.
+template <class Lines>
+OrderedJson first_marked(Lines begin, Lines end, std::string_view mark) {
+  for (; begin != end; ++begin) {
+    if (begin->find(mark) != std::string::npos) {
+      if (OrderedJson json = try_parse_json<OrderedJson>(*begin); json.is_object()) {
+        return json;
+      }
+    }
+  }
+  return {};
+}
+
+std::optional<RlEvaluation> evaluation_of(const OrderedJson& json) {
+  if (text_in(json, "event") != "rl_eval") {
+    return std::nullopt;
+  }
+  return RlEvaluation{count_in(json, "version"), count_in(json, "k"), number_in(json, "reward"),
+                      number_in(json, "pass_at_k")};
+}
+
+std::optional<RlEvaluation> evaluation_before(const std::filesystem::path& metrics) {
+  std::ifstream in(metrics);
+  std::string line;
+  for (std::size_t i = 0; i < kRlLinesMax && std::getline(in, line); ++i) {
+    if (line.find(R"("rl_eval")") != std::string::npos) {
+      const auto json = try_parse_json<OrderedJson>(line);
+      return text_in(json, "when") == "before" ? evaluation_of(json) : std::nullopt;
+    }
+  }
+  return std::nullopt;
+}
+
+void take_rl_state(const OrderedJson& state, bool over, RlStatus& out) {
+  out.rounds = count_in(state, "rounds");
+  for (const auto& fate : member(state, "ledger").items()) {
+    if (const auto count = whole_number<std::int64_t>(fate.value())) {
+      out.ledger[fate.key()] = *count;
+    }
+  }
+  if (over) {
+    return;
+  }
+  out.waiting_for = text_in(state, "waiting_for");
+  for (const OrderedJson& worker : member(state, "workers")) {
+    out.workers.push_back({text_in(worker, "name"), text_in(worker, "waiting_for"),
+                           text_in(worker, "note"), member(worker, "alive") == true,
+                           count_in(worker, "version")});
+  }
+}
+
+std::string rl_figure(const std::optional<double>& value, int digits) {
+  return value ? strf("{:.{}f}", *value, digits) : "-";
+}
+std::string rl_figure(const std::optional<std::int64_t>& value) {
+  return value ? strf("{}", *value) : "-";
+}
+
+std::string evaluation_text(const RlEvaluation& score, const std::string& when) {
+  return strf("{} {} (pass@{} {})", rl_figure(score.reward, 3), when, rl_figure(score.k),
+              rl_figure(score.pass_at_k, 3));
+}
+
+std::string heldout_text(const RlStatus& status) {
+  std::string out = status.before ? evaluation_text(*status.before, "before training") : "";
+  if (status.latest && (!status.before || status.latest->version != status.before->version)) {
+    out += (out.empty() ? "" : ", ") +
+           evaluation_text(*status.latest, "after round " + rl_figure(status.latest->version));
+  }
+  return status.best_reward ? strf("{}, best {:.3f}", out, *status.best_reward) : out;
+}
+
+std::string worker_text(const RlWorker& worker) {
+  const std::string doing = !worker.alive                ? "is not responding"
+                            : worker.waiting_for.empty() ? "is generating"
+                                                         : "is waiting for " + worker.waiting_for;
+  return strf("{} (policy version {}){}{}", doing, rl_figure(worker.version),
+              worker.note.empty() ? "" : "; ", worker.note);
+}
+
+}  // namespace
+
+RlStatus read_rl_status(const RunPaths& paths, bool over) {
+  const std::vector<std::string> lines = split(last_lines(paths.metrics(0), kRlLinesMax), '\n');
+  const auto newest = [&](std::string_view mark) {
+    return first_marked(lines.rbegin(), lines.rend(), mark);
+  };
+  const OrderedJson step = newest(R"("rl":)");
+  const OrderedJson state = newest(R"("rl_state")");
+  const OrderedJson& figures = member(step, "rl");
+  RlStatus out;
+  // After a restart from a snapshot, the newer of the two lines has the lower round.
+  const bool state_is_newer = !state.is_null() && number_in(state, "ts") >= number_in(step, "ts");
+  out.round = state_is_newer ? count_in(state, "round") : count_in(step, "step");
+  out.buffer_groups = count_in(state_is_newer ? state : figures, "buffer_groups");
+  out.reward = number_in(figures, "reward");
+  out.response_len = number_in(figures, "response_len");
+  out.policy_lag = number_in(figures, "policy_lag");
+  out.before = evaluation_before(paths.metrics(0));
+  out.latest = evaluation_of(newest(R"("rl_eval")"));
+  take_rl_state(state, over, out);
+  if (const auto summary = read_text_file(paths.artifacts() / "summary.json")) {
+    out.best_reward = number_in(try_parse_json<OrderedJson>(*summary), "heldout_reward_best");
+  }
+  return out;
+}
+
+std::string rl_status_text(const RlStatus& status) {
+  Table rows = {
+      {strf("round {}/{}", rl_figure(status.round), rl_figure(status.rounds)),
+       strf("reward {}, response length {} tokens, policy lag {}", rl_figure(status.reward, 3),
+            rl_figure(status.response_len, 1), rl_figure(status.policy_lag, 1))}};
+  if (const std::string heldout = heldout_text(status); !heldout.empty()) {
+    rows.push_back({"held-out reward", heldout});
+  }
+  std::string buffer = rl_figure(status.buffer_groups) + " groups ready";
+  for (const char* fate : {"trained", "filtered", "stale", "duplicate", "failed", "invalid"}) {
+    if (const auto found = status.ledger.find(fate);
+        found != status.ledger.end() && found->second > 0) {
+      buffer += strf(", {} {}", found->second, fate);
+    }
+  }
+  rows.push_back({"buffer", buffer});
+  if (!status.waiting_for.empty()) {
+    rows.push_back({"trainer", "is waiting for " + status.waiting_for});
+  }
+  for (const RlWorker& worker : status.workers) {
+    rows.push_back({worker.name, worker_text(worker)});
+  }
+  return table_text(rows, "  ");
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,45 @@
+// SPDX-License-Identifier: Apache-2.0
+// What the trainer of an RL run last reported. An empty value is unknown. Thread-safe.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "yeto/fleet/run/run_paths.h"
+
+namespace yeto::fleet {
+
+// A score on the held-out prompts.
+struct RlEvaluation {
+  std::optional<std::int64_t> version, k;
+  std::optional<double> reward, pass_at_k;
+};
+
+// A rollout worker, as the trainer sees it.
+struct RlWorker {
+  std::string name, waiting_for, note;
+  bool alive = false;
+  std::optional<std::int64_t> version;
+};
+
+struct RlStatus {
+  std::optional<std::int64_t> round, rounds, buffer_groups;  // `round` counts finished rounds.
+  std::optional<double> reward, response_len, policy_lag;    // Means of the last round.
+  std::optional<RlEvaluation> before, latest;
+  std::optional<double> best_reward;  // On the held-out prompts; known once the run has delivered.
+  std::string waiting_for;            // Empty while the trainer trains.
+  std::map<std::string, std::int64_t> ledger;
+  std::vector<RlWorker> workers;
+};
+
+// Reads only the beginning and the end of the trainer's metrics. If the run is `over`, nobody waits
+// and there are no workers.
+RlStatus read_rl_status(const RunPaths& paths, bool over);
+
+// The lines that `yeto status NAME` adds for an RL run.
+std::string rl_status_text(const RlStatus& status);
+
+}  // namespace yeto::fleet
