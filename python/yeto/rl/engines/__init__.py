@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Rollout engines: servers that generate tokens, behind one `Engine`. See docs/rl/engines.md."""
+
+import asyncio
+import contextlib
+import resource
+import shlex
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder
+from yeto.learner.options import Options
+from yeto.rl.engines.environment import check_python, existing_python
+from yeto.rl.engines.hf import Hf
+from yeto.rl.engines.launcher import Launcher, arguments_of
+from yeto.rl.engines.pool import Limits, Pool
+from yeto.rl.engines.server import KEY_VARIABLE, Server
+from yeto.rl.engines.settings import ModelFacts, Settings, device_of, engine_name
+from yeto.rl.engines.sglang import Sglang
+from yeto.rl.engines.vllm import Vllm
+
+__all__ = ["Pool", "check_engine", "device_of", "engine_name", "open_engines"]
+
+ENGINES: dict[str, type[Server]] = {"hf": Hf, "sglang": Sglang, "vllm": Vllm}
+LIMITS = Limits()
+
+
+@contextlib.asynccontextmanager
+async def open_engines(
+    options: Options, base_folder: Path, scratch: Path, devices: Sequence[int], shares_devices: bool
+) -> AsyncIterator[Pool]:
+    """Starts the servers in the background; the first `activate` waits for them. `devices` are GPU
+    indices, or on CPU one entry per core. The servers' logs go to `scratch`."""
+    _check_flags(options)
+    base, scratch = base_folder.absolute(), scratch.absolute()
+    scratch.mkdir(parents=True, exist_ok=True)
+    places: list[tuple[Sequence[int], str | None]] = [((), u) for u in options.rollout_url or ()]
+    places = places or [(group, None) for group in _group_devices(options, devices)]
+    settings = Settings(options, base, ModelFacts.read(base), len(places), shares_devices)
+    kind = ENGINES[engine_name(options)]
+    launchers = [
+        Launcher(kind, settings, scratch / f"engine-{index}.log", group, url)
+        for index, (group, url) in enumerate(places)
+    ]
+    _allow_open_files(2 * settings.concurrency + 1024)  # Each response has a connection.
+    pool = Pool(launchers, scratch, LIMITS)
+    running = asyncio.create_task(pool.run())
+    try:
+        yield pool
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
+
+
+def check_engine(options: Options, base: BaseFolder, is_local: bool = True) -> list[str]:
+    """Refuses what cannot work, and returns lines for the plan. `is_local` says that the engines
+    will run on this machine."""
+    _check_flags(options)
+    name = engine_name(options)
+    kind = ENGINES[name]
+    shared = not (options.rl_rollout_gpus or options.rl_rollout_fleet)
+    settings = Settings(options, base.path, ModelFacts.read(base.path), 1, shared)
+    if options.rollout_url:
+        python, place = "python", f"already running at {', '.join(options.rollout_url)}"
+    elif found := existing_python(options):
+        if is_local:
+            check_python(found)
+        python, place = found, f"in the environment of {found}"
+    else:
+        python, place = "python", "in an environment that Yeto installs on first use"
+    command = shlex.join([python, *arguments_of(kind, settings, base.path, "PORT")])
+    lines = [f"engine: {name}, {place}", f"engine command: {command}"]
+    if settings.gets_adapters and not kind.serves_adapters(settings):
+        lines += [f"{name} cannot serve this adapter, so each version is merged into the model"]
+    return lines
+
+
+def _check_flags(options: Options) -> None:
+    name, on_cpu = engine_name(options), device_of(options) == "cpu"
+    if options.rollout_num_gpus_per_engine > 1 and (on_cpu or name == "hf"):
+        raise YetoError(
+            "E_CONFLICT",
+            "--rollout-num-gpus-per-engine needs GPUs and --rollout-engine sglang or vllm",
+            hint="remove the flag",
+        )
+    if options.rollout_memory_fraction and on_cpu:
+        raise YetoError(
+            "E_CONFLICT",
+            "--rollout-memory-fraction is a share of GPU memory, but the engine runs on CPUs",
+            hint="remove the flag; --rollout-concurrency limits the memory of responses",
+        )
+    for word in options.rollout_engine_arg or ():
+        flag = word.partition("=")[0].replace("_", "-")
+        if flag in ("--host", "--port", "--api-key", "--admin-api-key", *ENGINES[name].reserved):
+            raise YetoError(
+                "E_CONFLICT",
+                f"--rollout-engine-arg cannot set {flag}, because Yeto sets it",
+                hint="remove that argument",
+            )
+    if options.rollout_url and (options.rollout_python or options.rollout_engine_arg):
+        raise YetoError(
+            "E_CONFLICT",
+            "--rollout-url cannot be combined with --rollout-python or --rollout-engine-arg",
+            hint="those flags are for an engine that Yeto starts; remove them",
+        )
+    if not all(map(_is_plain_url, options.rollout_url or ())):
+        raise YetoError(
+            "E_TYPE",
+            "--rollout-url takes an HTTP URL without a password or query",
+            hint=f"for example http://127.0.0.1:30000; put the server's key into {KEY_VARIABLE}",
+        )
+
+
+def _is_plain_url(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        has_address = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
+    except ValueError:
+        return False
+    return bool(has_address) and "@" not in parts.netloc and not (parts.query or parts.fragment)
+
+
+def _group_devices(options: Options, devices: Sequence[int]) -> list[Sequence[int]]:
+    size = len(devices) if device_of(options) == "cpu" else options.rollout_num_gpus_per_engine
+    if not devices or len(devices) % size:
+        raise YetoError(
+            "E_CONFLICT",
+            f"{len(devices)} devices cannot be split into engines of {size}",
+            hint="choose a --rollout-num-gpus-per-engine that divides the number of rollout GPUs",
+        )
+    return [devices[first : first + size] for first in range(0, len(devices), size)]
+
+
+def _allow_open_files(count: int) -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if 0 <= soft < count:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (count if hard < 0 else min(count, hard), hard))

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The client of Yeto's own server on Transformers, which is in hf_server.py."""
+
+from collections.abc import AsyncGenerator, Sequence
+from dataclasses import asdict
+from pathlib import Path
+
+from yeto.rl.engines.server import Server, Tokens
+from yeto.rl.engines.settings import Settings, device_of
+from yeto.rl.ports import Sampling
+
+
+class Hf(Server):
+    reserved = ("--model", "--device")
+
+    @classmethod
+    def arguments(cls, settings: Settings, model: Path) -> list[str]:
+        words = ["-m", "yeto.rl.engines.hf_server", f"--model={model}"]
+        words += [f"--device={device_of(settings.options)}", f"--dtype={settings.dtype}"]
+        words += [f"--batch-size={settings.batch_size}"]
+        if not settings.on_cpu:
+            words += [f"--memory-fraction={settings.memory_fraction}"]
+        return words
+
+    @classmethod
+    def supports_lora(cls, settings: Settings) -> bool:
+        return True
+
+    async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
+        async for event in self._events("/generate", {"ids": ids, **asdict(sampling)}):
+            yield event["tokens"]
+
+    async def score(self, ids: Sequence[int]) -> list[float]:
+        return list(await self._post("/score", {"ids": ids}))
+
+    async def load(self, model: Path | None, adapter: Path | None) -> None:
+        body = {"model": model and str(model), "adapter": adapter and str(adapter)}
+        await self._post("/load", body)
+
+    async def sleep(self) -> None:
+        await self._post("/sleep")
+
+    async def wake(self) -> None:
+        await self._post("/wake")

@@ -1,0 +1,180 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Continuous batching for the `hf` server: requests join and leave between any two tokens.
+
+A row of a batch is a distinct token sequence, so the samples of a prompt share one row until they
+draw different tokens. Rows are padded on the left. A model that allows no padding gets one batch
+per prompt length.
+"""
+
+import random
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from torch.nn.functional import pad
+from transformers.generation.logits_process import TopKLogitsWarper, TopPLogitsWarper
+
+from yeto.rl.engines.hf_model import Model
+from yeto.rl.ports import Sampling
+
+
+@dataclass(eq=False)
+class Request:
+    ids: list[int]  # The prompt, and then the generated tokens.
+    sampling: Sampling
+    generated: int = 0
+    done: bool = False  # Any thread may set it to cancel the request.
+
+    def draw(self) -> float:
+        """A number in [0, 1) that depends only on the seed and the position, so that neither the
+        batch nor an interruption changes a response."""
+        seed = self.sampling.seed
+        return (random if seed is None else random.Random(f"{seed}:{len(self.ids)}")).random()
+
+
+@dataclass(frozen=True)
+class Token:
+    request: Request
+    id: int
+    logprob: float
+    is_last: bool
+
+
+@dataclass
+class _Batch:
+    """The cache holds all tokens of each row but the newest, in which its requests may differ."""
+
+    rows: list[list[Request]]
+    cache: Any
+    mask: torch.Tensor  # [rows, cached positions]
+
+    def branch(self) -> bool:
+        """Drops finished requests, and gives each newest token a row. False if none is left."""
+        rows: dict[tuple[int, int], list[Request]] = defaultdict(list)
+        for index, row in enumerate(self.rows):
+            for request in row:
+                if not request.done:
+                    rows[index, request.ids[-1]].append(request)
+        parents = [index for index, _ in rows]
+        if parents and parents != list(range(len(self.rows))):
+            kept = torch.tensor(parents, device=self.mask.device)
+            self.cache.reorder_cache(kept)
+            self.mask = self.mask[kept]
+            self.set_length(max(len(row[0].ids) for row in rows.values()) - 1)
+        self.rows = list(rows.values())
+        return bool(rows)
+
+    def set_length(self, length: int) -> None:
+        """Adds or removes padding."""
+        if more := length - self.mask.shape[1]:
+            self.mask = pad(self.mask, (more, 0))
+            for layer in self.cache.layers:
+                layer.keys = pad(layer.keys, (0, 0, more, 0))
+                layer.values = pad(layer.values, (0, 0, more, 0))
+
+    def join(self, other: "_Batch") -> None:
+        length = max(self.mask.shape[1], other.mask.shape[1])
+        self.set_length(length)
+        other.set_length(length)
+        self.rows += other.rows
+        self.mask = torch.cat([self.mask, other.mask])
+        for ours, theirs in zip(self.cache.layers, other.cache.layers, strict=True):
+            ours.keys = torch.cat([ours.keys, theirs.keys])
+            ours.values = torch.cat([ours.values, theirs.values])
+
+
+class Decoder:
+    """One thread makes all calls."""
+
+    def __init__(self, model: Model, batch_size: int, prefill_tokens: int) -> None:
+        self._model = model
+        self._batch_size = batch_size
+        self._prefill_tokens = prefill_tokens
+        self._waiting: list[Request] = []
+        self._batches: list[_Batch] = []
+
+    def clear(self) -> None:
+        self._waiting, self._batches = [], []
+
+    def step(self, new: Sequence[Request] = ()) -> list[Token]:
+        """One token for each running request, and for those that can start. Empty if idle."""
+        self._waiting += new
+        self._batches = [batch for batch in self._batches if batch.branch()]
+        tokens: list[Token] = []
+        for batch in self._batches:
+            newest = [row[0].ids[-1:] for row in batch.rows]
+            batch.mask = pad(batch.mask, (0, 1), value=1)
+            tokens += self._advance(batch, newest)
+        if rows := self._admit(self._batch_size - sum(not token.is_last for token in tokens)):
+            length = max(len(row[0].ids) for row in rows)
+            prompts = [[0] * (length - len(row[0].ids)) + row[0].ids for row in rows]
+            mask = [[0] * (length - len(row[0].ids)) + [1] * len(row[0].ids) for row in rows]
+            on_device = torch.tensor(mask, device=self._model.device)
+            batch = _Batch(rows, self._model.new_cache(), on_device)
+            tokens += self._advance(batch, prompts)
+            if self._batches and self._model.allows_padding:
+                self._batches[0].join(batch)
+            else:
+                self._batches.append(batch)
+        return tokens
+
+    def _admit(self, free: int) -> list[list[Request]]:
+        """Takes the oldest waiting requests that fit into one prefill, grouped by prompt."""
+        rows: dict[tuple[int, ...], list[Request]] = {}
+        left: list[Request] = []
+        longest = 0
+        for request in self._waiting:
+            if request.done:
+                continue
+            prompt = tuple(request.ids) if free > 0 else ()
+            length = max(longest, len(prompt))
+            fits = (len(rows) + 1) * length <= self._prefill_tokens
+            fits &= self._model.allows_padding or len(prompt) == longest
+            if free > 0 and (not rows or prompt in rows or fits):
+                rows.setdefault(prompt, []).append(request)
+                free, longest = free - 1, length
+            else:
+                left.append(request)
+        self._waiting = left
+        return list(rows.values())
+
+    def _advance(self, batch: _Batch, ids: list[list[int]]) -> list[Token]:
+        inputs = torch.tensor(ids, device=self._model.device)
+        logits = self._model.next_logits(inputs, batch.mask, batch.cache)
+        alike: dict[tuple[float, int, float], list[tuple[int, Request]]] = defaultdict(list)
+        for index, row in enumerate(batch.rows):
+            for request in row:
+                sampling = request.sampling
+                alike[sampling.temperature, sampling.top_k, sampling.top_p].append((index, request))
+        return [token for members in alike.values() for token in _sample(logits, members)]
+
+
+def _sample(logits: torch.Tensor, members: list[tuple[int, Request]]) -> list[Token]:
+    """Draws a token for requests with equal sampling settings, each from its row of the logits."""
+    sampling = members[0][1].sampling
+    scores = logits / sampling.temperature
+    if sampling.top_k:
+        scores = TopKLogitsWarper(sampling.top_k)(None, scores)
+    if sampling.top_p < 1:
+        scores = TopPLogitsWarper(sampling.top_p)(None, scores)
+    logprobs = scores.log_softmax(-1)
+    # Row r's cumulative distribution is moved to [r, r + 1], so that one search serves all rows.
+    cumulative = logprobs.exp().cumsum(-1, dtype=torch.float64)
+    totals = cumulative[:, -1:].clone()
+    if not totals.isfinite().all():
+        raise FloatingPointError("the model's logits are not finite")
+    cumulative.div_(totals).add_(torch.arange(len(totals), device=totals.device)[:, None])
+    draws = cumulative.new_tensor([row + request.draw() * (1 - 1e-9) for row, request in members])
+    places = torch.searchsorted(cumulative.flatten(), draws, right=True)
+    ids, chosen = (places % logits.shape[1]).tolist(), logprobs.flatten()[places].tolist()
+    tokens = []
+    for (_, request), token, logprob in zip(members, ids, chosen, strict=True):
+        request.ids.append(token)
+        request.generated += 1
+        limits = request.sampling
+        if is_last := token in limits.stop_ids or request.generated >= limits.max_tokens:
+            request.done = True
+        tokens.append(Token(request, token, logprob, is_last))
+    return tokens

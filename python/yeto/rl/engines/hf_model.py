@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The model of the `hf` server: Transformers with a LoRA adapter that is cheap to replace."""
+
+import gc
+import inspect
+import math
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import torch
+from safetensors.torch import load_file
+from torch.nn.functional import cross_entropy
+from transformers.cache_utils import DynamicCache, DynamicLayer, DynamicSlidingWindowLayer
+
+from yeto.errors import YetoError
+from yeto.learner.base import open_base, read_json
+from yeto.tasks.causal_lm.layers import in_text_model
+from yeto.tasks.causal_lm.pretrained import auto_class, load_config
+
+_SCORE_POSITIONS = 256  # Their log-probs are computed together, in float32.
+
+
+def _add_lora(a: torch.Tensor, b: torch.Tensor, _layer: Any, inputs: Any, out: Any) -> torch.Tensor:
+    """A forward hook. `a` is [in, rank], and `b` is [rank, out] with the adapter's scale."""
+    return torch.addmm(out.flatten(0, -2), inputs[0].flatten(0, -2) @ a, b).view(out.shape)
+
+
+class Model:
+    """One thread makes all calls. Any thread may read `progress`."""
+
+    def __init__(self, folder: Path, device: str, dtype: str, trust_code: bool = False) -> None:
+        self.device = torch.device(device)
+        self.progress = 0  # Counts computed layers, so that a long prefill is not taken for a hang.
+        self._dtype = getattr(torch, dtype)
+        self._trust_code = trust_code
+        self._hooks: list[Any] = []
+        self.load(folder)
+
+    def load(self, folder: Path) -> None:
+        """Replaces the whole model. Transformers knows how its files map to its parameters."""
+        self.set_adapter(None)
+        self._module: Any = None
+        gc.collect()
+        base = open_base(str(folder), fetch_weights=False, code=self._trust_code)
+        config = load_config(base)
+        capped = getattr(config.get_text_config(), "attn_logit_softcapping", None)
+        module, found = auto_class(config, base.tensors).from_pretrained(
+            folder,
+            dtype=self._dtype,
+            attn_implementation="eager" if capped else None,  # SDPA would ignore the cap.
+            use_safetensors=True,
+            use_kernels=False,
+            output_loading_info=True,
+            trust_remote_code=self._trust_code,
+        )
+        if missing := sorted(filter(in_text_model(module), found["missing_keys"])):
+            raise YetoError("E_MODEL", f"the weight {missing[0]} is missing", str(folder))
+        self._inputs = set(inspect.signature(module.forward).parameters)
+        names = [name for name in ("cache", "past_key_values") if name in self._inputs]
+        if not (names and module._supports_default_dynamic_cache()):
+            what = f"the hf engine does not support the cache of {config.model_type} models"
+            raise YetoError("E_MODEL", what, str(folder))
+        self._cache_name = names[0]
+        self._module = module.to(self.device).eval().requires_grad_(False)
+        self.vocabulary = int(module.get_input_embeddings().weight.shape[0])
+        layers = {type(layer) for layer in DynamicCache(config=config).layers}
+        # Only attention can mask padding. It would change a recurrent state.
+        attends = layers <= {DynamicLayer, DynamicSlidingWindowLayer}
+        self.allows_padding = attends and "position_ids" in self._inputs
+        for blocks in module.modules():
+            for block in blocks if isinstance(blocks, torch.nn.ModuleList) else ():
+                block.register_forward_hook(self._count_progress)
+
+    def set_adapter(self, folder: Path | None) -> None:
+        """Replaces the adapter, which is plain LoRA in PEFT's files. The base stays as it is."""
+        while self._hooks:
+            self._hooks.pop().remove()
+        if folder is None:
+            return
+        config = read_json(folder / "adapter_config.json")
+        tensors = load_file(folder / "adapter_model.safetensors")
+        layers = [name.removesuffix(".lora_A.weight") for name in tensors if ".lora_A." in name]
+        if len(tensors) != 2 * len(layers) or config.get("alpha_pattern"):
+            raise YetoError("E_MODEL", "the adapter is not plain LoRA", str(folder))
+        for name in layers:
+            a, b = tensors[f"{name}.lora_A.weight"], tensors[f"{name}.lora_B.weight"]
+            scale = config["lora_alpha"] / (
+                math.sqrt(len(a)) if config.get("use_rslora") else len(a)
+            )
+            a, b = (one.to(self.device, self._dtype, copy=True).t() for one in (a, b * scale))
+            layer = self._module.get_submodule(name.removeprefix("base_model.model."))
+            self._hooks.append(layer.register_forward_hook(partial(_add_lora, a, b)))
+
+    def sleep(self) -> None:
+        self.set_adapter(None)
+        self._module.to("cpu")
+        torch.cuda.empty_cache()
+
+    def wake(self) -> None:
+        self._module.to(self.device)
+
+    def new_cache(self) -> Any:
+        """With padding, sliding windows keep all their keys too, and the model's mask applies the
+        window. Then all layers have the same length, so that batches can be joined."""
+        return DynamicCache() if self.allows_padding else DynamicCache(config=self._module.config)
+
+    def next_logits(self, ids: torch.Tensor, mask: torch.Tensor, cache: Any) -> torch.Tensor:
+        """Adds ids [rows, new] to the cache, and returns float32 logits [rows, vocabulary]. `mask`
+        is [rows, cached + new], with zeros for the padding on the left."""
+        inputs = {"input_ids": ids, self._cache_name: cache, "use_cache": True}
+        if self.allows_padding:
+            inputs["attention_mask"] = mask
+        if "position_ids" in self._inputs:
+            inputs["position_ids"] = (mask.cumsum(1) - 1).clamp(min=0)[:, -ids.shape[1] :]
+        if "logits_to_keep" in self._inputs:
+            inputs["logits_to_keep"] = 1
+        return self._module(**inputs).logits[:, -1].float()
+
+    def score(self, ids: Sequence[int]) -> list[float]:
+        """The log-probs of ids[1:]."""
+        if len(ids) < 2:
+            return []
+        tokens = torch.tensor(ids, device=self.device)
+        logits = self._module(input_ids=tokens[None, :-1], use_cache=False).logits[0]
+        parts = zip(logits.split(_SCORE_POSITIONS), tokens[1:].split(_SCORE_POSITIONS), strict=True)
+        losses = [cross_entropy(part.float(), target, reduction="none") for part, target in parts]
+        return list((-torch.cat(losses)).tolist())
+
+    def _count_progress(self, *_: Any) -> None:
+        self.progress += 1

@@ -1,0 +1,192 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`python -m yeto.rl.engines.hf_server`: the HTTP server of the `hf` engine. hf.py is its client.
+
+The model runs in one worker thread, so the server answers while it computes. If the model raises
+during generation, the process exits, and the pool restarts it.
+"""
+
+import argparse
+import asyncio
+import gc
+import json
+import os
+import secrets
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, TypeVar
+
+import torch
+from aiohttp import web
+
+from yeto.errors import YetoError
+from yeto.rl.engines.hf_decoder import Decoder, Request, Token
+from yeto.rl.engines.hf_model import Model
+from yeto.rl.engines.server import KEY_VARIABLE
+from yeto.rl.ports import Sampling
+
+_T = TypeVar("_T")
+_GATHER_SECONDS = 0.01  # An idle server waits until no request has arrived for this long.
+_GATHER_ROUNDS = 10
+_PROGRESS_SECONDS = 3
+
+
+class Service:
+    def __init__(self, model: Model, decoder: Decoder, key: str) -> None:
+        self._model = model
+        self._decoder = decoder
+        self._authorization = f"Bearer {key}".encode()
+        self._worker = ThreadPoolExecutor(1)
+        self._arrived: list[Request] = []
+        self._has_arrivals = asyncio.Event()
+        self._outputs: dict[Request, asyncio.Queue[Token | None]] = {}
+
+    async def serve(self, host: str, port: int) -> None:
+        app = web.Application(middlewares=[self._authorize], client_max_size=1 << 26)
+        app.router.add_get("/health", self._health)
+        for handler in (self._generate, self._score, self._load, self._sleep, self._wake):
+            app.router.add_post(handler.__name__.replace("_", "/"), handler)
+        runner = web.AppRunner(app, handler_cancellation=True, access_log=None)
+        await runner.setup()
+        await web.TCPSite(runner, host, port, backlog=4096).start()
+        await self._decode()
+
+    async def _decode(self) -> None:
+        while await self._has_arrivals.wait():
+            for _ in range(_GATHER_ROUNDS):
+                self._has_arrivals.clear()
+                await asyncio.sleep(_GATHER_SECONDS)
+                if not self._has_arrivals.is_set():
+                    break
+            while True:
+                new, self._arrived = self._arrived, []
+                self._has_arrivals.clear()
+                tokens = await self._compute(self._decoder.step, new)
+                if not tokens:
+                    break
+                for token in tokens:
+                    if output := self._outputs.get(token.request):
+                        output.put_nowait(token)
+
+    async def _compute(self, function: Callable[..., _T], *arguments: Any) -> _T:
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(self._worker, torch.no_grad()(function), *arguments)
+
+    @web.middleware
+    async def _authorize(self, request: web.Request, handler: Any) -> Any:
+        given = request.headers.get("Authorization", "").encode(errors="replace")
+        if not secrets.compare_digest(given, self._authorization):
+            raise web.HTTPUnauthorized(text=f"the key differs from the server's {KEY_VARIABLE}")
+        try:
+            return await handler(request)
+        except YetoError as error:
+            raise web.HTTPInternalServerError(text=error.text()) from error
+
+    def _checked(self, ids: Any) -> list[int]:
+        size = self._model.vocabulary
+        if not (ids and all(isinstance(token, int) and 0 <= token < size for token in ids)):
+            raise web.HTTPBadRequest(text=f"token ids must be from 0 to {size - 1}")
+        return list(ids)
+
+    async def _health(self, _: web.Request) -> web.Response:
+        return web.Response()
+
+    async def _generate(self, http: web.Request) -> web.StreamResponse:
+        body = await http.json()
+        ids, sampling = self._checked(body.pop("ids")), Sampling(**body)
+        if not (sampling.temperature > 0 and 0 < sampling.top_p <= 1 and sampling.top_k >= 0):
+            raise web.HTTPBadRequest(text="temperature, top_p or top_k is out of range")
+        request = Request(ids, sampling)
+        output = self._outputs[request] = asyncio.Queue()
+        self._arrived.append(request)
+        self._has_arrivals.set()
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        try:
+            await response.prepare(http)
+            await self._send_tokens(output, response)
+        except ConnectionError:
+            pass  # The pool closes streams before each activation.
+        finally:
+            request.done = True
+            del self._outputs[request]
+        return response
+
+    async def _send_tokens(
+        self, output: asyncio.Queue[Token | None], response: web.StreamResponse
+    ) -> None:
+        while True:
+            progress = self._model.progress
+            try:
+                async with asyncio.timeout(_PROGRESS_SECONDS):
+                    token = await output.get()
+            except TimeoutError:
+                if self._model.progress != progress:
+                    await response.write(b'data: {"tokens": []}\n\n')
+                continue
+            if token is None:
+                return
+            event = json.dumps({"tokens": [[token.id, token.logprob]]})
+            await response.write(f"data: {event}\n\n".encode())
+            if token.is_last:
+                return
+
+    async def _score(self, http: web.Request) -> web.Response:
+        ids = self._checked((await http.json())["ids"])
+        return web.json_response(await self._compute(self._model.score, ids))
+
+    async def _drop_requests(self) -> None:
+        for request, output in self._outputs.items():
+            request.done = True
+            output.put_nowait(None)
+        await self._compute(self._decoder.clear)
+
+    async def _load(self, http: web.Request) -> web.Response:
+        body = await http.json()
+        await self._drop_requests()
+        if body["model"]:
+            await self._compute(self._model.load, Path(body["model"]))
+        await self._compute(self._model.set_adapter, body["adapter"] and Path(body["adapter"]))
+        return web.Response()
+
+    async def _sleep(self, _: web.Request) -> web.Response:
+        await self._drop_requests()
+        await self._compute(self._model.sleep)
+        return web.Response()
+
+    async def _wake(self, _: web.Request) -> web.Response:
+        await self._compute(self._model.wake)
+        return web.Response()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Yeto's rollout engine on Transformers.")
+    parser.add_argument("--model", type=Path, required=True)
+    parser.add_argument("--host", default="127.0.0.1")
+    parser.add_argument("--port", type=int, required=True)
+    parser.add_argument("--device", choices=["cpu", "cuda"], default="cpu")
+    parser.add_argument("--dtype", choices=["float32", "bfloat16", "float16"], default="float32")
+    parser.add_argument("--batch-size", type=int, default=64, help="responses at once")
+    parser.add_argument("--prefill-tokens", type=int, default=4096, help="prompt tokens per step")
+    parser.add_argument("--memory-fraction", type=float, help="share of the GPU's memory")
+    parser.add_argument("--trust-remote-code", action="store_true")
+    arguments = parser.parse_args()
+    if not (key := os.environ.get(KEY_VARIABLE)):
+        parser.error(f"set {KEY_VARIABLE} to the key that clients must send")
+    if arguments.memory_fraction:
+        torch.cuda.set_per_process_memory_fraction(arguments.memory_fraction)
+    gc.freeze()  # Collections need not visit the libraries' objects again.
+    try:
+        model = Model(
+            arguments.model, arguments.device, arguments.dtype, arguments.trust_remote_code
+        )
+    except YetoError as error:
+        sys.stderr.write(error.text())
+        return error.exit_code
+    service = Service(model, Decoder(model, arguments.batch_size, arguments.prefill_tokens), key)
+    asyncio.run(service.serve(arguments.host, arguments.port))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starts one server process on a free loopback port, and explains why one has failed."""
+
+import contextlib
+import os
+import re
+import secrets
+import socket
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from yeto.rl.engines.process import Child, start_child
+from yeto.rl.engines.server import KEY_VARIABLE, Server
+from yeto.rl.engines.settings import Settings
+
+# With the trainer's variables, a server would join its process group or could not sleep.
+_TRAINER_VARIABLES = re.compile(
+    r"((LOCAL|GROUP|ROLE)_)?(RANK|WORLD_SIZE)|MASTER_.*|TORCHELASTIC_.*|PYTORCH_(CUDA_)?ALLOC_CONF"
+)
+PORT_TAKEN = "address already in use"
+_HINTS = {
+    "out of memory|outofmemory|not enough memory|free memory|kv cache|signal 9": (
+        "if memory ran out, change --rollout-memory-fraction, lower --rollout-concurrency or "
+        "--rollout-max-response-len, or raise --rollout-num-gpus-per-engine"
+    ),
+    "no module named|importerror": (
+        "the engine's environment is incomplete; check --rollout-python, or remove that flag so "
+        "that Yeto installs the engine"
+    ),
+    "unrecognized arguments|error: argument": (
+        "check --rollout-engine-arg, and that the engine has the version that Yeto supports"
+    ),
+    "driver|no cuda gpus": "check nvidia-smi; the engine needs a driver for its version of CUDA",
+    "not supported|unsupported|does not support": "try another --rollout-engine for this model",
+}
+
+
+def hint_for(failure: str) -> str:
+    """What to do about a failure, given its description and the end of the server's log."""
+    found = (hint for pattern, hint in _HINTS.items() if re.search(pattern, failure, re.IGNORECASE))
+    return next(found, "read the engine's log, or try another --rollout-engine")
+
+
+def arguments_of(kind: type[Server], settings: Settings, model: Path, port: str) -> list[str]:
+    options = settings.options
+    words = [*kind.arguments(settings, model), "--host=127.0.0.1", f"--port={port}"]
+    words += ["--trust-remote-code"] if options.trust_remote_code else []
+    return [*words, *(options.rollout_engine_arg or ())]
+
+
+@dataclass(frozen=True)
+class Address:
+    url: str
+    key: str
+    child: Child | None = None  # None for a server that the user runs.
+
+
+@dataclass(frozen=True)
+class Launcher:
+    """The place of one server: its devices and log, or the URL of one that the user runs."""
+
+    kind: type[Server]
+    settings: Settings
+    log: Path
+    devices: Sequence[int] = ()
+    url: str | None = None
+
+    @contextlib.asynccontextmanager
+    async def start(self, python: str, model: Path) -> AsyncIterator[Address]:
+        if self.url:
+            yield Address(self.url, os.environ.get(KEY_VARIABLE, ""))
+            return
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = str(free.getsockname()[1])
+        key = secrets.token_hex(24)
+        command = [python, *arguments_of(self.kind, self.settings, model, port)]
+        async with start_child(command, self._variables(python, key), self.log) as child:
+            yield Address(f"http://127.0.0.1:{port}", key, child)
+
+    def _variables(self, python: str, key: str) -> dict[str, str]:
+        variables = {k: v for k, v in os.environ.items() if not _TRAINER_VARIABLES.fullmatch(k)}
+        variables.pop("PYTHONDONTWRITEBYTECODE", None)  # It would double the time of each start.
+        plugins = str(Path(__file__).parent / "plugins")
+        # Engines run tools of their environment, such as ninja.
+        for name, first in (("PYTHONPATH", plugins), ("PATH", os.path.dirname(python))):
+            variables[name] = os.pathsep.join(filter(None, [first, variables.get(name)]))
+        variables |= {KEY_VARIABLE: key, "HF_HUB_OFFLINE": "1", "PYTHONUNBUFFERED": "1"}
+        variables |= {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"}
+        if self.settings.on_cpu:
+            variables |= {"OMP_NUM_THREADS": str(len(self.devices)), "TORCHDYNAMO_DISABLE": "1"}
+        else:
+            visible = variables.get("CUDA_VISIBLE_DEVICES")
+            gpus = [visible.split(",")[i] if visible else str(i) for i in self.devices]
+            variables["CUDA_VISIBLE_DEVICES"] = ",".join(gpus)
+        return variables | self.kind.variables(self.settings, key)

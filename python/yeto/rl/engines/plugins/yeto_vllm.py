@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A vLLM worker extension that replaces the weights of a running model.
+
+This file runs in vLLM's environment, which does not have Yeto. vLLM imports it before it loads the
+model. It uses private names, so the lock file pins vLLM's version.
+"""
+
+import copy
+from typing import Any
+
+import torch
+from vllm.model_executor.layers import utils
+from vllm.model_executor.model_loader import get_model_loader
+
+
+def _keep_plain_weight(layer: Any, remove_weight: bool) -> None:
+    layer.cpu_linear = torch.nn.functional.linear
+
+
+# The CPU backend would repack each weight into a copy that no later load reaches.
+utils.dispatch_cpu_unquantized_gemm = _keep_plain_weight
+
+
+class WeightLoader:
+    def yeto_load(self: Any, folder: str) -> None:
+        """Copies a Transformers checkpoint into the parameters. vLLM's own `reload_weights`
+        reports success but leaves a tied output head at its old values."""
+        config = copy.copy(self.vllm_config.model_config)
+        config.model = folder
+        model = self.model_runner.get_model()
+        weights = get_model_loader(self.vllm_config.load_config).get_all_weights(config, model)
+        with torch.no_grad():
+            if config.is_moe or config.use_mla:  # Their kernels use rearranged weights.
+                self.model_runner.reload_weights(weights_iterator=weights)
+            else:
+                model.load_weights(weights)

@@ -1,0 +1,437 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `Engine` of an island: a pool of servers that are started, watched and restarted.
+
+Every response is streamed, so the pool always has its tokens. An activation, a sleep and the death
+of a server all do the same thing: they close the streams, and each request continues on the next
+server that is ready, with its tokens so far as part of the prompt. A stream thus belongs to one
+policy version, and no server keeps attention state from one version for the next.
+"""
+
+import asyncio
+import contextlib
+import math
+import shutil
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, NoReturn
+
+import aiohttp
+
+from yeto.errors import YetoError
+from yeto.learner.log import log
+from yeto.rl.engines.environment import find_python
+from yeto.rl.engines.launcher import PORT_TAKEN, Address, Launcher, hint_for
+from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
+from yeto.rl.engines.settings import ModelFacts, Settings, engine_name
+from yeto.rl.engines.weights import Weights, merge_adapter
+from yeto.rl.ports import Generation, Policy, Sampling
+from yeto.rl.samples import VersionSpan
+
+
+@dataclass(frozen=True)
+class Limits:
+    start_seconds: float = 1800
+    load_seconds: float = 900  # Also for the first token, before which engines compile kernels.
+    silence_seconds: float = 45  # A server that is silent for this long counts as hung.
+    restarts: int = 3  # Per server, within `restart_seconds`.
+    restart_seconds: float = 1800
+    retry_seconds: float = 0.2
+
+
+class _WrongWeights(ServerError):
+    pass
+
+
+class _ModelChanged(Exception):
+    """The servers must start again, because the policy has other tensors than their model."""
+
+
+@dataclass(eq=False)
+class _Slot:
+    """The state of one server, across its restarts."""
+
+    launcher: Launcher
+    name: str
+    state: str = "starting"  # Then "up"; "restarting", "down" (waits for the devices), "failed".
+    server: Server | None = None
+    serving: Weights | None = None  # Set while it takes requests.
+    asleep: bool = False
+    activations: int = 0  # Since its start.
+    streams: set[asyncio.Task[None]] = field(default_factory=set)
+    events: int = 0  # Received in streams since its start.
+    failure: ServerError | None = None  # Found by a request.
+
+    def close_streams(self) -> None:
+        self.serving = None
+        for stream in self.streams:
+            stream.cancel()
+
+
+@dataclass
+class _Response:
+    """The tokens of one request so far."""
+
+    prompt: list[int]
+    sampling: Sampling
+    ids: list[int] = field(default_factory=list)
+    logprobs: list[float] = field(default_factory=list)
+    versions: list[VersionSpan] = field(default_factory=list)
+
+    @property
+    def finish(self) -> str | None:
+        if self.ids and self.ids[-1] in self.sampling.stop_ids:
+            return "stop"
+        return "length" if len(self.ids) >= self.sampling.max_tokens else None
+
+    def add(self, tokens: Tokens, version: int) -> None:
+        for token, logprob in tokens:
+            if self.finish:
+                return
+            if not (isinstance(logprob, int | float) and math.isfinite(logprob)):
+                raise ServerError(f"returned the log-prob {logprob}")
+            continued = self.versions and self.versions[-1].version == version
+            begin = self.versions.pop().begin if continued else len(self.ids)
+            self.ids.append(token)
+            self.logprobs.append(logprob)
+            self.versions.append(VersionSpan(begin, len(self.ids), version))
+
+
+async def _first_of(*jobs: Coroutine[Any, Any, None]) -> None:
+    """Runs the jobs until one of them returns or raises, and cancels the others."""
+    tasks = [asyncio.create_task(job) for job in jobs]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        next(task for task in tasks if task.done()).result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _within(seconds: float, what: str, job: Awaitable[None]) -> None:
+    try:
+        async with asyncio.timeout(seconds):
+            await job
+    except TimeoutError:
+        raise ServerError(f"did not {what} within {seconds:g} s") from None
+
+
+class Pool:
+    """Implements `ports.Engine` while `run` is running. Once it has failed, every call raises."""
+
+    def __init__(self, launchers: Sequence[Launcher], scratch: Path, limits: Limits) -> None:
+        self._settings: Settings = launchers[0].settings
+        self._kind = launchers[0].kind
+        name = engine_name(self._settings.options)
+        self._slots = [_Slot(one, f"{name} engine {i}") for i, one in enumerate(launchers)]
+        self._scratch = scratch
+        self._limits = limits
+        self._model = self._settings.base  # What servers are started with.
+        self._weights: Weights | None = None
+        self._asleep = self._settings.sleeps  # At first, a shared GPU belongs to the trainer.
+        self._error: YetoError | None = None
+        self._changed = asyncio.Event()
+        self._control = asyncio.Lock()
+        self._merges = 0
+        self.concurrency = self._settings.concurrency
+
+    @property
+    def note(self) -> str:
+        """A short state for the status; empty if all is well."""
+        if self._error:
+            return self._error.what.splitlines()[0]
+        return ", ".join(f"{slot.name} {slot.state}" for slot in self._slots if slot.state != "up")
+
+    async def generate(self, ids: Sequence[int], sampling: Sampling) -> Generation:
+        context = self._settings.context
+        if not 0 < len(ids) < context:
+            raise YetoError(
+                "E_RANGE",
+                f"the engine continues sequences of 1 to {context - 1} tokens, not of {len(ids)}",
+                hint="the limit is --rollout-max-prompt-len plus --rollout-max-response-len, or "
+                "the context length of the model if that is less",
+            )
+        stop_ids = [int(token) for token in sampling.stop_ids]
+        most = min(sampling.max_tokens, context - len(ids))
+        sampling = replace(sampling, max_tokens=most, stop_ids=stop_ids)
+        response = _Response([int(token) for token in ids], sampling)
+        failed: list[Server | None] = []  # The servers of the failed attempts since the last token.
+        while not (finish := response.finish):
+            await self._until(lambda: any(slot.serving for slot in self._slots))
+            slot, before = self._choose(response.prompt), len(response.ids)
+            server = slot.server
+            try:
+                await self._attempt(slot, response)
+            except Refusal as error:
+                raise YetoError("E_PROTOCOL", f"{slot.name} {error}") from None
+            except ServerError as error:  # Once or twice, it may be only a closed connection.
+                failed = [*failed, server] if len(response.ids) == before else []
+                if failed.count(server) >= 3 and slot.server is server:
+                    slot.failure = error
+                    self._notify()
+                await asyncio.sleep(self._limits.retry_seconds)
+        return Generation(response.ids, response.logprobs, response.versions, finish)
+
+    async def activate(self, policy: Policy) -> None:
+        """Returns when a server has passed the probe, and no other has older weights. A server
+        that is being restarted loads the policy when it is up."""
+        async with self._control:
+            self._weights, self._asleep = await self._prepare(policy), False
+            for slot in self._slots:
+                slot.close_streams()
+            self._notify()
+            await self._until(
+                lambda: (
+                    any(slot.serving for slot in self._slots)
+                    and all(slot.serving or slot.state != "up" for slot in self._slots)
+                )
+            )
+            await asyncio.to_thread(shutil.rmtree, self._merged(self._merges - 1), True)
+
+    async def sleep(self) -> None:
+        async with self._control:
+            self._asleep = True
+            for slot in self._slots:
+                slot.close_streams()
+            self._notify()
+            if self._settings.sleeps:
+                idle = ("down", "failed")
+                await self._until(lambda: all(s.asleep or s.state in idle for s in self._slots))
+
+    async def run(self) -> None:
+        """Keeps the servers running until it is cancelled."""
+        options = self._settings.options
+        # Servers close idle connections after five seconds.
+        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=2)
+        unlimited = aiohttp.ClientTimeout()
+        try:
+            async with aiohttp.ClientSession(
+                connector=connector, timeout=unlimited, read_bufsize=1 << 24
+            ) as session:
+                python = "" if options.rollout_url else await find_python(options)
+                await _first_of(*(self._keep(slot, session, python) for slot in self._slots))
+        except YetoError as error:
+            self._error = error
+        except Exception as error:  # Callers must not wait for ever.
+            self._error = YetoError("E_INTERNAL", f"the engine pool failed: {error!r}")
+            self._error.__cause__ = error
+        finally:
+            self._error = self._error or YetoError("E_UNREACHABLE", "the engines were stopped")
+            self._notify()
+            for merge in (self._merges - 1, self._merges):
+                shutil.rmtree(self._merged(merge), ignore_errors=True)
+            shutil.rmtree(self._scratch / "model", ignore_errors=True)
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def _until(self, condition: Callable[[], object]) -> None:
+        while not (self._error or condition()):
+            await self._changed.wait()
+        if self._error:
+            raise self._error
+
+    # Requests
+
+    def _choose(self, prompt: list[int]) -> _Slot:
+        """Equal prompts go to one server, which shares their prefix, unless it is much busier."""
+        ready = [slot for slot in self._slots if slot.serving]
+        usual = ready[hash(tuple(prompt)) % len(ready)]
+        least = min(ready, key=lambda slot: len(slot.streams))
+        group = self._settings.options.n_samples_per_prompt
+        return usual if len(usual.streams) < len(least.streams) + group else least
+
+    async def _attempt(self, slot: _Slot, response: _Response) -> None:
+        """Streams tokens into the response until it is complete or the pool closes the stream."""
+        assert slot.server and slot.serving
+        server, version, before = slot.server, slot.serving.policy.version, len(response.ids)
+        sampling = replace(response.sampling, max_tokens=response.sampling.max_tokens - before)
+
+        async def receive() -> None:
+            stream = server.stream(response.prompt + response.ids, sampling)
+            async with contextlib.aclosing(stream):
+                async for tokens in stream:
+                    slot.events += 1
+                    response.add(tokens, version)
+            if len(response.ids) == before:
+                raise ServerError("ended a response without a token")
+
+        task = asyncio.create_task(receive())
+        slot.streams.add(task)
+        try:
+            await asyncio.wait([task])
+        finally:
+            task.cancel()
+            slot.streams.discard(task)
+        if not task.cancelled():
+            task.result()
+
+    # Weights
+
+    def _merged(self, merge: int) -> Path:
+        return self._scratch / f"merged-{merge}"
+
+    async def _prepare(self, policy: Policy) -> Weights:
+        """The slow part of an activation, during which the servers keep generating."""
+        folder = policy.folder.absolute()
+        if policy.is_adapter and self._kind.serves_adapters(self._settings):
+            return Weights(policy, None, folder)
+        if policy.is_adapter:
+            merged = self._merged(self._merges + 1)
+            await asyncio.to_thread(shutil.rmtree, merged, True)
+            await merge_adapter(self._settings, folder, merged)
+            folder, self._merges = merged, self._merges + 1
+        new, old = ModelFacts.read(folder), ModelFacts.read(self._model)
+        untied = new.tied is False and old.tied is not False and self._settings.options.untie
+        if untied or new.vocabulary != old.vocabulary:
+            # The policy's folder will be deleted, but a restart needs a model of this shape.
+            model = self._scratch / "model"
+            await asyncio.to_thread(shutil.copytree, folder, model, dirs_exist_ok=True)
+            self._model = model
+        return Weights(policy, folder, None)
+
+    async def _activate(self, server: Server, weights: Weights, restore_base: bool) -> None:
+        await server.load(weights.model or (self._model if restore_base else None), weights.adapter)
+        if (probe := weights.policy.probe) is None:
+            return
+        ids = [int(token) for token in probe.ids[: self._settings.context - 1]]
+        found, expected = await server.score(ids), probe.logprobs[: len(ids) - 1]
+        gaps = [abs(a - b) for a, b in zip(found, expected, strict=True)]
+        if not (gap := sum(gaps) / max(len(gaps), 1)) <= probe.tolerance:
+            raise _WrongWeights(
+                f"computes other log-probs than the trainer for policy version "
+                f"{weights.policy.version}: they differ by {gap:.3g} on average, and "
+                f"{probe.tolerance:.3g} is allowed"
+            )
+
+    # The life of a server
+
+    async def _keep(self, slot: _Slot, session: aiohttp.ClientSession, python: str) -> None:
+        """Starts the slot's server, and restarts it. Raises YetoError if the pool is beyond use."""
+        failures: list[float] = []
+        while True:
+            if self._settings.sleeps and self._asleep and not slot.launcher.url:
+                state, slot.state = slot.state, "down"
+                self._notify()
+                await self._until(lambda: not self._asleep)
+                slot.state = state
+            model = self._model
+            async with slot.launcher.start(python, model) as address:
+                slot.server = self._kind(self._settings, session, address.url, address.key)
+                try:
+                    await _first_of(self._exit_of(address), self._serve(slot, address, model))
+                except _ModelChanged:
+                    slot.state = "starting"
+                    continue
+                except ServerError as error:
+                    slot.close_streams()
+                    failure = await self._explain(slot, address, error)
+                    # Another start does not help a server that has never worked.
+                    hopeless = slot.state == "starting" and PORT_TAKEN not in failure.what.lower()
+                    hopeless |= isinstance(error, _WrongWeights) and not slot.activations
+                finally:
+                    slot.close_streams()
+                    slot.server, slot.failure, slot.asleep = None, None, False
+                    slot.activations = slot.events = 0
+            now = time.monotonic()
+            failures = [*(at for at in failures if now - at < self._limits.restart_seconds), now]
+            if hopeless:
+                raise failure
+            if len(failures) > self._limits.restarts:
+                await self._give_up(slot, failure)
+            slot.state = "restarting"
+            self._notify()
+            log.warning(f"restarting after a failure: {failure.what}")
+
+    async def _give_up(self, slot: _Slot, failure: YetoError) -> NoReturn:
+        slot.state = "failed"
+        self._notify()
+        what = f"after {self._limits.restarts} restarts, {failure.what}"
+        if any(other.state != "failed" for other in self._slots):
+            log.warning(f"continuing with the other engines: {what}")
+            await asyncio.Future()
+        raise YetoError(failure.code, what, failure.where, failure.hint)
+
+    async def _explain(self, slot: _Slot, address: Address, error: ServerError) -> YetoError:
+        what, where = f"{slot.name} {error}", address.url
+        if isinstance(error, _WrongWeights):
+            hint = "this engine may not support the model or its adapter; try --rollout-engine hf"
+            return YetoError("E_MODEL", what, hint=hint)
+        hint = (
+            "start it with the arguments that --dry-run shows, and set YETO_ENGINE_KEY to its key"
+        )
+        if child := address.child:
+            ended = await child.ended(self._limits.retry_seconds)
+            if child.process.returncode is not None:  # Connections break before an exit is seen.
+                what = f"{slot.name} {ended}"
+            what += f"; its log ends with:\n{tail}" if (tail := child.tail()) else ""
+            where, hint = str(child.log), hint_for(what)
+        return YetoError("E_SETUP", what.replace(address.key or "\0", "***"), where, hint)
+
+    async def _exit_of(self, address: Address) -> None:
+        raise ServerError(await (address.child.ended() if address.child else asyncio.Future()))
+
+    async def _serve(self, slot: _Slot, address: Address, model: Path) -> None:
+        """Uses a server from its start to its failure."""
+        server, limits = slot.server, self._limits
+        assert server
+
+        async def answer() -> None:
+            while True:
+                try:
+                    return await server.check_health()
+                except Refusal:
+                    raise
+                except ServerError:
+                    await asyncio.sleep(limits.retry_seconds)
+
+        seconds = limits.start_seconds if address.child else limits.silence_seconds
+        await _within(seconds, "answer", answer())
+        slot.state = "up"
+        log.info(f"{slot.name} is ready at {address.url}")
+        await _first_of(self._follow(slot, server, address, model), self._watch(slot, server))
+
+    async def _follow(self, slot: _Slot, server: Server, address: Address, model: Path) -> None:
+        """Brings the server to the state that the pool wants, whenever that changes."""
+        seconds, has_base = self._limits.load_seconds, True
+        while True:
+            weights = self._weights
+            if slot.failure:
+                raise slot.failure
+            if self._asleep and self._settings.sleeps and not slot.asleep:
+                await _within(seconds, "free its memory", server.sleep())
+                slot.asleep = True
+            elif self._asleep or weights is None or slot.serving is weights:
+                await self._changed.wait()
+                continue
+            elif address.child and model != self._model:
+                raise _ModelChanged
+            elif slot.asleep:
+                slot.asleep = False
+                await _within(seconds, "wake up", server.wake())
+            else:
+                await _within(seconds, "load", self._activate(server, weights, not has_base))
+                has_base = weights.model is None
+                slot.activations += 1
+                slot.serving = weights if weights is self._weights and not self._asleep else None
+            self._notify()
+
+    async def _watch(self, slot: _Slot, server: Server) -> None:
+        """Raises ServerError if the server does not answer, or has requests but sends nothing.
+        It counts checks instead of time, so a pause of this process is not taken for a hang."""
+        limits = self._limits
+        interval = limits.silence_seconds / 9
+        unanswered = silent = 0
+        while True:
+            events, waiting = slot.events, bool(slot.streams)
+            check = _within(interval, "answer", server.check_health())
+            error, _ = await asyncio.gather(check, asyncio.sleep(interval), return_exceptions=True)
+            unanswered = unanswered + 1 if error else 0
+            silent = silent + 1 if waiting and slot.events == events else 0
+            if unanswered >= 9:
+                raise ServerError(f"has not answered for {limits.silence_seconds:g} s")
+            if silent >= (9 if events else limits.load_seconds / interval):
+                raise ServerError(f"has generated nothing for {silent * interval:g} s")

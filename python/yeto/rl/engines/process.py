@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A child process that never outlives its parent, and takes its own children with it."""
+
+import asyncio
+import contextlib
+import os
+import signal
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+# Only the parent can write to the shell's input, so `read` returns when the parent is gone, even
+# after SIGKILL. The watcher then kills the process group, which the command's children are in.
+_GUARD = 'exec 3<&0; (read _ <&3; kill -KILL 0) & exec "$@" </dev/null 3<&-'
+_TAIL_LINES = 25
+
+
+@dataclass(frozen=True)
+class Child:
+    process: asyncio.subprocess.Process
+    log: Path
+    log_start: int
+
+    async def ended(self, seconds: float | None = None) -> str:
+        """Waits for the end of the process, and says how it ended."""
+        try:
+            code = await asyncio.wait_for(self.process.wait(), seconds)
+        except TimeoutError:
+            return f"did not finish within {seconds:g} s"
+        return f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
+
+    def tail(self) -> str:
+        """The last lines that this process wrote."""
+        with contextlib.suppress(OSError), open(self.log, "rb") as file:
+            file.seek(max(self.log_start, self.log.stat().st_size - 16384))
+            lines = file.read().decode(errors="replace").strip().splitlines()
+            return "\n".join(f"    {line[:400]}" for line in lines[-_TAIL_LINES:])
+        return ""
+
+
+@contextlib.asynccontextmanager
+async def start_child(
+    command: Sequence[str], variables: Mapping[str, str], log: Path
+) -> AsyncIterator[Child]:
+    """Runs the command with its output appended to `log`. Leaving kills all its processes."""
+    watched, held = os.pipe()
+    with open(watched, "rb") as stdin, open(held, "wb"), open(log, "ab") as output:
+        log_start = output.tell()
+        process = await asyncio.create_subprocess_exec(
+            *("/bin/sh", "-c", _GUARD, "yeto-engine", *command),
+            stdin=stdin,
+            stdout=output,
+            stderr=output,
+            env=variables,
+            start_new_session=True,
+        )
+        try:
+            yield Child(process, log, log_start)
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            await process.wait()

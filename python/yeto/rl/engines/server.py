@@ -1,0 +1,131 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the pool needs from a kind of engine: its command line, and a client for one server."""
+
+import contextlib
+import json
+import secrets
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from pathlib import Path
+from typing import Any, ClassVar
+
+import aiohttp
+
+from yeto.errors import first_line
+from yeto.rl.engines.settings import Settings
+from yeto.rl.ports import Sampling
+
+KEY_VARIABLE = "YETO_ENGINE_KEY"
+Tokens = list[tuple[int, float]]  # Ids with their log-probs.
+# vLLM and SGLang adapt the linear layers of these models under the names that PEFT uses.
+_LORA_MODELS = ("llama", "mistral", "qwen2", "qwen3", "gemma2")
+
+
+class ServerError(Exception):
+    """A server failed. The text continues a sentence whose subject is the server."""
+
+
+class Refusal(ServerError):
+    """The server works, but does not accept this request."""
+
+
+class Server(ABC):
+    """The pool calls `load`, `score`, `sleep` and `wake` one at a time, and only while it has no
+    stream open. The server may still be working on streams that the pool has closed."""
+
+    health_path: ClassVar[str] = "/health"
+    reserved: ClassVar[tuple[str, ...]] = ()  # Arguments that users may not override.
+
+    def __init__(self, settings: Settings, session: aiohttp.ClientSession, url: str, key: str):
+        self.settings = settings
+        self.adapter: str | None = None  # The name of the loaded adapter.
+        self._session = session
+        self._url = url.rstrip("/")
+        self._headers = {"Authorization": f"Bearer {key}"} if key else {}
+
+    @classmethod
+    @abstractmethod
+    def arguments(cls, settings: Settings, model: Path) -> list[str]:
+        """The arguments of the Python interpreter, without --host and --port."""
+
+    @classmethod
+    def variables(cls, settings: Settings, key: str) -> dict[str, str]:
+        return {}
+
+    @classmethod
+    def supports_lora(cls, settings: Settings) -> bool:
+        """Whether it serves this run's adapter, if that is plain LoRA."""
+        options = settings.options
+        usual = options.lora_targets in ("auto", "all-linear", "attention")
+        return usual and settings.model.kind in _LORA_MODELS and options.lora_r <= 512
+
+    @classmethod
+    def serves_adapters(cls, settings: Settings) -> bool:
+        """If not, the run's adapters are merged into the base model first."""
+        options = settings.options
+        plain = not (options.dora or options.train_modules) and options.base_quantization == "none"
+        return settings.gets_adapters and plain and cls.supports_lora(settings)
+
+    @abstractmethod
+    def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
+        """Yields new tokens as they are generated. An empty list is a sign of progress."""
+
+    @abstractmethod
+    async def score(self, ids: Sequence[int]) -> list[float]:
+        """The log-probs of ids[1:] at temperature 1."""
+
+    @abstractmethod
+    async def load(self, model: Path | None, adapter: Path | None) -> None:
+        """Drops all requests, cached prefixes and the old adapter, and loads what is given."""
+
+    @abstractmethod
+    async def sleep(self) -> None: ...
+
+    @abstractmethod
+    async def wake(self) -> None: ...
+
+    async def check_health(self) -> None:
+        async with self._request("GET", self.health_path, None) as response:
+            await response.read()
+
+    def _name_adapter(self) -> str:
+        """Versions repeat after a rollback, so names are random."""
+        self.adapter = f"yeto-{secrets.token_hex(8)}"
+        return self.adapter
+
+    async def _post(self, path: str, body: object = None) -> Any:
+        """The answer, if it is JSON."""
+        async with self._request("POST", path, body or {}) as response:
+            text = await response.text()
+            is_json = response.content_type == "application/json"
+            answer = json.loads(text) if is_json and text else None
+        if isinstance(answer, dict) and answer.get("success") is False:
+            raise ServerError(f"reported a failure of {path}: {text[:500]}")
+        return answer
+
+    async def _events(self, path: str, body: object) -> AsyncGenerator[Any, None]:
+        """The JSON values of a stream of server-sent events."""
+        async with self._request("POST", path, body) as response:
+            async for line in response.content:
+                if line.startswith(b"data: {"):
+                    event = json.loads(line[6:])
+                    if error := event.get("error"):
+                        kind = Refusal if error.get("code") == 400 else ServerError
+                        raise kind(f"answered {path} with: {str(error.get('message'))[:500]}")
+                    yield event
+
+    @contextlib.asynccontextmanager
+    async def _request(
+        self, method: str, path: str, body: object
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        try:
+            async with self._session.request(
+                method, self._url + path, json=body, headers=self._headers, allow_redirects=False
+            ) as response:
+                if response.status != 200:
+                    kind = Refusal if 400 <= response.status < 500 else ServerError
+                    text = (await response.text(errors="replace"))[:500]
+                    raise kind(f"answered {path} with status {response.status}: {text}")
+                yield response
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            raise ServerError(f"did not answer {path}: {first_line(error)}") from error

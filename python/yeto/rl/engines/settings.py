@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What an island's servers are started with, derived from the flags without importing PyTorch."""
+
+import subprocess
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+from yeto.learner.base import read_json
+from yeto.learner.options import Options
+
+_DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
+_EXPERTS = ("num_experts", "num_local_experts", "n_routed_experts", "moe_num_experts")
+
+
+@cache
+def _gpu_capabilities() -> list[float]:
+    """The CUDA compute capability of each GPU of this machine."""
+    query = ["nvidia-smi", "--query-gpu=compute_cap", "--format=csv,noheader"]
+    try:
+        answer = subprocess.run(query, capture_output=True, text=True, timeout=60, check=True)
+        return [float(word) for word in answer.stdout.split()]
+    except (OSError, ValueError, subprocess.SubprocessError):
+        return []
+
+
+def device_of(options: Options) -> str:
+    """Returns "cpu" or "cuda"."""
+    if options.device != "auto":
+        return str(options.device)
+    return "cuda" if _gpu_capabilities() else "cpu"
+
+
+def engine_name(options: Options) -> str:
+    if options.rollout_engine != "auto":
+        return str(options.rollout_engine)
+    return "hf" if device_of(options) == "cpu" else "sglang"
+
+
+@dataclass(frozen=True)
+class ModelFacts:
+    """The parts of config.json that decide how a model is served."""
+
+    kind: str
+    positions: int | None
+    vocabulary: int | None
+    tied: bool | None
+    has_experts: bool
+
+    @staticmethod
+    def read(folder: Path) -> "ModelFacts":
+        whole = read_json(folder / "config.json")
+        config = whole | (whole.get("text_config") or {})
+        return ModelFacts(
+            kind=whole.get("model_type", ""),
+            positions=config.get("max_position_embeddings") or config.get("n_positions"),
+            vocabulary=config.get("vocab_size"),
+            tied=config.get("tie_word_embeddings"),
+            has_experts=any(config.get(name) for name in _EXPERTS),
+        )
+
+
+@dataclass(frozen=True)
+class Settings:
+    options: Options
+    base: Path
+    model: ModelFacts
+    servers: int = 1
+    shares_devices: bool = False
+
+    @property
+    def on_cpu(self) -> bool:
+        return device_of(self.options) == "cpu"
+
+    @property
+    def dtype(self) -> str:
+        """The precision that the trainer computes in."""
+        if self.options.dtype != "auto":
+            return _DTYPES[self.options.dtype]
+        if self.on_cpu:
+            return "float32"
+        return "bfloat16" if min(_gpu_capabilities(), default=8) >= 8 else "float16"
+
+    @property
+    def context(self) -> int:
+        """The longest sequence, with its prompt."""
+        wanted = int(self.options.rollout_max_prompt_len + self.options.rollout_max_response_len)
+        return min(wanted, self.model.positions or wanted)
+
+    @property
+    def concurrency(self) -> int:
+        """The responses that all servers together generate at once."""
+        each = 64 if self.on_cpu or engine_name(self.options) == "hf" else 256
+        automatic = max(each * self.servers, self.options.n_samples_per_prompt)
+        return int(self.options.rollout_concurrency or automatic)
+
+    @property
+    def batch_size(self) -> int:
+        return -(-self.concurrency // self.servers)
+
+    @property
+    def sleeps(self) -> bool:
+        """Whether the servers give their memory to the trainer between rounds."""
+        return self.shares_devices and not self.on_cpu
+
+    @property
+    def memory_fraction(self) -> float:
+        return float(self.options.rollout_memory_fraction or (0.4 if self.sleeps else 0.85))
+
+    @property
+    def gets_adapters(self) -> bool:
+        options = self.options
+        return options.tuning == "lora" and options.rl_release_format in ("auto", "adapter")

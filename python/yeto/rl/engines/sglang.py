@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""SGLang's server, which plugins/yeto_sglang.py starts."""
+
+from collections.abc import AsyncGenerator, Sequence
+from pathlib import Path
+
+from yeto.rl.engines.server import Server, Tokens
+from yeto.rl.engines.settings import Settings
+from yeto.rl.ports import Sampling
+
+_CONTEXT_MARGIN = 8  # SGLang keeps the last few positions of its context for itself.
+
+
+class Sglang(Server):
+    health_path = "/model_info"  # /health generates a token, and takes at least a second.
+    reserved = (
+        "--model-path",
+        "--tp-size",
+        "--tensor-parallel-size",
+        "--sampling-defaults",
+        "--preferred-sampling-params",
+    )
+
+    @classmethod
+    def arguments(cls, settings: Settings, model: Path) -> list[str]:
+        options, context = settings.options, settings.context + _CONTEXT_MARGIN
+        words = ["-m", "yeto_sglang", f"--model-path={model}", f"--dtype={settings.dtype}"]
+        words += [f"--tokenizer-path={settings.base}", "--skip-tokenizer-init"]
+        words += [f"--context-length={context}", f"--max-running-requests={settings.batch_size}"]
+        words += ["--sampling-defaults=openai", "--grammar-backend=none", "--sleep-on-idle"]
+        words += ["--incremental-streaming-output", "--skip-server-warmup", "--log-level=warning"]
+        if options.rollout_top_p < 1 or options.rollout_top_k:
+            # Tokens that tie with the last of the top k are kept too.
+            kept = 2 * options.rollout_top_k + 256 if options.rollout_top_k else None
+            words += [f"--sampling-mask-max-tokens={kept or settings.model.vocabulary}"]
+        if settings.on_cpu:
+            words += ["--device=cpu", "--attention-backend=torch_native"]
+            words += ["--disable-overlap-schedule", "--chunked-prefill-size=512"]
+            words += [f"--max-total-tokens={max(16384, 2 * context)}"]
+        else:
+            words += [f"--tp-size={options.rollout_num_gpus_per_engine}"]
+            words += [f"--mem-fraction-static={settings.memory_fraction}"]
+        if settings.sleeps:
+            words += ["--enable-memory-saver", "--enable-weights-cpu-backup"]
+        if cls.serves_adapters(settings):
+            words += ["--enable-lora", f"--max-lora-rank={options.lora_r}", "--lora-strict-loading"]
+            words += ["--max-loras-per-batch=2", "--lora-target-modules", "qkv_proj", "o_proj"]
+            words += ["gate_up_proj", "down_proj"] if options.lora_targets != "attention" else []
+            words += ["--lora-backend=torch_native"] if settings.on_cpu else []
+        return words
+
+    @classmethod
+    def variables(cls, settings: Settings, key: str) -> dict[str, str]:
+        variables = {
+            "SGLANG_ALLOW_OVERWRITE_LONGER_CONTEXT_LEN": "1",  # For the margin, which stays unused.
+            "SGLANG_RETURN_ORIGINAL_LOGPROB": "0",
+        }
+        return variables | ({"SGLANG_USE_CPU_ENGINE": "1"} if settings.on_cpu else {})
+
+    @classmethod
+    def supports_lora(cls, settings: Settings) -> bool:
+        return super().supports_lora(settings) and not settings.options.rslora
+
+    async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
+        parameters = {
+            "max_new_tokens": sampling.max_tokens,
+            "stop_token_ids": sampling.stop_ids,
+            "no_stop_trim": True,
+            "temperature": sampling.temperature,
+            "top_p": sampling.top_p,
+            "top_k": sampling.top_k or -1,
+            "sampling_seed": None if sampling.seed is None else sampling.seed % 2**63,
+        }
+        # SGLang's ordinary log-probs are those before truncation.
+        truncated = sampling.top_p < 1 or sampling.top_k > 0
+        body = {"input_ids": ids, "sampling_params": parameters, "lora_path": self.adapter}
+        flags = {"stream": True, "return_logprob": True, "return_sampling_mask": truncated}
+        seen = 0
+        async for event in self._events("/generate", body | flags):
+            meta = event["meta_info"]
+            if new := meta["completion_tokens"] - seen:
+                seen += new
+                logprobs, tokens, _ = zip(*meta["output_token_logprobs"][-new:], strict=True)
+                if truncated:
+                    logprobs = meta["output_token_sampling_logprobs"][-new:]
+                yield list(zip(tokens, logprobs, strict=True))
+
+    async def score(self, ids: Sequence[int]) -> list[float]:
+        body = {"input_ids": ids, "sampling_params": {"max_new_tokens": 1}}
+        flags = {"return_logprob": True, "logprob_start_len": 0, "lora_path": self.adapter}
+        answer = await self._post("/generate", body | flags)
+        return [entry[0] for entry in answer["meta_info"]["input_token_logprobs"][1:]]
+
+    async def load(self, model: Path | None, adapter: Path | None) -> None:
+        await self._post("/pause_generation", {"mode": "abort"})
+        await self._post("/flush_cache?timeout=30")
+        if self.adapter:
+            await self._post("/unload_lora_adapter", {"lora_name": self.adapter})
+            self.adapter = None
+        if model:
+            await self._post("/update_weights_from_disk", {"model_path": str(model)})
+        if adapter:
+            body = {"lora_name": self._name_adapter(), "lora_path": str(adapter)}
+            await self._post("/load_lora_adapter", body)
+        await self._post("/continue_generation")
+
+    async def sleep(self) -> None:
+        await self._post("/pause_generation", {"mode": "abort"})
+        await self._post("/flush_cache?timeout=30")
+        await self._post("/release_memory_occupation")
+
+    async def wake(self) -> None:
+        await self._post("/resume_memory_occupation")

@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""vLLM's server. Whole models are loaded by the worker extension in plugins/yeto_vllm.py."""
+
+import random
+from collections.abc import AsyncGenerator, Sequence
+from pathlib import Path
+
+from yeto.rl.engines.server import Server, Tokens
+from yeto.rl.engines.settings import Settings
+from yeto.rl.ports import Sampling
+
+_GENERATE = "/inference/v1/generate"
+_LORA_RANKS = (8, 16, 32, 64, 128, 256, 320, 512)
+
+
+class Vllm(Server):
+    reserved = (
+        "--model",
+        "--tensor-parallel-size",
+        "--logprobs-mode",
+        "--generation-config",
+        "--override-generation-config",
+        "--worker-extension-cls",
+    )
+
+    @classmethod
+    def arguments(cls, settings: Settings, model: Path) -> list[str]:
+        options = settings.options
+        words = ["-m", "vllm.entrypoints.openai.api_server", f"--model={model}"]
+        words += [f"--tokenizer={settings.base}", f"--dtype={settings.dtype}"]
+        words += [f"--max-model-len={settings.context}", f"--max-num-seqs={settings.batch_size}"]
+        words += ["--enable-scale-out", "--worker-extension-cls=yeto_vllm.WeightLoader"]
+        words += ["--logprobs-mode=processed_logprobs", "--generation-config=vllm"]
+        words += ["--disable-uvicorn-access-log", "--disable-log-stats"]
+        if settings.on_cpu:
+            words += ["--enforce-eager", "--kv-cache-memory-bytes=1G"]
+            words += [f"--max-num-batched-tokens={max(512, settings.batch_size)}"]
+            words += ["--gpu-memory-utilization=0.1"]  # On CPU, a share of the host's memory.
+        else:
+            words += [f"--tensor-parallel-size={options.rollout_num_gpus_per_engine}"]
+            words += [f"--gpu-memory-utilization={settings.memory_fraction}"]
+        if settings.sleeps:
+            words += ["--enable-sleep-mode"]
+        if cls.serves_adapters(settings):
+            rank = next(rank for rank in _LORA_RANKS if rank >= options.lora_r)
+            words += ["--enable-lora", f"--max-lora-rank={rank}"]
+        return words
+
+    @classmethod
+    def variables(cls, settings: Settings, key: str) -> dict[str, str]:
+        variables = {
+            "VLLM_API_KEY": key,
+            "VLLM_SERVER_DEV_MODE": "1",  # Enables the routes for pausing and loading.
+            "VLLM_ALLOW_RUNTIME_LORA_UPDATING": "1",
+            "VLLM_HOST_IP": "127.0.0.1",
+            "VLLM_NO_USAGE_STATS": "1",
+        }
+        if settings.on_cpu:
+            variables["VLLM_CPU_OMP_THREADS_BIND"] = "nobind"
+            variables["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
+        return variables
+
+    async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
+        # A continued request with its old seed would repeat the noise of its first tokens.
+        seed = sampling.seed
+        if seed is not None:
+            seed = random.Random(f"{seed}:{len(ids)}").getrandbits(63)
+        parameters = {
+            "max_tokens": sampling.max_tokens,
+            "stop_token_ids": sampling.stop_ids,
+            "ignore_eos": True,
+            "temperature": sampling.temperature,
+            "top_p": sampling.top_p,
+            "top_k": sampling.top_k,
+            "seed": seed,
+            "logprobs": 0,
+            "detokenize": False,
+        }
+        body = {"token_ids": ids, "sampling_params": parameters, "model": self.adapter}
+        async for event in self._events(_GENERATE, body | {"stream": True}):
+            for choice in event["choices"]:
+                tokens = choice["logprobs"]["content"] if choice["token_ids"] else []
+                yield [(token["token_id"], token["logprob"]) for token in tokens]
+
+    async def score(self, ids: Sequence[int]) -> list[float]:
+        parameters = {"max_tokens": 1, "prompt_logprobs": 0, "detokenize": False}
+        body = {"token_ids": ids, "sampling_params": parameters, "model": self.adapter}
+        scores = (await self._post(_GENERATE, body))["prompt_logprobs"]
+        return [scores[at][str(ids[at])]["logprob"] for at in range(1, len(ids))]
+
+    async def load(self, model: Path | None, adapter: Path | None) -> None:
+        await self._post("/pause?mode=abort&clear_cache=true")
+        if self.adapter:
+            await self._post("/v1/unload_lora_adapter", {"lora_name": self.adapter})
+            self.adapter = None
+        if model:
+            await self._post("/collective_rpc", {"method": "yeto_load", "args": [str(model)]})
+        if adapter:
+            body = {"lora_name": self._name_adapter(), "lora_path": str(adapter)}
+            await self._post("/v1/load_lora_adapter", body)
+        await self._post("/resume")
+
+    async def sleep(self) -> None:
+        await self._post("/sleep?level=1&mode=abort")  # Level 1 keeps the weights in host memory.
+
+    async def wake(self) -> None:
+        await self._post("/wake_up")
