@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// data/build as yeto._core.data.build: from the flags about data to their token cache.
+// data/build as yeto._core.data.build: from the flags about data to their token cache, or to the
+// prompts of an RL run.
 #include <nanobind/nanobind.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
@@ -10,10 +11,15 @@
 #include <utility>
 #include <vector>
 
+#include "arrays.h"
 #include "bindings.h"
 #include "yeto/base/clock.h"
 #include "yeto/data/build/build.h"
+#include "yeto/data/build/prompt_table.h"
 #include "yeto/data/build/report.h"
+#include "yeto/data/plan/mixing.h"
+#include "yeto/data/plan/order.h"
+#include "yeto/data/rows/json_tree.h"
 
 namespace nb = nanobind;
 
@@ -73,10 +79,102 @@ T or_build_error(Result<T> result, const nb::module_& module) {
   return std::move(*result);
 }
 
+nb::dict fetched_file(const data::SourceFile& file) {
+  nb::dict out;
+  out["name"] = file.name;
+  out["bytes"] = file.bytes;
+  out["etag"] = file.tag.empty() ? nb::none() : nb::cast(file.tag);
+  out["sha256"] = hex(file.digest);
+  return out;
+}
+
+nb::dict prompt_source(const data::Source& source, std::uint64_t rows) {
+  nb::list files;
+  for (const data::SourceFile& file : source.files) {
+    if (source.kind == data::SourceKind::kHub || source.kind == data::SourceKind::kObject) {
+      files.append(fetched_file(file));
+    }
+  }
+  nb::dict out;
+  out["source"] = nb::steal(PyUnicode_DecodeFSDefault(source.word.text.c_str()));
+  out["format"] = std::string(data::format_name(source.word.format));
+  out["revision"] = source.revision.empty() ? nb::none() : nb::cast(source.revision);
+  out["digest"] = hex(source.digest);
+  out["files"] = files.size() == 0 ? nb::none() : nb::object(files);
+  out["held_out"] = source.word.held_out;
+  out["weight"] = source.word.weight ? nb::cast(*source.word.weight) : nb::none();
+  out["repeat"] = source.word.repeat;
+  out["rows"] = rows;
+  return out;
+}
+
+nb::dict read_prompts(const data::FlagTexts& flags, int fd, const nb::module_& module) {
+  const data::BuildRecipe recipe = or_build_error(data::recipe_of(flags), module);
+  const data::BuildSettings settings = or_build_error(data::settings_of(flags), module);
+  const auto read = [&] {
+    const nb::gil_scoped_release free;
+    return data::read_prompt_table(recipe, settings, fd, signalled);
+  };
+  data::PromptTable table = or_build_error(read(), module);
+  nb::list sources;
+  for (std::size_t i = 0; i < table.sources.size(); ++i) {
+    sources.append(prompt_source(table.sources[i], table.source_rows[i]));
+  }
+  nb::list columns;
+  for (const std::string& name : table.columns) {
+    columns.append(data::plain_text(name));
+  }
+  nb::list mappings;
+  for (const data::ColumnMapping& mapping : recipe.rows.columns) {
+    mappings.append(nb::make_tuple(mapping.field, data::plain_text(mapping.column)));
+  }
+  const std::string report = table.report.text(3);
+  nb::dict out;
+  out["sources"] = sources;
+  out["columns"] = columns;
+  out["mappings"] = mappings;
+  out["offsets"] = array_of(std::move(table.offsets));
+  out["row_keys"] = array_of(std::move(table.row_keys));
+  out["prompt_keys"] = array_of(std::move(table.prompt_keys));
+  out["rows_read"] = table.report.read();
+  out["report"] = nb::steal(PyUnicode_DecodeFSDefault(report.c_str()));
+  out["template_args"] = recipe.template_args;
+  return out;
+}
+
+void bind_prompts(nb::module_& module) {
+  module.def(
+      "read_prompts",
+      [module](const nb::dict& recipe, int fd) {
+        return read_prompts(flags_of(recipe), fd, module);
+      },
+      nb::arg("recipe"), nb::arg("fd"));
+  module.def(
+      "shuffled",
+      [](std::uint64_t count, std::uint64_t position, std::uint64_t seed, std::uint32_t source) {
+        if (count == 0) {
+          throw nb::index_error("there is nothing to shuffle");
+        }
+        const auto epoch = static_cast<std::uint32_t>(position / count);
+        return data::Permutation(count, {seed, source, epoch})[position % count];
+      },
+      nb::arg("count"), nb::arg("position"), nb::arg("seed"), nb::arg("source") = 0);
+  nb::class_<data::Mixing>(module, "Mixing")
+      .def("__init__",
+           [module](data::Mixing* self, const std::vector<double>& weights) {
+             new (self) data::Mixing(or_build_error(data::Mixing::make(weights), module));
+           })
+      .def("draw", [](data::Mixing& self, std::uint64_t number) {
+        const data::Mixing::Draw draw = self.draw(number);
+        return nb::make_tuple(draw.source, draw.before);
+      });
+}
+
 }  // namespace
 
 void bind_data_build(nb::module_& module) {
   nb::module_ data = nb::cast<nb::module_>(module.attr("data"));
+  bind_prompts(data);
   data.def(
       "build",
       [data](const nb::dict& recipe) {

@@ -209,3 +209,20 @@ class Plan:
 
         `positions` False: only the counters, for an island whose positions are leased anew.
         """
+
+def read_prompts(recipe: dict[str, Any], fd: int) -> dict[str, Any]:
+    """Copies the rows of an RL run into the file `fd`; see data/build/prompt_table.h.
+
+    {"sources", "columns", "mappings": [(field, column)], "offsets", "row_keys", "prompt_keys",
+    "rows_read", "report": the unreadable rows, "template_args": JSON}. Raises `DataError`.
+    """
+
+def shuffled(count: int, position: int, seed: int, source: int = 0) -> int:
+    """The index below `count` at a position. Each epoch of `count` positions has its own order."""
+
+class Mixing:
+    """Chooses sources in proportion to their weights."""
+
+    def __init__(self, weights: list[float]) -> None: ...
+    def draw(self, number: int) -> tuple[int, int]:
+        """The source of this draw, and how many earlier draws it had."""

@@ -7,6 +7,7 @@
 #include "yeto/data/rows/detect.h"
 #include "yeto/data/rows/normaliser.h"
 #include "yeto/data/rows/parsed_rows.h"
+#include "yeto/data/rows/raw_rows.h"
 
 namespace yeto::data {
 namespace {
@@ -49,6 +50,16 @@ class Stream final : public RowStream {
     return done_ + (rows_ == nullptr ? 0 : rows_->bytes_read());
   }
   std::uint64_t bytes_total() const override { return bytes_of(sources_.size()); }
+
+  Result<RuleReport> visit_raw(const RowVisitor& visit) {
+    for (;;) {
+      YETO_ASSIGN(const bool more, next_parsed());
+      if (!more) {
+        return report_;
+      }
+      YETO_TRY(visit(rows_->row(), rows_->place()));
+    }
+  }
 
  private:
   // A mapping that no row has a column for is a typing error.
@@ -123,14 +134,25 @@ class Stream final : public RowStream {
   std::uint64_t done_ = 0;       // bytes of the sources before this one
 };
 
-}  // namespace
-
-Result<std::unique_ptr<RowStream>> RowStream::open(const RowsRecipe& recipe,
-                                                   const std::vector<Source>& sources) {
+Status check_row_limit(const RowsRecipe& recipe) {
   if (recipe.row_bytes_max == 0 || recipe.row_bytes_max > kRowBytesLimit) {
     return fail(ErrorCode::kRange, strf("--max-row-bytes {} is out of range", recipe.row_bytes_max),
                 "", strf("from 1 to {}", kRowBytesLimit));
   }
+  return Unit{};
+}
+
+}  // namespace
+
+Result<RuleReport> visit_raw_rows(const RowsRecipe& recipe, const std::vector<Source>& sources,
+                                  const RowVisitor& visit) {
+  YETO_TRY(check_row_limit(recipe));
+  return Stream(recipe, sources, {}).visit_raw(visit);
+}
+
+Result<std::unique_ptr<RowStream>> RowStream::open(const RowsRecipe& recipe,
+                                                   const std::vector<Source>& sources) {
+  YETO_TRY(check_row_limit(recipe));
   std::vector<RowFormat> formats;
   for (std::size_t i = 0; i < sources.size(); ++i) {
     YETO_ASSIGN(const RowFormat format,

@@ -1,0 +1,332 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The prompts of a run. Rows wait in a temporary file, and are tokenized when they are used."""
+
+import hashlib
+import json
+import os
+import re
+import sys
+import tempfile
+import weakref
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from yeto._core import data
+from yeto.errors import YetoError
+from yeto.json_text import parse_json
+from yeto.learner.base import BaseFolder
+from yeto.learner.dataset import Dataset
+from yeto.learner.options import Options
+from yeto.rl.chat import ChatTokenizer, message_text, refuse_media
+from yeto.rl.samples import Message, Prompt
+
+# Launch has checked all rows, so an island checks only these before it starts.
+ROWS_CHECKED_AT_START = 10_000
+_LISTED = 5
+_CHARS_PER_TOKEN_MAX = 256  # A longer text is too long without being tokenized.
+_REDRAWS_MAX = 100_000
+_ROLES = ("system", "developer", "user", "assistant", "tool", "ipython")
+_MESSAGES_AS_TEXT = re.compile(r"""\s*\[\s*\{\s*["'](role|content)["']\s*:""")
+# The column that each field of --data-columns becomes; the data engine finds the prompt itself.
+_MAPPED = {"output": "answer", "completion": "answer"} | {
+    name: name for name in ("system", "tools", "chat_template_kwargs")
+}
+
+
+class _TooLong(YetoError):
+    pass
+
+
+class Prompts:
+    """The same flags give the same prompt at each position on every island. Thread-safe.
+
+    Raises YetoError for prompts that cannot be used: among all rows with `options.check`,
+    otherwise among the first ones, and from `at` for the rest."""
+
+    def __init__(self, options: Options, base: BaseFolder) -> None:
+        self._options = options
+        self._multi_turn = bool(options.rl_env or options.custom_agent_function_path)
+        self._set_limit(base)
+        os.environ.setdefault("YETO_PYTHON", sys.executable)  # It reads Parquet and CSV files.
+        self._file = tempfile.TemporaryFile()
+        weakref.finalize(self, self._file.close)
+        try:
+            self._table = table = data.read_prompts(options.recipe, self._file.fileno())
+            weights = [one["weight"] for one in table["sources"] if one["weight"]]
+            self._mixing = data.Mixing(weights) if weights else None
+        except data.DataError as error:
+            raise YetoError(error.code, error.what, error.where, error.hint) from None
+        self._read_mappings()
+        path = options.recipe.get("chat_template")
+        self.chat = ChatTokenizer(
+            base.path,
+            Path(path).read_text(encoding="utf-8") if path else None,
+            json.loads(table["template_args"]),
+            "allow_special_tokens" in options.recipe,
+        )
+        train, heldout = self._split()
+        self._digest = hashlib.sha256(table["row_keys"][train].tobytes()).hexdigest()
+        too_long = self._check(
+            [*(train if options.check else train[:ROWS_CHECKED_AT_START]), *heldout]
+        )
+        self._notes.append((len(too_long), f"dropped as longer than {self._limit} tokens"))
+        train, heldout = (rows[~np.isin(rows, too_long)] for rows in (train, heldout))
+        self.heldout = [self._prompt(row) for row in heldout]
+        ends = np.cumsum([source["rows"] for source in table["sources"]])
+        parts = zip(np.split(train, np.searchsorted(train, ends)), table["sources"], strict=False)
+        self._sources = [(rows, one["repeat"]) for rows, one in parts if not one["held_out"]]
+        if not len(self) or (self._mixing and not all(len(rows) for rows, _ in self._sources)):
+            raise YetoError(
+                "E_DATA",
+                f"no prompt is left to train on{' in one of the sources' * bool(len(self))}",
+                self._removed(),
+                "hold out fewer rows, or raise the length limits; equal prompts are all held out "
+                "together, and with an agent or environment equal rows are",
+            )
+
+    def __len__(self) -> int:
+        """The positions of one epoch."""
+        return sum(len(rows) * repeat for rows, repeat in self._sources)
+
+    def at(self, position: int) -> Prompt:
+        """The prompt at a position of the shuffled order, which is new in each epoch."""
+        for redraw in range(_REDRAWS_MAX):
+            try:
+                return self._prompt(self._row_at(position, redraw))
+            except _TooLong:  # It is one of the rows that were not checked at the start.
+                if self._options.overlong != "drop":
+                    raise
+        raise YetoError("E_DATA", "nearly all prompts are too long", hint=self._length_hint)
+
+    def digests(self) -> dict[str, str]:
+        """What identifies the data, by its names in snapshots."""
+        mixture = [[one["weight"], one["repeat"]] for one in self._table["sources"]]
+        limit = self._limit if self._options.overlong == "drop" else None
+        return {
+            "tokenizer": self.chat.tokenizer.digest,
+            "template_sha256": self.chat.template_digest,
+            "data": self._digest,
+            "mixture": json.dumps({"sources": mixture, "drop_above": limit}),
+        }
+
+    def sources(self) -> list[dict[str, Any]]:
+        """The manifest's `data` list."""
+        found = [source | {"format": "prompts"} for source in self._table["sources"]]
+        return Dataset(None, {"sources": found}, {"recipe": {"sources": found}}).sources()
+
+    def describe(self) -> list[str]:
+        """Lines for the plan and the log."""
+        row = self._row_at(0, 0)
+        first, column = self.at(0), json.loads(self._read(row))[1]
+        form = "rendered with the chat template"
+        if isinstance(first.content, str):
+            form = "plain text"
+            form += " (--rl-prompt-format chat applies the chat template)" * self.chat.has_template
+        return [
+            *self._table["report"].splitlines(),
+            f"prompts: {len(self):,} per epoch from {self._table['rows_read']:,} rows; "
+            f"{self._removed() or 'none held out'}",
+            f"first prompt: {first.place}, column `{column}`: {len(first.ids)} tokens, {form}",
+        ]
+
+    def _removed(self) -> str:
+        return ", ".join(f"{count:,} {why}" for count, why in self._notes if count)
+
+    def _set_limit(self, base: BaseFolder) -> None:
+        config = base.config.get("text_config") or base.config
+        self.context: int | None = config.get("max_position_embeddings", config.get("n_positions"))
+        self._limit = self._options.rollout_max_prompt_len
+        self._limit_name, fix = "--rollout-max-prompt-len", "raise --rollout-max-prompt-len"
+        response = self._options.rollout_max_response_len
+        if self.context and self.context - response < self._limit:
+            self._limit, fix = self.context - response, "lower --rollout-max-response-len"
+            self._limit_name = f"the model's context of {self.context} minus {response} to respond"
+        if self._limit < 1:
+            what = f"a response of {response} tokens leaves no space for the prompt"
+            raise YetoError("E_RANGE", what, f"the model's context is {self.context} tokens", fix)
+        self._length_hint = f"{fix}, or pass --overlong drop to skip long prompts"
+
+    def _read_mappings(self) -> None:
+        mappings, columns = self._table["mappings"], self._table["columns"]
+        for source in self._table["sources"]:
+            if source["format"] != "auto":
+                what = "format= does not apply to prompts"
+                raise YetoError("E_CONFLICT", what, source["source"], "remove this option")
+        for field, column in mappings:
+            where = f"--data-columns {field}={column}"
+            if field not in (*_MAPPED, "prompt", "messages", "ignore"):
+                hint = f"use one of: prompt, {', '.join(_MAPPED)}, ignore"
+                raise YetoError("E_CONFLICT", f"prompts have no field `{field}`", where, hint)
+            if column not in columns:
+                hint = f"the columns are: {', '.join(columns[:30])}"
+                raise YetoError("E_DATA", f"no row has the column `{column}`", where, hint)
+        self._renamed = {_MAPPED[field]: name for field, name in mappings if field in _MAPPED}
+        self._ignored = {"prompt", *(name for field, name in mappings if field == "ignore")}
+        # The names in `Prompt.columns`. As in `datasets`, a row that lacks one has None there.
+        self.columns = [name for name in [*columns, *self._renamed] if name not in self._ignored]
+
+    def _split(self) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
+        """The training rows in reading order, and those that are evaluated. As in SFT, a row's
+        content decides its side, and the smallest keys are held out."""
+        recipe, table = self._options.recipe, self._table
+        # An environment may make different tasks of one prompt, by the other columns.
+        keys = table["row_keys" if self._multi_turn else "prompt_keys"]
+        count = sum(source["rows"] for source in table["sources"] if not source["held_out"])
+        rows = np.arange(count)
+        if (dedup := recipe.get("dedup", "off")) != "off":
+            rows = np.sort(np.unique(table[f"{dedup}_keys"][:count], return_index=True)[1])
+        start = count if "val_data" in recipe else 0
+        held, first = np.unique(keys[start:], return_index=True)
+        if "val_data" not in recipe:
+            below = int((held < float(recipe.get("val_fraction", 0)) * 2.0**64).sum())
+            held = held[: max(below, int(recipe.get("val_rows", 0)))]
+        if not len(held) and float(recipe.get("val_fraction", 0)):
+            what = f"--val-fraction {recipe['val_fraction']} holds out none of the {count} rows"
+            raise YetoError("E_DATA", what, hint="raise it, or use --val-rows N")
+        train = rows[~np.isin(keys[rows], held)]
+        evaluated = start + first[: min(len(held), self._options.eval_rows)]
+        self._notes = [
+            (len(keys) - count or len(rows) - len(train), f"held out ({len(evaluated)} evaluated)"),
+            (start and len(rows) - len(train), "not trained because --val-data has them too"),
+            (count - len(rows), "duplicates dropped"),
+        ]
+        return train, evaluated
+
+    def _check(self, rows: Iterable[int]) -> list[int]:
+        """Returns the rows that --overlong drop skips, and refuses all other faulty ones."""
+        too_long: list[int] = []
+        faults: list[YetoError] = []
+        count = checked = 0
+        drop = self._options.overlong == "drop" and "strict" not in self._options.recipe
+        for row in rows:
+            checked += 1
+            try:
+                self._prompt(row, need_ids=False)
+            except YetoError as error:
+                if error.code != "E_DATA":
+                    raise
+                if drop and isinstance(error, _TooLong):
+                    too_long.append(row)
+                elif (count := count + 1) <= _LISTED:
+                    faults.append(error)
+        if faults:
+            lines = [f"{fault.where}: {fault.what}" for fault in faults]
+            raise YetoError(
+                "E_DATA",
+                f"{count:,} of {checked:,} prompts cannot be used",
+                "\n    ".join(lines + [f"and {count - _LISTED:,} more"] * (count > _LISTED)),
+                "; ".join(dict.fromkeys(fault.hint for fault in faults if fault.hint)),
+            )
+        return too_long
+
+    def _row_at(self, position: int, redraw: int) -> int:
+        seed = (self._options.seed + (redraw << 32)) % 2**64
+        if self._mixing:
+            source, before = self._mixing.draw(position)
+            rows = self._sources[source][0]
+            return int(rows[data.shuffled(len(rows), before, seed, source)])
+        visit = data.shuffled(len(self), position, seed)
+        for rows, repeat in self._sources:
+            if visit < len(rows) * repeat:
+                break
+            visit -= len(rows) * repeat
+        return int(rows[visit % len(rows)])
+
+    def _read(self, row: int) -> bytes:
+        begin, end = self._table["offsets"][row : row + 2].tolist()
+        return os.pread(self._file.fileno(), end - begin, begin)
+
+    def _prompt(self, row: int, need_ids: bool = True) -> Prompt:
+        place = f"row {row}"
+        try:
+            place, name, fields = json.loads(self._read(row))
+            if not name:
+                raise YetoError(
+                    "E_DATA",
+                    f"the row has no prompt; its columns are {', '.join([*fields][:10])}",
+                    hint="name the prompt's column with --data-columns prompt=COLUMN",
+                )
+            columns = dict.fromkeys(self.columns) | fields
+            columns |= {field: fields.get(column) for field, column in self._renamed.items()}
+            for ignored in self._ignored:
+                columns.pop(ignored, None)
+            refuse_media(columns)
+            content = self._content(fields[name], columns)
+            return Prompt(self._ids(content, columns, need_ids), content, columns, place)
+        except ValueError as error:  # Python limits the digits of an integer.
+            raise YetoError("E_DATA", str(error), place, "write it as a string") from None
+        except YetoError as error:
+            error.where = place
+            raise
+
+    def _content(self, value: Any, columns: dict[str, Any]) -> str | list[Any]:
+        form = self._options.rl_prompt_format
+        if isinstance(value, str) and _MESSAGES_AS_TEXT.match(value):
+            value = _typed(value, list, "the prompt")
+        if value is None or value == [] or (isinstance(value, str) and not value.strip()):
+            raise _fault("the prompt is empty")
+        system = columns["system"] if "system" in self._renamed else None
+        if isinstance(value, str):
+            if form == "chat" or (form == "auto" and (system or columns.get("tools"))):
+                value = [{"role": "user", "content": value}]
+            elif not system:
+                return value
+        if form == "text":
+            raise _fault("the prompt is a conversation", "remove --rl-prompt-format text")
+        if not isinstance(value, list) or not all(isinstance(one, dict) for one in value):
+            raise _fault("the prompt is neither text nor a list of messages")
+        messages = [{"role": "system", "content": system}] * bool(system) + value
+        for message in messages:
+            if message.get("role") not in _ROLES:
+                what = f"a message has the role {str(message.get('role'))[:40]!r}"
+                raise _fault(what, "give each message `content` and the `role` user or system")
+        if messages[-1]["role"] == "assistant":
+            hint = "a prompt ends before the response; move the answer to a column of its own"
+            raise _fault("the prompt ends with an assistant message", hint)
+        if not message_text(messages[-1]).strip() and not self._multi_turn:
+            raise _fault("the prompt's last message is empty")
+        for name, kind in (("tools", list), ("chat_template_kwargs", dict)):
+            if columns.get(name):
+                columns[name] = _typed(columns[name], kind, f"`{name}`")
+        return messages
+
+    def _ids(self, content: str | list[Message], columns: dict[str, Any], need: bool) -> list[int]:
+        """Unless the ids are needed, a text that is clearly short enough is not tokenized."""
+        tools, arguments = columns.get("tools"), columns.get("chat_template_kwargs")
+        chat, limit = self.chat, self._limit
+        text = content if isinstance(content, str) else chat.render(content, tools, True, arguments)
+        if not need and text.isascii() and 0 < len(text) <= limit - 2:
+            return []
+        size = f"{len(text):,} characters"
+        if len(text) <= _CHARS_PER_TOKEN_MAX * limit:
+            if isinstance(content, str):
+                ids = chat.encode_plain(content)
+            else:
+                ids = chat.encode_chat(content, tools, True, arguments)
+            if not ids:
+                raise _fault("the prompt has no tokens")
+            if len(ids) <= limit:
+                return ids
+            size = f"{len(ids):,} tokens"
+        what = f"the prompt has {size}, and the limit is {limit} tokens ({self._limit_name})"
+        raise _TooLong("E_DATA", what, hint=self._length_hint)
+
+
+def _fault(what: str, hint: str = "fix or remove these rows") -> YetoError:
+    return YetoError("E_DATA", what, hint=hint)
+
+
+def _typed(value: Any, kind: type, name: str) -> Any:
+    """A list or an object, which a table's cell holds as JSON text."""
+    try:
+        value = parse_json(value) if isinstance(value, str) else value
+        json.dumps(value, ensure_ascii=False).encode()  # This refuses half a surrogate pair.
+    except ValueError as error:
+        raise _fault(f"{name} is not valid JSON: {error}") from None
+    if not isinstance(value, kind):
+        raise _fault(f"{name} is not a JSON {'list' if kind is list else 'object'}")
+    return value

@@ -1,0 +1,201 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Scores episodes with the user's reward functions, which run in worker processes.
+
+Each worker imports this package, so it imports NumPy and the native module only for type checks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from yeto.errors import YetoError
+from yeto.rl.rewards.built_in import shown_name
+from yeto.rl.rewards.conventions import ANSWER, Sample, Score, answer_of
+from yeto.rl.rewards.pool import CallFailed, Pool
+
+if TYPE_CHECKING:
+    from yeto.learner.options import Options
+    from yeto.rl.chat import ChatTokenizer
+    from yeto.rl.prompts import Prompts
+    from yeto.rl.samples import Episode, Group, Prompt
+
+ENVIRONMENT = "environment"  # The component of the reward that an episode brings with it.
+_REWARD_MAX = 1e30  # Rewards are stored as float32.
+
+
+class Rewards:
+    """The `Reward` port: the weighted sum of all functions that apply."""
+
+    def __init__(self, pool: Pool, weights: Sequence[float], chat: ChatTokenizer) -> None:
+        self._pool, self._weights, self._chat = pool, weights, chat
+        self.functions = pool.functions
+        names = [function.name for function in self.functions]
+        self.names = [
+            f"{name}#{index + 1}" if [ENVIRONMENT, *names].count(name) > 1 else name
+            for index, name in enumerate(names)
+        ]
+
+    async def score(self, prompt: Prompt, episodes: Sequence[Episode]) -> list[Episode]:
+        text = prompt.content
+        if not isinstance(text, str):
+            text = self._chat.decode(prompt.ids, special=True)
+        samples = [_sample(prompt, text, episode) for episode in episodes if not episode.error]
+        calls = [self._scores(index, samples) for index in range(len(self.functions))]
+        by_function = [iter(scores) for scores in await asyncio.gather(*calls)]
+        return [
+            replace(episode, reward=None)
+            if episode.error
+            else self._total(prompt, episode, [next(scores) for scores in by_function])
+            for episode in episodes
+        ]
+
+    async def _scores(self, index: int, samples: list[Sample]) -> list[Score]:
+        """If a call fails as a whole, only the samples that also fail alone get no score."""
+        function = self.functions[index]
+        if len(samples) == 1 or (samples and (function.takes_list or function.is_async)):
+            scores = await self._call(index, samples)
+            if len(samples) == 1 or not scores[0].whole_call:
+                return scores
+        alone = await asyncio.gather(*(self._call(index, [sample]) for sample in samples))
+        scores = [one[0] for one in alone]
+        rest = [at for at, score in enumerate(scores) if not score.whole_call]
+        if function.takes_list and len(rest) > 1:  # It may compare the responses.
+            together = await self._call(index, [samples[at] for at in rest])
+            for at, score in zip(rest, together, strict=True):
+                scores[at] = score
+        return scores
+
+    async def _call(self, index: int, samples: list[Sample]) -> list[Score]:
+        try:
+            return await self._pool.call(index, samples)
+        except CallFailed as failure:
+            return [Score(error=str(failure), whole_call=True)] * len(samples)
+
+    def _total(self, prompt: Prompt, episode: Episode, scores: Sequence[Score]) -> Episode:
+        components, errors, terms = dict(episode.components), [], []
+        if episode.reward is not None:
+            terms.append(episode.reward)
+            if abs(episode.reward) < _REWARD_MAX:
+                components[ENVIRONMENT] = episode.reward
+        for name, weight, score in zip(self.names, self._weights, scores, strict=True):
+            if score.error:
+                errors.append(f"{name} {score.error}")
+            elif score.value is not None:
+                terms.append(weight * score.value)
+                components[name] = score.value
+            components |= {f"{name}/{key}": value for key, value in score.metrics.items()}
+        if not terms and not errors:
+            errors.append("no reward function applies, and the episode has no reward of its own")
+        if not abs(sum(terms)) < _REWARD_MAX:
+            errors.append(f"the reward is {sum(terms)}")
+        if errors:
+            error = f"{prompt.place}: {'; '.join(errors)}"
+            return replace(episode, reward=None, components=components, error=error)
+        return replace(episode, reward=float(sum(terms)), components=components)
+
+
+@asynccontextmanager
+async def open_rewards(options: Options, chat: ChatTokenizer) -> AsyncIterator[Rewards]:
+    """Starts a worker and imports the functions there. Raises YetoError if one cannot be used."""
+    weights, pool = _weights(options), Pool(options)
+    try:
+        await pool.start()
+        yield Rewards(pool, weights, chat)
+    finally:
+        pool.close()
+
+
+def check_rewards(options: Options, prompts: Prompts) -> list[str]:
+    """Refuses what cannot work, without calling a function. Returns lines for the plan."""
+    names = options.reward_function or ()
+    if not names and not (options.rl_env or options.custom_agent_function_path):
+        hint = "add --reward-function MODULE:NAME, or a built-in one such as math"
+        raise YetoError("E_USAGE", "RL needs a reward", hint=hint)
+    for variable in options.reward_env or ():
+        if variable not in os.environ:
+            what = f"--reward-env {variable.partition('=')[0]}: this variable is not set"
+            raise YetoError("E_CONFIG", what, hint="export it, and give only its name to the flag")
+
+    async def load() -> Rewards:
+        async with open_rewards(options, prompts.chat) as rewards:
+            return rewards
+
+    lines, rows = [], [prompts.at(position) for position in range(min(len(prompts), 100))]
+    has_answer = any(answer_of(row.columns) is not None for row in rows)
+    functions = asyncio.run(load()).functions
+    for name, weight, function in zip(names, _weights(options), functions, strict=True):
+        for column in function.columns:
+            if not (has_answer if column == ANSWER else column in prompts.columns):
+                raise YetoError(
+                    "E_DATA",
+                    f"the reward function {shown_name(name)} needs "
+                    + ("a reference answer" if column == ANSWER else f"the column `{column}`")
+                    + ", which the data does not have",
+                    f"the columns are: {', '.join(prompts.columns[:30]) or 'only the prompt'}",
+                    "name its column with --data-columns output=COLUMN"
+                    if column == ANSWER
+                    else "add the column to the data, or change the function",
+                )
+        lines.append(f"reward: {shown_name(name)} ({function.convention}), weight {weight:g}")
+    return lines
+
+
+def replay(options: Options, prompts: Prompts, group: Group) -> list[Episode]:
+    """Scores a stored group again. An agent's messages and metadata are not stored, so functions
+    see only its last response. Episodes that failed before scoring are returned as they are."""
+
+    def restored(episode: Episode) -> Episode:
+        if episode.finish == "error" or not episode.samples:
+            return episode
+        ids, mask = episode.samples[-1].ids, episode.samples[-1].loss_mask.tolist()
+        end = max((at + 1 for at, generated in enumerate(mask) if generated), default=0)
+        begin = max((at + 1 for at in range(end) if not mask[at]), default=0)
+        own = episode.components.get(ENVIRONMENT)
+        text = prompts.chat.decode(ids[begin:end].tolist())
+        return replace(episode, reward=own, components={}, error="", text=text)
+
+    async def score() -> list[Episode]:
+        async with open_rewards(options, prompts.chat) as rewards:
+            episodes = [restored(episode) for episode in group.episodes]
+            return await rewards.score(prompts.at(group.position), episodes)
+
+    return asyncio.run(score())
+
+
+def _weights(options: Options) -> list[float]:
+    count, text = len(options.reward_function or ()), options.reward_weights
+    try:
+        weights = [1.0] * count if text is None else [float(one) for one in text.split(",")]
+    except ValueError:
+        weights = [math.nan]
+    if len(weights) != count or not all(map(math.isfinite, weights)):
+        what = f"--reward-weights {text} must be {count} finite number{'s' * (count != 1)}"
+        raise YetoError("E_TYPE", what, hint="give one for each --reward-function, like 1,0.2")
+    return weights
+
+
+def _sample(prompt: Prompt, prompt_text: str, episode: Episode) -> Sample:
+    ids, mask, version = [], [], 0
+    if episode.samples and episode.samples[-1].versions:
+        last = episode.samples[-1]
+        begin, version = last.versions[0].begin, last.versions[-1].version
+        ids, mask = last.ids[begin:].tolist(), last.loss_mask[begin:].astype(int).tolist()
+    return Sample(
+        prompt=prompt.content,
+        response=episode.text,
+        columns=prompt.columns,
+        messages=episode.messages or [{"role": "assistant", "content": episode.text}],
+        metadata=episode.metadata,
+        finish=episode.finish,
+        prompt_ids=list(map(int, prompt.ids)),
+        response_ids=ids,
+        loss_mask=mask,
+        policy_version=int(version),
+        prompt_text=prompt_text,
+    )

@@ -1,0 +1,160 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rewards that need no code: math[:COLUMN], regex:PATTERN, json-schema:FILE and a URL."""
+
+import asyncio
+import json
+import logging
+import os
+import re
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+from yeto.errors import YetoError, first_line
+from yeto.json_text import parse_json
+from yeto.rl import user_code
+from yeto.rl.rewards.conventions import ANSWER, Call, Function, Sample, answer_of
+
+_VARIABLE = re.compile(r"\$\{(\w+)\}")
+_SECRET_PARAMETER = re.compile("key|token|secret|pass|sig|auth|credential", re.IGNORECASE)
+_RETRY_SECONDS = (0.5, 2)
+_REPLY_BYTES_MAX = 1 << 20
+
+_Reward = Callable[[Sample], Any]
+
+
+def shown_name(name: str) -> str:
+    """A reward's name for logs. Of a URL this is only the server, since the rest may be secret."""
+    url = re.match(r"(\w+://)(?:.*@)?([^/?#]*)", name)
+    return url[1] + url[2] if url else name
+
+
+def load(name: str) -> tuple[Function, Call]:
+    """Raises YetoError if the reward cannot be used."""
+    kind, _, value = name.partition(":")
+    makers = {"math": _math, "regex": _regex, "json-schema": _json_schema}
+    try:
+        reward = makers[kind](value) if kind in makers else _http(name)
+    except ModuleNotFoundError as error:
+        what = f"the reward {shown_name(name)} needs the package {error.name}"
+        raise YetoError("E_SETUP", what, hint="pip install 'yeto[rl]'") from error
+    columns = [value or ANSWER] if kind == "math" else []
+    short = kind if kind in makers else "http"
+    function = Function(short, "built in", columns, is_async=kind not in makers)
+    return function, lambda samples, _: reward(samples[0])
+
+
+def _math(column: str) -> _Reward:
+    from math_verify import parse, verify
+
+    # The library's own time limits would turn a hang into a wrong answer; it warns without them.
+    logging.getLogger("math_verify").setLevel(logging.ERROR)
+
+    def reward(sample: Sample) -> float:
+        answer = sample.columns[column] if column else answer_of(sample.columns)
+        if isinstance(answer, float):  # In LaTeX, 1e-05 would be e minus 5.
+            answer = f"{answer:.15f}".rstrip("0").rstrip(".")
+        text = str(answer).rpartition("####")[2].strip()  # GSM8K ends its solutions so.
+        bare = not re.search(r"\\boxed|\\\[|\\\(|\$.+\$", text)
+        gold = parse(f"${text}$" if bare else text, parsing_timeout=None)
+        if not isinstance(answer, str | int) or not gold:
+            raise YetoError("E_DATA", f"the reference answer {answer!r:.80} cannot be read")
+        given = parse(sample.response.rpartition("</think>")[2], parsing_timeout=None)
+        return float(verify(gold, given, timeout_seconds=None))
+
+    return reward
+
+
+def _regex(pattern: str) -> _Reward:
+    try:
+        search = re.compile(pattern, re.DOTALL).search
+    except (re.error, RecursionError, OverflowError) as error:
+        raise YetoError("E_CONFIG", f"regex:{pattern} is not valid: {error}") from None
+    if not pattern:
+        raise YetoError("E_CONFIG", "the reward regex has no pattern", hint="write regex:PATTERN")
+    return lambda sample: float(search(sample.response) is not None)
+
+
+def _json_schema(path: str) -> _Reward:
+    from jsonschema import SchemaError, validators
+    from referencing import Registry
+
+    try:
+        schema = parse_json(user_code.locate(path).read_bytes())
+        kind = validators.validator_for(schema)
+        kind.check_schema(schema)
+    except (OSError, ValueError, TypeError, SchemaError) as error:
+        what = f"the JSON schema cannot be used: {first_line(error)}"
+        raise YetoError("E_CONFIG", what, path, "write json-schema:FILE") from None
+    validator = kind(schema, registry=Registry())  # This one fetches no remote reference.
+
+    def reward(sample: Sample) -> float:
+        text = sample.response.rpartition("</think>")[2].strip()
+        if text.startswith("```") and text.endswith("```"):
+            text = text[3:-3].removeprefix("json")
+        try:
+            value = parse_json(text)
+            json.dumps(value, allow_nan=False)
+        except ValueError:
+            return 0.0
+        return float(validator.is_valid(value))
+
+    return reward
+
+
+def _expanded_url(name: str) -> str:
+    shown = shown_name(name)
+    hint = "write ${NAME} in its place, in single quotes, and add --reward-env NAME"
+    if missing := [one for one in _VARIABLE.findall(name) if one not in os.environ]:
+        what = f"the URL {shown} uses the variable {missing[0]}"
+        raise YetoError("E_CONFIG", what, hint=f"set it, and add --reward-env {missing[0]}")
+    try:
+        parts = urlsplit(_VARIABLE.sub("", name))
+        values = [value for key, value in parse_qsl(parts.query) if _SECRET_PARAMETER.search(key)]
+        if values or (parts.username if parts.password is None else parts.password):
+            raise YetoError("E_CONFIG", f"the URL {shown} holds a password or key", hint=hint)
+        url = _VARIABLE.sub(lambda match: os.environ[match[1]], name)
+        parts = urlsplit(url)
+        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
+            return url
+    except ValueError:
+        pass
+    raise YetoError("E_CONFIG", f"{shown} is not a valid http or https URL")
+
+
+def _http(name: str) -> _Reward:
+    url, shown = _expanded_url(name), shown_name(name)
+    import aiohttp
+
+    async def post(request: dict[str, Any]) -> tuple[int, bytes]:
+        async with aiohttp.ClientSession(
+            timeout=aiohttp.ClientTimeout(), trust_env=True
+        ) as session:
+            async with session.post(url, json=request, allow_redirects=False) as reply:
+                body = b""
+                while len(body) <= _REPLY_BYTES_MAX and (more := await reply.content.readany()):
+                    body += more
+                return reply.status, body
+
+    async def reward(sample: Sample) -> Any:
+        names = ("prompt", "response", "messages", "columns", "metadata", "finish")
+        request = {key: getattr(sample, key) for key in names} | {
+            "label": answer_of(sample.columns)
+        }
+        for pause in (0, *_RETRY_SECONDS):
+            await asyncio.sleep(pause)
+            try:
+                status, body = await post(request)
+                if status == 200:
+                    return parse_json(body)
+            except (aiohttp.ClientError, OSError) as error:  # Its text may hold the whole URL.
+                problem = f"cannot be reached ({type(error).__name__})"
+                continue
+            except ValueError:
+                raise YetoError("E_PROTOCOL", f"{shown} did not answer with JSON") from None
+            problem = f"answered with status {status}"
+            if status < 500 and status != 429:
+                break
+        raise YetoError("E_UNREACHABLE", f"{shown} {problem}")
+
+    return reward

@@ -1,0 +1,239 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Calls a reward function as the framework would that it was written for. Its parameter names tell
+which one that is."""
+
+import ast
+import enum
+import inspect
+import sys
+import textwrap
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec, module_from_spec
+from types import SimpleNamespace
+from typing import Any
+
+from yeto.errors import YetoError
+
+ANSWER = "<answer>"  # In `Function.columns`: any column that `answer_of` finds.
+_SIGNATURES = (
+    "use fn(sample) for Yeto, fn(completions, **kwargs) for TRL, fn(data_source, solution_str, "
+    "ground_truth, extra_info) for verl, fn(args, sample) or fn(args, samples) for Miles, or "
+    "fn(prompt, completions, ...) for AReaL; if this makes the function, name its result instead"
+)
+
+
+@dataclass(frozen=True)
+class Sample:
+    """What a function of the form `fn(sample)` receives."""
+
+    prompt: str | Sequence[Mapping[str, Any]]
+    response: str  # Without special tokens; of an agent, its last response.
+    columns: Mapping[str, Any]  # The other columns of the prompt's row.
+    messages: Sequence[Mapping[str, Any]] = ()  # All turns after the prompt.
+    metadata: Mapping[str, Any] = field(default_factory=dict)  # What an agent returned.
+    finish: str = "stop"  # Or "length" or "turns".
+    prompt_ids: Sequence[int] = ()
+    response_ids: Sequence[int] = ()  # With the stop token and tool results.
+    loss_mask: Sequence[int] = ()  # For each of `response_ids`, 1 if the policy generated it.
+    policy_version: int = 0
+    prompt_text: str = ""  # After the chat template.
+
+
+@dataclass(frozen=True)
+class Score:
+    value: float | None = None  # None without an error: the function does not apply.
+    metrics: Mapping[str, float] = field(default_factory=dict)
+    error: str = ""
+    whole_call: bool = False  # Any sample of the call may have caused the error.
+
+
+@dataclass(frozen=True)
+class Function:
+    name: str
+    convention: str
+    columns: Sequence[str] = ()  # Those that it cannot do without.
+    takes_list: bool = False
+    is_async: bool = False
+
+
+# Calls the function with samples (one, unless it takes a list), and collects logged metrics.
+Call = Callable[[list[Sample], dict[str, Any]], Any]
+
+
+def answer_of(columns: Mapping[str, Any]) -> Any:
+    """The reference answer, from where verl, Miles or TRL keep it; None if there is none."""
+    nested = columns.get("reward_model")
+    found = [nested.get("ground_truth")] if isinstance(nested, dict) else []
+    found += [columns.get(name) for name in ("ground_truth", "label", "answer", "solution")]
+    return next((answer for answer in found if answer is not None), None)
+
+
+class MilesSample(SimpleNamespace):
+    class Status(enum.Enum):
+        PENDING = "pending"
+        COMPLETED = "completed"
+        TRUNCATED = "truncated"
+        ABORTED = "aborted"
+        FAILED = "failed"
+
+
+def provide_miles_types() -> None:
+    """Nearly every Miles or slime function imports `Sample`, and needs nothing else of them."""
+    for package in ("miles", "slime"):
+        if find_spec(package) is None:
+            for name in (package, f"{package}.utils", f"{package}.utils.types"):
+                sys.modules[name] = module_from_spec(ModuleSpec(name, None, is_package=True))
+            vars(sys.modules[name])["Sample"] = MilesSample
+
+
+def _miles_sample(sample: Sample, index: int) -> Any:
+    types = sys.modules.get("miles.utils.types"), sys.modules.get("slime.utils.types")
+    real = [one.Sample for one in types if one and one.Sample is not MilesSample]
+    kind, own = [*real, MilesSample][0], sample.columns.get("metadata")
+    others = {name: value for name, value in sample.columns.items() if name != "metadata"}
+    return kind(
+        index=index,
+        group_index=0,
+        prompt=sample.prompt_text,
+        response=sample.response,
+        label=answer_of(sample.columns),
+        metadata={**(own if isinstance(own, dict) else others), **sample.metadata},
+        tokens=[*sample.prompt_ids, *sample.response_ids],
+        response_length=len(sample.response_ids),
+        loss_mask=sample.loss_mask,
+        reward=None,
+        status=kind.Status.COMPLETED if sample.finish == "stop" else kind.Status.TRUNCATED,
+    )
+
+
+# Each of these makes the arguments of one call, from its samples, the run's settings, and a dict
+# that collects metrics.
+_Arguments = tuple[list[Any], dict[str, Any]]
+
+
+def _yeto(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    return samples, {name: value for name, value in samples[0].columns.items() if name != "sample"}
+
+
+def _miles(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    return [args, _miles_sample(samples[0], 0)], {}
+
+
+def _miles_group(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    return [args, [_miles_sample(sample, index) for index, sample in enumerate(samples)]], {}
+
+
+def _verl(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    (sample,) = samples
+    extra = {**(sample.columns.get("extra_info") or {}), **sample.metadata}
+    return [], {
+        "data_source": sample.columns.get("data_source"),
+        "solution_str": sample.response,
+        "ground_truth": answer_of(sample.columns),
+        "extra_info": extra | {"num_turns": 1 + len(sample.messages), "rollout_reward_scores": {}},
+    }
+
+
+def _verl_batch(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    each = [_verl([sample], args, metrics)[1] for sample in samples]
+    return [], {f"{name}s": [one[name] for one in each] for name in each[0]}
+
+
+def _areal(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    (sample,) = samples
+    return [], {
+        **sample.columns,
+        "prompt": sample.prompt_text,
+        "completions": sample.response,
+        "completion": sample.response,
+        "prompt_ids": sample.prompt_ids,
+        "completion_ids": sample.response_ids,
+    }
+
+
+def _trl(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
+    plain, step = isinstance(samples[0].prompt, str), samples[0].policy_version
+    return [], {name: [one.columns[name] for one in samples] for name in samples[0].columns} | {
+        "prompts": [one.prompt for one in samples],
+        "completions": [one.response if plain else one.messages for one in samples],
+        "completion_ids": [one.response_ids for one in samples],
+        "trainer_state": SimpleNamespace(global_step=step, max_steps=args.num_rollout),
+        "log_metric": lambda name, value: metrics.update({name: value}),
+        "log_extra": lambda column, values: None,
+    }
+
+
+def _convention(parameters: list[str]) -> tuple[str, bool, Callable[..., _Arguments]] | None:
+    """Its name, whether it takes a list of samples, and what makes its arguments."""
+    match parameters:
+        case ["sample", *_]:
+            return "Yeto", False, _yeto
+        case [_, "sample", *_]:
+            return "Miles", False, _miles
+        case [_, "samples", *_]:
+            return "Miles", True, _miles_group
+        case ["prompt", "completion" | "completions", *_]:
+            return "AReaL", False, _areal
+        case _ if "solution_str" in parameters:
+            return "verl", False, _verl
+        case _ if "solution_strs" in parameters:
+            return "verl", True, _verl_batch
+        case _ if {"prompts", "completions", "completion_ids"} & set(parameters):
+            return "TRL", True, _trl
+    return None
+
+
+def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Function, Call]:
+    """`settings` are those of the run, by their names in Miles. Raises YetoError (E_CONFIG)."""
+    try:
+        every = inspect.signature(function).parameters
+    except (TypeError, ValueError):
+        raise YetoError("E_CONFIG", f"{name} is not a function", hint=_SIGNATURES) from None
+    rest = next((key for key, one in every.items() if one.kind is one.VAR_KEYWORD), None)
+    named = [key for key, one in every.items() if key != rest and one.kind != one.VAR_POSITIONAL]
+    if (found := _convention(named)) is None:
+        what = f"the parameters of {name}({', '.join(every)}) fit no convention"
+        raise YetoError("E_CONFIG", what, hint=_SIGNATURES)
+    convention, takes_list, arguments_of = found
+    unset = dict.fromkeys(("reward_key", "rm_type", "rm_url", "custom_rm_path"))
+    args = SimpleNamespace(**settings, **unset)
+
+    leading, supplied = arguments_of([Sample("", "", {})], args, {})
+    required = [key for key in named[len(leading) :] if every[key].default is every[key].empty]
+    reads, subscripted = _uses(function, rest)
+    columns = [key for key in [*required, *subscripted] if key not in supplied]
+    if convention in ("Miles", "verl"):  # They pass fixed arguments, and no other columns.
+        if columns:
+            what = f"{name} needs the argument `{columns[0]}`, which {convention} does not pass"
+            raise YetoError("E_CONFIG", what, hint="give it a default, or use functools.partial")
+        used = {"label"} & reads if convention == "Miles" else supplied.keys() & reads
+        columns += [ANSWER] * bool(used & {"label", "ground_truth", "ground_truths"})
+        columns += ["data_source"] * bool(used & {"data_source", "data_sources"})
+
+    def call(samples: list[Sample], metrics: dict[str, Any]) -> Any:
+        leading, keywords = arguments_of(samples, args, metrics)
+        return function(*leading, **{k: v for k, v in keywords.items() if rest or k in named})
+
+    is_async = any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
+    short = name.replace(":", ".").rpartition(".")[2][:60]
+    return Function(short, convention, columns, takes_list, is_async), call
+
+
+def _uses(function: Any, rest: str | None) -> tuple[set[str], list[str]]:
+    """From the function's source: the names and attributes that it reads, and each column that it
+    takes as `sample.columns["x"]` or `kwargs["x"]` and mentions in no other way."""
+    try:
+        nodes = list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function)))))
+    except (OSError, TypeError, SyntaxError):
+        return set(), []
+    reads = {getattr(node, "id", None) or getattr(node, "attr", "") for node in nodes}
+    texts = [node.value for node in nodes if isinstance(node, ast.Constant)]
+    keys = [
+        node.slice.value
+        for node in nodes
+        if isinstance(node, ast.Subscript) and isinstance(node.slice, ast.Constant)
+        if isinstance(node.slice.value, str) and ast.unparse(node.value) in ("sample.columns", rest)
+    ]
+    return reads, [key for key in keys if keys.count(key) == texts.count(key)]

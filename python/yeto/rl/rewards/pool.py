@@ -1,0 +1,187 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starts, limits and replaces reward workers. Each serves one call at a time, in JSON lines."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Any
+
+from yeto.errors import YetoError
+from yeto.rl import user_code
+from yeto.rl.rewards.conventions import Function, Sample, Score
+
+if TYPE_CHECKING:
+    from yeto.learner.options import Options
+
+_INHERITED = """PATH HOME USER LANG LC_ALL LC_CTYPE TZ TMPDIR VIRTUAL_ENV CONDA_PREFIX PYTHONHOME
+    LD_LIBRARY_PATH SSL_CERT_FILE SSL_CERT_DIR REQUESTS_CA_BUNDLE XDG_CACHE_HOME HF_HOME
+    HF_HUB_CACHE HF_HUB_OFFLINE NLTK_DATA""".split()
+# What a Miles function finds in `args`.
+_ARGUMENTS = """seed n_samples_per_prompt rollout_batch_size rollout_max_prompt_len
+    rollout_max_response_len rollout_temperature rollout_top_p rollout_top_k""".split()
+_IMPORT_SECONDS = 300
+_BUSY_SECONDS = 0.25  # A call waits so long for a worker before another one is started.
+_REPLY_BYTES_MAX = 16 << 20
+
+
+class CallFailed(Exception):
+    """The text continues a sentence that starts with the function's name."""
+
+
+class _Worker:
+    def __init__(self, options: Options) -> None:
+        self._socket, theirs = socket.socketpair()
+        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        lifeline, self._lifeline = os.pipe()  # The worker is killed when this end closes.
+        names = [*_INHERITED, *(options.reward_env or ())]
+        environment = {"OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1", "PYTHONHASHSEED": "0"}
+        environment |= {name: os.environ[name] for name in names if name in os.environ}
+        if paths := os.environ.get("PYTHONPATH"):
+            absolute = map(os.path.abspath, paths.split(os.pathsep))
+            environment["PYTHONPATH"] = os.pathsep.join(absolute)
+        if os.environ.get(user_code.VARIABLE):
+            environment[user_code.VARIABLE] = str(user_code.code_folder())
+        descriptors = [theirs.fileno(), lifeline]
+        try:
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", "-m", "yeto.rl.rewards.worker", *map(str, descriptors)],
+                stdin=subprocess.DEVNULL,
+                stdout=2,  # The parent's stdout may be JSON.
+                cwd=user_code.code_folder(),
+                env=environment,
+                pass_fds=descriptors,
+                start_new_session=True,
+            )
+        except OSError as error:
+            self._socket.close()
+            os.close(self._lifeline)
+            raise YetoError("E_SETUP", f"a reward worker cannot start: {error}") from error
+        finally:
+            theirs.close()
+            os.close(lifeline)
+
+    def is_alive(self) -> bool:
+        return self._process.poll() is None
+
+    async def ask(self, request: bytes, seconds: float) -> dict[str, Any]:
+        """After CallFailed the worker must be closed."""
+        try:
+            async with asyncio.timeout(seconds):
+                self._streams = self._streams or await asyncio.open_unix_connection(
+                    sock=self._socket, limit=_REPLY_BYTES_MAX
+                )
+                self._streams[1].write(request + b"\n")
+                reply = dict(json.loads(await self._streams[0].readline()))
+        except TimeoutError:
+            raise CallFailed(f"did not finish within {seconds:g} s") from None
+        except (OSError, ValueError):
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                await asyncio.to_thread(self._process.wait, 1)
+            code = self._process.returncode or 0
+            how = f"signal {-code}" if code < 0 else f"exit code {code}"
+            raise CallFailed(f"ended its process with {how}") from None
+        if "fatal" in reply:
+            raise CallFailed(reply["fatal"])
+        return reply
+
+    def close(self) -> None:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._process.pid, signal.SIGKILL)
+        self._process.wait()
+        os.close(self._lifeline)
+        (self._streams[1].transport.abort if self._streams else self._socket.close)()
+
+
+class Pool:
+    """It grows only while calls wait, so cheap functions share one worker."""
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self.functions: list[Function] = []
+        most = options.reward_workers or min(max(os.cpu_count() or 1, 4), 32)
+        self._permits = asyncio.Semaphore(most)
+        self._idle: asyncio.LifoQueue[_Worker] = asyncio.LifoQueue()
+        self._workers: set[_Worker] = set()
+
+    async def start(self) -> None:
+        if self._options.reward_function:
+            self._idle.put_nowait(await self._start_worker())
+
+    async def call(self, index: int, samples: list[Sample]) -> list[Score]:
+        """Raises CallFailed if the function raises for all samples, hangs, or ends its process."""
+        async with self._permits:
+            try:
+                message = {"function": index, "samples": [vars(sample) for sample in samples]}
+                request = json.dumps(message, default=_plain, skipkeys=True).encode()
+                worker = await self._take_worker()
+            except (YetoError, ValueError, RecursionError) as error:
+                raise CallFailed(f"could not be called: {error}") from None
+            reply = await self._ask(worker, request, self._options.reward_timeout)
+            self._idle.put_nowait(worker)
+        return [Score(**score) for score in reply["scores"]]
+
+    def close(self) -> None:
+        for worker in list(self._workers):
+            self._discard(worker)
+
+    def _discard(self, worker: _Worker) -> None:
+        if worker in self._workers:
+            self._workers.remove(worker)
+            worker.close()
+
+    async def _ask(self, worker: _Worker, request: bytes, seconds: float) -> dict[str, Any]:
+        try:
+            return await worker.ask(request, seconds)
+        except BaseException:  # Also after a cancellation, its reply would go to the next call.
+            self._discard(worker)
+            raise
+
+    async def _take_worker(self) -> _Worker:
+        while self._workers:
+            try:
+                async with asyncio.timeout(_BUSY_SECONDS):
+                    worker = await self._idle.get()
+            except TimeoutError:
+                if self._idle.empty():
+                    break
+            else:
+                if worker.is_alive():
+                    return worker
+                self._discard(worker)
+        return await self._start_worker()
+
+    async def _start_worker(self) -> _Worker:
+        options, worker = self._options, _Worker(self._options)
+        self._workers.add(worker)
+        settings = {
+            "names": options.reward_function,
+            "memory": options.reward_memory_limit,
+            "secrets": options.reward_env or [],
+            "arguments": {name: getattr(options, name) for name in _ARGUMENTS}
+            | {"num_rollout": options.rl_rounds, "hf_checkpoint": options.model},
+        }
+        try:
+            reply = await self._ask(worker, json.dumps(settings).encode(), _IMPORT_SECONDS)
+        except CallFailed as failure:
+            hint = "see its output above; a large import may need a higher --reward-memory-limit"
+            what = f"importing the reward functions {failure}"
+            raise YetoError("E_CONFIG", what, hint=hint) from None
+        if "refused" in reply:
+            self._discard(worker)
+            raise YetoError(*reply["refused"])
+        self.functions = [Function(**function) for function in reply["functions"]]
+        return worker
+
+
+def _plain(value: Any) -> Any:
+    """What JSON carries of an unusual value in an agent's metadata."""
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    return dict(value) if hasattr(value, "keys") else str(value)

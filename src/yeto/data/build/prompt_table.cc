@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/data/build/prompt_table.h"
+
+#include <algorithm>
+
+#include "yeto/base/files.h"
+#include "yeto/bridge/cancel_scope.h"
+#include "yeto/data/rows/fields.h"
+#include "yeto/data/rows/raw_rows.h"
+#include "yeto/data/tokens/held_out.h"
+
+namespace yeto::data {
+namespace {
+
+constexpr Names kPromptColumns = "prompt messages question problem query text";
+constexpr std::size_t kPromptBufferBytes = std::size_t{1} << 20;
+
+// A column that --data-columns names has no substitute.
+Field find_prompt(JsonValue row, const RowsRecipe& recipe) {
+  const Field found = Fields(row, Level::kRow, recipe, "").find(kPromptColumns);
+  const bool mapped = std::ranges::any_of(recipe.columns, [](const ColumnMapping& mapping) {
+    return has_name(kPromptColumns, mapping.field);
+  });
+  return found.match < (mapped ? NameMatch::kMapped : NameMatch::kAlias) ? Field{} : found;
+}
+
+std::uint64_t content_key(JsonValue value, std::uint64_t seed) {
+  std::string text;
+  if (value) {
+    append_sorted(value, text);
+  }
+  return held_out_key(sha256(as_bytes_view(text)), seed);
+}
+
+void add_column_names(JsonValue row, std::set<std::string, std::less<>>& columns) {
+  for (JsonValue name = row.first(); name; name = name.next().next()) {
+    if (columns.size() < kPromptColumnsMax && !columns.contains(name.text())) {
+      columns.emplace(name.text());
+    }
+  }
+}
+
+}  // namespace
+
+Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSettings& settings,
+                                      int fd, const std::function<bool()>& cancelled) {
+  const bridge::CancelScope scope(cancelled);
+  RowsRecipe rows = recipe.rows;
+  rows.first_release = false;  // That release had no RL.
+  PromptTable table;
+  YETO_ASSIGN(table.sources, find_sources(rows));
+  table.source_rows.resize(table.sources.size());
+  std::string buffer;
+  const auto flush = [&]() -> Status {
+    if (bridge::CancelScope::is_cancelled()) {
+      return fail(ErrorCode::kClosed, "reading the prompts was interrupted");
+    }
+    YETO_TRY(write_all(fd, as_bytes_view(buffer), "the copy of the prompts in $TMPDIR"));
+    buffer.clear();
+    return Unit{};
+  };
+  const auto add = [&](JsonValue row, const RowPlace& place) -> Status {
+    const Field prompt = find_prompt(row, rows);
+    const std::size_t before = buffer.size();
+    buffer.append("[\"").append(canonical_text(place.text)).append("\",\"");
+    buffer.append(prompt.name).append("\",");
+    append_as_written(row, buffer);
+    buffer += ']';
+    table.offsets.push_back(table.offsets.back() + buffer.size() - before);
+    table.row_keys.push_back(content_key(row, recipe.val_seed));
+    table.prompt_keys.push_back(content_key(prompt.value, recipe.val_seed));
+    ++table.source_rows[place.source];
+    add_column_names(row, table.columns);
+    return buffer.size() < kPromptBufferBytes ? Status(Unit{}) : flush();
+  };
+  YETO_ASSIGN(table.report, visit_raw_rows(rows, table.sources, add));
+  YETO_TRY(flush());
+  YETO_TRY(table.report.judge(settings.strict, settings.dropped_max));
+  return table;
+}
+
+}  // namespace yeto::data

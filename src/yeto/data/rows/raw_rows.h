@@ -1,0 +1,22 @@
+// SPDX-License-Identifier: Apache-2.0
+// The rows of all sources as JSON objects, in no particular format. Reads in the caller's thread.
+#pragma once
+
+#include <functional>
+#include <vector>
+
+#include "yeto/base/result.h"
+#include "yeto/data/rows/json_tree.h"
+#include "yeto/data/rows/rule_report.h"
+#include "yeto/data/rows/sources.h"
+
+namespace yeto::data {
+
+using RowVisitor = std::function<Status(JsonValue row, const RowPlace& place)>;
+
+// Visits each readable row within the recipe's limits, and reports the others. Fails as RowStream
+// does, or with the visitor's first error.
+Result<RuleReport> visit_raw_rows(const RowsRecipe& recipe, const std::vector<Source>& sources,
+                                  const RowVisitor& visit);
+
+}  // namespace yeto::data
