@@ -4,6 +4,8 @@ nanobind_add_module(_core NB_STATIC NB_SUPPRESS_WARNINGS module.cc artifact.cc b
   flags.cc mem.cc weights.cc)
 target_link_libraries(_core PRIVATE yeto_artifact yeto_data_build yeto_data_plan yeto_sync_boundary yeto_sync_sim yeto_lineage yeto_weights
   yeto_fleet_plan yeto_options)
+target_sources(_core PRIVATE rl_buffer.cc)
+target_link_libraries(_core PRIVATE yeto_rl_buffer)
 set_target_properties(_core PROPERTIES UNITY_BUILD ${YETO_UNITY})
 set_target_properties(nanobind-static PROPERTIES UNITY_BUILD ${YETO_UNITY})
 target_compile_definitions(_core PRIVATE YETO_VERSION="${PROJECT_VERSION}")

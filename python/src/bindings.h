@@ -19,6 +19,7 @@ void bind_data_build(nanobind::module_& module);  // after bind_data
 void bind_flags(nanobind::module_& module);
 void bind_lineage(nanobind::module_& module);
 void bind_mem(nanobind::module_& module);
+void bind_rl_buffer(nanobind::module_& module);
 void bind_sim(nanobind::module_& module);
 void bind_weights(nanobind::module_& module);
 

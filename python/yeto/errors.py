@@ -27,6 +27,7 @@ EXIT_CODES = {
     "E_NON_FINITE": 80,
     "E_PREEMPTED": 81,
     "E_DAMAGED": 82,
+    "E_FENCED": 9,
     "E_IO": 1,
 }
 

@@ -39,6 +39,7 @@ FLOORS: dict[str, int] = {
     "sync/round": 3,
     "sync/broadcast": 3,
     "artifact": 4,
+    "rl/buffer": 4,
     "sync/core": 4,
     "sync/jobs": 5,
     "sync/client": 4,
@@ -63,7 +64,7 @@ FLOORS: dict[str, int] = {
     "fleet/ops": 13,
 }
 # Rooms whose decisions must replay: time is an argument, bytes are arguments.
-PURE_ROOMS = ("sync/core", "sync/round", "sync/session", "merge", "wire", "codec")
+PURE_ROOMS = ("sync/core", "sync/round", "sync/session", "rl/buffer", "merge", "wire", "codec")
 IMPURE_INCLUDE = re.compile(
     r'^\s*#\s*include\s*[<"]('
     r"thread|mutex|shared_mutex|condition_variable|future|semaphore|latch|barrier|stop_token"

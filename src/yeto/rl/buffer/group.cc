@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/rl/buffer/group.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace yeto::rl {
+namespace {
+
+bool spans_cover_mask(const Sample& sample) {
+  std::vector<std::uint8_t> covered(sample.loss_mask.size());
+  std::uint32_t previous_end = 0;
+  for (const VersionSpan& span : sample.versions) {
+    if (span.begin < previous_end || span.end < span.begin || span.end > covered.size()) {
+      return false;
+    }
+    std::fill(covered.begin() + span.begin, covered.begin() + span.end, std::uint8_t{1});
+    previous_end = span.end;
+  }
+  return covered == sample.loss_mask;
+}
+
+}  // namespace
+
+std::string_view find_defect(const Group& group) {
+  for (const Episode& episode : group.episodes) {
+    for (const Sample& sample : episode.samples) {
+      if (!spans_cover_mask(sample)) {
+        return "its policy versions do not cover exactly the generated tokens";
+      }
+      if (std::ranges::any_of(sample.ids, [](std::int32_t id) { return id < 0; })) {
+        return "a token id is negative";
+      }
+      if (!std::ranges::all_of(sample.logprobs, [](float value) { return std::isfinite(value); })) {
+        return "a log-prob from the engine is NaN or infinite";
+      }
+    }
+  }
+  return {};
+}
+
+}  // namespace yeto::rl

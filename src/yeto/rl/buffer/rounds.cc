@@ -1,0 +1,215 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/rl/buffer/rounds.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace yeto::rl {
+
+Rounds::Rounds(const RoundRules& rules, const Cut& cut, std::function<void(const Origin&)> on_fate)
+    : rules_(rules),
+      on_fate_(std::move(on_fate)),
+      version_(cut.version),
+      next_position_(cut.next_position),
+      open_(cut.open_positions.begin(), cut.open_positions.end()),
+      ledger_(cut.ledger) {}
+
+void Rounds::receive(Group group, Origin origin) {
+  Waiting waiting;
+  std::uint32_t rewarded = 0;
+  bool has_variance = false;
+  for (const Episode& episode : group.episodes) {
+    if (!episode.reward) {
+      continue;
+    }
+    waiting.reward = rewarded++ == 0 ? *episode.reward : waiting.reward;
+    has_variance |= *episode.reward != waiting.reward;
+    for (const Sample& sample : episode.samples) {
+      for (const VersionSpan& span : sample.versions) {
+        waiting.version_oldest = std::min<std::uint64_t>(waiting.version_oldest, span.version);
+        waiting.version_newest = std::max<std::uint64_t>(waiting.version_newest, span.version);
+      }
+    }
+  }
+  if (!find_defect(group).empty()) {
+    waiting.rejection = &Ledger::invalid;
+  } else if (rewarded < std::max(rules_.min_rewarded_episodes, 1U)) {
+    waiting.rejection = &Ledger::failed;
+  } else if (rules_.replace_without_variance && !has_variance) {
+    waiting.rejection = &Ledger::filtered;
+  }
+  const std::uint64_t position = group.position;
+  if (position % rules_.seats != rules_.seat) {
+    receive_invalid(origin);
+    return;
+  }
+  waiting.group = std::move(group);
+  waiting.origin = std::move(origin);
+  waiting_.emplace(position, std::move(waiting));
+  ++ledger_.received;
+  ++ledger_.waiting;
+  if (position < next_position_ && !open_.contains(position)) {
+    close(position);
+  }
+}
+
+void Rounds::receive_invalid(const Origin& origin) {
+  ++ledger_.received;
+  ++ledger_.invalid;
+  on_fate_(origin);
+}
+
+void Rounds::settle() {
+  for (bool changed = true; changed;) {
+    for (; open_.size() < window(); next_position_ += rules_.seats) {
+      open_.insert(next_position_);
+    }
+    const std::size_t open_before = open_.size();
+    for (const std::uint64_t position : lowest_open(window())) {
+      judge(position);
+    }
+    changed = open_.size() != open_before || discard_groups_from_the_future();
+  }
+}
+
+// Afterwards the position is closed, has no group, or its first group is good and not too old.
+void Rounds::judge(std::uint64_t position) {
+  while (waiting_.contains(position)) {
+    Waiting& waiting = waiting_.lower_bound(position)->second;
+    Fate fate = waiting.rejection;
+    if (fate == &Ledger::filtered) {
+      ++filtered_in_a_row_;
+      filtered_reward_sum_ += waiting.reward;
+    } else if (fate == nullptr && !std::exchange(waiting.judged, true)) {
+      filtered_in_a_row_ = 0;
+      filtered_reward_sum_ = 0;
+    }
+    if (fate == nullptr && waiting.version_oldest + rules_.max_policy_age >= version_) {
+      return;
+    }
+    fate = fate == nullptr ? &Ledger::stale : fate;
+    decide_first_group(position, fate);
+    if (fate != &Ledger::stale || !rules_.retry_stale) {
+      close(position);
+    }
+  }
+}
+
+// After a rollback, groups of later versions wait until the trainer is there again. One that would
+// block the next round is generated again instead. That takes a round whose composition changed.
+bool Rounds::discard_groups_from_the_future() {
+  const std::vector<std::uint64_t> positions = lowest_open(candidates());
+  std::size_t usable = positions.size();
+  bool discarded = false;
+  for (const std::uint64_t position : positions) {
+    const Waiting* const waiting = first_group(position);
+    if (waiting == nullptr || waiting->version_newest <= version_) {
+      continue;
+    }
+    if (usable > rules_.groups_per_round) {
+      --usable;
+    } else {
+      decide_first_group(position, &Ledger::stale);
+      discarded = true;
+    }
+  }
+  return discarded;
+}
+
+std::optional<std::vector<Group>> Rounds::take() {
+  settle();
+  std::vector<std::uint64_t> positions = ready(candidates());
+  if (positions.size() < rules_.groups_per_round) {
+    return std::nullopt;
+  }
+  // Where there is a choice, the groups that would become stale first are trained first.
+  std::ranges::sort(positions, {}, [&](std::uint64_t position) {
+    return std::pair(waiting_.lower_bound(position)->second.version_oldest, position);
+  });
+  positions.resize(rules_.groups_per_round);
+  std::ranges::sort(positions);
+  std::vector<Group> groups;
+  for (const std::uint64_t position : positions) {
+    groups.push_back(decide_first_group(position, &Ledger::trained));
+    close(position);
+  }
+  ++version_;
+  filtered_in_a_row_ = 0;
+  filtered_reward_sum_ = 0;
+  settle();
+  return groups;
+}
+
+std::vector<Slot> Rounds::missing() const {
+  std::vector<Slot> slots;
+  const std::vector<std::uint64_t> positions = lowest_open(window());
+  for (std::size_t rank = 0; rank < positions.size(); ++rank) {
+    if (!waiting_.contains(positions[rank])) {
+      // A position's rank only falls, so it is trained at this version or earlier.
+      const auto due = static_cast<std::uint32_t>(version_ + rank / rules_.groups_per_round);
+      slots.push_back({positions[rank], 0, due - std::min(due, rules_.max_policy_age)});
+    }
+  }
+  return slots;
+}
+
+Cut Rounds::cut() const {
+  Cut cut{rules_.seat, rules_.seats, version_, next_position_, lowest_open(open_.size()), ledger_,
+          {}};
+  cut.ledger.received -= std::exchange(cut.ledger.waiting, 0);
+  return cut;
+}
+
+std::optional<double> Rounds::filtered_reward() const {
+  if (filtered_in_a_row_ == 0) {
+    return std::nullopt;
+  }
+  return filtered_reward_sum_ / static_cast<double>(filtered_in_a_row_);
+}
+
+std::size_t Rounds::window() const {
+  const std::uint32_t last = rules_.rounds.value_or(UINT32_MAX);
+  const std::size_t rounds_left = last - std::min(last, version_);
+  return std::min(rounds_left, std::size_t{rules_.max_policy_age} + 1) * rules_.groups_per_round;
+}
+
+std::size_t Rounds::candidates() const {
+  return rules_.retry_stale ? std::min<std::size_t>(window(), rules_.groups_per_round) : window();
+}
+
+std::vector<std::uint64_t> Rounds::lowest_open(std::size_t count) const {
+  std::vector<std::uint64_t> positions(std::min(count, open_.size()));
+  std::copy_n(open_.begin(), positions.size(), positions.begin());
+  return positions;
+}
+
+const Rounds::Waiting* Rounds::first_group(std::uint64_t position) const {
+  const auto found = waiting_.lower_bound(position);
+  return found != waiting_.end() && found->first == position ? &found->second : nullptr;
+}
+
+std::vector<std::uint64_t> Rounds::ready(std::size_t among) const {
+  std::vector<std::uint64_t> positions = lowest_open(among);
+  std::erase_if(positions, [&](std::uint64_t position) {
+    const Waiting* const waiting = first_group(position);
+    return waiting == nullptr || !waiting->judged || waiting->version_newest > version_;
+  });
+  return positions;
+}
+
+Group Rounds::decide_first_group(std::uint64_t position, Fate fate) {
+  auto node = waiting_.extract(waiting_.lower_bound(position));
+  --ledger_.waiting;
+  ++(ledger_.*fate);
+  on_fate_(node.mapped().origin);
+  return std::move(node.mapped().group);
+}
+
+void Rounds::close(std::uint64_t position) {
+  open_.erase(position);
+  while (waiting_.contains(position)) {
+    decide_first_group(position, &Ledger::duplicate);
+  }
+}
+
+}  // namespace yeto::rl

@@ -1,0 +1,105 @@
+// SPDX-License-Identifier: Apache-2.0
+// Which positions are needed, what becomes of each group, and which groups form the next round.
+// It knows no store and no worker. Not thread-safe.
+//
+// A position is open until one of its groups is trained or the position is skipped. The window is
+// the lowest open positions: one round of them for the next round and for each round that the age
+// bound allows ahead of it. Only they are generated, which is the back-pressure.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <map>
+#include <optional>
+#include <set>
+#include <string>
+#include <vector>
+
+#include "yeto/rl/buffer/formats.h"
+#include "yeto/rl/buffer/group.h"
+
+namespace yeto::rl {
+
+struct RoundRules {
+  std::uint32_t groups_per_round = 1;
+  std::uint32_t max_policy_age = 0;
+  // True: a round is the lowest open positions, however long they take, and a stale one is
+  // generated again. False: it is the groups that are there, and a stale position is skipped.
+  bool retry_stale = true;
+  bool replace_without_variance = false;
+  std::uint32_t min_rewarded_episodes = 1;
+  std::optional<std::uint32_t> rounds;  // Of the whole run, if that is known.
+  std::uint32_t seat = 0;               // This trainer owns the positions p with p % seats == seat.
+  std::uint32_t seats = 1;
+};
+
+// Where a group is stored.
+struct Origin {
+  std::string segment;
+  std::uint32_t index = 0;
+};
+
+class Rounds {
+ public:
+  // `on_fate` is called once for each received group, when it gets its fate.
+  Rounds(const RoundRules& rules, const Cut& cut, std::function<void(const Origin&)> on_fate);
+
+  void receive(Group group, Origin origin);
+  // Counts a group that must never be trained. Its position stays open.
+  void receive_invalid(const Origin& origin);
+  // Judges the groups in the window, and opens new positions in place of skipped ones.
+  void settle();
+  // The next round in ascending position, if it is complete. The version then rises by one.
+  std::optional<std::vector<Group>> take();
+
+  // The positions of the window that have no group, in ascending order and without tickets.
+  std::vector<Slot> missing() const;
+  // Groups in the window that can be trained now.
+  std::size_t ready_groups() const { return ready(window()).size(); }
+  // Everything but the segments.
+  Cut cut() const;
+
+  // Rounds taken so far.
+  std::uint32_t version() const { return version_; }
+  const Ledger& ledger() const { return ledger_; }
+  // Groups without variance since the last one that was trained or had variance; their mean reward.
+  std::uint64_t filtered_in_a_row() const { return filtered_in_a_row_; }
+  std::optional<double> filtered_reward() const;
+
+ private:
+  using Fate = std::uint64_t Ledger::*;
+  struct Waiting {
+    Group group;
+    Origin origin;
+    Fate rejection = nullptr;  // The fate that its content earns it, if any.
+    double reward = 0;         // Of its first rewarded episode.
+    std::uint64_t version_oldest = UINT32_MAX;
+    std::uint64_t version_newest = 0;
+    bool judged = false;
+  };
+
+  std::size_t window() const;
+  // How many of the lowest open positions may go into the next round.
+  std::size_t candidates() const;
+  std::vector<std::uint64_t> lowest_open(std::size_t count) const;
+  const Waiting* first_group(std::uint64_t position) const;
+  std::vector<std::uint64_t> ready(std::size_t among) const;
+  void judge(std::uint64_t position);
+  bool discard_groups_from_the_future();
+  Group decide_first_group(std::uint64_t position, Fate fate);
+  void close(std::uint64_t position);
+
+  const RoundRules rules_;
+  const std::function<void(const Origin&)> on_fate_;
+  std::uint32_t version_;
+  std::uint64_t next_position_;
+  std::set<std::uint64_t> open_;
+  // By position, in order of arrival. After a rollback it also holds positions beyond the window:
+  // at most those that were generated since the cut.
+  std::multimap<std::uint64_t, Waiting> waiting_;
+  Ledger ledger_;
+  std::uint64_t filtered_in_a_row_ = 0;
+  double filtered_reward_sum_ = 0;
+};
+
+}  // namespace yeto::rl
