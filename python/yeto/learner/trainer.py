@@ -92,34 +92,12 @@ class Data(Protocol):
         """Lines for the log."""
 
 
-class Trainer(ABC):
-    """Trains one model on one island. A backend is a module whose `TRAINER` is a subclass.
-
-    The subclass's `__init__(options, ranks)` calls `open`, loads the model and sets `data`. Every
-    rank calls the same methods in the same order, except that only rank 0 evaluates and samples
-    if the model is not sharded. Errors that a user can fix are raised as YetoError.
-    """
-
-    # Options that the backend limits, with the values that it supports.
-    supports: ClassVar[Mapping[str, Sequence[Any]]] = {"ranks": [1], "sample_prompt": [None]}
-
-    data: Data
-
-    @abstractmethod
-    def __init__(self, options: Options, ranks: Ranks) -> None: ...
+class TrainerBase(ABC):
+    """What supervised and RL trainers have in common: weights, state, saving and ranks."""
 
     @abstractmethod
     def parameters(self) -> Parameters:
         """The trained tensors. The boundary changes them in place between two steps."""
-
-    @abstractmethod
-    def step(self, batch: Step, lr: float) -> StepResult:
-        """One optimizer step on the loss summed over `batch` and divided by `batch.work.weight`.
-        If the loss or the gradient is not finite, it changes nothing."""
-
-    @abstractmethod
-    def evaluate(self, batches: Iterable[Step]) -> float:
-        """The weighted mean loss over these micro-batches, without dropout."""
 
     @abstractmethod
     def state_dict(self) -> TrainerState: ...
@@ -142,11 +120,6 @@ class Trainer(ABC):
     @classmethod  # noqa: B027
     def import_libraries(cls, options: Options) -> None:
         """Imports and configures large libraries. Garbage collection is paused meanwhile."""
-
-    @classmethod
-    def check(cls, options: Options) -> dict[str, Any]:
-        """Validates model and data before launch without loading weights. Returns yeto.check/1."""
-        return check_inputs(options, open_model(options, fetch_weights=False))
 
     @classmethod
     def start_ranks(cls, options: Options, arguments: Sequence[str]) -> Ranks:
@@ -177,10 +150,6 @@ class Trainer(ABC):
     def describe_memory_peak(self) -> str | None:
         return None
 
-    def sample(self, prompt: str) -> str:
-        """The model's answer to --sample-prompt."""
-        raise YetoError("E_CONFLICT", "this backend cannot sample", hint="remove --sample-prompt")
-
     def gathered(self, scratch: Path) -> AbstractContextManager[None]:
         """All ranks of a sharded model enter this, so that rank 0 can `save` inside it."""
         return nullcontext()
@@ -201,6 +170,41 @@ class Trainer(ABC):
         pool = ThreadPoolExecutor(1, thread_name_prefix="digest")
         self.base_digest = pool.submit(base.digest)
         pool.shutdown(wait=False)
+
+
+class Trainer(TrainerBase):
+    """Trains one model on one island. A backend is a module whose `TRAINER` is a subclass.
+
+    The subclass's `__init__(options, ranks)` calls `open`, loads the model and sets `data`. Every
+    rank calls the same methods in the same order, except that only rank 0 evaluates and samples
+    if the model is not sharded. Errors that a user can fix are raised as YetoError.
+    """
+
+    # Options that the backend limits, with the values that it supports.
+    supports: ClassVar[Mapping[str, Sequence[Any]]] = {"ranks": [1], "sample_prompt": [None]}
+
+    data: Data
+
+    @abstractmethod
+    def __init__(self, options: Options, ranks: Ranks) -> None: ...
+
+    @abstractmethod
+    def step(self, batch: Step, lr: float) -> StepResult:
+        """One optimizer step on the loss summed over `batch` and divided by `batch.work.weight`.
+        If the loss or the gradient is not finite, it changes nothing."""
+
+    @abstractmethod
+    def evaluate(self, batches: Iterable[Step]) -> float:
+        """The weighted mean loss over these micro-batches, without dropout."""
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        """Validates model and data before launch without loading weights. Returns yeto.check/1."""
+        return check_inputs(options, open_model(options, fetch_weights=False))
+
+    def sample(self, prompt: str) -> str:
+        """The model's answer to --sample-prompt."""
+        raise YetoError("E_CONFLICT", "this backend cannot sample", hint="remove --sample-prompt")
 
     def score(self, between: Callable[[], None] = lambda: None) -> Score:
         """Evaluates all held-out sources. `between` is called before each batch and may raise."""

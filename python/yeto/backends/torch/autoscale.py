@@ -4,7 +4,7 @@
 The size changes nothing about an update (see optimize), only time and memory.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -13,7 +13,7 @@ from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.task import MicroBatch
 from yeto.errors import YetoError
-from yeto.learner.batches import Step
+from yeto.learner.batches import Step, Work
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult
@@ -52,13 +52,23 @@ class MicroBatches:
         generator = self._device.rng_state()
         while True:
             computed = self.run(optimizer, own, most)
-            try:
-                result = optimizer.apply(step.work, rate)
-            except torch.OutOfMemoryError as error:
-                raise _update_too_large(str(error)) from error
+            result = self.apply(optimizer, step.work, rate)
             if not result.again:
                 return result, computed
             self._device.set_rng_state(generator)
+
+    def apply(self, optimizer: Optimizer, work: Work, rate: float) -> StepResult:
+        """As `Optimizer.apply`, with an explanation if it runs out of memory."""
+        try:
+            return optimizer.apply(work, rate)
+        except torch.OutOfMemoryError as error:
+            raise _update_too_large(str(error)) from error
+
+    def batches(self, rows: Sequence[Any], most: Sequence[Any] = ()) -> Iterator[Any]:
+        """The micro-batches of `rows`. `run` explains `most`."""
+        for begin in range(0, max(len(rows), len(most)), self.size):
+            part = rows[begin : begin + self.size]
+            yield self._collate(part) if part else _idle(self._collate, most)
 
     def run(
         self, optimizer: Optimizer, rows: Sequence[Any], most: Sequence[Any] = ()
@@ -75,9 +85,7 @@ class MicroBatches:
 
             def batches() -> Any:
                 nonlocal padded
-                for begin in range(0, max(len(rows), len(most)), self.size):
-                    part = rows[begin : begin + self.size]
-                    batch = self._collate(part) if part else _idle(self._collate, most)
+                for batch in self.batches(rows, most):
                     padded += batch.padded_tokens
                     yield batch
 

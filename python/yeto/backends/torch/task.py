@@ -47,13 +47,11 @@ class Loss(Protocol):
         """Multiplies later gradients, but not the loss, by the fp16 loss scale."""
 
 
-class Task(ABC):
-    """Loads a model and its data, and says how to batch, score, sample and save."""
+class TaskBase(ABC):
+    """Loads a model, and says how to batch, score and save. In RL this is all that a task does."""
 
     model: TrainableModel
-    data: Data
     loss: Loss
-    longest: Sequence[Any]  # training sequences, longest first, for probing what fits into memory
 
     @classmethod  # noqa: B027
     def import_libraries(cls, options: Options) -> None:
@@ -70,16 +68,8 @@ class Task(ABC):
         """Finds or downloads the base model's files."""
 
     @abstractmethod
-    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
-        """Loads the model and the data, and sets the attributes above."""
-
-    @abstractmethod
     def collate(self, sequences: Sequence[Any]) -> MicroBatch:
         """A micro-batch, on the host, of some sequences of a step."""
-
-    @abstractmethod
-    def sample(self, prompt: str) -> str:
-        """As `Trainer.sample`."""
 
     @abstractmethod
     def contents(self) -> Contents:
@@ -97,6 +87,21 @@ class Task(ABC):
     @abstractmethod
     def save_config(self, folder: Path) -> bool:
         """As `Trainer.save_config`."""
+
+
+class Task(TaskBase):
+    """A task that has training data and can sample."""
+
+    data: Data
+    longest: Sequence[Any]  # training sequences, longest first, for probing what fits into memory
+
+    @abstractmethod
+    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
+        """Loads the model and the data, and sets the attributes above."""
+
+    @abstractmethod
+    def sample(self, prompt: str) -> str:
+        """As `Trainer.sample`."""
 
 
 def find_task(name: str = "causal_lm") -> type[Task]:

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The PyTorch `Trainer`: optimizer, micro-batches, ranks and devices around a `Task`."""
 
+from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 import torch
 
@@ -16,25 +17,20 @@ from yeto.backends.torch.memory import Memory, memory_needed
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.shard import gather_rows
-from yeto.backends.torch.task import Loss, MicroBatch, find_task
+from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task
+from yeto.learner.base import BaseFolder
 from yeto.learner.batches import Step
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.learner.trainer import StepResult, Trainer, TrainerState
+from yeto.learner.trainer import StepResult, Trainer, TrainerBase, TrainerState
+
+T = TypeVar("T", bound=TaskBase)
 
 
-class TorchTrainer(Trainer):
-    supports = {}
-
-    @classmethod
-    def import_libraries(cls, options: Options) -> None:
-        find_task().import_libraries(options)
-
-    @classmethod
-    def check(cls, options: Options) -> dict[str, Any]:
-        return find_task().check(options)
+class TorchTrainerBase(TrainerBase, Generic[T]):
+    """Ranks, devices, optimizer and state around a task, for supervised training and RL."""
 
     @classmethod
     def start_ranks(cls, options: Options, arguments: Sequence[str]) -> Ranks:
@@ -55,22 +51,26 @@ class TorchTrainer(Trainer):
     def use_device(cls, index: int) -> None:
         distributed.choose_card(index)
 
-    def __init__(self, options: Options, ranks: Ranks) -> None:
+    def _load(
+        self,
+        options: Options,
+        ranks: Ranks,
+        fetch: Callable[[Options], BaseFolder],
+        task: Callable[[Options, BaseFolder, Ranks], T],
+    ) -> None:
         if options.threads is not None:
             torch.set_num_threads(max(1, options.threads // options.ranks))
         if options.deterministic:
             from transformers.trainer_utils import enable_full_determinism
 
             enable_full_determinism(options.seed)
-        task = find_task()
-        self.open(task.fetch(options))
+        self.open(fetch(options))
         self._options = options
         self._ranks = ranks
         self._task = task(options, self.base, ranks)
         self._model = self._task.model
         self._kind = device_kind(self._model.device.type)
         self._gathered: dict[str, torch.Tensor] = {}
-        self.data = self._task.data
 
     def prepare(self, emit: Callable[[dict[str, Any]], None]) -> None:
         options, model = self._options, self._model
@@ -97,17 +97,6 @@ class TorchTrainer(Trainer):
 
     def parameters(self) -> TrainableModel:
         return self._model
-
-    def step(self, batch: Step, lr: float) -> StepResult:
-        result, computed = self._passes.step(self._optimizer, batch, self._ranks, lr)
-        return replace(result, computed=computed)
-
-    def evaluate(self, batches: Iterable[Step]) -> float:
-        collated = (self._task.collate(batch.bins) for batch in batches)
-        return heldout_loss(self._model, self._task.loss, collated)[0]
-
-    def sample(self, prompt: str) -> str:
-        return self._task.sample(prompt)
 
     def step_metrics(self, tokens_per_s: float) -> dict[str, Any]:
         metrics = {"micro_batch": self._passes.size, **self._memory.speed(tokens_per_s)}
@@ -145,6 +134,47 @@ class TorchTrainer(Trainer):
     def save_config(self, folder: Path) -> bool:
         return self._task.save_config(folder)
 
+    @abstractmethod
+    def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
+        """The value of --micro-batch-size auto, the same on all ranks."""
+
+    def _enable_activation_checkpointing(self) -> bool:
+        """What --gradient-checkpointing auto does when memory is short. False if it cannot help."""
+        if self._options.gradient_checkpointing != "auto" or self._memory.train.checkpointing:
+            return False
+        self._model.set_checkpointing(True)
+        self._memory.train.checkpointing = True
+        log.info("gradient checkpointing is enabled to save memory")
+        return True
+
+
+class TorchTrainer(TorchTrainerBase[Task], Trainer):
+    supports = {}
+
+    @classmethod
+    def import_libraries(cls, options: Options) -> None:
+        find_task().import_libraries(options)
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        return find_task().check(options)
+
+    def __init__(self, options: Options, ranks: Ranks) -> None:
+        task = find_task()
+        self._load(options, ranks, task.fetch, task)
+        self.data = self._task.data
+
+    def step(self, batch: Step, lr: float) -> StepResult:
+        result, computed = self._passes.step(self._optimizer, batch, self._ranks, lr)
+        return replace(result, computed=computed)
+
+    def evaluate(self, batches: Iterable[Step]) -> float:
+        collated = (self._task.collate(batch.bins) for batch in batches)
+        return heldout_loss(self._model, self._task.loss, collated)[0]
+
+    def sample(self, prompt: str) -> str:
+        return self._task.sample(prompt)
+
     def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
         """Tries the longest sequences. All ranks get the same size."""
         if self._model.sharded and not self._kind.is_host:
@@ -157,15 +187,6 @@ class TorchTrainer(Trainer):
         if self._ranks.rank == 0 and (event := self._memory.calibrate(size, positions)):
             emit(event)
         return int(min(self._ranks.gather(size)))
-
-    def _enable_activation_checkpointing(self) -> bool:
-        """What --gradient-checkpointing auto does when memory is short. False if it cannot help."""
-        if self._options.gradient_checkpointing != "auto" or self._memory.train.checkpointing:
-            return False
-        self._model.set_checkpointing(True)
-        self._memory.train.checkpointing = True
-        log.info("gradient checkpointing is enabled to save memory")
-        return True
 
 
 def heldout_loss(

@@ -10,7 +10,7 @@ from typing import Any
 import torch
 
 from yeto.backends.torch.devices import choose_device
-from yeto.backends.torch.task import Task
+from yeto.backends.torch.task import Task, TaskBase
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.check import check_inputs
@@ -31,7 +31,12 @@ from yeto.tasks.causal_lm.sample import Speaker
 from yeto.tasks.causal_lm.serving import ServingFiles, stop_token_notes
 
 
-class CausalLM(Task):
+class CausalModel(TaskBase):
+    """Loads and saves the model. A subclass sets `tokenizer` and `_saver`."""
+
+    tokenizer: Any
+    _saver: artifact.Saver
+
     @classmethod
     def import_libraries(cls, options: Options) -> None:
         quiet_libraries()
@@ -39,57 +44,11 @@ class CausalLM(Task):
             import transformers.modeling_utils  # noqa: F401  most of what loading a model imports
 
     @classmethod
-    def check(cls, options: Options) -> dict[str, Any]:
-        base = open_model(options, fetch_weights=False)
-        config = load_config(base)
-        targets = check_targets(options, base)
-        tokenizer = load_tokenizer(base, options.trains_vocabulary)
-        findings = check_inputs(options, base)
-        findings["warnings"] += stop_token_notes(base, tokenizer, findings["stop_ids"])
-        if targets and "recipe" in findings:
-            findings["recipe"]["targets"] = ",".join(targets)
-        return findings | {"model_type": config.model_type}
-
-    @classmethod
     def fetch(cls, options: Options) -> BaseFolder:
         attention.check_backend(options.attention_backend, *choose_device(options))
         base = open_model(options, fetch_weights=True)
         load_config(base)
         return base
-
-    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
-        self._options = options
-        self._base = base
-        self.tokenizer = tokenizer = load_tokenizer(base, options.trains_vocabulary)
-        dataset = open_dataset(options, base.path)
-        if template := options.recipe.get("chat_template"):  # it is saved with the result
-            tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
-        model = load_adapted(options, base, ranks)
-        log.info(describe(model, base))
-        attention.report(model.base, model.device)
-        self.model = model
-        stops = trained_stop_ids(options, base, dataset)
-        for note in stop_token_notes(base, tokenizer, stops):
-            log.info(note)
-        serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset))
-        self._saver = artifact.Saver(model, options, base, serving)
-        self.packing = self._can_pack()
-        data = TokenData(options, dataset, self._plans_packed())
-        loss = TargetLoss(model.model, options.loss_chunk, model.compute, model.run)
-        self.data, self.longest, self.loss = data, data.longest, loss
-        probe = self.collate(self.longest[-1:]).to(model.device)
-        if not loss.agrees(probe):
-            log.info("chunked cross-entropy does not match this model's head; using full logits")
-        if self.packing and loss.share_prefixes():
-            log.info("packed examples that begin with the same tokens compute them once")
-        if options.kernel_backend == "liger":
-            liger.switch(model, loss, probe_of(probe))
-
-    def collate(self, sequences: Sequence[Any]) -> Batch:
-        return pack(sequences) if self.packing else pad(sequences)
-
-    def sample(self, prompt: str) -> str:
-        return Speaker(self._base, self._options.recipe).answer(self.model, prompt)
 
     def contents(self) -> Contents:
         return self._saver.contents()
@@ -104,6 +63,27 @@ class CausalLM(Task):
     def save_config(self, folder: Path) -> bool:
         return self._saver.save_config(folder)
 
+    def _load_model(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
+        self._options = options
+        self._base = base
+        if template := options.recipe.get("chat_template"):  # it is saved with the result
+            self.tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
+        model = load_adapted(options, base, ranks)
+        log.info(describe(model, base))
+        attention.report(model.base, model.device)
+        self.model = model
+        self.packing = self._can_pack()
+
+    def _choose_kernels(self, loss: TargetLoss, probe: Batch) -> None:
+        """Turns on the faster ways that give this model the same results."""
+        probe = probe.to(self.model.device)
+        if not loss.agrees(probe):
+            log.info("chunked cross-entropy does not match this model's head; using full logits")
+        if self.packing and loss.share_prefixes():
+            log.info("packed examples that begin with the same tokens compute them once")
+        if self._options.kernel_backend == "liger":
+            liger.switch(self.model, loss, probe_of(probe))
+
     def _can_pack(self) -> bool:
         if self._options.packing == "off":
             return False
@@ -117,6 +97,44 @@ class CausalLM(Task):
         log.info(f"packing is disabled: {reason}")
         return False
 
+    def _was_packed_by_mistake(self) -> bool:
+        return self._options.recipe_version == 1 and attention.scales_by_place(self.model.base)
+
+
+class CausalLM(CausalModel, Task):
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        base = open_model(options, fetch_weights=False)
+        config = load_config(base)
+        targets = check_targets(options, base)
+        tokenizer = load_tokenizer(base, options.trains_vocabulary)
+        findings = check_inputs(options, base)
+        findings["warnings"] += stop_token_notes(base, tokenizer, findings["stop_ids"])
+        if targets and "recipe" in findings:
+            findings["recipe"]["targets"] = ",".join(targets)
+        return findings | {"model_type": config.model_type}
+
+    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
+        self.tokenizer = tokenizer = load_tokenizer(base, options.trains_vocabulary)
+        dataset = open_dataset(options, base.path)
+        self._load_model(options, base, ranks)
+        model = self.model
+        stops = trained_stop_ids(options, base, dataset)
+        for note in stop_token_notes(base, tokenizer, stops):
+            log.info(note)
+        serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset))
+        self._saver = artifact.Saver(model, options, base, serving)
+        data = TokenData(options, dataset, self._plans_packed())
+        loss = TargetLoss(model.model, options.loss_chunk, model.compute, model.run)
+        self.data, self.longest, self.loss = data, data.longest, loss
+        self._choose_kernels(loss, self.collate(self.longest[-1:]))
+
+    def collate(self, sequences: Sequence[Any]) -> Batch:
+        return pack(sequences) if self.packing else pad(sequences)
+
+    def sample(self, prompt: str) -> str:
+        return Speaker(self._base, self._options.recipe).answer(self.model, prompt)
+
     def _plans_packed(self) -> bool:
         """Whether the steps are made of packed sequences. A run of release 0.1.0 keeps the steps
         that it had; `collate` computes either kind correctly."""
@@ -128,9 +146,6 @@ class CausalLM(Task):
         if (recurrent or hasattr(decoder.config, "index_topk")) and self._options.packing == "auto":
             return False
         return self.packing or self._was_packed_by_mistake()
-
-    def _was_packed_by_mistake(self) -> bool:
-        return self._options.recipe_version == 1 and attention.scales_by_place(self.model.base)
 
 
 def quiet_libraries() -> None:
