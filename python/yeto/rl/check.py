@@ -13,7 +13,7 @@ from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
 from yeto.rl import user_code
 from yeto.rl.agents import check_agent
-from yeto.rl.algorithms import AlgorithmSpec, load_spec
+from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.engines import check_engine, engine_name
 from yeto.rl.prompts import Prompts
 from yeto.rl.rewards import check_rewards
@@ -46,6 +46,7 @@ def check(options: Options) -> dict[str, Any]:
     ]
     prompts = Prompts(options, base)
     plan += [*check_rewards(options, prompts), *_check_stores(options)]
+    check_loss_function(options)
     model = find_trainer(options).check(options)
     if options.out_dir and not options.run_dir:
         folder = Path(options.out_dir) / "code"

@@ -104,20 +104,22 @@ class WholeModel:
             and revert_weight_conversion(self._model, dict(trained)).keys() == trained.keys()
         )
 
-    def write_config(self, folder: Path) -> None:
-        """Writes the files that say how the weights are to be read."""
+    def write_config(self, folder: Path, dtype: torch.dtype | None = None) -> None:
+        """Writes the files that say how the weights are to be read. `dtype` replaces the base's."""
         base, model = self._base, self._model
         folder.mkdir(parents=True, exist_ok=True)
         config = copy.deepcopy(base.config)
         config.setdefault("architectures", [type(model).__name__.removeprefix("FSDP")])
         if not (config.get("dtype") or config.get("torch_dtype")):
-            dtype = min(self.dtypes(), key=lambda one: one.itemsize)
-            config["dtype"] = str(dtype).removeprefix("torch.")
+            smallest = min(self.dtypes(), key=lambda one: one.itemsize)
+            config["dtype"] = str(smallest).removeprefix("torch.")
         text = (config.get("text_config") or config, model.config.get_text_config())
         for part, loaded in ((config, model.config), text):
             for key in _CHANGED_SETTINGS:
                 if hasattr(loaded, key) and (key in part or key == "tie_word_embeddings"):
                     part[key] = getattr(loaded, key)
+            for key in part.keys() & {"dtype", "torch_dtype"} if dtype else ():
+                part[key] = str(dtype).removeprefix("torch.")
         _write_json(folder / "config.json", config)
         patterns = (*_PROCESSOR_FILES, "generation_config.json", *base.code_files())
         for path in (path for pattern in patterns for path in base.path.glob(pattern)):
@@ -146,6 +148,24 @@ class WholeModel:
                 str(folder),
                 "check --inner-lr and the loss in metrics.jsonl",
             )
+        for name in self._untrained:
+            files.add(name, self._read(name))
+        files.close()
+
+    def write_for_engine(
+        self, folder: Path, values: Mapping[str, torch.Tensor], dtype: torch.dtype
+    ) -> None:
+        """As `write`, but in `dtype` and without any check. Tensors that the base stores in a
+        higher precision than the others keep it."""
+        from transformers.utils.hub import convert_file_size_to_int
+
+        self.write_config(folder, dtype)
+        files = _WeightFiles(folder, convert_file_size_to_int(SHARD_BYTES), verify=False)
+        usual = min(one.itemsize for one in self.dtypes())
+        for name, value in self._stored_values(values):
+            precise = name in self._files and self._read(name).itemsize > usual
+            value = value.detach().to("cpu", torch.float32 if precise else dtype, copy=True)
+            files.add(name, value.contiguous())
         for name in self._untrained:
             files.add(name, self._read(name))
         files.close()
@@ -189,8 +209,8 @@ class WholeModel:
 class _WeightFiles:
     """Writes tensors into safetensors files of at most `limit` bytes, named as on the Hub."""
 
-    def __init__(self, folder: Path, limit: int) -> None:
-        self._folder, self._limit = folder, limit
+    def __init__(self, folder: Path, limit: int, verify: bool = True) -> None:
+        self._folder, self._limit, self._verify = folder, limit, verify
         self._waiting: dict[str, torch.Tensor] = {}
         self._waiting_bytes = self._total_bytes = 0
         self._written: list[list[str]] = []
@@ -222,7 +242,7 @@ class _WeightFiles:
         # safetensors makes its file readable for the owner only.
         os.chmod(path, (self._folder / "config.json").stat().st_mode & 0o777)
         with safe_open(path, framework="pt") as file:
-            for name, tensor in self._waiting.items():
+            for name, tensor in self._waiting.items() if self._verify else ():
                 if not torch.equal(file.get_tensor(name), tensor):
                     what = f"{name} differs from the model's tensor after saving"
                     raise YetoError("E_DAMAGED", what, str(path))

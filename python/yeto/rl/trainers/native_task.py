@@ -1,0 +1,172 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The policy-gradient task of the PyTorch backend: a causal language model without data."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import torch
+
+from yeto.backends.torch.model import TrainableModel
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder, open_model
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.rl.algorithms import AlgorithmSpec
+from yeto.rl.algorithms.loss import TokenLoss, Tokens, value_loss
+from yeto.rl.trainers.native_batch import Bin, PolicyBatch, collate
+from yeto.rl.trainers.port import Scores
+from yeto.rl.trainers.value_head import ValueHead
+from yeto.tasks.causal_lm.artifact import Saver
+from yeto.tasks.causal_lm.batch import Batch
+from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
+from yeto.tasks.causal_lm.model import check_targets, load_adapted
+from yeto.tasks.causal_lm.pretrained import load_config, load_tokenizer
+from yeto.tasks.causal_lm.serving import ServingFiles
+from yeto.tasks.causal_lm.task import CausalModel
+
+_CHECK_TOKENS = 8
+
+
+class PolicyLoss:
+    """The `Loss` of a policy. It keeps the scores of the samples that it sees in `scores`."""
+
+    def __init__(self, model: TrainableModel, options: Options, spec: AlgorithmSpec) -> None:
+        self.logprobs = TargetLogprobs(model.model, options.loss_chunk, model.compute, model.run)
+        self.sampler = Sampler(
+            options.rollout_temperature, options.rollout_top_k, options.rollout_top_p
+        )
+        self.value_head: ValueHead | None = None
+        self.scores: dict[int, Scores] = {}
+        self._model, self._spec = model, spec
+        self._token_loss = TokenLoss(spec)
+        self._scale = 1.0
+
+    def scale_gradients(self, factor: float) -> None:
+        """The optimizer calls this whenever it begins to accumulate."""
+        self._scale = factor
+        if self.value_head is not None:
+            self.value_head.clear()
+
+    def __call__(self, batch: PolicyBatch) -> torch.Tensor:
+        loss = self._model.run(lambda: self._sum(batch))
+        return loss.detach() + self._scale * (loss - loss.detach())
+
+    def score(self, batch: PolicyBatch, sampler: Sampler) -> None:
+        with torch.no_grad():
+            self._model.run(lambda: self._forward(batch, sampler))
+
+    def _forward(self, batch: PolicyBatch, sampler: Sampler) -> torch.Tensor:
+        """[3, targets]: the fields of `Scores`."""
+        logprobs, truncated, hidden = self.logprobs.targets(batch.inputs, sampler)
+        values = self.value_head(hidden) if self.value_head else torch.zeros_like(logprobs)
+        found = torch.stack([logprobs, truncated, values])
+        host, begin = found.detach().cpu().double().numpy(), 0
+        for number, one in batch.samples.items():
+            self.scores[number] = Scores(*host[:, begin : begin + len(one.advantages)])
+            begin += len(one.advantages)
+        return found
+
+    def _sum(self, batch: PolicyBatch) -> torch.Tensor:
+        logprobs, _, values = self._forward(batch, self.sampler)
+        if not batch.samples:
+            return 0 * logprobs.sum()
+        samples = list(batch.samples.values())
+        lengths = [len(one.advantages) for one in samples]
+
+        def joined(arrays: Sequence[Any]) -> torch.Tensor:
+            return torch.from_numpy(np.concatenate(arrays, axis=-1)).to(logprobs)
+
+        old, truncated, old_values = joined(
+            [one.old or self.scores[number] for number, one in batch.samples.items()]
+        )
+        rollout = joined([one.sample.logprobs[one.sample.loss_mask] for one in samples])
+        tokens = Tokens(
+            logprobs,
+            old,
+            rollout + (old - truncated),
+            joined([one.reference for one in samples]) if self._spec.kl_coef else None,
+            joined([one.advantages for one in samples]),
+            torch.repeat_interleave(torch.tensor(lengths)).to(logprobs.device),
+            self._spec,
+        )
+        loss = self._token_loss(tokens)
+        if self.value_head is not None:
+            returns = joined([one.returns for one in samples])
+            loss = loss + value_loss(self._spec, values, old_values, returns)
+        return loss.dot(joined([np.repeat([one.weight for one in samples], lengths)]))
+
+
+class PolicyTask(CausalModel):
+    loss: PolicyLoss
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        base = open_model(options, fetch_weights=False)
+        config = load_config(base)
+        load_tokenizer(base, options.trains_vocabulary)
+        dropout = "--lora-dropout is not used in RL, where dropout would distort the ratios"
+        return {
+            "model_type": config.model_type,
+            "model_revision": base.revision,
+            "model_parameters": base.parameters,
+            "vocabulary": base.vocabulary,
+            "max_length": getattr(config.get_text_config(), "max_position_embeddings", None),
+            "targets": check_targets(options, base),
+            "warnings": [dropout] if options.lora_dropout else [],
+        }
+
+    def __init__(
+        self, options: Options, base: BaseFolder, ranks: Ranks, spec: AlgorithmSpec
+    ) -> None:
+        self.tokenizer = load_tokenizer(base, options.trains_vocabulary)
+        self._load_model(options, base, ranks)
+        self._saver = Saver(self.model, options, base, ServingFiles(base, self.tokenizer))
+        self.loss = self._frozen = PolicyLoss(self.model, options, spec)
+        ids = torch.arange(_CHECK_TOKENS)
+        probe = Batch(ids[None], ids, ids + 1, _CHECK_TOKENS, ())
+        self._choose_kernels(self.loss.logprobs, probe)
+        _disable_dropout(self.model.model)
+        if spec.kl_coef and options.tuning == "full":
+            copy = load_adapted(options, base, ranks)
+            copy.model.eval()
+            self._frozen = PolicyLoss(copy, options, spec)
+            self._choose_kernels(self._frozen.logprobs, probe)
+        if spec.has_values:
+            if not self.loss.logprobs.selective:
+                what = "a value head needs hidden states, which this model does not expose"
+                raise YetoError("E_MODEL", what, options.model, "use --rl-algorithm grpo")
+            width = self.model.base.get_output_embeddings().weight.shape[1]
+            self.loss.value_head = ValueHead(width, self.model.device, spec.value_lr, ranks)
+
+    def collate(self, sequences: Sequence[Bin]) -> PolicyBatch:
+        return collate(sequences, self.packing)
+
+    def set_chat(self, stop_ids: Sequence[int], uses_template: bool) -> None:
+        serving = ServingFiles(self._base, self.tokenizer, stop_ids, uses_template)
+        self._saver = replace(self._saver, serving=serving)
+
+    @contextmanager
+    def reference(self) -> Iterator[PolicyLoss]:
+        """Gives what scores samples under the base model."""
+        if self._options.tuning == "full":
+            assert self._frozen is not self.loss, "only a KL penalty loads the base model again"
+            yield self._frozen
+        else:
+            with self.model.model.disable_adapter():
+                yield self.loss
+
+
+def _disable_dropout(model: Any) -> None:
+    """Evaluation mode also stops router noise, but Transformers checkpoints activations only in
+    training mode. So the modules that do that stay in it, with their own dropout rates at 0."""
+    model.eval()
+    for module in model.modules():
+        if hasattr(module, "gradient_checkpointing"):
+            module.training = True
+            for owner in (module, getattr(module, "config", module)):
+                for name, value in list(vars(owner).items()):
+                    if "drop" in name and isinstance(value, float):
+                        setattr(owner, name, 0.0)

@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a framework implements to train a policy. Advantages, denominators and mini-batches are not
+its concern: update.py computes them."""
+
+from abc import abstractmethod
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import StepResult, TrainerBase
+from yeto.rl.algorithms import AlgorithmSpec
+from yeto.rl.algorithms.advantages import Floats
+from yeto.rl.ports import Probe
+from yeto.rl.samples import Sample
+
+
+class Tolerance(NamedTuple):
+    """The mean absolute difference between the engine's and the trainer's log-probs that their
+    precision explains. A probe gets more, because it is short and its tokens are less likely."""
+
+    name: str
+    samples: float
+    probe: float
+
+
+def tolerance_for(options: Options, float32: bool) -> Tolerance:
+    """`float32` says that the trainer computes in it, and that releases are not rounded."""
+    if options.base_quantization != "none":  # The engine has the unquantized base.
+        return Tolerance("NF4", 1.0, 2.0)
+    on_gpus = any("cpu" not in one for one in (options.rl_rollout_fleet or "cpu").split(","))
+    if float32 and not (on_gpus and options.dtype == "auto"):
+        return Tolerance("float32", 0.005, 0.005)
+    return Tolerance("16-bit", 0.1, 0.3)
+
+
+class Scores(NamedTuple):
+    """Of a sample, with one entry per generated token."""
+
+    logprobs: Floats  # At the sampling temperature.
+    truncated: Floats  # After top-k and top-p too, as the engine reports them.
+    values: Floats  # Zeros without a value head.
+
+
+@dataclass
+class TrainingSample:
+    """A sample with the inputs of its loss. The arrays have one entry per generated token."""
+
+    sample: Sample
+    advantages: Floats
+    weight: float = 1.0  # Of each token's loss.
+    old: Scores | None = None  # Before the round's first step. None: this is that step.
+    reference: Floats | None = None  # The base model's log-probs, if there is a KL penalty.
+    returns: Floats | None = None  # What the value head should predict.
+
+
+class PolicyTrainer(TrainerBase):
+    """All ranks call the same methods with the same samples, and get the same results. Every
+    sample has a generated token, and none at position 0. Dropout is off."""
+
+    release_kind: str  # "adapter", "delta" or "full".
+    tolerance: Tolerance
+
+    @classmethod
+    @abstractmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        """Validates the model without loading weights. Returns its keys of yeto.check/1."""
+
+    @abstractmethod
+    def __init__(self, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> None: ...
+
+    @abstractmethod
+    def forward(self, samples: Sequence[Sample], reference: bool = False) -> list[Scores]:
+        """The scores under the policy, or under the base model."""
+
+    @abstractmethod
+    def forward_backward(self, samples: Sequence[TrainingSample]) -> list[Scores]:
+        """Sets the gradients to those of the weighted sum of the tokens' losses."""
+
+    @abstractmethod
+    def optimizer_step(self, denominator: float, lr: float) -> StepResult:
+        """Divides loss and gradients by `denominator` and updates the weights, unless one of them
+        is not finite. If the result says `again`, repeat `forward_backward` and this call."""
+
+    @abstractmethod
+    def export(self, folder: Path, ids: Sequence[int]) -> Probe:
+        """Writes what an engine loads into a new or empty folder, on rank 0: a PEFT adapter, or a
+        model that is in bf16 for a delta. The probe is of the first of `ids`."""
+
+    @abstractmethod
+    def set_chat(self, stop_ids: Sequence[int], uses_template: bool) -> None:
+        """Says how responses were generated, for the tokenizer files that `save` writes."""
+
+    @abstractmethod
+    def free_memory(self) -> None:
+        """Gives back what it can of the devices' memory, for an engine that shares them."""
