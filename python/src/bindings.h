@@ -21,6 +21,7 @@ void bind_lineage(nanobind::module_& module);
 void bind_mem(nanobind::module_& module);
 void bind_rl_buffer(nanobind::module_& module);
 void bind_sim(nanobind::module_& module);
+void bind_rl_delta(nanobind::module_& module);
 void bind_weights(nanobind::module_& module);
 
 }  // namespace yeto::python

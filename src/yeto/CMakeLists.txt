@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # Rooms from the ground floor up; a room may use only rooms above it in this list.
-foreach(room base config tensor bridge wire net store codec merge weights artifact
+foreach(room base config tensor bridge wire net store codec rl/delta merge weights artifact
     data/rows data/tokens data/plan data/build data/traces
     lineage sync/session sync/round sync/broadcast sync/core sync/jobs sync/client sync/link sync/server
     sync/boundary sync/sim

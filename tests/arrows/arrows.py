@@ -28,6 +28,7 @@ FLOORS: dict[str, int] = {
     "store": 2,
     "wire": 2,
     "codec": 2,
+    "rl/delta": 2,
     "merge": 2,
     "net": 2,
     "data/plan": 2,

@@ -7,7 +7,6 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -16,32 +15,26 @@ from yeto.learner.log import log
 from yeto.rl.ports import Policy, Store
 from yeto.rl.releases.delta import apply_deltas
 from yeto.rl.releases.digests import THREADS, Content, hash_file
-from yeto.rl.releases.manifest import REPAIR_REQUEST, File, Manifest, object_name, read_manifest
+from yeto.rl.releases.manifest import File, Manifest, object_name, read_manifest
 
 _DAMAGE = ("E_DAMAGED", "E_NOT_FOUND", "E_DATA")  # Any other error is about the store itself.
 
 
 class Fetcher:
-    """Calls block, and must not overlap. With `ask_for_repair` off, it never writes to the store."""
+    """Calls block, and must not overlap."""
 
-    def __init__(self, store: Store, scratch: Path, ask_for_repair: bool = True) -> None:
-        self._store, self._ask_for_repair = store, ask_for_repair
+    def __init__(self, store: Store, scratch: Path) -> None:
+        self._store = store
         self._scratch = scratch.absolute() / "policies"
         self._held: dict[str, Manifest] = {}  # Verified copies, each in the folder of its key.
         shutil.rmtree(self._scratch, ignore_errors=True)
 
     def fetch(self, key: str) -> Policy:
         """Exactly this release, from deltas if it can and otherwise from the newest full release
-        before it. If neither works, asks the publisher to upload it again and raises YetoError
-        (E_DAMAGED or E_NOT_FOUND); the call may be repeated later."""
+        before it. Raises YetoError: E_DAMAGED if neither works, E_NOT_FOUND, or the store's."""
         try:
             if key not in self._held:
                 self._held[key] = self._build(key)
-        except YetoError as error:
-            if error.code in _DAMAGE and self._ask_for_repair:
-                with suppress(YetoError):
-                    self._store.put(REPAIR_REQUEST, key.encode())
-            raise
         except OSError as error:
             what = f"release {key} cannot be written: {error}"
             raise YetoError("E_IO", what, str(self._scratch), "free disk space") from error

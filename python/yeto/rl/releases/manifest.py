@@ -16,7 +16,6 @@ from yeto.rl.releases.digests import Content, hash_tree
 SCHEMA = "yeto.rl.release/1"
 KEY = re.compile(r"v([0-9]{6,12})-[0-9a-f]{16}")
 DATA_SUFFIX = ".data"
-REPAIR_REQUEST = "repair-request"  # It holds the key of a release that a reader could not build.
 _MANIFEST_BYTES_MAX = 64 << 20
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _FILE_NAME = re.compile(r"(\w[\w.+-]{0,199}/){0,3}\.?\w[\w.+-]{0,199}", re.ASCII)

@@ -3,7 +3,6 @@
 
 import shutil
 import threading
-import time
 from collections.abc import Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -12,13 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner.log import log
 from yeto.rl.ports import Probe, Store
 from yeto.rl.releases.delta import write_delta
 from yeto.rl.releases.digests import THREADS, Content, hash_file, hash_tree
 from yeto.rl.releases.manifest import (
     DATA_SUFFIX,
-    REPAIR_REQUEST,
     File,
     Manifest,
     Release,
@@ -60,7 +57,6 @@ class Publisher:
         self._newest: Manifest | None = None
         self._first_version = self._full_version = 0
         self._timeline: dict[str, _Kept] = {}
-        self._next_repair_check = 0.0
         shutil.rmtree(self._scratch, ignore_errors=True)
 
     def publish(self, folder: Path, version: int, probe: Probe | None) -> Release:
@@ -83,32 +79,6 @@ class Publisher:
             shutil.move(folder, self._weights)
             self._newest = manifest
             return manifest.release
-
-    def repair(self) -> bool:
-        """Uploads the newest release again, in full, if a reader could not build it. Call this
-        while waiting for samples; it asks the store only now and then. Returns whether it did."""
-        with self._exclusive():
-            if self._newest is None or time.monotonic() < self._next_repair_check:
-                return False
-            self._next_repair_check = time.monotonic() + 5 * self._store.poll_seconds
-            old = self._newest
-            try:
-                wanted = self._store.get(REPAIR_REQUEST, 100) == old.release.key.encode()
-            except YetoError as error:
-                if error.code == "E_NOT_FOUND":
-                    return False
-                raise
-            if wanted:
-                log.warning(f"a reader could not use release {old.release.key}; uploading it again")
-                new = self._upload(self._weights, old.release.version, None, full=True)
-                if new.release.key != old.release.key:
-                    what = f"the trainer's copy of release {old.release.key} is damaged"
-                    raise YetoError("E_DAMAGED", what, str(self._weights), "check the disk")
-                self._newest = replace(new, probe=old.probe)
-                self._commit(self._newest)
-                self._full_version = old.release.version
-            self._store.delete(REPAIR_REQUEST)
-            return wanted
 
     def collect(self, in_use: Collection[int]) -> None:
         """Keeps the newest `keep` releases, all from the oldest version in use, and what they are
@@ -145,7 +115,7 @@ class Publisher:
                 raise YetoError("E_IO", what, str(self._scratch), "free disk space") from error
 
     def _adopt(self, stored: list[str]) -> None:
-        """Releases of earlier processes belong to this timeline if they are older than its start."""
+        """Those of an earlier process belong to this timeline if they precede its start."""
         for key in stored:
             if key not in self._timeline and version_of(key) < self._first_version:
                 try:
