@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -21,7 +22,7 @@ from yeto.errors import YetoError
 try:
     import obstore
     from obstore import exceptions
-    from obstore.store import from_url
+    from obstore.store import S3Store, from_url
 except ImportError as error:
     raise YetoError(
         "E_SETUP",
@@ -99,8 +100,9 @@ def _oss_options(url: str, endpoint: str) -> dict[str, Any]:
     named = re.search(r"oss-([a-z0-9-]+?)(-internal)?\.", host)
     region = os.environ.get("OSS_REGION") or (named[1] if named else "us-east-1")
     options: dict[str, Any] = {
-        # Both keys are set, because an AWS variable would override one that is left out.
-        "endpoint": f"{scheme}://{bucket}.{host}",
+        "bucket": bucket,
+        "prefix": urlsplit(url).path.strip("/") or None,
+        # AWS_ENDPOINT_URL_S3 would override the key "endpoint". Only S3Store takes this one.
         "aws_endpoint_url_s3": f"{scheme}://{bucket}.{host}",
         "region": region.removeprefix("oss-"),
         "virtual_hosted_style_request": True,
@@ -158,7 +160,8 @@ def _store(url: str, quick: bool = False) -> Any:
             raise YetoError("E_CONFIG", f"the URL scheme {scheme} is not supported", url, names)
         try:
             known = f"s3{url.removeprefix(scheme)}" if scheme in S3_ELSEWHERE else url
-            _stores[url, quick] = from_url(known, **_options(url, quick))
+            create = S3Store if _oss_endpoint(url) else partial(from_url, known)
+            _stores[url, quick] = create(**_options(url, quick))
         except (exceptions.BaseError, ValueError, TypeError) as error:
             text = f"the object store URL is invalid: {_first_line(error)}"
             raise YetoError("E_CONFIG", text, url) from error
