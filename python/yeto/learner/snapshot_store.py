@@ -61,12 +61,14 @@ class Copies:
         cannot be read."""
         return max(map(_step, self._complete(self._keys())), default=-1)
 
-    def fetch(self, root: Path, above: int) -> Path | None:
-        """Brings the newest complete snapshot of a step after `above` into `root`; None if there is
-        none. Raises YetoError if the store cannot be read."""
+    def fetch(self, root: Path, above: int, only: int | None = None) -> Path | None:
+        """Brings the newest complete snapshot of a step after `above`, or that of step `only`, into
+        `root`; None if there is none. Raises YetoError if the store cannot be read."""
         for name in sorted(self._complete(self._keys()), key=_step, reverse=True):
             if _step(name) <= above:
                 break
+            if only not in (None, _step(name)):
+                continue
             try:
                 return self._bring(name, root / name)
             except YetoError as error:
