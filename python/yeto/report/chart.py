@@ -14,6 +14,8 @@ WIDTH = 960
 LEFT, RIGHT, TOP = 68, WIDTH - 24, 32
 _DRAWN_POINTS_MAX = 1500
 _LEGEND_ROWS = 12
+_SMOOTH_SHARE = 0.06
+_SMOOTH_MIN_POINTS = 24
 
 
 @dataclass(frozen=True)
@@ -97,6 +99,22 @@ def thin(points: list[Point]) -> list[Point]:
         return points
     stride = -(-len(points) // _DRAWN_POINTS_MAX)
     return points[:-1:stride] + points[-1:]
+
+
+def smooth(points: list[Point]) -> list[Point]:
+    """A centred mean over a share of the points; short curves stay as they are."""
+    if len(points) < _SMOOTH_MIN_POINTS:
+        return points
+    half = max(1, round(len(points) * _SMOOTH_SHARE / 2))
+    sums = [0.0]
+    for _, y in points:
+        sums.append(sums[-1] + y)
+    out = []
+    for index, (x, _) in enumerate(points):
+        reach = min(half, index, len(points) - 1 - index)  # the window stays centred at the ends
+        low, high = index - reach, index + reach + 1
+        out.append((x, (sums[high] - sums[low]) / (high - low)))
+    return out
 
 
 def ticks(low: float, high: float, count: int) -> list[float]:

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loss curves of a run: loss.html, and loss.png if matplotlib is installed.
+"""Loss curves of a run: loss.html, and loss.png if matplotlib is installed. An RL run gets
+reward.html and reward.png instead.
 
     python -m yeto.report.loss --tape events/syncer.jsonl \\
         --metrics islands/0/metrics.jsonl islands/1/metrics.jsonl --out artifacts
@@ -15,12 +16,12 @@ from pathlib import Path
 from typing import Any
 
 from yeto.report.chart import INK, PALETTE, SOFT, TOP, WIDTH, Chart, Line, Marker, Point, Text, thin
+from yeto.report.chart import smooth as smooth
 from yeto.report.output import NO_MATPLOTLIB, Fact, Report, to_html, to_png
 from yeto.report.records import clock_text, read_metrics
+from yeto.report.reward import reward_report
 
 _SIGNS = {"join": "▲", "leave": "▼", "lost": "✕", "finish": "■"}
-_SMOOTH_SHARE = 0.06
-_SMOOTH_MIN_POINTS = 24
 # An island was absent if its next point is so many times further away than usual, in both time and
 # tokens, and the run advanced by at least this share meanwhile.
 _GAP_FACTOR, _GAP_SHARE = 5, 0.02
@@ -198,22 +199,6 @@ def _marks(events: list[dict[str, Any]], objects: dict[int, list[dict[str, Any]]
     return marks
 
 
-def smooth(points: list[Point]) -> list[Point]:
-    """A centred mean over a share of the points; short curves stay as they are."""
-    if len(points) < _SMOOTH_MIN_POINTS:
-        return points
-    half = max(1, round(len(points) * _SMOOTH_SHARE / 2))
-    sums = [0.0]
-    for _, y in points:
-        sums.append(sums[-1] + y)
-    out = []
-    for index, (x, _) in enumerate(points):
-        reach = min(half, index, len(points) - 1 - index)  # the window stays centred at the ends
-        low, high = index - reach, index + reach + 1
-        out.append((x, (sums[high] - sums[low]) / (high - low)))
-    return out
-
-
 def color_of(seat: int) -> str:
     return PALETTE[seat % len(PALETTE)]
 
@@ -325,6 +310,14 @@ def write_png(picture: Picture, path: Path) -> bool:
     return image is not None
 
 
+def _trainer_metrics(tape: Path | None, metrics: Sequence[Path]) -> list[dict[str, Any]]:
+    """Those of the first island, or else what the tape carries."""
+    if metrics:
+        return read_metrics(metrics[0])
+    events = read_metrics(tape) if tape is not None else []
+    return [event["data"] for event in events if isinstance(event.get("data"), dict)]
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m yeto.report.loss", description="Draws the loss curves of a run."
@@ -339,8 +332,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("--out", type=Path, required=True, help="folder for loss.html and loss.png")
     options = parser.parse_args(argv)
-    picture = load_picture(options.tape, options.metrics)
-    if not picture.curves and not picture.evals:
+    name, report = "reward", reward_report(_trainer_metrics(options.tape, options.metrics))
+    if report is None:
+        picture = load_picture(options.tape, options.metrics)
+        name, report = "loss", loss_report(picture) if picture.curves or picture.evals else None
+    if report is None:
         sys.stderr.write(
             "error[E_NOT_FOUND]: no loss was recorded in these files\n"
             f"  where: {', '.join(map(str, [options.tape, *options.metrics]))}\n"
@@ -349,14 +345,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 66
     try:
         options.out.mkdir(parents=True, exist_ok=True)
-        page = options.out / "loss.html"
-        page.write_text(render_html(picture), encoding="utf-8")
+        page, image = options.out / f"{name}.html", options.out / f"{name}.png"
+        page.write_text(to_html(report), encoding="utf-8")
         print(f"wrote {page}")
-        image = options.out / "loss.png"
-        if write_png(picture, image):
+        if content := to_png(report):
+            image.write_bytes(content)
             print(f"wrote {image}")
         else:
-            print(f"skipped loss.png: {NO_MATPLOTLIB}")
+            print(f"skipped {image.name}: {NO_MATPLOTLIB}")
     except OSError as error:
         sys.stderr.write(f"error[E_IO]: cannot write the plot: {error}\n")
         return 1

@@ -41,10 +41,10 @@ def check(options: Options) -> dict[str, Any]:
     plan = [
         f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",
         f"algorithm: {spec.describe()}",
-        *check_agent(options),
         *check_engine(rollout, base),
     ]
     prompts = Prompts(options, base)
+    plan += check_agent(options, prompts.chat)
     plan += [*check_rewards(options, prompts), *_check_stores(options)]
     check_loss_function(options)
     model = find_trainer(options).check(options)

@@ -1,21 +1,39 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Agents turn a prompt into an episode. docs/rl/agents.md describes them."""
+"""Agents turn a prompt into an episode. docs/rl/agents.md describes them.
+
+`single_turn` is the default. For several turns, `players` loads the user's code, `multi_turn` runs
+it in `user_threads`, and it talks to `server` or is played by `environments` and `openenv`. All of
+them generate through a `recorder`, which keeps the tokens and reads the text with `replies`. These
+modules import aiohttp, so they are loaded only if a run needs them.
+"""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
 
 from yeto.learner.options import Options
 from yeto.rl.agents.single_turn import SingleTurn
+from yeto.rl.chat import ChatTokenizer
 from yeto.rl.ports import Agent, Engine
 
 
 @asynccontextmanager
-async def open_agent(options: Options, engine: Engine, chat: Any) -> AsyncIterator[Agent]:
+async def open_agent(options: Options, engine: Engine, chat: ChatTokenizer) -> AsyncIterator[Agent]:
     """The agent that the options ask for."""
-    yield SingleTurn(engine, chat)
+    if not (options.custom_agent_function_path or options.rl_env):
+        yield SingleTurn(engine, chat)
+        return
+    from yeto.rl.agents.players import open_multi_turn
+
+    async with open_multi_turn(options, engine, chat) as agent:
+        yield agent
 
 
-def check_agent(options: Options) -> list[str]:
-    """Refuses an agent or environment that cannot work, and returns lines for the plan."""
-    return []
+def check_agent(options: Options, chat: ChatTokenizer | None = None) -> list[str]:
+    """Refuses an agent or environment that cannot work, and returns lines for the plan. With
+    `chat`, it also checks that the chat template suits them."""
+    if not (options.custom_agent_function_path or options.rl_env):
+        return []
+    from yeto.rl.agents.players import describe
+
+    limits = f"at most {options.rl_max_turns} turns and {options.rl_episode_timeout:g} s an episode"
+    return [f"{describe(options, chat)}; {limits}"]

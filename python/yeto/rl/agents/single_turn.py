@@ -1,16 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """The default agent: one response to the prompt."""
 
-from typing import Any
-
 import numpy as np
 
+from yeto.rl.chat import ChatTokenizer
 from yeto.rl.ports import Engine, Sampling
 from yeto.rl.samples import Episode, Prompt, Sample, VersionSpan
 
 
 class SingleTurn:
-    def __init__(self, engine: Engine, chat: Any) -> None:
+    def __init__(self, engine: Engine, chat: ChatTokenizer) -> None:
         self._engine = engine
         self._chat = chat
 

@@ -59,7 +59,7 @@ void take_metric(const Json& json, Figures& out) {
       out.prompt = json["prompt"];
     }
   } else if (event.empty() && json.contains("step") && json.contains("ts")) {
-    out.rounds = json["step"];
+    out.rounds = json.contains("rl") ? json["step"] : out.rounds;
     const double ts = json["ts"].get<double>();
     const double begin = ts - number_in(json, "step_s").value_or(0);
     out.first_ts = std::min(out.first_ts.value_or(begin), begin);

@@ -1,0 +1,290 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Episodes against environment classes and OpenEnv servers."""
+
+import asyncio
+import socket
+import threading
+from contextlib import contextmanager
+from typing import Literal
+
+import pytest
+from aiohttp import web
+from rl_agent_fixtures import (
+    EXAMPLES,
+    QUESTION,
+    ScriptedEngine,
+    agent_options,
+    assert_exact,
+    make_chat,
+    run_episodes,
+)
+
+from yeto.errors import YetoError
+from yeto.rl import user_code
+from yeto.rl.agents import check_agent, open_agent
+from yeto.rl.agents.tool_schema import tool_schema
+from yeto.rl.ports import Sampling
+from yeto.rl.samples import Prompt
+
+END = "<|im_end|>"
+
+
+def call(name, arguments):
+    return f'<tool_call>{{"name": "{name}", "arguments": {arguments}}}</tool_call>'
+
+
+@pytest.fixture
+def play(monkeypatch):
+    def run(environment, replies, columns=None, **options):
+        if isinstance(environment, type):
+            monkeypatch.setattr(user_code, "load", lambda name: environment)
+        chat = make_chat("qwen")
+        engine = ScriptedEngine(chat, [reply + END for reply in replies])
+        name = environment if isinstance(environment, str) else "module:Class"
+        options = agent_options(rl_env=name, rollout_max_prompt_len=2000, **options)
+        (episode,) = run_episodes(chat, engine, options, columns)
+        assert_exact(episode, engine)
+        run.text = "".join(chat.decode(sample.ids) for sample in episode.samples)
+        return episode
+
+    return run
+
+
+@pytest.mark.parametrize(("turns", "reward", "finish"), [(3, 0.9, "stop"), (2, -0.1, "turns")])
+def test_the_example_environment_adds_up_its_rewards(play, turns, reward, finish):
+    name = f"{EXAMPLES}/guess_env.py:GuessNumber"
+    episode = play(name, ["hello", "3", "7"], {"secret": 7, "other": 1}, rl_max_turns=turns)
+    assert (episode.reward, episode.finish, len(episode.samples)) == (reward, finish, 1)
+    assert "6 * 7?\n\nAnswer with one number." in play.text and "not a number" in play.text
+
+
+class SkyrlStyle:
+    closed = 0
+
+    def __init__(self, env_config=None, extras=None):
+        self.answer, self.thread = extras["answer"], threading.current_thread()
+
+    def init(self, prompt):
+        return [{"role": "system", "content": "be brief"}, *prompt], {}
+
+    def step(self, action):
+        assert threading.current_thread() is self.thread
+        right = self.answer(action)
+        seen = [] if right else [{"role": "user", "content": "try again"}]
+        return {"observations": seen, "reward": right, "done": bool(right), "metadata": {"a": 1}}
+
+    def close(self):
+        SkyrlStyle.closed += 1
+
+
+def test_a_class_in_the_style_of_skyrl_gym(play):
+    episode = play(SkyrlStyle, ["1", "42"], {"answer": lambda text: text == "42"})
+    assert (episode.reward, episode.metadata, len(episode.samples)) == (1, {"a": 1}, 1)
+    assert play.text.startswith("system\nbe brief") and "try again" in play.text
+
+
+def test_an_environment_that_fails_is_closed_and_gives_no_reward(play):
+    closed = SkyrlStyle.closed
+    for answer, error in ((int, "ValueError"), (lambda text: float("inf"), "not a finite")):
+        episode = play(SkyrlStyle, ["hello"], {"answer": answer})
+        assert episode.reward is None and error in episode.error
+    assert SkyrlStyle.closed == closed + 2
+
+
+def test_an_environment_that_hangs_ends_at_the_time_limit(play):
+    release = threading.Event()
+
+    class Hangs:
+        def reset(self):
+            release.wait()
+
+        def step(self, text): ...
+
+    episode = play(Hangs, [], rl_episode_timeout=0.05)
+    release.set()
+    assert episode.reward is None and "--rl-episode-timeout" in episode.error
+
+
+class Counter:
+    def reset(self, **row):
+        self.count = row["start"]
+        return " Count to 5."
+
+    def step(
+        self, by: int, mode: Literal["up", "down"] = "up", tags: list[str] | None = None
+    ) -> int:
+        """Moves the counter.
+
+        Args:
+            by: How far,
+                in whole steps.
+            mode: The direction.
+            tags: Notes.
+
+        Returns:
+            The new value.
+        """
+        self.count += by
+        return self.count
+
+    async def get_reward(self):
+        return float(self.count == 5)
+
+
+def test_a_class_in_the_style_of_trl_offers_its_methods_as_tools(play):
+    calls = call("step", '{"by": 3}') + call("step", '{"by": "x"}') + call("reset", "{}")
+    episode = play(Counter, [calls, "done"], {"start": 2})
+    assert (episode.reward, episode.metadata, len(episode.samples)) == (1, {"count": 5}, 1)
+    right, wrong, unknown = (message["content"] for message in episode.messages[1:4])
+    assert right == "5" and "unsupported operand" in wrong and "Tool reset not found" in unknown
+    assert "Moves the counter." in play.text and "6 * 7? Count to 5." in play.text
+    options = agent_options(rl_env="module:Class")
+    assert "with the tools step;" in check_agent(options, make_chat("qwen"))[0]
+    with pytest.raises(YetoError, match="writes no calls"):
+        check_agent(options, make_chat("smollm2"))
+
+
+def test_tool_schemas_are_those_of_transformers():
+    from transformers.utils import get_json_schema
+
+    assert tool_schema(Counter.step) == get_json_schema(Counter().step)
+
+
+@contextmanager
+def stand_in(action, answer):
+    """The messages of an OpenEnv server that is full at first; the slow tests use the real one."""
+    connections = []
+
+    async def schema(request):
+        return web.json_response({"action": action})
+
+    async def session(request):
+        await (ws := web.WebSocketResponse()).prepare(request)
+        connections.append(ws)
+        if len(connections) == 1:
+            await ws.send_json(
+                {"type": "error", "data": {"code": "CAPACITY_REACHED", "message": ""}}
+            )
+            return ws
+        while (message := await ws.receive_json())["type"] != "close":
+            seen, reward = answer(message["data"])
+            data = {"observation": seen, "reward": reward, "done": bool(reward)}
+            await ws.send_json({"type": "observation", "data": data})
+        return ws
+
+    app = web.Application()
+    app.add_routes([web.get("/schema", schema), web.get("/ws", session)])
+    loop, runner = asyncio.new_event_loop(), web.AppRunner(app)
+    loop.run_until_complete(runner.setup())
+    loop.run_until_complete(web.TCPSite(runner, "127.0.0.1", 0).start())
+    (thread := threading.Thread(target=loop.run_forever)).start()
+    try:
+        yield f"http://127.0.0.1:{runner.addresses[0][1]}"
+    finally:
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.run_until_complete(runner.cleanup())
+        loop.close()
+
+
+def test_an_openenv_server_gets_the_text_once_it_has_a_free_session(play):
+    def answer(data):
+        return {"hint": f"not {data.get('word', data.get('level'))}"}, data.get(
+            "word"
+        ) == "b" or None
+
+    action = {"properties": {"metadata": {}, "word": {"type": "string"}}, "required": ["word"]}
+    with stand_in(action, answer) as url:
+        episode = play(url, ["a", "b"], {"level": 3})
+        assert episode.reward == 1 and "not 3" in play.text and "not a" in play.text
+        assert "does not answer as an OpenEnv server" in play(f"{url}/other", []).error
+
+
+@contextmanager
+def real_server(*arguments):
+    import uvicorn
+    from openenv.core.env_server import create_fastapi_app
+
+    server = uvicorn.Server(uvicorn.Config(create_fastapi_app(*arguments), log_level="error"))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        (thread := threading.Thread(target=server.run, args=([listener],))).start()
+        try:
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            server.should_exit = True
+            thread.join()
+
+
+@pytest.mark.slow(reason="imports OpenEnv and FastAPI")
+def test_the_real_openenv_server_with_json_actions_and_one_session(play):
+    api = pytest.importorskip("openenv.core.env_server", reason="openenv is not installed")
+
+    class Move(api.Action):
+        by: int
+
+    class Seen(api.Observation):
+        place: int
+
+    class Walk(api.Environment):
+        state = api.State()
+
+        def reset(self, start=0):
+            self.place = start
+            return Seen(place=start)
+
+        def step(self, action):
+            self.place += action.by
+            return Seen(place=self.place, done=self.place == 5, reward=self.place / 10)
+
+    async def together(url):
+        chat = make_chat("qwen")
+        engine = ScriptedEngine(chat, ['{"by": 5}' + END] * 3)
+        prompt, sampling = Prompt([], QUESTION, {}, "rows:1"), Sampling(99, chat.stop_ids)
+        async with open_agent(agent_options(rl_env=url), engine, chat) as agent:
+            return await asyncio.gather(*(agent.run(prompt, sampling) for _ in range(3)))
+
+    with real_server(Walk, Move, Seen) as url:
+        episode = play(url, ["hello", '{"by": "far"}', '{"by": 1}', 'so {"by": 2}'], {"start": 2})
+        assert (episode.error, episode.reward) == ("", 0.8)
+        assert "Answer with a JSON object" in play.text and "valid integer" in play.text
+        assert [episode.reward for episode in asyncio.run(together(url))] == [0.5] * 3
+
+
+@pytest.mark.slow(reason="imports OpenEnv and FastMCP")
+def test_the_real_openenv_server_with_mcp_tools(play):
+    api = pytest.importorskip("openenv.core.env_server", reason="openenv is not installed")
+    fastmcp = pytest.importorskip("fastmcp", reason="fastmcp is not installed")
+
+    class Shop(api.MCPEnvironment):
+        state = api.State()
+
+        def __init__(self):
+            tools = fastmcp.FastMCP("shop")
+
+            @tools.tool
+            def price(item: str) -> str:
+                """Looks a price up."""
+                return f"{item} costs 3"
+
+            super().__init__(tools)
+
+        def reset(self, **row):
+            return api.Observation()
+
+        def _step_impl(self, action, **more):
+            raise AssertionError(action)
+
+    with real_server(Shop, api.CallToolAction, api.CallToolObservation) as url:
+        episode = play(url, [call("price", '{"item": "tea"}') + call("steal", "{}"), "3"])
+    assert episode.error == "" and "Looks a price up." in play.text
+    assert (
+        episode.messages[1]["content"] == "tea costs 3"
+        and "error" in episode.messages[2]["content"]
+    )
+
+
+@pytest.mark.slow(reason="imports skyrl-gym")
+def test_an_environment_of_skyrl_gym_runs_unchanged(play):
+    pytest.importorskip("skyrl_gym", reason="skyrl-gym is not installed")
+    name, row = "skyrl_gym.envs.gsm8k.env:GSM8kEnv", {"reward_spec": {"ground_truth": "42"}}
+    assert [play(name, [text], row).reward for text in ("#### 42", "#### 41")] == [1, 0]

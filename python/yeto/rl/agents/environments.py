@@ -1,0 +1,199 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Plays episodes against an environment, and adapts the classes of gym, skyrl-gym and TRL."""
+
+import asyncio
+import inspect
+import json
+import zlib
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from typing import Any, NamedTuple, Protocol
+
+from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
+from yeto.rl.agents.recorder import LimitReached, Recorder, Request, Turn
+from yeto.rl.agents.replies import Tools
+from yeto.rl.agents.tool_schema import tool_schema
+from yeto.rl.agents.user_threads import UserError, UserThread
+from yeto.rl.samples import Message, Prompt
+
+_CLOSE_SECONDS = 10
+
+
+class Step(NamedTuple):
+    messages: Sequence[Message]  # What the model sees next.
+    reward: float | None
+    done: bool
+
+
+class Environment(Protocol):
+    """Serves one episode. `close` is called whatever happened before."""
+
+    async def reset(self, prompt: Prompt) -> tuple[Sequence[Message], Tools | None]: ...
+
+    async def step(self, turn: Turn) -> Step: ...
+
+    async def finish(self) -> Outcome:
+        """Its reward is added to those of the steps."""
+
+    async def close(self) -> None: ...
+
+
+def environment_player(make: Callable[[UserThread], Environment]) -> Player:
+    async def play(prompt: Prompt, recorder: Recorder, thread: UserThread) -> Outcome:
+        environment, rewards = make(thread), []
+        try:
+            messages, tools = await environment.reset(prompt)
+            with suppress(LimitReached):
+                while True:
+                    turn = recorder.begin(Request(messages, tools))
+                    await recorder.generate(turn)
+                    step = await environment.step(turn)
+                    rewards.append(step.reward)
+                    if step.done:
+                        break
+                    messages = [*messages, turn.message, *step.messages]
+            last, metadata = await environment.finish()
+        finally:
+            with suppress(UserError, TimeoutError):
+                await asyncio.wait_for(environment.close(), _CLOSE_SECONDS)
+        known = [reward for reward in [*rewards, last] if reward is not None]
+        return Outcome(sum(known) if known else None, metadata)
+
+    return play
+
+
+def episode_seed(prompt: Prompt) -> int:
+    """The same for all episodes of a row on any machine, so that a group solves one task."""
+    return zlib.crc32(prompt.place.rpartition("/")[2].encode()) >> 1
+
+
+def observation_text(value: Any) -> str:
+    value = value.tolist() if hasattr(value, "tolist") else value
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
+
+
+def first_messages(prompt: Prompt, observation: str = "", separator: str = "\n\n") -> list[Message]:
+    """The row's messages, with the first observation at the end of the user's."""
+    content = deepcopy(prompt.content)
+    *earlier, last = [{"role": "user", "content": content}] if isinstance(content, str) else content
+    if not observation:
+        return [*earlier, last]
+    if last["role"] != "user" or not isinstance(last["content"], str):
+        return [*earlier, last, {"role": "user", "content": observation}]
+    return [*earlier, {**last, "content": last["content"] + separator + observation}]
+
+
+def tool_result(call: Mapping[str, Any], text: str) -> Message:
+    name = call["function"]["name"]
+    return {"role": "tool", "tool_call_id": call["id"], "name": name, "content": text}
+
+
+def _accepted(function: Callable[..., Any], values: Mapping[str, Any]) -> dict[str, Any]:
+    """A copy of those `values` that the function takes as keywords."""
+    parameters = inspect.signature(function).parameters
+    takes_all = any(one.kind is one.VAR_KEYWORD for one in parameters.values())
+    return deepcopy({k: value for k, value in values.items() if takes_all or k in parameters})
+
+
+def _is_chat(value: Any) -> bool:
+    return isinstance(value, list) and all(isinstance(m, Mapping) and "role" in m for m in value)
+
+
+class StepEnvironment:
+    """A class of the gym or skyrl-gym kind: `step` takes the model's text."""
+
+    def __init__(self, kind: type, thread: UserThread) -> None:
+        self._kind, self._call = kind, thread.call
+        self._instance: Any = None
+        self._info: Any = {}
+
+    async def reset(self, prompt: Prompt) -> tuple[Sequence[Message], Tools | None]:
+        arguments = constructor_arguments(self._kind, prompt.columns)
+        self._instance = await self._call(self._kind, **arguments)
+        if hasattr(self._instance, "init"):
+            result = await self._call(self._instance.init, first_messages(prompt))
+        else:
+            row = {"prompt": prompt.content, **prompt.columns}
+            values = {"seed": episode_seed(prompt), "options": row, **row}
+            reset = self._instance.reset
+            result = await self._call(reset, **_accepted(reset, values))
+        seen = result[0] if isinstance(result, tuple) and len(result) == 2 else result
+        if _is_chat(seen) and seen:
+            return seen, None
+        return first_messages(prompt, "" if seen is None else observation_text(seen)), None
+
+    async def step(self, turn: Turn) -> Step:
+        match await self._call(self._instance.step, turn.text):
+            case {"observations": seen, "reward": reward, "done": done} as result:
+                self._info = result.get("metadata")
+            case (seen, reward, done, *rest) if len(rest) <= 2:
+                done = done or (len(rest) == 2 and rest[0])  # Gymnasium's `truncated`.
+                self._info = rest[-1] if rest else {}
+            case other:
+                raise UserError(
+                    f"step returned a {type(other).__name__}, not (observation, reward, done, info)"
+                )
+        messages = seen if _is_chat(seen) else [{"role": "user", "content": observation_text(seen)}]
+        return Step(messages, checked_reward(reward), bool(done))
+
+    async def finish(self) -> Outcome:
+        return Outcome(None, self._info if isinstance(self._info, Mapping) else {})
+
+    async def close(self) -> None:
+        if hasattr(self._instance, "close"):
+            await self._call(self._instance.close)
+
+
+class ToolEnvironment:
+    """A class of TRL's kind: its public methods are tools, and a reply without a call ends it."""
+
+    def __init__(self, kind: type, thread: UserThread) -> None:
+        self._kind, self._call = kind, thread.call
+        self._instance: Any = None
+
+    async def reset(self, prompt: Prompt) -> tuple[Sequence[Message], Tools | None]:
+        self._instance = await self._call(self._kind)
+        reset, row = self._instance.reset, {"prompt": prompt.content, **prompt.columns}
+        seen = await self._call(reset, **_accepted(reset, row))
+        messages = first_messages(prompt, "" if seen is None else observation_text(seen), "")
+        return messages, [*map(tool_schema, tool_methods(self._kind).values())] or None
+
+    async def step(self, turn: Turn) -> Step:
+        results = []
+        calls = zip(turn.reply.calls, turn.message.get("tool_calls", ()), strict=True)
+        for (name, arguments), call in calls:
+            # As in TRL, a failed call is the model's mistake, and the model is told.
+            result: Any = {"error": f"Tool {name} not found."}
+            if name in tool_methods(self._kind):
+                try:
+                    result = await self._call(getattr(self._instance, name), **deepcopy(arguments))
+                except UserError as error:
+                    result = {"error": str(error.__cause__)}
+            results.append(tool_result(call, str(result)))
+        return Step(results, None, not results)
+
+    async def finish(self) -> Outcome:
+        has_reward = hasattr(self._instance, "get_reward")
+        reward = await self._call(self._instance.get_reward) if has_reward else None
+        state = getattr(self._instance, "__dict__", {}).items()
+        simple = {k: v for k, v in state if k[0] != "_" and isinstance(v, str | int | float)}
+        return Outcome(checked_reward(reward), simple)
+
+    async def close(self) -> None:
+        """TRL's classes have no such method; one of that name would be a tool."""
+
+
+def constructor_arguments(kind: type, columns: Mapping[str, Any]) -> dict[str, Any]:
+    """The classes of skyrl-gym get their row when they are made."""
+    offered = {"env_config": {}, "extras": deepcopy(dict(columns))}
+    return {k: value for k, value in offered.items() if k in inspect.signature(kind).parameters}
+
+
+def tool_methods(kind: type) -> dict[str, Callable[..., Any]]:
+    methods = inspect.getmembers(kind, inspect.isfunction)
+    return {n: f for n, f in methods if n[0] != "_" and n not in ("reset", "get_reward")}
+
+
+def takes_steps(kind: type) -> bool:
+    return hasattr(kind, "step") and not hasattr(kind, "get_reward")

@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Loads and checks what --custom-agent-function-path or --rl-env names, and starts its agent."""
+
+import inspect
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
+from typing import Any
+from urllib.parse import urlsplit
+
+import aiohttp
+
+from yeto.errors import YetoError
+from yeto.learner.options import Options
+from yeto.rl import user_code
+from yeto.rl.agents import environments
+from yeto.rl.agents.multi_turn import MultiTurn, Player, agent_arguments, function_player
+from yeto.rl.agents.openenv import OpenEnv
+from yeto.rl.agents.recorder import Model
+from yeto.rl.agents.replies import ReplyParser
+from yeto.rl.agents.server import ChatServer
+from yeto.rl.agents.tool_schema import tool_schema
+from yeto.rl.agents.user_threads import UserLoop
+from yeto.rl.chat import ChatTokenizer
+from yeto.rl.ports import Agent, Engine
+
+_BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN = 1 << 20, 32
+
+
+def describe(options: Options, chat: ChatTokenizer | None) -> str:
+    """Says what plays the episodes. Raises YetoError if it cannot work."""
+    function, environment = options.custom_agent_function_path, options.rl_env
+    if function and environment:
+        raise YetoError(
+            "E_CONFLICT",
+            "--custom-agent-function-path and --rl-env exclude each other",
+            hint="remove one of them; an agent can call an environment itself",
+        )
+    if chat is not None and not chat.has_template:
+        raise YetoError(
+            "E_MODEL",
+            "agents and environments need a chat template, and the tokenizer has none",
+            hint="use an instruction-tuned model, or pass a template with --chat-template FILE",
+        )
+    if function:
+        _load_function(function)
+        return f"agent: {function}"
+    if _is_url(environment):
+        return f"environment: OpenEnv server at {environment}"
+    kind = _load_class(environment)
+    if environments.takes_steps(kind):
+        return f"environment: {environment}, whose step takes the model's text"
+    tools = environments.tool_methods(kind)
+    if tools and chat is not None:
+        ReplyParser(chat).require_calls()
+    return f"environment: {environment} with the tools {', '.join(tools) or '(none)'}"
+
+
+@asynccontextmanager
+async def open_multi_turn(
+    options: Options, engine: Engine, chat: ChatTokenizer
+) -> AsyncIterator[Agent]:
+    describe(options, chat)
+    parser = ReplyParser(chat)
+    model = Model(engine, chat, parser, options.rollout_max_prompt_len, options.rl_max_turns)
+    async with AsyncExitStack() as stack:
+        loop = stack.enter_context(closing(UserLoop()))
+        yield MultiTurn(model, await _player(options, stack), loop, options.rl_episode_timeout)
+
+
+async def _player(options: Options, stack: AsyncExitStack) -> Player:
+    if name := options.custom_agent_function_path:
+        os.environ.setdefault("OPENAI_API_KEY", "unused")  # The openai client insists on a key.
+        tokens = options.rollout_max_prompt_len + options.rollout_max_response_len
+        server = ChatServer()
+        body_bytes = max(_BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN * tokens)
+        await stack.enter_async_context(server.listen(body_bytes))
+        return function_player(_load_function(name), server)
+    if _is_url(options.rl_env):
+        http = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+        await stack.enter_async_context(http)
+        return environments.environment_player(lambda _: OpenEnv(options.rl_env, http))
+    kind = _load_class(options.rl_env)
+    if environments.takes_steps(kind):
+        return environments.environment_player(partial(environments.StepEnvironment, kind))
+    return environments.environment_player(partial(environments.ToolEnvironment, kind))
+
+
+def _is_url(name: str) -> bool:
+    if "://" not in name:
+        return False
+    try:
+        url = urlsplit(name)
+        plain = url.hostname and url.port != 0 and not (url.username or url.password or url.query)
+        if plain and url.scheme in ("http", "https"):
+            return True
+    except ValueError:
+        pass
+    raise YetoError(
+        "E_TYPE",
+        "--rl-env takes an http or https URL without a password or query",
+        hint="for example http://127.0.0.1:8000",
+    )
+
+
+def _load_function(name: str) -> Callable[..., Any]:
+    function = user_code.load(name)
+    try:
+        agent_arguments(function, "", "", {})
+    except (TypeError, ValueError) as error:
+        raise YetoError(
+            "E_CONFIG",
+            f"{name} cannot be called as an agent: {error}",
+            "--custom-agent-function-path",
+            "define it as async def run(base_url, prompt, metadata)",
+        ) from None
+    return function
+
+
+def _load_class(name: str) -> type:
+    kind = user_code.load(name)
+    try:
+        if not inspect.isclass(kind):
+            raise TypeError("it is not a class")
+        steps = environments.takes_steps(kind)
+        if not hasattr(kind, "reset") and not (steps and hasattr(kind, "init")):
+            raise TypeError("it has no reset method")
+        inspect.signature(kind).bind(
+            **environments.constructor_arguments(kind, {}) if steps else {}
+        )
+        for method in () if steps else environments.tool_methods(kind).values():
+            tool_schema(method)
+    except (TypeError, NameError) as error:
+        raise YetoError(
+            "E_CONFIG",
+            f"{name} cannot be used as an environment: {error}",
+            "--rl-env",
+            "give a class that needs no arguments and has reset, and either step or tool methods",
+        ) from None
+    return kind

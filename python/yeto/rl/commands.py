@@ -1,0 +1,282 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`yeto rl ledger`, `samples` and `releases`. The native program checks the command line, finds the
+run, and starts `python -m yeto.rl.commands COMMAND --name=value...`."""
+
+import argparse
+import json
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import asdict, dataclass
+from itertools import groupby, islice
+from pathlib import Path
+from typing import Any
+
+from yeto.errors import EXIT_CODES, YetoError
+from yeto.learner.log import log
+from yeto.rl.buffer import read_ledger, read_segments
+from yeto.rl.ports import Store
+from yeto.rl.releases import list_releases
+from yeto.rl.samples import Episode
+from yeto.rl.stores import trainer_store
+from yeto.terminal import show_controls
+from yeto.text.tokenizer import open_tokenizer
+
+_FATES = ("trained", "filtered", "stale", "duplicate", "failed", "invalid", "waiting")
+_SHOWN_EPISODES, _SHOWN_CHARACTERS, _PARQUET_GROUP_ROWS = 20, 60, 256
+
+Decode = Callable[[Sequence[int]], str]
+
+
+@dataclass(frozen=True)
+class SampleRow:
+    """One sample with its episode's result. An episode without samples has one empty row."""
+
+    segment: str
+    position: int
+    episode: int
+    sample: int
+    reward: float | None
+    components: dict[str, float]
+    finish: str
+    error: str | None
+    prompt: str | None  # The text before the first generated token; None without a tokenizer.
+    response: str | None  # The text from there on, with tool results.
+    ids: list[int]
+    loss_mask: list[bool]
+    logprobs: list[float]
+    versions: list[dict[str, int]]
+
+
+def _print(text: str) -> None:
+    print(show_controls(text))
+
+
+def _print_json(arguments: argparse.Namespace, schema: str, value: dict[str, Any]) -> None:
+    print(json.dumps({"schema": schema} | value, indent=2 if arguments.o == "json" else None))
+
+
+def _print_table(head: str, rows: Iterable[Sequence[object]]) -> None:
+    cells = [head.split(), *(["-" if v is None else str(v) for v in row] for row in rows)]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    for row in cells:
+        _print("  ".join(map(str.ljust, row, widths)).rstrip())
+
+
+def _ledger(arguments: argparse.Namespace, store: Store) -> int:
+    counts = read_ledger(store.child("buffer"))
+    total, received = sum(counts[fate] for fate in _FATES), counts["received"]
+    if arguments.o != "table":
+        _print_json(arguments, "yeto.rl-ledger/1", {**counts, "balances": total == received})
+    else:
+        _print_table("FATE GROUPS", [(fate, counts[fate]) for fate in _FATES])
+        verdict = "balances" if total == received else "does NOT balance"
+        _print(f"the ledger {verdict}: {received} groups received, {total} accounted for")
+    return 0 if total == received else EXIT_CODES["E_DAMAGED"]
+
+
+def _releases(arguments: argparse.Namespace, store: Store) -> int:
+    releases = list_releases(store.child("releases"))
+    if arguments.o != "table":
+        _print_json(arguments, "yeto.rl-releases/1", {"releases": list(map(asdict, releases))})
+    elif releases:
+        rows = [(one.version, one.kind, one.bytes or None, one.key) for one in releases]
+        _print_table("VERSION KIND BYTES KEY", rows)
+    else:
+        _print(f"no releases in {store.url}")
+    return 0
+
+
+def _samples(arguments: argparse.Namespace, store: Store) -> int:
+    decode = _decoder(arguments)
+    limit = arguments.limit
+    if limit is None and arguments.out is None and arguments.position is None:
+        limit = _SHOWN_EPISODES
+    episodes = _episodes(arguments, store)
+    rows = (row for one in islice(episodes, limit) for row in _rows(*one, decode))
+    if arguments.out is not None:
+        count = _export(rows, arguments.out)
+        if arguments.o == "table":
+            _print(f"wrote {count} samples to {arguments.out}")
+        else:
+            written = {"file": str(arguments.out), "samples": count}
+            _print_json(arguments, "yeto.rl-samples-export/1", written)
+        return 0
+    found = list(rows)
+    if arguments.o == "json":
+        _print_json(arguments, "yeto.rl-samples/1", {"samples": list(map(vars, found))})
+    elif arguments.o == "jsonl":
+        for row in found:
+            _print_json(arguments, "yeto.rl-sample/1", vars(row))
+    elif not found:
+        _print(f"no such samples in {store.url}; a run keeps trained ones with --rl-keep-samples")
+    elif arguments.position is None:
+        _print_table("POSITION EPISODE REWARD FINISH TOKENS VERSIONS RESPONSE", map(_brief, found))
+    else:
+        for row in found:
+            _show(row, decode)
+    if next(episodes, None):
+        log.warning(f"only the first {limit} episodes are shown; --limit N shows more")
+    return 0
+
+
+def _decoder(arguments: argparse.Namespace) -> Decode | None:
+    delivered = arguments.run_dir / "artifacts"
+    own = str(delivered) if (delivered / "tokenizer.json").is_file() else arguments.model
+    try:
+        backend = open_tokenizer(arguments.tokenizer or own).backend
+    except YetoError as error:
+        if arguments.tokenizer:
+            raise
+        log.warning(f"samples have no text, because {error.what}; pass --tokenizer MODEL")
+        return None
+    return lambda ids: backend.decode(ids, skip_special_tokens=False)
+
+
+def _episodes(
+    arguments: argparse.Namespace, store: Store
+) -> Iterator[tuple[str, int, int, Episode]]:
+    for segment, group in read_segments(store.child("buffer")):
+        for index, episode in enumerate(group.episodes):
+            chosen = arguments.position in (None, group.position)
+            if chosen and arguments.episode in (None, index):
+                if episode.reward is None or not arguments.failed:
+                    yield segment, group.position, index, episode
+
+
+def _rows(
+    segment: str, position: int, index: int, episode: Episode, decode: Decode | None
+) -> Iterator[SampleRow]:
+    result = (episode.reward, dict(episode.components), episode.finish, episode.error or None)
+    if not episode.samples:
+        yield SampleRow(segment, position, index, 0, *result, None, None, [], [], [], [])
+    for number, sample in enumerate(episode.samples):
+        ids = sample.ids.tolist()
+        start = sample.versions[0].begin if sample.versions else len(ids)
+        texts = (decode(ids[:start]) if decode else None, decode(ids[start:]) if decode else None)
+        tokens = (ids, sample.loss_mask.tolist(), sample.logprobs.tolist())
+        versions = [span._asdict() for span in sample.versions]
+        yield SampleRow(segment, position, index, number, *result, *texts, *tokens, versions)
+
+
+def _quoted(text: str) -> str:
+    return json.dumps(text, ensure_ascii=False)
+
+
+def _brief(row: SampleRow) -> Sequence[object]:
+    text = f"error: {_quoted(row.error)}" if row.error else row.response and _quoted(row.response)
+    if text and not row.error and len(text) > _SHOWN_CHARACTERS:
+        text = text[:_SHOWN_CHARACTERS] + "…"
+    versions = ",".join(map(str, sorted({span["version"] for span in row.versions})))
+    reward = None if row.reward is None else f"{row.reward:.4g}"
+    return row.position, row.episode, reward, row.finish, sum(row.loss_mask), versions or None, text
+
+
+def _show(row: SampleRow, decode: Decode | None) -> None:
+    """One line for each trained token, and one for each stretch of masked tokens."""
+    reward = "none" if row.reward is None else f"{row.reward:.4g}"
+    parts = "".join(f", {name} {value:.4g}" for name, value in row.components.items())
+    _print(f"position {row.position}, episode {row.episode}, sample {row.sample} in {row.segment}")
+    _print(f"finish {row.finish}, reward {reward}{parts}")
+    if row.error:
+        _print(f"error: {_quoted(row.error)}")
+    if row.response is not None:
+        _print(f"response: {_quoted(row.response)}")
+    version = {at: s["version"] for s in row.versions for at in range(s["begin"], s["end"])}
+
+    def text(ids: list[int]) -> str:
+        return _quoted(decode(ids)) if decode else str(ids)
+
+    lines: list[Sequence[object]] = []
+    for trained, stretch in groupby(range(len(row.ids)), row.loss_mask.__getitem__):
+        places = list(stretch)
+        if trained:
+            for at in places:
+                token, logprob = row.ids[at], f"{row.logprobs[at]:.4f}"
+                lines.append((at, "trained", token, logprob, version[at], text([token])))
+        else:
+            masked = text(row.ids[places[0] : places[-1] + 1])
+            lines.append((f"{places[0]}-{places[-1]}", "masked", None, None, None, masked))
+    _print_table("TOKEN MASK ID LOG-PROB VERSION TEXT", lines)
+    _print("")
+
+
+def _export(rows: Iterator[SampleRow], path: Path) -> int:
+    """Writes the file whole or not at all, and returns the number of rows."""
+    write = {".jsonl": _write_jsonl, ".parquet": _write_parquet}.get(path.suffix)
+    if write is None:
+        raise YetoError("E_USAGE", "--out must end in .jsonl or .parquet", str(path))
+    if os.path.lexists(path):
+        raise YetoError("E_CONFLICT", "the file exists", str(path), "remove it or name another one")
+    partial = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            count = write(rows, partial)
+            partial.rename(path)
+        finally:
+            partial.unlink(missing_ok=True)
+    except OSError as error:
+        raise YetoError("E_IO", f"cannot write the samples: {error}", str(path)) from None
+    return count
+
+
+def _write_jsonl(rows: Iterator[SampleRow], path: Path) -> int:
+    with path.open("w", encoding="utf-8") as file:
+        return sum(file.write(json.dumps(vars(row), ensure_ascii=False) + "\n") > 0 for row in rows)
+
+
+def _write_parquet(rows: Iterator[SampleRow], path: Path) -> int:
+    try:
+        import pyarrow as pa
+        from pyarrow.parquet import ParquetWriter
+    except ImportError:
+        hint = "pip install pyarrow, or write a .jsonl file"
+        raise YetoError("E_SETUP", "Parquet files need pyarrow", hint=hint) from None
+    text, whole = pa.string(), pa.int64()
+    span = pa.struct({"begin": whole, "end": whole, "version": whole})
+    schema = pa.schema({
+        "segment": text, "position": whole, "episode": whole, "sample": whole,
+        "reward": pa.float64(), "components": pa.map_(text, pa.float64()), "finish": text,
+        "error": text, "prompt": text, "response": text, "ids": pa.list_(pa.int32()),
+        "loss_mask": pa.list_(pa.bool_()), "logprobs": pa.list_(pa.float32()),
+        "versions": pa.list_(span),
+    })  # fmt: skip
+    count = 0
+    with ParquetWriter(path, schema) as writer:
+        while some := list(map(vars, islice(rows, _PARQUET_GROUP_ROWS))):
+            writer.write_table(pa.Table.from_pylist(some, schema))
+            count += len(some)
+    return count
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    commands = {"ledger": _ledger, "samples": _samples, "releases": _releases}
+    parser = argparse.ArgumentParser(prog="python -m yeto.rl.commands")
+    parser.add_argument("command", choices=commands)
+    parser.add_argument("--run-dir", type=Path, required=True)
+    parser.add_argument("--out", type=Path)
+    parser.add_argument("--o", default="table")
+    for name in ("run-id", "model", "store", "snapshot-store", "tokenizer", "failed"):
+        parser.add_argument(f"--{name}")
+    for name in ("position", "episode", "limit"):
+        parser.add_argument(f"--{name}", type=int)
+    arguments = parser.parse_args(argv)
+    try:
+        store = trainer_store(arguments.store, arguments.run_dir, arguments.run_id, 0)
+        return commands[arguments.command](arguments, store)
+    except YetoError as error:
+        if arguments.o == "table":
+            sys.stderr.write(show_controls(error.text()))
+        else:
+            where = dict.fromkeys(("source", "flag", "value", "offset", "length"))
+            entry = {"code": error.code, "what": error.what, "where": where}
+            more = {"why": error.where or None, "hint": [error.hint] if error.hint else []}
+            _print_json(arguments, "yeto.error/1", {"errors": [entry | more]})
+        return error.exit_code
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # As other programs end before `| head`.
+    sys.exit(main())
