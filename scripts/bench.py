@@ -246,9 +246,10 @@ def row_name(row: str) -> str | None:
     return row.split("`")[1] if row.startswith("| `") else None
 
 
-def markdown(figures: list[dict[str, Any]], before: str) -> str:
-    """The table with these figures; rows of other benchmarks stay as they are in `before`."""
-    measured = {figure["figure"].split("/")[0] for figure in figures}
+def markdown(figures: list[dict[str, Any]], before: str, partial: bool = False) -> str:
+    """The table with these figures; rows of other benchmarks stay as they are in `before`. After a
+    `partial` run, so do the rows of figures that it did not measure."""
+    measured = set() if partial else {figure["figure"].split("/")[0] for figure in figures}
     rows = {}
     for row in before.splitlines():
         name = row_name(row)
@@ -273,9 +274,9 @@ def split_readme(text: str) -> tuple[str, str, str]:
     return before, inside, after
 
 
-def updated_readme(text: str, figures: list[dict[str, Any]]) -> str:
+def updated_readme(text: str, figures: list[dict[str, Any]], partial: bool = False) -> str:
     before, inside, after = split_readme(text)
-    return f"{before}{BEGIN}\n{markdown(figures, inside)}\n{END}{after}"
+    return f"{before}{BEGIN}\n{markdown(figures, inside, partial)}\n{END}{after}"
 
 
 def run_all(names: list[str], update: bool, gate: bool, arguments: list[str]) -> int:
@@ -288,7 +289,7 @@ def run_all(names: list[str], update: bool, gate: bool, arguments: list[str]) ->
         figures += run_one(benchmark, head, command_text(benchmark, arguments))
     print(f"\n{table(figures)}")
     if update:
-        README.write_text(updated_readme(README.read_text(), figures))
+        README.write_text(updated_readme(README.read_text(), figures, partial=bool(arguments)))
     return 1 if gate and any(figure["pass"] is False for figure in figures) else 0
 
 

@@ -128,6 +128,22 @@ def test_rows_of_other_benchmarks_stay() -> None:
     ]
 
 
+@pytest.mark.parametrize(("arguments", "kept"), [([], False), (["--only", "x"], True)])
+def test_an_update_with_arguments_keeps_the_rows_that_were_not_measured(
+    arguments: list[str], kept: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = [FIGURE | {"figure": name, "commit": "one"} for name in ("merge/other", "merge/x")]
+    readme = tmp_path / "README.md"
+    readme.write_text(f"{bench.BEGIN}\n{bench.markdown(old, '')}\n{bench.END}\n")
+    monkeypatch.setattr(bench, "README", readme)
+    monkeypatch.setattr(bench, "build", lambda *_: [bench.Benchmark("merge", [], 1, {})])
+    monkeypatch.setattr(bench, "run_one", lambda *_: [FIGURE | {"commit": "two"}])
+    assert bench.run_all(["merge"], True, False, arguments) == 0
+    rows = readme.read_text().splitlines()[3:-1]
+    found = [(bench.row_name(row), "| two |" in row) for row in rows]
+    assert found == [("merge/other", False)] * kept + [("merge/x", True)]
+
+
 def test_only_the_marked_part_of_the_readme_is_written() -> None:
     text = f"head\n{bench.BEGIN}\nold\n{bench.END}\ntail\n"
     new = bench.updated_readme(text, [FIGURE | {"commit": "abc"}])
