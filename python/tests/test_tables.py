@@ -32,6 +32,7 @@ GOOD = "".join(f"q{i},a{i}\n" for i in range(5))
 class Read:
     by_line: dict = field(default_factory=dict)
     dropped: dict = field(default_factory=dict)
+    noted: dict = field(default_factory=dict)
     notices: list = field(default_factory=list)
 
     @property
@@ -55,6 +56,9 @@ def read(tmp_path):
                 result.by_line[int(line.removesuffix(rest))] = json.loads(rest)
             elif rest[0] in "?+":
                 result.dropped[int(line.removesuffix(rest))] = rest
+            elif rest[0] == "~" and rest != line:
+                number, (note, brace, row) = int(line.removesuffix(rest)), rest.partition("{")
+                result.noted[number], result.by_line[number] = note, json.loads(brace + row)
             elif rest[0] == "~":
                 result.notices.append(rest)
         return result
@@ -277,5 +281,6 @@ def test_random_tables_are_read_back_and_random_damage_never_crashes(read):
 @pytest.mark.parametrize(("name", "separator"), [("rows.csv", ","), ("rows.tsv", "\t")])
 def test_rows_between_two_stray_quotes_are_named(read, name, separator):
     text = f'prompt,completion\n{GOOD}q,"Well he said\nq,a\nq,that is all"\n'
-    (notice,) = read(text.replace(",", separator), name).notices
-    assert "lines 7 to 9 look like rows" in notice
+    result = read(text.replace(",", separator), name)
+    assert list(result.noted) == [7] and "lines 7 to 9 look like rows" in result.noted[7]
+    assert result.by_line[7]["completion"].endswith("that is all")

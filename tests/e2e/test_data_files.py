@@ -42,6 +42,16 @@ def test_bad_rows_of_every_kind_of_file_are_named_and_the_rest_is_used(data):
     assert data("check", *words, "--strict").returncode == 65
 
 
+def test_strict_refuses_rows_between_two_stray_quotes(data):
+    (data.folder / "a.csv").write_text('id,text\n1,"He said\n2,two\n3,that is {all}"\n4,four\n')
+    words = ["--model", data.model(FAMILIES[0]), "--data", "a.csv"]
+    done = data("check", *words)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "a.csv:2: lines 2 to 4 look like rows" in done.stdout
+    assert "1 row noted by rule csv" in done.stdout
+    assert data("check", *words, "--strict").returncode == 65
+
+
 def test_the_same_bytes_as_table_and_as_text_do_not_share_a_cache(data):
     paths = set()
     for name in ("rows.csv", "rows.txt"):

@@ -5,6 +5,7 @@ Python's `csv` module parses the cells, and every cell stays a string. KNOWN_NAM
 the column names that row formats use. The output is that of `columns`, with these lines:
 
     N{…}    the row that starts on line N
+    N~T{…}  the same, but the row may be misread; the text T says why, and contains no brace
     N?TEXT  the row that starts on line N cannot be read, and why
     N+      the row that starts on line N is too large
     ~TEXT   something about the file that the user should be told
@@ -190,12 +191,6 @@ class Table:
             blank = not any(map(str.strip, cells))
             lines.count_blank(blank)
             if not blank:
-                if self._may_be_several_rows():
-                    yield (
-                        f"~{lines.name}: lines {number} to {lines.number} look like rows, but are "
-                        f"read as one because of a quote on line {number}; if that quote is text, "
-                        'write it as "" inside a quoted cell'
-                    )
                 yield self._row(number, cells)
 
     def _may_be_several_rows(self) -> bool:
@@ -229,7 +224,14 @@ class Table:
         for name in self._unnamed:
             if not row.get(name, "x").strip():
                 del row[name]
-        return f"{number}{ENCODER.encode(row)}"
+        note = ""
+        if self._may_be_several_rows():
+            note = (
+                f"~lines {number} to {self._lines.number} look like rows, but are read as one "
+                f"because of a quote on line {number}; if that quote is text, "
+                'write it as "" inside a quoted cell'
+            )
+        return f"{number}{note}{ENCODER.encode(row)}"
 
     def _dropped(self, number: int, what: str, hint: str) -> str:
         line = self._lines.row[0]

@@ -121,6 +121,11 @@ class ColumnRecords final : public Records {
     const char* const begin = row.text.data();
     const char* const end = std::from_chars(begin, begin + row.text.size(), row.number).ptr;
     row.text.remove_prefix(static_cast<std::size_t>(end - begin));
+    row.note = {};
+    if (row.text.starts_with('~')) {
+      row.note = row.text.substr(1, row.text.find('{') - 1);
+      row.text.remove_prefix(1 + row.note.size());
+    }
     row.malformed = row.text.starts_with('?');
     if (row.malformed) {
       row.text.remove_prefix(1);

@@ -105,6 +105,9 @@ Result<bool> ParsedRows::next(RuleReport& report) {
     const std::optional<Defect> defect = parse(record, report);
     if (!defect) {
       YETO_TRY(refuse_columns(record));
+      if (!record.note.empty()) {
+        report.add(Rule::kCsv, Verdict::kNote, place_, record.note);
+      }
       return true;
     }
     report.add(defect->rule, Verdict::kDrop, place_, defect->text);

@@ -19,6 +19,7 @@ struct Record {
   std::uint64_t offset = 0;  // of its first byte in the unpacked stream
   bool too_big = false;      // then `text` is its beginning
   bool malformed = false;    // a table row that cannot be read; then `text` says why
+  std::string_view note{};   // why a table row may be misread; until the next call
 };
 
 class Records {
