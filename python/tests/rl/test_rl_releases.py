@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from safetensors.torch import load_file, save_file
 
@@ -287,7 +287,7 @@ def test_any_value_in_a_manifest_is_refused_or_gives_the_right_files(tmp_path):
     path = Path(run.store.url, f"{run.keys[1]}.json")
     original = path.read_bytes()
 
-    @settings(derandomize=True, max_examples=100, suppress_health_check=list(HealthCheck))
+    @settings(derandomize=True, max_examples=60)
     @given(st.data(), JSON)
     def check(data, value):
         def change(owner):

@@ -83,7 +83,7 @@ def _s3_endpoint() -> str:
 
 
 def _oss_endpoint(url: str) -> str:
-    """The endpoint of an oss:// URL. Empty for other URLs, and for a plain S3 server in its place."""
+    """The endpoint of an oss:// URL. Empty for other URLs, or if a plain S3 server is named."""
     if not url.startswith("oss://"):
         return ""
     if endpoint := os.environ.get("OSS_ENDPOINT"):

@@ -133,6 +133,7 @@ def _from_release(flags: argparse.Namespace, folder: Path, scratch: Path) -> _So
             (policy.folder / name).replace(folder / name)
     digests = described.provenance
     manifest = manifest or {
+        "schema": "yeto.manifest/1",
         "run": {"id": flags.run_id},
         "base": {"tree_sha256": digests.get("base")},
         "cache_sha256": digests.get("data"),
