@@ -640,6 +640,7 @@ void bind_boundary(nb::module_& module) {
             self.native().set_phase(phase_of(phase));
           },
           nb::arg("phase"))
+      .def("draining", [](PyBoundary& self) { return self.native().draining(); })
       .def(
           "metric",
           [](PyBoundary& self, const std::string& text) {

@@ -110,6 +110,9 @@ class Boundary:
     def set_phase(self, phase: str) -> None:
         """Tells the syncer what the learner does: load, train, eval, snapshot or paused."""
 
+    def draining(self) -> bool:
+        """Whether the run is ending, as `step` would report it."""
+
     def metric(self, text: str) -> None:
         """One JSON object of at most 8 KiB on one line, for the run's tape."""
 

@@ -76,15 +76,20 @@ class Checkpointer:
         _compare(found.manifest["recipe"], self._common, found.path)
         state = found.load(self._slices, self._ranks, self._framework)
         lost = "the number of later steps is unknown"
-        self.lost = None
-        trail = self._trail.read()
-        if trail and trail[0] >= state.step:  # else it is of another disk
-            self.lost = trail[0] - state.step, trail[1] - state.tokens
+        self.lost = self.steps_after(state.step, state.tokens)
+        if self.lost is not None:
             lost = f"{self.lost[0]} later steps ({self.lost[1]:,} tokens) are not in the snapshot"
         log.info(
             f"resuming from {found.path.name}: {state.step} steps, {state.tokens:,} tokens; {lost}"
         )
         return state
+
+    def steps_after(self, step: int, tokens: int) -> tuple[int, int] | None:
+        """The steps and tokens that an earlier process trained after these; None: unknown."""
+        trail = self._trail.read()
+        if trail is None or trail[0] < step:  # it is of another disk
+            return None
+        return trail[0] - step, trail[1] - tokens
 
     def _named(self, path: Path) -> State:
         """The state that --resume-from names: a snapshot, or weights alone if that is allowed."""
@@ -153,8 +158,15 @@ class Checkpointer:
         waited = time.monotonic() - self._last
         return waited >= max(APART_S, self._options.snapshot_every) and not self._writer.busy
 
-    def save(self, trainer: TrainerState, facts: dict[str, Any], exchange: Exchange) -> None:
-        """Copies the state to the host. It is written in the background, during training."""
+    def save(
+        self,
+        trainer: TrainerState,
+        facts: dict[str, Any],
+        exchange: Exchange,
+        files: Mapping[str, bytes] | None = None,
+    ) -> None:
+        """Copies the state to the host. It is written in the background, during training, with
+        `files` beside it."""
         generators, own = self._ranks.gather(trainer.generators), self._ranks.rank
         if own != 0 and not self._slices:
             return
@@ -169,8 +181,15 @@ class Checkpointer:
         if exchange.rows:
             tensors[f"exchange-{own}.safetensors"] = dict(exchange.rows)
         facts = {**trainer.values, **facts}
-        blobs = {} if exchange.session is None else {SESSION: exchange.session}
+        blobs = dict(files or {})
+        if exchange.session is not None:
+            blobs[SESSION] = exchange.session
         self._writer.take(State(facts["steps"], facts["tokens"], tensors, facts, blobs))
+
+    def durable_step(self) -> int | None:
+        """Of this process's newest snapshot that is on disk, and in the store if there is one."""
+        path = self._copies.saved if self._copies else self._writer.newest
+        return None if path is None else int(path.name.removeprefix("step-"))
 
     def fits(self, seconds: float) -> bool:
         """Whether a snapshot can be written in so much time, by how long the last one took."""

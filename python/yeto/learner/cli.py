@@ -5,8 +5,9 @@ import gc
 import json
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from importlib import import_module
 
 from yeto.errors import EXIT_CODES, YetoError
 from yeto.learner.log_times import add_times
@@ -21,19 +22,30 @@ _TRAIN_EXTRA = frozenset(
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Returns the process exit code; the error's text goes to stderr."""
-    try:
-        options = parse(argv)
-        os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
-        with _importing():  # after parsing, so that --help and usage errors need no NumPy
-            from yeto.learner.backend import load_backend
-            from yeto.learner.island import run_island
+    return exit_code_of(lambda: _run(argv))
 
-            load_backend(options).import_libraries(options)
-        if options.check:
-            print(run_check(options))
-            return 0
-        add_times()
-        return run_island(options, sys.argv[1:] if argv is None else argv)
+
+def _run(argv: Sequence[str] | None) -> int:
+    options = parse(argv)
+    os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
+    with _importing():  # after parsing, so that --help and usage errors need no NumPy
+        from yeto.learner.backend import load_backend
+        from yeto.learner.island import run_island
+
+        # RL is imported by name, because it depends on the learner and not the reverse.
+        rl = import_module("yeto.rl.island") if options.is_rl else None
+        (rl or load_backend(options)).import_libraries(options)
+    if options.check:
+        print(run_check(options))
+        return 0
+    add_times()
+    return (rl.run_island if rl else run_island)(options, sys.argv[1:] if argv is None else argv)
+
+
+def exit_code_of(run: Callable[[], int]) -> int:
+    """What `run` returns, or the exit code of its error, whose text goes to stderr."""
+    try:
+        return run()
     except YetoError as error:
         sys.stdout.flush()
         sys.stderr.write(show_controls(error.text()))
@@ -60,7 +72,8 @@ def run_check(options: Options) -> str:
     """What --check prints: the backend's report as one JSON object."""
     from yeto.learner.backend import load_backend
 
-    return json.dumps(load_backend(options).check(options), ensure_ascii=False)
+    rl = import_module("yeto.rl.check") if options.is_rl else None
+    return json.dumps((rl or load_backend(options)).check(options), ensure_ascii=False)
 
 
 @contextmanager

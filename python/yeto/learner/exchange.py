@@ -35,6 +35,7 @@ class Boundary(Protocol):
     def public_values(self, into: list[Any]) -> list[int]: ...
     def state(self) -> Any: ...
     def set_phase(self, phase: str) -> None: ...
+    def draining(self) -> bool: ...
     def metric(self, text: str) -> None: ...
     def request_rows(self, rows: int, count: int) -> tuple[int, int, int, int]: ...
     def finalize(self, reason: str = "drain", timeout_s: float = 0.0) -> dict[str, Any]: ...
@@ -106,6 +107,9 @@ class Alone:
     def set_phase(self, phase: str) -> None:
         pass
 
+    def draining(self) -> bool:
+        return False
+
     def metric(self, text: str) -> None:
         pass
 
@@ -170,6 +174,10 @@ class Shared:
     def set_phase(self, phase: str) -> None:
         if self._inner is not None:
             self._inner.set_phase(phase)
+
+    def draining(self) -> bool:
+        """On rank 0."""
+        return self._inner is not None and self._inner.draining()
 
     def metric(self, text: str) -> None:
         if self._inner is not None:

@@ -3,7 +3,7 @@
 
 import gc
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -49,24 +49,35 @@ def run_island(options: Options, arguments: Sequence[str] = ()) -> int:
     """Trains and publishes. Returns the exit code; errors are raised as YetoError. `arguments` are
     the process's own, with which it starts its other ranks."""
     backend = load_backend(options)
-    stop = StopRequest(options.preempt_grace)
-    stop.install(ignore=follows())
     if options.syncer is None and not (options.epochs or options.tokens or options.local_steps):
         options = replace(options, epochs="auto")  # alone nobody else would end the run
-    metrics = _open_metrics(None if follows() else Path(options.out_dir))
-    ranks, failed = Ranks(), True
-    try:
-        ranks = backend.start_ranks(options, arguments)
-        options = replace(options, ranks=ranks.size)  # torchrun may have said so
-        options = options.with_recipe_version(ranks.share(saved_recipe_version(options)))
-        if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
-            log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
+
+    def train(options: Options, process: Process) -> None:
+        options = options.with_recipe_version(process.ranks.share(saved_recipe_version(options)))
         log.info(f"loading model {options.model} and the data")
-        island = Island(options, backend(options, ranks), Process(ranks, stop, metrics))
+        island = Island(options, backend(options, process.ranks), process)
         gc.freeze()  # libraries and model stay: looking through them would hold up a step
         island.score_before()
         island.train()
         island.finish_copies()
+
+    return run_process(options, lambda: backend.start_ranks(options, arguments), train)
+
+
+def run_process(
+    options: Options, start_ranks: Callable[[], Ranks], train: Callable[[Options, Process], None]
+) -> int:
+    """Sets up signals, metrics and ranks around `train`, and returns the exit code."""
+    stop = StopRequest(options.preempt_grace)
+    stop.install(ignore=follows())
+    metrics = _open_metrics(None if follows() else Path(options.out_dir))
+    ranks, failed = Ranks(), True
+    try:
+        ranks = start_ranks()
+        options = replace(options, ranks=ranks.size)  # torchrun may have said so
+        if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
+            log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
+        train(options, Process(ranks, stop, metrics))
         failed = False
         return 0
     except Preempted:

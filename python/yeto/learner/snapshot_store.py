@@ -39,6 +39,7 @@ class Copies:
         self._changed = threading.Condition()
         self._next: Path | None = None
         self.current: Path | None = None  # is being copied: its files must stay
+        self.saved: Path | None = None  # the newest that the store has acknowledged
         self.seconds = 0.0  # how long the last copy took
 
     def offer(self, path: Path) -> None:
@@ -86,7 +87,7 @@ class Copies:
                 what = error.what if isinstance(error, YetoError) else repr(error)
                 log.warning(f"{path.name} was not copied to {self._url}: {what}")
                 continue
-            self.seconds = time.monotonic() - begun
+            self.saved, self.seconds = path, time.monotonic() - begun
             log.info(f"snapshot {path.name} saved in {self._url}")
 
     def _take(self) -> Path | None:

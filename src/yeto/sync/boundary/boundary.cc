@@ -649,6 +649,11 @@ std::vector<std::uint32_t> Boundary::Impl::live_seats() {
   return live;
 }
 
+bool Boundary::Impl::draining() {
+  MutexLock lock(mutex_);
+  return client_.draining();
+}
+
 void Boundary::Impl::set_phase(wire::Phase phase) {
   {
     MutexLock lock(mutex_);
@@ -728,6 +733,7 @@ Result<std::vector<std::uint64_t>> Boundary::public_values(std::vector<TensorVie
 }
 Bytes Boundary::state() { return impl_->state(); }
 void Boundary::set_phase(wire::Phase phase) { impl_->set_phase(phase); }
+bool Boundary::draining() { return impl_->draining(); }
 Status Boundary::metric(std::string_view text) { return impl_->metric(text); }
 Result<RowRange> Boundary::request_rows(std::uint64_t rows, std::uint64_t count) {
   return impl_->request_rows(rows, count);

@@ -190,6 +190,8 @@ class Boundary {
   // about as many bytes as the tensors have here.
   Bytes state();
   void set_phase(wire::Phase phase);
+  // Whether the run is ending, as step() would report it. For a trainer that waits between steps.
+  bool draining();
   // One JSON object of at most 8 KiB on one line, for the tape. Sent at once, or kept (the newest
   // 256) until there is a session. kData for anything else.
   Status metric(std::string_view text);

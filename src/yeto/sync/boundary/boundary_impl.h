@@ -48,6 +48,7 @@ class Boundary::Impl final : public client::CourierOwner {
   Result<std::vector<std::uint64_t>> public_values(std::vector<TensorView> into);
   Bytes state();
   void set_phase(wire::Phase phase);
+  bool draining();
   Status metric(std::string_view text);
   Result<RowRange> request_rows(std::uint64_t rows, std::uint64_t count);
   Result<FinalReport> finalize(FinalizeReason reason, Nanos timeout);
