@@ -1,0 +1,268 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rounds of a trainer island: publish the policy, wait for groups, update, and save a cut.
+Rank 0 decides what happens next, and all ranks do it."""
+
+import shutil
+import time
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import asdict, dataclass, fields
+from pathlib import Path
+from typing import Any, Literal
+
+from yeto.errors import YetoError
+from yeto.learner.checkpointer import Checkpointer
+from yeto.learner.exchange import Boundary, Exchange
+from yeto.learner.island import Process
+from yeto.learner.log import log
+from yeto.learner.metrics import clock_text, resident_bytes
+from yeto.learner.options import Options
+from yeto.learner.schedule import Budget, Schedule
+from yeto.learner.signals import Preempted
+from yeto.rl.buffer import BufferStatus
+from yeto.rl.prompts import Prompts
+from yeto.rl.round_statistics import explain_no_variance, round_statistics
+from yeto.rl.samples import Group
+from yeto.rl.supply import Supply
+from yeto.rl.trainers import PolicyTrainer
+from yeto.rl.update import Updater
+from yeto.rl.worker import WorkerThread
+
+BUFFER_FILE = "buffer.bin"  # What makes a snapshot a cut.
+_PROBE_TOKENS = 16
+_SHARE_SECONDS = 5.0  # How long the other ranks wait for a word from rank 0.
+_STOP_SECONDS = 10.0  # How long a stopped run waits for the final evaluation.
+
+Action = list[Group] | Literal["wait", "publish", "end", "signal"]
+
+
+@dataclass
+class Counts:
+    """What this island has trained, over all its processes."""
+
+    steps: int = 0  # Rounds, and so the policy version.
+    optimizer_steps: int = 0
+    tokens: int = 0
+    targets: int = 0
+    rounds_without_variance: int = 0  # In a row.
+    reward: float | None = None  # The mean of the last round.
+    best_reward: float | None = None
+
+
+@dataclass(frozen=True)
+class Parts:
+    trainer: PolicyTrainer
+    updater: Updater
+    prompts: Prompts
+    checkpointer: Checkpointer
+    rounds: int
+
+
+class RoundLoop:
+    def __init__(self, options: Options, parts: Parts, process: Process) -> None:
+        self.counts = Counts()
+        self.supply: Supply | None = None  # The island sets these two on rank 0.
+        self.worker: WorkerThread | None = None
+        self.cut_files: dict[str, bytes] = {}  # Further files of every cut.
+        self._options = options
+        self._parts = parts
+        self._process = process
+        self._schedule = Schedule(options, Budget(local_steps=parts.rounds))
+        self._cuts: dict[int, bytes] = {}  # Buffer states of cuts that are not durable yet.
+        self._last_cut = 0
+        self._between_rounds = True  # Only then do buffer and weights fit together in a cut.
+        self._ending: str | None = None
+        self._end_by = float("inf")
+        self._started = self._waiting_since = time.monotonic()
+        self._first_round = 0
+
+    def restore(self, facts: dict[str, Any]) -> None:
+        self.counts = Counts(**{field.name: facts[field.name] for field in fields(Counts)})
+        self.counts.rounds_without_variance = 0  # A resumed run gets another chance.
+        self._last_cut = self._first_round = self.counts.steps
+        for _ in range(self.counts.steps):  # The number of rounds may have been raised.
+            self._advance_schedule()
+
+    def run(self, boundary: Boundary) -> str:
+        """Trains until the run ends, and says why it did. Raises Preempted after a signal."""
+        ranks = self._process.ranks
+        if self.counts.steps == 0:
+            self._evaluate("before")
+        boundary.set_phase("paused")
+        while (action := ranks.first(lambda: self._next_action(boundary))) != "end":
+            if action == "signal":
+                raise Preempted
+            if action == "publish":
+                with self._turn():
+                    self._publish()
+            elif action != "wait":
+                boundary.set_phase("train")
+                self._round(action, boundary)
+                boundary.set_phase("paused")
+        return str(ranks.share(self._ending))
+
+    def cut(self) -> None:
+        """Saves a cut, unless there is one of this round. All ranks call it."""
+        if self.counts.steps == self._last_cut or not self._between_rounds:
+            return
+        self._last_cut, files = self.counts.steps, dict(self.cut_files)
+        if self.supply is not None:
+            files[BUFFER_FILE] = self._cuts[self._last_cut] = self.supply.buffer.state()
+        state = self._parts.trainer.state_dict()
+        self._parts.checkpointer.save(state, asdict(self.counts), Exchange(), files)
+
+    def release_segments(self) -> None:
+        """Lets the buffer delete what the newest durable cut covers."""
+        durable = self._parts.checkpointer.durable_step()
+        if self.supply is not None and durable is not None and durable in self._cuts:
+            self.supply.buffer.cut_is_durable(self._cuts[durable])
+            self._cuts = {step: state for step, state in self._cuts.items() if step > durable}
+
+    def _next_action(self, boundary: Boundary) -> Action:
+        supply, until = self.supply, time.monotonic() + _SHARE_SECONDS
+        assert supply is not None
+        while time.monotonic() < until:
+            if self._process.stop.requested:
+                return "signal"
+            if self.worker is not None:
+                self.worker.check()
+            self.release_segments()
+            status = supply.poll()
+            self._decide_end(status, boundary.draining())
+            if self._ending and (not supply.evaluating or time.monotonic() > self._end_by):
+                supply.report(self.counts.steps, self._parts.rounds, None)
+                return "end"
+            idle = self._ending or supply.needs_release or supply.evaluating == "before"
+            groups = None if idle else supply.buffer.take()
+            waiting_for = None if groups else supply.waiting_for(status)
+            supply.report(self.counts.steps, self._parts.rounds, waiting_for)
+            if groups:
+                self._between_rounds = False
+                return groups
+            time.sleep(supply.poll_seconds)
+            if supply.needs_release:
+                return "publish"
+        return "wait"
+
+    def _decide_end(self, status: BufferStatus, stopped: bool) -> None:
+        options, counts = self._options, self.counts
+        if stopped:
+            self._end_by = min(self._end_by, time.monotonic() + _STOP_SECONDS)
+        if self._ending:
+            return
+        if (status.failed_share or 0) > options.reward_max_failures:
+            raise YetoError(
+                "E_DATA",
+                f"{status.failed_share:.0%} of the recent responses got no reward, more than "
+                f"--reward-max-failures allows; the last error: {status.last_error}",
+                hint="see them with yeto rl samples --failed, and fix the reward function or agent",
+            )
+        filtered = status.filtered_in_a_row // options.rollout_batch_size
+        flat = max(filtered, counts.rounds_without_variance)
+        if counts.steps >= self._parts.rounds:
+            self._ending = "limit reached"
+        elif stopped:
+            self._ending = "the run was stopped"
+        elif flat >= options.rl_no_variance_rounds:
+            reward = status.filtered_reward if filtered else counts.reward
+            learned = counts.optimizer_steps > 0
+            self._ending = explain_no_variance(flat, reward or 0, counts.best_reward, learned)
+        if self._ending:
+            self._evaluate("after")
+
+    def _evaluate(self, when: str) -> None:
+        if self.supply is not None and self._parts.prompts.heldout:
+            self.supply.evaluate(when, self.counts.steps)
+
+    def _turn(self) -> AbstractContextManager[None]:
+        return self.worker.paused() if self.worker is not None else nullcontext()
+
+    def _round(self, groups: list[Group], boundary: Boundary) -> None:
+        options, counts, ranks = self._options, self.counts, self._process.ranks
+        self._between_rounds = False
+        begun, version = time.monotonic(), counts.steps
+        with self._turn():
+            ranks.share(None)  # No rank may use a shared device before the engine has left it.
+            rate = self._advance_schedule()
+            update = self._parts.updater.run(groups, version, rate)
+            statistics = round_statistics(groups, version)
+            counts.steps += 1
+            counts.optimizer_steps += update.steps
+            counts.tokens += update.tokens
+            counts.targets += update.targets
+            flat = 0 if update.has_variance else counts.rounds_without_variance + 1
+            counts.rounds_without_variance, counts.reward = flat, statistics.reward
+            if counts.best_reward is None or statistics.reward > counts.best_reward:
+                counts.best_reward = statistics.reward
+            self._between_rounds = True
+            trained = time.monotonic()
+            with self._process.stop.during(lambda: boundary.leave("preempted")):
+                boundary.step(max(1, update.tokens))
+            self._parts.checkpointer.stepped(counts.steps, counts.tokens)
+            every = options.rl_eval_every
+            if every and counts.steps % every == 0 and counts.steps < self._parts.rounds:
+                self._evaluate("during")
+            self._publish()
+        published = time.monotonic()
+        every = options.rl_cut_every
+        if counts.steps % every == 0 if every else ranks.share(self._parts.checkpointer.due()):
+            self.cut()
+        if self.supply is not None:
+            details = {
+                "buffer_groups": self.supply.buffer.status().ready_groups,
+                "wait_s": begun - self._waiting_since,
+                "train_s": trained - begun,
+                "release_s": published - trained,
+                "release_bytes": self.supply.release_bytes,
+                "kl": update.kl,
+                "clip_fraction": update.clip_fraction,
+                "mismatch": update.mismatch,
+            }
+            step = {"loss": update.loss, "lr": rate, "grad_norm": update.grad_norm}
+            self._log(step, asdict(statistics) | details, update.tokens)
+
+    def _advance_schedule(self) -> float:
+        rate = self._schedule.rate(0)
+        self._schedule.trained(0)
+        return rate
+
+    def _publish(self) -> None:
+        folder = Path(self._options.out_dir) / "export"
+        if self.supply is not None:
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir(parents=True)
+        ids = list(self._parts.prompts.at(0).ids)
+        probe = self._parts.trainer.export(folder, (ids * _PROBE_TOKENS)[:_PROBE_TOKENS])
+        if self._options.rl_placement == "colocated":
+            self._parts.trainer.free_memory()
+            self._process.ranks.gather(None)  # The release wakes the engine on all devices.
+        if self.supply is not None:
+            self.supply.publish(folder, self.counts.steps, probe)
+
+    def _log(self, step: dict[str, Any], rl: dict[str, Any], tokens: int) -> None:
+        counts, rounds, now = self.counts, self._parts.rounds, time.monotonic()
+        if counts.steps == self._first_round + 1:  # The first round also waited for the engine.
+            self._started = now
+        done, seconds = counts.steps - self._first_round - 1, now - self._waiting_since
+        left = (now - self._started) / done * (rounds - counts.steps) if done else None
+        self._waiting_since = now
+        self._process.metrics.emit(
+            {
+                "step": counts.steps,
+                "tokens": counts.tokens,
+                "targets": counts.targets,
+                **step,
+                "tok_s": tokens / seconds,
+                "step_s": seconds,
+                "progress": counts.steps / rounds,
+                "eta_s": left,
+                "mem_bytes": resident_bytes(),
+                "rl": rl,
+            }
+        )
+        log.info(
+            f"round {counts.steps}/{rounds} reward {rl['reward']:.3f} "
+            f"response length {rl['response_len']:.1f} policy lag {rl['policy_lag']:.1f} "
+            f"waited {rl['wait_s']:.1f} s trained {rl['train_s']:.1f} s"
+            + (f" eta {clock_text(left)}" if left else "")
+            + (" (no reward variance, so no step)" if counts.rounds_without_variance else "")
+        )

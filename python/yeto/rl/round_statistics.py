@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a round's groups say about the policy, and when their rewards should end the run."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import fmean, pstdev
+
+from yeto.errors import YetoError
+from yeto.rl.samples import Group
+
+
+@dataclass(frozen=True)
+class RoundStatistics:
+    """Over the episodes that have a reward."""
+
+    reward: float
+    reward_std: float
+    components: dict[str, float]
+    response_len: float  # Generated tokens.
+    response_len_max: int
+    truncated: float  # The share that reached the length limit.
+    no_variance: float  # The share of groups whose rewards are all equal.
+    policy_lag: float  # Rounds since the oldest token of an episode was generated.
+    policy_lag_max: int
+    failed_episodes: int
+
+
+def round_statistics(groups: Sequence[Group], version: int) -> RoundStatistics:
+    episodes = [one for group in groups for one in group.episodes if one.reward is not None]
+    rewards = [one.reward for one in episodes if one.reward is not None]
+    lengths = [one.generated_tokens for one in episodes]
+    components = defaultdict(list)
+    lags = []
+    for one in episodes:
+        for name, value in one.components.items():
+            components[name].append(value)
+        versions = [span.version for sample in one.samples for span in sample.versions]
+        lags.append(version - min([version, *versions]))
+    return RoundStatistics(
+        reward=fmean(rewards),
+        reward_std=pstdev(rewards),
+        components={name: fmean(values) for name, values in components.items()},
+        response_len=fmean(lengths),
+        response_len_max=max(lengths),
+        truncated=fmean(one.finish == "length" for one in episodes),
+        no_variance=fmean(len({e.reward for e in g.episodes} - {None}) < 2 for g in groups),
+        policy_lag=fmean(lags),
+        policy_lag_max=max(lags),
+        failed_episodes=sum(len(group.episodes) for group in groups) - len(episodes),
+    )
+
+
+def explain_no_variance(rounds: int, reward: float, best: float | None, learned: bool) -> str:
+    """Why a run ends after `rounds` rounds in which all responses to a prompt got the same reward.
+    `reward` is their mean, `best` that of the run's best round. Raises YetoError if nothing was
+    ever rewarded or `learned`."""
+    same = f"for {rounds} rounds all responses to a prompt got the same reward (mean {reward:.3g})"
+    if not learned and reward <= 0:
+        raise YetoError(
+            "E_DATA",
+            f"nothing can be learned: {same}",
+            hint="read some responses with yeto rl samples; check the reward function, raise "
+            "--rollout-max-response-len if they are cut off, or start with easier prompts",
+        )
+    if best is not None and reward < best - 0.1 * abs(best):
+        return (
+            f"{same}, below the best round's {best:.3g}: the policy has stopped exploring; a lower "
+            "--learning-rate or a --rl-kl-coef may prevent that"
+        )
+    return f"{same}: the task is solved as far as the reward can tell"

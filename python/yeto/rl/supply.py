@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The trainer's side of the store, on rank 0: releases go out, groups and evaluations come in."""
+
+import secrets
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from yeto.errors import YetoError
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.rl.algorithms import AlgorithmSpec
+from yeto.rl.buffer import BufferReader, BufferSettings, BufferStatus
+from yeto.rl.evaluation import Evaluations, Request, Result
+from yeto.rl.ports import Probe, Store
+from yeto.rl.releases import Publisher
+from yeto.rl.worker import DAMAGED_RELEASE
+
+_STATE_SECONDS = 2.0  # The shortest time between two rl_state events of one round.
+_REPUBLISH_SECONDS = 10.0
+
+
+def buffer_settings(options: Options, spec: AlgorithmSpec, rounds: int) -> BufferSettings:
+    return BufferSettings(
+        groups_per_round=options.rollout_batch_size,
+        max_policy_age=options.rl_max_policy_age,
+        retry_stale=options.rl_stale_groups == "retry",
+        replace_without_variance=spec.replace_without_variance,
+        min_rewarded_episodes=spec.min_rewarded_episodes,
+        rounds=rounds,
+        seat=options.seat or 0,
+        seats=options.seats,
+        keep_segments=options.rl_keep_samples,
+    )
+
+
+class Supply:
+    def __init__(
+        self,
+        store: Store,
+        buffer: BufferReader,
+        new_publisher: Callable[[], Publisher],
+        emit: Callable[[dict[str, Any]], None],
+    ) -> None:
+        self.buffer = buffer
+        self.poll_seconds = store.poll_seconds
+        self.release_bytes: int | None = None
+        self.final_result: Result | None = None
+        self._new_publisher = new_publisher
+        self._publisher: Publisher | None = None
+        self._emit = emit
+        self._evaluations = Evaluations(store)
+        self._key: str | None = None  # Of the newest release; None while it must be published.
+        self._published_at = 0.0
+        self._publish_error = ""
+        self._due: tuple[str, int] | None = None  # The evaluation that is asked for: when, version.
+        self._request: Request | None = None
+        self._state: Mapping[str, Any] = {}
+        self._state_at = 0.0
+
+    @property
+    def needs_release(self) -> bool:
+        return self._key is None
+
+    @property
+    def evaluating(self) -> str | None:
+        """The evaluation that is under way: "before", "during", "after" or None."""
+        return self._due[0] if self._due else None
+
+    def publish(self, folder: Path, version: int, probe: Probe) -> None:
+        """After a store error `needs_release` stays true, and the caller tries again."""
+        self._key = None
+        try:
+            self._publisher = self._publisher or self._new_publisher()
+            release = self._publisher.publish(folder, version, probe)
+        except YetoError as error:
+            if error.what != self._publish_error:
+                log.warning(f"policy version {version} was not published\n{error.text()}")
+            self._publisher, self._publish_error = None, error.what
+            return
+        self._key, self.release_bytes, self._publish_error = release.key, release.bytes, ""
+        self._published_at = time.monotonic()
+        self.buffer.announce(release.key, version)
+        self.buffer.poll()
+        workers = self.buffer.status().workers
+        try:
+            self._publisher.collect(
+                [one.version for one in workers if one.alive and one.version is not None]
+            )
+        except YetoError as error:
+            log.warning(f"old releases were not deleted: {error.what}")
+
+    def evaluate(self, when: str, version: int) -> None:
+        """Asks for an evaluation, in place of one that is still under way."""
+        self._due, self._request = (when, version), None
+        self._poll_evaluation(self.buffer.status())
+
+    def poll(self) -> BufferStatus:
+        if self._key is not None:
+            self.buffer.poll()
+        status = self.buffer.status()
+        self._poll_evaluation(status)
+        refused = any(one.note == f"{DAMAGED_RELEASE}{self._key}" for one in status.workers)
+        if refused and time.monotonic() - self._published_at > _REPUBLISH_SECONDS:
+            log.warning(f"a rollout worker refused release {self._key}; publishing it again")
+            self._key = self._publisher = None  # A new publisher starts with full weights.
+        return status
+
+    def waiting_for(self, status: BufferStatus) -> str:
+        if trouble := self._publish_error or status.store_error:
+            return f"the store: {trouble}"
+        alive = [one for one in status.workers if one.alive]
+        if not alive:
+            return "a rollout worker"
+        if all(one.note for one in alive):
+            return f"{alive[0].name}: {alive[0].note}"
+        return "the held-out evaluation" if self.evaluating in ("before", "after") else "samples"
+
+    def report(self, done: int, rounds: int, waiting_for: str | None) -> None:
+        """Emits the state for `yeto status`, if it has changed."""
+        status = self.buffer.status()
+        state = {
+            "event": "rl_state",
+            "round": done,
+            "rounds": rounds,
+            "waiting_for": waiting_for,
+            "buffer_groups": status.ready_groups,
+            "ledger": dict(status.ledger),
+            "workers": [asdict(worker) for worker in status.workers],
+        }
+        urgent = any(state[key] != self._state.get(key) for key in ("round", "waiting_for"))
+        if urgent or (state != self._state and time.monotonic() - self._state_at > _STATE_SECONDS):
+            self._state, self._state_at = state, time.monotonic()
+            self._emit(state)
+
+    def _poll_evaluation(self, status: BufferStatus) -> None:
+        if self._due is None:
+            return
+        when, version = self._due
+        result = self._request and self._evaluations.result(self._request)
+        if result:
+            self._due, self.final_result = None, result if when == "after" else None
+            self._emit({"event": "rl_eval", "when": when, **asdict(result), "id": None})
+            log.info(f"held-out prompts at version {result.version}: {_describe(result)}")
+            return
+        alive = [one.name for one in status.workers if one.alive]
+        if alive and (self._request is None or self._request.worker not in alive):
+            request = Request(secrets.token_hex(8), alive[0], version, when != "during")
+            self._request = request if self._evaluations.ask(request) else None
+
+
+def _describe(result: Result) -> str:
+    if result.reward is None:
+        return "no response got a reward"
+    failed = f", {result.failed} responses without a reward" if result.failed else ""
+    return f"mean reward {result.reward:.3f}, pass@{result.k} {result.pass_at_k:.3f}{failed}"

@@ -1,0 +1,275 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rollout worker: it follows policy releases, generates and scores groups, and writes them to
+the buffer. A rollout island runs it as its program, and a trainer island in a thread."""
+
+import asyncio
+import hashlib
+import os
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.rl import agents, engines, rewards
+from yeto.rl.buffer import BufferWriter
+from yeto.rl.evaluation import Evaluations, Request, summarize
+from yeto.rl.ports import Agent, Engine, Reward, Sampling, Store
+from yeto.rl.prompts import Prompts
+from yeto.rl.releases import Fetcher
+from yeto.rl.samples import Episode, Group, Prompt
+
+# The start of the note by which a worker asks the trainer to publish a release again.
+DAMAGED_RELEASE = "refused the damaged release "
+_RETRY_SECONDS = 2.0
+
+
+@dataclass(frozen=True)
+class _Ports:
+    engine: Engine
+    agent: Agent
+    reward: Reward
+
+
+class RolloutWorker:
+    def __init__(
+        self,
+        options: Options,
+        base: BaseFolder,
+        prompts: Prompts,
+        store: Store,
+        heartbeat: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`store` is that of the trainer. `heartbeat` is called at every poll of the buffer."""
+        self.name = f"island-{options.seat or 0}"
+        self._options = options
+        self._base = base
+        self._prompts = prompts
+        self._heartbeat = heartbeat
+        self._poll_seconds = store.poll_seconds
+        self._scratch = Path(options.out_dir) / "rollout"
+        self._writer = BufferWriter(
+            store.child("buffer"), self.name, self._scratch / "spool", options.rl_spool_limit
+        )
+        self._fetcher = Fetcher(store.child("releases"), self._scratch)
+        self._evaluations = Evaluations(store)
+        self._ports: _Ports | None = None
+        self._serving: str | None = None  # The key of a release.
+        self._wanted: str | None = None
+        self._version = -1
+        self._answered = ""  # The id of an evaluation request.
+        self._free_groups = 0  # How many more may be generated at once.
+        self._note: Callable[[], str] = lambda: "starting the engine"
+        self._trouble = ""
+        self._changed = asyncio.Event()
+        self._polled = asyncio.Event()
+        # Held to activate and to evaluate, and by a trainer while it uses shared devices.
+        self._turn = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Works until it is cancelled, or raises the first error of any part."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._poll_buffer(tasks))
+                await self._serve()
+        except ExceptionGroup as errors:
+            raise _first(errors) from None
+
+    async def pause(self) -> None:
+        """Leaves shared devices to the trainer, until `resume` and the next release."""
+        await self._turn.acquire()
+        if self._ports is not None:
+            await self._ports.engine.sleep()
+
+    async def resume(self) -> None:
+        self._turn.release()
+
+    async def _serve(self) -> None:
+        options, chat = self._options, self._prompts.chat
+        shared = options.rl_placement == "colocated"
+        async with (
+            rewards.open_rewards(options, chat) as reward,
+            engines.open_engines(
+                options, self._base.path, self._scratch, engine_devices(options), shared
+            ) as engine,
+            agents.open_agent(options, engine, chat) as agent,
+        ):
+            self._ports = ports = _Ports(engine, agent, reward)
+            self._note = lambda: engine.note
+            groups = max(1, engine.concurrency // options.n_samples_per_prompt)
+            self._free_groups = groups
+            while True:
+                self._polled.clear()
+                await self._follow(ports, engine.concurrency)
+                await self._polled.wait()
+
+    async def _poll_buffer(self, tasks: asyncio.TaskGroup) -> None:
+        waited_for = ""
+        while True:
+            self._changed.clear()
+            note = self._trouble or self._note()
+            orders = await asyncio.to_thread(self._writer.poll, self._serving, note)
+            if orders.fenced:
+                raise YetoError("E_CONFLICT", f"a newer process has replaced {self.name}")
+            self._heartbeat()
+            self._wanted = orders.release_key
+            if orders.waiting_for != waited_for and "store" in orders.waiting_for:
+                log.warning(f"waiting for {orders.waiting_for}")
+            waited_for = orders.waiting_for
+            if self._ports is not None and self._serving is not None and not self._turn.locked():
+                for position in self._writer.claim(self._free_groups):
+                    self._free_groups -= 1
+                    tasks.create_task(self._generate_group(self._ports, position))
+            self._polled.set()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._changed.wait(), self._poll_seconds)
+
+    async def _follow(self, ports: _Ports, concurrency: int) -> None:
+        """Activates the release that the trainer names, and evaluates it if asked to."""
+        key, policy = self._wanted, None
+        if key is None:
+            return
+        if key != self._serving:
+            try:
+                policy = await asyncio.to_thread(self._fetcher.fetch, key)
+            except YetoError as error:
+                await self._report(key, error)
+                return
+        request = await asyncio.to_thread(self._request)
+        if policy is None and not (request and request.accepts(self._version)):
+            return
+        async with self._turn:
+            if policy is not None:
+                begun = time.monotonic()
+                await ports.engine.activate(policy)
+                seconds = time.monotonic() - begun
+                log.info(f"serving policy version {policy.version} (loaded in {seconds:.2f} s)")
+                self._serving, self._version, self._trouble = key, policy.version, ""
+                await asyncio.to_thread(self._fetcher.retire, policy)
+            if request and request.accepts(self._version):
+                await self._evaluate(ports, request, concurrency)
+        self._changed.set()
+
+    async def _report(self, key: str, error: YetoError) -> None:
+        damaged = error.code in ("E_DAMAGED", "E_NOT_FOUND")
+        trouble = f"{DAMAGED_RELEASE}{key}" if damaged else f"cannot download {key}: {error.what}"
+        if trouble != self._trouble:
+            log.warning(f"release {key} is not served\n{error.text()}")
+        self._trouble = trouble
+        await asyncio.sleep(_RETRY_SECONDS)
+
+    def _request(self) -> Request | None:
+        request = self._evaluations.request() if self._prompts.heldout else None
+        mine = request is not None and request.worker == self.name and request.id != self._answered
+        return request if mine else None
+
+    async def _evaluate(self, ports: _Ports, request: Request, concurrency: int) -> None:
+        count = self._options.rl_eval_samples
+        limit = asyncio.Semaphore(max(1, concurrency // count))
+
+        async def attempt(index: int, prompt: Prompt) -> list[Episode]:
+            async with limit:  # The same seeds for every version make their scores comparable.
+                return await self._episodes(ports, prompt, count, f"held-out {index}")
+
+        async with asyncio.TaskGroup() as tasks:
+            groups = [tasks.create_task(attempt(*one)) for one in enumerate(self._prompts.heldout)]
+        result = summarize(request, self._version, [group.result() for group in groups])
+        while not await asyncio.to_thread(self._evaluations.answer, self.name, result):
+            await asyncio.sleep(_RETRY_SECONDS)
+        self._answered = request.id
+
+    async def _generate_group(self, ports: _Ports, position: int) -> None:
+        count, prompt = self._options.n_samples_per_prompt, self._prompts.at(position)
+        episodes = await self._episodes(ports, prompt, count, str(position))
+        if errors := [episode.error for episode in episodes if episode.reward is None]:
+            log.warning(f"{prompt.place}: {len(errors)} of {count} responses failed: {errors[0]}")
+        await asyncio.to_thread(self._writer.finish, Group(position, episodes))
+        self._free_groups += 1
+        self._changed.set()
+
+    async def _episodes(self, ports: _Ports, prompt: Prompt, count: int, key: str) -> list[Episode]:
+        options = self._options
+
+        def sampling(index: int) -> Sampling:
+            digest = hashlib.sha256(f"{options.seed} {key} {index}".encode()).digest()
+            return Sampling(
+                options.rollout_max_response_len,
+                self._prompts.chat.stop_ids,
+                options.rollout_temperature,
+                options.rollout_top_p,
+                options.rollout_top_k,
+                seed=int.from_bytes(digest[:4]) >> 1,
+            )
+
+        async with asyncio.TaskGroup() as tasks:
+            runs = [tasks.create_task(ports.agent.run(prompt, sampling(i))) for i in range(count)]
+        return await ports.reward.score(prompt, [run.result() for run in runs])
+
+
+def engine_devices(options: Options) -> Sequence[int]:
+    """The GPUs, or CPU cores, of this island's engines. A partition follows the trainer's."""
+    own: int = options.threads or options.ranks
+    first = int(os.environ.get("YETO_FIRST_CARD", (options.seat or 0) * own))
+    if options.rl_placement == "partitioned":
+        return range(first + own, first + own + options.rl_rollout_gpus)
+    return range(first, first + own)
+
+
+def _first(error: BaseException) -> BaseException:
+    return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+
+
+class WorkerThread:
+    """A worker beside a trainer, on an event loop of its own."""
+
+    def __init__(self, worker: RolloutWorker, shares_devices: bool) -> None:
+        self._worker = worker
+        self._shares_devices = shares_devices
+        self._error: Exception | None = None
+        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        self._loop = self._runner.get_loop()
+        self._task = self._loop.create_task(worker.run())
+        self._thread = threading.Thread(target=self._run, name="rollout", daemon=True)
+        self._thread.start()
+
+    def check(self) -> None:
+        """Raises the error that ended the worker."""
+        if self._error is not None:
+            raise self._error
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """The trainer's turn on the devices, if the engine shares them."""
+        if self._shares_devices:
+            self._call(self._worker.pause())
+        yield
+        if self._shares_devices:
+            self._call(self._worker.resume())
+
+    def close(self) -> None:
+        """Stops the worker with its engines and reward processes."""
+        with suppress(RuntimeError):  # The loop has ended already.
+            self._loop.call_soon_threadsafe(self._task.cancel)
+        self._thread.join()
+
+    def _call(self, call: Coroutine[Any, Any, None]) -> None:
+        self.check()
+        future = asyncio.run_coroutine_threadsafe(call, self._loop)
+        while self._thread.is_alive() and not future.done():
+            with suppress(Exception):
+                future.result(timeout=1)
+        self.check()
+        future.result(timeout=0)
+
+    def _run(self) -> None:
+        with self._runner, suppress(asyncio.CancelledError):
+            try:
+                self._loop.run_until_complete(self._task)
+            except Exception as error:
+                self._error = error

@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""RL runs of real processes through `yeto launch`, in a network namespace of their own."""
+
+import json
+import os
+import signal
+from pathlib import Path
+
+import psutil
+import pytest
+from lab import lab, processes_with  # noqa: F401
+from test_islands import ROOT, RunOf
+
+from yeto.report.records import read_metrics
+
+EXAMPLE = ROOT / "examples" / "rl"
+DECOUPLED = ("--rl-rollout-fleet", "local:1xcpu")
+# A random model learns this in a few rounds. The log shows which groups were ever finished.
+REWARDS = """
+import json
+
+def low_ids(prompts, completion_ids, log, **_):
+    with open(log[0], "a") as file:
+        file.write(json.dumps(prompts[0]) + "\\n")
+    return [sum(token < 160 for token in ids) / len(ids) for ids in completion_ids]
+
+def never(sample):
+    return 0.0
+
+def always(sample):
+    return 1.0
+
+def broken(sample):
+    raise RuntimeError("the judge is away")
+"""
+
+
+def engine_flags(name):
+    from engine_environments import python_of
+
+    return (
+        "--rollout-engine",
+        name,
+        *(() if name == "hf" else ("--rollout-python", python_of(name))),
+    )
+
+
+class RlRun(RunOf):
+    def lines(self):
+        return read_metrics(self.folder / "islands" / "0" / "metrics.jsonl")
+
+    def rounds(self):
+        return [line for line in self.lines() if "rl" in line]
+
+    def events(self, name):
+        return [line for line in self.lines() if line.get("event") == name]
+
+    def await_round(self, number):
+        self.until(lambda: any(line["step"] >= number for line in self.rounds()), f"round {number}")
+
+    def ledger(self):
+        done = self.islands("rl", "ledger", self.name, "-o", "json")
+        assert done.returncode == 0, done.stdout + done.stderr
+        return json.loads(done.stdout)["ledger"]
+
+    def logs(self):
+        return self.islands("logs", self.name, "--stream", "all").stdout
+
+    def processes(self, word=""):
+        """Those of this run whose command line has this word."""
+        found = []
+        for pid in processes_with(f"YETO_HOME={self.islands.home}"):
+            try:
+                if word in " ".join(psutil.Process(pid).cmdline()):
+                    found.append(pid)
+            except psutil.NoSuchProcess:
+                continue
+        return found
+
+    def kill(self, word):
+        os.kill(
+            self.until(lambda: self.processes(word), f"a process with {word}")[0], signal.SIGKILL
+        )
+
+    def export(self, version):
+        folder = self.output.with_name(f"{self.output.name}-v{version}")
+        done = self.islands(
+            "rl", "export", self.name, "--version", str(version), "--out", str(folder)
+        )
+        assert done.returncode == 0, done.stderr
+        return folder
+
+
+class RlLab:
+    def __init__(self, lab):  # noqa: F811
+        self.lab = lab
+        lab.use_torch()
+        self.scored = lab.folder / "scored.jsonl"
+        (lab.folder / "rewards.py").write_text(REWARDS)
+        for name, numbers in (("prompts", range(200)), ("held_out", range(200, 204))):
+            rows = [{"prompt": f"Question {n}?", "log": str(self.scored)} for n in numbers]
+            (lab.folder / f"{name}.jsonl").write_text("".join(json.dumps(r) + "\n" for r in rows))
+
+    def start(self, name, *flags):
+        output = self.lab.folder / f"out-{name}"
+        done = self.lab(
+            "launch", "--training-mode", "rl", "--name", name, "--output", str(output),
+            "--rollout-batch-size", "4", "--n-samples-per-prompt", "8", "--controller-poll", "1",
+            *(() if "--gpu" in flags else ("--gpu", "local:1xcpu")), *map(str, flags),
+        )  # fmt: skip
+        assert done.returncode == 0, done.stdout + done.stderr
+        return RlRun(self.lab, name, output)
+
+    def tiny(self, name, rounds, *flags, reward="low_ids"):
+        """A run of the tiny model, with four prompts per round."""
+        return self.start(
+            name, "--model", self.lab.model, "--data", "prompts.jsonl", "--total-steps", rounds,
+            "--reward-function", f"rewards:{reward}", "--rollout-max-response-len", "6",
+            "--rollout-max-prompt-len", "32", "--learning-rate", "0.02", *flags,
+        )  # fmt: skip
+
+    def scored_prompts(self):
+        return [json.loads(line) for line in Path(self.scored).read_text().splitlines()]
+
+
+@pytest.fixture
+def rl(lab):  # noqa: F811
+    return RlLab(lab)

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+"""SmolLM2-135M learns the sums task with each engine. Transformers and PEFT give the scores."""
+
+import runpy
+
+import pytest
+from rl_runs import DECOUPLED, EXAMPLE, ROOT, engine_flags, lab, rl  # noqa: F401
+
+pytestmark = pytest.mark.slow(reason="each trains a real model for minutes")
+ROUNDS = 12
+
+
+@pytest.fixture(scope="module")
+def model():
+    return runpy.run_path(str(ROOT / "scripts" / "demo_model.py"))["fetch"]()
+
+
+def start(rl, model, *flags, reward="score"):  # noqa: F811
+    return rl.start(
+        "sums", "--model", model, "--data", EXAMPLE / "sums.jsonl", "--total-steps", ROUNDS,
+        "--reward-function", f"{EXAMPLE / 'rewards.py'}:{reward}", "--rl-keep-releases", "100",
+        "--rollout-max-response-len", "3", "--rollout-max-prompt-len", "32", *flags,
+    )  # fmt: skip
+
+
+def scores(run, model):
+    """Before training, and of every second version."""
+    run.expect_end("SUCCEEDED")
+    last = run.rounds()[-1]["step"]
+    adapters = [*map(run.export, range(4, last, 2)), run.output]
+    found = list(runpy.run_path(str(EXAMPLE / "sums_score.py"))["scores"](model, adapters))
+    print("held-out scores:", *(f"{score:.3f}" for score in found))
+    assert 0.5 < found[0] < 0.7
+    return found
+
+
+@pytest.mark.parametrize("engine", ["hf", "vllm", "sglang"])
+def test_the_held_out_score_rises(rl, model, engine):  # noqa: F811
+    assert max(scores(start(rl, model, *DECOUPLED, *engine_flags(engine)), model)) >= 0.85
+
+
+def test_the_held_out_score_falls_with_the_inverted_reward(rl, model):  # noqa: F811
+    before, *_, after = scores(start(rl, model, reward="wrong_sum"), model)
+    assert after < before - 0.3
+
+
+def test_the_score_rises_although_engine_and_trainer_are_killed(rl, model):  # noqa: F811
+    run = start(rl, model, *DECOUPLED, "--rl-cut-every", "2")
+    run.await_round(1)
+    run.kill("--host=127.0.0.1")
+    run.await_round(5)
+    run.kill("yeto.learner")
+    assert max(scores(run, model)) >= 0.85
+    assert run.events("resume") and "restarting after a failure" in run.logs()
+    assert run.ledger()["trained"] == 4 * ROUNDS
