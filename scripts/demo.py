@@ -18,6 +18,7 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -31,13 +32,14 @@ HELD_OUT = ROWS.with_name("routing_heldout.jsonl")
 # There are four labels, so guessing one gets 25 %.
 ACCURACY_MIN, GAIN_MIN = 0.70, 0.30
 SHOWN, MISTAKES_SHOWN = 5, 2
-NAMES = ["demo", *(f"demo{number}" for number in range(2, 10))]
 NAME_TAKEN = 73
 TERMINAL = ("SUCCEEDED", "STOPPED", "FAILED", "DOWN")
 POLL_SECONDS = 1.0
 LINE_SECONDS = 5.0
 # A status that cannot be read now and then is no failure of the run.
 FAILED_POLLS_MAX = 20
+
+Details = Callable[[dict[str, Any]], str]  # What a progress line says about a status.
 
 
 class DemoError(Exception):
@@ -56,14 +58,13 @@ def shown(path: Path | str) -> str:
         return str(path)
 
 
-def launch(model: Path, out_root: Path) -> tuple[str, Path]:
+def launch(flags: list[str], prefix: str) -> tuple[str, Path]:
     """Starts the run under the first free name. Returns the name and the output folder."""
     stamp = time.strftime("%Y%m%d-%H%M%S")
-    for name in NAMES:
-        output = out_root / f"{name}-{stamp}"
-        command = [yeto_program(), "launch", "--gpu", "local:1xcpu,local:1xcpu"]
-        command += ["--model", str(model), "--data", str(ROWS)]
-        command += ["--val-data", str(HELD_OUT), "--eval-every", "0"]
+    names = [prefix, *(f"{prefix}{number}" for number in range(2, 10))]
+    for name in names:
+        output = ROOT / "demo-out" / f"{name}-{stamp}"
+        command = [yeto_program(), "launch", *flags]
         command += ["--cluster-prefix", name, "--output", str(output)]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode == NAME_TAKEN:
@@ -73,7 +74,7 @@ def launch(model: Path, out_root: Path) -> tuple[str, Path]:
             raise DemoError(f"yeto launch ended with {done.returncode}\n{done.stdout}{done.stderr}")
         print(f"$ {shlex.join(shown(word) for word in command)}\n{done.stdout.rstrip()}\n")
         return name, output
-    raise DemoError(f"all names from {NAMES[0]} to {NAMES[-1]} are taken; end one with yeto down")
+    raise DemoError(f"all names from {names[0]} to {names[-1]} are taken; end one with yeto down")
 
 
 def read_status(name: str) -> dict[str, Any] | None:
@@ -95,7 +96,14 @@ def clock(seconds: float) -> str:
     return f"{int(seconds) // 60}:{int(seconds) % 60:02d}"
 
 
-def progress_line(status: dict[str, Any], seconds: float, width: int = 20) -> str:
+def loss_and_speed(status: dict[str, Any]) -> str:
+    speed = number(status.get("tokens_per_s"))
+    return f"loss {number(status.get('loss'), '{:.3f}')}  {speed} tokens/s"
+
+
+def progress_line(
+    status: dict[str, Any], seconds: float, width: int = 20, details: Details = loss_and_speed
+) -> str:
     share, left = status.get("progress") or 0.0, status.get("eta_s")
     bar = "#" * round(share * width)
     islands = " ".join(
@@ -105,22 +113,22 @@ def progress_line(status: dict[str, Any], seconds: float, width: int = 20) -> st
     return (
         f"[{bar:-<{width}}] {int(100 * share):3}%  {clock(seconds)}"
         f"{'' if left is None else f', {clock(left)} left'}  "
-        f"loss {number(status.get('loss'), '{:.3f}')}  "
-        f"{number(status.get('tokens_per_s'))} tokens/s  islands {islands}"
+        f"{details(status)}  islands {islands}"
     )
 
 
 class Progress:
     """One redrawn line on a terminal, a line every few seconds elsewhere."""
 
-    def __init__(self) -> None:
+    def __init__(self, details: Details) -> None:
+        self.details = details
         self.terminal = sys.stdout.isatty()
         self.begin = time.monotonic()
         self.last_line = -LINE_SECONDS
 
     def show(self, status: dict[str, Any]) -> None:
         now = time.monotonic() - self.begin
-        line = progress_line(status, now)
+        line = progress_line(status, now, details=self.details)
         if self.terminal:
             room = shutil.get_terminal_size().columns - 1
             print(f"\r{line[:room]:<{room}}", end="", flush=True)
@@ -133,9 +141,9 @@ class Progress:
             print()
 
 
-def follow(name: str) -> dict[str, Any]:
+def follow(name: str, details: Details) -> dict[str, Any]:
     """Polls the status until the run has ended; returns the last one."""
-    progress, failed_polls = Progress(), 0
+    progress, failed_polls = Progress(details), 0
     while True:
         status = read_status(name)
         failed_polls = failed_polls + 1 if status is None else 0
@@ -214,11 +222,9 @@ def files(name: str, output: Path) -> list[str]:
     return [f"{what:<15}{shown(path)}" for what, path in places if path.exists()]
 
 
-def run_demo() -> None:
-    model = demo_model.fetch()
-    name, output = launch(model, ROOT / "demo-out")
+def await_success(name: str, details: Details) -> None:
     try:
-        status = follow(name)
+        status = follow(name, details)
     except KeyboardInterrupt:
         yeto = shown(yeto_program())
         print(
@@ -233,6 +239,13 @@ def run_demo() -> None:
             f"the run ended as {status.get('state')} (exit {status.get('exit')}); "
             f"read why: {yeto} logs {name} --tail 40"
         )
+
+
+def run_demo() -> None:
+    model = demo_model.fetch()
+    flags = ["--gpu", "local:1xcpu,local:1xcpu", "--model", str(model), "--data", str(ROWS)]
+    name, output = launch([*flags, "--val-data", str(HELD_OUT), "--eval-every", "0"], "demo")
+    await_success(name, loss_and_speed)
     try:
         summary = json.loads((output / "summary.json").read_text())
     except (OSError, ValueError) as error:
@@ -248,10 +261,10 @@ def run_demo() -> None:
         )
 
 
-def main() -> int:
+def main(run: Callable[[], None] = run_demo) -> int:
     os.chdir(ROOT)
     try:
-        run_demo()
+        run()
     except DemoError as error:
         print(f"\ndemo: {error}", file=sys.stderr)
         return 1
