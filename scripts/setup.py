@@ -248,7 +248,8 @@ def cmake_on_path() -> bool:
 def extras(names: list[str]) -> list[str]:
     with open(ROOT / "pyproject.toml", "rb") as file:
         table = tomllib.load(file)["project"]["optional-dependencies"]
-    return [requirement for name in names for requirement in table[name]]
+    # An extra may name other extras of Yeto, which are installed by their own step.
+    return [one for name in names for one in table[name] if not one.startswith("yeto[")]
 
 
 def python_packages(stamp: str, requirements: list[str], say: Reporter) -> None:
@@ -352,7 +353,7 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
         launcher = pool.submit(launcher_packages, say) if profile == "test" else None
         python_packages("train", build + extras(["train", "plot", "data"]), say)
         if launcher:
-            python_packages("test", extras(["object-store", "modal", "test", "dev"]), say)
+            python_packages("test", extras(["object-store", "modal", "rl", "test", "dev"]), say)
             launcher.result()
     if build_yeto:
         install_yeto(profile == "test", say)

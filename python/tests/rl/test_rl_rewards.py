@@ -123,6 +123,17 @@ def test_each_convention_gets_the_arguments_of_its_framework():
     assert first.components["trl/logged"] == 0.5 and "verl/pred" not in first.components
 
 
+def test_the_real_miles_is_used_where_it_can_be_imported():
+    Path("miles/utils").mkdir(parents=True)
+    Path("miles/utils/types.py").write_text(
+        "import types\nclass Sample(types.SimpleNamespace):\n"
+        "    Status, real = types.SimpleNamespace(COMPLETED=1), 7"
+    )
+    assert Run("import miles.utils.types\ndef f(args, sample): return sample.real").rewards("") == [
+        7
+    ]
+
+
 def test_weights_none_and_an_episodes_own_reward_add_up():
     code = """
         def f(completions, **kwargs): return [2 if "f" in text else None for text in completions]
@@ -332,7 +343,7 @@ def test_math_compares_values_and_fails_without_a_reference():
     async def score():
         async with open_rewards(run.options, run.prompts.chat) as rewards:
             for answer, text, wanted in cases:
-                prompt = replace(run.prompt, columns={"answer": answer})
+                prompt = replace(run.prompt, columns={"Answer": answer})
                 (episode,) = await rewards.score(prompt, [run.episode(text)])
                 assert episode.reward == wanted, (answer, text, episode.error)
 

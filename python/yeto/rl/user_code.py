@@ -34,7 +34,7 @@ FILES_MAX = 2000
 DATA_FILE_BYTES_MAX = 8 << 20  # A larger file that is not code is left out.
 _SECRET_CODE = ("secrets.py", "credentials.py")
 _SECRET_DATA = re.compile(
-    r"secret|credential|password|api.?key|^id_[a-z0-9]+$|(^|[_-])(token|keys?)(\.|$)"
+    r"secret|credential|password|api.?key|^id_[a-z0-9]+$|(^|(?<!answer)[_-])(token|keys?)(\.|$)"
     r"|\.(pem|key|p12|pfx|env)$",
     re.IGNORECASE,
 )

@@ -64,6 +64,7 @@ Call = Callable[[list[Sample], dict[str, Any]], Any]
 
 def answer_of(columns: Mapping[str, Any]) -> Any:
     """The reference answer, from where verl, Miles or TRL keep it; None if there is none."""
+    columns = {name.strip().lower(): value for name, value in columns.items()} | dict(columns)
     nested = columns.get("reward_model")
     found = [nested.get("ground_truth")] if isinstance(nested, dict) else []
     found += [columns.get(name) for name in ("ground_truth", "label", "answer", "solution")]

@@ -127,6 +127,7 @@ def main(channel: int, lifeline: int) -> None:
     limit = settings["memory"] if hard == resource.RLIM_INFINITY else min(settings["memory"], hard)
     resource.setrlimit(resource.RLIMIT_DATA, (limit, limit))
     asyncio.set_event_loop(loop := asyncio.new_event_loop())
+    sys.path.insert(0, str(user_code.code_folder()))  # It may hold the real Miles.
     conventions.provide_miles_types()
     try:
         loaded = [
