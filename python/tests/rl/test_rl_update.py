@@ -32,6 +32,7 @@ from yeto.rl.samples import Episode, Group
 from yeto.rl.trainers import find_trainer
 from yeto.rl.trainers.native_batch import distribute
 from yeto.rl.trainers.port import TrainingSample, tolerance_for
+from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 
 ALGORITHMS = ["grpo", "dr_grpo", "dapo", "rloo", "reinforce_pp", "gspo", "cispo", "ppo"]
 CLIP = {"dapo": (0.8, 1.28), "gspo": (1 - 3e-4, 1 + 4e-4), "cispo": (0.0, 1.28)}
@@ -490,13 +491,15 @@ def test_transformers_reproduces_the_probe_from_a_release(base, tmp_path, flags,
     ours = native(base, *flags, "--rollout-temperature", 0.5, "--rollout-top-k", 3)
     assert ours.updater.run(make_round(), 1, 1e-3).steps == 1
     folder = tmp_path / "release"
+    before = ours.weights()
     probe = ours.trainer.export(folder, list(range(100)))
+    assert all(torch.equal(value, before[key]) for key, value in ours.weights().items())
     assert ours.trainer.release_kind == kind and len(probe.ids) == 32
     sample = make_sample(probe.ids, [0] + [1] * 31)
     new, old = (plain_pass(open_plain(base, one), sample)[0].detach() for one in (folder, None))
     gap = np.abs(new.numpy() - probe.logprobs).mean()
-    assert gap < probe.tolerance
-    if ours.trainer.tolerance.name == "float32":
+    assert gap < ours.trainer.tolerance.samples
+    if not {"bf16", "nf4", "--dora"} & set(flags):
         assert gap < 1e-5 and np.abs(old.numpy() - probe.logprobs).mean() > probe.tolerance
     tensors = load_file(next(folder.glob("*.safetensors")))
     assert {tensor.dtype for tensor in tensors.values()} == {getattr(torch, dtype)}
@@ -507,20 +510,42 @@ def test_transformers_reproduces_the_probe_from_a_release(base, tmp_path, flags,
     assert len(ours.trainer.export(tmp_path / "short", [7]).logprobs) == 1
 
 
+@pytest.mark.parametrize("name", ["grpo", pytest.param("ppo", marks=slow)])
+def test_a_step_that_runs_out_of_memory_is_repeated_in_smaller_passes(base, name):
+    flags = [*SGD, "--rl-algorithm", name, "--micro-batch-size", 4]
+    plain, short, calls = native(base, *flags), native(base, *flags), []
+
+    def fail_in_the_second_pass(*_):
+        calls.append(torch.is_grad_enabled())
+        if calls[-1] and sum(calls) == 2:
+            raise torch.OutOfMemoryError
+
+    start = plain.weights()
+    with short.trainer.parameters().base.model.register_forward_hook(fail_in_the_second_pass):
+        for ours in (plain, short):
+            for version in range(2):
+                ours.updater.run(make_round(), version, 0.05)
+    assert short.trainer.step_metrics(1.0)["micro_batch"] == 2
+    assert distance(short.weights(), plain.weights(), start) < 1e-4
+
+
+@slow
+def test_a_head_that_is_not_understood_uses_the_models_own_logits(base, tmp_path, monkeypatch):
+    monkeypatch.setattr(TargetLogprobs, "_compare", lambda *_: False)
+    compare(base, tmp_path, "grpo", kl=0.1, lr=0.01)
+    with pytest.raises(YetoError, match="value head needs hidden states"):
+        native(base, "--rl-algorithm", "ppo")
+
+
 def test_float16_lowers_its_loss_scale_and_repeats_the_step(base):
-    reports = [
-        native(base, "--dtype", dtype, "--rl-algorithm", "dr_grpo").updater.run(
-            [
-                Group(0, [replace(e, reward=100 * (e.reward or 0)) for e in group.episodes])
-                for group in make_round()
-            ],
-            1,
-            1e-3,
-        )
-        for dtype in ("fp16", "fp32")
+    groups = [
+        Group(0, [replace(one, reward=100 * (one.reward or 0)) for one in group.episodes])
+        for group in make_round()
     ]
-    assert reports[0].steps == 1
-    assert reports[0].grad_norm == pytest.approx(reports[1].grad_norm, rel=0.02)
+    half, whole = (native(base, "--dtype", t, "--rl-algorithm", "rloo") for t in ("fp16", "fp32"))
+    found, expected = (ours.updater.run(groups, 1, 1e-3) for ours in (half, whole))
+    assert found.steps == 1 and half.trainer.state_dict().values["loss_scale"][0] < 1024
+    assert found.grad_norm == pytest.approx(expected.grad_norm, rel=0.02)
 
 
 def test_an_adapter_release_needs_an_adapter(base):

@@ -130,9 +130,10 @@ def load_spec(options: Options) -> AlgorithmSpec:
         options.rl_algorithm,
         options.rl_loss_function,
         options.rollout_max_response_len,
-        # With NF4 the engine adds the adapter to the unquantized base.
+        # A delta may round the weights, and with NF4 the engine has the unquantized base.
         bool(options.rl_max_policy_age)
         or options.rl_mismatch == "correct"
+        or options.rl_release_format == "delta"
         or options.base_quantization != "none",
         **values,
     )

@@ -4,7 +4,8 @@
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -25,7 +26,7 @@ from yeto.rl.ports import Probe
 from yeto.rl.samples import Sample
 from yeto.rl.trainers.native_batch import Bin, distribute
 from yeto.rl.trainers.native_task import PolicyLoss, PolicyTask
-from yeto.rl.trainers.port import PolicyTrainer, Scores, TrainingSample, tolerance_for
+from yeto.rl.trainers.port import ROUGH_PROBE, PolicyTrainer, Scores, TrainingSample, tolerance_for
 from yeto.tasks.causal_lm.artifact import WEIGHTS
 from yeto.tasks.causal_lm.logprobs import Sampler
 from yeto.tasks.causal_lm.model import ADAPTER
@@ -96,8 +97,29 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         self._ranks.first(lambda: self._write(folder, tensors))
         tokens = np.resize(np.array(ids, np.int32), min(max(2, len(ids)), _PROBE_TOKENS))
         sample = Sample(tokens, np.arange(len(tokens)) > 0, np.zeros(len(tokens), np.float32), ())
-        (scores,) = self._score([sample], self._loss, Sampler())
-        return Probe(tokens.tolist(), scores.logprobs.tolist(), self.tolerance.probe)
+        with self._as_released() as tolerance:
+            (scores,) = self._score([sample], self._loss, Sampler())
+        return Probe(tokens.tolist(), scores.logprobs.tolist(), tolerance)
+
+    @contextmanager
+    def _as_released(self) -> Iterator[float]:
+        """Rounds the weights as the release does, where that is possible, and gives the probe's
+        tolerance. Rounding is not noise: it drops every update below half a unit of bf16."""
+        model, dtype = self._model, self._release_dtype
+        if self._options.tuning != "full":
+            rounded = self.release_kind != "adapter" and dtype != torch.float32
+            yield ROUGH_PROBE if rounded else self.tolerance.probe
+        elif dtype == model.dtype:
+            yield self.tolerance.probe
+        else:
+            exact = model.dtype == torch.float32 and len(self._whole.dtypes()) == 1
+            saved = [tensor.detach().to("cpu", copy=True) for tensor in model.tensors]
+            try:
+                for tensor in model.tensors:
+                    tensor.data.copy_(tensor.data.to(dtype))
+                yield tolerance_for(self._options, exact).probe
+            finally:
+                model.assign(saved)
 
     def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
         """By the estimate, since the samples are not known yet. Running out of memory halves it."""

@@ -16,10 +16,14 @@ from yeto.rl.algorithms.advantages import Floats
 from yeto.rl.ports import Probe
 from yeto.rl.samples import Sample
 
+# For a release that only approximates the trainer's weights. It still finds a destroyed model.
+ROUGH_PROBE = 5.0
+
 
 class Tolerance(NamedTuple):
     """The mean absolute difference between the engine's and the trainer's log-probs that their
-    precision explains. A probe gets more, because it is short and its tokens are less likely."""
+    precision explains. A probe gets more in low precision: it is short, its tokens may be
+    unlikely, and a false alarm would end the run."""
 
     name: str
     samples: float
@@ -29,11 +33,11 @@ class Tolerance(NamedTuple):
 def tolerance_for(options: Options, float32: bool) -> Tolerance:
     """`float32` says that the trainer computes in it, and that releases are not rounded."""
     if options.base_quantization != "none":  # The engine has the unquantized base.
-        return Tolerance("NF4", 1.0, 2.0)
+        return Tolerance("NF4", 1.0, ROUGH_PROBE)
     on_gpus = any("cpu" not in one for one in (options.rl_rollout_fleet or "cpu").split(","))
     if float32 and not (on_gpus and options.dtype == "auto"):
         return Tolerance("float32", 0.005, 0.005)
-    return Tolerance("16-bit", 0.1, 0.3)
+    return Tolerance("16-bit", 0.1, 1.0)
 
 
 class Scores(NamedTuple):
