@@ -230,6 +230,7 @@ def test_the_reference_of_a_trained_head_is_the_base_models_head(tmp_path):
     assert ours.trainer.forward([sample])[0].logprobs != pytest.approx(expected, abs=1e-2)
 
 
+@slow
 def test_each_mini_batch_has_its_own_denominator(base, tmp_path):
     ours = native(base, *SGD, "--rl-mini-batches", 3, "--rollout-temperature", 0.7)
     ours.trainer.export(tmp_path, IDS)
@@ -347,7 +348,7 @@ def test_logits_exist_only_in_chunks(base):
     assert max(sizes) == 4 and kept and not any(VOCABULARY in shape for shape in kept)
 
 
-@pytest.mark.parametrize("name", ["grpo", "ppo"])
+@pytest.mark.parametrize("name", ["grpo", pytest.param("ppo", marks=slow)])
 def test_a_round_without_reward_variance_takes_no_step(base, tmp_path, name):
     ours = native(base, "--rl-algorithm", name, "--rl-kl-coef", 0.1, "--weight-decay", 0.1)
     ours.trainer.export(tmp_path, IDS)
@@ -397,7 +398,10 @@ def test_dropout_is_off_and_checkpointing_still_works(tmp_path):
     assert "--lora-dropout" in find_trainer(options).check(options)["warnings"][0]
 
 
-@pytest.mark.parametrize(("top_k", "top_p"), [(20, 1.0), (0, 0.6), (40, 0.8)])
+@pytest.mark.parametrize(
+    ("top_k", "top_p"),
+    [(40, 0.8), pytest.param(20, 1.0, marks=slow), pytest.param(0, 0.6, marks=slow)],
+)
 def test_truncated_sampling_misleads_neither_monitor_nor_importance_weights(base, top_k, top_p):
     warpers = [*WARM, TopKLogitsWarper(top_k or VOCABULARY), TopPLogitsWarper(top_p)]
     model, episodes = open_plain(base), []
@@ -475,7 +479,7 @@ def test_a_token_outside_the_vocabulary_is_refused(base):
         ([], "adapter", "float32"),
         (["--tuning", "full"], "full", "float32"),
         (["--tuning", "full", "--rl-release-format", "delta"], "delta", "bfloat16"),
-        (["--rl-release-format", "full"], "full", "float32"),
+        pytest.param(["--rl-release-format", "full"], "full", "float32", marks=slow),
         pytest.param(["--tuning", "full", "--dtype", "bf16"], "delta", "bfloat16", marks=slow),
         pytest.param(["--dora", "--rl-release-format", "delta"], "delta", "bfloat16", marks=slow),
         pytest.param(["--base-quantization", "nf4"], "adapter", "float32", marks=slow),
@@ -537,6 +541,7 @@ def test_a_head_that_is_not_understood_uses_the_models_own_logits(base, tmp_path
         native(base, "--rl-algorithm", "ppo")
 
 
+@slow
 def test_float16_lowers_its_loss_scale_and_repeats_the_step(base):
     groups = [
         Group(0, [replace(one, reward=100 * (one.reward or 0)) for one in group.episodes])
