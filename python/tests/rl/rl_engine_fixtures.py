@@ -18,7 +18,9 @@ import torch
 from model_fixtures import make_family
 
 from yeto.learner.options import parse
+from yeto.rl import engines
 from yeto.rl.engines import open_engines
+from yeto.rl.engines.sglang import Sglang
 from yeto.rl.ports import Policy, Probe, Sampling
 
 TOLERANCE = 2e-4
@@ -33,9 +35,8 @@ def engine_options(model, *flags):
 
 def make_base(folder):
     """A Llama with tied embeddings, whose generation config would change every sample."""
-    shape = dict(
-        hidden_size=128, num_attention_heads=2, num_key_value_heads=1, intermediate_size=64
-    )
+    shape = dict(hidden_size=128, num_attention_heads=2, num_key_value_heads=1)
+    shape |= dict(intermediate_size=64)  # vLLM and SGLang have no kernels for smaller sizes.
     make_family(folder, "llama", tie_word_embeddings=True, max_position_embeddings=1024, **shape)
     unwanted = '{"do_sample": true, "temperature": 0.2, "top_k": 2, "repetition_penalty": 3.0}'
     (folder / "generation_config.json").write_text(unwanted)
@@ -121,7 +122,9 @@ async def check_activation(engine, version):
     plain = Sampling(6, (), seed=1)
     warm = replace(plain, temperature=0.7)
     cases = [(PROMPT, plain), (PROMPT, warm), (PROMPT[:1], replace(warm, top_k=5))]
-    cases += [(PROMPT[:7], replace(warm, top_p=0.6)), (PROMPT, replace(plain, top_k=8, top_p=0.7))]
+    cases += [(PROMPT[:7], replace(warm, top_p=0.6))]
+    if engine._settings.options.rollout_engine != "sglang":  # It is refused there.
+        cases += [(PROMPT, replace(plain, top_k=8, top_p=0.7))]
     generations = await asyncio.gather(*(engine.generate(*case) for case in cases))
     for generation, case in zip(generations, cases, strict=True):
         assert (len(generation.ids), generation.finish) == (6, "length")
@@ -205,4 +208,9 @@ async def check_everything(folder, *flags, kill=True):
 if __name__ == "__main__":
     name, python, folder = sys.argv[1:]
     flags = ["--rollout-engine", name, "--rollout-python", python]
+    if name == "sglang":
+        # On CPU, Yeto would merge adapters. With tests/engines/aids, SGLang serves them.
+        Sglang.supports_lora = classmethod(lambda _cls, _settings: True)
+        flags += ["--rollout-engine-arg=--lora-backend=torch_native"]
+    engines.LIMITS = replace(engines.LIMITS, restarts=0 if os.environ.get("NOKILL") else 1)
     asyncio.run(check_everything(Path(folder), *flags, kill=not os.environ.get("NOKILL")))

@@ -91,6 +91,12 @@ def _check_flags(options: Options) -> None:
             "--rollout-memory-fraction is a share of GPU memory, but the engine runs on CPUs",
             hint="remove the flag; --rollout-concurrency limits the memory of responses",
         )
+    if name == "sglang" and options.rollout_top_k and options.rollout_top_p < 1:
+        raise YetoError(
+            "E_CONFLICT",
+            "sglang combines --rollout-top-k and --rollout-top-p differently from the trainer",
+            hint="give only one of the two flags, or use --rollout-engine vllm",
+        )
     for word in options.rollout_engine_arg or ():
         flag = word.partition("=")[0].replace("_", "-")
         if flag in ("--host", "--port", "--api-key", "--admin-api-key", *ENGINES[name].reserved):

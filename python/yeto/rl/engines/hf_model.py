@@ -3,7 +3,6 @@
 
 import gc
 import inspect
-import math
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -86,9 +85,7 @@ class Model:
             raise YetoError("E_MODEL", "the adapter is not plain LoRA", str(folder))
         for name in layers:
             a, b = tensors[f"{name}.lora_A.weight"], tensors[f"{name}.lora_B.weight"]
-            scale = config["lora_alpha"] / (
-                math.sqrt(len(a)) if config.get("use_rslora") else len(a)
-            )
+            scale = config["lora_alpha"] / len(a) ** (0.5 if config.get("use_rslora") else 1)
             a, b = (one.to(self.device, self._dtype, copy=True).t() for one in (a, b * scale))
             layer = self._module.get_submodule(name.removeprefix("base_model.model."))
             self._hooks.append(layer.register_forward_hook(partial(_add_lora, a, b)))

@@ -20,7 +20,7 @@ _TRAINER_VARIABLES = re.compile(
 )
 PORT_TAKEN = "address already in use"
 _HINTS = {
-    "out of memory|outofmemory|not enough memory|free memory|kv cache|signal 9": (
+    "out of memory|outofmemory|not enough memory|free memory|kv cache": (
         "if memory ran out, change --rollout-memory-fraction, lower --rollout-concurrency or "
         "--rollout-max-response-len, or raise --rollout-num-gpus-per-engine"
     ),
@@ -33,6 +33,8 @@ _HINTS = {
     ),
     "driver|no cuda gpus": "check nvidia-smi; the engine needs a driver for its version of CUDA",
     "not supported|unsupported|does not support": "try another --rollout-engine for this model",
+    "traceback|error": "read the engine's log, or try another --rollout-engine",
+    "signal 9": "the system may have run out of memory; lower --rollout-concurrency",
 }
 
 

@@ -361,7 +361,7 @@ class Pool:
             hint = "this engine may not support the model or its adapter; try --rollout-engine hf"
             return YetoError("E_MODEL", what, hint=hint)
         hint = (
-            "start it with the arguments that --dry-run shows, and set YETO_ENGINE_KEY to its key"
+            "start it with the command that --dry-run shows, and put its key in YETO_ENGINE_KEY"
         )
         if child := address.child:
             ended = await child.ended(self._limits.retry_seconds)

@@ -4,6 +4,7 @@
 import asyncio
 import contextlib
 import os
+import re
 import signal
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,7 +13,8 @@ from pathlib import Path
 # Only the parent can write to the shell's input, so `read` returns when the parent is gone, even
 # after SIGKILL. The watcher then kills the process group, which the command's children are in.
 _GUARD = 'exec 3<&0; (read _ <&3; kill -KILL 0) & exec "$@" </dev/null 3<&-'
-_TAIL_LINES = 25
+_TAIL_LINES = 15
+_EXCEPTION = re.compile(r"\w+(Error|Exception): ")
 
 
 @dataclass(frozen=True)
@@ -30,11 +32,14 @@ class Child:
         return f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
 
     def tail(self) -> str:
-        """The last lines that this process wrote."""
+        """The last lines that this process wrote. Earlier exceptions come first, since a server
+        with several processes reports the cause long before it ends."""
         with contextlib.suppress(OSError), open(self.log, "rb") as file:
-            file.seek(max(self.log_start, self.log.stat().st_size - 16384))
+            file.seek(max(self.log_start, self.log.stat().st_size - 65536))
             lines = file.read().decode(errors="replace").strip().splitlines()
-            return "\n".join(f"    {line[:400]}" for line in lines[-_TAIL_LINES:])
+            causes = [line for line in lines[:-_TAIL_LINES] if _EXCEPTION.search(line)][-3:]
+            shown = [*causes, *(["..."] if causes else []), *lines[-_TAIL_LINES:]]
+            return "\n".join(f"    {line[:400]}" for line in shown)
         return ""
 
 

@@ -46,7 +46,6 @@ class Sglang(Server):
             words += ["--enable-lora", f"--max-lora-rank={options.lora_r}", "--lora-strict-loading"]
             words += ["--max-loras-per-batch=2", "--lora-target-modules", "qkv_proj", "o_proj"]
             words += ["gate_up_proj", "down_proj"] if options.lora_targets != "attention" else []
-            words += ["--lora-backend=torch_native"] if settings.on_cpu else []
         return words
 
     @classmethod
@@ -59,7 +58,8 @@ class Sglang(Server):
 
     @classmethod
     def supports_lora(cls, settings: Settings) -> bool:
-        return super().supports_lora(settings) and not settings.options.rslora
+        # Its LoRA layers need pinned memory, which a CPU build of PyTorch does not have.
+        return super().supports_lora(settings) and not (settings.on_cpu or settings.options.rslora)
 
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
         parameters = {

@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets SGLang's GPU wheel start on a CPU build of PyTorch, in every process that it spawns."""
+
+import os
+import sys
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+_ABSENT = ("sgl_kernel", "torchaudio")
+
+
+class _StandIn(ModuleType):
+    """A module whose members can be imported, and raise when they are called."""
+
+    def __getattr__(self, name):
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return vars(self).setdefault(name, _StandIn(f"{self.__name__}.{name}"))
+
+    def __call__(self, *_arguments, **_keywords):
+        raise NotImplementedError(f"{self.__name__} is not installed for the tests")
+
+
+def _ignore_pinned_memory():
+    """SGLang's LoRA layers ask for pinned memory, which needs a GPU."""
+    import torch
+
+    def unpinned(make):
+        return lambda *arguments, pin_memory=False, **keywords: make(*arguments, **keywords)
+
+    torch.tensor, torch.zeros = unpinned(torch.tensor), unpinned(torch.zeros)
+    torch.Tensor.pin_memory = lambda tensor: tensor
+
+
+class _Finder:
+    def find_spec(self, name, path=None, target=None):
+        if name.partition(".")[0] in _ABSENT:
+            return ModuleSpec(name, self, is_package=True)
+        if name == "torchvision._meta_registrations":  # Its compiled operators need CUDA.
+            import torch
+
+            for operator in ("torchvision::nms", "torchvision::qnms"):
+                torch.library.define(operator, "(Tensor dets, Tensor scores, float iou) -> Tensor")
+        if name == "sglang.srt.lora.layers":
+            _ignore_pinned_memory()
+        return None
+
+    def create_module(self, spec):
+        return _StandIn(spec.name)
+
+    def exec_module(self, module):
+        pass
+
+
+sys.meta_path.insert(0, _Finder())
+os.environ["SGLANG_EXTERNAL_MODEL_PACKAGE"] = "llama_first"

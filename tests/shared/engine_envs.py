@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""vLLM and SGLang for tests on CPU. Run as a script, this installs both.
+
+Each engine is a folder of the packages in tests/engines/NAME*.txt, placed before the packages of
+the running Python, whose PyTorch it shares. The folders are in the user's cache under the digest of
+those lists, so all clones share them.
+"""
+
+import fcntl
+import hashlib
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+ENGINES = ("vllm", "sglang")
+LISTS = Path(__file__).resolve().parent.parent / "engines"
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "test-engines"
+# Put this before a command to give it a network with nothing but loopback.
+LOOPBACK_ONLY = [
+    *("unshare", "-n" if os.geteuid() == 0 else "-rn"),
+    *("sh", "-c", 'ip link set lo up && exec "$@"', "sh"),
+]
+
+
+def _digest(text):
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def install(name):
+    """The folder of an engine's packages. Waits if another process is installing them."""
+    lists = sorted(LISTS.glob(f"{name}*.txt"))
+    digest = _digest(sys.implementation.cache_tag + "".join(path.read_text() for path in lists))
+    folder = CACHE / f"{name}-{digest}"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with open(f"{folder}.lock", "w") as mutex:
+        fcntl.flock(mutex, fcntl.LOCK_EX)
+        if not (folder / "complete").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            pip = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--no-compile"]
+            pip += ["--only-binary=:all:", f"--target={folder}"]
+            for path in lists:  # One at a time, since a hash would demand hashes of all.
+                subprocess.run([*pip, "-r", path], check=True)
+            (folder / "complete").touch()
+    return folder
+
+
+def engine_python(name):
+    """A value for --rollout-python. Call it outside `LOOPBACK_ONLY`: it may have to install."""
+    folder = install(name)
+    paths = f"{folder}:{LISTS / 'aids'}" if name == "sglang" else str(folder)
+    script = (
+        "#!/bin/sh\n"
+        f'export PYTHONPATH={shlex.quote(paths)}"${{PYTHONPATH:+:$PYTHONPATH}}"\n'
+        f'exec {shlex.quote(sys.executable)} "$@"\n'
+    )
+    path = folder / f"python-{_digest(script)}"
+    if not path.exists():
+        new = path.with_suffix(f".{os.getpid()}")
+        new.write_text(script)
+        new.chmod(0o755)
+        new.replace(path)
+    return str(path)
+
+
+if __name__ == "__main__":
+    for engine in ENGINES:
+        print(engine_python(engine))
