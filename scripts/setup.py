@@ -4,7 +4,7 @@
     scripts/setup [run|test|lint] [--quiet]
 
 run   system packages, .venv with the training packages, `yeto` built and installed into it
-test  run, and the packages of the tests and linters, clang among them
+test  run, and the packages of the tests and linters, clang, vLLM and SGLang among them
 lint  only the Python packages of the linters
 
 Each step leaves a stamp: a digest of what it was made from. A step whose stamp still fits is not
@@ -277,6 +277,11 @@ def launcher_packages(say: Reporter) -> None:
     write_stamp("launcher", digest)
 
 
+def engine_packages() -> None:
+    """vLLM and SGLang for the tests. They are kept in the user's cache, for all clones."""
+    run([str(PYTHON), "tests/shared/engine_envs.py"], "installing vLLM and SGLang")
+
+
 # --- yeto itself --------------------------------------------------------------------------------
 
 
@@ -355,8 +360,11 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
         if launcher:
             python_packages("test", extras(["object-store", "modal", "rl", "test", "dev"]), say)
             launcher.result()
-    if build_yeto:
-        install_yeto(profile == "test", say)
+        engines = pool.submit(engine_packages) if profile == "test" else None
+        if build_yeto:
+            install_yeto(profile == "test", say)
+        if engines:
+            engines.result()
 
 
 def main() -> int:

@@ -36,12 +36,12 @@ def broken(sample):
 
 
 def engine_flags(name):
-    from engine_environments import python_of
+    from engine_envs import engine_python
 
     return (
         "--rollout-engine",
         name,
-        *(() if name == "hf" else ("--rollout-python", python_of(name))),
+        *(() if name == "hf" else ("--rollout-python", engine_python(name))),
     )
 
 

@@ -22,6 +22,8 @@ from yeto.rl import engines
 from yeto.rl.engines import open_engines
 from yeto.rl.engines.sglang import Sglang
 from yeto.rl.ports import Policy, Probe, Sampling
+from yeto.rl.releases import Fetcher, Publisher
+from yeto.rl.stores import open_store
 
 TOLERANCE = 2e-4
 PROMPT = [5, 17, 101, 33, 250, 9, 64, 12, 200, 41, 7, 88, 19, 140, 77, 3, 58, 211, 96, 30]
@@ -80,13 +82,13 @@ def version_of(folder, version, base=None):
     return Version(Policy(folder, version, base is not None, probe), reference)
 
 
-def make_full(base, folder, version, dtype=torch.float32):
+def make_full(base, folder, version):
     """Every tensor differs from the base's."""
     model = load_reference(base)
     torch.manual_seed(version)
     for parameter in model.parameters():
         parameter.data += 0.02 * torch.randn_like(parameter)
-    model.to(dtype).save_pretrained(folder)
+    model.save_pretrained(folder)
     return version_of(folder, version)
 
 
@@ -101,6 +103,23 @@ def make_adapter(base, folder, version, **lora):
             parameter.data += 0.05 * torch.randn_like(parameter)
     model.save_pretrained(folder, save_embedding_layers=False)
     return version_of(folder, version, base)
+
+
+def make_delta(base, folder, version):
+    """The folder that a reader builds from a bf16 model and a delta on top of it."""
+    store = open_store(str(folder / "store"))
+    publisher = Publisher(store, folder / "writer", "delta", 16, 2, {})
+    fetcher = Fetcher(store, folder / "reader")
+    for number in (version - 1, version):
+        model = load_reference(base).bfloat16()
+        for parameter in model.parameters() if number == version else ():
+            parameter.data.view(-1)[::20] *= 1.25
+        model.save_pretrained(folder / "export")
+        written = version_of(folder / "export", number)
+        release = publisher.publish(folder / "export", number, written.policy.probe)
+        policy = fetcher.fetch(release.key)
+    assert release.kind == "delta"
+    return Version(policy, written.reference)
 
 
 def assert_matches(generation, prompt, sampling, *versions):
@@ -189,17 +208,20 @@ async def check_everything(folder, *flags, kill=True):
     base = make_base(folder / "base")
     adapters = [make_adapter(base, folder / f"adapter-{n}", n) for n in (1, 2)]
     models = [make_full(base, folder / f"full-{n}", n) for n in (3, 4)]
+    delta = make_delta(base, folder / "delta", 6)
     options = engine_options(base, *flags)
     async with open_engines(options, base, folder / "scratch", [0], True) as engine:
-        for version in (*adapters, *models, adapters[0]):
+        for version in (*adapters, models[0], delta, adapters[0]):
             await check_activation(engine, version)
         await check_seeds_and_stop_tokens(engine)
         await check_update_during_a_request(engine, *adapters)
         await check_update_during_a_request(engine, *models)
         await engine.sleep()
+        await engine._slots[0].server.sleep()  # The pool makes these two calls only on GPUs.
+        await engine._slots[0].server.wake()
         await check_activation(engine, adapters[1])
         check_key_is_hidden(folder / "scratch")
-        assert (folder / "scratch" / "engine-0.log").exists() and engine.note == ""
+        assert engine.note == "" and engine._slots[0].activations == 10  # It was never restarted.
         if kill:
             await check_killed_server(engine, adapters[1])
     assert not servers()

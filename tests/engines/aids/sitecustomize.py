@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lets SGLang's GPU wheel start on a CPU build of PyTorch, in every process that it spawns."""
 
+import functools
 import os
 import sys
 from importlib.machinery import ModuleSpec
@@ -21,6 +22,7 @@ class _StandIn(ModuleType):
         raise NotImplementedError(f"{self.__name__} is not installed for the tests")
 
 
+@functools.cache
 def _ignore_pinned_memory():
     """SGLang's LoRA layers ask for pinned memory, which needs a GPU."""
     import torch
@@ -30,6 +32,22 @@ def _ignore_pinned_memory():
 
     torch.tensor, torch.zeros = unpinned(torch.tensor), unpinned(torch.zeros)
     torch.Tensor.pin_memory = lambda tensor: tensor
+
+
+@functools.cache
+def _define_hash():
+    """Seeded sampling needs one kernel: 32 random bits for each seed, position and token."""
+    import numpy as np
+    import torch
+
+    def random_bits(seeds, positions, tokens):
+        rows = zip(seeds.tolist(), positions.tolist(), strict=True)
+        bits = [np.random.default_rng(row).integers(2**32, size=len(tokens)) for row in rows]
+        return torch.from_numpy(np.stack(bits))
+
+    operator = "sgl_kernel::murmur_hash32_cpu"
+    torch.library.define(operator, "(Tensor seeds, Tensor positions, Tensor tokens) -> Tensor")
+    torch.library.impl(operator, "cpu", random_bits)
 
 
 class _Finder:
@@ -43,6 +61,8 @@ class _Finder:
                 torch.library.define(operator, "(Tensor dets, Tensor scores, float iou) -> Tensor")
         if name == "sglang.srt.lora.layers":
             _ignore_pinned_memory()
+        if name == "sglang.srt.layers.sampler":
+            _define_hash()
         return None
 
     def create_module(self, spec):

@@ -5,6 +5,7 @@ import asyncio
 import contextlib
 import resource
 import shlex
+import shutil
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -12,7 +13,7 @@ from urllib.parse import urlsplit
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
-from yeto.rl.engines.environment import check_python, existing_python
+from yeto.rl.engines.environment import existing_python
 from yeto.rl.engines.hf import Hf
 from yeto.rl.engines.launcher import Launcher, arguments_of
 from yeto.rl.engines.pool import Limits, Pool
@@ -54,20 +55,19 @@ async def open_engines(
         await asyncio.wait([running])
 
 
-def check_engine(options: Options, base: BaseFolder, is_local: bool = True) -> list[str]:
-    """Refuses what cannot work, and returns lines for the plan. `is_local` says that the engines
-    will run on this machine."""
+def check_engine(options: Options, base: BaseFolder) -> list[str]:
+    """Refuses what cannot work, and returns lines for the plan."""
     _check_flags(options)
     name = engine_name(options)
     kind = ENGINES[name]
-    shared = not (options.rl_rollout_gpus or options.rl_rollout_fleet)
+    shared = options.rl_placement == "colocated"
     settings = Settings(options, base.path, ModelFacts.read(base.path), 1, shared)
     if options.rollout_url:
         python, place = "python", f"already running at {', '.join(options.rollout_url)}"
     elif found := existing_python(options):
-        if is_local:
-            check_python(found)
         python, place = found, f"in the environment of {found}"
+        if not shutil.which(found):  # The islands may be other machines.
+            place += ", which is not on this machine and must be on every island"
     else:
         python, place = "python", "in an environment that Yeto installs on first use"
     command = shlex.join([python, *arguments_of(kind, settings, base.path, "PORT")])

@@ -39,19 +39,15 @@ def existing_python(options: Options) -> str | None:
     return None
 
 
-def check_python(python: str) -> None:
-    if not shutil.which(python):
-        raise YetoError(
-            "E_NOT_FOUND",
-            f"--rollout-python {python} is not an executable file",
-            hint="give the interpreter of the engine's environment, such as ENV/bin/python",
-        )
-
-
 async def find_python(options: Options) -> str:
     """The engine's interpreter, after creating its environment if that is necessary."""
     if python := existing_python(options):
-        check_python(python)
+        if not shutil.which(python):
+            raise YetoError(
+                "E_NOT_FOUND",
+                f"--rollout-python {python} is not an executable file",
+                hint="give the interpreter of the engine's environment, such as ENV/bin/python",
+            )
         return python
     name = engine_name(options)
     lock = LOCKS / f"{name}.txt"

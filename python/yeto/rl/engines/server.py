@@ -63,7 +63,7 @@ class Server(ABC):
     def serves_adapters(cls, settings: Settings) -> bool:
         """If not, the run's adapters are merged into the base model first."""
         options = settings.options
-        plain = not (options.dora or options.train_modules) and options.base_quantization == "none"
+        plain = not (options.dora or options.train_modules)
         return settings.gets_adapters and plain and cls.supports_lora(settings)
 
     @abstractmethod

@@ -62,6 +62,9 @@ class Sglang(Server):
         return super().supports_lora(settings) and not (settings.on_cpu or settings.options.rslora)
 
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
+        # On GPUs, seeds replace SGLang's sampling kernels by much slower code.
+        settings = self.settings
+        seed = sampling.seed if settings.on_cpu or settings.options.deterministic else None
         parameters = {
             "max_new_tokens": sampling.max_tokens,
             "stop_token_ids": sampling.stop_ids,
@@ -69,7 +72,7 @@ class Sglang(Server):
             "temperature": sampling.temperature,
             "top_p": sampling.top_p,
             "top_k": sampling.top_k or -1,
-            "sampling_seed": None if sampling.seed is None else sampling.seed % 2**63,
+            "sampling_seed": None if seed is None else seed % 2**63,
         }
         # SGLang's ordinary log-probs are those before truncation.
         truncated = sampling.top_p < 1 or sampling.top_k > 0

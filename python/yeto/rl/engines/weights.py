@@ -28,7 +28,6 @@ async def merge_adapter(settings: Settings, adapter: Path, out: Path) -> None:
     """Writes the base model with the adapter merged into it, in the engine's precision."""
     command = [sys.executable, "-m", "yeto", "merge", f"--adapter={adapter}", f"--out={out}"]
     command += [f"--base={settings.base}", f"--dtype={_DTYPES[settings.dtype]}"]
-    command += ["--nf4-base"] if settings.options.base_quantization == "nf4" else []
     log = out.parent / "merge.log"
     log.unlink(missing_ok=True)
     async with start_child(command, os.environ, log) as child:
@@ -38,5 +37,5 @@ async def merge_adapter(settings: Settings, adapter: Path, out: Path) -> None:
                 "E_MODEL",
                 f"cannot merge the adapter for the engine: yeto merge {ended}\n{child.tail()}",
                 str(adapter),
-                "the engine cannot serve this adapter as it is; try --rollout-engine hf",
+                "with --rl-release-format full, the trainer merges the adapter instead",
             )
