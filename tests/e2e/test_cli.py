@@ -125,7 +125,8 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--gpu", "local:0xcpu"], "E_GPU_COUNT", "  --gpu local:0xcpu\n              ^\n"),
         (["--seq-len", "zwölf"], "E_TYPE", "  --seq-len zwölf\n            ^^^^^\n"),
         (["--lora-r", "0"], "E_RANGE", "[1,4096]"),
-        (["--training-mode", "rl"], "E_NOT_IN_BUILD", "--training-mode is not in this build"),
+        (["--training-mode", "rl"], "E_NOT_IN_BUILD", "several trainer islands is not in this"),
+        (["--rl-elastic"], "E_NOT_IN_BUILD", "--rl-elastic is not in this build"),
         (["--total-step", "3"], "E_FLAG_UNKNOWN", "did you mean --total-steps"),
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),
         (["--cluster-prefix", "No"], "E_TYPE", "a lowercase letter"),
@@ -155,7 +156,7 @@ def test_refused_launch_flags(yeto: Yeto, flags: list[str], code: str, shown: st
 def test_all_refusals_come_together(yeto: Yeto) -> None:
     done = yeto(
         "launch", "--gpu", "local:0xcpu", "--model", "./none", "--data", "none.jsonl",
-        "--lora-r", "x", "--training-mode", "rl",
+        "--lora-r", "x", "--rl-elastic",
     )  # fmt: skip
     assert done.returncode == 64
     for code in ("E_GPU_COUNT", "E_MODEL", "E_DATA", "E_TYPE", "E_NOT_IN_BUILD"):

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Rollout islands beside a real trainer: one as a process of the controller, one behind a node.
 
-No flag creates such islands, so the test writes their specs into a run's record and resumes it.
+For a stand-in program, the test writes their specs into a run's record and resumes it.
 """
 
 import json
@@ -20,7 +20,7 @@ import os, pathlib, signal, sys, time
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 signal.signal(signal.SIGUSR1, lambda *_: time.sleep(3600))
-seat = dict(word.split("=", 1) for word in sys.argv[1:])["--seat"]
+seat = dict(word.partition("=")[::2] for word in sys.argv[1:])["--seat"]
 pathlib.Path(__file__).with_name(f"pid-{seat}").write_text(str(os.getpid()))
 print("environment:", os.environ["OWN_ENVIRONMENT"])
 while True:

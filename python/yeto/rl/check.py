@@ -2,13 +2,20 @@
 """`--check` of an RL run. It refuses what cannot work before anything starts, and loads no weights.
 The rules about machines are in src/yeto/fleet/spec/rl_rules.cc."""
 
+import logging
 import os
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import replace
+from logging.handlers import BufferingHandler
 from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.base import open_model
+from yeto.learner.log import log
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
 from yeto.rl import user_code
@@ -28,38 +35,61 @@ _PLACEMENTS = {
 
 
 def check(options: Options) -> dict[str, Any]:
-    """The yeto.check/1 report with an `rl` object. Raises YetoError if the run would be refused.
+    """The yeto.check/1 report with an `rl` object. Raises YetoError if the run would be refused."""
+    notes = BufferingHandler(capacity=sys.maxsize)
+    notes.setLevel(logging.WARNING)
+    log.addHandler(notes)
+    try:
+        # The report is the only output, whatever the user's modules print.
+        with redirect_stdout(sys.stderr), _packed_code(options):
+            findings = _findings(options)
+    finally:
+        log.removeHandler(notes)
+    findings["warnings"] += dict.fromkeys(record.getMessage() for record in notes.buffer)
+    return findings
 
-    With --run-dir, the user's code is that of the run. Otherwise it is packed into `code` below
-    --out-dir, if there is one."""
-    if options.run_dir:
-        os.environ["YETO_RL_CODE"] = str(Path(options.run_dir) / "code")
+
+@contextmanager
+def _packed_code(options: Options) -> Iterator[None]:
+    """Checks the copy of the user's code that the islands will load: that of --run-dir, or a new
+    one in --out-dir. Without either, the code is loaded from where it is."""
+    if not options.out_dir:
+        yield
+        return
+    folder = Path(options.run_dir or options.out_dir) / "code"
+    if not options.run_dir:
+        user_code.pack(options, folder)
+    os.environ[user_code.VARIABLE] = str(folder)
+    try:
+        yield
+    finally:
+        del os.environ[user_code.VARIABLE]
+        # Python rewrites these, and a node refuses a file that has changed since the launch.
+        for cache in list(folder.rglob("__pycache__")):
+            shutil.rmtree(cache)
+
+
+def _findings(options: Options) -> dict[str, Any]:
     spec = load_spec(options)
     _check_flags(options, spec)
+    check_loss_function(options)
     base = open_model(options, fetch_weights=False)
     rollout = replace(options, device=options.rollout_device or options.device)
+    engine = check_engine(rollout, base, is_local=not options.rollout_remote)
+    model = find_trainer(options).check(options)
+    prompts = Prompts(options, base)
     plan = [
         f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",
         f"algorithm: {spec.describe()}",
-        *check_engine(rollout, base),
+        *prompts.describe(),
+        *check_rewards(options, prompts),
+        *check_agent(options, prompts.chat),
+        *engine,
+        *_check_stores(options),
     ]
-    prompts = Prompts(options, base)
-    plan += check_agent(options, prompts.chat)
-    plan += [*check_rewards(options, prompts), *_check_stores(options)]
-    check_loss_function(options)
-    model = find_trainer(options).check(options)
-    if options.out_dir and not options.run_dir:
-        folder = Path(options.out_dir) / "code"
-        folder.mkdir(parents=True, exist_ok=True)
-        user_code.pack(options, folder)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
     findings = {
         "schema": "yeto.check/1",
-        "model_type": base.config.get("model_type"),
-        "model_revision": base.revision,
-        "model_parameters": base.parameters,
-        "vocabulary": base.vocabulary,
-        "warnings": [],
         **model,
         "rows": len(prompts) + len(prompts.heldout),
         "trainable_rows": len(prompts),
@@ -89,6 +119,7 @@ def check(options: Options) -> dict[str, Any]:
             **library_versions(),
             **digests,
             "algorithm": spec.sha256,
+            "targets": ",".join(model["targets"]),
             "tokenizer_sha256": base.tokenizer_digest(),
         }
     return findings
@@ -101,9 +132,9 @@ def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
     length = options.rollout_max_prompt_len + options.rollout_max_response_len
     rules = [
         (
-            not (options.reward_function or options.rl_env or options.custom_agent_function_path),
-            "RL needs a reward",
-            "add --reward-function MODULE:NAME, or an --rl-env that gives rewards",
+            options.overlong not in ("error", "drop"),
+            f"--overlong {options.overlong} does not apply to RL, which never cuts a prompt",
+            "use --overlong drop to skip long prompts, or raise --rollout-max-prompt-len",
         ),
         (
             samples < spec.min_rewarded_episodes,

@@ -22,11 +22,8 @@ R"(  # LoRA on this machine, on two islands with one CPU core each
   yeto launch --gpu aws:8xh100,gcp:8xh100 --spot --model qwen3-8b --data chat.jsonl --tuning full
   # Continued pretraining on plain text, on the fastest fleet for 50 dollars per hour
   yeto launch --budget 50 --model qwen3-8b --data 'text/*.jsonl' --tuning full --tokens 1B
-  # Reinforcement learning (GRPO) with the function score of ./rewards.py
-  yeto launch --training-mode rl --gpu local:1xh100 --model qwen3-8b --data prompts.jsonl \
-    --reward-function rewards:score --total-steps 100
-  # Resume a run that has stopped, with a higher limit
-  yeto launch --resume-run yeto --epochs 3
+  # Reinforcement learning (GRPO) on math problems
+  yeto launch --training-mode rl --gpu aws:8xh100 --model ./m --data q.jsonl --reward-function math
 )",
 "gpu model data val-rows output cluster-prefix tuning load-in-4bit lora-r inner-lr epochs "
 "local-steps seq-len grad-accum max-cost config dry-run"},

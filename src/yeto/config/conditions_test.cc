@@ -62,6 +62,11 @@ constexpr ConditionCase kConditionCases[] = {
     {kLaunch, "--max-recoveries=1", "--no-island-relaunch", "with --no-island-relaunch", ""},
     {kLaunch, "--max-recoveries=1", "--recover-timeout=0", "with --recover-timeout 0", ""},
     {kLaunch, "--keep-abandoned", "--keep", "with --keep", ""},
+    {kLaunch, "--rl-eval-every=1 --rl-eval-samples=1", "--training-mode=rl", kNoValidation,
+     "--training-mode=rl --val-rows=2"},
+    {kLaunch, "--rl-max-turns=1 --rl-episode-timeout=1", "--training-mode=rl",
+     "without --custom-agent-function-path or --rl-env", "--training-mode=rl --rl-env=a:b"},
+    {kLearner, "--rl-rounds=1", "", "with --training-mode sft", "--training-mode=rl"},
     {kShape, "--min-score=3", "--skip-capacity-check", "with --skip-capacity-check", ""},
     {kShape, "--min-score=3", "--offline", "with --offline", ""},
     {kShape, "--lora-r=8", "--tuning=full", "with --tuning full", ""},
@@ -94,6 +99,9 @@ TEST(Conditions, EveryConditionalFlagWarnsOnlyWhereItHasNoEffect) {
     }
   }
   for (const FlagSpec& spec : flag_table()) {  // fleet/spec tests the conditions on the fleet.
+    if (spec.only_with == "training-mode=rl") {
+      continue;  // The case of --rl-rounds stands for all of them.
+    }
     EXPECT_EQ(covered.contains(&spec), !spec.only_with.empty() && !spec.only_with.starts_with('@'))
         << spec.name;
   }

@@ -73,6 +73,7 @@ void set_rl_defaults(FlagValues& values) {
   const std::pair<const char*, std::string> defaults[] = {
       {"schedule", "constant"},
       {"warmup", "0"},
+      {"overlong", "error"},
       {"seq-len", strf("{:.0f}", std::clamp(length, lengths.low, lengths.high))}};
   for (const auto& [name, text] : defaults) {
     if (!values.given(name)) {

@@ -12,6 +12,7 @@
 #include "yeto/base/format.h"
 #include "yeto/config/aliases.h"
 #include "yeto/config/commands.h"
+#include "yeto/config/conditions.h"
 #include "yeto/config/nearest.h"
 
 namespace yeto::config {
@@ -112,8 +113,6 @@ TEST(Flags, LaunchTakesWhatDecidesATokenCache) {
 TEST(Flags, LaterNamesAreNoFlagsOfThisBuild) {
   for (const char* name : {
 #include "yeto/config/flags/later.def"
-           "rl-runtime",
-           "rl-sync-preset",
        }) {
     EXPECT_EQ(find_flag(kLaunch, name), nullptr) << name;
     const ParsedLine line = launch(plus({strf("--{}", name)}));
@@ -315,7 +314,8 @@ TEST(Flags, WhatIsPostponedOrUnsafeIsNoTypingError) {
   EXPECT_EQ(codes(parse_line(kJoin, Args{"@ticket", "--backend=mlx"})), "E_NOT_IN_BUILD--backend");
   // P-3.
   EXPECT_EQ(codes(launch(plus({"--actor-gpus", "8"}))), "E_NOT_IN_BUILD--actor-gpus");
-  EXPECT_EQ(codes(launch(plus({"--rl-eval-every", "3"}))), "E_NOT_IN_BUILD--rl-eval-every");
+  EXPECT_EQ(codes(launch(plus({"--rl-elastic"}))), "E_NOT_IN_BUILD--rl-elastic");
+  EXPECT_EQ(codes(launch(plus({"--rl-backend", "verl"}))), "E_NOT_IN_BUILD--rl-backend");
   EXPECT_EQ(codes(launch(plus({"--allow-unsafe-pickled-loss"}))),
             "E_UNSAFE--allow-unsafe-pickled-loss");
 }
@@ -326,6 +326,23 @@ TEST(Flags, C11NoFlagInjectsFaults) {
       EXPECT_EQ(spec.name.find(word), std::string_view::npos) << spec.name;
     }
   }
+}
+
+TEST(Flags, OnlyAnRlRunHasValuesForRlFlags) {
+  const FlagValues sft = launch(kGood).values;
+  const FlagValues rl = launch(plus({"--training-mode=rl", "--max-prompt-length=20"})).values;
+  for (const FlagSpec& spec : flag_table()) {
+    const bool in_rl_group = spec.section == "rl" || spec.section == "rewards" ||
+                             spec.section == "rollout" || spec.section == "rl-placement";
+    if ((spec.verbs & kLaunch) != 0) {
+      EXPECT_EQ(is_rl_flag(spec), in_rl_group) << spec.name;
+      EXPECT_FALSE(in_rl_group && sft.has(spec.name)) << spec.name;
+      EXPECT_TRUE(spec.preset.empty() || rl.has(spec.name)) << spec.name;
+    }
+  }
+  EXPECT_EQ((Args{rl.text("schedule"), rl.text("warmup"), rl.text("seq-len")}),
+            (Args{"constant", "0", "532"}));
+  EXPECT_EQ(launch(plus({"--training-mode=rl", "--warmup=3"})).values.text("warmup"), "3");
 }
 
 TEST(Flags, OneEpochWithoutALimit) {

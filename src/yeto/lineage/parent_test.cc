@@ -171,6 +171,19 @@ TEST(Recipe, AFlagThatAStoredRecipeLacksHadItsDefault) {
       << "not made by Yeto";
 }
 
+TEST(Recipe, SftAndRlDifferInTheModeAndNotInEveryRlFlag) {
+  const char* const sft = R"({"seed": 0})";
+  const char* const rl = R"({"seed": 0, "training_mode": "rl", "rollout_batch_size": 4})";
+  for (const bool whole : {true, false}) {
+    EXPECT_EQ(changes(sft, rl, whole), "--training-mode: sft → rl");
+    EXPECT_EQ(changes(rl, sft, whole), "--training-mode: rl → sft");
+    EXPECT_EQ(changes(rl, R"({"seed": 0, "training_mode": "rl", "rollout_batch_size": 8})", whole),
+              "--rollout-batch-size: 4 → 8");
+  }
+  EXPECT_EQ(changes(R"({"algorithm": "a"})", R"({"algorithm": "b"})", false),
+            "the digest of the RL algorithm: a → b");
+}
+
 TEST(Recipe, AnotherSpellingIsNoDifference) {
   const char* const same[][2] = {
       {R"({"lora_targets": "q_proj,v_proj"})", R"({"lora_targets": "v_proj,q_proj,v_proj"})"},

@@ -178,6 +178,9 @@ std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
       {"s3 s3a r2 oss",
        "AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN AWS_REGION AWS_DEFAULT_REGION "
        "AWS_ENDPOINT_URL AWS_ENDPOINT_URL_S3"},
+      {"oss",
+       "OSS_ENDPOINT OSS_REGION OSS_ACCESS_KEY_ID OSS_ACCESS_KEY_SECRET OSS_SESSION_TOKEN "
+       "ALIBABA_CLOUD_ACCESS_KEY_ID ALIBABA_CLOUD_ACCESS_KEY_SECRET ALIBABA_CLOUD_SECURITY_TOKEN"},
       {"gs", "GOOGLE_SERVICE_ACCOUNT_KEY"},
       {"az abfs abfss",
        "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_SAS_KEY"},
@@ -195,7 +198,11 @@ std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
       }
     }
   }
-  for (const std::string& name : flags.list("reward-env")) {
+  std::vector<std::string> named = flags.list("reward-env");
+  if (flags.has("rollout-url")) {
+    named.emplace_back("YETO_ENGINE_KEY");
+  }
+  for (const std::string& name : named) {
     if (const std::string value = variable(name); !value.empty()) {
       out.push_back(strf("{}={}", name, value));
     }
@@ -231,10 +238,10 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   out.extras = strf("train,data,object-store{}{}{}", for_device.empty() ? "" : ",", for_device,
                     flags.text("kernel-backend") == "liger" ? ",a100-liger" : "");
   out.extras += config::is_rl(flags) ? ",rl" : "";
-  out.extras += flags.text("rl-store").starts_with("modal://") ? ",modal" : "";
+  out.extras += schemes_for(Holder::kNode, record.flags).contains("modal") ? ",modal" : "";
   out.flags = island_flags(copy, there, seat, slot);
   out.env = island_env(record, slot, island);
-  std::ranges::move(code_env(record, there), std::back_inserter(out.env));
+  std::ranges::move(rl_env(record, there, seat), std::back_inserter(out.env));
   out.env.push_back("YETO_BASE_FOLDER=" + record.flags.text("model"));
   out.env.emplace_back("YETO_FIRST_CARD=0");
   if (const std::string store = flags.text("model-store"); !store.empty()) {

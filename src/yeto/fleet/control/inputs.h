@@ -16,7 +16,7 @@ Result<std::vector<FileEntry>> read_inputs(const RunPaths& paths);
 
 enum class Holder { kNode, kHead };
 // NAME=VALUE of this environment, for the Hub and the stores that the run's flags name, and those
-// of --reward-env.
+// of --reward-env and --rollout-url.
 std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags);
 
 // Without inputs and rank. Thread-safe.

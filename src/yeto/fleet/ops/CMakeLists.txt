@@ -5,4 +5,5 @@ yeto_room(fleet/ops
   DEPS adapter artifact config data/build data/rows export fleet/catalogue fleet/control fleet/node fleet/providers
     fleet/relay fleet/rent fleet/run fleet/shape fleet/spec fleet/view lineage net store sync/jobs weights
   PRIVATE_LIBS yeto::dep::json
-  TESTS doctor_test.cc launch_test.cc max_cost_test.cc resume_test.cc stop_test.cc sweep_test.cc)
+  TESTS doctor_test.cc launch_test.cc max_cost_test.cc resume_test.cc rl_launch_test.cc
+    stop_test.cc sweep_test.cc)

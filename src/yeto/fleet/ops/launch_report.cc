@@ -37,8 +37,7 @@ std::string check_text(const LearnerCheck& check) {
            check.parameters ? strf("{} parameters", *check.parameters) : "size unknown",
            count(check.vocabulary));
   if (!check.rl_plan.empty()) {
-    out += strf("  prompts   {} for training, {} held out\n  training  {}\n",
-                count(check.trainable_rows), count(check.heldout_rows), check.training);
+    out += strf("  training  {}\n", check.training);
     for (const std::string& line : check.rl_plan) {
       out += strf("            {}\n", line);
     }
@@ -94,7 +93,7 @@ std::string plan_json(const Launch& launch, const Context& context) {
     islands[i][far ? "flags" : "argv"] =
         far ? node_spec(record, seat, slot).flags : island_argv(record, paths, seat);
     islands[i]["env"] = island_env(record, slot, record.spec(seat));
-    for (const std::string& variable : code_env(record, far ? RunPaths{"."} : paths)) {
+    for (const std::string& variable : rl_env(record, far ? RunPaths{"."} : paths, seat)) {
       islands[i]["env"].push_back(variable);
     }
     if (!record.has_nodes()) {

@@ -109,6 +109,9 @@ Status add_rl_flags(Launch& launch, std::vector<std::string>& argv) {
   if (record.trainer_seats() < record.seats()) {
     argv.push_back(strf("--rollout-device={}", device(record.trainer_seats())));
   }
+  if (record.offers.contains(std::min(record.trainer_seats(), record.seats() - 1))) {
+    argv.emplace_back("--rollout-remote");
+  }
   if (launch.kind != Launch::Kind::kNew) {
     argv.push_back("--run-dir=" + launch.paths.root.string());
     return Unit{};

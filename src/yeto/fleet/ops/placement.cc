@@ -167,7 +167,7 @@ Status fit_flags(RunRecord& record, Notes& notes) {
   }
   for (const Slot& slot : all_choices(record)) {
     if (slot.cloud == "local" && slot.gpu != "cpu" && cards_here.insert(slot.count).second &&
-        cards_here.size() > 1) {
+        cards_here.size() > 1 && !config::is_rl(flags)) {
       return fail(ErrorCode::kConflict, "the local: islands have different numbers of GPUs", "",
                   "give each local: island the same number");
     }

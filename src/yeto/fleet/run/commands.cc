@@ -171,11 +171,20 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
   return out;
 }
 
-std::vector<std::string> code_env(const RunRecord& record, const RunPaths& paths) {
+std::vector<std::string> rl_env(const RunRecord& record, const RunPaths& paths, int seat) {
   if (!config::is_rl(record.flags)) {
     return {};
   }
-  return {"YETO_RL_CODE=" + paths.code().string()};
+  std::vector<std::string> out = {"YETO_RL_CODE=" + paths.code().string()};
+  if (!record.offers.contains(seat)) {  // Islands on this machine take its GPUs in their order.
+    int first = 0;
+    for (int earlier = 0; earlier < seat; ++earlier) {
+      const Slot& slot = record.islands[static_cast<std::size_t>(earlier)];
+      first += !record.offers.contains(earlier) && slot_device(slot).accelerator ? slot.count : 0;
+    }
+    out.push_back(strf("YETO_FIRST_CARD={}", first));
+  }
+  return out;
 }
 
 std::vector<std::string> export_argv(const RunRecord& record, const RunPaths& paths) {

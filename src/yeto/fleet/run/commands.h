@@ -21,8 +21,8 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
 // Variables set for an island besides those inherited.
 std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
                                     const IslandSpec& spec = {});
-// The variable by which the islands of an RL run find the user's code; none for SFT.
-std::vector<std::string> code_env(const RunRecord& record, const RunPaths& paths);
+// Where an island of an RL run finds the user's code and its first GPU; nothing for SFT.
+std::vector<std::string> rl_env(const RunRecord& record, const RunPaths& paths, int seat);
 // Processes on each node: one for each card; on cores as many as --ranks says. The GPUs of
 // --rl-rollout-gpus are left out.
 int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& spec = {});

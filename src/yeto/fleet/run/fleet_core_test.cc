@@ -156,13 +156,31 @@ TEST(FleetCore, ARolloutIslandEndsWithTheRunAndDeliversNothing) {
   EXPECT_EQ(h.deliveries, (std::vector<std::vector<int>>{{0}}));
 }
 
-TEST(FleetCore, OnlyTrainersKeepARunAlive) {
-  Harness h = with_rollout();
+TEST(FleetCore, ARunFailsWithTheErrorOfItsRolloutIslandsWhenTheLastIsGone) {
+  const IslandSpec rollout{.role = IslandRole::kRollout, .heartbeat = HeartbeatSource::kFile};
+  Harness h(3, {.specs = {{1, rollout}, {2, rollout}}});
+  h.feed(event::Restored{});
   h.train();
-  h.exit(1, 64);
+  h.exit(1, 65);
   h.train();
   EXPECT_EQ(h.phase(), "DEGRADED");
+  h.exit(2, 65);
+  EXPECT_EQ(h.phase(), "TEARDOWN");
+  h.exit(0, 81);
+  h.exit(kSyncerSeat, 81);
+  EXPECT_EQ(h.core.view().exit, 65);
+  EXPECT_TRUE(h.core.view().error.starts_with("no rollout island is left; island 1: exit 65"));
+}
 
+TEST(FleetCore, ATrainerThatIsFinishingNeedsNoRolloutIsland) {
+  Harness h = with_rollout();
+  h.train();
+  h.feed(event::Report{"sweeping", 1});
+  h.exit(1, 65);
+  EXPECT_EQ(h.phase(), "FINISHING");
+}
+
+TEST(FleetCore, OnlyTrainersKeepARunAlive) {
   Harness alone = with_rollout();
   alone.exit(0, 65);
   alone.exit(1, 81);

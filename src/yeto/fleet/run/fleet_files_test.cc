@@ -115,10 +115,14 @@ TEST_F(FleetFiles, ARolloutIslandRunsItsOwnProgramAndIsNotAwaitedByTheSyncer) {
   ASSERT_TRUE(write_run_record(paths, record));
   const RunRecord back = read_run_record(paths).value();
   EXPECT_EQ(back.specs, record.specs);
-  EXPECT_EQ(island_argv(back, paths, 1),
-            (std::vector<std::string>{"/env/python", "-m", "engine", "--run-id=" + record.run_id,
-                                      "--seat=1", "--device=cuda", "--run-dir=" + dir_.string(),
+  const std::vector<std::string> argv = island_argv(back, paths, 1);
+  EXPECT_EQ(std::vector(argv.begin(), argv.begin() + 3),
+            (std::vector<std::string>{"/env/python", "-m", "engine"}));
+  EXPECT_EQ(std::vector(argv.end() - 5, argv.end()),
+            (std::vector<std::string>{"--run-id=" + record.run_id, "--seat=1", "--seats=1",
+                                      "--run-dir=" + dir_.string(),
                                       "--out-dir=" + paths.island(1).string()}));
+  EXPECT_EQ(std::ranges::count(argv, "--device=cuda"), 1);
   EXPECT_EQ(std::ranges::count(syncer_argv(back, paths, false), "--learners=1"), 1);
   EXPECT_EQ(std::ranges::count(island_argv(back, paths, 0), "--seats=1"), 1);
 }

@@ -249,9 +249,9 @@ void check_limits(ShapeAnswer& answer) {
   compare("max-cost", "$", figures.usd, request.usd_max);
 }
 
-// A rollout island trains nothing. It needs at least the weights and the activations of a sequence.
+// A rollout island trains nothing. It needs at least the memory of the weights.
 Job rollout_job(Job job, const FlagValues& flags) {
-  job.train = {.lora_r = 0, .seq_len = job.train.seq_len, .checkpointing = true};
+  job.train = {.lora_r = 0, .seq_len = 1};
   job.freedom = {.shard = flags.integer("rollout-num-gpus-per-engine") > 1};
   job.exchange.values = 0;
   return job;

@@ -21,7 +21,7 @@ constexpr SftOnly kSftOnly[] = {
      "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
     {"eval-every", "use --rl-eval-every ROUNDS"},
     {"island-backend", "use --rl-backend"},
-    {"overlong", "limit the lengths with --rollout-max-prompt-len and --rollout-max-response-len"},
+    {"data-format", "name the column of the prompts with --data-columns prompt=COLUMN"},
     {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",
      "remove it: RL trains on all generated tokens"},
     {"sample-prompt", "remove it; yeto rl samples shows responses"},
