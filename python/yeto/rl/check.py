@@ -75,7 +75,7 @@ def _findings(options: Options) -> dict[str, Any]:
     check_loss_function(options)
     base = open_model(options, fetch_weights=False)
     rollout = replace(options, device=options.rollout_device or options.device)
-    engine = check_engine(rollout, base, is_local=not options.rollout_remote)
+    engine = check_engine(rollout, base)
     model = find_trainer(options).check(options)
     prompts = Prompts(options, base)
     plan = [
@@ -130,6 +130,7 @@ def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
     samples = options.n_samples_per_prompt
     batch = options.rollout_batch_size * samples
     length = options.rollout_max_prompt_len + options.rollout_max_response_len
+    python = options.rollout_python
     rules = [
         (
             options.overlong not in ("error", "drop"),
@@ -158,6 +159,11 @@ def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
             options.rl_release_format == "adapter" and options.tuning == "full",
             "--rl-release-format adapter and --tuning full exclude each other",
             "full fine-tuning has no adapter; use --rl-release-format delta or full",
+        ),
+        (
+            python and not options.rollout_remote and not shutil.which(os.path.expanduser(python)),
+            f"--rollout-python {python} is not an executable file",
+            "give the path of the interpreter that has the engine, such as VENV/bin/python",
         ),
         (
             bool(options.rl_rollout_gpus and options.rl_rollout_fleet),
