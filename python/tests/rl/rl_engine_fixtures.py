@@ -233,6 +233,6 @@ if __name__ == "__main__":
     if name == "sglang":
         # On CPU, Yeto would merge adapters. With tests/engines/aids, SGLang serves them.
         Sglang.supports_lora = classmethod(lambda _cls, _settings: True)
-        flags += ["--rollout-engine-arg=--lora-backend=torch_native"]
+        flags += ["--rollout-engine-arg=--lora-backend=torch_native", "--rollout-top-p=0.6"]
     engines.LIMITS = replace(engines.LIMITS, restarts=0 if os.environ.get("NOKILL") else 1)
     asyncio.run(check_everything(Path(folder), *flags, kill=not os.environ.get("NOKILL")))

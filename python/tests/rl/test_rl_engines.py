@@ -154,7 +154,8 @@ def test_hf_gives_a_seed_the_same_tokens_in_any_batch_and_after_an_interruption(
     continued = Request(alone.ids[:9], replace(sampling, max_tokens=5))
     decode(model, {0: [continued]})
     assert alone.ids == crowded.ids == continued.ids
-    assert max(map(len, steps)) <= 4 and all(other.generated == 8 for other in others)
+    assert max(sum(not token.is_last for token in step) for step in steps) == 3
+    assert all(other.generated == 8 for other in others)
 
 
 def test_hf_draws_tokens_as_often_as_their_log_probs_say(base):

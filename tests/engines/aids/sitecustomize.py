@@ -19,7 +19,7 @@ class _StandIn(ModuleType):
         return vars(self).setdefault(name, _StandIn(f"{self.__name__}.{name}"))
 
     def __call__(self, *_arguments, **_keywords):
-        raise NotImplementedError(f"{self.__name__} is not installed for the tests")
+        raise RuntimeError(f"{self.__name__} is not installed for the tests")
 
 
 @functools.cache

@@ -4,7 +4,7 @@
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
-from yeto.rl.engines.server import Server, Tokens
+from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
 from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
 
@@ -65,22 +65,25 @@ class Sglang(Server):
         # On GPUs, seeds replace SGLang's sampling kernels by much slower code.
         settings = self.settings
         seed = sampling.seed if settings.on_cpu or settings.options.deterministic else None
+        # SGLang's ordinary log-probs are those before truncation. The others need a finite top-k.
+        truncated = sampling.top_p < 1 or sampling.top_k > 0
         parameters = {
             "max_new_tokens": sampling.max_tokens,
             "stop_token_ids": sampling.stop_ids,
             "no_stop_trim": True,
             "temperature": sampling.temperature,
             "top_p": sampling.top_p,
-            "top_k": sampling.top_k or -1,
+            "top_k": sampling.top_k or (settings.model.vocabulary if truncated else -1),
             "sampling_seed": None if seed is None else seed % 2**63,
         }
-        # SGLang's ordinary log-probs are those before truncation.
-        truncated = sampling.top_p < 1 or sampling.top_k > 0
         body = {"input_ids": ids, "sampling_params": parameters, "lora_path": self.adapter}
         flags = {"stream": True, "return_logprob": True, "return_sampling_mask": truncated}
         seen = 0
         async for event in self._events("/generate", body | flags):
             meta = event["meta_info"]
+            if (finish := meta["finish_reason"]) and finish["type"] == "abort":
+                kind = Refusal if finish.get("status_code") == 400 else ServerError
+                raise kind(f"aborted a request: {finish.get('message')}")
             if new := meta["completion_tokens"] - seen:
                 seen += new
                 logprobs, tokens, _ = zip(*meta["output_token_logprobs"][-new:], strict=True)
