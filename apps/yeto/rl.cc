@@ -8,13 +8,14 @@
 #include "yeto/base/process.h"
 #include "yeto/base/words.h"
 #include "yeto/config/commands.h"
+#include "yeto/fleet/run/commands.h"
 
 namespace yeto::apps {
 namespace {
 
 // The flags that tell Python where the run keeps its data.
-Result<std::vector<std::string>> rl_run_flags(const std::string& name) {
-  YETO_ASSIGN(const fleet::RunPaths paths, open_registry().find(name));
+Result<std::vector<std::string>> rl_run_flags(const VerbLine& line) {
+  YETO_ASSIGN(const fleet::RunPaths paths, open_registry().find(line.name));
   YETO_ASSIGN(const fleet::RunRecord record, fleet::read_run_record(paths));
   if (record.flags.text("training-mode") != "rl") {
     return fail(ErrorCode::kConflict, strf("{} is not an RL run", record.name), paths.root.string(),
@@ -28,13 +29,18 @@ Result<std::vector<std::string>> rl_run_flags(const std::string& name) {
   if (record.flags.has("snapshot-store")) {
     out.push_back("--snapshot-store=" + record.flags.text("snapshot-store"));
   }
+  if (line.values.on("replay") && !record.islands.empty()) {
+    for (const std::string& flag : fleet::island_flags(record, paths, 0, record.islands.front())) {
+      out.push_back("--learner-flag=" + flag);
+    }
+  }
   return out;
 }
 
 // Replaces this process by `python -m MODULE...`, with the flags of the line and those of its run.
 ops::Outcome<int> run_rl_python(const VerbLine& line, std::vector<std::string> words) {
   if (!line.name.empty()) {
-    YETO_ASSIGN(const std::vector<std::string> run, rl_run_flags(line.name));
+    YETO_ASSIGN(const std::vector<std::string> run, rl_run_flags(line));
     words.insert(words.end(), run.begin(), run.end());
   }
   for (const auto& [name, setting] : line.values.all()) {

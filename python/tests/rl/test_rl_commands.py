@@ -7,6 +7,7 @@ import numpy as np
 import pyarrow.parquet
 import pytest
 from chat_fixtures import make_tokenizer
+from safetensors.numpy import save
 
 from yeto.report import loss
 from yeto.rl import commands
@@ -112,7 +113,7 @@ def test_releases_are_listed(rl, tmp_path):
     place = f"--store={tmp_path / 'store'}"
     assert "no releases" in rl("releases", place)
     (tmp_path / "weights").mkdir()
-    (tmp_path / "weights" / "adapter_config.json").write_text("{}")
+    (tmp_path / "weights" / "adapter_model.safetensors").write_bytes(save({"w": np.ones(2)}))
     store = trainer_store(str(tmp_path / "store"), tmp_path, "id", 0).child("releases")
     publisher = Publisher(store, tmp_path / "scratch", "adapter", 16, 2, {})
     release = publisher.publish(tmp_path / "weights", 4, Probe([1, 2], [-1.0], 0.1))

@@ -55,9 +55,14 @@ class Chart:
     """Axes from 0 to `x_max` and over `y_range`. Shapes that are added later are drawn on top."""
 
     def __init__(
-        self, labels: tuple[str, str], x_max: float, y_range: tuple[float, float], height: int = 520
+        self,
+        labels: tuple[str, str],
+        x_max: float,
+        y_range: tuple[float, float],
+        height: int = 520,
+        whole_x: bool = False,
     ) -> None:
-        """`labels` name the x axis and the y axis."""
+        """`labels` name the x axis and the y axis. With `whole_x`, x has no fractional ticks."""
         self.x_max, (self.low, self.high) = x_max, y_range
         self.label, self.height, self.bottom = labels[1], height, height - 52
         self.shapes: list[Shape] = [
@@ -69,6 +74,8 @@ class Chart:
             self.shapes.append(Line([(LEFT, y), (RIGHT, y)], GRID))
             self.shapes.append(Text((LEFT - 10, y + 4), f"{value:g}", anchor="end"))
         for value in ticks(0, x_max, 8):
+            if whole_x and not round(value, 6).is_integer():
+                continue
             x, _ = self.pixel((value, 0))
             self.shapes.append(Text((x, self.bottom + 20), short(value), anchor="middle"))
         self.shapes.append(Line([(LEFT, self.bottom), (RIGHT, self.bottom)], SOFT))

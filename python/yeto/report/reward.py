@@ -60,7 +60,7 @@ def _chart(
     values = [0.0, *(y for _, y in [*points, *others])]
     margin = 0.08 * (max(values) - min(values)) or 1.0
     low = min(values) - margin if min(values) < 0 else 0.0
-    chart = Chart(("round", label), x_max, (low, max(values) + margin), height)
+    chart = Chart(("round", label), x_max, (low, max(values) + margin), height, whole_x=True)
     raw, smoothed = thin(points), thin(smooth(points))
     if raw != smoothed:
         chart.plot(Line(raw, PALETTE[0], opacity=0.28))

@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import redirect_stdout
 from dataclasses import asdict, dataclass
 from itertools import groupby, islice
 from pathlib import Path
@@ -18,7 +19,7 @@ from yeto.learner.log import log
 from yeto.rl.buffer import read_ledger, read_segments
 from yeto.rl.ports import Store
 from yeto.rl.releases import list_releases
-from yeto.rl.samples import Episode
+from yeto.rl.samples import Episode, Group
 from yeto.rl.stores import trainer_store
 from yeto.terminal import show_controls
 from yeto.text.tokenizer import open_tokenizer
@@ -137,12 +138,34 @@ def _decoder(arguments: argparse.Namespace) -> Decode | None:
 def _episodes(
     arguments: argparse.Namespace, store: Store
 ) -> Iterator[tuple[str, int, int, Episode]]:
+    rescore = _rescorer(arguments.learner_flag) if arguments.replay else None
     for segment, group in read_segments(store.child("buffer")):
-        for index, episode in enumerate(group.episodes):
-            chosen = arguments.position in (None, group.position)
-            if chosen and arguments.episode in (None, index):
-                if episode.reward is None or not arguments.failed:
-                    yield segment, group.position, index, episode
+        chosen = [
+            index
+            for index, episode in enumerate(group.episodes)
+            if arguments.episode in (None, index)
+            and (episode.reward is None or not arguments.failed)
+        ]
+        if chosen and arguments.position in (None, group.position):
+            episodes = rescore(group) if rescore else group.episodes
+            yield from ((segment, group.position, index, episodes[index]) for index in chosen)
+
+
+def _rescorer(learner_flags: Sequence[str]) -> Callable[[Group], Sequence[Episode]]:
+    from yeto.learner.base import open_model
+    from yeto.learner.options import parse
+    from yeto.rl.prompts import Prompts
+    from yeto.rl.rewards import replay
+
+    with redirect_stdout(sys.stderr):  # The log must not get into JSON output.
+        options = parse(learner_flags)
+        prompts = Prompts(options, open_model(options, fetch_weights=False))
+
+    def rescore(group: Group) -> Sequence[Episode]:
+        with redirect_stdout(sys.stderr):
+            return replay(options, prompts, group)
+
+    return rescore
 
 
 def _rows(
@@ -257,8 +280,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("command", choices=commands)
     parser.add_argument("--run-dir", type=Path, required=True)
     parser.add_argument("--out", type=Path)
+    parser.add_argument("--learner-flag", action="append")
     parser.add_argument("--o", default="table")
-    for name in ("run-id", "model", "store", "snapshot-store", "tokenizer", "failed"):
+    for name in ("run-id", "model", "store", "snapshot-store", "tokenizer", "failed", "replay"):
         parser.add_argument(f"--{name}")
     for name in ("position", "episode", "limit"):
         parser.add_argument(f"--{name}", type=int)
