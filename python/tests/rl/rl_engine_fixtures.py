@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import psutil
+import pytest
 import torch
 from model_fixtures import make_family
 
@@ -142,6 +143,7 @@ async def check_activation(engine, version):
     warm = replace(plain, temperature=0.7)
     cases = [(PROMPT, plain), (PROMPT, warm), (PROMPT[:1], replace(warm, top_k=5))]
     cases += [(PROMPT[:7], replace(warm, top_p=0.6))]
+    cases += [(PROMPT * 8, plain)]  # It fills a block of the prefix cache, under every version.
     if engine._settings.options.rollout_engine != "sglang":  # It is refused there.
         cases += [(PROMPT, replace(plain, top_k=8, top_p=0.7))]
     generations = await asyncio.gather(*(engine.generate(*case) for case in cases))
@@ -204,7 +206,8 @@ def check_key_is_hidden(scratch):
     assert key not in (scratch / "engine-0.log").read_text()
 
 
-async def check_everything(folder, *flags, kill=True):
+async def check_everything(folder, *flags, before_kill=None):
+    """The server is killed at the end only if there is a function to call before that."""
     base = make_base(folder / "base")
     adapters = [make_adapter(base, folder / f"adapter-{n}", n) for n in (1, 2)]
     models = [make_full(base, folder / f"full-{n}", n) for n in (3, 4)]
@@ -222,17 +225,23 @@ async def check_everything(folder, *flags, kill=True):
         await check_activation(engine, adapters[1])
         check_key_is_hidden(folder / "scratch")
         assert engine.note == "" and engine._slots[0].activations == 10  # It was never restarted.
-        if kill:
-            await check_killed_server(engine, adapters[1])
+        if before_kill:
+            before_kill()
+            await check_activation(engine, adapters[0])
+            await check_killed_server(engine, adapters[0])
     assert not servers()
 
 
-if __name__ == "__main__":
-    name, python, folder = sys.argv[1:]
+def main(name, python, folder):
     flags = ["--rollout-engine", name, "--rollout-python", python]
-    if name == "sglang":
-        # On CPU, Yeto would merge adapters. With tests/engines/aids, SGLang serves them.
-        Sglang.supports_lora = classmethod(lambda _cls, _settings: True)
-        flags += ["--rollout-engine-arg=--lora-backend=torch_native", "--rollout-top-p=0.6"]
-    engines.LIMITS = replace(engines.LIMITS, restarts=0 if os.environ.get("NOKILL") else 1)
-    asyncio.run(check_everything(Path(folder), *flags, kill=not os.environ.get("NOKILL")))
+    engines.LIMITS = replace(engines.LIMITS, restarts=1)
+    with pytest.MonkeyPatch.context() as patch:
+        if name == "sglang":
+            # With tests/engines/aids it serves adapters as on GPUs. The last one is merged.
+            patch.setattr(Sglang, "supports_lora", classmethod(lambda _cls, _settings: True))
+            flags += ["--rollout-engine-arg=--lora-backend=torch_native", "--rollout-top-p=0.6"]
+        asyncio.run(check_everything(Path(folder), *flags, before_kill=patch.undo))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -69,12 +69,16 @@ class Handler(BaseHTTPRequestHandler):
             if fault(f"crash-at-{position}"):
                 print("RuntimeError: a made-up crash", flush=True)
                 os._exit(3)
+            if fault("odd-answer"):
+                self.wfile.write(b'data: {"text": "a"}\n\n')
             logprob = float("nan") if fault(f"nan-at-{position}") else -weights
             self.wfile.write(f"data: {json.dumps({'tokens': [[position, logprob]]})}\n\n".encode())
 
 
 if fault("fail-to-start"):
     sys.exit(f"key {os.environ['YETO_ENGINE_KEY']}\ntorch.OutOfMemoryError: CUDA out of memory")
+if fault("killed-at-start"):
+    os.kill(os.getpid(), 9)
 if fault("port-taken"):
     sys.exit("OSError: [Errno 98] Address already in use")
 ThreadingHTTPServer.request_queue_size = 128

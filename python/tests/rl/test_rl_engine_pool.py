@@ -182,7 +182,12 @@ async def test_requests_move_to_another_server_when_one_is_given_up(fake, monkey
 
 @pytest.mark.parametrize(
     ("fault", "cause"),
-    [("crash-at-3", "a made-up crash"), ("fail", "status 500"), ("nan-at-3", "log-prob nan")],
+    [
+        ("crash-at-3", "a made-up crash"),
+        ("fail", "status 500"),
+        ("nan-at-3", "log-prob nan"),
+        ("odd-answer", "format that is not supported"),
+    ],
 )
 @in_event_loop
 async def test_restarts_are_bounded(fake, monkeypatch, fault, cause):
@@ -249,9 +254,10 @@ async def test_an_exception_far_above_the_end_of_the_log_is_shown(tmp_path):
         assert child.tail().split()[:5] == ["ValueError:", "the", "cause", "...", "86"]
 
 
+@pytest.mark.parametrize("fault", ["port-taken", "killed-at-start"])
 @in_event_loop
-async def test_a_port_that_was_taken_meanwhile_is_not_fatal(fake):
-    fake.ask_for("port-taken")
+async def test_a_start_that_failed_by_bad_luck_is_repeated(fake, fault):
+    fake.ask_for(fault)
     async with fake.open() as engine:
         await engine.activate(fake.policy(1))
         assert engine.note == ""

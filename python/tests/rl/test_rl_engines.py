@@ -27,7 +27,7 @@ slow = pytest.mark.slow(reason="a wide matrix, or a server that takes long to st
 
 
 def test_hf_serves_every_kind_of_release(tmp_path):
-    asyncio.run(fixtures.check_everything(tmp_path, kill=False))
+    asyncio.run(fixtures.check_everything(tmp_path))
 
 
 @slow

@@ -18,7 +18,6 @@ from yeto.rl.engines.settings import Settings
 _TRAINER_VARIABLES = re.compile(
     r"((LOCAL|GROUP|ROLE)_)?(RANK|WORLD_SIZE)|MASTER_.*|TORCHELASTIC_.*|PYTORCH_(CUDA_)?ALLOC_CONF"
 )
-PORT_TAKEN = "address already in use"
 _HINTS = {
     "out of memory|outofmemory|not enough memory|free memory|kv cache": (
         "if memory ran out, change --rollout-memory-fraction, lower --rollout-concurrency or "
@@ -42,6 +41,13 @@ def hint_for(failure: str) -> str:
     """What to do about a failure, given its description and the end of the server's log."""
     found = (hint for pattern, hint in _HINTS.items() if re.search(pattern, failure, re.IGNORECASE))
     return next(found, "read the engine's log, or try another --rollout-engine")
+
+
+def was_bad_luck(failure: str) -> bool:
+    """Whether a start that failed like this may succeed the next time. SGLang kills itself after
+    an error, so only a signal without an error in the log came from outside."""
+    killed = "killed by signal" in failure and not re.search("Traceback|Error", failure)
+    return killed or "address already in use" in failure.lower()
 
 
 def arguments_of(kind: type[Server], settings: Settings, model: Path, port: str) -> list[str]:
@@ -89,6 +95,7 @@ class Launcher:
             variables[name] = os.pathsep.join(filter(None, [first, variables.get(name)]))
         variables |= {KEY_VARIABLE: key, "HF_HUB_OFFLINE": "1", "PYTHONUNBUFFERED": "1"}
         variables |= {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"}
+        variables["HF_HUB_DISABLE_PROGRESS_BARS"] = "1"
         if self.settings.on_cpu:
             variables |= {"OMP_NUM_THREADS": str(len(self.devices)), "TORCHDYNAMO_DISABLE": "1"}
         else:

@@ -12,7 +12,7 @@ import contextlib
 import math
 import shutil
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -22,7 +22,7 @@ import aiohttp
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.rl.engines.environment import find_python
-from yeto.rl.engines.launcher import PORT_TAKEN, Address, Launcher, hint_for
+from yeto.rl.engines.launcher import Address, Launcher, hint_for, was_bad_luck
 from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
 from yeto.rl.engines.settings import ModelFacts, Settings, engine_name
 from yeto.rl.engines.weights import Weights, merge_adapter
@@ -110,10 +110,20 @@ async def _first_of(*jobs: Coroutine[Any, Any, None]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
+@contextlib.contextmanager
+def _expecting_format() -> Iterator[None]:
+    """Another version of an engine may answer with other fields."""
+    try:
+        yield
+    except (LookupError, TypeError, ValueError, AttributeError) as error:
+        raise ServerError(f"answered in a format that is not supported: {error!r}") from error
+
+
 async def _within(seconds: float, what: str, job: Awaitable[None]) -> None:
     try:
         async with asyncio.timeout(seconds):
-            await job
+            with _expecting_format():
+                await job
     except TimeoutError:
         raise ServerError(f"did not {what} within {seconds:g} s") from None
 
@@ -253,9 +263,10 @@ class Pool:
         async def receive() -> None:
             stream = server.stream(response.prompt + response.ids, sampling)
             async with contextlib.aclosing(stream):
-                async for tokens in stream:
-                    slot.events += 1
-                    response.add(tokens, version)
+                with _expecting_format():
+                    async for tokens in stream:
+                        slot.events += 1
+                        response.add(tokens, version)
             if len(response.ids) == before:
                 raise ServerError("ended a response without a token")
 
@@ -330,7 +341,7 @@ class Pool:
                     slot.close_streams()
                     failure = await self._explain(slot, address, error)
                     # Another start does not help a server that has never worked.
-                    hopeless = slot.state == "starting" and PORT_TAKEN not in failure.what.lower()
+                    hopeless = slot.state == "starting" and not was_bad_luck(failure.what)
                     hopeless |= isinstance(error, _WrongWeights) and not slot.activations
                 finally:
                     slot.close_streams()
