@@ -15,6 +15,10 @@ target_link_libraries(bench_syncer PRIVATE yeto_sync_server yeto_options yeto::d
 add_executable(timer_learner timer_learner.cc)
 target_link_libraries(timer_learner PRIVATE yeto_sync_boundary yeto_options yeto::dep::threads)
 
+# bench/rl runs it.
+add_executable(buffer_growth rl/buffer_growth.cc)
+target_link_libraries(buffer_growth PRIVATE yeto_rl_buffer yeto_options)
+
 add_executable(bench_data bench_data.cc)
 target_include_directories(bench_data PRIVATE "${PROJECT_SOURCE_DIR}")
 target_link_libraries(bench_data PRIVATE yeto_data_plan yeto_data_traces yeto_options)

@@ -41,6 +41,7 @@ SECONDS_MAX = 600
 PACKAGE_SECONDS_MAX = 24 * 3600
 # Programs that the packages run beside Python.
 HELPERS = ("yeto", "timer_learner")
+RL_HELPERS = ("buffer_growth",)
 
 
 class BenchError(Exception):
@@ -102,14 +103,14 @@ def compile_targets(names: list[str]) -> dict[str, Path]:
 
 
 def helper_environment(programs: dict[str, Path]) -> dict[str, str]:
-    """YETO_BIN, TIMER_LEARNER_BIN and YETO_PYTHON: where the packages find their programs."""
+    """NAME_BIN for each helper, and YETO_PYTHON: where the packages find their programs."""
     native = {f"{name.upper()}_BIN": str(path) for name, path in programs.items()}
     return native | {"YETO_PYTHON": sys.executable}
 
 
-def prepare_helpers() -> dict[str, Path]:
+def prepare_helpers(*more: str) -> dict[str, Path]:
     configure()
-    return compile_targets(list(HELPERS))
+    return compile_targets([*HELPERS, *more])
 
 
 def build(names: list[str], arguments: list[str]) -> list[Benchmark]:
@@ -126,7 +127,7 @@ def build(names: list[str], arguments: list[str]) -> list[Benchmark]:
     if set(wanted) & set(packages):
         # Packages import yeto from .venv and run programs of the build.
         setup.set_up("test", True, setup.Reporter(quiet=True))
-        helpers = helper_environment(prepare_helpers())
+        helpers = helper_environment(prepare_helpers(*(RL_HELPERS if "rl" in wanted else ())))
     made = []
     for name in wanted:
         if name in have:

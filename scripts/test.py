@@ -41,8 +41,8 @@ FUZZ_SECONDS = 30  # a turn of one target; `make check-all` gives each one turn
 FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
 # Their results must have the same bits with the wheel's compiler and optimisation.
 NUMERIC_MODULES = ["tensor", "codec", "merge"]
-# Its tests simulate hours of a run, which takes minutes without optimisation.
-SIMULATOR = "sync/sim"
+# Their tests simulate hours of a run, which takes minutes without optimisation.
+SIMULATORS = ["sync/sim", "rl/sim"]
 # Those whose tests have threads.
 TSAN_MODULES = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
 
@@ -234,10 +234,12 @@ def stage_wheel() -> Count:
 
 def stage_release() -> Count:
     """What only an optimised build without sanitizers shows. It reuses the wheel's objects."""
-    modules = [*NUMERIC_MODULES, SIMULATOR]
+    modules = [*NUMERIC_MODULES, *SIMULATORS]
     targets = [*targets_of(modules), "yeto_c", "timer_learner"]
-    # The search over 10,000 seeds belongs to `make check-all`; test_sim.py runs a short one.
-    return ctest("release", [*modules, "install"], targets, "-E", r"^sim\.seeds$")
+    # The searches over 10,000 seeds belong to `make check-all`; other tests run short ones.
+    return ctest(
+        "release", [*modules, "install"], targets, "-E", r"^(sim\.seeds|BufferSim\.ManySeeds)$"
+    )
 
 
 def fuzz_targets(folder: Path) -> list[str]:
@@ -306,13 +308,13 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
         Stage("lint", lambda: linter("lint", "lint.py"), background=True),
         Stage("tidy", lambda: linter("tidy", "clang_tidy.py"), background=True),
         Stage("cpp-build", lambda: build("dev", ["all"]), background=True),
-        Stage("cpp", lambda: ctest("dev", [], ["all"], "-LE", SIMULATOR), ("cpp-build",)),
+        Stage("cpp", lambda: ctest("dev", [], ["all"], "-LE", "/sim$"), ("cpp-build",)),
     ]
     deep = [
         wheel,
         Stage("python-slow", lambda: pytest("python-slow", "slow"), ("wheel",)),
         Stage("release-all", lambda: ctest("release", [], ["all"])),
-        Stage("sim-asan", lambda: ctest("asan", [SIMULATOR], targets_of([SIMULATOR]))),
+        Stage("sim-asan", lambda: ctest("asan", SIMULATORS, targets_of(SIMULATORS))),
         Stage("tsan", lambda: ctest("tsan", TSAN_MODULES, targets_of(TSAN_MODULES))),
         Stage("fuzz", stage_fuzz),
         Stage("includes", lambda: build("separate", ["all"])),

@@ -4,7 +4,7 @@
     scripts/bench rl [-- --only NAME …]
 
 Each is a module of this package with `def figures() -> Iterator[str]`, which yields one
-`Figure.line(values)` per figure. A module without that function is a helper.
+`Figure.line(values)` per figure, and any lines for people. Other modules are helpers.
 """
 
 import argparse

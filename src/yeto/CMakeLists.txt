@@ -4,7 +4,7 @@ foreach(room base config tensor bridge wire net store codec rl/delta merge weigh
     data/rows data/tokens data/plan data/build data/traces
     lineage sync/session sync/round sync/broadcast sync/core sync/jobs sync/client sync/link sync/server
     sync/boundary sync/sim
-    rl/buffer
+    rl/buffer rl/sim
     adapter export fleet/catalogue fleet/spec fleet/plan fleet/run
     fleet/rent fleet/relay fleet/providers fleet/node fleet/control fleet/view fleet/shape fleet/ops)
   add_subdirectory(${room})

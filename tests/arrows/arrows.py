@@ -48,6 +48,7 @@ FLOORS: dict[str, int] = {
     "sync/server": 6,
     "sync/boundary": 6,
     "sync/sim": 6,
+    "rl/sim": 5,
     "adapter": 5,
     "lineage": 5,
     "fleet/catalogue": 4,

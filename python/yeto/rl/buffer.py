@@ -109,10 +109,11 @@ class BufferReader:
 
     def close(self) -> None:
         """Polls until the segments under durable cuts are removed, or the store fails."""
-        self.poll()
-        left = None
-        while left != (left := self._core.segments_to_remove()) and left:
+        while True:
+            before = self._core.segments_to_remove()
             self.poll()
+            if self._core.segments_to_remove() in (0, before):
+                return
 
     def status(self) -> BufferStatus:
         fields = self._core.status()

@@ -129,13 +129,11 @@ void Reader::read_heartbeats(const std::vector<std::string>& keys) {
     }
   }
   for (const WorkerId& worker : roster_.workers()) {
-    get(kTopFolder, heartbeat_key(worker), [this, worker](const Result<Bytes>& content) {
-      auto heartbeat =
-          content ? decode_heartbeat(*content, heartbeat_key(worker)) : fail(content.error());
-      if (heartbeat) {
-        roster_.hear(worker.name, std::move(*heartbeat));
-      } else if (heartbeat.error().code == ErrorCode::kDamaged) {
-        warn(one_line(heartbeat.error()));
+    get(kTopFolder, heartbeat_key(worker), [this, worker](Result<Bytes> content) {
+      const Status heard =
+          content ? roster_.hear(worker, std::move(*content)) : fail(content.error());
+      if (!heard && heard.error().code == ErrorCode::kDamaged) {
+        warn(one_line(heard.error()));
       }
     });
   }

@@ -9,7 +9,7 @@ namespace yeto::rl {
 bool Roster::add(const WorkerId& id) {
   Worker& worker = workers_[id.name];
   if (worker.incarnation < id.incarnation) {
-    worker = {id.incarnation, {}, timeout_, timeout_};
+    worker = {id.incarnation, {}, {}, timeout_, timeout_};
   }
   return worker.incarnation == id.incarnation;
 }
@@ -22,12 +22,18 @@ std::vector<WorkerId> Roster::workers() const {
   return ids;
 }
 
-void Roster::hear(const std::string& name, Heartbeat heartbeat) {
-  Worker& worker = workers_.at(name);
+Status Roster::hear(const WorkerId& id, Bytes content) {
+  Worker& worker = workers_.at(id.name);
+  if (content == worker.content) {
+    return Unit{};
+  }
+  worker.content = std::move(content);
+  YETO_ASSIGN(Heartbeat heartbeat, decode_heartbeat(worker.content, heartbeat_key(id)));
   if (heartbeat.beat > worker.heartbeat.beat) {
     worker.heartbeat = std::move(heartbeat);
     worker.silent = 0;
   }
+  return Unit{};
 }
 
 void Roster::advance(Nanos elapsed, Incarnation trainer, std::uint32_t version_min) {

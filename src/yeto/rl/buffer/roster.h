@@ -31,7 +31,8 @@ class Roster {
   // Notes a worker whose heartbeat is listed. Returns false if a newer one has its name.
   bool add(const WorkerId& id);
   std::vector<WorkerId> workers() const;
-  void hear(const std::string& name, Heartbeat heartbeat);
+  // Takes the content of that worker's heartbeat object. kDamaged.
+  Status hear(const WorkerId& id, Bytes content);
 
   // Lets time pass in which the store could be read. A worker keeps up if it follows this trainer
   // and serves `version_min` or a later policy.
@@ -47,6 +48,7 @@ class Roster {
   struct Worker {
     Incarnation incarnation;
     Heartbeat heartbeat;
+    Bytes content;     // As last read, so that it is decoded only when it changes.
     Nanos silent = 0;  // How long its heartbeat has not changed.
     Nanos behind = 0;  // How long it has not kept up.
   };

@@ -33,6 +33,7 @@ std::vector<std::uint64_t> Writer::claim(std::size_t most) {
     if (positions.size() < most && version >= slot.version_min &&
         heartbeat_.jobs.try_emplace(slot.position, Job{slot.ticket, {}}).second) {
       positions.push_back(slot.position);
+      claimed_version_ = *version;
     }
   }
   return positions;
@@ -51,6 +52,10 @@ void Writer::spooled(const std::string& key, std::uint64_t bytes) {
 }
 
 std::optional<std::string> Writer::release_key() const {
+  // A group that went back in versions would fit no round. The trainer has stored rounds to repeat.
+  if (release_ && release_->version < claimed_version_ && serving_key_ && generating() > 0) {
+    return serving_key_;
+  }
   return release_ ? std::optional(release_->key) : std::nullopt;
 }
 
@@ -178,9 +183,13 @@ void Writer::read_control() {
   if (trainer_) {
     const std::string key = control_key(*trainer_);
     get(kTopFolder, key, [this, key](const Result<Bytes>& content) {
-      auto control = content ? decode_control(*content, key) : fail(content.error());
       control_problem_.clear();
+      if (content && key == followed_.first && *content == followed_.second) {
+        return;
+      }
+      auto control = content ? decode_control(*content, key) : fail(content.error());
       if (control) {
+        followed_ = {key, *content};
         follow(key, std::move(*control));
       } else if (control.error().code == ErrorCode::kNotFound) {
         trainer_.reset();
@@ -203,8 +212,11 @@ void Writer::follow(const std::string& key, Control control) {
     return std::uint64_t{entry.second} + kVersionsRemembered < release_->version;
   });
   slots_ = std::move(control.slots[id_->text()]);
-  // A stored job is remembered while the trainer asks for it with the same ticket. An unfinished
-  // one also answers a new ticket.
+}
+
+// A stored job is remembered while the trainer asks for it with the same ticket. An unfinished one
+// also answers a new ticket.
+void Writer::forget_answered_jobs() {
   std::map<std::uint64_t, std::uint64_t> tickets;
   for (const Slot& slot : slots_) {
     tickets[slot.position] = slot.ticket;
@@ -222,6 +234,7 @@ void Writer::follow(const std::string& key, Control control) {
 }
 
 void Writer::write_heartbeat() {
+  forget_answered_jobs();
   heartbeat_.version = served_version();
   heartbeat_.waiting_for = waiting_for();
   if (heartbeat_ == written_ && now() - written_at_ < settings_.timeout / 8) {

@@ -8,6 +8,7 @@
 #include <map>
 #include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "yeto/rl/buffer/formats.h"
@@ -36,7 +37,7 @@ class Writer final : public Poller {
   // That file is now on disk. Call it also for the files that an earlier process left behind.
   void spooled(const std::string& key, std::uint64_t bytes);
 
-  // The release that the trainer wants served. After a rollback it is an older one.
+  // The release to serve. After a rollback it is an older one, once the running groups are done.
   std::optional<std::string> release_key() const;
   // Why nothing is generated; empty while something is or can be.
   std::string waiting_for() const;
@@ -59,6 +60,7 @@ class Writer final : public Poller {
   void upload();
   void read_control();
   void follow(const std::string& key, Control control);
+  void forget_answered_jobs();
   void write_heartbeat();
   void forget_spool_file(const std::string& key, const std::string& segment);
   std::optional<std::uint32_t> served_version() const;
@@ -71,6 +73,8 @@ class Writer final : public Poller {
   std::optional<Release> release_;
   std::map<std::string, std::uint32_t> versions_;  // Of this trainer's recent releases, by key.
   std::vector<Slot> slots_;
+  std::uint32_t claimed_version_ = 0;       // With which the last position was started.
+  std::pair<std::string, Bytes> followed_;  // The key and content of the last good control object.
   std::string control_problem_;
 
   Heartbeat heartbeat_;  // Its jobs are the record of what was started.
