@@ -15,7 +15,7 @@ from yeto.report.records import read_metrics
 
 EXAMPLE = ROOT / "examples" / "rl"
 DECOUPLED = ("--rl-rollout-fleet", "local:1xcpu")
-# A random model learns this in a few rounds. The log shows which groups were ever finished.
+# The log shows which groups were ever finished.
 REWARDS = """
 import json
 
@@ -61,7 +61,7 @@ class RlRun(RunOf):
     def ledger(self):
         done = self.islands("rl", "ledger", self.name, "-o", "json")
         assert done.returncode == 0, done.stdout + done.stderr
-        return json.loads(done.stdout)["ledger"]
+        return json.loads(done.stdout)
 
     def logs(self):
         return self.islands("logs", self.name, "--stream", "all").stdout
@@ -116,7 +116,8 @@ class RlLab:
         return self.start(
             name, "--model", self.lab.model, "--data", "prompts.jsonl", "--total-steps", rounds,
             "--reward-function", f"rewards:{reward}", "--rollout-max-response-len", "6",
-            "--rollout-max-prompt-len", "32", "--learning-rate", "0.02", *flags,
+            "--rollout-max-prompt-len", "32", *flags,
+            *(() if "--lr" in flags else ("--lr", "0.005")),
         )  # fmt: skip
 
     def scored_prompts(self):

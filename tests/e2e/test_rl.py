@@ -2,26 +2,36 @@
 """One short RL run per engine, each in another placement, on a tiny model with tied embeddings."""
 
 import json
+import statistics
 
 import torch
 from peft import PeftModel
 from rl_runs import DECOUPLED, engine_flags, lab, rl  # noqa: F401
-from transformers import AutoModelForCausalLM, AutoTokenizer
+from transformers import AutoModelForCausalLM
 
 ROUNDS = 6
+KEEP = "--rl-keep-samples"
 
 
-def low_id_share(model, folder):
-    """The probability of a rewarded token after a held-out prompt, by Transformers."""
-    ids = AutoTokenizer.from_pretrained(folder)("Question 201?", return_tensors="pt").input_ids
-    with torch.no_grad():
-        return float(model(ids).logits[0, -1].softmax(-1)[:160].sum())
+@torch.no_grad()
+def response_logprob(model, sample):
+    ids = torch.tensor([sample["ids"]])
+    chosen = model(ids).logits[0, :-1].log_softmax(-1).gather(1, ids[0, 1:, None])[:, 0]
+    return chosen[torch.tensor(sample["loss_mask"][1:])]
 
 
 def expect_learning(run, trained, mismatch=1e-4):
-    folder = run.islands.model
-    before = low_id_share(AutoModelForCausalLM.from_pretrained(folder), folder)
-    assert low_id_share(trained, folder) > before + 0.01
+    """By Transformers, the result likes the better responses more than the base model does."""
+    base = AutoModelForCausalLM.from_pretrained(run.islands.model)
+    done = run.islands("rl", "samples", run.name, "--limit", "1000", "-o", "json")
+    samples = json.loads(done.stdout)["samples"]
+    assert len(samples) == 32 * ROUNDS
+    first = samples[0]
+    assert first["versions"][0]["version"] == 0
+    recorded = torch.tensor(first["logprobs"])[torch.tensor(first["loss_mask"])]
+    torch.testing.assert_close(recorded, response_logprob(base, first), atol=10 * mismatch, rtol=0)
+    gains = [(response_logprob(trained, s) - response_logprob(base, s)).mean() for s in samples]
+    assert statistics.correlation([s["reward"] for s in samples], list(map(float, gains))) > 0.1
     assert [line["step"] for line in run.rounds()] == list(range(1, ROUNDS + 1))
     assert max(line["rl"]["mismatch"] or 0 for line in run.rounds()) < mismatch
     assert run.ledger()["trained"] == 4 * ROUNDS
@@ -35,7 +45,7 @@ def adapter_of(run):
 
 
 def test_a_rollout_island_with_hf_trains_an_adapter(rl):  # noqa: F811
-    run = rl.tiny("apart", ROUNDS, *DECOUPLED, "--val-data", "held_out.jsonl")
+    run = rl.tiny("apart", ROUNDS, KEEP, *DECOUPLED, "--val-data", "held_out.jsonl")
     run.expect_end("SUCCEEDED")
     expect_learning(run, adapter_of(run))
     assert max(line["rl"]["policy_lag_max"] for line in run.rounds()) <= 2
@@ -50,7 +60,7 @@ def test_a_rollout_island_with_hf_trains_an_adapter(rl):  # noqa: F811
 
 
 def test_vllm_takes_turns_with_the_trainer(rl):  # noqa: F811
-    run = rl.tiny("turns", ROUNDS, *engine_flags("vllm"))
+    run = rl.tiny("turns", ROUNDS, KEEP, *engine_flags("vllm"))
     run.expect_end("SUCCEEDED")
     expect_learning(run, adapter_of(run))
     assert {line["rl"]["policy_lag_max"] for line in run.rounds()} == {0}
@@ -60,7 +70,7 @@ def test_vllm_takes_turns_with_the_trainer(rl):  # noqa: F811
 def test_sglang_on_a_partition_serves_deltas_of_a_whole_model(rl):  # noqa: F811
     partition = ("--gpu", "local:2xcpu", "--rl-rollout-gpus", "1")
     full = ("--tuning", "full", "--rl-release-format", "delta")
-    run = rl.tiny("split", ROUNDS, *engine_flags("sglang"), *partition, *full)
+    run = rl.tiny("split", ROUNDS, KEEP, *engine_flags("sglang"), *partition, *full, "--lr", "1e-3")
     run.expect_end("SUCCEEDED")
     expect_learning(run, AutoModelForCausalLM.from_pretrained(run.output), mismatch=0.02)
     releases = json.loads(rl.lab("rl", "releases", "split", "-o", "json").stdout)["releases"]

@@ -51,7 +51,7 @@ def test_a_killed_trainer_trains_every_finished_group_once(rl):  # noqa: F811
 def test_a_run_outlives_the_death_of_each_of_its_processes(rl):  # noqa: F811
     run = rl.tiny(
         "storm", ENDLESS, "--rl-rollout-fleet", "2*local:1xcpu", "--rl-cut-every", "2",
-        "--learning-rate", "1e-4", "--rl-keep-samples",
+        "--lr", "1e-4", "--rl-keep-samples",
     )  # fmt: skip
     advance(run)
     for word in (ENGINE, ROLLOUT, "yeto.rl.rewards", "syncer --", TRAINER):
@@ -64,7 +64,7 @@ def test_a_run_outlives_the_death_of_each_of_its_processes(rl):  # noqa: F811
 
 
 def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl):  # noqa: F811
-    run = rl.tiny("parts", ENDLESS, "--learning-rate", "1e-3")
+    run = rl.tiny("parts", ENDLESS, "--lr", "1e-3")
     advance(run)
     total = stop(run) + 3
     done = rl.lab("launch", "--resume-run", "parts", "--total-steps", str(total))
@@ -73,7 +73,7 @@ def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl):  # noqa
     run.expect_end("SUCCEEDED")
     assert [line["step"] for line in run.rounds()] == list(range(1, total + 1))
     assert run.ledger()["trained"] == 4 * total
-    whole = rl.tiny("whole", total, "--learning-rate", "1e-3")
+    whole = rl.tiny("whole", total, "--lr", "1e-3")
     whole.expect_end("SUCCEEDED")
     torch.testing.assert_close(weights(run), weights(whole), atol=1e-4, rtol=0)
 

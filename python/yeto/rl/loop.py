@@ -180,7 +180,7 @@ class RoundLoop:
         options, counts, ranks = self._options, self.counts, self._process.ranks
         self._between_rounds = False
         begun, version = time.monotonic(), counts.steps
-        with self._turn():
+        with self._turn(), self.supply.prefetching() if self.supply else nullcontext():
             ranks.share(None)  # No rank may use a shared device before the engine has left it.
             rate = self._advance_schedule()
             update = self._parts.updater.run(groups, version, rate)

@@ -2,8 +2,10 @@
 """The trainer's side of the store, on rank 0: releases go out, groups and evaluations come in."""
 
 import secrets
+import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -20,6 +22,7 @@ from yeto.rl.worker import DAMAGED_RELEASE
 
 _STATE_SECONDS = 2.0  # The shortest time between two rl_state events of one round.
 _REPUBLISH_SECONDS = 10.0
+_PREFETCH_SECONDS = 0.5
 
 
 def buffer_settings(options: Options, spec: AlgorithmSpec, rounds: int) -> BufferSettings:
@@ -107,6 +110,22 @@ class Supply:
             log.warning(f"a rollout worker refused release {self._key}; publishing it again")
             self._key = self._publisher = None  # A new publisher starts with full weights.
         return status
+
+    @contextmanager
+    def prefetching(self) -> Iterator[None]:
+        """Downloads groups and hands out prompts in the background, while the trainer works."""
+        done = threading.Event()
+
+        def poll() -> None:
+            with suppress(YetoError):  # The next poll of the trainer's thread raises it again.
+                while not done.wait(max(self.poll_seconds, _PREFETCH_SECONDS)):
+                    self.buffer.poll()
+
+        threading.Thread(target=poll, name="prefetch", daemon=True).start()
+        try:
+            yield
+        finally:
+            done.set()
 
     def waiting_for(self, status: BufferStatus) -> str:
         if trouble := self._publish_error or status.store_error:
