@@ -9,7 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 from lab import lab, processes_with  # noqa: F401
-from test_islands import ROOT, RunOf
+from test_islands import ROOT, RunOf, make_model
 
 from yeto.report.records import read_metrics
 
@@ -95,6 +95,8 @@ class RlLab:
     def __init__(self, lab):  # noqa: F811
         self.lab = lab
         lab.use_torch()
+        shape = dict(hidden_size=128, num_attention_heads=2, num_key_value_heads=1, head_dim=64)
+        make_model(lab.model, intermediate_size=64, **shape)  # vLLM has no smaller kernels.
         self.scored = lab.folder / "scored.jsonl"
         (lab.folder / "rewards.py").write_text(REWARDS)
         for name, numbers in (("prompts", range(200)), ("held_out", range(200, 204))):
