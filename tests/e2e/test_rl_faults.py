@@ -35,6 +35,8 @@ def stop(run):
 def test_a_killed_trainer_trains_every_finished_group_once(rl):  # noqa: F811
     flags = (*DECOUPLED, "--rl-max-policy-age", "0", "--rl-cut-every", "7")
     killed = rl.tiny("killed", 40, *flags)
+    killed.await_round(3)
+    killed.kill("syncer --")
     killed.await_round(10)
     killed.kill(TRAINER)
     killed.expect_end("SUCCEEDED")

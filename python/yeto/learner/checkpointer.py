@@ -84,6 +84,11 @@ class Checkpointer:
         )
         return state
 
+    def newest(self) -> State | None:
+        """The newest complete snapshot on this disk."""
+        found, _ = self._ranks.first(lambda: snapshot.newest(self._root))
+        return found.load(self._slices, self._ranks, self._framework) if found else None
+
     def steps_after(self, step: int, tokens: int) -> tuple[int, int] | None:
         """The steps and tokens that an earlier process trained after these; None: unknown."""
         trail = self._trail.read()

@@ -16,6 +16,7 @@ from yeto.learner.options import Options
 from yeto.learner.publish import publish_artifact, publish_description
 from yeto.learner.recipe import contract, recipe
 from yeto.learner.signals import Preempted
+from yeto.learner.snapshot import State
 from yeto.rl import user_code
 from yeto.rl.algorithms import load_spec
 from yeto.rl.buffer import BufferReader
@@ -84,15 +85,18 @@ class TrainerIsland:
         boundary = self._join()
         try:
             with stop.during(lambda: boundary.leave("preempted")):
-                known_tokens = boundary.wait_ready()["run_tokens"]
+                ready = boundary.wait_ready()
+            if cut is None and ready["global_step"] > 0:
+                what = "the run has been trained, but this island has no cut to continue from"
+                hint = "set --rl-checkpoint-store next time; now, start a run with --branch-from"
+                raise YetoError("E_CONFIG", what, self._options.out_dir, hint)
             self._process.metrics.attach(boundary)
             # Joining set the weights to the syncer's, but a cut is newer than those.
             if cut is not None:
                 if not cut.facts:  # These are weights alone.
                     cut.tensors[PARAMS] = self._parameters.adopt(cut.tensors[PARAMS])
-                names, rank = self._parameters.names, self._ranks.rank
-                self._trainer.load_state_dict(trainer_state_in(cut, names, rank))
-                boundary.step(max(1, cut.tokens - known_tokens))
+                self._load(cut)
+                boundary.step(max(1, cut.tokens - ready["run_tokens"]))
                 if cut.facts:
                     loop.restore(cut.facts)
             self._note_restart()
@@ -103,7 +107,8 @@ class TrainerIsland:
         except (Preempted, YetoError) as error:
             preempted = isinstance(error, Preempted)
             # After an error the other ranks may not be there to take part in a cut.
-            if self._ranks.size == 1 or (preempted and self._ranks.share(stop.requested)):
+            together = self._ranks.size == 1 or (preempted and self._ranks.share(stop.requested))
+            if together and getattr(error, "code", "") != "E_FENCED":
                 loop.cut()
             self._checkpointer.finish()
             boundary.leave("preempted" if preempted else "error")
@@ -133,6 +138,9 @@ class TrainerIsland:
         stopped = self._ranks.share(boundary.draining())
         with stop.during(lambda: boundary.leave("preempted")):
             final = boundary.finalize("drain" if stopped else "limit")
+        # The final merge may have rounded the weights. The result has the policy's own bits.
+        if (cut := self._checkpointer.newest()) is not None and cut.step == counts.steps:
+            self._load(cut)
         step = final["global_step"] if self._options.syncer else None
         self._parameters.once(self._ranks, lambda: self._publish(step))
         while not (stop.requested or self._checkpointer.copied(0.5)):
@@ -140,6 +148,10 @@ class TrainerIsland:
         loop.release_segments()
         if loop.supply is not None:
             loop.supply.buffer.close()
+
+    def _load(self, cut: State) -> None:
+        names, rank = self._parameters.names, self._ranks.rank
+        self._trainer.load_state_dict(trainer_state_in(cut, names, rank))
 
     def _join(self) -> Boundary:
         options, trainer = self._options, self._trainer

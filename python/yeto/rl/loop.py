@@ -95,9 +95,7 @@ class RoundLoop:
                 with self._turn():
                     self._publish()
             elif action != "wait":
-                boundary.set_phase("train")
                 self._round(action, boundary)
-                boundary.set_phase("paused")
         return str(ranks.share(self._ending))
 
     def cut(self) -> None:
@@ -131,7 +129,7 @@ class RoundLoop:
             if self._ending and (not supply.evaluating or time.monotonic() > self._end_by):
                 supply.report(self.counts.steps, self._parts.rounds, None)
                 return "end"
-            idle = self._ending or supply.needs_release or supply.evaluating == "before"
+            idle = self._ending or supply.release_key is None or supply.evaluating == "before"
             groups = None if idle else supply.buffer.take()
             waiting_for = None if groups else supply.waiting_for(status)
             supply.report(self.counts.steps, self._parts.rounds, waiting_for)
@@ -174,7 +172,8 @@ class RoundLoop:
             self.supply.evaluate(when, self.counts.steps)
 
     def _turn(self) -> AbstractContextManager[None]:
-        return self.worker.paused() if self.worker is not None else nullcontext()
+        worker, supply = self.worker, self.supply
+        return worker.paused(lambda: supply.release_key) if worker and supply else nullcontext()
 
     def _round(self, groups: list[Group], boundary: Boundary) -> None:
         options, counts, ranks = self._options, self.counts, self._process.ranks
@@ -182,6 +181,7 @@ class RoundLoop:
         begun, version = time.monotonic(), counts.steps
         with self._turn(), self.supply.prefetching() if self.supply else nullcontext():
             ranks.share(None)  # No rank may use a shared device before the engine has left it.
+            boundary.set_phase("train")  # Only in this phase does --stall-timeout apply.
             rate = self._advance_schedule()
             update = self._parts.updater.run(groups, version, rate)
             statistics = round_statistics(groups, version)
@@ -193,19 +193,18 @@ class RoundLoop:
             counts.rounds_without_variance, counts.reward = flat, statistics.reward
             if counts.best_reward is None or statistics.reward > counts.best_reward:
                 counts.best_reward = statistics.reward
-            self._between_rounds = True
             trained = time.monotonic()
-            with self._process.stop.during(lambda: boundary.leave("preempted")):
-                boundary.step(max(1, update.tokens))
+            self._tell_syncer(boundary, update.tokens)
+            self._between_rounds = True
             self._parts.checkpointer.stepped(counts.steps, counts.tokens)
+            every, due = options.rl_cut_every, self._parts.checkpointer.due
+            if counts.steps % every == 0 if every else ranks.share(due()):
+                self.cut()  # Before the release, whose upload may take long.
             every = options.rl_eval_every
             if every and counts.steps % every == 0 and counts.steps < self._parts.rounds:
                 self._evaluate("during")
             self._publish()
         published = time.monotonic()
-        every = options.rl_cut_every
-        if counts.steps % every == 0 if every else ranks.share(self._parts.checkpointer.due()):
-            self.cut()
         if self.supply is not None:
             details = {
                 "buffer_groups": self.supply.buffer.status().ready_groups,
@@ -219,6 +218,14 @@ class RoundLoop:
             }
             step = {"loss": update.loss, "lr": rate, "grad_norm": update.grad_norm}
             self._log(step, asdict(statistics) | details, update.tokens)
+
+    def _tell_syncer(self, boundary: Boundary, tokens: int) -> None:
+        with self._process.stop.during(lambda: boundary.leave("preempted")):
+            report = boundary.step(max(1, tokens))
+        if report["applied"] and not report["draining"]:
+            what = "the syncer has overwritten the policy with its own weights"
+            raise YetoError("E_PROTOCOL", what, hint="a restarted island resumes from its cut")
+        boundary.set_phase("paused")
 
     def _advance_schedule(self) -> float:
         rate = self._schedule.rate(0)

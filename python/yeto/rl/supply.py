@@ -23,6 +23,7 @@ from yeto.rl.worker import DAMAGED_RELEASE
 _STATE_SECONDS = 2.0  # The shortest time between two rl_state events of one round.
 _REPUBLISH_SECONDS = 10.0
 _PREFETCH_SECONDS = 0.5
+_VERSIONS_HELD = 8  # A slow worker keeps no older release from being deleted.
 
 
 def buffer_settings(options: Options, spec: AlgorithmSpec, rounds: int) -> BufferSettings:
@@ -55,8 +56,11 @@ class Supply:
         self._publisher: Publisher | None = None
         self._emit = emit
         self._evaluations = Evaluations(store)
-        self._key: str | None = None  # Of the newest release; None while it must be published.
-        self._published_at = 0.0
+        self.release_key: str | None = (
+            None  # Of the newest release; None while it must be published.
+        )
+        self._published_at = self._retry_at = 0.0
+        self._retry_seconds = 1.0
         self._publish_error = ""
         self._due: tuple[str, int] | None = None  # The evaluation that is asked for: when, version.
         self._request: Request | None = None
@@ -65,7 +69,7 @@ class Supply:
 
     @property
     def needs_release(self) -> bool:
-        return self._key is None
+        return self.release_key is None and time.monotonic() >= self._retry_at
 
     @property
     def evaluating(self) -> str | None:
@@ -73,25 +77,28 @@ class Supply:
         return self._due[0] if self._due else None
 
     def publish(self, folder: Path, version: int, probe: Probe) -> None:
-        """After a store error `needs_release` stays true, and the caller tries again."""
-        self._key = None
+        """After a store error `needs_release` becomes true again, and the caller repeats this."""
+        self.release_key = None
         try:
             self._publisher = self._publisher or self._new_publisher()
             release = self._publisher.publish(folder, version, probe)
         except YetoError as error:
+            if error.code == "E_DATA":  # Not the store's fault.
+                raise
+            self._retry_at = time.monotonic() + self._retry_seconds
+            self._retry_seconds = min(2 * self._retry_seconds, 60)
             if error.what != self._publish_error:
                 log.warning(f"policy version {version} was not published\n{error.text()}")
             self._publisher, self._publish_error = None, error.what
             return
-        self._key, self.release_bytes, self._publish_error = release.key, release.bytes, ""
-        self._published_at = time.monotonic()
+        self.release_key, self.release_bytes, self._publish_error = release.key, release.bytes, ""
+        self._published_at, self._retry_seconds = time.monotonic(), 1.0
         self.buffer.announce(release.key, version)
         self.buffer.poll()
-        workers = self.buffer.status().workers
+        # A worker without a version may be downloading any recent one.
+        in_use = [one.version or 0 for one in self.buffer.status().workers if one.alive]
         try:
-            self._publisher.collect(
-                [one.version for one in workers if one.alive and one.version is not None]
-            )
+            self._publisher.collect([max(one, version - _VERSIONS_HELD) for one in in_use])
         except YetoError as error:
             log.warning(f"old releases were not deleted: {error.what}")
 
@@ -101,14 +108,14 @@ class Supply:
         self._poll_evaluation(self.buffer.status())
 
     def poll(self) -> BufferStatus:
-        if self._key is not None:
+        if self.release_key is not None:
             self.buffer.poll()
         status = self.buffer.status()
         self._poll_evaluation(status)
-        refused = any(one.note == f"{DAMAGED_RELEASE}{self._key}" for one in status.workers)
+        refused = any(one.note == f"{DAMAGED_RELEASE}{self.release_key}" for one in status.workers)
         if refused and time.monotonic() - self._published_at > _REPUBLISH_SECONDS:
-            log.warning(f"a rollout worker refused release {self._key}; publishing it again")
-            self._key = self._publisher = None  # A new publisher starts with full weights.
+            log.warning(f"a rollout worker refused release {self.release_key}; publishing it again")
+            self.release_key = self._publisher = None  # A new publisher starts with full weights.
         return status
 
     @contextmanager
@@ -164,9 +171,10 @@ class Supply:
             self._emit({"event": "rl_eval", "when": when, **asdict(result), "id": None})
             log.info(f"held-out prompts at version {result.version}: {_describe(result)}")
             return
-        alive = [one.name for one in status.workers if one.alive]
-        if alive and (self._request is None or self._request.worker not in alive):
-            request = Request(secrets.token_hex(8), alive[0], version, when != "during")
+        alive = [one for one in status.workers if one.alive]
+        able = [one.name for one in alive if not one.note] or [one.name for one in alive]
+        if able and (self._request is None or self._request.worker not in able):
+            request = Request(secrets.token_hex(8), able[0], version, when != "during")
             self._request = request if self._evaluations.ask(request) else None
 
 

@@ -20,7 +20,7 @@ from yeto.learner.options import Options
 from yeto.rl import agents, engines, rewards
 from yeto.rl.buffer import BufferWriter
 from yeto.rl.evaluation import Evaluations, Request, summarize
-from yeto.rl.ports import Agent, Engine, Reward, Sampling, Store
+from yeto.rl.ports import Agent, Engine, Policy, Reward, Sampling, Store
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Fetcher
 from yeto.rl.samples import Episode, Group, Prompt
@@ -35,6 +35,7 @@ class _Ports:
     engine: Engine
     agent: Agent
     reward: Reward
+    concurrency: int  # Responses.
 
 
 class RolloutWorker:
@@ -62,7 +63,7 @@ class RolloutWorker:
         self._ports: _Ports | None = None
         self._serving: str | None = None  # The key of a release.
         self._wanted: str | None = None
-        self._version = -1
+        self._policy: Policy | None = None
         self._answered = ""  # The id of an evaluation request.
         self._free_groups = 0  # How many more may be generated at once.
         self._note: Callable[[], str] = lambda: "starting the engine"
@@ -87,8 +88,12 @@ class RolloutWorker:
         if self._ports is not None:
             await self._ports.engine.sleep()
 
-    async def resume(self) -> None:
+    async def resume(self, key: str | None) -> None:
+        """`key` names the newest release. Its activation wakes the engine, also if it is not new."""
+        if self._ports is not None and self._policy is not None and key == self._serving:
+            await self._ports.engine.activate(self._policy)
         self._turn.release()
+        self._changed.set()
 
     async def _serve(self) -> None:
         options, chat = self._options, self._prompts.chat
@@ -100,13 +105,12 @@ class RolloutWorker:
             ) as engine,
             agents.open_agent(options, engine, chat) as agent,
         ):
-            self._ports = ports = _Ports(engine, agent, reward)
+            self._ports = ports = _Ports(engine, agent, reward, engine.concurrency)
             self._note = lambda: engine.note
-            groups = max(1, engine.concurrency // options.n_samples_per_prompt)
-            self._free_groups = groups
+            self._free_groups = max(1, engine.concurrency // options.n_samples_per_prompt)
             while True:
                 self._polled.clear()
-                await self._follow(ports, engine.concurrency)
+                await self._follow(ports)
                 await self._polled.wait()
 
     async def _poll_buffer(self, tasks: asyncio.TaskGroup) -> None:
@@ -130,7 +134,7 @@ class RolloutWorker:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), self._poll_seconds)
 
-    async def _follow(self, ports: _Ports, concurrency: int) -> None:
+    async def _follow(self, ports: _Ports) -> None:
         """Activates the release that the trainer names, and evaluates it if asked to."""
         key, policy = self._wanted, None
         if key is None:
@@ -142,7 +146,10 @@ class RolloutWorker:
                 await self._report(key, error)
                 return
         request = await asyncio.to_thread(self._request)
-        if policy is None and not (request and request.accepts(self._version)):
+        current = policy or self._policy
+        assert current is not None
+        due = request if request and request.accepts(current.version) else None
+        if policy is None and due is None:
             return
         async with self._turn:
             if policy is not None:
@@ -150,10 +157,10 @@ class RolloutWorker:
                 await ports.engine.activate(policy)
                 seconds = time.monotonic() - begun
                 log.info(f"serving policy version {policy.version} (loaded in {seconds:.2f} s)")
-                self._serving, self._version, self._trouble = key, policy.version, ""
+                self._serving, self._policy, self._trouble = key, policy, ""
                 await asyncio.to_thread(self._fetcher.retire, policy)
-            if request and request.accepts(self._version):
-                await self._evaluate(ports, request, concurrency)
+            if due is not None:
+                await self._evaluate(ports, due, current.version)
         self._changed.set()
 
     async def _report(self, key: str, error: YetoError) -> None:
@@ -169,9 +176,9 @@ class RolloutWorker:
         mine = request is not None and request.worker == self.name and request.id != self._answered
         return request if mine else None
 
-    async def _evaluate(self, ports: _Ports, request: Request, concurrency: int) -> None:
+    async def _evaluate(self, ports: _Ports, request: Request, version: int) -> None:
         count = self._options.rl_eval_samples
-        limit = asyncio.Semaphore(max(1, concurrency // count))
+        limit = asyncio.Semaphore(max(1, ports.concurrency // count))
 
         async def attempt(index: int, prompt: Prompt) -> list[Episode]:
             async with limit:  # The same seeds for every version make their scores comparable.
@@ -179,7 +186,7 @@ class RolloutWorker:
 
         async with asyncio.TaskGroup() as tasks:
             groups = [tasks.create_task(attempt(*one)) for one in enumerate(self._prompts.heldout)]
-        result = summarize(request, self._version, [group.result() for group in groups])
+        result = summarize(request, version, [group.result() for group in groups])
         while not await asyncio.to_thread(self._evaluations.answer, self.name, result):
             await asyncio.sleep(_RETRY_SECONDS)
         self._answered = request.id
@@ -244,13 +251,13 @@ class WorkerThread:
             raise self._error
 
     @contextmanager
-    def paused(self) -> Iterator[None]:
+    def paused(self, newest_release: Callable[[], str | None]) -> Iterator[None]:
         """The trainer's turn on the devices, if the engine shares them."""
         if self._shares_devices:
             self._call(self._worker.pause())
         yield
         if self._shares_devices:
-            self._call(self._worker.resume())
+            self._call(self._worker.resume(newest_release()))
 
     def close(self) -> None:
         """Stops the worker with its engines and reward processes."""
