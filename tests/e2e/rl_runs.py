@@ -4,6 +4,7 @@
 import json
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -46,6 +47,8 @@ def engine_flags(name):
 
 
 class RlRun(RunOf):
+    seen = frozenset()
+
     def lines(self):
         return read_metrics(self.folder / "islands" / "0" / "metrics.jsonl")
 
@@ -67,15 +70,18 @@ class RlRun(RunOf):
         return self.islands("logs", self.name, "--stream", "all").stdout
 
     def processes(self, word=""):
-        """Those of this run whose command line has this word."""
+        """Those of this run whose command line has this word. Reward processes lack the run's
+        variables, so they are found through their parents, and remembered."""
         found = []
         for pid in processes_with(f"YETO_HOME={self.islands.home}"):
-            try:
-                if word in " ".join(psutil.Process(pid).cmdline()):
-                    found.append(pid)
-            except psutil.NoSuchProcess:
-                continue
-        return found
+            with suppress(psutil.NoSuchProcess):
+                self.seen |= {psutil.Process(pid), *psutil.Process(pid).children(recursive=True)}
+        for process in self.seen:
+            with suppress(psutil.NoSuchProcess):
+                command = " ".join(process.cmdline())  # That of a zombie is empty.
+                if process.is_running() and command and word in command:
+                    found.append(process.pid)
+        return sorted(found)
 
     def kill(self, word):
         os.kill(

@@ -57,7 +57,7 @@ class Supply:
         self._emit = emit
         self._evaluations = Evaluations(store)
         self.release_key: str | None = (
-            None  # Of the newest release; None while it must be published.
+            None  # The newest; None while it must be published.
         )
         self._published_at = self._retry_at = 0.0
         self._retry_seconds = 1.0

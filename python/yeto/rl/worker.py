@@ -89,7 +89,7 @@ class RolloutWorker:
             await self._ports.engine.sleep()
 
     async def resume(self, key: str | None) -> None:
-        """`key` names the newest release. Its activation wakes the engine, also if it is not new."""
+        """`key` names the newest release. Activating it wakes the engine, even if it is old."""
         if self._ports is not None and self._policy is not None and key == self._serving:
             await self._ports.engine.activate(self._policy)
         self._turn.release()
