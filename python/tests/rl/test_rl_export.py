@@ -16,7 +16,6 @@ from transformers import AutoTokenizer
 from yeto.learner import snapshot
 from yeto.learner.manifest import Provenance, RlProvenance
 from yeto.learner.publish import publish_description
-from yeto.learner.snapshot_store import Copies
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT, main
 from yeto.rl.releases import Publisher
 from yeto.rl.stores import trainer_store
@@ -38,7 +37,7 @@ def base(tmp_path_factory):
 
 
 class Run:
-    """Versions 0 to 2 as releases and as cuts, with a copy of the cuts in a checkpoint store."""
+    """Versions 0 to 2 as releases and as cuts."""
 
     def __init__(self, base, root, kind):
         self.base, self.root, self.kind, self.logprobs = base, root, kind, {}
@@ -56,7 +55,6 @@ class Run:
         releases = self.store.child("releases")
         publisher = Publisher(releases, root, trainer.release_kind, 16, 3, digests)
         writer = snapshot.Writer(root / "islands" / "0" / "snapshots", 3, {})
-        copies = Copies(f"file://{root}/cuts/r1/seat-0", 3)
         for version in range(3):
             stir(trainer.parameters(), 0.02 + 0.01 * version)
             probe = trainer.export(root / "weights", IDS)
@@ -66,8 +64,6 @@ class Run:
             blobs = {DESCRIPTION_IN_CUT: description.read_bytes()}
             writer.take(snapshot.State(version, 100 * version, tensors, {}, blobs))
             writer.wait()
-            copies.offer(writer.newest)
-            assert copies.wait(60)
 
     def check(self, out, version, tolerance=1e-4):
         """Returns the manifest."""
@@ -113,14 +109,24 @@ def test_a_release_becomes_an_artifact(runs, tmp_path, kind, capfd):
 @pytest.mark.parametrize("kind", ["adapter", "model"])
 @pytest.mark.parametrize(
     ("place", "version"),
-    [("{}", 2), ("{}/islands/0/snapshots/step-000000001", 1), ("file://{}/cuts/r1", 1)],
+    [("{}", 2), ("{}/islands/0/snapshots/step-000000001", 1)],
 )
 def test_a_cut_becomes_an_artifact(runs, tmp_path, kind, place, version):
     run, out = runs[kind], tmp_path / "out"
-    flags = [f"--from={place.format(run.root)}"] + ["--version=1"] * ("://" in place)
-    assert main([f"--out={out}", "--source=cut", *flags]) == 0
+    assert main([f"--out={out}", "--source=cut", f"--from={place.format(run.root)}"]) == 0
     manifest = run.check(out, version)
     assert (manifest["kind"], manifest["run"]["tokens"]) == (kind, 100 * version)
+
+
+@pytest.mark.slow(reason="it needs a process of its own, because others fork this one")
+def test_an_older_cut_is_fetched_from_the_checkpoint_store(runs, tmp_path):
+    run, copies = runs["adapter"], tmp_path / "r1" / "seat-0"
+    copies.mkdir(parents=True)
+    for path in run.root.glob("islands/0/snapshots/*/*"):
+        shutil.copyfile(path, copies / f"{path.parent.name}.{path.name}")
+    flags = ["--source=cut", "--version=1", f"--from=file://{tmp_path}/r1", f"--out={tmp_path}/out"]
+    subprocess.run([sys.executable, "-m", "yeto.rl.export", *flags], check=True)
+    run.check(tmp_path / "out", 1)
 
 
 def test_an_older_release_is_merged_from_the_store_alone(runs, tmp_path):

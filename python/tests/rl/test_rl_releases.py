@@ -368,7 +368,8 @@ def test_a_publish_that_failed_can_be_repeated(tmp_path):
     assert release.kind == "delta" and files_of(run.reader().fetch(release.key).folder) == content
 
 
-def test_memory_stays_far_below_the_size_of_the_model(tmp_path):
+def test_memory_stays_far_below_the_size_of_the_model(tmp_path, monkeypatch):
+    monkeypatch.setattr("yeto.rl.releases.delta.THREADS", 2)  # Each holds a block.
     store, values = FolderStore(tmp_path / "store"), np.zeros(16 << 20, np.int16)
     publisher, reader = Publisher(store, tmp_path, "delta", 16, 2, {}), Fetcher(store, tmp_path)
     tracemalloc.start()
