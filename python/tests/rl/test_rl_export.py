@@ -10,7 +10,7 @@ import sys
 import pytest
 import torch
 from model_fixtures import make_family, stir
-from rl_trainer_fixtures import native, open_plain, rl_options
+from rl_trainer_fixtures import make_sample, native, open_plain, rl_options
 from transformers import AutoTokenizer
 
 from yeto.learner import snapshot
@@ -40,7 +40,8 @@ class Run:
     """Versions 0 to 2 as releases and as cuts."""
 
     def __init__(self, base, root, kind):
-        self.base, self.root, self.kind, self.logprobs = base, root, kind, {}
+        self.base, self.root = base, root
+        self.logprobs = {"release": {}, "cut": {}}  # Only a release is rounded to bf16.
         trainer = native(base, *FLAGS[kind]).trainer
         self.base_sha256 = trainer.base_digest.result()
         rl = RlProvenance("grpo", SPEC, ["math"], None, 0, 0.5)
@@ -58,21 +59,23 @@ class Run:
         for version in range(3):
             stir(trainer.parameters(), 0.02 + 0.01 * version)
             probe = trainer.export(root / "weights", IDS)
-            self.logprobs[version] = torch.tensor(probe.logprobs)
+            (scores,) = trainer.forward([make_sample(IDS, [0] + [1] * (len(IDS) - 1))])
+            self.logprobs["release"][version] = torch.tensor(probe.logprobs)
+            self.logprobs["cut"][version] = torch.tensor(scores.logprobs)
             self.release = publisher.publish(root / "weights", version, probe)
             tensors = {"params-0.safetensors": dict(trainer.state_dict().parameters)}
             blobs = {DESCRIPTION_IN_CUT: description.read_bytes()}
             writer.take(snapshot.State(version, 100 * version, tensors, {}, blobs))
             writer.wait()
 
-    def check(self, out, version, tolerance=1e-4):
+    def check(self, out, version, source="release"):
         """Returns the manifest."""
         ids = torch.tensor(IDS)
         with torch.no_grad():
             scores = open_plain(self.base, out)(ids[None]).logits[0, :-1].log_softmax(-1)
         got = scores.gather(1, ids[1:, None])[:, 0]
-        errors = {one: (got - wanted).abs().mean() for one, wanted in self.logprobs.items()}
-        assert min(errors, key=errors.get) == version and errors[version] < tolerance
+        for one, wanted in self.logprobs[source].items():
+            assert ((got - wanted).abs().mean() < 1e-4) == (one == version)
         text = "1+4=5"
         assert AutoTokenizer.from_pretrained(out)(text) == AutoTokenizer.from_pretrained(self.base)(
             text
@@ -96,7 +99,7 @@ def test_a_release_becomes_an_artifact(runs, tmp_path, kind, capfd):
     run, out = runs[kind], tmp_path / "out"
     assert main([f"--out={out}", f"--run-dir={run.root}", "--run-id=r1", "--o=json"]) == 0
     printed = json.loads(capfd.readouterr().out)
-    manifest = run.check(out, 2, 0.02 if kind == "model" else 1e-4)
+    manifest = run.check(out, 2)
     assert manifest["kind"] == printed["kind"] == kind
     assert manifest["rl"]["source"] == {
         "kind": "release",
@@ -114,7 +117,7 @@ def test_a_release_becomes_an_artifact(runs, tmp_path, kind, capfd):
 def test_a_cut_becomes_an_artifact(runs, tmp_path, kind, place, version):
     run, out = runs[kind], tmp_path / "out"
     assert main([f"--out={out}", "--source=cut", f"--from={place.format(run.root)}"]) == 0
-    manifest = run.check(out, version)
+    manifest = run.check(out, version, "cut")
     assert (manifest["kind"], manifest["run"]["tokens"]) == (kind, 100 * version)
 
 
@@ -126,7 +129,7 @@ def test_an_older_cut_is_fetched_from_the_checkpoint_store(runs, tmp_path):
         shutil.copyfile(path, copies / f"{path.parent.name}.{path.name}")
     flags = ["--source=cut", "--version=1", f"--from=file://{tmp_path}/r1", f"--out={tmp_path}/out"]
     subprocess.run([sys.executable, "-m", "yeto.rl.export", *flags], check=True)
-    run.check(tmp_path / "out", 1)
+    run.check(tmp_path / "out", 1, "cut")
 
 
 def test_an_older_release_is_merged_from_the_store_alone(runs, tmp_path):
@@ -143,7 +146,7 @@ def test_without_a_description_the_base_gives_the_tokenizer(runs, tmp_path, capf
     flags = [f"--out={out}", f"--from={tmp_path}/store"]
     assert main(flags) == 66 and "--base" in capfd.readouterr().err
     assert main([*flags, f"--base={run.base}"]) == 0
-    assert run.check(out, 2, 0.02)["kind"] == "model"
+    assert run.check(out, 2)["kind"] == "model"
 
 
 @pytest.mark.parametrize(
