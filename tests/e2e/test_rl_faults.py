@@ -144,7 +144,7 @@ def test_a_run_stops_while_it_waits_for_a_frozen_rollout_island(rl):  # noqa: F8
 def test_down_leaves_no_engine_or_reward_process(rl):  # noqa: F811
     run = rl.tiny("down", ENDLESS, "--lr", "1e-4")
     advance(run)
-    assert run.processes(ENGINE) and rl.lab("down", "down", "--yes").returncode == 0
+    assert run.processes(ENGINE) and rl.lab("down", "down").returncode == 0
     run.until(lambda: not run.processes(), "the end of all processes")
 
 

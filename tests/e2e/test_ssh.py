@@ -57,6 +57,7 @@ def test_the_readme_runs_on_a_laptop_and_on_hosts_that_get_the_wheel(lab: Lab) -
     assert lab.is_clean("box1", "box2")
 
 
+@pytest.mark.slow(reason="it starts PyTorch on two hosts, twice")
 def test_an_island_of_two_hosts_trains_under_torchrun_and_recovers_as_one(lab: Lab) -> None:
     """FB-01, K-1."""
     lab.use_torch()
