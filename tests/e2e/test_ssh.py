@@ -15,6 +15,7 @@ import sys
 import sysconfig
 from pathlib import Path
 
+import pytest
 from cli_fakes import write_program
 from lab import ENDLESS, Lab, kill_all, lab, processes_with
 from test_islands import RunOf
