@@ -36,7 +36,7 @@ class Child:
         with several processes reports the cause long before it ends."""
         with contextlib.suppress(OSError), open(self.log, "rb") as file:
             file.seek(max(self.log_start, self.log.stat().st_size - 65536))
-            lines = file.read().decode(errors="replace").strip().splitlines()
+            lines = list(filter(str.strip, file.read().decode(errors="replace").splitlines()))
             causes = [line for line in lines[:-_TAIL_LINES] if _EXCEPTION.search(line)][-3:]
             shown = [*causes, *(["..."] if causes else []), *lines[-_TAIL_LINES:]]
             return "\n".join(f"    {line[:400]}" for line in shown)
