@@ -62,6 +62,12 @@ def check_engine(options: Options, base: BaseFolder) -> list[str]:
     kind = ENGINES[name]
     shared = options.rl_placement == "colocated"
     settings = Settings(options, base.path, ModelFacts.read(base.path), 1, shared)
+    if name == "vllm" and settings.on_cpu and settings.model.has_experts:
+        raise YetoError(
+            "E_MODEL",
+            "on CPU, vllm computes wrong log-probs for mixture-of-experts models with new weights",
+            hint="use --rollout-engine hf",
+        )
     if options.rollout_url:
         python, place = "python", f"already running at {', '.join(options.rollout_url)}"
     elif found := existing_python(options):
