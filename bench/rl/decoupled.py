@@ -176,7 +176,7 @@ def simulate(workload: Workload, trainer_gpus: int | None) -> Run:
 
 
 def compare(figure: Figure, workload: Workload, seeds: int = 1) -> Iterator[str]:
-    runs = {gpus: simulate(workload, gpus) for gpus in (1, 2, 3, 4)}
+    runs = {gpus: simulate(workload, gpus) for gpus in (2, 3, 4, 5)}
     best = min(runs, key=lambda gpus: runs[gpus].now)
     decoupled, colocated = runs[best], simulate(workload, None)
     yield (
