@@ -140,8 +140,9 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
   });
   for (const char* flag : {"rl-store", "rollout-python"}) {
     check(flag, [&](std::string& place) {
-      // A program's name without a folder is looked up in PATH.
-      const bool is_name = place.find('/') == place.npos && flag != std::string_view("rl-store");
+      // Each island looks a program up in its own PATH or home.
+      const bool is_name = flag != std::string_view("rl-store") &&
+                           (place.find('/') == place.npos || place.starts_with('~'));
       if (place.find("://") == place.npos && !is_name) {
         make_absolute(place);
       }

@@ -4,6 +4,9 @@
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/base/words.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 
 namespace yeto::fleet {
@@ -17,12 +20,38 @@ bool same_manifest(const fs::path& a, const fs::path& b) {
   return left && right && *left == *right;
 }
 
+// The whole model of a remote RL trainer is exported from the checkpoint, whose description was
+// written before training. If the trainer has finished, its metrics say what those weights are.
+void add_rl_result(const RunPaths& paths, artifact::Manifest& manifest) {
+  const auto rl = manifest.others.find("rl");
+  const std::vector<StoredIsland> islands = read_state(paths).value_or(StoredState{}).islands;
+  if (rl == manifest.others.end() || !manifest.checkpoint || islands.empty() ||
+      islands.front().state != island_state_name(IslandState::kDone)) {
+    return;
+  }
+  auto facts = try_parse_json<nlohmann::ordered_json>(rl->second.text);
+  const std::optional<std::int64_t> rounds = read_last_metrics(paths.metrics(0)).step;
+  if (!facts.is_object() || !rounds) {
+    return;
+  }
+  facts["rounds"] = *rounds;
+  for (const std::string& line : split(read_text_file(paths.metrics(0)).value_or(""), '\n')) {
+    const auto event = try_parse_json<nlohmann::ordered_json>(line);
+    if (text_in(event, "event") == "rl_eval") {
+      facts["heldout_reward"] =
+          member(event, "version") == *rounds ? member(event, "reward") : nullptr;
+    }
+  }
+  rl->second.text = facts.dump();
+}
+
 // Plots and summary have come to what the island made: the manifest is written again with them.
 Status seal_artifacts(const RunPaths& paths, const artifact::SigningKey* key) {
   YETO_ASSIGN(artifact::Draft draft,
               artifact::Draft::begin(paths.artifacts(), {.replace = true, .go_on = true}));
   YETO_ASSIGN(artifact::Manifest manifest, artifact::read_manifest(draft.folder()));
   add_origin(paths, manifest);
+  add_rl_result(paths, manifest);
   if (const Result<SyncerStatus> status = read_syncer_status(paths.status_json());
       status && status->run_tokens) {  // of all islands, not of the one that made it
     manifest.run.tokens = static_cast<std::uint64_t>(*status->run_tokens);

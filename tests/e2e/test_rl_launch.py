@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`yeto launch --training-mode rl` with the real check, and on SSH hosts that share only S3."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from cli_fakes import until, write_program
+from lab import lab  # noqa: F401
+from rl_runs import DECOUPLED, rl  # noqa: F401
+
+SECRET = "only-the-submitter-has-this"
+S3_URL = "http://10.7.0.1:5000"  # The submitter's address in the lab's own network.
+
+
+def use_s3(lab):  # noqa: F811
+    lab.env = {name: value for name, value in lab.env.items() if not name.startswith("AWS_")}
+    lab.env |= {"AWS_ENDPOINT_URL": S3_URL, "AWS_REGION": "us-east-1"}
+    lab.env |= {"AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": SECRET}
+
+
+def launch(rl, *flags):  # noqa: F811
+    line = ["launch", "--training-mode=rl", "--gpu=local:1xcpu", f"--model={rl.lab.model}"]
+    return rl.lab(*line, "--data=prompts.jsonl", "--rollout-max-response-len=6", *flags)
+
+
+def test_a_reward_that_cannot_be_imported_starts_nothing(rl):  # noqa: F811
+    done = launch(rl, "--reward-function=rewards:scor", *DECOUPLED)
+    assert done.returncode == 65 and "it defines: low_ids" in done.stderr, done.stderr
+    assert not (rl.lab.home / "runs").exists()
+
+
+@pytest.mark.slow(reason="each check imports PyTorch, and a store that is away is tried again")
+def test_a_dry_run_prints_the_plan_unless_the_store_is_unreachable(rl):  # noqa: F811
+    flags = ("--reward-function=rewards:low_ids", "--total-steps=3", *DECOUPLED, "--dry-run")
+    done = launch(rl, *flags)
+    assert done.returncode == 0, done.stderr
+    plan = json.loads(done.stdout)
+    assert [island["role"] for island in plan["rl"]["islands"]] == ["trainer", "rollout"]
+    assert all(island["memory_gb_per_device"] > 0 for island in plan["rl"]["islands"])
+    assert plan["rl"]["usd_per_h"] == 0 and plan["check"]["rl"]["rounds"] == 3
+    topics = {line.partition(":")[0] for line in plan["rl"]["plan"]}
+    assert {"placement", "algorithm", "reward", "engine", "engine command"} <= topics
+    use_s3(rl.lab)
+    done = launch(rl, *flags, "--rl-store=s3://runs/rl")
+    assert "error[E_UNREACHABLE]: --rl-store cannot be used" in done.stderr, done.stderr
+
+
+@pytest.mark.slow(reason="starts a trainer, and a rollout island several times")
+def test_a_run_fails_with_the_error_of_its_only_rollout_island(rl):  # noqa: F811
+    broken = write_program(rl.lab.folder / "python", "#!/bin/sh\necho no engine here; exit 1\n")
+    run = rl.tiny("broken", 3, *DECOUPLED, "--rollout-python", broken, "--max-recoveries", "1")
+    run.wait_for_end()
+    end = run.json("state.json")
+    assert end["state"] == "FAILED" and end["error"].startswith("no rollout island is left")
+    assert "no engine here" in rl.lab("status", "broken").stdout
+    assert not run.processes("yeto.learner")
+
+
+@pytest.mark.slow(reason="starts a trainer and an engine on two hosts")
+@pytest.mark.parametrize("tuning", ["lora", "full"])
+def test_hosts_that_share_only_s3_train_deliver_and_resume(rl, tuning):  # noqa: F811
+    lab = rl.lab  # noqa: F811
+    lab.add_host("box1")
+    lab.add_host("box2")
+    server = f"exec {sys.executable} -m moto.server -H 10.7.0.1 -p 5000 >/dev/null 2>&1"
+    lab.spawn("hub", "sh", "-c", server)
+    make_bucket = [*lab.enter("hub"), "curl", "-sf", "--noproxy", "*", "-XPUT", f"{S3_URL}/runs"]
+    until(lambda: subprocess.run(make_bucket, capture_output=True).returncode == 0, "S3", 120)
+    use_s3(lab)
+    run = rl.tiny(
+        "far", 3, "--gpu", "ssh:1xcpu@box1", "--rl-rollout-fleet", "ssh:1xcpu@box2",
+        "--rl-store", "s3://runs/rl", "--rl-checkpoint-store", "s3://runs/cuts",
+        "--val-data", "held_out.jsonl", "--tuning", tuning,
+    )  # fmt: skip
+    (lab.folder / "rewards.py").unlink()  # From here on, only the packed copy exists.
+
+    def expect_delivery(rounds):
+        run.expect_end("SUCCEEDED")
+        assert [line["step"] for line in run.rounds()] == list(range(1, rounds + 1))
+        manifest = json.loads((run.output / "yeto_manifest.json").read_text())
+        assert manifest["recipe"]["training_mode"] == "rl"
+        assert manifest["rl"] == manifest["rl"] | {
+            "algorithm": "grpo",
+            "spec_sha256": run.json("run.json")["check"]["rl"]["spec_sha256"],
+            "rewards": ["rewards:low_ids"],
+            "rounds": rounds,
+            "heldout_reward": run.events("rl_eval")[-1]["reward"],
+        }
+        assert len(manifest["rl"]["code_sha256"]) == 64
+        assert lab("verify", str(run.output), "--deep").returncode == 0
+        assert lab.is_clean("box1", "box2")
+        return manifest
+
+    expect_delivery(3)
+    assert "through s3://runs/rl/" in lab("logs", "far", "--island", "1").stdout
+    if tuning == "full":  # That model came from the syncer's checkpoint, and not from the node.
+        return
+    resumed = lab("launch", "--resume-run", "far", "--total-steps", "5")
+    assert resumed.returncode == 0, resumed.stderr
+    manifest = expect_delivery(5)
+    assert lab("merge", "--adapter", str(run.output), "--out", "merged").returncode == 0
+    assert (
+        json.loads((lab.folder / "merged/yeto_manifest.json").read_text())["rl"] == manifest["rl"]
+    )
+    files = [path for path in run.folder.rglob("*") if path.is_file()]
+    assert not [path for path in files if SECRET.encode() in path.read_bytes()]
