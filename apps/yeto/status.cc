@@ -95,8 +95,9 @@ std::string details(const RunStatus& run) {
     }
   }
   for (const IslandStatus& line : run.islands) {
-    const std::string tail =
-        line.state == "SETUP_FAILED" ? fleet::RunView(run.paths).log_tail(line, 50) : "";
+    const bool is_cause = line.state == "SETUP_FAILED" ||
+                          (line.role == "rollout" && run.error.starts_with("no rollout island"));
+    const std::string tail = is_cause ? fleet::RunView(run.paths).log_tail(line, 50) : "";
     out += tail.empty() ? "" : strf("  last log lines of island {}:\n{}\n", line.id, tail);
   }
   if (run.phase == "KEPT") {

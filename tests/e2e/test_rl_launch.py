@@ -50,7 +50,7 @@ def test_a_dry_run_prints_the_plan_unless_the_store_is_unreachable(rl):  # noqa:
 @pytest.mark.slow(reason="starts a trainer, and a rollout island several times")
 def test_a_run_fails_with_the_error_of_its_only_rollout_island(rl):  # noqa: F811
     broken = write_program(rl.lab.folder / "python", "#!/bin/sh\necho no engine here; exit 1\n")
-    run = rl.tiny("broken", 3, *DECOUPLED, "--rollout-python", broken, "--max-recoveries", "1")
+    run = rl.tiny("broken", 3, *DECOUPLED, "--rollout-python", broken)
     run.wait_for_end()
     end = run.json("state.json")
     assert end["state"] == "FAILED" and end["error"].startswith("no rollout island is left")

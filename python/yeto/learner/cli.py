@@ -32,6 +32,9 @@ def _run(argv: Sequence[str] | None) -> int:
         from yeto.learner.backend import load_backend
         from yeto.learner.island import run_island
 
+        if options.is_rl and options.check:  # It imports the libraries after its quick checks.
+            print(run_check(options))
+            return 0
         # RL is imported by name, because it depends on the learner and not the reverse.
         rl = import_module("yeto.rl.island") if options.is_rl else None
         (rl or load_backend(options)).import_libraries(options)

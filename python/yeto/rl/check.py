@@ -72,11 +72,9 @@ def _packed_code(options: Options) -> Iterator[None]:
 def _findings(options: Options) -> dict[str, Any]:
     spec = load_spec(options)
     _check_flags(options, spec)
-    check_loss_function(options)
     base = open_model(options, fetch_weights=False)
     rollout = replace(options, device=options.rollout_device or options.device)
     engine = check_engine(rollout, base)
-    model = find_trainer(options).check(options)
     prompts = Prompts(options, base)
     plan = [
         f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",
@@ -87,6 +85,10 @@ def _findings(options: Options) -> dict[str, Any]:
         *engine,
         *_check_stores(options),
     ]
+    trainer = find_trainer(options)  # This comes last, because importing PyTorch is slow.
+    trainer.import_libraries(options)
+    check_loss_function(options)
+    model = trainer.check(options)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
     findings = {
         "schema": "yeto.check/1",

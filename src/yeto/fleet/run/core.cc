@@ -282,10 +282,16 @@ void FleetCore::island_exited(int seat, const event::Exited& e, Nanos now) {
   }
   if (!island.ever_joined && e.exit && e.signal == 0 && !is_one_of(kNotItsFault, e.exit)) {
     island.setup_failures += 1;
+  } else if (!island.trains && island.ever_joined) {
+    // A rollout island sends heartbeats while its engine starts, and says so if that fails.
+    const bool no_engine =
+        e.exit == error_exit_code(ErrorCode::kSetup) && now - island.up_since < kHealthy;
+    island.setup_failures = no_engine ? island.setup_failures + 1 : 0;
   }
   if (island.setup_failures >= kSetupFailuresMax) {
     give_up(seat, IslandState::kSetupFailed,
-            strf("exit {} before it joined, {} times in a row", *e.exit, island.setup_failures));
+            strf("exit {} before it {}, {} times in a row", *e.exit,
+                 island.trains ? "joined" : "could work", island.setup_failures));
     return;
   }
   recover(seat, now, ended_text(e));

@@ -172,6 +172,18 @@ TEST(FleetCore, ARunFailsWithTheErrorOfItsRolloutIslandsWhenTheLastIsGone) {
   EXPECT_TRUE(h.core.view().error.starts_with("no rollout island is left; island 1: exit 65"));
 }
 
+TEST(FleetCore, ARolloutIslandWhoseEngineCannotStartIsTriedTwice) {
+  Harness h = with_rollout();
+  for (int attempt = 0; attempt < 2; ++attempt) {
+    h.train(2);
+    h.feed(event::HeartbeatSeen{1, attempt, 1});
+    h.exit(1, 11);
+  }
+  EXPECT_EQ(h.starts[1], 2);
+  EXPECT_EQ(h.state(1), IslandState::kSetupFailed);
+  EXPECT_EQ(h.phase(), "TEARDOWN");
+}
+
 TEST(FleetCore, ATrainerThatIsFinishingNeedsNoRolloutIsland) {
   Harness h = with_rollout();
   h.train();

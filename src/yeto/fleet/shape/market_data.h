@@ -15,6 +15,7 @@
 #include "yeto/config/flags.h"
 #include "yeto/fleet/plan/market.h"
 #include "yeto/fleet/shape/price_cache.h"
+#include "yeto/fleet/spec/gpu.h"
 
 namespace yeto::fleet {
 
