@@ -2,9 +2,11 @@
 """RL runs whose processes are killed or stopped, or whose store or rewards fail."""
 
 import os
+import re
 import shutil
 import signal
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 import torch
@@ -102,16 +104,20 @@ def test_a_trainer_that_lost_its_disk_resumes_from_the_checkpoint_store(rl):  # 
 def test_a_damaged_release_is_refused_by_name_and_published_again(rl):  # noqa: F811
     run = rl.tiny("damage", ENDLESS, *DECOUPLED, "--rl-max-policy-age", "0", "--lr", "1e-4")
     advance(run)
-    (rollout,) = run.processes(ROLLOUT)
-    os.kill(rollout, signal.SIGSTOP)
-    os.kill(rollout, signal.SIGKILL)
-    run.until(lambda: not run.processes(ENGINE), "the end of its engine")
-    for file in (run.folder / "rl" / "trainer-0" / "releases").glob("*safetensors*"):
-        content = file.read_bytes()
-        file.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
+    damaged = set()
+
+    def damage_new_releases():
+        for file in set((run.folder / "rl" / "trainer-0" / "releases").glob("*.data")) - damaged:
+            damaged.add(file)
+            with suppress(FileNotFoundError), file.open("r+b") as content:
+                content.write(b"damage")
+        return "is not served" in run.logs()
+
+    run.kill(ROLLOUT)  # Its successor has to download the newest release.
+    run.until(damage_new_releases, "a refusal")
     advance(run)
     stop(run)
-    assert "is not served" in run.logs() and "publishing it again" in run.logs()
+    assert re.search(r"refused release v\d+-\w+; publishing it again", run.logs())
 
 
 def test_everybody_waits_while_the_store_is_away_and_says_so(rl):  # noqa: F811
