@@ -10,14 +10,6 @@
 
 namespace yeto::config {
 
-// The commands of `yeto rl`. They continue the bits of Verb.
-inline constexpr Verb kRlLedger{kFinish << 1U};
-inline constexpr Verb kRlSamples{kFinish << 2U};
-inline constexpr Verb kRlReleases{kFinish << 3U};
-inline constexpr Verb kRlExport{kFinish << 4U};
-inline constexpr unsigned kRlInspect = kRlLedger | kRlSamples | kRlReleases;
-inline constexpr unsigned kRlCommands = kRlInspect | kRlExport;
-
 struct Command {
   Verb verb;
   std::string_view name;

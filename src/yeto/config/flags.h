@@ -89,7 +89,14 @@ enum Verb : unsigned {
   kSweep = 8388608,
   kDoctor = 16777216,
   kFinish = 33554432,
+  kRlLedger = 67108864,
+  kRlSamples = 134217728,
+  kRlReleases = 268435456,
+  kRlExport = 536870912,
 };
+// The commands of `yeto rl` that only show something, and all of them.
+inline constexpr unsigned kRlInspect = kRlLedger | kRlSamples | kRlReleases;
+inline constexpr unsigned kRlCommands = kRlInspect | kRlExport;
 // The verbs of `yeto data` that read rows, and all of them.
 inline constexpr unsigned kDataRows = kDataCheck | kDataStats | kDataPreview | kDataBuild;
 inline constexpr unsigned kData = kDataRows | kDataLs | kDataGc;
