@@ -91,6 +91,7 @@ Result<adapter::MergeOptions> merge_options(const config::FlagValues& values) {
   out.tied = values.text("tied") == "both"     ? adapter::TiedRule::kBoth
              : values.text("tied") == "refuse" ? adapter::TiedRule::kRefuse
                                                : adapter::TiedRule::kUntie;
+  out.allow_unchanged = values.on("allow-unchanged");
   out.nf4_base = values.on("nf4-base");
   out.resume = values.on("resume");
   out.workers = std::clamp<std::size_t>(std::thread::hardware_concurrency(), 1, kWorkersMax);

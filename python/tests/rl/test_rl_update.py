@@ -514,6 +514,12 @@ def test_transformers_reproduces_the_probe_from_a_release(base, tmp_path, flags,
     assert len(ours.trainer.export(tmp_path / "short", [7]).logprobs) == 1
 
 
+def test_an_untrained_adapter_is_released_as_the_base_model(base, tmp_path):
+    native(base, "--rl-release-format", "full").trainer.export(tmp_path / "release", [1, 2])
+    released = load_file(tmp_path / "release" / "model.safetensors")
+    torch.testing.assert_close(released, load_file(base / "model.safetensors"), rtol=0, atol=0)
+
+
 @pytest.mark.parametrize("name", ["grpo", pytest.param("ppo", marks=slow)])
 def test_a_step_that_runs_out_of_memory_is_repeated_in_smaller_passes(base, name):
     flags = [*SGD, "--rl-algorithm", name, "--micro-batch-size", 4]

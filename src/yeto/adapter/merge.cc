@@ -219,7 +219,7 @@ class Merge {
         bytes_ += progress_.files[shard.name].bytes;
       }
     }
-    if (!changed_) {
+    if (!changed_ && !options_.allow_unchanged) {
       return fail(ErrorCode::kModel,
                   strf("the adapter's changes are too small to alter any weight in {}",
                        dtype_word(job_.dtype)),

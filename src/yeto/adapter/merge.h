@@ -32,8 +32,9 @@ struct MergeOptions {
   std::optional<DType> dtype;  // of the result; none: each tensor keeps its own
   std::uint64_t shard_bytes_max = 5'000'000'000;
   TiedRule tied = TiedRule::kUntie;
-  bool nf4_base = false;  // merge into the 4-bit values that the adapter was trained on
-  bool resume = false;    // take over whole files that an interrupted merge has left
+  bool allow_unchanged = false;  // Otherwise an adapter that changes no weight is refused.
+  bool nf4_base = false;         // merge into the 4-bit values that the adapter was trained on
+  bool resume = false;           // take over whole files that an interrupted merge has left
   std::optional<artifact::SigningKey> key;  // signs the manifest; none: it is not signed
   std::size_t workers = 1;
   // Called by any worker, with the bytes made so far; false ends the merge with kClosed.

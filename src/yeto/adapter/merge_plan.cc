@@ -124,7 +124,7 @@ class Planner {
         [](const LoraFactors& factors) { return !factors.magnitude && is_idle(factors); });
     const bool copies = std::any_of(adapter_.copies.begin(), adapter_.copies.end(),
                                     [](const FullCopy& copy) { return !copy.of_base; });
-    if (!copies && adapter_.token_rows.empty() && idle) {
+    if (!copies && adapter_.token_rows.empty() && idle && !rules_.allow_unchanged) {
       return fail(ErrorCode::kModel,
                   adapter_.factors.empty() ? "the adapter has no tensors"
                                            : "the adapter changes nothing: every B·A is zero",

@@ -24,6 +24,7 @@ struct MergeRules {
   std::optional<DType> dtype;  // of the result; none: each tensor keeps its own
   TiedRule tied = TiedRule::kUntie;
   std::optional<bool> nf4;  // merge into what NF4 makes of the base; whether its scales are packed
+  bool allow_unchanged = false;
 };
 
 struct Change {

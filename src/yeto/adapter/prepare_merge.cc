@@ -178,7 +178,7 @@ Result<MergeJob> prepare_merge(const MergeOptions& options) {
   }
   YETO_ASSIGN(job.config, read_model_config(folder));
   YETO_ASSIGN(job.base, open_base(folder, job.config));
-  MergeRules rules{options.dtype, options.tied, {}};
+  MergeRules rules{options.dtype, options.tied, {}, options.allow_unchanged};
   YETO_ASSIGN(rules.nf4, choose_values(options, trained, job));
   YETO_ASSIGN(job.plan, plan_merge(job.base, job.config, job.adapter, rules));
   std::vector<weights::TensorInfo> infos;

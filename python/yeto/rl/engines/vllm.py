@@ -34,7 +34,9 @@ class Vllm(Server):
         words += ["--disable-uvicorn-access-log", "--disable-log-stats"]
         if settings.on_cpu:
             words += ["--enforce-eager", "--kv-cache-memory-bytes=1G"]
-            words += [f"--max-num-batched-tokens={max(512, settings.batch_size)}"]
+            # On CPU, vLLM crashes when it prefills a request with a seed in several chunks.
+            tokens = max(512, settings.batch_size, settings.context)
+            words += ["--no-enable-chunked-prefill", f"--max-num-batched-tokens={tokens}"]
             words += ["--gpu-memory-utilization=0.1"]  # On CPU, a share of the host's memory.
         else:
             words += [f"--tensor-parallel-size={options.rollout_num_gpus_per_engine}"]

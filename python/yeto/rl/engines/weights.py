@@ -28,6 +28,7 @@ async def merge_adapter(settings: Settings, adapter: Path, out: Path) -> None:
     """Writes the base model with the adapter merged into it, in the engine's precision."""
     command = [sys.executable, "-m", "yeto", "merge", f"--adapter={adapter}", f"--out={out}"]
     command += [f"--base={settings.base}", f"--dtype={_DTYPES[settings.dtype]}"]
+    command += ["--allow-unchanged"]  # Policy version 0 is the base model.
     log = out.parent / "merge.log"
     log.unlink(missing_ok=True)
     async with start_child(command, os.environ, log) as child:

@@ -183,6 +183,7 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         """`yeto merge` streams the base from its files, so it does not matter how it is sharded."""
         command = [sys.executable, "-m", "yeto", "merge", f"--adapter={adapter}", f"--out={folder}"]
         command += [f"--base={self.base.path}", f"--dtype={_DTYPE_FLAGS[self._release_dtype]}"]
+        command += ["--allow-unchanged"]  # Policy version 0 is the base model.
         done = subprocess.run(command, capture_output=True, text=True, errors="replace")
         if done.returncode != 0:
             what = "the adapter cannot be merged for a release"
