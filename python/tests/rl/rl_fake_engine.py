@@ -84,6 +84,6 @@ if fault("port-taken"):
 ThreadingHTTPServer.request_queue_size = 128
 server = ThreadingHTTPServer(("127.0.0.1", int(ARGUMENTS["port"])), Handler)
 worker = subprocess.Popen(["sleep", "600"])
-variables = {name: os.environ.get(name) for name in ("CUDA_VISIBLE_DEVICES", "RANK")}
+variables = {name: os.environ.get(name) for name in ("CUDA_VISIBLE_DEVICES", "RANK", "HF_TOKEN")}
 record("start", worker=worker.pid, port=server.server_port, arguments=sys.argv[1:], **variables)
 server.serve_forever()

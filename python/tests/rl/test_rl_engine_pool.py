@@ -235,6 +235,20 @@ async def test_a_server_that_keeps_old_weights_with_status_200_never_serves(fake
 
 
 @in_event_loop
+async def test_a_load_without_effect_is_noticed_within_a_wide_tolerance(fake):
+    def loose(version):
+        policy = fake.policy(version)
+        return replace(policy, probe=replace(policy.probe, tolerance=5))
+
+    async with fake.open() as engine:
+        await engine.activate(loose(1))
+        fake.ask_for("keep-old-weights")
+        await engine.activate(loose(2))
+        assert (await engine.generate(PROMPT, TEN)).logprobs == [-2] * 10
+    assert len(fake.calls("start")) == 2
+
+
+@in_event_loop
 async def test_a_failed_start_gives_the_cause_the_log_and_the_fix(fake):
     fake.ask_for("fail-to-start")
     async with fake.open() as engine:
@@ -316,6 +330,7 @@ async def test_a_shared_gpu_is_used_only_between_activation_and_sleep(fake):
 async def test_each_server_gets_its_gpus_and_the_users_arguments(fake, monkeypatch):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "4,5,6,7,2")
     monkeypatch.setenv("RANK", "0")
+    monkeypatch.setenv("HF_TOKEN", "secret")
     flags = ("--rollout-engine", "vllm", "--rollout-num-gpus-per-engine", "2", *GPU)
     flags += ("--rollout-engine-arg=--note=a b", "--rollout-python", str(fake.python))
     options = engine_options(fake.base, *flags)
@@ -326,6 +341,7 @@ async def test_each_server_gets_its_gpus_and_the_users_arguments(fake, monkeypat
     assert {start["CUDA_VISIBLE_DEVICES"] for start in starts} == {"5,6", "7,2"}
     for start in starts:
         assert start["arguments"][-1] == "--note=a b" and start["RANK"] is None
+        assert start["HF_TOKEN"] is None
         assert "--tensor-parallel-size=2" in start["arguments"]
         await until(lambda start=start: is_gone(start["pid"]) and is_gone(start["worker"]))
     with pytest.raises(YetoError, match="3 devices cannot be split into engines of 2"):

@@ -18,6 +18,8 @@ from yeto.rl.engines.settings import Settings
 _TRAINER_VARIABLES = re.compile(
     r"((LOCAL|GROUP|ROLE)_)?(RANK|WORLD_SIZE)|MASTER_.*|TORCHELASTIC_.*|PYTORCH_(CUDA_)?ALLOC_CONF"
 )
+# A server reads local files only, so it needs no credentials.
+_SECRETS = re.compile(r".*(_KEY|_KEY_ID|_TOKEN|_TOKEN_ID|_SECRET|PASSWORD|CREDENTIALS)")
 _HINTS = {
     "out of memory|outofmemory|not enough memory|free memory|kv cache": (
         "if memory ran out, change --rollout-memory-fraction, lower --rollout-concurrency or "
@@ -88,6 +90,7 @@ class Launcher:
 
     def _variables(self, python: str, key: str) -> dict[str, str]:
         variables = {k: v for k, v in os.environ.items() if not _TRAINER_VARIABLES.fullmatch(k)}
+        variables = {k: v for k, v in variables.items() if not _SECRETS.fullmatch(k)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)  # It would double the time of each start.
         plugins = str(Path(__file__).parent / "plugins")
         # Engines run tools of their environment, such as ninja.

@@ -29,6 +29,8 @@ from yeto.rl.engines.weights import Weights, merge_adapter
 from yeto.rl.ports import Generation, Policy, Sampling
 from yeto.rl.samples import VersionSpan
 
+_PROBE_CHANGE = 1e-3  # A change of the trainer's log-probs that every engine must show too.
+
 
 @dataclass(frozen=True)
 class Limits:
@@ -310,8 +312,14 @@ class Pool:
             return
         ids = [int(token) for token in probe.ids[: self._settings.context - 1]]
         found, expected = await server.score(ids), probe.logprobs[: len(ids) - 1]
-        gaps = [abs(a - b) for a, b in zip(found, expected, strict=True)]
-        if not (gap := sum(gaps) / max(len(gaps), 1)) <= probe.tolerance:
+        before, server.last_probe = server.last_probe, (found, expected)
+        # In 16 bits, the tolerance is wider than an update, so a load without effect would pass.
+        if before and found == before[0] and _mean_gap(expected, before[1]) > _PROBE_CHANGE:
+            raise _WrongWeights(
+                f"gives the log-probs of its earlier weights, and so other log-probs than the "
+                f"trainer for policy version {weights.policy.version}"
+            )
+        if not (gap := _mean_gap(found, expected)) <= probe.tolerance:
             raise _WrongWeights(
                 f"computes other log-probs than the trainer for policy version "
                 f"{weights.policy.version}: they differ by {gap:.3g} on average, and "
@@ -444,3 +452,7 @@ class Pool:
                 raise ServerError(f"has not answered for {limits.silence_seconds:g} s")
             if silent >= (9 if events else limits.load_seconds / interval):
                 raise ServerError(f"has generated nothing for {silent * interval:g} s")
+
+
+def _mean_gap(first: Sequence[float], second: Sequence[float]) -> float:
+    return sum(abs(a - b) for a, b in zip(first, second, strict=True)) / max(len(first), 1)

@@ -39,6 +39,8 @@ class Server(ABC):
     def __init__(self, settings: Settings, session: aiohttp.ClientSession, url: str, key: str):
         self.settings = settings
         self.adapter: str | None = None  # The name of the loaded adapter.
+        # The log-probs of the last probe: this server's, and the trainer's.
+        self.last_probe: tuple[Sequence[float], Sequence[float]] | None = None
         self._session = session
         self._url = url.rstrip("/")
         self._headers = {"Authorization": f"Bearer {key}"} if key else {}
