@@ -10,7 +10,8 @@ was measured on a GPU; they are estimated from data sheets for a 7B model on H10
 * Training takes 0.15 ms per token and GPU, and scales perfectly.
 * Loading weights pauses the engines for 2 s. A decoupled trainer also spends 5 s on publishing, its
   release takes 15 s more to arrive, and its store is polled once a second.
-* The decoupled run gets its best split of the GPUs. A run has 24 rounds, with start and end.
+* The decoupled run gets its best split of the GPUs. A run has 96 rounds, with start and end.
+  A decoupled run takes three rounds to fill its pipeline, which weighs more in a short one.
 
 The gain comes from the tail: colocated GPUs wait for the longest response of each round. So the
 other figures show a shorter tail and a larger batch, and the other settings for staleness.
@@ -29,7 +30,6 @@ from yeto.rl.buffer import BufferReader, BufferSettings, BufferWriter
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
 
 GPUS = 8
-ROUNDS = 24
 SAMPLES = 8
 PROMPT_TOKENS = 200
 STEP_S, STEP_S_PER_RESPONSE, STEP_S_PER_TOKEN = 6e-3, 4e-5, 2e-8
@@ -43,6 +43,7 @@ class Workload:
     age: int = 2
     retry: bool = True
     max_tokens: int = 32768
+    rounds: int = 96
     seed: int = 0
 
     def lengths(self, position: int) -> np.ndarray:
@@ -110,7 +111,7 @@ class Run:
         self._trainer_gpus = trainer_gpus or GPUS
         self._engines = Engines(GPUS - (trainer_gpus or 0))
         age = 0 if self._colocated else workload.age
-        settings = BufferSettings(workload.prompts, age, workload.retry, False, 1, ROUNDS)
+        settings = BufferSettings(workload.prompts, age, workload.retry, False, 1, workload.rounds)
         store = MemoryStore()
         self._reader = BufferReader(store, settings, None, lambda: self.now)
         self._writer = BufferWriter(store, "rollout", spool, 1 << 30, lambda: self.now)
@@ -124,7 +125,7 @@ class Run:
         self._changed_at = 0
 
     def finish(self) -> "Run":
-        while self._version < ROUNDS:
+        while self._version < self._workload.rounds:
             self._load_and_generate()
             if self._trained_at is not None and self.now >= self._trained_at:
                 self._version += 1
@@ -176,12 +177,13 @@ def simulate(workload: Workload, trainer_gpus: int | None) -> Run:
 
 
 def compare(figure: Figure, workload: Workload, seeds: int = 1) -> Iterator[str]:
+    hour = 3600 * workload.rounds
     runs = {gpus: simulate(workload, gpus) for gpus in (2, 3, 4, 5)}
     best = min(runs, key=lambda gpus: runs[gpus].now)
     decoupled, colocated = runs[best], simulate(workload, None)
     yield (
-        f"{figure.name}: {3600 * ROUNDS / decoupled.now:.1f} rounds per hour with {best} of {GPUS}"
-        f" GPUs training, {3600 * ROUNDS / colocated.now:.1f} colocated; its rounds have"
+        f"{figure.name}: {hour / decoupled.now:.1f} rounds per hour with {best} of {GPUS}"
+        f" GPUs training, {hour / colocated.now:.1f} colocated; its rounds have"
         f" {decoupled.trained_tokens / colocated.trained_tokens:.0%} of the tokens"
     )
     others = [replace(workload, seed=seed) for seed in range(1, seeds)]
@@ -192,6 +194,7 @@ def compare(figure: Figure, workload: Workload, seeds: int = 1) -> Iterator[str]
 def figures() -> Iterator[str]:
     unit = "x colocated rounds/h (simulated)"
     yield from compare(Figure("rl/decoupled", unit, goal=2.0, aim=2.5), Workload(), seeds=3)
+    yield from compare(Figure("rl/decoupled_24_rounds", unit), Workload(rounds=24), seeds=3)
     yield from compare(Figure("rl/decoupled_8k_tokens", unit), Workload(max_tokens=8192))
     yield from compare(Figure("rl/decoupled_64_prompts", unit), Workload(prompts=64))
     yield from compare(Figure("rl/decoupled_age_4", unit), Workload(age=4))
