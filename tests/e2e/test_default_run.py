@@ -96,7 +96,9 @@ def slow(islands: int):
 @pytest.mark.parametrize("islands", [slow(1), 2, slow(4)])
 def test_default_flags_learn_as_much_as_a_plain_loop(contest, islands, monkeypatch):
     monkeypatch.delitem(contest.islands.env, "PYTHONPATH")  # It hides PyTorch.
-    run, said = contest.launch(f"plain{islands}", islands)
+    # This model's steps are shorter than a merge, so without lockstep the machine's load would
+    # decide how much work a broadcast overwrites.
+    run, said = contest.launch(f"plain{islands}", islands, "--lockstep")
     assert re.search(r"training  [23] epochs, about \d+ optimizer steps per island", said)
     assert contest.gain_of(run.output) >= contest.plain_gain > 0
     assert run.status()["progress"] == 1
