@@ -13,6 +13,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from safetensors import safe_open
+
 from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.rl.buffer import BufferReader, BufferSettings, BufferWriter, read_ledger, read_segments

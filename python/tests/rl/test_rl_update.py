@@ -515,7 +515,8 @@ def test_transformers_reproduces_the_probe_from_a_release(base, tmp_path, flags,
 
 
 def test_an_untrained_adapter_is_released_as_the_base_model(base, tmp_path):
-    native(base, "--rl-release-format", "full").trainer.export(tmp_path / "release", [1, 2])
+    ours = native(base, "--rl-release-format", "full", stirred=False)
+    ours.trainer.export(tmp_path / "release", [1, 2])
     released = load_file(tmp_path / "release" / "model.safetensors")
     torch.testing.assert_close(released, load_file(base / "model.safetensors"), rtol=0, atol=0)
 

@@ -56,9 +56,7 @@ class Supply:
         self._publisher: Publisher | None = None
         self._emit = emit
         self._evaluations = Evaluations(store)
-        self.release_key: str | None = (
-            None  # The newest; None while it must be published.
-        )
+        self.release_key: str | None = None  # None while one must be published.
         self._published_at = self._retry_at = 0.0
         self._retry_seconds = 1.0
         self._publish_error = ""
