@@ -9,6 +9,7 @@ import sys
 import threading
 
 import aiohttp
+import numpy as np
 import openai
 import pytest
 from hypothesis import given, seed
@@ -304,6 +305,27 @@ def test_an_agent_that_never_ends_is_cut_at_the_limit(play, limit, finish):
     assert (episode.finish, len(play.engine.calls)) == (finish, 3)
     after_prompt = len(episode.samples[0].ids) - len(play.engine.calls[0][0])
     assert finish == "turns" or after_prompt == 70
+
+
+def test_an_agents_own_failure_after_the_limit_fails_the_episode(play):
+    async def agent(ask):
+        try:
+            while True:
+                await ask()
+        except openai.BadRequestError:
+            pass
+        raise KeyError("the grader is broken")
+
+    episode = play(agent, [f"hello{END}"] * 9, exact=False, rl_max_turns=2)
+    assert episode.reward is None and "the grader is broken" in episode.error
+
+
+def test_numpy_values_in_metadata_keep_their_meaning(play):
+    async def agent(ask):
+        await ask()
+        return {"success": np.False_, "steps": np.arange(2)}
+
+    assert play(agent, [f"hello{END}"]).metadata == {"success": False, "steps": [0, 1]}
 
 
 def test_bad_requests_get_errors_in_openais_form(play):

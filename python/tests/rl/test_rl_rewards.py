@@ -266,7 +266,7 @@ def test_a_busy_worker_and_its_children_die_with_their_parent():
         from yeto.learner.options import parse
         from yeto.rl.rewards.conventions import Sample
         from yeto.rl.rewards.pool import Pool
-        asyncio.run(Pool(parse(sys.argv[1:])).call(0, [Sample("", "", {})]))
+        asyncio.run(Pool(parse(sys.argv[1:]), None).call(0, [Sample("", "", {})]))
     """
     flags = (
         "--training-mode rl --model m --data d --out-dir o --reward-function mine:f --rl-rounds 1"
@@ -397,3 +397,21 @@ def test_a_stored_failure_is_scored_again_from_its_ids():
     fixed = Run("def f(sample): return int(sample.response)")
     again = replay(fixed.options, fixed.prompts, Group(0, stored))
     assert [(one.reward, one.error) for one in again] == [(9, ""), (8.25, "")]
+
+
+def test_the_reference_answer_is_the_one_that_the_user_means(tmp_path):
+    data = write_jsonl(tmp_path / "rows.jsonl", [{"prompt": "4+5=", "gold": "9", "label": "easy"}])
+    flags = ("--reward-function", "math", "--data-columns")
+    options = rl_options(data, *flags, "output=gold")
+    with pytest.raises(YetoError, match="would take another one"):
+        check_rewards(options, open_prompts(options))
+    options = rl_options(data, *flags, "output=gold,ignore=label")
+    assert check_rewards(options, open_prompts(options))
+
+
+def test_a_local_variable_called_label_needs_no_column(tmp_path):
+    code = "async def f(args, sample):\n    label = sample.metadata['a']\n    return len(label)"
+    (tmp_path / "local_label.py").write_text(code)
+    data = write_jsonl(tmp_path / "rows.jsonl", [{"prompt": "4+5=", "metadata": {"a": "9"}}])
+    options = rl_options(data, "--reward-function", f"{tmp_path / 'local_label.py'}:f")
+    assert "Miles" in check_rewards(options, open_prompts(options))[0]

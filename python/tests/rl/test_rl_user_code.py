@@ -77,6 +77,13 @@ def test_editing_after_launch_changes_nothing(tmp_path, monkeypatch):
     assert user_code.digest(tmp_path / "code") == digest
 
 
+def test_two_modules_of_one_name_are_refused(tmp_path):
+    write({f"{d}/{file}.py": "import utils" for d in "ab" for file in ("reward", "utils")})
+    flags = ("--reward-function", "a/reward.py:f", "--reward-function", "b/reward.py:f")
+    with pytest.raises(YetoError, match="two different modules called utils"):
+        pack(tmp_path / "code", *flags)
+
+
 def test_too_much_code_and_a_missing_file_are_refused(tmp_path):
     write({"pkg/__init__.py": ""} | {f"pkg/{i}.bin": "" for i in range(5)})
     for path in Path("pkg").glob("*.bin"):

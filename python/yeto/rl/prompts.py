@@ -165,6 +165,7 @@ class Prompts:
                 hint = f"the columns are: {', '.join(columns[:30])}"
                 raise YetoError("E_DATA", f"no row has the column `{column}`", where, hint)
         self._renamed = {_MAPPED[field]: name for field, name in mappings if field in _MAPPED}
+        self.maps_answer = "answer" in self._renamed
         self._ignored = {"prompt", *(name for field, name in mappings if field == "ignore")}
         # The names in `Prompt.columns`. As in `datasets`, a row that lacks one has None there.
         self.columns = [name for name in [*columns, *self._renamed] if name not in self._ignored]

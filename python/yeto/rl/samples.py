@@ -65,3 +65,10 @@ class Group:
 
     position: int
     episodes: Sequence[Episode]
+
+
+def plain_value(value: Any) -> Any:
+    """The `default` of json.dumps for an episode's metadata. NumPy's False stays false."""
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    return dict(value) if hasattr(value, "keys") else str(value)

@@ -166,6 +166,7 @@ class _Copy:
         self.folder = folder.resolve()
         self._seen: set[Path] = set()
         self._packages: set[tuple[Path, _Root]] = set()
+        self._modules: dict[str, Path] = {}
         self._bytes = 0
 
     def add_named(self, place: str) -> None:
@@ -195,6 +196,8 @@ class _Copy:
         for root in roots:
             for depth in range(1, len(parts) + 1):
                 path = root[0].joinpath(*parts[:depth])
+                if os.path.isfile(path / "__init__.py") or os.path.isfile(f"{path}.py"):
+                    self._claim(".".join(parts[:depth]), path)
                 if os.path.isfile(path / "__init__.py"):
                     if (path, root) not in self._packages:
                         self._packages.add((path, root))
@@ -204,6 +207,13 @@ class _Copy:
                 if os.path.isfile(f"{path}.py"):
                     self._add(Path(f"{path}.py"), root, roots)
                     return
+
+    def _claim(self, module: str, path: Path) -> None:
+        """A process has one module of a name, so the second would silently be the first."""
+        first = self._modules.setdefault(module, path.resolve())
+        if first != path.resolve():
+            what = f"your code imports two different modules called {module}"
+            raise YetoError("E_CONFIG", what, f"{first} and {path}", "rename one of them")
 
     def _add(self, path: Path, root: _Root, roots: Sequence[_Root], named: bool = False) -> None:
         relative = path.relative_to(root[0])

@@ -99,7 +99,7 @@ class RolloutWorker:
         options, chat = self._options, self._prompts.chat
         shared = options.rl_placement == "colocated"
         async with (
-            rewards.open_rewards(options, chat) as reward,
+            rewards.open_rewards(options, chat, len(self._prompts)) as reward,
             engines.open_engines(
                 options, self._base.path, self._scratch, engine_devices(options), shared
             ) as engine,

@@ -15,7 +15,7 @@ from yeto.rl.agents.recorder import Model, Recorder
 from yeto.rl.agents.server import ChatServer
 from yeto.rl.agents.user_threads import UserError, UserLoop, UserThread
 from yeto.rl.ports import Sampling
-from yeto.rl.samples import Episode, Prompt
+from yeto.rl.samples import Episode, Prompt, plain_value
 
 _ERROR_CHARACTERS_MAX = 1000
 
@@ -58,7 +58,7 @@ class MultiTurn:
 def _plain(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
     """Reward functions run in other processes, so they get JSON values."""
     try:
-        return json.loads(json.dumps(dict(metadata), default=str, skipkeys=True))
+        return json.loads(json.dumps(dict(metadata), default=plain_value, skipkeys=True))
     except (ValueError, RecursionError) as error:
         raise UserError(f"the episode's metadata cannot be written as JSON: {error}") from None
 
@@ -82,6 +82,17 @@ def agent_arguments(function: Callable[..., Any], *values: Any) -> inspect.Bound
     return signature.bind(**keywords, request_kwargs={})  # As Miles calls it.
 
 
+def _is_bad_request(error: BaseException | None) -> bool:
+    """Whether an HTTP client raised this, or its cause, for the status 400."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_bad_request, error.exceptions))
+    holders = error, getattr(error, "response", None)
+    names = "status_code", "status", "code"
+    if any(getattr(holder, name, None) == 400 for holder in holders for name in names):
+        return True
+    return error is not None and _is_bad_request(error.__cause__)
+
+
 def function_player(function: Callable[..., Any], server: ChatServer) -> Player:
     async def play(prompt: Prompt, recorder: Recorder, thread: UserThread) -> Outcome:
         own = prompt.columns.get("metadata")
@@ -90,8 +101,8 @@ def function_player(function: Callable[..., Any], server: ChatServer) -> Player:
             bound = agent_arguments(function, url, deepcopy(prompt.content), deepcopy(metadata))
             try:
                 result = await thread.call(function, *bound.args, **bound.kwargs)
-            except UserError:
-                if not recorder.refused:
+            except UserError as error:
+                if not (recorder.refused and _is_bad_request(error)):
                     raise
                 result = None  # Most agents do not catch the error that ends their episode.
         if isinstance(result, Mapping):

@@ -101,9 +101,13 @@ class Rewards:
 
 
 @asynccontextmanager
-async def open_rewards(options: Options, chat: ChatTokenizer) -> AsyncIterator[Rewards]:
-    """Starts a worker and imports the functions there. Raises YetoError if one cannot be used."""
-    weights, pool = _weights(options), Pool(options)
+async def open_rewards(
+    options: Options, chat: ChatTokenizer, prompts: int | None = None
+) -> AsyncIterator[Rewards]:
+    """Starts a worker and imports the functions there. Raises YetoError if one cannot be used.
+    The number of `prompts` tells functions how many rounds a run of --epochs has."""
+    rounds = options.rl_round_count(prompts) if prompts else options.rl_rounds
+    weights, pool = _weights(options), Pool(options, rounds)
     try:
         await pool.start()
         yield Rewards(pool, weights, chat)
@@ -128,6 +132,15 @@ def check_rewards(options: Options, prompts: Prompts) -> list[str]:
 
     lines, rows = [], [prompts.at(position) for position in range(min(len(prompts), 100))]
     has_answer = any(answer_of(row.columns) is not None for row in rows)
+    for row in rows if prompts.maps_answer else ():
+        if answer_of(row.columns) != row.columns["answer"]:
+            raise YetoError(
+                "E_DATA",
+                "--data-columns output= names the reference answer, but reward functions would "
+                "take another one from reward_model, ground_truth, label or solution",
+                row.place,
+                "add ignore=COLUMN for that column to --data-columns",
+            )
     functions = asyncio.run(load()).functions
     for name, weight, function in zip(names, _weights(options), functions, strict=True):
         for column in function.columns:
@@ -161,7 +174,7 @@ def replay(options: Options, prompts: Prompts, group: Group) -> list[Episode]:
         return replace(episode, reward=own, components={}, error="", text=text)
 
     async def score() -> list[Episode]:
-        async with open_rewards(options, prompts.chat) as rewards:
+        async with open_rewards(options, prompts.chat, len(prompts)) as rewards:
             episodes = [restored(episode) for episode in group.episodes]
             return await rewards.score(prompts.at(group.position), episodes)
 

@@ -209,8 +209,8 @@ def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Functi
         if columns:
             what = f"{name} needs the argument `{columns[0]}`, which {convention} does not pass"
             raise YetoError("E_CONFIG", what, hint="give it a default, or use functools.partial")
-        used = {"label"} & reads if convention == "Miles" else supplied.keys() & reads
-        columns += [ANSWER] * bool(used & {"label", "ground_truth", "ground_truths"})
+        used = {".label"} & reads if convention == "Miles" else supplied.keys() & reads
+        columns += [ANSWER] * bool(used & {".label", "ground_truth", "ground_truths"})
         columns += ["data_source"] * bool(used & {"data_source", "data_sources"})
 
     def call(samples: list[Sample], metrics: dict[str, Any]) -> Any:
@@ -223,13 +223,13 @@ def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Functi
 
 
 def _uses(function: Any, rest: str | None) -> tuple[set[str], list[str]]:
-    """From the function's source: the names and attributes that it reads, and each column that it
+    """From the function's source: the names and `.attributes` it reads, and each column that it
     takes as `sample.columns["x"]` or `kwargs["x"]` and mentions in no other way."""
     try:
         nodes = list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function)))))
     except (OSError, TypeError, SyntaxError):
         return set(), []
-    reads = {getattr(node, "id", None) or getattr(node, "attr", "") for node in nodes}
+    reads = {getattr(node, "id", None) or "." + getattr(node, "attr", "") for node in nodes}
     texts = [node.value for node in nodes if isinstance(node, ast.Constant)]
     keys = [
         node.slice.value

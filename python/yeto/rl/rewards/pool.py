@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from yeto.errors import YetoError
 from yeto.rl import user_code
 from yeto.rl.rewards.conventions import Function, Sample, Score
+from yeto.rl.samples import plain_value
 
 if TYPE_CHECKING:
     from yeto.learner.options import Options
@@ -102,8 +103,9 @@ class _Worker:
 class Pool:
     """It grows only while calls wait, so cheap functions share one worker."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, rounds: int | None) -> None:
         self._options = options
+        self._rounds = rounds
         self.functions: list[Function] = []
         most = options.reward_workers or min(max(os.cpu_count() or 1, 4), 32)
         self._permits = asyncio.Semaphore(most)
@@ -119,7 +121,7 @@ class Pool:
         async with self._permits:
             try:
                 message = {"function": index, "samples": [vars(sample) for sample in samples]}
-                request = json.dumps(message, default=_plain, skipkeys=True).encode()
+                request = json.dumps(message, default=plain_value, skipkeys=True).encode()
                 worker = await self._take_worker()
             except (YetoError, ValueError, RecursionError) as error:
                 raise CallFailed(f"could not be called: {error}") from None
@@ -165,7 +167,7 @@ class Pool:
             "memory": options.reward_memory_limit,
             "secrets": options.reward_env or [],
             "arguments": {name: getattr(options, name) for name in _ARGUMENTS}
-            | {"num_rollout": options.rl_rounds, "hf_checkpoint": options.model},
+            | {"num_rollout": self._rounds, "hf_checkpoint": options.model},
         }
         try:
             reply = await self._ask(worker, json.dumps(settings).encode(), _IMPORT_SECONDS)
@@ -178,10 +180,3 @@ class Pool:
             raise YetoError(*reply["refused"])
         self.functions = [Function(**function) for function in reply["functions"]]
         return worker
-
-
-def _plain(value: Any) -> Any:
-    """What JSON carries of an unusual value in an agent's metadata."""
-    if hasattr(value, "tolist"):
-        return value.tolist()
-    return dict(value) if hasattr(value, "keys") else str(value)
