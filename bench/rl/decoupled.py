@@ -14,7 +14,7 @@ was measured on a GPU; they are estimated from data sheets for a 7B model on H10
   A decoupled run takes three rounds to fill its pipeline, which weighs more in a short one.
 
 The gain comes from the tail: colocated GPUs wait for the longest response of each round. So the
-other figures show a shorter tail and a larger batch, and the other settings for staleness.
+other figures, all of 24 rounds, show a shorter tail, a larger batch and other staleness settings.
 """
 
 import tempfile
@@ -194,8 +194,9 @@ def compare(figure: Figure, workload: Workload, seeds: int = 1) -> Iterator[str]
 def figures() -> Iterator[str]:
     unit = "x colocated rounds/h (simulated)"
     yield from compare(Figure("rl/decoupled", unit, goal=2.0, aim=2.5), Workload(), seeds=3)
-    yield from compare(Figure("rl/decoupled_24_rounds", unit), Workload(rounds=24), seeds=3)
-    yield from compare(Figure("rl/decoupled_8k_tokens", unit), Workload(max_tokens=8192))
-    yield from compare(Figure("rl/decoupled_64_prompts", unit), Workload(prompts=64))
-    yield from compare(Figure("rl/decoupled_age_4", unit), Workload(age=4))
-    yield from compare(Figure("rl/decoupled_drop", unit), Workload(retry=False))
+    short = Workload(rounds=24)
+    yield from compare(Figure("rl/decoupled_24_rounds", unit), short, seeds=3)
+    yield from compare(Figure("rl/decoupled_8k_tokens", unit), replace(short, max_tokens=8192))
+    yield from compare(Figure("rl/decoupled_64_prompts", unit), replace(short, prompts=64))
+    yield from compare(Figure("rl/decoupled_age_4", unit), replace(short, age=4))
+    yield from compare(Figure("rl/decoupled_drop", unit), replace(short, retry=False))
