@@ -30,7 +30,7 @@ REPEATS = 3
 
 
 class ThrottledStore(FolderStore):
-    """The trainer and the reader each reach it over a link of their own."""
+    """The trainer and the reader each reach it over a link of their own. Sleeping stands for it."""
 
     bytes_per_s = math.inf
 

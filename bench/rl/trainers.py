@@ -70,7 +70,7 @@ def train_yeto(model: Path, seed: int, out: Path, flags: list[str]) -> Outcome:
         if rounds > len(seconds):
             controller = json.loads((folder / "controller.json").read_text())["pid"]
             seconds += [cpu_seconds(controller)] * (rounds - len(seconds))
-        time.sleep(0.05)
+        time.sleep(0.05)  # Polls, so that CPU time is read right after each round.
     if state["state"] != "SUCCEEDED":
         raise SystemExit(run(YETO, "logs", "bench", "--tail=40", YETO_HOME=str(home)))
     return Outcome(out, seconds)

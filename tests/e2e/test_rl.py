@@ -60,18 +60,22 @@ def test_a_rollout_island_with_hf_trains_an_adapter(rl):  # noqa: F811
 
 
 def test_vllm_takes_turns_with_the_trainer(rl):  # noqa: F811
-    run = rl.tiny("turns", ROUNDS, KEEP, *engine_flags("vllm"))
+    held_out = ("--val-data", "held_out.jsonl", "--rl-eval-every", "4", "--rl-eval-samples", "2")
+    run = rl.tiny("turns", ROUNDS, KEEP, *engine_flags("vllm"), *held_out)
     run.expect_end("SUCCEEDED")
     expect_learning(run, adapter_of(run))
     assert {line["rl"]["policy_lag_max"] for line in run.rounds()} == {0}
+    evaluations = [(one["when"], one["version"], one["k"]) for one in run.events("rl_eval")]
+    assert evaluations == [("before", 0, 2), ("during", 4, 2), ("after", ROUNDS, 2)]
     assert None not in [line["rl"]["mismatch"] for line in run.rounds()]
 
 
 def test_sglang_on_a_partition_serves_deltas_of_a_whole_model(rl):  # noqa: F811
     partition = ("--gpu", "local:2xcpu", "--rl-rollout-gpus", "1")
-    full = ("--tuning", "full", "--rl-release-format", "delta")
+    full = ("--tuning", "full", "--rl-release-format", "delta", "--rl-full-release-every", "4")
     run = rl.tiny("split", ROUNDS, KEEP, *engine_flags("sglang"), *partition, *full, "--lr", "1e-3")
     run.expect_end("SUCCEEDED")
     expect_learning(run, AutoModelForCausalLM.from_pretrained(run.output), mismatch=0.02)
     releases = json.loads(rl.lab("rl", "releases", "split", "-o", "json").stdout)["releases"]
     assert (releases[-1]["version"], releases[-1]["kind"]) == (ROUNDS, "delta")
+    assert {one["version"]: one["kind"] for one in releases}[4] == "full"

@@ -101,6 +101,18 @@ def test_a_trainer_that_lost_its_disk_resumes_from_the_checkpoint_store(rl):  # 
     assert run.ledger()["trained"] <= 4 * stop(run) == run.ledger()["trained"]
 
 
+def test_a_trained_run_without_a_cut_is_not_started_again_from_round_zero(rl):  # noqa: F811
+    one_group = ("--rollout-concurrency", "8", "--rl-stale-groups", "drop")
+    run = rl.tiny("uncut", 2, *one_group)
+    run.expect_end("SUCCEEDED")
+    assert run.ledger()["trained"] == 8
+    shutil.rmtree(run.folder / "islands" / "0" / "snapshots")
+    done = rl.lab("launch", "--resume-run", "uncut", "--total-steps", "4")
+    assert done.returncode == 0, done.stderr
+    run.until(lambda: run.status()["state"] == "FAILED", "the refusal")
+    assert "no cut to continue from" in run.logs() and len(run.rounds()) == 2
+
+
 def test_a_damaged_release_is_refused_by_name_and_published_again(rl):  # noqa: F811
     run = rl.tiny("damage", ENDLESS, *DECOUPLED, "--rl-max-policy-age", "0", "--lr", "1e-4")
     advance(run)

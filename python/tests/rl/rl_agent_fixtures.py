@@ -59,7 +59,7 @@ class ScriptedEngine:
 
     async def generate(self, ids, sampling):
         rest = self._unfinished.pop(tuple(ids), None) or self._replies.pop(0)
-        await asyncio.sleep(0)
+        await asyncio.sleep(0)  # Lets other requests run, as a real engine does.
         new = rest[: sampling.max_tokens]
         if len(new) < len(rest):
             self._unfinished[(*ids, *new)] = rest[len(new) :]

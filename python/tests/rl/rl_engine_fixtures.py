@@ -167,7 +167,7 @@ async def start_long_request(engine, sampling):
     wanted = slot.events + 3
     request = asyncio.create_task(engine.generate(PROMPT, sampling))
     while slot.events < wanted and not request.done():
-        await asyncio.sleep(0.001)
+        await asyncio.sleep(0.001)  # Polls; the pool has no event for a received token.
     return request
 
 

@@ -40,7 +40,7 @@ def in_event_loop(test):
 
 async def until(condition):
     while not condition():
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(0.01)  # Polls; conditions are about other processes.
 
 
 def is_gone(pid):

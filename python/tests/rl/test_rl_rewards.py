@@ -159,18 +159,18 @@ FAULTS = """
         if text == "exit": sys.exit(0)
         if text == "quit": os._exit(3)
         if text == "kill": os.kill(os.getpid(), signal.SIGKILL)
-        if text == "hang": time.sleep(600)
+        if text == "hang": time.sleep(600)  # The time limit must end it.
         if text == "memory": return len(bytearray(1 << 30))
         if text == "fork" and os.fork() == 0: return 0
         if text == "daemon":
-            os._exit(4) if os.fork() else time.sleep(600)
+            os._exit(4) if os.fork() else time.sleep(600)  # A child that outlives the worker.
         bad = {"nan": float("nan"), "inf": float("inf"), "text": "1", "list": [1, 1], "dict": {}}
         return bad.get(text, 1)
 
     def plain(sample): return None if sample.response == "none" else act(sample.response)
     def listed(completions, **kwargs): return [act(text) for text in completions]
     async def awaited(args, sample):
-        await asyncio.sleep(0)
+        await asyncio.sleep(0)  # It must really be run in an event loop.
         return act(sample.response)
 """
 ERRORS = {

@@ -100,7 +100,8 @@ def _read_into(url: str, key: str, file: BinaryIO, max_bytes: int) -> None:
                     raise YetoError("E_DATA", what, f"{url}/{key}")
                 await asyncio.to_thread(file.write, block)
 
-    _call(url, key, lambda volume, path: asyncio.sleep(0))  # The lookup has the short deadline.
+    # A call that does nothing looks the Volume up, under the short deadline.
+    _call(url, key, lambda volume, path: asyncio.sleep(0))
     _call(url, key, copy, max_bytes)
 
 

@@ -25,7 +25,7 @@ from yeto.learner.loop import End, Loop, Tools
 from yeto.learner.manifest import Provenance
 from yeto.learner.metrics import NAME, Metrics, Progress, log_interval, read_metrics
 from yeto.learner.options import Options
-from yeto.learner.publish import publish_artifact, publish_description
+from yeto.learner.publish import publish_description, publish_trained
 from yeto.learner.ranks import Ranks, follows
 from yeto.learner.recipe import contract, recipe
 from yeto.learner.schedule import Budget, Schedule
@@ -314,14 +314,7 @@ class Island:
         log.info(f"{folder.name} saved in {folder}")
 
     def _publish(self, out_dir: Path, provenance: Provenance) -> Path:
-        """The first rank writes; all call this where they share the model."""
-        trainer = self._trainer
-        arguments = out_dir, self._options, provenance, trainer.contents(), trainer.save
-        if not self._parameters.sharded:
-            return publish_artifact(*arguments)
-        with trainer.gathered(out_dir):
-            folder: Path = self._ranks.first(lambda: publish_artifact(*arguments))
-        return folder
+        return publish_trained(out_dir, self._options, provenance, self._trainer, self._ranks)
 
     def _provenance(
         self, global_step: int | None, run_tokens: int | None, score: Score | None

@@ -13,7 +13,9 @@ import numpy as np
 from yeto.errors import YetoError
 from yeto.learner.manifest import Contents, Provenance, seal
 from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import sync_folder
+from yeto.learner.trainer import TrainerBase
 
 
 def publish_artifact(
@@ -53,6 +55,18 @@ def publish_artifact(
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     return final
+
+
+def publish_trained(
+    out_dir: Path, options: Options, provenance: Provenance, trainer: TrainerBase, ranks: Ranks
+) -> Path:
+    """Publishes a trainer's weights. Rank 0 writes; all ranks call this if the model is sharded."""
+    arguments = out_dir, options, provenance, trainer.contents(), trainer.save
+    if not trainer.parameters().sharded:
+        return publish_artifact(*arguments)
+    with trainer.gathered(out_dir):
+        folder: Path = ranks.first(lambda: publish_artifact(*arguments))
+    return folder
 
 
 def publish_description(

@@ -13,13 +13,14 @@ from yeto.learner.island import Process, run_process
 from yeto.learner.log import log
 from yeto.learner.manifest import Provenance, RlProvenance
 from yeto.learner.options import Options
-from yeto.learner.publish import publish_artifact, publish_description
+from yeto.learner.publish import publish_description, publish_trained
 from yeto.learner.recipe import contract, recipe
 from yeto.learner.signals import Preempted
 from yeto.learner.snapshot import State
 from yeto.rl import user_code
 from yeto.rl.algorithms import load_spec
 from yeto.rl.buffer import BufferReader
+from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Publisher
@@ -28,8 +29,6 @@ from yeto.rl.supply import Supply, buffer_settings
 from yeto.rl.trainers import find_trainer
 from yeto.rl.update import Updater
 from yeto.rl.worker import RolloutWorker, WorkerThread
-
-DESCRIPTION = "description.safetensors"
 
 
 def import_libraries(options: Options) -> None:
@@ -192,7 +191,7 @@ class TrainerIsland:
             )
 
         if self._description.exists():  # So are cuts.
-            self._loop.cut_files["description.bin"] = self._description.read_bytes()
+            self._loop.cut_files[DESCRIPTION_IN_CUT] = self._description.read_bytes()
         buffer = BufferReader(store.child("buffer"), settings, state)
         self._loop.supply = Supply(store, buffer, new_publisher, self._process.metrics.emit)
         if options.rl_placement != "decoupled":
@@ -200,19 +199,14 @@ class TrainerIsland:
             self._loop.worker = WorkerThread(worker, options.rl_placement == "colocated")
 
     def _publish(self, global_step: int | None) -> None:
-        trainer, out = self._trainer, Path(self._options.out_dir)
-        provenance = self._provenance(global_step, final=True)
-        arguments = out, self._options, provenance, trainer.contents(), trainer.save
-        if self._parameters.sharded:
-            with trainer.gathered(out):
-                folder = self._ranks.first(lambda: publish_artifact(*arguments))
-        else:
-            folder = publish_artifact(*arguments)
+        options, provenance = self._options, self._provenance(global_step, final=True)
+        out = Path(options.out_dir)
+        folder = publish_trained(out, options, provenance, self._trainer, self._ranks)
         log.info(f"{folder.name} saved in {folder}")
 
     def _provenance(self, global_step: int | None, final: bool) -> Provenance:
         options, counts, supply = self._options, self._loop.counts, self._loop.supply
-        code = os.environ.get("YETO_RL_CODE")
+        code = os.environ.get(user_code.VARIABLE)
         result = supply.final_result if supply else None
         rl = RlProvenance(
             algorithm=options.rl_algorithm,

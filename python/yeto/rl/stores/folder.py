@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from yeto.errors import YetoError
+from yeto.learner.snapshot import sync_folder
 from yeto.rl.stores.keys import checked
 
 _UNFINISHED = ".unfinished-"
@@ -37,11 +38,11 @@ class FolderStore:
                     shutil.copyfile(content, unfinished)
                 else:
                     unfinished.write_bytes(content)
-                _sync(unfinished)
+                sync_folder(unfinished)  # It syncs a file as well.
                 unfinished.replace(path)
             finally:
                 unfinished.unlink(missing_ok=True)
-            _sync(self._folder)
+            sync_folder(self._folder)
 
     def get(self, key: str, max_bytes: int) -> bytes:
         path = self._folder / checked(key)
@@ -97,12 +98,4 @@ def _create(folder: Path) -> None:
     if not folder.is_dir():
         _create(folder.parent)
         folder.mkdir(exist_ok=True)
-        _sync(folder.parent)
-
-
-def _sync(path: Path) -> None:
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
+        sync_folder(folder.parent)
