@@ -126,7 +126,7 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--seq-len", "zwölf"], "E_TYPE", "  --seq-len zwölf\n            ^^^^^\n"),
         (["--lora-r", "0"], "E_RANGE", "[1,4096]"),
         (["--training-mode", "rl"], "E_NOT_IN_BUILD", "several trainer islands is not in this"),
-        (["--rl-elastic"], "E_NOT_IN_BUILD", "--rl-elastic is not in this build"),
+        (["--standby-head"], "E_NOT_IN_BUILD", "--standby-head is not in this build"),
         (["--total-step", "3"], "E_FLAG_UNKNOWN", "did you mean --total-steps"),
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),
         (["--cluster-prefix", "No"], "E_TYPE", "a lowercase letter"),
@@ -156,7 +156,7 @@ def test_refused_launch_flags(yeto: Yeto, flags: list[str], code: str, shown: st
 def test_all_refusals_come_together(yeto: Yeto) -> None:
     done = yeto(
         "launch", "--gpu", "local:0xcpu", "--model", "./none", "--data", "none.jsonl",
-        "--lora-r", "x", "--rl-elastic",
+        "--lora-r", "x", "--standby-head",
     )  # fmt: skip
     assert done.returncode == 64
     for code in ("E_GPU_COUNT", "E_MODEL", "E_DATA", "E_TYPE", "E_NOT_IN_BUILD"):

@@ -29,8 +29,8 @@ from yeto.learner.checkpointer import Checkpointer, trainer_state_in
 from yeto.learner.exchange import Exchange
 from yeto.learner.ranks import Ranks
 from yeto.rl.samples import Episode, Group
-from yeto.rl.trainers import find_trainer
 from yeto.rl.trainers.native_batch import distribute
+from yeto.rl.trainers.native_task import PolicyTask
 from yeto.rl.trainers.port import TrainingSample, tolerance_for
 from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 
@@ -395,7 +395,7 @@ def test_dropout_is_off_and_checkpointing_still_works(tmp_path):
         assert ours.updater.run(groups, 0, 1e-3).mismatch < 1e-5
     assert len(calls) == 2
     options = rl_options(base, *flags)
-    assert "--lora-dropout" in find_trainer(options).check(options)["warnings"][0]
+    assert "--lora-dropout" in PolicyTask.check(options)["warnings"][0]
 
 
 @pytest.mark.parametrize(
@@ -561,5 +561,5 @@ def test_float16_lowers_its_loss_scale_and_repeats_the_step(base):
 
 
 def test_an_adapter_release_needs_an_adapter(base):
-    with pytest.raises(YetoError, match="needs --tuning lora"):
+    with pytest.raises(YetoError, match="exclude each other"):
         native(base, "--tuning", "full", "--rl-release-format", "adapter")

@@ -170,6 +170,12 @@ def _check_tuning(values: dict[str, Any]) -> None:
             f"{adapter[0]} and --tuning full exclude each other",
             hint="full tuning has no adapter, and trains head and embedding already",
         )
+    if full and values.get("rl_release_format") == "adapter":
+        raise YetoError(
+            "E_CONFLICT",
+            "--rl-release-format adapter and --tuning full exclude each other",
+            hint="full fine-tuning has no adapter; use --rl-release-format delta or full",
+        )
     plain = not full and values["base_quantization"] == "none" and values["shard"] != "fsdp"
     if values["kernel_backend"] == "liger" and not plain:
         raise YetoError(

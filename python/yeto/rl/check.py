@@ -25,7 +25,7 @@ from yeto.rl.engines import check_engine, engine_name
 from yeto.rl.prompts import Prompts
 from yeto.rl.rewards import check_rewards
 from yeto.rl.stores import check_store
-from yeto.rl.trainers import find_trainer
+from yeto.rl.trainers import choose_backend
 
 _PLACEMENTS = {
     "colocated": "trainer and engine take turns on the island's devices",
@@ -72,7 +72,9 @@ def _packed_code(options: Options) -> Iterator[None]:
 def _findings(options: Options) -> dict[str, Any]:
     spec = load_spec(options)
     _check_flags(options, spec)
+    backend = choose_backend(options)
     base = open_model(options, fetch_weights=False)
+    trainer = backend.describe(options, base)
     rollout = replace(options, device=options.rollout_device or options.device)
     engine = check_engine(rollout, base)
     prompts = Prompts(options, base)
@@ -82,13 +84,11 @@ def _findings(options: Options) -> dict[str, Any]:
         *prompts.describe(),
         *check_rewards(options, prompts),
         *check_agent(options, prompts.chat),
+        *trainer,
         *engine,
         *_check_stores(options),
     ]
-    trainer = find_trainer(options)  # This comes last, because importing PyTorch is slow.
-    trainer.import_libraries(options)
-    check_loss_function(options)
-    model = trainer.check(options)
+    model = _check_model(options)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
     findings = {
         "schema": "yeto.check/1",
@@ -109,6 +109,7 @@ def _findings(options: Options) -> dict[str, Any]:
             "placement": options.rl_placement,
             "algorithm": options.rl_algorithm,
             "spec_sha256": spec.sha256,
+            "backend": backend.name,
             "engine": engine_name(rollout),
             "rounds": rounds,
             "max_policy_age": options.rl_max_policy_age,
@@ -125,6 +126,15 @@ def _findings(options: Options) -> dict[str, Any]:
             "tokenizer_sha256": base.tokenizer_digest(),
         }
     return findings
+
+
+def _check_model(options: Options) -> dict[str, Any]:
+    """This comes last, because importing PyTorch is slow. It needs no other framework."""
+    from yeto.rl.trainers.native_task import PolicyTask
+
+    PolicyTask.import_libraries(options)
+    check_loss_function(options)
+    return PolicyTask.check(options)
 
 
 def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
@@ -156,11 +166,6 @@ def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
             f"--seq-len {options.seq_len} is less than the {length} tokens of the longest prompt "
             "and response",
             "remove --seq-len, or lower --rollout-max-prompt-len or --rollout-max-response-len",
-        ),
-        (
-            options.rl_release_format == "adapter" and options.tuning == "full",
-            "--rl-release-format adapter and --tuning full exclude each other",
-            "full fine-tuning has no adapter; use --rl-release-format delta or full",
         ),
         (
             python and not options.rollout_remote and not shutil.which(os.path.expanduser(python)),

@@ -85,6 +85,7 @@ class TrainerIsland:
         try:
             with stop.during(lambda: boundary.leave("preempted")):
                 ready = boundary.wait_ready()
+            self._trainer.weights_changed()
             if cut is None and ready["global_step"] > 0:
                 what = "the run has been trained, but this island has no cut to continue from"
                 hint = "set --rl-checkpoint-store next time; now, start a run with --branch-from"

@@ -111,6 +111,7 @@ class Updater:
                 results.append(result)
                 count = sum(map(self._clipped_tokens, trained, found))
                 clipped.append(count / sum(episode.length for episode in batch))
+        self._trainer.finish_round()
         if not results:
             return UpdateReport(mismatch=mismatch, has_variance=True)
         targets = sum(episode.length for episode in episodes)

@@ -102,7 +102,7 @@ std::string group_text(Verb verb, std::string_view group) {
   return out;
 }
 
-std::string command_list(unsigned verbs) {
+std::string command_list(Verbs verbs) {
   std::string out;
   for (const Command& command : commands()) {
     if ((command.verb & verbs) != 0 && !command.purpose.empty()) {
@@ -112,7 +112,7 @@ std::string command_list(unsigned verbs) {
   return out;
 }
 
-std::string subcommands_text(std::string_view name, std::string_view purpose, unsigned verbs) {
+std::string subcommands_text(std::string_view name, std::string_view purpose, Verbs verbs) {
   std::string examples;
   for (const Command& command : commands()) {
     examples += (command.verb & verbs) != 0 ? command.example : "";

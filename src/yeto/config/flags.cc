@@ -82,7 +82,7 @@ void set_rl_defaults(FlagValues& values) {
   }
 }
 
-const FlagSpec* find_on_any(unsigned verbs, std::string_view name) {
+const FlagSpec* find_on_any(Verbs verbs, std::string_view name) {
   for (const FlagSpec& spec : flag_table()) {
     if ((spec.verbs & verbs) != 0 && spec.has_name(name)) {
       return &spec;
@@ -91,7 +91,7 @@ const FlagSpec* find_on_any(unsigned verbs, std::string_view name) {
   return nullptr;
 }
 
-std::string commands_text(unsigned verbs) {
+std::string commands_text(Verbs verbs) {
   std::vector<std::string> words;
   for (const Command& command : commands()) {
     if ((verbs & command.verb) != 0) {

@@ -62,7 +62,8 @@ enum class Affects {
 // Bits: which process receives the value.
 enum Receiver : unsigned { kToController = 1, kToLearner = 2, kToSyncer = 4 };
 // Bits: on which verbs the flag stands.
-enum Verb : unsigned {
+using Verbs = std::uint64_t;
+enum Verb : Verbs {
   kLaunch = 1,
   kStatus = 2,
   kLogs = 4,
@@ -93,18 +94,28 @@ enum Verb : unsigned {
   kRlSamples = 134217728,
   kRlReleases = 268435456,
   kRlExport = 536870912,
+  kRlPpo = Verbs{1} << 30,
+  kStage1 = Verbs{1} << 31,
+  kSshPrepare = Verbs{1} << 32,
+  kSshStart = Verbs{1} << 33,
+  kSshStatus = Verbs{1} << 34,
+  kSshKill = Verbs{1} << 35,
+  kSshRestart = Verbs{1} << 36,
+  kSshVerify = Verbs{1} << 37,
+  kSshExport = Verbs{1} << 38,
+  kSshStop = Verbs{1} << 39,
 };
 // The commands of `yeto rl` that only show something, and all of them.
-inline constexpr unsigned kRlInspect = kRlLedger | kRlSamples | kRlReleases;
-inline constexpr unsigned kRlCommands = kRlInspect | kRlExport;
+inline constexpr Verbs kRlInspect = kRlLedger | kRlSamples | kRlReleases;
+inline constexpr Verbs kRlCommands = kRlInspect | kRlExport;
 // The verbs of `yeto data` that read rows, and all of them.
-inline constexpr unsigned kDataRows = kDataCheck | kDataStats | kDataPreview | kDataBuild;
-inline constexpr unsigned kData = kDataRows | kDataLs | kDataGc;
+inline constexpr Verbs kDataRows = kDataCheck | kDataStats | kDataPreview | kDataBuild;
+inline constexpr Verbs kData = kDataRows | kDataLs | kDataGc;
 // All verbs that read rows, and those that read them to the end.
-inline constexpr unsigned kRows = kLaunch | kDataRows;
-inline constexpr unsigned kWholeRows = kRows & ~kDataPreview;
+inline constexpr Verbs kRows = kLaunch | kDataRows;
+inline constexpr Verbs kWholeRows = kRows & ~kDataPreview;
 // The verbs that look after runs and machines.
-inline constexpr unsigned kCare = kStatus | kLogs | kStopRun | kDown | kJoin | kSweep | kDoctor;
+inline constexpr Verbs kCare = kStatus | kLogs | kStopRun | kDown | kJoin | kSweep | kDoctor;
 
 struct FlagSpec {
   std::string_view name = {};     // without dashes; one letter for a short flag
@@ -116,7 +127,7 @@ struct FlagSpec {
   std::string_view value_name = {};  // "N" in help
   std::string_view section = {};
   unsigned to = 0;
-  unsigned verbs = 0;
+  Verbs verbs = 0;
   bool required = false;
   bool repeats = false;  // may be given several times; the values are kept in their order
   Rented needs = Rented::kNothing;

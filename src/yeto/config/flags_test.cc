@@ -314,7 +314,7 @@ TEST(Flags, WhatIsPostponedOrUnsafeIsNoTypingError) {
   EXPECT_EQ(codes(parse_line(kJoin, Args{"@ticket", "--backend=mlx"})), "E_NOT_IN_BUILD--backend");
   // P-3.
   EXPECT_EQ(codes(launch(plus({"--actor-gpus", "8"}))), "E_NOT_IN_BUILD--actor-gpus");
-  EXPECT_EQ(codes(launch(plus({"--rl-elastic"}))), "E_NOT_IN_BUILD--rl-elastic");
+  EXPECT_EQ(codes(launch(plus({"--standby-head"}))), "E_NOT_IN_BUILD--standby-head");
   EXPECT_EQ(codes(launch(plus({"--rl-backend", "verl"}))), "E_NOT_IN_BUILD--rl-backend");
   EXPECT_EQ(codes(launch(plus({"--allow-unsafe-pickled-loss"}))),
             "E_UNSAFE--allow-unsafe-pickled-loss");

@@ -45,6 +45,7 @@ class TrainableModel(Parameters):
     slices: list[Slice] = field(default_factory=list)
     parameters: list[Any] = field(default_factory=list)
     migrate: Callable[[Mapping[str, Any]], dict[str, Any]] = dict
+    stored: bool = False  # `tensors` are not the model's, but laid out as in the base's files.
 
     def adopt(self, stored: Mapping[str, Any]) -> dict[str, Any]:
         return self.migrate(stored)

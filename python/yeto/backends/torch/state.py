@@ -27,7 +27,7 @@ def load(state: TrainerState, adapted: TrainableModel, optimizer: Optimizer) -> 
     if state.optimizer is None:
         return
     for name, tensor in zip(adapted.names, adapted.tensors, strict=True):
-        values: dict[str, Any] = dict(state.values["optimizer"].get(name, {}))
+        values: dict[str, Any] = dict(state.values.get("optimizer", {}).get(name, {}))
         for key, value in state.optimizer.items():
             owner, _, kind = key.rpartition("/")
             if owner == name:

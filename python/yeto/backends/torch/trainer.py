@@ -113,7 +113,7 @@ class TorchTrainerBase(TrainerBase, Generic[T]):
 
     def load_state_dict(self, saved: TrainerState) -> None:
         state.load(saved, self._model, self._optimizer)
-        if saved.values:
+        if "micro_batch" in saved.values:  # Not in a cut of another RL backend.
             self._passes.size = min(self._passes.size, int(saved.values["micro_batch"]))
             self._optimizer.scale.restore(saved.values["loss_scale"])
 

@@ -6,7 +6,6 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
-import numpy as np
 import torch
 
 from yeto.backends.torch.model import TrainableModel
@@ -15,7 +14,7 @@ from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.rl.algorithms import AlgorithmSpec
-from yeto.rl.algorithms.loss import TokenLoss, Tokens, value_loss
+from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.native_batch import Bin, PolicyBatch, collate
 from yeto.rl.trainers.port import Scores
 from yeto.rl.trainers.value_head import ValueHead
@@ -40,8 +39,8 @@ class PolicyLoss:
         )
         self.value_head: ValueHead | None = None
         self.scores: dict[int, Scores] = {}
-        self._model, self._spec = model, spec
-        self._token_loss = TokenLoss(spec)
+        self._model = model
+        self._batch_loss = BatchLoss(spec)
         self._scale = 1.0
 
     def scale_gradients(self, factor: float) -> None:
@@ -58,45 +57,18 @@ class PolicyLoss:
         with torch.no_grad():
             self._model.run(lambda: self._forward(batch, sampler))
 
-    def _forward(self, batch: PolicyBatch, sampler: Sampler) -> torch.Tensor:
-        """[3, targets]: the fields of `Scores`."""
+    def _forward(
+        self, batch: PolicyBatch, sampler: Sampler
+    ) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor | None]:
+        """The fields of `Scores`, over all targets."""
         logprobs, truncated, hidden = self.logprobs.targets(batch.inputs, sampler)
-        values = self.value_head(hidden) if self.value_head else torch.zeros_like(logprobs)
-        found = torch.stack([logprobs, truncated, values])
-        host, begin = found.detach().cpu().double().numpy(), 0
-        for number, one in batch.samples.items():
-            self.scores[number] = Scores(*host[:, begin : begin + len(one.advantages)])
-            begin += len(one.advantages)
+        found = logprobs, truncated, self.value_head(hidden) if self.value_head else None
+        scores = split_scores(list(batch.samples.values()), *found)
+        self.scores.update(zip(batch.samples, scores, strict=True))
         return found
 
     def _sum(self, batch: PolicyBatch) -> torch.Tensor:
-        logprobs, _, values = self._forward(batch, self.sampler)
-        if not batch.samples:
-            return 0 * logprobs.sum()
-        samples = list(batch.samples.values())
-        lengths = [len(one.advantages) for one in samples]
-
-        def joined(arrays: Sequence[Any]) -> torch.Tensor:
-            return torch.from_numpy(np.concatenate(arrays, axis=-1)).to(logprobs)
-
-        old, truncated, old_values = joined(
-            [one.old or self.scores[number] for number, one in batch.samples.items()]
-        )
-        rollout = joined([one.sample.logprobs[one.sample.loss_mask] for one in samples])
-        tokens = Tokens(
-            logprobs,
-            old,
-            rollout + (old - truncated),
-            joined([one.reference for one in samples]) if self._spec.kl_coef else None,
-            joined([one.advantages for one in samples]),
-            torch.repeat_interleave(torch.tensor(lengths)).to(logprobs.device),
-            self._spec,
-        )
-        loss = self._token_loss(tokens)
-        if self.value_head is not None:
-            returns = joined([one.returns for one in samples])
-            loss = loss + value_loss(self._spec, values, old_values, returns)
-        return loss.dot(joined([np.repeat([one.weight for one in samples], lengths)]))
+        return self._batch_loss(list(batch.samples.values()), *self._forward(batch, self.sampler))
 
 
 class PolicyTask(CausalModel):

@@ -6,8 +6,9 @@ from abc import abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult, TrainerBase
@@ -60,17 +61,20 @@ class TrainingSample:
     returns: Floats | None = None  # What the value head should predict.
 
 
+def check_samples(samples: Sequence[Sample], vocabulary: int | None) -> None:
+    for sample in samples:
+        unknown = sample.ids.min() < 0 or (vocabulary and sample.ids.max() >= vocabulary)
+        if sample.loss_mask[0] or unknown:
+            what = "a sample has no prompt, or a token that is not in the model's vocabulary"
+            raise YetoError("E_DATA", what, hint="check that the engine serves --model")
+
+
 class PolicyTrainer(TrainerBase):
     """All ranks call the same methods with the same samples, and get the same results. Every
     sample has a generated token, and none at position 0. Dropout is off."""
 
     release_kind: str  # "adapter", "delta" or "full".
     tolerance: Tolerance
-
-    @classmethod
-    @abstractmethod
-    def check(cls, options: Options) -> dict[str, Any]:
-        """Validates the model without loading weights. Returns its keys of yeto.check/1."""
 
     @abstractmethod
     def __init__(self, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> None: ...
@@ -87,6 +91,12 @@ class PolicyTrainer(TrainerBase):
     def optimizer_step(self, denominator: float, lr: float) -> StepResult:
         """Divides loss and gradients by `denominator` and updates the weights, unless one of them
         is not finite. If the result says `again`, repeat `forward_backward` and this call."""
+
+    def finish_round(self) -> None:
+        """Brings `parameters` up to date after optimizer steps, if they are a copy."""
+
+    def weights_changed(self) -> None:
+        """Says that the sync session has written into `parameters`."""
 
     @abstractmethod
     def export(self, folder: Path, ids: Sequence[int]) -> Probe:

@@ -69,7 +69,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         model,
         names,
         tensors,
-        [_kind(name) for name in names],
+        [tensor_kind(name) for name in names],
         chosen,
         device,
         dtype,
@@ -83,6 +83,29 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
     adapted.set_checkpointing(options.gradient_checkpointing == "on")
     model.train()
     return adapted
+
+
+def load_skeleton(options: Options, base: BaseFolder, dtype: torch.dtype) -> TrainableModel:
+    """The model on the meta device, for a framework that loads the weights itself. Only the trained
+    tensors are real, in host memory: LoRA's have their first values, the others are not set."""
+    config, host = load_config(base), torch.device("cpu")
+    with torch.device("meta"):
+        model = auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
+    chosen: list[str] = []
+    if options.tuning == "full":
+        _freeze_others(model, layers.trained_by_text(model))
+    else:
+        selected = layers.choose_targets(model, options.lora_targets)
+        chosen = sorted(selected.modules)
+        model = _add_adapter(model, selected, options, host)
+    for parameter in model.parameters():
+        if parameter.requires_grad:
+            torch.utils.swap_tensors(parameter, torch.nn.Parameter(torch.empty(parameter.shape)))
+    named = trained_tensors(model)
+    _set_first_values(named, options.seed, host)
+    names = sorted(named)
+    tensors, kinds = [named[name] for name in names], [tensor_kind(name) for name in names]
+    return TrainableModel(model, names, tensors, kinds, chosen, host, dtype, None, False)
 
 
 def check_targets(options: Options, base: BaseFolder) -> list[str]:
@@ -279,7 +302,7 @@ def trained_tensors(model: Any) -> dict[str, torch.nn.Parameter]:
     return {names[parameter.data_ptr()]: parameter for parameter in trained.values()}
 
 
-def _kind(name: str) -> str:
+def tensor_kind(name: str) -> str:
     for mark, kind in ((".lora_A.", "lora_a"), (".lora_B.", "lora_b"), ("magnitude", "magnitude")):
         if mark in name:
             return kind

@@ -12,6 +12,7 @@ import re
 import shutil
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,7 @@ import torch
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.tasks.causal_lm.model import tensor_kind
 
 SHARD_BYTES = "5GB"
 # A server needs these to load a multimodal model.
@@ -59,6 +61,8 @@ class WholeModel:
         names = dict(
             zip(map(id, adapted.parameters or adapted.tensors), adapted.names, strict=True)
         )
+        if adapted.stored:
+            names = {id(p): name for name, p in model.named_parameters() if p.requires_grad}
         # From the model's names to ours. A tied head has the name of the embedding.
         self._trained = {
             name: names[id(parameter)]
@@ -81,6 +85,21 @@ class WholeModel:
                 self._parts[self._key(stored)] = stored
             else:
                 self._whole[stored] = self._trained[name]
+
+    def as_stored(self) -> TrainableModel:
+        """The model with unset float32 tensors in the names and shapes of the base's files, where
+        Transformers renames or fuses them. Megatron's converters use these."""
+        names = sorted({*self._first_stored().values(), *self._parts.values()})
+        if names == self._adapted.names:
+            return self._adapted
+        tensors = [torch.nn.Parameter(torch.empty(self._read(name).shape)) for name in names]
+        kinds = list(map(tensor_kind, names))
+        return replace(self._adapted, names=names, tensors=tensors, kinds=kinds, stored=True)
+
+    def _first_stored(self) -> dict[str, str]:
+        """One stored name for each trained tensor. A tied head may be stored too."""
+        ordered = sorted(self._whole, key=lambda stored: tensor_kind(stored) != "head")
+        return {self._whole[stored]: stored for stored in ordered}
 
     def dtypes(self) -> set[torch.dtype]:
         """The types in which the trained tensors are stored."""
@@ -176,6 +195,11 @@ class WholeModel:
         """The trained values in the layout of the files. Fused experts are split block by block."""
         from transformers.core_model_loading import revert_weight_conversion
 
+        if self._adapted.stored:
+            first = self._first_stored()
+            yield from ((stored, values[first[name]]) for stored, name in self._whole.items())
+            yield from ((stored, values[stored]) for stored in self._parts.values())
+            return
         for stored, name in self._whole.items():
             yield stored, values[name]
         done = set(self._whole.values())

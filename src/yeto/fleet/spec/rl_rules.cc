@@ -20,7 +20,6 @@ constexpr SftOnly kSftOnly[] = {
     {"grad-accum batch-tokens",
      "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
     {"eval-every", "use --rl-eval-every ROUNDS"},
-    {"island-backend", "use --rl-backend"},
     {"data-format", "name the column of the prompts with --data-columns prompt=COLUMN"},
     {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",
      "remove it: RL trains on all generated tokens"},
