@@ -125,7 +125,6 @@ def test_refused_lines(yeto: Yeto, words: list[str], expected: str) -> None:
         (["--gpu", "local:0xcpu"], "E_GPU_COUNT", "  --gpu local:0xcpu\n              ^\n"),
         (["--seq-len", "zwölf"], "E_TYPE", "  --seq-len zwölf\n            ^^^^^\n"),
         (["--lora-r", "0"], "E_RANGE", "[1,4096]"),
-        (["--training-mode", "rl"], "E_NOT_IN_BUILD", "several trainer islands is not in this"),
         (["--standby-head"], "E_NOT_IN_BUILD", "--standby-head is not in this build"),
         (["--total-step", "3"], "E_FLAG_UNKNOWN", "did you mean --total-steps"),
         (["--quorum", "3"], "E_RANGE", "--gpu names 2 islands"),

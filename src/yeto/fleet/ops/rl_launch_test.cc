@@ -104,9 +104,7 @@ TEST_F(RlLaunchTest, LocalIslandsTakeTheGpusOfThisMachineInTheirOrder) {
 
 TEST_F(RlLaunchTest, WhatCannotWorkIsRefusedBeforeTheLearnerIsAsked) {
   for (const auto& [words, reason] : {
-           std::pair("--gpu 2*local:1xcpu", "[E_NOT_IN_BUILD]: RL with several trainer islands"),
-           {"--gpu local:1xcpu --external-learners 1", "several trainer islands"},
-           {"--budget 50", "[E_NOT_IN_BUILD]: choosing a fleet for RL"},
+           std::pair("--budget 50", "[E_NOT_IN_BUILD]: choosing a fleet for RL"),
            {"--gpu local:1xcpu --rl-backend miles", "[E_NOT_IN_BUILD]: --rl-backend"},
            {"--gpu local:1xcpu --rl-sync-mode async", "[E_NOT_IN_BUILD]: --rl-sync-mode"},
            {"--gpu local:1xcpu --rl-elastic", "[E_NOT_IN_BUILD]: --rl-elastic"},

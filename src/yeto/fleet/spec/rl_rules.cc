@@ -126,19 +126,9 @@ class RlRules {
   }
 
   void check_trainers() {
-    const FleetParse parse = parse_fleet(values_.text("gpu"));
     if (!values_.has("gpu")) {
       refuse("gpu", "choosing a fleet for RL is not in this build", "--gpu is missing",
              "name the trainer's machine, such as --gpu aws:8xh100", ErrorCode::kNotInBuild);
-    } else if (parse.errors.empty() && parse.fleet.slots.size() > 1) {
-      refuse("gpu", "RL with several trainer islands is not in this build",
-             strf("--gpu names {} islands", parse.fleet.slots.size()),
-             "keep one island in --gpu, and move the others to --rl-rollout-fleet",
-             ErrorCode::kNotInBuild);
-    }
-    if (values_.integer("external-learners") > 0) {
-      refuse("external-learners", "RL with several trainer islands is not in this build",
-             "--external-learners lets more trainers join", "remove it", ErrorCode::kNotInBuild);
     }
   }
 
