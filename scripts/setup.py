@@ -4,7 +4,7 @@
     scripts/setup [run|test|lint] [--quiet]
 
 run   system packages, .venv with the training packages, `yeto` built and installed into it
-test  run, and the packages of the tests and linters, clang, vLLM and SGLang among them
+test  run, and the packages of the tests and linters, clang, the RL frameworks among them
 lint  only the Python packages of the linters
 
 Each step leaves a stamp: a digest of what it was made from. A step whose stamp still fits is not
@@ -278,8 +278,8 @@ def launcher_packages(say: Reporter) -> None:
 
 
 def engine_packages() -> None:
-    """vLLM and SGLang for the tests. They are kept in the user's cache, for all clones."""
-    run([str(PYTHON), "tests/shared/engine_envs.py"], "installing vLLM and SGLang")
+    """vLLM, SGLang, Miles and verl for the tests, kept in the user's cache, for all clones."""
+    run([str(PYTHON), "tests/shared/engine_envs.py"], "installing the RL engines and frameworks")
 
 
 # --- yeto itself --------------------------------------------------------------------------------

@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""vLLM and SGLang for tests on CPU. Run as a script, this installs both.
+"""vLLM, SGLang, Miles and verl for tests on CPU. Run as a script, this installs them all.
 
-Each engine is a folder of the packages in tests/engines/NAME*.txt, placed before the packages of
-the running Python, whose PyTorch it shares. The folders are in the user's cache under the digest of
-those lists, so all clones share them.
+Each is a folder of the packages in tests/engines/NAME*.txt, placed before the packages of the
+running Python, whose PyTorch it shares. The folders are in the user's cache under the digest of
+those lists, so all clones share them. Stand-ins for what needs a GPU are in
+tests/engines/NAME_shims. To test another installation, set YETO_TEST_NAME_PATH (such as
+YETO_TEST_MILES_PATH) to folders that are searched first.
 """
 
 import fcntl
@@ -13,9 +15,11 @@ import shlex
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ENGINES = ("vllm", "sglang")
+FRAMEWORKS = ("miles", "verl")
 LISTS = Path(__file__).resolve().parent.parent / "engines"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "test-engines"
 # Put this before a command to give it a network with nothing but loopback.
@@ -48,9 +52,11 @@ def install(name):
 
 
 def engine_python(name):
-    """A value for --rollout-python. Call it outside `LOOPBACK_ONLY`: it may have to install."""
+    """A value for --rollout-python or --rl-trainer-python. Call it outside `LOOPBACK_ONLY`: it may
+    have to install."""
     folder = install(name)
-    paths = f"{folder}:{LISTS / 'aids'}" if name == "sglang" else str(folder)
+    other = os.environ.get(f"YETO_TEST_{name.upper()}_PATH")
+    paths = ":".join(map(str, filter(None, [*LISTS.glob(f"{name}_shims"), other, folder])))
     script = (
         "#!/bin/sh\n"
         f'export PYTHONPATH={shlex.quote(paths)}"${{PYTHONPATH:+:$PYTHONPATH}}"\n'
@@ -66,5 +72,5 @@ def engine_python(name):
 
 
 if __name__ == "__main__":
-    for engine in ENGINES:
-        print(engine_python(engine))
+    with ThreadPoolExecutor(4) as pool:  # One downloads while another unpacks.
+        print(*pool.map(engine_python, ENGINES + FRAMEWORKS), sep="\n")

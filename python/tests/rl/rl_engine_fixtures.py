@@ -237,7 +237,7 @@ def main(name, python, folder):
     engines.LIMITS = replace(engines.LIMITS, restarts=1)
     with pytest.MonkeyPatch.context() as patch:
         if name == "sglang":
-            # With tests/engines/aids it serves adapters as on GPUs. The last one is merged.
+            # With its shims it serves adapters as on GPUs. The last one is merged.
             patch.setattr(Sglang, "supports_lora", classmethod(lambda _cls, _settings: True))
             flags += ["--rollout-engine-arg=--lora-backend=torch_native", "--rollout-top-p=0.6"]
         asyncio.run(check_everything(Path(folder), *flags, before_kill=patch.undo))

@@ -9,7 +9,6 @@ import os
 import signal
 import subprocess
 import sys
-import zipfile
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,9 +19,9 @@ from rl_engine_fixtures import engine_options
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.rl import engines
-from yeto.rl.engines import check_engine, engine_name, environment, open_engines
-from yeto.rl.engines.process import start_child
+from yeto.rl.engines import check_engine, engine_name, open_engines
 from yeto.rl.ports import Policy, Probe, Sampling
+from yeto.rl.process import start_child
 
 PROMPT = [0, 1, 2]
 TEN = Sampling(10, ())
@@ -424,24 +423,4 @@ def test_the_plan_names_engine_environment_and_command(fake):
     assert "engine: sglang, in an environment that Yeto installs" in on_gpu
     assert "--enable-lora" in on_gpu and "--enable-memory-saver" in on_gpu
     assert "merged" not in on_gpu and "merged" in plan(fake, *GPU, "--dora")
-    assert "not on this machine" in plan(fake, "--rollout-python", str(fake.folder / "absent"))
-
-
-@pytest.mark.slow(reason="creates two virtual environments")
-@in_event_loop
-async def test_an_environment_is_created_once_from_its_lock(fake, monkeypatch):
-    with zipfile.ZipFile(fake.folder / "made_up-1-py3-none-any.whl", "w") as wheel:
-        wheel.writestr("made_up.py", "")
-        wheel.writestr("made_up-1.dist-info/METADATA", "Name: made_up\nVersion: 1\n")
-        wheel.writestr("made_up-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
-        wheel.writestr("made_up-1.dist-info/RECORD", "")
-    monkeypatch.setattr(environment, "LOCKS", fake.folder)
-    monkeypatch.setenv("YETO_HOME", str(fake.folder / "home"))
-    options, lock = engine_options(fake.base, *GPU), fake.folder / "sglang.txt"
-    lock.write_text(f"--no-index\n--find-links {fake.folder}\nmade_up==2\n")
-    with pytest.raises(YetoError, match="(?s)cannot install sglang: pip exited.*made_up==2"):
-        await environment.find_python(options)
-    lock.write_text(f"--no-index\n--find-links {fake.folder}\nmade_up==1\n")
-    first, second = await asyncio.gather(*(environment.find_python(options) for _ in range(2)))
-    assert first == second and subprocess.run([first, "-c", "import made_up"]).returncode == 0
-    assert Path(f"{Path(first).parent.parent}.log").read_text().count("Successfully") == 1
+    assert "on every island" in plan(fake, "--rollout-python=/absent", "--rollout-remote")

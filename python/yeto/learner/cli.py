@@ -28,6 +28,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _run(argv: Sequence[str] | None) -> int:
     options = parse(argv)
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
+    arguments = sys.argv[1:] if argv is None else argv
     with _importing():  # after parsing, so that --help and usage errors need no NumPy
         from yeto.learner.backend import load_backend
         from yeto.learner.island import run_island
@@ -36,13 +37,15 @@ def _run(argv: Sequence[str] | None) -> int:
             print(run_check(options))
             return 0
         # RL is imported by name, because it depends on the learner and not the reverse.
+        if options.is_rl:
+            import_module("yeto.rl.startup").enter_environment(options, arguments)
         rl = import_module("yeto.rl.island") if options.is_rl else None
         (rl or load_backend(options)).import_libraries(options)
     if options.check:
         print(run_check(options))
         return 0
     add_times()
-    return (rl.run_island if rl else run_island)(options, sys.argv[1:] if argv is None else argv)
+    return (rl.run_island if rl else run_island)(options, arguments)
 
 
 def exit_code_of(run: Callable[[], int]) -> int:

@@ -142,7 +142,6 @@ def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
     samples = options.n_samples_per_prompt
     batch = options.rollout_batch_size * samples
     length = options.rollout_max_prompt_len + options.rollout_max_response_len
-    python = options.rollout_python
     rules = [
         (
             options.overlong not in ("error", "drop"),
@@ -166,11 +165,6 @@ def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
             f"--seq-len {options.seq_len} is less than the {length} tokens of the longest prompt "
             "and response",
             "remove --seq-len, or lower --rollout-max-prompt-len or --rollout-max-response-len",
-        ),
-        (
-            python and not options.rollout_remote and not shutil.which(os.path.expanduser(python)),
-            f"--rollout-python {python} is not an executable file",
-            "give the path of the interpreter that has the engine, such as VENV/bin/python",
         ),
         (
             bool(options.rl_rollout_gpus and options.rl_rollout_fleet),

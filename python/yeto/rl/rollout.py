@@ -13,6 +13,7 @@ from yeto.learner.log import log
 from yeto.learner.log_times import add_times
 from yeto.learner.options import parse
 from yeto.learner.signals import PREEMPTED, SIGNALS
+from yeto.rl.engines.settings import engine_environment
 from yeto.rl.prompts import Prompts
 from yeto.rl.stores import trainer_store
 from yeto.rl.worker import RolloutWorker
@@ -22,6 +23,8 @@ def main() -> int:
     options = parse()
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     add_times()
+    if not options.rollout_url:  # Before the first heartbeat, so that an installation is no stall.
+        engine_environment(options).prepare()
     base = open_model(options, fetch_weights=True)
     trainer = (options.seat or 0) % options.seats
     folder = Path(options.run_dir or options.out_dir)

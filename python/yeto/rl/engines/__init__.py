@@ -5,7 +5,6 @@ import asyncio
 import contextlib
 import resource
 import shlex
-import shutil
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -13,12 +12,17 @@ from urllib.parse import urlsplit
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
-from yeto.rl.engines.environment import existing_python
 from yeto.rl.engines.hf import Hf
 from yeto.rl.engines.launcher import Launcher, arguments_of
 from yeto.rl.engines.pool import Limits, Pool
 from yeto.rl.engines.server import KEY_VARIABLE, Server
-from yeto.rl.engines.settings import ModelFacts, Settings, device_of, engine_name
+from yeto.rl.engines.settings import (
+    ModelFacts,
+    Settings,
+    device_of,
+    engine_environment,
+    engine_name,
+)
 from yeto.rl.engines.sglang import Sglang
 from yeto.rl.engines.vllm import Vllm
 
@@ -69,13 +73,10 @@ def check_engine(options: Options, base: BaseFolder) -> list[str]:
             hint="use --rollout-engine hf",
         )
     if options.rollout_url:
-        python, place = "python", f"already running at {', '.join(options.rollout_url)}"
-    elif found := existing_python(options):
-        python, place = found, f"in the environment of {found}"
-        if not shutil.which(found):  # The islands may be other machines.
-            place += ", which is not on this machine and must be on every island"
+        place = f"already running at {', '.join(options.rollout_url)}"
     else:
-        python, place = "python", "in an environment that Yeto installs on first use"
+        place = engine_environment(options).describe(options.rollout_remote)
+    python = options.rollout_python or "python"
     command = shlex.join([python, *arguments_of(kind, settings, base.path, "PORT")])
     lines = [f"engine: {name}, {place}", f"engine command: {command}"]
     if settings.gets_adapters and not kind.serves_adapters(settings):

@@ -10,9 +10,10 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from yeto.rl.engines.process import Child, start_child
 from yeto.rl.engines.server import KEY_VARIABLE, Server
 from yeto.rl.engines.settings import Settings
+from yeto.rl.environments.interpreter import base_variables
+from yeto.rl.process import Child, start_child
 
 # With the trainer's variables, a server would join its process group or could not sleep.
 _TRAINER_VARIABLES = re.compile(
@@ -89,7 +90,9 @@ class Launcher:
             yield Address(f"http://127.0.0.1:{port}", key, child)
 
     def _variables(self, python: str, key: str) -> dict[str, str]:
-        variables = {k: v for k, v in os.environ.items() if not _TRAINER_VARIABLES.fullmatch(k)}
+        variables = {
+            k: v for k, v in base_variables().items() if not _TRAINER_VARIABLES.fullmatch(k)
+        }
         variables = {k: v for k, v in variables.items() if not _SECRETS.fullmatch(k)}
         variables.pop("PYTHONDONTWRITEBYTECODE", None)  # It would double the time of each start.
         plugins = str(Path(__file__).parent / "plugins")

@@ -21,10 +21,9 @@ import aiohttp
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
-from yeto.rl.engines.environment import find_python
 from yeto.rl.engines.launcher import Address, Launcher, hint_for, was_bad_luck
 from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
-from yeto.rl.engines.settings import ModelFacts, Settings, engine_name
+from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment, engine_name
 from yeto.rl.engines.weights import Weights, merge_adapter
 from yeto.rl.ports import Generation, Policy, Sampling
 from yeto.rl.samples import VersionSpan
@@ -222,7 +221,7 @@ class Pool:
             async with aiohttp.ClientSession(
                 connector=connector, timeout=unlimited, read_bufsize=1 << 24
             ) as session:
-                python = "" if options.rollout_url else await find_python(options)
+                python = "" if options.rollout_url else engine_environment(options).python()
                 await _first_of(*(self._keep(slot, session, python) for slot in self._slots))
         except YetoError as error:
             self._error = error

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from yeto.learner.base import read_json
 from yeto.learner.options import Options
+from yeto.rl.environments import Environment
 
 _DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
 _EXPERTS = ("num_experts", "num_local_experts", "n_routed_experts", "moe_num_experts")
@@ -35,6 +36,10 @@ def engine_name(options: Options) -> str:
     if options.rollout_engine != "auto":
         return str(options.rollout_engine)
     return "hf" if device_of(options) == "cpu" else "sglang"
+
+
+def engine_environment(options: Options) -> Environment:
+    return Environment(engine_name(options), options.rollout_python, device_of(options) == "cpu")
 
 
 @dataclass(frozen=True)

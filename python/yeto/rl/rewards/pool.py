@@ -10,11 +10,11 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
 from yeto.rl import user_code
+from yeto.rl.environments.interpreter import base_python, base_variables
 from yeto.rl.rewards.conventions import Function, Sample, Score
 from yeto.rl.samples import plain_value
 
@@ -44,7 +44,7 @@ class _Worker:
         names = [*_INHERITED, *(options.reward_env or ())]
         environment = {"OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1", "PYTHONHASHSEED": "0"}
         environment |= {name: os.environ[name] for name in names if name in os.environ}
-        if paths := os.environ.get("PYTHONPATH"):
+        if paths := base_variables().get("PYTHONPATH"):
             absolute = map(os.path.abspath, paths.split(os.pathsep))
             environment["PYTHONPATH"] = os.pathsep.join(absolute)
         if os.environ.get(user_code.VARIABLE):
@@ -52,7 +52,7 @@ class _Worker:
         descriptors = [theirs.fileno(), lifeline]
         try:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "yeto.rl.rewards.worker", *map(str, descriptors)],
+                [base_python(), "-P", "-m", "yeto.rl.rewards.worker", *map(str, descriptors)],
                 stdin=subprocess.DEVNULL,
                 stdout=2,  # The parent's stdout may be JSON.
                 cwd=user_code.code_folder(),

@@ -13,6 +13,7 @@ from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines.settings import device_of
+from yeto.rl.environments import Environment
 
 # Options that a backend limits, with the values that it supports.
 Limits = Mapping[str, Sequence[Any]]
@@ -61,6 +62,9 @@ class Backend:
     name: str  # "native", "miles" or "verl".
     island_backend: str  # "torch" for native, otherwise "fsdp" or "megatron".
     reason: str = ""  # Why `auto` did not choose Miles on GPUs.
+
+    def environment(self, options: Options) -> Environment:
+        return Environment(self.name, options.rl_trainer_python, device_of(options) == "cpu")
 
     def describe(self, options: Options, base: BaseFolder) -> list[str]:
         """Lines for the plan."""
