@@ -91,9 +91,6 @@ Result<std::string> read_value(Verb verb, const FlagSpec& spec, std::string_view
   if (spec.name == "epochs" && text.ends_with(".0")) {  // Transformers counts epochs as a float.
     text.remove_suffix(2);
   }
-  if (spec.name == "rl-backend" && (text == "miles" || text == "verl")) {
-    return fail(ErrorCode::kNotInBuild, "is not in this build", "", "use --rl-backend native");
-  }
   const FlagSpec& syntax = syntax_of(spec, typed);
   Result<std::string> checked =
       verb == kLearner ? check_learner_value(syntax, text) : check_value(syntax, text);

@@ -105,7 +105,6 @@ TEST_F(RlLaunchTest, LocalIslandsTakeTheGpusOfThisMachineInTheirOrder) {
 TEST_F(RlLaunchTest, WhatCannotWorkIsRefusedBeforeTheLearnerIsAsked) {
   for (const auto& [words, reason] : {
            std::pair("--budget 50", "[E_NOT_IN_BUILD]: choosing a fleet for RL"),
-           {"--gpu local:1xcpu --rl-backend miles", "[E_NOT_IN_BUILD]: --rl-backend"},
            {"--gpu local:1xcpu --rl-sync-mode async", "[E_NOT_IN_BUILD]: --rl-sync-mode"},
            {"--gpu local:1xcpu --rl-elastic", "[E_NOT_IN_BUILD]: --rl-elastic"},
            {"--gpu local:1xcpu --max-steps 5", "use --total-steps"},
