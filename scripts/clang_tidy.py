@@ -83,7 +83,9 @@ def findings(program: str, unit: Path, names: list[str], command: list[str]) -> 
 
 
 def find_program() -> str | None:
-    return next(filter(shutil.which, ("clang-tidy-19", "clang-tidy-20", "clang-tidy")), None)
+    """From version 21 on, it skips the system's headers, and so takes less than half the time."""
+    names = [f"clang-tidy{version}" for version in ("-22", "-21", "-20", "-19", "")]
+    return next(filter(shutil.which, names), None)
 
 
 def main() -> int:

@@ -66,7 +66,8 @@ APT_TEST = [
     ("curl", "notices of spot machines", "curl"),
     ("clang-19|clang-20|clang", "compiler of the C++ tests", None),
     ("libclang-rt-19-dev|libclang-rt-20-dev|libclang-rt-dev", "its sanitizers", None),
-    ("clang-tidy-19|clang-tidy-20|clang-tidy", "static analysis", None),
+    ("lld-19|lld-20|lld", "its linker", None),
+    ("clang-tidy-22|clang-tidy-21|clang-tidy-19|clang-tidy", "static analysis", None),
 ]
 PIP_BUILD = ["pip>=24", "scikit-build-core>=1.0", "nanobind>=2.15"]
 # What the wheel is made from; tests and READMEs of rooms are not part of it.
