@@ -3,7 +3,7 @@
 
     scripts/test [--stages lint,cpp,…] [--check-all]
 
-Stages of `make test`: wheel, release, python, lint, tidy, cpp-build, cpp.
+Stages of `make test`: wheel, release, python, lint, cpp-build, cpp, tidy.
 Stages of `make check-all`: wheel, python-slow, release-all, sim-asan, tsan, fuzz, includes.
 Stage of `make fuzz`: fuzz-inputs.
 A stage that fails does not stop the later ones, except those that need what it builds. A stage that
@@ -306,9 +306,9 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
         Stage("release", stage_release),
         Stage("python", lambda: pytest("python", "not slow"), ("wheel",)),
         Stage("lint", lambda: linter("lint", "lint.py"), background=True),
-        Stage("tidy", lambda: linter("tidy", "clang_tidy.py"), background=True),
         Stage("cpp-build", lambda: build("dev", ["all"]), background=True),
         Stage("cpp", lambda: ctest("dev", [], ["all"], "-LE", "/sim$"), ("cpp-build",)),
+        Stage("tidy", lambda: linter("tidy", "clang_tidy.py"), background=True),
     ]
     deep = [
         wheel,
