@@ -29,8 +29,18 @@ from yeto.learner.trainer import StepResult, Trainer, TrainerBase, TrainerState
 T = TypeVar("T", bound=TaskBase)
 
 
-class TorchTrainerBase(TrainerBase, Generic[T]):
-    """Ranks, devices, optimizer and state around a task, for supervised training and RL."""
+def configure_torch(options: Options) -> None:
+    """Applies --threads and --deterministic to this process."""
+    if options.threads is not None:
+        torch.set_num_threads(max(1, options.threads // options.ranks))
+    if options.deterministic:
+        from transformers.trainer_utils import enable_full_determinism
+
+        enable_full_determinism(options.seed)
+
+
+class TorchRanks(TrainerBase):
+    """A trainer whose ranks are torch.distributed processes with one device each."""
 
     @classmethod
     def start_ranks(cls, options: Options, arguments: Sequence[str]) -> Ranks:
@@ -51,6 +61,10 @@ class TorchTrainerBase(TrainerBase, Generic[T]):
     def use_device(cls, index: int) -> None:
         distributed.choose_card(index)
 
+
+class TorchTrainerBase(TorchRanks, Generic[T]):
+    """Optimizer and state around a task, for supervised training and RL."""
+
     def _load(
         self,
         options: Options,
@@ -58,12 +72,7 @@ class TorchTrainerBase(TrainerBase, Generic[T]):
         fetch: Callable[[Options], BaseFolder],
         task: Callable[[Options, BaseFolder, Ranks], T],
     ) -> None:
-        if options.threads is not None:
-            torch.set_num_threads(max(1, options.threads // options.ranks))
-        if options.deterministic:
-            from transformers.trainer_utils import enable_full_determinism
-
-            enable_full_determinism(options.seed)
+        configure_torch(options)
         self.open(fetch(options))
         self._options = options
         self._ranks = ranks

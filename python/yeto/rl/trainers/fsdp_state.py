@@ -32,10 +32,15 @@ class FsdpState:
         for name, parameter in self._parameters.items():
             yield name, _whole(_part(parameter, part))
 
-    def write(self, part: str, tensors: Iterable[tuple[str, torch.Tensor]]) -> None:
-        for module in self._model.modules():  # A pass without gradients leaves gathered copies.
+    def reshard(self) -> None:
+        """Drops the gathered copies that a pass without gradients leaves. They would not follow an
+        update, and they hide the parameters from `model.parameters()`."""
+        for module in self._model.modules():
             if hasattr(module, "reshard"):
                 module.reshard()
+
+    def write(self, part: str, tensors: Iterable[tuple[str, torch.Tensor]]) -> None:
+        self.reshard()
         for name, value in tensors:
             _assign(_part(self._parameters[name], part), value)
 
@@ -80,8 +85,9 @@ def _part(parameter: torch.nn.Parameter, part: str) -> torch.Tensor:
 
 
 def _whole(tensor: Any) -> torch.Tensor:
-    whole: torch.Tensor = tensor.full_tensor() if isinstance(tensor, DTensor) else tensor
-    return whole
+    if isinstance(tensor, DTensor):  # Its shard may be offloaded.
+        return tensor.to(tensor.device_mesh.device_type).full_tensor()
+    return tensor
 
 
 def _assign(target: torch.Tensor, value: torch.Tensor) -> None:

@@ -100,7 +100,7 @@ class PolicyTask(CausalModel):
         ids = torch.arange(_CHECK_TOKENS)
         probe = Batch(ids[None], ids, ids + 1, _CHECK_TOKENS, ())
         self._choose_kernels(self.loss.logprobs, probe)
-        _disable_dropout(self.model.model)
+        disable_dropout(self.model.model)
         if spec.kl_coef and options.tuning == "full":
             copy = load_adapted(options, base, ranks)
             copy.model.eval()
@@ -131,7 +131,7 @@ class PolicyTask(CausalModel):
                 yield self.loss
 
 
-def _disable_dropout(model: Any) -> None:
+def disable_dropout(model: Any) -> None:
     """Evaluation mode also stops router noise, but Transformers checkpoints activations only in
     training mode. So the modules that do that stay in it, with their own dropout rates at 0."""
     model.eval()

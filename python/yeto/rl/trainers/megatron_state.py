@@ -1,0 +1,237 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whole tensors in and out of a Megatron-Core model and its distributed optimizer.
+
+Everything has its Hugging Face name and layout, so a cut fits any parallel sizes. The converters of
+the frameworks are not used, because they see only bf16 weights, and no gradients or moments.
+"""
+
+import math
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from megatron.core import parallel_state
+from megatron.core.utils import unwrap_model
+from torch import distributed
+
+from yeto.backends.torch.model import TrainableModel
+from yeto.errors import YetoError
+
+# Megatron's modules, and the Hugging Face modules that each one joins. A norm is a module of its
+# own, or Transformer Engine has fused it into the next layer. Adapters are Megatron-Bridge's.
+_MODULES = {
+    "embedding.word_embeddings": ["model.embed_tokens"],
+    "decoder.final_layernorm": ["model.norm"],
+    "output_layer": ["lm_head"],
+    "input_layernorm": ["input_layernorm"],
+    "self_attention.linear_qkv.layer_norm": ["input_layernorm"],
+    "self_attention.linear_qkv": ["self_attn.q_proj", "self_attn.k_proj", "self_attn.v_proj"],
+    **{f"self_attention.linear_qkv.adapter_{x}": [f"self_attn.{x}_proj"] for x in "qkv"},
+    **{f"self_attention.{x}_layernorm": [f"self_attn.{x}_norm"] for x in "qk"},
+    "self_attention.linear_proj": ["self_attn.o_proj"],
+    "pre_mlp_layernorm": ["post_attention_layernorm"],
+    "mlp.linear_fc1.layer_norm": ["post_attention_layernorm"],
+    "mlp.linear_fc1": ["mlp.gate_proj", "mlp.up_proj"],
+    **{f"mlp.linear_fc1.adapter_{x}": [f"mlp.{x}_proj"] for x in ("gate", "up")},
+    "mlp.linear_fc2": ["mlp.down_proj"],
+    "mlp.router": ["mlp.gate"],
+    "mlp.experts.linear_fc1": ["mlp.experts.{}.gate_proj", "mlp.experts.{}.up_proj"],
+    "mlp.experts.linear_fc2": ["mlp.experts.{}.down_proj"],
+}
+_NAME = re.compile(
+    r"(?:decoder\.layers\.(?P<layer>\d+)\.)?(?P<module>.+?)(?:\.linear_(?P<side>in|out))?"
+    r"[._](?P<kind>weight|bias)(?P<expert>\d*)"
+)
+_MOMENTS = ("exp_avg", "exp_avg_sq")
+
+
+@dataclass(frozen=True)
+class _Piece:
+    """Where a parameter of this rank holds a part of a Hugging Face tensor."""
+
+    parameter: Any
+    groups: int  # The parameter has so many equal blocks of rows,
+    rows: slice  # and the part is these rows of each.
+    part: tuple[slice, ...]  # In the whole tensor.
+    # Data parallelism gives this rank's optimizer only a range of the flat parameter, or none.
+    owned: slice
+    master: torch.Tensor | None
+    adam: Any
+
+    def within(self, local: torch.Tensor) -> torch.Tensor:
+        return local.view(self.groups, -1, *local.shape[1:])[:, self.rows]
+
+    def spread(self, shard: torch.Tensor) -> torch.Tensor:
+        """The owned values in the parameter's shape. All others are minus infinity."""
+        local = shard.new_full(self.parameter.shape, -math.inf)
+        local.view(-1)[self.owned] = shard.detach()
+        return local
+
+    def put(self, local: torch.Tensor, whole: torch.Tensor) -> torch.Tensor:
+        target = self.within(local)
+        target.copy_(whole[self.part].reshape(target.shape))
+        return local
+
+    def assign(self, shard: torch.Tensor, whole: torch.Tensor) -> None:
+        shard.detach().copy_(self.put(self.spread(shard), whole).view(-1)[self.owned])
+
+    def shard(self, part: str) -> torch.Tensor:
+        if part == "gradients":
+            return self.parameter.main_grad.view(-1)[self.owned]
+        return self.master if part == "weights" else self.adam.state[self.master][part]
+
+
+class MegatronState:
+    """Has the methods of `FsdpState`. All ranks call every method together, between passes."""
+
+    def __init__(
+        self, chunks: Sequence[Any], optimizer: Any, host: TrainableModel, weight_decay: float
+    ) -> None:
+        """`chunks` are this rank's parts of the model, in Megatron's DistributedDataParallel.
+        Raises YetoError if their trained tensors are not those of `host`."""
+        self._chunks, self._optimizer, self._weight_decay = chunks, optimizer, weight_decay
+        self._shapes = {name: t.shape for name, t in zip(host.names, host.tensors, strict=True)}
+        self._device = next(chunks[0].parameters()).device
+        every = getattr(optimizer, "chained_optimizers", [optimizer])
+        self._parts = [one for one in every if not one.is_stub_optimizer]
+        self._pieces: dict[str, list[_Piece]] = defaultdict(list)
+        for model in map(unwrap_model, chunks):
+            for name, parameter in model.named_parameters():
+                if parameter.requires_grad:
+                    self._add(model, name, parameter)
+        held: list[Any] = [None] * distributed.get_world_size()
+        distributed.all_gather_object(held, list(self._pieces))
+        if missing := self._shapes.keys() - {name for names in held for name in names}:
+            raise _mismatch(f"does not train {min(missing)}")
+
+    def read(self, part: str) -> Iterator[tuple[str, torch.Tensor]]:
+        """Yields nothing but on rank 0. Weights are the optimizer's float32 ones."""
+        for name, shape in self._shapes.items():
+            whole = torch.full(shape, -math.inf, device=self._device)
+            for piece in self._owned(name):
+                found = piece.within(piece.spread(piece.shard(part)))
+                whole[piece.part] = found.reshape(whole[piece.part].shape)
+            # Ranks that hold the same value agree on it, so the maximum joins all parts exactly.
+            distributed.reduce(whole, 0, distributed.ReduceOp.MAX)
+            if distributed.get_rank() == 0:
+                yield name, whole
+
+    def write(self, part: str, tensors: Iterable[tuple[str, torch.Tensor]]) -> None:
+        for name, whole in tensors:
+            for piece in self._pieces[name] if part == "weights" else ():
+                piece.put(piece.parameter.data, whole)
+            for piece in self._owned(name):
+                piece.assign(piece.shard(part), whole)
+
+    def scale_gradients(self, factor: float) -> None:
+        for chunk in self._chunks:
+            chunk.scale_gradients(factor)
+
+    def grad_norm(self) -> float:
+        """Megatron applies a step in bf16 even if this is not finite."""
+        self._optimizer.prepare_grads()
+        return float(self._optimizer.get_grad_norm())
+
+    def begin_step(self, lr: float) -> None:
+        """Sets the rate, and applies AdamW's weight decay: Megatron would decay embeddings too."""
+        for group in (group for one in self._parts for group in one.optimizer.param_groups):
+            group.update(lr=lr, weight_decay=0.0)
+        decayed = {
+            id(piece.master): piece.shard("weights")
+            for name, shape in self._shapes.items()
+            if self._weight_decay and len(shape) > 1 and "embed_tokens" not in name
+            for piece in self._owned(name)
+        }
+        for master in decayed.values():
+            master.detach().mul_(1 - lr * self._weight_decay)
+
+    def optimizer_state(self, keep: bool) -> dict[str, torch.Tensor]:
+        """In host memory. Only rank 0 gets it, if it has `keep`."""
+        # PyTorch's Adam counts steps for each parameter, and Transformer Engine's for each group.
+        adams = [one.optimizer for one in self._parts]
+        counts = [one for adam in adams for one in (*adam.state.values(), *adam.param_groups)]
+        step = torch.tensor(max((float(one.get("step", 0)) for one in counts), default=0.0))
+        distributed.all_reduce(step := step.to(self._device), distributed.ReduceOp.MAX)
+        found: dict[str, torch.Tensor] = {}
+        for kind in _MOMENTS if step else ():
+            for name, whole in self.read(kind):
+                found |= {f"{name}/{kind}": whole.cpu(), f"{name}/step": step.to("cpu", copy=True)}
+        return found if keep else {}
+
+    def load_optimizer_state(self, state: Mapping[str, torch.Tensor]) -> None:
+        for name in self._shapes:
+            for piece in self._owned(name):
+                own, step = piece.adam.state[piece.master], state[f"{name}/step"]
+                for kind in _MOMENTS:
+                    shard = own.setdefault(kind, torch.zeros_like(piece.master))
+                    piece.assign(shard, state[f"{name}/{kind}"])
+                if isinstance(piece.adam, torch.optim.Adam | torch.optim.AdamW):
+                    own["step"] = step.clone()
+                else:
+                    for group in piece.adam.param_groups:
+                        group["step"] = int(step)
+
+    def _owned(self, name: str) -> list[_Piece]:
+        return [piece for piece in self._pieces[name] if piece.master is not None]
+
+    def _add(self, model: Any, own_name: str, parameter: Any) -> None:
+        names = _hub_names(model, own_name)
+        if names == ["lm_head.weight"] and model.share_embeddings_and_output_weights:
+            names = ["model.embed_tokens.weight"]  # The last stage's copy.
+        if not names or not self._shapes.keys() >= set(names):
+            raise _mismatch(f"trains the unexpected tensor {own_name}")
+        rank_of: Callable[[], int] = parallel_state.get_tensor_model_parallel_rank
+        if ".experts." in own_name:
+            rank_of = parallel_state.get_expert_tensor_parallel_rank
+        shapes = [self._shapes[name] for name in names]
+        joined = (sum(shape[0] for shape in shapes), *shapes[0][1:])
+        splits = [whole // own for whole, own in zip(joined, parameter.shape, strict=True)]
+        if tuple(n * own for n, own in zip(splits, parameter.shape, strict=True)) != joined:
+            raise _mismatch(f"has {own_name} with the unexpected shape {list(parameter.shape)}")
+        # Each key-value group has its query heads, then its key head, then its value head.
+        groups = model.config.num_query_groups // splits[0] if len(names) == 3 else 1
+        begin = 0
+        for name, shape in zip(names, shapes, strict=True):
+            part = tuple(
+                slice(size // n * (rank_of() % n), size // n * (rank_of() % n + 1))
+                for size, n in zip(shape, splits, strict=True)
+            )
+            rows = slice(begin, begin := begin + shape[0] // splits[0] // groups)
+            self._pieces[name].append(_Piece(parameter, groups, rows, part, *self._find(parameter)))
+
+    def _find(self, parameter: Any) -> tuple[slice, torch.Tensor | None, Any]:
+        """The last three fields of a `_Piece`."""
+        for one in self._parts:
+            if parameter in one.model_param_group_index_map:
+                owned = one._get_model_param_range_map(parameter)["param"]
+                # For a float32 parameter, the optimizer has a view and sets no `main_param`.
+                views = zip(sum(one.model_fp32_groups, []), sum(one.shard_fp32_groups, []))  # noqa: B905
+                view = next((shard for whole, shard in views if whole is parameter), None)
+                master = parameter.main_param if view is None else view
+                return slice(owned.start, owned.end), master, one.optimizer
+        return slice(0), None, None
+
+
+def _hub_names(model: Any, name: str) -> list[str]:
+    """The Hugging Face tensors that a parameter joins; none if it is unknown."""
+    name = re.sub(r"local_experts\.(\d+)\.(.*)", r"\2\1", name).replace(".adapter.", ".")
+    match = _NAME.fullmatch(name)
+    if match is None:
+        return []
+    prefix, suffix, expert = "", match["kind"], None
+    if match["layer"]:
+        layer = model.decoder.layers[int(match["layer"])]
+        prefix = f"model.layers.{layer.layer_number - 1}."
+        if match["expert"]:
+            expert = layer.mlp.local_expert_indices[int(match["expert"])]
+    if match["side"]:
+        prefix = f"base_model.model.{prefix}"
+        suffix = f"lora_{'A' if match['side'] == 'in' else 'B'}.weight"
+    return [f"{prefix}{one.format(expert)}.{suffix}" for one in _MODULES.get(match["module"], ())]
+
+
+def _mismatch(problem: str) -> YetoError:
+    return YetoError("E_MODEL", f"the Megatron model {problem}", hint="use --island-backend fsdp")
