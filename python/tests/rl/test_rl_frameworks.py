@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The real Miles and verl against the native backend and plain Transformers, on the same recorded
+samples. The checks are in rl_framework_cases.py, because they run in the framework's interpreter.
+"""
+
+import pytest
+from model_fixtures import make_family
+from rl_framework_process import FrameworkProcess
+
+FULL, LORA = ("--tuning", "full"), ("--tuning", "lora")
+MEGATRON = ("--island-backend", "megatron")
+TP, PP, EP = ("--tensor-parallel", 2), ("--pipeline-parallel", 2), ("--expert-parallel", 2)
+RECOMPUTE = ("--gradient-checkpointing", "on")
+MODELS = {
+    "tied": ("llama", {"tie_word_embeddings": True, "attention_dropout": 0.5}),
+    "llama": ("llama", {}),
+    "qwen2": ("qwen2", {}),
+    "moe": ("qwen3_moe", {"norm_topk_prob": True}),
+    "recurrent": ("mamba", {}),
+}
+
+
+def row(name, model, ranks, *flags, slow=True):
+    label = "-".join(str(word).lstrip("-") for word in (name, model, ranks, *flags))
+    marks = [pytest.mark.slow(reason="a variant of another test")] if slow else []
+    return pytest.param(name, model, ranks, flags, id=label, marks=marks)
+
+
+def rows(*every):
+    return pytest.mark.parametrize(("name", "model", "ranks", "flags"), every)
+
+
+@pytest.fixture(scope="module")
+def run(tmp_path_factory):
+    """`run(framework, case, model, ranks, flags, *arguments)`"""
+    processes, models = {}, {}
+
+    def call(name, case, model, ranks, flags, *arguments):
+        if model not in models:
+            family, changes = MODELS[model]
+            models[model] = make_family(tmp_path_factory.mktemp(model), family, **changes)
+        arguments, key = (models[model], *arguments), (name,)
+        if name == "verl" and "megatron" in flags and case != "verl_parses":
+            key = (name, "megatron")
+            if case != "bf16_keeps_small_updates":
+                case, arguments = "verl_in_float32", (case, *arguments)
+        if key not in processes:
+            processes[key] = FrameworkProcess(*key)
+        processes[key](case, ranks, *arguments, flags=flags)
+
+    yield call
+    for process in processes.values():
+        process.close()
+
+
+@rows(
+    row("verl", "tied", 1, *LORA, *RECOMPUTE, slow=False),
+    row("verl", "tied", 2, *FULL, "--micro-batch-size", 4, slow=False),
+    row("verl", "llama", 2, *LORA, "--lora-targets", "q_proj,lm_head", "--packing", "off"),
+    row("verl", "moe", 2, *FULL, "--deterministic", "--threads", 2),
+    row("verl", "tied", 1, *MEGATRON, *FULL),
+    row("verl", "tied", 2, *MEGATRON, *FULL, "--packing", "off", *RECOMPUTE),
+    row("verl", "llama", 2, *MEGATRON, *FULL, *TP),
+    row("verl", "tied", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
+    row("verl", "moe", 2, *MEGATRON, *FULL, *EP),
+    row("verl", "moe", 4, *MEGATRON, *FULL, *TP, *PP, *EP),
+)
+def test_update_equals_native_and_plain_and_resumes_exactly(
+    run, tmp_path, name, model, ranks, flags
+):
+    run(name, "same_update", model, ranks, flags, tmp_path)
+    run(name, "resume", model, ranks, flags, tmp_path, 0)
+
+
+@rows(
+    row("verl", "llama", 2, *FULL),
+    row("verl", "llama", 2, *MEGATRON, *FULL, *TP),
+)
+def test_a_cut_resumes_on_one_rank_with_fsdp(run, tmp_path, name, model, ranks, flags):
+    run(name, "same_update", model, ranks, flags, tmp_path)
+    run(name, "resume", model, 1, FULL, tmp_path, 1e-3)
+
+
+@rows(
+    row("verl", "tied", 2, *LORA, slow=False),
+    row("verl", "tied", 2, *MEGATRON, *FULL),
+    row("verl", "qwen2", 2, *MEGATRON, *FULL, *TP),
+)
+def test_gradients_can_be_replaced_and_a_step_that_is_not_finite_changes_nothing(
+    run, name, model, ranks, flags
+):
+    run(name, "unusual_steps", model, ranks, flags)
+
+
+@rows(
+    row("verl", "tied", 1, *FULL, slow=False),
+    row("verl", "tied", 2, *MEGATRON, *FULL, *TP),
+    row("verl", "tied", 2, *MEGATRON, *FULL),
+)
+def test_bf16_has_float32_master_weights(run, name, model, ranks, flags):
+    run(name, "bf16_keeps_small_updates", model, ranks, flags)
+
+
+@rows(row("verl", "recurrent", 1, *FULL))
+def test_a_recurrent_model_is_not_packed(run, name, model, ranks, flags):
+    run(name, "scores_match", model, ranks, flags)
+    run(name, "refuses", model, ranks, (*flags, "--packing", "on"), "packed")
+
+
+@pytest.mark.parametrize("tuning", [FULL, LORA], ids=["full", "lora"])
+@pytest.mark.parametrize(("model", "sizes"), [("llama", (*TP, *PP)), ("moe", (*TP, *PP, *EP))])
+def test_verl_parses_the_megatron_configuration(run, tuning, model, sizes):
+    flags = (*MEGATRON, "--dtype", "bf16", "--ranks", 4, *tuning, *sizes)
+    run("verl", "verl_parses", model, 1, flags)
+
+
+def test_an_option_that_verl_does_not_know_is_refused(run):
+    flags = ("--rl-backend-arg", "engine.no_such_key=1")
+    run("verl", "refuses", "tied", 1, flags, "verl refuses its configuration.*no_such_key")
