@@ -189,7 +189,7 @@ def unusual_steps(flags, base):
         assert not trainer.optimizer_step(1.0, LR).applied
         accumulate(1.0)
         gradients = copy_of(trainer, "gradients")
-        norm = torch.cat([one.flatten() for one in gradients.values()]).norm()
+        norm = torch.cat([one.flatten() for one in gradients.values()]).norm().item()
         last = max(gradients)
         trainer.write("gradients", (gradients | {last: gradients[last] + np.inf}).items())
         assert not trainer.optimizer_step(1.0, LR).applied

@@ -38,6 +38,7 @@ class PlatformCpu(PlatformCUDA):
         return "gloo"
 
 
+torch.Tensor.pin_memory = lambda self, *_: self  # FSDP pins the reference model.
 # The worker imports verl's data readers and HTTP server without using them. Leaving them out saves
 # installing pandas, datasets and FastAPI.
 for unused in ("utils.dataset.rl_dataset", "utils.dataset.rm_dataset", "workers.rollout.utils"):
