@@ -424,3 +424,41 @@ def test_the_plan_names_engine_environment_and_command(fake):
     assert "--enable-lora" in on_gpu and "--enable-memory-saver" in on_gpu
     assert "merged" not in on_gpu and "merged" in plan(fake, *GPU, "--dora")
     assert "on every island" in plan(fake, "--rollout-python=/absent", "--rollout-remote")
+
+
+ELASTIC = (*GPU, "--rl-elastic", "--rl-rollout-gpus", "2")
+
+
+@in_event_loop
+async def test_a_response_of_an_engine_that_must_go_continues_with_its_tokens(fake, monkeypatch):
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    async with fake.open(*ELASTIC, devices=range(4)) as engine:
+        await engine.activate(fake.policy(1))
+        await engine.until_serving()
+        pids = {call["CUDA_VISIBLE_DEVICES"]: call["pid"] for call in fake.calls("start")}
+        assert set(pids) == {"2", "3"} and engine.concurrency == 128
+        with monkeypatch.context() as patch:
+            patch.setattr(engine, "_choose", lambda prompt: engine._slots[1])
+            request = await fake.stall(engine)
+        await engine.resize(1)
+        assert is_gone(pids["2"]) and (engine.concurrency, engine.note) == (64, "")
+        assert (await request).ids == list(range(3, 13))
+        asked = [(call["pid"], len(call["ids"])) for call in fake.calls("generate")]
+        assert asked == [(pids["2"], 3), (pids["3"], 7)]
+        await engine.resize(3)
+        await engine.until_serving()
+        assert {call["CUDA_VISIBLE_DEVICES"] for call in fake.calls("start")[2:]} == {"1", "2"}
+        assert not is_gone(pids["3"])
+
+
+@in_event_loop
+async def test_an_added_engine_that_cannot_start_leaves_the_others_serving(fake):
+    async with fake.open(*ELASTIC, devices=range(4)) as engine:
+        await engine.activate(fake.policy(1))
+        await engine.until_serving()
+        fake.ask_for("fail-to-start")
+        await engine.resize(3)
+        with pytest.raises(YetoError, match="engine 2 exited with code 1"):
+            await engine.until_serving()
+        await engine.resize(2)
+        assert len((await engine.generate(PROMPT, TEN)).ids) == 10 and engine.note == ""

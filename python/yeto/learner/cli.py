@@ -29,6 +29,12 @@ def _run(argv: Sequence[str] | None) -> int:
     options = parse(argv)
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     arguments = sys.argv[1:] if argv is None else argv
+    if options.is_rl and options.rl_elastic and not options.check:
+        from yeto.learner.ranks import SUPERVISOR
+
+        if SUPERVISOR not in os.environ:
+            add_times()
+            return int(import_module("yeto.rl.elastic.supervisor").supervise(options, arguments))
     with _importing():  # after parsing, so that --help and usage errors need no NumPy
         from yeto.learner.backend import load_backend
         from yeto.learner.island import run_island

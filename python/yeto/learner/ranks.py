@@ -12,6 +12,8 @@ from yeto.learner.signals import Preempted
 
 # Rank 0 sets this for the ranks that it starts itself.
 RANK_STORE = "YETO_RANK_STORE"
+# The supervisor of --rl-elastic sets this for the trainer: the descriptor of a socket to it.
+SUPERVISOR = "YETO_RL_SUPERVISOR"
 _PROBE_BYTES = 16 << 20
 
 

@@ -21,6 +21,7 @@ from yeto.learner.options import Options
 from yeto.rl import user_code
 from yeto.rl.agents import check_agent
 from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
+from yeto.rl.elastic.splits import check_elastic
 from yeto.rl.engines import check_engine, engine_name
 from yeto.rl.prompts import Prompts
 from yeto.rl.rewards import check_rewards
@@ -86,6 +87,7 @@ def _findings(options: Options) -> dict[str, Any]:
         *check_agent(options, prompts.chat),
         *trainer,
         *engine,
+        *check_elastic(options),
         *_check_stores(options),
     ]
     model = _check_model(options)

@@ -20,6 +20,7 @@ from yeto.learner.snapshot import State
 from yeto.rl import user_code
 from yeto.rl.algorithms import load_spec
 from yeto.rl.buffer import BufferReader
+from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
 from yeto.rl.prompts import Prompts
@@ -104,6 +105,9 @@ class TrainerIsland:
                 self._open_store(cut.blobs.get(BUFFER_FILE) if cut else None)
             del cut
             self._train(boundary)
+        except Moved:
+            boundary.leave("done")
+            self._checkpointer.copied(min(stop.left, self._options.preempt_grace) - 1)
         except (Preempted, YetoError) as error:
             preempted = isinstance(error, Preempted)
             # After an error the other ranks may not be there to take part in a cut.
@@ -195,7 +199,10 @@ class TrainerIsland:
             self._loop.cut_files[DESCRIPTION_IN_CUT] = self._description.read_bytes()
         buffer = BufferReader(store.child("buffer"), settings, state)
         self._loop.supply = Supply(store, buffer, new_publisher, self._process.metrics.emit)
-        if options.rl_placement != "decoupled":
+        if options.rl_elastic:  # The supervisor runs the worker.
+            ranks_min = fewest_ranks(options, self._trainer)
+            self._loop.supervisor = SupervisorLink(ranks_min, self._process.metrics.emit)
+        elif options.rl_placement != "decoupled":
             worker = RolloutWorker(options, self._trainer.base, self._prompts, store)
             self._loop.worker = WorkerThread(worker, options.rl_placement == "colocated")
 

@@ -19,6 +19,7 @@ from yeto.learner.options import Options
 from yeto.learner.schedule import Budget, Schedule
 from yeto.learner.signals import Preempted
 from yeto.rl.buffer import BufferStatus
+from yeto.rl.elastic.link import Moved, SupervisorLink
 from yeto.rl.prompts import Prompts
 from yeto.rl.round_statistics import explain_no_variance, round_statistics
 from yeto.rl.samples import Group
@@ -60,8 +61,9 @@ class Parts:
 class RoundLoop:
     def __init__(self, options: Options, parts: Parts, process: Process) -> None:
         self.counts = Counts()
-        self.supply: Supply | None = None  # The island sets these two on rank 0.
+        self.supply: Supply | None = None  # The island sets these three on rank 0.
         self.worker: WorkerThread | None = None
+        self.supervisor: SupervisorLink | None = None
         self.cut_files: dict[str, bytes] = {}  # Further files of every cut.
         self._options = options
         self._parts = parts
@@ -96,6 +98,8 @@ class RoundLoop:
                     self._publish()
             elif action != "wait":
                 self._round(action, boundary)
+            if self._options.rl_elastic and ranks.first(lambda: self._must_move(boundary)):
+                self._leave_at_cut()
         return str(ranks.share(self._ending))
 
     def cut(self) -> None:
@@ -114,6 +118,25 @@ class RoundLoop:
         if self.supply is not None and durable is not None and durable in self._cuts:
             self.supply.buffer.cut_is_durable(self._cuts[durable])
             self._cuts = {step: state for step, state in self._cuts.items() if step > durable}
+
+    def _must_move(self, boundary: Boundary) -> bool:
+        supply, counts, rounds = self.supply, self.counts, self._parts.rounds
+        assert supply is not None and self.supervisor is not None
+        left = 0 if self._ending or boundary.draining() else max(0, rounds - counts.steps)
+        answer = self.supervisor.report(counts.steps, left, counts.tokens)
+        supply.split = answer.split
+        if answer.leave:
+            supply.report(counts.steps, rounds, "its restart with another number of ranks")
+        return answer.leave
+
+    def _leave_at_cut(self) -> None:
+        """Returns only if the cut cannot be written, which the supervisor learns from the next
+        report."""
+        self.cut()
+        newest, steps = self._parts.checkpointer.finish(), self.counts.steps
+        saved = int(newest.name.removeprefix("step-")) if newest else self._first_round
+        if self._process.ranks.share(saved == steps):
+            raise Moved
 
     def _next_action(self, boundary: Boundary) -> Action:
         supply, until = self.supply, time.monotonic() + _SHARE_SECONDS
@@ -205,6 +228,9 @@ class RoundLoop:
                 self._evaluate("during")
             self._publish()
         published = time.monotonic()
+        if self.supervisor is not None:
+            self.supervisor.train_s += trained - begun
+            self.supervisor.release_s += published - trained
         if self.supply is not None:
             details = {
                 "buffer_groups": self.supply.buffer.status().ready_groups,

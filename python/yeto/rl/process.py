@@ -45,22 +45,25 @@ class Child:
 
 @contextlib.asynccontextmanager
 async def start_child(
-    command: Sequence[str], variables: Mapping[str, str], log: Path
+    command: Sequence[str], variables: Mapping[str, str], log: Path | None, fds: Sequence[int] = ()
 ) -> AsyncIterator[Child]:
-    """Runs the command with its output appended to `log`. Leaving kills all its processes."""
+    """Runs the command with its output appended to `log`, or without one to this process's. It
+    inherits the descriptors `fds`. Leaving kills all its processes."""
     watched, held = os.pipe()
-    with open(watched, "rb") as stdin, open(held, "wb"), open(log, "ab") as output:
+    path = log or Path(os.devnull)
+    with open(watched, "rb") as stdin, open(held, "wb"), open(path, "ab") as output:
         log_start = output.tell()
         process = await asyncio.create_subprocess_exec(
-            *("/bin/sh", "-c", _GUARD, "yeto-engine", *command),
+            *("/bin/sh", "-c", _GUARD, "yeto-child", *command),
             stdin=stdin,
-            stdout=output,
-            stderr=output,
+            stdout=output if log else None,
+            stderr=output if log else None,
+            pass_fds=fds,
             env=variables,
             start_new_session=True,
         )
         try:
-            yield Child(process, log, log_start)
+            yield Child(process, path, log_start)
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)

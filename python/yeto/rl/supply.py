@@ -52,6 +52,7 @@ class Supply:
         self.poll_seconds = store.poll_seconds
         self.release_bytes: int | None = None
         self.final_result: Result | None = None
+        self.split: Mapping[str, Any] | None = None  # Of the devices, with --rl-elastic.
         self._new_publisher = new_publisher
         self._publisher: Publisher | None = None
         self._emit = emit
@@ -153,8 +154,11 @@ class Supply:
             "buffer_groups": status.ready_groups,
             "ledger": dict(status.ledger),
             "workers": [asdict(worker) for worker in status.workers],
+            "split": self.split,
         }
-        urgent = any(state[key] != self._state.get(key) for key in ("round", "waiting_for"))
+        urgent = any(
+            state[key] != self._state.get(key) for key in ("round", "waiting_for", "split")
+        )
         if urgent or (state != self._state and time.monotonic() - self._state_at > _STATE_SECONDS):
             self._state, self._state_at = state, time.monotonic()
             self._emit(state)

@@ -19,8 +19,9 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl import agents, engines, rewards
 from yeto.rl.buffer import BufferWriter
+from yeto.rl.elastic.planner import engine_load
 from yeto.rl.evaluation import Evaluations, Request, summarize
-from yeto.rl.ports import Agent, Engine, Policy, Reward, Sampling, Store
+from yeto.rl.ports import Agent, Policy, Reward, Sampling, Store
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Fetcher
 from yeto.rl.samples import Episode, Group, Prompt
@@ -32,10 +33,9 @@ _RETRY_SECONDS = 2.0
 
 @dataclass(frozen=True)
 class _Ports:
-    engine: Engine
+    engine: engines.Pool
     agent: Agent
     reward: Reward
-    concurrency: int  # Responses.
 
 
 class RolloutWorker:
@@ -65,7 +65,9 @@ class RolloutWorker:
         self._wanted: str | None = None
         self._policy: Policy | None = None
         self._answered = ""  # The id of an evaluation request.
-        self._free_groups = 0  # How many more may be generated at once.
+        self._running = 0  # Groups that are being generated or scored.
+        self._evaluating = False
+        self._busy_seconds = self._counted_at = 0.0
         self._note: Callable[[], str] = lambda: "starting the engine"
         self._trouble = ""
         self._changed = asyncio.Event()
@@ -95,6 +97,33 @@ class RolloutWorker:
         self._turn.release()
         self._changed.set()
 
+    async def resize(self, count: int) -> None:
+        """Changes the number of engines, as `Pool.resize` does."""
+        assert self._ports is not None
+        await self._ports.engine.resize(count)
+
+    async def until_serving(self) -> None:
+        assert self._ports is not None
+        await self._ports.engine.until_serving()
+
+    @property
+    def is_healthy(self) -> bool:
+        return not (self._trouble or self._note())
+
+    def busy_seconds(self) -> float:
+        """How long the engines have worked so far, weighted by their load. Call it before every
+        change of that load."""
+        now = time.monotonic()
+        load = engine_load(self._running, self._capacity(), self._options.rollout_batch_size)
+        self._busy_seconds += (now - self._counted_at) * max(load, self._evaluating)
+        self._counted_at = now
+        return self._busy_seconds
+
+    def _capacity(self) -> int:
+        """How many groups may be generated at once."""
+        responses = self._ports.engine.concurrency if self._ports else 0
+        return int(max(1, responses // self._options.n_samples_per_prompt))
+
     async def _serve(self) -> None:
         options, chat = self._options, self._prompts.chat
         shared = options.rl_placement == "colocated"
@@ -105,9 +134,8 @@ class RolloutWorker:
             ) as engine,
             agents.open_agent(options, engine, chat) as agent,
         ):
-            self._ports = ports = _Ports(engine, agent, reward, engine.concurrency)
+            self._ports = ports = _Ports(engine, agent, reward)
             self._note = lambda: engine.note
-            self._free_groups = max(1, engine.concurrency // options.n_samples_per_prompt)
             while True:
                 self._polled.clear()
                 await self._follow(ports)
@@ -127,8 +155,9 @@ class RolloutWorker:
                 log.warning(f"waiting for {orders.waiting_for}")
             waited_for = orders.waiting_for
             if self._ports is not None and self._serving is not None and not self._turn.locked():
-                for position in self._writer.claim(self._free_groups):
-                    self._free_groups -= 1
+                self.busy_seconds()
+                for position in self._writer.claim(self._capacity() - self._running):
+                    self._running += 1
                     tasks.create_task(self._generate_group(self._ports, position))
             self._polled.set()
             with suppress(TimeoutError):
@@ -160,7 +189,11 @@ class RolloutWorker:
                 self._serving, self._policy, self._trouble = key, policy, ""
                 await asyncio.to_thread(self._fetcher.retire, policy)
             if due is not None:
+                self.busy_seconds()
+                self._evaluating = True
                 await self._evaluate(ports, due, current.version)
+                self.busy_seconds()
+                self._evaluating = False
         self._changed.set()
 
     async def _report(self, key: str, error: YetoError) -> None:
@@ -178,7 +211,7 @@ class RolloutWorker:
 
     async def _evaluate(self, ports: _Ports, request: Request, version: int) -> None:
         count = self._options.rl_eval_samples
-        limit = asyncio.Semaphore(max(1, ports.concurrency // count))
+        limit = asyncio.Semaphore(max(1, ports.engine.concurrency // count))
 
         async def attempt(index: int, prompt: Prompt) -> list[Episode]:
             async with limit:  # The same seeds for every version make their scores comparable.
@@ -197,7 +230,8 @@ class RolloutWorker:
         if errors := [episode.error for episode in episodes if episode.reward is None]:
             log.warning(f"{prompt.place}: {len(errors)} of {count} responses failed: {errors[0]}")
         await asyncio.to_thread(self._writer.finish, Group(position, episodes))
-        self._free_groups += 1
+        self.busy_seconds()
+        self._running -= 1
         self._changed.set()
 
     async def _episodes(self, ports: _Ports, prompt: Prompt, count: int, key: str) -> list[Episode]:
@@ -220,10 +254,12 @@ class RolloutWorker:
 
 
 def engine_devices(options: Options) -> Sequence[int]:
-    """The GPUs, or CPU cores, of this island's engines. A partition follows the trainer's."""
+    """The GPUs, or CPU cores, of this island's engines. A partition follows the trainer's.
+    With --rl-elastic they are all devices of the island, since the engines' share changes."""
     own: int = options.threads or options.ranks
+    own += options.rl_rollout_gpus if options.rl_elastic else 0
     first = int(os.environ.get("YETO_FIRST_CARD", (options.seat or 0) * own))
-    if options.rl_placement == "partitioned":
+    if options.rl_placement == "partitioned" and not options.rl_elastic:
         return range(first + own, first + own + options.rl_rollout_gpus)
     return range(first, first + own)
 

@@ -37,20 +37,23 @@ async def open_engines(
     options: Options, base_folder: Path, scratch: Path, devices: Sequence[int], shares_devices: bool
 ) -> AsyncIterator[Pool]:
     """Starts the servers in the background; the first `activate` waits for them. `devices` are GPU
-    indices, or on CPU one entry per core. The servers' logs go to `scratch`."""
+    indices, or on CPU one entry per core. The servers' logs go to `scratch`. With --rl-elastic
+    `devices` are all of the island's, and servers start on the last --rl-rollout-gpus of them."""
     _check_flags(options)
     base, scratch = base_folder.absolute(), scratch.absolute()
     scratch.mkdir(parents=True, exist_ok=True)
     places: list[tuple[Sequence[int], str | None]] = [((), u) for u in options.rollout_url or ()]
     places = places or [(group, None) for group in _group_devices(options, devices)]
-    settings = Settings(options, base, ModelFacts.read(base), len(places), shares_devices)
+    servers = 1 if options.rl_elastic else len(places)  # Any of them may be left alone.
+    settings = Settings(options, base, ModelFacts.read(base), servers, shares_devices)
     kind = ENGINES[engine_name(options)]
     launchers = [
         Launcher(kind, settings, scratch / f"engine-{index}.log", group, url)
         for index, (group, url) in enumerate(places)
     ]
-    _allow_open_files(2 * settings.concurrency + 1024)  # Each response has a connection.
-    pool = Pool(launchers, scratch, LIMITS)
+    _allow_open_files(2 * settings.concurrency_of(len(places)) + 1024)  # A connection per response.
+    count = options.rl_rollout_gpus // len(places[0][0]) if options.rl_elastic else len(places)
+    pool = Pool(launchers, count, scratch, LIMITS)
     running = asyncio.create_task(pool.run())
     try:
         yield pool
@@ -136,6 +139,9 @@ def _is_plain_url(url: str) -> bool:
 
 
 def _group_devices(options: Options, devices: Sequence[int]) -> list[Sequence[int]]:
+    if options.rl_elastic:  # From the end, because the trainer takes the first ones.
+        size = options.rollout_num_gpus_per_engine
+        return [devices[end - size : end] for end in range(len(devices), size, -size)]
     size = len(devices) if device_of(options) == "cpu" else options.rollout_num_gpus_per_engine
     if not devices or len(devices) % size:
         raise YetoError(

@@ -56,6 +56,9 @@ class _Slot:
     launcher: Launcher
     name: str
     state: str = "starting"  # Then "up"; "restarting", "down" (waits for the devices), "failed".
+    wanted: bool = True  # If not, its devices are the trainer's, and its state becomes "off".
+    added: bool = False  # By `resize`. The pool continues without it if it cannot start.
+    error: YetoError | None = None  # Why it is "failed".
     server: Server | None = None
     serving: Weights | None = None  # Set while it takes requests.
     asleep: bool = False
@@ -132,11 +135,16 @@ async def _within(seconds: float, what: str, job: Awaitable[None]) -> None:
 class Pool:
     """Implements `ports.Engine` while `run` is running. Once it has failed, every call raises."""
 
-    def __init__(self, launchers: Sequence[Launcher], scratch: Path, limits: Limits) -> None:
+    def __init__(
+        self, launchers: Sequence[Launcher], count: int, scratch: Path, limits: Limits
+    ) -> None:
+        """The first `count` of the `launchers` are used, until `resize` is called."""
         self._settings: Settings = launchers[0].settings
         self._kind = launchers[0].kind
         name = engine_name(self._settings.options)
         self._slots = [_Slot(one, f"{name} engine {i}") for i, one in enumerate(launchers)]
+        for slot in self._slots[count:]:
+            slot.state, slot.wanted = "off", False
         self._scratch = scratch
         self._limits = limits
         self._model = self._settings.base  # What servers are started with.
@@ -146,14 +154,15 @@ class Pool:
         self._changed = asyncio.Event()
         self._control = asyncio.Lock()
         self._merges = 0
-        self.concurrency = self._settings.concurrency
+        self.concurrency = self._settings.concurrency_of(count)
 
     @property
     def note(self) -> str:
         """A short state for the status; empty if all is well."""
         if self._error:
             return self._error.what.splitlines()[0]
-        return ", ".join(f"{slot.name} {slot.state}" for slot in self._slots if slot.state != "up")
+        unready = [slot for slot in self._slots if slot.state not in ("up", "off")]
+        return ", ".join(f"{slot.name} {slot.state}" for slot in unready)
 
     async def generate(self, ids: Sequence[int], sampling: Sampling) -> Generation:
         context = self._settings.context
@@ -211,6 +220,27 @@ class Pool:
                 idle = ("down", "failed")
                 await self._until(lambda: all(s.asleep or s.state in idle for s in self._slots))
 
+    async def resize(self, count: int) -> None:
+        """Returns when all but the first `count` servers have exited. Their responses continue on
+        the others. Servers that are missing start in the background."""
+        for index, slot in enumerate(self._slots):
+            slot.added |= not slot.wanted
+            slot.wanted = index < count
+            if slot.wanted and slot.state == "off":
+                slot.state = "starting"
+        if streams := sum(len(slot.streams) for slot in self._slots[count:]):
+            log.info(f"{streams} unfinished responses continue on the engines that stay")
+        self.concurrency = self._settings.concurrency_of(count)
+        self._notify()
+        await self._until(lambda: all(slot.state == "off" for slot in self._slots[count:]))
+
+    async def until_serving(self) -> None:
+        """Waits until every server takes requests. Raises YetoError if one has failed for good."""
+        wanted = [slot for slot in self._slots if slot.wanted]
+        await self._until(lambda: all(slot.serving or slot.error for slot in wanted))
+        if errors := [slot.error for slot in wanted if slot.error]:
+            raise errors[0]
+
     async def run(self) -> None:
         """Keeps the servers running until it is cancelled."""
         options = self._settings.options
@@ -222,7 +252,7 @@ class Pool:
                 connector=connector, timeout=unlimited, read_bufsize=1 << 24
             ) as session:
                 python = "" if options.rollout_url else engine_environment(options).python()
-                await _first_of(*(self._keep(slot, session, python) for slot in self._slots))
+                await _first_of(*(self._own(slot, session, python) for slot in self._slots))
         except YetoError as error:
             self._error = error
         except Exception as error:  # Callers must not wait for ever.
@@ -327,6 +357,15 @@ class Pool:
 
     # The life of a server
 
+    async def _own(self, slot: _Slot, session: aiohttp.ClientSession, python: str) -> None:
+        """Keeps the slot's server running whenever it is wanted."""
+        while True:
+            await self._until(lambda: slot.wanted)
+            unwanted = self._until(lambda: not slot.wanted)
+            await _first_of(self._keep(slot, session, python), unwanted)
+            slot.state, slot.error = "off", None
+            self._notify()
+
     async def _keep(self, slot: _Slot, session: aiohttp.ClientSession, python: str) -> None:
         """Starts the slot's server, and restarts it. Raises YetoError if the pool is beyond use."""
         failures: list[float] = []
@@ -356,22 +395,23 @@ class Pool:
                     slot.activations = slot.events = 0
             now = time.monotonic()
             failures = [*(at for at in failures if now - at < self._limits.restart_seconds), now]
-            if hopeless:
+            if hopeless and not slot.added:
                 raise failure
-            if len(failures) > self._limits.restarts:
-                await self._give_up(slot, failure)
+            if hopeless or len(failures) > self._limits.restarts:
+                await self._give_up(slot, failure, len(failures) - 1)
             slot.state = "restarting"
             self._notify()
             log.warning(f"restarting after a failure: {failure.what}")
 
-    async def _give_up(self, slot: _Slot, failure: YetoError) -> NoReturn:
+    async def _give_up(self, slot: _Slot, failure: YetoError, restarts: int) -> NoReturn:
+        what = f"after {restarts} restarts, {failure.what}" if restarts else failure.what
         slot.state = "failed"
+        slot.error = error = YetoError(failure.code, what, failure.where, failure.hint)
         self._notify()
-        what = f"after {self._limits.restarts} restarts, {failure.what}"
-        if any(other.state != "failed" for other in self._slots):
+        if any(other.state not in ("failed", "off") for other in self._slots):
             log.warning(f"continuing with the other engines: {what}")
             await asyncio.Future()
-        raise YetoError(failure.code, what, failure.where, failure.hint)
+        raise error
 
     async def _explain(self, slot: _Slot, address: Address, error: ServerError) -> YetoError:
         what, where = f"{slot.name} {error}", address.url

@@ -95,8 +95,11 @@ class Settings:
     @property
     def concurrency(self) -> int:
         """The responses that all servers together generate at once."""
+        return self.concurrency_of(self.servers)
+
+    def concurrency_of(self, servers: int) -> int:
         each = 64 if self.on_cpu or engine_name(self.options) == "hf" else 256
-        automatic = max(each * self.servers, self.options.n_samples_per_prompt)
+        automatic = max(each * servers, self.options.n_samples_per_prompt)
         return int(self.options.rollout_concurrency or automatic)
 
     @property

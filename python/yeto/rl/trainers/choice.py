@@ -94,7 +94,8 @@ def choose_backend(options: Options) -> Backend:
         raise YetoError("E_CONFLICT", what, hint=f"use {' or '.join(limits)}")
     refusals = []
     for kind in limits if options.island_backend == "torch" else [options.island_backend]:
-        flag = _unsupported(options, {**_ANY_FRAMEWORK, **limits[kind]})
+        fixed_ranks: Limits = {"rl_elastic": [False]} if kind == "megatron" else {}
+        flag = _unsupported(options, {**_ANY_FRAMEWORK, **fixed_ranks, **limits[kind]})
         if load_spec(options).has_values:
             flag = "a value head (--rl-algorithm ppo)"
         if flag is None:

@@ -168,7 +168,8 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   std::vector<std::string> argv = record.programs.learner;
   argv.emplace_back("--check");
   FlagValues flags = record.flags;
-  if (flags.text("island-backend") == "torch") {  // Another one may not support several ranks.
+  // Another backend of supervised training may not support several ranks.
+  if (flags.text("island-backend") == "torch" || config::is_rl(flags)) {
     set_by_rule(flags, "ranks", std::to_string(most_ranks(record)));
   }
   std::ranges::move(learner_flags(flags), std::back_inserter(argv));

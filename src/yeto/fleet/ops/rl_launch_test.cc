@@ -88,6 +88,8 @@ TEST_F(RlLaunchTest, APartitionTakesItsDevicesFromTheTrainer) {
   const Launch cores = prepared(rl("--gpu local:5xcpu --rl-rollout-gpus 2"));
   EXPECT_TRUE(has(island_line(cores, 0), "--threads=3 "));
   EXPECT_TRUE(has(plan_json(cores, context_), "OMP_NUM_THREADS=3"));
+  const Launch elastic = prepared(rl("--gpu local:5xcpu --rl-rollout-gpus 2 --rl-elastic"));
+  EXPECT_TRUE(has(island_line(elastic, 0), "--ranks=3 ") && has(check_line(), "--ranks=3 "));
   const Launch gpus = prepared(rl("--gpu local:8xh100 --rl-rollout-gpus 2"));
   EXPECT_TRUE(has(island_line(gpus, 0), "--ranks=6 "));
   EXPECT_TRUE(has(check_line(), "--ranks=6 ") && has(check_line(), "--device=cuda "));
@@ -106,7 +108,8 @@ TEST_F(RlLaunchTest, WhatCannotWorkIsRefusedBeforeTheLearnerIsAsked) {
   for (const auto& [words, reason] : {
            std::pair("--budget 50", "[E_NOT_IN_BUILD]: choosing a fleet for RL"),
            {"--gpu local:1xcpu --rl-sync-mode async", "[E_NOT_IN_BUILD]: --rl-sync-mode"},
-           {"--gpu local:1xcpu --rl-elastic", "[E_NOT_IN_BUILD]: --rl-elastic"},
+           {"--gpu local:1xcpu --rl-elastic", "--rl-elastic needs --rl-rollout-gpus"},
+           {"--gpu local:4xcpu --rl-rollout-gpus 2 --rl-elastic --ranks 2", "remove --ranks"},
            {"--gpu local:1xcpu --max-steps 5", "use --total-steps"},
            {"--gpu local:1xcpu --grad-accum 2", "--grad-accum does not apply to RL"},
            {"--gpu local:1xcpu --outer nesterov", "--outer does not apply to RL"},

@@ -110,6 +110,9 @@ int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& 
   if (spec.device_on(slot).accelerator) {
     return slot.count - static_cast<int>(flags.integer("rl-rollout-gpus"));
   }
+  if (flags.on("rl-elastic")) {
+    return static_cast<int>(threads_of(flags, slot));
+  }
   return spec.trains() && flags.given("ranks") ? static_cast<int>(flags.integer("ranks")) : 1;
 }
 
@@ -135,7 +138,8 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
       flags.forget(flag);
     }
   }
-  if (joins || slot.nodes > 1 || device.accelerator || !spec.device.empty() || !spec.trains()) {
+  if (joins || slot.nodes > 1 || device.accelerator || !spec.device.empty() || !spec.trains() ||
+      flags.on("rl-elastic")) {
     set("ranks", std::to_string(slot.nodes * ranks_per_node(flags, slot, spec)));
     set("device", std::string(device.name));
   }

@@ -27,7 +27,8 @@ bool has_single_process(const FlagValues& values) {
   return values.integer("ranks", 1) == 1 &&
          any_choice(parse_fleet(values.text("gpu")).fleet, [&](const Slot& slot) {
            const std::int64_t devices = slot.count - values.integer("rl-rollout-gpus");
-           return slot.nodes == 1 && (slot.gpu == "cpu" || (!slot.gpu.empty() && devices == 1));
+           const bool one_for_all = slot.gpu == "cpu" && !values.on("rl-elastic");
+           return slot.nodes == 1 && (one_for_all || (!slot.gpu.empty() && devices == 1));
          });
 }
 

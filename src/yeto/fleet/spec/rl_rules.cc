@@ -134,6 +134,14 @@ class RlRules {
 
   void check_devices() {
     const std::int64_t taken = values_.integer("rl-rollout-gpus");
+    if (values_.on("rl-elastic") && taken == 0) {
+      refuse("rl-elastic", "--rl-elastic needs --rl-rollout-gpus",
+             "it moves devices between the trainer and the engines of one island",
+             "add --rl-rollout-gpus N, the engines' devices at the start");
+    } else if (values_.on("rl-elastic") && values_.given("ranks")) {
+      refuse("ranks", "--ranks and --rl-elastic exclude each other",
+             "the trainer has one rank for each of its devices or cores", "remove --ranks");
+    }
     if (values_.has("rl-rollout-fleet")) {
       if (taken > 0) {
         refuse("rl-rollout-gpus", "--rl-rollout-gpus and --rl-rollout-fleet exclude each other",

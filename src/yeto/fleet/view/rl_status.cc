@@ -61,6 +61,10 @@ void take_rl_state(const OrderedJson& state, bool over, RlStatus& out) {
       out.ledger[fate.key()] = *count;
     }
   }
+  if (const OrderedJson& split = member(state, "split"); split.is_object()) {
+    out.split = RlSplit{count_in(split, "trainer_ranks"), count_in(split, "engines"),
+                        text_in(split, "state")};
+  }
   if (over) {
     return;
   }
@@ -91,6 +95,14 @@ std::string heldout_text(const RlStatus& status) {
            evaluation_text(*status.latest, "after round " + rl_figure(status.latest->version));
   }
   return status.best_reward ? strf("{}, best {:.3f}", out, *status.best_reward) : out;
+}
+
+std::string split_text(const RlSplit& split) {
+  const char* note = split.state == "moving" ? "; a move is under way"
+                     : split.state == "off"  ? "; --rl-elastic is off after a failed move"
+                                             : "";
+  return strf("trainer ranks {}, engines {}{}", rl_figure(split.trainer_ranks),
+              rl_figure(split.engines), note);
 }
 
 std::string worker_text(const RlWorker& worker) {
@@ -144,6 +156,9 @@ std::string rl_status_text(const RlStatus& status) {
     }
   }
   rows.push_back({"buffer", buffer});
+  if (status.split) {
+    rows.push_back({"split", split_text(*status.split)});
+  }
   if (!status.waiting_for.empty()) {
     rows.push_back({"trainer", "is waiting for " + status.waiting_for});
   }

@@ -25,7 +25,14 @@ struct RlWorker {
   std::optional<std::int64_t> version;
 };
 
+// How --rl-elastic has divided an island's devices.
+struct RlSplit {
+  std::optional<std::int64_t> trainer_ranks, engines;
+  std::string state;  // "on", "moving", or "off" after a failed move.
+};
+
 struct RlStatus {
+  std::optional<RlSplit> split;
   std::optional<std::int64_t> round, rounds, buffer_groups;  // `round` counts finished rounds.
   std::optional<double> reward, response_len, policy_lag;    // Means of the last round.
   std::optional<RlEvaluation> before, latest;

@@ -241,6 +241,7 @@ TEST_F(RunViewTest, AnRlRunCountsRoundsAndSaysWhoWaits) {
           R"({"ts":3,"event":"rl_eval","when":"during","version":4,"reward":0.9,"k":4})"
           "\n"
           R"({"ts":4,"event":"rl_state","round":3,"rounds":12,"waiting_for":"samples",)"
+          R"("split":{"trainer_ranks":2,"engines":6,"state":"moving"},)"
           R"("buffer_groups":2,"ledger":{"trained":12,"stale":0},"workers":[)"
           R"({"name":"one","alive":true,"version":3,"waiting_for":"a release","note":""},)"
           R"({"name":"two","alive":false,"version":null,"note":"engine restarts"}]})"
@@ -256,6 +257,7 @@ TEST_F(RunViewTest, AnRlRunCountsRoundsAndSaysWhoWaits) {
       "  round 3/12       reward 0.250, response length 3.0 tokens, policy lag 1.0\n"
       "  held-out reward  0.500 before training (pass@4 0.750), 0.900 after round 4 (pass@4 -)\n"
       "  buffer           2 groups ready, 12 trained\n"
+      "  split            trainer ranks 2, engines 6; a move is under way\n"
       "  trainer          is waiting for samples\n"
       "  one              is waiting for a release (policy version 3)\n"
       "  two              is not responding (policy version -); engine restarts\n");

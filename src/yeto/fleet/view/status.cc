@@ -132,6 +132,15 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
   }
 }
 
+OrderedJson split_json(const std::optional<RlSplit>& split) {
+  if (!split) {
+    return {};
+  }
+  return {{"trainer_ranks", or_null(split->trainer_ranks)},
+          {"engines", or_null(split->engines)},
+          {"state", split->state}};
+}
+
 OrderedJson evaluation_json(const std::optional<RlEvaluation>& score) {
   if (!score) {
     return {};
@@ -160,6 +169,7 @@ OrderedJson rl_json(const RlStatus& rl) {
           {"heldout_before", evaluation_json(rl.before)},
           {"heldout_latest", evaluation_json(rl.latest)},
           {"heldout_reward_best", or_null(rl.best_reward)},
+          {"split", split_json(rl.split)},
           {"waiting_for", or_null(rl.waiting_for)},
           {"ledger", rl.ledger},
           {"workers", workers}};

@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The ways to divide an island's devices, and the file that says which one is in use."""
+
+import json
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from yeto.errors import YetoError
+from yeto.json_text import parse_json
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.rl.engines.settings import device_of
+from yeto.rl.stores.folder import FolderStore
+
+_FILE = "split.json"
+_SCHEMA = "yeto.rl.split/1"
+
+
+def device_count(options: Options) -> int:
+    """Of the whole island. On CPUs, each core is a device with a rank or an engine of its own."""
+    return int(options.ranks + options.rl_rollout_gpus)
+
+
+def allowed_splits(options: Options) -> list[int]:
+    """The numbers of trainer ranks that leave whole engines, apart from what memory allows."""
+    devices = device_count(options)
+    layout = options.tensor_parallel * options.pipeline_parallel * options.expert_parallel
+    return [
+        ranks
+        for ranks in range(2 if options.shard == "fsdp" else 1, devices)
+        if ranks % layout == 0 and (devices - ranks) % options.rollout_num_gpus_per_engine == 0
+    ]
+
+
+def split_flags(options: Options, ranks: int) -> dict[str, int]:
+    """The options that differ when the trainer has so many ranks."""
+    flags = {"ranks": ranks, "rl_rollout_gpus": device_count(options) - ranks}
+    return flags | ({"threads": ranks} if device_of(options) == "cpu" else {})
+
+
+def check_elastic(options: Options) -> list[str]:
+    """Refuses what cannot move, and returns lines for the plan."""
+    if not options.rl_elastic:
+        return []
+
+    def refuse(what: str, hint: str) -> YetoError:
+        return YetoError("E_CONFLICT", f"--rl-elastic {what}", hint=hint)
+
+    if options.rl_placement != "partitioned":
+        hint = "add --rl-rollout-gpus N, the engines' devices at the start"
+        raise refuse("needs an island whose devices are split between trainer and engines", hint)
+    if options.rollout_url:
+        raise refuse("cannot start and stop the engines of --rollout-url", "remove one of them")
+    on_cpu = device_of(options) == "cpu"
+    may_shard = options.shard == "fsdp" or (options.shard == "auto" and not on_cpu)
+    if options.optimizer == "adamw-8bit" and may_shard:
+        hint = "use --shard ddp or --optimizer adamw"
+        raise refuse("cannot divide the state of adamw-8bit among another number of ranks", hint)
+    if options.threads not in (None, options.ranks):
+        raise refuse("runs one rank on each of the trainer's cores", "remove --threads")
+    if len(splits := allowed_splits(options)) < 2:
+        hint = "use a larger island or a smaller --rollout-num-gpus-per-engine, or remove the flag"
+        raise refuse("finds no other way to split this island's devices", hint)
+    choices = ", ".join(map(str, splits))
+    return [f"elastic: the trainer may have {choices} ranks, as far as its memory allows"]
+
+
+@dataclass(frozen=True)
+class SavedSplit:
+    """It is replaced in one step when a move has ended, so it never names a half-finished one."""
+
+    launched: list[int]  # The ranks and all devices by the flags.
+    ranks: int
+    enabled: bool = True
+
+    def save(self, folder: Path) -> None:
+        try:
+            FolderStore(folder).put(_FILE, json.dumps({"schema": _SCHEMA, **asdict(self)}).encode())
+        except YetoError as error:  # Every split can load every cut.
+            log.warning(f"a restart will use an earlier split of the devices: {error.what}")
+
+
+def load_split(options: Options) -> SavedSplit:
+    """The saved split, or that of the flags if there is none for them."""
+    first = SavedSplit([options.ranks, device_count(options)], options.ranks)
+    path = Path(options.out_dir) / _FILE
+    if not path.exists():
+        return first
+    try:
+        fields = parse_json(path.read_text(encoding="utf-8"))
+        if (schema := fields.pop("schema")) != _SCHEMA:
+            raise ValueError(f"its schema is {schema!r}, and this version reads {_SCHEMA}")
+        saved = SavedSplit(**fields)
+        if (type(saved.ranks), type(saved.enabled)) != (int, bool):
+            raise ValueError("a field has the wrong type")
+    except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        what = f"the saved split of the devices cannot be read: {error}"
+        raise YetoError("E_DAMAGED", what, str(path), "delete it to use the flags' split") from None
+    fits = saved.launched == first.launched and saved.ranks in allowed_splits(options)
+    return saved if fits else first

@@ -1,0 +1,178 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs with --rl-elastic whose devices move because one side really waits for the other."""
+
+import json
+import os
+import signal
+import sys
+from collections import Counter
+from itertools import groupby
+from pathlib import Path
+
+import psutil
+import pytest
+from cli_fakes import write_program
+from rl_runs import lab, rl  # noqa: F401
+
+ENGINE = "--host=127.0.0.1"
+slow = pytest.mark.slow(reason="it starts the trainer and its engines several times")
+
+
+class Elastic:
+    """A run on islands of `cores` cores, `engines` of which start as engines."""
+
+    def __init__(self, rl, engines, *flags, cores=3, islands=1):  # noqa: F811
+        self.rl, self.folder = rl, rl.lab.folder
+        source = Path(__file__).with_name("rl_imbalance.py").read_text()
+        (self.folder / "rewards.py").write_text(source.replace('"FOLDER"', repr(str(self.folder))))
+        rows = (json.dumps({"prompt": f"Question {number}?"}) for number in range(20_000))
+        (self.folder / "prompts.jsonl").write_text("\n".join(rows))
+        self.set("slow-loss" if 2 * engines > cores or cores > 3 else "slow-reward")
+        self.run = rl.tiny(
+            "moves", 4000, "--gpu", f"{islands}*local:{cores}xcpu", "--rl-rollout-gpus", engines,
+            "--rl-elastic", "--rl-loss-function", "rewards:loss", "--lr", "1e-4", *flags,
+            reward="reward",
+        )  # fmt: skip
+
+    def set(self, *names):
+        for name in ("slow-loss", "slow-reward", "hold-two-ranks", "held", "break-two-ranks"):
+            if name in names:
+                (self.folder / name).touch()
+            else:
+                (self.folder / name).unlink(missing_ok=True)
+
+    def decisions(self, kind):
+        return [event for event in self.run.events("rl_elastic") if event["decision"] == kind]
+
+    def await_decision(self, kind, count=1):
+        self.run.until(lambda: len(self.decisions(kind)) >= count, f"{kind} number {count}")
+        return self.decisions(kind)[count - 1]
+
+    def advance(self):
+        done = len(self.run.rounds())
+        self.run.until(lambda: len(self.run.rounds()) >= done + 2, "two more rounds")
+
+    def learners(self):
+        """The supervisor, and the trainer's ranks."""
+        found = [psutil.Process(pid) for pid in self.run.processes("yeto.learner")]
+        found = [one for one in found if one.cmdline()[1:3] == ["-m", "yeto.learner"]]
+        ranks = [one.pid for one in found if "YETO_RL_SUPERVISOR" in one.environ()]
+        return next((one.pid for one in found if one.pid not in ranks), None), ranks
+
+    def engines(self):
+        found = self.run.processes(ENGINE)
+        return {pid for pid in found if psutil.Process(pid).ppid() not in found}
+
+    def expect_split(self, ranks, engines, state="on"):
+        wanted = {"trainer_ranks": ranks, "engines": engines, "state": state}
+        self.run.until(lambda: self.run.status()["rl"]["split"] == wanted, f"the split {wanted}")
+        assert len(self.learners()[1]) == ranks
+        self.run.until(lambda: len(self.engines()) == engines, f"{engines} engines")
+
+    def stop(self):
+        """Ends the run, and returns its number of rounds."""
+        self.set()
+        assert self.run.islands("stop-run", self.run.name).returncode == 0
+        self.run.expect_end("STOPPED")
+        self.run.until(lambda: not self.run.processes(), "the end of all processes")
+        return self.run.rounds()[-1]["step"]
+
+    def expect_nothing_lost(self, ranks):
+        """The trainer had these numbers of `ranks`, and every step began where the last ended."""
+        rounds, run = self.stop(), self.run
+        assert [line["step"] for line in run.rounds()] == list(range(1, rounds + 1))
+        ledger = run.ledger()
+        assert ledger["trained"] == 4 * rounds == ledger["received"] - ledger["waiting"]
+        assert set(Counter(self.rl.scored_prompts()).values()) == {1}
+        states = list(map(json.loads, (self.folder / "states-0.jsonl").read_text().splitlines()))
+        assert [count for count, _ in groupby(state[1] for state in states)] == ranks
+        before, after = ([one[2] for one in states if one[0] == at] for at in ("before", "after"))
+        assert before[1:] == after[:-1] and len(set(after)) == len(after)
+        assert run.island(0)["attempt"] == 0 and not run.tape("lost")
+
+
+def test_a_move_in_each_direction_loses_no_sample_and_changes_no_weight(rl):  # noqa: F811
+    elastic = Elastic(rl, 2)
+    elastic.run.await_round(1)
+    elastic.expect_split(1, 2)
+    first_engines = elastic.engines()
+    move = elastic.await_decision("move")
+    assert (move["ranks_before"], move["ranks"]) == (1, 2)
+    assert move["engines_wait"] > move["trainer_waits"] and move["gain_s"] > move["cost_s"] > 0
+    elastic.set("slow-reward")
+    elastic.await_decision("moved")
+    elastic.expect_split(2, 1)
+    assert "trainer ranks 2, engines 1" in elastic.run.islands("status", "moves").stdout
+    assert elastic.await_decision("move", 2)["ranks"] == 1
+    elastic.await_decision("moved", 2)
+    elastic.expect_split(1, 2)
+    assert len(elastic.engines() & first_engines) == 1  # That one was never restarted.
+    elastic.expect_nothing_lost([1, 2, 1])
+    run = elastic.run
+    taped = [row["data"]["decision"] for row in run.tape("metric") if "decision" in row["data"]]
+    assert taped == [event["decision"] for event in run.events("rl_elastic")]
+
+
+@slow
+def test_a_move_that_is_killed_half_way_ends_in_the_old_or_the_new_split(rl):  # noqa: F811
+    elastic = Elastic(rl, 2, "--rl-cut-every", "1")
+    run, held = elastic.run, (elastic.folder / "held").exists
+
+    def end_supervisor(number, ranks, engines):
+        before, resumes = run.processes("yeto.learner"), len(run.events("resume"))
+        before += elastic.engines()
+        os.kill(elastic.learners()[0], number)
+        run.until(lambda: not set(before) & set(run.processes()), "the end of its children")
+        run.until(lambda: len(run.events("resume")) > resumes, "the restart")
+        elastic.expect_split(ranks, engines)
+
+    elastic.set("slow-loss", "hold-two-ranks")
+    elastic.await_decision("move")
+    end_supervisor(signal.SIGKILL, 1, 2)  # While the old trainer leaves.
+    run.until(lambda: len(elastic.learners()[1]) == 1 == len(elastic.engines()), "the next move")
+    end_supervisor(signal.SIGTERM, 1, 2)  # While the new one starts.
+    run.until(held, "the new trainer's first round")
+    end_supervisor(signal.SIGKILL, 1, 2)
+    elastic.set("slow-loss")
+    elastic.await_decision("moved")
+    end_supervisor(signal.SIGKILL, 2, 1)
+    elastic.advance()
+    assert 4 * elastic.stop() == run.ledger()["trained"]
+    assert run.island(0)["attempt"] == 4 and not elastic.decisions("failed")
+
+
+@slow
+def test_a_trainer_that_dies_in_a_move_returns_to_the_old_split_for_good(rl):  # noqa: F811
+    elastic = Elastic(rl, 2)
+    elastic.set("slow-loss", "break-two-ranks")
+    assert "exited with code" in elastic.await_decision("failed")["reason"]
+    elastic.expect_split(1, 2, "off")
+    elastic.advance()
+    assert "--rl-elastic is off" in elastic.run.islands("status", "moves").stdout
+    assert json.loads((elastic.run.folder / "islands/0/split.json").read_text())["enabled"] is False
+    elastic.expect_nothing_lost([1])
+
+
+@slow
+def test_an_engine_that_cannot_start_returns_the_devices_to_the_trainer(rl):  # noqa: F811
+    broken = rl.lab.folder / "broken"
+    script = f'#!/bin/sh\n[ -e {broken} ] && echo no GPU && exit 1\nexec {sys.executable} "$@"\n'
+    python = write_program(rl.lab.folder / "engine-python", script)
+    elastic = Elastic(rl, 1, "--rollout-python", python)
+    elastic.run.await_round(1)
+    broken.touch()
+    assert "no GPU" in elastic.await_decision("failed")["reason"]
+    elastic.set()
+    elastic.expect_split(2, 1, "off")
+    elastic.advance()
+    elastic.expect_nothing_lost([2])
+
+
+@slow
+def test_sharded_weights_move_unchanged_and_a_run_stops_during_a_move(rl):  # noqa: F811
+    elastic = Elastic(rl, 2, "--shard", "fsdp", "--tuning", "full", cores=4)
+    elastic.await_decision("moved")
+    elastic.set("slow-reward")
+    elastic.await_decision("move", 2)
+    elastic.expect_nothing_lost([2, 3])
+    assert (elastic.run.output / "model.safetensors").exists()
