@@ -50,7 +50,7 @@ def test_a_token_sees_its_row_within_the_window(
     q = torch.randn(1, HEADS, ends[-1], WIDTH, generator=generator)
     k, v = torch.randn(2, 1, GROUPS, ends[-1], WIDTH, generator=generator)
     more = {"softcap": softcap, "s_aux": torch.randn(HEADS) if sinks else None}
-    found, _ = attention._attend(None, q, k, v, attention.RowMask(ends, window), **more)
+    found, _ = attention.attend(None, q, k, v, attention.RowMask(ends, window), **more)
     torch.testing.assert_close(found, expected(q, k, v, ends, {"window": window, **more}))
 
 
@@ -127,7 +127,7 @@ def compare(window, softcap, sinks, dtype, tolerance, batch=1, value_width=WIDTH
     leaves += [torch.randn(HEADS, generator=generator)] * sinks
     leaves = [leaf.to(dtype).requires_grad_() for leaf in leaves]
     more = {"softcap": softcap, "s_aux": leaves[3] if sinks else None}
-    found, _ = attention._attend(None, *leaves[:3], attention.RowMask(ends, window), **more)
+    found, _ = attention.attend(None, *leaves[:3], attention.RowMask(ends, window), **more)
     wanted = expected(*(leaf.float() for leaf in leaves[:3]), ends, {"window": window, **more})
     weights = torch.randn(wanted.shape, generator=generator)
     ours, theirs = (
@@ -234,7 +234,7 @@ def count(heads, groups, width, ends, window=None, sinks=False, **more):
     more["s_aux"] = torch.empty(heads, **meta) if sinks else None
     with Counted() as counted:
         mask = attention.RowMask(tuple(ends), window)
-        out, _ = attention._attend(None, *(t.transpose(1, 2) for t in inputs), mask, **more)
+        out, _ = attention.attend(None, *(t.transpose(1, 2) for t in inputs), mask, **more)
         out.backward(torch.empty_like(out))
     return counted
 

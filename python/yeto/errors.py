@@ -43,6 +43,9 @@ class YetoError(Exception):
         self.hint = hint
         self.exit_code = EXIT_CODES[code]
 
+    def __reduce__(self) -> tuple[type, tuple[str, ...]]:
+        return YetoError, (self.code, self.what, self.where, self.hint)
+
     def text(self) -> str:
         """`error[E_DATA]: what`, then `where` and `hint` lines; empty parts are left out."""
         lines = [f"error[{self.code}]: {self.what}"]

@@ -36,6 +36,10 @@ def import_framework(name):
     import_module(f"yeto.rl.trainers.{name}.trainer")
     if name == "verl":
         import_module("verl.workers.engine")
+    else:
+        own = vars(import_module("rl_miles_cases"))
+        own["import_miles"]()
+        globals().update({case: own[case] for case in own if case.startswith("miles_")})
 
 
 @contextmanager

@@ -11,11 +11,18 @@ FULL, LORA = ("--tuning", "full"), ("--tuning", "lora")
 MEGATRON = ("--island-backend", "megatron")
 TP, PP, EP = ("--tensor-parallel", 2), ("--pipeline-parallel", 2), ("--expert-parallel", 2)
 RECOMPUTE = ("--gradient-checkpointing", "on")
+LLAMA3_ROPE = {
+    "rope_type": "llama3", "rope_theta": 500.0, "factor": 8.0, "low_freq_factor": 1.0,
+    "high_freq_factor": 4.0, "original_max_position_embeddings": 32,
+}  # fmt: skip
 MODELS = {
     "tied": ("llama", {"tie_word_embeddings": True, "attention_dropout": 0.5}),
     "llama": ("llama", {}),
     "qwen2": ("qwen2", {}),
     "moe": ("qwen3_moe", {"norm_topk_prob": True}),
+    "windowed": ("mistral", {"sliding_window": 3}),
+    "scaled": ("llama", {"rope_parameters": LLAMA3_ROPE}),
+    "unnormed": ("qwen3_moe", {"norm_topk_prob": False}),
     "recurrent": ("mamba", {}),
 }
 
@@ -64,6 +71,16 @@ def run(tmp_path_factory):
     row("verl", "tied", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
     row("verl", "moe", 2, *MEGATRON, *FULL, *EP),
     row("verl", "moe", 4, *MEGATRON, *FULL, *TP, *PP, *EP),
+    row("miles", "tied", 1, *FULL, *RECOMPUTE, slow=False),
+    row("miles", "tied", 1, *LORA, slow=False),
+    row("miles", "moe", 2, *FULL, "--micro-batch-size", 4, "--deterministic", "--threads", 2),
+    row("miles", "scaled", 2, *MEGATRON, *FULL, "--packing", "off"),
+    row("miles", "qwen2", 2, *LORA, *TP, *RECOMPUTE, slow=False),
+    row("miles", "windowed", 2, *LORA, *TP, "--lora-targets", "v_proj,up_proj"),
+    row("miles", "tied", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
+    row("miles", "moe", 2, *MEGATRON, *FULL, *TP),
+    row("miles", "unnormed", 2, *MEGATRON, *FULL, *EP),
+    row("miles", "moe", 4, *LORA, *TP, *PP, *EP),
 )
 def test_update_equals_native_and_plain_and_resumes_exactly(
     run, tmp_path, name, model, ranks, flags
@@ -75,6 +92,8 @@ def test_update_equals_native_and_plain_and_resumes_exactly(
 @rows(
     row("verl", "llama", 2, *FULL),
     row("verl", "llama", 2, *MEGATRON, *FULL, *TP),
+    row("miles", "llama", 2, *FULL),
+    row("miles", "llama", 2, *MEGATRON, *FULL, *TP),
 )
 def test_a_cut_resumes_on_one_rank_with_fsdp(run, tmp_path, name, model, ranks, flags):
     run(name, "same_update", model, ranks, flags, tmp_path)
@@ -85,6 +104,9 @@ def test_a_cut_resumes_on_one_rank_with_fsdp(run, tmp_path, name, model, ranks, 
     row("verl", "tied", 2, *LORA, slow=False),
     row("verl", "tied", 2, *MEGATRON, *FULL),
     row("verl", "qwen2", 2, *MEGATRON, *FULL, *TP),
+    row("miles", "tied", 2, *FULL, slow=False),
+    row("miles", "tied", 2, *LORA, slow=False),
+    row("miles", "qwen2", 2, *MEGATRON, *FULL, *TP),
 )
 def test_gradients_can_be_replaced_and_a_step_that_is_not_finite_changes_nothing(
     run, name, model, ranks, flags
@@ -96,12 +118,14 @@ def test_gradients_can_be_replaced_and_a_step_that_is_not_finite_changes_nothing
     row("verl", "tied", 1, *FULL, slow=False),
     row("verl", "tied", 2, *MEGATRON, *FULL, *TP),
     row("verl", "tied", 2, *MEGATRON, *FULL),
+    row("miles", "tied", 1, *FULL, slow=False),
+    row("miles", "tied", 2, *MEGATRON, *FULL, *TP),
 )
 def test_bf16_has_float32_master_weights(run, name, model, ranks, flags):
     run(name, "bf16_keeps_small_updates", model, ranks, flags)
 
 
-@rows(row("verl", "recurrent", 1, *FULL))
+@rows(row("verl", "recurrent", 1, *FULL), row("miles", "recurrent", 1, *FULL))
 def test_a_recurrent_model_is_not_packed(run, name, model, ranks, flags):
     run(name, "scores_match", model, ranks, flags)
     run(name, "refuses", model, ranks, (*flags, "--packing", "on"), "packed")
@@ -117,3 +141,22 @@ def test_verl_parses_the_megatron_configuration(run, tuning, model, sizes):
 def test_an_option_that_verl_does_not_know_is_refused(run):
     flags = ("--rl-backend-arg", "engine.no_such_key=1")
     run("verl", "refuses", "tied", 1, flags, "verl refuses its configuration.*no_such_key")
+
+
+@rows(row("miles", "tied", 2, *FULL), row("miles", "tied", 2, *LORA, *PP))
+def test_the_update_is_the_same_on_ray(run, tmp_path, name, model, ranks, flags):
+    run(name, "miles_on_ray", model, ranks, flags, tmp_path)
+
+
+@pytest.mark.parametrize("tuning", [FULL, LORA], ids=["full", "lora"])
+@pytest.mark.parametrize(("model", "sizes"), [("llama", (*TP, *PP)), ("moe", (*TP, *PP, *EP))])
+def test_miles_parses_the_megatron_configuration(run, tuning, model, sizes):
+    run("miles", "miles_parses", model, 8, (*MEGATRON, *tuning, *sizes))
+
+
+@pytest.mark.parametrize("flags", [(*FULL, *RECOMPUTE), (*LORA, *TP, *RECOMPUTE)], ids=str)
+def test_options_for_miles_are_passed_on_unless_they_are_ours_or_unknown(run, flags):
+    run("miles", "miles_takes_an_option", "moe", 2, flags)
+    run("miles", "miles_spellings_are_refused", "moe", 2, flags)
+    unknown = (*flags[:2], "--rl-backend-arg=--no-such-option")
+    run("miles", "refuses", "moe", 1, unknown, "Miles refuses its arguments")

@@ -66,7 +66,7 @@ def _mask(**arguments: Any) -> Any:
     return RowMask(ends, size, prefixes.current.get())
 
 
-def _attend(
+def attend(
     module: Any,
     query: torch.Tensor,
     key: torch.Tensor,
@@ -300,10 +300,10 @@ def _register() -> None:
     from transformers import AttentionInterface
     from transformers.masking_utils import AttentionMaskInterface, eager_mask
 
-    for name, attend, mask in (
-        (OWN, _attend, _mask),
-        (_ROW_BY_ROW, partial(_attend, varlen=False), _mask),
-        (_MASKED, _attend, eager_mask),
+    for name, function, mask in (
+        (OWN, attend, _mask),
+        (_ROW_BY_ROW, partial(attend, varlen=False), _mask),
+        (_MASKED, attend, eager_mask),
     ):
-        AttentionInterface.register(name, attend)
+        AttentionInterface.register(name, function)
         AttentionMaskInterface.register(name, mask)

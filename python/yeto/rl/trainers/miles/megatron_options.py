@@ -1,33 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
 """A model's config.json and Yeto's flags as options of Megatron."""
 
-from typing import Any
-
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
+from yeto.rl.trainers.megatron_layout import check_layout
 from yeto.rl.trainers.miles.passthrough import Values
 
-# The values of config.json that megatron_model.py can build. None stands for a missing key.
-_SUPPORTED: dict[str, list[Any]] = {
-    "model_type": ["llama", "mistral", "qwen2", "qwen3", "qwen3_moe"],
-    "hidden_act": [None, "silu"],
-    "attention_bias": [None, False],
-    "mlp_bias": [None, False],
-    "use_sliding_window": [None, False],
-    "mlp_only_layers": [None, []],
-    "decoder_sparse_step": [None, 1],
-    "rope_type": [None, "default", "linear", "llama3"],
-    "partial_rotary_factor": [None, 1],
-}
-OTHER_MODELS = "use --rl-backend native, or --tuning full with --island-backend fsdp"
+_ROPE_TYPES = (None, "default", "linear", "llama3")
+_PRESETS = ("auto", "all-linear", "attention")
+_LORA_TARGETS = ("q_proj", "k_proj", "v_proj", "o_proj", "gate_proj", "up_proj", "down_proj")
+_OTHER_MODELS = "use --rl-backend native, or --tuning full with --island-backend fsdp"
 
 
 def megatron_options(options: Options, base: BaseFolder, recompute: bool, on_cpu: bool) -> Values:
-    model = _model(options, base)
-    _check_layout(options, model)
+    check_layout(options, base)
     lora = options.tuning == "lora"
-    return model | {
+    names = [] if options.lora_targets.startswith("re:") else options.lora_targets.split(",")
+    if other := [one for one in names if one.rpartition(".")[2] not in _PRESETS + _LORA_TARGETS]:
+        what = f"Miles cannot give {other[0]} an adapter"
+        hint = f"choose --lora-targets among {', '.join(_LORA_TARGETS)}, or use --rl-backend native"
+        raise YetoError("E_CONFLICT", what, hint=hint)
+    return _model(options, base) | {
         "custom-model-provider-path": f"{__package__}.megatron_model.provide",
         "tensor-model-parallel-size": options.tensor_parallel,
         "pipeline-model-parallel-size": options.pipeline_parallel,
@@ -59,14 +53,10 @@ def megatron_options(options: Options, base: BaseFolder, recompute: bool, on_cpu
 def _model(options: Options, base: BaseFolder) -> Values:
     config = base.config
     rope = config.get("rope_parameters") or config.get("rope_scaling") or {}
-    config = config | {"rope_type": rope.get("type")} | rope
-    kind = config.get("model_type")
-    problems = [key for key, allowed in _SUPPORTED.items() if config.get(key) not in allowed]
-    if kind == "mistral" and (config.get("sliding_window", 4096) or 1e9) < options.seq_len:
-        problems.append("sliding_window")
-    if problems:
-        what = f"Miles with Megatron cannot train a model with {problems[0]} "
-        raise YetoError("E_MODEL", what + str(config.get(problems[0])), options.model, OTHER_MODELS)
+    config, kind = config | rope, config["model_type"]
+    if (rope_type := rope.get("rope_type", rope.get("type"))) not in _ROPE_TYPES:
+        what = f"Miles with Megatron cannot train a model with rope_type {rope_type}"
+        raise YetoError("E_MODEL", what, options.model, _OTHER_MODELS)
     try:
         heads, moe = config["num_attention_heads"], kind == "qwen3_moe"
         width = 128 if kind == "qwen3" else config["hidden_size"] // heads
@@ -97,25 +87,4 @@ def _model(options: Options, base: BaseFolder) -> Values:
         }
     except KeyError as error:
         what = f"the model's config.json lacks {error}, which Megatron needs"
-        raise YetoError("E_MODEL", what, options.model, OTHER_MODELS) from None
-
-
-def _check_layout(options: Options, model: dict[str, Any]) -> None:
-    tensor, stages = options.tensor_parallel, options.pipeline_parallel
-    experts = options.expert_parallel
-    if experts > 1 and not model["num-experts"]:
-        what = "--expert-parallel needs a mixture-of-experts model"
-        raise YetoError("E_CONFLICT", what, options.model, "remove the flag")
-    devices = "the trainer's devices"
-    for flags, size, things, count in (
-        ("--tensor-parallel", tensor, "the key-value heads", model["num-query-groups"]),
-        ("--tensor-parallel", tensor, "the MLP's width", model["ffn-hidden-size"]),
-        ("--tensor-parallel", tensor, "the vocabulary", model["vocab-size"]),
-        ("--pipeline-parallel", stages, "the layers", model["num-layers"]),
-        ("--expert-parallel", experts, "the experts", model["num-experts"]),
-        ("--tensor-parallel times --pipeline-parallel", tensor * stages, devices, options.ranks),
-        ("--expert-parallel times --pipeline-parallel", experts * stages, devices, options.ranks),
-    ):
-        if count % size:
-            what = f"{flags} ({size}) does not divide {things} ({count})"
-            raise YetoError("E_CONFLICT", what, hint=f"choose a divisor of {count}")
+        raise YetoError("E_MODEL", what, options.model, _OTHER_MODELS) from None

@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`python -m ...ray_node FOLDER ARGUMENTS` is `ray start` on free ports. When its input closes,
+which it also does if the parent is killed, it kills Ray's processes and deletes the folder."""
+
+import contextlib
+import os
+import shutil
+import sys
+import threading
+
+import psutil
+
+_PORTS = ("min-worker", "max-worker", "dashboard-agent-listen")
+
+
+def _end_with_parent(folder: str) -> None:
+    os.read(0, 1)
+    while children := psutil.Process().children(recursive=True):
+        for child in children:
+            with contextlib.suppress(psutil.Error):
+                child.kill()
+        if psutil.wait_procs(psutil.Process().children(), timeout=5)[1]:
+            break
+    shutil.rmtree(folder, ignore_errors=True)
+    os._exit(0)
+
+
+def main(folder: str, *arguments: str) -> None:
+    threading.Thread(target=_end_with_parent, args=(folder,), daemon=True).start()
+    from ray._private.node import Node
+    from ray.scripts.scripts import start
+
+    # Even without dashboard and usage statistics, these two ask the clouds' metadata servers or
+    # open a port that nothing needs.
+    Node.start_api_server = Node.start_ray_client_server = lambda *_, **__: None
+    ports = [f"--{name}-port=0" for name in _PORTS]
+    start([*arguments, *ports, f"--temp-dir={folder}", "--no-monitor", "--block"])
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

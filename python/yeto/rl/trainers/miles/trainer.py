@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""--rl-backend miles. This process is the driver of Miles' actors, and the island's only rank."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+import torch
+
+from yeto.errors import YetoError
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.learner.trainer import StepResult
+from yeto.rl.algorithms import AlgorithmSpec
+from yeto.rl.trainers.framework import FrameworkTrainer, NamedTensors
+from yeto.rl.trainers.miles import FRAMEWORK
+from yeto.rl.trainers.miles.actors import Actors, start_actors
+from yeto.rl.trainers.miles.job import Job, as_tensors, in_chunks
+from yeto.rl.trainers.port import Scores, TrainingSample
+from yeto.tasks.causal_lm import attention
+
+_LEAK_MAX = 1e-4
+
+
+class MilesTrainer(FrameworkTrainer):
+    @classmethod
+    def start_ranks(cls, options: Options, arguments: Sequence[str]) -> Ranks:
+        return start_actors(options)
+
+    def __init__(self, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> None:
+        assert isinstance(ranks, Actors)
+        super().__init__(replace(options, ranks=ranks.count), ranks, spec)
+        if self.dtype == torch.float16:
+            what = "this GPU lacks bf16, and Yeto does not run Miles in fp16"
+            raise YetoError("E_CONFLICT", what, hint="use --dtype fp32 or --rl-backend native")
+        attention.check_backend(options.attention_backend, self.device, self.dtype)
+        self._actors = ranks
+        self._packing = options.packing != "off"
+
+    def start(self) -> None:
+        options, kind = self.options, self.backend.island_backend
+        words = FRAMEWORK.command_line(options, self.base, kind)
+        shapes = {name: tuple(tensor.shape) for name, tensor in self._tensors.items()}
+        self._actors.start(Job(words, options, self.base, self.spec, self.dtype, shapes))
+        if self._packing and kind == "fsdp" and not self._can_pack():
+            reason = "packed samples would influence each other in this model"
+            if options.packing == "on":
+                raise YetoError("E_MODEL", reason, "--packing on", "use --packing off")
+            log.info(f"packing is disabled: {reason}")
+            self._packing = False
+
+    def score(
+        self, samples: Sequence[TrainingSample], temperature: float, reference: bool
+    ) -> list[Scores]:
+        return self._run(samples, temperature, "reference" if reference else "score")[0]
+
+    def accumulate(self, samples: Sequence[TrainingSample]) -> list[Scores]:
+        scores, self._loss = self._run(samples, self.options.rollout_temperature, "train")
+        return scores
+
+    def step(self, denominator: float, lr: float) -> StepResult:
+        result: StepResult = self._actors.call("step", self._loss, denominator, lr)[0]
+        return result
+
+    def read(self, part: str) -> NamedTensors:
+        for chunk in self._actors.read(part):
+            yield from as_tensors(chunk)
+
+    def write(self, part: str, tensors: NamedTensors) -> None:
+        for chunk in in_chunks(tensors):
+            self._actors.call("write", part, chunk)
+
+    def optimizer_state(self) -> Mapping[str, torch.Tensor]:
+        return dict(self.read("optimizer"))
+
+    def load_optimizer_state(self, state: Mapping[str, torch.Tensor]) -> None:
+        self.write("optimizer", state.items())
+        self._actors.call("load_optimizer_state")
+
+    def free_memory(self) -> None:
+        self._actors.call("free_memory")
+
+    def _run(
+        self, samples: Sequence[TrainingSample], temperature: float, mode: str
+    ) -> tuple[list[Scores], float]:
+        parts = self._actors.call("run", samples, temperature, mode, self._packing)
+        found = {number: one for part in parts for number, one in part.scores.items()}
+        return [found[number] for number in range(len(samples))], sum(p.loss for p in parts)
+
+    def _can_pack(self) -> bool:
+        if attention.scales_by_place(self.host.base):
+            return False
+        return all(leak <= _LEAK_MAX for leak in self._actors.call("leak_between_samples"))
+
+
+TRAINER = MilesTrainer

@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What differs between Miles 0.0.2 (the wheel miles-rl) and 0.1.0."""
+
+import sys
+from argparse import Namespace
+from importlib import import_module
+from importlib.util import find_spec
+from types import ModuleType, SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+import numpy as np
+from transformers import CONFIG_MAPPING, AutoConfig
+
+
+def _is_wheel() -> bool:
+    return find_spec("miles.backends.fsdp_utils") is None
+
+
+def miles_module(name: str) -> Any:
+    """Miles imports SGLang, which registers its own configuration classes with Transformers. That
+    of Miles 0.1.0 fails at those which Transformers has gained since, so they are left out."""
+    # 0.0.2 imports this for context parallelism. It needs flash-attn, which has no wheel.
+    unused = ModuleType("ring_flash_attn")
+    vars(unused).update(update_ring_flash_attn_params=None, substitute_hf_flash_attn=None)
+    sys.modules.setdefault(unused.__name__, unused)
+    register = AutoConfig.register
+
+    def register_new(kind: str, config: type, exist_ok: bool = False) -> None:
+        if kind not in CONFIG_MAPPING:
+            register(kind, config, exist_ok)
+
+    with patch.object(AutoConfig, "register", register_new):
+        import_module("miles.utils.arguments")
+    return import_module(f"miles.{name}")
+
+
+def fsdp_actor() -> Any:
+    package = "backends.experimental" if _is_wheel() else "backends"
+    return miles_module(f"{package}.fsdp_utils").FSDPTrainRayActor
+
+
+def megatron_actor() -> Any:
+    if _is_wheel():  # It insists on NumPy 1, for Megatron's checkpoints. Miles 0.1.0 does not.
+        numpy = SimpleNamespace(__version__="1.", random=np.random)
+        miles_module("backends.megatron_utils.initialize").np = numpy
+    module = miles_module("backends.megatron_utils.actor")
+    # Its wrapper of process groups serves offloading, and lacks collectives of PyTorch 2.13.
+    module.monkey_patch_torch_dist = lambda: None
+    return module.MegatronTrainRayActor
+
+
+def start_actor(kind: Any, args: Namespace, place: tuple[Any, ...], with_ref: bool) -> Any:
+    """`place` is the world size, the rank, and the host and port of rank 0."""
+    if _is_wheel():
+        actor = kind(*place)
+        actor.init(args, "actor", with_ref=with_ref)
+        return actor
+    from miles.utils.ft_utils.indep_dp import IndepDPInfo
+
+    actor = kind(args, *place, indep_dp_store_addr=None, role="actor", cell_index=0)
+    actor.init(args, "actor", with_ref=with_ref, indep_dp_info=IndepDPInfo.create_trivial())
+    return actor

@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets Miles train on a CPU build of PyTorch, in every process that imports it."""
+
+import os
+import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+# Miles' parser and actors import its rollout side, which imports these. Training calls none.
+_ABSENT = {
+    *("IPython", "compressed_tensors", "fastapi", "gguf", "httpx", "mooncake", "polars"),
+    *("partial_json_parser", "pylatexenc", "sentencepiece", "setproctitle", "starlette"),
+    *("torch_memory_saver", "torchvision", "triton", "uvicorn", "zmq"),
+}
+# Weight transfer to engines, which in Miles 0.1.0 needs its makers' fork of SGLang.
+_UNUSED = "update_weight_from_distributed.p2p"
+
+
+class _Member(type):
+    """A class that can also be a decorator, an annotation or a module."""
+
+    def __getattr__(cls, name):
+        if name.startswith("__") or name == "driver":  # SGLang asks Triton's driver for a GPU.
+            raise AttributeError(name)
+        return _Member(name, (), {})
+
+    def __call__(cls, *arguments, **_):
+        return arguments[0] if arguments and callable(arguments[0]) else cls
+
+
+class _StandIn(ModuleType):
+    __version__ = "99"
+
+    def __getattr__(self, name):
+        return getattr(_Member("", (), {}), name)
+
+
+def _asked_by_miles():
+    """Other libraries must see that the package is missing."""
+    frame = sys._getframe(2)
+    while frame.f_globals["__name__"].startswith(("importlib", "_frozen")):
+        frame = frame.f_back
+    return frame.f_globals["__name__"].startswith(("miles", "sglang"))
+
+
+class _Finder:
+    def find_spec(self, name, path=None, target=None):
+        if name == "miles":
+            import_module("miles_cpu").apply()
+        if name == "miles.backends.megatron_utils.actor":
+            import_module("miles_cpu").apply_to_megatron()
+        if name.endswith(_UNUSED) or (name.partition(".")[0] in _ABSENT and _asked_by_miles()):
+            return ModuleSpec(name, self, is_package=True)
+        return None
+
+    def create_module(self, spec):
+        return _StandIn(spec.name)
+
+    def exec_module(self, module):
+        pass
+
+
+sys.meta_path.insert(0, _Finder())
+os.environ.update(TORCHDYNAMO_DISABLE="1")
