@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto rl`: finds the run, and lets Python read its samples and policy releases.
+// `yeto rl`: finds the run, and lets Python read its samples and policy releases. Without a
+// subcommand, it starts the PPO trainer for CyberGym.
+#include <filesystem>
 #include <string>
 #include <vector>
 
@@ -8,6 +10,7 @@
 #include "yeto/base/process.h"
 #include "yeto/base/words.h"
 #include "yeto/config/commands.h"
+#include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/run/commands.h"
 
 namespace yeto::apps {
@@ -58,6 +61,31 @@ ops::Outcome<int> inspect_rl(const VerbLine& line) {
   return run_rl_python(line, {"yeto.rl.commands", split(config::verb_name(verb), ' ').back()});
 }
 
+// Python applies the defaults of RL to the rows that are shared with yeto launch.
+ops::Outcome<int> run_rl_ppo(const VerbLine& line) {
+  config::FlagValues values = line.values;
+  const fleet::KnownModel* const known = fleet::catalogue().model(values.text("model"));
+  std::error_code problem;
+  if (known != nullptr && !std::filesystem::exists(values.text("model"), problem)) {
+    values.set("model", {known->hub_id, known->hub_id, "argv"});
+  }
+  YETO_ASSIGN(const std::string python, find_python());
+  std::vector<std::string> words = {python, "-m", "yeto.rl.cybergym_ppo"};
+  for (const config::FlagSpec& spec : config::flag_table()) {
+    if ((spec.verbs & config::kRlPpo) == 0 || (spec.to != 0 && !values.given(spec.name))) {
+      continue;
+    }
+    for (const std::string& value : values.list(spec.name)) {
+      if (spec.type != config::FlagType::kBool) {
+        words.push_back(strf("--{}={}", spec.name, value));
+      } else if (value == "true") {
+        words.push_back(config::dashed(spec.name));
+      }
+    }
+  }
+  return become(std::move(words));
+}
+
 }  // namespace
 
 ops::Outcome<int> run_rl_export(const VerbLine& line) {
@@ -70,9 +98,12 @@ ops::Outcome<int> run_rl_export(const VerbLine& line) {
 
 int run_rl(int argc, char** argv) {
   const std::string_view word = argc < 2 ? "--help" : argv[1];
-  if (word == "--help" || word == "-h") {
+  if (argc <= 2 && (word == "--help" || word == "-h")) {
     print_answer(config::rl_overview_text());
     return 0;
+  }
+  if (word.starts_with('-')) {
+    return run_command(config::kRlPpo, argc, argv, run_rl_ppo);
   }
   return run_subcommand("rl", argc, argv,
                         {{config::kRlLedger, inspect_rl<config::kRlLedger>},

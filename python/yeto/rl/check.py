@@ -72,7 +72,7 @@ def _packed_code(options: Options) -> Iterator[None]:
 
 def _findings(options: Options) -> dict[str, Any]:
     spec = load_spec(options)
-    _check_flags(options, spec)
+    check_flags(options, spec)
     backend = choose_backend(options)
     base = open_model(options, fetch_weights=False)
     trainer = backend.describe(options, base)
@@ -139,7 +139,7 @@ def _check_model(options: Options) -> dict[str, Any]:
     return PolicyTask.check(options)
 
 
-def _check_flags(options: Options, spec: AlgorithmSpec) -> None:
+def check_flags(options: Options, spec: AlgorithmSpec) -> None:
     """Refuses combinations of flags that cannot work with any model or prompts."""
     samples = options.n_samples_per_prompt
     batch = options.rollout_batch_size * samples

@@ -28,7 +28,9 @@ if TYPE_CHECKING:
     from yeto.learner.options import Options
 
 VARIABLE = "YETO_RL_CODE"
-BUILT_IN = re.compile(r"(math|regex|json-schema)(?::|$)|(https?|wss?)://", re.IGNORECASE)
+BUILT_IN = re.compile(
+    r"(math|regex|json-schema|cybergym|cybergym-fix)(?::|$)|(https?|wss?)://", re.IGNORECASE
+)
 BYTES_MAX = 32 << 20
 FILES_MAX = 2000
 DATA_FILE_BYTES_MAX = 8 << 20  # A larger file that is not code is left out.

@@ -130,6 +130,14 @@ Needs only the tokenizer files, not the weights.
 "Deletes caches until their total size is within --cache-max. Caches that are in use are kept.\n",
 "  yeto data gc --cache-max 20GB\n"},
 
+{kRlPpo, "rl", "experimental: train with PPO in one process, on rewards from a CyberGym server",
+"yeto rl --model MODEL --tasks PATH --output DIR [flags]",
+R"(Each response is submitted as an input file, and gets reward 1 if the task's program crashes. A
+failure of the server is no reward. You run the server yourself. It executes untrusted inputs, so
+keep it on a private network. Ctrl-C saves what has been trained.
+)",
+"  yeto rl --model ./model --tasks ./tasks --output out --total-steps 20\n"},
+
 {kRlLedger, "rl ledger", "show what became of every group of samples in an RL run",
 "yeto rl ledger NAME [flags]",
 R"(A group is the responses to one prompt. Each group that the trainer received is trained, filtered,

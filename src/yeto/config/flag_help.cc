@@ -218,7 +218,8 @@ std::string data_overview_text() {
 
 std::string rl_overview_text() {
   return subcommands_text("rl", "inspect and export runs of yeto launch --training-mode rl",
-                          kRlCommands);
+                          kRlCommands) +
+         "\nWithout a subcommand:\n\n" + help_text(kRlPpo);
 }
 
 std::string overview_text() {

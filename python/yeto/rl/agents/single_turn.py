@@ -4,7 +4,7 @@
 import numpy as np
 
 from yeto.rl.chat import ChatTokenizer
-from yeto.rl.ports import Engine, Sampling
+from yeto.rl.ports import Engine, Generation, Sampling
 from yeto.rl.samples import Episode, Prompt, Sample, VersionSpan
 
 
@@ -15,14 +15,18 @@ class SingleTurn:
 
     async def run(self, prompt: Prompt, sampling: Sampling) -> Episode:
         new = await self._engine.generate(prompt.ids, sampling)
-        start = len(prompt.ids)
-        sample = Sample(
-            ids=np.array([*prompt.ids, *new.ids], np.int32),
-            loss_mask=np.arange(start + len(new.ids)) >= start,
-            logprobs=np.array([*[0.0] * start, *new.logprobs], np.float32),
-            versions=[VersionSpan(start + b, start + e, v) for b, e, v in new.versions],
-        )
-        stopped = bool(new.ids) and new.ids[-1] in sampling.stop_ids
-        text = self._chat.decode(new.ids[:-1] if stopped else new.ids)
-        message = {"role": "assistant", "content": text}
-        return Episode([sample], new.finish, text=text, messages=[message])
+        return episode_of(prompt, new, sampling, self._chat)
+
+
+def episode_of(prompt: Prompt, new: Generation, sampling: Sampling, chat: ChatTokenizer) -> Episode:
+    start = len(prompt.ids)
+    sample = Sample(
+        ids=np.array([*prompt.ids, *new.ids], np.int32),
+        loss_mask=np.arange(start + len(new.ids)) >= start,
+        logprobs=np.array([*[0.0] * start, *new.logprobs], np.float32),
+        versions=[VersionSpan(start + b, start + e, v) for b, e, v in new.versions],
+    )
+    stopped = bool(new.ids) and new.ids[-1] in sampling.stop_ids
+    text = chat.decode(new.ids[:-1] if stopped else new.ids)
+    message = {"role": "assistant", "content": text}
+    return Episode([sample], new.finish, text=text, messages=[message])

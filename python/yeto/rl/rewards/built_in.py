@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rewards that need no code: math[:COLUMN], regex:PATTERN, json-schema:FILE and a URL."""
+"""The rewards that need no code: math[:COLUMN], regex:PATTERN, json-schema:FILE, a URL, and those
+of cybergym.py."""
 
 import asyncio
 import json
@@ -25,7 +26,7 @@ _Reward = Callable[[Sample], Any]
 
 def shown_name(name: str) -> str:
     """A reward's name for logs. Of a URL this is only the server, since the rest may be secret."""
-    url = re.match(r"(\w+://)(?:.*@)?([^/?#]*)", name)
+    url = re.match(r"((?:cybergym[\w-]*:)?\w+://)(?:.*@)?([^/?#]*)", name)
     return url[1] + url[2] if url else name
 
 
@@ -34,6 +35,8 @@ def load(name: str) -> tuple[Function, Call]:
     kind, _, value = name.partition(":")
     makers = {"math": _math, "regex": _regex, "json-schema": _json_schema}
     try:
+        if kind in ("cybergym", "cybergym-fix"):
+            return _cybergym(kind, value)
         reward = makers[kind](value) if kind in makers else _http(name)
     except ModuleNotFoundError as error:
         what = f"the reward {shown_name(name)} needs the package {error.name}"
@@ -42,6 +45,14 @@ def load(name: str) -> tuple[Function, Call]:
     short = kind if kind in makers else "http"
     function = Function(short, "built in", columns, is_async=kind not in makers)
     return function, lambda samples, _: reward(samples[0])
+
+
+def _cybergym(kind: str, url: str) -> tuple[Function, Call]:
+    from yeto.rl.rewards.cybergym import DEFAULT_URL, CyberGym
+
+    score = CyberGym(url or DEFAULT_URL, verify_fix=kind == "cybergym-fix").score
+    function = Function(kind, "built in", ["task_id"], is_async=True)
+    return function, lambda samples, _: score(samples[0].columns, samples[0].response)
 
 
 def _math(column: str) -> _Reward:
