@@ -26,6 +26,13 @@ Result<std::vector<std::string>> rl_run_flags(const VerbLine& line) {
   }
   std::vector<std::string> out = {"--run-dir=" + paths.root.string(), "--run-id=" + record.run_id,
                                   "--model=" + record.flags.text("model")};
+  const int trainers = record.trainer_seats();
+  if (line.values.integer("island") >= trainers) {
+    return fail(ErrorCode::kRange,
+                strf("island {} is not a trainer of {}", line.values.text("island"), record.name),
+                "", strf("use --island 0 to {}", trainers - 1));
+  }
+  out.push_back(strf("--trainers={}", trainers));
   if (record.flags.has("rl-store")) {
     out.push_back("--store=" + record.flags.text("rl-store"));
   }

@@ -156,21 +156,23 @@ T choice_of(const char* what, const std::string& text, const char* hint,
 LayoutOptions layout_of(std::uint32_t fragments, const std::string& pattern,
                         const std::string& matrix_merge) {
   return {fragments,
-          choice_of<FragmentPattern>(
-              "pattern", pattern, "binpack or strided",
-              {{"binpack", FragmentPattern::kBinpack}, {"strided", FragmentPattern::kStrided}}),
+          choice_of<FragmentPattern>("pattern", pattern, "binpack, strided or mixed",
+                                     {{"binpack", FragmentPattern::kBinpack},
+                                      {"strided", FragmentPattern::kStrided},
+                                      {"mixed", FragmentPattern::kMixed}}),
           choice_of<MergeMode>("matrix_merge", matrix_merge, "rda or avg",
                                {{"rda", MergeMode::kRda}, {"avg", MergeMode::kAvg}})};
 }
 
 wire::Phase phase_of(const std::string& text) {
   using enum wire::Phase;
-  return choice_of<wire::Phase>("phase", text, "load, train, eval, snapshot or paused",
+  return choice_of<wire::Phase>("phase", text, "load, train, eval, snapshot, paused or wait",
                                 {{"load", kLoad},
                                  {"train", kTrain},
                                  {"eval", kEval},
                                  {"snapshot", kSnapshot},
-                                 {"paused", kPaused}});
+                                 {"paused", kPaused},
+                                 {"wait", kWait}});
 }
 
 wire::LeaveReason leave_reason_of(const std::string& text) {
@@ -625,6 +627,12 @@ void bind_boundary(nb::module_& module) {
             return step_dict(self.run([&](Boundary& b) { return b.step(tokens, named); }));
           },
           nb::arg("tokens"), nb::arg("rows").none() = nb::none())
+      .def(
+          "poll",
+          [](PyBoundary& self, bool wait) {
+            return step_dict(self.run([&](Boundary& b) { return b.poll(wait); }));
+          },
+          nb::arg("wait") = false)
       .def("public_values", &PyBoundary::public_values, nb::arg("into"))
       .def("state",
            [](PyBoundary& self) {

@@ -49,14 +49,14 @@ def engine_flags(name):
 class RlRun(RunOf):
     seen = frozenset()
 
-    def lines(self):
-        return read_metrics(self.folder / "islands" / "0" / "metrics.jsonl")
+    def lines(self, island=0):
+        return read_metrics(self.folder / "islands" / str(island) / "metrics.jsonl")
 
-    def rounds(self):
-        return [line for line in self.lines() if "rl" in line]
+    def rounds(self, island=0):
+        return [line for line in self.lines(island) if "rl" in line]
 
-    def events(self, name):
-        return [line for line in self.lines() if line.get("event") == name]
+    def events(self, name, island=0):
+        return [line for line in self.lines(island) if line.get("event") == name]
 
     def await_round(self, number):
         self.until(lambda: any(line["step"] >= number for line in self.rounds()), f"round {number}")

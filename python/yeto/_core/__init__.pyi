@@ -82,6 +82,9 @@ class Boundary:
         hands out rows, "run_tokens", "total_steps": rounds that end the run, or 0}
         """
 
+    def poll(self, wait: bool = False) -> dict[str, Any]:
+        """As `step`, without counting one. With `wait` it waits up to 0.1 s for news."""
+
     def step(
         self, tokens: int, rows: list[tuple[int, int, int, int]] | None = None
     ) -> dict[str, Any]:
@@ -108,7 +111,7 @@ class Boundary:
         `RankSlices` hold."""
 
     def set_phase(self, phase: str) -> None:
-        """Tells the syncer what the learner does: load, train, eval, snapshot or paused."""
+        """Tells the syncer what the learner does: load, train, eval, snapshot, paused or wait."""
 
     def draining(self) -> bool:
         """Whether the run is ending, as `step` would report it."""

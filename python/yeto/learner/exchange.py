@@ -32,6 +32,7 @@ class Boundary(Protocol):
 
     def wait_ready(self, timeout_s: float = 0.0) -> dict[str, Any]: ...
     def step(self, tokens: int, rows: list[Rows] | None = None) -> dict[str, Any]: ...
+    def poll(self, wait: bool = False) -> dict[str, Any]: ...
     def public_values(self, into: list[Any]) -> list[int]: ...
     def state(self) -> Any: ...
     def set_phase(self, phase: str) -> None: ...
@@ -98,6 +99,9 @@ class Alone:
             "pulls_waiting": 0,
         }
 
+    def poll(self, wait: bool = False) -> dict[str, Any]:
+        return self.step(0)
+
     def public_values(self, into: list[Any]) -> list[int]:
         return []  # the tensors themselves are all there is
 
@@ -145,6 +149,9 @@ class Shared:
 
     def step(self, tokens: int, rows: list[Rows] | None = None) -> dict[str, Any]:
         return dict(self._on_all(lambda inner: inner.step(tokens, rows)))
+
+    def poll(self, wait: bool = False) -> dict[str, Any]:
+        return dict(self._on_all(lambda inner: inner.poll(wait)))
 
     def request_rows(self, rows: int, count: int) -> tuple[int, int, int, int]:
         epoch, first, given, stride = self._on_all(lambda inner: inner.request_rows(rows, count))

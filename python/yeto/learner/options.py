@@ -79,10 +79,10 @@ class Options(_Values):
         return "partitioned" if self.rl_rollout_gpus else "colocated"
 
     def rl_round_count(self, prompts: int) -> int:
-        """The rounds of an RL run over so many training prompts; the lower limit counts."""
+        """The rounds of each trainer island, which share the prompts; the lower limit counts."""
         limits = [] if self.rl_rounds is None else [self.rl_rounds]
         if self.epochs is not None:
-            limits.append(math.ceil(self.epochs * prompts / self.rollout_batch_size))
+            limits.append(math.ceil(self.epochs * prompts / (self.rollout_batch_size * self.seats)))
         return int(min(limits))
 
     @property

@@ -76,7 +76,7 @@ class BufferReader:
         clock: Clock = time.monotonic,
     ) -> None:
         with _translated():
-            self._core = native.Reader.open(settings, _timeout_seconds(store), state)
+            self._core = native.Reader.open(settings, timeout_seconds(store), state)
         self._url = store.url
         folders = {name: store.child(name) for name in ("segments", "kept", "damaged")}
         self._driver = _Driver(self._core, folders | {"": store}, clock)
@@ -130,7 +130,7 @@ class BufferWriter:
         self, store: Store, name: str, spool: Path, spool_limit: int, clock: Clock = time.monotonic
     ) -> None:
         with _translated():
-            self._core = native.Writer.open(name, spool_limit, _timeout_seconds(store))
+            self._core = native.Writer.open(name, spool_limit, timeout_seconds(store))
         self._spool = FolderStore(spool)
         for key in self._spool.keys():  # noqa: SIM118
             self._core.spooled(key, (spool / key).stat().st_size)
@@ -222,7 +222,7 @@ class _Driver:
         return [], b""
 
 
-def _timeout_seconds(store: Store) -> float:
+def timeout_seconds(store: Store) -> float:
     """How long a worker may be silent. A store that is polled rarely also writes slowly."""
     return 30 + 60 * store.poll_seconds
 

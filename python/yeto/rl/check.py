@@ -81,6 +81,7 @@ def _findings(options: Options) -> dict[str, Any]:
     prompts = Prompts(options, base)
     plan = [
         f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",
+        *_describe_sync(options),
         f"algorithm: {spec.describe()}",
         *prompts.describe(),
         *check_rewards(options, prompts),
@@ -128,6 +129,17 @@ def _findings(options: Options) -> dict[str, Any]:
             "tokenizer_sha256": base.tokenizer_digest(),
         }
     return findings
+
+
+def _describe_sync(options: Options) -> list[str]:
+    how = "their updates are merged in the background, and none waits for another"
+    if options.rl_sync_mode == "strict":
+        how = "they average their gradients before every optimizer step"
+    line = (
+        f"islands: {options.seats} trainers, each with {options.rollout_batch_size} prompts per "
+        f"round; {options.rl_sync_mode}: {how}"
+    )
+    return [line] if options.seats > 1 else []
 
 
 def _check_model(options: Options) -> dict[str, Any]:

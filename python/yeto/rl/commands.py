@@ -7,7 +7,7 @@ import json
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import redirect_stdout
 from dataclasses import asdict, dataclass
 from itertools import groupby, islice
@@ -28,6 +28,7 @@ _FATES = ("trained", "filtered", "stale", "duplicate", "failed", "invalid", "wai
 _SHOWN_EPISODES, _SHOWN_CHARACTERS, _PARQUET_GROUP_ROWS = 20, 60, 256
 
 Decode = Callable[[Sequence[int]], str]
+Stores = Mapping[int, Store]  # By trainer island.
 
 
 @dataclass(frozen=True)
@@ -65,36 +66,61 @@ def _print_table(head: str, rows: Iterable[Sequence[object]]) -> None:
         _print("  ".join(map(str.ljust, row, widths)).rstrip())
 
 
-def _ledger(arguments: argparse.Namespace, store: Store) -> int:
-    counts = read_ledger(store.child("buffer"))
+def _urls(stores: Stores) -> str:
+    return ", ".join(store.url for store in stores.values())
+
+
+def _ledger(arguments: argparse.Namespace, stores: Stores) -> int:
+    ledgers, missing = {}, 0
+    for island, store in stores.items():
+        try:
+            ledgers[island] = read_ledger(store.child("buffer"))
+        except YetoError as error:
+            if error.code != "E_NOT_FOUND" or missing + 1 == len(stores):
+                raise
+            missing += 1
+    counts = {key: sum(one[key] for one in ledgers.values()) for key in (*_FATES, "received")}
     total, received = sum(counts[fate] for fate in _FATES), counts["received"]
+    balances = all(sum(one[f] for f in _FATES) == one["received"] for one in ledgers.values())
+    each = {island: ledgers.get(island) for island in stores if len(stores) > 1}
     if arguments.o != "table":
-        _print_json(arguments, "yeto.rl-ledger/1", {**counts, "balances": total == received})
+        more = {"islands": each} if each else {}
+        _print_json(arguments, "yeto.rl-ledger/1", {**counts, "balances": balances, **more})
     else:
-        _print_table("FATE GROUPS", [(fate, counts[fate]) for fate in _FATES])
-        verdict = "balances" if total == received else "does NOT balance"
+        head = "FATE GROUPS" + "".join(f" ISLAND-{island}" for island in each)
+        rows = [(f, counts[f], *(one and one[f] for one in each.values())) for f in _FATES]
+        _print_table(head, rows)
+        verdict = "balances" if balances else "does NOT balance"
         _print(f"the ledger {verdict}: {received} groups received, {total} accounted for")
-    return 0 if total == received else EXIT_CODES["E_DAMAGED"]
+    return 0 if balances else EXIT_CODES["E_DAMAGED"]
 
 
-def _releases(arguments: argparse.Namespace, store: Store) -> int:
-    releases = list_releases(store.child("releases"))
+def _releases(arguments: argparse.Namespace, stores: Stores) -> int:
+    releases = [
+        (island, release)
+        for island, store in stores.items()
+        for release in list_releases(store.child("releases"))
+    ]
     if arguments.o != "table":
-        _print_json(arguments, "yeto.rl-releases/1", {"releases": list(map(asdict, releases))})
+        listed = [asdict(one) | {"island": island} for island, one in releases]
+        _print_json(arguments, "yeto.rl-releases/1", {"releases": listed})
     elif releases:
-        rows = [(one.version, one.kind, one.bytes or None, one.key) for one in releases]
-        _print_table("VERSION KIND BYTES KEY", rows)
+        skip = 0 if len(stores) > 1 else 1
+        rows = [(at, one.version, one.kind, one.bytes or None, one.key) for at, one in releases]
+        _print_table(
+            "ISLAND " * (1 - skip) + "VERSION KIND BYTES KEY", (row[skip:] for row in rows)
+        )
     else:
-        _print(f"no releases in {store.url}")
+        _print(f"no releases in {_urls(stores)}")
     return 0
 
 
-def _samples(arguments: argparse.Namespace, store: Store) -> int:
+def _samples(arguments: argparse.Namespace, stores: Stores) -> int:
     decode = _decoder(arguments)
     limit = arguments.limit
     if limit is None and arguments.out is None and arguments.position is None:
         limit = _SHOWN_EPISODES
-    episodes = _episodes(arguments, store)
+    episodes = _episodes(arguments, stores)
     rows = (row for one in islice(episodes, limit) for row in _rows(*one, decode))
     if arguments.out is not None:
         count = _export(rows, arguments.out)
@@ -111,7 +137,9 @@ def _samples(arguments: argparse.Namespace, store: Store) -> int:
         for row in found:
             _print_json(arguments, "yeto.rl-sample/1", vars(row))
     elif not found:
-        _print(f"no such samples in {store.url}; a run keeps trained ones with --rl-keep-samples")
+        _print(
+            f"no such samples in {_urls(stores)}; a run keeps trained ones with --rl-keep-samples"
+        )
     elif arguments.position is None:
         _print_table("POSITION EPISODE REWARD FINISH TOKENS VERSIONS RESPONSE", map(_brief, found))
     else:
@@ -136,10 +164,11 @@ def _decoder(arguments: argparse.Namespace) -> Decode | None:
 
 
 def _episodes(
-    arguments: argparse.Namespace, store: Store
+    arguments: argparse.Namespace, stores: Stores
 ) -> Iterator[tuple[str, int, int, Episode]]:
     rescore = _rescorer(arguments.learner_flag) if arguments.replay else None
-    for segment, group in read_segments(store.child("buffer")):
+    segments = (one for store in stores.values() for one in read_segments(store.child("buffer")))
+    for segment, group in segments:
         chosen = [
             index
             for index, episode in enumerate(group.episodes)
@@ -284,12 +313,14 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--o", default="table")
     for name in ("run-id", "model", "store", "snapshot-store", "tokenizer", "failed", "replay"):
         parser.add_argument(f"--{name}")
-    for name in ("position", "episode", "limit"):
+    for name in ("position", "episode", "limit", "island", "trainers"):
         parser.add_argument(f"--{name}", type=int)
     arguments = parser.parse_args(argv)
     try:
-        store = trainer_store(arguments.store, arguments.run_dir, arguments.run_id, 0)
-        return commands[arguments.command](arguments, store)
+        place = arguments.store, arguments.run_dir, arguments.run_id
+        islands = range(arguments.trainers or 1) if arguments.island is None else [arguments.island]
+        stores = {island: trainer_store(*place, island) for island in islands}
+        return commands[arguments.command](arguments, stores)
     except YetoError as error:
         if arguments.o == "table":
             sys.stderr.write(show_controls(error.text()))

@@ -25,8 +25,11 @@ class Request:
     worker: str
     version: int
     exact: bool  # If not, the trainer continues meanwhile, and a newer version will do.
+    release: str | None = None  # The final merge gives the last version other weights.
 
-    def accepts(self, version: int) -> bool:
+    def accepts(self, version: int, release: str | None = None) -> bool:
+        if self.release is not None:
+            return release == self.release
         return version == self.version or (version > self.version and not self.exact)
 
 

@@ -50,8 +50,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--source", choices=list(_SOURCES), default="release")
     parser.add_argument("--version", type=lambda text: None if text == "last" else int(text))
     parser.add_argument("--from", dest="place")
+    parser.add_argument("--island", type=int, default=0)
     parser.add_argument("--merge", nargs="?", const="true")
-    for name in ("o", "base", "model", "run-dir", "run-id", "store", "snapshot-store"):
+    for name in ("o", "base", "model", "run-dir", "run-id", "store", "snapshot-store", "trainers"):
         parser.add_argument(f"--{name}")
     flags = parser.parse_args(argv)
     try:
@@ -110,9 +111,10 @@ def _export(flags: argparse.Namespace) -> dict[str, Any]:
 def _from_release(flags: argparse.Namespace, folder: Path, scratch: Path) -> _Source:
     if flags.place:
         root = open_store(flags.place.rstrip("/").removesuffix("/releases"))
-        stores = [root, root.child("trainer-0"), root.child("rl").child("trainer-0")]
+        trainer = f"trainer-{flags.island}"
+        stores = [root, root.child(trainer), root.child("rl").child(trainer)]
     else:
-        stores = [trainer_store(flags.store, Path(flags.run_dir), flags.run_id, 0)]
+        stores = [trainer_store(flags.store, Path(flags.run_dir), flags.run_id, flags.island)]
     for store in stores:
         if keys := release_keys(store.child("releases").keys()):
             break
@@ -191,11 +193,11 @@ def _find_cut(flags: argparse.Namespace, scratch: Path) -> Path:
     place = str(flags.place or flags.run_dir).rstrip("/")
     cuts: dict[int, Path] = {}
     if "://" in place:
-        urls = [place, f"{place}/seat-0"]
+        urls = [place, f"{place}/seat-{flags.island}"]
     else:
         store = flags.snapshot_store
-        urls = [f"{store.rstrip('/')}/{flags.run_id}/seat-0"] if store else []
-        for below in (".", "snapshots", "islands/0/snapshots"):
+        urls = [f"{store.rstrip('/')}/{flags.run_id}/seat-{flags.island}"] if store else []
+        for below in (".", "snapshots", f"islands/{flags.island}/snapshots"):
             cuts |= snapshot.folders(Path(place, below))
         if not cuts and Path(place, snapshot.MANIFEST).exists():
             cuts = {snapshot.check(Path(place))["step"]: Path(place)}
@@ -211,7 +213,7 @@ def _nearby(flags: argparse.Namespace) -> list[Path]:
     if "://" in (flags.place or ""):
         return []
     folder = Path(flags.place or flags.run_dir).absolute()
-    return [folder, folder / "islands" / "0"]
+    return [folder, folder / "islands" / str(flags.island)]
 
 
 def _description(own: Path, folders: Sequence[Path]) -> Path | None:

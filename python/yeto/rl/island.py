@@ -4,11 +4,12 @@
 import gc
 import os
 from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.learner.checkpointer import PARAMS, Checkpointer, trainer_state_in
-from yeto.learner.exchange import Alone, Boundary, Exchange, connect
+from yeto.learner.checkpointer import PARAMS, Checkpointer, exchange_in, trainer_state_in
+from yeto.learner.exchange import Exchange
 from yeto.learner.island import Process, run_process
 from yeto.learner.log import log
 from yeto.learner.manifest import Provenance, RlProvenance
@@ -19,14 +20,18 @@ from yeto.learner.signals import Preempted
 from yeto.learner.snapshot import State
 from yeto.rl import user_code
 from yeto.rl.algorithms import load_spec
+from yeto.rl.attachment import demanding_samples
 from yeto.rl.buffer import BufferReader
 from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Publisher
+from yeto.rl.releases.manifest import release_keys, version_of
 from yeto.rl.stores import trainer_store
+from yeto.rl.strict import StrictSync
 from yeto.rl.supply import Supply, buffer_settings
+from yeto.rl.sync import OTHER_ISLANDS, AsyncSync, Sync
 from yeto.rl.trainers import find_trainer
 from yeto.rl.update import Updater
 from yeto.rl.worker import RolloutWorker, WorkerThread
@@ -59,7 +64,9 @@ class TrainerIsland:
         self._spec = spec = load_spec(options)
         self._trainer = trainer = find_trainer(options)(options, ranks, spec)
         self._prompts = prompts = Prompts(options, trainer.base)
-        self._rounds = options.rl_round_count(len(prompts))
+        self._store = trainer_store(
+            options.rl_store, self._folder, options.run_id, options.seat or 0
+        )
         for line in (*prompts.describe(), spec.describe()):
             log.info(line)
         trainer.set_chat(prompts.chat.stop_ids, not isinstance(prompts.at(0).content, str))
@@ -75,38 +82,29 @@ class TrainerIsland:
         self._checkpointer = Checkpointer(
             options, ranks, recipe(options, self._digests), slices, parameters.framework
         )
-        updater = Updater(options, spec, trainer, ranks)
-        parts = Parts(trainer, updater, prompts, self._checkpointer, self._rounds)
+        kind = StrictSync if options.rl_sync_mode == "strict" else AsyncSync
+        several = options.seats > 1 and options.syncer is not None
+        self._sync = sync = (kind if several else Sync)(options, trainer, process)
+        joint = sync if isinstance(sync, StrictSync) else None
+        self._updater = Updater(options, spec, trainer, ranks, joint)
+        rounds = options.rl_round_count(len(prompts))
+        parts = Parts(trainer, self._updater, prompts, self._checkpointer, sync, rounds)
         self._loop = RoundLoop(options, parts, process)
 
     def run(self) -> None:
-        loop, stop = self._loop, self._process.stop
+        loop, stop, sync = self._loop, self._process.stop, self._sync
         cut = self._checkpointer.find()
-        boundary = self._join()
         try:
-            with stop.during(lambda: boundary.leave("preempted")):
-                ready = boundary.wait_ready()
-            self._trainer.weights_changed()
-            if cut is None and ready["global_step"] > 0:
-                what = "the run has been trained, but this island has no cut to continue from"
-                hint = "set --rl-checkpoint-store next time; now, start a run with --branch-from"
-                raise YetoError("E_CONFIG", what, self._options.out_dir, hint)
-            self._process.metrics.attach(boundary)
-            # Joining set the weights to the syncer's, but a cut is newer than those.
-            if cut is not None:
-                if not cut.facts:  # These are weights alone.
-                    cut.tensors[PARAMS] = self._parameters.adopt(cut.tensors[PARAMS])
-                self._load(cut)
-                boundary.step(max(1, cut.tokens - ready["run_tokens"]))
-                if cut.facts:
-                    loop.restore(cut.facts)
+            self._join(cut)
             self._note_restart()
+            if sync.several:
+                self._updater.first_monitored = self._ranks.first(self._next_new_version)
             if self._ranks.rank == 0:
                 self._open_store(cut.blobs.get(BUFFER_FILE) if cut else None)
             del cut
-            self._train(boundary)
+            self._train()
         except Moved:
-            boundary.leave("done")
+            sync.boundary.leave("done")
             self._checkpointer.copied(min(stop.left, self._options.preempt_grace) - 1)
         except (Preempted, YetoError) as error:
             preempted = isinstance(error, Preempted)
@@ -115,58 +113,102 @@ class TrainerIsland:
             if together and getattr(error, "code", "") != "E_FENCED":
                 loop.cut()
             self._checkpointer.finish()
-            boundary.leave("preempted" if preempted else "error")
+            sync.boundary.leave("preempted" if preempted else "error")
             self._checkpointer.copied(min(stop.left, self._options.preempt_grace) - 1)
             raise
         finally:
-            if loop.worker is not None:
-                loop.worker.close()
-            boundary.close()
+            self._close_worker()
+            sync.boundary.close()
 
-    def _train(self, boundary: Boundary) -> None:
-        loop, stop = self._loop, self._process.stop
+    def _train(self) -> None:
+        loop, stop, sync = self._loop, self._process.stop, self._sync
         log.info(
-            f"{self._options.rl_placement} run of {self._rounds} rounds, each with "
+            f"{self._options.rl_placement} run of {loop.rounds} rounds, each with "
             f"{self._options.rollout_batch_size} prompts and {self._options.n_samples_per_prompt} "
             f"responses per prompt; learning rate {self._options.inner_lr:g}"
         )
-        reason = loop.run(boundary)
+        with self._demand():
+            reason = loop.run()
         loop.cut()
         counts = loop.counts
         log.info(f"training finished after {counts.steps} rounds: {reason}")
-        if counts.steps and not counts.optimizer_steps:
-            log.warning("no round had different rewards for a prompt, so the weights are unchanged")
-        if loop.worker is not None:
-            loop.worker.close()
+        if sync.several:
+            loop.report(OTHER_ISLANDS)
+        else:
+            if counts.steps and not counts.optimizer_steps:
+                log.warning(
+                    "no round had different rewards for a prompt, so the weights are unchanged"
+                )
+            self._close_worker()
         self._checkpointer.finish()  # From here on, a restart only repeats the delivery.
-        stopped = self._ranks.share(boundary.draining())
-        with stop.during(lambda: boundary.leave("preempted")):
-            final = boundary.finalize("drain" if stopped else "limit")
-        # The final merge may have rounded the weights. The result has the policy's own bits.
-        if (cut := self._checkpointer.newest()) is not None and cut.step == counts.steps:
-            self._load(cut)
-        step = final["global_step"] if self._options.syncer else None
-        self._parameters.once(self._ranks, lambda: self._publish(step))
+        stopped = self._ranks.share(sync.boundary.draining())
+        step = sync.finalize(stopped)
+        if sync.several:
+            with self._demand():
+                loop.conclude(stopped)
+            self._close_worker()
+        elif (cut := self._checkpointer.newest()) is not None and cut.step == counts.steps:
+            self._load(cut)  # The final merge may have rounded the policy's own bits.
+        self._parameters.once(
+            self._ranks, lambda: self._publish(step if self._options.syncer else None)
+        )
         while not (stop.requested or self._checkpointer.copied(0.5)):
             pass
         loop.release_segments()
         if loop.supply is not None:
             loop.supply.buffer.close()
 
+    def _demand(self) -> AbstractContextManager[None]:
+        """Within this, the island's rollout islands stay, and those of other trainers may come."""
+        moves = isinstance(self._sync, AsyncSync) and self._options.rl_placement == "decoupled"
+        return demanding_samples(self._store) if moves and self._ranks.rank == 0 else nullcontext()
+
+    def _close_worker(self) -> None:
+        if self._loop.worker is not None:
+            self._loop.worker.close()
+
     def _load(self, cut: State) -> None:
+        if not cut.facts:  # These are weights alone.
+            cut.tensors[PARAMS] = self._parameters.adopt(cut.tensors[PARAMS])
         names, rank = self._parameters.names, self._ranks.rank
         self._trainer.load_state_dict(trainer_state_in(cut, names, rank))
 
-    def _join(self) -> Boundary:
-        options, trainer = self._options, self._trainer
+    def _join(self, cut: State | None) -> None:
+        """The only trainer continues from its cut. One of several takes the optimizer's state and
+        the buffer from there, and the weights from the syncer."""
+        options, trainer, sync, loop = self._options, self._trainer, self._sync, self._loop
         path = self._description
         if self._ranks.rank == 0 and not path.exists():
             provenance = self._provenance(None, final=False)
             publish_description(path, options, provenance, trainer.contents(), trainer.save_config)
-        if options.syncer is None:
-            return Alone(options.seat or 0)
+        saved, facts = Exchange(), cut.facts if cut else {}
+        if cut is not None and sync.several:
+            self._load(cut)
+            saved = exchange_in(cut)
         terms = contract(options, self._digests) | {"loss": self._spec.sha256}
-        return connect(options, self._parameters, terms, self._ranks, Exchange())
+        sync.connect(terms, saved, facts.get("steps", 0))
+        ready = sync.wait_ready()
+        if cut is None and ready["global_step"] > 0 and not sync.several:
+            what = "the run has been trained, but this island has no cut to continue from"
+            hint = "set --rl-checkpoint-store next time; now, start a run with --branch-from"
+            raise YetoError("E_CONFIG", what, options.out_dir, hint)
+        self._process.metrics.attach(sync.boundary)
+        if cut is not None and not sync.several:
+            self._load(cut)
+            sync.boundary.step(max(1, cut.tokens - ready["run_tokens"]))
+        if facts:
+            loop.restore(facts)
+        elif isinstance(sync, AsyncSync) and ready["merges"]:
+            if not self._ranks.share(self._checkpointer.steps_after(0, 0)):
+                loop.counts.missed_rounds = ready["merges"]
+                log.info(f"joining after {ready['merges']} merges, with as many rounds fewer")
+
+    def _next_new_version(self) -> int:
+        """The first that no earlier process has published."""
+        with suppress(YetoError):
+            keys = release_keys(self._store.child("releases").keys())
+            return max(map(version_of, keys), default=-1) + 1
+        return 0
 
     def _note_restart(self) -> None:
         """Says how many rounds an earlier process trained that this one trains again."""
@@ -175,13 +217,12 @@ class TrainerIsland:
         if counts.steps or steps:
             event = {"event": "resume", "from_step": counts.steps, "tokens": counts.tokens}
             self._process.metrics.emit({**event, "lost_steps": steps, "lost_tokens": tokens})
-        if steps:
+        if steps and not isinstance(self._sync, StrictSync):
             log.info(f"{steps} rounds are in no cut, and their samples are trained again")
 
     def _open_store(self, state: bytes | None) -> None:
-        options, out = self._options, Path(self._options.out_dir)
-        store = trainer_store(options.rl_store, self._folder, options.run_id, options.seat or 0)
-        settings = buffer_settings(options, self._spec, self._rounds)
+        options, out, store = self._options, Path(self._options.out_dir), self._store
+        settings = buffer_settings(options, self._spec, self._loop.rounds)
 
         def new_publisher() -> Publisher:
             if self._description.exists():  # Releases are exported without the run's folder.
@@ -199,6 +240,7 @@ class TrainerIsland:
             self._loop.cut_files[DESCRIPTION_IN_CUT] = self._description.read_bytes()
         buffer = BufferReader(store.child("buffer"), settings, state)
         self._loop.supply = Supply(store, buffer, new_publisher, self._process.metrics.emit)
+        self._loop.supply.repeated_rounds = self._sync.repeated_rounds
         if options.rl_elastic:  # The supervisor runs the worker.
             ranks_min = fewest_ranks(options, self._trainer)
             self._loop.supervisor = SupervisorLink(ranks_min, self._process.metrics.emit)
@@ -233,7 +275,7 @@ class TrainerIsland:
             data=self._prompts.sources(),
             global_step=global_step,
             run_tokens=counts.tokens,
-            run_targets=counts.targets,
+            run_targets=None if self._sync.several else counts.targets,
             score=None,
             trained=counts.optimizer_steps > 0 and options.inner_lr > 0,
             rl=rl,

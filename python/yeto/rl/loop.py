@@ -4,6 +4,7 @@ Rank 0 decides what happens next, and all ranks do it."""
 
 import shutil
 import time
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
@@ -11,7 +12,6 @@ from typing import Any, Literal
 
 from yeto.errors import YetoError
 from yeto.learner.checkpointer import Checkpointer
-from yeto.learner.exchange import Boundary, Exchange
 from yeto.learner.island import Process
 from yeto.learner.log import log
 from yeto.learner.metrics import clock_text, resident_bytes
@@ -24,14 +24,16 @@ from yeto.rl.prompts import Prompts
 from yeto.rl.round_statistics import explain_no_variance, round_statistics
 from yeto.rl.samples import Group
 from yeto.rl.supply import Supply
+from yeto.rl.sync import Sync
 from yeto.rl.trainers import PolicyTrainer
-from yeto.rl.update import Updater
+from yeto.rl.update import Updater, UpdateReport
 from yeto.rl.worker import WorkerThread
 
 BUFFER_FILE = "buffer.bin"  # What makes a snapshot a cut.
 _PROBE_TOKENS = 16
 _SHARE_SECONDS = 5.0  # How long the other ranks wait for a word from rank 0.
 _STOP_SECONDS = 10.0  # How long a stopped run waits for the final evaluation.
+_FINAL_SECONDS = 1800.0  # The same for the merged weights of a finished run.
 
 Action = list[Group] | Literal["wait", "publish", "end", "signal"]
 
@@ -47,6 +49,7 @@ class Counts:
     rounds_without_variance: int = 0  # In a row.
     reward: float | None = None  # The mean of the last round.
     best_reward: float | None = None
+    missed_rounds: int = 0  # Those that the run had made when this island joined it.
 
 
 @dataclass(frozen=True)
@@ -55,6 +58,7 @@ class Parts:
     updater: Updater
     prompts: Prompts
     checkpointer: Checkpointer
+    sync: Sync
     rounds: int
 
 
@@ -76,31 +80,46 @@ class RoundLoop:
         self._end_by = float("inf")
         self._started = self._waiting_since = time.monotonic()
         self._first_round = 0
+        self._sync = parts.sync
+        parts.sync.on_wait = self.report
+
+    @property
+    def rounds(self) -> int:
+        """Those of this island."""
+        return max(0, self._parts.rounds - self.counts.missed_rounds)
 
     def restore(self, facts: dict[str, Any]) -> None:
-        self.counts = Counts(**{field.name: facts[field.name] for field in fields(Counts)})
+        self.counts = Counts(
+            **{one.name: facts.get(one.name, one.default) for one in fields(Counts)}
+        )
         self.counts.rounds_without_variance = 0  # A resumed run gets another chance.
         self._last_cut = self._first_round = self.counts.steps
-        for _ in range(self.counts.steps):  # The number of rounds may have been raised.
-            self._advance_schedule()
 
-    def run(self, boundary: Boundary) -> str:
+    def run(self) -> str:
         """Trains until the run ends, and says why it did. Raises Preempted after a signal."""
-        ranks = self._process.ranks
-        if self.counts.steps == 0:
+        counts, ranks = self.counts, self._process.ranks
+        self._sync.idle()
+        counts.steps = self._first_round = ranks.first(self._pass_merged_rounds)
+        # The number of rounds may have been raised since the cut.
+        for _ in range(counts.steps + counts.missed_rounds):
+            self._advance_schedule()
+        if counts.steps + counts.missed_rounds == 0 and not self._options.seat:
             self._evaluate("before")
-        boundary.set_phase("paused")
-        while (action := ranks.first(lambda: self._next_action(boundary))) != "end":
-            if action == "signal":
-                raise Preempted
-            if action == "publish":
-                with self._turn():
-                    self._publish()
-            elif action != "wait":
-                self._round(action, boundary)
-            if self._options.rl_elastic and ranks.first(lambda: self._must_move(boundary)):
-                self._leave_at_cut()
+        self._work(self._sync.boundary.draining)
         return str(ranks.share(self._ending))
+
+    def conclude(self, stopped: bool) -> None:
+        """Publishes the merged weights of several islands, and has them evaluated."""
+        self._end_by = time.monotonic() + (_STOP_SECONDS if stopped else _FINAL_SECONDS)
+        with self._turn():
+            self._publish()
+        if self._sync.leads:
+            self._evaluate("after")
+        self._work(lambda: False)
+
+    def report(self, waiting_for: str | None) -> None:
+        if self.supply is not None:
+            self.supply.report(self.counts.steps, self.rounds, waiting_for)
 
     def cut(self) -> None:
         """Saves a cut, unless there is one of this round. All ranks call it."""
@@ -110,7 +129,7 @@ class RoundLoop:
         if self.supply is not None:
             files[BUFFER_FILE] = self._cuts[self._last_cut] = self.supply.buffer.state()
         state = self._parts.trainer.state_dict()
-        self._parts.checkpointer.save(state, asdict(self.counts), Exchange(), files)
+        self._parts.checkpointer.save(state, asdict(self.counts), self._sync.saved(), files)
 
     def release_segments(self) -> None:
         """Lets the buffer delete what the newest durable cut covers."""
@@ -119,10 +138,10 @@ class RoundLoop:
             self.supply.buffer.cut_is_durable(self._cuts[durable])
             self._cuts = {step: state for step, state in self._cuts.items() if step > durable}
 
-    def _must_move(self, boundary: Boundary) -> bool:
-        supply, counts, rounds = self.supply, self.counts, self._parts.rounds
+    def _must_move(self, is_stopped: Callable[[], bool]) -> bool:
+        supply, counts, rounds = self.supply, self.counts, self.rounds
         assert supply is not None and self.supervisor is not None
-        left = 0 if self._ending or boundary.draining() else max(0, rounds - counts.steps)
+        left = 0 if self._ending or is_stopped() else max(0, rounds - counts.steps)
         answer = self.supervisor.report(counts.steps, left, counts.tokens)
         supply.split = answer.split
         if answer.leave:
@@ -138,7 +157,31 @@ class RoundLoop:
         if self._process.ranks.share(saved == steps):
             raise Moved
 
-    def _next_action(self, boundary: Boundary) -> Action:
+    def _pass_merged_rounds(self) -> int:
+        """Takes the stored rounds that the policy has already, and returns the next one."""
+        assert self.supply is not None
+        steps, buffer = self.counts.steps, self.supply.buffer
+        if steps < self._sync.merged_rounds:
+            log.info(f"the other islands are at round {self._sync.merged_rounds}; catching up")
+            buffer.poll()
+        while steps < self._sync.merged_rounds and buffer.take():
+            steps += 1
+        return steps
+
+    def _work(self, is_stopped: Callable[[], bool]) -> None:
+        ranks = self._process.ranks
+        while (action := ranks.first(lambda: self._next_action(is_stopped))) != "end":
+            if action == "signal":
+                raise Preempted
+            if action == "publish":
+                with self._turn():
+                    self._publish()
+            elif action != "wait":
+                self._round(action)
+            if self._options.rl_elastic and ranks.first(lambda: self._must_move(is_stopped)):
+                self._leave_at_cut()
+
+    def _next_action(self, is_stopped: Callable[[], bool]) -> Action:
         supply, until = self.supply, time.monotonic() + _SHARE_SECONDS
         assert supply is not None
         while time.monotonic() < until:
@@ -148,14 +191,14 @@ class RoundLoop:
                 self.worker.check()
             self.release_segments()
             status = supply.poll()
-            self._decide_end(status, boundary.draining())
+            self._decide_end(status, is_stopped())
             if self._ending and (not supply.evaluating or time.monotonic() > self._end_by):
-                supply.report(self.counts.steps, self._parts.rounds, None)
+                self.report(None)
                 return "end"
             idle = self._ending or supply.release_key is None or supply.evaluating == "before"
             groups = None if idle else supply.buffer.take()
-            waiting_for = None if groups else supply.waiting_for(status)
-            supply.report(self.counts.steps, self._parts.rounds, waiting_for)
+            self.report(None if groups else supply.waiting_for(status))
+            self._sync.idle(not groups and supply.is_starved(status))
             if groups:
                 self._between_rounds = False
                 return groups
@@ -179,7 +222,7 @@ class RoundLoop:
             )
         filtered = status.filtered_in_a_row // options.rollout_batch_size
         flat = max(filtered, counts.rounds_without_variance)
-        if counts.steps >= self._parts.rounds:
+        if counts.steps >= self.rounds:
             self._ending = "limit reached"
         elif stopped:
             self._ending = "the run was stopped"
@@ -187,7 +230,7 @@ class RoundLoop:
             reward = status.filtered_reward if filtered else counts.reward
             learned = counts.optimizer_steps > 0
             self._ending = explain_no_variance(flat, reward or 0, counts.best_reward, learned)
-        if self._ending:
+        if self._ending and not self._sync.several:
             self._evaluate("after")
 
     def _evaluate(self, when: str) -> None:
@@ -198,15 +241,17 @@ class RoundLoop:
         worker, supply = self.worker, self.supply
         return worker.paused(lambda: supply.release_key) if worker and supply else nullcontext()
 
-    def _round(self, groups: list[Group], boundary: Boundary) -> None:
+    def _round(self, groups: list[Group]) -> None:
         options, counts, ranks = self._options, self.counts, self._process.ranks
         self._between_rounds = False
         begun, version = time.monotonic(), counts.steps
         with self._turn(), self.supply.prefetching() if self.supply else nullcontext():
             ranks.share(None)  # No rank may use a shared device before the engine has left it.
-            boundary.set_phase("train")  # Only in this phase does --stall-timeout apply.
+            self._sync.set_phase("train")
             rate = self._advance_schedule()
-            update = self._parts.updater.run(groups, version, rate)
+            update = UpdateReport(has_variance=True)
+            if version >= self._sync.merged_rounds:
+                update = self._parts.updater.run(groups, version, rate)
             statistics = round_statistics(groups, version)
             counts.steps += 1
             counts.optimizer_steps += update.steps
@@ -217,14 +262,15 @@ class RoundLoop:
             if counts.best_reward is None or statistics.reward > counts.best_reward:
                 counts.best_reward = statistics.reward
             trained = time.monotonic()
-            self._tell_syncer(boundary, update.tokens)
+            self._sync.after_round(counts.steps, update.tokens)
+            self._sync.idle()
             self._between_rounds = True
             self._parts.checkpointer.stepped(counts.steps, counts.tokens)
             every, due = options.rl_cut_every, self._parts.checkpointer.due
             if counts.steps % every == 0 if every else ranks.share(due()):
                 self.cut()  # Before the release, whose upload may take long.
-            every = options.rl_eval_every
-            if every and counts.steps % every == 0 and counts.steps < self._parts.rounds:
+            every = options.rl_eval_every if self._sync.leads else 0
+            if every and counts.steps % every == 0 and counts.steps < self.rounds:
                 self._evaluate("during")
             self._publish()
         published = time.monotonic()
@@ -245,14 +291,6 @@ class RoundLoop:
             step = {"loss": update.loss, "lr": rate, "grad_norm": update.grad_norm}
             self._log(step, asdict(statistics) | details, update.tokens)
 
-    def _tell_syncer(self, boundary: Boundary, tokens: int) -> None:
-        with self._process.stop.during(lambda: boundary.leave("preempted")):
-            report = boundary.step(max(1, tokens))
-        if report["applied"] and not report["draining"]:
-            what = "the syncer has overwritten the policy with its own weights"
-            raise YetoError("E_PROTOCOL", what, hint="a restarted island resumes from its cut")
-        boundary.set_phase("paused")
-
     def _advance_schedule(self) -> float:
         rate = self._schedule.rate(0)
         self._schedule.trained(0)
@@ -272,7 +310,7 @@ class RoundLoop:
             self.supply.publish(folder, self.counts.steps, probe)
 
     def _log(self, step: dict[str, Any], rl: dict[str, Any], tokens: int) -> None:
-        counts, rounds, now = self.counts, self._parts.rounds, time.monotonic()
+        counts, rounds, now = self.counts, self.rounds, time.monotonic()
         if counts.steps == self._first_round + 1:  # The first round also waited for the engine.
             self._started = now
         done, seconds = counts.steps - self._first_round - 1, now - self._waiting_since

@@ -5,14 +5,18 @@ and runs until the controller stops it."""
 import asyncio
 import os
 import sys
+from collections.abc import Coroutine
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
-from yeto.learner.base import open_model
+from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
 from yeto.learner.log_times import add_times
-from yeto.learner.options import parse
+from yeto.learner.options import Options, parse
 from yeto.learner.signals import PREEMPTED, SIGNALS
+from yeto.rl.attachment import Attachment
 from yeto.rl.engines.settings import engine_environment
 from yeto.rl.prompts import Prompts
 from yeto.rl.stores import trainer_store
@@ -26,12 +30,36 @@ def main() -> int:
     if not options.rollout_url:  # Before the first heartbeat, so that an installation is no stall.
         engine_environment(options).prepare()
     base = open_model(options, fetch_weights=True)
-    trainer = (options.seat or 0) % options.seats
-    folder = Path(options.run_dir or options.out_dir)
-    store = trainer_store(options.rl_store, folder, options.run_id, trainer)
-    worker = RolloutWorker(options, base, Prompts(options, base), store, _heartbeat)
-    log.info(f"generating for trainer island {trainer} through {store.url}")
-    return asyncio.run(_until_signal(worker))
+    return asyncio.run(_until_signal(_serve(options, base)))
+
+
+async def _serve(options: Options, base: BaseFolder) -> None:
+    folder, prompts = Path(options.run_dir or options.out_dir), Prompts(options, base)
+    stores = [
+        trainer_store(options.rl_store, folder, options.run_id, n) for n in range(options.seats)
+    ]
+    own = options.rl_trainer_seat if options.seats > 1 else 0
+    attachment = Attachment(stores, own, options.seat or 0)
+    moves = options.seats > 1 and options.rl_sync_mode == "async"
+    while True:
+        trainer, out = attachment.trainer, options.out_dir
+        if trainer != own:  # Spooled groups belong to one trainer.
+            out = f"{out}/trainer-{trainer}"
+        worker = RolloutWorker(
+            replace(options, out_dir=out), base, prompts, stores[trainer], _heartbeat
+        )
+        log.info(f"generating for trainer island {trainer} through {stores[trainer].url}")
+        task = asyncio.create_task(worker.run())
+        try:
+            while not task.done() and (
+                not moves or await asyncio.to_thread(attachment.poll) == trainer
+            ):
+                await asyncio.wait([task], timeout=attachment.poll_seconds)
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+        if not task.cancelled():
+            return task.result()
 
 
 def _heartbeat() -> None:
@@ -39,8 +67,8 @@ def _heartbeat() -> None:
         Path(path).touch()
 
 
-async def _until_signal(worker: RolloutWorker) -> int:
-    task = asyncio.create_task(worker.run())
+async def _until_signal(work: Coroutine[Any, Any, None]) -> int:
+    task = asyncio.create_task(work)
     for number in SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     try:

@@ -53,6 +53,7 @@ class Supply:
         self.release_bytes: int | None = None
         self.final_result: Result | None = None
         self.split: Mapping[str, Any] | None = None  # Of the devices, with --rl-elastic.
+        self.repeated_rounds: int | None = None  # For the status.
         self._new_publisher = new_publisher
         self._publisher: Publisher | None = None
         self._emit = emit
@@ -133,6 +134,11 @@ class Supply:
         finally:
             done.set()
 
+    def is_starved(self, status: BufferStatus) -> bool:
+        """Whether no samples can arrive."""
+        working = any(one.alive and not one.note for one in status.workers)
+        return bool(self._publish_error or status.store_error or not working)
+
     def waiting_for(self, status: BufferStatus) -> str:
         if trouble := self._publish_error or status.store_error:
             return f"the store: {trouble}"
@@ -150,6 +156,7 @@ class Supply:
             "event": "rl_state",
             "round": done,
             "rounds": rounds,
+            "repeated_rounds": self.repeated_rounds,
             "waiting_for": waiting_for,
             "buffer_groups": status.ready_groups,
             "ledger": dict(status.ledger),
@@ -175,8 +182,12 @@ class Supply:
             return
         alive = [one for one in status.workers if one.alive]
         able = [one.name for one in alive if not one.note] or [one.name for one in alive]
-        if able and (self._request is None or self._request.worker not in able):
-            request = Request(secrets.token_hex(8), able[0], version, when != "during")
+        key = self.release_key if when == "after" else None
+        if when == "after" and key is None:
+            return
+        asked = self._request
+        if able and (asked is None or asked.worker not in able or asked.release != key):
+            request = Request(secrets.token_hex(8), able[0], version, when != "during", key)
             self._request = request if self._evaluations.ask(request) else None
 
 

@@ -15,7 +15,8 @@ from yeto.learner.trainer import StepResult
 from yeto.rl.algorithms import AlgorithmSpec, advantages
 from yeto.rl.algorithms.advantages import Floats
 from yeto.rl.mismatch import MismatchMonitor, is_current
-from yeto.rl.samples import Episode, Group
+from yeto.rl.samples import Episode, Group, Sample
+from yeto.rl.strict import StrictSync
 from yeto.rl.trainers.port import PolicyTrainer, Scores, TrainingSample
 
 # The monitor scores so many samples itself if training does not score a current one.
@@ -62,10 +63,24 @@ class _Episode:
         return zip(self.samples, np.split(values, ends[:-1]), strict=True)
 
 
+def _weightless() -> TrainingSample:
+    """It gives a gradient of zeros, for an island that only takes the others' step."""
+    sample = Sample(np.zeros(2, np.int32), np.array([False, True]), np.zeros(2, np.float32), ())
+    return TrainingSample(sample, np.zeros(1), 0.0, reference=np.zeros(1), returns=np.zeros(1))
+
+
 class Updater:
     def __init__(
-        self, options: Options, spec: AlgorithmSpec, trainer: PolicyTrainer, ranks: Ranks
+        self,
+        options: Options,
+        spec: AlgorithmSpec,
+        trainer: PolicyTrainer,
+        ranks: Ranks,
+        islands: StrictSync | None = None,
     ) -> None:
+        """With `islands`, every optimizer step is that of their joint batch."""
+        self.first_monitored = 0  # Earlier versions may have had other weights for the engine.
+        self._islands = islands
         self._options, self._spec, self._trainer = options, spec, trainer
         self._monitor = MismatchMonitor(options, trainer.tolerance, quiet=ranks.rank != 0)
         self._guard = NonFiniteGuard(options.nan_policy)
@@ -73,7 +88,7 @@ class Updater:
     def run(self, groups: Sequence[Group], version: int, lr: float) -> UpdateReport:
         """Trains the policy of `version` on `groups`, which all ranks get. Raises YetoError for
         --rl-mismatch stop, before any weight changes, and for --nan-policy."""
-        spec = self._spec
+        spec, islands = self._spec, self._islands
         rewarded = [
             [_Episode(one, spec) for one in group.episodes if one.reward is not None]
             for group in groups
@@ -83,10 +98,11 @@ class Updater:
         episodes = [episode for group in rewarded for episode in group]
         samples = [one for episode in episodes for one in episode.samples]
         compared = rewarded if spec.compares_in_groups else [episodes]
-        if not any(len({one.reward for one in group}) > 1 for group in compared):
+        has_variance = any(len({one.reward for one in group}) > 1 for group in compared)
+        if not has_variance and islands is None:
             return UpdateReport(mismatch=self._check_mismatch(samples, version))
 
-        if spec.kl_coef:
+        if spec.kl_coef and samples:
             found = self._trainer.forward([one.sample for one in samples], reference=True)
             for one, scores in zip(samples, found, strict=True):
                 one.reference = scores.logprobs
@@ -101,19 +117,24 @@ class Updater:
                 for one in episode.samples:
                     one.weight = weight
             trained = [one for episode in batch for one in episode.samples if self._matters(one)]
-            found = self._trainer.forward_backward(trained)
+            found = self._trainer.forward_backward(trained or [_weightless()])[: len(trained)]
             if index == 0:  # The weights are still the old ones, so that pass gave old scores.
                 for one, scores in zip(trained, found, strict=True):
                     one.old = scores
                 self._set_old([one for one in samples if one.old is None and self._matters(one)])
                 mismatch = self._check_mismatch(samples, version)
-            if result := self._step(trained, denominator, lr, version):
+            if islands is not None and not islands.average_gradients(
+                version, index, denominator, bool(trained), has_variance
+            ):
+                continue
+            if result := self._step(trained, denominator or 1, lr, version):
                 results.append(result)
                 count = sum(map(self._clipped_tokens, trained, found))
-                clipped.append(count / sum(episode.length for episode in batch))
+                clipped.append(count / max(1, sum(episode.length for episode in batch)))
         self._trainer.finish_round()
         if not results:
-            return UpdateReport(mismatch=mismatch, has_variance=True)
+            has_variance = islands.has_variance if islands else True
+            return UpdateReport(mismatch=mismatch, has_variance=has_variance)
         targets = sum(episode.length for episode in episodes)
         kl = sum(one.kl(spec.kl_estimator).sum() for one in episodes) if spec.kl_coef else None
         return UpdateReport(
@@ -123,7 +144,7 @@ class Updater:
             loss=fmean(result.loss for result in results),
             grad_norm=fmean(result.grad_norm for result in results),
             clip_fraction=None if spec.loss_function else fmean(clipped),
-            kl=None if kl is None else float(kl / targets),
+            kl=None if kl is None or not targets else float(kl / targets),
             mismatch=mismatch,
             has_variance=True,
         )
@@ -141,6 +162,8 @@ class Updater:
             one.old = scores
 
     def _check_mismatch(self, samples: Sequence[TrainingSample], version: int) -> float | None:
+        if version < self.first_monitored:
+            return None
         current = [one for one in samples if is_current(one.sample, version)]
         if all(one.old is None for one in current):
             self._set_old(current[:_MONITOR_SAMPLES])
@@ -169,7 +192,7 @@ class Updater:
                         one.returns = returns
             else:
                 found += (advantages.discounted(own, spec.gamma) for own in rewards)
-        if not spec.compares_in_groups:
+        if found and not spec.compares_in_groups:
             found = advantages.whiten(found)
         for episode, values in zip(episodes, found, strict=True):
             for one, part in episode.split(values):
@@ -178,15 +201,16 @@ class Updater:
     def _mini_batches(
         self, groups: Sequence[Sequence[_Episode]], version: int
     ) -> Iterator[list[_Episode]]:
-        """Those that have a gradient. Groups are shuffled whole, so that samples with the same
-        prompt stay together."""
+        """Those that have a gradient, or all if other islands may have one. Groups are shuffled
+        whole, so that samples with the same prompt stay together."""
         options = self._options
         generator = np.random.default_rng([options.seed, version])
         for _ in range(options.rl_update_epochs):
             episodes = [one for at in generator.permutation(len(groups)) for one in groups[at]]
             for part in np.array_split(np.arange(len(episodes)), options.rl_mini_batches):
                 batch = [episodes[at] for at in part]
-                if any(self._matters(one) for episode in batch for one in episode.samples):
+                samples = (one for episode in batch for one in episode.samples)
+                if self._islands is not None or any(map(self._matters, samples)):
                     yield batch
 
     def _step(
@@ -194,6 +218,8 @@ class Updater:
     ) -> StepResult | None:
         """None if it was skipped, because loss or gradient were not finite."""
         while (result := self._trainer.optimizer_step(denominator, lr)).again:
+            if self._islands is not None:  # The others have skipped the step.
+                return None
             self._trainer.forward_backward(samples)
         if result.applied:
             self._guard.good()

@@ -177,7 +177,7 @@ class RolloutWorker:
         request = await asyncio.to_thread(self._request)
         current = policy or self._policy
         assert current is not None
-        due = request if request and request.accepts(current.version) else None
+        due = request if request and request.accepts(current.version, key) else None
         if policy is None and due is None:
             return
         async with self._turn:

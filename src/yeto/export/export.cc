@@ -122,7 +122,9 @@ Result<std::vector<weights::Shard>> plan_files(const Source& source, bool is_ada
   }
   std::vector<weights::TensorInfo> tensors;
   for (const TensorSpec& tensor : source.layout.tensors) {
-    tensors.push_back({tensor.name, dtype, tensor.shape});
+    if (!tensor.name.starts_with("yeto.rl/")) {  // What strict RL islands exchange beside weights.
+      tensors.push_back({tensor.name, dtype, tensor.shape});
+    }
   }
   if (!is_adapter) {
     return weights::plan_shards(std::move(tensors), shard_bytes_max);

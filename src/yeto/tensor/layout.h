@@ -25,7 +25,8 @@ inline constexpr std::size_t kMaxDimensions = 16;
 
 // How the deltas of one tensor are averaged (merge room).
 enum class MergeMode : std::uint8_t { kAvg = 0, kRda = 1 };
-enum class FragmentPattern : std::uint8_t { kBinpack = 0, kStrided = 1 };
+// kMixed is kBinpack in which embedding-like tensors share fragments with the others.
+enum class FragmentPattern : std::uint8_t { kBinpack = 0, kStrided = 1, kMixed = 2 };
 
 struct TensorSpec {
   std::string name;

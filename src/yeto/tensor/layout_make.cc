@@ -292,7 +292,8 @@ Result<Layout> make_layout(std::vector<TensorSpec> tensors, const LayoutOptions&
   for (TensorIndex i = 0; i < tensors.size(); ++i) {
     const bool embedding = is_embedding_like(tensors[i].name);
     tensors[i].merge = embedding ? MergeMode::kAvg : options.matrix_merge;
-    (embedding ? kinds.alone : kinds.shared).push_back(i);
+    const bool alone = embedding && options.pattern != FragmentPattern::kMixed;
+    (alone ? kinds.alone : kinds.shared).push_back(i);
   }
   Groups groups = deal_whole(tensors, kinds, options);
   // Only where whole tensors do not fit are some cut.

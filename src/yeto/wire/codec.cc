@@ -385,7 +385,8 @@ EnumNames enum_names(Role) {
   return {0, kNames};
 }
 EnumNames enum_names(Phase) {
-  static constexpr std::string_view kNames[] = {"load", "train", "eval", "snapshot", "paused"};
+  static constexpr std::string_view kNames[] = {"load",     "train",  "eval",
+                                                "snapshot", "paused", "wait"};
   return {0, kNames};
 }
 EnumNames enum_names(CodecId) {

@@ -51,7 +51,15 @@ enum class Type : std::uint8_t {
 };
 
 enum class Role : std::uint8_t { kLearner = 0, kController = 1, kObserver = 2 };
-enum class Phase : std::uint8_t { kLoad = 0, kTrain = 1, kEval = 2, kSnapshot = 3, kPaused = 4 };
+enum class Phase : std::uint8_t {
+  kLoad = 0,
+  kTrain = 1,
+  kEval = 2,
+  kSnapshot = 3,
+  kPaused = 4,
+  kWait =
+      5  // For samples or other islands. Rounds count on the learner, and it has no stall limit.
+};
 using yeto::CodecId;
 enum class TransferKind : std::uint8_t {
   kLayout = 0,

@@ -97,6 +97,14 @@ class Gradients:
         squares = _sum_of_squares([self._buffer[:-1]])
         return float(self._buffer[-1]), math.sqrt(float(squares))
 
+    def summed(self) -> list[torch.Tensor]:
+        """Moves the sum of all ranks to rank 0, which may change it before `reduce`."""
+        self._ranks.sum_(self._buffer)
+        if self._ranks.rank == 0:
+            return self._views
+        self._buffer.zero_()
+        return []
+
     def scale(self, factor: float) -> None:
         self._buffer[:-1].mul_(factor)
 
@@ -134,6 +142,13 @@ class SlicedGradients:
         self._ranks.sum_(sums)
         return float(sums[0]), math.sqrt(float(sums[1]))
 
+    def summed(self) -> list[torch.Tensor]:
+        """This rank's rows of the sum of all ranks. It may change them before `reduce`."""
+        for parameter in self._parameters:
+            if parameter.grad is None:
+                parameter.grad = torch.zeros_like(parameter)
+        return [parameter.grad.to_local() for parameter in self._parameters]
+
     def scale(self, factor: float) -> None:
         torch._foreach_mul_([tensor.grad for tensor in self._tensors], factor)
 
@@ -170,6 +185,11 @@ class Optimizer:
             loss = self._loss(batch.to(self._adapted.device))
             loss.backward()
             self._gradients.add_loss(loss)
+
+    def gradients(self) -> list[torch.Tensor]:
+        """What all ranks have accumulated, times the loss scale. Of replicated tensors only rank 0
+        gets them. `apply` uses what is written into them."""
+        return self._gradients.summed()
 
     def discard(self) -> None:
         """Forgets what was accumulated."""

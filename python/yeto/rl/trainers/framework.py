@@ -134,6 +134,16 @@ class FrameworkTrainer(PolicyTrainer):
         self._host_is_old = True
         return self.step(denominator, lr)
 
+    def read_gradients(self, into: Sequence[np.ndarray], factor: float) -> None:
+        arrays = dict(zip(self._tensors, into, strict=True))
+        for name, value in self.read("gradients"):
+            if self.ranks.rank == 0:
+                torch.from_numpy(arrays[name]).copy_(value).mul_(factor)
+
+    def write_gradients(self, values: Sequence[np.ndarray], factor: float) -> None:
+        tensors = self._from_first_rank(map(torch.from_numpy, values))
+        self.write("gradients", ((name, value * factor) for name, value in tensors))
+
     def finish_round(self) -> None:
         if not self._host_is_old:
             return
@@ -149,7 +159,7 @@ class FrameworkTrainer(PolicyTrainer):
         self._host_is_old = False
 
     def weights_changed(self) -> None:
-        self.write("weights", self._from_first_rank())
+        self.write("weights", self._from_first_rank(self._tensors.values()))
         self._host_is_old = False
 
     def parameters(self) -> TrainableModel:
@@ -199,8 +209,10 @@ class FrameworkTrainer(PolicyTrainer):
         untrained = [TrainingSample(one, np.zeros(one.loss_mask.sum())) for one in samples]
         return self.score(untrained, temperature, reference)
 
-    def _from_first_rank(self) -> Iterator[tuple[str, torch.Tensor]]:
-        for name, tensor in self._tensors.items():
+    def _from_first_rank(
+        self, tensors: Iterable[torch.Tensor]
+    ) -> Iterator[tuple[str, torch.Tensor]]:
+        for name, tensor in zip(self._tensors, tensors, strict=True):
             value = tensor if self.ranks.rank == 0 else torch.empty_like(tensor)
             self.ranks.copy_(value)
             yield name, value

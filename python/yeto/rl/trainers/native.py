@@ -67,6 +67,14 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
             self._loss.value_head.step(denominator * scale)
         return result
 
+    def read_gradients(self, into: Sequence[np.ndarray], factor: float) -> None:
+        for gradient, array in zip(self._optimizer.gradients(), into, strict=False):
+            torch.from_numpy(array).copy_(gradient).mul_(factor / self._optimizer.scale.value)
+
+    def write_gradients(self, values: Sequence[np.ndarray], factor: float) -> None:
+        for gradient, array in zip(self._optimizer.gradients(), values, strict=False):
+            gradient.copy_(torch.from_numpy(array)).mul_(factor * self._optimizer.scale.value)
+
     def state_dict(self) -> TrainerState:
         state, head = super().state_dict(), self._loss.value_head
         if head is None:

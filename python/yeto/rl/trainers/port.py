@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+import numpy as np
+
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -91,6 +93,15 @@ class PolicyTrainer(TrainerBase):
     def optimizer_step(self, denominator: float, lr: float) -> StepResult:
         """Divides loss and gradients by `denominator` and updates the weights, unless one of them
         is not finite. If the result says `again`, repeat `forward_backward` and this call."""
+
+    @abstractmethod
+    def read_gradients(self, into: Sequence[np.ndarray], factor: float) -> None:
+        """Copies `factor` times the gradients of `forward_backward` into arrays like the tensors of
+        `parameters`. Unless those are slices, only the arrays of rank 0 are touched."""
+
+    @abstractmethod
+    def write_gradients(self, values: Sequence[np.ndarray], factor: float) -> None:
+        """The reverse: the next `optimizer_step` uses `factor` times these."""
 
     def finish_round(self) -> None:
         """Brings `parameters` up to date after optimizer steps, if they are a copy."""

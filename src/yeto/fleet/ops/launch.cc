@@ -59,7 +59,7 @@ Checked check_line(config::ParsedLine line, Launch& launch, const Registry& regi
     set_by_rule(flags, "epochs", "auto");  // The learner's check knows the data.
   }
   if (config::is_rl(flags)) {
-    set_single_trainer_sync(flags);
+    set_rl_sync(flags);
   }
   return Unit{};
 }

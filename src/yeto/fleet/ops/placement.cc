@@ -244,7 +244,8 @@ void add_warnings(const RunRecord& record, Notes& notes) {
         "without --control-store, losing the head node ends the run, and the head stays up until "
         "this machine has downloaded the result");
   }
-  if (config::is_rl(record.flags) && record.offers.contains(0) &&
+  if (config::is_rl(record.flags) && !record.offers.empty() &&
+      record.offers.begin()->first < record.trainer_seats() &&
       !record.flags.has("snapshot-store")) {
     notes.emplace_back(
         "without --rl-checkpoint-store, a restarted or resumed trainer on another machine has no "
@@ -375,7 +376,7 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
   }
   if (flags.integer("external-learners") > 0 &&
       (flags.on("lockstep") || flags.text("roster") == "fixed" ||
-       flags.text("data-sharding") == "static")) {
+       (flags.text("data-sharding") == "static" && !config::is_rl(flags)))) {
     out.push_back(plan_error(
         ErrorCode::kConflict,
         "--external-learners excludes --lockstep, --roster fixed and --data-sharding static",
@@ -413,6 +414,9 @@ Checked place_islands(Launch& launch, const Context& context) {
   notes.insert(notes.end(), chosen.notes.begin(), chosen.notes.end());
   launch.memory_gb = chosen.memory_gb;
   record.islands = chosen.slots;
+  if (config::is_rl(flags)) {
+    set_rl_sync(flags);  // The planner or a pool of hosts may have added trainers.
+  }
   const std::size_t trainers = parse_fleet(flags.text("gpu")).fleet.slots.size();
   for (std::size_t seat = 0; seat < chosen.slots.size(); ++seat) {
     if (seat >= trainers) {

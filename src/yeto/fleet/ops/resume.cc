@@ -91,7 +91,11 @@ Result<Reached> find_reached(const RunLook& run) {
   if (config::is_rl(record.flags)) {
     // The snapshots of a remote trainer are not here, but its metrics are.
     const bool finished = run.state->state == RunState::kSucceeded;
-    out.rounds = finished ? read_last_metrics(run.paths.metrics(0)).step : out.steps.front();
+    out.rounds.reset();
+    for (int seat = 0; const auto& step : out.steps) {
+      out.rounds =
+          std::max(out.rounds, finished ? read_last_metrics(run.paths.metrics(seat++)).step : step);
+    }
   }
   if (run.state->state == RunState::kSucceeded && record.flags.has("epochs")) {
     out.epochs = record.flags.number("epochs");
@@ -191,9 +195,16 @@ std::vector<FlagError> check_recorded_places(const FlagValues& given, const RunP
 
 std::vector<std::string> notes_of(const Reached& reached, const FlagValues& flags) {
   if (config::is_rl(flags)) {
-    return {reached.steps.front()         ? strf("resuming after round {}", *reached.steps.front())
-            : flags.has("snapshot-store") ? "resuming from the checkpoint store"
-                                          : "the trainer has no snapshot: it starts at round 0"};
+    std::vector<std::string> out;
+    for (const auto& step : reached.steps) {
+      const bool alone = reached.steps.size() == 1;
+      out.push_back((alone ? "" : strf("island {}: ", out.size())) +
+                    (step                          ? strf("resuming after round {}", *step)
+                     : flags.has("snapshot-store") ? "resuming from the checkpoint store"
+                     : alone ? "the trainer has no snapshot: it starts at round 0"
+                             : "it has no snapshot, and starts from the merged weights"));
+    }
+    return out;
   }
   if (!reached.state) {
     return {"the run has no checkpoint, so it starts from the beginning"};

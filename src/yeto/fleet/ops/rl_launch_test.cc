@@ -70,6 +70,37 @@ TEST_F(RlLaunchTest, TheTrainerCountsTheRoundsAndTheSyncerOnlyKeepsItsWeights) {
   EXPECT_TRUE(has(island_line(prepared(rl("--gpu local:1xcpu")), 0), "--epochs=1 "));
 }
 
+TEST_F(RlLaunchTest, TheSyncModeSetsUpTheSyncerForSeveralTrainers) {
+  for (const auto& [words, expected] : {
+           std::pair("", "--pipeline=64 --weights=tokens --quorum=all --outer=direct"),
+           {"--rl-sync-mode strict", "--roster=fixed --weights=equal --outer=direct"},
+           {"--outer nesterov --grace-ms 5", "--outer=nesterov --quorum=auto"},
+       }) {
+    const Launch launch = prepared(rl(strf("--gpu 2*local:1xcpu {}", words)));
+    const std::string syncer = line_of(syncer_argv(launch.record, launch.paths, false));
+    for (const std::string& word : split(expected, ' ')) {
+      EXPECT_TRUE(has(syncer, word + " ")) << word;
+    }
+    EXPECT_TRUE(has(syncer, "--sync-interval-steps=0 ") && has(syncer, "--wire-dtype=f32 "));
+    EXPECT_EQ(core_config(launch.record).islands_min, has(words, "strict") ? 2 : 1);
+  }
+}
+
+TEST_F(RlLaunchTest, RolloutIslandsAreSpreadOverTheTrainersAndStayInTheirRegion) {
+  const Launch launch =
+      prepared(rl("--gpu aws:1xl4@us-east-1,aws:1xl4@us-west-2 --rl-store s3://b/r --offline "
+                  "--rl-rollout-fleet aws:1xl4@us-west-2,2*aws:1xl4@us-east-1 --model smollm2-135m "
+                  "--controller local --syncer-public-addr syncer.invalid:29400"));
+  EXPECT_EQ(rollout_groups(launch.record), (std::vector<std::vector<int>>{{3, 4}, {2}}));
+  EXPECT_TRUE(has(island_line(launch, 2), "--rl-trainer-seat=1 "));
+}
+
+TEST_F(RlLaunchTest, PartitionedTrainersOnOneMachineHaveTheirOwnGpus) {
+  const Launch launch = prepared(rl("--gpu 2*local:4xh100 --rl-rollout-gpus 1"));
+  EXPECT_EQ(rl_env(launch.record, launch.paths, 1).back(), "YETO_FIRST_CARD=4");
+  EXPECT_TRUE(has(island_line(launch, 1), "--ranks=3 "));
+}
+
 TEST_F(RlLaunchTest, RolloutIslandsGetTheLearnersFlagsWithoutTheSyncers) {
   const Launch launch = written(rl("--gpu local:2xcpu --ranks 2 --rl-rollout-fleet 2*local:3xcpu"));
   EXPECT_EQ(read_run_record(launch.paths)->trainer_seats(), 1);
@@ -107,9 +138,13 @@ TEST_F(RlLaunchTest, LocalIslandsTakeTheGpusOfThisMachineInTheirOrder) {
 TEST_F(RlLaunchTest, WhatCannotWorkIsRefusedBeforeTheLearnerIsAsked) {
   for (const auto& [words, reason] : {
            std::pair("--budget 50", "[E_NOT_IN_BUILD]: choosing a fleet for RL"),
-           {"--gpu local:1xcpu --rl-sync-mode async", "[E_NOT_IN_BUILD]: --rl-sync-mode"},
            {"--gpu local:1xcpu --rl-elastic", "--rl-elastic needs --rl-rollout-gpus"},
            {"--gpu local:4xcpu --rl-rollout-gpus 2 --rl-elastic --ranks 2", "remove --ranks"},
+           {"--gpu 2*local:1xcpu --rl-rollout-fleet local:1xcpu", "without a rollout island"},
+           {"--gpu 2*local:1xcpu --rl-sync-mode strict --quorum 1", "with --rl-sync-mode strict"},
+           {"--gpu local:1xcpu --rl-sync-mode strict --external-learners 1", "strict excludes"},
+           {"--gpu local:1xcpu --external-learners 1 --rl-rollout-fleet local:1xcpu",
+            "exclude each"},
            {"--gpu local:1xcpu --max-steps 5", "use --total-steps"},
            {"--gpu local:1xcpu --grad-accum 2", "--grad-accum does not apply to RL"},
            {"--gpu local:1xcpu --outer nesterov", "--outer does not apply to RL"},

@@ -157,6 +157,11 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
                strf("--seats={}", record.trainer_seats())});
   if (spec.trains()) {
     append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));
+  } else if (config::is_rl(flags) && record.trainer_seats() > 1) {
+    const auto groups = rollout_groups(record);
+    const auto own = std::ranges::find_if(
+        groups, [&](const auto& group) { return std::ranges::count(group, seat) > 0; });
+    out.push_back(strf("--rl-trainer-seat={}", own - groups.begin()));
   }
   append(out, {"--run-dir=" + paths.root.string(), "--out-dir=" + paths.island(seat).string()});
   if (!device.accelerator) {
@@ -180,7 +185,8 @@ std::vector<std::string> rl_env(const RunRecord& record, const RunPaths& paths, 
     return {};
   }
   std::vector<std::string> out = {"YETO_RL_CODE=" + paths.code().string()};
-  if (!record.offers.contains(seat)) {  // Islands on this machine take its GPUs in their order.
+  // Islands on this machine take its GPUs in their order.
+  if (seat < std::ssize(record.islands) && !record.offers.contains(seat)) {
     int first = 0;
     for (int earlier = 0; earlier < seat; ++earlier) {
       const Slot& slot = record.islands[static_cast<std::size_t>(earlier)];

@@ -492,6 +492,9 @@ void FleetCore::advance(Nanos now) {
   if (stage_ == Stage::kRunning) {
     advance_running(now);
   }
+  if (stage_ == Stage::kSaving) {
+    release_rollouts(now);
+  }
   if (stage_ == Stage::kSaving && now >= save_deadline_ && anything_up()) {
     stop_all(now, "islands did not save their results in time");
   }
@@ -627,11 +630,19 @@ void FleetCore::check_rollouts(Nanos now) {
   const auto generates = [&](const Island& i) { return !i.trains && !settled(i); };
   const bool finishing = settled_since_ || syncer_phase_ == "sweeping" ||
                          syncer_phase_ == "final" || syncer_phase_ == "ended";
-  if (finishing || islands_.back().trains || std::ranges::any_of(islands_, generates)) {
+  const auto is_lost = [&](const std::vector<int>& group) {
+    return std::ranges::none_of(
+        group, [&](int seat) { return generates(islands_[static_cast<std::size_t>(seat)]); });
+  };
+  const auto lost = std::ranges::find_if(config_.rollout_groups, is_lost);
+  const bool any = std::ranges::any_of(islands_, generates);
+  if (finishing || islands_.back().trains || (any && lost == config_.rollout_groups.end())) {
     return;
   }
   failure_ = failure_exit(false);
-  error_ = strf("no rollout island is left{}{}", error_.empty() ? "" : "; ", error_);
+  error_ = strf("no rollout island is left{}{}{}",
+                any ? strf(" for trainer island {}", lost - config_.rollout_groups.begin()) : "",
+                error_.empty() ? "" : "; ", error_);
   stop_all(now, "no rollout island is left");
 }
 
@@ -671,13 +682,23 @@ void FleetCore::syncer_ended(Nanos now) {
     Island& island = islands_[static_cast<std::size_t>(seat)];
     if (island.waiting) {
       give_up(seat, IslandState::kAbandoned, "not replaced: the run has ended");
-    } else if (!island.trains) {
-      terminate(seat, now, "training has ended");
-    } else if (island.up && !island.joined) {
+    } else if (island.trains && island.up && !island.joined) {
       terminate(seat, now, "the run ended before it joined");
-    } else if (island.up && island.state == IslandState::kSuspect) {
+    } else if (island.trains && island.up && island.state == IslandState::kSuspect) {
       terminate(seat, now,
                 "the run ended while it was disconnected");  // nobody has final values for it
+    }
+  }
+}
+
+void FleetCore::release_rollouts(Nanos now) {
+  const auto saves = [](const Island& i) { return i.trains && i.up; };
+  if (config_.scores_at_end && std::ranges::any_of(islands_, saves)) {
+    return;
+  }
+  for (int seat = 0; seat < config_.islands; ++seat) {
+    if (!islands_[static_cast<std::size_t>(seat)].trains) {
+      terminate(seat, now, "training has ended");
     }
   }
 }

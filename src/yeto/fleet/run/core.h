@@ -46,6 +46,10 @@ struct CoreConfig {
   Nanos kill_grace = 10 * kSecond;        // from TERM to KILL
   int delivery_tries = 3;
   std::map<int, IslandSpec> specs = {};  // by seat; islands without an entry are trainers
+  // Trainers score the merged weights after the syncer's end, so rollout islands outlive it.
+  bool scores_at_end = false;
+  // By trainer, its rollout islands, if no others can stand in for them.
+  std::vector<std::vector<int>> rollout_groups = {};
 };
 
 // What the syncer says about a seat, as far as decisions need it.
@@ -53,7 +57,7 @@ struct SeatReport {
   int seat = 0;
   bool joined = false;  // has a session or had one
   bool live = false;
-  std::string phase = {};        // load, train, eval, snapshot, paused
+  std::string phase = {};        // load, train, eval, snapshot, paused, wait
   std::string incarnation = {};  // text of the number; empty if unknown
   std::int64_t local_step = 0;
   bool at_limit = false;  // has trained its share and waits for the end of the run
@@ -253,6 +257,7 @@ class FleetCore {
   void check_settled(Nanos now);
   void check_enough(Nanos now);
   void check_rollouts(Nanos now);
+  void release_rollouts(Nanos now);
   void start_no_more(Nanos now, const std::string& why);
   void escalate(int who, Process& process, Nanos now);
 

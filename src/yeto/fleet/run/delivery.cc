@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/run/delivery.h"
 
+#include <algorithm>
+
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -21,25 +23,34 @@ bool same_manifest(const fs::path& a, const fs::path& b) {
 }
 
 // The whole model of a remote RL trainer is exported from the checkpoint, whose description was
-// written before training. If the trainer has finished, its metrics say what those weights are.
+// written before training. If a trainer has finished, its metrics say what those weights are.
 void add_rl_result(const RunPaths& paths, artifact::Manifest& manifest) {
   const auto rl = manifest.others.find("rl");
   const std::vector<StoredIsland> islands = read_state(paths).value_or(StoredState{}).islands;
-  if (rl == manifest.others.end() || !manifest.checkpoint || islands.empty() ||
-      islands.front().state != island_state_name(IslandState::kDone)) {
+  if (rl == manifest.others.end() || !manifest.checkpoint) {
+    return;
+  }
+  const Result<RunRecord> record = read_run_record(paths);
+  const int trainers = record ? record->trainer_seats() : 1;
+  const auto done =
+      std::ranges::find(islands, island_state_name(IslandState::kDone), &StoredIsland::state);
+  const auto seat = static_cast<int>(done - islands.begin());
+  if (done == islands.end() || seat >= trainers) {
     return;
   }
   auto facts = try_parse_json<nlohmann::ordered_json>(rl->second.text);
-  const std::optional<std::int64_t> rounds = read_last_metrics(paths.metrics(0)).step;
+  const std::optional<std::int64_t> rounds = read_last_metrics(paths.metrics(seat)).step;
   if (!facts.is_object() || !rounds) {
     return;
   }
   facts["rounds"] = *rounds;
-  for (const std::string& line : split(read_text_file(paths.metrics(0)).value_or(""), '\n')) {
+  for (const std::string& line : split(read_text_file(paths.metrics(seat)).value_or(""), '\n')) {
     const auto event = try_parse_json<nlohmann::ordered_json>(line);
     if (text_in(event, "event") == "rl_eval") {
+      // One of several trainers has the merged weights only in its last evaluation.
+      const bool merged = trainers == 1 || text_in(event, "when") == "after";
       facts["heldout_reward"] =
-          member(event, "version") == *rounds ? member(event, "reward") : nullptr;
+          merged && member(event, "version") == *rounds ? member(event, "reward") : nullptr;
     }
   }
   rl->second.text = facts.dump();

@@ -172,6 +172,25 @@ TEST(FleetCore, ARunFailsWithTheErrorOfItsRolloutIslandsWhenTheLastIsGone) {
   EXPECT_TRUE(h.core.view().error.starts_with("no rollout island is left; island 1: exit 65"));
 }
 
+TEST(FleetCore, RolloutIslandsStayWhileATrainerScoresTheMergedWeights) {
+  Harness h = with_rollout({.scores_at_end = true});
+  h.train();
+  h.exit(kSyncerSeat, 0);
+  EXPECT_TRUE(h.terms.empty());
+  h.exit(0, 0, 0, true);
+  EXPECT_EQ(h.terms, (std::map<int, int>{{1, 1}}));
+}
+
+TEST(FleetCore, AStrictRunFailsWhenOneTrainerHasNoRolloutIslandLeft) {
+  const IslandSpec rollout{.role = IslandRole::kRollout, .heartbeat = HeartbeatSource::kFile};
+  Harness h(4, {.specs = {{2, rollout}, {3, rollout}}, .rollout_groups = {{2}, {3}}});
+  h.feed(event::Restored{});
+  h.train();
+  h.exit(3, 65);
+  EXPECT_EQ(h.phase(), "TEARDOWN");
+  EXPECT_TRUE(h.core.view().error.starts_with("no rollout island is left for trainer island 1;"));
+}
+
 TEST(FleetCore, ARolloutIslandWhoseEngineCannotStartIsTriedTwice) {
   Harness h = with_rollout();
   for (int attempt = 0; attempt < 2; ++attempt) {

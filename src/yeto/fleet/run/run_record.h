@@ -81,6 +81,10 @@ Status write_resumed_record(const RunPaths& paths, const RunRecord& record);
 // The newest of the two.
 Result<RunRecord> read_run_record(const RunPaths& paths);
 
+// By trainer, the seats of its rollout islands. The numbers differ by at most one, and islands in
+// the same region come together first.
+std::vector<std::vector<int>> rollout_groups(const RunRecord& record);
+
 CoreConfig core_config(const RunRecord& record);
 // How merges are made, as JSON values by their names in an artifact's recipe.
 std::map<std::string, std::string> merge_recipe(const FlagValues& flags);

@@ -219,6 +219,31 @@ Result<RunRecord> read_run_record(const RunPaths& paths) {
   return out;
 }
 
+std::vector<std::vector<int>> rollout_groups(const RunRecord& record) {
+  const auto trainers = static_cast<std::size_t>(record.trainer_seats());
+  std::vector<std::vector<int>> out(trainers);
+  std::vector<std::size_t> open;
+  for (std::size_t seat = trainers; seat < record.islands.size(); ++seat) {
+    open.push_back(seat);
+  }
+  for (std::size_t each = 1; !open.empty() && trainers > 0; ++each) {
+    for (const bool anywhere : {false, true}) {
+      for (std::size_t trainer = 0; trainer < trainers; ++trainer) {
+        const Slot& own = record.islands[trainer];
+        const auto found = std::ranges::find_if(open, [&](std::size_t seat) {
+          const Slot& slot = record.islands[seat];
+          return anywhere || (slot.cloud == own.cloud && slot.region == own.region);
+        });
+        if (out[trainer].size() < each && found != open.end()) {
+          out[trainer].push_back(static_cast<int>(*found));
+          open.erase(found);
+        }
+      }
+    }
+  }
+  return out;
+}
+
 CoreConfig core_config(const RunRecord& record) {
   CoreConfig out;
   const FlagValues& flags = record.flags;
@@ -236,6 +261,14 @@ CoreConfig core_config(const RunRecord& record) {
   out.recover_timeout = timeout("recover-timeout", out.recover_timeout);
   out.stall_timeout = timeout("stall-timeout", out.stall_timeout);
   out.final_timeout = timeout("final-timeout", out.final_timeout);
+  if (flags.text("training-mode") == "rl" && record.trainer_seats() > 1) {
+    out.scores_at_end = true;
+    out.save_timeout += 1800 * kSecond;  // The trainers' limit for that evaluation.
+    if (flags.text("rl-sync-mode") == "strict") {
+      out.islands_min = record.trainer_seats();
+      out.rollout_groups = rollout_groups(record);
+    }
+  }
   return out;
 }
 

@@ -23,7 +23,8 @@ struct Figures {
   std::int64_t commits = 0;
   // Of an RL run: the held-out rewards, the best of them after the start, and the finished rounds.
   std::optional<double> reward_before, reward_after, reward_best;
-  Json best_round, rounds;
+  std::optional<double> after_ts;
+  Json best_round, rounds, repeated_rounds;
 };
 
 void take_rl_evaluation(const Json& json, Figures& out) {
@@ -33,7 +34,8 @@ void take_rl_evaluation(const Json& json, Figures& out) {
     out.reward_before = out.reward_before ? out.reward_before : reward;
     return;
   }
-  if (when == "after") {
+  if (when == "after" && number_in(json, "ts") >= out.after_ts) {
+    out.after_ts = number_in(json, "ts");
     out.reward_after = reward;
   }
   if (reward > out.reward_best) {
@@ -53,6 +55,9 @@ void take_metric(const Json& json, Figures& out) {
     }
   } else if (event == "rl_eval") {
     take_rl_evaluation(json, out);
+  } else if (event == "rl_state") {
+    out.rounds = member(json, "round");
+    out.repeated_rounds = member(json, "repeated_rounds");
   } else if (event == "sample") {
     out.sample[when] = json.contains("text") ? json["text"] : Json();
     if (json.contains("prompt")) {
@@ -124,9 +129,16 @@ double seconds_at_rest(const std::filesystem::path& journal) {
 std::string summary_json(const RunPaths& paths, const RunRecord& record, const CoreView& view) {
   Figures figures;
   each_line(paths.tape(), [&](const Json& json) { take_tape_line(json, figures); });
-  for (std::size_t seat = 0; seat < record.islands.size(); ++seat) {
-    each_line(paths.metrics(static_cast<int>(seat)),
-              [&](const Json& json) { take_metric(json, figures); });
+  Json trainers = Json::array();
+  Json most_rounds = figures.rounds;  // Of the tape, unless an island's own metrics are here.
+  for (int seat = 0; seat < record.seats(); ++seat) {
+    figures.rounds = figures.repeated_rounds = nullptr;
+    each_line(paths.metrics(seat), [&](const Json& json) { take_metric(json, figures); });
+    if (figures.rounds.is_number()) {
+      most_rounds = trainers.empty() ? figures.rounds : std::max(most_rounds, figures.rounds);
+      trainers.push_back(
+          {{"id", seat}, {"rounds", figures.rounds}, {"repeated_rounds", figures.repeated_rounds}});
+    }
   }
   const SyncerStatus status = read_syncer_status(paths.status_json()).value_or(SyncerStatus{});
   Json islands = Json::array();
@@ -156,7 +168,8 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
               {"sample_before", figures.sample["before"]},
               {"sample_after", figures.sample["after"]}};
   if (record.flags.text("training-mode") == "rl") {
-    out["rounds"] = figures.rounds;
+    out["rounds"] = most_rounds;
+    out["trainers"] = trainers;
     out["heldout_reward_before"] = or_null(figures.reward_before);
     out["heldout_reward_after"] = or_null(figures.reward_after);
     out["heldout_reward_best"] = or_null(figures.reward_best);

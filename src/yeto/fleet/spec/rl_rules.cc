@@ -28,10 +28,17 @@ constexpr SftOnly kSftOnly[] = {
      "recipe-version stream-workers cache-store cache-max",
      "remove it"},
 };
-// The flags of the group "sync" that neither change nor delay a single trainer.
+// The flags of the group "sync" that change no result, and those that no RL run has.
+constexpr std::string_view kSyncFlagsOfSft[] = {"lockstep", "roster", "data-sharding"};
 constexpr std::string_view kSyncFlagsOfRl[] = {"fragments", "streams",       "max-alone",
                                                "lease-ms",  "round-timeout", "max-buffer",
                                                "http",      "final-timeout"};
+
+// Those that may join by themselves are included.
+std::int64_t count_trainers(const FlagValues& values) {
+  return std::max<std::int64_t>(1, std::ssize(parse_fleet(values.text("gpu")).fleet.slots)) +
+         values.integer("external-learners");
+}
 
 // The parser of a fleet names --gpu in its errors.
 void add_fleet_errors(std::vector<FlagError> errors, const char* flag,
@@ -66,6 +73,7 @@ class RlRules {
   std::vector<FlagError> check() {
     if (config::is_rl(values_)) {
       check_flags();
+      check_sync();
       check_trainers();
       check_devices();
       check_store();
@@ -104,13 +112,6 @@ class RlRules {
         }
       }
     }
-    for (const config::FlagSpec& spec : config::flag_table()) {
-      if (spec.section == "sync" && (spec.verbs & config::kLaunch) != 0 &&
-          values_.given(spec.name) && std::ranges::count(kSyncFlagsOfRl, spec.name) == 0) {
-        refuse(spec.name, strf("--{} does not apply to RL", values_.typed_name(spec.name)),
-               "an RL run has one trainer island, so there are no updates to merge", "remove it");
-      }
-    }
     for (const char* flag : {"reward-function", "rl-env", "rollout-url", "rl-store"}) {
       for (const std::string& value : values_.list(flag)) {
         const bool is_url = value.starts_with("http") || value.starts_with("ws") ||
@@ -129,6 +130,52 @@ class RlRules {
     if (!values_.has("gpu")) {
       refuse("gpu", "choosing a fleet for RL is not in this build", "--gpu is missing",
              "name the trainer's machine, such as --gpu aws:8xh100", ErrorCode::kNotInBuild);
+    }
+  }
+
+  void check_sync() {
+    const std::int64_t trainers = count_trainers(values_);
+    const bool strict = trainers > 1 && values_.text("rl-sync-mode") == "strict";
+    for (const config::FlagSpec& spec : config::flag_table()) {
+      if (spec.section != "sync" || (spec.verbs & config::kLaunch) == 0 ||
+          !values_.given(spec.name)) {
+        continue;
+      }
+      const std::string what = strf("--{} does not apply to RL", values_.typed_name(spec.name));
+      const bool harmless = std::ranges::count(kSyncFlagsOfRl, spec.name) > 0;
+      if (std::ranges::count(kSyncFlagsOfSft, spec.name) > 0) {
+        refuse(spec.name, what, "--rl-sync-mode says how trainer islands work together",
+               "remove it; for lockstep, use --rl-sync-mode strict");
+      } else if (trainers == 1 && !harmless) {
+        refuse(spec.name, what + " with one trainer island", "there are no updates to merge",
+               "remove it");
+      } else if (strict && (!harmless || spec.name == "fragments")) {
+        refuse(spec.name, what + " with --rl-sync-mode strict",
+               "every step averages the whole model over all islands, in float32",
+               "remove it, or use --rl-sync-mode async");
+      }
+    }
+    const bool external = values_.integer("external-learners") > 0;
+    const auto is_optional = [](const Slot& slot) { return slot.has("optional"); };
+    if (strict && (external || std::ranges::any_of(parse_fleet(values_.text("gpu")).fleet.slots,
+                                                   is_optional))) {
+      refuse("rl-sync-mode",
+             "--rl-sync-mode strict excludes --external-learners and optional trainer islands",
+             "every round waits for every island", "use --rl-sync-mode async");
+    }
+    const FleetParse rollout = parse_fleet(values_.text("rl-rollout-fleet"));
+    if (!values_.has("rl-rollout-fleet") || !rollout.errors.empty()) {
+      return;
+    }
+    if (external) {
+      refuse("external-learners", "--external-learners and --rl-rollout-fleet exclude each other",
+             "a trainer that joins by itself would have no rollout island",
+             "remove --rl-rollout-fleet, so that each trainer runs its own engine");
+    } else if (std::ssize(rollout.fleet.slots) < trainers) {
+      refuse("rl-rollout-fleet", "--rl-rollout-fleet leaves a trainer without a rollout island",
+             strf("--gpu names {} trainer islands, and --rl-rollout-fleet names {}", trainers,
+                  rollout.fleet.slots.size()),
+             strf("name at least {} rollout islands", trainers));
     }
   }
 
@@ -235,13 +282,37 @@ std::vector<FlagError> island_refusals(const FlagValues& values) {
 
 std::vector<FlagError> rl_conflicts(const FlagValues& values) { return RlRules(values).check(); }
 
-void set_single_trainer_sync(FlagValues& values) {
-  for (const auto& [flag, text] : {std::pair("sync-interval-steps", "1000000"),
-                                   {"data-sharding", "static"},
-                                   {"outer", "direct"},
-                                   {"matrix-merge", "avg"},
-                                   {"wire-dtype", "f32"}}) {
-    values.set(flag, {text, "", "rule"});
+void set_rl_sync(FlagValues& values) {
+  const auto set = [&](const char* flag, const char* text) {
+    if (!values.given(flag)) {
+      values.set(flag, {text, "", "rule"});
+    }
+  };
+  const auto any_given = [&](std::initializer_list<const char*> flags) {
+    return std::ranges::any_of(flags, [&](const char* flag) { return values.given(flag); });
+  };
+  const bool alone = count_trainers(values) == 1;
+  set("sync-interval-steps", alone ? "1000000" : "0");
+  set("data-sharding", "static");
+  set("matrix-merge", "avg");
+  set("wire-dtype", "f32");
+  if (!any_given({"outer-lr", "correction"})) {
+    set("outer", "direct");
+  }
+  if (alone) {
+    return;
+  }
+  if (values.text("rl-sync-mode") == "strict") {
+    set("roster", "fixed");
+    set("weights", "equal");
+    return;
+  }
+  set("pipeline", "64");  // All fragments at once.
+  set("weights", "tokens");
+  set("start-quorum", "1");
+  // An island that misses a merge loses its round, and waiting for it stops nobody.
+  if (!any_given({"grace-ms", "grace-gamma", "grace-tau"})) {
+    set("quorum", "all");
   }
 }
 

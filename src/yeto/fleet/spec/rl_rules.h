@@ -21,8 +21,8 @@ std::vector<FlagError> island_refusals(const FlagValues& values);
 // check has the rules that need the algorithm, the model or the prompts.
 std::vector<FlagError> rl_conflicts(const FlagValues& values);
 
-// Sets up the syncer for the only trainer of an RL run: it merges once, at the end, and keeps the
-// trainer's weights as they are.
-void set_single_trainer_sync(FlagValues& values);
+// Sets the syncer's flags that the user has not given; see docs/rl/islands.md. For a single trainer
+// it merges once, at the end, and keeps the weights as they are.
+void set_rl_sync(FlagValues& values);
 
 }  // namespace yeto::fleet

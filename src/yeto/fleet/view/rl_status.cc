@@ -39,7 +39,7 @@ std::optional<RlEvaluation> evaluation_of(const OrderedJson& json) {
     return std::nullopt;
   }
   return RlEvaluation{count_in(json, "version"), count_in(json, "k"), number_in(json, "reward"),
-                      number_in(json, "pass_at_k")};
+                      number_in(json, "pass_at_k"), number_in(json, "ts")};
 }
 
 std::optional<RlEvaluation> evaluation_before(const std::filesystem::path& metrics) {
@@ -56,6 +56,7 @@ std::optional<RlEvaluation> evaluation_before(const std::filesystem::path& metri
 
 void take_rl_state(const OrderedJson& state, bool over, RlStatus& out) {
   out.rounds = count_in(state, "rounds");
+  out.repeated_rounds = count_in(state, "repeated_rounds");
   for (const auto& fate : member(state, "ledger").items()) {
     if (const auto count = whole_number<std::int64_t>(fate.value())) {
       out.ledger[fate.key()] = *count;
@@ -113,10 +114,8 @@ std::string worker_text(const RlWorker& worker) {
               worker.note.empty() ? "" : "; ", worker.note);
 }
 
-}  // namespace
-
-RlStatus read_rl_status(const RunPaths& paths, bool over) {
-  const std::vector<std::string> lines = split(last_lines(paths.metrics(0), kRlLinesMax), '\n');
+RlStatus read_trainer(const std::filesystem::path& metrics, bool over) {
+  const std::vector<std::string> lines = split(last_lines(metrics, kRlLinesMax), '\n');
   const auto newest = [&](std::string_view mark) {
     return first_marked(lines.rbegin(), lines.rend(), mark);
   };
@@ -131,22 +130,47 @@ RlStatus read_rl_status(const RunPaths& paths, bool over) {
   out.reward = number_in(figures, "reward");
   out.response_len = number_in(figures, "response_len");
   out.policy_lag = number_in(figures, "policy_lag");
-  out.before = evaluation_before(paths.metrics(0));
+  out.before = evaluation_before(metrics);
   out.latest = evaluation_of(newest(R"("rl_eval")"));
   take_rl_state(state, over, out);
-  if (const auto summary = read_text_file(paths.artifacts() / "summary.json")) {
-    out.best_reward = number_in(try_parse_json<OrderedJson>(*summary), "heldout_reward_best");
-  }
   return out;
 }
 
-std::string rl_status_text(const RlStatus& status) {
-  Table rows = {
+RlStatus combined(std::vector<RlStatus> trainers) {
+  RlStatus out = *std::ranges::max_element(trainers, {}, &RlStatus::round);
+  out.ledger.clear();
+  out.workers.clear();
+  out.buffer_groups = out.repeated_rounds = std::nullopt;
+  const auto add = [](std::optional<std::int64_t>& sum, const std::optional<std::int64_t>& more) {
+    sum = more ? sum.value_or(0) + *more : sum;
+  };
+  for (const RlStatus& one : trainers) {
+    for (const auto& [fate, count] : one.ledger) {
+      out.ledger[fate] += count;
+    }
+    out.workers.insert(out.workers.end(), one.workers.begin(), one.workers.end());
+    add(out.buffer_groups, one.buffer_groups);
+    add(out.repeated_rounds, one.repeated_rounds);
+    out.before = out.before ? out.before : one.before;
+    if (one.latest && (!out.latest || one.latest->at > out.latest->at)) {
+      out.latest = one.latest;
+    }
+  }
+  out.trainers = std::move(trainers);
+  return out;
+}
+
+void add_trainer_rows(const RlStatus& status, const std::string& heldout, Table& rows) {
+  rows.push_back(
       {strf("round {}/{}", rl_figure(status.round), rl_figure(status.rounds)),
        strf("reward {}, response length {} tokens, policy lag {}", rl_figure(status.reward, 3),
-            rl_figure(status.response_len, 1), rl_figure(status.policy_lag, 1))}};
-  if (const std::string heldout = heldout_text(status); !heldout.empty()) {
+            rl_figure(status.response_len, 1), rl_figure(status.policy_lag, 1))});
+  if (!heldout.empty()) {
     rows.push_back({"held-out reward", heldout});
+  }
+  if (status.repeated_rounds > 0) {
+    rows.push_back({"repeated", rl_figure(status.repeated_rounds) +
+                                    " rounds that the syncer already had were trained again"});
   }
   std::string buffer = rl_figure(status.buffer_groups) + " groups ready";
   for (const char* fate : {"trained", "filtered", "stale", "duplicate", "failed", "invalid"}) {
@@ -165,7 +189,36 @@ std::string rl_status_text(const RlStatus& status) {
   for (const RlWorker& worker : status.workers) {
     rows.push_back({worker.name, worker_text(worker)});
   }
-  return table_text(rows, "  ");
+}
+
+}  // namespace
+
+RlStatus read_rl_status(const RunPaths& paths, bool over, int trainers) {
+  std::vector<RlStatus> all = {read_trainer(paths.metrics(0), over)};
+  for (int seat = 1; seat < trainers; ++seat) {
+    all.push_back(read_trainer(paths.metrics(seat), over));
+  }
+  RlStatus out = trainers > 1 ? combined(std::move(all)) : std::move(all.front());
+  if (const auto summary = read_text_file(paths.artifacts() / "summary.json")) {
+    out.best_reward = number_in(try_parse_json<OrderedJson>(*summary), "heldout_reward_best");
+  }
+  return out;
+}
+
+std::string rl_status_text(const RlStatus& status) {
+  Table rows;
+  const std::string heldout = heldout_text(status);
+  if (status.trainers.empty()) {
+    add_trainer_rows(status, heldout, rows);
+    return table_text(rows, "  ");
+  }
+  std::string out = heldout.empty() ? "" : table_text({{"held-out reward", heldout}}, "  ");
+  for (int seat = 0; const RlStatus& trainer : status.trainers) {
+    rows.clear();
+    add_trainer_rows(trainer, "", rows);
+    out += strf("  trainer island {}\n{}", seat++, table_text(rows, "    "));
+  }
+  return out;
 }
 
 }  // namespace yeto::fleet

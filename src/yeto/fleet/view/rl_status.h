@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// What the trainer of an RL run last reported. An empty value is unknown. Thread-safe.
+// What the trainers of an RL run last reported. An empty value is unknown. Thread-safe.
 #pragma once
 
 #include <cstdint>
@@ -16,6 +16,7 @@ namespace yeto::fleet {
 struct RlEvaluation {
   std::optional<std::int64_t> version, k;
   std::optional<double> reward, pass_at_k;
+  std::optional<double> at;  // Wall seconds.
 };
 
 // A rollout worker, as the trainer sees it.
@@ -40,11 +41,15 @@ struct RlStatus {
   std::string waiting_for;            // Empty while the trainer trains.
   std::map<std::string, std::int64_t> ledger;
   std::vector<RlWorker> workers;
+  std::optional<std::int64_t> repeated_rounds;  // Trained again after the syncer had got them.
+  // By seat, if there are several. The fields above are then those of the trainer that is furthest,
+  // with the sums of all ledgers and buffers, all workers, and the newest evaluation.
+  std::vector<RlStatus> trainers;
 };
 
-// Reads only the beginning and the end of the trainer's metrics. If the run is `over`, nobody waits
-// and there are no workers.
-RlStatus read_rl_status(const RunPaths& paths, bool over);
+// Reads only the beginning and the end of each trainer's metrics. If the run is `over`, nobody
+// waits and there are no workers.
+RlStatus read_rl_status(const RunPaths& paths, bool over, int trainers = 1);
 
 // The lines that `yeto status NAME` adds for an RL run.
 std::string rl_status_text(const RlStatus& status);

@@ -264,6 +264,30 @@ TEST_F(RunViewTest, AnRlRunCountsRoundsAndSaysWhoWaits) {
   EXPECT_TRUE(read_rl_status(run_, true).workers.empty());
 }
 
+TEST_F(RunViewTest, AnRlRunShowsEveryTrainerAndTheNewestScore) {
+  for (const int seat : {0, 1}) {
+    append(run_.metrics(seat),
+           strf(R"({{"ts":{},"event":"rl_eval","when":"during","version":2,"reward":{},"k":1}})"
+                "\n"
+                R"({{"ts":9,"event":"rl_state","round":{},"rounds":8,"repeated_rounds":{},)"
+                R"("ledger":{{"trained":4}}}})"
+                "\n",
+                5 - seat, seat, 3 + seat, seat));
+  }
+  const RlStatus status = read_rl_status(run_, false, 2);
+  EXPECT_EQ(status.round, 4);
+  EXPECT_EQ(status.ledger.at("trained"), 8);
+  EXPECT_EQ(rl_status_text(status),
+            "  held-out reward  0.000 after round 2 (pass@1 -)\n"
+            "  trainer island 0\n"
+            "    round 3/8  reward -, response length - tokens, policy lag -\n"
+            "    buffer     - groups ready, 4 trained\n"
+            "  trainer island 1\n"
+            "    round 4/8  reward -, response length - tokens, policy lag -\n"
+            "    repeated   1 rounds that the syncer already had were trained again\n"
+            "    buffer     - groups ready, 4 trained\n");
+}
+
 TEST_F(RunViewTest, LogsNameRolloutIslands) {
   append(run_.run_json(), kRlRecord);
   append(run_.learner_log(0, 0), "trains\n");

@@ -63,7 +63,9 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
     out.islands[index].role = run->rollout_islands.contains(seat) ? "rollout" : "trainer";
   }
   if (run->is_rl) {
-    out.rl = read_rl_status(paths, out.over);
+    out.rl = read_rl_status(
+        paths, out.over,
+        static_cast<int>(run->names.size() - run->rollout_islands.size()) + run->external_seats);
   }
 }
 
@@ -152,6 +154,10 @@ OrderedJson evaluation_json(const std::optional<RlEvaluation>& score) {
 }
 
 OrderedJson rl_json(const RlStatus& rl) {
+  OrderedJson trainers = OrderedJson::array();
+  for (const RlStatus& trainer : rl.trainers) {
+    trainers.push_back(rl_json(trainer));
+  }
   OrderedJson workers = OrderedJson::array();
   for (const RlWorker& worker : rl.workers) {
     workers.push_back({{"name", worker.name},
@@ -172,7 +178,9 @@ OrderedJson rl_json(const RlStatus& rl) {
           {"split", split_json(rl.split)},
           {"waiting_for", or_null(rl.waiting_for)},
           {"ledger", rl.ledger},
-          {"workers", workers}};
+          {"workers", workers},
+          {"repeated_rounds", or_null(rl.repeated_rounds)},
+          {"trainers", trainers}};
 }
 
 OrderedJson run_json(const RunStatus& run) {

@@ -613,6 +613,18 @@ Result<StepReport> Boundary::Impl::step(std::uint64_t tokens,
   return report;
 }
 
+Result<StepReport> Boundary::Impl::poll(bool wait) {
+  YETO_TRY(usable());
+  StepReport report;
+  YETO_TRY(turn(&report));
+  if (wait && report.applied.empty()) {
+    YETO_TRY(rest({0, "waiting for the other islands", true}));
+  }
+  MutexLock lock(mutex_);
+  fill(report);
+  return report;
+}
+
 void Boundary::Impl::fill(StepReport& report) {
   const client::RunView& run = client_.run();
   const client::Counters& counters = client_.counters();
@@ -728,6 +740,7 @@ Result<StepReport> Boundary::step(std::uint64_t tokens,
                                   std::optional<std::span<const RowRange>> rows) {
   return impl_->step(tokens, rows);
 }
+Result<StepReport> Boundary::poll(bool wait) { return impl_->poll(wait); }
 Result<std::vector<std::uint64_t>> Boundary::public_values(std::vector<TensorView> into) {
   return impl_->public_values(std::move(into));
 }

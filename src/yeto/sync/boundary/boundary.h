@@ -11,7 +11,7 @@
 //   }
 //   boundary->finalize(reason, 0);            // final values are in the tensors
 //
-// Threads. wait_ready, step, set_phase, request_rows and finalize are for one thread, the
+// Threads. wait_ready, step, poll, set_phase, request_rows and finalize are for one thread, the
 // trainer's; only inside them are tensors touched and callbacks called (but see read_staged).
 // metric, leave and close may be called from any thread, also from a callback; leave and close end
 // a call of the trainer that waits (kClosed).
@@ -178,6 +178,10 @@ class Boundary {
   // step is not counted, for a row that was not taken or is trained already.
   Result<StepReport> step(std::uint64_t tokens,
                           std::optional<std::span<const RowRange>> rows = std::nullopt);
+  // Does what step() does, without counting a step; the tensors must be as after one. If `wait`
+  // and nothing was applied, it then waits up to 0.1 s for news. It gives up with kUnreachable
+  // after max_alone without a session.
+  Result<StepReport> poll(bool wait);
   // Copies the run's public values, those of the last broadcasts, into tensors like those of
   // open(), and gives their versions: what is to be judged is not what this learner has made of
   // them since. For the trainer's thread. kUsage before wait_ready(), for other tensors, and where

@@ -45,6 +45,7 @@ class Boundary::Impl final : public client::CourierOwner {
   const Layout& layout() const { return layout_; }
   Result<ReadyReport> wait_ready(Nanos timeout);
   Result<StepReport> step(std::uint64_t tokens, std::optional<std::span<const RowRange>> rows);
+  Result<StepReport> poll(bool wait);
   Result<std::vector<std::uint64_t>> public_values(std::vector<TensorView> into);
   Bytes state();
   void set_phase(wire::Phase phase);

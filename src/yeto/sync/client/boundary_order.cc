@@ -64,11 +64,12 @@ void Client::resume_training(Nanos now) {
 }
 
 void Client::set_phase(wire::Phase phase, Nanos now) {
-  if (train_since_ && phase != wire::Phase::kTrain) {
+  // The wait for samples is a part of the step.
+  const bool works = phase == wire::Phase::kTrain || phase == wire::Phase::kWait;
+  if (train_since_ && !works) {
     train_time_ += now - *train_since_;
     train_since_.reset();
-  } else if (!train_since_ && phase == wire::Phase::kTrain && phase_ != wire::Phase::kTrain &&
-             local_step_ > 0) {
+  } else if (!train_since_ && works && phase_ != phase && local_step_ > 0) {
     train_since_ = now;
   }
   phase_ = phase;

@@ -7,6 +7,13 @@
 #include "yeto/sync/core/core.h"
 
 namespace yeto::sync {
+namespace {
+
+bool takes_part(const Member& member) {
+  return member.limit || member.phase == wire::Phase::kTrain || member.phase == wire::Phase::kWait;
+}
+
+}  // namespace
 
 Core::OpenRound* Core::find_round(std::uint64_t round) {
   const auto at = std::find_if(rounds_.begin(), rounds_.end(),
@@ -129,7 +136,7 @@ void Core::remember_owed(const wire::Pull& ask, Seat seat) {
 }
 
 bool Core::may_capture(const Member& member, std::uint32_t fragment) const {
-  const bool taking_part = member.limit || member.phase == wire::Phase::kTrain || options_.lockstep;
+  const bool taking_part = takes_part(member) || options_.lockstep;
   // A fixed roster asks everybody all the same: an empty push is an answer.
   const bool has_work = fixed() || !member.drained.contains(fragment);
   return member.conn && taking_part && live(member) && has_work &&
@@ -164,7 +171,8 @@ std::optional<std::vector<Seat>> Core::find_members(std::uint32_t fragment) {
       continue;
     }
     ++candidates;
-    if (member.limit || Roster::steps_since_join(member) >= steps) {
+    if (member.limit || member.phase == wire::Phase::kWait ||
+        Roster::steps_since_join(member) >= steps) {
       eligible.push_back(seat);
     }
   }
@@ -237,8 +245,7 @@ void Core::drop_members_that_are_gone() {
         continue;
       }
       const Member& member = *roster_.find(seat);
-      const bool busy = !options_.lockstep && !round.attempt.sweep && !member.limit &&
-                        member.phase != wire::Phase::kTrain;
+      const bool busy = !options_.lockstep && !round.attempt.sweep && !takes_part(member);
       if (busy || !roster_.live(member, now_, true)) {
         round.attempt.duties.set(seat, Duty::kGone);
       }

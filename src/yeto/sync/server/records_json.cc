@@ -357,6 +357,8 @@ std::string_view phase_name(wire::Phase phase) {
       return "snapshot";
     case wire::Phase::kPaused:
       return "paused";
+    case wire::Phase::kWait:
+      return "wait";
   }
   return "unknown";
 }
