@@ -56,7 +56,7 @@ def make_family(folder: Path, family: str, seed: int = 0, **changes: Any) -> Pat
     tokenizer = make_tokenizer("chatml")
     ids = {"bos_token_id": None, "eos_token_id": tokenizer.eos_token_id, "pad_token_id": None}
     torch.manual_seed(seed)
-    config = AutoConfig.for_model(family, **(FAMILIES[family] | ids | changes))
+    config = AutoConfig.for_model(**({"model_type": family} | FAMILIES[family] | ids | changes))
     model = AutoModelForCausalLM.from_config(config)
     with torch.no_grad():  # the libraries' small first values would hide differences
         for parameter in model.parameters():

@@ -19,7 +19,7 @@ class _Idle:
         pass
 
     def __getattr__(self, name):
-        return lambda *_, **__: None
+        return _Idle
 
 
 def _on_cpu(factory):

@@ -31,11 +31,18 @@ SHARED_FLAGS = ("--tuning", "--lora-targets")
 
 
 def import_framework(name):
+    """Also does what the libraries put off until the first use, since each case would repeat it."""
+    from transformers import AutoModelForImageTextToText
+    from transformers.conversion_mapping import get_checkpoint_conversion_mapping
+
     for module in ("peft", "transformers.models.llama.modeling_llama", "yeto.rl.trainers.native"):
         import_module(module)
+    get_checkpoint_conversion_mapping("llama")
     import_module(f"yeto.rl.trainers.{name}.trainer")
     if name == "verl":
-        import_module("verl.workers.engine")
+        import_module("yeto.rl.trainers.verl.worker").import_engine("fsdp")
+        import_module("torch.distributed.checkpoint.state_dict")
+        AutoModelForImageTextToText._model_mapping.keys()
     else:
         own = vars(import_module("rl_miles_cases"))
         own["import_miles"]()

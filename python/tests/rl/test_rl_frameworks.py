@@ -19,11 +19,13 @@ MODELS = {
     "tied": ("llama", {"tie_word_embeddings": True, "attention_dropout": 0.5}),
     "llama": ("llama", {}),
     "qwen2": ("qwen2", {}),
+    "qwen3": ("qwen3", {"tie_word_embeddings": True}),
     "moe": ("qwen3_moe", {"norm_topk_prob": True}),
     "windowed": ("mistral", {"sliding_window": 3}),
     "scaled": ("llama", {"rope_parameters": LLAMA3_ROPE}),
     "unnormed": ("qwen3_moe", {"norm_topk_prob": False}),
     "recurrent": ("mamba", {}),
+    "hybrid": ("llama", {"model_type": "lfm2", "layer_types": ["conv", "full_attention"]}),
 }
 
 
@@ -63,12 +65,12 @@ def run(tmp_path_factory):
 @rows(
     row("verl", "tied", 1, *LORA, *RECOMPUTE, slow=False),
     row("verl", "tied", 2, *FULL, "--micro-batch-size", 4, slow=False),
-    row("verl", "llama", 2, *LORA, "--lora-targets", "q_proj,lm_head", "--packing", "off"),
+    row("verl", "llama", 2, *LORA, "--lora-targets", "q_proj,down_proj", "--packing", "off"),
     row("verl", "moe", 2, *FULL, "--deterministic", "--threads", 2),
     row("verl", "tied", 1, *MEGATRON, *FULL),
     row("verl", "tied", 2, *MEGATRON, *FULL, "--packing", "off", *RECOMPUTE),
     row("verl", "llama", 2, *MEGATRON, *FULL, *TP),
-    row("verl", "tied", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
+    row("verl", "qwen3", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
     row("verl", "moe", 2, *MEGATRON, *FULL, *EP),
     row("verl", "moe", 4, *MEGATRON, *FULL, *TP, *PP, *EP),
     row("miles", "tied", 1, *FULL, *RECOMPUTE, slow=False),
@@ -125,7 +127,7 @@ def test_bf16_has_float32_master_weights(run, name, model, ranks, flags):
     run(name, "bf16_keeps_small_updates", model, ranks, flags)
 
 
-@rows(row("verl", "recurrent", 1, *FULL), row("miles", "recurrent", 1, *FULL))
+@rows(row("verl", "hybrid", 1, *FULL), row("miles", "recurrent", 1, *FULL))
 def test_a_recurrent_model_is_not_packed(run, name, model, ranks, flags):
     run(name, "scores_match", model, ranks, flags)
     run(name, "refuses", model, ranks, (*flags, "--packing", "on"), "packed")

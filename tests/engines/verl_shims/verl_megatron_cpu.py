@@ -4,12 +4,14 @@
 import re
 import runpy
 from pathlib import Path
+from types import SimpleNamespace
 
 from mbridge.core import llm_bridge
 from mbridge.core.bridge import Bridge
+from mbridge.core.util import unwrap_model
 
 _block_spec, _config = llm_bridge.get_gpt_decoder_block_spec, llm_bridge.TransformerConfig
-_global_names = Bridge._weight_name_mapping_mcore_local_to_global
+_load = Bridge.load_weights
 
 
 def _local_spec(config, use_transformer_engine, vp_stage=None):
@@ -21,20 +23,22 @@ def _unfused_config(**values):
     return _config(**values | unfused)
 
 
-def _te_names(self, model, consider_ep=True):
-    names = _global_names(self, model, consider_ep=False)
-    experts = self.config.num_moe_experts
-    first = self.mpu.ep_rank * experts // self.mpu.ep_size if experts else 0
-    for own, name in names.items():
+def _with_te_names(model):
+    """What `load_weights` needs of a model, with the names that Transformer Engine's layers have."""
+    state = {}
+    for name, tensor in model.state_dict().items():
         name = name.replace("input_layernorm.", "self_attention.linear_qkv.layer_norm_")
-        if not experts:
+        if not model.config.num_moe_experts:
             name = name.replace("pre_mlp_layernorm.", "mlp.linear_fc1.layer_norm_")
-        expert = r"local_experts\.(\d+)\.(.*)"
-        names[own] = re.sub(expert, lambda found: f"{found[2]}{first + int(found[1])}", name)
-    return names
+        state[re.sub(r"local_experts\.(\d+)\.(.*)", r"\2\1", name)] = tensor
+    return SimpleNamespace(decoder=model.decoder, state_dict=lambda: state)
+
+
+def _load_weights(self, models, path):
+    _load(self, [_with_te_names(unwrap_model(model)) for model in models], path)
 
 
 runpy.run_path(str(Path(__file__).parent.parent / "megatron_cpu.py"))["apply"]()
 llm_bridge.get_gpt_decoder_block_spec = _local_spec
 llm_bridge.LLMBridge.TransformerConfigClass = staticmethod(_unfused_config)
-Bridge._weight_name_mapping_mcore_local_to_global = _te_names
+Bridge.load_weights = _load_weights

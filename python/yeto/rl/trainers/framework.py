@@ -5,6 +5,7 @@ Rank 0 keeps a float32 copy of the trained tensors under their Hugging Face name
 serves the syncer, cuts, releases and the result, whatever the parallel layout is.
 """
 
+import os
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -61,6 +62,7 @@ class FrameworkTrainer(PolicyTrainer):
     @classmethod
     def import_libraries(cls, options: Options) -> None:
         quiet_libraries()
+        os.environ["USE_HUB_KERNELS"] = "NO"  # Else Transformers downloads and runs code.
 
     def __init__(self, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> None:
         self.open(open_model(options, fetch_weights=True))

@@ -88,6 +88,9 @@ def command_line(options: Options, base: BaseFolder, island_backend: str) -> lis
 
 
 def _fsdp(options: Options, bf16: bool) -> dict[str, Any]:
+    if options.tuning == "lora" and "lm_head" in options.lora_targets:
+        what = "verl with fsdp cannot put an adapter on lm_head"
+        raise YetoError("E_CONFLICT", what, hint="remove it from --lora-targets")
     attention = _ATTENTION.get(options.attention_backend, "sdpa")
     return {
         "engine.strategy": "fsdp2",
@@ -124,11 +127,13 @@ def _megatron(options: Options, base: BaseFolder, checkpointing: bool) -> dict[s
         found[f"{_TRANSFORMER}.attention_backend"] = "flash"
     config = base.config
     rope = config.get("rope_scaling") or config.get("rope_parameters") or {}
+    kind, tied = config["model_type"], config.get("tie_word_embeddings")
     if (
         options.tuning == "lora"
-        or config["model_type"] == "mistral"
+        or kind == "mistral"
+        or (tied and options.pipeline_parallel > 1 and kind not in ("qwen2", "qwen3"))
         or rope.get("rope_type", rope.get("type", "default")) != "default"
-        or (config["model_type"] == "qwen3_moe" and not config.get("norm_topk_prob"))
+        or (kind == "qwen3_moe" and not config.get("norm_topk_prob"))
     ):
         found[_BRIDGE] = False  # mbridge lacks these, or would ignore them.
     if options.tuning == "lora":

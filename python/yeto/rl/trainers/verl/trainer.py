@@ -43,7 +43,10 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
         self._fsdp = self.backend.island_backend == "fsdp"
         import_engine(self.backend.island_backend)
         overrides = command_line(options, self.base, self.backend.island_backend)
-        if self._fsdp and options.tuning == "lora":  # Only the model can tell these.
+        # Only the model can tell the next two.
+        if self._fsdp and options.attention_backend == "auto" and not self.host.base._supports_sdpa:
+            overrides.append("model.override_config.attn_implementation=eager")
+        if self._fsdp and options.tuning == "lora":
             adapter = self.host.model.peft_config[ADAPTER]
             overrides.append(f"model.target_modules={hydra_value(adapter.target_modules)}")
             overrides.append(f"model.exclude_modules={hydra_value(adapter.exclude_modules)}")

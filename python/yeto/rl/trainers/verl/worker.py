@@ -20,7 +20,7 @@ from verl.utils.tensordict_utils import get_tensordict
 from verl.workers.config import TrainingWorkerConfig
 from verl.workers.engine_workers import TrainingWorker
 
-from yeto.errors import YetoError
+from yeto.errors import YetoError, first_line
 from yeto.rl.samples import Sample
 
 # The one file of verl that configures a worker alone. Its trainer and its data are not used.
@@ -76,11 +76,15 @@ def start_worker(overrides: Sequence[str]) -> Any:
     os.environ.update({name: str(value) for name, value in place.items()})
     try:
         worker = TrainingWorker(config)
+        worker.reset()
+    except Exception as error:  # verl and the libraries below it raise many kinds.
+        what = f"verl cannot load the model: {type(error).__name__}: {first_line(error)}"
+        hint = "check memory and --rl-backend-arg, or use --rl-backend native"
+        raise YetoError("E_MODEL", what, config.model_config.path, hint) from error
     finally:  # An engine that this process starts must not take itself for a rank.
         for name, value in before.items():
             os.environ.pop(name, None)
             os.environ.update({} if value is None else {name: value})
-    worker.reset()
     return worker
 
 
