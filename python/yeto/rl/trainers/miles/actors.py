@@ -64,7 +64,6 @@ def start_actors(options: Options) -> Actors:
         first = 0 if device_of(options) == "cpu" else first
         if options.ranks == 1:
             return Actors(first)
-        os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"  # Ray's switch for loopback only.
         return RayActors(options.ranks, range(first, first + options.ranks), _LOOPBACK)
     if os.environ["LOCAL_RANK"] != "0":  # torchrun has started a process for each device.
         raise SystemExit(0)
@@ -73,7 +72,7 @@ def start_actors(options: Options) -> Actors:
     if rank == 0:
         return RayActors(count, devices, os.environ["MASTER_ADDR"], store)
     address, os.environ["RAY_AUTH_TOKEN"] = store.get("ray").decode().split()
-    node = RayNode(devices, [f"--address={address}"])
+    node = RayNode(devices, os.environ["MASTER_ADDR"], [f"--address={address}"])
     try:
         while not store.check(["finished"]):
             node.check()
@@ -86,8 +85,10 @@ def start_actors(options: Options) -> Actors:
 class RayNode:
     """This machine's processes of Ray, which end with this process. See ray_node.py."""
 
-    def __init__(self, devices: range, arguments: list[str]) -> None:
+    def __init__(self, devices: range, head: str, arguments: list[str]) -> None:
         os.environ.update(_RAY_VARIABLES)
+        if head == _LOOPBACK:  # Despite its name, this keeps Ray on loopback on Linux too.
+            os.environ["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = "0"
         self.folder = Path(tempfile.mkdtemp(prefix="ray", dir="/tmp"))  # Socket paths are short.
         visible = os.environ.get("CUDA_VISIBLE_DEVICES", "").split(",")
         chosen = visible[devices.start : devices.stop] if any(visible) else map(str, devices)
@@ -121,7 +122,7 @@ class RayActors(Actors):
         super().__init__(count=count)
         self._host, self._store = host, store
         os.environ["RAY_AUTH_TOKEN"] = secrets.token_hex(32)
-        self._node = RayNode(devices, ["--head", "--port=0", f"--node-ip-address={host}"])
+        self._node = RayNode(devices, host, ["--head", "--port=0", f"--node-ip-address={host}"])
 
     def start(self, job: Job) -> None:
         import ray

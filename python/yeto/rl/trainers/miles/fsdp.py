@@ -4,7 +4,6 @@
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -37,9 +36,19 @@ class FsdpActor(YetoActor, _MilesActor):
     model: Any
 
     def get_model_cls(self) -> Any:
-        """Miles 0.0.2 would keep the master weights in the checkpoint's precision."""
-        load = super().get_model_cls().from_pretrained
-        return SimpleNamespace(from_pretrained=partial(load, dtype=torch.float32))
+        kind = super().get_model_cls()
+
+        def load(path: str, attn_implementation: str, **more: Any) -> Any:
+            return kind.from_pretrained(
+                path,
+                # By default Transformers takes SDPA, unless the model lacks it.
+                attn_implementation=None if attn_implementation == "sdpa" else attn_implementation,
+                dtype=torch.float32,  # Miles 0.0.2 would train in the checkpoint's precision.
+                use_kernels=False,  # They are code from the Hub.
+                **more,
+            )
+
+        return SimpleNamespace(from_pretrained=load)
 
     def _enable_true_on_policy_optimizations(self, args: Namespace) -> None:
         """Here Miles 0.0.2 would replace Qwen3's expert layer by one for Transformers 4."""

@@ -26,6 +26,7 @@ _MilesActor: Any = versions.megatron_actor()
 
 def start(job: Job, args: Namespace, place: tuple[Any, ...]) -> "MegatronActor":
     args.yeto_job = job
+    args.lora_rank = 0  # The adapters are part of the model. Miles would look for its own.
     args.bf16, args.params_dtype = job.dtype == torch.bfloat16, job.dtype  # Miles insists on bf16.
     # Miles loads only Megatron's own checkpoints without Megatron-Bridge.
     with patch.object(miles_model, "load_checkpoint", lambda *_, **__: (0, 0)):
