@@ -357,7 +357,7 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
     build += [] if shutil.which("ninja") else ["ninja"]
     with ThreadPoolExecutor(max_workers=1) as pool:  # pip uses one core
         launcher = pool.submit(launcher_packages, say) if profile == "test" else None
-        python_packages("train", build + extras(["train", "plot", "data", "rl"]), say)
+        python_packages("train", build + extras(["train", "plot", "data", "rl-rollout"]), say)
         if launcher:
             python_packages("test", extras(["object-store", "modal", "test", "dev"]), say)
             launcher.result()

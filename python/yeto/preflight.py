@@ -10,12 +10,15 @@ import os
 import shutil
 import sys
 from dataclasses import dataclass
+from importlib import import_module
 from pathlib import Path
 
+import yeto
 from yeto.errors import EXIT_CODES
 from yeto.learner.base import stored_commit
 
 UNFIT = EXIT_CODES["E_NODE_UNFIT"]
+_OWN_FLAGS = ("--cards", "--ranks-here", "--weights-bytes", "--verdict", "--role")
 _MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
@@ -61,13 +64,29 @@ def disk_trouble(weights: Weights) -> str | None:
     from huggingface_hub.constants import HF_HUB_CACHE
 
     cache = Path(HF_HUB_CACHE).absolute()
-    free = shutil.disk_usage(next(path for path in (cache, *cache.parents) if path.exists())).free
-    if free >= weights.to_fetch:
+    if (free := _free_bytes(cache)) >= weights.to_fetch:
         return None
     return (
         f"the disk of {cache} has {free / 1e9:.1f} GB free, but the weights need "
         f"{weights.to_fetch / 1e9:.1f} GB: free space, raise --disk-size, or set HF_HOME with --env"
     )
+
+
+def environment_trouble(arguments: list[str], trains: bool) -> str | None:
+    """Whether the disk cannot hold the environments that this island of an RL run will install."""
+    download = import_module("yeto.rl.startup").bytes_to_download(arguments, trains)
+    # The wheels, and at least as much again when they are unpacked.
+    need, free = 2 * download, _free_bytes(Path(yeto.home()))
+    if need <= free:
+        return None
+    return (
+        f"the disk of {yeto.home()} has {free / 1e9:.1f} GB free, but the RL environments need "
+        f"more than {need / 1e9:.1f} GB: free space, or raise --disk-size"
+    )
+
+
+def _free_bytes(folder: Path) -> int:
+    return shutil.disk_usage(next(path for path in (folder, *folder.parents) if path.exists())).free
 
 
 def host_bytes() -> int:
@@ -102,11 +121,19 @@ def memory_trouble(flags: argparse.Namespace, weights: Weights) -> str | None:
 
 
 def trouble(flags: argparse.Namespace) -> str | None:
-    if found := card_trouble(flags.cards, flags.island_backend, flags.device):
+    trains = getattr(flags, "role", "trainer") == "trainer"
+    is_rl = getattr(flags, "training_mode", None) == "rl"
+    # In RL, --island-backend names a part of the framework, which is not installed yet.
+    backend = "torch" if is_rl else flags.island_backend
+    if trains and (found := card_trouble(flags.cards, backend, flags.device)):
+        return found
+    if is_rl and (found := environment_trouble(flags.learner, trains)):
         return found
     sent = flags.weights_bytes > 0
     weights = Weights(flags.weights_bytes) if sent else hub_weights(flags.model, flags.revision)
-    return (disk_trouble(weights) or memory_trouble(flags, weights)) if weights else None
+    if weights is None:
+        return None
+    return disk_trouble(weights) or (memory_trouble(flags, weights) if trains else None)
 
 
 def main(arguments: list[str]) -> int:
@@ -115,13 +142,16 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--ranks-here", type=int, default=1, help="processes on this node")
     parser.add_argument("--weights-bytes", type=int, default=0, help="size of a local model")
     parser.add_argument("--verdict", type=Path, help="file that receives the reason for a failure")
+    parser.add_argument("--role", choices=["trainer", "rollout"], default="trainer")
+    learner_flags = [word for word in arguments if word.partition("=")[0] not in _OWN_FLAGS]
+    parser.set_defaults(learner=learner_flags)
     learner = parser.add_argument_group("learner flags (the others are ignored)")
     learner.add_argument("--model", required=True)
     learner.add_argument("--model-revision", dest="revision")
     learner.add_argument("--ranks", type=int, default=1)
     learner.add_argument("--island-backend", default="torch")
     learner.add_argument("--device", default="auto")
-    for name in ("--tuning", "--base-quantization", "--shard"):
+    for name in ("--tuning", "--base-quantization", "--shard", "--training-mode"):
         learner.add_argument(name)
     flags = parser.parse_known_args(arguments)[0]
     found = trouble(flags)

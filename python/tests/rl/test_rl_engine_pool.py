@@ -18,7 +18,7 @@ from rl_engine_fixtures import engine_options
 
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
-from yeto.rl import engines
+from yeto.rl import engines, process
 from yeto.rl.engines import check_engine, engine_name, open_engines
 from yeto.rl.ports import Policy, Probe, Sampling
 from yeto.rl.process import start_child
@@ -289,7 +289,7 @@ async def test_servers_and_their_children_die_with_a_killed_parent(fake):
     program = f"""
 import asyncio, os, runpy, pathlib
 async def main():
-    start_child = runpy.run_path({engines.process.__file__!r})["start_child"]
+    start_child = runpy.run_path({process.__file__!r})["start_child"]
     log = pathlib.Path({str(fake.folder / "log")!r})
     async with start_child([{str(fake.python)!r}, "--port=0"], os.environ, log) as child:
         await child.ended()

@@ -31,8 +31,11 @@ def test_hf_serves_every_kind_of_release(tmp_path):
 
 
 @slow
-@pytest.mark.parametrize("name", ["hf", "vllm", "sglang"])
-def test_an_engine_serves_every_kind_of_release_and_survives_a_kill(name, tmp_path):
+@pytest.mark.parametrize("name", ["hf", "vllm", "sglang", "locked_sglang"])
+def test_an_engine_serves_every_kind_of_release_and_survives_a_kill(name, tmp_path, monkeypatch):
+    if name == "locked_sglang":
+        monkeypatch.setenv("YETO_TEST_SGLANG_PATH", str(engine_envs.install(name)))
+        name = "sglang"
     python = sys.executable if name == "hf" else engine_envs.engine_python(name)
     command = [sys.executable, fixtures.__file__, name, python, tmp_path]
     tests = os.path.dirname(os.path.dirname(__file__))

@@ -76,6 +76,9 @@ def _findings(options: Options) -> dict[str, Any]:
     backend = choose_backend(options)
     base = open_model(options, fetch_weights=False)
     trainer = backend.describe(options, base)
+    if backend.name != "native":
+        place = backend.environment(options).describe(options.rollout_remote)
+        trainer.append(f"trainer environment: {backend.name}, {place}")
     rollout = replace(options, device=options.rollout_device or options.device)
     engine = check_engine(rollout, base)
     prompts = Prompts(options, base)
@@ -122,7 +125,7 @@ def _findings(options: Options) -> dict[str, Any]:
     if options.resume_from is not None:  # Launch compares this with the parent's manifest.
         findings["recipe"] = {
             **trained_by(options),
-            **library_versions(),
+            **(library_versions() if backend.name == "native" else {}),  # Others have their own.
             **digests,
             "algorithm": spec.sha256,
             "targets": ",".join(model["targets"]),

@@ -17,8 +17,8 @@ from yeto.learner.log_times import add_times
 from yeto.learner.options import Options, parse
 from yeto.learner.signals import PREEMPTED, SIGNALS
 from yeto.rl.attachment import Attachment
-from yeto.rl.engines.settings import engine_environment
 from yeto.rl.prompts import Prompts
+from yeto.rl.startup import prepare_rollout
 from yeto.rl.stores import trainer_store
 from yeto.rl.worker import RolloutWorker
 
@@ -27,8 +27,7 @@ def main() -> int:
     options = parse()
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     add_times()
-    if not options.rollout_url:  # Before the first heartbeat, so that an installation is no stall.
-        engine_environment(options).prepare()
+    prepare_rollout(options)
     base = open_model(options, fetch_weights=True)
     return asyncio.run(_until_signal(_serve(options, base)))
 

@@ -1,26 +1,63 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The first step of a trainer island. It comes before PyTorch is imported and before the island
-joins the run, so that the time of an installation counts as set-up and not as a stall."""
+"""The first step of an island. It comes before PyTorch is imported and before the island joins the
+run, so that the time of an installation counts as set-up and not as a stall.
 
+`python -m yeto.rl.startup trainer|rollout LEARNER_FLAGS` takes only this step.
+"""
+
+import sys
 from collections.abc import Sequence
 
+from yeto.errors import YetoError
+from yeto.learner.cli import exit_code_of
 from yeto.learner.log import log
-from yeto.learner.options import Options
+from yeto.learner.options import Options, parse
 from yeto.learner.ranks import follows
 from yeto.rl.engines.settings import engine_environment
+from yeto.rl.environments import Environment
 from yeto.rl.environments.interpreter import base_python, has_moved, move_to
 from yeto.rl.trainers import choose_backend
+
+
+def environments_of(options: Options, trains: bool) -> list[Environment]:
+    """What a trainer island or a rollout island needs. The trainer's environment is the first."""
+    needed = [choose_backend(options).environment(options)] if trains else []
+    generates = not trains or (options.rl_placement != "decoupled" and not follows())
+    return needed + ([engine_environment(options)] if generates and not options.rollout_url else [])
+
+
+def prepare_rollout(options: Options) -> None:
+    for environment in environments_of(options, trains=False):
+        environment.prepare()
 
 
 def enter_environment(options: Options, arguments: Sequence[str]) -> None:
     """Returns only in the interpreter that has the framework; any other is replaced by that one."""
     if has_moved():
         return
-    backend = choose_backend(options)
-    trainer = backend.environment(options).prepare()
-    if options.rl_placement != "decoupled" and not (follows() or options.rollout_url):
-        engine_environment(options).prepare()
+    trainer, *_ = [environment.prepare() for environment in environments_of(options, trains=True)]
     if trainer and trainer.python != base_python():
         if not follows():
             log.info(f"starting the trainer in the environment of {trainer.python}")
         move_to(trainer, ["-m", "yeto.learner", *arguments])
+
+
+def bytes_to_download(arguments: Sequence[str], trains: bool) -> int:
+    """For the environments that this machine lacks."""
+    try:
+        return sum(one.bytes_to_download() for one in environments_of(parse(arguments), trains))
+    except YetoError:  # The flags may name files that have not arrived yet.
+        return 0
+
+
+def main() -> int:
+    if sys.argv[1:2] not in (["trainer"], ["rollout"]):
+        raise YetoError("E_USAGE", "the first argument must be trainer or rollout")
+    for environment in environments_of(parse(sys.argv[2:]), sys.argv[1] == "trainer"):
+        environment.prepare()
+        print(f"{environment.name}: {environment.python()}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(exit_code_of(main))

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from yeto.rl.engines.server import KEY_VARIABLE, Server
-from yeto.rl.engines.settings import Settings
+from yeto.rl.engines.settings import Settings, engine_environment
 from yeto.rl.environments.interpreter import base_variables
 from yeto.rl.process import Child, start_child
 
@@ -26,10 +26,7 @@ _HINTS = {
         "if memory ran out, change --rollout-memory-fraction, lower --rollout-concurrency or "
         "--rollout-max-response-len, or raise --rollout-num-gpus-per-engine"
     ),
-    "no module named|importerror": (
-        "the engine's environment is incomplete; check --rollout-python, or remove that flag so "
-        "that Yeto installs the engine"
-    ),
+    "no module named|importerror": "the engine's environment is incomplete; run `{repair}`",
     "unrecognized arguments|error: argument": (
         "check --rollout-engine-arg, and that the engine has the version that Yeto supports"
     ),
@@ -40,10 +37,11 @@ _HINTS = {
 }
 
 
-def hint_for(failure: str) -> str:
+def hint_for(failure: str, settings: Settings) -> str:
     """What to do about a failure, given its description and the end of the server's log."""
     found = (hint for pattern, hint in _HINTS.items() if re.search(pattern, failure, re.IGNORECASE))
-    return next(found, "read the engine's log, or try another --rollout-engine")
+    hint = next(found, "read the engine's log, or try another --rollout-engine")
+    return hint.format(repair=engine_environment(settings.options).repair_command())
 
 
 def was_bad_luck(failure: str) -> bool:

@@ -424,7 +424,7 @@ class Pool:
             if child.process.returncode is not None:  # Connections break before an exit is seen.
                 what = f"{slot.name} {ended}"
             what += f"; its log ends with:\n{tail}" if (tail := child.tail()) else ""
-            where, hint = str(child.log), hint_for(what)
+            where, hint = str(child.log), hint_for(what, self._settings)
         return YetoError("E_SETUP", what.replace(address.key or "\0", "***"), where, hint)
 
     async def _exit_of(self, address: Address) -> None:

@@ -40,6 +40,8 @@ class Sglang(Server):
         else:
             words += [f"--tp-size={options.rollout_num_gpus_per_engine}"]
             words += [f"--mem-fraction-static={settings.memory_fraction}"]
+            # Without this, version 0.5.23 ignores seeds.
+            words += ["--enable-deterministic-inference"] if options.deterministic else []
         if settings.sleeps:
             words += ["--enable-memory-saver", "--enable-weights-cpu-backup"]
         if cls.serves_adapters(settings):

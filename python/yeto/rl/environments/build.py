@@ -5,8 +5,11 @@ import asyncio
 import fcntl
 import hashlib
 import os
+import platform
+import re
+import shlex
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
 import yeto
@@ -15,43 +18,95 @@ from yeto.learner.log import log
 from yeto.rl.process import start_child
 
 LOCKS = Path(__file__).parent / "locks"
+IN_IMAGES = Path("/opt/yeto/environments")  # Where the images of docker/ have theirs.
+_INSTALL_SECONDS = 5400  # The controller allows two hours for an island's whole set-up.
 
 
-def requirements_in(path: Path) -> list[str]:
-    return [line for line in path.read_text().splitlines() if line[:1].isalnum()]
+@dataclass(frozen=True)
+class Lock:
+    """A file that scripts/lock_environments.py has written."""
+
+    name: str
+    flag: str  # The flag that names another interpreter.
+
+    @property
+    def path(self) -> Path:
+        return LOCKS / f"{self.name}.txt"
+
+    @property
+    def download_bytes(self) -> int:
+        return int(self._header("download-bytes"))
+
+    @property
+    def command(self) -> str:
+        return f"{shlex.quote(sys.executable)} -m yeto.rl.environments {self.name}"
+
+    def check_python(self) -> None:
+        """Nodes run the version of Python that launched the run, so launch can check this."""
+        versions, ours = self._header("python").split(), "{}.{}".format(*sys.version_info)
+        if ours not in versions:
+            what = f"Yeto can install {self.name} for Python {' or '.join(versions)}, not {ours}"
+            hint = f"install Yeto with such a Python, or name an interpreter with {self.flag}"
+            raise YetoError("E_SETUP", what, sys.executable, hint)
+
+    def installed(self) -> str | None:
+        """The interpreter of a complete environment on this machine."""
+        ready = (self._ready(root) for root in (IN_IMAGES, own_root()))
+        return next(filter(None, ready), None)
+
+    def install(self, root: Path) -> str:
+        """Returns the interpreter. What a killed installation has left is replaced."""
+        self.check_python()
+        folder = self._folder(root)
+        root.mkdir(parents=True, exist_ok=True)
+        with open(f"{folder}.lock", "w") as mutex:
+            try:
+                fcntl.flock(mutex, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                log.info(f"waiting for another process that installs {self.name}")
+                fcntl.flock(mutex, fcntl.LOCK_EX)
+            if not self._ready(root):
+                size = f"{self.download_bytes / 1e9:.1f} GB"
+                log.info(f"installing {self.name} ({size}, once per machine); see {folder}.log")
+                (folder / "complete").unlink(missing_ok=True)
+                self._run_installers(folder)
+                (folder / "complete").touch()
+        return str(folder / "bin" / "python")
+
+    def _header(self, key: str) -> str:
+        return str(re.findall(f"^# {key}: (.*)", self.path.read_text(), re.MULTILINE)[0])
+
+    def _folder(self, root: Path) -> Path:
+        digest = hashlib.sha256(self.path.read_bytes()).hexdigest()[:16]
+        return root / f"{self.name}-{sys.implementation.cache_tag}-{digest}"
+
+    def _ready(self, root: Path) -> str | None:
+        folder = self._folder(root)
+        python = folder / "bin" / "python"  # A link, which breaks if the base Python is removed.
+        return str(python) if (folder / "complete").exists() and python.exists() else None
+
+    def _run_installers(self, folder: Path) -> None:
+        pip = [str(folder / "bin" / "python"), "-m", "pip", "install", "--no-deps", "--no-compile"]
+        pip += ["--no-cache-dir", "--progress-bar=off", "--require-hashes", "-r", str(self.path)]
+        for command in ([sys.executable, "-m", "venv", "--clear", str(folder)], pip):
+            failure = asyncio.run(_failure_of(command, Path(f"{folder}.log")))
+            if failure is None:
+                continue
+            hint = f"check the network and the free disk space, then run `{self.command}`"
+            if (sys.platform, platform.machine()) != ("linux", "x86_64"):
+                hint = "the lock file is for Linux on x86-64"
+            hint += f"; or install {self.name} yourself and name its interpreter with {self.flag}"
+            what = f"cannot install {self.name}: {command[2]} {failure}"
+            raise YetoError("E_SETUP", what, f"{folder}.log", hint)
 
 
-def describe(name: str) -> str:
-    return f"from {name}.txt"
+def own_root() -> Path:
+    return Path(yeto.home()) / "environments"
 
 
-def create(name: str, flag: str) -> str:
-    lock = LOCKS / f"{name}.txt"
-    digest = hashlib.sha256(lock.read_bytes() + sys.version.encode()).hexdigest()
-    folder = Path(yeto.home()) / "environments" / f"{name}-{digest[:16]}"
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    with open(f"{folder}.lock", "w") as mutex:
-        fcntl.flock(mutex, fcntl.LOCK_EX)
-        if not (folder / "complete").exists():
-            log.info(f"installing {name} into {folder}; this takes minutes, once per machine")
-            with ThreadPoolExecutor() as thread:
-                thread.submit(asyncio.run, _install(name, lock, folder, flag)).result()
-            (folder / "complete").touch()
-    return str(folder / "bin" / "python")
-
-
-async def _install(name: str, lock: Path, folder: Path, flag: str) -> None:
-    create = [sys.executable, "-m", "venv", "--clear", str(folder)]
-    install = [str(folder / "bin" / "python"), "-m", "pip", "install", "-r", str(lock)]
+async def _failure_of(command: list[str], log_file: Path) -> str | None:
+    # pip would take the packages on PYTHONPATH as installed.
     variables = {key: value for key, value in os.environ.items() if key != "PYTHONPATH"}
-    for command in (create, install):
-        async with start_child(command, variables, Path(f"{folder}.log")) as child:
-            ended = await child.ended(3600)
-            if child.process.returncode != 0:
-                raise YetoError(
-                    "E_SETUP",
-                    f"cannot install {name}: {command[2]} {ended}\n{child.tail()}",
-                    str(child.log),
-                    f"check the network and the free disk space, or install {name} yourself and "
-                    f"name its interpreter with {flag}",
-                )
+    async with start_child(command, variables, log_file) as child:
+        ended = await child.ended(_INSTALL_SECONDS)
+        return None if child.process.returncode == 0 else f"{ended}\n{child.tail()}"

@@ -17,6 +17,7 @@ from packaging.utils import canonicalize_name
 
 import yeto
 from yeto.errors import YetoError
+from yeto.rl.environments.build import own_root
 
 # A learner that has moved keeps its first interpreter and search path here, also for its children.
 _BASE_PYTHON, _BASE_PATH = "YETO_BASE_PYTHON", "YETO_BASE_PYTHONPATH"
@@ -127,7 +128,7 @@ def _links_to_yeto() -> list[str]:
     folders = []
     for part in parts:
         digest = hashlib.sha256(bytes(part)).hexdigest()[:16]
-        folder = Path(yeto.home()) / "environments" / "links" / digest
+        folder = own_root() / "links" / digest
         folder.mkdir(parents=True, exist_ok=True)
         with contextlib.suppress(FileExistsError):
             (folder / part.name).symlink_to(part)

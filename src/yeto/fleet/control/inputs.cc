@@ -238,6 +238,13 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   out.extras = strf("train,data,object-store{}{}{}", for_device.empty() ? "" : ",", for_device,
                     flags.text("kernel-backend") == "liger" ? ",a100-liger" : "");
   out.extras += config::is_rl(flags) ? ",rl" : "";
+  // Of a rollout island's programs, only the hf engine and torchrun need Yeto's PyTorch.
+  const std::string engine = flags.text("rollout-engine");
+  const bool on_cuda = island.device_on(slot).name == "cuda" && flags.text("device") != "cpu";
+  if (config::is_rl(flags) && !island.trains() && slot.nodes == 1 &&
+      (engine == "auto" ? on_cuda : engine != "hf")) {
+    out.extras = "object-store,rl-rollout";
+  }
   out.extras += schemes_for(Holder::kNode, record.flags).contains("modal") ? ",modal" : "";
   out.flags = island_flags(copy, there, seat, slot);
   out.env = island_env(record, slot, island);

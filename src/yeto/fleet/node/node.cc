@@ -78,7 +78,7 @@ class Node {
         return fail(ErrorCode::kSetup, strf("pip install failed with exit code {}", exit));
       }
     }
-    if (island.trains()) {
+    if (island.trains() || island.program.back() == "yeto.rl.rollout") {
       YETO_TRY(ask_python_if_fit(python));
     }
     for (const FileEntry& input : spec_.inputs) {
@@ -172,6 +172,7 @@ class Node {
         strf("--cards={}", spec_.island.device_on(slot_).accelerator ? slot_.count : 0),
         strf("--ranks-here={}", spec_.ranks),
         strf("--weights-bytes={}", weights_bytes),
+        spec_.island.trains() ? "--role=trainer" : "--role=rollout",
         "--verdict=" + verdict.string()};
     argv.insert(argv.end(), spec_.flags.begin(), spec_.flags.end());
     YETO_ASSIGN(const int exit, supervise("yeto.preflight", std::move(argv)));

@@ -112,6 +112,9 @@ Status add_rl_flags(Launch& launch, std::vector<std::string>& argv) {
   if (record.offers.contains(std::min(record.trainer_seats(), record.seats() - 1))) {
     argv.emplace_back("--rollout-remote");
   }
+  if (record.offers.contains(0)) {
+    argv.emplace_back("--trainer-remote");
+  }
   if (launch.kind != Launch::Kind::kNew) {
     argv.push_back("--run-dir=" + launch.paths.root.string());
     return Unit{};

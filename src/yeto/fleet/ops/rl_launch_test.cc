@@ -178,7 +178,7 @@ TEST_F(RlLaunchTest, ANodeGetsPromptsCodeAndOnlyTheSecretsThatItNeeds) {
   ::unsetenv("AWS_SECRET_ACCESS_KEY");
   ::unsetenv("JUDGE_KEY");
   EXPECT_EQ(launch.record.offers.at(1).size(), 2U) << "both hosts of hosts.yaml";
-  EXPECT_TRUE(has(check_line(), "--rollout-remote "));
+  EXPECT_TRUE(has(check_line(), "--rollout-remote ") && !has(check_line(), "--trainer-remote"));
   EXPECT_TRUE(has(line_of(spec.secrets), "AWS_SECRET_ACCESS_KEY=of-the-store "));
   EXPECT_TRUE(has(line_of(spec.secrets), "JUDGE_KEY=of-the-judge "));
   EXPECT_FALSE(has(plan + run_record_json(launch.record), "of-the-"));
@@ -194,6 +194,12 @@ TEST_F(RlLaunchTest, RentedRolloutIslandsArePricedAndNeedMemoryOnlyForInference)
   const double rollout = launch.record.offers.at(1).front().usd_h;
   EXPECT_GT(rollout, 0);
   EXPECT_TRUE(has(launch.offer_table, "l4"));
+  EXPECT_TRUE(has(check_line(), "--trainer-remote "));
+  const auto extras = [&](int seat) {
+    return node_spec(launch.record, seat, launch.record.offers.at(seat).front().slot).extras;
+  };
+  EXPECT_TRUE(has(extras(0), "train,") && has(extras(0), ",rl"));
+  EXPECT_EQ(extras(1), "object-store,rl-rollout");
   EXPECT_TRUE(has(plan_json(launch, context_), strf("\"usd_per_h\": {}", trainer + rollout)));
   EXPECT_GT(launch.memory_gb.at(1), 16) << "8 B weights in bf16";
   EXPECT_LT(launch.memory_gb.at(1), 24);
