@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A loss and a reward for runs with --rl-elastic. Copy this file beside the run's prompts, with the
 path of that folder in place of FOLDER. Files there make one side slow, or hold or break a trainer.
+The loss of a second island is never slow.
 
 The trainer also logs a digest of its weights and optimizer state before and after each step,
 through PyTorch's own hooks.
@@ -35,7 +36,8 @@ def reward(prompts, completion_ids, **_):
 
 
 def loss(tokens):
-    time.sleep(4e-4 * tokens.logprobs.numel() * _slow("slow-loss"))
+    if "--seat=1" not in sys.argv:
+        time.sleep(4e-4 * tokens.logprobs.numel() * _slow("slow-loss"))
     if _ranks() > 1 and (CONTROL / "hold-two-ranks").exists():
         (CONTROL / "held").touch()
         while (CONTROL / "hold-two-ranks").exists():

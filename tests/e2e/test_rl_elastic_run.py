@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 from cli_fakes import write_program
+from engine_envs import engine_python
 from rl_runs import lab, rl  # noqa: F401
 
 ENGINE = "--host=127.0.0.1"
@@ -69,9 +70,14 @@ class Elastic:
         assert len(self.learners()[1]) == ranks
         self.run.until(lambda: len(self.engines()) == engines, f"{engines} engines")
 
+    def states(self, seat=0):
+        lines = (self.folder / f"states-{seat}.jsonl").read_text().splitlines()
+        return [json.loads(line) for line in lines]
+
     def stop(self):
         """Ends the run, and returns its number of rounds."""
-        self.set()
+        for name in ("slow-loss", "slow-reward"):
+            (self.folder / name).unlink(missing_ok=True)
         assert self.run.islands("stop-run", self.run.name).returncode == 0
         self.run.expect_end("STOPPED")
         self.run.until(lambda: not self.run.processes(), "the end of all processes")
@@ -84,11 +90,12 @@ class Elastic:
         ledger = run.ledger()
         assert ledger["trained"] == 4 * rounds == ledger["received"] - ledger["waiting"]
         assert set(Counter(self.rl.scored_prompts()).values()) == {1}
-        states = list(map(json.loads, (self.folder / "states-0.jsonl").read_text().splitlines()))
+        states = self.states()
         assert [count for count, _ in groupby(state[1] for state in states)] == ranks
         before, after = ([one[2] for one in states if one[0] == at] for at in ("before", "after"))
         assert before[1:] == after[:-1] and len(set(after)) == len(after)
-        assert run.island(0)["attempt"] == 0 and not run.tape("lost")
+        assert run.island(0)["attempt"] == 0
+        assert not run.tape("lost") or (self.folder / "break-two-ranks").exists()
 
 
 def test_a_move_in_each_direction_loses_no_sample_and_changes_no_weight(rl):  # noqa: F811
@@ -176,3 +183,28 @@ def test_sharded_weights_move_unchanged_and_a_run_stops_during_a_move(rl):  # no
     elastic.await_decision("move", 2)
     elastic.expect_nothing_lost([2, 3])
     assert (elastic.run.output / "model.safetensors").exists()
+
+
+@slow
+@pytest.mark.parametrize("backend", ["verl", "miles"])
+def test_a_framework_resumes_with_another_number_of_ranks(rl, backend):  # noqa: F811
+    flags = ("--rl-backend", backend, "--rl-trainer-python", engine_python(backend))
+    elastic = Elastic(rl, 2, *flags, "--island-backend", "fsdp", "--tuning", "full")
+    elastic.await_decision("moved")
+    elastic.expect_nothing_lost([1, 2])
+
+
+@slow
+@pytest.mark.parametrize("mode", ["strict", "async"])
+def test_one_of_two_trainer_islands_moves(rl, mode):  # noqa: F811
+    elastic = Elastic(rl, 2, "--rl-sync-mode", mode, islands=2)
+    elastic.await_decision("moved")
+    elastic.advance()
+    elastic.stop()
+    run = elastic.run
+    assert [island["attempt"] for island in run.status()["islands"]] == [0, 0]
+    assert [row["seat"] for row in run.tape("join")].count(0) == 2 and not run.tape("lost")
+    assert set(Counter(rl.scored_prompts()).values()) == {1} and run.digest(0) == run.digest(1)
+    if mode == "strict":  # The two take the same steps, with whatever number of ranks.
+        first, second = ([state[2] for state in elastic.states(seat)] for seat in (0, 1))
+        assert first[1:-1:2] == first[2::2] and first[: len(second)] == second[: len(first)]

@@ -136,7 +136,7 @@ def test_what_cannot_move_is_refused(flags, reason):
     assert reason in refusal.value.text() and refusal.value.hint
 
 
-@pytest.mark.parametrize(("gigabytes", "ranks"), [(400, 1), (80, 2), (24, 4)])
+@pytest.mark.parametrize(("gigabytes", "ranks"), [(400, 1), (80, 2), (40, 4)])
 def test_the_trainer_keeps_the_devices_that_its_memory_needs(gigabytes, ranks, monkeypatch):
     """Full fine-tuning of 6.7 billion parameters holds 108 GB at 16 bytes each."""
     from yeto.backends.torch.cpu import Cpu
@@ -150,7 +150,7 @@ def test_the_trainer_keeps_the_devices_that_its_memory_needs(gigabytes, ranks, m
     options = options_of("--device=cpu --tuning=full --dtype=bf16")
     assert fewest_ranks(options, trainer) == ranks
     config.clear()  # Nothing is known about this model.
-    assert fewest_ranks(options, trainer) == 4
+    assert fewest_ranks(options, trainer) is None
 
 
 def test_the_saved_split_holds_until_the_flags_change(tmp_path):

@@ -6,7 +6,7 @@ import json
 import os
 import socket
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from yeto.errors import YetoError
@@ -15,6 +15,7 @@ from yeto.learner.ranks import SUPERVISOR
 from yeto.rl.trainers import PolicyTrainer, choose_backend
 
 _ANSWER_SECONDS = 600
+_RANKS_MAX = 1024
 
 
 class Moved(Exception):
@@ -28,7 +29,7 @@ class Report:
     tokens: int
     train_s: float  # These two are sums over this process's rounds.
     release_s: float
-    ranks_min: int
+    ranks_min: int | None
 
 
 @dataclass(frozen=True)
@@ -39,7 +40,7 @@ class Answer:
 
 
 class SupervisorLink:
-    def __init__(self, ranks_min: int, emit: Callable[[dict[str, Any]], None]) -> None:
+    def __init__(self, ranks_min: int | None, emit: Callable[[dict[str, Any]], None]) -> None:
         self.train_s = self.release_s = 0.0
         self._ranks_min = ranks_min
         self._emit = emit
@@ -60,17 +61,16 @@ class SupervisorLink:
         return answer
 
 
-def fewest_ranks(options: Options, trainer: PolicyTrainer) -> int:
-    """How many ranks the trainer's memory needs by the planner's estimate, and at most those that
-    it has. Without an estimate for the architecture, it needs all of them."""
+def fewest_ranks(options: Options, trainer: PolicyTrainer) -> int | None:
+    """How many ranks the trainer's memory needs by the estimate; None if that is unknown."""
     from yeto.backends.torch.devices import choose_device
     from yeto.backends.torch.memory import Memory
 
     if choose_backend(options).name == "native" and not trainer.parameters().sharded:
         return 1
-    for ranks in range(1, options.ranks):
-        memory = Memory(replace(options, ranks=ranks), trainer.base.config, *choose_device(options))
-        memory.train.sharded = ranks > 1
-        if memory.estimate(1) is not None and memory.fits_whole(0):
+    memory = Memory(options, trainer.base.config, *choose_device(options))
+    for ranks in range(1, _RANKS_MAX + 1) if memory.estimate(1) else ():
+        memory.train.cards, memory.train.sharded = ranks, ranks > 1
+        if memory.fits_whole(0):
             return ranks
-    return int(options.ranks)
+    return None

@@ -85,7 +85,6 @@ class Supervisor:
         self._saved = load_split(options)
         self._ranks = self._saved.ranks  # Of the running trainer.
         self._next: int | None = None  # Set once that one has been told to leave.
-        self._ranks_min = self._ranks
         self._move: _Move | None = None
         self._events: list[dict[str, Any]] = []
         self._planner = Planner(device_count(options), options.rl_max_policy_age)
@@ -182,7 +181,6 @@ class Supervisor:
             writer.close()
 
     def _answer(self, report: Report) -> Answer:
-        self._ranks_min = min(self._ranks_min, report.ranks_min)
         if self._next is not None:
             self._next = None
             self._fail("the trainer could not save a cut")
@@ -208,7 +206,8 @@ class Supervisor:
         now = time.monotonic()
         busy = self._worker.busy_seconds()
         totals = Totals(now, report.round, report.tokens, report.train_s, report.release_s, busy)
-        splits = [one for one in allowed_splits(self._options) if one >= self._ranks_min]
+        fewest = min(self._options.ranks, report.ranks_min or self._options.ranks)
+        splits = [one for one in allowed_splits(self._options) if one >= fewest]
         decision = self._planner.observe(totals, self._ranks, splits, report.rounds_left)
         if decision is None:
             return
