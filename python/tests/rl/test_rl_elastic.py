@@ -136,12 +136,12 @@ def test_what_cannot_move_is_refused(flags, reason):
     assert reason in refusal.value.text() and refusal.value.hint
 
 
-@pytest.mark.parametrize(("gigabytes", "ranks"), [(400, 1), (80, 2), (40, 4)])
+@pytest.mark.parametrize(("gigabytes", "ranks"), [(None, 1), (400, 1), (80, 2), (40, 4)])
 def test_the_trainer_keeps_the_devices_that_its_memory_needs(gigabytes, ranks, monkeypatch):
     """Full fine-tuning of 6.7 billion parameters holds 108 GB at 16 bytes each."""
     from yeto.backends.torch.cpu import Cpu
 
-    card = SimpleNamespace(name="gpu", total_memory=gigabytes * 1e9)
+    card = gigabytes and SimpleNamespace(name="gpu", total_memory=gigabytes * 1e9)
     monkeypatch.setattr(Cpu, "properties", lambda *_: card)
     config = dict(model_type="llama", hidden_size=4096, intermediate_size=11008, vocab_size=32000)
     config |= dict(num_hidden_layers=32, num_attention_heads=32)

@@ -69,8 +69,9 @@ def fewest_ranks(options: Options, trainer: PolicyTrainer) -> int | None:
     if choose_backend(options).name == "native" and not trainer.parameters().sharded:
         return 1
     memory = Memory(options, trainer.base.config, *choose_device(options))
+    memory.train.checkpointing = options.gradient_checkpointing != "off"
     for ranks in range(1, _RANKS_MAX + 1) if memory.estimate(1) else ():
         memory.train.cards, memory.train.sharded = ranks, ranks > 1
-        if memory.fits_whole(0):
+        if memory.fits(options.micro_batch_size or 1):
             return ranks
     return None
