@@ -275,7 +275,8 @@ class RoundLoop:
             self._publish()
         published = time.monotonic()
         if self.supervisor is not None:
-            self.supervisor.train_s += trained - begun
+            self.supervisor.train_s += trained - begun - self._sync.gradient_wait_s
+            self._sync.gradient_wait_s = 0.0
             self.supervisor.release_s += published - trained
         if self.supply is not None:
             details = {

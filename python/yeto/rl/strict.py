@@ -95,8 +95,9 @@ class StrictSync(Sync):
                 self._clear_gradients()
             return [denominator * self._scale, has_gradient, has_variance, not finite]
 
-        number = version * self._per_round + step
+        number, begun = version * self._per_round + step, time.monotonic()
         is_newest = self._exchange(number, offer, 0) and self._done == number + 1
+        self.gradient_wait_s += time.monotonic() - begun
         self.set_phase("train")
         state = self._state
         self.has_variance = state[_HAS_VARIANCE] > _NOISE if is_newest else has_variance

@@ -25,6 +25,7 @@ class Sync:
     several = False
     leads = True  # This island evaluates: it has the lowest seat of those that are up.
     merged_rounds = 0  # Rounds below this are in the policy already, and are not trained.
+    gradient_wait_s = 0.0  # Spent in exchanges within updates, which is no training time.
     repeated_rounds: int | None = None  # Trained again after the syncer had got them.
 
     def __init__(self, options: Options, trainer: PolicyTrainer, process: Process) -> None:

@@ -66,6 +66,8 @@ constexpr ConditionCase kConditionCases[] = {
      "--training-mode=rl --val-rows=2"},
     {kLaunch, "--rl-max-turns=1 --rl-episode-timeout=1", "--training-mode=rl",
      "without --custom-agent-function-path or --rl-env", "--training-mode=rl --rl-env=a:b"},
+    {kLaunch, "--rl-elastic", "--training-mode=rl", "without --rl-rollout-gpus",
+     "--training-mode=rl --rl-rollout-gpus=1"},
     {kLearner, "--rl-rounds=1", "", "with --training-mode sft", "--training-mode=rl"},
     {kShape, "--min-score=3", "--skip-capacity-check", "with --skip-capacity-check", ""},
     {kShape, "--min-score=3", "--offline", "with --offline", ""},
