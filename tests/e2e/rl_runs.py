@@ -46,6 +46,13 @@ def engine_flags(name):
     )
 
 
+def backend_flags(name):
+    from engine_envs import engine_python
+
+    python = () if name == "native" else ("--rl-trainer-python", engine_python(name))
+    return ("--rl-backend", name, *python)
+
+
 class RlRun(RunOf):
     seen = frozenset()
 

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""SmolLM2-135M learns the sums task with each engine. Transformers and PEFT give the scores."""
+"""SmolLM2-135M learns the sums task with each engine and backend. Transformers scores it."""
 
 import runpy
 
 import pytest
-from rl_runs import DECOUPLED, EXAMPLE, ROOT, engine_flags, lab, rl  # noqa: F401
+from rl_runs import DECOUPLED, EXAMPLE, ROOT, backend_flags, engine_flags, lab, rl  # noqa: F401
 
 pytestmark = pytest.mark.slow(reason="each trains a real model for minutes")
 ROUNDS = 12
@@ -37,6 +37,16 @@ def scores(run, model):
 @pytest.mark.parametrize("engine", ["hf", "vllm", "sglang"])
 def test_the_held_out_score_rises(rl, model, engine):  # noqa: F811
     assert max(scores(start(rl, model, *DECOUPLED, *engine_flags(engine)), model)) >= 0.85
+
+
+@pytest.mark.parametrize(("backend", "engine"), [("verl", "vllm")])
+def test_a_framework_raises_the_score_although_it_is_killed(rl, model, backend, engine):  # noqa: F811
+    flags = (*backend_flags(backend), *engine_flags(engine), "--rl-cut-every", "2")
+    run = start(rl, model, *DECOUPLED, *flags)
+    run.await_round(3)
+    run.kill("yeto.learner")
+    assert max(scores(run, model)) >= 0.85
+    assert run.events("resume") and run.ledger()["trained"] == 4 * ROUNDS
 
 
 def test_the_held_out_score_falls_with_the_inverted_reward(rl, model):  # noqa: F811
