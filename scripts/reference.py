@@ -77,14 +77,15 @@ def help_of(command: str, *topic: str) -> str:
 def commands() -> list[str]:
     """The commands that `yeto --help` lists."""
     listed = help_of("").split("commands:\n")[1].split("\n\n")[0]
-    return [line[2:15].strip() for line in listed.splitlines()]
+    return [line[2:16].strip() for line in listed.splitlines()]
 
 
 def cli_page() -> str:
     parts = [CLI_HEAD, f"```\n{help_of('')}\n```\n"]
     for command in commands():
-        # The full help of `yeto shape` would repeat every flag of `yeto launch`.
-        text = help_of(command) if command == "shape" else help_of(command, "all")
+        # The full help of these would repeat every flag of `yeto launch`.
+        brief = command in ("shape", "stage1", "rl-ssh prepare")
+        text = help_of(command) if brief else help_of(command, "all")
         parts.append(f"## yeto {command}\n\n```\n{text}\n```\n")
     return "\n".join(parts)
 

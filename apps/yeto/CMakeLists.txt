@@ -4,7 +4,7 @@ add_executable(yeto
   cli.cc codex_traces.cc controller.cc data.cc doctor.cc down.cc export.cc
   finish.cc join.cc launch.cc
   learner.cc logs.cc main.cc merge.cc
-  plot.cc rl.cc send.cc shape.cc
+  plot.cc rl.cc rl_ssh.cc send.cc shape.cc
   sign.cc sim.cc status.cc
   sweep.cc syncer.cc verify.cc)
 target_include_directories(yeto PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
@@ -32,7 +32,7 @@ if(SKBUILD)
 else()
   install(TARGETS yeto RUNTIME DESTINATION bin COMPONENT yeto)
   # Programs that are called by their own names; in a wheel they are scripts (pyproject.toml).
-  foreach(name yeto-codex-traces yeto-export yeto-rl-export)
+  foreach(name yeto-codex-traces yeto-export yeto-rl-export yeto-rl-ssh yeto-stage1)
     install(CODE "file(CREATE_LINK yeto \"\$ENV{DESTDIR}\${CMAKE_INSTALL_PREFIX}/bin/${name}\" SYMBOLIC)"
       COMPONENT yeto)
   endforeach()

@@ -9,6 +9,7 @@
 
 #include "verbs.h"
 #include "yeto/base/format.h"
+#include "yeto/base/process.h"
 #include "yeto/base/terminal.h"
 #include "yeto/base/words.h"
 #include "yeto/config/commands.h"
@@ -34,6 +35,14 @@ int run_complete(int, char**) {
   return 0;
 }
 
+// For scripts on a host: runs the Python that a node would use there.
+int run_python(int argc, char** argv) {
+  const Result<std::string> python = find_python();
+  std::vector<std::string> words(argv, argv + argc);
+  words.front() = python.value_or("");
+  return python ? become(std::move(words)) : report(python.error(), false);
+}
+
 template <config::Verb verb, Command command>
 int parsed(int argc, char** argv) {
   return run_command(verb, argc, argv, command);
@@ -56,6 +65,8 @@ constexpr VerbRow kVerbs[] = {
     {"data", run_data},
     {"rl", run_rl},
     {"rl-export", parsed<config::kRlExport, run_rl_export>},
+    {"rl-ssh", run_rl_ssh},
+    {"stage1", parsed<config::kStage1, run_stage1>},
     {"merge", parsed<config::kMerge, run_merge>},
     {"sign", parsed<config::kSign, run_sign>},
     {"verify", parsed<config::kVerify, run_verify>},
@@ -66,6 +77,7 @@ constexpr VerbRow kVerbs[] = {
     {"_complete", run_complete},
     {"_controller", run_controller},
     {"_finish", run_finish},
+    {"_python", run_python},
     {"_send", run_send},
     {"_node", run_node},
     {"_follow", run_follow},

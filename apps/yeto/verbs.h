@@ -22,6 +22,7 @@ ops::Outcome<int> run_merge(const VerbLine& line);
 ops::Outcome<int> run_shape(const VerbLine& line);
 ops::Outcome<int> run_codex_traces(const VerbLine& line);
 ops::Outcome<int> run_rl_export(const VerbLine& line);
+ops::Outcome<int> run_stage1(const VerbLine& line);
 // These parse it themselves; argv[0] is the command's name.
 int run_launch(int argc, char** argv);
 int run_join(int argc, char** argv);
@@ -29,6 +30,7 @@ int run_syncer(int argc, char** argv);
 int run_learner(int argc, char** argv);
 int run_data(int argc, char** argv);
 int run_rl(int argc, char** argv);
+int run_rl_ssh(int argc, char** argv);
 // Started by other verbs, not shown in the overview.
 int run_controller(int argc, char** argv);
 int run_node(int argc, char** argv);

@@ -48,6 +48,14 @@ def rl_export() -> int:
     return run("yeto-rl-export")
 
 
+def rl_ssh() -> int:
+    return run("yeto-rl-ssh")
+
+
+def stage1() -> int:
+    return run("yeto-stage1")
+
+
 def codex_traces() -> int:
     return run("yeto-codex-traces")
 

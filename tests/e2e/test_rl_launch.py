@@ -1,12 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`yeto launch --training-mode rl` with the real check, and on SSH hosts that share only S3."""
+"""`yeto launch --training-mode rl` with the real check."""
 
 import json
-import subprocess
-import sys
 
 import pytest
-from cli_fakes import until, write_program
+from cli_fakes import write_program
 from lab import lab  # noqa: F401
 from rl_runs import DECOUPLED, rl  # noqa: F401
 
@@ -56,53 +54,3 @@ def test_a_run_fails_with_the_error_of_its_only_rollout_island(rl):  # noqa: F81
     assert end["state"] == "FAILED" and end["error"].startswith("no rollout island is left")
     assert "no engine here" in rl.lab("status", "broken").stdout
     assert not run.processes("yeto.learner")
-
-
-@pytest.mark.slow(reason="starts a trainer and an engine on two hosts")
-@pytest.mark.parametrize("tuning", ["lora", "full"])
-def test_hosts_that_share_only_s3_train_deliver_and_resume(rl, tuning):  # noqa: F811
-    lab = rl.lab  # noqa: F811
-    lab.add_host("box1")
-    lab.add_host("box2")
-    server = f"exec {sys.executable} -m moto.server -H 10.7.0.1 -p 5000 >/dev/null 2>&1"
-    lab.spawn("hub", "sh", "-c", server)
-    make_bucket = [*lab.enter("hub"), "curl", "-sf", "--noproxy", "*", "-XPUT", f"{S3_URL}/runs"]
-    until(lambda: subprocess.run(make_bucket, capture_output=True).returncode == 0, "S3", 120)
-    use_s3(lab)
-    run = rl.tiny(
-        "far", 3, "--gpu", "ssh:1xcpu@box1", "--rl-rollout-fleet", "ssh:1xcpu@box2",
-        "--rl-store", "s3://runs/rl", "--rl-checkpoint-store", "s3://runs/cuts",
-        "--val-data", "held_out.jsonl", "--tuning", tuning,
-    )  # fmt: skip
-    (lab.folder / "rewards.py").unlink()  # From here on, only the packed copy exists.
-
-    def expect_delivery(rounds):
-        run.expect_end("SUCCEEDED")
-        assert [line["step"] for line in run.rounds()] == list(range(1, rounds + 1))
-        manifest = json.loads((run.output / "yeto_manifest.json").read_text())
-        assert manifest["recipe"]["training_mode"] == "rl"
-        assert manifest["rl"] == manifest["rl"] | {
-            "algorithm": "grpo",
-            "spec_sha256": run.json("run.json")["check"]["rl"]["spec_sha256"],
-            "rewards": ["rewards:low_ids"],
-            "rounds": rounds,
-            "heldout_reward": run.events("rl_eval")[-1]["reward"],
-        }
-        assert len(manifest["rl"]["code_sha256"]) == 64
-        assert lab("verify", str(run.output), "--deep").returncode == 0
-        assert lab.is_clean("box1", "box2")
-        return manifest
-
-    expect_delivery(3)
-    assert "through s3://runs/rl/" in lab("logs", "far", "--island", "1").stdout
-    if tuning == "full":  # That model came from the syncer's checkpoint, and not from the node.
-        return
-    resumed = lab("launch", "--resume-run", "far", "--total-steps", "5")
-    assert resumed.returncode == 0, resumed.stderr
-    manifest = expect_delivery(5)
-    assert lab("merge", "--adapter", str(run.output), "--out", "merged").returncode == 0
-    assert (
-        json.loads((lab.folder / "merged/yeto_manifest.json").read_text())["rl"] == manifest["rl"]
-    )
-    files = [path for path in run.folder.rglob("*") if path.is_file()]
-    assert not [path for path in files if SECRET.encode() in path.read_bytes()]

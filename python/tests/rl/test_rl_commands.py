@@ -112,6 +112,7 @@ def test_both_export_formats_hold_the_same_samples(rl, tmp_path):
 def test_releases_are_listed(rl, tmp_path):
     place = f"--store={tmp_path / 'store'}"
     assert "no releases" in rl("releases", place)
+    rl("releases", place, "--verify=true", code=66)
     (tmp_path / "weights").mkdir()
     (tmp_path / "weights" / "adapter_model.safetensors").write_bytes(save({"w": np.ones(2)}))
     store = trainer_store(str(tmp_path / "store"), tmp_path, "id", 0).child("releases")
@@ -119,6 +120,11 @@ def test_releases_are_listed(rl, tmp_path):
     release = publisher.publish(tmp_path / "weights", 4, Probe([1, 2], [-1.0], 0.1))
     assert rl("releases", place).split()[4:] == ["4", "adapter", str(release.bytes), release.key]
     assert rl("releases", place, "--o=json")["releases"][0]["sha256"] == release.sha256
+    assert release.key in rl("releases", place, "--verify=true")
+    (data,) = (tmp_path / "store").rglob("*.data")
+    data.write_bytes(data.read_bytes()[:-1] + b"?")
+    rl("releases", place, "--verify=true", code=82)
+    assert f"release {release.key} is damaged" in rl.err
 
 
 def test_the_reward_plot_leaves_out_rounds_that_were_trained_again(tmp_path):

@@ -18,7 +18,7 @@ from yeto.errors import EXIT_CODES, YetoError
 from yeto.learner.log import log
 from yeto.rl.buffer import read_ledger, read_segments
 from yeto.rl.ports import Store
-from yeto.rl.releases import list_releases
+from yeto.rl.releases import list_releases, verify_releases
 from yeto.rl.samples import Episode, Group
 from yeto.rl.stores import trainer_store
 from yeto.terminal import show_controls
@@ -96,6 +96,8 @@ def _ledger(arguments: argparse.Namespace, stores: Stores) -> int:
 
 
 def _releases(arguments: argparse.Namespace, stores: Stores) -> int:
+    for store in stores.values() if arguments.verify else ():
+        verify_releases(store.child("releases"))
     releases = [
         (island, release)
         for island, store in stores.items()
@@ -310,6 +312,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--run-dir", type=Path, required=True)
     parser.add_argument("--out", type=Path)
     parser.add_argument("--learner-flag", action="append")
+    parser.add_argument("--verify")
     parser.add_argument("--o", default="table")
     for name in ("run-id", "model", "store", "snapshot-store", "tokenizer", "failed", "replay"):
         parser.add_argument(f"--{name}")

@@ -93,6 +93,8 @@ class Supply:
             return
         self.release_key, self.release_bytes, self._publish_error = release.key, release.bytes, ""
         self._published_at, self._retry_seconds = time.monotonic(), 1.0
+        weights = self._publisher.weights_digest()
+        self._emit({"event": "rl_release", "version": version, "weights": weights})
         self.buffer.announce(release.key, version)
         self.buffer.poll()
         # A worker without a version may be downloading any recent one.

@@ -70,6 +70,7 @@ class RolloutWorker:
         self._busy_seconds = self._counted_at = 0.0
         self._note: Callable[[], str] = lambda: "starting the engine"
         self._trouble = ""
+        self._has_finished_group = False
         self._changed = asyncio.Event()
         self._polled = asyncio.Event()
         # Held to activate and to evaluate, and by a trainer while it uses shared devices.
@@ -232,6 +233,9 @@ class RolloutWorker:
         await asyncio.to_thread(self._writer.finish, Group(position, episodes))
         self.busy_seconds()
         self._running -= 1
+        if not self._has_finished_group:
+            self._has_finished_group = True
+            log.info("the first group of responses is generated and scored")
         self._changed.set()
 
     async def _episodes(self, ports: _Ports, prompt: Prompt, count: int, key: str) -> list[Episode]:

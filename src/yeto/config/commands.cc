@@ -169,6 +169,67 @@ R"(  yeto rl export yeto --out ./adapter
   yeto rl export yeto --version 8 --out ./round-8
 )"},
 
+{kStage1, "stage1", "go from SSH hosts to a first trained RL round, and clean up",
+"yeto stage1 --hosts HOST,... [flags]",
+R"(Prints a table with each host's steps, and the cause and fix of one that fails. It takes the flags
+of yeto launch. Without --model it trains smollm2-135m, and without --data a built-in task. Exits
+with 1 if a step fails. Also installed as yeto-stage1.
+)",
+R"(  yeto stage1 --hosts me@box1,me@box2
+  yeto stage1 --hosts box1 --rollout-hosts box2 --rl-store s3://bucket/rl --model qwen3-8b
+)",
+"hosts rollout-hosts rl-store rl-backend rollout-engine timeout"},
+
+{kSshPrepare, "rl-ssh prepare", "check SSH hosts and RL flags, install packages, and store the run",
+"yeto rl-ssh prepare --hosts HOST,... --model MODEL --data SRC --reward-function FN [flags]",
+R"(Takes the flags of yeto launch --training-mode rl, and starts nothing. Exits with 1 if a step fails.
+)",
+"  yeto rl-ssh prepare --name rl --hosts box1,box2 --model ./m --data q.jsonl --reward-function math\n",
+"hosts rollout-hosts rl-store model data reward-function total-steps cluster-prefix output"},
+
+{kSshStart, "rl-ssh start", "start a prepared run",
+"yeto rl-ssh start NAME [flags]",
+"The run continues in the background. Credentials are read from the environment of this command.\n",
+"  yeto rl-ssh start rl\n"},
+
+{kSshStatus, "rl-ssh status", "show the status of a run on SSH hosts",
+"yeto rl-ssh status NAME [flags]",
+"The same as yeto status NAME.\n",
+"  yeto rl-ssh status rl --watch\n"},
+
+{kSshKill, "rl-ssh kill", "crash one role of a run, to test its recovery",
+"yeto rl-ssh kill NAME --role ROLE [flags]",
+R"(Sends SIGKILL to that role of this run, and returns. The run starts the role again by itself, and
+yeto rl-ssh verify checks that it did.
+)",
+"  yeto rl-ssh kill rl --role engine\n"},
+
+{kSshRestart, "rl-ssh restart", "restart one role of a run, and wait until it works again",
+"yeto rl-ssh restart NAME --role ROLE [flags]",
+R"(Sends SIGTERM, so that the role can save its state. If it has not yet recovered from a kill, this
+command only waits.
+)",
+"  yeto rl-ssh restart rl --role trainer --island 1\n"},
+
+{kSshVerify, "rl-ssh verify", "check the rounds, ledgers, releases, recoveries and result of a run",
+"yeto rl-ssh verify NAME [flags]",
+"Each check is pass, fail or unknown. Exits with 1 if one fails.\n",
+"  yeto rl-ssh verify rl --strict\n"},
+
+{kSshExport, "rl-ssh export", "export an adapter or model from a run on SSH hosts",
+"yeto rl-ssh export NAME --out DIR [flags]",
+R"(The same as yeto rl export. For a run without --rl-store, the default source is the checkpoint,
+which has the policy once the run has ended.
+)",
+"  yeto rl-ssh export rl --out ./adapter\n"},
+
+{kSshStop, "rl-ssh stop", "end a run, and confirm that nothing of it is left on its hosts",
+"yeto rl-ssh stop NAME [flags]",
+R"(The run finishes its round and delivers first. Installed packages and the stores are kept. It is
+safe to repeat, and exits with 1 if a host cannot be confirmed as clean.
+)",
+"  yeto rl-ssh stop rl\n"},
+
 {kExport, "export", "export an adapter or model from a run's checkpoint, during or after the run",
 "yeto export NAME --out DIR [flags] | yeto export --checkpoint DIR|URL --out DIR [flags]",
 R"(The checkpoint describes itself, so the run's flags are not needed, and the base model only for

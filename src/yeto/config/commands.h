@@ -21,10 +21,17 @@ struct Command {
   std::string_view main_flags = {};
 };
 
+// The subcommands of `yeto rl-ssh`, and the commands that launch on SSH hosts.
+inline constexpr Verbs kSshCommands = kSshPrepare | kSshStart | kSshStatus | kSshKill |
+                                      kSshRestart | kSshVerify | kSshExport | kSshStop;
+inline constexpr Verbs kSshLaunch = kSshPrepare | kStage1;
+
 // All commands, in the order of `yeto --help`.
 std::span<const Command> commands();
 const Command& command_of(Verb verb);
 // The text of `yeto rl --help`.
 std::string rl_overview_text();
+// The text of `yeto rl-ssh --help`.
+std::string rl_ssh_overview_text();
 
 }  // namespace yeto::config

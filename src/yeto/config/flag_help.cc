@@ -106,7 +106,7 @@ std::string command_list(Verbs verbs) {
   std::string out;
   for (const Command& command : commands()) {
     if ((command.verb & verbs) != 0 && !command.purpose.empty()) {
-      out += strf("  {:<13} {}\n", command.name, command.purpose);
+      out += strf("  {:<14} {}\n", command.name, command.purpose);
     }
   }
   return out;
@@ -222,6 +222,11 @@ std::string rl_overview_text() {
          "\nWithout a subcommand:\n\n" + help_text(kRlPpo);
 }
 
+std::string rl_ssh_overview_text() {
+  return subcommands_text("rl-ssh", "run and test RL on SSH hosts; also installed as yeto-rl-ssh",
+                          kSshCommands);
+}
+
 std::string overview_text() {
   return strf(
       "yeto: post-train language models on islands of machines that sync over ordinary networks\n\n"
@@ -230,7 +235,7 @@ std::string overview_text() {
       "  yeto status demo --watch\n\n"
       "yeto COMMAND --help describes a command and its flags; yeto --version prints the version.\n"
       "Runs are stored in $YETO_RUNS_DIR (default: $YETO_HOME/runs, or ~/.yeto/runs).\n",
-      command_list(~0U));
+      command_list(~Verbs{0}));
 }
 
 }  // namespace yeto::config

@@ -23,6 +23,7 @@ FlagSpec in_group(FlagSpec spec, const FlagSpec& group) {
   spec.verbs = spec.verbs == 0 ? group.verbs : spec.verbs;
   spec.verbs |= (spec.to & kToLearner) != 0 ? kLearner : 0U;
   spec.verbs |= (spec.verbs & kLaunch) != 0 ? kShape : 0U;
+  spec.verbs |= (spec.verbs & kLaunch) != 0 && spec.to != 0 ? kSshLaunch : 0U;
   return spec;
 }
 
@@ -92,6 +93,7 @@ const FlagSpec* find_on_any(Verbs verbs, std::string_view name) {
 }
 
 std::string commands_text(Verbs verbs) {
+  verbs &= (verbs & kLaunch) != 0 ? ~kSshLaunch : verbs;
   std::vector<std::string> words;
   for (const Command& command : commands()) {
     if ((verbs & command.verb) != 0) {
@@ -264,7 +266,7 @@ class LineReader {
     const std::string equivalent = hint_for_flag(verb_, name);
     // A word after an unknown flag is taken for its value, so that it is not reported as well.
     if (args_[at_].find('=') == std::string::npos && !next_word().empty() &&
-        (!equivalent.empty() || (verb_ & (kLaunch | kShape | kLearner)) != 0)) {
+        (!equivalent.empty() || (verb_ & (kLaunch | kShape | kLearner | kSshLaunch)) != 0)) {
       ++at_;
     }
     if (is_later(verb_, name.substr(name.starts_with("no-") ? 3 : 0))) {
@@ -281,7 +283,7 @@ class LineReader {
       return;
     }
     std::vector<std::string> similar = similar_flags(verb_, name);
-    if (const FlagSpec* const elsewhere = find_on_any(~0U, name)) {
+    if (const FlagSpec* const elsewhere = find_on_any(~Verbs{0}, name)) {
       error.why = strf("it is a flag of {}", commands_text(elsewhere->verbs));
     } else if (!similar.empty()) {
       std::ranges::transform(similar, similar.begin(), dashed);
@@ -335,6 +337,9 @@ class LineReader {
       refuse(ErrorCode::kConflict, "-o", "--print-config always prints YAML").hints = {"remove -o"};
     }
     out_.warnings = reconcile_aliases(verb_, out_.values);
+    if ((verb_ & kSshLaunch) != 0 && !out_.values.has("training-mode")) {
+      out_.values.set("training-mode", {"rl", "", "rule"});
+    }
     const bool omits_rl = verb_ != kLearner && !is_rl(out_.values);
     for (const FlagSpec& spec : flag_table()) {
       if ((spec.verbs & verb_) == 0 || out_.values.has(spec.name) ||
@@ -343,12 +348,13 @@ class LineReader {
       }
       if (!spec.preset.empty()) {
         out_.values.set(spec.name, Setting{check_value(spec, spec.preset).value(), "", "default"});
-      } else if (spec.required && !only_prints && !elsewhere &&
+      } else if (spec.required && !only_prints && !elsewhere && verb_ != kStage1 &&
                  !(only_plans && spec.name == "data")) {
         FlagError& error =
             refuse(ErrorCode::kUsage, dashed(spec.name), strf("{} is missing", dashed(spec.name)));
         error.why = std::string(spec.help);
-        error.hints = {strf("add {} {}", dashed(spec.name), spec.value_name)};
+        error.hints = {strf("add {} {}", dashed(spec.name),
+                            spec.value_name.empty() ? spec.choices : spec.value_name)};
       }
     }
     if (is_rl(out_.values)) {
@@ -422,7 +428,9 @@ class LineReader {
       }
       return;
     }
-    const bool needs_run = (verb_ & (kLogs | kStopRun | kDown | kPlot | kRlInspect)) != 0;
+    const bool needs_run =
+        (verb_ & (kLogs | kStopRun | kDown | kPlot | kRlInspect | (kSshCommands & ~kSshLaunch))) !=
+        0;
     const bool folder = verb_ == kVerify || verb_ == kSign;
     const std::size_t most =
         needs_run || folder || (verb_ & (kStatus | kExport | kRlExport)) != 0 ? 1 : 0;

@@ -15,7 +15,7 @@ from yeto.learner.log import log
 from yeto.rl.ports import Policy, Store
 from yeto.rl.releases.delta import apply_deltas
 from yeto.rl.releases.digests import THREADS, Content, hash_file
-from yeto.rl.releases.manifest import File, Manifest, object_name, read_manifest
+from yeto.rl.releases.manifest import File, Manifest, object_name, read_manifest, release_keys
 
 _DAMAGE = ("E_DAMAGED", "E_NOT_FOUND", "E_DATA")  # Any other error is about the store itself.
 
@@ -142,6 +142,21 @@ class Fetcher:
             if error.code not in _DAMAGE:
                 raise
             raise YetoError("E_DAMAGED", f"{object_name(content)}: {error.what}") from error
+
+
+def verify_releases(store: Store) -> None:
+    """Builds every stored release as a rollout worker would. Raises YetoError: E_DAMAGED,
+    E_NOT_FOUND if there is none, or the store's."""
+    keys = release_keys(store.keys())
+    if not keys:
+        raise YetoError("E_NOT_FOUND", "the store has no releases", store.url)
+    with TemporaryDirectory() as scratch:
+        for key in keys:
+            try:  # A new reader each time, so that no earlier copy stands in for stored data.
+                Fetcher(store, Path(scratch)).fetch(key)
+            except YetoError:
+                if key in release_keys(store.keys()):  # Otherwise the trainer has collected it.
+                    raise
 
 
 def _history(

@@ -80,6 +80,12 @@ class Publisher:
             self._newest = manifest
             return manifest.release
 
+    def weights_digest(self) -> str | None:
+        """A digest of the newest release's tensors alone, without its configuration files."""
+        files = self._newest.files if self._newest else {}
+        weights = {name: file.content for name, file in files.items() if file.content.tensors}
+        return hash_tree(weights) if weights else None
+
     def collect(self, in_use: Collection[int]) -> None:
         """Keeps the newest `keep` releases, all from the oldest version in use, and what they are
         built from. Deletes the rest, an abandoned timeline and unfinished uploads included."""

@@ -44,6 +44,11 @@ mv "ticket-$1" ticket
 rm -f ticket-*
 exec yeto _node $install
 )sh";
+constexpr const char* kRlInstall = R"sh(
+[ -z "$install" ] || python -m pip install --progress-bar=off --constraint=wheels/constraints.txt \
+  "yeto[$extras]==$version"
+yeto _python -m yeto.rl.startup "$@"
+)sh";
 // A controller that is killed is started again, and takes the run over from its journal.
 constexpr const char* kHead = R"sh(
 [ -z "$install" ] || python -m pip install --progress-bar=off "yeto[$extras]==$version"
@@ -115,6 +120,21 @@ Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Mac
   }
   YETO_TRY(add_files(paths.root, paths.relay_address(), folder));
   return add_program(paths, record, kNode, folder);
+}
+
+Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat,
+                        const fs::path& folder) {
+  const NodeSpec spec = node_spec(record, seat, record.islands.at(static_cast<std::size_t>(seat)));
+  std::string script = strf("extras={}\n", shell_word(spec.extras));
+  for (const std::string& variable : spec.env) {
+    script += strf("export {}\n", shell_word(variable));
+  }
+  script += spec.island.trains() ? "set -- trainer" : "set -- rollout";
+  for (const std::string& flag : spec.flags) {
+    script += " " + shell_word(flag);
+  }
+  return add_program(paths, record, strf("{}{}echo '{}'\n", script, kRlInstall, kInstalled),
+                     folder);
 }
 
 Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machine& machine,

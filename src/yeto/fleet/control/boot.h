@@ -14,6 +14,10 @@ Status make_wheels(const RunPaths& paths);
 // With a ticket for each node, good for as long as it may take to boot.
 Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Machine& machine,
                        const std::filesystem::path& folder);
+// Starts no node: boot.sh installs what the island of `seat` needs, prints kInstalled, and ends.
+inline constexpr const char* kInstalled = "yeto: the installation is complete";
+Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat,
+                        const std::filesystem::path& folder);
 // With the run's folder, and the credentials of its stores and clouds.
 Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machine& machine,
                      const std::filesystem::path& folder, CloudProvider& clouds);

@@ -140,18 +140,6 @@ Finding check_program(const char* program, const char* package) {
                                               strf("sudo apt-get install {}", package));
 }
 
-// Reach, clock, disk, cards and driver, as the node's own preflight will see them.
-Finding check_node(Provider& providers, const Slot& slot, int rank) {
-  YETO_ASSIGN(const Hardware hardware, probe_host(slot, rank));
-  const double ahead_s = hardware.time - wall_now();
-  YETO_ASSIGN(const Slot found, slot_of(hardware));
-  YETO_TRY(preflight(hardware, slot.gpu.empty() ? found : slot, 0, ahead_s));
-  YETO_TRY(slot.hosts.empty() ? Unit{} : providers.check(slot));
-  return strf("{}x{}, {} of disk free{}", found.count, found.gpu,
-              human_bytes(hardware.disk_free_bytes),
-              slot.hosts.empty() ? "" : strf(", clock offset {:+.0f} s", ahead_s));
-}
-
 Finding check_cloud(Provider& providers, const Cloud& cloud) {
   YETO_TRY(check_extra("train,data", "yeto"));
   YETO_TRY(providers.check({.cloud = cloud.name}));
@@ -275,6 +263,17 @@ class Doctor {
 };
 
 }  // namespace
+
+Result<std::string> check_node(Provider& providers, const Slot& slot, int rank) {
+  YETO_ASSIGN(const Hardware hardware, probe_host(slot, rank));
+  const double ahead_s = hardware.time - wall_now();
+  YETO_ASSIGN(const Slot found, slot_of(hardware));
+  YETO_TRY(preflight(hardware, slot.gpu.empty() ? found : slot, 0, ahead_s));
+  YETO_TRY(slot.hosts.empty() ? Unit{} : providers.check(slot));
+  return strf("{}x{}, {} of disk free{}", found.count, found.gpu,
+              human_bytes(hardware.disk_free_bytes),
+              slot.hosts.empty() ? "" : strf(", clock offset {:+.0f} s", ahead_s));
+}
 
 Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context) {
   const FleetParse fleet = parse_fleet(flags.text("gpu", "local:1xcpu"));

@@ -19,6 +19,8 @@ struct DoctorReport {
   bool failed = false;
 };
 
+// Reach, clock, disk, GPUs and driver of one node, as its own preflight will see them.
+Result<std::string> check_node(Provider& providers, const Slot& slot, int rank);
 // Fails only if the flags or hosts.yaml are invalid. With --fix it installs missing extras.
 Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context);
 

@@ -20,6 +20,9 @@ struct RunPaths {
   std::filesystem::path lock() const { return root / "lock"; }
   std::filesystem::path controller_json() const { return root / "controller.json"; }
   std::filesystem::path stop() const { return root / "STOP"; }
+  // Written by yeto-rl-ssh: the run waits to be started; the roles that it has killed or restarted.
+  std::filesystem::path prepared() const { return root / "prepared"; }
+  std::filesystem::path faults() const { return root / "faults.jsonl"; }
   std::filesystem::path security() const { return root / "security"; }
   std::filesystem::path run_token() const { return security() / "run.token"; }
   std::filesystem::path seat_key(int seat) const { return security() / strf("seat-{}.key", seat); }

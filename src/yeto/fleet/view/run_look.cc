@@ -69,7 +69,8 @@ std::string RunLook::phase_text() const {
     return state->phase;
   }
   if (!controller_alive && !launching) {
-    return "CONTROL_LOST";
+    const bool waits = !state && !controller && ::access(paths.prepared().c_str(), F_OK) == 0;
+    return waits ? "PREPARED" : "CONTROL_LOST";
   }
   return state ? state->phase : "";
 }

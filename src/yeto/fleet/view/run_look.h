@@ -22,7 +22,8 @@ struct RunLook {
 
   bool is_over() const { return state && is_terminal(state->state); }
   std::string state_text() const;
-  // The stored phase, or CONTROL_LOST if the run is not over and its controller is gone.
+  // The stored phase, or CONTROL_LOST if the run is not over and its controller is gone. A run
+  // that waits for `yeto-rl-ssh start` is PREPARED.
   std::string phase_text() const;
 };
 
