@@ -49,6 +49,8 @@ class _Worker:
             environment["PYTHONPATH"] = os.pathsep.join(absolute)
         if os.environ.get(user_code.VARIABLE):
             environment[user_code.VARIABLE] = str(user_code.code_folder())
+            # A node receives only files, and a run with built-in rewards has none.
+            user_code.code_folder().mkdir(exist_ok=True)
         descriptors = [theirs.fileno(), lifeline]
         try:
             self._process = subprocess.Popen(
