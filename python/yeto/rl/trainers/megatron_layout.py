@@ -54,7 +54,3 @@ def check_layout(options: Options, base: BaseFolder) -> None:
         if size and size % parts:
             what = f"{flags} does not divide the {name} ({size})"
             raise YetoError("E_CONFLICT", what, options.model, f"choose a divisor of {size}")
-    if options.rl_elastic and tensor * pipeline * expert > 1:
-        what = "--rl-elastic moves single devices, so each must hold a whole Megatron model"
-        hint = "remove --rl-elastic or the --*-parallel flags, or use --island-backend fsdp"
-        raise YetoError("E_CONFLICT", what, hint=hint)
