@@ -14,7 +14,7 @@ from pathlib import Path
 from bench.figures import Figure
 from bench.rl.trainers import run
 
-FRAMEWORKS = ("verl",)
+FRAMEWORKS = ("miles", "verl")
 
 
 def figures() -> Iterator[str]:

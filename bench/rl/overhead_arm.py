@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import psutil
@@ -68,8 +69,35 @@ def bare_verl(
     return partial(trainer.worker.train_batch, batch)
 
 
+def bare_miles(
+    trainer: Any, samples: Sequence[Sample], advantages: list[float]
+) -> Callable[[], Any]:
+    from miles.backends.megatron_utils.model import train_one_step
+    from miles.backends.training_utils.data import DataIterator
+
+    actor = trainer.ranks._rank._actor
+    old = [torch.tensor(one.logprobs).float() for one in trainer.forward(samples)]
+    data = {
+        "tokens": [torch.tensor(one.ids).long() for one in samples],
+        "loss_masks": [torch.ones(RESPONSE_TOKENS).int() for _ in samples],
+        "total_lengths": [len(one.ids) for one in samples],
+        "response_lengths": [RESPONSE_TOKENS] * len(samples),
+        "log_probs": old,
+        "advantages": [torch.full((RESPONSE_TOKENS,), one) for one in advantages],
+    }
+
+    def step() -> None:
+        actor.model[0].train()
+        batches, count = [DataIterator(data, MICRO_BATCH)], len(samples) // MICRO_BATCH
+        parts = (actor.model, actor.optimizer, actor.opt_param_scheduler)
+        with patch.object(actor.args, "loss_type", "policy_loss"):
+            train_one_step(actor.args, 0, 0, batches, *parts, count)
+
+    return step
+
+
 # Each returns a call that makes one step on these samples.
-BARE = {"verl": bare_verl}
+BARE = {"miles": bare_miles, "verl": bare_verl}
 
 
 def cpu_seconds(call: Callable[[], Any]) -> float:

@@ -39,7 +39,7 @@ def test_the_held_out_score_rises(rl, model, engine):  # noqa: F811
     assert max(scores(start(rl, model, *DECOUPLED, *engine_flags(engine)), model)) >= 0.85
 
 
-@pytest.mark.parametrize(("backend", "engine"), [("verl", "vllm")])
+@pytest.mark.parametrize(("backend", "engine"), [("miles", "sglang"), ("verl", "vllm")])
 def test_a_framework_raises_the_score_although_it_is_killed(rl, model, backend, engine):  # noqa: F811
     flags = (*backend_flags(backend), *engine_flags(engine), "--rl-cut-every", "2")
     run = start(rl, model, *DECOUPLED, *flags)

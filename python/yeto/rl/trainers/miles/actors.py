@@ -172,7 +172,7 @@ class RayActors(Actors):
                 raise YetoError("E_TIMEOUT", f"{what} within {_START_SECONDS} s")
             time.sleep(0.1)
 
-        file = self._node.folder / "ray_current_cluster"
+        file = self._node.folder / "ray" / "ray_current_cluster"
         while not (address := file.read_text() if file.exists() else ""):
             wait("Ray did not start")
         if self._store is not None:

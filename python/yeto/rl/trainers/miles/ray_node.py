@@ -34,7 +34,8 @@ def main(folder: str, *arguments: str) -> None:
     # open a port that nothing needs.
     Node.start_api_server = Node.start_ray_client_server = lambda *_, **__: None
     ports = [f"--{name}-port=0" for name in _PORTS]
-    start([*arguments, *ports, f"--temp-dir={folder}", "--no-monitor", "--block"])
+    # Ray makes its folder writable for everybody, so that lies inside the private one.
+    start([*arguments, *ports, f"--temp-dir={folder}/ray", "--no-monitor", "--block"])
 
 
 if __name__ == "__main__":

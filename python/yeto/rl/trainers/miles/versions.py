@@ -2,6 +2,7 @@
 """What differs between Miles 0.0.2 (the wheel miles-rl) and 0.1.0."""
 
 import sys
+import warnings
 from argparse import Namespace
 from importlib import import_module
 from importlib.util import find_spec
@@ -24,6 +25,8 @@ def miles_module(name: str) -> Any:
     unused = ModuleType("ring_flash_attn")
     vars(unused).update(update_ring_flash_attn_params=None, substitute_hf_flash_attn=None)
     sys.modules.setdefault(unused.__name__, unused)
+    # They warn of each optional kernel library, and Yeto needs none.
+    warnings.filterwarnings("ignore", category=UserWarning, module=r"(megatron|sglang)\.")
     register = AutoConfig.register
 
     def register_new(kind: str, config: type, exist_ok: bool = False) -> None:
