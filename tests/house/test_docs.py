@@ -32,6 +32,31 @@ def test_links_lead_somewhere(page: Path) -> None:
             assert (page.parent / target).exists(), f"{page.name} links to {target}"
 
 
+def test_rl_guide_has_every_rl_flag_with_its_default() -> None:
+    guide = (ROOT / "docs/guide/rl.md").read_text()
+    defaults = {}
+    for table in (ROOT / "src/yeto/config/flags").glob("rl*.def"):
+        for row in table.read_text().split("YETO_FLAG(")[1:]:
+            fields = dict(re.findall(r'\.(name|preset) = "([^"]*)"', row))
+            assert re.search(rf"`--{fields['name']}[` ]", guide), f"add --{fields['name']}"
+            if table.name == "rl.def":
+                defaults[fields["name"]] = fields.get("preset", "")
+    listed = guide[guide.index("\n## Flags") : guide.index("\n### Other commands")]
+    rows = re.findall(r"^\| (`--[^|]*)\|([^|]*)\|", listed, re.MULTILINE)
+    shown = {
+        name: cell.strip(" `") for names, cell in rows for name in re.findall(r"--([\w-]+)", names)
+    }
+    del shown["rl-checkpoint-store"]  # An alias of a flag that supervised training has too.
+    assert len(shown) > 50 and shown == {name: defaults.get(name) for name in shown}
+
+
+def test_rl_benchmarks_page_explains_every_figure() -> None:
+    page = (ROOT / "docs/rl/benchmarks.md").read_text()
+    source = "".join(path.read_text() for path in (ROOT / "bench/rl").glob("*.py"))
+    names = re.findall(r'"(rl/\w+)"', source)
+    assert names and [name for name in names if f"`{name}`" not in page] == []
+
+
 def fields_in_header(struct: str) -> list[str]:
     found = re.search(rf"struct {struct} \{{(.*?)\n\}};", MESSAGES, re.DOTALL)
     assert found, struct
