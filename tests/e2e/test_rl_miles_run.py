@@ -38,4 +38,5 @@ def test_ray_ends_with_a_killed_driver_and_starts_again(rl):  # noqa: F811
 @pytest.mark.slow(reason="starts Ray on two nodes")
 def test_two_nodes_form_one_ray_cluster(rl):  # noqa: F811
     layout = ("--gpu", "local:2x1xcpu", "--pipeline-parallel", "2", *DECOUPLED)
-    expect_end(rl.tiny("nodes", 2, *backend_flags("miles"), *layout), 2)
+    store = ("--rl-store", rl.lab.folder / "store")
+    expect_end(rl.tiny("nodes", 2, *backend_flags("miles"), *layout, *store), 2)

@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from typing import Any
 import torch.distributed as dist
 
 from yeto.errors import YetoError
+from yeto.learner.base import open_model
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.rl.engines.settings import device_of
@@ -25,7 +27,8 @@ from yeto.rl.trainers.miles.job import Arrays, Job, Rank
 from yeto.rl.trainers.miles.versions import miles_module
 
 _LOOPBACK = "127.0.0.1"
-_START_SECONDS = 600
+_START_SECONDS = 1800  # Other nodes first download the model.
+_OWN_MODEL = "YETO_MILES_MODEL"  # For their actors: the folder of this node's copy.
 _RAY_VARIABLES = {
     "RAY_USAGE_STATS_ENABLED": "0",
     "RAY_AUTH_MODE": "token",
@@ -71,6 +74,9 @@ def start_actors(options: Options) -> Actors:
     devices = range(int(os.environ["LOCAL_WORLD_SIZE"]))
     if rank == 0:
         return RayActors(count, devices, os.environ["MASTER_ADDR"], store)
+    os.environ[_OWN_MODEL] = str(open_model(options, fetch_weights=True).path)
+    while not store.check(["ray"]):  # It raises if the driver's node has ended.
+        time.sleep(1)
     address, os.environ["RAY_AUTH_TOKEN"] = store.get("ray").decode().split()
     node = RayNode(devices, os.environ["MASTER_ADDR"], [f"--address={address}"])
     try:
@@ -213,4 +219,7 @@ class _RayRank(Rank):
             return server.getsockname()[0], server.getsockname()[1]
 
     def start_here(self, job: Job, place: tuple[int, int, str, int]) -> None:
+        if own := os.environ.get(_OWN_MODEL):
+            words = [word.replace(f"={job.base.path}", f"={own}") for word in job.words]
+            job = replace(job, words=words, base=replace(job.base, path=Path(own)))
         self.start(job, place, miles_module("ray.train_actor").get_local_gpu_id())
