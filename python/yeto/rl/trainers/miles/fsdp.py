@@ -39,7 +39,7 @@ class FsdpActor(YetoActor, _MilesActor):
         kind = super().get_model_cls()
 
         def load(path: str, attn_implementation: str, **more: Any) -> Any:
-            return kind.from_pretrained(
+            model = kind.from_pretrained(
                 path,
                 # By default Transformers takes SDPA, unless the model lacks it.
                 attn_implementation=None if attn_implementation == "sdpa" else attn_implementation,
@@ -47,6 +47,12 @@ class FsdpActor(YetoActor, _MilesActor):
                 use_kernels=False,  # They are code from the Hub.
                 **more,
             )
+            # Miles shards these from the outside in, which fails if one lies within another.
+            names = set(model._no_split_modules)
+            units = [one for one in model.modules() if type(one).__name__ in names]
+            inner = {type(m).__name__ for one in units for m in one.modules() if m is not one}
+            model._no_split_modules = sorted(names - inner)
+            return model
 
         return SimpleNamespace(from_pretrained=load)
 
