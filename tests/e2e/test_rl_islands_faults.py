@@ -85,3 +85,18 @@ def test_rollout_islands_move_to_the_trainer_that_is_left(rl):  # noqa: F811
     assert (after["when"], after["reward"]) == ("after", manifest["rl"]["heldout_reward"])
     assert "trainer island 1" in rl.lab("status", "move").stdout
     run.until(lambda: not run.processes(), "the end of all processes")
+
+
+def test_a_machine_joins_a_run_of_partitioned_islands_late(rl):  # noqa: F811
+    flags = ("--gpu", "local:2xcpu", "--rl-rollout-gpus", "1", "--external-learners", "1")
+    run = rl.tiny("open", ENDLESS, *flags, "--syncer-public-addr", "10.7.0.1:4000", "--lr", "1e-5")
+    advance(run, 0)
+    ticket = rl.lab("join", "open", "--issue").stdout.strip()
+    workdir = f"--workdir={rl.lab.folder}/guest"
+    rl.lab.spawn("hub", rl.lab.native, "join", ticket, "--gpu", "2xcpu", workdir)
+    run.until(lambda: any(one["responded"] == [0, 1] for one in run.tape("round")), "its push")
+    run.until(lambda: run.status()["rl"]["trainers"][1]["round"], "its status")
+    stop(run)
+    assert "with as many rounds fewer" in run.logs()
+    summary = json.loads((run.output / "summary.json").read_text())
+    assert [one["id"] for one in summary["trainers"]] == [0, 1]

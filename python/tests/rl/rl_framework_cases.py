@@ -19,7 +19,7 @@ from yeto.learner.ranks import Ranks
 from yeto.rl.algorithms import load_spec
 from yeto.rl.trainers import find_trainer
 from yeto.rl.trainers.port import TrainingSample
-from yeto.rl.update import Updater
+from yeto.rl.update import Updater, weightless_sample
 
 # Unusual values, so that a flag that does not reach the framework changes the update.
 LR, KL, BETAS, DECAY, CLIP = 2e-3, 0.1, (0.7, 0.9), 0.5, 0.3
@@ -208,8 +208,11 @@ def unusual_steps(flags, base):
         torch.testing.assert_close(dict(trainer.optimizer_state()), moments, rtol=0, atol=0)
         accumulate(1.0)
         assert trainer.optimizer_step(2.0, 0.0).grad_norm == pytest.approx(norm / 2, rel=1e-4)
-        accumulate(5.0)
-        trainer.write("gradients", ((name, 3 * one) for name, one in gradients.items()))
+        accumulate(2.0)  # The rest is what strict islands do.
+        arrays = [np.zeros(one.shape, np.float32) for one in trainer.parameters().tensors]
+        trainer.read_gradients(arrays, 0.25)
+        trainer.forward_backward([weightless_sample()])
+        trainer.write_gradients(arrays, 6.0)
         assert trainer.optimizer_step(2.0, LR).grad_norm == pytest.approx(1.5 * norm, rel=1e-4)
 
 

@@ -63,7 +63,7 @@ class _Episode:
         return zip(self.samples, np.split(values, ends[:-1]), strict=True)
 
 
-def _weightless() -> TrainingSample:
+def weightless_sample() -> TrainingSample:
     """It gives a gradient of zeros, for an island that only takes the others' step."""
     sample = Sample(np.zeros(2, np.int32), np.array([False, True]), np.zeros(2, np.float32), ())
     return TrainingSample(sample, np.zeros(1), 0.0, reference=np.zeros(1), returns=np.zeros(1))
@@ -117,7 +117,7 @@ class Updater:
                 for one in episode.samples:
                     one.weight = weight
             trained = [one for episode in batch for one in episode.samples if self._matters(one)]
-            found = self._trainer.forward_backward(trained or [_weightless()])[: len(trained)]
+            found = self._trainer.forward_backward(trained or [weightless_sample()])[: len(trained)]
             if index == 0:  # The weights are still the old ones, so that pass gave old scores.
                 for one, scores in zip(trained, found, strict=True):
                     one.old = scores
