@@ -13,8 +13,6 @@ _ABSENT = {
     *("partial_json_parser", "pylatexenc", "sentencepiece", "setproctitle", "starlette"),
     *("torch_memory_saver", "torchvision", "triton", "uvicorn", "zmq"),
 }
-# Weight transfer to engines, which in Miles 0.1.0 needs its makers' fork of SGLang.
-_UNUSED = "update_weight_from_distributed.p2p"
 
 
 class _Member(type):
@@ -50,7 +48,7 @@ class _Finder:
             import_module("miles_cpu").apply()
         if name == "miles.backends.megatron_utils.actor":
             import_module("miles_cpu").apply_to_megatron()
-        if name.endswith(_UNUSED) or (name.partition(".")[0] in _ABSENT and _asked_by_miles()):
+        if name.partition(".")[0] in _ABSENT and _asked_by_miles():
             return ModuleSpec(name, self, is_package=True)
         return None
 

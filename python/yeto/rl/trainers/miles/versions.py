@@ -13,6 +13,20 @@ from unittest.mock import patch
 import numpy as np
 from transformers import CONFIG_MAPPING, AutoConfig
 
+# Modules that Miles imports, Yeto does not use, and the lock file cannot satisfy.
+_UNUSED = {
+    # Context parallelism needs flash-attn, which has no wheel.
+    "ring_flash_attn": ["update_ring_flash_attn_params", "substitute_hf_flash_attn"],
+    # Weight transfer to engines needs Mooncake and SGLang's kernels.
+    "miles.backends.megatron_utils.update_weight.update_weight_from_distributed.p2p": [
+        "UpdateWeightP2P"
+    ],
+    # On a GPU, this quantizer of weights for engines needs FlashInfer or SGLang's kernels.
+    "miles.backends.megatron_utils.megatron_to_hf.processors.quantizer_mxfp8": [
+        "quantize_params_mxfp8"
+    ],
+}
+
 
 def _is_wheel() -> bool:
     return find_spec("miles.backends.fsdp_utils") is None
@@ -21,10 +35,9 @@ def _is_wheel() -> bool:
 def miles_module(name: str) -> Any:
     """Miles imports SGLang, which registers its own configuration classes with Transformers. That
     of Miles 0.1.0 fails at those which Transformers has gained since, so they are left out."""
-    # 0.0.2 imports this for context parallelism. It needs flash-attn, which has no wheel.
-    unused = ModuleType("ring_flash_attn")
-    vars(unused).update(update_ring_flash_attn_params=None, substitute_hf_flash_attn=None)
-    sys.modules.setdefault(unused.__name__, unused)
+    for unused, members in _UNUSED.items():
+        vars(stand_in := ModuleType(unused)).update(dict.fromkeys(members))
+        sys.modules.setdefault(unused, stand_in)
     # They warn of each optional kernel library, and Yeto needs none.
     warnings.filterwarnings("ignore", category=UserWarning, module=r"(megatron|sglang)\.")
     register = AutoConfig.register
