@@ -77,7 +77,7 @@ def _findings(options: Options) -> dict[str, Any]:
     base = open_model(options, fetch_weights=False)
     trainer = backend.describe(options, base)
     if backend.name != "native":
-        place = backend.environment(options).describe(options.rollout_remote)
+        place = backend.environment(options).describe(options.trainer_remote)
         trainer.append(f"trainer environment: {backend.name}, {place}")
     rollout = replace(options, device=options.rollout_device or options.device)
     engine = check_engine(rollout, base)
