@@ -105,7 +105,10 @@ def train(rl, name, backend, engine, *flags, deltas=False, kill=False):
     expect_learning(run, deltas)
     if deltas:
         releases = json.loads(rl.lab("rl", "releases", name, "-o", "json").stdout)["releases"]
-        assert (releases[-1]["version"], releases[-1]["kind"]) == (ROUNDS, "delta")
+        # A restarted trainer begins with a full release, and every fourth from there is full.
+        full = max(one["version"] for one in releases[:-1] if one["kind"] == "full")
+        last = "full" if kill and ROUNDS - full == 4 else "delta"
+        assert (releases[-1]["version"], releases[-1]["kind"]) == (ROUNDS, last)
         assert "full" in [one["kind"] for one in releases if one["version"] > 0]
         assert kill or {one["version"]: one["kind"] for one in releases}[4] == "full"
     return run

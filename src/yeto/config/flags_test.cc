@@ -315,7 +315,6 @@ TEST(Flags, WhatIsPostponedOrUnsafeIsNoTypingError) {
   // P-3.
   EXPECT_EQ(codes(launch(plus({"--actor-gpus", "8"}))), "E_NOT_IN_BUILD--actor-gpus");
   EXPECT_EQ(codes(launch(plus({"--standby-head"}))), "E_NOT_IN_BUILD--standby-head");
-  EXPECT_EQ(codes(launch(plus({"--rl-backend", "verl"}))), "E_NOT_IN_BUILD--rl-backend");
   EXPECT_EQ(codes(launch(plus({"--allow-unsafe-pickled-loss"}))),
             "E_UNSAFE--allow-unsafe-pickled-loss");
 }

@@ -15,6 +15,7 @@ _PORTS = ("min-worker", "max-worker", "dashboard-agent-listen")
 
 def _end_with_parent(folder: str) -> None:
     os.read(0, 1)
+    shutil.rmtree(folder, ignore_errors=True)  # Ray may end this process when it misses a child.
     while children := psutil.Process().children(recursive=True):
         for child in children:
             with contextlib.suppress(psutil.Error):
