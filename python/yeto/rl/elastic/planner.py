@@ -13,6 +13,7 @@ from dataclasses import astuple, dataclass
 _GAIN_MIN = 0.1  # Of a round's time. Less than this may be noise.
 _SIMILAR = 1.25  # Two measurements within this factor are of the same load.
 _WINDOW_ROUNDS_MIN = 4
+_LONG_ROUND = 5  # In costs of a move. With such rounds, a late move loses more than a wrong one.
 
 
 @dataclass(frozen=True)
@@ -58,6 +59,7 @@ class Planner:
         self._skip = self._age + 1
         self._start: Totals | None = None
         self._rounds: int | None = None
+        self._cool_since = 0.0
         self._window_s = float("inf")
 
     def observe(
@@ -66,13 +68,19 @@ class Planner:
         """Call this after each round and during long waits. It decides once per window, which lasts
         at least as long as a move. None: the window is still open."""
         finished = self._rounds is not None and now.rounds > self._rounds
+        long_round = _LONG_ROUND * self.cost_s
+        if self._rounds is None:
+            self._cool_since = now.seconds
         self._rounds = now.rounds
         if self._start is None:
             self._skip -= finished
+            if finished and now.seconds - self._cool_since > long_round * (self._age + 1):
+                self._skip = 0
             self._start = None if self._skip else now
             return None
         seconds, rounds = now.seconds - self._start.seconds, now.rounds - self._start.rounds
-        complete = finished and rounds >= max(_WINDOW_ROUNDS_MIN, 2 * (self._age + 1))
+        needed = max(_WINDOW_ROUNDS_MIN, 2 * (self._age + 1))
+        complete = finished and rounds >= (needed // 2 if seconds > long_round * needed else needed)
         # After a sharp slowdown, waiting for the window's rounds could take hours.
         if seconds < self.cost_s or not (complete or seconds > 2 * self._window_s):
             return None
