@@ -4,6 +4,7 @@ The rules about machines are in src/yeto/fleet/spec/rl_rules.cc."""
 
 import logging
 import os
+import re
 import shutil
 import sys
 from collections.abc import Iterator
@@ -73,12 +74,18 @@ def _packed_code(options: Options) -> Iterator[None]:
 def _findings(options: Options) -> dict[str, Any]:
     spec = load_spec(options)
     check_flags(options, spec)
-    backend = choose_backend(options)
+    trainers = _trainer_options(options)
+    backends = {place: choose_backend(own) for place, own in trainers.items()}
+    backend = next(iter(backends.values()))
     base = open_model(options, fetch_weights=False)
-    trainer = backend.describe(options, base)
-    if backend.name != "native":
-        place = backend.environment(options).describe(options.trainer_remote)
-        trainer.append(f"trainer environment: {backend.name}, {place}")
+    trainer = []
+    for place, own in trainers.items():
+        chosen = backends[place]
+        trainer += [f"trainer island: {place}"] if place else []
+        trainer += chosen.describe(own, base)
+        if chosen.name != "native":
+            environment = chosen.environment(own).describe(options.trainer_remote)
+            trainer.append(f"trainer environment: {chosen.name}, {environment}")
     rollout = replace(options, device=options.rollout_device or options.device)
     engine = check_engine(rollout, base)
     prompts = Prompts(options, base)
@@ -143,6 +150,25 @@ def _describe_sync(options: Options) -> list[str]:
         f"round; {options.rl_sync_mode}: {how}"
     )
     return [line] if options.seats > 1 else []
+
+
+def _trainer_options(options: Options) -> dict[str, Options]:
+    """The options that each kind of trainer island will have, by a description of that kind."""
+    found = {}
+    for shape in options.trainer_shape or ():
+        match = re.fullmatch(r"(\w+):([1-9][0-9]{0,3})x([1-9][0-9]{0,3})", shape)
+        if match is None:
+            what = f"--trainer-shape takes DEVICE:NODESxRANKS, not {shape!r}"
+            raise YetoError("E_TYPE", what, hint="for example cuda:2x8")
+        device, nodes, ranks = match[1], int(match[2]), int(match[3])
+        if nodes > 1 and ranks % options.tensor_parallel:
+            log.warning(
+                f"--tensor-parallel {options.tensor_parallel} does not divide the {ranks} devices "
+                "of a node, so every layer communicates over the network"
+            )
+        place = f"{nodes} x {ranks} ranks (nodes x ranks per node) on {device}"
+        found[place] = replace(options, device=device, ranks=nodes * ranks)
+    return found or {"": options}
 
 
 def _check_model(options: Options) -> dict[str, Any]:

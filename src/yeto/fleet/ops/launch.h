@@ -10,6 +10,10 @@
 #include "yeto/fleet/ops/context.h"
 #include "yeto/lineage/parent.h"
 
+namespace yeto::fleet {
+struct ShapeAnswer;
+}
+
 namespace yeto::fleet::ops {
 
 using Notes = std::vector<std::string>;
@@ -51,7 +55,7 @@ struct Launch {
   std::optional<StartingPoint> start;
   std::string offer_table;  // What is rented.
   Notes notes;
-  std::vector<double> memory_gb;                     // Per device, by seat; empty if unknown.
+  std::shared_ptr<const ShapeAnswer> estimate;       // The planner's, for the dry run of an RL run.
   std::shared_ptr<exporting::TemporaryFolder> code;  // The check of an RL run packs code/ into it.
 };
 

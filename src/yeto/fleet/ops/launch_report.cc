@@ -3,11 +3,13 @@
 #include <cmath>
 
 #include "yeto/base/json_output.h"
+#include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/launch.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -65,17 +67,30 @@ Json rl_json(const Launch& launch) {
   for (int seat = 0; const Slot& slot : record.islands) {
     const PricedSlot first =
         record.offers.contains(seat) ? record.offers.at(seat).front() : PricedSlot{slot};
-    const bool estimated = seat < std::ssize(launch.memory_gb);
-    islands.push_back(
-        {{"role", record.spec(seat).trains() ? "trainer" : "rollout"},
-         {"slot", first.slot.text()},
-         {"memory_gb_per_device",
-          estimated ? Json(std::ceil(10 * launch.memory_gb[islands.size()]) / 10) : Json()},
-         {"usd_per_h", first.usd_h}});
+    Json memory_gb;
+    if (launch.estimate) {
+      const double bytes = launch.estimate->plan.islands[islands.size()].rl.peak_bytes;
+      memory_gb = std::ceil(10 * bytes / kGb) / 10;
+    }
+    islands.push_back({{"role", record.spec(seat).trains() ? "trainer" : "rollout"},
+                       {"slot", first.slot.text()},
+                       {"memory_gb_per_device", memory_gb},
+                       {"usd_per_h", first.usd_h}});
     usd_h += first.usd_h;
     ++seat;
   }
-  return {{"islands", islands}, {"usd_per_h", usd_h}, {"plan", launch.check.rl_plan}};
+  Json estimate;
+  Notes summary;
+  if (launch.estimate) {
+    estimate = parse_json<Json>(rl_estimate_json(*launch.estimate));
+    summary = split(offer_table(*launch.estimate), '\n');
+    std::erase(summary, "");
+  }
+  return {{"islands", islands},
+          {"usd_per_h", usd_h},
+          {"estimate", estimate},
+          {"summary", summary},
+          {"plan", launch.check.rl_plan}};
 }
 
 }  // namespace

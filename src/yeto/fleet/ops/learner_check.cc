@@ -93,6 +93,23 @@ int most_ranks(const RunRecord& record) {
   return out;
 }
 
+// Each kind of machine that a trainer may get, as DEVICE:NODESxRANKS with the ranks of one node.
+void add_trainer_shapes(const RunRecord& record, std::vector<std::string>& argv) {
+  for (int seat = 0; seat < record.trainer_seats(); ++seat) {
+    const std::vector<PricedSlot> here = {{record.islands[static_cast<std::size_t>(seat)]}};
+    for (const PricedSlot& offer : record.offers.contains(seat) ? record.offers.at(seat) : here) {
+      const Slot& slot = offer.slot;
+      const std::string asked = record.flags.text("device");
+      const std::string word = strf(
+          "--trainer-shape={}:{}x{}", asked == "auto" ? std::string(slot_device(slot).name) : asked,
+          slot.nodes, ranks_per_node(record.flags, slot, record.spec(seat)));
+      if (std::ranges::count(argv, word) == 0) {
+        argv.push_back(word);
+      }
+    }
+  }
+}
+
 // The check of a new RL run packs the user's code. That of a resumed one loads the packed copy.
 Status add_rl_flags(Launch& launch, std::vector<std::string>& argv) {
   const RunRecord& record = launch.record;
@@ -106,6 +123,7 @@ Status add_rl_flags(Launch& launch, std::vector<std::string>& argv) {
   if (record.flags.text("device") == "auto") {
     argv.push_back(strf("--device={}", device(0)));
   }
+  add_trainer_shapes(record, argv);
   if (record.trainer_seats() < record.seats()) {
     argv.push_back(strf("--rollout-device={}", device(record.trainer_seats())));
   }

@@ -216,6 +216,10 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
     if (const Status fit =
             seen.emplace(slot.cloud, slot.hosts).second ? providers.check(slot) : Unit{};
         !fit) {
+      if (slot.is_rented() && config::is_rl(record.flags) && record.flags.on("dry-run")) {
+        notes.push_back(strf("a launch could not rent on {}: {}", slot.cloud, fit.error().what));
+        continue;
+      }
       (fit.error().code == ErrorCode::kUnreachable ? away : out)
           .push_back(config::flag_error_of(fit.error()));
       notes.push_back(fit.error().what);
@@ -412,7 +416,7 @@ Checked place_islands(Launch& launch, const Context& context) {
   YETO_TRY(fail_if_any({chosen.errors}));
   launch.offer_table = chosen.table;
   notes.insert(notes.end(), chosen.notes.begin(), chosen.notes.end());
-  launch.memory_gb = chosen.memory_gb;
+  launch.estimate = chosen.estimate;
   record.islands = chosen.slots;
   if (config::is_rl(flags)) {
     set_rl_sync(flags);  // The planner or a pool of hosts may have added trainers.

@@ -5,6 +5,7 @@
 #include "yeto/fleet/ops/controller.h"
 #include "yeto/fleet/ops/ops_testing.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/shape/shape.h"
 
 #include "yeto/fleet/rent/world_testing.h"
 
@@ -137,7 +138,7 @@ TEST_F(RlLaunchTest, LocalIslandsTakeTheGpusOfThisMachineInTheirOrder) {
 
 TEST_F(RlLaunchTest, WhatCannotWorkIsRefusedBeforeTheLearnerIsAsked) {
   for (const auto& [words, reason] : {
-           std::pair("--budget 50", "[E_NOT_IN_BUILD]: choosing a fleet for RL"),
+           std::pair("--budget 50 --rl-rollout-fleet aws:1xl4", "--rl-rollout-fleet needs --gpu"),
            {"--gpu local:1xcpu --rl-elastic", "--rl-elastic needs --rl-rollout-gpus"},
            {"--gpu local:4xcpu --rl-rollout-gpus 2 --rl-elastic --ranks 2", "remove --ranks"},
            {"--gpu 2*local:1xcpu --rl-rollout-fleet local:1xcpu", "without a rollout island"},
@@ -201,8 +202,9 @@ TEST_F(RlLaunchTest, RentedRolloutIslandsArePricedAndNeedMemoryOnlyForInference)
   EXPECT_TRUE(has(extras(0), "train,") && has(extras(0), ",rl"));
   EXPECT_EQ(extras(1), "object-store,rl-rollout");
   EXPECT_TRUE(has(plan_json(launch, context_), strf("\"usd_per_h\": {}", trainer + rollout)));
-  EXPECT_GT(launch.memory_gb.at(1), 16) << "8 B weights in bf16";
-  EXPECT_LT(launch.memory_gb.at(1), 24);
+  const Launch dry = prepared(rl(strf("{} --dry-run", kClouds)));
+  EXPECT_GT(dry.estimate->plan.islands.at(1).rl.peak_bytes, 16e9) << "8 B weights in bf16";
+  EXPECT_LT(dry.estimate->plan.islands.at(1).rl.peak_bytes, 24e9);
   EXPECT_TRUE(
       has(line_of(node_spec(launch.record, 1, launch.record.islands[1]).flags), "--ranks=1 "));
   EXPECT_TRUE(has(joined(launch.notes), "without --rl-checkpoint-store"));

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "yeto/base/words.h"
+#include "yeto/fleet/plan/rl_speed.h"
 
 namespace yeto::fleet {
 namespace {
@@ -68,6 +69,20 @@ void add_egress(const Job& job, Reach reach, Island& out) {
   out.egress_usd = e.values * (e.bytes_up * up.value_or(0) + e.bytes_down * down.value_or(0)) / kGb;
 }
 
+// A store is taken to be in the syncer's region if it is on the syncer's cloud, and a folder to be
+// on the island's own network.
+StorePath store_path(const Job& job, const Slot& slot, std::optional<Reach> to_syncer) {
+  const std::string& cloud = job.rl->store_cloud;
+  if (cloud.empty()) {
+    return {{job.priors.link_region_bit_s, job.priors.link_region_bit_s, 0}, 0, 0};
+  }
+  const Reach reach = cloud != slot.cloud         ? Reach::kInternet
+                      : cloud == job.syncer_cloud ? to_syncer.value_or(Reach::kCloud)
+                                                  : Reach::kCloud;
+  return {link_of(job, {slot.place(), cloud}, to_syncer ? std::optional(reach) : std::nullopt),
+          catalogue().egress_usd_gb(slot.cloud, reach), catalogue().egress_usd_gb(cloud, reach)};
+}
+
 // What the learner does on such a device, and how many of them share the work.
 TrainShape train_on(const Job& job, const Slot& slot, const Card& card) {
   const bool cores = card.device == "cpu";
@@ -98,14 +113,17 @@ void add_memory(const Job& job, const Card& card, Island& out) {
     out.host_gb = *gib * 1024 * kMib / kGb;
   }
   out.memory_gb = card.memory_gb ? card.memory_gb : out.host_gb;
+  if (job.rl) {  // size_for_rl() continues from here.
+    out.fitted = {train_on(job, slot, card), {}, true};
+    out.fitted.train.kappa = {1, 1};
+    return;
+  }
   const bool cores = card.device == "cpu";
-  const double share = cores ? kHostShare : card.device == "mlx" ? kMacShare : kCardShare;
   // Cores train in the memory that holds the exchange too.
   const double taken = cores ? MemoryEstimate{}.margin * host_bytes(job.exchange, 1, false) : 0;
   Freedom freedom = job.freedom;
   freedom.rows = slot.has("micro-batch") ? 0 : freedom.rows;
-  out.fitted = fit(job.model, train_on(job, slot, card), freedom,
-                   share * kGb * out.memory_gb.value_or(0) - taken);
+  out.fitted = fit(job.model, train_on(job, slot, card), freedom, usable_bytes(out) - taken);
   const int hosts = out.fitted.train.sharded ? slot.nodes : 1;
   out.host_need_gb = (MemoryEstimate{}.margin * host_bytes(job.exchange, hosts, !cores) +
                       (cores ? 1 : slot.count) * kProcessBytes) /
@@ -175,6 +193,13 @@ std::shared_ptr<const Market> market_of_tables() {
   return market;
 }
 
+double usable_bytes(const Island& island) {
+  const Card* const card = catalogue().card(island.slot.gpu);
+  const std::string_view device = card == nullptr ? std::string_view() : card->device;
+  const double share = device == "cpu" ? kHostShare : device == "mlx" ? kMacShare : kCardShare;
+  return share * kGb * island.memory_gb.value_or(0);
+}
+
 std::optional<double> price_of(const Slot& slot, const Offer& offer) {
   const Cloud& cloud = *catalogue().cloud(slot.cloud);
   const bool here = offer.cloud == slot.cloud && offer.card == slot.gpu &&
@@ -223,6 +248,13 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
     out.pace.step_s = tokens * token_flops / (card.tflops.value_or(0) * out.mfu.value * kTera);
     out.tflops = peak * goodput_of(job, out);
     out.pace.tokens_per_s = out.tflops * kTera / token_flops;
+  }
+  if (job.rl) {
+    out.pace.tokens_per_s = 0;  // RL counts rounds, whose time depends on the other islands.
+    out.store = store_path(job, pinned, reach);
+    if (job.rl->role != RlRole::kUndecided) {
+      size_for_rl(job, job.rl->role, job.rl->layout, out);
+    }
   }
   return out;
 }

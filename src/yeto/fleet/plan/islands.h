@@ -37,6 +37,13 @@ struct Job : Workload {
   bool doubtful = false;  // prices that are not believed count too
 };
 
+// Between an island and a store. A price is that of the end which sends.
+struct StorePath {
+  Link link;
+  std::optional<double> up_usd_gb;
+  std::optional<double> down_usd_gb;
+};
+
 struct Island {
   Slot slot;
   const Offer* offer = nullptr;           // of the market; null if nobody rents the machines out
@@ -57,10 +64,15 @@ struct Island {
   Learned setup_s;
   Reclaims reclaims;
   int link_records = 0;
+  RlUse rl;  // These two are set only in RL.
+  StorePath store;
 
   bool fits_host() const;  // true where its memory is not known
   double start_s() const { return provision_s.value + setup_s.value; }
 };
+
+// What training may take of a device's memory.
+double usable_bytes(const Island& island);
 
 // Dollars an hour for the slot's machines; nothing if it does not allow the offer.
 std::optional<double> price_of(const Slot& slot, const Offer& offer);

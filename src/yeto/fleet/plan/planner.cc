@@ -87,7 +87,7 @@ Island smallest_island(const PlanRequest& request, const Offer& offer, int count
   const Cloud& cloud = *catalogue().cloud(offer.cloud);
   // A launch does not join containers, so no plan may count on it.
   const int most = cloud.several_nodes && !cloud.sells_cards() ? request.nodes_max : 1;
-  for (int nodes = 1;; ++nodes) {
+  for (int nodes = std::min(request.nodes_min, most);; ++nodes) {
     Island out =
         make_island(request.job, pinned_to(offer, {.nodes = nodes, .count = count}), &offer);
     if (nodes >= most || (out.fitted.fits && out.fits_host())) {
@@ -375,16 +375,8 @@ void add_bounds(const PlanRequest& request, const std::vector<Island>& islands, 
 
 // Of at least one island. Both arguments outlive it.
 Problem problem_of(const PlanRequest& request, const std::vector<Island>& islands) {
-  Problem out;
+  Problem out = stock_problem(request, islands);
   out.goal = request.goal;
-  for (const Island& island : islands) {
-    out.items.push_back(
-        {.name = island.slot.text(),
-         .usd_h = std::max(kUsdMin, island.usd_h.value_or(0) * (1 + request.margin)),
-         .copies_max = copies_max(request, island),
-         .times = times_of(island.pace, request.job.exchange)});
-  }
-  add_buckets(islands, out);
   add_bounds(request, islands, out);
   out.count_max = request.islands_max;
   out.usd_h_fixed = request.head_usd_h;
@@ -537,6 +529,25 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
 }
 
 }  // namespace
+
+double PlanRequest::budgeted(const Figures& figures) const {
+  return budgeted(figures.usd_h.value_or(0)) + (figures.rl ? figures.rl->traffic_usd_h() : 0);
+}
+
+Plan candidates_for(const PlanRequest& request) { return sift_offers(request); }
+
+Problem stock_problem(const PlanRequest& request, const std::vector<Island>& islands) {
+  Problem out;
+  for (const Island& island : islands) {
+    out.items.push_back(
+        {.name = island.slot.text(),
+         .usd_h = std::max(kUsdMin, island.usd_h.value_or(0) * (1 + request.margin)),
+         .copies_max = copies_max(request, island),
+         .times = times_of(island.pace, request.job.exchange)});
+  }
+  add_buckets(islands, out);
+  return out;
+}
 
 Plan plan_of(const PlanRequest& request, std::vector<Island> islands) {
   Plan out;

@@ -8,9 +8,12 @@
 #include <vector>
 
 #include "yeto/fleet/plan/islands.h"
+#include "yeto/fleet/plan/rl_speed.h"
 #include "yeto/fleet/plan/solver.h"
 
 namespace yeto::fleet {
+
+struct Figures;
 
 struct PlanRequest {
   Job job;
@@ -34,6 +37,7 @@ struct PlanRequest {
   int islands_min = 1;
   const char* islands_min_by = "--min-islands";  // the flag that asks for so many
   int islands_max = 16;
+  int nodes_min = 1;  // Where the cloud has islands of several nodes.
   int nodes_max = 8;
   double margin = 0.15;     // added to prices for what they may rise
   double head_usd_h = 0.4;  // the syncer's machine
@@ -41,6 +45,8 @@ struct PlanRequest {
 
   // What machines of that price count against `usd_h_max`.
   double budgeted(double usd_h) const { return usd_h * (1 + margin) + head_usd_h; }
+  // The same of a fleet. In RL its traffic counts too.
+  double budgeted(const Figures& figures) const;
 };
 
 // What a set of islands does together. What is not known of one is not known of all.
@@ -55,6 +61,7 @@ struct Figures {
   double quorum_live = 0;       // share of the time in which so many are there
   std::optional<double> hours;  // to the tokens asked for
   std::optional<double> usd;    // the same, with margin, syncer and egress
+  std::optional<RlFigures> rl;  // With it, `hours` and `usd` are those of the rounds asked for.
 };
 
 struct Rejection {
@@ -80,6 +87,11 @@ struct Plan {
 
 // What these islands, at least one, do together.
 Plan plan_of(const PlanRequest& request, std::vector<Island> islands);
+
+// A plan with only the candidates and the rejected offers.
+Plan candidates_for(const PlanRequest& request);
+// The islands as the solver's items, with their prices, stock and quotas.
+Problem stock_problem(const PlanRequest& request, const std::vector<Island>& islands);
 
 // What is worth asking before a plan, those with most speed for their price first.
 std::vector<Ask> asks_before(const PlanRequest& request);

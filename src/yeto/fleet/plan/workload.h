@@ -7,6 +7,7 @@
 #include <string>
 
 #include "yeto/fleet/plan/memory.h"
+#include "yeto/fleet/plan/rl_work.h"
 #include "yeto/fleet/plan/speed.h"
 
 namespace yeto::fleet {
@@ -24,6 +25,7 @@ struct Workload {
   std::optional<double> step_tokens;  // Tokens per island and step; overrides `rows`.
   std::string kernels = "native";
   Exchange exchange;
+  std::optional<RlWork> rl;  // Nothing for supervised training.
 
   // Memory of the syncer's machine.
   double syncer_bytes() const { return std::max(kUsualHeadGb * kGb, 12 * exchange.values + 8e9); }

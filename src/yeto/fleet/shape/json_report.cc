@@ -12,13 +12,17 @@ namespace {
 using yeto::or_null;
 OrderedJson or_null(double value) { return value > 0 ? OrderedJson(value) : OrderedJson(nullptr); }
 
-OrderedJson memory_json(const Island& island) {
-  const MemoryEstimate& memory = island.fitted.memory;
+OrderedJson terms_json(const MemoryEstimate& memory) {
   OrderedJson terms = OrderedJson::object();
   for (const MemoryTerm& term : memory.terms) {
     terms[std::string(term.name)] = term.bytes / kGb;
   }
   terms["runtime"] = memory.runtime_bytes / kGb;
+  return terms;
+}
+
+OrderedJson memory_json(const Island& island) {
+  const MemoryEstimate& memory = island.fitted.memory;
   const TrainShape& train = island.fitted.train;
   return {{"fits", island.memory_gb ? OrderedJson(island.fitted.fits && island.fits_host())
                                     : OrderedJson(nullptr)},
@@ -28,7 +32,7 @@ OrderedJson memory_json(const Island& island) {
           {"host_gb", or_null(island.host_gb)},
           {"margin", memory.margin},
           {"kappa", memory.kappa},
-          {"terms", std::move(terms)},
+          {"terms", terms_json(memory)},
           {"micro_batch_size", train.micro_batch},
           {"gradient_checkpointing", train.checkpointing},
           {"shard", train.sharded ? "fsdp" : "ddp"}};
@@ -123,9 +127,14 @@ OrderedJson model_json(const SizedModel& model) {
           {"active_parameters", shape.active}};
 }
 
-OrderedJson priors_json(const Priors& priors) {
+OrderedJson priors_json(const Job& job) {
   OrderedJson out = OrderedJson::object();
-#define YETO_PRIOR(name, value, meaning) out[#name] = priors.name;
+  const auto add = [&](const std::string& name, double value) {
+    if (job.rl || !name.starts_with("rl_")) {
+      out[name] = value;
+    }
+  };
+#define YETO_PRIOR(name, value, meaning) add(#name, job.priors.name);
 #include "yeto/fleet/plan/priors.def"
 #undef YETO_PRIOR
   return out;
@@ -153,6 +162,73 @@ OrderedJson rejection_json(const Rejection& one) {
 
 OrderedJson refusal_json(const FlagError& one) {
   return {{"code", error_name(one.code)}, {"what", one.what}};
+}
+
+OrderedJson engines_json(const Engines& engines) {
+  return {{"count", engines.count},
+          {"gpus_each", engines.gpus},
+          {"per_gpu_gb", engines.memory.total_bytes() / kGb},
+          {"reserved_gb", or_null(engines.reserved_bytes / kGb)},
+          {"terms", terms_json(engines.memory)},
+          {"kv_bytes_per_token_and_gpu", engines.kv_token_bytes},
+          {"kv_needed_gb", engines.kv_needed_bytes / kGb},
+          {"responses_at_once", engines.responses_at_once}};
+}
+
+OrderedJson rl_island_json(const Island& island) {
+  const RlUse& use = island.rl;
+  OrderedJson trainer;
+  if (use.trains()) {
+    trainer = memory_json(island);
+    trainer.erase("shard");
+    trainer["devices"] = island.fitted.train.cards;
+    trainer["runtime"] = use.kind == TrainerKind::kNative ? "native"
+                         : use.kind == TrainerKind::kFsdp ? "fsdp"
+                                                          : "megatron";
+  }
+  return {{"slot", island.slot.text()},
+          {"role", use.trains() ? "trainer" : "rollout"},
+          {"peak_gb_per_device", use.peak_bytes / kGb},
+          {"trainer", trainer},
+          {"engines", use.engines.count > 0 ? engines_json(use.engines) : OrderedJson()}};
+}
+
+// Null without a fleet. What depends on an unknown speed is null too.
+OrderedJson rl_json(const PlanRequest& request, const Plan& plan) {
+  if (!plan.figures.rl) {
+    return nullptr;
+  }
+  const RlFigures& rl = *plan.figures.rl;
+  const auto timed = [&](double value) {
+    return rl.rounds_h > 0 ? OrderedJson(value) : OrderedJson();
+  };
+  OrderedJson flags = OrderedJson::object();
+  for (const auto& [flag, value] : layout_flags({}, rl.layout)) {
+    flags[flag] = value;
+  }
+  return {{"placement", rl.placement},
+          {"layout_flags", flags},
+          {"rounds_per_h", timed(rl.rounds_h)},
+          {"seconds_per_round",
+           {{"generation", timed(rl.generate_s)},
+            {"training", timed(rl.train_s)},
+            {"release", timed(rl.release_s)},
+            {"sync", timed(rl.sync_s)}}},
+          {"islands", list_of(plan.islands, rl_island_json)},
+          {"traffic",
+           {{"release_format", rl.bytes.release},
+            {"release_upload_bytes", rl.bytes.release_up},
+            {"release_download_bytes", rl.bytes.release_down},
+            {"sample_bytes", rl.bytes.samples},
+            {"syncer_bytes_per_h", timed(rl.sync_bytes_h)},
+            {"releases_usd_h", timed(rl.releases_usd_h)},
+            {"samples_usd_h", timed(rl.samples_usd_h)},
+            {"syncer_usd_h", timed(rl.sync_usd_h)},
+            {"all_prices_known", rl.rounds_h > 0 && rl.prices_known}}},
+          {"budgeted_usd_h",
+           plan.figures.usd_h ? OrderedJson(request.budgeted(plan.figures)) : OrderedJson()},
+          {"hours", or_null(plan.figures.hours)},
+          {"cost_total", or_null(plan.figures.usd)}};
 }
 
 OrderedJson next_json(const Plan& plan) {
@@ -193,7 +269,7 @@ std::string inputs_digest(const ShapeAnswer& answer) {
   std::ranges::sort(market);
   OrderedJson all = OrderedJson::array(
       {YETO_VERSION, config_json(answer.asked), model_json(answer.model), answer.model.revision,
-       priors_json(job.priors), job.history.records, answer.calibration, market});
+       priors_json(job), job.history.records, answer.calibration, market});
   for (const auto& [ask, told] : job.market->capacity) {
     all.push_back(OrderedJson::array({ask.pool.cloud, ask.pool.region, ask.pool.instance_type,
                                       ask.pool.spot, ask.nodes, or_null(told.score),
@@ -262,8 +338,18 @@ std::string shape_json(const ShapeAnswer& answer) {
       {"inputs_sha256", inputs_digest(answer)},
       {"launch_argv", argv_json(answer.launch)},
       {"launch_config", config_json(answer.launch)},
-      {"constants", priors_json(request.job.priors)}};
+      {"constants", priors_json(request.job)}};
+  if (request.job.rl) {
+    out["rl"] = rl_json(request, plan);
+    for (std::size_t i = 0; i < plan.next_best.size(); ++i) {
+      out["next_best"][i]["rl"] = rl_json(request, plan.next_best[i]);
+    }
+  }
   return json_document(out);
+}
+
+std::string rl_estimate_json(const ShapeAnswer& answer) {
+  return json_document(rl_json(answer.request, answer.plan));
 }
 
 }  // namespace yeto::fleet

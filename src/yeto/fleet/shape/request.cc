@@ -6,6 +6,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet {
@@ -19,7 +20,8 @@ std::optional<double> number(const FlagValues& flags, std::string_view name, dou
 }
 
 double bytes_on_wire(const FlagValues& flags, std::string_view name, double values) {
-  const std::string codec = flags.text(name, flags.text("wire-dtype"));
+  const bool exact = config::is_rl(flags) && !flags.given("wire-dtype");
+  const std::string codec = flags.text(name, exact ? "f32" : flags.text("wire-dtype"));
   return codec == "q4"                                                    ? 0.516
          : codec == "bf16" || (codec == "auto" && values >= kLargeValues) ? 2
                                                                           : 4;
@@ -145,6 +147,79 @@ Goal goal_of(const FlagValues& flags) {
                                : Goal::kCheapest;
 }
 
+// As choose_backend() in python/yeto/rl/trainers/choice.py decides, or would if it did not refuse.
+TrainerKind trainer_kind(const FlagValues& flags, const Layout& layout, bool on_cpu) {
+  const auto is = [&](const char* flag, const char* value) { return flags.text(flag) == value; };
+  const bool lora = is("tuning", "lora");
+  const bool only_native =
+      !is("base-quantization", "none") || flags.on("dora") || flags.on("rslora") ||
+      flags.on("untie") || flags.given("train-modules") || !is("loss-chunk", "auto") ||
+      !is("kernel-backend", "native") || !is("optimizer", "adamw") || is("dtype", "fp16") ||
+      is("shard", "ddp") || (lora && (is("shard", "fsdp") || flags.on("rl-elastic"))) ||
+      is("rl-algorithm", "ppo") || flags.number("rollout-top-k") > 0 ||
+      flags.number("rollout-top-p") < 1;
+  if (is("rl-backend", "native") || (is("rl-backend", "auto") && (on_cpu || only_native))) {
+    return TrainerKind::kNative;
+  }
+  const bool splits =
+      layout.tensor_parallel * layout.pipeline_parallel * layout.expert_parallel > 1;
+  return splits || is("island-backend", "megatron") || (lora && !is("rl-backend", "verl"))
+             ? TrainerKind::kMegatron
+             : TrainerKind::kFsdp;
+}
+
+std::string store_cloud(const std::string& url) {
+  const std::size_t end = url.find("://");
+  const std::string scheme = end == url.npos || url.starts_with("file:") ? "" : url.substr(0, end);
+  return scheme == "s3" ? "aws" : scheme == "gs" ? "gcp" : scheme == "az" ? "azure" : scheme;
+}
+
+RlWork rl_work(const FlagValues& flags) {
+  const auto count = [&](const char* flag) { return static_cast<int>(flags.integer(flag)); };
+  const auto unless_auto = [&](const char* flag) { return number_of(flags.text(flag)); };
+  RlWork out;
+  out.prompts = flags.number("rollout-batch-size");
+  out.responses = flags.number("n-samples-per-prompt");
+  out.prompt_tokens = flags.number("rollout-max-prompt-len");
+  out.response_tokens = flags.number("rollout-max-response-len");
+  out.mini_batches = flags.number("rl-mini-batches");
+  out.update_epochs = flags.number("rl-update-epochs");
+  out.reference = flags.number("rl-kl-coef") > 0;
+  out.policy_age = unless_auto("rl-max-policy-age").value_or(out.policy_age);
+  out.rounds = number(flags, "total-steps");
+  out.concurrency = unless_auto("rollout-concurrency");
+  out.memory_fraction = unless_auto("rollout-memory-fraction");
+  out.release = flags.text("rl-release-format");
+  out.full_release_every = flags.number("rl-full-release-every");
+  out.store_cloud = store_cloud(flags.text("rl-store"));
+  out.role = !flags.has("gpu")               ? RlRole::kUndecided
+             : flags.has("rl-rollout-fleet") ? RlRole::kTrainer
+                                             : RlRole::kBoth;
+  out.layout = {count("rl-rollout-gpus"), count("rollout-num-gpus-per-engine"),
+                count("tensor-parallel"), count("pipeline-parallel"), count("expert-parallel")};
+  out.on_gpu = trainer_kind(flags, out.layout, false);
+  out.on_cpu = trainer_kind(flags, out.layout, true);
+  out.free_engine =
+      !flags.given("rollout-num-gpus-per-engine") && flags.text("rollout-engine") != "hf";
+  out.free_parallel = !flags.given("tensor-parallel") && !flags.given("pipeline-parallel") &&
+                      !flags.given("expert-parallel");
+  out.actor_gpus = count("actor-gpus");
+  out.actor_nodes = count("actor-nodes");
+  out.rollout_gpus = count("rollout-num-gpus");
+  return out;
+}
+
+// Strict islands exchange everything at each optimizer step, and the others after each round. Only
+// flags that were given count, because a launch has set the others by now and yeto shape has not.
+void set_rl_exchange(const FlagValues& flags, Exchange& exchange) {
+  const bool several =
+      parse_fleet(flags.text("gpu")).fleet.slots.size() > 1 || flags.integer("min-islands") > 1;
+  exchange.lockstep = exchange.everybody = flags.text("rl-sync-mode") == "strict";
+  exchange.interval_steps =
+      flags.given("sync-interval-steps") ? std::max(1.0, exchange.interval_steps) : 1;
+  exchange.pipeline = several ? exchange.fragments : Exchange{}.pipeline;
+}
+
 double host_gb() {
   return static_cast<double>(::sysconf(_SC_PHYS_PAGES)) *
          static_cast<double>(::sysconf(_SC_PAGE_SIZE)) / 1e9;
@@ -178,6 +253,11 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   exchange.lockstep = flags.on("lockstep");
   exchange.everybody =
       flags.text("quorum") == "all" || flags.on("lockstep") || flags.text("roster") == "fixed";
+  if (config::is_rl(flags)) {
+    job.rl = rl_work(flags);
+    job.freedom.rows = 0;  // The estimate is for the smallest micro-batch.
+    set_rl_exchange(flags, exchange);
+  }
   read_syncer_place(flags, job, errors);
   job.up_bit_s = number(flags, "uplink", kMega);
   job.down_bit_s = number(flags, "downlink", kMega);
@@ -210,6 +290,15 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
 void add_model(const FlagValues& flags, const ModelShape& model, Workload& job) {
   const std::string targets = flags.text("lora-targets");
   job.model = model;
+  // The families of python/yeto/rl/trainers/megatron_layout.py, and that of an unknown model.
+  constexpr std::string_view kOfMegatron[] = {"llama", "mistral",   "qwen2",
+                                              "qwen3", "qwen3_moe", ""};
+  if (job.rl && job.rl->on_gpu == TrainerKind::kMegatron && !flags.has("gpu") &&
+      flags.text("rl-backend") == "auto" && flags.text("island-backend") == "torch" &&
+      job.rl->free_parallel && std::ranges::count(kOfMegatron, model.family) == 0) {
+    job.rl->on_gpu = TrainerKind::kNative;
+    job.rl->layout.native = true;
+  }
   job.train.attention_only = targets == "attention" || (targets == "auto" && model.experts > 0);
   const double values = trained_values(model, job.train);
   job.exchange.values = values;

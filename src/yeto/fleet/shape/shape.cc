@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 // From flags to a fleet and its offers, for `yeto shape` and `yeto launch` alike.
 #include <algorithm>
+#include <array>
 #include <cmath>
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/fleet/plan/rl_planner.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/fleet/shape/market_data.h"
 #include "yeto/fleet/shape/shape.h"
@@ -43,6 +45,19 @@ std::vector<Slot> named_slots(const FlagValues& flags) {
     std::ranges::for_each(slot.others, fill);
   }
   return out;
+}
+
+// The RL backend depends on the precision, and the machine that launches cannot see the GPUs.
+void resolve_rl_dtype(FlagValues& flags, Names& notes) {
+  for (const Slot& slot : parse_fleet(flags.text("gpu")).fleet.slots) {
+    for (const Slot& choice : choices_of(slot)) {
+      const Card* const card = catalogue().card(choice.gpu);
+      if (config::is_rl(flags) && flags.text("dtype") == "auto" && card != nullptr && !card->bf16) {
+        flags.set("dtype", {"fp16", "", "rule"});
+        notes.push_back(strf("--dtype auto -> fp16: {} does not support bf16", card->name));
+      }
+    }
+  }
 }
 
 Names rented_clouds(const std::vector<Slot>& slots) {
@@ -143,15 +158,16 @@ void place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
 // A score for one island says little of several: what a fleet counts on is asked, and it is looked
 // for again.
 Plan verified_plan(PlanRequest request, MarketData& clouds) {
+  const auto search = request.job.rl ? plan_rl_fleet : plan_fleet;
   clouds.ask(asks_before(request), kAsksFirst);
   for (int round = 0; round < kRoundsMax; ++round) {
-    Plan plan = plan_fleet(request);
+    Plan plan = search(request);
     if (!clouds.ask(asks_of(plan.islands), kAsksMax)) {
       return plan;
     }
   }
   request.asked_only = true;
-  return plan_fleet(request);
+  return search(request);
 }
 
 PricedSlot priced(const Island& island) {
@@ -179,16 +195,39 @@ void search_fleet(MarketData& clouds, ShapeAnswer& answer) {
     std::vector<PricedSlot>& offers = out.offers.emplace_back(1, priced(island));
     for (const Island& other : plan.candidates) {
       if (offers.size() < kOffersMax && other.slot != island.slot &&
-          std::ranges::count(used, other.slot.cloud) > 0) {
+          std::ranges::count(used, other.slot.cloud) > 0 &&
+          (!plan.figures.rl || can_replace(other, island))) {
         offers.push_back(priced(other));
       }
     }
   }
 }
 
+// Which of trainer and engine is too large, and the flags that would help.
+FlagError refuse_rl_memory(const ShapeAnswer& answer, const Island& island) {
+  const Engines& engines = island.rl.engines;
+  const bool engine = engines.count > 0 && !engines.fits && island.slot.gpu != "cpu";
+  const std::string why =
+      engine
+          ? strf(
+                "an engine needs {:.1f} GB per GPU, and --rollout-memory-fraction gives it {:.1f} "
+                "GB",
+                engines.memory.total_bytes() / kGb, engines.reserved_bytes / kGb)
+          : strf("it needs {:.1f} GB per device, and {:.1f} of the device's {:.0f} GB can be used",
+                 island.rl.peak_bytes / kGb, usable_bytes(island) / kGb,
+                 island.memory_gb.value_or(0));
+  const std::string flags =
+      answer.better ? layout_text(answer.request.job.rl->layout, answer.better->layout) : "";
+  return plan_error(ErrorCode::kNoPlan, strf("the model does not fit {}", island.slot.text()), why,
+                    flags.empty() ? "use more or larger GPUs, or lower --rollout-max-prompt-len or "
+                                    "--rollout-max-response-len"
+                                  : "it fits with " + flags);
+}
+
 // Why a named slot, which becomes `first` or another of `ways`, cannot be launched.
-std::optional<FlagError> refuse_slot(const PlanRequest& request, const Island& first,
+std::optional<FlagError> refuse_slot(const ShapeAnswer& answer, const Island& first,
                                      const std::vector<Island>& ways) {
+  const PlanRequest& request = answer.request;
   const std::string name = first.slot.text();
   if (ways.empty() && first.offer != nullptr) {
     return plan_error(
@@ -201,6 +240,9 @@ std::optional<FlagError> refuse_slot(const PlanRequest& request, const Island& f
                       "remove the region or the options, or change the GPU count");
   }
   for (const Island& way : ways) {
+    if (way.memory_gb && !way.fitted.fits && request.job.rl) {
+      return refuse_rl_memory(answer, way);
+    }
     if (way.memory_gb && !way.fitted.fits) {
       return plan_error(ErrorCode::kNoPlan, strf("the model does not fit {}", way.slot.text()),
                         strf("it needs {:.1f} GB per GPU, and the GPU has {:.0f} GB",
@@ -210,8 +252,9 @@ std::optional<FlagError> refuse_slot(const PlanRequest& request, const Island& f
     if (!way.fits_host()) {
       return plan_error(ErrorCode::kNoPlan,
                         strf("the host of {} has too little memory", way.slot.text()),
-                        strf("synchronization needs {:.1f} GB of RAM, and the host has {:.0f} GB",
-                             way.host_need_gb, way.host_gb.value_or(0)),
+                        strf("{} needs {:.1f} GB of RAM, and the host has {:.0f} GB",
+                             request.job.rl ? "the island" : "synchronization", way.host_need_gb,
+                             way.host_gb.value_or(0)),
                         "use larger machines, more --fragments, or --tuning lora");
     }
   }
@@ -234,27 +277,22 @@ void check_budget(std::optional<double> budget, double usd_h, const char* why, C
 void check_limits(ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
   const Figures& figures = answer.plan.figures;
-  check_budget(request.usd_h_max, request.budgeted(figures.usd_h.value_or(0)),
-               "the total includes --price-margin and the syncer's machine", answer.chosen);
+  check_budget(request.usd_h_max, request.budgeted(figures),
+               figures.rl
+                   ? "the total includes --price-margin, the syncer's machine and the traffic"
+                   : "the total includes --price-margin and the syncer's machine",
+               answer.chosen);
   const auto compare = [&](const char* flag, const char* unit, std::optional<double> value,
                            std::optional<double> limit) {
     if (value && limit && *value > *limit) {
-      answer.reaches_tokens = false;
-      answer.chosen.notes.push_back(
-          strf("training on --tokens needs {:.2f} {}, which is above --{} {:g}", *value, unit, flag,
-               *limit));
+      answer.reaches_tokens = figures.rl.has_value();  // In RL these limits only stop the run.
+      answer.chosen.notes.push_back(strf("training {} needs {:.2f} {}, which is above --{} {:g}",
+                                         figures.rl ? "for --total-steps" : "on --tokens", *value,
+                                         unit, flag, *limit));
     }
   };
   compare("max-hours", "h", figures.hours, request.hours_max);
   compare("max-cost", "$", figures.usd, request.usd_max);
-}
-
-// A rollout island trains nothing. It needs at least the memory of the weights.
-Job rollout_job(Job job, const FlagValues& flags) {
-  job.train = {.lora_r = 0, .seq_len = 1};
-  job.freedom = {.shard = flags.integer("rollout-num-gpus-per-engine") > 1};
-  job.exchange.values = 0;
-  return job;
 }
 
 void price_fleet(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answer) {
@@ -266,7 +304,10 @@ void price_fleet(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answe
   const HostAssignment assigned = assign_hosts(out.slots, job.hosts);
   out.notes.insert(out.notes.end(), assigned.shortages.begin(), assigned.shortages.end());
   const std::size_t trainers = parse_fleet(flags.text("gpu")).fleet.slots.size();
-  const Job serving = rollout_job(job, flags);
+  Job serving = job;
+  if (serving.rl) {
+    serving.rl->role = RlRole::kRollout;
+  }
   const auto job_of = [&](std::size_t seat) -> const Job& {
     return seat < trainers ? job : serving;
   };
@@ -274,19 +315,17 @@ void price_fleet(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answe
     std::vector<Island> islands;
     for (const Slot& slot : assigned.slots) {
       islands.push_back(rent_island(job_of(islands.size()), slot));
-      if (config::is_rl(flags)) {  // The planner knows only the speed of supervised training.
-        islands.back().pace.tokens_per_s = 0;
-      }
     }
     return islands;
   };
   clouds.ask(asks_of(rent()), kAsksMax);
-  answer.plan = plan_of(answer.request, rent());
+  answer.plan =
+      job.rl ? rl_plan_of(answer.request, job.rl->layout, rent()) : plan_of(answer.request, rent());
+  answer.better = job.rl ? best_layout(answer.request, answer.plan.islands) : std::nullopt;
   for (std::size_t seat = 0; seat < out.slots.size(); ++seat) {
     const std::vector<Island> ways = ways_to_rent(job_of(seat), out.slots[seat], kOffersMax);
-    out.memory_gb.push_back(answer.plan.islands[seat].fitted.memory.total_bytes() / kGb);
     std::ranges::transform(ways, std::back_inserter(out.offers.emplace_back()), priced);
-    const auto error = refuse_slot(answer.request, answer.plan.islands[seat], ways);
+    const auto error = refuse_slot(answer, answer.plan.islands[seat], ways);
     if (error && (out.errors.empty() || out.errors.back().what != error->what)) {
       out.errors.push_back(*error);
     }
@@ -337,8 +376,11 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
       notes.push_back(strf("the memory estimate does not include --{}", flag));
     }
   }
-  if (config::is_rl(flags)) {
-    notes.emplace_back("the memory estimate does not include the engine's KV cache");
+  if (const auto& rl = answer.request.job.rl; rl && !flags.has("gpu") && rl->store_cloud.empty()) {
+    notes.emplace_back("separate rollout islands are considered only with a bucket as --rl-store");
+  }
+  if (answer.request.job.rl && flags.has("rl-algorithm-spec") && !flags.has("rl-kl-coef")) {
+    notes.emplace_back("the estimate counts a reference model only if --rl-kl-coef is given");
   }
   for (const Island& island : answer.plan.islands) {
     note_island(island, notes);
@@ -347,13 +389,34 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   notes.erase(std::unique(notes.begin(), notes.end()), notes.end());
 }
 
+void set_fleets(const std::array<std::string, 2>& texts, FlagValues& flags) {
+  for (std::size_t i = 0; i < texts.size() && !texts[i].empty(); ++i) {
+    flags.set(kFleetFlags[i], {texts[i], "", "rule"});
+  }
+}
+
+// Gives the flags the fleet that was found, and in RL its layout.
+void set_found_fleet(const ShapeAnswer& answer, FlagValues& flags) {
+  std::array<FleetSpec, 2> fleets;
+  for (const Island& island : answer.plan.islands) {
+    fleets[island.rl.trains() ? 0 : 1].slots.push_back(island.slot);
+  }
+  set_fleets({fleets[0].text(), fleets[1].text()}, flags);
+  if (const auto& rl = answer.plan.figures.rl) {
+    for (const auto& [flag, value] : layout_flags({}, rl->layout)) {
+      flags.set(flag, {value, "", "rule"});
+    }
+  }
+}
+
 // A fleet that was found is named: substitutes as alternatives, none dearer than by the margin.
 FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
   if (flags.given("gpu")) {
     return flags;
   }
-  std::string text;
-  for (const std::vector<PricedSlot>& offers : answer.chosen.offers) {
+  std::array<std::string, 2> texts;  // In the order of kFleetFlags.
+  for (std::size_t seat = 0; const std::vector<PricedSlot>& offers : answer.chosen.offers) {
+    std::string& text = texts[answer.plan.islands[seat++].rl.trains() ? 0 : 1];
     const char* before = text.empty() ? "" : ",";
     for (PricedSlot offer : offers) {
       offer.slot.options["max"].value =
@@ -362,28 +425,32 @@ FlagValues launch_flags(FlagValues flags, const ShapeAnswer& answer) {
       before = "|";
     }
   }
-  flags.set("gpu", {text, "", "rule"});
+  set_fleets(texts, flags);
   for (const char* flag : kSearchFlags) {
     flags.forget(flag);
   }
   return flags;
 }
 
+bool shows_estimate(const FlagValues& flags) { return config::is_rl(flags) && flags.on("dry-run"); }
+
 // Machines of one's own are tried whatever the estimate says: a wrong one would cost the run, and a
 // try costs nothing.
-Names doubts_of_own_cards(FlagValues flags, const std::vector<Slot>& slots) {
-  Names out;
-  if (std::ranges::count(slots, "cpu", &Slot::gpu) == std::ssize(slots)) {
-    return out;
+void add_doubts_of_own_cards(FlagValues flags, ChosenFleet& out) {
+  if (!shows_estimate(flags) &&
+      std::ranges::count(out.slots, "cpu", &Slot::gpu) == std::ssize(out.slots)) {
+    return;
   }
   const Result<ShapeAnswer> answer = make_plan(flags);
   if (!answer) {
-    return {"cannot check whether the model fits in GPU memory: " + answer.error().what};
+    out.notes.push_back("cannot check whether the model fits in GPU memory: " +
+                        answer.error().what);
+    return;
   }
   for (const FlagError& error : answer->chosen.errors) {
-    out.push_back(strf("{}: {}; {}", error.what, error.why, joined(error.hints)));
+    out.notes.push_back(strf("{}: {}; {}", error.what, error.why, joined(error.hints)));
   }
-  return out;
+  out.estimate = shows_estimate(flags) ? std::make_shared<ShapeAnswer>(*answer) : nullptr;
 }
 
 // Else a seat would wait for a host that it may never take.
@@ -418,6 +485,7 @@ Result<std::vector<KnownHost>> known_hosts() {
 Result<ShapeAnswer> make_plan(FlagValues& flags) {
   ShapeAnswer out;
   out.asked = flags;
+  resolve_rl_dtype(flags, out.chosen.notes);
   out.request = plan_request(flags, out.chosen.errors);
   YETO_ASSIGN(out.model, size_model(flags));
   if (out.request.needs_score && !out.model.shape.is_known()) {
@@ -439,7 +507,7 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
   add_notes(flags, out);
   if (out.chosen.errors.empty()) {
     if (!flags.has("gpu")) {
-      flags.set("gpu", {FleetSpec{out.chosen.slots}.text(), "", "rule"});
+      set_found_fleet(out, flags);
     }
     out.launch = launch_flags(flags, out);
   }
@@ -462,10 +530,8 @@ ChosenFleet choose_fleet(FlagValues& flags) {
       }
     }
     check_budget_of_hosts(flags, out);
-    out.notes = doubts_of_own_cards(flags, out.slots);
-    if (FlagValues copy = flags; config::is_rl(flags) && flags.on("dry-run")) {
-      out.memory_gb = make_plan(copy).value_or(ShapeAnswer{}).chosen.memory_gb;
-    }
+    resolve_rl_dtype(flags, out.notes);
+    add_doubts_of_own_cards(flags, out);
     return out;
   }
   const Result<ShapeAnswer> answer = make_plan(flags);
@@ -474,6 +540,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
     return out;
   }
   out = answer->chosen;
+  out.estimate = shows_estimate(flags) ? std::make_shared<ShapeAnswer>(*answer) : nullptr;
   out.table = out.errors.empty() ? offer_table(*answer) : "";
   return out;
 }

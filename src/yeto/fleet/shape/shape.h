@@ -2,6 +2,7 @@
 // Parts of `yeto shape`, and the plan of `yeto launch`.
 #pragma once
 
+#include <memory>
 #include <string>
 #include <vector>
 
@@ -12,13 +13,15 @@
 
 namespace yeto::fleet {
 
+struct ShapeAnswer;
+
 struct ChosenFleet {
   std::vector<Slot> slots;
   std::vector<std::vector<PricedSlot>> offers;  // for each seat, in the order to try
   std::string table;  // to be shown before money is spent; empty if nothing is rented
   std::vector<std::string> notes;
   std::vector<FlagError> errors;
-  std::vector<double> memory_gb;  // Estimated per device, for each named seat; empty if unknown.
+  std::shared_ptr<const ShapeAnswer> estimate;  // The plan of an RL dry run, if one can be made.
 };
 
 // What is wrong with the flags of a plan, but for what parse_fleet says. Asks no network.
@@ -29,9 +32,9 @@ std::vector<FlagError> plan_conflicts(const FlagValues& flags);
 ChosenFleet choose_fleet(FlagValues& flags);
 
 // They say what fleet to look for, and so do not go with --gpu.
-inline constexpr const char* kSearchFlags[] = {"flops",     "objective",   "clouds",    "regions",
-                                               "gpus",      "max-islands", "max-nodes", "risk",
-                                               "min-score", "top"};
+inline constexpr const char* kSearchFlags[] = {
+    "flops", "objective", "clouds", "regions",    "gpus",        "max-islands",     "max-nodes",
+    "risk",  "min-score", "top",    "actor-gpus", "actor-nodes", "rollout-num-gpus"};
 
 FlagError plan_error(ErrorCode code, std::string what, std::string why, std::string hint);
 
@@ -63,10 +66,11 @@ struct ShapeAnswer {
   SizedModel model;
   PlanRequest request;
   Plan plan;
-  ChosenFleet chosen;          // its errors are why a launch would be refused
-  std::string calibration;     // the lines that the job's was made of
-  bool reaches_tokens = true;  // within --max-hours and --max-cost
-  FlagValues launch;           // the flags that start this very fleet; none if there are errors
+  ChosenFleet chosen;               // its errors are why a launch would be refused
+  std::optional<RlFigures> better;  // For named RL islands: a faster layout, or one that fits.
+  std::string calibration;          // the lines that the job's was made of
+  bool reaches_tokens = true;       // within --max-hours and --max-cost
+  FlagValues launch;  // the flags that start this very fleet; none if there are errors
 };
 // The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
 Result<ShapeAnswer> make_plan(FlagValues& flags);
@@ -79,8 +83,13 @@ Status add_experience(const FlagValues& flags, ShapeAnswer& answer);
 
 // The one that needs most of its card, of at least one.
 const Island& fullest_of(const std::vector<Island>& islands);
+// The flags that change `from` into `to`, without dashes, and as a user would type them.
+std::vector<std::pair<std::string, std::string>> layout_flags(const Layout& from, const Layout& to);
+std::string layout_text(const Layout& from, const Layout& to);
 std::string offer_table(const ShapeAnswer& answer);
 std::string shape_text(const ShapeAnswer& answer);
 std::string shape_json(const ShapeAnswer& answer);
+// The `rl` object of shape_json(), as a document.
+std::string rl_estimate_json(const ShapeAnswer& answer);
 
 }  // namespace yeto::fleet

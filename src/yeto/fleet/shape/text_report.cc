@@ -4,6 +4,7 @@
 #include <set>
 
 #include "yeto/base/format.h"
+#include "yeto/config/config.h"
 #include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet {
@@ -78,15 +79,19 @@ std::string islands_text(const Plan& plan) {
   return out;
 }
 
-// Where the memory of a card goes, for the island that needs most of its card.
-std::string terms_text(const std::vector<Island>& islands) {
-  const Island* const fullest = &fullest_of(islands);
-  const MemoryEstimate& memory = fullest->fitted.memory;
-  std::string out = strf("\nmemory per GPU on island {}, in GB:", fullest - islands.data());
+std::string terms_list(const MemoryEstimate& memory) {
+  std::string out;
   for (const MemoryTerm& term : memory.terms) {
     out += term.bytes > 0 ? strf(" {} {:.1f},", term.name, term.bytes / kGb) : "";
   }
-  return out + strf(" runtime {:.1f}\n", memory.runtime_bytes / kGb);
+  return out + strf(" runtime {:.1f}", memory.runtime_bytes / kGb);
+}
+
+// Where the memory of a card goes, for the island that needs most of its card.
+std::string terms_text(const std::vector<Island>& islands) {
+  const Island* const fullest = &fullest_of(islands);
+  return strf("\nmemory per GPU on island {}, in GB:{}\n", fullest - islands.data(),
+              terms_list(fullest->fitted.memory));
 }
 
 std::string together_text(const ShapeAnswer& answer) {
@@ -190,10 +195,140 @@ std::string sources_text(const ShapeAnswer& answer) {
 
 std::string gpu_text(const Plan& plan) {
   FleetSpec spec;
+  FleetSpec rollout;
   for (const Island& island : plan.islands) {
-    spec.slots.push_back(island.slot);
+    (island.rl.trains() ? spec : rollout).slots.push_back(island.slot);
   }
-  return strf("--gpu '{}'", spec.text());
+  const std::string layout = plan.figures.rl ? layout_text({}, plan.figures.rl->layout) : "";
+  return strf("--gpu '{}'", spec.text()) +
+         (rollout.slots.empty() ? "" : strf(" --rl-rollout-fleet '{}'", rollout.text())) +
+         (layout.empty() ? "" : " " + layout);
+}
+
+// "about 120 rounds/h for 31.40 $/h", with syncer and traffic but without the price margin.
+std::string rl_headline(const PlanRequest& request, const Figures& figures) {
+  const RlFigures& rl = *figures.rl;
+  return strf(
+      "{}, {} for {}", rl.placement,
+      rl.rounds_h > 0 ? strf("about {:.{}f} rounds/h", rl.rounds_h, rl.rounds_h < 10 ? 1 : 0)
+                      : "at an unknown speed",
+      figures.usd_h ? strf("{:.2f} $/h", *figures.usd_h + request.head_usd_h + rl.traffic_usd_h())
+                    : "an unknown price");
+}
+
+std::string rl_plan_text(const ShapeAnswer& answer) {
+  const PlanRequest& request = answer.request;
+  const Figures& figures = answer.plan.figures;
+  const RlFigures& rl = *figures.rl;
+  std::string out = strf("plan       {}\n", rl_headline(request, figures));
+  if (figures.usd_h) {
+    out += strf(
+        "price      {:.2f} $/h for the islands, {:.2f} for the syncer, {}{} for traffic; {:.2f} "
+        "with the price margin\n",
+        *figures.usd_h, request.head_usd_h, rl.prices_known ? "" : "at least ",
+        usd_text(figures.egress_usd_h), request.budgeted(figures));
+  }
+  if (figures.hours) {
+    out += strf("total      {:.0f} rounds take {} with start-up, and cost up to {} $\n",
+                request.job.rl->rounds.value_or(0), human_seconds(*figures.hours * kHour),
+                usd_text(figures.usd));
+  }
+  if (const std::string layout = layout_text({}, rl.layout); !layout.empty()) {
+    out += strf("layout     {}\n", layout);
+  }
+  out += model_text(answer);
+  out += strf("round      {:.0f} responses per trainer", request.job.rl->samples());
+  if (rl.rounds_h > 0) {
+    out += strf(
+        ": generation {}, training {}, release {}{}{}", human_seconds(rl.generate_s),
+        human_seconds(rl.train_s), human_seconds(rl.release_s),
+        rl.sync_s > 0 ? ", synchronization " + human_seconds(rl.sync_s) : "",
+        rl.placement != "colocated" && request.job.rl->policy_age > 0 ? ", which overlap" : "");
+  }
+  if (const auto& better = answer.better;
+      better && answer.chosen.errors.empty() && better->rounds_h > 1.1 * rl.rounds_h) {
+    out += strf("\nfaster     about {:.0f} rounds/h on the same machines with {}", better->rounds_h,
+                layout_text(rl.layout, better->layout));
+  }
+  return out + "\n";
+}
+
+// A line for each island, and the parts of its memory unless the island before has the same.
+std::string rl_islands_text(const std::vector<Island>& islands) {
+  std::string out;
+  std::string before;
+  for (std::size_t seat = 0; seat < islands.size(); ++seat) {
+    const Island& island = islands[seat];
+    const RlUse& use = island.rl;
+    const TrainShape& train = island.fitted.train;
+    out += strf(
+        "island {:<3} {} on {}, {} $/h: {:.1f} of {} GB per device{}, {:.0f} GB of host memory\n",
+        seat, use.trains() ? "trainer" : "rollout", island.slot.text(), usd_text(island.usd_h),
+        use.peak_bytes / kGb, island.memory_gb ? strf("{:.0f}", *island.memory_gb) : "unknown",
+        island.fitted.fits || !island.memory_gb ? "" : " (does not fit)", island.host_need_gb);
+    std::string parts;
+    if (use.trains()) {
+      parts += strf("           trainer, {:.0f} x {:.1f} GB ({}{}):{}\n", train.cards,
+                    island.fitted.memory.total_bytes() / kGb,
+                    use.kind == TrainerKind::kMegatron ? "Megatron"
+                    : train.sharded                    ? "FSDP"
+                                                       : "not sharded",
+                    train.checkpointing ? ", gradient checkpointing" : "",
+                    terms_list(island.fitted.memory));
+    }
+    if (const Engines& engines = use.engines; engines.count > 0) {
+      parts += strf("           {} engine{}, each {} x {:.1f} GB with a batch of {:.0f}:{}\n",
+                    engines.count, engines.count == 1 ? "" : "s", engines.gpus,
+                    engines.memory.total_bytes() / kGb, engines.responses_at_once,
+                    terms_list(engines.memory));
+    }
+    out += parts == before ? "" : parts;
+    before = parts;
+  }
+  return out;
+}
+
+std::string rl_traffic_text(const RlFigures& rl) {
+  const auto price = [&](double usd_h) { return usd_h > 0 ? strf(", {:.2f} $/h", usd_h) : ""; };
+  return strf("releases   {}: per round {} from a trainer, and {} to each island with engines{}\n",
+              rl.bytes.release, human_bytes(rl.bytes.release_up),
+              human_bytes(rl.bytes.release_down), price(rl.releases_usd_h)) +
+         strf("samples    {} per round and trainer{}\n", human_bytes(rl.bytes.samples),
+              price(rl.samples_usd_h)) +
+         strf("syncer     {}{}\n",
+              rl.trainers == 1  ? "no traffic until the end, since there is one trainer"
+              : rl.rounds_h > 0 ? human_bytes(rl.sync_bytes_h) + " per hour"
+                                : "unknown traffic",
+              price(rl.sync_usd_h)) +
+         "estimates  speeds and GPU memory rest on assumptions that were never measured on a GPU\n";
+}
+
+// The command that starts the planned machines. Unlike --apply it has no fallback offers.
+std::string launch_line(const ShapeAnswer& answer) {
+  constexpr std::string_view kPlain =
+      "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-+=.,:/@%";
+  FlagValues flags = answer.asked;
+  for (const char* flag : kSearchFlags) {
+    flags.forget(flag);
+  }
+  std::string out = "yeto launch";
+  if (!flags.has("gpu")) {
+    for (const auto& [flag, value] : layout_flags({}, answer.plan.figures.rl->layout)) {
+      flags.forget(flag);
+    }
+    out += " " + gpu_text(answer.plan);
+  }
+  for (const std::string& word : config::launch_arguments(flags)) {
+    std::string quoted = "'";
+    for (const char c : word) {
+      quoted += c == '\'' ? std::string("'\\''") : std::string(1, c);
+    }
+    out += " " + (word.find_first_not_of(kPlain) == word.npos ? word : quoted + "'");
+  }
+  const bool rewarded = flags.has("reward-function") || flags.has("rl-env") ||
+                        flags.has("custom-agent-function-path");
+  return out + (flags.has("data") ? "" : " --data PROMPTS") +
+         (rewarded ? "" : " --reward-function MODULE:NAME");
 }
 
 }  // namespace
@@ -204,8 +339,41 @@ const Island& fullest_of(const std::vector<Island>& islands) {
   });
 }
 
+std::vector<std::pair<std::string, std::string>> layout_flags(const Layout& from,
+                                                              const Layout& to) {
+  std::vector<std::pair<std::string, std::string>> out;
+  for (const auto& [flag, size] : {std::pair("rl-rollout-gpus", &Layout::rollout_gpus),
+                                   {"rollout-num-gpus-per-engine", &Layout::engine_gpus},
+                                   {"tensor-parallel", &Layout::tensor_parallel},
+                                   {"pipeline-parallel", &Layout::pipeline_parallel},
+                                   {"expert-parallel", &Layout::expert_parallel}}) {
+    if (to.*size != from.*size) {
+      out.emplace_back(flag, std::to_string(to.*size));
+    }
+  }
+  if (to.native && !from.native) {
+    out.emplace_back("rl-backend", "native");
+  }
+  if (to.fsdp && !from.fsdp) {
+    out.emplace_back("shard", "fsdp");
+  }
+  return out;
+}
+
+std::string layout_text(const Layout& from, const Layout& to) {
+  std::string out;
+  for (const auto& [flag, value] : layout_flags(from, to)) {
+    out += strf("{}--{} {}", out.empty() ? "" : " ", flag, value);
+  }
+  return out;
+}
+
 std::string offer_table(const ShapeAnswer& answer) {
   const Plan& plan = answer.plan;
+  if (plan.figures.rl) {
+    return rl_plan_text(answer) + "\n" + rl_islands_text(plan.islands) + "\n" +
+           rl_traffic_text(*plan.figures.rl) + "\n" + sources_text(answer) + search_text(plan);
+  }
   return model_text(answer) + islands_text(plan) + terms_text(plan.islands) + "\n" +
          sources_text(answer) + together_text(answer) + search_text(plan);
 }
@@ -214,12 +382,15 @@ std::string shape_text(const ShapeAnswer& answer) {
   const Plan& plan = answer.plan;
   std::string out =
       plan.islands.empty() ? model_text(answer) + search_text(plan) : offer_table(answer);
-  if (plan.offers > 0 && !plan.islands.empty()) {
+  if (plan.offers > 0 && !plan.islands.empty() && !plan.figures.rl) {
     out += strf("fleet      {}\n", gpu_text(plan));
   }
   for (const Plan& next : plan.next_best) {
-    out += strf("next best  {:.0f} TFLOPs for {:.2f} $/h: {}\n", *next.figures.tflops,
-                *next.figures.usd_h, gpu_text(next));
+    out += strf("next best  {}: {}\n",
+                next.figures.rl ? rl_headline(answer.request, next.figures)
+                                : strf("{:.0f} TFLOPs for {:.2f} $/h", *next.figures.tflops,
+                                       *next.figures.usd_h),
+                gpu_text(next));
   }
   for (const std::string& note : answer.chosen.notes) {
     out += strf("note       {}\n", note);
@@ -229,6 +400,9 @@ std::string shape_text(const ShapeAnswer& answer) {
     for (const std::string& hint : error.hints) {
       out += strf("  {}\n", hint);
     }
+  }
+  if (plan.figures.rl && answer.chosen.errors.empty()) {
+    return out + strf("to launch  {}\n", launch_line(answer));
   }
   return answer.chosen.errors.empty()
              ? out + "to launch  repeat this command with --data and --apply\n"

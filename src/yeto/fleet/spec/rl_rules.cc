@@ -19,6 +19,7 @@ constexpr SftOnly kSftOnly[] = {
     {"tokens local-steps", "use --total-steps, which counts training rounds, or --epochs"},
     {"grad-accum batch-tokens",
      "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
+    {"flops objective", "use --budget, which chooses the fleet with most rounds per hour"},
     {"eval-every", "use --rl-eval-every ROUNDS"},
     {"data-format", "name the column of the prompts with --data-columns prompt=COLUMN"},
     {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",
@@ -36,7 +37,8 @@ constexpr std::string_view kSyncFlagsOfRl[] = {"fragments", "streams",       "ma
 
 // Those that may join by themselves are included.
 std::int64_t count_trainers(const FlagValues& values) {
-  return std::max<std::int64_t>(1, std::ssize(parse_fleet(values.text("gpu")).fleet.slots)) +
+  const std::int64_t named = std::ssize(parse_fleet(values.text("gpu")).fleet.slots);
+  return std::max<std::int64_t>(1, values.has("gpu") ? named : values.integer("min-islands")) +
          values.integer("external-learners");
 }
 
@@ -127,9 +129,10 @@ class RlRules {
   }
 
   void check_trainers() {
-    if (!values_.has("gpu")) {
-      refuse("gpu", "choosing a fleet for RL is not in this build", "--gpu is missing",
-             "name the trainer's machine, such as --gpu aws:8xh100", ErrorCode::kNotInBuild);
+    if (!values_.has("gpu") && values_.has("rl-rollout-fleet")) {
+      refuse("rl-rollout-fleet", "--rl-rollout-fleet needs --gpu",
+             "with --budget, Yeto chooses the trainer and the rollout islands together",
+             "name the trainer's machine with --gpu, or remove --rl-rollout-fleet");
     }
   }
 

@@ -1,0 +1,429 @@
+// SPDX-License-Identifier: Apache-2.0
+// A round's time is not a sum over islands, so machine types, layouts and island counts are
+// enumerated. For the best of these the solver picks the offers, within stock and quotas.
+#include "yeto/fleet/plan/rl_planner.h"
+
+#include <algorithm>
+#include <cmath>
+#include <map>
+#include <tuple>
+
+#include "yeto/base/format.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr double kSpeedStep = 1.02;
+constexpr std::size_t kAttemptsMax = 300;     // Designs that the solver is asked about.
+constexpr std::size_t kOfferNodesMax = 1200;  // The solver's nodes for one design.
+
+bool divides(int part, double whole) { return std::fmod(whole, part) == 0; }
+
+// The rules of the engines and of Megatron. An unknown size is 0, which everything divides.
+bool allows(const Job& job, RlRole role, const Layout& layout, const Slot& slot) {
+  const ModelShape& m = job.model;
+  const int devices = slot.count - layout.rollout_gpus;
+  const int serving = layout.rollout_gpus > 0 ? layout.rollout_gpus : slot.count;
+  const bool serves = divides(layout.engine_gpus, serving) &&
+                      divides(layout.engine_gpus, m.heads) &&
+                      (layout.engine_gpus == 1 || slot.gpu != "cpu");
+  const int stages = layout.pipeline_parallel;
+  const int tensor = layout.tensor_parallel;
+  const bool trains =
+      devices > 0 && (devices * slot.nodes > 1 || !(layout.fsdp || job.train.sharded)) &&
+      divides(tensor, devices) && divides(tensor, m.kv_heads) && divides(tensor, m.vocabulary) &&
+      divides(tensor, m.ff) && (job.train.full || divides(tensor, job.train.lora_r)) &&
+      divides(stages, m.layers) && divides(layout.expert_parallel, m.experts) &&
+      divides(tensor * stages, devices * slot.nodes) &&
+      divides(layout.expert_parallel * stages, devices * slot.nodes);
+  return (role == RlRole::kTrainer || serves) && (role == RlRole::kRollout || trains);
+}
+
+// The ways to spread the model over a trainer's devices, those with least communication first.
+std::vector<Layout> model_splits(const Job& job, RlRole role, const Layout& base, int devices) {
+  std::vector<Layout> out = {base};
+  if (role == RlRole::kRollout) {
+    return out;
+  }
+  if (job.rl->on_gpu == TrainerKind::kNative && job.freedom.shard) {
+    out.emplace_back(base).fsdp = true;
+  }
+  if (job.rl->on_gpu != TrainerKind::kMegatron || !job.rl->free_parallel) {
+    return out;
+  }
+  for (int stages = 1; stages <= devices; ++stages) {
+    for (int experts = 1;
+         divides(stages * experts, devices) && (experts == 1 || job.model.experts > 0);
+         experts *= 2) {
+      for (int tensor = 1; divides(stages * tensor, devices); tensor *= 2) {
+        Layout& layout = out.emplace_back(base);
+        layout.tensor_parallel = tensor;
+        layout.pipeline_parallel = stages;
+        layout.expert_parallel = experts;
+      }
+    }
+  }
+  return out;
+}
+
+// Sizes the islands for the layout, as far as they fit.
+bool all_fit(const Job& job, RlRole role, const Layout& layout, std::span<Island> islands) {
+  return std::ranges::all_of(islands, [&](Island& island) {
+    if (!allows(job, role, layout, island.slot)) {
+      return false;
+    }
+    size_for_rl(job, role, layout, island);
+    return island.fitted.fits && island.fits_host();
+  });
+}
+
+// For each partition and engine size, the first split of the model with which all islands fit.
+std::vector<Layout> fitting_layouts(const Job& job, RlRole role, std::span<Island> islands) {
+  const RlWork& rl = *job.rl;
+  const Slot& slot = islands.front().slot;
+  const bool free_partition = role == RlRole::kBoth && rl.layout.rollout_gpus == 0;
+  const bool free_engine = role != RlRole::kTrainer && rl.free_engine;
+  std::vector<Layout> out;
+  for (Layout base = rl.layout; base.rollout_gpus < slot.count; ++base.rollout_gpus) {
+    for (int doubled = 0; doubled <= (free_engine ? 3 : 0); ++doubled) {
+      base.engine_gpus = rl.layout.engine_gpus << doubled;
+      const int devices = slot.nodes * (slot.count - base.rollout_gpus);
+      for (const Layout& layout : model_splits(job, role, base, devices)) {
+        if (all_fit(job, role, layout, islands)) {
+          out.push_back(layout);
+          break;
+        }
+      }
+    }
+    if (!free_partition) {
+      break;
+    }
+  }
+  return out;
+}
+
+std::vector<const Island*> pointers_to(const std::vector<Island>& islands) {
+  std::vector<const Island*> out;
+  out.reserve(islands.size());
+  for (const Island& island : islands) {
+    out.push_back(&island);
+  }
+  return out;
+}
+
+// The offers of one cloud for the same GPUs, the cheapest first.
+struct MachineType {
+  std::vector<Island> offers;
+  std::vector<double> usd_h = {0};  // Of the cheapest 0, 1, 2... islands that are in stock.
+};
+
+// A machine type in a role.
+struct Part {
+  const MachineType* type = nullptr;
+  Layout layout;
+  Island island;  // Its cheapest offer that fits, which stands for all.
+};
+
+struct Design {
+  const Part* trainer = nullptr;
+  const Part* rollout = nullptr;  // Null unless it is decoupled.
+  std::size_t rollouts = 0;       // Of all trainers together.
+  double slowness = 0;            // In steps of kSpeedStep.
+  double usd_h = 0;
+
+  Layout layout() const {
+    Layout out = trainer->layout;
+    out.engine_gpus = (rollout == nullptr ? trainer : rollout)->layout.engine_gpus;
+    return out;
+  }
+};
+
+class RlSearch {
+ public:
+  explicit RlSearch(const PlanRequest& request)
+      : request_(request),
+        job_(request.job),
+        trainers_(static_cast<std::size_t>(std::max(request.islands_min, job_.exchange.quorum))) {
+    // Only a trainer without engines may have several nodes, and that needs a store.
+    const int nodes_max = job_.rl->store_cloud.empty() ? 1 : request.nodes_max;
+    add_machines(1);
+    for (int nodes = 2; nodes <= nodes_max; ++nodes) {
+      if (job_.rl->actor_nodes > 0 ? nodes == job_.rl->actor_nodes : (nodes & (nodes - 1)) == 0) {
+        add_machines(nodes);
+      }
+    }
+    for (auto& [key, type] : types_) {
+      add_parts(type);
+    }
+    for (const Part& part : parts_) {
+      add_designs(part);
+    }
+  }
+
+  // The `top` fastest fleets, or with `cheapest` the cheapest one.
+  Plan run(bool cheapest) {
+    std::ranges::stable_sort(designs_, {}, [&](const Design& design) {
+      return std::pair(cheapest ? 0 : design.slowness, design.usd_h);
+    });
+    std::vector<Plan> found;
+    std::size_t attempts = 0;
+    for (const Design& design : designs_) {
+      if (std::ssize(found) == request_.top || ++attempts > kAttemptsMax) {
+        break;
+      }
+      if (Plan plan = rent(design); !plan.islands.empty()) {
+        found.push_back(std::move(plan));
+      }
+    }
+    Plan out = found.empty() ? Plan{} : found.front();
+    out.next_best.assign(found.begin() + (found.empty() ? 0 : 1), found.end());
+    out.offers = sifted_.offers;
+    out.rejected = sifted_.rejected;
+    std::ranges::sort(out.rejected, std::less{});
+    out.proved = !found.empty() || attempts <= kAttemptsMax;
+    for (const Island& island : out.islands) {
+      add_fallbacks(island, out);
+    }
+    return out;
+  }
+
+ private:
+  static auto key_of(const Slot& slot) {
+    return std::tuple(slot.cloud, slot.gpu, slot.count, slot.nodes);
+  }
+
+  void add_machines(int nodes) {
+    PlanRequest any = request_;
+    any.nodes_min = any.nodes_max = nodes;
+    Plan sifted = candidates_for(any);
+    for (Island& island : sifted.candidates) {
+      if (island.slot.nodes == nodes) {
+        types_[key_of(island.slot)].offers.push_back(std::move(island));
+      }
+    }
+    if (nodes == 1) {
+      sifted_ = std::move(sifted);
+    }
+  }
+
+  void add_parts(MachineType& type) {
+    const Problem stock = stock_problem(request_, type.offers);
+    for (std::size_t i = 0; i < type.offers.size(); ++i) {
+      for (int copy = 0; copy < stock.items[i].copies_max; ++copy) {
+        type.usd_h.push_back(type.usd_h.back() + type.offers[i].usd_h.value_or(0));
+      }
+    }
+    // Offers of one type differ only in their hosts, so the largest decides what can fit.
+    Island largest = *std::ranges::max_element(
+        type.offers, {}, [](const Island& one) { return one.host_gb.value_or(1e9); });
+    const bool one_node = largest.slot.nodes == 1;
+    const bool apart = !job_.rl->store_cloud.empty() && job_.rl->layout.rollout_gpus == 0;
+    const std::size_t before = parts_.size();
+    for (const RlRole role : {RlRole::kBoth, RlRole::kTrainer, RlRole::kRollout}) {
+      if ((role != RlRole::kBoth && !apart) || (role != RlRole::kTrainer && !one_node)) {
+        continue;
+      }
+      for (const Layout& layout : fitting_layouts(job_, role, {&largest, 1})) {
+        for (Island island : type.offers) {
+          if (all_fit(job_, role, layout, {&island, 1})) {
+            parts_.push_back({&type, layout, std::move(island)});
+            break;
+          }
+        }
+      }
+    }
+    for (std::size_t i = 0; one_node && parts_.size() == before && i < type.offers.size(); ++i) {
+      sifted_.rejected.push_back(
+          {type.offers[i].slot.text(), "memory", "the model does not fit", ""});
+    }
+  }
+
+  void add_designs(const Part& trainer) {
+    const RlWork& rl = *job_.rl;
+    const Slot& slot = trainer.island.slot;
+    const auto meets = [](int wanted, int value) { return wanted == 0 || wanted == value; };
+    const int taken = trainer.layout.rollout_gpus;
+    if (!trainer.island.rl.trains() || !meets(rl.actor_gpus, slot.count - taken) ||
+        !meets(rl.actor_nodes, slot.nodes)) {
+      return;
+    }
+    if (trainer.island.rl.role == RlRole::kBoth) {
+      if (meets(rl.rollout_gpus, taken > 0 ? taken : slot.count)) {
+        add_design({&trainer});
+      }
+      return;
+    }
+    for (const Part& rollout : parts_) {
+      for (int each = 1; !rollout.island.rl.trains() && each < request_.islands_max; ++each) {
+        if (meets(rl.rollout_gpus, each * rollout.island.slot.count) &&
+            !add_design({&trainer, &rollout, static_cast<std::size_t>(each) * trainers_})) {
+          break;
+        }
+      }
+    }
+  }
+
+  // False if more rollout islands cannot help either.
+  bool add_design(Design design) {
+    const MachineType& own = *design.trainer->type;
+    const MachineType& other = design.rollout == nullptr ? own : *design.rollout->type;
+    const std::size_t count = trainers_ + design.rollouts;
+    const std::size_t of_own = &own == &other ? count : trainers_;
+    if (of_own >= own.usd_h.size() || count - of_own >= other.usd_h.size() ||
+        count > static_cast<std::size_t>(request_.islands_max)) {
+      return false;
+    }
+    design.usd_h = request_.budgeted(own.usd_h[of_own] + other.usd_h[count - of_own]);
+    if (design.usd_h > request_.usd_h_max.value_or(design.usd_h)) {
+      return false;
+    }
+    std::vector<const Island*> islands(trainers_, &design.trainer->island);
+    islands.resize(count, &(design.rollout == nullptr ? design.trainer : design.rollout)->island);
+    const RlFigures figures = rl_figures(job_, design.layout(), islands);
+    design.usd_h += figures.traffic_usd_h();
+    if (figures.rounds_h > 0 && design.usd_h <= request_.usd_h_max.value_or(design.usd_h)) {
+      design.slowness = -std::floor(std::log(figures.rounds_h) / std::log(kSpeedStep));
+      designs_.push_back(design);
+    }
+    return figures.generate_s > figures.train_s / 10;
+  }
+
+  // The cheapest offers for a design, with their traffic. No islands if there are none.
+  Plan rent(const Design& design) const {
+    const Layout layout = design.layout();
+    std::vector<Island> offers;
+    for (const Part* part : {design.trainer, design.rollout}) {
+      for (Island island : part == nullptr ? std::vector<Island>() : part->type->offers) {
+        if (all_fit(job_, part->island.rl.role, layout, {&island, 1})) {
+          offers.push_back(std::move(island));
+        }
+      }
+    }
+    Problem problem = stock_problem(request_, offers);
+    std::map<std::string, std::size_t> stocks;  // An offer may be there in both roles.
+    const std::size_t roles = problem.buckets.size();
+    problem.buckets.push_back(static_cast<double>(trainers_));
+    problem.buckets.push_back(static_cast<double>(design.rollouts));
+    for (std::size_t i = 0; i < offers.size(); ++i) {
+      Item& item = problem.items[i];
+      const auto [stock, is_new] = stocks.emplace(item.name, problem.buckets.size());
+      problem.buckets.resize(problem.buckets.size() + (is_new ? 1 : 0), item.copies_max);
+      item.uses.push_back({stock->second, 1});
+      item.uses.push_back({roles + (offers[i].rl.trains() ? 0 : 1), 1});
+      item.times = {};
+    }
+    const auto plan_with = [&](const Choice& chosen) {
+      std::vector<Island> islands;
+      for (const std::size_t index : chosen) {
+        islands.push_back(offers[index]);
+      }
+      return rl_plan_of(request_, layout, std::move(islands));
+    };
+    problem.goal = Goal::kCheapest;
+    problem.count_max = static_cast<int>(trainers_ + design.rollouts);
+    problem.nodes_max = kOfferNodesMax;
+    problem.usd_h_fixed = request_.head_usd_h;
+    problem.may_grow = [&](const Choice&, int count) { return count == problem.count_max; };
+    problem.promise = [](std::size_t, const Case&) { return Promise{.speed = 1}; };
+    problem.outcome = [&](const Choice& chosen) {
+      const Figures figures = plan_with(chosen).figures;
+      const double usd_h = request_.budgeted(figures);
+      return Outcome{.allowed = usd_h <= request_.usd_h_max.value_or(usd_h) &&
+                                figures.quorum_live >= 1 - request_.risk,
+                     .usd_h = usd_h};
+    };
+    const Solution solution = solve(problem);
+    return solution.chosen.empty() ? Plan{} : plan_with(solution.chosen);
+  }
+
+  // Other machines would need another layout, so only those of the same type can stand in.
+  void add_fallbacks(const Island& island, Plan& out) const {
+    const auto is_like = [&](const Island& other) { return can_replace(other, island); };
+    if (std::ranges::any_of(out.candidates, is_like)) {
+      return;
+    }
+    for (Island other : types_.at(key_of(island.slot)).offers) {
+      if (all_fit(job_, island.rl.role, out.figures.rl->layout, {&other, 1})) {
+        out.candidates.push_back(std::move(other));
+      }
+    }
+  }
+
+  const PlanRequest& request_;
+  const Job& job_;
+  const std::size_t trainers_;
+  Plan sifted_;
+  std::map<std::tuple<std::string, std::string, int, int>, MachineType> types_;
+  std::vector<Part> parts_;
+  std::vector<Design> designs_;
+};
+
+}  // namespace
+
+bool can_replace(const Island& other, const Island& island) {
+  const auto type = [](const Island& one) {
+    return std::tie(one.rl.role, one.slot.cloud, one.slot.gpu, one.slot.count, one.slot.nodes);
+  };
+  return type(other) == type(island);
+}
+
+Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Island> islands) {
+  const RlFigures rl = rl_figures(request.job, layout, pointers_to(islands));
+  const Figures trainers =
+      plan_of(request, {islands.begin(), islands.begin() + rl.trainers}).figures;
+  Plan out = plan_of(request, std::move(islands));
+  out.figures.quorum = trainers.quorum;
+  out.figures.quorum_live = trainers.quorum_live;
+  out.figures.egress_usd_h = rl.rounds_h > 0 ? std::optional(rl.traffic_usd_h()) : std::nullopt;
+  out.figures.egress_known = rl.prices_known;
+  out.figures.rl = rl;
+  if (const std::optional<double> rounds = request.job.rl->rounds; rounds && rl.rounds_h > 0) {
+    const double start_s = std::ranges::max_element(out.islands, {}, &Island::start_s)->start_s();
+    const double training_h = *rounds / rl.rounds_h;
+    out.figures.hours = start_s / kHour + training_h;
+    if (out.figures.usd_h) {
+      out.figures.usd = *out.figures.hours * request.budgeted(*out.figures.usd_h) +
+                        training_h * rl.traffic_usd_h();
+    }
+  }
+  return out;
+}
+
+std::optional<RlFigures> best_layout(const PlanRequest& request, std::vector<Island> islands) {
+  const Job& job = request.job;
+  const auto first_rollout =
+      std::ranges::find(islands, RlRole::kRollout, [](const Island& one) { return one.rl.role; });
+  const std::span<Island> trainers(islands.begin(), first_rollout);
+  const std::span<Island> rollouts(first_rollout, islands.end());
+  const RlRole role = trainers.front().rl.role;
+  std::optional<RlFigures> out;
+  for (Layout layout : fitting_layouts(job, role, trainers)) {
+    for (const Layout& engines : rollouts.empty()
+                                     ? std::vector{layout}
+                                     : fitting_layouts(job, RlRole::kRollout, rollouts)) {
+      layout.engine_gpus = engines.engine_gpus;
+      all_fit(job, role, layout, trainers);
+      all_fit(job, RlRole::kRollout, layout, rollouts);
+      const RlFigures figures = rl_figures(job, layout, pointers_to(islands));
+      out = !out || figures.rounds_h > kSpeedStep * out->rounds_h ? figures : out;
+    }
+  }
+  return out;
+}
+
+Plan plan_rl_fleet(const PlanRequest& request) {
+  Plan out = RlSearch(request).run(false);
+  for (Island& island : out.islands) {
+    island.usd_h_on_demand = on_demand_usd_h(request.job, island.slot);
+  }
+  if (out.islands.empty()) {
+    PlanRequest richer = request;
+    richer.usd_h_max.reset();
+    if (const Plan plan = RlSearch(richer).run(true); !plan.islands.empty()) {
+      out.ways_out.push_back(strf("--budget {:.2f}", request.budgeted(plan.figures) + 0.005));
+    }
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+// The placement, layout and machines that give an RL job most rounds per hour within its budget.
+// Pure functions; every `request` here has `job.rl`.
+#pragma once
+
+#include <optional>
+#include <vector>
+
+#include "yeto/fleet/plan/planner.h"
+
+namespace yeto::fleet {
+
+// What these islands do together. They are sized for `layout`, and the trainers come first.
+Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Island> islands);
+
+// The fastest layout in which the same islands fit, if there is one. Given flags stay as they are.
+std::optional<RlFigures> best_layout(const PlanRequest& request, std::vector<Island> islands);
+
+// Whether it is sized for the same role on the same type of machine.
+bool can_replace(const Island& other, const Island& island);
+
+// It has `islands_min` trainers of one machine type, each with as many rollout islands of one type.
+// Of fleets whose speeds differ by less than 2 %, it prefers the cheapest.
+Plan plan_rl_fleet(const PlanRequest& request);
+
+}  // namespace yeto::fleet

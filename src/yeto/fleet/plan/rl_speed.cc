@@ -1,0 +1,323 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/plan/rl_speed.h"
+
+#include <algorithm>
+#include <cmath>
+
+namespace yeto::fleet {
+namespace {
+
+// The first four are the defaults of python/yeto/rl/engines/settings.py.
+constexpr double kSharedFraction = 0.4;
+constexpr double kOwnFraction = 0.85;
+constexpr double kGpuConcurrency = 256;
+constexpr double kCpuConcurrency = 64;
+constexpr double kEngineRuntimeBytes = 1.9 * kGb;  // Device context, activations and graphs.
+constexpr double kServerBytes = 0.9 * kGb;         // A process on a host, or asleep on a GPU.
+constexpr double kSegmentTokenBytes = 9;           // Id, loss mask and log-prob.
+constexpr double kSegmentSampleBytes = 180;        // Its reward, finish reason and versions.
+
+double mean_prompt(const Job& job) { return job.priors.rl_prompt_fill * job.rl->prompt_tokens; }
+double mean_response(const Job& job) {
+  return job.priors.rl_response_fill * job.rl->response_tokens;
+}
+
+// Megatron splits the layers over stages, dense weights over the tensor-parallel ranks and experts
+// over the expert-parallel ones. Its distributed optimizer shards master weights and moments.
+void split_for_megatron(const Job& job, const Layout& layout, Fitted& out) {
+  const ModelShape& m = job.model;
+  const double experts = m.layers * m.experts * 3 * m.hidden * m.expert_ff / m.parameters;
+  const double held = ((1 - experts) / layout.tensor_parallel + experts / layout.expert_parallel) /
+                      layout.pipeline_parallel;
+  for (MemoryTerm& term : out.memory.terms) {
+    if (term.name == "weights" && out.train.full) {
+      term.bytes = m.parameters * (4 * held + 12 / out.train.cards);
+    } else if (term.name == "weights" || term.name == "working copy" || term.name == "reference") {
+      term.bytes *= held;
+    } else {
+      term.bytes /= layout.tensor_parallel;
+    }
+  }
+}
+
+// `train` has what depends on the device.
+Fitted fit_trainer(const Job& job, const Layout& layout, TrainerKind kind, TrainShape train,
+                   double usable) {
+  const double cards = train.cards;
+  const bool native = kind == TrainerKind::kNative;
+  train.sharded =
+      cards > 1 && (native ? job.train.sharded || layout.fsdp : kind == TrainerKind::kFsdp);
+  train.checkpointing = job.train.checkpointing || (!native && job.freedom.checkpointing);
+  train.loss_chunk_bytes = native ? train.loss_chunk_bytes : 0;
+  train.cards = kind == TrainerKind::kMegatron ? 1 : cards;
+  // With LoRA the base model is the reference.
+  const double reference = job.rl->reference && train.full ? 4 * job.model.parameters : 0;
+  Fitted out = fit(job.model, train, native ? job.freedom : Freedom{}, usable - reference / cards);
+  out.train.cards = cards;
+  out.memory.terms.push_back({"reference", reference / (out.train.sharded ? cards : 1)});
+  if (kind == TrainerKind::kMegatron) {
+    split_for_megatron(job, layout, out);
+  }
+  return out;
+}
+
+// What stays on the device while the engine generates.
+double resident_bytes(MemoryEstimate memory) {
+  std::erase_if(memory.terms, [](const MemoryTerm& term) {
+    return term.name != "weights" && term.name != "working copy" && term.name != "adapter" &&
+           term.name != "reference";
+  });
+  return memory.total_bytes();
+}
+
+double train_seconds(const Job& job, const Island& island, const Card& card) {
+  const RlWork& rl = *job.rl;
+  TrainShape train = island.fitted.train;
+  train.seq_len = mean_prompt(job) + mean_response(job);
+  const double scoring = (rl.reference ? 1 : 0) + (rl.mini_batches > 1 ? 1 : 0);
+  const double token_flops =
+      rl.update_epochs * flops_per_token(job.model, train) + scoring * 2 * job.model.active;
+  const double flops_s = train.cards * card.tflops.value_or(0) * 1e12 * island.mfu.value;
+  return flops_s > 0 ? rl.samples() * train.seq_len * token_flops / flops_s : 0;
+}
+
+// `out` comes with count, gpus and reserved_bytes. The buffer hands out `rounds_open` rounds ahead.
+Engines size_engines(const Job& job, const Island& island, Engines out, double rounds_open) {
+  const RlWork& rl = *job.rl;
+  const ModelShape& m = job.model;
+  const bool cpu = island.slot.gpu == "cpu";
+  const double value_bytes = island.fitted.train.value_bytes;
+  const double adapter = job.train.full ? 0 : trained_values(m, job.train);
+  const double count = out.count;
+  const double gpus = out.gpus;
+  const double weights = value_bytes * (m.parameters + adapter) / gpus;
+  // The second rule is close to Llama 3 from 8 to 70 billion parameters.
+  out.kv_token_bytes =
+      value_bytes * (m.is_known() ? 2 * m.layers * m.head_dim * std::max(1.0, m.kv_heads / gpus)
+                                  : 0.75 * std::sqrt(m.parameters) / gpus);
+  const double open = rl.samples() * rounds_open;
+  const double wanted = std::ceil(
+      std::min(open, rl.concurrency.value_or(count * (cpu ? kCpuConcurrency : kGpuConcurrency))) /
+      count);
+  const double longest = out.kv_token_bytes * (rl.prompt_tokens + rl.response_tokens);
+  out.memory.margin = 1;
+  out.memory.runtime_bytes = cpu ? kServerBytes : kEngineRuntimeBytes;
+  const double cache = out.reserved_bytes - weights - out.memory.runtime_bytes;
+  out.fits = cache >= longest;
+  out.kv_needed_bytes = wanted * longest;
+  out.memory.terms = {{"weights", weights},
+                      {"KV cache", std::clamp(cache, longest, out.kv_needed_bytes)}};
+  const double mean = out.kv_token_bytes * (mean_prompt(job) + mean_response(job));
+  out.responses_at_once = std::clamp(std::floor(cache / mean), 1.0, wanted);
+  return out;
+}
+
+// A decoding step reads the weights and every response's KV cache from memory once.
+void add_engine_speed(const Job& job, const Card& card, Engines& out) {
+  const double gpus = out.gpus;
+  const Priors& p = job.priors;
+  const double bytes_s = card.bandwidth_gb_s.value_or(0) * kGb * p.rl_bandwidth_used;
+  const double flops_s = gpus * card.tflops.value_or(0) * 1e12 * p.mfu_one_node;
+  if (bytes_s == 0 || flops_s == 0) {
+    return;
+  }
+  const double layers =
+      job.model.is_known() ? job.model.layers : 4 * std::cbrt(job.model.parameters / 1e7);
+  const double all_reduce_s = card.link == "nvlink" ? p.rl_all_reduce_s : p.rl_all_reduce_pcie_s;
+  out.step_s = out.memory.terms.front().bytes / bytes_s +
+               layers * (p.rl_layer_s + 2 * std::log2(gpus) * all_reduce_s);
+  const double compute_s = 2 * job.model.active / flops_s;
+  const double cache_s = out.kv_token_bytes * (mean_prompt(job) + mean_response(job) / 2) / bytes_s;
+  out.response_s = mean_prompt(job) * compute_s + mean_response(job) * std::max(cache_s, compute_s);
+}
+
+// The longest response ends last, and those that do not fit the batch wait for a place.
+double generate_seconds(const Job& job, const Engines& engines, double responses) {
+  const double waiting = std::max(0.0, responses / engines.responses_at_once - 1);
+  const double steps = job.rl->response_tokens + waiting * mean_response(job);
+  return steps * engines.step_s + responses * engines.response_s;
+}
+
+struct RoundTimes {
+  double generate_s = 0;
+  double train_s = 0;
+  double release_s = 0;
+  double round_s = 0;  // 0: unknown.
+};
+
+// `servers` are the islands that generate for this trainer.
+RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trainer,
+                       std::span<const Island* const> servers) {
+  const Priors& p = job.priors;
+  const RoundBytes& bytes = plan.bytes;
+  const bool takes_turns = plan.placement == "colocated";
+  const double age = takes_turns ? 0 : job.rl->policy_age;
+  const double at_once = std::max(1.0, age);  // Rounds that are being generated.
+  const auto transfer = [&](double size, double bit_s) { return 8 * size / (p.link_used * bit_s); };
+  double engines = 0;
+  bool known = trainer.fitted.fits && trainer.rl.train_s > 0 && !servers.empty();
+  for (const Island* server : servers) {
+    engines += server->rl.engines.count;
+    known = known && server->fitted.fits && server->rl.engines.step_s > 0;
+  }
+  if (!known) {
+    return {};
+  }
+  const double files_s = bytes.weights / p.rl_release_bytes_s;
+  const double responses = std::ceil(at_once * job.rl->samples() / engines);
+  RoundTimes out{.train_s = trainer.rl.train_s + p.rl_round_s};
+  double load_s = 0;
+  for (const Island* server : servers) {
+    const Engines& own = server->rl.engines;
+    const double swap_s = takes_turns ? 2 * own.memory.terms.front().bytes / p.rl_swap_bytes_s : 0;
+    out.generate_s = std::max(out.generate_s, generate_seconds(job, own, responses) / at_once);
+    load_s = std::max(load_s, files_s + swap_s +
+                                  transfer(bytes.release_down, server->store.link.down_bit_s) +
+                                  transfer(bytes.samples, server->store.link.up_bit_s));
+  }
+  const double publish_s = files_s + transfer(bytes.release_up, trainer.store.link.up_bit_s) +
+                           transfer(bytes.samples, trainer.store.link.down_bit_s);
+  out.release_s = publish_s + load_s;
+  out.round_s = age == 0
+                    ? out.generate_s + out.train_s + out.release_s
+                    : std::max({out.train_s + publish_s, out.generate_s + load_s / age, load_s});
+  return out;
+}
+
+// Adds the price of a trainer's releases and samples.
+void add_store_traffic(const Island& trainer, std::span<const Island* const> servers,
+                       double rounds_h, RlFigures& out) {
+  const auto usd_h = [&](double bytes, std::optional<double> usd_gb) {
+    out.prices_known = out.prices_known && usd_gb.has_value();
+    return rounds_h * bytes / kGb * usd_gb.value_or(0);
+  };
+  out.releases_usd_h += usd_h(out.bytes.release_up, trainer.store.up_usd_gb);
+  out.samples_usd_h += usd_h(out.bytes.samples, trainer.store.down_usd_gb);
+  for (const Island* server : servers) {
+    out.releases_usd_h += usd_h(out.bytes.release_down, server->store.down_usd_gb);
+    out.samples_usd_h +=
+        usd_h(out.bytes.samples / static_cast<double>(servers.size()), server->store.up_usd_gb);
+  }
+}
+
+}  // namespace
+
+void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& island) {
+  const Slot& slot = island.slot;
+  static const Card unknown;
+  const Card& card = slot.gpu.empty() ? unknown : *catalogue().card(slot.gpu);
+  const bool cpu = slot.gpu == "cpu";
+  const bool shared = role == RlRole::kBoth && layout.rollout_gpus == 0;
+  const double usable = island.memory_gb ? usable_bytes(island) : HUGE_VAL;
+  RlUse& use = island.rl = {.role = role, .kind = cpu ? job.rl->on_cpu : job.rl->on_gpu};
+  double trainer_bytes = 0;
+  double host = 0;
+  if (use.trains()) {
+    TrainShape train = island.fitted.train;
+    train.cards = cpu ? slot.nodes : slot.nodes * std::max(1, slot.count - layout.rollout_gpus);
+    island.fitted = fit_trainer(job, layout, use.kind, train, usable);
+    use.train_s = train_seconds(job, island, card);
+    // A framework's first rank has a float32 copy of all trained values, and the moments in a cut.
+    const bool native = use.kind == TrainerKind::kNative;
+    const int hosts = native && island.fitted.train.sharded ? slot.nodes : 1;
+    host = island.fitted.memory.margin * (host_bytes(job.exchange, hosts, !cpu || !native) +
+                                          (native ? 0 : 8 * job.exchange.values));
+    trainer_bytes = use.peak_bytes = island.fitted.memory.total_bytes() + (cpu ? host : 0);
+  }
+  if (role != RlRole::kTrainer) {
+    const int devices = role == RlRole::kRollout || shared ? slot.count : layout.rollout_gpus;
+    const int gpus = cpu ? 1 : layout.engine_gpus;
+    const double fraction =
+        job.rl->memory_fraction.value_or(shared ? kSharedFraction : kOwnFraction);
+    const double reserved =
+        cpu ? usable - trainer_bytes : fraction * kGb * island.memory_gb.value_or(0);
+    const Engines asked{cpu ? 1 : std::max(1, devices / gpus), gpus, reserved};
+    use.engines = size_engines(job, island, asked, shared ? 1 : 1 + job.rl->policy_age);
+    add_engine_speed(job, card, use.engines);
+    const double engine_bytes = use.engines.memory.total_bytes();
+    const double claimed = std::max(reserved, engine_bytes);
+    use.peak_bytes = cpu      ? trainer_bytes + engine_bytes
+                     : shared ? std::max(trainer_bytes + kServerBytes,
+                                         resident_bytes(island.fitted.memory) + claimed)
+                              : std::max(trainer_bytes, claimed);
+    // A sleeping engine keeps its weights in host memory.
+    host += shared && !cpu ? devices * use.engines.memory.terms.front().bytes : 0;
+    island.fitted.memory = use.trains() ? island.fitted.memory : use.engines.memory;
+  }
+  island.fitted.fits = (role == RlRole::kTrainer || use.engines.fits) &&
+                       (cpu || shared ? use.peak_bytes : trainer_bytes) <= usable;
+  island.host_need_gb = (host + (cpu ? 1 : slot.count) * (shared ? 2 : 1) * kServerBytes) / kGb;
+}
+
+RoundBytes round_bytes(const Job& job, const Island& trainer) {
+  const RlWork& rl = *job.rl;
+  const double value_bytes = trainer.fitted.train.value_bytes;
+  const bool bf16 = value_bytes == 2 && job.dtype != "fp16";
+  const bool automatic = rl.release == "auto";
+  RoundBytes out;
+  if (automatic ? !job.train.full : rl.release == "adapter") {
+    out = {.release = "adapter", .weights = 4 * trained_values(job.model, job.train)};
+  } else if (automatic ? bf16 : rl.release == "delta") {
+    out = {.release = "delta", .weights = 2 * job.model.parameters};
+  } else {
+    out = {.release = "full", .weights = value_bytes * job.model.parameters};
+  }
+  const bool delta = out.release == "delta";
+  out.release_down = delta ? job.priors.rl_delta_share * out.weights : out.weights;
+  out.release_up = out.release_down + (delta ? out.weights / rl.full_release_every : 0);
+  out.samples = rl.samples() * (kSegmentSampleBytes +
+                                kSegmentTokenBytes * (mean_prompt(job) + mean_response(job)));
+  return out;
+}
+
+RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Island* const> islands) {
+  const auto trainers = static_cast<std::size_t>(
+      std::ranges::count_if(islands, [](const Island* one) { return one->rl.trains(); }));
+  const bool decoupled = trainers < islands.size();
+  RlFigures out{.layout = layout,
+                .placement = decoupled                 ? "decoupled"
+                             : layout.rollout_gpus > 0 ? "partitioned"
+                                                       : "colocated",
+                .trainers = static_cast<int>(trainers),
+                .bytes = round_bytes(job, *islands.front())};
+  std::vector<std::vector<const Island*>> servers(trainers);
+  for (std::size_t seat = decoupled ? trainers : 0; seat < islands.size(); ++seat) {
+    servers[seat % trainers].push_back(islands[seat]);
+  }
+  // Exchanges per round. Strict islands need two for each optimizer step, and two more.
+  const double steps =
+      job.exchange.lockstep ? 2 * (job.rl->mini_batches * job.rl->update_epochs + 1) : 1;
+  std::vector<Pace> paces;
+  RoundTimes slowest;
+  for (std::size_t seat = 0; seat < trainers; ++seat) {
+    const RoundTimes times = round_times(job, out, *islands[seat], servers[seat]);
+    if (times.round_s == 0) {
+      return out;
+    }
+    slowest = times.round_s > slowest.round_s ? times : slowest;
+    paces.push_back({.step_s = times.round_s / steps, .link = islands[seat]->pace.link});
+  }
+  out.generate_s = slowest.generate_s;
+  out.train_s = slowest.train_s;
+  out.release_s = slowest.release_s;
+  // A single trainer sends its weights to the syncer only at the end.
+  const Together together =
+      trainers > 1 ? train_together(paces, job.exchange, job.priors) : Together{};
+  const bool lockstep = trainers > 1 && job.exchange.lockstep;
+  const double round_s = lockstep ? together.interval_s * steps : slowest.round_s;
+  out.sync_s = round_s - slowest.round_s;
+  out.rounds_h = kHour / round_s;
+  for (std::size_t seat = 0; seat < trainers; ++seat) {
+    const Island& trainer = *islands[seat];
+    add_store_traffic(trainer, servers[seat],
+                      lockstep ? out.rounds_h : kHour / (steps * paces[seat].step_s), out);
+    if (trainers > 1) {
+      out.sync_bytes_h += together.shares[seat].merges_h * job.exchange.bytes_both();
+      out.sync_usd_h += together.shares[seat].merges_h * trainer.egress_usd;
+      out.prices_known = out.prices_known && trainer.egress_known;
+    }
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet
