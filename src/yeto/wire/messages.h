@@ -57,8 +57,8 @@ enum class Phase : std::uint8_t {
   kEval = 2,
   kSnapshot = 3,
   kPaused = 4,
-  kWait =
-      5  // For samples or other islands. Rounds count on the learner, and it has no stall limit.
+  // For samples or other islands. Rounds count on the learner, and it has no stall limit.
+  kWait = 5,
 };
 using yeto::CodecId;
 enum class TransferKind : std::uint8_t {

@@ -24,7 +24,7 @@ def _unfused_config(**values):
 
 
 def _with_te_names(model):
-    """What `load_weights` needs of a model, with the names that Transformer Engine's layers have."""
+    """What `load_weights` needs of a model, with the names of Transformer Engine's layers."""
     state = {}
     for name, tensor in model.state_dict().items():
         name = name.replace("input_layernorm.", "self_attention.linear_qkv.layer_norm_")
