@@ -73,7 +73,8 @@ TEST_F(RlLaunchTest, TheTrainerCountsTheRoundsAndTheSyncerOnlyKeepsItsWeights) {
 
 TEST_F(RlLaunchTest, TheSyncModeSetsUpTheSyncerForSeveralTrainers) {
   for (const auto& [words, expected] : {
-           std::pair("", "--pipeline=64 --weights=tokens --quorum=all --outer=direct"),
+           std::pair("--rl-sync-mode async",
+                     "--pipeline=64 --weights=tokens --quorum=all --outer=direct"),
            {"--rl-sync-mode strict", "--roster=fixed --weights=equal --outer=direct"},
            {"--outer nesterov --grace-ms 5", "--outer=nesterov --quorum=auto"},
        }) {
