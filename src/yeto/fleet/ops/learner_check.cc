@@ -95,7 +95,7 @@ int most_ranks(const RunRecord& record) {
 
 // Each kind of machine that a trainer may get, as DEVICE:NODESxRANKS with the ranks of one node.
 void add_trainer_shapes(const RunRecord& record, std::vector<std::string>& argv) {
-  for (int seat = 0; seat < record.trainer_seats(); ++seat) {
+  for (int seat = 0; seat < record.trainer_seats() && seat < std::ssize(record.islands); ++seat) {
     const std::vector<PricedSlot> here = {{record.islands[static_cast<std::size_t>(seat)]}};
     for (const PricedSlot& offer : record.offers.contains(seat) ? record.offers.at(seat) : here) {
       const Slot& slot = offer.slot;
