@@ -17,6 +17,7 @@ std::vector<std::string> names_of(const FlagSpec& spec);
 // The row that describes the values of `spec` under the name `typed`: a row of the alias's own if
 // they are written differently (--warmup-ratio is a fraction), otherwise `spec`.
 const FlagSpec& syntax_of(const FlagSpec& spec, std::string_view typed);
+const FlagSpec& syntax_of(FlagSpec&&, std::string_view) = delete;  // The result would dangle.
 
 // Whether the value may also be given as several words, or as a list in a config file.
 bool takes_word_list(const FlagSpec& spec);

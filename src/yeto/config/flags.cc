@@ -21,9 +21,9 @@ FlagSpec in_group(FlagSpec spec, const FlagSpec& group) {
   spec.section = spec.section.empty() ? group.section : spec.section;
   spec.to = spec.to == 0 ? group.to : spec.to;
   spec.verbs = spec.verbs == 0 ? group.verbs : spec.verbs;
-  spec.verbs |= (spec.to & kToLearner) != 0 ? kLearner : 0U;
-  spec.verbs |= (spec.verbs & kLaunch) != 0 ? kShape : 0U;
-  spec.verbs |= (spec.verbs & kLaunch) != 0 && spec.to != 0 ? kSshLaunch : 0U;
+  spec.verbs |= (spec.to & kToLearner) != 0 ? kLearner : Verbs{0};
+  spec.verbs |= (spec.verbs & kLaunch) != 0 ? kShape : Verbs{0};
+  spec.verbs |= (spec.verbs & kLaunch) != 0 && spec.to != 0 ? kSshLaunch : Verbs{0};
   return spec;
 }
 
