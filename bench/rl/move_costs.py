@@ -13,6 +13,7 @@ from bench.rl.trainers import YETO, run
 from yeto.report.records import read_metrics
 
 _LIMIT_S = 1800
+# The sleeps grow until the imbalance pays for a move, whatever a move costs on this machine.
 _CODE = """
 import itertools, os, random, time
 
@@ -53,7 +54,7 @@ def measure_costs() -> Costs:
         metrics, deadline = Path(home, "runs/bench/islands/0/metrics.jsonl"), time.time() + _LIMIT_S
         try:
             while time.time() < deadline:
-                time.sleep(0.2)
+                time.sleep(0.2)  # Polls the metrics.
                 lines = read_metrics(metrics) if metrics.exists() else []
                 costs = [one["cost_s"] for one in lines if one.get("decision") in ("move", "moved")]
                 if len(costs) == 4:

@@ -40,7 +40,7 @@ class Worker:
 
     async def run(self):
         while not Path("worker-fails").exists():
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0.01)  # Polls for the test's signal.
         raise YetoError("E_SETUP", "the engine is gone")
 
     def busy_seconds(self):

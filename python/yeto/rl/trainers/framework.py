@@ -38,6 +38,7 @@ from yeto.rl.trainers.port import (
 )
 from yeto.rl.trainers.servable import ServableWeights, probe_sample
 from yeto.tasks.causal_lm.artifact import Saver
+from yeto.tasks.causal_lm.attention import check_backend, scales_by_place
 from yeto.tasks.causal_lm.model import load_skeleton
 from yeto.tasks.causal_lm.pretrained import load_tokenizer
 from yeto.tasks.causal_lm.serving import ServingFiles
@@ -69,6 +70,11 @@ class FrameworkTrainer(PolicyTrainer):
         self.options, self.ranks, self.spec = options, ranks, spec
         self.backend = choose_backend(options)
         self.device, self.dtype = choose_device(options)
+        if self.dtype == torch.float16:
+            what = f"this GPU lacks bf16, and Yeto does not run {self.backend.name} in fp16"
+            raise YetoError("E_CONFLICT", what, hint="use --dtype fp32 or --rl-backend native")
+        check_backend(options.attention_backend, self.device, self.dtype)
+        self.packing = options.packing != "off"
         # The model on the meta device. With LoRA, `host.targets` are the adapted modules.
         host = load_skeleton(options, self.base, self.dtype)
         if options.tuning == "full" and self.backend.island_backend == "megatron":
@@ -124,6 +130,15 @@ class FrameworkTrainer(PolicyTrainer):
             self.finish_round()
         else:  # All backends start from the same adapter.
             self.weights_changed()
+
+    def check_packing(self, leaks: Callable[[], bool]) -> None:
+        """Turns `packing` off if it changes results. `leaks` tries it on the real model."""
+        if self.packing and (scales_by_place(self.host.base) or leaks()):
+            reason = "packed samples would influence each other in this model"
+            if self.options.packing == "on":
+                raise YetoError("E_MODEL", reason, "--packing on", "use --packing off")
+            log.info(f"packing is disabled: {reason}")
+            self.packing = False
 
     def forward(self, samples: Sequence[Sample], reference: bool = False) -> list[Scores]:
         return self._score(samples, self.options.rollout_temperature, reference)

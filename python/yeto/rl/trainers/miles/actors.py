@@ -76,7 +76,7 @@ def start_actors(options: Options) -> Actors:
         return RayActors(count, devices, os.environ["MASTER_ADDR"], store)
     os.environ[_OWN_MODEL] = str(open_model(options, fetch_weights=True).path)
     while not store.check(["ray"]):  # It raises if the driver's node has ended.
-        time.sleep(1)
+        time.sleep(1)  # Polls, since the driver may download the model for any time.
     address, os.environ["RAY_AUTH_TOKEN"] = store.get("ray").decode().split()
     node = RayNode(devices, os.environ["MASTER_ADDR"], [f"--address={address}"])
     try:

@@ -6,8 +6,6 @@ from dataclasses import replace
 
 import torch
 
-from yeto.errors import YetoError
-from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult
@@ -17,7 +15,6 @@ from yeto.rl.trainers.miles import FRAMEWORK
 from yeto.rl.trainers.miles.actors import Actors, start_actors
 from yeto.rl.trainers.miles.job import Job, as_tensors, in_chunks
 from yeto.rl.trainers.port import Scores, TrainingSample
-from yeto.tasks.causal_lm import attention
 
 _LEAK_MAX = 1e-4
 
@@ -30,24 +27,15 @@ class MilesTrainer(FrameworkTrainer):
     def __init__(self, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> None:
         assert isinstance(ranks, Actors)
         super().__init__(replace(options, ranks=ranks.count), ranks, spec)
-        if self.dtype == torch.float16:
-            what = "this GPU lacks bf16, and Yeto does not run Miles in fp16"
-            raise YetoError("E_CONFLICT", what, hint="use --dtype fp32 or --rl-backend native")
-        attention.check_backend(options.attention_backend, self.device, self.dtype)
         self._actors = ranks
-        self._packing = options.packing != "off"
 
     def start(self) -> None:
         options, kind = self.options, self.backend.island_backend
         words = FRAMEWORK.command_line(options, self.base, kind)
         shapes = {name: tuple(tensor.shape) for name, tensor in self._tensors.items()}
         self._actors.start(Job(words, options, self.base, self.spec, self.dtype, shapes))
-        if self._packing and kind == "fsdp" and not self._can_pack():
-            reason = "packed samples would influence each other in this model"
-            if options.packing == "on":
-                raise YetoError("E_MODEL", reason, "--packing on", "use --packing off")
-            log.info(f"packing is disabled: {reason}")
-            self._packing = False
+        if kind == "fsdp":
+            self.check_packing(self._packing_leaks)
 
     def score(
         self, samples: Sequence[TrainingSample], temperature: float, reference: bool
@@ -83,14 +71,12 @@ class MilesTrainer(FrameworkTrainer):
     def _run(
         self, samples: Sequence[TrainingSample], temperature: float, mode: str
     ) -> tuple[list[Scores], float]:
-        parts = self._actors.call("run", samples, temperature, mode, self._packing)
+        parts = self._actors.call("run", samples, temperature, mode, self.packing)
         found = {number: one for part in parts for number, one in part.scores.items()}
         return [found[number] for number in range(len(samples))], sum(p.loss for p in parts)
 
-    def _can_pack(self) -> bool:
-        if attention.scales_by_place(self.host.base):
-            return False
-        return all(leak <= _LEAK_MAX for leak in self._actors.call("leak_between_samples"))
+    def _packing_leaks(self) -> bool:
+        return not all(leak <= _LEAK_MAX for leak in self._actors.call("leak_between_samples"))
 
 
 TRAINER = MilesTrainer

@@ -12,8 +12,6 @@ from torch import distributed
 
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.trainer import TorchRanks, configure_torch
-from yeto.errors import YetoError
-from yeto.learner.log import log
 from yeto.learner.trainer import StepResult
 from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.framework import FrameworkTrainer, NamedTensors, Part
@@ -23,18 +21,13 @@ from yeto.rl.trainers.port import Scores, TrainingSample
 from yeto.rl.trainers.servable import probe_sample
 from yeto.rl.trainers.verl import command_line, hydra_value
 from yeto.rl.trainers.verl.worker import FILLER, import_engine, make_batch, start_worker
-from yeto.tasks.causal_lm.attention import check_backend, scales_by_place
 from yeto.tasks.causal_lm.model import ADAPTER
 
 
 class VerlTrainer(FrameworkTrainer, TorchRanks):
     def start(self) -> None:
         options, kind = self.options, device_kind(self.device.type)
-        if self.dtype == torch.float16:
-            what = "this GPU lacks bf16, and Yeto does not run verl in fp16"
-            raise YetoError("E_CONFLICT", what, hint="use --dtype fp32 or --rl-backend native")
         configure_torch(options)
-        check_backend(options.attention_backend, self.device, self.dtype)
         if not distributed.is_initialized():  # verl needs a process group even for one rank.
             name = kind.collectives if kind.is_host else f"cpu:gloo,{kind.name}:{kind.collectives}"
             distributed.init_process_group(
@@ -62,13 +55,7 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
             decay = options.weight_decay
             self._state = MegatronState(engine.module, engine.optimizer, self.host, decay)
         self._batch_loss, self._loss_sum, self._offloaded = BatchLoss(self.spec), 0.0, False
-        self._packed = options.packing != "off"
-        if self._packed and (scales_by_place(self.host.base) or self._packing_leaks()):
-            reason = "verl cannot keep the samples of a packed sequence apart in this model"
-            if options.packing == "on":
-                raise YetoError("E_MODEL", reason, "--packing on", "use --packing off")
-            log.info(f"packing is disabled: {reason}")
-            self._packed = False
+        self.check_packing(self._packing_leaks)
 
     def score(
         self, samples: Sequence[TrainingSample], temperature: float, reference: bool
@@ -151,7 +138,7 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
             return loss * engine.get_data_parallel_size(), {}  # verl averages over these ranks.
 
         if samples:
-            batch = make_batch(worker, [one.sample for one in samples], temperature, self._packed)
+            batch = make_batch(worker, [one.sample for one in samples], temperature, self.packing)
             engine.forward_backward_batch(batch, loss_function, forward_only=not train)
         parts = self.ranks.gather((found, losses) if engine.is_mp_src_rank_with_outputs() else None)
         scores = {number: one for part, _ in filter(None, parts) for number, one in part.items()}
