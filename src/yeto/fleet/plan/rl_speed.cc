@@ -15,7 +15,8 @@ constexpr double kCpuConcurrency = 64;
 constexpr double kEngineRuntimeBytes = 1.9 * kGb;  // Device context, activations and graphs.
 constexpr double kServerBytes = 0.9 * kGb;         // A process on a host, or asleep on a GPU.
 constexpr double kSegmentTokenBytes = 9;           // Id, loss mask and log-prob.
-constexpr double kSegmentSampleBytes = 180;        // Its reward, finish reason and versions.
+constexpr double kSegmentSampleBytes = 168;        // Its reward, finish reason and versions.
+constexpr double kSegmentGroupBytes = 370;         // The header of a prompt's samples.
 
 double mean_prompt(const Job& job) { return job.priors.rl_prompt_fill * job.rl->prompt_tokens; }
 double mean_response(const Job& job) {
@@ -265,7 +266,8 @@ RoundBytes round_bytes(const Job& job, const Island& trainer) {
   const bool delta = out.release == "delta";
   out.release_down = delta ? job.priors.rl_delta_share * out.weights : out.weights;
   out.release_up = out.release_down + (delta ? out.weights / rl.full_release_every : 0);
-  out.samples = rl.samples() * (kSegmentSampleBytes +
+  out.samples = rl.prompts * kSegmentGroupBytes +
+                rl.samples() * (kSegmentSampleBytes +
                                 kSegmentTokenBytes * (mean_prompt(job) + mean_response(job)));
   return out;
 }
