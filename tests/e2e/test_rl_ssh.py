@@ -11,13 +11,14 @@ from lab import lab, processes_with  # noqa: F401
 from rl_runs import REWARDS, RlRun, rl  # noqa: F401
 from test_rl_launch import S3_URL, SECRET, use_s3
 
-# Holds the run after two rounds, until the test has made its faults.
+# Holds the run until the test has made its faults. It first lets the 4 held-out prompts pass, and
+# the 12 that are handed out before round 1 ends, since these may finish in any order.
 GATE = """
 import os, time
 score = low_ids
 
 def low_ids(prompts, completion_ids, log, **_):
-    while os.path.exists(log[0] + ".gate") and len(open(log[0]).readlines()) >= 8:
+    while os.path.exists(log[0] + ".gate") and len(open(log[0]).readlines()) >= 16:
         time.sleep(0.1)
     return score(prompts, completion_ids, log)
 """

@@ -99,7 +99,7 @@ def test_a_model_that_needs_parallelism_gets_its_flags(model):
     assert {"--tensor-parallel", "--rollout-num-gpus-per-engine"} <= set(flags)
     (island,) = plan(model, "--gpu=aws:8xh100", *flags)["rl"]["islands"]
     assert island["peak_gb_per_device"] < 80 and island["trainer"]["runtime"] == "megatron"
-    words = plan(model, "--budget=60")["launch_argv"]
+    words = plan(model, "--budget=60", "--gpus=h100")["launch_argv"]  # A B200 holds it whole.
     assert any(word.startswith("--tensor-parallel=") for word in words)
 
 
@@ -174,7 +174,9 @@ def project(rl):  # noqa: F811
     folder = rl.lab.folder
     (folder / "org/prompts").mkdir(parents=True)
     (folder / "prompts.jsonl").rename(folder / "org/prompts/train.jsonl")
-    rl.lab.model.rename(folder / "org/model")
+    config = rl.lab.model.rename(folder / "org/model") / "config.json"
+    longer = {"max_position_embeddings": 2048}  # For the default lengths of prompt and response.
+    config.write_text(json.dumps(json.loads(config.read_text()) | longer))
     (folder / "project").mkdir()
     (folder / "project/__init__.py").touch()
     (folder / "project/rewards.py").write_text("def score(sample):\n    return 1.0\n")

@@ -122,7 +122,7 @@ def test_releases_are_listed(rl, tmp_path):
     assert rl("releases", place, "--o=json")["releases"][0]["sha256"] == release.sha256
     assert release.key in rl("releases", place, "--verify=true")
     (data,) = (tmp_path / "store").rglob("*.data")
-    data.write_bytes(data.read_bytes()[:-1] + b"?")
+    data.write_bytes(data.read_bytes()[:-1] + b"\0")
     rl("releases", place, "--verify=true", code=82)
     assert f"release {release.key} is damaged" in rl.err
 

@@ -95,6 +95,7 @@ def test_update_equals_native_and_plain_and_resumes_exactly(
     row("verl", "llama", 2, *FULL),
     row("verl", "llama", 2, *MEGATRON, *FULL, *TP),
     row("miles", "tied", 2, *FULL),
+    row("miles", "llama", 2, *FULL),
     row("miles", "llama", 2, *MEGATRON, *FULL, *TP),
 )
 def test_a_cut_resumes_on_one_rank_with_fsdp(run, tmp_path, name, model, ranks, flags):
