@@ -265,7 +265,10 @@ def python_packages(stamp: str, requirements: list[str], say: Reporter) -> None:
 
 def launcher_packages(say: Reporter) -> None:
     """SkyPilot, which does not fit beside the training packages, where the bridge looks for it."""
-    home, requirements = VENV / "launcher", extras(["launcher"])
+    sys.path.insert(0, str(ROOT / "python"))
+    from yeto.bridge.sky_environment import requirement
+
+    home, requirements = VENV / "launcher", [requirement([])]
     digest = digest_of([*requirements, str(ROOT)])
     if stamp_fits("launcher", digest):
         say.ready("Python packages (launcher)")

@@ -115,6 +115,8 @@ def make_home(home: Path, aws_url: str) -> dict[str, str]:
         "VERDA_BASE_URL": f"{aws_url}/verda",
         "VERDA_CLIENT_ID": "client",
         "VERDA_CLIENT_SECRET": SECRET,
+        "PIP_CONFIG_FILE": os.devnull,
+        "PIP_NO_INDEX": "1",
         "https_proxy": "http://127.0.0.1:1",
     }
 

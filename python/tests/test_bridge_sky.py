@@ -25,6 +25,7 @@ from moto import settings
 from sky_fixtures import ROWS, SECRET, Clouds, make_home, with_sdk
 from werkzeug.serving import make_server
 
+from yeto.bridge.provider import LOGIN
 from yeto.errors import YetoError
 
 TAGS = {"yeto-run": "abc123", "yeto-owner": "Some.One@host", "yeto-expires": "1800000000"}
@@ -257,9 +258,11 @@ def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -
     assert elsewhere.call("check", cloud="verda") == {}
     error = refused(elsewhere, "check", cloud="lambda")
     assert error.code == "E_CREDENTIALS" and "lambda_keys" in error.hint
-    for cloud in ("gcp", "azure", "nebius", "runpod"):
+    for cloud in ("gcp", "azure", "nebius"):  # Their SDKs are not installed for nothing.
         error = refused(elsewhere, "check", cloud=cloud)
-        assert error.code == "E_SETUP" and f"skypilot[{cloud}]" in error.hint, error.text()
+        assert error.code == "E_CREDENTIALS" and LOGIN[cloud] in error.hint, error.text()
+    error = refused(elsewhere, "check", cloud="runpod")  # It has a key, but pip has no index.
+    assert error.code == "E_SETUP" and "skypilot[aws,lambda,runpod,verda]" in error.hint
     assert elsewhere.call("credentials", cloud="aws") == {"files": [".aws/credentials"], "env": []}
 
 

@@ -1,6 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The one exception of the Python side: a code, what, where, and what to do about it."""
 
+import shlex
+import sys
+from pathlib import Path
+
+from yeto import version
+
 # The same table as the native side's; only the codes that Python raises itself.
 EXIT_CODES = {
     "E_USAGE": 64,
@@ -54,6 +60,17 @@ class YetoError(Exception):
         if self.hint:
             lines.append(f"  hint: {self.hint}")
         return "\n".join(lines) + "\n"
+
+
+def install_hint(extra: str) -> str:
+    """The command that adds extras to this installation, whether it came from a clone or a wheel.
+
+    Yeto is not on PyPI. pip takes the extras of an installed package from its metadata, so the
+    command names this Python; a source tree that is not installed is named by its path.
+    """
+    installed, clone = version(), Path(__file__).resolve().parents[2]
+    wanted = f"yeto[{extra}]=={installed}" if installed else f"{clone}[{extra}]"
+    return shlex.join([sys.executable, "-m", "pip", "install", wanted])
 
 
 def first_line(error: Exception) -> str:

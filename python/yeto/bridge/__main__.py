@@ -4,7 +4,6 @@
 import functools
 import gc
 import importlib
-import os
 import sys
 from pathlib import Path
 from typing import Any
@@ -19,8 +18,7 @@ PARTS = {
     "sky": "yeto.bridge.sky.methods",
     "store": "yeto.bridge.store",
 }
-# SkyPilot and the training packages need different versions of click. So it may have an environment
-# of its own inside this one.
+# An environment with SkyPilot that is used if it has the SDKs; see sky_environment.py.
 LAUNCHER = Path(sys.prefix, "launcher", "bin", "python")
 
 
@@ -40,9 +38,12 @@ def main(arguments: list[str]) -> int:
         names = ", ".join(sorted(PARTS))
         sys.stderr.write(f"usage: python -m yeto.bridge NAME, one of: {names}\n")
         return 64
-    if arguments == ["sky"] and LAUNCHER.exists():
-        os.execv(LAUNCHER, [str(LAUNCHER), "-P", "-m", "yeto.bridge", "sky"])
-    serve(lambda: _methods(arguments[0]))
+    if arguments == ["sky"]:
+        from yeto.bridge import sky_process
+
+        sky_process.serve(lambda: _methods("sky"))
+    else:
+        serve(lambda: _methods(arguments[0]))
     gc.freeze()  # the exit frees everything anyway
     return 0
 

@@ -16,6 +16,18 @@ START_WAIT_S = 1800  # a machine that nobody starts ends itself; a ticket lives 
 LOG_LINES = 100
 PAUSE = r"(retry.after|retry in|try again in)\W*\d[\d.]* ?[a-z]*"  # the controller keeps it
 
+# How to log in to each cloud of SkyPilot.
+LOGIN = {
+    "aws": "aws configure (or: aws sso login)",
+    "gcp": "gcloud init && gcloud auth application-default login",
+    "azure": "az login",
+    "lambda": "write the line 'api_key = KEY' to ~/.lambda_cloud/lambda_keys",
+    "nebius": "nebius iam get-access-token > ~/.nebius/NEBIUS_IAM_TOKEN.txt, and write the "
+    "tenant's id to ~/.nebius/NEBIUS_TENANT_ID.txt",
+    "runpod": "runpod config",
+    "verda": "export VERDA_CLIENT_ID=ID VERDA_CLIENT_SECRET=SECRET",
+}
+
 # The SDKs pass most refusals on as text only. The first row that fits counts.
 WORDS = {
     "E_SETUP": r"No module named|dependencies are not installed|pip install|tools are not install",

@@ -15,13 +15,11 @@ from yeto import home
 from yeto.errors import YetoError
 
 if importlib.util.find_spec("sky") is None:
-    _own = Path(sys.prefix, "launcher")
     raise YetoError(
         "E_SETUP",
-        "this cloud needs the package skypilot",
-        "python -m yeto.bridge sky",
-        f"run this in the repository: python3 -m venv {_own} && {_own}/bin/pip install "
-        "'.[launcher]'",
+        "this Python does not have SkyPilot",
+        sys.executable,
+        "use the one that this command prints: python -m yeto.bridge.sky_environment",
     )
 
 STATE = Path(home()).resolve() / "sky"

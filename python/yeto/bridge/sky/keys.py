@@ -8,16 +8,9 @@ import sky.check
 from sky.server import plugins
 from sky.utils.registry import CLOUD_REGISTRY
 
-LOGIN = {
-    "aws": "aws configure (or: aws sso login)",
-    "gcp": "gcloud init && gcloud auth application-default login",
-    "azure": "az login",
-    "lambda": "write the line 'api_key = KEY' to ~/.lambda_cloud/lambda_keys",
-    "nebius": "nebius iam get-access-token > ~/.nebius/NEBIUS_IAM_TOKEN.txt, and write the "
-    "tenant's id to ~/.nebius/NEBIUS_TENANT_ID.txt",
-    "runpod": "runpod config",
-    "verda": "export VERDA_CLIENT_ID=ID VERDA_CLIENT_SECRET=SECRET",
-}
+from yeto.bridge import provider
+
+LOGIN = provider.LOGIN
 _GCLOUD = "*credentials.* access_tokens.db active_config configurations/* legacy_credentials/*/*"
 _AZURE = "azureProfile.json clouds.config config msal_token_cache.json"
 FILES = {

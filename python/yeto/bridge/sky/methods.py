@@ -32,7 +32,7 @@ def _refused(cloud: str, where: str, text: str, otherwise: str) -> YetoError:
     code, line = provider.refusal(text, otherwise)
     hints = {
         "E_CREDENTIALS": keys.LOGIN[cloud],
-        "E_SETUP": f"{shutil.which('pip')} install 'skypilot[{cloud}]=={sky.__version__}'",
+        "E_SETUP": f"yeto-sky check {cloud}",
         "E_QUOTA": "ask the cloud for a higher quota, or choose another region",
     }
     return YetoError(code, f"{cloud} reports: {line}", where, hints.get(code, ""))

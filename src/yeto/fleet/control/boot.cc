@@ -52,11 +52,7 @@ yeto _python -m yeto.rl.startup "$@"
 // A controller that is killed is started again, and takes the run over from its journal.
 constexpr const char* kHead = R"sh(
 [ -z "$install" ] || python -m pip install --progress-bar=off "yeto[$extras]==$version"
-if [ -n "$install" ] && [ -n "$sdks" ]; then
-  python -m venv "$venv/launcher"
-  "$venv/launcher/bin/pip" install --no-index --find-links wheels "yeto==$version"
-  "$venv/launcher/bin/pip" install --progress-bar=off "yeto[launcher]==$version" $sdks
-fi
+[ -z "$install" ] || [ -z "$sdks" ] || python -m yeto.bridge.sky_environment $sdks
 . ./secrets
 [ ! -d home ] || cp -R home/. "$HOME"
 rm -rf secrets home
@@ -158,7 +154,7 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   std::string sdks;
   for (const std::string& cloud : clouds_of(record)) {
     extras += cloud == "modal" ? ",modal" : "";
-    sdks += cloud == "modal" ? "" : strf(" skypilot[{}]", cloud);
+    sdks += cloud == "modal" ? "" : " " + cloud;
     YETO_ASSIGN(const CloudCredentials credentials, clouds.credentials(cloud));
     const char* home = std::getenv("HOME");
     // Nothing is put into the home of a host that stays.
