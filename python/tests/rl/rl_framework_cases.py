@@ -104,8 +104,8 @@ def expect_scores(trainer, model, samples, reference=False, tolerance=5e-5):
 class PlainAdam:
     """`PlainRound` with PyTorch's own clipping and AdamW."""
 
-    def __init__(self, model, base, groups):
-        self.round = PlainRound(model, open_plain(base), groups, "grpo", KL, stale=True)
+    def __init__(self, model, base):
+        self.model, self.reference = model, open_plain(base)
         named = {name: p for name, p in model.named_parameters() if p.requires_grad}
         self.parameters = list(named.values())
         groups = [
@@ -114,12 +114,13 @@ class PlainAdam:
         ]
         self.adam = torch.optim.AdamW(groups, LR, BETAS)
 
-    def run(self):
+    def run(self, groups):
         """The mean loss and gradient norm of a round."""
-        self.round.begin()
+        plain = PlainRound(self.model, self.reference, groups, "grpo", KL, stale=True)
+        plain.begin()
         steps = []
         for _ in range(2):
-            steps.append(self.round.step(self.round.episodes, lr=0.0)[:2])
+            steps.append(plain.step(plain.episodes, lr=0.0)[:2])
             torch.nn.utils.clip_grad_norm_(self.parameters, CLIP)
             self.adam.step()
         return np.mean(steps, axis=0)
@@ -131,18 +132,13 @@ def same_update(flags, base, folder):
     with framework(base, flags) as (trainer, updater):
         groups, own = recorded_round(base), folder / f"native-{trainer.ranks.rank}"
         model, _ = exported(trainer, base, folder / "0")
-        start, plain, theirs = (
-            trained(model),
-            PlainAdam(model, base, groups),
-            native_like(base, flags),
-        )
+        start, plain, theirs = trained(model), PlainAdam(model, base), native_like(base, flags)
         expect_scores(trainer, model, samples_of(groups))
-        for version in (1, 2):
-            ours, natives = (
-                updater.run(groups, version, LR),
-                theirs.updater.run(groups, version, LR),
-            )
-            for expected in (plain.run(), [natives.loss, natives.grad_norm]):
+        # The last group has equal rewards, so only the KL term trains its tokens. While the policy
+        # is the reference, that gradient is rounding noise, which Adam would scale to a full step.
+        for version, batch in enumerate((groups[:-1], groups), 1):
+            ours, natives = updater.run(batch, version, LR), theirs.updater.run(batch, version, LR)
+            for expected in (plain.run(batch), [natives.loss, natives.grad_norm]):
                 assert [ours.loss, ours.grad_norm] == pytest.approx(expected, rel=1e-3, abs=1e-5)
             assert ours.steps == 2 and ours.grad_norm > CLIP
             assert ours.kl == pytest.approx(natives.kl, rel=1e-3, abs=1e-6)
