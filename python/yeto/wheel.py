@@ -1,51 +1,153 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m yeto.wheel DIR`: the installed package as a wheel again, for the machines of a run.
+"""`python -m yeto.wheel DIR` packs this installation, editable or not, for the machines of a run.
 
-So they get the very code that has launched them, also that of a clone. Equal installations give
-equal bytes. Wheels for other platforms are taken from the folder $YETO_WHEELS.
+So they get the very code that has launched them. Equal installations give equal bytes. Wheels for
+other platforms are taken from the folder $YETO_WHEELS. A machine that no wheel fits builds one from
+the C++ sources, which the wheel carries as an archive.
+
+`python -m yeto.wheel --check [PROCESSOR...]` writes nothing. It fails if the machines could not get
+Yeto, and prints a note if they must build it. The processors are those of the rented machines.
 """
 
 import base64
 import hashlib
 import os
+import re
 import shutil
+import struct
 import sys
+import sysconfig
 import zipfile
+from dataclasses import dataclass
 from importlib import metadata
+from importlib.util import find_spec
 from pathlib import Path
 
-_OF_INSTALLER = {"RECORD", "INSTALLER", "REQUESTED", "direct_url.json"}
+import yeto
+from yeto.__main__ import find_executable
+
+SOURCES = "sources.tar.gz"  # Written by cmake/SourceArchive.cmake.
+_GLIBC_OLDEST = 28  # See cmake/Portable.cmake.
+_GLIBC_OF_CLOUDS = 35  # SkyPilot's default images are Ubuntu 22.04.
+_PROCESSORS = {62: "x86_64", 183: "aarch64"}  # By ELF's e_machine.
+_SYSTEM_LIBRARY = re.compile(rb"(lib(c|m|dl|pthread|gcc_s|z)|ld-linux[\w-]*)\.so\.\d")
+_SHT_DYNAMIC, _DT_NEEDED = 6, 1
+
+
+@dataclass(frozen=True)
+class _Wheel:
+    stem: str
+    tag: str
+    files: dict[str, bytes]
+
+    @property
+    def name(self) -> str:
+        return f"{self.stem}-{self.tag}.whl"
+
+    def others(self) -> list[Path]:
+        folder = os.environ.get("YETO_WHEELS")
+        return sorted(Path(folder).glob(f"{self.stem}-*.whl")) if folder else []
 
 
 def pack(folder: Path) -> None:
     """Writes the wheel (PEP 427), and into `python` the version of Python that it needs."""
-    installed = metadata.distribution("yeto")
-    stem = f"yeto-{installed.version}"
-    files = {}
-    for file in installed.files or ():
-        if file.parts[0] == ".." and file.name == "yeto":  # the other scripts are made by pip
-            files[f"{stem}.data/scripts/yeto"] = file.read_binary()
-        elif file.parts[0] != ".." and file.suffix != ".pyc" and file.name not in _OF_INSTALLER:
-            files[file.as_posix()] = file.read_binary()
-    if "yeto/wheel.py" not in files:
-        raise SystemExit("an editable installation cannot be packed")
-    record = f"{stem}.dist-info/RECORD"
+    wheel = _installed()
+    files, info = dict(wheel.files), f"{wheel.stem}.dist-info"
+    head = "Wheel-Version: 1.0\nGenerator: yeto.wheel\nRoot-Is-Purelib: false"
+    files[f"{info}/WHEEL"] = f"{head}\nTag: {wheel.tag}\n".encode()
     lines = [f"{name},sha256={_digest(data)},{len(data)}\n" for name, data in sorted(files.items())]
-    files[record] = "".join([*lines, f"{record},,\n"]).encode()
-    tag = files[f"{stem}.dist-info/WHEEL"].decode().partition("Tag:")[2].split()[0]
+    files[f"{info}/RECORD"] = "".join([*lines, f"{info}/RECORD,,\n"]).encode()
     folder.mkdir(parents=True, exist_ok=True)
-    with zipfile.ZipFile(folder / f"{stem}-{tag}.whl", "w") as wheel:
+    with zipfile.ZipFile(folder / wheel.name, "w") as archive:
         for name, data in sorted(files.items()):
             entry = zipfile.ZipInfo(name)
             entry.external_attr = (0o100755 if "/scripts/" in name else 0o100644) << 16
-            wheel.writestr(entry, data, zipfile.ZIP_DEFLATED, compresslevel=1)
+            archive.writestr(entry, data, zipfile.ZIP_DEFLATED, compresslevel=1)
     (folder / "python").write_text(f"{sys.version_info.major}.{sys.version_info.minor}\n")
     # The digest of a run's rows covers these versions, so all islands must have the same.
-    pins = (f"{name}=={metadata.version(name)}\n" for name in ("tokenizers", "transformers"))
+    versions = {name: yeto.version(name) for name in ("tokenizers", "transformers")}
+    pins = (f"{name}=={version}\n" for name, version in versions.items() if version)
     (folder / "constraints.txt").write_text("".join(pins))
-    if others := os.environ.get("YETO_WHEELS"):
-        for other in Path(others).glob(f"{stem}-*.whl"):
-            shutil.copy(other, folder)
+    for other in wheel.others():
+        shutil.copy(other, folder)
+
+
+def check(processors: list[str]) -> str:
+    """A note if machines must build Yeto, else "". Exits with the reason if they cannot get it.
+
+    Without processors the machines are the user's own, and any wheel for Linux may fit them.
+    """
+    wheel = _installed()
+    names = [wheel.name, *(other.name for other in wheel.others())]
+    unserved = [one for one in processors or [""] if not any(_may_fit(n, one) for n in names)]
+    if not unserved:
+        return ""
+    machines = f"the {' and '.join(unserved)} Linux machines" if processors else "Linux machines"
+    problem = f"this installation ({wheel.tag}) does not run on {machines}"
+    if f"yeto/{SOURCES}" not in wheel.files:
+        raise SystemExit(f"{problem}, and it has no sources that they could build")
+    return f"{problem}, so they build Yeto from source first (about 7 CPU minutes)"
+
+
+def platform_tag(binaries: list[bytes]) -> str:
+    """The platform of a wheel with these executables and libraries, by what they really need."""
+    try:
+        processor = _PROCESSORS[struct.unpack_from("<H", binaries[0], 18)[0]]
+        needs = [_needs(binary) for binary in binaries]
+    except (KeyError, IndexError, ValueError, OverflowError, struct.error):  # Not a Linux we know.
+        return re.sub(r"[-.]", "_", sysconfig.get_platform())
+    libraries = [name for names, _ in needs for name in names]
+    strings = b"".join(table for _, table in needs)
+    # manylinux_2_28 allows libgcc up to version 7. GLIBC_ABI_* versions do not name a release.
+    if not all(map(_SYSTEM_LIBRARY.fullmatch, libraries)) or re.search(
+        rb"\0(GCC_([89]|\d\d)\.|GLIBC_ABI_)", strings
+    ):
+        return f"linux_{processor}"
+    minors = map(int, re.findall(rb"\0GLIBC_2\.(\d+)", strings))
+    return f"manylinux_2_{max([_GLIBC_OLDEST, *minors])}_{processor}"
+
+
+def _needs(binary: bytes) -> tuple[list[bytes], bytes]:
+    """The libraries that an ELF file needs, and its dynamic strings, which name symbol versions."""
+    if not binary.startswith(b"\x7fELF\x02\x01"):
+        raise ValueError("not a 64-bit little-endian ELF file")
+    start, size, count = struct.unpack_from("<Q10xHH", binary, 40)
+    # Type, offset, size and linked section.
+    sections = [struct.unpack_from("<4xI16xQQI", binary, start + i * size) for i in range(count)]
+    ((_, offset, length, link),) = (one for one in sections if one[0] == _SHT_DYNAMIC)
+    strings = binary[sections[link][1] :][: sections[link][2]]
+    entries = struct.iter_unpack("<qQ", binary[offset : offset + length])
+    return [strings[at:].partition(b"\0")[0] for kind, at in entries if kind == _DT_NEEDED], strings
+
+
+def _may_fit(wheel: str, processor: str) -> bool:
+    if not processor:
+        return "linux" in wheel
+    found = re.search(rf"(?<!musl)linux(?:_2_(\d+)|\d*)_{processor}\b", wheel)
+    return found is not None and int(found[1] or 0) <= _GLIBC_OF_CLOUDS
+
+
+def _installed() -> _Wheel:
+    version, core, executable = yeto.version(), find_spec("yeto._core"), find_executable()
+    if not (version and core and core.origin and executable):
+        raise SystemExit(f"Yeto was not installed with pip into {sys.executable}")
+    stem, package, extension = f"yeto-{version}", Path(yeto.__file__).parent, Path(core.origin)
+    # In an editable installation the package is in the checkout, and what was built is elsewhere.
+    paths = {path.relative_to(package.parent): path for path in package.rglob("*")}
+    paths |= {Path("yeto", path.name): path for path in (extension, extension.with_name(SOURCES))}
+    files = {
+        name.as_posix(): path.read_bytes()
+        for name, path in paths.items()
+        if path.is_file()
+        and not any(part.startswith((".", "__pycache__", "README.md")) for part in name.parts)
+    }
+    program = files[f"{stem}.data/scripts/yeto"] = executable.read_bytes()
+    for name in ("METADATA", "entry_points.txt", "licenses/LICENSE"):
+        if text := metadata.distribution("yeto").read_text(name):
+            files[f"{stem}.dist-info/{name}"] = text.encode()
+    python = f"cp{sys.version_info.major}{sys.version_info.minor}"
+    platform = platform_tag([program, files[f"yeto/{extension.name}"]])
+    return _Wheel(stem, f"{python}-{python}{sys.abiflags}-{platform}", files)
 
 
 def _digest(data: bytes) -> str:
@@ -53,4 +155,7 @@ def _digest(data: bytes) -> str:
 
 
 if __name__ == "__main__":
-    pack(Path(sys.argv[1]))
+    if sys.argv[1] == "--check":
+        print(check(sys.argv[2:]), end="")
+    else:
+        pack(Path(sys.argv[1]))

@@ -15,7 +15,6 @@ LAYERS = {
     "bridge": 2,
     "report": 2,
     "text": 3,
-    "wheel": 2,
     "learner": 4,
     "backends": 5,
     "tasks": 6,
@@ -24,6 +23,7 @@ LAYERS = {
     "preflight": 7,
     "self_test": 7,
     "__main__": 7,
+    "wheel": 8,
 }
 FRAMEWORKS = {"torch", "transformers", "peft", "bitsandbytes", "mlx", "megatron", "diffusers"}
 WITHOUT_FRAMEWORK = {"", "errors", "bridge", "report", "learner", "__main__"}
