@@ -28,12 +28,16 @@ def _end_with_parent(folder: str) -> None:
 
 def main(folder: str, *arguments: str) -> None:
     threading.Thread(target=_end_with_parent, args=(folder,), daemon=True).start()
+    from ray._private import ray_constants, services
     from ray._private.node import Node
     from ray.scripts.scripts import start
 
     # Even without dashboard and usage statistics, these two ask the clouds' metadata servers or
     # open a port that nothing needs.
     Node.start_api_server = Node.start_ray_client_server = lambda *_, **__: None
+    if not ray_constants.ENABLE_RAY_CLUSTER:  # On loopback, Ray would refuse a second node.
+        ray_constants.ENABLE_RAY_CLUSTER = True
+        services.get_node_ip_address = lambda address=None: "127.0.0.1"
     ports = [f"--{name}-port=0" for name in _PORTS]
     # Ray makes its folder writable for everybody, so that lies inside the private one.
     start([*arguments, *ports, f"--temp-dir={folder}/ray", "--no-monitor", "--block"])
