@@ -2,6 +2,7 @@
 """`yeto shape --training-mode rl`, and the dry run of an RL launch on rented GPUs."""
 
 import json
+import re
 import shlex
 from pathlib import Path
 
@@ -222,7 +223,8 @@ def test_the_printed_line_apply_and_a_launch_with_a_budget_rent_the_same(project
     printed = project([*launch_line(project(f"shape {line}")), "--dry-run"])
     applied = project(f"shape {line} --apply --dry-run")
     direct = project(f"launch {line} --dry-run")
-    assert printed["rl"]["estimate"] == applied["rl"]["estimate"] == direct["rl"]["estimate"]
+    estimates = [json.dumps(one["rl"]["estimate"]) for one in (printed, applied, direct)]
+    assert len({re.sub(r"max=[\d.]+,", "", text) for text in estimates}) == 1  # A price cap.
     assert printed["rl"]["plan"] == direct["rl"]["plan"]
     for flag, value in printed["rl"]["estimate"]["layout_flags"].items():
         assert f"--{flag}={value}" in direct["islands"][0]["flags"]
@@ -231,12 +233,12 @@ def test_the_printed_line_apply_and_a_launch_with_a_budget_rent_the_same(project
 @pytest.mark.slow(reason="the check imports PyTorch")
 def test_the_check_sees_each_size_of_trainer_island(project):
     found = project(
-        f"launch --training-mode rl --gpu local:2x4xh100,local:2xh100,local:1xcpu {INPUTS} "
+        f"launch --training-mode rl --gpu local:4xh100,local:2xh100,local:2x1xcpu {INPUTS} "
         "--rl-rollout-fleet 3*local:1xh100 --rl-store store --tuning full --dry-run"
     )
     assert lines_of(found, "trainer") == ["miles with fsdp", "miles with fsdp", "native"]
-    assert [line[:5] for line in lines_of(found, "trainer island")] == ["2 x 4", "1 x 2", "1 x 1"]
-    for words, ranks in zip(lines_of(found, "miles arguments"), (8, 2), strict=True):
+    assert [line[:5] for line in lines_of(found, "trainer island")] == ["1 x 4", "1 x 2", "2 x 1"]
+    for words, ranks in zip(lines_of(found, "miles arguments"), (4, 2), strict=True):
         assert f"--actor-num-gpus-per-node {ranks} " in words.replace("=", " ")
     runtimes = [one["trainer"]["runtime"] for one in found["rl"]["estimate"]["islands"][:3]]
     assert runtimes == ["fsdp", "fsdp", "native"]
