@@ -163,7 +163,7 @@ def test_oss_gets_its_own_credentials_and_no_conditional_write(oss, tmp_path):
 def test_the_oss_front_refuses_a_plain_s3_client(oss, environment, tmp_path):
     environment(AWS_ENDPOINT_URL_S3=f"http://{OSS_ENDPOINT}")
     assert code_of(check_store, "s3://runs/path-style") == "E_IO"
-    assert oss.refused == ["SecondLevelDomainForbidden"]
+    assert oss.refused == ["SecondLevelDomainForbidden"] * 2  # The first asks for the region.
 
 
 @pytest.mark.parametrize(

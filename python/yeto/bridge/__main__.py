@@ -13,6 +13,7 @@ from yeto.bridge.rpc import serve
 # Imported only when asked for: each needs SDKs that the others do not.
 PARTS = {
     "chat": "yeto.bridge.chat",
+    "credentials": "yeto.bridge.credentials.methods",
     "hub": "yeto.bridge.hub",
     "modal": "yeto.bridge.modal",
     "sky": "yeto.bridge.sky.methods",

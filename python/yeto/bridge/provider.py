@@ -22,10 +22,10 @@ LOGIN = {
     "gcp": "gcloud init && gcloud auth application-default login",
     "azure": "az login",
     "lambda": "write the line 'api_key = KEY' to ~/.lambda_cloud/lambda_keys",
-    "nebius": "nebius iam get-access-token > ~/.nebius/NEBIUS_IAM_TOKEN.txt, and write the "
-    "tenant's id to ~/.nebius/NEBIUS_TENANT_ID.txt",
-    "runpod": "runpod config",
-    "verda": "export VERDA_CLIENT_ID=ID VERDA_CLIENT_SECRET=SECRET",
+    "nebius": "nebius iam auth-public-key generate --service-account-id ID --output "
+    "~/.nebius/credentials.json, and write the tenant's id to ~/.nebius/NEBIUS_TENANT_ID.txt",
+    "runpod": "runpodctl config --apiKey KEY (or: export RUNPOD_API_KEY=KEY)",
+    "verda": "verda auth login (or: export VERDA_CLIENT_ID=ID VERDA_CLIENT_SECRET=SECRET)",
 }
 
 # The SDKs pass most refusals on as text only. The first row that fits counts.

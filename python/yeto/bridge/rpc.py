@@ -4,6 +4,7 @@
 import json
 import os
 import sys
+import time
 import traceback
 from collections.abc import Callable, Mapping
 from typing import Any, BinaryIO
@@ -17,6 +18,9 @@ INVALID_REQUEST = -32600
 METHOD_NOT_FOUND = -32601
 INVALID_PARAMS = -32602
 APPLICATION_ERROR = -32000
+
+_replies: BinaryIO | None = None  # Set while `serve` runs.
+_progress_at = 0.0
 
 
 class RpcError(Exception):
@@ -75,10 +79,21 @@ def take_stdout() -> BinaryIO:
     return pipe
 
 
+def progress() -> None:
+    """Restarts the caller's timeout: the call is slow, but not stuck. The sign is a space before
+    the answer, which every JSON parser skips. It does nothing outside `serve`."""
+    global _progress_at
+    if _replies and time.monotonic() >= _progress_at:
+        _progress_at = time.monotonic() + 1
+        _replies.write(b" ")
+        _replies.flush()
+
+
 def serve(methods: Callable[[], Mapping[str, Method]]) -> None:
     """Until stdin ends. `methods` is asked at each call, so an SDK that cannot be imported is an
     error of that call."""
-    replies = take_stdout()
+    global _replies
+    _replies = replies = take_stdout()
     for line in sys.stdin.buffer:
         replies.write(json.dumps(answer(methods, line)).encode() + b"\n")
         replies.flush()

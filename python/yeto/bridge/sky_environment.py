@@ -43,17 +43,17 @@ Say = Callable[[str], None]
 class Cloud:
     sdk: str  # A folder in site-packages.
     folder: str  # Where the cloud's own CLI keeps credentials, below $HOME.
-    variables: str  # The prefix of variables that hold credentials.
+    variables: str | tuple[str, ...]  # The prefixes of variables that hold or move credentials.
 
 
 CLOUDS = {
     "aws": Cloud("awscli", ".aws", "AWS_"),
-    "azure": Cloud("azure/mgmt", ".azure", "AZURE_CLIENT_"),
-    "gcp": Cloud("googleapiclient", ".config/gcloud", "GOOGLE_APPLICATION_CREDENTIALS"),
+    "azure": Cloud("azure/mgmt", ".azure", ("AZURE_CLIENT_", "AZURE_CONFIG_DIR")),
+    "gcp": Cloud("googleapiclient", ".config/gcloud", ("GOOGLE_APPLICATION_", "CLOUDSDK_CONFIG")),
     "lambda": Cloud("sky", ".lambda_cloud", "LAMBDA_API_KEY"),
     "nebius": Cloud("nebius", ".nebius", "NEBIUS_"),
     "runpod": Cloud("runpod", ".runpod", "RUNPOD_API_KEY"),
-    "verda": Cloud("sky", ".verda", "VERDA_"),
+    "verda": Cloud("sky", ".verda", ("VERDA_", "DATACRUNCH_")),
 }
 
 

@@ -7,16 +7,18 @@ usual files, as with each cloud's own tools; they never appear in a message.
 
 import os
 import re
+import secrets
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from functools import partial
 from pathlib import Path
-from typing import Any
-from urllib.parse import urlsplit
+from typing import Any, BinaryIO
+from urllib.parse import unquote, urlsplit
 
+from yeto.bridge.credentials import aws, azure, gcp, login
+from yeto.bridge.rpc import progress
 from yeto.errors import YetoError
 
 try:
@@ -37,10 +39,13 @@ S3_ELSEWHERE = ("r2", "oss")
 # Short enough that a caller hears of a dead network soon; it tries again by itself.
 RETRY = {"max_retries": 4, "retry_timeout": timedelta(seconds=60)}
 CLIENT = {"connect_timeout": timedelta(seconds=10), "timeout": timedelta(seconds=300)}
-# A quick request sends little, so this much silence means that the connection is dead.
+# A quick request sends little, so this much silence means that the connection is dead. Its answer
+# may take any time. An upload shows its progress only by whole parts, for which CLIENT has a limit.
 SILENCE = timedelta(seconds=30)
 QUICK_BYTES = 1 << 20
-PART_BYTES = 32 << 20  # Of a download, so that no single request reaches the client's timeout.
+PART_BYTES = 32 << 20  # Of a download, so that a broken connection loses little.
+SINGLE_BYTES = 32 << 20  # `create` sends more than this in parts.
+_AZURE = ("az", "abfs", "abfss")
 # The variables of Alibaba Cloud's SDKs and tools: key id, secret and session token.
 OSS_CREDENTIALS = (
     ("OSS_ACCESS_KEY_ID", "OSS_ACCESS_KEY_SECRET", "OSS_SESSION_TOKEN"),
@@ -65,23 +70,6 @@ def module_for(url: str) -> Any:
     return sys.modules[__name__]
 
 
-def _aws_credentials() -> Any:
-    """Profiles, SSO and the like, which obstore leaves to boto3; none if boto3 is not there."""
-    if "AWS_ACCESS_KEY_ID" in os.environ:
-        return None
-    try:
-        import boto3
-        from obstore.auth.boto3 import Boto3CredentialProvider
-    except ImportError:
-        return None
-    session = boto3.Session()
-    return Boto3CredentialProvider(session) if session.get_credentials() else None
-
-
-def _s3_endpoint() -> str:
-    return os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL", "")
-
-
 def _oss_endpoint(url: str) -> str:
     """The endpoint of an oss:// URL. Empty for other URLs, or if a plain S3 server is named."""
     if not url.startswith("oss://"):
@@ -90,7 +78,7 @@ def _oss_endpoint(url: str) -> str:
         return endpoint if "://" in endpoint else f"https://{endpoint}"
     if region := os.environ.get("OSS_REGION"):
         return f"https://oss-{region.removeprefix('oss-')}.aliyuncs.com"
-    return _s3_endpoint() if ".aliyuncs.com" in _s3_endpoint() else ""
+    return aws.endpoint() if ".aliyuncs.com" in aws.endpoint() else ""
 
 
 def _oss_options(url: str, endpoint: str) -> dict[str, Any]:
@@ -114,57 +102,85 @@ def _oss_options(url: str, endpoint: str) -> dict[str, Any]:
             found = dict(access_key_id=key, secret_access_key=secret, token=token, expires_at=None)
             return options | {"credential_provider": found.copy}
     if "AWS_PROFILE" in os.environ or Path("~/.aws/credentials").expanduser().exists():
-        return options | {"credential_provider": _aws_credentials()}
+        return options | {"credential_provider": login.provider(aws.signer())}
     hint = "set OSS_ACCESS_KEY_ID and OSS_ACCESS_KEY_SECRET"
     raise YetoError("E_CREDENTIALS", "there are no credentials for OSS", url, hint)
 
 
-def _options(url: str, quick: bool) -> dict[str, Any]:
-    scheme = urlsplit(url).scheme
-    if scheme == "file":
-        return {"mkdir": True}
-    if scheme == "memory":
+def _is_s3(url: str) -> bool:
+    return urlsplit(url).scheme in ("s3", "s3a", *S3_ELSEWHERE)
+
+
+def _s3_options(url: str) -> dict[str, Any]:
+    scheme, endpoint = urlsplit(url).scheme, aws.endpoint()
+    if not endpoint and scheme in S3_ELSEWHERE:
+        raise YetoError(
+            "E_CONFIG",
+            f"{scheme}:// needs an endpoint URL, but none is set",
+            url,
+            "set OSS_ENDPOINT, for example to oss-cn-hangzhou.aliyuncs.com"
+            if scheme == "oss"
+            else "set AWS_ENDPOINT_URL_S3 to your provider's S3 endpoint",
+        )
+    return {"endpoint": endpoint} if endpoint else {}
+
+
+def _access(url: str) -> dict[str, Any]:
+    """The options that may need credentials and the network. A region of None is not known yet."""
+    scheme, bucket, *_ = urlsplit(url)
+    if scheme == "gs":
+        return gcp.store_options()
+    if scheme in _AZURE:
+        return azure.store_options(url)
+    if not _is_s3(url) or _oss_endpoint(url):
         return {}
-    client: dict[str, Any] = CLIENT | ({"read_timeout": SILENCE} if quick else {})
-    options: dict[str, Any] = {"retry_config": RETRY, "client_options": client}
+    options: dict[str, Any] = {}
+    # obstore reads keys in the environment by itself, but only once.
+    has_keys = os.environ.get("AWS_ACCESS_KEY_ID") and login.RENEWED_FILE not in os.environ
+    if not (has_keys or login.is_on("AWS_SKIP_SIGNATURE")):
+        options["credential_provider"] = login.provider(aws.signer())
+    if scheme in S3_ELSEWHERE:
+        return options | {"region": aws.default_region()}
+    return options | {"region": aws.bucket_region(bucket, SILENCE.total_seconds() / 3)}
+
+
+def _open(url: str, quick: bool, access: dict[str, Any]) -> Any:
+    scheme = urlsplit(url).scheme
+    if scheme not in SCHEMES:
+        names = ", ".join(f"{name}://" for name in SCHEMES)
+        raise YetoError("E_CONFIG", f"the URL scheme {scheme} is not supported", url, names)
+    options = {name: value for name, value in access.items() if value is not None}
     if endpoint := _oss_endpoint(url):
-        client["allow_http"] = endpoint.startswith("http://")
         options |= _oss_options(url, endpoint)
-    elif scheme in ("s3", "s3a", *S3_ELSEWHERE):
+    elif _is_s3(url):
+        options |= _s3_options(url)
+    if scheme == "file":
+        options["mkdir"] = True
+    elif scheme != "memory":
+        client: dict[str, Any] = dict(CLIENT)
+        if quick:
+            client |= {"read_timeout": SILENCE, "timeout": timedelta(days=7)}
         # An endpoint that somebody names as plain http (a store on this machine, say) is meant so.
-        endpoint = _s3_endpoint()
-        if endpoint:
-            options["endpoint"] = endpoint
-        elif scheme in S3_ELSEWHERE:
-            raise YetoError(
-                "E_CONFIG",
-                f"{scheme}:// needs an endpoint URL, but none is set",
-                url,
-                "set OSS_ENDPOINT, for example to oss-cn-hangzhou.aliyuncs.com"
-                if scheme == "oss"
-                else "set AWS_ENDPOINT_URL_S3 to your provider's S3 endpoint",
-            )
-        client["allow_http"] = endpoint.startswith("http://")
-        credentials = _aws_credentials()
-        if credentials is not None:
-            options["credential_provider"] = credentials
-    return options
+        named = endpoint or options.get("endpoint") or options.get("azure_storage_endpoint")
+        named = named or (os.environ.get("GOOGLE_BASE_URL", "") if scheme == "gs" else "")
+        client["allow_http"] = named.startswith("http://")
+        options |= {"retry_config": RETRY, "client_options": client}
+    try:
+        known = f"s3{url.removeprefix(scheme)}" if scheme in S3_ELSEWHERE else url
+        return S3Store(**options) if endpoint else from_url(known, **options)
+    except (exceptions.BaseError, ValueError, TypeError) as error:
+        text = f"the object store URL is invalid: {_first_line(error)}"
+        raise YetoError("E_CONFIG", text, url) from error
 
 
 def _store(url: str, quick: bool = False) -> Any:
-    scheme = urlsplit(url).scheme
-    quick = quick and scheme != "memory"  # A second client would be another store.
+    quick = quick and not url.startswith("memory:")  # A second client would be another store.
     if (url, quick) not in _stores:
-        if scheme not in SCHEMES:
-            names = ", ".join(f"{name}://" for name in SCHEMES)
-            raise YetoError("E_CONFIG", f"the URL scheme {scheme} is not supported", url, names)
-        try:
-            known = f"s3{url.removeprefix(scheme)}" if scheme in S3_ELSEWHERE else url
-            create = S3Store if _oss_endpoint(url) else partial(from_url, known)
-            _stores[url, quick] = create(**_options(url, quick))
-        except (exceptions.BaseError, ValueError, TypeError) as error:
-            text = f"the object store URL is invalid: {_first_line(error)}"
-            raise YetoError("E_CONFIG", text, url) from error
+        access = _access(url)
+        store = _open(url, quick, access)
+        if None in access.values():
+            return store
+        _stores[url, quick] = store
     return _stores[url, quick]
 
 
@@ -185,6 +201,7 @@ def _translated(error: Exception, where: str) -> YetoError:
     if isinstance(error, exceptions.NotFoundError | FileNotFoundError):
         return YetoError("E_NOT_FOUND", "there is no such object", where)
     denied = isinstance(error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError)
+    denied = denied or "ExpiredToken" in text or "AccessDenied" in text
     if denied or "credential" in text.lower() or "403 Forbidden" in text or "401 " in text:
         return YetoError(
             "E_CREDENTIALS",
@@ -192,7 +209,10 @@ def _translated(error: Exception, where: str) -> YetoError:
             where,
             "set the cloud's credentials in its environment variables or credential files",
         )
-    if any(part in text for part in ("error sending request", "connect", "dns", "timed out")):
+    if "redirect without LOCATION" in text or "AuthorizationHeaderMalformed" in text:
+        hint = "set AWS_REGION to the bucket's region"
+        return YetoError("E_CONFIG", "the bucket is in another region", where, hint)
+    if re.search("error sending request|[Cc]onnect|dns|timed out|TimedOut|[Rr]ead timeout", text):
         return YetoError("E_UNREACHABLE", f"the store cannot be reached: {line}", where)
     return YetoError("E_IO", f"the store reports: {line}", where)
 
@@ -207,32 +227,141 @@ def _guarded(where: str) -> Iterator[None]:
 
 def check(url: str) -> dict[str, Any]:
     """The URL can be understood. Nothing is asked over the network."""
-    _store(url)
+    _open(url, False, azure.store_options(url) if urlsplit(url).scheme in _AZURE else {})
     return {}
+
+
+def probe(url: str, writes: bool) -> dict[str, Any]:
+    """The credentials allow what a run does at this URL. To be read, it may be an object, a prefix
+    or a pattern; to be written, it gets a small object for a moment."""
+    calls, url = module_for(url), url.rstrip("/")
+    if not writes and calls is sys.modules[__name__] and urlsplit(url).path:
+        with suppress(YetoError):  # One may be allowed to read an object, but not to list.
+            head(*url.rsplit("/", 1))
+            return {}
+        url = re.sub(r"/[^/]*[*?\[].*", "", url)
+    calls.list_keys(url)
+    if writes:
+        key = f"yeto-probe-{secrets.token_hex(8)}"
+        calls.write(url, key, b"")
+        calls.delete(url, key)
+    return {}
+
+
+def _part_bytes(size: int) -> int:
+    return max(5 << 20, size // 9000)  # S3 takes 10,000 parts of at least 5 MiB.
+
+
+def _parts(path: Path, size: int) -> Iterator[bytes]:
+    with open(path, "rb") as file:
+        while part := file.read(_part_bytes(size)):
+            progress()
+            yield part
+
+
+def _exists(url: str, key: str) -> bool:
+    with suppress(exceptions.NotFoundError, FileNotFoundError):
+        return bool(obstore.head(_store(url, quick=True), key))
+    return False
+
+
+def _create_at_once(url: str, key: str, path: Path) -> bool:
+    with suppress(exceptions.AlreadyExistsError, exceptions.PreconditionError):
+        return bool(obstore.put(_store(url), key, path, mode="create"))
+    return False
+
+
+def _create_on_s3(url: str, key: str, path: Path) -> bool:
+    """S3 can put the condition on the last request of an upload in parts, but obstore cannot."""
+    import boto3
+    from boto3.s3.transfer import TransferConfig, create_transfer_manager
+    from botocore.config import Config
+    from botocore.exceptions import BotoCoreError, ClientError
+
+    config = Config(
+        connect_timeout=SILENCE.total_seconds(),  # It also limits silence while sending.
+        read_timeout=CLIENT["timeout"].total_seconds(),
+        retries={"max_attempts": RETRY["max_retries"], "mode": "standard"},
+        request_checksum_calculation="when_required",  # Other S3 servers lack the newer ones.
+    )
+    region = _access(url)["region"] or aws.default_region()
+    client = boto3.Session(botocore_session=aws.renewing_session()).client(
+        "s3", region_name=region, endpoint_url=aws.endpoint() or None, config=config
+    )
+    client.meta.events.register(
+        "before-parameter-build.s3.CompleteMultipartUpload",
+        lambda params, **_: params.update(IfNoneMatch="*"),
+    )
+    client.meta.events.register("after-call.s3.UploadPart", lambda **_: progress())
+    settings = {
+        "ServerSideEncryption": os.environ.get("AWS_SERVER_SIDE_ENCRYPTION"),
+        "SSEKMSKeyId": os.environ.get("AWS_SSE_KMS_KEY_ID"),
+        "RequestPayer": login.is_on("AWS_REQUEST_PAYER") and "requester",
+    }
+    parts = TransferConfig(
+        multipart_threshold=1,
+        multipart_chunksize=_part_bytes(path.stat().st_size),
+        preferred_transfer_client="classic",
+    )
+    _, bucket, prefix, *_ = urlsplit(url)
+    name = f"{unquote(prefix).strip('/')}/{key}".lstrip("/")
+    try:
+        with create_transfer_manager(client, parts) as transfers:  # It aborts a failed upload.
+            extra = {name: value for name, value in settings.items() if value}
+            transfers.upload(str(path), bucket, name, extra).result()
+    except (BotoCoreError, ClientError) as error:
+        code = error.response["Error"].get("Code") if isinstance(error, ClientError) else ""
+        if code == "PreconditionFailed":
+            return False
+        if code == "NotImplemented":  # This server has the condition for single requests at most.
+            return _create_at_once(url, key, path)
+        raise _translated(error, f"{url}/{key}") from error
+    return True
+
+
+def _create_by_copy(url: str, key: str, path: Path) -> bool:
+    temporary = f".{key}.{secrets.token_hex(8)}"
+    write(url, temporary, path)
+    try:
+        obstore.copy(_store(url), temporary, key, overwrite=False)
+    except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
+        return False
+    finally:
+        delete(url, temporary)
+    return True
+
+
+def _create(url: str, key: str, path: Path) -> bool:
+    if _oss_endpoint(url):
+        what = "OSS has no conditional writes, which this use of a store needs"
+        raise YetoError("E_CONFIG", what, url, "use a folder, or an s3://, gs:// or az:// URL")
+    if path.stat().st_size <= SINGLE_BYTES:
+        return _create_at_once(url, key, path)
+    if _exists(url, key):
+        return False
+    if urlsplit(url).scheme in _AZURE:  # Its copies may end long after their request.
+        write(url, key, path)
+        return True
+    return (_create_on_s3 if _is_s3(url) else _create_by_copy)(url, key, path)
 
 
 def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
     """The file becomes the object, whole or not at all. create: only if there is none."""
-    if create and _oss_endpoint(url):
-        what = "OSS has no conditional writes, which this use of a store needs"
-        raise YetoError("E_CONFIG", what, url, "use a folder, or an s3://, gs:// or az:// URL")
-    with _guarded(f"{url}/{key}"):
-        try:
-            # One request for `create`: a condition holds for single uploads only.
-            obstore.put(_store(url), key, Path(path), mode="create" if create else "overwrite")
-        except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
-            if not create:
-                raise
-            return {"created": False}
-        return {"created": True}
+    if create:
+        with _guarded(f"{url}/{key}"):
+            return {"created": _create(url, key, Path(path))}
+    write(url, key, Path(path))
+    return {"created": True}
 
 
 def write(url: str, key: str, content: bytes | Path) -> None:
     """Creates or replaces the object, whole or not at all."""
     with _guarded(f"{url}/{key}"):
         size = content.stat().st_size if isinstance(content, Path) else len(content)
-        part = max(5 << 20, size // 9000)  # An upload may have 10,000 parts.
-        obstore.put(_store(url, quick=size <= QUICK_BYTES), key, content, chunk_size=part)
+        part = _part_bytes(size)
+        source = _parts(content, size) if isinstance(content, Path) and size > part else content
+        store = _store(url, quick=size <= QUICK_BYTES)
+        obstore.put(store, key, source, chunk_size=part, max_concurrency=8)
 
 
 def _check_size(size: int, max_bytes: int, where: str) -> None:
@@ -249,35 +378,35 @@ def read(url: str, key: str, max_bytes: int) -> bytes:
 
 
 def download(url: str, key: str, path: Path, max_bytes: int) -> None:
-    """As `get`, but a large object comes in parts, four at a time."""
-    with _guarded(f"{url}/{key}"):
-        if max_bytes <= PART_BYTES:
-            path.write_bytes(read(url, key, max_bytes))
-            return
-        found = _described(obstore.head(_store(url, quick=True), key))
-        size = found["bytes"]
-        _check_size(size, max_bytes, f"{url}/{key}")
-        path.write_bytes(b"")
+    get(url, key, str(path), max_bytes)
 
-    def part(begin: int) -> bool:
-        end = min(begin + PART_BYTES, size)
-        return bool(get_part(url, key, str(path), begin, end, found["tag"])["same"])
 
-    with ThreadPoolExecutor(4) as pool:
-        if not all(pool.map(part, range(0, size, PART_BYTES))):
-            raise YetoError("E_IO", "the object changed during its download", f"{url}/{key}")
+def _save(found: Any, file: BinaryIO) -> None:
+    for chunk in found.stream(min_chunk_size=1 << 20):
+        file.write(chunk)
+        progress()
 
 
 def get(url: str, key: str, path: str, max_bytes: int) -> dict[str, Any]:
-    """The object becomes the file. Refused before anything is written if it is larger."""
+    """The object becomes the file. Refused before anything is written if it is larger. A large
+    object comes in parts, four at a time."""
     with _guarded(f"{url}/{key}"):
-        found = obstore.get(_store(url), key)
-        size = found.meta["size"]
+        found = obstore.get(_store(url, quick=True), key)
+        size, tag = found.meta["size"], _tag(found.meta)
         _check_size(size, max_bytes, f"{url}/{key}")
         with open(path, "wb") as file:
-            for chunk in found.stream(min_chunk_size=4 << 20):
-                file.write(chunk)
-        return {"bytes": size}
+            if size <= PART_BYTES:
+                _save(found, file)
+                return {"bytes": size}
+    del found  # This closes its connection.
+
+    def part(begin: int) -> None:
+        if not get_part(url, key, path, begin, min(begin + PART_BYTES, size), tag)["same"]:
+            raise YetoError("E_IO", "the object changed during its download", f"{url}/{key}")
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(part, range(0, size, PART_BYTES)))  # An error cancels the other parts.
+    return {"bytes": size}
 
 
 def _tag(meta: Any) -> str:
@@ -300,13 +429,12 @@ def get_part(url: str, key: str, path: str, begin: int, end: int, tag: str) -> d
     """Bytes [begin, end) of the object, written to that place of the file, which exists. Nothing is
     written, and same is false, if the object's entity tag is no longer `tag`."""
     with _guarded(f"{url}/{key}"):
-        found = obstore.get(_store(url), key, options={"range": (begin, end)})
+        found = obstore.get(_store(url, quick=True), key, options={"range": (begin, end)})
         if _tag(found.meta) != tag or found.meta["size"] < end:
             return {"same": False}
         with open(path, "r+b") as file:
             file.seek(begin)
-            for chunk in found.stream(min_chunk_size=4 << 20):
-                file.write(chunk)
+            _save(found, file)
             return {"same": file.tell() == end}
 
 
@@ -327,6 +455,9 @@ def list_keys(url: str) -> dict[str, Any]:
 def sign(url: str, key: str, seconds: int) -> dict[str, Any]:
     """A URL by which anybody can read that one object for so long."""
     life = timedelta(seconds=seconds)
+    if url.startswith("gs://") and _store(url).credential_provider:  # obstore would ask a VM's.
+        hint = "set GOOGLE_APPLICATION_CREDENTIALS to the key of a service account"
+        raise YetoError("E_CREDENTIALS", "a Google user login cannot sign a URL", url, hint)
     with _guarded(f"{url}/{key}"):
         return {"url": obstore.sign(_store(url), "GET", key, life)}
 
@@ -340,6 +471,7 @@ def delete(url: str, key: str) -> dict[str, Any]:
 
 METHODS = {
     "check": check,
+    "probe": probe,
     "put": put,
     "get": get,
     "head": head,

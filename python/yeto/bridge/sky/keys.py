@@ -1,22 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where each cloud's credentials lie, and which of them SkyPilot may copy to a node."""
+"""Shows SkyPilot where each cloud's credentials are, and which of them it may copy to a node."""
 
+import hashlib
+import json
 import os
+import posixpath
+import tempfile
+from pathlib import Path
 from typing import Any
 
 import sky.check
 from sky.server import plugins
-from sky.utils.registry import CLOUD_REGISTRY
+from sky.server.requests import payloads
 
 from yeto.bridge import provider
+from yeto.bridge.credentials import azure, gcp, machines, vendors
+from yeto.bridge.sky import STATE
 
 LOGIN = provider.LOGIN
-_GCLOUD = "*credentials.* access_tokens.db active_config configurations/* legacy_credentials/*/*"
-_AZURE = "azureProfile.json clouds.config config msal_token_cache.json"
+# The usual places, for the call `credentials`.
 FILES = {
     "aws": [".aws/credentials", ".aws/config", ".aws/sso/cache/*.json"],
-    "gcp": [f".config/gcloud/{name}" for name in _GCLOUD.split()],
-    "azure": [f".azure/{name}" for name in _AZURE.split()],
+    "gcp": [f".config/gcloud/{name}" for name in gcp.FILES.split()],
+    "azure": [f".azure/{name}" for name in azure.FILES.split()],
     "lambda": [".lambda_cloud/lambda_keys"],
     "nebius": [".nebius/NEBIUS_*.txt", ".nebius/credentials.json"],
     "runpod": [".runpod/config.toml"],
@@ -32,19 +38,54 @@ VARIABLES = {
     ],
     "verda": ["VERDA_CLIENT_ID", "VERDA_CLIENT_SECRET", "VERDA_BASE_URL"],
 }
-# Here a node needs the key to end itself; on aws and gcp it has a role, on verda no timer.
-NODE_NEEDS_KEY = ("azure", "lambda", "nebius", "runpod")
+NODE_NEEDS_KEY = machines.NODE_NEEDS_KEY
 # The cloud of a launch. Variables with this beginning travel with each request to the server.
 CLOUD_VARIABLE = "SKYPILOT_YETO_CLOUD"
+_PLACES = "SKYPILOT_YETO_PLACES"  # JSON, by cloud: the file to read for each path of SkyPilot's.
+# The server outlives the command that started it, so it must be told these with each request.
+_MOVERS = (
+    "AWS_CONFIG_FILE AWS_SHARED_CREDENTIALS_FILE AZURE_CONFIG_DIR CLOUDSDK_CONFIG "
+    "CLOUDSDK_ACTIVE_CONFIG_NAME CLOUDSDK_CORE_ACCOUNT CLOUDSDK_CORE_PROJECT GOOGLE_CLOUD_PROJECT"
+)
+
+
+def _as_file(source: Path | str) -> str:
+    if isinstance(source, Path):
+        return os.path.realpath(source)
+    path = STATE / "credentials" / hashlib.sha256(source.encode()).hexdigest()[:32]
+    if not path.exists():
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        with tempfile.NamedTemporaryFile("w", dir=path.parent, delete=False) as file:
+            file.write(source)
+        os.replace(file.name, path)
+    return str(path)
+
+
+def _places() -> dict[str, dict[str, str]]:
+    return dict(json.loads(os.environ.get(_PLACES, "{}")))
+
+
+def _expanduser(path: Any) -> Any:
+    if isinstance(path, str) and path.startswith("~/."):
+        for files in _places().values():
+            path = files.get(path, path)
+    return _EXPANDUSER(path)
+
+
+def locate(cloud: str) -> None:
+    """Makes SkyPilot, here and in its server, use the credentials that this machine has now."""
+    found = machines.LOGINS[cloud]() if cloud in machines.LOGINS else None
+    files = {f"~/{name}": _as_file(one) for name, one in (found.files if found else {}).items()}
+    if cloud == "nebius":  # SkyPilot would prefer a token to a service account.
+        files.setdefault(f"~/{vendors.NEBIUS_TOKEN}", str(STATE / "credentials" / "none"))
+    os.environ[_PLACES] = json.dumps(_places() | {cloud: files})
 
 
 def _node_files(excluded_clouds: Any) -> dict[str, str]:
-    cloud = os.environ.get(CLOUD_VARIABLE)
+    cloud = os.environ.get(CLOUD_VARIABLE, "")
     if cloud not in NODE_NEEDS_KEY or cloud in {str(one).lower() for one in excluded_clouds or ()}:
         return {}
-    mounts = CLOUD_REGISTRY.from_str(cloud).get_credential_file_mounts()
-    paths = {to: os.path.realpath(os.path.expanduser(path)) for to, path in mounts.items()}
-    return {to: path for to, path in paths.items() if os.path.exists(path) and "/.aws/" not in to}
+    return {to: path for to, path in _places().get(cloud, {}).items() if os.path.exists(path)}
 
 
 class KeepKeys(plugins.BasePlugin):
@@ -53,3 +94,9 @@ class KeepKeys(plugins.BasePlugin):
 
     def install(self, extension_context: Any) -> None:
         sky.check.get_cloud_credential_file_mounts = _node_files
+
+
+# SkyPilot has fixed paths for credentials, in many places, and expands each with this function.
+# The bridge and every process of the server import this module.
+_EXPANDUSER, posixpath.expanduser = posixpath.expanduser, _expanduser
+payloads.EXTERNAL_LOCAL_ENV_VARS.extend(_MOVERS.split())

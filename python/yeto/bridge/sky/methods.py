@@ -45,6 +45,7 @@ def _guarded(cloud: str, name: str | None = None) -> Iterator[None]:
     if name is not None:
         provider.check_name(name)
     try:
+        keys.locate(cloud)
         yield
     except YetoError:
         raise

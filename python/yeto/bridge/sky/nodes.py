@@ -12,6 +12,7 @@ import sky
 from botocore.exceptions import ClientError
 from sky import provision
 from sky.adaptors import azure, gcp, verda
+from sky.exceptions import ClusterStatusFetchingError
 from sky.provision.constants import TAG_RAY_CLUSTER_NAME
 from sky.provision.lambda_cloud import lambda_utils
 from sky.provision.nebius import utils as nebius_utils
@@ -24,7 +25,10 @@ from yeto.errors import YetoError
 # Our name, SkyPilot's hash of the user, on nebius a random part, and the node's role.
 HOST = re.compile(rf"(?P<cluster>(?P<name>{NAME})-\w+)(-[0-9a-f]{{4}})?-(head|worker)")
 ENDED = ("terminated", "deleted", "discontinued")
-ALIVE = ("up", "init", "running", "active", "booting", "provisioning", "created")
+ALIVE = (
+    "up", "init", "running", "active", "booting", "provisioning", "created", "creating", "starting",
+    "updating",
+)  # fmt: skip
 # Of SkyPilot's settings of a provider, which may hold passwords, those that say where.
 WHERE = (
     "region", "availability_zone", "project_id", "subscription_id", "resource_group",
@@ -142,7 +146,8 @@ def _hosts(cloud: str) -> list[tuple[str, str, str]]:
     else:
         found = verda.VerdaClient().instances_get()
         rows = [(one.instance_id, one.hostname, one.status) for one in found]
-    return [(k, host or "", state.lower()) for k, host, state in rows if state.lower() not in ENDED]
+    rows = [(key, host or "", (state or "unclear").lower()) for key, host, state in rows]
+    return [row for row in rows if row[2] not in ENDED]
 
 
 def listed(cloud: str, region: str = "") -> list[Node]:
@@ -164,20 +169,35 @@ def states(cloud: str, place: Place) -> dict[str, str]:
     if cloud in ("lambda", "runpod", "verda"):  # SkyPilot's query knows only some of their states
         hosts = (f"{place.cluster}-head", f"{place.cluster}-worker")
         return {key: state for key, host, state in _hosts(cloud) if host in hosts}
+    if cloud == "nebius":  # The same here.
+        project = place.where.get("project_id")
+        machines = nebius_utils.list_instances(
+            project or nebius_utils.get_project_by_region(place.where["region"])
+        )
+        return {
+            key: one["status"].lower()
+            for key, one in machines.items()
+            if one["name"].startswith(f"{place.cluster}-")
+        }
     if cloud == "aws" and place.where["account"] != aws_account():
         what = f"the machine is in another account, {place.where['account']}"
         raise YetoError("E_CREDENTIALS", what, place.cluster, "set AWS_PROFILE to that account")
     # Only on aws does "no state" mean ended; elsewhere it also stands for suspended and the like.
-    found = provision.query_instances(
-        cloud, place.cluster, place.cluster, place.where, non_terminated_only=cloud == "aws"
-    )
+    try:
+        found = provision.query_instances(
+            cloud, place.cluster, place.cluster, place.where, non_terminated_only=cloud == "aws"
+        )
+    except ClusterStatusFetchingError as error:
+        if "Failed to parse status" not in str(error):
+            raise
+        return {place.cluster: "unclear"}  # Azure has a node, in a state that SkyPilot lacks.
     return {key: state.value.lower() if state else "unclear" for key, (state, _) in found.items()}
 
 
 def end(cloud: str, place: Place) -> None:
     left = states(cloud, place)
     if cloud == "verda":  # SkyPilot leaves those that are switched off
-        for key in left:
+        for key in (key for key, state in left.items() if state != "deleting"):
             verda.VerdaClient().instance_action(instance_id=key, action="delete")
     elif left:
         provision.terminate_instances(cloud, place.cluster, place.where)

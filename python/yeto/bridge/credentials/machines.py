@@ -1,0 +1,20 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The credentials with which machines are rented and ended, by cloud."""
+
+from collections.abc import Callable
+
+from yeto.bridge.credentials import azure, gcp, vendors
+from yeto.bridge.credentials.login import Login
+
+# Not aws, whose answer depends on where the head is.
+LOGINS: dict[str, Callable[[], Login | None]] = {
+    "azure": azure.for_machines,
+    "gcp": gcp.for_machines,
+    "lambda": vendors.lambda_cloud,
+    "modal": vendors.modal,
+    "nebius": vendors.nebius,
+    "runpod": vendors.runpod,
+    "verda": vendors.verda,
+}
+# Here a machine needs the key to end itself; on aws and gcp it has a role, on verda no timer.
+NODE_NEEDS_KEY = ("azure", "lambda", "nebius", "runpod")

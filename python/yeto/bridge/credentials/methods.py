@@ -1,0 +1,289 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The calls of the part credentials: what a run's head and nodes get, and whether it is enough.
+
+Each call takes the run as the fields of `Run`. Values of variables are secrets; notes have none.
+"""
+
+import json
+import os
+import re
+import site
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from yeto.bridge.credentials import aws, azure, gcp, login, machines, sky_config, vendors
+from yeto.bridge.credentials.login import NEVER, Login, Store
+from yeto.errors import YetoError
+
+_CLOUD_OF_SCHEME = {
+    **dict.fromkeys(("s3", "s3a", "r2", "oss"), "aws"),
+    **dict.fromkeys(("az", "abfs", "abfss"), "azure"),
+    "gs": "gcp",
+    "modal": "modal",
+}
+_END = "YETO_CREDENTIALS_END"  # For the head: a copy of a file does not show the original's age.
+_MARGIN_S = 1800  # For the question, the teardown, and a machine's own timer.
+_RENEW_S_MAX = 300
+_REGION_TIMEOUT_S = 10
+# Settings of stores that are not credentials, and travel with them.
+_SETTINGS = {
+    "aws": "AWS_SKIP_SIGNATURE AWS_SERVER_SIDE_ENCRYPTION AWS_SSE_KMS_KEY_ID AWS_REQUEST_PAYER",
+    "azure": "AZURE_SKIP_SIGNATURE",
+    "gcp": "GOOGLE_SKIP_SIGNATURE GOOGLE_BASE_URL",
+}
+_PUBLIC = {"aws": "AWS_SKIP_SIGNATURE", "gcp": "GOOGLE_SKIP_SIGNATURE"}
+_CREDENTIAL_NAME = re.compile("(AWS|BOTO|GOOGLE|GCE|CLOUDSDK|AZURE|MODAL|OSS|ALIBABA|YETO)_")
+
+
+@dataclass(frozen=True)
+class Run:
+    head: str  # The head's cloud, "ssh", or empty if the controller runs on this machine.
+    islands: list[str]  # The clouds that nodes may be on, "ssh" among them.
+    stores: list[Store]
+    hours: float | None  # --max-hours
+    # What the flags alone decide, by name: the Hub's token and the like.
+    head_variables: dict[str, str] = field(repr=False)
+    node_variables: dict[str, str] = field(repr=False)
+
+    @staticmethod
+    def of(fields: dict[str, Any]) -> "Run":
+        stores = [Store(**one) for one in fields["stores"]]
+        return replace(Run(**fields), stores=[one for one in stores if _cloud_of(one)])
+
+    def clouds(self) -> list[str]:
+        return [cloud for cloud in self.islands if cloud != "ssh"]
+
+    def node_stores(self) -> list[Store]:
+        return [store for store in self.stores if store.on_nodes and self.islands]
+
+
+@dataclass(frozen=True)
+class Use:
+    """A login, and what the run needs it for: the stores, or else the cloud's machines."""
+
+    cloud: str
+    login: Login
+    stores: list[Store] = field(default_factory=list)
+
+
+def _cloud_of(store: Store) -> str | None:
+    return _CLOUD_OF_SCHEME.get(store.url.partition("://")[0])
+
+
+def _store_login(cloud: str, stores: list[Store], head: str | None) -> Login:
+    """`head` is None for nodes."""
+    if login.is_on(_PUBLIC.get(cloud, "")):
+        return Login("no credentials")
+    if cloud == "gcp":
+        return gcp.for_stores(on_nodes=head is None)
+    if cloud == "azure":
+        return azure.for_stores(stores)
+    if cloud == "modal":
+        if found := vendors.modal():
+            return found
+        raise YetoError("E_CREDENTIALS", "there is no token for Modal", "modal", "modal token new")
+    only_oss = all(store.url.startswith("oss:") for store in stores)
+    if only_oss and login.variables("OSS_ACCESS_KEY_ID ALIBABA_CLOUD_ACCESS_KEY_ID"):
+        temporary = login.variables("OSS_SESSION_TOKEN ALIBABA_CLOUD_SECURITY_TOKEN")
+        return Login("keys of OSS", expires=None if temporary else NEVER)
+    return aws.for_nodes() if head is None else aws.for_controller(head)
+
+
+def _store_uses(run: Run, stores: list[Store], head: str | None) -> Iterator[Use]:
+    for cloud in sorted(set(filter(None, map(_cloud_of, stores)))):
+        own = [store for store in stores if _cloud_of(store) == cloud]
+        try:
+            yield Use(cloud, _store_login(cloud, own, head), own)
+        except YetoError as error:
+            # The user's own hosts may have credentials that this machine lacks.
+            if error.code != "E_CREDENTIALS" or run.clouds() or run.head not in ("", "ssh"):
+                raise YetoError(error.code, error.what, own[0].url, error.hint) from error
+            yield Use(cloud, Login(error.what, travels=False), own)
+
+
+def _machine_uses(run: Run, clouds: list[str]) -> Iterator[Use]:
+
+    for cloud in clouds:
+        found = aws.for_controller(run.head) if cloud == "aws" else machines.LOGINS[cloud]()
+        yield Use(cloud, found or Login("none were found in files or variables", travels=False))
+
+
+def _controller_uses(run: Run) -> list[Use]:
+    stores = run.stores if run.head else run.node_stores()
+    return [*_machine_uses(run, run.clouds()), *_store_uses(run, stores, run.head)]
+
+
+def _variables(uses: list[Use]) -> dict[str, str]:
+    out: dict[str, str] = {}
+    for use in uses:
+        out |= use.login.variables
+        out |= login.variables(_SETTINGS.get(use.cloud, "")) if use.stores else {}
+    urls = [urlsplit(store.url) for use in uses if use.cloud == "aws" for store in use.stores]
+    if urls and (endpoint := aws.endpoint()):
+        out["AWS_ENDPOINT_URL_S3"] = endpoint
+    buckets = sorted({url.netloc for url in urls if url.scheme in ("s3", "s3a")})
+    regions = {bucket: aws.bucket_region(bucket, _REGION_TIMEOUT_S) for bucket in buckets}
+    if known := [f"{bucket}={region}" for bucket, region in regions.items() if region]:
+        out[aws.REGIONS] = ",".join(known)
+    return out
+
+
+def _end(uses: list[Use]) -> float | None:
+    """The first known end."""
+    ends = [use.login.expires or NEVER for use in uses]
+    end = min([float(os.environ.get(_END, NEVER)), *ends])
+    return None if end == NEVER else end
+
+
+def _fill_home(run: Run, uses: list[Use], home: Path) -> None:
+    """Nothing is put into the home of a host that stays."""
+    if run.head == "ssh":
+        return
+    files = {name: source for use in uses for name, source in use.login.files.items()}
+    if config := sky_config.for_head(run.clouds()):
+        files[".sky/config.yaml"] = json.dumps(config, default=str)  # JSON is YAML.
+    for name, source in files.items():
+        with login.reading(source if isinstance(source, Path) else name):
+            content = source.read_bytes() if isinstance(source, Path) else source.encode()
+        (home / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (home / name).touch(mode=0o600)
+        (home / name).write_bytes(content)
+
+
+def _head_variables(run: Run, uses: list[Use]) -> dict[str, str]:
+    end = _end(uses)
+    return run.head_variables | _variables(uses) | ({_END: f"{end:.0f}"} if end else {})
+
+
+def for_head(run: dict[str, Any], home: str) -> dict[str, Any]:
+    """The head's variables. The files for its home are written below the folder `home`."""
+    wanted = Run.of(run)
+    uses = _controller_uses(wanted)
+    _fill_home(wanted, uses, Path(home))
+    return {"variables": _head_variables(wanted, uses)}
+
+
+def for_nodes(run: dict[str, Any]) -> dict[str, Any]:
+    """Called where the controller runs. If `renew_s` is not 0, call it again after that time."""
+    wanted = Run.of(run)
+    uses = list(_store_uses(wanted, wanted.node_stores(), None))
+    variables, renew_s = wanted.node_variables | _variables(uses), 0
+    if short := [use.login for use in uses if use.login.renewable]:
+        left_s = min(one.expires or NEVER for one in short) - time.time()
+        renew_s = int(max(1, min(_RENEW_S_MAX, left_s / 4)))
+        variables["YETO_RENEW_S"] = str(renew_s)
+        variables["YETO_RENEWED"] = " ".join(name for one in short for name in one.variables)
+    return {"variables": variables, "renew_s": renew_s}
+
+
+def expiry(run: dict[str, Any]) -> dict[str, Any]:
+    """Called where the controller runs: the first known end of its credentials, in wall seconds."""
+    here = Run.of(run | {"head": ""})
+    return {"expires_at": _end([] if run["head"] else _controller_uses(here))}
+
+
+def _utc(seconds: float) -> str:
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def _lifetime_note(run: Run, use: Use) -> str | None:
+    """Raises YetoError where a machine could be left with nothing that can end it."""
+    found, now = use.login, time.time()
+    needed_until = now + 3600 * run.hours + _MARGIN_S if run.hours else NEVER
+    if found.expires is not None and found.expires >= needed_until:
+        return None
+    subject = f"your {use.cloud} credentials ({found.kind})"
+    if found.expires is None:
+        when = f"it is unknown when {subject} expire"
+    else:
+        when = (
+            f"{subject} {'expire' if found.expires > now else 'expired'} at {_utc(found.expires)}"
+        )
+    if vendors.NEBIUS_TOKEN in found.files:
+        hours = int(((found.expires or now) - now - _MARGIN_S) / 360) / 10
+        token = f"nebius iam get-access-token > ~/{vendors.NEBIUS_TOKEN}"
+        remedy = (
+            f"add --max-hours {hours:g}" if hours > 0 else f"run {token} and add --max-hours 11"
+        )
+        what = f"{when}; after that nothing could terminate the machines"
+        raise YetoError("E_CREDENTIALS", what, use.cloud, f"{found.advice}; or {remedy}")
+    if found.expires is not None and found.expires <= now:
+        raise YetoError("E_CREDENTIALS", when, use.cloud, f"log in again; {found.advice}")
+    effect = f"use {use.stores[0].url}" if use.stores else "rent or terminate machines"
+    return "; ".join(filter(None, (when, f"after that the run cannot {effect}", found.advice)))
+
+
+def _stranded_note(use: Use, places: list[str], who: str) -> str:
+    """For a login that cannot travel. A machine of the same cloud has an identity of its own."""
+    what = f"no {use.cloud} credentials can be given to {who} ({use.login.kind})"
+    if foreign := sorted(set(places) - {use.cloud, "ssh"}):
+        hint = "use the key of a service account or an access key; see docs/CLOUDS.md"
+        raise YetoError("E_CREDENTIALS", f"{what}, and {foreign[0]} has none", use.cloud, hint)
+    return f"{what}: the machine's own role or login will be used, which was not checked"
+
+
+def _probe(uses: list[Use], variables: dict[str, str], home: str, who: str, dry_run: bool) -> None:
+    """Uses each store from a process that has only these variables and this home."""
+    stores = [store for use in uses if use.login.travels for store in use.stores]
+    if not stores:
+        return
+    kept = {k: v for k, v in os.environ.items() if not _CREDENTIAL_NAME.match(k)}
+    # PYTHONUSERBASE keeps the packages that were installed into the real home.
+    kept |= {
+        "HOME": home,
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "PYTHONUSERBASE": site.getuserbase(),
+    }
+    calls = [{"url": store.url, "writes": store.writes and not dry_run} for store in stores]
+    requests = [{"jsonrpc": "2.0", "id": 1, "method": "probe", "params": one} for one in calls]
+    ran = subprocess.run(
+        [sys.executable, "-m", "yeto.bridge", "store"],
+        input="".join(f"{json.dumps(one)}\n" for one in requests),
+        env=kept | variables,
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+    )
+    for store, line in zip(stores, ran.stdout.splitlines(), strict=True):
+        if error := json.loads(line).get("error"):
+            what = f"{who} could not {'write to' if store.writes else 'read'} {store.url}"
+            data = error["data"]
+            raise YetoError(data["error"], f"{what}: {error['message']}", store.url, data["hint"])
+
+
+def check(run: dict[str, Any], dry_run: bool) -> dict[str, Any]:
+    """Before anything is rented. Gives warnings, and the names of the variables that will travel.
+    A dry run writes nothing into a store."""
+    wanted = Run.of(run)
+    uses = _controller_uses(wanted)
+    # The head gets the key of its own cloud too, if it needs one to end itself.
+    only_head = {wanted.head}.intersection(machines.NODE_NEEDS_KEY).difference(wanted.clouds())
+    notes = [_lifetime_note(wanted, use) for use in (*uses, *_machine_uses(wanted, [*only_head]))]
+    node_uses = list(_store_uses(wanted, wanted.node_stores(), None))
+    variables = wanted.node_variables | _variables(node_uses)
+    for use in node_uses:
+        if not use.login.travels:
+            notes.append(_stranded_note(use, wanted.islands, "nodes"))
+    with tempfile.TemporaryDirectory() as home:
+        _probe(node_uses, variables, home, "nodes", dry_run)
+        if wanted.head:
+            variables = _head_variables(wanted, uses)
+            for use in uses:
+                if not use.login.travels:
+                    notes.append(_stranded_note(use, [wanted.head], "the head node"))
+                elif wanted.head == "ssh" and use.login.files:
+                    notes.append(f"an ssh head node needs its own login to {use.cloud}")
+            _fill_home(wanted, uses, Path(home))
+            _probe(uses, variables, home, "the head node", dry_run)
+    return {"notes": list(dict.fromkeys(filter(None, notes))), "names": sorted(variables)}
+
+
+METHODS = {one.__name__: one for one in (check, for_head, for_nodes, expiry)}
