@@ -54,6 +54,7 @@ class Service:
     def __init__(self) -> None:
         self.running: Any = None  # the request that made it
         self.refusal: GRPCError | None = None
+        self.result: dict[str, Any] = DONE
 
     def answer(self, method: str, request: Any) -> dict[str, Any]:
         entry = {"sandbox": {"id": ID}}
@@ -74,7 +75,8 @@ class Service:
             case "SandboxTagsGet":
                 return {"tags": self.running.tags}
             case "SandboxWait":
-                return {"metadata": {"app_id": "ap-1"}, "result": {} if self.running else DONE}
+                result = {} if self.running else self.result
+                return {"metadata": {"app_id": "ap-1"}, "result": result}
             case "SandboxTerminate":
                 self.running = None
         return FIXED.get(method, {})
@@ -98,6 +100,7 @@ SERVICE = Service()
 @pytest.fixture(autouse=True)
 def _empty() -> None:
     SERVICE.running = SERVICE.refusal = None
+    SERVICE.result = DONE
 
 
 @pytest.fixture(scope="module")
@@ -153,6 +156,14 @@ def test_one_sandbox_per_name_is_found_and_ended(bridge: Bridge) -> None:
     for machine in (MACHINE, MACHINE | {"id": ""}):
         assert bridge.call("terminate", **machine) == {}
         assert bridge.call("observe", **machine)["state"] == "gone"
+
+
+@pytest.mark.parametrize(
+    ("status", "state"), [("FAILURE", "failed"), ("TIMEOUT", "gone"), ("TERMINATED", "gone")]
+)
+def test_a_failed_boot_script_is_told_from_a_container_that_was_taken_away(bridge, status, state):
+    SERVICE.result = {"status": f"GENERIC_STATUS_{status}", "exitcode": 1}
+    assert bridge.call("observe", **MACHINE)["state"] == state
 
 
 def test_dry_run_and_clustered_nodes_rent_nothing(bridge: Bridge) -> None:

@@ -376,16 +376,16 @@ import os
 from types import SimpleNamespace as Is
 from unittest.mock import create_autospec
 from yeto.bridge.sky import methods
-jobs, sent = [], []
+jobs, sent = {None: None}, []
 handle = Is(launched_nodes=2, launched_resources=Is(accelerators={"A10G": 1}))
 sky.global_user_state.get_handle_from_cluster_name = lambda name: handle
 methods.sdk.get = lambda answer: answer
-methods.sdk.queue = lambda name: jobs
+methods.backends.CloudVmRayBackend.get_job_status = lambda *_, **__: jobs
 methods.sdk.autostop = create_autospec(methods.sdk.autostop)
 methods.sdk.exec = lambda task, name: sent.append(task)
 for _ in range(2):
     methods.start("aws", "y-abc123-l0-a1", "", os.environ["FOLDER"])
-    jobs.append(Is(job_id=1, job_name=sent[0].name))
+    jobs = {1: sky.JobStatus.RUNNING}
 sent[0].validate()
 result = [task.to_yaml_config() for task in sent]
 """

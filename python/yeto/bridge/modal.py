@@ -182,7 +182,9 @@ def observe(cloud: str, name: str, id: str) -> dict[str, Any]:
         return {"state": "unknown", "reason": provider.refusal(str(error), "")[1]}
     if code is None:
         return {"state": "up", "reason": ""}
-    return {"state": "gone", "reason": f"ended with exit code {code}"}
+    # Modal reports 124 for its time limit and 137 for a sandbox that was terminated.
+    failed = 0 < code < 128 and code != 124
+    return {"state": "failed" if failed else "gone", "reason": f"ended with exit code {code}"}
 
 
 def terminate(cloud: str, name: str, id: str) -> dict[str, Any]:

@@ -39,7 +39,8 @@ WORDS = {
     r"|MaxSpotInstanceCountExceeded|(spend|billing|concurrency) limit",
     "E_NO_CAPACITY": r"insufficient.{0,12}capacity|RESOURCE_POOL_EXHAUSTED|AllocationFailed",
     "E_RATE_LIMITED": r"RequestLimitExceeded|Throttl|rate.?limit|too many requests",
-    "E_CLOUD_RULE": r"InvalidParameter|InvalidAMIID|not supported by|Catalog does not contain",
+    "E_CLOUD_RULE": r"InvalidParameter|InvalidAMIID|not supported by|Catalog does not contain"
+    r"|SKYPILOT_ERROR_NO_NODES_LAUNCHED",  # no usable VPC or subnet
     "E_UNREACHABLE": r"ConnectionError|could not connect|connection (refused|reset)|your network",
     "E_TIMEOUT": r"Timeout(Error|Expired)|timed out",
 }
@@ -66,8 +67,8 @@ class Offer:
 
 
 def plain(text: str) -> str:
-    """Without a terminal's colours."""
-    return re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", text)
+    """Without a terminal's colours, and without the lines that drive SkyPilot's spinner."""
+    return re.sub(r"\x1b\[[0-9;?]*[A-Za-z]|<sky-payload.*?</sky-payload>\n?", "", text)
 
 
 def last_lines(text: str) -> str:

@@ -2,17 +2,18 @@
 """The calls of the part sky. One machine is one cluster; an empty id means: look for the name."""
 
 import importlib
-import io
 import json
 import os
+import re
 import shutil
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import sky
-from sky import exceptions, global_user_state
+from sky import backends, exceptions, global_user_state
 from sky.client import sdk
 from sky.clouds.cloud import CloudCapability
 from sky.skylet.autostop_lib import AutostopWaitFor
@@ -26,6 +27,26 @@ from yeto.errors import YetoError
 IDLE_MINUTES = 5  # from the end of boot.sh to the end of the machine
 PACKAGES = {"gcp": "googleapiclient", "azure": "azure.mgmt", "nebius": "nebius", "runpod": "runpod"}
 BAD_REQUEST = ValueError | exceptions.NotSupportedError | exceptions.ResourcesUnavailableError
+
+SETUP_FAILED = "Failed to (run setup commands|start (ray|skylet))"
+# What SkyPilot adds to a job's output: a prefix for each line, and its own first and last lines.
+JOB_NOISE = (
+    r"^\([^)\n]*pid=\d+[^)\n]*\) |^(.*INFO worker.py|\W*Waiting for task resources|\W*Job started"
+    r"|ERROR: Job \d+ failed).*\n?"
+)
+
+
+@contextmanager
+def _silenced() -> Iterator[None]:
+    """SkyPilot prints colours and spinners to stdout, which in a bridge leads to the terminal."""
+    sys.stdout.flush()
+    with open(os.dup(1), "wb") as saved, open(os.devnull, "wb") as nowhere:
+        os.dup2(nowhere.fileno(), 1)
+        try:
+            yield
+        finally:
+            sys.stdout.flush()
+            os.dup2(saved.fileno(), 1)
 
 
 def _refused(cloud: str, where: str, text: str, otherwise: str) -> YetoError:
@@ -46,7 +67,8 @@ def _guarded(cloud: str, name: str | None = None) -> Iterator[None]:
         provider.check_name(name)
     try:
         keys.locate(cloud)
-        yield
+        with _silenced():
+            yield
     except YetoError:
         raise
     except Exception as error:  # seven SDKs with no class in common
@@ -95,7 +117,14 @@ def _launched(cloud: str, name: str, request: str) -> Any:
         # It stands for every failure to provision; the cloud's own words are in the log.
         causes = "\n".join(f"{type(one).__name__}: {one}" for one in error.failover_history)
         text = f"{causes or error}\n{_log_path(name).read_text()}"
+        text = "\n".join([*re.findall(r"handler error: (.*)", text)[-1:], text])
         raise _refused(cloud, name, text, "E_NO_CAPACITY") from error
+    except RuntimeError as error:
+        if not re.search(SETUP_FAILED, str(error)):
+            raise
+        terminate(cloud, name, "")  # It has no timer yet, and E_SETUP says that nothing is left.
+        said = " | ".join(provider.plain(str(error)).strip().splitlines()[-5:])
+        raise YetoError("E_SETUP", f"SkyPilot's set-up failed: {said[-800:]}", name) from error
     return global_user_state.get_handle_from_cluster_name(name)
 
 
@@ -109,8 +138,25 @@ def _planned(cloud: str, task: Any) -> Any:
     return dag.tasks[0].best_resources
 
 
-def _boot_jobs(name: str) -> list[int]:
-    return [one.job_id for one in sdk.get(sdk.queue(name)) if one.job_name == tasks.BOOT_JOB]
+def _reachable(name: str) -> Any:
+    """The handle of a cluster that was made here and is set up, or None."""
+    record = global_user_state.get_cluster_from_name(name)
+    return record["handle"] if record and record["status"] == sky.ClusterStatus.UP else None
+
+
+def _boot_status(handle: Any) -> Any:
+    """Of the cluster's only job; None before it was sent. Not by `sdk.queue`, which first refreshes
+    the cluster's status, and cancels the autodown of a machine that seems unhealthy."""
+    found = backends.CloudVmRayBackend().get_job_status(handle, stream_logs=False)
+    return next(iter(found.values()), None)
+
+
+def _boot_has_ended(cloud: str, name: str) -> bool:
+    """False if that is unknown."""
+    with suppress(YetoError), _guarded(cloud, name):
+        status = (handle := _reachable(name)) and _boot_status(handle)
+        return bool(status and status.is_terminal())
+    return False
 
 
 def check(cloud: str) -> dict[str, Any]:
@@ -184,7 +230,7 @@ def start(cloud: str, name: str, id: str, folder: str) -> dict[str, Any]:
             raise YetoError(
                 "E_CLOUD_RULE", "the machine was not launched from this computer", name, hint
             )
-        if not _boot_jobs(name):
+        if _boot_status(handle) is None:
             cards = handle.launched_resources.accelerators
             sdk.get(sdk.exec(tasks.boot(name, path, handle.launched_nodes, cards), name))
         if tasks.supports(cloud, tasks.Feature.AUTODOWN):
@@ -220,7 +266,8 @@ def find(cloud: str, prefix: str) -> dict[str, Any]:
 
 
 def observe(cloud: str, name: str, id: str) -> dict[str, Any]:
-    """Gone only if the cloud answers and has no node, stopped ones included."""
+    """Gone only if the cloud answers and has no node, stopped ones included. Idle if the machine
+    is there and its boot.sh has ended."""
     try:
         with _guarded(cloud, name):
             launching = _launches(name)
@@ -230,6 +277,8 @@ def observe(cloud: str, name: str, id: str) -> dict[str, Any]:
         return {"state": "unknown", "reason": f"{error.code}: {error.what}"}
     if states:
         state = "up" if any(one in nodes.ALIVE for one in states) else "unknown"
+        if state == "up" and _boot_has_ended(cloud, name):
+            return {"state": "idle", "reason": "boot.sh has ended"}
         return {"state": state, "reason": f"nodes: {', '.join(sorted(states))}"}
     if launching:
         return {"state": "unknown", "reason": "it is still being made"}
@@ -247,7 +296,7 @@ def terminate(cloud: str, name: str, id: str) -> dict[str, Any]:
             if not namesake and handle:
                 sdk.get(sdk.down(name))
         except Exception as error:  # a broken server or state must not keep a machine alive
-            print(f"SkyPilot could not terminate {name}: {error}", flush=True)
+            print(provider.plain(f"SkyPilot could not terminate {name}: {error}"), file=sys.stderr)
         for place in _places(cloud, name, id):
             nodes.end(cloud, place)
     return {}
@@ -255,17 +304,20 @@ def terminate(cloud: str, name: str, id: str) -> dict[str, Any]:
 
 def log(cloud: str, name: str, id: str) -> dict[str, Any]:
     """Of provisioning and, while the machine answers, of boot.sh. Empty if made elsewhere."""
-    text = io.StringIO()
+    text = ""
     with _guarded(cloud, name), suppress(FileNotFoundError):
-        text.write(_log_path(name).read_text())
+        text = _log_path(name).read_text()
     try:
         with _guarded(cloud, name):
-            up = global_user_state.get_status_from_cluster_name(name) == sky.ClusterStatus.UP
-            if up and (jobs := _boot_jobs(name)):
-                sdk.tail_logs(name, min(jobs), False, provider.LOG_LINES, text)
+            if handle := _reachable(name):
+                tail = f"tail -qn {provider.LOG_LINES} ~/sky_logs/*{tasks.BOOT_JOB}/run.log"
+                _, said, _ = backends.CloudVmRayBackend().run_on_head(
+                    handle, tail, stream_logs=False, require_outputs=True, separate_stderr=True
+                )
+                text += re.sub(JOB_NOISE, "", provider.plain(said), flags=re.MULTILINE)
     except YetoError as error:
-        text.write(f"\ncannot read the output of boot.sh: {error.what}")
-    return {"text": provider.last_lines(text.getvalue())}
+        text += f"\ncannot read the output of boot.sh: {error.what}"
+    return {"text": provider.last_lines(text)}
 
 
 def offers(cloud: str) -> dict[str, Any]:

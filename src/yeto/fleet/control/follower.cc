@@ -48,8 +48,8 @@ Status Follower::start_head(const std::function<bool()>& go_on) {
     if (const auto* none = std::get_if<event::NoMachine>(&event)) {
       going = fail(ErrorCode::kNoCapacity, "cannot start the head node: " + none->why, "",
                    "choose another location with --syncer-region");
-    } else if (std::holds_alternative<event::Exited>(event)) {
-      going = fail(ErrorCode::kSetup, "the head node did not start", "",
+    } else if (const auto* exited = std::get_if<event::Exited>(&event)) {
+      going = fail(ErrorCode::kSetup, "the head node did not start: " + exited->boot_failure, "",
                    strf("yeto logs {} --stream provision", record_.name));
     }
   };

@@ -310,7 +310,7 @@ Status start_run(const Launch& launch, const Context& context) {
   StoredState state = read_state(launch.paths).value_or(StoredState{});
   state.state = RunState::kFailed;
   state.exit = error_exit_code(started.error().code);
-  state.error = "the controller did not start";
+  state.error = started.error().what;
   YETO_TRY(write_next_state(launch.paths, state));
   return started;
 }

@@ -102,7 +102,8 @@ void terminate_due(Sweep& sweep, const Context& context) {
   for (SweptMachine& one : sweep.machines) {
     for (int tries = 0; one.due && tries < kTerminateTries; ++tries) {
       context.sleep(5.0 * tries);
-      if (provider.terminate(one.machine) && provider.observe(one.machine) == Presence::kGone) {
+      if (provider.terminate(one.machine) &&
+          is_gone(provider.observe(one.machine).value_or(Presence::kUnknown))) {
         one.verdict = "ended";
         one.due = false;
       }

@@ -162,9 +162,11 @@ Status CloudProvider::start(const Machine& machine, const std::filesystem::path&
 Result<Presence> CloudProvider::observe(const Machine& machine) {
   return read(call(machine.slot.cloud, "observe", about(machine).dump(), kAskLimit),
               [](const Json& json) {
-                return json.at("state") == "up"     ? Presence::kUp
-                       : json.at("state") == "gone" ? Presence::kGone
-                                                    : Presence::kUnknown;
+                return json.at("state") == "up"       ? Presence::kUp
+                       : json.at("state") == "idle"   ? Presence::kIdle
+                       : json.at("state") == "failed" ? Presence::kFailed
+                       : json.at("state") == "gone"   ? Presence::kGone
+                                                      : Presence::kUnknown;
               });
 }
 

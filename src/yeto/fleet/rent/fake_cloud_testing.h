@@ -21,7 +21,8 @@ struct CloudFaults {
   Nanos list_lag = 0;                // until a new machine is listed
   std::set<std::string> empty = {};  // clouds without stock
   std::string rate_words = "slow down";
-  bool locked_out = false;  // the credentials have expired
+  bool locked_out = false;                   // the credentials have expired
+  std::optional<Presence> failed_boot = {};  // new machines' boot scripts fail, and leave them so
 };
 
 struct FakeMachine {
@@ -92,7 +93,8 @@ class FakeCloud {
     for (int copy = 0; copy < (twins ? 2 : 1); ++copy) {
       machine.id = strf("i-{}", machines.size());
       machines.push_back({machine, MachineName::parse(machine.name).value(), now,
-                          !chance(faults.never_boots), chance(faults.unfit), twins});
+                          !chance(faults.never_boots) && !faults.failed_boot, chance(faults.unfit),
+                          twins});
     }
     return {{}, {machine}};
   }
@@ -115,6 +117,10 @@ class FakeCloud {
         continue;
       }
       there = true;
+      if (call.kind == Call::Kind::kObserve && !one.boots && faults.failed_boot) {
+        one.ended = is_gone(*faults.failed_boot) ? std::optional(now) : std::nullopt;
+        return {{}, {}, *faults.failed_boot, "pip: not found"};
+      }
       if (call.kind == Call::Kind::kStart && one.boots && !one.booted) {
         one.booted = now + static_cast<Nanos>(30 + rng_.below(90)) * kSecond;
       } else if (call.kind == Call::Kind::kTerminate && !chance(faults.ignores_terminate)) {

@@ -41,7 +41,15 @@ enum class Presence {
   kIdle,  // there, but what was started on it has ended
   kGone,  // nothing of it is left
   kUnknown,
+  kFailed,  // gone, because what was started on it has failed: a container ends with its program
 };
+
+constexpr bool is_gone(Presence presence) {
+  return presence == Presence::kGone || presence == Presence::kFailed;
+}
+constexpr bool has_exited(Presence presence) {
+  return presence == Presence::kIdle || presence == Presence::kFailed;
+}
 
 // After these errors of create() there is no machine. After any other there may be one.
 bool made_nothing(ErrorCode code);

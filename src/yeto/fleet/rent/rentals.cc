@@ -401,7 +401,7 @@ void Rentals::answer(const Call& call, const Answer& answer) {
   } else if (held.phase == Phase::kVerifying) {
     verified(held, answer.presence);
   } else if (call.kind == Kind::kObserve) {
-    observed(held, answer.presence);
+    observed(held, answer);
   } else if (held.phase != Phase::kStarting) {
     if (std::exchange(held.readdress, false) && !answer.error) {
       std::ranges::fill(held.heard, now_);
@@ -461,16 +461,17 @@ void Rentals::adopt(Held& held, const Machine& machine) {
   }
 }
 
-void Rentals::observed(Held& held, Presence presence) {
+void Rentals::observed(Held& held, const Answer& answer) {
+  const Presence presence = answer.presence;
   if (held.phase == Phase::kEnding) {
     return;
   }
   held.due = now_ + (held.slot.is_rented() ? config_.poll : std::min(config_.poll, kHostPoll));
-  if (presence != Presence::kGone && presence != Presence::kIdle) {
+  if (presence != Presence::kGone && !has_exited(presence)) {
     return;
   }
   if (held.phase == Phase::kKept) {
-    if (presence == Presence::kGone) {
+    if (is_gone(presence)) {
       end(held, "it was preempted");
     }
   } else if (held.phase == Phase::kUp) {
@@ -482,12 +483,14 @@ void Rentals::observed(Held& held, Presence presence) {
     try_next(held, fault(ErrorCode::kNoCapacity, "it was preempted while booting"));
   } else {
     lose(held, error_exit_code(ErrorCode::kSetup),
-         "its boot script failed: see yeto logs --stream provision");
+         "its boot script failed: " +
+             (answer.last_lines.empty() ? "it left no output" : answer.last_lines),
+         /*in_boot=*/true);
   }
 }
 
 void Rentals::verified(Held& held, Presence presence) {
-  const bool again = std::exchange(held.seen_gone, presence == Presence::kGone);
+  const bool again = std::exchange(held.seen_gone, is_gone(presence));
   if (!held.seen_gone) {
     held.phase = Phase::kEnding;
     held.due = now_ + back_off(++held.tries, held.index) / 2;
@@ -509,7 +512,7 @@ void Rentals::try_next(Held& held, const Error& why) {
 }
 
 // The island has ended: FleetCore decides what follows.
-void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why) {
+void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why, bool in_boot) {
   Seat& seat = seats_.at(rental(held).seat);
   seat.wanted = false;
   seat.lost_on = held.drain_until ? "" : rental(held).offer;
@@ -519,7 +522,10 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why) 
     record(held, {.kind = "decision", .what = "reclaimed", .reason = why});
   }
   end(held, why);
-  out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, held.exit ? held.exit : exit});
+  out_.emplace_back(event::Exited{.who = rental(held).seat,
+                                  .attempt = seat.attempt,
+                                  .exit = held.exit ? held.exit : exit,
+                                  .boot_failure = in_boot ? why : ""});
 }
 
 // A node has said so, and thus the machine is there to be kept.

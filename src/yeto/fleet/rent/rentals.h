@@ -60,6 +60,7 @@ struct Answer {
   std::optional<Error> error = {};
   std::vector<Machine> machines = {};  // made or found
   Presence presence = Presence::kUnknown;
+  std::string last_lines = {};  // of a boot script that has exited
 };
 struct Heartbeat {
   int seat = 0;
@@ -164,10 +165,10 @@ class Rentals {
   void notice(Held& held, std::string what, std::string reason);
   void created(Held& held, const Answer& answer);
   void adopt(Held& held, const Machine& machine);
-  void observed(Held& held, Presence presence);
+  void observed(Held& held, const Answer& answer);
   void verified(Held& held, Presence presence);
   void try_next(Held& held, const Error& why);
-  void lose(Held& held, std::optional<int> exit, const std::string& why);
+  void lose(Held& held, std::optional<int> exit, const std::string& why, bool in_boot = false);
   void exited(Held& held, int exit, int rank);
   void end(Held& held, const std::string& why);
   void cool(const Rental& rental, const Error& why);

@@ -102,6 +102,25 @@ TEST(Rentals, FB03K2PreemptedInSetupIsNoSetupFailure) {
   EXPECT_EQ(w.finish(), 0);
 }
 
+TEST(Rentals, ABootScriptThatFailsTwiceEndsTheRunAndIsNoLackOfCapacity) {
+  for (const Presence left : {Presence::kIdle, Presence::kFailed}) {
+    for (const bool trained_before : {false, true}) {
+      FleetWorld w(1);
+      if (trained_before) {
+        ASSERT_TRUE(w.reach(0, kRunning));
+        w.machine(0).ended = w.now;
+      }
+      w.cloud.faults.failed_boot = left;
+      EXPECT_TRUE(w.reach(0, IslandState::kSetupFailed));
+      EXPECT_LT(w.now - w.kBegin, w.config.boot) << "without waiting for the limit of booting";
+      EXPECT_TRUE(w.core->view().error.ends_with("its boot script failed: pip: not found"));
+      EXPECT_NE(w.finish(), error_exit_code(ErrorCode::kNoCapacity));
+      EXPECT_EQ(w.cloud.machines.size(), trained_before ? 3U : 2U);
+      EXPECT_EQ(w.lines("cool_down"), 0);
+    }
+  }
+}
+
 TEST(Rentals, FB04K2SetupThatFailsOnTwoMachinesEndsTheRun) {
   FleetWorld w(1);
   w.setup_exit = 1;

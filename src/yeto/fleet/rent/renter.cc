@@ -1,14 +1,36 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/rent/renter.h"
 
+#include <algorithm>
+#include <span>
 #include <utility>
 
 #include "yeto/base/log.h"
+#include "yeto/base/words.h"
 #include "yeto/config/secrets.h"
 
 namespace yeto::fleet {
 
 namespace fs = std::filesystem;
+
+namespace {
+
+// The last lines of a log that are not empty, short enough for an error message.
+std::string in_one_line(const std::string& log) {
+  constexpr std::size_t kLines = 4;
+  constexpr std::size_t kLineBytesMax = 300;
+  std::vector<std::string> lines = split(log, '\n');
+  std::erase_if(lines, [](const std::string& line) {
+    return line.find_first_not_of(" \r\t") == std::string::npos;
+  });
+  std::string out;
+  for (const std::string& line : std::span(lines).last(std::min(lines.size(), kLines))) {
+    out += strf("{}{:.{}}", out.empty() ? "" : " | ", line, kLineBytesMax);
+  }
+  return out;
+}
+
+}  // namespace
 
 Nanos steady_wall_now() {
   static Nanos ahead = from_seconds(wall_now()) - monotonic_now();
@@ -85,6 +107,12 @@ Result<Answer> Renter::make(const Call& call) const {
     YETO_TRY(boot(call.machine));
   } else if (call.kind == Call::Kind::kObserve) {
     YETO_ASSIGN(out.presence, provider_.observe(call.machine));
+    if (has_exited(out.presence)) {
+      keep_log(call.machine);
+      const MachineName name = MachineName::parse(call.machine.name).value();
+      const fs::path log = paths_.provision_log(name.seat, name.attempt);
+      out.last_lines = in_one_line(read_text_file(log).value_or(""));
+    }
   } else if (call.kind == Call::Kind::kTerminate) {
     keep_log(call.machine);
     YETO_TRY(provider_.terminate(call.machine));

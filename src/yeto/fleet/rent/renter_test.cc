@@ -42,10 +42,12 @@ class Obliging : public Provider {
     return std::vector<Machine>();
   }
   Status start(const Machine&, const std::filesystem::path&) override { return Unit{}; }
-  Result<Presence> observe(const Machine&) override { return Presence::kUp; }
+  Result<Presence> observe(const Machine&) override { return presence.load(); }
   Status terminate(const Machine&) override { return Unit{}; }
   Result<std::string> log(const Machine&) override { return strf("export KEY={}", kKey); }
   void cancel() override {}
+
+  std::atomic<Presence> presence = Presence::kUp;
 };
 
 RentConfig first_refused_then_rented() {
@@ -101,6 +103,13 @@ TEST_F(RenterTest, FB14K9AWallClockThatJumpsEndsNothingAndCostsNothing) {
     EXPECT_GT(renter_.rentals().spent_usd(), 0);
     EXPECT_LT(renter_.rentals().spent_usd(), 10) << "the price of an hour";
   }
+}
+
+TEST_F(RenterTest, TheLastLinesOfAFailedBootScriptAreReportedMasked) {
+  provider_.presence = Presence::kIdle;
+  ASSERT_TRUE(until([&] { return journal_text().find("\"ending\"") != std::string::npos; }));
+  EXPECT_NE(journal_text().find("its boot script failed: export KEY=*************"),
+            std::string::npos);
 }
 
 TEST_F(RenterTest, S3WhatAProviderSaysIsMasked) {

@@ -47,6 +47,9 @@ bool sets_up(IslandState state) {
 }
 
 std::string ended_text(const event::Exited& e) {
+  if (!e.boot_failure.empty()) {
+    return e.boot_failure;
+  }
   if (e.signal != 0) {
     return strf("killed by signal {}", e.signal);
   }
@@ -280,7 +283,8 @@ void FleetCore::island_exited(int seat, const event::Exited& e, Nanos now) {
     give_up(seat, IslandState::kAbandoned, "not replaced: the run is ending");
     return;
   }
-  if (!island.ever_joined && e.exit && e.signal == 0 && !is_one_of(kNotItsFault, e.exit)) {
+  const bool failed = e.exit && e.signal == 0 && !is_one_of(kNotItsFault, e.exit);
+  if (!e.boot_failure.empty() || (failed && !island.ever_joined)) {
     island.setup_failures += 1;
   } else if (!island.trains && island.ever_joined) {
     // A rollout island sends heartbeats while its engine starts, and says so if that fails.
@@ -290,8 +294,10 @@ void FleetCore::island_exited(int seat, const event::Exited& e, Nanos now) {
   }
   if (island.setup_failures >= kSetupFailuresMax) {
     give_up(seat, IslandState::kSetupFailed,
-            strf("exit {} before it {}, {} times in a row", *e.exit,
-                 island.trains ? "joined" : "could work", island.setup_failures));
+            e.boot_failure.empty()
+                ? strf("exit {} before it {}, {} times in a row", *e.exit,
+                       island.trains ? "joined" : "could work", island.setup_failures)
+                : strf("{} set-ups failed in a row; {}", island.setup_failures, e.boot_failure));
     return;
   }
   recover(seat, now, ended_text(e));
@@ -385,6 +391,7 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   island.phase = report.phase;
   island.joined = true;
   island.ever_joined = true;
+  island.setup_failures = 0;
   if (!island.ending && !(island.state == IslandState::kNoticed && report.live)) {
     island.state = report.live ? IslandState::kRunning : IslandState::kSuspect;
   }

@@ -97,7 +97,8 @@ struct Exited {
   int attempt = 0;
   std::optional<int> exit = {};  // unknown if it was not our child
   int signal = 0;
-  bool artifact = false;  // the island's adapter is complete on disk
+  bool artifact = false;          // the island's adapter is complete on disk
+  std::string boot_failure = {};  // if its machine's boot script failed: that, with its last lines
 };
 struct Report {
   std::string phase = {};
