@@ -63,6 +63,7 @@ APT_TEST = [
     ("openssh-server", "hosts of tests", "sshd"),
     ("rsync", "files for them", "rsync"),
     ("iproute2", "their network", "ip"),
+    ("bubblewrap", "machines of the cloud lab", "bwrap"),
     ("curl", "notices of spot machines", "curl"),
     ("clang-19|clang-20|clang", "compiler of the C++ tests", None),
     ("libclang-rt-19-dev|libclang-rt-20-dev|libclang-rt-dev", "its sanitizers", None),

@@ -29,6 +29,7 @@ class Hub:
         self.files: dict[str, dict[str, bytes]] = {}
         self.large: dict[str, bytes] = {}  # uploaded and not yet part of a commit, by SHA-256
         self.token_role = "write"
+        self.required_token: str | None = None  # if set, all repositories are private
         self.cards: dict[str, dict[str, Any]] = {}
         self.requests: list[str] = []
         self.break_after: int | None = None  # bytes of the next download, then the line is cut
@@ -82,7 +83,10 @@ class Answers(BaseHTTPRequestHandler):
         file = re.fullmatch(r"(?:/datasets)?/([^/]+/[^/]+)/resolve/([^/]+)/(.+)", path)
         asked = info or tree or file
         name = asked[1] if asked else ""
-        if name not in self.hub.files:
+        token = self.hub.required_token
+        if token and self.headers["Authorization"] != f"Bearer {token}":
+            self.answer(401, b"", {"X-Error-Code": "RepoNotFound"})
+        elif name not in self.hub.files:
             self.answer(404, b"", {"X-Error-Code": "RepoNotFound"})
         elif info:
             self.describe(self.hub.branch(name, info[3] or "main"), info[3])

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the lab's machines would download. It is fetched outside the lab, into the user's cache."""
+
+import fcntl
+import hashlib
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+from importlib import metadata
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "cloud-lab"
+WHEELS = CACHE / "wheels"
+# A home folder as in SkyPilot's machine images: uv, and SkyPilot's runtime with Ray.
+IMAGE = CACHE / "image"
+SKYPILOT = "skypilot[aws,remote]>=0.14.1,<0.15"
+RUNTIME = [SKYPILOT, "ray==2.9.3", "click<8.3.0", "setuptools<70", "pip"]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+
+
+def _needs(*extras):
+    for extra in extras:
+        for need in PROJECT["project"]["optional-dependencies"][extra]:
+            if inner := re.fullmatch(r"yeto\[(.*)\]", need):
+                yield from _needs(*inner[1].split(","))
+            elif not need.startswith("skypilot"):
+                yield need
+
+
+def _pip(*words):
+    subprocess.run([sys.executable, "-m", "pip", "-q", *words], check=True)
+
+
+def _fetch(needs):
+    _pip("download", "--only-binary=:all:", f"--dest={WHEELS}", f"--find-links={WHEELS}", *needs)
+
+
+def _make_image(needs):
+    _fetch([*needs, "uv"])
+    shutil.rmtree(IMAGE, ignore_errors=True)
+    local = ["--no-index", f"--find-links={WHEELS}"]
+    _pip("install", *local, f"--target={IMAGE}/.local", "uv")
+    uv, runtime = [IMAGE / ".local/bin/uv", "-qn"], IMAGE / "skypilot-runtime"
+    subprocess.run([*uv, "venv", "--relocatable", f"-p{sys._base_executable}", runtime], check=True)
+    install = ["pip", "install", f"-p{runtime}", "--compile-bytecode", *local, *needs]
+    subprocess.run([*uv, *install], check=True)
+
+
+def prepare():
+    """Does only what a changed list of requirements makes necessary."""
+    build = [*PROJECT["build-system"]["requires"], "cmake", "ninja", "setuptools", "wheel"]
+    extras = _needs("launcher", "train", "data", "plot", "object-store", "rl")
+    # The release that the tests run with: a newer one may bring several GB of CUDA.
+    torch = "torch==" + metadata.version("torch").partition("+")[0]
+    WHEELS.mkdir(parents=True, exist_ok=True)
+    with open(CACHE / "lock", "w") as mutex:
+        fcntl.flock(mutex, fcntl.LOCK_EX)
+        for make, needs in ((_make_image, RUNTIME), (_fetch, sorted({torch, *build, *extras}))):
+            digest = hashlib.sha256(repr((sys._base_executable, needs)).encode()).hexdigest()
+            if not (done := CACHE / f"done-{digest[:16]}").exists():
+                make(needs)
+                done.touch()
+
+
+if __name__ == "__main__":
+    prepare()

@@ -1,0 +1,244 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a user types on a new laptop, against the real SkyPilot and the lab's AWS (lab_cloud.py).
+
+Yeto is installed from a clone, which compiles it. $YETO_LAB_WHEEL names a wheel to install instead.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import lab_cache
+import lab_cloud
+import pytest
+from lab_cache import ROOT
+
+sys.path.insert(0, str(ROOT / "python" / "tests"))
+
+pytestmark = pytest.mark.slow(reason="boots machines and installs PyTorch on them")
+
+SMALL = "--model org/tiny --data org/chat-traces --seq-len 128 --yes"
+# SkyPilot ends a machine that has been idle for five minutes. This makes an idle one seem older.
+AGE = """python3.11 -c "import sqlite3
+with sqlite3.connect('.sky/skylet_config.db') as db:
+    db.execute('update config set value = 1 where key = ?', ['autostop_last_active_time'])"
+"""
+
+
+class Lab:
+    def __init__(self, cloud, laptop, folder):
+        self.cloud, self.laptop, self.folder = cloud, laptop, folder
+
+    def type(self, line, answer=None, exit=0):
+        """What the laptop's terminal shows."""
+        code, shown = self.cloud.run(self.laptop, f". env/bin/activate; cd yeto; {line}", answer)
+        print(f"$ {line}\n{shown}", flush=True)
+        assert code == exit
+        for unwanted in ("sky-payload", "␛", lab_cloud.USER_SECRET, lab_cloud.HF_TOKEN):
+            assert unwanted not in shown
+        return shown
+
+    def status(self, name):
+        _, shown = self.cloud.run(self.laptop, f"env/bin/yeto status {name} -o json 2>/dev/null")
+        return json.loads(shown)
+
+    def machines(self, name):
+        """All that the run ever had, by the end of their names, such as head-a0 or l0-a1."""
+        found = [one for one in self.cloud.instances() if one.name.startswith(f"{name}-")]
+        return {one.name[len(name) + 8 :]: one for one in found}
+
+    def running(self):
+        return [one.name for one in self.cloud.instances() if one.running]
+
+    def until(self, done, what):
+        end = time.monotonic() + 2400
+        while not (found := done()):
+            assert time.monotonic() < end, f"waited in vain for {what}"
+            time.sleep(3)
+        return found
+
+    def wait(self, name, done, what):
+        """The first status for which `done` holds. The run must not end before."""
+
+        def look():
+            status = self.status(name)
+            assert done(status) or status["exit"] is None, self.type(f"yeto logs {name}")
+            return done(status) and status
+
+        return self.until(look, what)
+
+    def trains(self, name, attempt, after=0):
+        def done(status):
+            island = next(iter(status["islands"]), {})
+            running = (island.get("attempt"), island.get("state")) == (attempt, "RUNNING")
+            return running and (status["global_step"] or 0) > after
+
+        return self.wait(name, done, f"merges of attempt {attempt}")
+
+    def ends(self, name, state):
+        status = self.wait(name, lambda status: status["exit"] is not None, "the end")
+        assert status["state"] == state, self.type(f"yeto logs {name}")
+        assert not self.running()
+        return status
+
+    def expect_adapter(self, prefix):
+        """PEFT loads it from the bucket, and it changes the model's output."""
+        import torch
+        from peft import PeftModel
+        from transformers import AutoModelForCausalLM
+
+        for name, content in self.cloud.objects(f"{prefix}/").items():
+            (self.folder / prefix / name).parent.mkdir(parents=True, exist_ok=True)
+            (self.folder / prefix / name).write_bytes(content)
+        base = AutoModelForCausalLM.from_pretrained(self.folder / "model")
+        tokens = torch.arange(5, 25)[None]
+        before = base(tokens).logits
+        after = PeftModel.from_pretrained(base, self.folder / prefix)(tokens).logits
+        assert after.isfinite().all() and not torch.allclose(before, after)
+
+
+def publish(cloud, folder):
+    from chat_fixtures import make_model, talk, write_rows
+
+    model = make_model(folder / "model", max_position_embeddings=2048)
+    cloud.publish("org/tiny", {file.name: file.read_bytes() for file in model.iterdir()})
+    rows = [talk(f"Question {i}?", f"Answer number {i}, said in full.") for i in range(400)]
+    text = write_rows(folder / "rows.jsonl", rows).read_bytes()
+    cloud.publish("org/chat-traces", {"train.jsonl": text})
+
+
+def install(cloud, folder):
+    """The quick start's first two lines, in a new virtual environment. The laptop's address."""
+    source = folder / "source"
+    if wheel := os.environ.get("YETO_LAB_WHEEL"):
+        source.mkdir()
+        shutil.copy(wheel, source)
+        lines = f'mkdir yeto && pip install "/run/source/{Path(wheel).name}[launcher]"'
+    else:
+        listed = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT)
+        subprocess.run(["rsync", "-a0", "--files-from=-", ROOT, source], input=listed, check=True)
+        commit = "git init -q && git add -f . && git -c user.name=a -c user.email=a commit -qm a"
+        subprocess.run(commit, shell=True, cwd=source, check=True)
+        lines = 'git clone /run/source yeto && cd yeto\npip install -e ".[launcher]"'
+    laptop = cloud.start_laptop(source)
+    code, shown = cloud.run(laptop, f"python3.11 -m venv env\n. env/bin/activate\n{lines}")
+    assert code == 0, shown
+    assert not re.search(r"Successfully installed.* (torch|skypilot)-", shown)
+    return laptop
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory):
+    for program in ("unshare", "bwrap", "ip", "ssh", "/usr/sbin/sshd", "rsync", "curl", "git"):
+        if not shutil.which(program):
+            pytest.skip(f"{program} is not installed")
+    if sys.version_info[:2] != (3, 11):
+        pytest.skip("SkyPilot's version of Ray has no wheel for Python after 3.11")
+    if subprocess.run([*lab_cloud.UNSHARE, "true"], capture_output=True).returncode != 0:
+        pytest.skip("this user may not create namespaces")
+    lab_cache.prepare()
+    folder = tmp_path_factory.mktemp("lab")
+    with lab_cloud.start(folder) as cloud:
+        publish(cloud, folder)
+        yield Lab(cloud, install(cloud, folder), folder)
+
+
+@pytest.fixture
+def lab(installed):
+    installed.cloud.configure(bare=False, broken=[])
+    yield installed
+    for one in installed.cloud.instances():  # after a failed test
+        if one.running:
+            installed.cloud.terminate(one.address)
+
+
+def test_the_quick_start_leaves_an_adapter_in_the_bucket_and_no_machine(lab):
+    lab.cloud.configure(bare=True, broken=[])
+    shown = lab.type(
+        "yeto launch --gpu aws:8xa100@us-east-2,aws:8xh100@us-west-2 --model org/tiny "
+        "--data org/chat-traces --output s3://my-bucket/tiny-sft --cluster-prefix qwen-sft",
+        answer="y\n",
+    )
+    assert "$/h" in shown and "Proceed?" in shown
+    lab.type("yeto logs qwen-sft")
+    status = lab.ends("qwen-sft", "SUCCEEDED")
+    assert status["artifact"] == "s3://my-bucket/tiny-sft" and status["spent_usd"] > 0
+    lab.expect_adapter("tiny-sft")
+    machines = lab.machines("qwen-sft")
+    assert sorted(machines) == ["head-a0", "l0-a0", "l1-a0"]
+    assert (machines["l0-a0"].region, machines["l0-a0"].kind) == ("us-east-2", "p4d.24xlarge")
+    assert (machines["l1-a0"].region, machines["l1-a0"].kind) == ("us-west-2", "p5.48xlarge")
+    for island in (0, 1):
+        shown = lab.type(f"yeto logs qwen-sft --island {island} --tail 10000")
+        assert re.search(r"Successfully installed.* torch-", shown) and "loss" in shown
+        assert "leaked" not in shown
+    assert "$/h" in lab.type("yeto shape --model org/tiny --budget 40")
+    assert len(lab.cloud.instances()) == 3 and not lab.running()
+
+
+def test_a_head_whose_boot_script_fails_is_reported_and_not_rented_again(lab):
+    lab.cloud.configure(bare=False, broken=["head-a0"])
+    shown = lab.type(f"yeto launch --gpu aws:1xl4 {SMALL} --cluster-prefix broken", exit=11)
+    error = shown[shown.index("error[E_SETUP]") :]
+    assert "boot script failed" in error and "Can not perform a '--user' install" in error
+    assert "capacity" not in error.lower() and "--syncer-region" not in error
+    assert "'--user' install" in lab.type("yeto logs broken --stream provision")
+    assert list(lab.machines("broken")) == ["head-a0"] and not lab.running()
+
+
+def test_a_run_outlasts_a_failed_boot_a_spot_reclaim_and_the_loss_of_its_head(lab):
+    lab.cloud.configure(bare=False, broken=["l0-a0"])
+    lab.type(
+        f"yeto launch --gpu aws:1xl4 {SMALL} --cluster-prefix rough --epochs 100000 "
+        "--min-round-ms 1000 --output s3://my-bucket/rough"
+    )
+    lab.trains("rough", attempt=1)
+    shown = lab.type("yeto logs rough --tail 10000")
+    assert re.search("boot script failed.*Can not perform a '--user' install", shown)
+
+    reclaimed = lab.machines("rough")["l0-a1"]
+    assert reclaimed.spot
+    lab.cloud.give_notice(reclaimed.address)
+    lab.until(lambda: reclaimed.name not in lab.running(), "the island to leave on its notice")
+    shown = lab.type("yeto logs rough --island 0 --attempt 1")
+    assert "the spot instance is being preempted" in shown
+    step = lab.trains("rough", attempt=2, after=lab.status("rough")["global_step"])["global_step"]
+
+    lab.cloud.terminate(lab.machines("rough")["head-a0"].address)
+    lab.wait("rough", lambda status: status["phase"] == "CONTROL_LOST", "the lease to lapse")
+    assert "--resume-run" in lab.type("yeto status rough")
+    lab.type("yeto launch --resume-run rough --yes")
+    lab.trains("rough", attempt=2, after=step + 8)
+
+    lab.type("yeto stop-run rough")
+    lab.ends("rough", "STOPPED")
+    lab.expect_adapter("rough")
+    assert sorted(lab.machines("rough")) == ["head-a0", "head-a1", "l0-a0", "l0-a1", "l0-a2"]
+
+
+def test_an_rl_run_ends_without_the_laptop_and_autodown_ends_its_head(lab):
+    prompts = "".join(json.dumps({"prompt": f"Question {n}?"}) + "\n" for n in range(64))
+    lab.cloud.publish("org/prompts", {"train.jsonl": prompts.encode()})
+    lab.type("echo 'def mixed(sample): return sum(sample.response.encode()) % 5 / 4' > rewards.py")
+    lab.type(
+        "yeto launch --training-mode rl --gpu aws:1xl4 --rl-rollout-fleet aws:1xl4 --name rl "
+        "--model org/tiny --data org/prompts --reward-function rewards:mixed --total-steps 3 "
+        "--rl-backend native --rollout-engine hf --rollout-batch-size 4 --n-samples-per-prompt 4 "
+        "--rollout-max-prompt-len 32 --rollout-max-response-len 6 --lr 0.005 "
+        "--output s3://my-bucket/rl --yes"
+    )
+    lab.cloud.power(lab.laptop, on=False)
+    head = lab.machines("rl")["head-a0"]
+    lab.until(lambda: len(lab.machines("rl")) >= 3 and lab.running() == [head.name], "the islands")
+    lab.until(lambda: lab.cloud.run(head.address, AGE) and not lab.running(), "autodown")
+    assert lab.machines("rl")["head-a0"].ended_by == "role"
+
+    lab.cloud.power(lab.laptop, on=True)
+    lab.ends("rl", "SUCCEEDED")
+    lab.expect_adapter("rl")
+    assert sorted(lab.machines("rl")) == ["head-a0", "l0-a0", "l1-a0"]
