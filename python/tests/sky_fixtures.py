@@ -135,6 +135,7 @@ class Clouds:
     def __init__(self) -> None:
         self.moto = DomainDispatcherApplication(create_backend_app)
         self.refusals: dict[str, str] = {}  # by action
+        self.quota = 64
         self.verda: list[dict[str, str]] = []
         self.verda_market: dict[str, Any] = {}  # by what follows /instance-; all else fails
 
@@ -154,7 +155,7 @@ class Clouds:
             error = f"<Error><Code>{self.refusals[action]}</Code><Message>no</Message></Error>"
             return Response(f"<Response><Errors>{error}</Errors></Response>", 400)
         if request.headers.get("X-Amz-Target", "").endswith(".GetServiceQuota"):
-            return Response(json.dumps({"Quota": {"Value": 64}}))
+            return Response(json.dumps({"Quota": {"Value": self.quota}}))
         if action == "GetSpotPlacementScores":
             scores = "<item><score>3</score></item><item><score>7</score></item>"
             return Response(f"<R><spotPlacementScoreSet>{scores}</spotPlacementScoreSet></R>")

@@ -235,3 +235,23 @@ def test_tables_are_read_only_where_no_other_files_give_the_split(hub: Hub, tmp_
     assert names(resolve(env, "org/csv")) == ["train.csv"]
     hub.add("org/text", {name: b"x" for name in ["book.txt", "LICENSE.txt"]})
     assert names(resolve(env, "org/text")) == ["book.txt"]
+
+
+def test_an_upload_needs_membership_of_the_organization(hub: Hub, tmp_path: Path) -> None:
+    env = hub.environment(tmp_path) | {"HF_TOKEN": "hf_x"}
+    ask(env, "check_upload", id="team/made")
+    with pytest.raises(YetoError, match="not a member"):
+        ask(env, "check_upload", id="strangers/made")
+
+
+def test_a_download_needs_the_token_and_safetensors(hub: Hub, tmp_path: Path) -> None:
+    env = hub.environment(tmp_path)
+    commit = hub.add("org/model", {"README.md": b"card", "model.safetensors": b"weights"})
+    hub.gated["org/model"] = "hf_x"
+    ask(env | {"HF_TOKEN": "hf_x"}, "check_download", id="org/model", commit=commit, kind="model")
+    assert hub.requests[-1] == f"HEAD /org/model/resolve/{commit}/model.safetensors"
+    with pytest.raises(YetoError, match="the model is gated"):
+        ask(env, "check_download", id="org/model", commit=commit, kind="model")
+    commit = hub.add("org/old", {"pytorch_model.bin": b"weights"})
+    with pytest.raises(YetoError, match="no safetensors weights"):
+        ask(env, "check_download", id="org/old", commit=commit, kind="model")

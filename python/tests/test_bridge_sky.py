@@ -266,6 +266,30 @@ def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -
     assert elsewhere.call("credentials", cloud="aws") == {"files": [".aws/credentials"], "env": []}
 
 
+def test_an_offer_is_checked_without_a_server(
+    elsewhere: Bridge, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refusal(cloud: str, ports: tuple[int, ...] = (), **changes: Any) -> str:
+        offer = request(cloud, "", **changes)["offer"]
+        try:
+            return str(elsewhere.call("check_offer", offer=offer, ports=ports))
+        except YetoError as error:
+            return error.text()
+
+    head = {"instance_type": "", "accelerator": "", "count": 0, "zone": "", "memory_gb": 8}
+    assert refusal("aws") == refusal("aws", (29400,), **head) == refusal("verda") == "{}"
+    for cloud, changes, words in [
+        ("aws", head | {"region": "us-eats-1"}, "us-eats-1"),
+        ("aws", head | {"memory_gb": 4096}, "has no such machine"),
+        ("aws", {"image": "ami-00000000000000000"}, "ami-0000"),
+        ("verda", {"instance_type": "", "count": 8}, "has no such machine"),
+    ]:
+        text = refusal(cloud, **changes)
+        assert "E_CLOUD_RULE" in text and words in text, text
+    monkeypatch.setattr(CLOUDS, "quota", 0)
+    assert "error[E_QUOTA]: your quota for on-demand g5.xlarge" in refusal("aws")
+
+
 def test_doctor_reads_regions_and_quotas(
     elsewhere: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -145,7 +145,7 @@ def test_the_warning_on_cuda_names_an_extra_that_nodes_install(monkeypatch, caps
     monkeypatch.setattr(kernel_check, "used", {f"a layer in {linear_attention.REFERENCE}"})
     model = SimpleNamespace(config=SimpleNamespace(_attn_implementation=attention.OWN))
     attention.report(model, torch.device("cuda"))
-    assert "pip install 'yeto[linear-attention]'" in capsys.readouterr().err
+    assert "pip install 'yeto[linear-attention]==" in capsys.readouterr().err
     root = Path(__file__).resolve().parents[2]
     extras = tomllib.loads((root / "pyproject.toml").read_text())["project"]
     assert "flash-linear-attention" in extras["optional-dependencies"]["linear-attention"][0]

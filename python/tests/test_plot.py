@@ -242,4 +242,4 @@ def test_a_timeline_page_needs_no_matplotlib_and_an_image_says_that_it_does(
     page = capsys.readouterr().out
     assert page.count("<svg") == page.count("failures: 2") == 4 and "20 s" in page
     assert timeline.main(["png", report]) == 1
-    assert "pip install matplotlib" in capsys.readouterr().err
+    assert "pip install 'yeto[plot]==" in capsys.readouterr().err

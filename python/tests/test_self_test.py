@@ -11,6 +11,7 @@ from test_ranks import on_ranks
 from yeto.backends.torch import nf4
 from yeto.backends.torch.cuda import Cuda
 from yeto.backends.torch.optimizer import Gradients
+from yeto.errors import install_hint
 from yeto.learner.ranks import Ranks
 from yeto.self_test import __main__ as program
 from yeto.self_test import cases
@@ -137,5 +138,5 @@ def test_one_old_gpu_without_extras_skips_paths_with_the_reason(monkeypatch):
     found = {case.name: skipped(case, T4()) for case in CASES}
     assert found["bf16"].found == "this GPU has no bf16"
     assert found["FSDP, LoRA"].found == "needs 2 GPUs, and this machine has 1"
-    assert found["NF4"].next == "pip install 'yeto[qlora]'"
+    assert found["NF4"].next == install_hint("qlora")
     assert found["packing, 16-bit"] is None and BY_NAME["packing, 16-bit"].dtype_on(T4()) == "fp16"

@@ -50,7 +50,8 @@ def start(cloud: str, name: str, id: str, folder: str) -> Answer:
     place = shutil.copytree(folder, CLOUD / name / "boot")
     own = {"HOME": str(CLOUD / name), "YETO_NODE": str(CLOUD / name)}
     command = "exec sh boot.sh 0 127.0.0.1 >boot.log 2>&1 </dev/null"
-    subprocess.Popen(command, shell=True, cwd=place, env=os.environ | own, start_new_session=True)
+    env = {key: value for key, value in os.environ.items() if not key.startswith("HF_TOKEN")}
+    subprocess.Popen(command, shell=True, cwd=place, env=env | own, start_new_session=True)
     return {}
 
 

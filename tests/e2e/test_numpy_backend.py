@@ -93,7 +93,7 @@ def test_numpy_backend_survives_launch_kill_resume_and_export(
 @pytest.mark.parametrize(
     ("backend", "code", "message"),
     [
-        ("torch", 11, "pip install 'yeto[train]'"),
+        ("torch", 11, "pip install 'yeto[train]=="),
         ("no_such_backend", 64, "--island-backend no_such_backend: no such module"),
         ("json", 64, "--island-backend json is not a backend"),
     ],

@@ -30,6 +30,7 @@ class Hub:
         self.large: dict[str, bytes] = {}  # uploaded and not yet part of a commit, by SHA-256
         self.token_role = "write"
         self.required_token: str | None = None  # if set, all repositories are private
+        self.gated: dict[str, str] = {}  # the token that a repository's files need
         self.cards: dict[str, dict[str, Any]] = {}
         self.requests: list[str] = []
         self.break_after: int | None = None  # bytes of the next download, then the line is cut
@@ -92,6 +93,8 @@ class Answers(BaseHTTPRequestHandler):
             self.describe(self.hub.branch(name, info[3] or "main"), info[3])
         elif tree:
             self.list_files(self.hub.branch(name, tree[2]))
+        elif name in self.hub.gated and self.token() != self.hub.gated[name]:
+            self.answer(403, b"", {"X-Error-Code": "GatedRepo"})
         elif file:
             self.give(name, file[3])
 
@@ -123,9 +126,13 @@ class Answers(BaseHTTPRequestHandler):
         self.hub.large[hashlib.sha256(content).hexdigest()] = content
         self.answer(200, b"", {})
 
+    def token(self) -> str:
+        return self.headers.get("Authorization", "").removeprefix("Bearer ")
+
     def tell_who(self) -> None:
         if "Authorization" in self.headers:
-            self.tell({"name": "org", "auth": {"accessToken": {"role": self.hub.token_role}}})
+            auth = {"accessToken": {"role": self.hub.token_role}}
+            self.tell({"name": "org", "orgs": [{"name": "Team"}], "auth": auth})
         else:
             self.answer(401, b"", {})
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 
 try:
     from huggingface_hub import (
@@ -21,8 +21,10 @@ try:
         CommitOperationDelete,
         HfApi,
         errors,
+        get_hf_file_metadata,
         get_session,
         hf_hub_download,
+        hf_hub_url,
         set_client_factory,
         snapshot_download,
     )
@@ -31,7 +33,7 @@ except ImportError as error:
         "E_SETUP",
         "the Hub needs the package huggingface_hub",
         "python -m yeto.bridge hub",
-        "pip install 'yeto[data]'",
+        install_hint("data"),
     ) from error
 
 DATA_NAME = re.compile(r"(\.(jsonl|ndjson|json)(\.gz|\.zst)?|\.parquet|\.arrow)$")
@@ -210,11 +212,32 @@ def repository(id: str, commit: str, folder: str) -> dict[str, Any]:
         return {}
 
 
+def check_download(id: str, commit: str, kind: str) -> dict[str, Any]:
+    """Whether a machine with this token and an empty cache could fetch a model or a dataset."""
+    with _guarded(id, kind):
+        files = HfApi().repo_info(id, repo_type=kind, revision=commit).siblings or []
+        names = [one.rfilename for one in files]
+        wanted = [name for name in names if kind != "model" or name.endswith(".safetensors")]
+        # A gated repository lists its files and serves its card to everybody.
+        for name in [name for name in wanted if not name.startswith((".", "README", "LICEN"))][:1]:
+            get_hf_file_metadata(hf_hub_url(id, name, repo_type=kind, revision=commit))
+    if not wanted and kind == "model":
+        hint = "save the model as safetensors"
+        raise YetoError("E_MODEL", "the model has no safetensors weights", id, hint)
+    return {}
+
+
 def check_upload(id: str) -> dict[str, Any]:
     """Somebody is logged in who may write. Whether to this repository, only the upload tells."""
     with _guarded(id, "repository"):
         who = HfApi().whoami()
-    if who.get("auth", {}).get("accessToken", {}).get("role") == "read":
+    role = who.get("auth", {}).get("accessToken", {}).get("role")
+    owners = [str(one.get("name")) for one in (who, *who.get("orgs", ()))]
+    # A fine-grained token may write where it cannot see the membership.
+    if role == "write" and "orgs" in who and id.split("/")[0].lower() not in map(str.lower, owners):
+        hint = f"use a repository of {' or '.join(owners)}"
+        raise YetoError("E_CREDENTIALS", "you are not a member of this organization", id, hint)
+    if role == "read":
         hint = "create a token with write access, then log in with it or set HF_TOKEN"
         raise YetoError("E_CREDENTIALS", "the Hugging Face token is read-only", id, hint)
     return {}
@@ -307,6 +330,7 @@ METHODS = {
     "model": model,
     "model_config": model_config,
     "repository": repository,
+    "check_download": check_download,
     "check_upload": check_upload,
     "upload": upload,
 }

@@ -10,7 +10,7 @@ from typing import Any
 
 from yeto.bridge import provider
 from yeto.bridge.provider import NAME_TAG, Offer
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 
 try:
     import modal
@@ -20,7 +20,7 @@ except ImportError as error:
         "E_SETUP",
         "Modal needs the package modal",
         "python -m yeto.bridge modal",
-        "pip install 'yeto[modal]'",
+        install_hint("modal"),
     ) from error
 
 APP = "yeto"

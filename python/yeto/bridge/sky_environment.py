@@ -29,11 +29,17 @@ _VERSION = "0.14"
 _VERSIONS = ">=0.14.1,<0.15"
 _PROGRESS_S = 10
 _INSTALL_S_MAX = 3600
-# A running server has the packages of before. The next call that needs one starts it again.
+# A server of another environment lacks the new SDKs. The next call that needs one starts it again.
 _STOP_IDLE_SERVER = """
 import yeto.bridge.sky, sky
-if not sky.api_status():
+if not any(request.cluster_name for request in sky.api_status()):
     sky.api_stop()
+"""
+# SkyPilot needs gcloud for gcp. A head node on another cloud does not have it.
+_INSTALL_GCLOUD = """
+import subprocess, sys, yeto.bridge.sky
+from sky.clouds.gcp import GOOGLE_SDK_INSTALLATION_COMMAND
+sys.exit(subprocess.call(["bash", "-c", GOOGLE_SDK_INSTALLATION_COMMAND]))
 """
 
 Say = Callable[[str], None]
@@ -122,6 +128,11 @@ def variables() -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": os.pathsep.join(dict.fromkeys(path))}
 
 
+def gcloud_folder() -> Path:
+    """Where gcloud is if `main` has installed it."""
+    return Path.home() / "google-cloud-sdk/bin"
+
+
 def say_on_stderr(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
@@ -176,7 +187,7 @@ def _install(clouds: set[str], lock: IO[str], say: Say) -> None:
             "check the network and the free disk space, and try again; without a network, set "
             f"PIP_NO_INDEX=1 and PIP_FIND_LINKS to the result of: pip wheel {shlex.quote(wanted)}"
         )
-    if Path(yeto.home(), "sky/.sky/api_server").exists():
+    if not usable and Path(yeto.home(), "sky/.sky/api_server").exists():
         _run([python, "-P", "-c", _STOP_IDLE_SERVER], lock, say, variables())
     ready.touch()
     say("SkyPilot is installed")
@@ -219,7 +230,12 @@ def main(clouds: list[str]) -> int:
         if unknown := sorted(set(clouds) - set(CLOUDS)):
             what = f"SkyPilot is not used for {', '.join(unknown)}"
             raise YetoError("E_USAGE", what, hint=f"name some of: {' '.join(CLOUDS)}")
-        print(ensure(clouds, say_on_stderr))
+        python = ensure(clouds, say_on_stderr)
+        if "gcp" in clouds and not (shutil.which("gcloud") or gcloud_folder().parent.exists()):
+            say_on_stderr(f"installing gcloud into {gcloud_folder().parent}")
+            if subprocess.call([python, "-P", "-c", _INSTALL_GCLOUD], env=variables()) != 0:
+                raise YetoError("E_SETUP", "cannot install gcloud", hint="install it yourself")
+        print(python)
     except YetoError as error:
         sys.stderr.write(error.text())
         return error.exit_code

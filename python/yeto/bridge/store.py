@@ -19,7 +19,7 @@ from urllib.parse import unquote, urlsplit
 
 from yeto.bridge.credentials import aws, azure, gcp, login
 from yeto.bridge.rpc import progress
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 
 try:
     import obstore
@@ -30,7 +30,7 @@ except ImportError as error:
         "E_SETUP",
         "object stores need the package obstore",
         "python -m yeto.bridge store",
-        "pip install 'yeto[object-store]'",
+        install_hint("object-store"),
     ) from error
 
 SCHEMES = ("s3", "s3a", "gs", "az", "abfs", "abfss", "r2", "oss", "https", "file", "memory")

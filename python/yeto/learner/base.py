@@ -70,6 +70,11 @@ class BaseFolder:
         return tree_digest(self.path, [*small, *self.weight_files])
 
 
+def stored_tensor_names(base: BaseFolder) -> list[str]:
+    """Also of weights that are not fetched yet, if they have an index; else empty."""
+    return list(base.tensors or optional_json(base.path / _INDEX).get("weight_map") or ())
+
+
 def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
     """The base model that the options name."""
     code, revision = options.trust_remote_code, options.model_revision

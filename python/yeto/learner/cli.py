@@ -8,8 +8,9 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from importlib import import_module
+from importlib.util import find_spec
 
-from yeto.errors import EXIT_CODES, YetoError
+from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.learner.log_times import add_times
 from yeto.learner.options import Options, parse
 from yeto.terminal import show_controls
@@ -39,7 +40,8 @@ def _run(argv: Sequence[str] | None) -> int:
         from yeto.learner.backend import load_backend
         from yeto.learner.island import run_island
 
-        if options.is_rl and options.check:  # It imports the libraries after its quick checks.
+        # These checks import their libraries themselves, RL's after its quick checks.
+        if options.check and (options.is_rl or _lacks_torch(options)):
             print(run_check(options))
             return 0
         # RL is imported by name, because it depends on the learner and not the reverse.
@@ -84,8 +86,21 @@ def run_check(options: Options) -> str:
     """What --check prints: the backend's report as one JSON object."""
     from yeto.learner.backend import load_backend
 
-    rl = import_module("yeto.rl.check") if options.is_rl else None
-    return json.dumps((rl or load_backend(options)).check(options), ensure_ascii=False)
+    lacks_torch = _lacks_torch(options)
+    if options.is_rl:
+        report = import_module("yeto.rl.check").check(options)
+    elif lacks_torch:
+        report = import_module("yeto.tasks.causal_lm.check").check(options)
+    else:
+        report = load_backend(options).check(options)
+    if lacks_torch:  # Launch then refuses islands on this machine.
+        report["install_torch"] = install_hint("train")
+    return json.dumps(report, ensure_ascii=False)
+
+
+def _lacks_torch(options: Options) -> bool:
+    """Whether the islands need PyTorch and this machine, which may only submit, has none."""
+    return (options.is_rl or options.island_backend == "torch") and not find_spec("torch")
 
 
 @contextmanager
@@ -105,5 +120,6 @@ def _missing_extra(module: str) -> YetoError:
         "E_SETUP",
         f"the Python module {module} is not installed",
         sys.executable,
-        "install the training dependencies: pip install 'yeto[train]'",
+        f"run: {install_hint('train')}; to launch only on other machines, the extra launcher "
+        "is enough",
     )

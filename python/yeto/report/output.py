@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from html import escape
 
+from yeto.errors import install_hint
 from yeto.report.chart import GRID, INK, LEFT, SOFT, WIDTH, Chart, Line, Shape, Text
 
-NO_MATPLOTLIB = "matplotlib is not installed (pip install matplotlib)"
+NO_MATPLOTLIB = f"matplotlib is not installed ({install_hint('plot')})"
 
 _THEME = {INK: "var(--ink)", SOFT: "var(--soft)", GRID: "var(--grid)"}
 _STYLE = f"""

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import replace
+from importlib.util import find_spec
 from logging.handlers import BufferingHandler
 from pathlib import Path
 from typing import Any
@@ -173,11 +174,15 @@ def _trainer_options(options: Options) -> dict[str, Options]:
 
 def _check_model(options: Options) -> dict[str, Any]:
     """This comes last, because importing PyTorch is slow. It needs no other framework."""
-    from yeto.rl.trainers.native_task import PolicyTask
+    from yeto.tasks.causal_lm.check import check_policy, left_to_islands
 
-    PolicyTask.import_libraries(options)
-    check_loss_function(options)
-    return PolicyTask.check(options)
+    try:
+        check_loss_function(options)
+    except YetoError as error:
+        if getattr(error.__cause__, "name", None) != "torch" or find_spec("torch"):
+            raise
+        log.warning(left_to_islands("--rl-loss-function"))
+    return check_policy(options)
 
 
 def check_flags(options: Options, spec: AlgorithmSpec) -> None:

@@ -14,7 +14,7 @@ from itertools import groupby, islice
 from pathlib import Path
 from typing import Any
 
-from yeto.errors import EXIT_CODES, YetoError
+from yeto.errors import EXIT_CODES, YetoError, install_hint
 from yeto.learner.log import log
 from yeto.rl.buffer import read_ledger, read_segments
 from yeto.rl.ports import Store
@@ -286,7 +286,7 @@ def _write_parquet(rows: Iterator[SampleRow], path: Path) -> int:
         import pyarrow as pa
         from pyarrow.parquet import ParquetWriter
     except ImportError:
-        hint = "pip install pyarrow, or write a .jsonl file"
+        hint = f"{install_hint('data')}, or write a .jsonl file"
         raise YetoError("E_SETUP", "Parquet files need pyarrow", hint=hint) from None
     text, whole = pa.string(), pa.int64()
     span = pa.struct({"begin": whole, "end": whole, "version": whole})

@@ -7,6 +7,7 @@ from importlib.util import find_spec
 import torch
 
 from yeto.backends.torch.device import Device
+from yeto.errors import install_hint
 
 SHOW_LOG = "python -m yeto.self_test"  # the command that shows why a case has failed
 
@@ -96,7 +97,7 @@ def skipped(case: Case, device: Device) -> Finding | None:
         return because("this GPU has no bf16")
     if case.gpu_package and find_spec(case.gpu_package[0]) is None:
         module, extra = case.gpu_package
-        return because(f"{module} is not installed", f"pip install 'yeto[{extra}]'")
+        return because(f"{module} is not installed", install_hint(extra))
     return None
 
 

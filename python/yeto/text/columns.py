@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO
 
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 
 BATCH_ROWS = 512
 BATCH_BYTES = 8 << 20  # Large rows come in smaller batches.
@@ -141,7 +141,7 @@ def write_files(paths: list[str], out: BinaryIO) -> None:
             "E_SETUP",
             "Parquet and Arrow files need the package pyarrow",
             paths[0],
-            "pip install 'yeto[data]'",
+            install_hint("data"),
         ) from error
     for path in paths:
         try:

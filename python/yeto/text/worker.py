@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from yeto import version
 from yeto.bridge.rpc import take_stdout
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 from yeto.text.pieces import DECODE_HEAD, answer_decode
 
 if TYPE_CHECKING:  # they need packages that may be missing, which the builder must be told
@@ -168,7 +168,7 @@ def _open(frame: bytes) -> Encoder:
             "E_SETUP",
             f"tokenization needs the package {error.name}",
             "python -m yeto.text worker",
-            "pip install 'yeto[data]'",
+            install_hint("data"),
         ) from error
 
 

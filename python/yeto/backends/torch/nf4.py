@@ -14,7 +14,7 @@ from typing import Any
 import torch
 from torch.nn import functional
 
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 
 BLOCK = 64  # values that share a scale
 GROUP = 256  # scales that are packed together
@@ -163,7 +163,7 @@ def _on_cuda(layer: torch.nn.Linear, doubled: bool) -> Any:
         raise YetoError(
             "E_SETUP",
             f"--base-quantization nf4 needs the package bitsandbytes on CUDA: {error}",
-            hint="pip install 'yeto[qlora]'",
+            hint=install_hint("qlora"),
         ) from error
     packed = Linear4bit(
         layer.in_features,

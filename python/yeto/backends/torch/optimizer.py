@@ -16,7 +16,7 @@ import torch
 from yeto.backends.torch.memory import MOMENT_BYTES
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.task import Loss, MicroBatch
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 from yeto.learner.batches import Work
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -256,7 +256,7 @@ def _make(adapted: TrainableModel, options: Options) -> torch.optim.Optimizer:
         raise YetoError(
             "E_SETUP",
             f"--optimizer {options.optimizer} needs the package bitsandbytes: {error}",
-            hint="pip install bitsandbytes, or use --optimizer adamw",
+            hint=f"{install_hint('qlora')}, or use --optimizer adamw",
         ) from error
     return AdamW8bit(groups, lr=0.0, betas=options.betas)
 

@@ -12,6 +12,7 @@ import zlib
 from pathlib import Path
 
 from yeto import home
+from yeto.bridge.sky_environment import gcloud_folder
 from yeto.errors import YetoError
 
 if importlib.util.find_spec("sky") is None:
@@ -40,5 +41,7 @@ os.environ.update(
     SKYPILOT_SERVER_PLUGINS_CONFIG=str(Path(__file__).with_name("plugins.yaml")),
     SKYPILOT_DISABLE_USAGE_COLLECTION="1",
     # SkyPilot runs programs of its environment: aws, az, pip.
-    PATH=os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()]),
+    PATH=os.pathsep.join(
+        [str(Path(sys.executable).parent), *os.get_exec_path(), str(gcloud_folder())]
+    ),
 )

@@ -15,7 +15,9 @@ from sky.server import common as server
 from sky.server.requests.queues.mp_queue import get_queue_manager_port
 from sky.utils.common_utils import is_port_available
 
+from yeto.bridge.provider import Offer
 from yeto.bridge.sky import PORT_FILE, PORTS, market, vendors
+from yeto.errors import YetoError
 
 SKEW_S_MAX = 30  # that of a node's preflight
 
@@ -121,6 +123,22 @@ def _quota(kind: Kind, count: int, offers: list[dict[str, Any]]) -> Finding:
         more = f"request-service-quota-increase {which} --desired-value {limit - free + need:g}"
         short = Finding(check, "bad", found, f"aws service-quotas {more}")
     return doubt or short
+
+
+def check_task(offer: Offer, task: Any) -> None:
+    """Raises for an unknown region, zone, instance type or image, and for a quota of zero."""
+    task.validate()
+    (wanted,) = task.resources
+    where = f"{offer.cloud}/{offer.region}".rstrip("/")
+    fitting = wanted.cloud.get_feasible_launchable_resources(wanted, task.num_nodes).resources_list
+    if not any(one.get_valid_regions_for_launchable() for one in fitting):
+        hint = "choose another region or GPU; yeto shape lists the offers"
+        raise YetoError("E_CLOUD_RULE", f"{where} has no such machine", where, hint)
+    if offer.region and not any(map(wanted.cloud.check_quota_available, fitting)):
+        sort = "spot" if offer.spot else "on-demand"
+        what = f"your quota for {sort} {fitting[0].instance_type} in {where} is zero"
+        hint = "ask the cloud for a higher quota; yeto doctor --gpu FLEET prints the command"
+        raise YetoError("E_QUOTA", what, where, hint)
 
 
 def account(cloud: str, wanted: list[dict[str, Any]]) -> Iterator[Finding]:

@@ -173,6 +173,14 @@ def check(cloud: str) -> dict[str, Any]:
     return {}
 
 
+def check_offer(offer: dict[str, Any], ports: list[int]) -> dict[str, Any]:
+    """Refuses what `create` would refuse whatever the stock is. Starts no server."""
+    wanted = provider.Offer(**offer)
+    with _guarded(wanted.cloud):
+        doctor.check_task(wanted, tasks.rent("check", wanted, {}, ports))
+    return {}
+
+
 def diagnose(cloud: str, wanted: list[dict[str, Any]]) -> dict[str, Any]:
     with _guarded(cloud):
         return {"findings": [one._asdict() for one in doctor.account(cloud, wanted)]}
@@ -342,4 +350,4 @@ def capacity(cloud: str, asks: list[dict[str, Any]]) -> dict[str, Any]:
 METHODS = {
     one.__name__: one
     for one in (check, credentials, create, start, find, observe, terminate, log, offers, capacity)
-} | {"diagnose": diagnose, "ports": ports}
+} | {"check_offer": check_offer, "diagnose": diagnose, "ports": ports}

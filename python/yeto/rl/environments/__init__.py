@@ -12,7 +12,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 import yeto
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 from yeto.learner.log import log
 from yeto.rl.environments import build
 from yeto.rl.environments.interpreter import Installation, base_python, inspect
@@ -66,7 +66,7 @@ class Environment:
             return f"{remove} && {self._lock.command}"
         pip = _pip_of(os.path.expanduser(self.named or base_python()))
         if self.name not in PACKAGES:
-            return f"{pip} 'yeto[rl]'"
+            return f"{pip} 'yeto[rl]'" if self.named else install_hint("rl")
         # A second command, since verl asks for an older Transformers than Yeto needs.
         ours = f" && {pip} -r {shlex.quote(str(_needs_file()))}" if self._package.trains else ""
         return f"{pip} {self._package.pins[0]}{ours}"

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from yeto.errors import YetoError, first_line
+from yeto.errors import YetoError, first_line, install_hint
 from yeto.json_text import parse_json
 from yeto.rl import user_code
 from yeto.rl.rewards.conventions import ANSWER, Call, Function, Sample, answer_of
@@ -40,7 +40,7 @@ def load(name: str) -> tuple[Function, Call]:
         reward = makers[kind](value) if kind in makers else _http(name)
     except ModuleNotFoundError as error:
         what = f"the reward {shown_name(name)} needs the package {error.name}"
-        raise YetoError("E_SETUP", what, hint="pip install 'yeto[rl]'") from error
+        raise YetoError("E_SETUP", what, hint=install_hint("rl-rollout")) from error
     columns = [value or ANSWER] if kind == "math" else []
     short = kind if kind in makers else "http"
     function = Function(short, "built in", columns, is_async=kind not in makers)

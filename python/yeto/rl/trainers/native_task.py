@@ -10,7 +10,7 @@ import torch
 
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
-from yeto.learner.base import BaseFolder, open_model
+from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.rl.algorithms import AlgorithmSpec
@@ -20,9 +20,10 @@ from yeto.rl.trainers.port import Scores
 from yeto.rl.trainers.value_head import ValueHead
 from yeto.tasks.causal_lm.artifact import Saver
 from yeto.tasks.causal_lm.batch import Batch
+from yeto.tasks.causal_lm.check import check_policy
 from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
-from yeto.tasks.causal_lm.model import check_targets, load_adapted
-from yeto.tasks.causal_lm.pretrained import load_config, load_tokenizer
+from yeto.tasks.causal_lm.model import load_adapted
+from yeto.tasks.causal_lm.pretrained import load_tokenizer
 from yeto.tasks.causal_lm.serving import ServingFiles
 from yeto.tasks.causal_lm.task import CausalModel
 
@@ -76,19 +77,7 @@ class PolicyTask(CausalModel):
 
     @classmethod
     def check(cls, options: Options) -> dict[str, Any]:
-        base = open_model(options, fetch_weights=False)
-        config = load_config(base)
-        load_tokenizer(base, options.trains_vocabulary)
-        dropout = "--lora-dropout is not used in RL, where dropout would distort the ratios"
-        return {
-            "model_type": config.model_type,
-            "model_revision": base.revision,
-            "model_parameters": base.parameters,
-            "vocabulary": base.vocabulary,
-            "max_length": getattr(config.get_text_config(), "max_position_embeddings", None),
-            "targets": check_targets(options, base),
-            "warnings": [dropout] if options.lora_dropout else [],
-        }
+        return check_policy(options)
 
     def __init__(
         self, options: Options, base: BaseFolder, ranks: Ranks, spec: AlgorithmSpec

@@ -15,7 +15,7 @@ from typing import Any
 
 import torch
 
-from yeto.errors import YetoError, first_line
+from yeto.errors import YetoError, first_line, install_hint
 from yeto.learner.log import log
 from yeto.tasks.causal_lm import kernel_check, linear_attention, prefixes
 from yeto.tasks.causal_lm.attention_kernels import VARLEN, Kernel
@@ -240,7 +240,7 @@ def report(model: Any, device: torch.device) -> None:
     if any(linear_attention.REFERENCE in kernel for kernel in kernels):
         slow = "recurrent and convolutional layers are much slower without flash-linear-attention"
         if device.type == "cuda":
-            log.warning(f"{slow}; pip install 'yeto[linear-attention]' installs it")
+            log.warning(f"{slow}; to install it: {install_hint('linear-attention')}")
         else:
             log.info(f"{slow}, which needs CUDA")
 

@@ -5,7 +5,7 @@
 import torch
 
 from yeto.backends.torch.model import TrainableModel
-from yeto.errors import YetoError
+from yeto.errors import YetoError, install_hint
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
 
 _WAY_OUT = "use --kernel-backend native"
@@ -44,7 +44,7 @@ def _patch(adapted: TrainableModel) -> None:
         from liger_kernel.transformers import monkey_patch
     except ImportError as error:
         what = "--kernel-backend liger needs the package liger-kernel"
-        raise YetoError("E_SETUP", what, str(error), "pip install 'yeto[a100-liger]'") from error
+        raise YetoError("E_SETUP", what, str(error), install_hint("a100-liger")) from error
     kind = adapted.base.config.model_type
     if kind not in monkey_patch.MODEL_TYPE_TO_APPLY_LIGER_FN:
         raise YetoError("E_MODEL", "Liger has no kernels for this model type", kind, _WAY_OUT)

@@ -17,13 +17,15 @@ def token_count(tokenizer: Any) -> int:
     return max(tokenizer.get_vocab().values()) + 1
 
 
-def load_tokenizer(base: BaseFolder, grows: bool = False) -> Any:
+def load_tokenizer(base: BaseFolder, grows: bool = False, config: Any = None) -> Any:
     """The model's tokenizer. Raises YetoError (E_MODEL), also if it has tokens that the embedding
-    lacks, unless that `grows` with them."""
+    lacks, unless that `grows` with them. Without a `config`, Transformers loads the model's."""
     from transformers import AutoTokenizer
 
     try:
-        tokenizer = AutoTokenizer.from_pretrained(base.path, trust_remote_code=base.code)
+        tokenizer = AutoTokenizer.from_pretrained(
+            base.path, config=config, trust_remote_code=base.code
+        )
     except Exception as error:  # the library raises many kinds
         raise load_error(base.path, error) from error
     if not tokenizer.is_fast:

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The `Task` that fine-tunes a causal language model of Transformers."""
 
-import os
-import warnings
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -13,7 +11,6 @@ from yeto.backends.torch.devices import choose_device
 from yeto.backends.torch.task import Task, TaskBase
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
-from yeto.learner.check import check_inputs
 from yeto.learner.dataset import open_dataset
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
@@ -23,9 +20,10 @@ from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.token_data import TokenData
 from yeto.tasks.causal_lm import artifact, attention, liger
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
+from yeto.tasks.causal_lm.check import check, quiet_libraries
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.loss import TargetLoss, probe_of
-from yeto.tasks.causal_lm.model import check_targets, describe, load_adapted
+from yeto.tasks.causal_lm.model import describe, load_adapted
 from yeto.tasks.causal_lm.pretrained import load_config, load_tokenizer
 from yeto.tasks.causal_lm.sample import Speaker
 from yeto.tasks.causal_lm.serving import ServingFiles, stop_token_notes
@@ -104,15 +102,7 @@ class CausalModel(TaskBase):
 class CausalLM(CausalModel, Task):
     @classmethod
     def check(cls, options: Options) -> dict[str, Any]:
-        base = open_model(options, fetch_weights=False)
-        config = load_config(base)
-        targets = check_targets(options, base)
-        tokenizer = load_tokenizer(base, options.trains_vocabulary)
-        findings = check_inputs(options, base)
-        findings["warnings"] += stop_token_notes(base, tokenizer, findings["stop_ids"])
-        if targets and "recipe" in findings:
-            findings["recipe"]["targets"] = ",".join(targets)
-        return findings | {"model_type": config.model_type}
+        return check(options)
 
     def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         self.tokenizer = tokenizer = load_tokenizer(base, options.trains_vocabulary)
@@ -146,20 +136,6 @@ class CausalLM(CausalModel, Task):
         if (recurrent or hasattr(decoder.config, "index_topk")) and self._options.packing == "auto":
             return False
         return self.packing or self._was_packed_by_mistake()
-
-
-def quiet_libraries() -> None:
-    """Libraries print bars and advice of their own; a log should hold the run's lines only."""
-    os.environ.setdefault("TRANSFORMERS_NO_ADVISORY_WARNINGS", "1")
-    os.environ.setdefault("TOKENIZERS_PARALLELISM", "false")
-    warnings.filterwarnings("ignore", category=FutureWarning)
-    warnings.filterwarnings("ignore", category=UserWarning, module=r"(peft|transformers)\.")
-    from transformers.utils import logging
-
-    logging.set_verbosity_error()
-    # This logger says when a layer runs without its fast kernel.
-    logging.get_logger("transformers.integrations.hub_kernels").setLevel(logging.WARNING)
-    logging.disable_progress_bar()
 
 
 TASK = CausalLM

@@ -85,20 +85,6 @@ Json quota_request(const std::string& cloud, const std::vector<Slot>& choices) {
   return {{"cloud", cloud}, {"wanted", wanted}};
 }
 
-Finding check_extra(const std::string& extra, const std::string& modules) {
-  YETO_ASSIGN(const std::string python, find_python());
-  YETO_ASSIGN(const Captured ran,
-              run_captured({python, "-c",
-                            "import importlib.util as u, sys; print(*(m for m in "
-                            "sys.argv[1].split() if not u.find_spec(m)), end='')",
-                            modules}));
-  if (ran.exit != 0 || !ran.out.empty()) {
-    return fail(ErrorCode::kSetup, "not installed: " + (ran.exit != 0 ? modules : ran.out), "",
-                strf("{0} -m pip install 'yeto[{1}]' (in a clone: '.[{1}]')", python, extra));
-  }
-  return modules;
-}
-
 // Only for a yeto that is installed: pip then takes that one's list, and no package of that name
 // from a registry.
 Status install_extra(const std::string& extra, const Context& context) {
@@ -117,23 +103,6 @@ Status install_extra(const std::string& extra, const Context& context) {
                        : fail(ErrorCode::kSetup, strf("pip exited with code {}", pip.exit));
 }
 
-// Of syncer and relay, bound as a controller on this machine would.
-Finding check_ports(const FlagValues& flags) {
-  YETO_TRY(net::parse_address(flags.text("syncer-public-addr")));
-  const net::Address first = listen_address({.flags = flags, .programs = {}});
-  if (first.port == 0 || first.port == 65535) {
-    return fail(ErrorCode::kRange, "the port must be between 1 and 65534", "", "use HOST:29400");
-  }
-  net::Loop loop;
-  for (const std::uint16_t port : {first.port, static_cast<std::uint16_t>(first.port + 1)}) {
-    if (const auto bound = net::Listener::open(loop, {first.host, port}, [](auto) {}); !bound) {
-      return fail(bound.error().code, strf("{}: {}", port, bound.error().what), "",
-                  strf("lsof -i :{}", port));
-    }
-  }
-  return strf("{} and {} are free", first.port, first.port + 1);
-}
-
 Finding check_program(const char* program, const char* package) {
   return run_captured({program, "-V"}) ? Finding("for ssh: islands and clouds")
                                        : fail(ErrorCode::kSetup, "is not on PATH", "",
@@ -141,7 +110,7 @@ Finding check_program(const char* program, const char* package) {
 }
 
 Finding check_cloud(Provider& providers, const Cloud& cloud) {
-  YETO_TRY(check_extra("train,data", "yeto"));
+  YETO_TRY(check_extra("launcher", "yeto"));
   YETO_TRY(providers.check({.cloud = cloud.name}));
   const auto word = [](bool yes) { return yes ? "yes" : "no"; };
   return strf("spot {}, preemption notice {}, multi-node {}, head node {}, automatic shutdown {}",
@@ -149,34 +118,30 @@ Finding check_cloud(Provider& providers, const Cloud& cloud) {
               word(cloud.several_nodes), word(cloud.head), word(cloud.dead_man));
 }
 
-Finding check_store(const std::string& place) {
-  YETO_ASSIGN(const auto objects, store::open_checkpoint_store(place));
-  const std::string key = strf("yeto-doctor-{:016x}", random_u64());
-  YETO_TRY(objects->put(key, "1", store::PutMode::kCreate));
-  YETO_ASSIGN(const bool again, objects->put(key, "2", store::PutMode::kCreate));
-  YETO_TRY(objects->remove(key));
-  return again ? fail(ErrorCode::kConfig,
-                      "has no conditional writes, so two controllers could run at once", "",
-                      "use another store")
-               : Finding("has conditional writes");
-}
-
 class Doctor {
  public:
   Doctor(const FlagValues& flags, const Context& context) : flags_(flags), context_(context) {}
 
-  void look_here() {
-    add_extra("training", "train,data",
-              "yeto torch transformers peft safetensors tokenizers jinja2");
-    add_extra("plots", "plot", "matplotlib");
-    add_extra("object stores", "object-store", "obstore");
+  void look_here(bool has_local_island) {
+    constexpr const char* kLaunching = "yeto transformers tokenizers jinja2 numpy";
+    constexpr const char* kTraining = "yeto torch transformers peft safetensors tokenizers jinja2";
+    // A machine that only submits needs no PyTorch, and --fix must not download it.
+    if (flags_.on("self-test") ||
+        (flags_.has("gpu") ? has_local_island : !check_extra("launcher", kLaunching))) {
+      add_extra("training", "train,data", kTraining, true);
+    } else {
+      add("training", check_extra("train,data", kTraining), false);
+      add_extra("launching", "launcher", kLaunching, true);
+    }
+    add_extra("plots", "plot", "matplotlib", false);
+    add_extra("object stores", "object-store", "obstore boto3", false);
     add("ssh", check_program("ssh", "openssh-client"), false);
     add("rsync", check_program("rsync", "rsync"), false);
     if (flags_.has("syncer-public-addr")) {
       add("ports", check_ports(flags_), true);
     }
     if (flags_.has("store")) {
-      add("store", check_store(flags_.text("store")), true);
+      add("store", check_store(flags_.text("store"), true), true);
     }
   }
 
@@ -239,7 +204,8 @@ class Doctor {
     }
   }
 
-  void add_extra(const std::string& name, const std::string& extra, const std::string& modules) {
+  void add_extra(const std::string& name, const std::string& extra, const std::string& modules,
+                 bool needed) {
     const Finding before = check_extra(extra, modules);
     if (!before && flags_.on("fix")) {
       const Finding after = install_extra(extra, context_).and_then([&](Unit) {
@@ -251,7 +217,7 @@ class Doctor {
       }
       report.warnings.push_back(strf("{} could not be fixed: {}", name, after.error().what));
     }
-    add(name, before, name == "training");
+    add(name, before, needed);
   }
 
   const FlagValues& flags_;
@@ -263,6 +229,56 @@ class Doctor {
 };
 
 }  // namespace
+
+Result<std::string> check_extra(const std::string& extra, const std::string& modules) {
+  YETO_ASSIGN(const std::string python, find_python());
+  YETO_ASSIGN(const Captured ran,
+              run_captured({python, "-c",
+                            "import importlib.util as u, sys; print(*(m for m in "
+                            "sys.argv[1].split() if not u.find_spec(m)), end='')",
+                            modules}));
+  if (ran.exit == 0 && ran.out.empty()) {
+    return modules;
+  }
+  YETO_ASSIGN(const Captured hint,
+              run_captured({python, "-c",
+                            "import sys, yeto.errors as e; print(e.install_hint(sys.argv[1]), "
+                            "end='')",
+                            extra}));
+  return fail(
+      ErrorCode::kSetup, "not installed: " + (ran.exit != 0 ? modules : ran.out), "",
+      hint.exit == 0 ? hint.out : strf("in a clone: {} -m pip install '.[{}]'", python, extra));
+}
+
+Result<std::string> check_ports(const FlagValues& flags) {
+  YETO_TRY(net::parse_address(flags.text("syncer-public-addr")));
+  const net::Address first = listen_address({.flags = flags, .programs = {}});
+  if (first.port == 0 || first.port == 65535) {
+    return fail(ErrorCode::kRange, "the port must be between 1 and 65534", "", "use HOST:29400");
+  }
+  net::Loop loop;
+  for (const std::uint16_t port : {first.port, static_cast<std::uint16_t>(first.port + 1)}) {
+    if (const auto bound = net::Listener::open(loop, {first.host, port}, [](auto) {}); !bound) {
+      return fail(bound.error().code, strf("{}: {}", port, bound.error().what), "",
+                  strf("lsof -i :{}", port));
+    }
+  }
+  return strf("{} and {} are free", first.port, first.port + 1);
+}
+
+Result<std::string> check_store(const std::string& place, bool conditional) {
+  YETO_ASSIGN(const auto objects, store::open_checkpoint_store(place));
+  const std::string key = strf("yeto-doctor-{:016x}", random_u64());
+  YETO_TRY(
+      objects->put(key, "1", conditional ? store::PutMode::kCreate : store::PutMode::kReplace));
+  YETO_ASSIGN(const bool again,
+              conditional ? objects->put(key, "2", store::PutMode::kCreate) : Result<bool>(false));
+  YETO_TRY(objects->remove(key));
+  return again ? fail(ErrorCode::kConfig,
+                      "has no conditional writes, so two controllers could run at once", "",
+                      "use another store")
+               : Finding(conditional ? "has conditional writes" : "can be written");
+}
 
 Result<std::string> check_node(Provider& providers, const Slot& slot, int rank) {
   YETO_ASSIGN(const Hardware hardware, probe_host(slot, rank));
@@ -284,7 +300,9 @@ Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context) 
     clouds.clear();
   }
   Doctor doctor(flags, context);
-  doctor.look_here();
+  doctor.look_here(std::ranges::any_of(fleet.fleet.slots, [](const Slot& slot) {
+    return std::ranges::count(choices_of(slot), "local", &Slot::cloud) > 0;
+  }));
   std::vector<Slot> rented;
   for (const Slot& slot : fleet.fleet.slots) {
     for (Slot& choice : choices_of(slot)) {

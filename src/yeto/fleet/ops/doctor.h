@@ -23,5 +23,11 @@ struct DoctorReport {
 Result<std::string> check_node(Provider& providers, const Slot& slot, int rank);
 // Fails only if the flags or hosts.yaml are invalid. With --fix it installs missing extras.
 Outcome<DoctorReport> diagnose(const FlagValues& flags, const Context& context);
+// kSetup, with the command that installs the extra, if Python lacks one of these modules.
+Result<std::string> check_extra(const std::string& extra, const std::string& modules);
+// Binds the ports of --syncer-public-addr, as a controller on this machine would.
+Result<std::string> check_ports(const FlagValues& flags);
+// Writes and removes an object. A control store also needs conditional writes.
+Result<std::string> check_store(const std::string& place, bool conditional);
 
 }  // namespace yeto::fleet::ops

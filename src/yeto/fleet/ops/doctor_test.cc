@@ -25,6 +25,15 @@ TEST_F(DoctorTest, OnlyTheTrainingPackagesAreRequired) {
   EXPECT_EQ(verdict("--gpu local:1xcpu", "training"), "FAILED, exit 1");
 }
 
+TEST_F(DoctorTest, AMachineThatOnlySubmitsNeedsNoPyTorchAndFixInstallsNone) {
+  put("lacks-torch", "");
+  EXPECT_EQ(verdict("--gpu modal:8xh100 --fix", "training"), "missing, exit 0");
+  EXPECT_EQ(verdict("--clouds modal --fix", "launching"), "ok, exit 0");
+  EXPECT_EQ(said_, "");
+  put("lacks-transformers", "");
+  EXPECT_EQ(verdict("--gpu modal:8xh100", "launching"), "FAILED, exit 1");
+}
+
 TEST_F(DoctorTest, FixInstallsTheExtraOfTheInstalledVersion) {
   put("lacks-peft", "");
   EXPECT_EQ(verdict("--gpu local:1xcpu --fix", "training"), "fixed, exit 0");

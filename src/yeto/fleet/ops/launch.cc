@@ -206,7 +206,12 @@ std::string head_text(const RunRecord& record) {
 
 Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) {
   if (line.values.has("resume-run")) {
-    return prepare_resume(line, context);
+    YETO_ASSIGN(Launch resumed, prepare_resume(line, context));
+    if (resumed.kind == Launch::Kind::kResume && costs_money(resumed.record)) {
+      YETO_TRY(check_providers(resumed, context));
+      YETO_TRY(check_before_renting(resumed, context));
+    }
+    return resumed;
   }
   Launch launch;
   RunRecord& record = launch.record;
@@ -233,6 +238,7 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   if (launch.start) {
     YETO_TRY(compare_with_parent(*launch.start, record, launch.check, launch.notes));
   }
+  YETO_TRY(check_before_renting(launch, context));
   record.run_id = "<run-id>";
   launch.paths = {context.registry.dir() / (record.name + ".<run6>")};
   return launch;

@@ -24,6 +24,11 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors);
 // Pins Hub models and datasets to the checked commits, so that a restarted island reads the same.
 void pin_sources(FlagValues& values, const LearnerCheck& check);
 
+// early_checks.cc
+// The last checks before the price question, also of --dry-run and of a resumed run. Whatever could
+// fail after the question and can be known now belongs here. The learner's check has run.
+Checked check_before_renting(Launch& launch, const Context& context);
+
 // learner_check.cc
 // Runs the learner with --check, which also builds the token cache, and stores what it reports.
 Checked run_learner_check(Launch& launch, const Context& context);
@@ -33,6 +38,8 @@ Checked run_learner_check(Launch& launch, const Context& context);
 std::vector<FlagError> machine_conflicts(FlagValues& flags);
 // Chooses the islands' offers and the controller's place, and checks access to clouds and hosts.
 Checked place_islands(Launch& launch, const Context& context);
+// The last part of place_islands, for a run that keeps its offers.
+Checked check_providers(Launch& launch, const Context& context);
 bool costs_money(const RunRecord& record);
 // The part of --max-cost that the controller reserves for ending the run, at the lowest prices.
 double reserve_usd(const RunRecord& record);

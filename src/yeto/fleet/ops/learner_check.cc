@@ -48,7 +48,8 @@ Failure failure_of_check(const Captured& ran, const std::string& python) {
         ErrorCode::kSetup, "",
         strf("the learner cannot run: {} exited with code {}", python, ran.exit),
         err.substr(err.rfind('\n') + 1),
-        {"install yeto with its train extra into that Python: pip install 'yeto[train]'",
+        {"install Yeto into that Python; in a clone: pip install '.[train]', or '.[launcher]' to "
+         "launch only on other machines",
          "or set YETO_PYTHON to a Python that has it"});
   }
   const std::size_t colon = err.find("]: ", begin);
@@ -143,6 +144,23 @@ Status add_rl_flags(Launch& launch, std::vector<std::string>& argv) {
   return Unit{};
 }
 
+// The learner's check passes without PyTorch, but an island on this machine would not start.
+Status refuse_local_islands(const RunRecord& record, const std::string& install_command) {
+  const FlagValues& flags = record.flags;
+  for (int seat = 0; const Slot& slot : record.islands) {
+    const bool trains = record.spec(seat++).trains();
+    const std::string engine = flags.text("rollout-engine");
+    const bool uses_torch = trains ? config::is_rl(flags) || flags.text("island-backend") == "torch"
+                                   : engine == "hf" || (engine == "auto" && slot.gpu == "cpu");
+    if (uses_torch && std::ranges::count(choices_of(slot), "local", &Slot::cloud) > 0) {
+      return fail(ErrorCode::kSetup,
+                  strf("the island {} runs on this machine, which has no PyTorch", slot.text()),
+                  record.programs.learner.front(), "run: " + install_command);
+    }
+  }
+  return Unit{};
+}
+
 }  // namespace
 
 LearnerCheck parse_learner_check(const std::string& text) {
@@ -217,6 +235,8 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   if (ran->exit != 0 || !ran->out.starts_with('{')) {
     return fail(failure_of_check(*ran, argv.front()));
   }
+  const std::string install = text_of(member(try_parse_json<Json>(ran->out), "install_torch"));
+  YETO_TRY(install.empty() ? Unit{} : refuse_local_islands(record, install));
   record.check_json = ran->out;
   launch.check = parse_learner_check(ran->out);
   if (record.flags.text("epochs") == "auto") {

@@ -74,6 +74,7 @@ case "$*" in
   *yeto.wheel*) ;;
   *yeto.self_test*) . "$YETO_HOME/self_test.sh";;
   *find_spec*) for name in $3; do [ ! -e "$YETO_HOME/lacks-$name" ] || printf "$name"; done;;
+  *yeto.bridge*) . "$YETO_HOME/bridge.sh";;
   *metadata*) printf 1.0;;
   *"pip install"*) rm "$YETO_HOME"/lacks-*;;
   *) exit 1;;

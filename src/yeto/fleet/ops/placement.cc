@@ -405,6 +405,10 @@ double reserve_usd(const RunRecord& record) {
   return usd_of(usd_h, rent.reserve);
 }
 
+Checked check_providers(Launch& launch, const Context& context) {
+  return fail_if_any({check_access(launch.record, launch.notes, context)});
+}
+
 Checked place_islands(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
   FlagValues& flags = record.flags;
@@ -448,7 +452,7 @@ Checked place_islands(Launch& launch, const Context& context) {
   add_warnings(record, notes);
   // A fleet that the planner chose has not been checked yet.
   YETO_TRY(fail_if_any({island_refusals(flags), launch_conflicts(flags, trainers)}));
-  return fail_if_any({check_access(record, notes, context)});
+  return check_providers(launch, context);
 }
 
 }  // namespace yeto::fleet::ops

@@ -42,6 +42,8 @@ class CloudProvider : public Provider {
   Status terminate(const Machine& machine) override;
   Result<std::string> log(const Machine& machine) override;
   void cancel() override;
+  // kCloudRule or kQuota if SkyPilot would refuse this offer whatever the stock is. Rents nothing.
+  Status check_offer(const Slot& slot, bool is_head);
   Result<CloudCredentials> credentials(const std::string& cloud);
 
  private:

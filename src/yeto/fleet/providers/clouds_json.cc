@@ -109,6 +109,12 @@ Status CloudProvider::check(const Slot& slot) {
   return read(call(slot.cloud, "check", Json{{"cloud", slot.cloud}}.dump(), kAskLimit), nothing);
 }
 
+Status CloudProvider::check_offer(const Slot& slot, bool is_head) {
+  const Json params = {{"offer", offer_json(slot)},
+                       {"ports", is_head ? options_.head_ports : std::vector<int>()}};
+  return read(call(slot.cloud, "check_offer", params.dump(), kAskLimit), nothing);
+}
+
 Result<CloudCredentials> CloudProvider::credentials(const std::string& cloud) {
   return read(call(cloud, "credentials", Json{{"cloud", cloud}}.dump(), kAskLimit),
               [](const Json& json) {

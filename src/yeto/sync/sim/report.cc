@@ -88,8 +88,9 @@ Result<std::string> render_timeline(const PlanningReport& report, TimelineFormat
   YETO_ASSIGN(Captured drawn, run_captured(std::move(argv)));
   if (drawn.exit != 0) {
     drawn.err.erase(drawn.err.find_last_not_of('\n') + 1);
-    return fail(ErrorCode::kSetup, "cannot draw the timeline: " + drawn.err, python,
-                "install yeto[plot] for this Python, or set YETO_PYTHON to one that has it");
+    return fail(
+        ErrorCode::kSetup, "cannot draw the timeline: " + drawn.err, python,
+        "install Yeto with its extra plot into this Python, or set YETO_PYTHON to one that has it");
   }
   return std::move(drawn.out);
 }

@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The check of a causal language model before launch. It works without PyTorch, which a machine
+that only submits does not have; what it cannot check then becomes a warning."""
+
+import os
+import warnings
+from dataclasses import dataclass
+from importlib.util import find_spec
+from typing import Any
+
+from yeto.errors import YetoError
+from yeto.learner import targets
+from yeto.learner.base import BaseFolder, open_model, stored_tensor_names
+from yeto.learner.check import check_inputs
+from yeto.learner.options import Options
+from yeto.tasks.causal_lm.pretrained import load_config, load_tokenizer
+from yeto.tasks.causal_lm.serving import stop_token_notes
+
+
+@dataclass(frozen=True)
+class CheckedModel:
+    base: BaseFolder
+    config: Any
+    tokenizer: Any
+    targets: list[str]  # As `check_targets` gives them.
+    warnings: list[str]
+
+
+def check(options: Options) -> dict[str, Any]:
+    """The yeto.check/1 report of supervised training. Raises YetoError if it would be refused."""
+    model = check_model(options)
+    findings = check_inputs(options, model.base)
+    findings["warnings"] += stop_token_notes(model.base, model.tokenizer, findings["stop_ids"])
+    findings["warnings"] += model.warnings
+    if model.targets and "recipe" in findings:
+        findings["recipe"]["targets"] = ",".join(model.targets)
+    return findings | {"model_type": model.config.model_type}
+
+
+def check_policy(options: Options) -> dict[str, Any]:
+    """The model's part of the report of RL."""
+    model = check_model(options)
+    dropout = "--lora-dropout is not used in RL, where dropout would distort the ratios"
+    return {
+        "model_type": model.config.model_type,
+        "model_revision": model.base.revision,
+        "model_parameters": model.base.parameters,
+        "vocabulary": model.base.vocabulary,
+        "max_length": getattr(model.config.get_text_config(), "max_position_embeddings", None),
+        "targets": model.targets,
+        "warnings": [dropout] * bool(options.lora_dropout) + model.warnings,
+    }
+
+
+def check_model(options: Options) -> CheckedModel:
+    quiet_libraries()
+    base = open_model(options, fetch_weights=False)
+    chosen: list[str] = []
+    notes: list[str] = []
+    if find_spec("torch"):
+        from yeto.tasks.causal_lm.model import check_targets
+
+        config = load_config(base)
+        chosen = check_targets(options, base)
+    else:
+        config, notes = _config_without_torch(base)
+        notes += _unchecked_targets(options, base)
+    tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
+    return CheckedModel(base, config, tokenizer, chosen, notes)
+
+
+def left_to_islands(what: str) -> str:
+    """The warning about a check that needs PyTorch."""
+    return f"{what} is checked only when the islands start, because PyTorch is not installed here"
+
+
+def _config_without_torch(base: BaseFolder) -> tuple[Any, list[str]]:
+    from transformers import PretrainedConfig
+
+    try:
+        return load_config(base), []
+    except YetoError as error:
+        if not (isinstance(error.__cause__, ImportError) and "torch" in str(error.__cause__)):
+            raise
+    return PretrainedConfig(**base.config), [left_to_islands("the model's configuration code")]
+
+
+def _unchecked_targets(options: Options, base: BaseFolder) -> list[str]:
+    """Only the built model tells its linear layers, since Transformers renames some tensors when it
+    loads them. The names in the files can still reveal a typing error."""
+    flag = options.lora_targets
+    if options.tuning == "full" or flag in targets.PRESETS:
+        return []
+    note = left_to_islands(f"--lora-targets {flag}")
+    layers = [name.rpartition(".")[0] for name in stored_tensor_names(base)]
+    suffixes = flag.split(",") if layers and not flag.startswith("re:") else []
+    absent = [one for one in suffixes if not any(targets.matches([one], name) for name in layers)]
+    return [note + (f"; the weights have no layer named {', '.join(absent)}" if absent else "")]
+
+
+def quiet_libraries() -> None:
+    """Libraries print bars and advice of their own; a log should hold the run's lines only."""
+    os.environ.setdefault("TRANSFORMERS_NO_ADVISORY_WARNINGS", "1")
+    os.environ.setdefault("TOKENIZERS_PARALLELISM", "false")
+    warnings.filterwarnings("ignore", category=FutureWarning)
+    warnings.filterwarnings("ignore", category=UserWarning, module=r"(peft|transformers)\.")
+    from transformers.utils import logging
+
+    logging.set_verbosity_error()
+    # This logger says when a layer runs without its fast kernel.
+    logging.get_logger("transformers.integrations.hub_kernels").setLevel(logging.WARNING)
+    logging.disable_progress_bar()

@@ -1,0 +1,188 @@
+// SPDX-License-Identifier: Apache-2.0
+// Finds before the price question what would otherwise fail on a machine that is already paid for.
+// Only what is certain refuses a launch; a question that nobody answers becomes a note.
+#include <unistd.h>
+
+#include <algorithm>
+#include <set>
+
+#include "yeto/base/json_impl.h"
+#include "yeto/config/conditions.h"
+#include "yeto/data/rows/sources.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/ops/doctor.h"
+#include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/store/remote_store.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+class EarlyChecks {
+ public:
+  explicit EarlyChecks(Launch& launch) : launch_(launch), flags_(launch.record.flags) {}
+
+  void check_runs_folder(const Registry& registry) {
+    std::error_code problem;
+    std::filesystem::path folder = std::filesystem::absolute(registry.dir(), problem);
+    while (!std::filesystem::exists(folder, problem) && folder.has_relative_path()) {
+      folder = folder.parent_path();
+    }
+    if (!std::filesystem::is_directory(folder, problem) || ::access(folder.c_str(), W_OK) != 0) {
+      errors.push_back(config::flag_error_of({ErrorCode::kIo, "cannot create the run's folder",
+                                              folder, "set YETO_HOME to a writable folder"}));
+    }
+  }
+
+  // The boot scripts of nodes export them in a shell.
+  void check_variable_names() {
+    for (const std::string& variable : flags_.list("env")) {
+      const std::string name = variable.substr(0, variable.find('='));
+      const auto fits = [](unsigned char c) { return std::isalnum(c) != 0 || c == '_'; };
+      if (!std::ranges::all_of(name, fits) || name.find_first_of("0123456789") == 0) {
+        errors.push_back(
+            value_error("env", name,
+                        {ErrorCode::kType, "this is not the name of an environment variable", "",
+                         "use letters, digits and underscores, and no digit at the start"}));
+      }
+    }
+  }
+
+  // The learner's check may have read the Hub's cache, which a node does not have.
+  void check_hub_access() {
+    const LearnerCheck& check = launch_.check;
+    if (!check.model_revision.empty()) {
+      // The weights may be in the model store.
+      ask_hub("model", flags_.text("model"), check.model_revision, !flags_.has("model-store"));
+    }
+    std::size_t source = 0;
+    for (const char* flag : {"data", "val-data"}) {
+      for (const std::string& text : flags_.list(flag)) {
+        const std::string commit =
+            source < check.source_revisions.size() ? check.source_revisions[source] : "";
+        ++source;
+        if (const auto word = data::parse_source(text); word && !commit.empty()) {
+          const std::string id = word->place.substr(0, word->place.find('@'));
+          ask_hub(flag, id.substr(id.starts_with("hub:") ? 4 : 0), commit, true);
+        }
+      }
+    }
+  }
+
+  void check_buckets() {
+    for (const std::string_view flag :
+         {"output", "control-store", "checkpoint-copy", "snapshot-store"}) {
+      const std::string place = flags_.text(flag);
+      const bool is_bucket = store::is_store_url(place) && !place.starts_with("file:") &&
+                             !place.starts_with("hf:") && !place.starts_with("modal:");
+      if (!is_bucket || (flag == "snapshot-store" && config::is_rl(flags_))) {
+        continue;  // The check of RL has tried its stores.
+      }
+      if (const auto written = check_store(place, flag == "control-store"); !written) {
+        Error error = written.error();
+        error.what = "cannot write there: " + error.what;
+        // Only other machines write the copies, and they may have a role that this one lacks.
+        const bool is_copy = flag == "checkpoint-copy" || flag == "snapshot-store";
+        add(flag, place, error, !is_copy || error.code == ErrorCode::kConfig);
+      }
+    }
+  }
+
+  void check_local_ports() {
+    if (!launch_.record.has_head() && flags_.has("syncer-public-addr")) {
+      if (const auto free = check_ports(flags_); !free) {
+        add("syncer-public-addr", flags_.text("syncer-public-addr"), free.error(), true);
+      }
+    }
+  }
+
+  void check_offers() {
+    const RunRecord& record = launch_.record;
+    CloudProvider clouds(cloud_options(record));
+    if (record.has_head()) {
+      check_one_of(clouds, "syncer-region", {head_offer(record)});
+    }
+    for (const auto& [seat, offers] : record.offers) {
+      if (!record.islands.at(static_cast<std::size_t>(seat)).has("optional")) {
+        check_one_of(clouds, record.spec(seat).trains() ? "gpu" : "rl-rollout-fleet", offers);
+      }
+    }
+  }
+
+  std::vector<FlagError> errors;
+
+ private:
+  void add(std::string_view flag, const std::string& value, const Error& error, bool is_certain) {
+    const std::string note = strf("--{} {}: {}", flag, value, error.what);
+    if (is_certain) {
+      errors.push_back(value_error(flag, value, error));
+    } else if (std::ranges::count(launch_.notes, note) == 0) {
+      launch_.notes.push_back(note);
+    }
+  }
+
+  void ask_hub(std::string_view flag, const std::string& id, const std::string& commit,
+               bool is_needed) {
+    const nlohmann::json params = {
+        {"id", id}, {"commit", commit}, {"kind", flag == "model" ? "model" : "dataset"}};
+    if (const auto answer = hub_.call("check_download", params.dump(), 60 * kSecond); !answer) {
+      Error error = answer.error();
+      const bool refused = error.code == ErrorCode::kPermission ||
+                           error.code == ErrorCode::kNotFound || error.code == ErrorCode::kModel;
+      error.what.insert(0, refused ? "the islands could not download it: "
+                                   : "it is unknown whether the islands can download it: ");
+      add(flag, id, error, refused && is_needed);
+    }
+  }
+
+  // One offer that the cloud would accept is enough; those before it become notes.
+  void check_one_of(CloudProvider& clouds, std::string_view flag,
+                    const std::vector<PricedSlot>& offers) {
+    for (const PricedSlot& offer : offers) {
+      const Slot& slot = offer.slot;
+      if (!slot.is_rented() || slot.cloud == "modal" || silent_clouds_.contains(slot.cloud)) {
+        return;
+      }
+      const Status accepted = clouds.check_offer(slot, flag == "syncer-region");
+      if (accepted) {
+        return;
+      }
+      Error error = accepted.error();
+      if (error.code != ErrorCode::kCloudRule && error.code != ErrorCode::kQuota) {
+        silent_clouds_.insert(slot.cloud);
+        error.what.insert(0, "could not be checked: ");
+        add(flag, slot.text(), error, false);
+        return;
+      }
+      add(flag, flag == "syncer-region" ? flags_.text(flag) : slot.text(), error,
+          &offer == &offers.back());
+    }
+  }
+
+  Launch& launch_;
+  const FlagValues& flags_;
+  bridge::Bridge hub_{{"hub", {}}};
+  std::set<std::string> silent_clouds_;
+};
+
+}  // namespace
+
+Checked check_before_renting(Launch& launch, const Context& context) {
+  const RunRecord& record = launch.record;
+  if (!costs_money(record)) {
+    return Unit{};
+  }
+  EarlyChecks checks(launch);
+  checks.check_runs_folder(context.registry);
+  checks.check_variable_names();
+  checks.check_hub_access();
+  checks.check_buckets();
+  if (context.provider == nullptr) {
+    checks.check_local_ports();
+    if (!record.flags.on("offline") && !record.flags.on("skip-capacity-check")) {
+      checks.check_offers();
+    }
+  }
+  return fail_if_any({checks.errors});
+}
+
+}  // namespace yeto::fleet::ops
