@@ -70,6 +70,8 @@ APT_TEST = [
     ("lld-19|lld-20|lld", "its linker", None),
     ("clang-tidy-22|clang-tidy-21|clang-tidy-19|clang-tidy", "static analysis", None),
 ]
+# The version that `make test` runs and that nodes prefer, out of the range of pyproject.toml.
+TORCH = "torch==2.13.0"
 PIP_BUILD = ["pip>=24", "scikit-build-core>=1.0", "nanobind>=2.15"]
 # What the wheel is made from; tests and READMEs of rooms are not part of it.
 WHEEL_INPUTS = [
@@ -361,7 +363,9 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
     build += [] if shutil.which("ninja") else ["ninja"]
     with ThreadPoolExecutor(max_workers=1) as pool:  # pip uses one core
         launcher = pool.submit(launcher_packages, say) if profile == "test" else None
-        python_packages("train", build + extras(["train", "plot", "data", "rl-rollout"]), say)
+        python_packages(
+            "train", [*build, TORCH] + extras(["train", "plot", "data", "rl-rollout"]), say
+        )
         if launcher:
             python_packages("test", extras(["object-store", "modal", "test", "dev"]), say)
             launcher.result()

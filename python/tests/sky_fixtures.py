@@ -137,6 +137,7 @@ class Clouds:
         self.refusals: dict[str, str] = {}  # by action
         self.quota = 64
         self.verda: list[dict[str, str]] = []
+        self.verda_images: list[str] = []
         self.verda_market: dict[str, Any] = {}  # by what follows /instance-; all else fails
 
     def _answer(self, request: Request, body: bytes) -> Any:
@@ -148,6 +149,8 @@ class Clouds:
             if request.method == "PUT":
                 self.verda = [one for one in self.verda if one["id"] not in json.loads(body)["id"]]
             return Response(json.dumps(self.verda))
+        if request.path == "/verda/images":
+            return Response(json.dumps([{"image_type": name} for name in self.verda_images]))
         if request.path.startswith("/verda/instance-"):
             told = self.verda_market.get(request.full_path.removeprefix("/verda/instance-"))
             return Response(json.dumps(told or {"message": "down"}), 200 if told else 503)

@@ -157,6 +157,18 @@ def test_a_model_store_is_mounted_to_be_read(bridge: Bridge, environment: dict[s
             assert (word in path.read_text()) == bool(volumes), word
 
 
+def test_verda_is_asked_for_the_newest_cuda_that_it_boots(bridge, environment, monkeypatch):
+    old, new = "ubuntu-24.04-cuda-12.8-open-docker", "24.04.cuda13.0.docker"
+    boots = [old, new, "24.04.base", "24.04.cuda13.2.docker.cc", "retired-cuda-13.1-docker"]
+    kinds = [{"instance_type": ROWS["verda"][2], "supported_os": boots}]
+    monkeypatch.setattr(CLOUDS, "verda_market", {"types?": kinds})
+    monkeypatch.setattr(CLOUDS, "verda_images", [*boots[:-1], "other-type-cuda14.0.docker"])
+    for name, image in (("new-abc123-l0-a0", ""), ("own-abc123-l0-a0", "mine")):
+        bridge.call("create", **request("verda", name, image=image))
+        (path,) = Path(environment["HOME"]).rglob(f"{name}.yml*")
+        assert f"ImageId: {image or new}\n" in path.read_text()
+
+
 def test_spot_nodes_and_a_head_are_priced(bridge: Bridge) -> None:
     """H-6."""
     island = request("aws", "y-abc123-l1-a1", spot=True, nodes=3)

@@ -14,7 +14,7 @@ from importlib import import_module
 from pathlib import Path
 
 import yeto
-from yeto.errors import EXIT_CODES
+from yeto.errors import EXIT_CODES, YetoError
 from yeto.learner.base import stored_commit
 
 UNFIT = EXIT_CODES["E_NODE_UNFIT"]
@@ -73,8 +73,11 @@ def disk_trouble(weights: Weights) -> str | None:
 
 
 def environment_trouble(arguments: list[str], trains: bool) -> str | None:
-    """Whether the disk cannot hold the environments that this island of an RL run will install."""
-    download = import_module("yeto.rl.startup").bytes_to_download(arguments, trains)
+    """Why the driver or the disk does not fit the environments of this island of an RL run."""
+    try:
+        download = import_module("yeto.rl.startup").bytes_to_download(arguments, trains)
+    except YetoError as error:
+        return f"{error.what}; {error.hint}"
     # The wheels, and at least as much again when they are unpacked.
     need, free = 2 * download, _free_bytes(Path(yeto.home()))
     if need <= free:

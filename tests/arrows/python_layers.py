@@ -15,6 +15,7 @@ LAYERS = {
     "bridge": 2,
     "report": 2,
     "text": 3,
+    "node_install": 2,
     "learner": 4,
     "backends": 5,
     "tasks": 6,

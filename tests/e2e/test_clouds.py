@@ -8,6 +8,7 @@ learner takes the CPU. The real SDKs are in python/tests/test_bridge_{sky,modal}
 import json
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
@@ -48,6 +49,16 @@ def cloud(lab: Lab) -> Path:
 
 def machines(cloud: Path) -> list[Path]:
     return sorted(one for one in cloud.iterdir() if one.is_dir())
+
+
+def test_an_image_is_used_or_the_launch_says_where_it_is_not(lab: Lab, cloud: Path) -> None:
+    fleet = "verda:1xh100,lambda:1xa10,aws:1xl4[image=ami-1],verda:1xh100"
+    done = lab(*LAUNCH, "--gpu", fleet, "--learner-image=mine,3=docker:mine", "--dry-run")
+    assert done.returncode == 0, done.stderr
+    islands = json.loads(done.stdout)["islands"]
+    assert ["image=mine" in json.dumps(one["offers"]) for one in islands] == [True, *[False] * 3]
+    unused = re.findall(r"--learner-image is not used for island (\d) on (\w+)", done.stdout)
+    assert unused == [("1", "lambda"), ("2", "aws"), ("3", "verda")]
 
 
 def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> None:

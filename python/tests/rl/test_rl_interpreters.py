@@ -24,6 +24,7 @@ import yeto
 from yeto import preflight
 from yeto.errors import YetoError
 from yeto.learner.options import parse
+from yeto.node_install import Gpu
 from yeto.rl import startup
 from yeto.rl.environments import PACKAGES, Environment, build
 
@@ -156,6 +157,23 @@ def test_a_node_needs_disk_for_the_environments_of_its_role(trains, flags, names
         monkeypatch.setattr(shutil, "disk_usage", lambda _, free=free: SimpleNamespace(free=free))
         assert preflight.main([*own, *flags, "--island-backend=megatron"]) == code
     assert asked == [(1, "torch", "cuda")] * 2 * trains
+
+
+@pytest.mark.parametrize(
+    ("gpu", "why"),
+    [
+        (Gpu("NVIDIA H100", "570.86"), "CUDA 13 needs driver 580 or newer, and this is 570.86"),
+        (Gpu("Tesla V100", "580.65"), "CUDA 13 does not support the Tesla V100"),
+    ],
+)
+def test_a_lock_is_not_installed_where_it_cannot_run(gpu, why, home, monkeypatch, capsys):
+    monkeypatch.setattr("yeto.rl.environments.first_gpu", lambda: gpu)
+    with pytest.raises(YetoError, match=why):
+        Environment("vllm", None, on_cpu=False).prepare()
+    assert why in refusal(Environment("miles", None, on_cpu=False)).what and not home.exists()
+    node = ["--cards=1", "--weights-bytes=4", "--role=rollout", *FLAGS, "--device=cuda"]
+    assert preflight.main(node) == 11 and why in capsys.readouterr().out
+    assert preflight.main([*node, f"--rollout-python={sys.executable}"]) == 0
 
 
 def test_a_trainer_moves_once_and_its_engine_does_not_follow(tmp_path):

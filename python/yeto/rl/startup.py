@@ -43,11 +43,13 @@ def enter_environment(options: Options, arguments: Sequence[str]) -> None:
 
 
 def bytes_to_download(arguments: Sequence[str], trains: bool) -> int:
-    """For the environments that this machine lacks."""
+    """For the environments that this machine lacks. Raises E_NODE_UNFIT if it cannot run one."""
     try:
         return sum(one.bytes_to_download() for one in environments_of(parse(arguments), trains))
-    except YetoError:  # The flags may name files that have not arrived yet.
-        return 0
+    except YetoError as error:
+        if error.code == "E_NODE_UNFIT":
+            raise
+        return 0  # The flags may name files that have not arrived yet.
 
 
 def main() -> int:

@@ -9,6 +9,7 @@ import shutil
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -209,6 +210,9 @@ def create(
     with _guarded(cloud, name), tasks.with_volumes(wanted):
         task = tasks.rent(name, wanted, tags, ports)
         planned = _planned(cloud, task)
+        if cloud == "verda" and not wanted.image:
+            image = vendors.verda_image(planned.instance_type)
+            task = tasks.rent(name, replace(wanted, image=image), tags, ports)
         if dry_run:
             sdk.get(sdk.launch(task, name, dryrun=True))
             return {"id": "", "address": "", "usd_h": _usd_h(planned, task.num_nodes)}

@@ -3,6 +3,8 @@
 
 import importlib
 import json
+import os
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -47,6 +49,22 @@ def _verda_stock(asks: list[Row]) -> Iterator[Row]:
     }
     for ask in asks:
         yield {"score": 9 if (ask["spot"], ask["region"], ask["instance_type"]) in free else 0}
+
+
+def verda_image(instance_type: str) -> str:
+    """The image with the newest CUDA that this type boots. Empty leaves the choice to SkyPilot,
+    whose default has CUDA 12.8. Verda renames its images, and its V100 has none for CUDA 13."""
+    if os.environ.get("SKYPILOT_VERDA_IMAGE_ID"):
+        return ""
+    try:
+        kinds = {one["instance_type"]: one for one in _verda("/instance-types")}
+        current = {one["image_type"] for one in _verda("/images")}
+        names = current.intersection(kinds[instance_type]["supported_os"])
+    except Exception:  # A node fits its PyTorch to any image.
+        return ""
+    found = (re.search(r"cuda-?(\d+)\.(\d+).*docker$", name) for name in names)
+    versions = [(int(one[1]), int(one[2]), one.string) for one in found if one]
+    return max(versions)[2] if versions else ""
 
 
 def _runpod(fields: str) -> dict[str, Row]:

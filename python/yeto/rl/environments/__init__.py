@@ -14,6 +14,7 @@ from packaging.requirements import Requirement
 import yeto
 from yeto.errors import YetoError, install_hint
 from yeto.learner.log import log
+from yeto.node_install import first_gpu
 from yeto.rl.environments import build
 from yeto.rl.environments.interpreter import Installation, base_python, inspect
 
@@ -108,6 +109,13 @@ class Environment:
             return base_python()
         if self.on_cpu:
             raise self._needs_gpu()
+        if (gpu := first_gpu()) and gpu.cuda_13_problem:
+            what = f"Yeto's environment for {self.name} cannot run here: {gpu.cuda_13_problem}"
+            hint = (
+                f"use another driver or machine, or install {self.name} for CUDA 12 and name its "
+                f"interpreter with {self._package.flag}"
+            )
+            raise YetoError("E_NODE_UNFIT", what, hint=hint)
         return self._lock.installed()
 
     def _needs_gpu(self) -> YetoError:

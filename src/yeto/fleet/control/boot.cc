@@ -45,8 +45,7 @@ rm -f ticket-*
 exec yeto _node $install
 )sh";
 constexpr const char* kRlInstall = R"sh(
-[ -z "$install" ] || python -m pip install --progress-bar=off --constraint=wheels/constraints.txt \
-  "yeto[$extras]==$version"
+[ -z "$install" ] || python -m yeto.node_install "$extras"
 yeto _python -m yeto.rl.startup "$@"
 )sh";
 // A controller that is killed is started again, and takes the run over from its journal.

@@ -71,9 +71,7 @@ class Node {
     YETO_ASSIGN(const std::string python, island.python.empty() ? find_python() : island.python);
     if (options_.install && island.python.empty()) {
       YETO_ASSIGN(const int exit,
-                  supervise("pip", {python, "-m", "pip", "install", "--progress-bar=off",
-                                    "--constraint=wheels/constraints.txt",
-                                    strf("yeto[{}]=={}", spec_.extras, spec_.version)}));
+                  supervise("pip", {python, "-m", "yeto.node_install", spec_.extras}));
       if (exit != 0) {
         return fail(ErrorCode::kSetup, strf("pip install failed with exit code {}", exit));
       }

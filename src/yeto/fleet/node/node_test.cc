@@ -49,6 +49,11 @@ TEST(Hardware, FB17H2PreflightSaysWhatItHasMeasured) {
             "the GPU is NVIDIA H200 with 140 GiB (h200), not h100");
   EXPECT_EQ(unfit("Tesla T4, 15360, 470.82", "aws:1xt4"),
             "the driver version is 470.82, but t4 needs 525 or newer");
+  EXPECT_EQ(unfit("Tesla V100-SXM2-16GB, 16384, 535.1", "aws:1xv100"), "");
+  EXPECT_EQ(unfit("NVIDIA B200, 183359, 565.57", "verda:1xb200"),
+            "the driver version is 565.57, but b200 needs 570 or newer");
+  EXPECT_EQ(unfit("NVIDIA B300 SXM6 AC, 275040, 575.57", "verda:1xb300"),
+            "the driver version is 575.57, but b300 needs 580 or newer");
   EXPECT_EQ(unfit("", "local:1xcpu", 0, -31), "the machine's clock is off by -31 s");
   EXPECT_TRUE(unfit("", "local:1xcpu", 1e9).starts_with("the disk has"));
 }

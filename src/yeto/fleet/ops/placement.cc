@@ -295,6 +295,29 @@ Status check_image_keys(const RunRecord& record) {
   return Unit{};
 }
 
+// Gives --learner-image to the offers, and says where it has no effect.
+void apply_images(RunRecord& record, Notes& notes) {
+  for (auto& [seat, offers] : record.offers) {
+    std::set<std::string> problems;
+    for (auto& [slot, usd_h] : offers) {
+      const std::string image = image_for(record.flags, seat, slot);
+      if (image.empty()) {
+        continue;
+      }
+      if (!slot.is_rented() || !catalogue().cloud(slot.cloud)->image) {
+        problems.insert(strf("on {}, where Yeto cannot choose the image", slot.cloud));
+      } else if (slot.cloud == "verda" && image.starts_with("docker:")) {
+        problems.insert("on verda, which takes its own disk images and no Docker image");
+      } else if (slot.options.insert({"image", {image, {}}}); slot.option("image") != image) {
+        problems.insert(strf("on {}, where it has image= in --gpu", slot.cloud));
+      }
+    }
+    for (const std::string& problem : problems) {
+      notes.push_back(strf("--learner-image is not used for island {} {}", seat, problem));
+    }
+  }
+}
+
 // Flags about nodes that this fleet would do nothing with.
 Status check_node_flags(const RunRecord& record) {
   for (const char* flag : {"keep", "keep-abandoned", "model-store"}) {
@@ -344,10 +367,6 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
       }
       if (slot.is_rented() && flags.has("learner-cpus")) {  // also of a fleet that was found
         slot.options.insert({"cpus", {flags.text("learner-cpus"), {}}});
-      }
-      if (const std::string image = image_for(flags, seat, slot);
-          slot.is_rented() && !image.empty() && catalogue().cloud(slot.cloud)->image) {
-        slot.options.insert({"image", {image, {}}});
       }
       if (const auto errors = parse_fleet(slot.text()).errors; !errors.empty()) {
         return fail(errors.front().code, errors.front().what, slot.text());
@@ -441,6 +460,7 @@ Checked place_islands(Launch& launch, const Context& context) {
   YETO_TRY(fit_flags(record, notes));
   YETO_TRY(check_node_flags(record));
   YETO_TRY(check_image_keys(record));
+  apply_images(record, notes);
   if (record.has_nodes()) {
     // This refuses files that may not be sent, before anything is created.
     YETO_ASSIGN(const auto files, input_files(flags));

@@ -1,0 +1,108 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`python -m yeto.node_install EXTRAS`: installs extras of Yeto on a node, with the build of
+PyTorch that its GPUs and driver can run. It starts in the node's folder and needs no package.
+
+The sources are NVIDIA's "Minor Version Compatibility" table, the CUDA support matrix in PyTorch's
+RELEASE.md, and the requirements of the wheels, which tests/install/test_node_install.py checks.
+"""
+
+import functools
+import os
+import platform
+import re
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import yeto
+
+CUDA_13_DRIVER = 580  # Any CUDA 12 runs from 525 on, which the node has checked by gpus.csv.
+PYTORCH_INDEX = "https://download.pytorch.org/whl"
+_USERS_CHOICE = (
+    "PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_NO_INDEX", "PIP_FIND_LINKS", "PIP_CONSTRAINT",
+)  # fmt: skip
+
+
+@dataclass(frozen=True)
+class Gpu:
+    name: str
+    driver: str
+
+    @property
+    def cuda_13_problem(self) -> str | None:
+        if "V100" in self.name:  # The only GPU of gpus.csv below compute capability 7.5.
+            return f"CUDA 13 does not support the {self.name}"
+        if int(self.driver.partition(".")[0]) < CUDA_13_DRIVER:
+            return f"CUDA 13 needs driver {CUDA_13_DRIVER} or newer, and this is {self.driver}"
+        return None
+
+
+@dataclass(frozen=True)
+class Build:
+    version: str
+    target: str
+    variant: str = ""  # Its folder of PYTORCH_INDEX, if PyPI has another build of this version.
+
+
+CPU = Build("2.13.0", "CPUs", "cpu")
+CUDA_13 = Build("2.13.0", "CUDA 13.0")
+CUDA_12 = Build("2.10.0", "CUDA 12.8")  # PyPI's last one for CUDA 12, and for the V100.
+CUDA_12_ARM = Build("2.10.0", "CUDA 12.8", "cu128")
+
+
+@functools.cache
+def first_gpu() -> Gpu | None:
+    """None if nvidia-smi is missing or lists no GPU. The query is that of the node's own check."""
+    query = ["--query-gpu=name,memory.total,driver_version", "--format=csv,noheader,nounits"]
+    try:
+        done = subprocess.run(["nvidia-smi", *query], capture_output=True, text=True, timeout=50)
+    except (OSError, subprocess.TimeoutExpired):
+        return None
+    found = re.search(r"^([^,\n]+),[^,\n]+, *(\d[\d.]*) *$", done.stdout, re.MULTILINE)
+    return Gpu(found[1], found[2]) if found else None
+
+
+def choose_build(gpu: Gpu | None, processor: str) -> tuple[Build, str]:
+    """The build and the reason for it. It depends on the machine and not on the island, because
+    later islands use the same environment."""
+    if gpu is None:
+        return CPU, "this machine has no NVIDIA GPU"
+    if problem := gpu.cuda_13_problem:
+        return CUDA_12_ARM if processor == "aarch64" else CUDA_12, problem
+    return CUDA_13, f"the driver version is {gpu.driver}"
+
+
+def _pip(*arguments: str) -> int:
+    return subprocess.call(
+        [sys.executable, "-m", "pip", "install", "--progress-bar=off", *arguments]
+    )
+
+
+def _say(text: str) -> None:
+    print(text, flush=True)
+
+
+def install(extras: str) -> int:
+    """Returns pip's exit code."""
+    ours = ["--constraint=wheels/constraints.txt", f"yeto[{extras}]=={yeto.version()}"]
+    if "train" not in extras.split(","):
+        return _pip(*ours)
+    build, reason = choose_build(first_gpu(), platform.machine())
+    torch = f"torch=={build.version}"
+    _say(f"choosing PyTorch {build.version} for {build.target}: {reason}")
+    if variables := ", ".join(name for name in _USERS_CHOICE if os.environ.get(name)):
+        _say(f"pip follows {variables}, which may lead to another build")
+        if _pip(*ours, torch) == 0:
+            return 0
+        _say(f"that failed with {variables}; trying any version of PyTorch that Yeto supports")
+        return _pip(*ours)
+    if build.variant:
+        # Only PyTorch comes from there, so an unreachable index costs one request.
+        index = f"{PYTORCH_INDEX}/{build.variant}"
+        if _pip("--no-deps", "--retries=1", f"--index-url={index}", f"{torch}+{build.variant}"):
+            _say(f"cannot install from {index}; using the build of pip's default index")
+    return _pip(*ours, torch)
+
+
+if __name__ == "__main__":
+    sys.exit(install(sys.argv[1]))

@@ -1,0 +1,155 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Yeto, installed from a wheel and from a git URL, does the main job in a clean environment: on
+Python 3.11 with the lowest PyTorch that it accepts, and on Python 3.12 with the highest.
+
+The git URL installs the last commit, without uncommitted changes. The builds share ccache with
+scripts/setup, so only the bindings are compiled again.
+"""
+
+import functools
+import json
+import os
+import sys
+from contextlib import ExitStack
+from fnmatch import fnmatch
+
+import pytest
+from clean_environments import ROOT, TORCH_BY_PYTHON, environment, run
+
+sys.path[:0] = [str(ROOT / "scripts"), str(ROOT / "python/tests")]
+import setup  # noqa: E402
+
+pytestmark = pytest.mark.slow(reason="builds Yeto, and installs PyTorch from PyPI twice")
+TRAINING_TESTS = [
+    "test_training.py::test_loss_at_targets_equals_full_logits",
+    "test_optimize.py::test_an_update_does_not_depend_on_how_its_rows_are_split",
+    "test_packing.py::test_rows_have_the_loss_and_gradients_that_they_have_alone",
+    "test_shard.py::test_a_shared_out_model_gets_the_update_of_one_process",
+    "test_snapshot.py::test_a_killed_island_goes_on_bit_for_bit",
+    "rl/test_rl_update.py::test_each_algorithm_makes_the_update_of_plain_autograd",
+    "rl/test_rl_update.py::test_a_restored_snapshot_makes_a_bit_equal_next_round",
+]
+LOSSES = """
+import json, sys, torch
+from peft import PeftModel
+from transformers import AutoModelForCausalLM, AutoTokenizer
+folder, rows, adapter = sys.argv[1:]
+messages = json.loads(open(rows).readline())["messages"]
+ids = AutoTokenizer.from_pretrained(folder).apply_chat_template(messages, return_dict=False)
+ids, base = torch.tensor([ids]), AutoModelForCausalLM.from_pretrained(folder)
+before = base(ids, labels=ids).loss.item()
+print(before, PeftModel.from_pretrained(base, adapter)(ids, labels=ids).loss.item())
+"""
+
+
+class Installation:
+    def __init__(self, venv, home):
+        self.venv, self.home, self.python = venv, home, venv / "bin/python"
+        self.variables = {"PATH": f"{venv}/bin:/usr/bin:/bin", "HOME": str(home)}
+        self.variables |= {"HF_HUB_OFFLINE": "1", "OMP_NUM_THREADS": "1"}
+        self.wheel = None
+
+    def __call__(self, *command, **more):
+        return run(*command, cwd=self.home, env=self.variables | more)
+
+    def pip(self, *words):
+        """With the user's index and compiler cache. pip's clone and the sdist lie in the home."""
+        variables = setup.build_environment() | {"PATH": os.environ["PATH"]}
+        variables |= {"TMPDIR": str(self.home), "CCACHE_BASEDIR": str(self.home)}
+        variables.pop("PYTHONPATH", None)
+        run(self.python, "-m", "pip", *words, cwd=self.home, env=variables)
+
+    def install(self, source):
+        werror = "--config-settings=cmake.define.YETO_WERROR=ON"  # as scripts/setup compiles
+        if source == "wheel":
+            self.wheel = self.wheel or self._find_or_build_wheel(werror)
+        target = self.wheel if source == "wheel" else f"git+{ROOT.as_uri()}"
+        self.pip("install", "--no-deps", "--force-reinstall", werror, target)
+
+    def _find_or_build_wheel(self, werror):
+        tag = self(self.python, "-c", "import sys; print(*sys.version_info[:2], sep='')").strip()
+        if wheel := next(ROOT.glob(f"dist/yeto-*-cp{tag}-*.whl"), None):
+            return wheel
+        build = f"from scikit_build_core.build import build_sdist; build_sdist({str(self.home)!r})"
+        run(sys.executable, "-c", build, cwd=ROOT)
+        (sdist,) = self.home.glob("yeto-*.tar.gz")
+        self.pip("wheel", "--no-deps", "--no-cache-dir", werror, sdist)
+        return next(self.home.glob("yeto-*.whl"))
+
+    def fine_tune(self, name, inputs, **variables):
+        """The main job. Returns the run's folder."""
+        flags = ["--gpu=2*local:1xcpu", f"--model={inputs[0]}", f"--data={inputs[1]}"]
+        flags += [f"--name={name}", f"--output={name}", "--inner-lr=0.01", "--lockstep"]
+        self("yeto", "launch", *flags, **variables)
+        try:
+            logs = self("yeto", "logs", name, "--follow")
+            status = json.loads(self("yeto", "status", name, "-o", "json"))
+        finally:
+            self("yeto", "down", name)
+        assert status["state"] == "SUCCEEDED", logs
+        assert [island["participation"] > 0 for island in status["islands"]] == [True, True]
+        self("yeto", "verify", name, "--deep")
+        before, after = map(float, self(self.python, "-c", LOSSES, *inputs, name).split())
+        assert after < before - 0.1
+        return self.home / ".yeto/runs" / name
+
+
+@pytest.fixture(scope="module")
+def installations(tmp_path_factory):
+    """A function from the version of Python to its installation."""
+    with ExitStack() as held:
+        yield functools.cache(
+            lambda version: Installation(
+                held.enter_context(environment(version)), tmp_path_factory.mktemp("home")
+            )
+        )
+
+
+@pytest.fixture(scope="module")
+def inputs(tmp_path_factory):
+    from chat_fixtures import make_model, talk, write_rows
+
+    folder = tmp_path_factory.mktemp("inputs")
+    rows = [talk(f"{number}: cat?", "The cat is green.") for number in range(120)]
+    return make_model(folder / "model"), write_rows(folder / "rows.jsonl", rows)
+
+
+def torch_of_islands(folder):
+    manifests = sorted(folder.glob("islands/*/adapter/yeto_manifest.json"))
+    return [json.loads(path.read_text())["code"]["torch"].partition("+")[0] for path in manifests]
+
+
+@pytest.mark.parametrize("source", ["wheel", "git"])
+@pytest.mark.parametrize("version", TORCH_BY_PYTHON)
+def test_two_islands_fine_tune_and_peft_loads_the_adapter(installations, inputs, version, source):
+    yeto = installations(version)
+    yeto.install(source)
+    first, second = torch_of_islands(yeto.fine_tune(source, inputs))
+    assert first == second and fnmatch(first, TORCH_BY_PYTHON[version])
+    if source == "git":
+        commit = run("git", "describe", "--always", "--abbrev=12", cwd=ROOT).strip()
+        assert f"{commit}\0".encode() in (yeto.venv / "bin/yeto").read_bytes()
+
+
+@pytest.mark.parametrize("version", TORCH_BY_PYTHON)
+def test_training_is_right_at_both_ends_of_the_range_of_pytorch(installations, version):
+    yeto = installations(version)
+    yeto.install("wheel")
+    tests = [ROOT / "python/tests" / name for name in TRAINING_TESTS]
+    command = [yeto.python, "-m", "pytest", "-q", "-pno:cacheprovider", "-mnot slow", *tests]
+    said = yeto(*command, PYTHONPATH=str(yeto.venv / "tools"))
+    assert "skipped" not in said, said
+
+
+def test_islands_with_different_versions_of_pytorch_merge_and_deliver(installations, inputs):
+    low, high = map(installations, TORCH_BY_PYTHON)
+    low.install("wheel")
+    high.install("wheel")
+    python = low.home / "python-by-island"
+    python.write_text(
+        f'#!/bin/sh\ncase "$*" in *--seat=1*) exec "{high.python}" "$@";; esac\n'
+        f'exec "{low.python}" "$@"\n'
+    )
+    python.chmod(0o755)
+    found = torch_of_islands(low.fine_tune("mixed", inputs, YETO_PYTHON=str(python)))
+    assert list(map(fnmatch, found, TORCH_BY_PYTHON.values())) == [True, True], found
