@@ -247,6 +247,12 @@ def test_128_rows_are_one_kernel_call(layer):
     assert many.calls == two.calls
 
 
+def test_rows_are_one_call_each_where_pytorch_is_too_old_for_one_in_all(capsys):
+    has_varlen = torch.__version__ >= (2, 12)
+    assert count(32, 8, 128, (0, 100, 300)).calls["_varlen_attn"] == has_varlen
+    assert "warning" not in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("window", [None, 128])
 def test_a_row_of_32768_tokens_of_gpt_oss_needs_less_than_3_gb(window):
     assert count(64, 8, 64, (0, 32768), window, sinks=True).peak < 3 * GB

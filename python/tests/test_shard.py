@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ranks with a share of the model each (`--shard fsdp`): the same island as with one process."""
 
+import copy
 import importlib
 import json
 import math
@@ -13,9 +14,10 @@ import torch
 from chat_fixtures import FakeBoundary
 from safetensors.torch import load_file
 from test_island import flags, metrics_of, poison
-from test_ranks import together
+from test_ranks import on_ranks, together
 from test_snapshot import losses
 
+from yeto.backends.torch.shard import Shards
 from yeto.errors import YetoError
 from yeto.learner import exchange
 from yeto.learner.parameters import Slice
@@ -173,6 +175,38 @@ def test_what_cannot_be_shared_out_is_refused_by_name(
     with pytest.raises(YetoError) as caught:
         load(llama_folder, "--shard", "fsdp", *more)
     assert caught.value.code == code and part in caught.value.text()
+
+
+class Branches(torch.nn.Module):
+    _no_split_modules = ["Branches"]
+
+    def __init__(self):
+        super().__init__()
+        self.layers = torch.nn.ModuleList(torch.nn.Linear(4, 4) for _ in range(2))
+
+    def forward(self, values, branch):
+        return self.layers[branch](values)
+
+
+def test_ranks_may_use_different_parameters_and_continue_after_an_error():
+    def check(ranks):
+        torch.manual_seed(0)
+        model = torch.nn.Sequential(Branches(), torch.nn.Linear(4, 2))
+        model._no_split_modules = Branches._no_split_modules
+        plain, values = copy.deepcopy(model), torch.randn(3, 4)
+        shards = Shards(model, torch.device("cpu"), [], None)
+        with pytest.raises(IndexError):
+            shards.run(lambda: model[0](values, 2))
+        with torch.no_grad():  # A block that stayed gathered would miss this change.
+            for shared, whole in zip(model.parameters(), plain.parameters(), strict=True):
+                shared.to_local().mul_(2)
+                whole.mul_(2)
+        shards.run(lambda: model[1](model[0](values, ranks.rank)).square().sum()).backward()
+        sum(plain[1](plain[0](values, branch)).square().sum() for branch in (0, 1)).backward()
+        for shared, whole in zip(model.parameters(), plain.parameters(), strict=True):
+            torch.testing.assert_close(shared.grad.to_local(), whole.grad.chunk(2)[ranks.rank])
+
+    assert on_ranks(2, check) == [0, 0]
 
 
 def test_each_rank_reads_its_rows_of_a_snapshot(tmp_path: Path) -> None:

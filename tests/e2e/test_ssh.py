@@ -39,7 +39,8 @@ def without_yeto(lab: Lab) -> dict[str, str]:
         if not one.name.startswith(("yeto", "pip")):
             (packages / one.name).symlink_to(one)
     modules = f"{packages}{os.pathsep}{lab.env['PYTHONPATH']}"
-    return {"PATH": f"{sys.base_prefix}/bin:/usr/bin:/bin", "PYTHONPATH": modules}
+    path = f"{sys.base_prefix}/bin:/usr/bin:/bin"
+    return {"PATH": path, "PYTHONPATH": modules, "PIP_NO_INDEX": "1"}
 
 
 def test_the_readme_runs_on_a_laptop_and_on_hosts_that_get_the_wheel(lab: Lab) -> None:

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 import torch
 
+from yeto.backends.torch import fsdp_compat
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
 
@@ -58,14 +59,14 @@ class Shards:
             if isinstance(module, FSDPModule):
                 module.set_gradient_divide_factor(1.0)  # sums, not means
                 module.set_force_sum_reduction_for_comms(True)
-        self._root.set_reduce_scatter_unused_params(True)
+        fsdp_compat.reduce_unused_parameters(self._root)
 
     def run(self, call: Callable[[], T]) -> T:
         """What `call` gives, which passes data through the model. All ranks call it together."""
         try:
             result = self._root(call)
         except Exception:
-            self._root.reset_iter_state()
+            fsdp_compat.reset_after_error(self._root)
             raise
         if not (isinstance(result, torch.Tensor) and result.requires_grad):
             # No backward pass will let go of them, and the next pass may find other values.

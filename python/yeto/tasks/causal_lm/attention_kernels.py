@@ -15,7 +15,8 @@ from yeto.tasks.causal_lm import kernel_check
 from yeto.tasks.causal_lm.rows import Ends, lengths, offsets
 
 VARLEN = "PyTorch's variable-length FlashAttention"
-VARLEN_DEVICES = ("cuda", "meta")
+# Before PyTorch 2.12, `varlen_attn` takes no grouped heads. The version compares by its numbers.
+VARLEN_DEVICES = ("cuda", "meta") if torch.__version__ >= (2, 12) else ()
 BLOCK_SCORES = 1 << 26  # The most scores in a block of queries: 256 MiB in float32.
 _FLASH_WIDTH_MAX = 256
 _CAUSAL = (-1, 0)  # FlashAttention's window of all earlier tokens.
