@@ -31,7 +31,7 @@ class Bridge:
         assert self.child.stdin and self.child.stdout
         self.child.stdin.write(line + b"\n")
         self.child.stdin.flush()
-        return json.loads(next(line for line in self.child.stdout if line != b"\n"))
+        return json.loads(self.child.stdout.readline())
 
     def call(self, method: str, **params: Any) -> dict[str, Any]:
         self.number += 1

@@ -78,7 +78,7 @@ class Machine:
         request = {"jsonrpc": "2.0", "id": 1, "method": "check"}
         text = "".join(json.dumps(request | {"params": {"cloud": one}}) + "\n" for one in clouds)
         lines = self.start("-m", "yeto.bridge", "sky").communicate(text)[0].splitlines()
-        errors = [json.loads(line)["error"] for line in lines if line]
+        errors = [json.loads(line)["error"] for line in lines]
         return [one["data"] | {"what": one["message"]} for one in errors], lines
 
     def command(self, name, *arguments):
@@ -99,15 +99,16 @@ def test_a_bridge_installs_the_clouds_that_have_credentials_one_by_one(machine):
         "gcp", "aws", "nebius", "runpod", "aws"
     )
     assert gcp["error"] == "E_CREDENTIALS" and "gcloud init" in gcp["hint"]
-    assert lines[0] and not lines[1], "empty lines keep the caller waiting, only while pip runs"
+    assert [line[0] for line in lines] == list("{   {"), "spaces keep the caller waiting for pip"
     assert (aws["where"], aws["what"], nebius["what"]) == (str(machine.own), "", "nebius")
     assert Path(aws["hint"]).resolve() == SOURCES / "__init__.py"
     assert runpod["error"] == "E_SETUP" and "No matching distribution" in runpod["what"]
     assert "PIP_FIND_LINKS" in runpod["hint"]
-    assert again == nebius and all(lines[-2:]), "the failure has left the environment usable"
+    assert again == nebius, "the failure has left the environment usable"
     assert sorted(machine.prefix.rglob("*")) == before, "so Yeto's prefix may be read-only"
 
 
+@pytest.mark.slow(reason="it runs pip")
 def test_an_interrupted_installation_is_done_again_once_for_two_processes(machine):
     with socket.create_server(("127.0.0.1", 0)) as index:
         url = f"http://127.0.0.1:{index.getsockname()[1]}"
@@ -132,6 +133,7 @@ def test_an_unwritable_home_and_an_unknown_cloud_are_errors(machine):
     )
 
 
+@pytest.mark.slow(reason="it runs pip")
 def test_the_sky_command_installs_and_gives_way_to_the_users_own(machine):
     (machine.home / ".nebius").mkdir()
     (machine.home / "bin").mkdir()

@@ -30,9 +30,8 @@ signal.pause()
 """
 
 
-@pytest.mark.parametrize(
-    "source", ["login", pytest.param("variable", marks=pytest.mark.slow(reason="a variant"))]
-)
+@pytest.mark.slow(reason="it starts a head and an island")
+@pytest.mark.parametrize("source", ["login", "variable"])
 def test_the_token_reaches_head_and_node(lab: Lab, cloud: Path, source: str) -> None:
     (lab.folder / "expected").write_text(TOKEN)
     lab.spawn("hub", sys.executable, "-c", HUB, str(lab.folder))

@@ -36,7 +36,7 @@ def serve(methods: Callable[[], Mapping[str, Method]]) -> None:
 
     def say(text: str) -> None:
         environment.say_on_stderr(text)
-        replies.write(b"\n")  # An empty line restarts the caller's timeout.
+        replies.write(b" ")  # As in `rpc.progress`, this restarts the caller's timeout.
         replies.flush()
 
     def methods_for(line: bytes, is_pending: bool) -> Mapping[str, Method]:

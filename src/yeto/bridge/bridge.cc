@@ -183,10 +183,7 @@ Result<std::string> Bridge::call(std::string_view method, std::string_view param
   const std::uint64_t id = next_id_++;
   YETO_ASSIGN(std::string line, request_line(id, method, params));
   YETO_TRY(send(line + "\n", deadline));
-  YETO_ASSIGN(std::string reply, receive(deadline));
-  while (reply.empty()) {  // The child is installing an SDK, and says so every few seconds.
-    YETO_ASSIGN(reply, receive(monotonic_now() + timeout));
-  }
+  YETO_ASSIGN(const std::string reply, receive(deadline));
   Result<std::string> result = parse_reply(reply, id);
   if (!result && result.error().code == ErrorCode::kProtocol) {
     end_child(0);  // what comes after it cannot be told apart

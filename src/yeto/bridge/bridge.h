@@ -47,7 +47,6 @@ class Bridge {
   // `params` is a JSON object as text, and so is the result. An error of the far side keeps its
   // code, place and hint. kSetup if the child cannot be started; kClosed if it died meanwhile, with
   // its last lines; kTimeout (the child is then killed); kProtocol for an answer that is none.
-  // An empty line from the child starts the timeout again.
   Result<std::string> call(std::string_view method, std::string_view params, Nanos timeout);
   // Ends the call in progress and all later ones with kClosed. Any thread.
   void stop();

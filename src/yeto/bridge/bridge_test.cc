@@ -104,11 +104,6 @@ TEST(Bridge, ASilentChildIsEndedAtTheTimeout) {
   EXPECT_EQ(reply.error().code, ErrorCode::kTimeout);
 }
 
-TEST(Bridge, EmptyLinesBeforeAReplyAreSignsOfLife) {
-  Bridge bridge(shell(std::string("echo; echo; ") + kCounting));
-  EXPECT_EQ(bridge.call("count", "{}", kPlenty).value_or("failed"), R"({"n":1})");
-}
-
 TEST(Bridge, SomethingThatIsNoReplyIsAProtocolError) {
   for (const char* line :
        {"hello", "{}", R"({"jsonrpc":"2.0","id":7,"result":{}})", R"({"jsonrpc":"2.0","id":1})",
