@@ -213,7 +213,7 @@ int become(std::vector<std::string> words) {
 void catch_interrupt(std::initializer_list<int> signals) {
   struct sigaction action{};
   action.sa_handler = on_interrupt;
-  ::sigemptyset(&action.sa_mask);
+  sigemptyset(&action.sa_mask);
   // No SA_RESTART: a wait ends when Ctrl-C comes.
   for (const int signal : signals) {
     ::sigaction(signal, &action, nullptr);

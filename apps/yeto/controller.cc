@@ -27,7 +27,7 @@ Result<int> control(const fleet::RunPaths& paths) {
   struct sigaction action{};
   action.sa_handler = on_signal;
   action.sa_flags = SA_RESTART;
-  ::sigemptyset(&action.sa_mask);
+  sigemptyset(&action.sa_mask);
   for (const int number : {SIGTERM, SIGINT, SIGCHLD}) {
     ::sigaction(number, &action, nullptr);
   }

@@ -13,6 +13,7 @@
 #include <cerrno>
 #include <chrono>
 #include <cstring>
+#include <mutex>
 #include <thread>
 #include <utility>
 
@@ -28,6 +29,17 @@ namespace {
 
 constexpr std::size_t kStderrLinesKept = 5;
 constexpr std::size_t kStderrLineBytesMax = 4096;
+
+// No child inherits either end.
+bool open_pair(bool socket, std::array<int, 2>& ends) {
+#ifdef __linux__
+  return (socket ? ::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends.data())
+                 : ::pipe2(ends.data(), O_CLOEXEC)) == 0;
+#else
+  return (socket ? ::socketpair(AF_UNIX, SOCK_STREAM, 0, ends.data()) : ::pipe(ends.data())) == 0 &&
+         ::fcntl(ends[0], F_SETFD, FD_CLOEXEC) == 0 && ::fcntl(ends[1], F_SETFD, FD_CLOEXEC) == 0;
+#endif
+}
 
 // Owns the two argument objects of posix_spawn, and the child's ends of its streams.
 struct SpawnSetup {
@@ -45,8 +57,7 @@ struct SpawnSetup {
   // Connects the child's descriptor `target` to a new pipe or socket, and returns this side's end.
   Result<FileHandle> connect(int target, bool socket) {
     std::array<int, 2> ends{};
-    if ((socket ? ::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends.data())
-                : ::pipe2(ends.data(), O_CLOEXEC)) != 0) {
+    if (!open_pair(socket, ends)) {
       return fail(io_error("cannot create a pipe to a child process", "", errno));
     }
     child_ends.emplace_back(ends[1]);
@@ -56,10 +67,10 @@ struct SpawnSetup {
 
   void leave_group(bool new_session) {
     sigset_t signals;
-    ::sigemptyset(&signals);
+    sigemptyset(&signals);
     ::posix_spawnattr_setsigmask(&attributes, &signals);
     for (const int signal : {SIGTERM, SIGINT, SIGHUP, SIGPIPE, SIGCHLD, SIGQUIT}) {
-      ::sigaddset(&signals, signal);
+      sigaddset(&signals, signal);
     }
     ::posix_spawnattr_setsigdefault(&attributes, &signals);
     const int group = new_session ? POSIX_SPAWN_SETSID : POSIX_SPAWN_SETPGROUP;
@@ -95,6 +106,11 @@ std::string ExitStatus::text() const {
 
 Result<ChildProcess> ChildProcess::start(ChildOptions options) {
   YETO_CHECK(!options.argv.empty(), "a child process needs a program");
+#ifndef __linux__
+  // open_pair takes two steps here, and no other thread may start a child between them.
+  static std::mutex starting;
+  const std::lock_guard lock(starting);
+#endif
   ChildProcess child;
   SpawnSetup setup;
   const bool socket = options.streams == ChildStreams::kSocket;

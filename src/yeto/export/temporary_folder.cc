@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/export/temporary_folder.h"
 
+#include <unistd.h>  // mkdtemp on macOS
+
 #include <cerrno>
 #include <cstdlib>
 #include <string>

@@ -3,13 +3,13 @@
 
 #include <algorithm>
 #include <charconv>
-#include <cmath>
 #include <limits>
 #include <set>
 #include <tuple>
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
 #include "yeto/data/rows/fields.h"
 
 namespace yeto::data {
@@ -35,12 +35,11 @@ std::string with_hashes(std::string_view text) {
   return out;
 }
 
-template <class T>
-std::optional<T> number_of(std::string_view text) {
-  T value{};
+std::optional<std::uint64_t> count_of(std::string_view text) {
+  std::uint64_t value = 0;
   const auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), value);
   const bool whole = error == std::errc() && end == text.data() + text.size();
-  return whole ? std::optional<T>(value) : std::nullopt;
+  return whole ? std::optional(value) : std::nullopt;
 }
 
 struct Option {
@@ -50,7 +49,7 @@ struct Option {
 
 Result<std::uint64_t> count_of(const Option& option, const std::string& where,
                                std::uint64_t most = std::numeric_limits<std::uint64_t>::max()) {
-  const std::optional<std::uint64_t> value = number_of<std::uint64_t>(option.value);
+  const std::optional<std::uint64_t> value = count_of(option.value);
   if (!value) {
     return fail(ErrorCode::kType, strf("{}={} is not an integer", option.name, option.value),
                 where);
@@ -66,11 +65,11 @@ Result<std::uint64_t> count_of(const Option& option, const std::string& where,
 }
 
 Status set_weight(const Option& option, SourceWord& word) {
-  word.weight = number_of<double>(option.value);
-  if (!word.weight) {
+  word.weight = number_of(option.value);
+  if (!word.weight && option.value != "inf" && option.value != "nan") {
     return fail(ErrorCode::kType, strf("weight={} is not a number", option.value), word.text);
   }
-  if (!std::isfinite(*word.weight) || *word.weight <= 0) {
+  if (word.weight.value_or(0) <= 0) {
     return fail(ErrorCode::kRange, strf("weight={} must be greater than 0", option.value),
                 word.text,
                 "a weight is the source's sampling share, relative to the other sources");

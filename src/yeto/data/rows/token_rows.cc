@@ -2,6 +2,7 @@
 // Rows that are already tokenized: their ids, labels, weights and masks.
 #include <algorithm>
 #include <charconv>
+#include <cstdlib>
 #include <span>
 
 #include "yeto/base/format.h"
@@ -20,6 +21,13 @@ bool whole_number(JsonValue value, T& out) {
   const char* const end = text.data() + text.size();
   return value.is(JsonKind::kNumber) && std::from_chars(text.data(), end, out).ptr == end;
 }
+
+#ifndef __cpp_lib_to_chars  // Apple's library has from_chars for floats only since macOS 26.
+bool whole_number(JsonValue value, float& out) {
+  out = std::strtof(std::string(value.text()).c_str(), nullptr);
+  return value.is(JsonKind::kNumber);
+}
+#endif
 
 std::string ids_text(const std::vector<std::uint32_t>& ids, std::size_t count) {
   std::string out = R"({"ids":[)";

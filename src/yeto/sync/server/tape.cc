@@ -137,7 +137,12 @@ Status TapeFile::append(std::string_view line) {
 }
 
 Status TapeFile::sync() const {
-  if (::fdatasync(file_.get()) != 0) {
+#ifdef __linux__
+  const int result = ::fdatasync(file_.get());
+#else
+  const int result = ::fsync(file_.get());
+#endif
+  if (result != 0) {
     return fail(io_error("cannot sync the tape", path_.string(), errno));
   }
   return Unit{};
