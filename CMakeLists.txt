@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 cmake_minimum_required(VERSION 3.24)
+include(cmake/Packages.cmake)
 project(yeto VERSION 0.1.0 LANGUAGES C CXX
   DESCRIPTION "Post-training on islands of accelerators that exchange weights asynchronously")
 
@@ -19,11 +20,12 @@ option(YETO_BENCH "Build the benchmarks" ON)
 option(YETO_FUZZ "Build the libFuzzer targets (clang)" OFF)
 option(YETO_PYTHON "Build the Python module yeto._core" OFF)
 option(YETO_WERROR "Warnings are errors" OFF)
-option(YETO_STATIC_RUNTIME "Link the yeto executable with static libstdc++, libgcc and OpenSSL" OFF)
+option(YETO_STATIC_RUNTIME "Link libraries statically where possible, and for glibc 2.28" OFF)
 set(YETO_SANITIZE "" CACHE STRING "Comma separated sanitizers for the whole tree")
 
 list(APPEND CMAKE_MODULE_PATH "${PROJECT_SOURCE_DIR}/cmake")
 include(Dependencies)
+include(Portable)
 include(Rooms)
 
 if(YETO_TESTS)
@@ -46,4 +48,9 @@ endif()
 # In the wheel the module lies inside the package (the executable: see apps/yeto).
 if(SKBUILD)
   install(TARGETS _core LIBRARY DESTINATION yeto COMPONENT python)
+  install(CODE "
+    set(SOURCE [[${PROJECT_SOURCE_DIR}]])
+    set(BINARY [[${PROJECT_BINARY_DIR}]])
+    set(HEADERS [[${YETO_HEADER_LIBRARIES}]])
+    include([[${PROJECT_SOURCE_DIR}/cmake/SourceArchive.cmake]])" COMPONENT python)
 endif()

@@ -22,10 +22,7 @@ add_dependencies(yeto yeto_commit)
 target_sources(yeto PRIVATE "${CMAKE_CURRENT_BINARY_DIR}/commit.cc")
 set_source_files_properties("${CMAKE_CURRENT_BINARY_DIR}/commit.cc" PROPERTIES
   SKIP_UNITY_BUILD_INCLUSION ON SKIP_PRECOMPILE_HEADERS ON)
-if(YETO_STATIC_RUNTIME AND CMAKE_CXX_COMPILER_ID STREQUAL "GNU")
-  # Unused parts of libstdc++ would need glibc 2.36, and the usual images of clouds have 2.35.
-  target_link_options(yeto PRIVATE -static-libstdc++ -static-libgcc LINKER:--gc-sections)
-endif()
+yeto_link_portably(yeto)
 # A wheel puts the program where pip puts scripts; a plain install puts it into bin/.
 if(SKBUILD)
   install(TARGETS yeto RUNTIME DESTINATION "${SKBUILD_SCRIPTS_DIR}" COMPONENT python)

@@ -9,6 +9,7 @@ target_link_libraries(_core PRIVATE yeto_rl_buffer)
 set_target_properties(_core PROPERTIES UNITY_BUILD ${YETO_UNITY})
 set_target_properties(nanobind-static PROPERTIES UNITY_BUILD ${YETO_UNITY})
 target_compile_definitions(_core PRIVATE YETO_VERSION="${PROJECT_VERSION}")
+yeto_link_portably(_core)
 # Debian's static zlib and zstd are not made for shared libraries; they link where their names stay inside.
 if(CMAKE_SYSTEM_NAME STREQUAL "Linux")
   target_link_options(_core PRIVATE -Wl,--exclude-libs,ALL)

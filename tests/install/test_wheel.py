@@ -114,7 +114,7 @@ def test_learner_says_which_extra_is_missing(clean: Path, tmp_path: Path) -> Non
     assert "yeto[train]" in done.stderr and "Traceback" not in done.stderr
 
 
-def test_wheel_holds_no_tests_and_no_sources(wheel: Path) -> None:
+def test_wheel_holds_no_tests_and_sources_only_as_an_archive(wheel: Path) -> None:
     import zipfile
 
     names = zipfile.ZipFile(wheel).namelist()
