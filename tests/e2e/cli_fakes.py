@@ -73,7 +73,7 @@ echo 0 > "$dir/end.tmp"; mv "$dir/end.tmp" "$dir/end"
 # $COMMIT where the second source is org/set of the Hub.
 PYTHON = r"""#!/bin/sh
 case "$*" in
-  *yeto.learner.plot*) exit 0;;
+  *yeto.learner.plot* | *yeto.wheel*) exit 0;;
   *--check*)
     case "$*" in
       *refused.jsonl*)

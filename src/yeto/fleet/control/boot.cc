@@ -2,6 +2,7 @@
 #include "yeto/fleet/control/boot.h"
 
 #include <cstdlib>
+#include <set>
 
 #include "yeto/base/digest.h"
 #include "yeto/base/process.h"
@@ -19,22 +20,67 @@ namespace fs = std::filesystem;
 constexpr long kTicketS = 1800;
 
 // A machine that has this version keeps it. Else it gets an environment named after the wheels,
-// which later runs find again.
+// which later runs find again. If none of the wheels runs there, it builds one from the sources in
+// them. Only a rented machine installs system packages for that; cmake/Packages.cmake names them.
 constexpr const char* kInstall = R"sh(
+new_venv() {
+  rm -rf "$venv"
+  "python$1" -m venv "$venv" && return
+  rm -rf "$venv"
+  (
+    PATH=$PATH:$HOME/.local/bin:$PWD/uv/bin
+    command -v uv || python3 -m pip install --quiet --target uv uv
+    uv venv --seed --python "$1" "$venv"
+  )
+}
+install_wheel() {
+  "$venv/bin/python" -m pip install --no-index --no-deps "$1" && "$venv/bin/yeto" --version &&
+    "$venv/bin/python" -c 'import yeto._core'
+}
+install_any_wheel() {
+  for wheel in wheels/*linux*_"$(uname -m)".whl; do
+    minor=${wheel#*-cp3}
+    [ -e "$wheel" ] && new_venv "3.${minor%%-*}" && install_wheel "$wheel" && return
+  done
+  return 1
+}
+give_up() { echo "$1"; exit 11; }
+build_wheel() {
+  for python in $(cat wheels/python) 3.12 3.11 3.13 3.14 none; do
+    [ $python != none ] || give_up "Yeto needs Python 3.11 or newer with venv, or uv, on this machine"
+    ! new_venv $python || break
+  done
+  for wheel in wheels/*.whl none; do
+    [ "$wheel" != none ] || give_up "no wheel of Yeto runs on this machine, and none has sources"
+    rm -rf source
+    "$venv/bin/python" -m zipfile -e "$wheel" source/python
+    [ ! -e source/python/yeto/sources.tar.gz ] || break
+  done
+  tar -xmzf source/python/yeto/sources.tar.gz -C source
+  rm source/python/yeto/sources.tar.gz source/python/yeto/_core.*
+  echo "no wheel of Yeto runs on this machine: building one from source, which takes some minutes"
+  packages=
+  until CMAKE_BUILD_PARALLEL_LEVEL=$(nproc) "$venv/bin/python" -m pip wheel --no-deps \
+      --wheel-dir "$venv/built" ./source >build.log 2>&1; do
+    needs=$(grep -o 'Building Yeto needs.*' build.log) || give_up "$(tail -n 40 build.log)"
+    tried=$packages
+    packages=$(echo "$needs" | sed 's/.*apt-get install \([^`]*\).*/\1/')
+    [ "$rented" = true ] && [ "$packages" != "$tried" ] || give_up "$needs"
+    apt="env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300"
+    [ "$(id -u)" = 0 ] || apt="sudo -n $apt"
+    $apt update || true
+    $apt install -y --no-install-recommends $packages || give_up "$needs"
+    rm -rf source/build
+  done
+  rm -rf source
+  install_wheel "$venv"/built/*.whl || give_up "the wheel that was built here does not run"
+}
 install=
 if [ "$(yeto --version 2>/dev/null)" != "yeto $version" ]; then
   install=--install
   venv=${YETO_HOME:-$HOME/.yeto}/envs/$digest
-  python=$(cat wheels/python)
-  if [ ! -e "$venv/ready" ]; then
-    "python$python" -m venv --clear "$venv" || {
-      rm -rf "$venv"
-      PATH=$PATH:$HOME/.local/bin uv venv --seed --python "$python" "$venv"
-    } || { echo "yeto needs Python $python with venv, or uv, on this machine"; exit 11; }
-    "$venv/bin/python" -m pip install --no-index --find-links wheels "yeto==$version"
-    "$venv/bin/yeto" --version
-    touch "$venv/ready"
-  fi
+  [ -e "$venv/ready" ] || install_any_wheel || build_wheel
+  touch "$venv/ready"
   PATH=$venv/bin:$PATH
   unset YETO_PYTHON
 fi
@@ -48,10 +94,12 @@ constexpr const char* kRlInstall = R"sh(
 [ -z "$install" ] || python -m yeto.node_install "$extras"
 yeto _python -m yeto.rl.startup "$@"
 )sh";
+// Islands get the wheel that the head has built.
 // A controller that is killed is started again, and takes the run over from its journal.
 constexpr const char* kHead = R"sh(
 [ -z "$install" ] || python -m pip install --progress-bar=off "yeto[$extras]==$version"
 [ -z "$install" ] || [ -z "$sdks" ] || python -m yeto.bridge.sky_environment $sdks
+[ -z "$install" ] || [ ! -d "$venv/built" ] || cp "$venv"/built/*.whl run/wheels
 . ./secrets
 [ ! -d home ] || cp -R home/. "$HOME"
 rm -rf secrets home
@@ -79,8 +127,8 @@ Status add_files(const fs::path& root, const fs::path& place, const fs::path& to
   return Unit{};
 }
 
-Status add_program(const RunPaths& paths, const RunRecord& record, const std::string& then,
-                   const fs::path& folder) {
+Status add_program(const RunPaths& paths, const RunRecord& record, const Slot& slot,
+                   const std::string& then, const fs::path& folder) {
   Sha256Stream all;
   for (const FileEntry& file : files_in(paths.root, paths.wheels())) {
     YETO_ASSIGN(const Sha256 digest, sha256_file(paths.root / file.name));
@@ -88,20 +136,47 @@ Status add_program(const RunPaths& paths, const RunRecord& record, const std::st
   }
   YETO_TRY(add_files(paths.root, paths.wheels(), folder));
   return put_file(folder / "boot.sh",
-                  strf("set -e\nversion={} digest={:.16}{}{}", shell_word(record.version),
-                       hex(all.finish()), kInstall, then));
+                  strf("set -e\nversion={} digest={:.16} rented={}{}{}", shell_word(record.version),
+                       hex(all.finish()), slot.is_rented(), kInstall, then));
+}
+
+// Runs `python -m yeto.wheel` and returns its output.
+Result<std::string> run_packer(std::vector<std::string> argv) {
+  YETO_ASSIGN(const std::string python, find_python());
+  argv.insert(argv.begin(), {python, "-m", "yeto.wheel"});
+  YETO_ASSIGN(const Captured ran, run_captured(std::move(argv)));
+  if (ran.exit != 0) {
+    return fail(ErrorCode::kSetup,
+                "cannot pack Yeto for other machines: " +
+                    ran.err.substr(0, ran.err.find_last_not_of('\n') + 1),
+                python,
+                "install Yeto from a source checkout with pip install ., or set YETO_WHEELS to a "
+                "folder with a wheel for those machines");
+  }
+  return ran.out;
 }
 
 }  // namespace
 
-Status make_wheels(const RunPaths& paths) {
-  YETO_ASSIGN(const std::string python, find_python());
-  YETO_ASSIGN(const Captured ran,
-              run_captured({python, "-m", "yeto.wheel", paths.wheels().string()}));
-  if (ran.exit != 0) {
-    return fail(ErrorCode::kSetup, "cannot build the yeto wheel for other machines: " + ran.err,
-                python, "install yeto from a source checkout: pip install .");
+Result<std::string> check_wheels(const RunRecord& record) {
+  std::set<std::string> processors;
+  if (record.has_head() && head_offer(record).slot.is_rented()) {
+    processors.insert("x86_64");
   }
+  for (const auto& [seat, offers] : record.offers) {
+    for (const PricedSlot& offer : offers) {
+      if (offer.slot.is_rented()) {
+        processors.insert(offer.slot.gpu == "gh200" ? "aarch64" : "x86_64");
+      }
+    }
+  }
+  std::vector<std::string> arguments = {"--check"};
+  arguments.insert(arguments.end(), processors.begin(), processors.end());
+  return run_packer(std::move(arguments));
+}
+
+Status make_wheels(const RunPaths& paths) {
+  YETO_TRY(run_packer({paths.wheels().string()}));
   return Unit{};
 }
 
@@ -114,12 +189,13 @@ Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Mac
     YETO_TRY(put_file(folder / strf("ticket-{}", rank), encode(ticket), 0600));
   }
   YETO_TRY(add_files(paths.root, paths.relay_address(), folder));
-  return add_program(paths, record, kNode, folder);
+  return add_program(paths, record, machine.slot, kNode, folder);
 }
 
 Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat,
                         const fs::path& folder) {
-  const NodeSpec spec = node_spec(record, seat, record.islands.at(static_cast<std::size_t>(seat)));
+  const Slot& slot = record.islands.at(static_cast<std::size_t>(seat));
+  const NodeSpec spec = node_spec(record, seat, slot);
   std::string script = strf("extras={}\n", shell_word(spec.extras));
   for (const std::string& variable : spec.env) {
     script += strf("export {}\n", shell_word(variable));
@@ -128,7 +204,7 @@ Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat
   for (const std::string& flag : spec.flags) {
     script += " " + shell_word(flag);
   }
-  return add_program(paths, record, strf("{}{}echo '{}'\n", script, kRlInstall, kInstalled),
+  return add_program(paths, record, slot, strf("{}{}echo '{}'\n", script, kRlInstall, kInstalled),
                      folder);
 }
 
@@ -176,8 +252,8 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
     secrets += strf("export {}\n", shell_word(one));
   }
   YETO_TRY(put_file(folder / "secrets", secrets, 0600));
-  return add_program(paths, record, strf("extras={} sdks={}{}", extras, shell_word(sdks), kHead),
-                     folder);
+  return add_program(paths, record, machine.slot,
+                     strf("extras={} sdks={}{}", extras, shell_word(sdks), kHead), folder);
 }
 
 }  // namespace yeto::fleet

@@ -8,6 +8,9 @@
 
 namespace yeto::fleet {
 
+// Fails with kSetup if the run's machines could not get Yeto. Returns a note for the user if they
+// must build it from source, else nothing.
+Result<std::string> check_wheels(const RunRecord& record);
 // Packs the installed package into the run's wheels/, with those of $YETO_WHEELS. kSetup.
 Status make_wheels(const RunPaths& paths);
 

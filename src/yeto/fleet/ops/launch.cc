@@ -222,6 +222,12 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   record.version = context.version;
   record.output = record.flags.text("output");
   note_island_sizes(record, launch.notes);
+  if (!record.offers.empty() || record.has_head()) {
+    YETO_ASSIGN(const std::string note, check_wheels(record));
+    if (!note.empty()) {
+      launch.notes.push_back(note);
+    }
+  }
   YETO_TRY(find_parent(launch, context.registry));
   const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
   YETO_TRY(run_learner_check(launch, context));

@@ -70,8 +70,8 @@ class OpsTest : public ::testing::Test {
   // The script runs check.sh for the learner's check, and lists missing modules for doctor.
   static constexpr const char* kPython = R"sh(#!/bin/sh
 case "$*" in
-  *--check*) . "$YETO_HOME/check.sh";;
   *yeto.wheel*) ;;
+  *--check*) . "$YETO_HOME/check.sh";;
   *yeto.self_test*) . "$YETO_HOME/self_test.sh";;
   *find_spec*) for name in $3; do [ ! -e "$YETO_HOME/lacks-$name" ] || printf "$name"; done;;
   *yeto.bridge*) . "$YETO_HOME/bridge.sh";;
