@@ -199,6 +199,45 @@ def test_a_refusal_of_the_cloud_keeps_its_meaning(
     assert "VcpuLimitExceeded" in bridge.call("log", cloud="aws", name=name, id="")["text"]
 
 
+NOISY = """
+import os, tempfile
+from yeto.bridge.sky import methods
+from yeto.errors import YetoError
+with tempfile.TemporaryFile() as terminal:
+    saved = os.dup(1)
+    os.dup2(terminal.fileno(), 1)
+    with methods._guarded("aws"):
+        print("\\x1b[33mcolours")
+        os.system("echo of a child")
+    os.dup2(saved, 1)
+    result = [terminal.tell()]
+ended = []
+methods.terminate = lambda cloud, name, id: ended.append(name)
+for error, log in (
+    (RuntimeError("Failed to run setup commands\\n\\x1b[31mdisk full\\x1b[0m"), ""),
+    (sky.exceptions.ResourcesUnavailableError("no"), "SKYPILOT_ERROR_NO_NODES_LAUNCHED: no VPC"),
+    (sky.exceptions.ResourcesUnavailableError("no"), "<sky-payload>1</sky-payload>\\nsold out"),
+):
+    def fail(request, output_stream):
+        print(log, file=output_stream)
+        raise error
+    methods.sdk.stream_and_get = fail
+    try:
+        methods._launched("aws", "y-abc123-l0-a1", "")
+    except YetoError as said:
+        result.append([said.code, said.what, len(ended)])
+"""
+
+
+def test_skypilots_own_failures_are_named_and_its_noise_is_dropped(environment):
+    printed, setup, network, stock = with_sdk(environment, NOISY)
+    assert printed == 0
+    assert setup[0] == "E_SETUP" and setup[1].endswith("| disk full")
+    assert setup[2] == 1, "the machine has no timer yet, so it is terminated"
+    assert network[0] == "E_CLOUD_RULE" and "no VPC" in network[1]
+    assert stock[:2] == ["E_NO_CAPACITY", "aws reports: no sold out"]
+
+
 def test_a_launch_whose_bridge_died_is_found_and_ended(
     bridge: Bridge, elsewhere: Bridge, environment: dict[str, str], ec2: Any
 ) -> None:

@@ -315,7 +315,7 @@ def terminate(cloud: str, name: str, id: str) -> dict[str, Any]:
 
 
 def log(cloud: str, name: str, id: str) -> dict[str, Any]:
-    """Of provisioning and, while the machine answers, of boot.sh. Empty if made elsewhere."""
+    """Of boot.sh while the machine answers, otherwise of provisioning. Empty if made elsewhere."""
     text = ""
     with _guarded(cloud, name), suppress(FileNotFoundError):
         text = _log_path(name).read_text()
@@ -326,7 +326,7 @@ def log(cloud: str, name: str, id: str) -> dict[str, Any]:
                 _, said, _ = backends.CloudVmRayBackend().run_on_head(
                     handle, tail, stream_logs=False, require_outputs=True, separate_stderr=True
                 )
-                text += re.sub(JOB_NOISE, "", provider.plain(said), flags=re.MULTILINE)
+                text = re.sub(JOB_NOISE, "", provider.plain(said), flags=re.MULTILINE) or text
     except YetoError as error:
         text += f"\ncannot read the output of boot.sh: {error.what}"
     return {"text": provider.last_lines(text)}
