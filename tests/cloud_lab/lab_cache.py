@@ -32,7 +32,7 @@ def _needs(*extras):
 
 
 def _pip(*words):
-    subprocess.run([sys.executable, "-m", "pip", "-q", *words], check=True)
+    subprocess.run([sys.executable, "-m", "pip", "-qq", *words], check=True)
 
 
 def _fetch(needs):

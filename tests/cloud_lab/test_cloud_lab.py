@@ -230,7 +230,7 @@ def test_an_rl_run_ends_without_the_laptop_and_autodown_ends_its_head(lab):
         "--model org/tiny --data org/prompts --reward-function rewards:mixed --total-steps 3 "
         "--rl-backend native --rollout-engine hf --rollout-batch-size 4 --n-samples-per-prompt 4 "
         "--rollout-max-prompt-len 32 --rollout-max-response-len 6 --lr 0.005 "
-        "--output s3://my-bucket/rl --yes"
+        "--rl-store s3://my-bucket/samples --output s3://my-bucket/rl --yes"
     )
     lab.cloud.power(lab.laptop, on=False)
     head = lab.machines("rl")["head-a0"]
