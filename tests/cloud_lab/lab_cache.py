@@ -19,6 +19,8 @@ WHEELS = CACHE / "wheels"
 IMAGE = CACHE / "image"
 SKYPILOT = "skypilot[aws,remote]>=0.14.1,<0.15"
 RUNTIME = [SKYPILOT, "ray==2.9.3", "click<8.3.0", "setuptools<70", "pip"]
+# SkyPilot starts Python dozens of times on a machine, and half of each start is garbage collection.
+LESS_GC = "import atexit, gc; gc.set_threshold(500_000); atexit.register(gc.freeze)\n"
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
@@ -48,6 +50,7 @@ def _make_image(needs):
     subprocess.run([*uv, "venv", "--relocatable", f"-p{sys._base_executable}", runtime], check=True)
     install = ["pip", "install", f"-p{runtime}", "--compile-bytecode", *local, *needs]
     subprocess.run([*uv, *install], check=True)
+    (runtime / "lib/python3.11/site-packages/less_gc.pth").write_text(LESS_GC)
 
 
 def prepare():

@@ -2,6 +2,8 @@
 """The `sitecustomize` of the lab's machines. It replaces the GPUs, and saves CPU time."""
 
 import _imp
+import atexit
+import gc
 import hashlib
 import marshal
 import os
@@ -16,6 +18,11 @@ if any(word.startswith(("--cards=", "--device=cuda")) for word in sys.argv):
             f"{word.partition('=')[0]}={new}" if re.fullmatch(old, word) else word
             for word in sys.argv
         ]
+
+# Half of the time to import SkyPilot is garbage collection.
+if "skypilot" in sys.prefix:
+    gc.set_threshold(500_000)
+    atexit.register(gc.freeze)
 
 _compile = SourceFileLoader.source_to_code
 
