@@ -202,7 +202,7 @@ class Cloud:
         broken = name.endswith(tuple(self._broken))
         images = [IMAGE, self._folder / "catalogue"]
         images += [] if self._bare or broken else [self._folder / new.role]
-        new.address = self._boot(images, {"PIP_USER": "1"} if broken else {}, files)
+        new.address = self._boot(images, {"PIP_TIMEOUT": "never"} if broken else {}, files)
         made.nics[0].public_ip = made.nics[0].private_ip_address = new.address
         return new
 

@@ -23,6 +23,7 @@ sys.path.insert(0, str(ROOT / "python" / "tests"))
 pytestmark = pytest.mark.slow(reason="boots machines and installs PyTorch on them")
 
 SMALL = "--model org/tiny --data org/chat-traces --seq-len 128 --yes"
+PIP_ERROR = "invalid floating-point value: 'never'"  # on a broken machine
 # SkyPilot ends a machine that has been idle for five minutes. This makes an idle one seem older.
 AGE = """python3.11 -c "import sqlite3
 with sqlite3.connect('.sky/skylet_config.db') as db:
@@ -185,9 +186,9 @@ def test_a_head_whose_boot_script_fails_is_reported_and_not_rented_again(lab):
     lab.cloud.configure(bare=False, broken=["head-a0"])
     shown = lab.type(f"yeto launch --gpu aws:1xl4 {SMALL} --cluster-prefix broken", exit=11)
     error = shown[shown.index("error[E_SETUP]") :]
-    assert "boot script failed" in error and "Can not perform a '--user' install" in error
+    assert "boot script failed" in error and PIP_ERROR in error
     assert "capacity" not in error.lower() and "--syncer-region" not in error
-    assert "'--user' install" in lab.type("yeto logs broken --stream provision")
+    assert PIP_ERROR in lab.type("yeto logs broken --stream provision")
     assert list(lab.machines("broken")) == ["head-a0"] and not lab.running()
 
 
@@ -199,7 +200,7 @@ def test_a_run_outlasts_a_failed_boot_a_spot_reclaim_and_the_loss_of_its_head(la
     )
     lab.trains("rough", attempt=1)
     shown = lab.type("yeto logs rough --tail 10000")
-    assert re.search("boot script failed.*Can not perform a '--user' install", shown)
+    assert re.search(f"boot script failed.*{PIP_ERROR}", shown)
 
     reclaimed = lab.machines("rough")["l0-a1"]
     assert reclaimed.spot
