@@ -312,7 +312,7 @@ def test_the_identity_of_a_google_machine_is_refused_for_nodes_of_other_clouds(h
 def test_an_az_login_becomes_a_signature_for_each_container(home, logins):
     end = stamp(160)
     az = f'#!/bin/sh\necho "$@" >>"$0.calls"; echo "se={end}&sig=signed"\n'
-    config = f"[storage]\naccount = lab\nservice_endpoint = {logins.url}\n"
+    config = f"[storage]\naccount = lab\naccount_url = {logins.url}\n"
     folder = home({"az/azureProfile.json": "{}", "az/config": config, "bin/az": az})
     home({}, AZURE_CONFIG_DIR="~/az", PATH=f"~/bin:{os.environ['PATH']}")
     (folder / "bin/az").chmod(0o755)

@@ -27,7 +27,7 @@ Answer = dict[str, Any]
 
 
 def check(cloud: str) -> Answer:
-    if not (Path.home() / ".aws/credentials").exists():
+    if not ((Path.home() / ".aws/credentials").exists() or "AWS_ACCESS_KEY_ID" in os.environ):
         raise YetoError("E_CREDENTIALS", f"{cloud} has no credentials", hint="aws configure")
     return {}
 
@@ -84,7 +84,6 @@ class Metadata(BaseHTTPRequestHandler):
 
 
 METHODS: Answer = {one.__name__: one for one in (check, create, start, terminate, find)} | {
-    "credentials": lambda cloud: {"files": [".aws/credentials"], "env": []},
     "observe": lambda cloud, name, id: {"state": "up" if (CLOUD / name).exists() else "gone"},
     "log": lambda cloud, name, id: {"text": (CLOUD / name / "boot/boot.log").read_text()},
 }

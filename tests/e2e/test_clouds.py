@@ -35,7 +35,8 @@ LAUNCH = ("launch", *JOB, *NUMPY)
 def cloud(lab: Lab) -> Path:
     for name in ("cloud", "bin", ".aws"):
         (lab.folder / name).mkdir()
-    (lab.folder / ".aws/credentials").touch()
+    keys = "[default]\naws_access_key_id = tester\naws_secret_access_key = secret\n"
+    (lab.folder / ".aws/credentials").write_text(keys)
     write_program(lab.folder / "bin/nvidia-smi", "#!/bin/sh\necho 'NVIDIA L4, 23034, 580.65'\n")
     lab.env |= {
         "CLOUD": str(lab.folder / "cloud"),
@@ -85,8 +86,14 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     (lab.model / ".yetoignore").write_text("# not for nodes\n*.txt\n!token.txt\n")
     assert "model/token.txt" in lab(*line, "-y").stderr
     (lab.model / ".yetoignore").write_text("/token.*\n")
-    lab.env["AWS_CREDENTIAL_EXPIRATION"] = "2031-01-01T12:00:00+02:00"
+    lab.env |= {"AWS_CREDENTIAL_EXPIRATION": "2031-01-01T12:00:00+02:00", "AWS_ACCESS_KEY_ID": "a"}
     assert "expire at 2031-01-01T10:00:00" in lab(*line).stderr, "FB-24"
+    del lab.env["AWS_ACCESS_KEY_ID"]
+    (lab.folder / ".nebius").mkdir()
+    (lab.folder / ".nebius/NEBIUS_IAM_TOKEN.txt").write_text("token")
+    on_nebius = (*LAUNCH, "--gpu", "nebius:1xh100")
+    assert "or add --max-hours 11.4" in lab(*on_nebius, "-y").stderr
+    assert "E_CONFIRM" in lab(*on_nebius, "--max-hours=11").stderr
     unsafe = lab(*line, "--env", "MY_TOKEN=opensesame").stderr
     assert "E_UNSAFE" in unsafe and "opensesame" not in unsafe
     (lab.folder / ".aws/credentials").unlink()

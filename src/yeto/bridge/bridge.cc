@@ -143,6 +143,7 @@ Status Bridge::send(std::string_view line, Nanos deadline) {
 }
 
 Result<std::string> Bridge::receive(Nanos deadline) {
+  const Nanos patience = deadline - monotonic_now();
   std::size_t searched = 0;
   for (;;) {
     const std::size_t at = received_.find('\n', searched);
@@ -162,6 +163,9 @@ Result<std::string> Bridge::receive(Nanos deadline) {
     const ssize_t got = ::recv(child_->out().get(), buffer, sizeof buffer, MSG_DONTWAIT);
     if (got > 0) {
       received_.append(buffer, static_cast<std::size_t>(got));
+      if (buffer[0] == ' ') {  // Spaces before the answer say that a long transfer makes progress.
+        deadline = monotonic_now() + patience;
+      }
     } else if (got < 0 && (errno == EAGAIN || errno == EWOULDBLOCK)) {
       YETO_TRY(wait_for(POLLIN, deadline));
     } else if (got == 0 || errno != EINTR) {

@@ -104,6 +104,13 @@ TEST(Bridge, ASilentChildIsEndedAtTheTimeout) {
   EXPECT_EQ(reply.error().code, ErrorCode::kTimeout);
 }
 
+TEST(Bridge, AChildThatShowsProgressMayTakeLongerThanTheTimeout) {
+  Bridge bridge(shell(
+      R"(read line; for n in $(seq 25); do printf ' '; sleep 0.1; done; echo '{"jsonrpc":"2.0","id":1,"result":{}}')"));
+  const auto reply = bridge.call("put", "{}", 2 * kSecond);
+  ASSERT_TRUE(reply) << reply.error().text();
+}
+
 TEST(Bridge, SomethingThatIsNoReplyIsAProtocolError) {
   for (const char* line :
        {"hello", "{}", R"({"jsonrpc":"2.0","id":7,"result":{}})", R"({"jsonrpc":"2.0","id":1})",

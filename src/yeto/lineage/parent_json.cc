@@ -64,8 +64,7 @@ Status fetch_from_store(const std::string& url, const fs::path& into) {
                 "pass the prefix that contains the adapter's files");
   }
   for (const std::string& name : names) {
-    YETO_ASSIGN(const Bytes bytes, store->get(name, kMaxFileBytes));
-    YETO_TRY(write_file_atomic(into / name, bytes));
+    YETO_TRY(store::download_file(*store, name, into / name, kMaxFileBytes));
   }
   return Unit{};
 }

@@ -19,7 +19,7 @@ namespace yeto::store {
 struct RemoteOptions {
   bridge::BridgeOptions bridge{"store", {}};
   std::filesystem::path scratch;  // for payloads; empty: the system's temporary folder
-  Nanos timeout = 600 * kSecond;  // of one call, the largest transfer included
+  Nanos timeout = 600 * kSecond;  // without an answer or any progress of a transfer
 };
 
 // Errors besides those of ObjectStore: kConfig (no such bucket), kPermission (credentials),
@@ -41,18 +41,28 @@ class RemoteStore final : public ObjectStore {
   // Uploads the source's file as it is, if it has one.
   Result<bool> copy_in(const ObjectStore& source, std::string_view source_key, std::string_view key,
                        std::uint64_t max_bytes) override;
+  // As put and get, but the object is never in memory. get_file gives its size.
+  Result<bool> put_file(std::string_view key, const std::filesystem::path& path,
+                        PutMode mode) const;
+  Result<std::uint64_t> get_file(std::string_view key, const std::filesystem::path& path,
+                                 std::uint64_t max_bytes) const;
   // Ends the call in progress and all later ones. Any thread.
   void stop() { bridge_.stop(); }
 
  private:
   RemoteStore(std::string url, RemoteOptions options);
   std::filesystem::path scratch_file() const;
-  Result<bool> upload(std::string_view key, const std::filesystem::path& path, PutMode mode) const;
 
   const std::string url_;
   const RemoteOptions options_;
   mutable bridge::Bridge bridge_;
 };
+
+// The file replaces the blob, or the blob the file, whole or not at all. A remote store streams it.
+Status upload_file(ObjectStore& store, std::string_view key, const std::filesystem::path& path,
+                   std::uint64_t max_bytes);
+Status download_file(const ObjectStore& store, std::string_view key,
+                     const std::filesystem::path& path, std::uint64_t max_bytes);
 
 // "s3://…" and the like, not a path.
 bool is_store_url(std::string_view text);

@@ -100,7 +100,8 @@ fs::path RemoteStore::scratch_file() const {
   return options_.scratch / strf("yeto-object-{}-{:016x}", ::getpid(), random_u64());
 }
 
-Result<bool> RemoteStore::upload(std::string_view key, const fs::path& path, PutMode mode) const {
+Result<bool> RemoteStore::put_file(std::string_view key, const fs::path& path, PutMode mode) const {
+  YETO_TRY(check_key(key));
   const Json params{{"url", url_},
                     {"key", key},
                     {"path", fs::absolute(path).string()},
@@ -117,7 +118,7 @@ Result<bool> RemoteStore::put(std::string_view key, std::span<const ByteView> pa
   YETO_TRY(check_key(key));
   const ScratchFile file(scratch_file());
   YETO_TRY(file.write(parts));
-  return upload(key, file.path(), mode);
+  return put_file(key, file.path(), mode);
 }
 
 Result<bool> RemoteStore::copy_in(const ObjectStore& source, std::string_view source_key,
@@ -137,23 +138,29 @@ Result<bool> RemoteStore::copy_in(const ObjectStore& source, std::string_view so
   if (size > max_bytes) {
     return fail(too_large(path->string(), size, max_bytes));
   }
-  return upload(key, *path, PutMode::kCreate);
+  return put_file(key, *path, PutMode::kCreate);
 }
 
-Result<Bytes> RemoteStore::get(std::string_view key, std::uint64_t max_bytes) const {
+Result<std::uint64_t> RemoteStore::get_file(std::string_view key, const fs::path& path,
+                                            std::uint64_t max_bytes) const {
   YETO_TRY(check_key(key));
-  const ScratchFile file(scratch_file());
-  YETO_TRY(file.write({}));
   const Json params{{"url", url_},
                     {"key", key},
-                    {"path", file.path().string()},
+                    {"path", fs::absolute(path).string()},
                     {"max_bytes", std::min<std::uint64_t>(max_bytes, std::uint64_t{1} << 62)}};
   YETO_ASSIGN(const std::string text, bridge_.call("get", params.dump(), options_.timeout));
   const Json bytes = parse(text).value("bytes", Json());
   if (!bytes.is_number_unsigned() || bytes.get<std::uint64_t>() > max_bytes) {
     return odd_answer(url_);
   }
-  return file.read(bytes.get<std::uint64_t>());
+  return bytes.get<std::uint64_t>();
+}
+
+Result<Bytes> RemoteStore::get(std::string_view key, std::uint64_t max_bytes) const {
+  const ScratchFile file(scratch_file());
+  YETO_TRY(file.write({}));
+  YETO_ASSIGN(const std::uint64_t bytes, get_file(key, file.path(), max_bytes));
+  return file.read(bytes);
 }
 
 Result<std::vector<std::string>> RemoteStore::list() const {
@@ -181,6 +188,36 @@ Status RemoteStore::remove(std::string_view key) {
 }
 
 Status RemoteStore::remove_unfinished() { return Unit{}; }
+
+Status upload_file(ObjectStore& store, std::string_view key, const fs::path& path,
+                   std::uint64_t max_bytes) {
+  if (const auto* remote = dynamic_cast<const RemoteStore*>(&store)) {
+    YETO_TRY(remote->put_file(key, path, PutMode::kReplace));
+    return Unit{};
+  }
+  YETO_ASSIGN(const std::string bytes, read_text_file(path, max_bytes));
+  YETO_TRY(store.put(key, bytes, PutMode::kReplace));
+  return Unit{};
+}
+
+Status download_file(const ObjectStore& store, std::string_view key, const fs::path& path,
+                     std::uint64_t max_bytes) {
+  const fs::path folder = fs::absolute(path).parent_path();
+  std::error_code ignored;  // The write reports it.
+  fs::create_directories(folder, ignored);
+  const auto* remote = dynamic_cast<const RemoteStore*>(&store);
+  if (remote == nullptr) {
+    YETO_ASSIGN(const Bytes bytes, store.get(key, max_bytes));
+    return write_file_atomic(path, bytes);
+  }
+  const ScratchFile part(folder / strf(".{}.part", path.filename().string()));
+  YETO_TRY(remote->get_file(key, part.path(), max_bytes));
+  const FileHandle file(::open(part.path().c_str(), O_RDONLY | O_CLOEXEC));
+  if (!file || ::fsync(file.get()) != 0 || ::rename(part.path().c_str(), path.c_str()) != 0) {
+    return fail(io_error("cannot write file", path.string(), errno));
+  }
+  return sync_directory(folder);
+}
 
 bool is_store_url(std::string_view text) {
   const std::size_t at = text.find("://");

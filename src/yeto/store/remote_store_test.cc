@@ -112,6 +112,21 @@ TEST_F(RemoteStoreTest, FilesOfAFolderAreCopiedAsTheyAre) {
   EXPECT_EQ(store_->get("m", 3)->size(), 3U);
 }
 
+TEST_F(RemoteStoreTest, AFileIsReplacedByAWholeDownloadOrNotAtAll) {
+  ASSERT_NE(store_, nullptr);
+  MemoryStore memory;
+  ASSERT_TRUE(write_file_atomic(folder_ / "source", "content"));
+  for (ObjectStore* store : std::initializer_list<ObjectStore*>{store_.get(), &memory}) {
+    const fs::path back = folder_ / "new" / "back";
+    ASSERT_TRUE(upload_file(*store, "x", folder_ / "source", 7));
+    ASSERT_TRUE(download_file(*store, "x", back, 7));
+    EXPECT_EQ(download_file(*store, "x", back, 6).error().code, ErrorCode::kData);
+    EXPECT_EQ(download_file(*store, "none", back, 7).error().code, ErrorCode::kNotFound);
+    EXPECT_EQ(read_text_file(back), "content");
+    EXPECT_EQ(fs::remove_all(back.parent_path()), 2U) << "no temporary file is left";
+  }
+}
+
 TEST_F(RemoteStoreTest, StoppedItRefuses) {
   ASSERT_NE(store_, nullptr);
   store_->stop();

@@ -26,7 +26,7 @@ _NAMES = (
     (_ACCOUNT, "account", "AccountName"),
     (_KEY, "key", "AccountKey"),
     (_SAS, "sas_token", "SharedAccessSignature"),
-    (_ENDPOINT, "service_endpoint", "BlobEndpoint"),
+    (_ENDPOINT, "account_url", "BlobEndpoint"),
 )
 _PRINCIPAL = "AZURE_CLIENT_ID AZURE_CLIENT_SECRET AZURE_TENANT_ID AZURE_AUTHORITY_HOST"
 # With one of these obstore finds credentials by itself.

@@ -230,33 +230,51 @@ def _stranded_note(use: Use, places: list[str], who: str) -> str:
     return f"{what}: the machine's own role or login will be used, which was not checked"
 
 
-def _probe(uses: list[Use], variables: dict[str, str], home: str, who: str, dry_run: bool) -> None:
-    """Uses each store from a process that has only these variables and this home."""
-    stores = [store for use in uses if use.login.travels for store in use.stores]
+def _probe(
+    stores: list[Store], variables: dict[str, str], home: str, dry_run: bool
+) -> Iterator[tuple[Store, YetoError]]:
+    """Uses each store from a process that has only these variables and this home. Gives the
+    stores that fail."""
     if not stores:
         return
-    kept = {k: v for k, v in os.environ.items() if not _CREDENTIAL_NAME.match(k)}
-    # PYTHONUSERBASE keeps the packages that were installed into the real home.
-    kept |= {
-        "HOME": home,
-        "AWS_EC2_METADATA_DISABLED": "true",
-        "PYTHONUSERBASE": site.getuserbase(),
-    }
+    kept = {name: value for name, value in os.environ.items() if not _CREDENTIAL_NAME.match(name)}
+    kept |= {"HOME": home, "AWS_EC2_METADATA_DISABLED": "true"}
+    kept["PYTHONUSERBASE"] = site.getuserbase()  # Packages may be installed in the real home.
     calls = [{"url": store.url, "writes": store.writes and not dry_run} for store in stores]
     requests = [{"jsonrpc": "2.0", "id": 1, "method": "probe", "params": one} for one in calls]
-    ran = subprocess.run(
+    answers = subprocess.check_output(
         [sys.executable, "-m", "yeto.bridge", "store"],
         input="".join(f"{json.dumps(one)}\n" for one in requests),
         env=kept | variables,
-        stdout=subprocess.PIPE,
         text=True,
-        check=True,
     )
-    for store, line in zip(stores, ran.stdout.splitlines(), strict=True):
+    for store, line in zip(stores, answers.splitlines(), strict=True):
         if error := json.loads(line).get("error"):
-            what = f"{who} could not {'write to' if store.writes else 'read'} {store.url}"
             data = error["data"]
-            raise YetoError(data["error"], f"{what}: {error['message']}", store.url, data["hint"])
+            yield store, YetoError(data["error"], error["message"], store.url, data["hint"])
+
+
+def _access_notes(
+    run: Run, uses: list[Use], variables: dict[str, str], of_head: bool, dry_run: bool
+) -> Iterator[str]:
+    """Raises YetoError if the head, or else the nodes, could not do their work."""
+    who, places = ("the head node", [run.head]) if of_head else ("nodes", run.islands)
+    for use in uses:
+        if not use.login.travels:
+            yield _stranded_note(use, places, who)
+        elif places == ["ssh"] and use.login.files:
+            yield f"an ssh head node needs its own login to {use.cloud}"
+    stores = [store for use in uses if use.login.travels for store in use.stores]
+    with tempfile.TemporaryDirectory() as home:
+        if of_head:
+            _fill_home(run, uses, Path(home))
+        for store, error in _probe(stores, variables, home, dry_run):
+            action = "write to" if store.writes else "read"
+            if error.code != "E_UNREACHABLE" or places != ["ssh"]:
+                what = f"{who} could not {action} {store.url}: {error.what}"
+                raise YetoError(error.code, what, store.url, error.hint)
+            # The user's own hosts may be in a network that this machine is not in.
+            yield f"it is unknown whether {who} can {action} {store.url}: {error.what}"
 
 
 def check(run: dict[str, Any], dry_run: bool) -> dict[str, Any]:
@@ -269,20 +287,10 @@ def check(run: dict[str, Any], dry_run: bool) -> dict[str, Any]:
     notes = [_lifetime_note(wanted, use) for use in (*uses, *_machine_uses(wanted, [*only_head]))]
     node_uses = list(_store_uses(wanted, wanted.node_stores(), None))
     variables = wanted.node_variables | _variables(node_uses)
-    for use in node_uses:
-        if not use.login.travels:
-            notes.append(_stranded_note(use, wanted.islands, "nodes"))
-    with tempfile.TemporaryDirectory() as home:
-        _probe(node_uses, variables, home, "nodes", dry_run)
-        if wanted.head:
-            variables = _head_variables(wanted, uses)
-            for use in uses:
-                if not use.login.travels:
-                    notes.append(_stranded_note(use, [wanted.head], "the head node"))
-                elif wanted.head == "ssh" and use.login.files:
-                    notes.append(f"an ssh head node needs its own login to {use.cloud}")
-            _fill_home(wanted, uses, Path(home))
-            _probe(uses, variables, home, "the head node", dry_run)
+    notes += _access_notes(wanted, node_uses, variables, False, dry_run)
+    if wanted.head:
+        variables = _head_variables(wanted, uses)
+        notes += _access_notes(wanted, uses, variables, True, dry_run)
     return {"notes": list(dict.fromkeys(filter(None, notes))), "names": sorted(variables)}
 
 

@@ -6,6 +6,7 @@
 
 #include "yeto/base/digest.h"
 #include "yeto/base/process.h"
+#include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/providers/hosts.h"
@@ -209,7 +210,7 @@ Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat
 }
 
 Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machine& machine,
-                     const fs::path& folder, CloudProvider& clouds) {
+                     const fs::path& folder) {
   std::vector<fs::path> places = {paths.run_json(),    paths.lineage_json(), paths.parent(),
                                   paths.inputs(),      paths.input_list(),   paths.wheels(),
                                   paths.known_hosts(), paths.code()};
@@ -222,7 +223,8 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   for (const fs::path& place : places) {
     YETO_TRY(add_files(paths.root, place, folder / "run"));
   }
-  std::vector<std::string> variables = secrets_for(Holder::kHead, record.flags);
+  YETO_ASSIGN(Handover handover, handover_for_head(record, folder / "home"));
+  std::vector<std::string>& variables = handover.variables;
   variables.push_back("YETO_OWNER=" + owner_tag());
   variables.push_back(strf("YETO_NODE_TIMEOUT_S={:g}", seconds(rent_config(record).dead)));
   std::string extras = "plot,data,object-store";
@@ -230,19 +232,6 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   for (const std::string& cloud : clouds_of(record)) {
     extras += cloud == "modal" ? ",modal" : "";
     sdks += cloud == "modal" ? "" : " " + cloud;
-    YETO_ASSIGN(const CloudCredentials credentials, clouds.credentials(cloud));
-    const char* home = std::getenv("HOME");
-    // Nothing is put into the home of a host that stays.
-    for (const std::string& file : machine.slot.is_rented() && home != nullptr
-                                       ? credentials.files
-                                       : std::vector<std::string>()) {
-      YETO_TRY(add_files(home, fs::path(home) / file, folder / "home"));
-    }
-    for (const std::string& name : credentials.variables) {
-      if (const char* value = std::getenv(name.c_str())) {
-        variables.push_back(strf("{}={}", name, value));
-      }
-    }
   }
   if (machine.slot.is_rented()) {
     variables.push_back("YETO_HEAD_ADDRESS=" + machine.address);

@@ -23,6 +23,6 @@ Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat
                         const std::filesystem::path& folder);
 // With the run's folder, and the credentials of its stores and clouds.
 Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machine& machine,
-                     const std::filesystem::path& folder, CloudProvider& clouds);
+                     const std::filesystem::path& folder);
 
 }  // namespace yeto::fleet

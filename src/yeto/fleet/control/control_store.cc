@@ -136,9 +136,11 @@ Status ControlStore::take() {
 
 Status ControlStore::push(Depth depth, bool last) {
   const MutexLock lock(mutex_);
+  const auto key_of = [&](const std::string& name) {
+    return numbered("e", epoch_) + "." + replaced(name, "/", "__");
+  };
   const auto put = [&](const std::string& name, const std::string& text) {
-    return store_->put(numbered("e", epoch_) + "." + replaced(name, "/", "__"), text,
-                       PutMode::kReplace);
+    return store_->put(key_of(name), text, PutMode::kReplace);
   };
   // Read first and written last: who finds a state finds all that it speaks of.
   const RunState now = read_state(paths_).value_or(StoredState{}).state;
@@ -155,9 +157,9 @@ Status ControlStore::push(Depth depth, bool last) {
     const bool changed = file.bytes != before || paths_.root / file.name == paths_.status_json();
     if (changed && !waits && depth_of(file.name) <= depth &&
         paths_.root / file.name != paths_.state_json()) {
-      YETO_ASSIGN(const std::string text, read_text_file(paths_.root / file.name, kFileBytesMax));
-      YETO_TRY(put(file.name, text));
-      pushed_[file.name] = text.size();
+      YETO_TRY(
+          store::upload_file(*store_, key_of(file.name), paths_.root / file.name, kFileBytesMax));
+      pushed_[file.name] = file.bytes;
     }
   }
   if (state) {
@@ -181,11 +183,12 @@ Result<double> ControlStore::pull(Depth depth, const std::filesystem::path& stat
         (file == paths_.resumed_json() && size_of(paths_.run_token()) > 0)) {
       continue;
     }
-    YETO_ASSIGN(const std::string text, text_of(*store_, key));
     if (name == "lease") {
+      YETO_ASSIGN(const std::string text, text_of(*store_, key));
       renewed = number_of(split(text, ' ').front()).value_or(0);
     } else {
-      YETO_TRY(put_file(file == paths_.state_json() ? state_to : file, text));
+      YETO_TRY(store::download_file(*store_, key, file == paths_.state_json() ? state_to : file,
+                                    kFileBytesMax));
     }
   }
   return renewed;

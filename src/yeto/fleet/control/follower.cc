@@ -38,7 +38,7 @@ Status Follower::start_head(const std::function<bool()>& go_on) {
   YETO_ASSIGN(Journal journal, Journal::open(paths_.far().journal()));
   Providers providers(paths_.known_hosts(), cloud_options(record_));
   const auto fill = [&](const Machine& machine, const fs::path& folder) {
-    return fill_for_head(paths_, record_, machine, folder, providers.clouds);
+    return fill_for_head(paths_, record_, machine, folder);
   };
   Renter renter(paths_, Rentals(head_config(record_), entries, steady_wall_now()), journal,
                 providers, {.fill = fill});

@@ -6,8 +6,10 @@
 #include <cstdlib>
 
 #include "yeto/base/log.h"
+#include "yeto/bridge/cancel_scope.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/control/boot.h"
+#include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/relay/files.h"
@@ -33,6 +35,8 @@ RunMachines::RunMachines(RunPaths paths, RunRecord record, Provider* provider)
       desk_(paths_, record_, [this](int seat, const Slot& slot) {
         NodeSpec spec = node_spec(record_, seat, slot);
         spec.inputs = inputs_;
+        const MutexLock lock(secrets_mutex_);
+        spec.secrets = node_secrets_.empty() ? spec.secrets : node_secrets_;
         return spec;
       }) {}
 
@@ -52,6 +56,10 @@ Result<event::Restored> RunMachines::open(Journal& journal, std::span<const Jour
   RentConfig config = rent_config(record_);
   if (const JournalParts parts = split_where_resumed(entries); !parts.before.empty()) {
     config.began = from_seconds(parts.before.back().ts);
+  }
+  config.credentials_end = credentials_expiry(record_);
+  if (const Nanos wait = renew_secrets(); wait > 0) {
+    secrets_thread_ = JoiningThread([this, wait] { keep_secrets(wait); });
   }
   const RentHooks hooks{
       [this] { return store_ ? store_->push(ControlStore::Depth::kState) : Unit{}; },
@@ -216,6 +224,31 @@ void RunMachines::keep_store() {
                now != stop && put_file(paths_.stop(), now)) {
       stop = now;
       due = monotonic_now() + kSecond;  // with the acknowledgement
+    }
+  }
+}
+
+Nanos RunMachines::renew_secrets() {
+  Result<Handover> found = handover_for_nodes(record_);
+  if (!found) {
+    if (!ended_) {
+      log(LogLevel::kWarn, kWho, "cannot get store credentials for the nodes: {}; {}",
+          found.error().what, found.error().hint);
+    }
+    return 60 * kSecond;
+  }
+  const MutexLock lock(secrets_mutex_);
+  node_secrets_ = std::move(found->variables);
+  return found->renew_after;
+}
+
+// Nodes get keys that last about an hour, and ask for their spec again to get newer ones.
+void RunMachines::keep_secrets(Nanos wait) {
+  const bridge::CancelScope scope([this] { return ended_.load(); });
+  for (Nanos due = monotonic_now() + wait; !ended_ && wait > 0; ::poll(nullptr, 0, 100)) {
+    if (monotonic_now() >= due) {
+      wait = renew_secrets();
+      due = monotonic_now() + wait;
     }
   }
 }

@@ -36,6 +36,9 @@ class RunMachines : public Machines {
 
  private:
   void keep_store();
+  // Returns the time until the next renewal, or 0 if none is needed.
+  Nanos renew_secrets();
+  void keep_secrets(Nanos wait);
   Status keep_signpost();
   void note_link(NodePlace node, LinkRates link);
   Slot slot_of(int seat) const;
@@ -46,6 +49,8 @@ class RunMachines : public Machines {
   const RunPaths paths_;
   const RunRecord record_;
   std::vector<FileEntry> inputs_;
+  Mutex secrets_mutex_;  // The relay's threads take it, so it outlives them.
+  std::vector<std::string> node_secrets_ YETO_GUARDED_BY(secrets_mutex_);
   std::unique_ptr<ControlStore> store_;
   Providers providers_;
   Provider& provider_;
@@ -61,6 +66,7 @@ class RunMachines : public Machines {
   Nanos next_signing_ = 0;  // of the store's thread
   std::atomic<bool> ended_ = false;
   JoiningThread store_thread_;
+  JoiningThread secrets_thread_;
 };
 
 // Ends all machines of a journal, and verifies it. What is left after config.teardown, in words.

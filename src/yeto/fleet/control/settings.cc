@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/control/settings.h"
 
-#include <cstdlib>
-#include <ctime>
 #include "yeto/base/words.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/registry.h"
@@ -13,18 +11,6 @@ namespace {
 
 std::optional<double> limit(const FlagValues& flags, const char* name) {
   return flags.has(name) ? std::optional(flags.number(name)) : std::nullopt;
-}
-
-// As `aws configure export-credentials` says it.
-std::optional<Nanos> aws_credentials_end() {
-  const char* text = std::getenv("AWS_CREDENTIAL_EXPIRATION");
-  std::tm time{};
-  if (text == nullptr || ::strptime(text, "%Y-%m-%dT%H:%M:%S%z", &time) == nullptr ||
-      time.tm_year < 70 || time.tm_year > 300) {
-    return std::nullopt;
-  }
-  const long offset_s = time.tm_gmtoff;  // timegm clears it
-  return (::timegm(&time) - offset_s) * kSecond;
 }
 
 RentConfig common_config(const RunRecord& record) {
@@ -60,7 +46,6 @@ RentConfig rent_config(const RunRecord& record) {
       record.trainer_seats() < record.seats() ? record.seats() : core_config(record).islands_min;
   out.keep_done = record.flags.on("keep");
   out.keep_failed = out.keep_done || record.flags.on("keep-abandoned");
-  out.credentials_end = clouds_of(record).contains("aws") ? aws_credentials_end() : std::nullopt;
   out.retries_max["modal"] = static_cast<int>(record.flags.integer("modal-retries"));
   out.life_max["modal"] = cloud_options(record).life_s * kSecond;
   return out;

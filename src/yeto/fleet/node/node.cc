@@ -11,6 +11,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/process.h"
 #include "yeto/base/terminal.h"
+#include "yeto/base/words.h"
 #include "yeto/config/secrets.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/neighbours.h"
@@ -31,6 +32,7 @@ constexpr Nanos kRenewal = kNodeCertificateS * kSecond / 24;  // so that it outl
 constexpr Nanos kDrain = 100 * kSecond;                       // within the controller's own limit
 constexpr Nanos kJoinPatience = 15 * kSecond;
 constexpr int kPreempted = 81;
+constexpr std::ptrdiff_t kMaskedMax = 1024;  // The oldest have long expired, or are added again.
 
 bool is_for_good(const Error& error) {
   return error.code == ErrorCode::kTicket || error.code == ErrorCode::kRefused ||
@@ -141,6 +143,7 @@ class Node {
           "", "install the run's version");
     }
     slot_ = parsed.fleet.slots.front();
+    YETO_TRY(take_secrets(spec_.secrets));
     double bytes = 0;
     for (const FileEntry& input : spec_.inputs) {
       bytes += static_cast<double>(input.bytes);
@@ -152,6 +155,33 @@ class Node {
     say(strf("island {}, node {} of {}; {} of input files", spec_.seat, spec_.rank, spec_.slot,
              human_bytes(bytes)));
     return preflight(hardware, slot_, bytes, ahead_s);
+  }
+
+  // A process's environment cannot change, so the secrets that expire also go into a file, which
+  // the learner reads again every minute.
+  Status take_secrets(const std::vector<std::string>& secrets) {
+    std::map<std::string, std::string> values;
+    for (const std::string& one : secrets) {
+      values[one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
+      if (std::ranges::count(masked_, one) == 0) {
+        masked_.push_back(one);
+      }
+    }
+    masked_.erase(masked_.begin(), masked_.end() - std::min(std::ssize(masked_), kMaskedMax));
+    const std::optional<double> period_s = number_of(values["YETO_RENEW_S"]);
+    if (!period_s) {
+      return Unit{};
+    }
+    std::string text;
+    for (const std::string& name : split(values["YETO_RENEWED"], ' ')) {
+      text += strf("{}={}\n", name, values[name]);
+    }
+    std::error_code problem;
+    const fs::path file = fs::absolute(paths_.security() / "store-credentials", problem);
+    if (!std::exchange(next_secrets_, monotonic_now() + from_seconds(*period_s / 2))) {
+      spec_.env.push_back("YETO_CREDENTIALS_FILE=" + file.string());
+    }
+    return put_file(file, text, 0600);
   }
 
   // What only the learner's libraries know: whether the cards work, and what the Hub will send.
@@ -349,6 +379,10 @@ class Node {
     const bool known =
         orders_.syncer_port == 0 || read_text_file(paths_.endpoint_json()) == endpoint;
     YETO_TRY(known ? Unit{} : write_file_atomic(paths_.endpoint_json(), endpoint));
+    if (next_secrets_ && monotonic_now() >= *next_secrets_) {
+      YETO_ASSIGN(const Reply newer, call({"spec"}));
+      YETO_TRY(take_secrets(newer.spec.secrets));
+    }
     if (monotonic_now() < next_renewal_) {
       return Unit{};
     }
@@ -387,7 +421,7 @@ class Node {
     if (text.empty()) {
       return Unit{};
     }
-    config::mask_secrets(text, spec_.secrets);
+    config::mask_secrets(text, masked_);
     YETO_ASSIGN(const Reply reply,
                 call({.method = "put", .name = name, .offset = sent, .bytes = text}));
     sent = reply.size;
@@ -510,6 +544,8 @@ class Node {
   std::uint64_t metrics_bytes_ = 0;
   Nanos heard_ = monotonic_now(), next_beat_ = 0, next_notice_ = 0;
   Nanos next_renewal_ = 0, next_signpost_ = 0;
+  std::optional<Nanos> next_secrets_;
+  std::vector<std::string> masked_;  // The secrets, also those that were replaced.
   bool reached_ = false, leaving_ = false;
 };
 

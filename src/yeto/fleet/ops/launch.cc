@@ -8,6 +8,7 @@
 #include "yeto/artifact/draft.h"
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/launch_steps.h"
@@ -136,6 +137,23 @@ void warn_of_few_rounds(Launch& launch) {
   }
 }
 
+// A run that is taken over has machines already, and its controller is what ends them.
+Status check_credentials(Launch& launch, const Context& context) {
+  const FlagValues& flags = launch.record.flags;
+  const Result<HandoverCheck> found =
+      context.provider == nullptr ? check_handover(launch.record) : HandoverCheck{};
+  if (found) {
+    std::ranges::copy(found->notes, std::back_inserter(launch.notes));
+    launch.secret_names = found->names;
+  } else if (launch.kind == Launch::Kind::kTakeOver ||
+             (config::is_rl(flags) && flags.on("dry-run"))) {
+    launch.notes.push_back("a new launch would be refused: " + found.error().what);
+  } else {
+    return fail(found.error());
+  }
+  return Unit{};
+}
+
 Status fill_folder(Launch& launch, const Registry& registry) {
   RunRecord& record = launch.record;
   const RunPaths& paths = launch.paths;
@@ -211,6 +229,9 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
       YETO_TRY(check_providers(resumed, context));
       YETO_TRY(check_before_renting(resumed, context));
     }
+    if (resumed.kind == Launch::Kind::kResume || resumed.kind == Launch::Kind::kTakeOver) {
+      YETO_TRY(check_credentials(resumed, context));
+    }
     return resumed;
   }
   Launch launch;
@@ -245,6 +266,7 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
     YETO_TRY(compare_with_parent(*launch.start, record, launch.check, launch.notes));
   }
   YETO_TRY(check_before_renting(launch, context));
+  YETO_TRY(check_credentials(launch, context));
   record.run_id = "<run-id>";
   launch.paths = {context.registry.dir() / (record.name + ".<run6>")};
   return launch;
@@ -255,19 +277,20 @@ Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const C
   if (launch.kind == Launch::Kind::kTakeOver || !costs_money(record)) {
     return true;
   }
+  std::string notes;
+  for (const std::string& note : launch.notes) {
+    notes += strf("note       {}\n", note);
+  }
   if (launch.kind == Launch::Kind::kResume) {
     const std::string rollout = record.flags.text("rl-rollout-fleet");
-    return context.ask(given, strf("this rents {}{}{} again\n", record.flags.text("gpu"),
-                                   rollout.empty() ? "" : " and ", rollout));
+    return context.ask(given, strf("this rents {}{}{} again\n{}", record.flags.text("gpu"),
+                                   rollout.empty() ? "" : " and ", rollout, notes));
   }
   std::string text = launch.offer_table;
   if (record.has_head()) {
     text += strf("head       {}\n", head_text(record));
   }
-  for (const std::string& note : launch.notes) {
-    text += strf("note       {}\n", note);
-  }
-  return context.ask(given, text);
+  return context.ask(given, text + notes);
 }
 
 Status write_run(Launch& launch, const Context& context) {

@@ -55,6 +55,7 @@ struct Launch {
   std::optional<StartingPoint> start;
   std::string offer_table;  // What is rented.
   Notes notes;
+  std::vector<std::string> secret_names;             // Of the variables that other machines get.
   std::shared_ptr<const ShapeAnswer> estimate;       // The planner's, for the dry run of an RL run.
   std::shared_ptr<exporting::TemporaryFolder> code;  // The check of an RL run packs code/ into it.
 };

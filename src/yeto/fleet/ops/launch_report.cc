@@ -118,7 +118,13 @@ std::string plan_json(const Launch& launch, const Context& context) {
   if (!record.offers.empty()) {
     for (const std::string& one :
          secrets_for(record.has_head() ? Holder::kHead : Holder::kNode, record.flags)) {
-      secrets.push_back(one.substr(0, one.find('=')));
+      const std::string name = one.substr(0, one.find('='));
+      if (std::ranges::count(launch.secret_names, name) == 0) {
+        secrets.push_back(name);
+      }
+    }
+    for (const std::string& name : launch.secret_names) {
+      secrets.push_back(name);
     }
   }
   Json out = {{"schema", "yeto.plan/1"},

@@ -235,14 +235,6 @@ void add_warnings(const RunRecord& record, Notes& notes) {
                       " has no automatic shutdown: if the controller is lost, run yeto down");
     }
   }
-  if (const auto end = rent_config(record).credentials_end) {
-    notes.push_back(strf(
-        "your AWS credentials expire at {}; after that the run cannot rent or terminate machines",
-        utc_text(seconds(*end))));
-  }
-  if (record.has_head() && !head_offer(record).slot.is_rented() && !clouds_of(record).empty()) {
-    notes.emplace_back("credential files are not copied to an ssh head node: it needs its own");
-  }
   if (record.has_head() && !record.flags.has("control-store")) {
     notes.emplace_back(
         "without --control-store, losing the head node ends the run, and the head stays up until "

@@ -21,12 +21,6 @@ struct CloudOptions {
   std::string model_store = {};  // CLOUD[-fs]://NAME is mounted on islands of that cloud
 };
 
-// What a head needs to act on a cloud.
-struct CloudCredentials {
-  std::vector<std::string> files;      // below $HOME
-  std::vector<std::string> variables;  // names
-};
-
 // This user, as the tag yeto-owner can hold it.
 std::string owner_tag();
 
@@ -44,7 +38,6 @@ class CloudProvider : public Provider {
   void cancel() override;
   // kCloudRule or kQuota if SkyPilot would refuse this offer whatever the stock is. Rents nothing.
   Status check_offer(const Slot& slot, bool is_head);
-  Result<CloudCredentials> credentials(const std::string& cloud);
 
  private:
   struct Line {

@@ -115,14 +115,6 @@ Status CloudProvider::check_offer(const Slot& slot, bool is_head) {
   return read(call(slot.cloud, "check_offer", params.dump(), kAskLimit), nothing);
 }
 
-Result<CloudCredentials> CloudProvider::credentials(const std::string& cloud) {
-  return read(call(cloud, "credentials", Json{{"cloud", cloud}}.dump(), kAskLimit),
-              [](const Json& json) {
-                return CloudCredentials{json.at("files").get<std::vector<std::string>>(),
-                                        json.at("env").get<std::vector<std::string>>()};
-              });
-}
-
 Result<Machine> CloudProvider::create(const Machine& wanted) {
   const MachineName name = MachineName::parse(wanted.name).value();
   const bool head = name.seat == kHeadSeat;

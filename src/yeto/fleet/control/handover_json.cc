@@ -1,0 +1,138 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/base/json_impl.h"
+#include "yeto/bridge/bridge.h"
+#include "yeto/data/rows/sources.h"
+#include "yeto/fleet/control/handover.h"
+#include "yeto/fleet/control/inputs.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/store/remote_store.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr Nanos kCredentialsLimit = 300 * kSecond;
+
+nlohmann::json bucket_places(const RunRecord& record) {
+  nlohmann::json out = nlohmann::json::array();
+  const auto add = [&](const char* flag, bool writes, bool on_nodes) {
+    for (const std::string& text : record.flags.list(flag)) {
+      const std::string url =
+          writes ? text : data::parse_source(text).value_or(data::SourceWord{}).place;
+      if (store::is_store_url(url) && !url.starts_with("file:") && !url.starts_with("h")) {
+        out.push_back({{"url", url}, {"writes", writes}, {"on_nodes", on_nodes}});
+      }
+    }
+  };
+  for (const char* flag : {"data", "val-data", "cache-store"}) {
+    add(flag, false, true);
+  }
+  for (const char* flag : {"snapshot-store", "rl-store"}) {
+    add(flag, true, true);
+  }
+  for (const char* flag : {"output", "control-store", "checkpoint-copy"}) {
+    if (record.has_head()) {
+      add(flag, true, false);
+    }
+  }
+  return out;
+}
+
+nlohmann::json run_for_bridge(const RunRecord& record) {
+  std::set<std::string> islands = clouds_of(record);
+  for (const auto& [seat, offers] : record.offers) {
+    for (const PricedSlot& offer : offers) {
+      if (offer.slot.cloud == "ssh") {
+        islands.insert("ssh");
+      }
+    }
+  }
+  const FlagValues& flags = record.flags;
+  nlohmann::json out = {{"head", record.has_head() ? head_offer(record).slot.cloud : ""},
+                        {"islands", std::vector<std::string>(islands.begin(), islands.end())},
+                        {"stores", bucket_places(record)},
+                        {"hours", nullptr}};
+  if (flags.has("max-hours")) {
+    out["hours"] = flags.number("max-hours");
+  }
+  for (const auto& [key, holder] :
+       {std::pair("head_variables", Holder::kHead), {"node_variables", Holder::kNode}}) {
+    out[key] = nlohmann::json::object();
+    for (const std::string& one : secrets_for(holder, flags)) {
+      out[key][one.substr(0, one.find('='))] = one.substr(one.find('=') + 1);
+    }
+  }
+  return out;
+}
+
+// A run without clouds and buckets needs no Python.
+bool needs_bridge(const RunRecord& record) {
+  const bool rents = record.has_head() && head_offer(record).slot.is_rented();
+  return rents || !clouds_of(record).empty() ||
+         ((record.has_head() || !record.offers.empty()) && !bucket_places(record).empty());
+}
+
+Result<nlohmann::json> ask_credentials(const char* method, const RunRecord& record,
+                                       nlohmann::json params = nlohmann::json::object()) {
+  params["run"] = run_for_bridge(record);
+  const std::string text = params.dump(-1, ' ', false, nlohmann::json::error_handler_t::replace);
+  YETO_ASSIGN(const std::string answer,
+              bridge::Bridge({"credentials", {}}).call(method, text, kCredentialsLimit));
+  return try_parse_json<nlohmann::json>(answer);
+}
+
+Result<Handover> handover_of(const nlohmann::json& answer) {
+  try {
+    Handover out{.renew_after = answer.value("renew_s", 0) * kSecond};
+    for (const auto& one : answer.at("variables").items()) {
+      out.variables.push_back(one.key() + "=" + one.value().get<std::string>());
+    }
+    return out;
+  } catch (const nlohmann::json::exception&) {
+    return fail(ErrorCode::kProtocol, "the Python helper process returned no credentials");
+  }
+}
+
+}  // namespace
+
+Result<Handover> handover_for_head(const RunRecord& record, const std::filesystem::path& home) {
+  if (!needs_bridge(record)) {
+    return Handover{secrets_for(Holder::kHead, record.flags)};
+  }
+  return ask_credentials("for_head", record, {{"home", home.string()}}).and_then(handover_of);
+}
+
+Result<Handover> handover_for_nodes(const RunRecord& record) {
+  const auto on_nodes = [](const nlohmann::json& place) { return place.at("on_nodes") == true; };
+  const nlohmann::json places = bucket_places(record);
+  if (!needs_bridge(record) || std::none_of(places.begin(), places.end(), on_nodes)) {
+    return Handover{secrets_for(Holder::kNode, record.flags)};
+  }
+  return ask_credentials("for_nodes", record).and_then(handover_of);
+}
+
+std::optional<Nanos> credentials_expiry(const RunRecord& record) {
+  if (!needs_bridge(record)) {
+    return std::nullopt;
+  }
+  const Result<nlohmann::json> answer = ask_credentials("expiry", record);
+  const nlohmann::json end = answer ? answer->value("expires_at", nlohmann::json()) : nullptr;
+  constexpr double kLatest = 9e9;  // what Nanos can hold
+  return end.is_number() ? std::optional(from_seconds(std::min(end.get<double>(), kLatest)))
+                         : std::nullopt;
+}
+
+Result<HandoverCheck> check_handover(const RunRecord& record) {
+  if (!needs_bridge(record)) {
+    return HandoverCheck{};
+  }
+  YETO_ASSIGN(const nlohmann::json answer,
+              ask_credentials("check", record, {{"dry_run", record.flags.on("dry-run")}}));
+  try {
+    return HandoverCheck{answer.at("notes").get<std::vector<std::string>>(),
+                         answer.at("names").get<std::vector<std::string>>()};
+  } catch (const nlohmann::json::exception&) {
+    return fail(ErrorCode::kProtocol, "the Python helper process did not check the credentials");
+  }
+}
+
+}  // namespace yeto::fleet
