@@ -9,6 +9,7 @@ scripts/setup, so only the bindings are compiled again.
 import functools
 import json
 import os
+import re
 import sys
 from contextlib import ExitStack
 from fnmatch import fnmatch
@@ -159,3 +160,12 @@ def test_islands_with_different_versions_of_pytorch_merge_and_deliver(installati
     python.chmod(0o755)
     found = torch_of_islands(low.fine_tune("mixed", inputs, YETO_PYTHON=str(python)))
     assert list(map(fnmatch, found, TORCH_BY_PYTHON.values())) == [True, True], found
+
+
+def test_a_snapshot_is_resumed_with_another_version_of_pytorch(installations, inputs, tmp_path):
+    low, high = map(installations, TORCH_BY_PYTHON)
+    flags = [f"--model={inputs[0]}", f"--data={inputs[1]}", f"--out-dir={tmp_path}"]
+    high.install("wheel")
+    high("yeto", "learner", *flags, "--local-steps=2")
+    low.install("wheel")
+    assert re.search("resuming from .*: 2 steps", low("yeto", "learner", *flags, "--local-steps=4"))

@@ -12,6 +12,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import venv
 from pathlib import Path
 
@@ -125,3 +126,23 @@ def test_wheel_holds_no_tests_and_sources_only_as_an_archive(wheel: Path) -> Non
 def test_ldd_is_there() -> None:
     """Without it the test of libraries would look at nothing."""
     assert shutil.which("ldd")
+
+
+def test_sources_inside_another_repository_do_not_take_its_commit(tmp_path: Path) -> None:
+    git = ("git", "-C", tmp_path, "-c", "user.name=a", "-c", "user.email=a@example.com")
+    run(*git, "init")
+    run(*git, "commit", "--allow-empty", "--message=other")
+    commit, out = run(*git, "rev-parse", "HEAD").stdout[:12], tmp_path / "commit.cc"
+    (tmp_path / "unpacked").mkdir()
+    for source, stamp in ((tmp_path, commit), (tmp_path / "unpacked", "unknown")):
+        run("cmake", f"-DOUT={out}", f"-DSOURCE={source}", "-P", ROOT / "cmake/Commit.cmake")
+        assert f'"{stamp}"' in out.read_text()
+
+
+def test_the_sdist_has_every_source_file(tmp_path: Path) -> None:
+    build = f"from scikit_build_core.build import build_sdist; build_sdist({str(tmp_path)!r})"
+    subprocess.run([sys.executable, "-c", build], cwd=ROOT, check=True, capture_output=True)
+    with tarfile.open(next(tmp_path.glob("*.tar.gz"))) as sdist:
+        packed = {name.partition("/")[2] for name in sdist.getnames()}
+    sources = run("git", "-C", ROOT, "ls-files", "apps", "cmake", "include", "python", "src")
+    assert sources.stdout and set(sources.stdout.splitlines()) - packed == set()
