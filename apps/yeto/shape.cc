@@ -7,6 +7,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
 #include "yeto/config/config.h"
+#include "yeto/fleet/ops/launch.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::apps {
@@ -60,14 +61,14 @@ int launch_with(const FlagValues& flags) {
 }
 
 std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answer) {
-  std::string out = config::explain_flags(config::kShape, flags);
   if (flags.text("explain") != "all") {
-    return out;
+    return config::explain_flags(config::kShape, flags);
   }
+  std::string out = shape_text(answer);
   for (const fleet::Rejection& rejection : answer.plan.rejected) {
     out += strf("rejected   {}: {}\n", rejection.offer, rejection.reason);
   }
-  return strf("{}\n{}", out, shape_text(answer));
+  return strf("{}\n{}", out, config::explain_flags(config::kShape, flags));
 }
 
 }  // namespace
@@ -75,7 +76,8 @@ std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answe
 ops::Outcome<int> run_shape(const VerbLine& line) {
   FlagValues flags = line.values;
   YETO_TRY(ops::fail_if_any({refusals(flags)}));
-  if (flags.on("apply") && flags.has("gpu")) {
+  // A launch makes the same plan, except for slow links between own machines.
+  if (flags.on("apply") && flags.has("gpu") && !flags.has("uplink") && !flags.has("downlink")) {
     return launch_with(flags);
   }
   YETO_ASSIGN(fleet::ShapeAnswer answer, fleet::make_plan(flags));
@@ -84,6 +86,7 @@ ops::Outcome<int> run_shape(const VerbLine& line) {
   if (flags.on("apply")) {
     return errors.empty() ? launch_with(answer.launch) : report(errors, line.json);
   }
+  ops::count_data(answer, terminal());
   const std::string text = line.json              ? shape_json(answer)
                            : flags.has("explain") ? explanation(flags, answer)
                                                   : shape_text(answer);

@@ -391,6 +391,30 @@ def test_doctor_knows_its_own_server(bridge: Bridge) -> None:
     assert "the SkyPilot server is using" in bridge.call("ports", fix=True)["findings"][0]["found"]
 
 
+OPT_IN = """
+import pandas
+from botocore.stub import Stubber
+from yeto.bridge.sky import market
+places = [("us-east-1", zone) for zone in ("use1-az6", "use1-atl2-az1", "use1-bos1-az1")]
+places.append(("af-south-1", "afs1-az1"))
+frame = pandas.DataFrame(places, columns=["Region", "AvailabilityZone"])
+frame = frame.assign(InstanceType="p5.48xlarge", AcceleratorName="H100", AcceleratorCount=8)
+ec2 = market.aws("ec2")
+market.aws = lambda *where: ec2
+with Stubber(ec2) as aws:
+    aws.add_response("describe_regions", {"Regions": [{"RegionName": "us-east-1"}]}, {})
+    zones = [{"ZoneId": "use1-bos1-az1", "OptInStatus": "opted-in"}]
+    aws.add_response("describe_availability_zones", {"AvailabilityZones": zones}, {})
+    aws.add_client_error("describe_regions", "UnauthorizedOperation")
+    result = [[one.get("opted_in") for one in market.offers("aws", frame)] for _ in range(2)]
+"""
+
+
+def test_offers_say_which_regions_and_zones_the_account_has(url: str, tmp_path: Path) -> None:
+    known, refused = with_sdk(make_home(tmp_path, url), OPT_IN)
+    assert known == [True, None, True, None] and refused == [None] * 4
+
+
 @pytest.mark.parametrize("cloud", ROWS)
 def test_offers_have_the_price_of_the_whole_node(elsewhere: Bridge, cloud: str) -> None:
     """H-3, H-5, H-6."""

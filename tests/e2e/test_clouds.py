@@ -74,6 +74,7 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
         [lab.program, *line], stdin=terminal, env=lab.env, cwd=lab.folder, capture_output=True
     )
     assert asked.returncode == 0 and b"Proceed?" in asked.stderr and b"$/h" in asked.stderr
+    assert b" for traffic\ntotal      about " in asked.stderr and b"minutes for" in asked.stderr
     assert "E_CLOUD_RULE" in lab(*line, "--controller", "local").stderr
     assert "neither an island" in lab(*line, "--learner-image=1=ami-1").stderr
     assert "no island can mount" in lab(*line, "--model-store=modal://weights").stderr
@@ -105,9 +106,8 @@ def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: 
     """V-2, V-5, K-11 (a whole model comes from the checkpoint), K-12, FB-10."""
     lab.use_torch()
     lab.spawn("hub", sys.executable, DOUBLE, "metadata")
-    run = lab.launch(
-        "paid", "aws:1xl4@us-east-2|aws:1xl4", *ENDLESS, "--offline", "-y", "--tuning", "full"
-    )
+    flags = ("--offline", "-y", "--tuning=full", "--syncer-region=us-west-2")
+    run = lab.launch("paid", "aws:1xl4@us-east-2|aws:1xl4", *ENDLESS, *flags)
     run.wait_for_step(2)
     head, island = machines(cloud)
     assert json.loads(head.with_suffix(".json").read_text())["ports"] == [29400, 29401]

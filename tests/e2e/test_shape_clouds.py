@@ -136,6 +136,23 @@ def test_fb08_h5_offers_are_ordered_by_what_is_paid_without_suspects(sky: Sky) -
     assert sky.price("--accept-price")["usd_h"] == 0.01
 
 
+@pytest.mark.parametrize(
+    ("region", "zone", "named"),
+    [("us-east-1", "use1-atl2-az1", "us-east-1/use1-atl2-az1"), ("af-south-1", "a", "af-south-1")],
+)
+def test_a_place_that_needs_an_opt_in_is_used_only_if_the_account_has_it_or_it_is_named(
+    sky: Sky, region: str, zone: str, named: str
+) -> None:
+    def prices(*flags: str, **more: Any) -> list[float]:
+        offers = [row("use1-az6", 20), row(zone, 15, region=region, **more)]
+        island = sky.plan(*flags, "--no-cache", offers=offers)["islands"][0]
+        return [offer["usd_h"] for offer in island["offers"]]
+
+    for line in (["--flops=1", "--regions=all"], ["--gpu=aws:8xh100"]):
+        assert prices(*line) == [20] and prices(*line, opted_in=True) == [15, 20]
+    assert prices(f"--gpu=aws:8xh100@{named}") == [15]
+
+
 def test_g5_a_card_is_never_guessed(sky: Sky) -> None:
     known = row("", None, 3, instance_type="gpu_1x_h100_pcie", count=1)
     offers = [known, row("", None, 20), row("", None, 20, accelerator="Z9")]
@@ -149,6 +166,7 @@ def test_g5_a_card_is_never_guessed(sky: Sky) -> None:
     [
         ("aws", "gcp:8xh100", "aws/us-west-2"),
         ("", "modal:8xh100,lambda:8xh100@us-east-1", "lambda/us-east-1"),
+        ("aws", "aws:8xh100,nebius:8xh100@eu-north1", "aws/us-east-1"),
         ("nebius", "modal:8xh100", "nebius/"),
     ],
 )

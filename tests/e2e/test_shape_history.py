@@ -76,7 +76,7 @@ def test_reclaims_and_times_decide_availability(model: str, run: Path) -> None:
     assert found["reclaim"] == pytest.approx({"rate_h": rate, "exposure_h": 30, "events": 2})
     assert found["availability"] == pytest.approx(1 / (1 + rate * (60 + 190 + 50) / 3600))
     assert found["eff_tflops"] == pytest.approx(989 * 0.5 * found["availability"], rel=1e-3)
-    assert "2 preempted in 30.0 h" in shape("--model", model, "--gpu", SLOT).stdout
+    assert "2 preempted in 30.0 h" in shape("--model", model, "--gpu", SLOT, "--explain").stdout
     other = island(model, slot=SLOT.replace("spot", "on-demand"))["reclaim"]
     assert other == {"rate_h": 0.001, "exposure_h": 0, "events": 0}, "H-6"
 
@@ -95,7 +95,8 @@ def test_links_and_memory_are_those_measured(model: str, run: Path) -> None:
         append(run / "links.jsonl", route | {"up_mbit": up, "down_mbit": 70, "rtt_ms": 150})
     peak = {"key": "llama/h100/native/lora/none/plain", "estimate": 10, "measured": 12}
     append(run / "islands/0/metrics.jsonl", {"ts": BEGIN + 200, "event": "memory"} | peak)
-    found = island(model)
+    assert island(model)["bound_by"] == "steps", "the planner picks q4 for that link"
+    found = island(model, "--wire-dtype=f32", "--sync-interval-steps=24")
     assert found["link"] == {"up_mbit": 30, "down_mbit": 70, "rtt_ms": 150, "records": 3}
     assert found["bound_by"] == "link" and found["memory"]["kappa"] == 1.2
     assert island(model, "--uplink=5")["link"]["up_mbit"] == 5

@@ -36,7 +36,7 @@ def launch_line(text):
 def test_the_text_leads_with_the_plan_and_its_price(model):
     lines = shape(RL, "--model", model, "--budget=30", "--total-steps=100").stdout.splitlines()
     assert [line.split()[0] for line in lines[:3]] == ["plan", "price", "total"]
-    assert "rounds/h for" in lines[0] and "for traffic" in lines[1]
+    assert "rounds per hour" in lines[0] and "for traffic" in lines[1]
     assert any("never measured on a GPU" in line for line in lines)
 
 
@@ -77,6 +77,22 @@ def test_a_found_fleet_gives_the_same_plan_when_it_is_named(model):
     assert answer(*[w for w in launch_line(text)[1:-4] if w != "--offline"])["rl"] == found["rl"]
     capped = answer(*[word for word in found["launch_argv"][2:] if word != "--offline"])
     assert capped["rl"]["rounds_per_h"] == found["rl"]["rounds_per_h"]
+
+
+def test_the_last_rollout_island_is_worth_renting(model):
+    found = plan(model, "--budget=300", "--clouds=lambda", STORE, *LONG)
+    trainer, *rollouts = (island["slot"] for island in found["islands"])
+    line = [f"--{flag}={value}" for flag, value in found["rl"]["layout_flags"].items()]
+    line += [f"--gpu={trainer}", f"--rl-rollout-fleet={','.join(rollouts[:-1])}", STORE, *LONG]
+    share = min(0.05, 1 / (3 * len(found["islands"])))
+    assert plan(model, *line)["rl"]["rounds_per_h"] < (1 - share) * found["rl"]["rounds_per_h"]
+
+
+def test_the_checkpoint_of_several_trainers_is_traffic_too(model):
+    line = ("--gpu=2*gcp:8xh100", "--output=s3://bucket/result", "--checkpoint-every=3600")
+    found = plan(model, *line)
+    assert found["cost"]["copies_usd_h"] == pytest.approx(8 * found["trained_values"] / 1e9 * 0.12)
+    assert found["rl"]["budgeted_usd_h"] == found["cost"]["budgeted_usd_h"]
 
 
 def test_the_search_keeps_to_the_given_sizes(model):
@@ -212,7 +228,8 @@ def test_two_gpu_islands_are_planned_with_the_command_line_of_miles(project):
     estimate = found["rl"]["estimate"]
     assert [island["engines"]["count"] for island in estimate["islands"]] == [8, 8]
     assert estimate["traffic"]["syncer_usd_h"] > 0 and estimate["cost_total"] > 0
-    assert found["rl"]["summary"][0].startswith("plan       colocated, about")
+    assert found["rl"]["summary"][0].startswith("plan       2 islands train")
+    assert "placement  colocated" in found["rl"]["summary"]
     assert any("a launch could not rent on aws" in note for note in found["warnings"])
 
 

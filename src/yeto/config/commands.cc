@@ -87,14 +87,15 @@ active, an orphan if its run has ended, and unknown if this machine has no recor
 "yeto shape --model MODEL --gpu FLEET [flags]\n"
 "       yeto shape --model MODEL --budget USD | --flops N | --tokens N [flags]",
 R"(Accepts every flag of yeto launch. It starts nothing and needs neither --data nor model weights,
-unless --apply is given. Clouds with credentials are queried for prices and availability; otherwise
-built-in prices are used. Exits with 1 if the model does not fit or no fleet meets the target.
+unless --apply is given. With --data it also says what the whole job costs and how long it takes.
+Clouds with credentials are queried for prices and availability; otherwise built-in prices are used.
+Exits with 1 if the model does not fit or no fleet meets the target.
 )",
 R"(  yeto shape --model llama31-8b --gpu 'aws:8xh100,2*modal:8xh200'
   yeto shape --model llama31-8b --tokens 1B --max-hours 12
   yeto shape --model ./SmolLM2-135M-Instruct --gpu local:1xcpu,local:1xcpu
 )",
-"model gpu budget tokens max-hours max-cost clouds gpus spot tuning load-in-4bit seq-len top apply"},
+"model gpu budget tokens max-hours max-cost clouds gpus spot tuning load-in-4bit seq-len top explain apply"},
 
 {kDataCheck, "data check", "check a dataset for invalid rows",
 "yeto data check --model MODEL --data SRC [flags]",

@@ -44,10 +44,17 @@ def _rows(cloud: str, frame: Any) -> Iterator[tuple[Any, ...]]:
 
 
 def offers(cloud: str, frame: Any = None) -> Iterator[dict[str, Any]]:
-    """The rows with whole cards, of the catalogue or of a table like it."""
-    for row in _rows(cloud, table(cloud) if frame is None else frame):
+    """The rows with whole cards, of the catalogue or of a table like it.
+
+    A row of AWS has `opted_in` if the account is known to have its region and zone.
+    """
+    frame = table(cloud) if frame is None else frame
+    places = aws_places(frame) if cloud == "aws" else set()
+    for row in _rows(cloud, frame):
         known = [None if isinstance(cell, float) and math.isnan(cell) else cell for cell in row]
         one: dict[str, Any] = dict(zip(COLUMNS, known, strict=True))
+        if one["region"] in places and (not _is_local_zone(one["zone"]) or one["zone"] in places):
+            one["opted_in"] = True
         if one["instance_type"] and one["accelerator"] and (one["count"] or 0) >= 1:
             yield one | {"zone": one["zone"] or "", "count": int(one["count"])}
 
@@ -55,6 +62,28 @@ def offers(cloud: str, frame: Any = None) -> Iterator[dict[str, Any]]:
 def aws(service: str, region: str = "us-east-1") -> Any:
     config = Config(connect_timeout=10, read_timeout=30, retries={"max_attempts": 2})
     return boto3.client(service, region_name=region, config=config)
+
+
+def _is_local_zone(zone: object) -> bool:
+    """An ordinary zone's id is like use1-az6, and a Local Zone's like use1-atl2-az1."""
+    return isinstance(zone, str) and zone.count("-") > 1
+
+
+def aws_places(frame: Any) -> set[str]:
+    """The regions that the account has enabled, and the ids of its zones in those with Local Zones.
+
+    Both calls leave out what the account has not opted in to. What cannot be asked is missing.
+    """
+    places: set[str] = set()
+    gpus = frame[frame["AcceleratorName"].notna()]
+    local = set(gpus["Region"][gpus["AvailabilityZone"].map(_is_local_zone)])
+    with suppress(BotoCoreError, ClientError):
+        places |= {one["RegionName"] for one in aws("ec2").describe_regions()["Regions"]}
+    for region in sorted(places & local):
+        with suppress(BotoCoreError, ClientError):
+            zones = aws("ec2", region).describe_availability_zones()["AvailabilityZones"]
+            places |= {one["ZoneId"] for one in zones if one.get("OptInStatus") != "not-opted-in"}
+    return places
 
 
 def aws_instances(region: str, states: list[str]) -> list[dict[str, Any]]:

@@ -143,11 +143,13 @@ void RunMachines::post_board() {
 
 // Both ends pay for what they send. Where the tables know no price, the plan has said so.
 void RunMachines::count_traffic() {
-  const bool first = std::exchange(next_traffic_, monotonic_now() + kTrafficTick) == 0;
+  const Nanos due = std::exchange(next_traffic_, monotonic_now() + kTrafficTick);
+  const bool first = due == 0;
   const Slot here = slot_of(kHeadSeat);
-  double usd = 0;
-  for (const SeatStatus& seat :
-       read_syncer_status(paths_.status_json()).value_or(SyncerStatus{}).seats) {
+  const SyncerStatus status = read_syncer_status(paths_.status_json()).value_or(SyncerStatus{});
+  // Nobody reports the bytes that go to buckets, so they count as planned.
+  double usd = status.phase == "training" ? usd_of(record_.store_usd_h, next_traffic_ - due) : 0;
+  for (const SeatStatus& seat : status.seats) {
     const Slot there = slot_of(seat.seat);
     const Reach reach = there.cloud != here.cloud     ? Reach::kInternet
                         : there.region != here.region ? Reach::kCloud

@@ -41,6 +41,7 @@ RentConfig rent_config(const RunRecord& record) {
   }
   out.began = from_seconds(record.created_at);
   out.head_usd_h = record.has_head() ? head_offer(record).usd_h : 0;
+  out.store_usd_h = record.store_usd_h;
   // The dearest island of an RL run may be its only trainer, so none is given up for the budget.
   out.islands_min =
       record.trainer_seats() < record.seats() ? record.seats() : core_config(record).islands_min;

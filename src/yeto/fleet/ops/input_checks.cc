@@ -25,6 +25,19 @@ void make_absolute(std::string& text) {
   text = path.has_filename() ? path : path.parent_path();  // "out/" and "out" are the same.
 }
 
+using FlagRule = std::function<Status(std::string&)>;
+
+void check_flag(FlagValues& values, const char* flag, const FlagRule& rule,
+                std::vector<FlagError>& errors) {
+  if (const config::Setting* const found = values.find(flag)) {
+    config::Setting setting = *found;
+    if (const Status fit = rule(setting.text); !fit) {
+      errors.push_back(value_error(flag, setting.given, fit.error()));
+    }
+    values.set(flag, setting);
+  }
+}
+
 // Each check below gets the value of one flag, and leaves it as the run will use it.
 
 Status check_template(std::string& path) {
@@ -120,20 +133,19 @@ std::optional<FlagError> busy_name(const Registry& registry, const std::string& 
   return error;
 }
 
-std::vector<FlagError> check_places(FlagValues& values, const Registry& registry) {
+std::vector<FlagError> check_inputs(FlagValues& values) {
   std::vector<FlagError> errors;
-  const auto check = [&](const char* flag, const std::function<Status(std::string&)>& rule) {
-    if (const config::Setting* const found = values.find(flag)) {
-      config::Setting setting = *found;
-      if (const Status fit = rule(setting.text); !fit) {
-        errors.push_back(value_error(flag, setting.given, fit.error()));
-      }
-      values.set(flag, setting);
-    }
-  };
-  check("model", check_model);
+  check_flag(values, "model", check_model, errors);
   check_sources(values, errors);
-  check("chat-template", check_template);
+  check_flag(values, "chat-template", check_template, errors);
+  return errors;
+}
+
+std::vector<FlagError> check_places(FlagValues& values, const Registry& registry) {
+  std::vector<FlagError> errors = check_inputs(values);
+  const auto check = [&](const char* flag, const FlagRule& rule) {
+    check_flag(values, flag, rule, errors);
+  };
   check("cache-dir", [](std::string& path) {
     make_absolute(path);
     return Unit{};

@@ -257,6 +257,7 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   }
   std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
   pin_sources(record.flags, launch.check);
+  size_estimate(launch);
   if (!config::is_rl(record.flags)) {
     lower_sync_interval(launch);
     share_few_rows(launch);
@@ -286,8 +287,8 @@ Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const C
     return context.ask(given, strf("this rents {}{}{} again\n{}", record.flags.text("gpu"),
                                    rollout.empty() ? "" : " and ", rollout, notes));
   }
-  std::string text = launch.offer_table;
-  if (record.has_head()) {
+  std::string text = launch.estimate ? plan_summary(*launch.estimate) : "";
+  if (record.has_head() && !launch.estimate) {
     text += strf("head       {}\n", head_text(record));
   }
   return context.ask(given, text + notes);

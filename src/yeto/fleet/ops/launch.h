@@ -53,10 +53,9 @@ struct Launch {
   RunPaths paths;  // Until write_run, the folder and id of a new run are placeholders.
   LearnerCheck check;
   std::optional<StartingPoint> start;
-  std::string offer_table;  // What is rented.
   Notes notes;
   std::vector<std::string> secret_names;             // Of the variables that other machines get.
-  std::shared_ptr<const ShapeAnswer> estimate;       // The planner's, for the dry run of an RL run.
+  std::shared_ptr<const ShapeAnswer> estimate;       // The plan of a rented fleet or an RL dry run.
   std::shared_ptr<exporting::TemporaryFolder> code;  // The check of an RL run packs code/ into it.
 };
 
@@ -69,6 +68,10 @@ Status write_run(Launch& launch, const Context& context);
 // Starts the controller, here or on a new head node, and waits until it has the run. If it does not
 // start, a new or resumed run is torn down and ends as FAILED.
 Status start_run(const Launch& launch, const Context& context);
+
+// For `yeto shape --data`: counts the data with the learner's check, as a launch of the plan would.
+// Adds a note if that fails.
+void count_data(ShapeAnswer& answer, const Context& context);
 
 // The output of --dry-run, of -o json, and for people.
 std::string plan_json(const Launch& launch, const Context& context);

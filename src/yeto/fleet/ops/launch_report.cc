@@ -83,7 +83,7 @@ Json rl_json(const Launch& launch) {
   Notes summary;
   if (launch.estimate) {
     estimate = parse_json<Json>(rl_estimate_json(*launch.estimate));
-    summary = split(offer_table(*launch.estimate), '\n');
+    summary = split(plan_summary(*launch.estimate) + plan_details(*launch.estimate), '\n');
     std::erase(summary, "");
   }
   return {{"islands", islands},
@@ -139,6 +139,9 @@ std::string plan_json(const Launch& launch, const Context& context) {
               {"flags", stored["flags"]},
               {"check", stored["check"]},
               {"warnings", launch.notes}};
+  if (launch.estimate) {
+    out["cost"] = parse_json<Json>(cost_estimate_json(*launch.estimate));
+  }
   if (config::is_rl(record.flags)) {
     out["rl"] = rl_json(launch);
   }

@@ -15,6 +15,8 @@ inline void set_by_rule(FlagValues& flags, std::string_view name, std::string te
 FlagError value_error(std::string_view flag, const std::string& value, const Error& error);
 // Makes paths absolute, and checks the input files, the output and the name. Creates nothing.
 std::vector<FlagError> check_places(FlagValues& values, const Registry& registry);
+// The same for the model, the data and the chat template alone.
+std::vector<FlagError> check_inputs(FlagValues& values);
 // Nothing if the name is free. A run that is over, or whose launch died, does not hold its name.
 std::optional<FlagError> busy_name(const Registry& registry, const std::string& name);
 
@@ -41,8 +43,12 @@ Checked place_islands(Launch& launch, const Context& context);
 // The last part of place_islands, for a run that keeps its offers.
 Checked check_providers(Launch& launch, const Context& context);
 bool costs_money(const RunRecord& record);
-// The part of --max-cost that the controller reserves for ending the run, at the lowest prices.
+// The part of --max-cost that the controller reserves for ending the run, at the first offers.
 double reserve_usd(const RunRecord& record);
+
+// job_size.cc
+// Gives the estimate of a launch, if it has one, what the learner's check has counted.
+void size_estimate(Launch& launch);
 
 // parent.cc
 // Fetches and verifies what --resume-from or --branch-from names, and sets `launch.start`.

@@ -3,6 +3,7 @@
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/controller.h"
 #include "yeto/fleet/ops/ops_testing.h"
+#include "yeto/fleet/shape/shape.h"
 
 #include "yeto/fleet/rent/world_testing.h"
 
@@ -54,6 +55,33 @@ TEST_F(MaxCostTest, RentedIslandsTrainAndDeliverWithinTheLimit) {
   EXPECT_EQ(world.cloud.alive(), 0);
   EXPECT_LE(world.cloud.billed_usd(world.now), 100);
   EXPECT_GE(world.cloud.billed_usd(world.now), 95);
+}
+
+TEST_F(MaxCostTest, TheControllerGetsThePlannedTraffic) {
+  const Launch launch = written(strf("{} --snapshot-store gs://b/s --budget 99", kRented));
+  const RentConfig config = rent_config(controller_record(launch.paths).value());
+  EXPECT_GT(config.store_usd_h, 0);
+  EXPECT_DOUBLE_EQ(config.store_usd_h + 2 * config.offers.at(0).front().traffic_usd_h,
+                   launch.estimate->plan.figures.traffic_usd_h());
+}
+
+// The dear host comes first in the file, and would leave no budget for the second island.
+TEST_F(MaxCostTest, IslandsOfAPoolTakeItsCheapestHostsAndPayTheirOwnPrices) {
+  put("hosts.yaml",
+      "- {host: dear, gpu: 1xcpu, pool: lab, price: 10}\n"
+      "- {host: cheap, gpu: 1xcpu, pool: lab, price: 1}\n"
+      "- {host: fair, gpu: 1xcpu, pool: lab, price: 2}\n");
+  EXPECT_TRUE(has(refusal("--gpu 2*ssh:pool/lab --budget 2.5"), "costs 3.00 $/h"));
+  const std::string words = "--gpu 2*ssh:pool/lab --budget 10.5 --max-cost 0.4";
+  EXPECT_TRUE(has(joined(prepared(words).notes), "0.50 $ are reserved"));
+  Rentals rentals(rent_config(prepared("--gpu 2*ssh:pool/lab --budget 10.5").record), {}, kSecond);
+  rentals.start(0, 0);
+  rentals.start(1, 0);
+  rentals.advance();
+  const std::vector<Rental>& rented = rentals.ledger().rentals();
+  ASSERT_EQ(rented.size(), 2U);
+  EXPECT_EQ(rented[0].offer + " " + rented[1].offer, "ssh:1x1xcpu@cheap ssh:1x1xcpu@fair");
+  EXPECT_EQ(rentals.usd_h(), 3);
 }
 
 TEST_F(MaxCostTest, AResumeIsRefusedWhileTheLimitIsUsedUp) {

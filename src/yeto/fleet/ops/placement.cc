@@ -17,7 +17,6 @@
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/hosts.h"
 #include "yeto/fleet/spec/rl_rules.h"
-#include "yeto/store/remote_store.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -83,18 +82,6 @@ bool is_private(const net::Address& address) {
   const bool v4 = std::sscanf(address.host.c_str(), "%3d.%3d.", &first, &second) == 2;
   return net::is_loopback(address) || (v4 && (first == 10 || (first == 172 && second / 16 == 1) ||
                                               (first == 192 && second == 168)));
-}
-
-// Beside a result in a bucket, whose credentials the head has anyway. Empty where there is no such.
-std::string store_beside(std::string output) {
-  while (output.ends_with('/')) {
-    output.pop_back();
-  }
-  const std::size_t scheme = output.find("://");
-  const std::size_t last = output.rfind('/');
-  const bool in_bucket =
-      store::is_store_url(output) && !output.starts_with("hf:") && last > scheme + 3;
-  return in_bucket ? output.substr(0, last) + "/yeto-runs" : "";
 }
 
 Status place_controller(RunRecord& record, Notes& notes) {
@@ -291,7 +278,7 @@ Status check_image_keys(const RunRecord& record) {
 void apply_images(RunRecord& record, Notes& notes) {
   for (auto& [seat, offers] : record.offers) {
     std::set<std::string> problems;
-    for (auto& [slot, usd_h] : offers) {
+    for (auto& [slot, usd_h, traffic_usd_h] : offers) {
       const std::string image = image_for(record.flags, seat, slot);
       if (image.empty()) {
         continue;
@@ -351,7 +338,7 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
     }
   }
   for (auto& [seat, offers] : record.offers) {
-    for (auto& [slot, usd_h] : offers) {
+    for (auto& [slot, usd_h, traffic_usd_h] : offers) {
       if (slot.cloud == "modal" && flags.on("modal-gpu-exact")) {
         slot.options["exact"];
       } else if (slot.is_rented() && slot.cloud != "modal") {
@@ -411,7 +398,7 @@ double reserve_usd(const RunRecord& record) {
   const RentConfig rent = rent_config(record);
   double usd_h = rent.head_usd_h;
   for (const auto& [seat, offers] : rent.offers) {
-    usd_h += std::ranges::min_element(offers, {}, &PricedSlot::usd_h)->usd_h;
+    usd_h += offers.front().usd_h;
   }
   return usd_of(usd_h, rent.reserve);
 }
@@ -429,7 +416,7 @@ Checked place_islands(Launch& launch, const Context& context) {
   }
   const ChosenFleet chosen = choose_fleet(flags);
   YETO_TRY(fail_if_any({chosen.errors}));
-  launch.offer_table = chosen.table;
+  record.store_usd_h = chosen.store_usd_h;
   notes.insert(notes.end(), chosen.notes.begin(), chosen.notes.end());
   launch.estimate = chosen.estimate;
   record.islands = chosen.slots;

@@ -195,7 +195,7 @@ TEST_F(RlLaunchTest, RentedRolloutIslandsArePricedAndNeedMemoryOnlyForInference)
   const double trainer = launch.record.offers.at(0).front().usd_h;
   const double rollout = launch.record.offers.at(1).front().usd_h;
   EXPECT_GT(rollout, 0);
-  EXPECT_TRUE(has(launch.offer_table, "l4"));
+  EXPECT_TRUE(has(plan_summary(*launch.estimate), "1 x L4"));
   EXPECT_TRUE(has(check_line(), "--trainer-remote "));
   const auto extras = [&](int seat) {
     return node_spec(launch.record, seat, launch.record.offers.at(seat).front().slot).extras;

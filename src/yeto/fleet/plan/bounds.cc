@@ -18,17 +18,17 @@ constexpr int kTurnsMax = 12;  // any slope gives a true bound, the best one a t
 void Partial::Sum::add(const Sum& other, double times) {
   speed += times * other.speed;
   price += times * other.price;
-  bill += times * other.bill;
 }
 
 double Partial::Sum::by(const Sum& weights) const {
-  return weights.speed * speed - weights.price * price - weights.bill * bill;
+  return weights.speed * speed - weights.price * price;
 }
 
 Partial::Partial(const Problem& problem, std::span<const std::size_t> items, const Case& within)
     : problem_(problem),
       items_(items),
       case_(within),
+      price_max_(problem.usd_h_max + problem.usd_h_fixed),
       speed_min_(
           std::max({kTiny, problem.speed_min,
                     problem.work / std::max(kTiny, problem.hours_max - problem.hours_before)})),
@@ -42,20 +42,20 @@ Partial::Partial(const Problem& problem, std::span<const std::size_t> items, con
   sides_.fill({quorum - 1, within.count, within.count - quorum});
   for (const std::size_t item : items) {
     const Promise promise = problem.promise(item, within);
-    const double price = problem.items[item].usd_h * (1 - kSlack);
-    values_[item] = {promise.speed * (1 + kSlack), price, price + promise.usd_h};
+    values_[item] = {promise.speed * (1 + kSlack),
+                     (problem.items[item].usd_h + promise.usd_h) * (1 - kSlack)};
     add_to_group(item);
   }
   lines_[kSpeed] = line_of({.speed = 1});
   lines_[kPrice] = line_of({.price = 1});
-  const auto end_of = [&](std::size_t line) { return corner(lines_[line]); };
-  lines_[kSpeedForPrice] = tangent(&Sum::price, end_of(kPrice), end_of(kSpeed));
+  const Sum cheap = corner(lines_[kPrice]);
+  const Sum fast = corner(lines_[kSpeed]);
+  lines_[kSpeedForPrice] = tangent(false, cheap, fast);
   if (problem.work > 0) {
-    lines_[kBill] = line_of({.bill = 1});
-    lines_[kSpeedForBill] = tangent(&Sum::bill, end_of(kBill), end_of(kSpeed));
+    lines_[kSpeedForWork] = tangent(true, cheap, fast);
     const bool counts = problem.goal == Goal::kLeastCost || std::isfinite(problem.usd_max);
-    if (counts && end_of(kSpeedForBill).price <= problem.usd_h_max) {
-      leading_ = kSpeedForBill;
+    if (counts && corner(lines_[kSpeedForWork]).price <= price_max_) {
+      leading_ = kSpeedForWork;
     }
   }
   for (std::size_t place = 0; place < order().size(); ++place) {
@@ -148,7 +148,7 @@ Partial::Line Partial::line_of(const Sum& weights) const {
 // each item by itself. Taking the heaviest first is exact for that: it is a matroid.
 template <class Room>
 std::optional<Partial::Sum> Partial::fill_by(const Line& line, std::size_t from, Room room) const {
-  Sum out{.bill = problem_.usd_h_fixed};
+  Sum out{.price = problem_.usd_h_fixed};
   for (const std::size_t item : chosen_) {
     out.add(values_[item], 1);
   }
@@ -191,49 +191,47 @@ Partial::Sum Partial::corner(const Line& line) const {
   return (groups_.empty() ? fill(line, 0) : fill_by_groups(line, 0)).value_or(Sum{});
 }
 
-double Partial::usd_of(double speed, double bill) const {
-  return (problem_.hours_before + problem_.work / speed) * bill;
+double Partial::usd_of(double speed, double price) const {
+  return (problem_.hours_before + problem_.work / speed) * price;
 }
 
 // Whether the best lies on the cheaper side of `sum`, where a dollar more buys `slope`.
-bool Partial::is_too_much(double Sum::* cost, const Sum& sum, double slope) const {
-  if (cost == &Sum::price) {
-    return problem_.goal == Goal::kCheapest ? sum.speed >= speed_min_
-                                            : sum.price > problem_.usd_h_max;
+bool Partial::is_too_much(bool of_work, const Sum& sum, double slope) const {
+  if (!of_work) {
+    return problem_.goal == Goal::kCheapest ? sum.speed >= speed_min_ : sum.price > price_max_;
   }
   if (sum.speed < speed_min_) {
     return false;
   }
   const bool rises =
-      usd_of(sum.speed, 1) * sum.speed * sum.speed > problem_.work * sum.bill * slope;
-  return sum.price > problem_.usd_h_max ||
-         (rises &&
-          (problem_.goal == Goal::kLeastCost || usd_of(sum.speed, sum.bill) > problem_.usd_max));
+      usd_of(sum.speed, 1) * sum.speed * sum.speed > problem_.work * sum.price * slope;
+  return sum.price > price_max_ || (rises && (problem_.goal == Goal::kLeastCost ||
+                                              usd_of(sum.speed, sum.price) > problem_.usd_max));
 }
 
 // The edge of the hull of all choices at which the best lies, found from its two ends.
-Partial::Line Partial::tangent(double Sum::* cost, Sum cheap, Sum fast) const {
+Partial::Line Partial::tangent(bool of_work, Sum cheap, Sum fast) const {
   for (int turn = 0;; ++turn) {
-    const bool apart = fast.*cost > cheap.*cost + kTiny && fast.speed > cheap.speed * (1 + kTiny);
+    const bool apart = fast.price > cheap.price + kTiny && fast.speed > cheap.speed * (1 + kTiny);
     Sum weights{.speed = 1};
-    weights.*cost = apart ? (fast.speed - cheap.speed) / (fast.*cost - cheap.*cost) : 1;
+    weights.price = apart ? (fast.speed - cheap.speed) / (fast.price - cheap.price) : 1;
     Line out = line_of(weights);
     const Sum between = corner(out);
     if (!apart || turn == kTurnsMax ||
         between.by(weights) <= fast.by(weights) + kTiny * fast.speed) {
       return out;
     }
-    (is_too_much(cost, between, weights.*cost) ? fast : cheap) = between;
+    (is_too_much(of_work, between, weights.price) ? fast : cheap) = between;
   }
 }
 
 // Adds hours and dollars, and lowers the speed to what `usd_max` pays; false if it pays none.
 bool Partial::bound_work(std::size_t from, Outcome& out) const {
-  const Line& line = lines_[kSpeedForBill];
-  const double slope = line.weights.bill;
+  const Line& line = lines_[kSpeedForWork];
+  const double slope = line.weights.price;
   const double free = fill(line, from).value_or(Sum{}).by(line.weights);
-  const double least = fill(lines_[kBill], from).value_or(Sum{}).bill;
-  // Speed s takes a bill of max(least, (s - free) / slope). Dollars fall with s up to the corner
+  const double least = fill(lines_[kPrice], from).value_or(Sum{}).price;
+  // Speed s takes a price of max(least, (s - free) / slope). Dollars fall with s up to the corner
   // of the two, and on to the root of their derivative if there is one.
   const auto usd = [&](double s) { return usd_of(s, std::max(least, (s - free) / slope)); };
   const double root = free < 0 ? std::sqrt(-free * problem_.work / problem_.hours_before) : 0;
@@ -259,12 +257,12 @@ std::optional<Outcome> Partial::hope(std::size_t from) const {
   const double slope = line.weights.price;
   const double free = best->by(line.weights);
   const double speed =
-      std::min(fill(lines_[kSpeed], from).value_or(Sum{}).speed, free + slope * problem_.usd_h_max);
+      std::min(fill(lines_[kSpeed], from).value_or(Sum{}).speed, free + slope * price_max_);
   const double price =
       std::max(fill(lines_[kPrice], from).value_or(Sum{}).price, (speed_min_ - free) / slope);
-  Outcome out{true, speed, price + problem_.usd_h_fixed, 0, 0};
-  const bool allowed = speed >= speed_min_ && price <= problem_.usd_h_max &&
-                       (problem_.work == 0 || bound_work(from, out));
+  Outcome out{true, speed, price, 0, 0};
+  const bool allowed =
+      speed >= speed_min_ && price <= price_max_ && (problem_.work == 0 || bound_work(from, out));
   return allowed ? std::optional(out) : std::nullopt;
 }
 

@@ -37,8 +37,7 @@ class Partial {
  private:
   struct Sum {
     double speed = 0;
-    double price = 0;  // dollars an hour
-    double bill = 0;   // the same with all that is paid beside
+    double price = 0;  // dollars an hour, with all that is paid beside
     void add(const Sum& other, double times);
     double by(const Sum& weights) const;
   };
@@ -46,7 +45,7 @@ class Partial {
     Sum weights;
     std::vector<std::size_t> order;  // by falling weight
   };
-  enum : unsigned char { kSpeed, kPrice, kBill, kSpeedForPrice, kSpeedForBill, kLines };
+  enum : unsigned char { kSpeed, kPrice, kSpeedForPrice, kSpeedForWork, kLines };
 
   std::size_t side_of(std::size_t item, std::size_t kind) const;
   void take(std::size_t item, int copies);
@@ -59,14 +58,15 @@ class Partial {
   std::optional<Sum> fill(const Line& line, std::size_t from) const;
   std::optional<Sum> fill_by_groups(const Line& line, std::size_t from) const;
   Sum corner(const Line& line) const;
-  Line tangent(double Sum::* cost, Sum cheap, Sum fast) const;
-  bool is_too_much(double Sum::* cost, const Sum& sum, double slope) const;
-  double usd_of(double speed, double bill) const;
+  Line tangent(bool of_work, Sum cheap, Sum fast) const;
+  bool is_too_much(bool of_work, const Sum& sum, double slope) const;
+  double usd_of(double speed, double price) const;
   bool bound_work(std::size_t from, Outcome& out) const;
 
   const Problem& problem_;
   std::span<const std::size_t> items_;
   Case case_;
+  double price_max_;
   double speed_min_;         // also by the hours
   std::vector<Sum> values_;  // by item, as the next two
   std::vector<std::size_t> places_;

@@ -60,13 +60,28 @@ Link link_of(const Job& job, const Route& route, std::optional<Reach> reach) {
           job.round_trip_s.value_or(known.round_trip_s)};
 }
 
+std::optional<double> egress_price(const Job& job, const std::string& cloud, Reach reach) {
+  const std::optional<double> known = catalogue().egress_usd_gb(cloud, reach);
+  return known || !job.guesses_egress ? known : catalogue().egress_usd_gb("aws", reach);
+}
+
+// A bucket's region is not known, so it is priced as another one than the sender's.
+double upload_usd(const Job& job, const std::string& cloud, const std::string& bucket_cloud,
+                  double bytes) {
+  const Reach reach = cloud == bucket_cloud ? Reach::kCloud : Reach::kInternet;
+  return bucket_cloud.empty() ? 0 : bytes / kGb * egress_price(job, cloud, reach).value_or(0);
+}
+
 // Both ends pay for what they send.
 void add_egress(const Job& job, Reach reach, Island& out) {
-  const auto up = catalogue().egress_usd_gb(out.slot.cloud, reach);
-  const auto down = catalogue().egress_usd_gb(job.syncer_cloud, reach);
+  constexpr double kSnapshotBytes = 12;  // Per value: itself and two moments.
+  const auto up = egress_price(job, out.slot.cloud, reach);
+  const auto down = egress_price(job, job.syncer_cloud, reach);
   const Exchange& e = job.exchange;
   out.egress_known = up && down;
   out.egress_usd = e.values * (e.bytes_up * up.value_or(0) + e.bytes_down * down.value_or(0)) / kGb;
+  out.snapshots_usd_h = upload_usd(job, out.slot.cloud, job.copies.snapshot_cloud,
+                                   kSnapshotBytes * e.values * kHour / job.copies.snapshot_every_s);
 }
 
 // A store is taken to be in the syncer's region if it is on the syncer's cloud, and a folder to be
@@ -80,7 +95,7 @@ StorePath store_path(const Job& job, const Slot& slot, std::optional<Reach> to_s
                       : cloud == job.syncer_cloud ? to_syncer.value_or(Reach::kCloud)
                                                   : Reach::kCloud;
   return {link_of(job, {slot.place(), cloud}, to_syncer ? std::optional(reach) : std::nullopt),
-          catalogue().egress_usd_gb(slot.cloud, reach), catalogue().egress_usd_gb(cloud, reach)};
+          egress_price(job, slot.cloud, reach), egress_price(job, cloud, reach)};
 }
 
 // What the learner does on such a device, and how many of them share the work.
@@ -170,11 +185,14 @@ double goodput_of(const Job& job, const Island& island) {
   return score ? std::min(0.98, 0.5 + 0.05 * *score) : job.priors.goodput_unknown;
 }
 
-// Those that the slot allows, the cheapest first.
+// Those that the slot allows, the cheapest first. Who names a region or zone knows that they have
+// it.
 std::vector<const Offer*> offers_for(const Job& job, const Slot& slot, bool spot) {
   std::vector<const Offer*> out;
   for (const Offer& offer : job.market->offers) {
-    if (offer.spot == spot && (job.doubtful || offer.doubt.empty()) && price_of(slot, offer)) {
+    if (offer.spot == spot && (job.doubtful || offer.doubt.empty()) && price_of(slot, offer) &&
+        !(slot.region.empty() && job.market->lacks_region(offer)) &&
+        !(slot.zone.empty() && job.market->lacks_zone(offer))) {
       out.push_back(&offer);
     }
   }
@@ -191,6 +209,19 @@ std::vector<const Offer*> offers_for(const Job& job, const Slot& slot, bool spot
 std::shared_ptr<const Market> market_of_tables() {
   static const auto market = std::make_shared<const Market>();
   return market;
+}
+
+double checkpoint_bytes_h(const Job& job, double interval_s) {
+  // Only fragments that were merged since the last checkpoint are copied.
+  const double every_s = std::max(interval_s, job.copies.checkpoint_every_s);
+  return job.copies.checkpoint_cloud.empty() ? 0 : job.checkpoint_bytes() * kHour / every_s;
+}
+
+double checkpoint_usd_h(const Job& job, double interval_s) {
+  const std::string& bucket = job.copies.checkpoint_cloud;
+  return bucket.empty()
+             ? 0
+             : upload_usd(job, job.syncer_cloud, bucket, checkpoint_bytes_h(job, interval_s));
 }
 
 double usable_bytes(const Island& island) {
@@ -298,7 +329,11 @@ std::vector<Island> ways_to_rent(const Job& job, const Slot& slot, std::size_t m
   std::vector<Island> out;
   for (const Slot& choice : choices_of(slot)) {
     if (!catalogue().cloud(choice.cloud)->is_rented()) {
-      out.push_back(make_island(job, choice, nullptr));
+      const std::vector<Slot> hosts =
+          takes_any_host(choice) ? on_hosts(choice, job.hosts) : std::vector<Slot>();
+      for (const Slot& one : hosts.empty() ? std::vector{choice} : hosts) {
+        out.push_back(make_island(job, one, nullptr));
+      }
       continue;
     }
     std::vector<const Offer*> offers = offers_for(job, choice, true);

@@ -34,7 +34,8 @@ struct Job : Workload {
   std::vector<KnownHost> hosts;  // for their prices
   Priors priors;
   std::shared_ptr<const Market> market = market_of_tables();  // islands point into it
-  bool doubtful = false;  // prices that are not believed count too
+  bool doubtful = false;        // prices that are not believed count too
+  bool guesses_egress = false;  // An unknown egress price counts as that of AWS.
 };
 
 // Between an island and a store. A price is that of the end which sends.
@@ -54,10 +55,11 @@ struct Island {
   Fitted fitted;
   double tflops = 0;  // that training gets of its cards; 0: their peak is not known
   Pace pace;
-  double live = 1;           // share of the time in which it is there
-  double egress_usd = 0;     // for one merge of all fragments, of the ends whose price is known
-  bool egress_known = true;  // both are
-  double host_need_gb = 0;   // of a node, beside its cards
+  double live = 1;             // share of the time in which it is there
+  double egress_usd = 0;       // for one merge of all fragments, of the ends whose price is known
+  bool egress_known = true;    // both are
+  double snapshots_usd_h = 0;  // For their copies to a bucket.
+  double host_need_gb = 0;     // of a node, beside its cards
   std::optional<double> host_gb;  // that it has
   Learned mfu;
   Learned provision_s;
@@ -70,6 +72,11 @@ struct Island {
   bool fits_host() const;  // true where its memory is not known
   double start_s() const { return provision_s.value + setup_s.value; }
 };
+
+// The syncer's checkpoints on their way to the bucket, if a fragment is merged every `interval_s`.
+// The price is 0 where it is not known.
+double checkpoint_bytes_h(const Job& job, double interval_s);
+double checkpoint_usd_h(const Job& job, double interval_s);
 
 // What training may take of a device's memory.
 double usable_bytes(const Island& island);

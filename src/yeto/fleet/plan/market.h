@@ -43,7 +43,12 @@ struct Capacity {
 struct Market {
   std::vector<Offer> offers = catalogue().offers;
   std::map<Ask, Capacity> capacity;
-  std::set<std::string> closed;  // clouds without credentials
+  std::set<std::string> closed;         // clouds without credentials
+  std::set<std::string> opted_in = {};  // AWS regions and zones that the account is known to have
+
+  // Whether an account must opt in to the offer's region or zone, and this one may not have.
+  bool lacks_region(const Offer& offer) const;
+  bool lacks_zone(const Offer& offer) const;
 };
 
 }  // namespace yeto::fleet

@@ -70,6 +70,11 @@ Refusal filtered(const PlanRequest& request, const Offer& offer) {
     return Why{"region", request.regions.empty() ? "outside us-* (allow with --regions aws:all)"
                                                  : "excluded by your flags"};
   }
+  const Market& market = *request.job.market;
+  if (market.lacks_zone(offer) ||
+      (market.lacks_region(offer) && !holds(request.regions, "aws:" + offer.region))) {
+    return Why{"opt_in", "the account must first opt in to the region or zone"};
+  }
   if (!card.bf16 && !half) {
     return Why{"bf16", "the GPU does not support bf16 (allow with --dtype fp16)"};
   }
@@ -254,16 +259,18 @@ void add_speed(const PlanRequest& request, const std::vector<const Island*>& isl
   for (std::size_t i = 0; i < islands.size(); ++i) {
     tflops += islands[i]->tflops * together.shares[i].worth;
     egress_usd_h += islands[i]->egress_usd * together.shares[i].merges_h;
+    out.copies_usd_h += islands[i]->snapshots_usd_h;
     out.egress_known = out.egress_known && islands[i]->egress_known;
     start_s = std::max(start_s, islands[i]->start_s());
   }
   out.tflops = tflops * islands_factor(static_cast<int>(islands.size()), job.priors);
   out.egress_usd_h = egress_usd_h;
+  out.copies_usd_h += checkpoint_usd_h(job, together.interval_s);
   if (request.tokens) {
     out.hours = (start_s + *request.tokens / together.tokens_per_s) / kHour;
   }
   if (out.hours && out.usd_h) {
-    out.usd = *out.hours * (request.budgeted(*out.usd_h) + egress_usd_h);
+    out.usd = *out.hours * request.budgeted(out);
   }
 }
 
@@ -304,7 +311,7 @@ std::vector<const char*> broken_by(const PlanRequest& request, const Figures& fi
        {std::pair("--quorum", figures.quorum < request.job.exchange.quorum),
         {request.islands_min_by, figures.islands < request.islands_min},
         {"--risk", figures.quorum_live < 1 - request.risk},
-        {"--budget", above(request.budgeted(figures.usd_h.value_or(0)), request.usd_h_max)},
+        {"--budget", above(request.budgeted(figures), request.usd_h_max)},
         {"--flops", above(request.tflops_min, figures.tflops)},
         {"--max-hours", above(figures.hours, request.hours_max)},
         {"--max-cost", above(figures.usd, request.usd_max)}}) {
@@ -361,7 +368,8 @@ void add_bounds(const PlanRequest& request, const std::vector<Island>& islands, 
                         interval_of(some.count, some.high, job.exchange, job.priors).most_s};
     const Share share = share_of(island.pace, span, job.exchange, job.priors);
     return Promise{speed_of(request, island) * share.worth * islands_factor(some.count, job.priors),
-                   island.egress_usd * share.merges_h};
+                   island.egress_usd * share.merges_h + island.snapshots_usd_h +
+                       checkpoint_usd_h(job, span.most_s) / some.count};
   };
   // Step and link must be equal: a quicker one shortens the interval, which others may pay for.
   out.no_worse = [&, risky = add_risk(request, islands, out)](std::size_t one, std::size_t other) {
@@ -369,7 +377,8 @@ void add_bounds(const PlanRequest& request, const std::vector<Island>& islands, 
     const Island& b = islands[other];
     return a.pace.step_s == b.pace.step_s && a.pace.link == b.pace.link && a.tflops >= b.tflops &&
            speed_of(request, a) >= speed_of(request, b) && (!risky || a.live >= b.live) &&
-           (!request.tokens || (a.egress_usd <= b.egress_usd && a.start_s() <= b.start_s()));
+           a.egress_usd <= b.egress_usd && a.snapshots_usd_h <= b.snapshots_usd_h &&
+           (!request.tokens || a.start_s() <= b.start_s());
   };
 }
 
@@ -390,8 +399,7 @@ Problem problem_of(const PlanRequest& request, const std::vector<Island>& island
     return Outcome{broken_by(request, figures).empty(),
                    request.tokens && figures.together ? figures.together->tokens_per_s * kHour
                                                       : figures.tflops.value_or(0),
-                   request.budgeted(figures.usd_h.value_or(0)), figures.hours.value_or(0),
-                   figures.usd.value_or(0)};
+                   request.budgeted(figures), figures.hours.value_or(0), figures.usd.value_or(0)};
   };
   return out;
 }
@@ -438,17 +446,41 @@ Plan plan_of_choice(const PlanRequest& request, const std::vector<Island>& candi
   return plan_of(request, std::move(islands));
 }
 
-Plan best_plan(const PlanRequest& request) {
-  Plan out = sift_offers(request);
-  if (out.candidates.empty()) {
+// The TFLOPs that each island of an SFT fleet must add, and the islands that add less.
+struct SmallIslands {
+  double tflops_min = 0;
+  std::vector<Slot> slots;
+
+  SmallIslands(const std::vector<const Island*>& islands, const Together& together) {
+    const auto added = [&](std::size_t i) { return islands[i]->tflops * together.shares[i].worth; };
+    for (std::size_t i = 0; i < islands.size(); ++i) {
+      tflops_min += share_min(islands.size()) * added(i);
+    }
+    for (std::size_t i = 0; i < islands.size(); ++i) {
+      if (added(i) < tflops_min) {
+        slots.push_back(islands[i]->slot);
+      }
+    }
+  }
+};
+
+// The `top` best fleets of these candidates.
+Plan best_of(const PlanRequest& request, std::vector<Island> candidates, int top) {
+  Plan out;
+  if (candidates.empty()) {
     return out;
   }
-  Problem problem = problem_of(request, out.candidates);
+  Problem problem = problem_of(request, candidates);
   std::set<Choice> found;
-  problem.outcome = [&found, outcome = problem.outcome](const Choice& chosen) {
-    return found.contains(chosen) ? Outcome{} : outcome(chosen);
+  const auto is_new_and_even = [&](const Choice& chosen) {
+    const std::vector<const Island*> islands = islands_of(candidates, chosen);
+    const std::optional<Together> together = figures_of(request, islands).together;
+    return !found.contains(chosen) && together && SmallIslands(islands, *together).slots.empty();
   };
-  for (int place = 0; place < request.top; ++place) {
+  problem.outcome = [&, outcome = problem.outcome](const Choice& chosen) {
+    return found.empty() || is_new_and_even(chosen) ? outcome(chosen) : Outcome{};
+  };
+  for (int place = 0; place < top; ++place) {
     const Solution solution = solve(problem);
     out.proved = out.proved && solution.proved;
     out.gap = std::max(out.gap, solution.gap);
@@ -456,7 +488,7 @@ Plan best_plan(const PlanRequest& request) {
       break;
     }
     found.insert(solution.chosen);
-    Plan one = plan_of_choice(request, out.candidates, solution);
+    Plan one = plan_of_choice(request, candidates, solution);
     if (place == 0) {
       out.islands = std::move(one.islands);
       out.figures = std::move(one.figures);
@@ -464,6 +496,45 @@ Plan best_plan(const PlanRequest& request) {
       out.next_best.push_back(std::move(one));
     }
   }
+  out.candidates = std::move(candidates);
+  return out;
+}
+
+Plan best_plan(const PlanRequest& request) {
+  Plan sifted = sift_offers(request);
+  Plan out = best_of(request, sifted.candidates, 1);
+  while (out.figures.together) {
+    const SmallIslands small(pointers_to(out.islands), *out.figures.together);
+    std::vector<Island> larger = out.candidates;
+    std::erase_if(larger, [&](const Island& one) {
+      return one.tflops < small.tflops_min || std::ranges::count(small.slots, one.slot) > 0;
+    });
+    if (small.slots.empty()) {
+      out.candidates = std::move(larger);
+      break;
+    }
+    Plan next = best_of(request, std::move(larger), 1);
+    if (next.islands.empty()) {  // The limits can be kept only with such an island.
+      break;
+    }
+    out = std::move(next);
+  }
+  if (request.top > 1) {
+    out = best_of(request, std::move(out.candidates), request.top);
+  }
+  out.offers = sifted.offers;
+  out.rejected = std::move(sifted.rejected);
+  std::set<const Offer*> seen;
+  for (const Island& island : out.candidates) {
+    seen.insert(island.offer);
+  }
+  for (const Island& island : sifted.candidates) {
+    if (const Offer& offer = *island.offer; seen.insert(&offer).second) {
+      out.rejected.push_back({pinned_to(offer, {.count = offer.cards}).text(), "small",
+                              "it would add too little to this fleet", ""});
+    }
+  }
+  std::ranges::sort(out.rejected, std::less{});
   return out;
 }
 
@@ -480,9 +551,8 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
       }
     }
   };
-  attempt(Goal::kCheapest, &PlanRequest::usd_h_max, [&](const Figures& f) {
-    return strf("--budget {:.2f}", request.budgeted(f.usd_h.value_or(0)) + 0.005);
-  });
+  attempt(Goal::kCheapest, &PlanRequest::usd_h_max,
+          [&](const Figures& f) { return strf("--budget {:.2f}", request.budgeted(f) + 0.005); });
   attempt(Goal::kFastest, &PlanRequest::tflops_min,
           [](const Figures& f) { return strf("--flops {:.0f}", *f.tflops - 0.5); });
   if (request.tokens) {
@@ -531,7 +601,26 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
 }  // namespace
 
 double PlanRequest::budgeted(const Figures& figures) const {
-  return budgeted(figures.usd_h.value_or(0)) + (figures.rl ? figures.rl->traffic_usd_h() : 0);
+  return budgeted(figures.usd_h.value_or(0)) + figures.traffic_usd_h();
+}
+
+std::vector<const Island*> pointers_to(const std::vector<Island>& islands) {
+  std::vector<const Island*> out;
+  out.reserve(islands.size());
+  for (const Island& island : islands) {
+    out.push_back(&island);
+  }
+  return out;
+}
+
+double share_min(std::size_t islands) {
+  return std::min(0.05, 1 / (3 * static_cast<double>(islands)));
+}
+
+bool is_acceptable(const PlanRequest& request, const Plan& plan) {
+  const std::optional<Together>& together = plan.figures.together;
+  return broken_by(request, plan.figures).empty() &&
+         (!together || SmallIslands(pointers_to(plan.islands), *together).slots.empty());
 }
 
 Plan candidates_for(const PlanRequest& request) { return sift_offers(request); }
@@ -552,11 +641,7 @@ Problem stock_problem(const PlanRequest& request, const std::vector<Island>& isl
 Plan plan_of(const PlanRequest& request, std::vector<Island> islands) {
   Plan out;
   out.islands = std::move(islands);
-  std::vector<const Island*> all;
-  for (const Island& island : out.islands) {
-    all.push_back(&island);
-  }
-  out.figures = figures_of(request, all);
+  out.figures = figures_of(request, pointers_to(out.islands));
   return out;
 }
 

@@ -18,7 +18,7 @@ struct Figures;
 struct PlanRequest {
   Job job;
   Goal goal = Goal::kFastest;
-  std::optional<double> usd_h_max;  // the syncer's machine included
+  std::optional<double> usd_h_max;  // the syncer's machine and the traffic included
   std::optional<double> tflops_min;
   std::optional<double> tokens;
   std::optional<double> hours_max;
@@ -45,7 +45,7 @@ struct PlanRequest {
 
   // What machines of that price count against `usd_h_max`.
   double budgeted(double usd_h) const { return usd_h * (1 + margin) + head_usd_h; }
-  // The same of a fleet. In RL its traffic counts too.
+  // The same of a fleet, with its traffic.
   double budgeted(const Figures& figures) const;
 };
 
@@ -56,12 +56,15 @@ struct Figures {
   std::optional<double> usd_h;         // as offered, without margin and syncer
   std::optional<double> egress_usd_h;  // of the clouds whose price is known
   bool egress_known = true;            // all are
+  double copies_usd_h = 0;             // Checkpoints and snapshots that go to a bucket.
   int islands = 0;
   int quorum = 0;
   double quorum_live = 0;       // share of the time in which so many are there
   std::optional<double> hours;  // to the tokens asked for
   std::optional<double> usd;    // the same, with margin, syncer and egress
   std::optional<RlFigures> rl;  // With it, `hours` and `usd` are those of the rounds asked for.
+
+  double traffic_usd_h() const { return egress_usd_h.value_or(0) + copies_usd_h; }
 };
 
 struct Rejection {
@@ -85,8 +88,16 @@ struct Plan {
   std::vector<std::string> ways_out;
 };
 
+std::vector<const Island*> pointers_to(const std::vector<Island>& islands);
+
 // What these islands, at least one, do together.
 Plan plan_of(const PlanRequest& request, std::vector<Island> islands);
+
+// The least share of a fleet's speed for which one of so many islands is rented: 5 %, or in a large
+// fleet a third of an even share.
+double share_min(std::size_t islands);
+// Whether the plan keeps every limit of the request, and each island has that share.
+bool is_acceptable(const PlanRequest& request, const Plan& plan);
 
 // A plan with only the candidates and the rejected offers.
 Plan candidates_for(const PlanRequest& request);
@@ -98,6 +109,8 @@ std::vector<Ask> asks_before(const PlanRequest& request);
 // What the islands count on: each by itself, and all of a pool together.
 std::vector<Ask> asks_of(const std::vector<Island>& islands);
 
+// The best fleet for the request's traffic settings. If an island of it has less than share_min(),
+// offers that small are rejected and the search is repeated, unless that leaves no fleet.
 Plan plan_fleet(const PlanRequest& request);
 
 }  // namespace yeto::fleet

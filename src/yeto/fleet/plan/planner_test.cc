@@ -11,6 +11,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
+#include "yeto/fleet/plan/traffic.h"
 
 namespace yeto::fleet {
 namespace {
@@ -128,15 +129,13 @@ Problem random_problem(Rng& rng) {
       exact.low[kind] = exact.high[kind] = world.items[sorted[chosen.size() / 2]].times[kind];
     }
     Outcome sum{true, 0, world.usd_h_fixed, 0, 0};
-    double beside = 0;
     for (const std::size_t index : chosen) {
       const Promise promise = world.promise(index, exact);
-      sum.usd_h += world.items[index].usd_h;
+      sum.usd_h += world.items[index].usd_h + promise.usd_h;
       sum.speed += promise.speed;
-      beside += promise.usd_h;
     }
     sum.hours = world.hours_before + world.work / sum.speed;
-    sum.usd = sum.hours * (sum.usd_h + beside);
+    sum.usd = sum.hours * sum.usd_h;
     return sum;
   };
   return out;
@@ -171,7 +170,7 @@ struct Everything {
       }
     }
     if (std::ranges::min(left) >= 0 && o.hours <= problem.hours_max && o.usd <= problem.usd_max &&
-        o.speed >= problem.speed_min) {
+        o.speed >= problem.speed_min && o.usd_h - problem.usd_h_fixed <= problem.usd_h_max + 1e-9) {
       const std::pair<double, double> rank = rank_of(o);
       best = best ? std::min(*best, rank) : rank;
     }
@@ -285,12 +284,13 @@ TEST(Planner, ANamedFleetIsPricedByTheCheapestOffer) {
   EXPECT_NEAR(*rent_island(job_8b(), slot("modal:4xh100@us")).usd_h, 4 * 1.75 * one, 1e-9);
 }
 
-TEST(Planner, ABudgetIsKeptWithMarginAndSyncer) {
+TEST(Planner, ABudgetIsKeptWithMarginSyncerAndTraffic) {
   PlanRequest request = request_8b();
   request.usd_h_max = 60;
   const Plan plan = plan_fleet(request);
   ASSERT_FALSE(plan.islands.empty());
-  EXPECT_LE(*plan.figures.usd_h * 1.15 + 0.4, 60);
+  EXPECT_GT(plan.figures.egress_usd_h, 0);
+  EXPECT_LE(*plan.figures.usd_h * 1.15 + 0.4 + plan.figures.traffic_usd_h(), 60);
   EXPECT_GE(plan.figures.quorum_live, 0.95);
   for (const Island& island : plan.islands) {
     EXPECT_TRUE(island.fitted.fits && island.offer->doubt.empty());
@@ -314,13 +314,29 @@ TEST(Planner, ALargeBudgetIsProved) {
 
 // What the goal makes least; nothing for a fleet that breaks a limit.
 std::optional<double> badness(const PlanRequest& request, const Figures& figures) {
-  if (figures.quorum_live < 1 - request.risk ||
-      request.budgeted(figures.usd_h.value_or(0)) > request.usd_h_max) {
+  if (figures.quorum_live < 1 - request.risk || request.budgeted(figures) > request.usd_h_max) {
     return std::nullopt;
   }
   return request.goal == Goal::kFastest   ? -figures.tflops.value_or(0)
          : request.goal == Goal::kSoonest ? figures.hours
                                           : figures.usd;
+}
+
+// The least badness of any set of the candidates, and whether that fleet has no small island.
+std::pair<double, bool> best_of_all(const PlanRequest& request,
+                                    const std::vector<Island>& candidates) {
+  std::pair<double, bool> out(1e9, true);
+  for (unsigned set = 1; set < 1U << candidates.size(); ++set) {
+    std::vector<Island> some;
+    for (std::size_t i = 0; i < candidates.size(); ++i) {
+      some.insert(some.end(), (set >> i) & 1, candidates[i]);
+    }
+    const Plan plan = plan_of(request, std::move(some));
+    if (const double value = badness(request, plan.figures).value_or(1e9); value < out.first) {
+      out = {value, is_acceptable(request, plan)};
+    }
+  }
+  return out;
 }
 
 // P-4, 5.1, 5.5: bounds, dominance and chance of real islands.
@@ -342,17 +358,15 @@ TEST(Planner, FindsWhatTryingEveryFleetFinds) {
     request.usd_h_max = 30 + 200 * rng.uniform();
     request.risk = rng.below(2) == 0 ? 0.05 : 0.002;
     request.islands_max = 6;
+    request.job.copies = {.checkpoint_cloud = rng.below(2) == 0 ? "gcp" : "",
+                          .checkpoint_every_s = 30.0 * static_cast<double>(rng.below(2)),
+                          .snapshot_cloud = rng.below(2) == 0 ? "aws" : ""};
     const Plan plan = plan_fleet(request);
-    double best = 1e9;
-    for (unsigned set = 1; set < 1U << plan.candidates.size(); ++set) {
-      std::vector<Island> some;
-      for (std::size_t i = 0; i < plan.candidates.size(); ++i) {
-        some.insert(some.end(), (set >> i) & 1, plan.candidates[i]);
-      }
-      best = std::min(best,
-                      badness(request, plan_of(request, std::move(some)).figures).value_or(best));
-    }
-    ASSERT_NEAR(badness(request, plan.figures).value_or(1e9), best, 2e-3) << "round " << round;
+    const double found = badness(request, plan.figures).value_or(1e9);
+    ASSERT_NEAR(found, best_of_all(request, plan.candidates).first, 2e-3) << "round " << round;
+    // Leaving out small offers costs nothing where the best fleet has no small island.
+    const auto [best, even] = best_of_all(request, candidates_for(request).candidates);
+    ASSERT_NEAR(even ? found : best, best, 2e-3) << "round " << round;
   }
 }
 
@@ -424,6 +438,109 @@ TEST(Planner, TheOrderOfOffersDoesNotMatter) {
   const Plan after = plan_fleet(request);
   EXPECT_TRUE(std::ranges::equal(before.islands, after.islands, {}, &Island::slot, &Island::slot));
   EXPECT_EQ(before.rejected, after.rejected);
+}
+
+// --- traffic
+
+TrafficFreedom all_free() { return {true, true, true, {"aws", "azure", "gcp", "nebius"}}; }
+
+Plan tuned(PlanRequest& request, const TrafficFreedom& freedom, const char* fleet) {
+  std::vector<Island> islands;
+  for (const Slot& one : parse_fleet(fleet).fleet.slots) {
+    islands.push_back(rent_island(request.job, one));
+  }
+  return tune_traffic(request, freedom, plan_of(request, std::move(islands)));
+}
+
+TEST(Traffic, RandomPlansKeepTheirBudgetAndHaveNoTinyIsland) {
+  const std::uint64_t seed = 21;
+  Rng rng(seed);
+  int planned = 0;
+  const int rounds = search_size(300);
+  for (int round = 0; round < rounds; ++round) {
+    SCOPED_TRACE(strf("seed {}, round {}", seed, round));
+    const auto market = std::make_shared<Market>();
+    std::erase_if(market->offers, [&](const Offer&) { return rng.below(8) > 0; });
+    PlanRequest request = request_8b();
+    request.job.market = market;
+    request.job.exchange.values *= std::pow(4, rng.below(3));
+    request.job.copies.checkpoint_cloud = rng.below(2) == 0 ? "aws" : "";
+    const double budget = 5 * std::pow(30, rng.uniform());
+    request.usd_h_max = budget;
+    TrafficFreedom freedom = all_free();
+    freedom.codec = rng.below(4) > 0;
+    freedom.interval = rng.below(4) > 0;
+    const Plan plan = plan_with_traffic(request, freedom);
+    EXPECT_TRUE(freedom.codec || request.job.exchange.bytes_up == 4);
+    EXPECT_TRUE(freedom.interval || request.job.exchange.interval_steps == 24);
+    if (plan.islands.empty()) {
+      continue;
+    }
+    ++planned;
+    // Priced anew from the settings alone, as a launch of the plan would.
+    std::vector<Island> islands;
+    for (const Island& one : plan.islands) {
+      EXPECT_LE(std::ranges::count(one.offer->zone, '-'), one.slot.cloud == "aws" ? 1 : 9);
+      islands.push_back(make_island(request.job, one.slot, one.offer));
+    }
+    const Figures figures = plan_of(request, islands).figures;
+    EXPECT_LE(1.15 * *figures.usd_h + 0.4 + *figures.egress_usd_h + figures.copies_usd_h, budget);
+    const double least = std::min(0.05, 1.0 / 3 / figures.islands) * *figures.tflops;
+    for (std::size_t seat = 0; seat < islands.size(); ++seat) {
+      EXPECT_GE(islands[seat].tflops * figures.together->shares[seat].worth, least);
+      for (const Island* other : substitutes_for(request, plan, seat)) {
+        EXPECT_GE(3 * other->tflops, islands[seat].tflops * (1 - 1e-9));
+        EXPECT_LE(*figures.usd_h - *islands[seat].usd_h + *other->usd_h, budget);
+      }
+    }
+  }
+  EXPECT_GT(planned, rounds * 3 / 4);
+}
+
+TEST(Traffic, CheapTrafficChangesNoSettingButTheSyncersPlace) {
+  PlanRequest request = request_8b();
+  tuned(request, all_free(), "2*aws:8xh100@us-east-2");
+  EXPECT_EQ(request.job.syncer_region, "us-east-2");
+  EXPECT_EQ(request.job.exchange.bytes_up, 4);
+  EXPECT_EQ(request.job.exchange.interval_steps, 24);
+}
+
+TEST(Traffic, AnUnknownEgressPriceDoesNotAttractTheSyncer) {
+  PlanRequest request = request_8b();
+  tuned(request, all_free(), "aws:8xa100@us-east-2,nebius:8xh100@eu-north1");
+  EXPECT_EQ(request.job.syncer_cloud + "/" + request.job.syncer_region, "aws/us-east-2");
+  request = request_8b();
+  tuned(request, all_free(), "aws:8xa100@us-east-2,2*nebius:8xh100@eu-north1");
+  EXPECT_EQ(request.job.syncer_cloud, "nebius");
+}
+
+TEST(Traffic, ASlowLinkGetsFourBitsAlthoughItIsFree) {
+  PlanRequest request = request_8b();
+  request.job.syncer_cloud = "local";
+  request.job.up_bit_s = request.job.down_bit_s = 10e6;
+  const double before =
+      tuned(request, {}, "2*ssh:8xh100").figures.together.value_or(Together{}).tokens_per_s;
+  const Figures after = tuned(request, all_free(), "2*ssh:8xh100").figures;
+  EXPECT_EQ(request.job.exchange.bytes_up, kQ4Bytes);
+  EXPECT_GT(after.together.value_or(Together{}).tokens_per_s, 1.02 * before);
+}
+
+TEST(Traffic, TheSameMachineElsewhereIsTheFirstSubstitute) {
+  PlanRequest request = request_8b();
+  request.clouds = {"aws"};
+  request.tflops_min = 5000;
+  request.goal = Goal::kCheapest;
+  const Plan plan = plan_with_traffic(request, all_free());
+  const Island& island = plan.islands.at(0);
+  const std::vector<const Island*> others = substitutes_for(request, plan, 0);
+  const auto is_same = [&](const Island* one) {
+    return one->offer->instance_type == island.offer->instance_type;
+  };
+  ASSERT_GT(others.size(), 11U);
+  EXPECT_TRUE(is_same(others.front()) && !is_same(others.back()));
+  EXPECT_TRUE(std::ranges::is_sorted(others, {}, [&](const Island* one) {
+    return std::abs(std::log(one->tflops / island.tflops));
+  }));
 }
 
 }  // namespace

@@ -7,6 +7,7 @@
 #include <cmath>
 #include <map>
 #include <tuple>
+#include <utility>
 
 #include "yeto/base/format.h"
 
@@ -98,15 +99,6 @@ std::vector<Layout> fitting_layouts(const Job& job, RlRole role, std::span<Islan
     if (!free_partition) {
       break;
     }
-  }
-  return out;
-}
-
-std::vector<const Island*> pointers_to(const std::vector<Island>& islands) {
-  std::vector<const Island*> out;
-  out.reserve(islands.size());
-  for (const Island& island : islands) {
-    out.push_back(&island);
   }
   return out;
 }
@@ -249,22 +241,25 @@ class RlSearch {
     }
     if (trainer.island.rl.role == RlRole::kBoth) {
       if (meets(rl.rollout_gpus, taken > 0 ? taken : slot.count)) {
-        add_design({&trainer});
+        double before = 0;
+        add_design({&trainer}, before);
       }
       return;
     }
     for (const Part& rollout : parts_) {
+      double before = 0;
       for (int each = 1; !rollout.island.rl.trains() && each < request_.islands_max; ++each) {
         if (meets(rl.rollout_gpus, each * rollout.island.slot.count) &&
-            !add_design({&trainer, &rollout, static_cast<std::size_t>(each) * trainers_})) {
+            !add_design({&trainer, &rollout, static_cast<std::size_t>(each) * trainers_}, before)) {
           break;
         }
       }
     }
   }
 
-  // False if more rollout islands cannot help either.
-  bool add_design(Design design) {
+  // False if more rollout islands cannot help either. `rounds_h` is the speed with one fewer per
+  // trainer, and becomes that of this design.
+  bool add_design(Design design, double& rounds_h) {
     const MachineType& own = *design.trainer->type;
     const MachineType& other = design.rollout == nullptr ? own : *design.rollout->type;
     const std::size_t count = trainers_ + design.rollouts;
@@ -281,7 +276,9 @@ class RlSearch {
     islands.resize(count, &(design.rollout == nullptr ? design.trainer : design.rollout)->island);
     const RlFigures figures = rl_figures(job_, design.layout(), islands);
     design.usd_h += figures.traffic_usd_h();
-    if (figures.rounds_h > 0 && design.usd_h <= request_.usd_h_max.value_or(design.usd_h)) {
+    const double gain = figures.rounds_h - std::exchange(rounds_h, figures.rounds_h);
+    if (gain > share_min(count / trainers_) * figures.rounds_h &&
+        design.usd_h <= request_.usd_h_max.value_or(design.usd_h)) {
       design.slowness = -std::floor(std::log(figures.rounds_h) / std::log(kSpeedStep));
       designs_.push_back(design);
     }
@@ -338,7 +335,9 @@ class RlSearch {
 
   // Other machines would need another layout, so only those of the same type can stand in.
   void add_fallbacks(const Island& island, Plan& out) const {
-    const auto is_like = [&](const Island& other) { return can_replace(other, island); };
+    const auto is_like = [&](const Island& other) {
+      return other.rl.role == island.rl.role && key_of(other.slot) == key_of(island.slot);
+    };
     if (std::ranges::any_of(out.candidates, is_like)) {
       return;
     }
@@ -360,13 +359,6 @@ class RlSearch {
 
 }  // namespace
 
-bool can_replace(const Island& other, const Island& island) {
-  const auto type = [](const Island& one) {
-    return std::tie(one.rl.role, one.slot.cloud, one.slot.gpu, one.slot.count, one.slot.nodes);
-  };
-  return type(other) == type(island);
-}
-
 Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Island> islands) {
   const RlFigures rl = rl_figures(request.job, layout, pointers_to(islands));
   const Figures trainers =
@@ -374,7 +366,10 @@ Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Is
   Plan out = plan_of(request, std::move(islands));
   out.figures.quorum = trainers.quorum;
   out.figures.quorum_live = trainers.quorum_live;
-  out.figures.egress_usd_h = rl.rounds_h > 0 ? std::optional(rl.traffic_usd_h()) : std::nullopt;
+  out.figures.copies_usd_h = rl.checkpoint_usd_h;
+  out.figures.egress_usd_h =
+      rl.rounds_h > 0 ? std::optional(rl.releases_usd_h + rl.samples_usd_h + rl.sync_usd_h)
+                      : std::nullopt;
   out.figures.egress_known = rl.prices_known;
   out.figures.rl = rl;
   if (const std::optional<double> rounds = request.job.rl->rounds; rounds && rl.rounds_h > 0) {

@@ -16,9 +16,6 @@ Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Is
 // The fastest layout in which the same islands fit, if there is one. Given flags stay as they are.
 std::optional<RlFigures> best_layout(const PlanRequest& request, std::vector<Island> islands);
 
-// Whether it is sized for the same role on the same type of machine.
-bool can_replace(const Island& other, const Island& island);
-
 // It has `islands_min` trainers of one machine type, each with as many rollout islands of one type.
 // Of fleets whose speeds differ by less than 2 %, it prefers the cheapest.
 Plan plan_rl_fleet(const PlanRequest& request);

@@ -309,6 +309,7 @@ RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Islan
   const double round_s = lockstep ? together.interval_s * steps : slowest.round_s;
   out.sync_s = round_s - slowest.round_s;
   out.rounds_h = kHour / round_s;
+  out.checkpoint_usd_h = trainers > 1 ? checkpoint_usd_h(job, together.interval_s) : 0;
   for (std::size_t seat = 0; seat < trainers; ++seat) {
     const Island& trainer = *islands[seat];
     add_store_traffic(trainer, servers[seat],

@@ -41,9 +41,12 @@ struct RlFigures {
   double releases_usd_h = 0;
   double samples_usd_h = 0;
   double sync_usd_h = 0;
+  double checkpoint_usd_h = 0;
   bool prices_known = true;
 
-  double traffic_usd_h() const { return releases_usd_h + samples_usd_h + sync_usd_h; }
+  double traffic_usd_h() const {
+    return releases_usd_h + samples_usd_h + sync_usd_h + checkpoint_usd_h;
+  }
 };
 
 // Of islands that are sized for `layout`, at least one; the trainers come first. Rollout islands

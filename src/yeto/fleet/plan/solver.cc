@@ -18,6 +18,7 @@ namespace {
 
 // A case gets this part of all nodes at most, so that a hard one does not hide the others.
 constexpr std::size_t kCasesMin = 6;
+constexpr double kUsdRounding = 1e-9;
 
 // Both parts of a goal, smaller is better. Rounded, so that sums in another order are equal.
 using Rank = std::pair<std::int64_t, std::int64_t>;
@@ -197,6 +198,7 @@ class Search {
     std::sort(chosen.begin(), chosen.end());
     const Outcome outcome = problem_.outcome(chosen);
     if (!outcome.allowed || outcome.speed < problem_.speed_min ||
+        outcome.usd_h - problem_.usd_h_fixed > problem_.usd_h_max + kUsdRounding ||
         outcome.hours > problem_.hours_max || outcome.usd > problem_.usd_max) {
       return;
     }

@@ -45,7 +45,7 @@ struct Case {
 // What a copy adds to any choice of a case.
 struct Promise {
   double speed = 0;  // work an hour, at most
-  double usd_h = 0;  // beside its price, at least; counts only for the dollars of the work
+  double usd_h = 0;  // beside its price, at least
 };
 
 using Choice = std::vector<std::size_t>;  // items by index, one entry a copy
@@ -64,7 +64,7 @@ struct Problem {
   std::vector<Item> items;
   std::vector<double> buckets;                                 // how much there is of each
   int count_max = 16;                                          // copies of all items together
-  double usd_h_max = std::numeric_limits<double>::infinity();  // of the items
+  double usd_h_max = std::numeric_limits<double>::infinity();  // all but `usd_h_fixed`
   double speed_min = 0;
   double usd_h_fixed = 0;  // paid beside the items
   double work = 0;

@@ -12,6 +12,7 @@
 namespace yeto::fleet {
 
 inline constexpr double kHour = 3600;
+inline constexpr double kQ4Bytes = 0.516;  // Of a value in 4-bit codes, with its share of a scale.
 
 struct Priors {
 #define YETO_PRIOR(name, value, meaning) double name = value;

@@ -15,6 +15,15 @@ namespace yeto::fleet {
 // The smallest head that is rented. The default of --head-cost is the price of this size.
 inline constexpr double kUsualHeadGb = 32;
 
+// What is copied to buckets while the job trains. An empty cloud means that there is no such copy.
+struct Copies {
+  std::string checkpoint_cloud;
+  double checkpoint_every_s = 0;  // 0: after every merge.
+  bool momentum = true;           // The checkpoint has that of the outer optimizer.
+  std::string snapshot_cloud;
+  double snapshot_every_s = 300;
+};
+
 // fit() gives its memory per GPU, flops_per_token() its compute, and `exchange` its traffic.
 struct Workload {
   ModelShape model;
@@ -25,8 +34,13 @@ struct Workload {
   std::optional<double> step_tokens;  // Tokens per island and step; overrides `rows`.
   std::string kernels = "native";
   Exchange exchange;
+  Copies copies;
   std::optional<RlWork> rl;  // Nothing for supervised training.
 
+  // The values in fp32, as the islands hold them, and their momentum.
+  double checkpoint_bytes() const {
+    return exchange.values * (4 + std::max(2.0, exchange.bytes_down) + (copies.momentum ? 4 : 0));
+  }
   // Memory of the syncer's machine.
   double syncer_bytes() const { return std::max(kUsualHeadGb * kGb, 12 * exchange.values + 8e9); }
   // Disk of a node without the dataset: the weights and their download, two snapshots, and a third

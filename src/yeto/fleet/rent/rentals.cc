@@ -75,6 +75,7 @@ void Rentals::restore(std::size_t index) {
     return;
   }
   Held& held = held_[index] = Held{index, offer->slot};
+  held.traffic_usd_h = offer->traffic_usd_h;
   held.heard.assign(static_cast<std::size_t>(held.slot.nodes), one.enrolled ? now_ : 0);
   held.readdress = one.enrolled.has_value();
   enter(held, one.ending     ? Phase::kEnding
@@ -244,8 +245,7 @@ const PricedSlot* Rentals::choose(int number) {
       return one.seat == number ? entry.second.slot.is_rented() || one.offer == text
                                 : offer.slot.cloud == "ssh" && one.offer == text;
     });
-    const bool dear = config_.usd_h_max && usd_h() + price(offer) > *config_.usd_h_max;
-    if (in_the_way || dear || standing.hopeless || now_ < standing.cool_until ||
+    if (in_the_way || is_over_budget(offer) || standing.hopeless || now_ < standing.cool_until ||
         !may_ask(offer.slot) || is_out_of_retries(number, offer.slot.cloud)) {
       continue;
     }
@@ -295,6 +295,7 @@ void Rentals::rent(int number, const PricedSlot& offer) {
           .what = offer.slot.text(),
           .usd = price(offer)});
   Held& held = held_[*seat.held] = Held{*seat.held, offer.slot};
+  held.traffic_usd_h = offer.traffic_usd_h;
   held.heard.resize(static_cast<std::size_t>(offer.slot.nodes));
   call(held, Kind::kCreate);
   tell(number, IslandState::kRequesting);

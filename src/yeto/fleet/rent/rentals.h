@@ -26,8 +26,9 @@ struct RentConfig {
   std::map<int, std::vector<PricedSlot>> offers;
   std::optional<double> usd_h_max, usd_max;
   std::optional<Nanos> time_max;
-  Nanos began = 0;        // from then on time_max and the head count
-  double head_usd_h = 0;  // of the machine that the controller is on
+  Nanos began = 0;         // from then on time_max and the head count
+  double head_usd_h = 0;   // of the machine that the controller is on
+  double store_usd_h = 0;  // The planned traffic to and from buckets.
   int islands_min = 1;
   // The journal may lack machines: at the end all clouds and hosts of the offers are searched.
   bool search = false;
@@ -126,6 +127,7 @@ class Rentals {
     std::optional<Nanos> drain_until = {};
     std::optional<int> exit = {};  // of the first node that has failed
     std::string trouble = {};
+    double traffic_usd_h = 0;  // As planned for its offer.
   };
   struct Seat {
     bool wanted = false;
@@ -183,6 +185,9 @@ class Rentals {
   bool may_ask(const Slot& slot) const;
 
   // rentals_audit.cc
+  double planned_traffic_usd_h() const;
+  double measured_traffic_usd_h() const;
+  bool is_over_budget(const PricedSlot& offer);
   void check_budget();
   void check_credentials();
   void check_limits(double more_usd_h);
@@ -203,6 +208,7 @@ class Rentals {
   std::map<std::string, Standing> standings_;
   std::map<std::string, Nanos> quiet_until_;  // by cloud: it has asked for a pause
   std::vector<Audit> audits_;
+  std::pair<Nanos, double> traffic_rate_;  // When traffic was last counted, and its $/h by then.
   std::optional<StopMode> limit_;
   bool warned_of_credentials_ = false;
   std::optional<Nanos> closing_since_;

@@ -2,6 +2,7 @@
 // The part of Rentals that looks at the run as a whole: its limits, and machines that no answer has
 // told of.
 #include <algorithm>
+#include <cmath>
 
 #include "yeto/base/format.h"
 #include "yeto/fleet/rent/rentals.h"
@@ -10,6 +11,7 @@ namespace yeto::fleet {
 namespace {
 
 constexpr int kPollsPerAudit = 4;
+constexpr double kTrafficWindowS = 600;  // The time constant of the measured rate.
 constexpr Nanos kCredentialsWarning = 1800 * kSecond;
 
 // Where a person ends by hand what we could not.
@@ -35,11 +37,31 @@ double Rentals::spent_usd() const {
 
 void Rentals::add_traffic(double usd) {
   record({.kind = "traffic", .usd = ledger_.traffic_usd() + usd});
+  traffic_rate_ = {now_, measured_traffic_usd_h() + usd * 3600 / kTrafficWindowS};
 }
 
-// Only prices above their quotes can break it.
+double Rentals::measured_traffic_usd_h() const {
+  return traffic_rate_.second * std::exp(-seconds(now_ - traffic_rate_.first) / kTrafficWindowS);
+}
+
+double Rentals::planned_traffic_usd_h() const {
+  double out = config_.store_usd_h;
+  for (const auto& [number, seat] : seats_) {
+    out += seat.held ? held_.at(*seat.held).traffic_usd_h : 0;
+  }
+  return out;
+}
+
+// Traffic counts as planned, unless more than that was measured lately.
+bool Rentals::is_over_budget(const PricedSlot& offer) {
+  const double traffic =
+      std::max(planned_traffic_usd_h() + offer.traffic_usd_h, measured_traffic_usd_h());
+  return config_.usd_h_max && usd_h() + price(offer) + traffic > *config_.usd_h_max + 1e-9;
+}
+
+// Only prices above their quotes can break it: a burst of traffic costs no island.
 void Rentals::check_budget() {
-  double kept = config_.head_usd_h;
+  double kept = config_.head_usd_h + planned_traffic_usd_h();
   int islands = 0;
   Held* dearest = nullptr;
   for (const auto& [number, seat] : seats_) {

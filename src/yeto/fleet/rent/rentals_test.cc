@@ -262,6 +262,33 @@ TEST(Rentals, K4NoSubstituteIsTakenAboveTheBudget) {
   EXPECT_EQ(w.cloud.machines.size(), 1U);
 }
 
+// Two machines cost 20 $/h.
+TEST(Rentals, PlannedTrafficCountsAgainstTheBudget) {
+  for (const auto& [budget, machines] : {std::pair(22.9, 1U), {23.0, 2U}}) {
+    FleetWorld w(2);
+    w.config.usd_h_max = budget;
+    w.config.store_usd_h = 1;
+    for (auto& [seat, offers] : w.config.offers) {
+      std::ranges::for_each(offers, [](PricedSlot& offer) { offer.traffic_usd_h = 1; });
+    }
+    EXPECT_EQ(w.finish(), 0);
+    EXPECT_EQ(w.cloud.machines.size(), machines);
+  }
+}
+
+TEST(Rentals, MeasuredTrafficAboveTheBudgetDelaysRentingAndEndsNoIsland) {
+  FleetWorld w(2);
+  w.steps_wanted = kEndless;
+  w.config.usd_h_max = 21;
+  ASSERT_TRUE(w.reach(0, kRunning) && w.reach(1, kRunning));
+  w.rentals->add_traffic(0.5);  // 3 $/h over ten minutes, which falls below 1 in eleven.
+  w.machine(0).ended = w.now;
+  w.pass(600 * kSecond);
+  EXPECT_EQ(w.cloud.machines.size(), 2U);
+  EXPECT_EQ(w.state(1), kRunning);
+  EXPECT_TRUE(w.reach(0, kRunning));
+}
+
 TEST(Rentals, FB09BilledPricesAboveTheBudgetCostAnIslandOrTheRun) {
   for (const int islands_min : {1, 2}) {
     FleetWorld w(2);

@@ -35,7 +35,8 @@ Result<Programs> own_programs();
 // Machines that an island can be on: a slot without alternatives.
 struct PricedSlot {
   Slot slot;
-  double usd_h = 0;  // of all its nodes
+  double usd_h = 0;          // of all its nodes
+  double traffic_usd_h = 0;  // What the plan expects its merges to cost.
 };
 
 struct RunRecord {
@@ -55,6 +56,8 @@ struct RunRecord {
   std::uint64_t ended_term = 0;  // the syncer's, in which it had ended; 0: that end still holds
   // By seat. Islands without an entry are trainers. Trainers have the lowest seats.
   std::map<int, IslandSpec> specs = {};
+  // What the plan expects checkpoints, snapshots, RL releases and samples to cost in traffic.
+  double store_usd_h = 0;
 
   IslandSpec spec(int seat) const { return specs.contains(seat) ? specs.at(seat) : IslandSpec{}; }
   // The number of seats that share the training data.

@@ -119,7 +119,7 @@ void fill_record(const Json& json, RunRecord& out) {
   for (const Json& island : json.at("islands")) {
     for (const Json& offer : island.value("offers", Json::array())) {
       out.offers[static_cast<int>(out.islands.size())].push_back(
-          {slot_from(offer), offer.at("usd_h").get<double>()});
+          {slot_from(offer), offer.at("usd_h").get<double>(), offer.value("traffic_usd_h", 0.0)});
     }
     if (const IslandSpec spec = island.value("spec", IslandSpec{}); spec != IslandSpec{}) {
       out.specs[static_cast<int>(out.islands.size())] = spec;
@@ -137,6 +137,7 @@ void fill_record(const Json& json, RunRecord& out) {
   if (json.contains("check") && json["check"].is_object()) {
     out.check_json = json["check"].dump();
   }
+  out.store_usd_h = json.value("store_usd_h", 0.0);
   out.resumed = json.value("resumed", 0);
   out.ended_term = json.value("ended_term", std::uint64_t{0});
 }
@@ -162,7 +163,9 @@ std::string run_record_json(const RunRecord& record) {
   for (const auto& [seat, offers] : record.offers) {
     for (const PricedSlot& offer : offers) {
       islands[static_cast<std::size_t>(seat)]["offers"].push_back(
-          {{"slot", offer.slot.text()}, {"usd_h", offer.usd_h}});
+          {{"slot", offer.slot.text()},
+           {"usd_h", offer.usd_h},
+           {"traffic_usd_h", offer.traffic_usd_h}});
     }
   }
   const Json check = record.check_json.empty() ? Json() : try_parse_json<Json>(record.check_json);
@@ -183,6 +186,9 @@ std::string run_record_json(const RunRecord& record) {
                 {"export", record.programs.exporter}}},
               {"output", or_null(record.output)},
               {"check", check.is_object() ? check : Json(nullptr)}};
+  if (record.store_usd_h > 0) {
+    out["store_usd_h"] = record.store_usd_h;
+  }
   if (record.resumed > 0) {
     out["resumed"] = record.resumed;
     out["ended_term"] = record.ended_term;

@@ -231,6 +231,52 @@ OrderedJson rl_json(const PlanRequest& request, const Plan& plan) {
           {"cost_total", or_null(plan.figures.usd)}};
 }
 
+OrderedJson setting_json(const ShapeAnswer& answer, const TrafficSetting& setting) {
+  const auto& loss = setting.loss_percent;
+  return {{"flag", setting.flag},
+          {"value", setting.value},
+          {"picked", std::ranges::count(answer.picks, std::pair(setting.flag, setting.value)) > 0},
+          {"effect", setting.effect},
+          {"loss_percent_far", loss ? OrderedJson((*loss)[0]) : OrderedJson()},
+          {"loss_percent_near", loss ? OrderedJson((*loss)[1]) : OrderedJson()},
+          {"loss_source", loss ? OrderedJson(kLossSource) : OrderedJson()}};
+}
+
+// Null without a fleet. Prices leave out the traffic whose price is unknown.
+OrderedJson cost_json(const ShapeAnswer& answer) {
+  const Job& job = answer.request.job;
+  const Figures& figures = answer.plan.figures;
+  if (answer.plan.islands.empty()) {
+    return nullptr;
+  }
+  const auto only_if = [](bool known, double value) {
+    return known ? OrderedJson(value) : OrderedJson();
+  };
+  const bool priced = figures.usd_h.has_value();
+  const bool timed = figures.egress_usd_h.has_value();
+  const auto setting = [&](const TrafficSetting& one) { return setting_json(answer, one); };
+  OrderedJson whole;
+  if (const std::optional<JobTotal> total = job_total(answer)) {
+    whole = {{"work", total->work},
+             {"hours", total->hours},
+             {"start_hours", total->start_hours},
+             {"usd", or_null(total->usd)}};
+  }
+  return {{"islands_usd_h", or_null(figures.usd_h)},
+          {"head_usd_h", answer.request.head_usd_h},
+          {"traffic_usd_h", only_if(timed, figures.traffic_usd_h())},
+          {"copies_usd_h", only_if(timed, figures.copies_usd_h)},
+          {"total_usd_h", only_if(priced, total_usd_h(answer.request, figures))},
+          {"budgeted_usd_h", only_if(priced, answer.request.budgeted(figures))},
+          {"all_prices_known", priced && timed && figures.egress_known},
+          {"syncer", syncer_place(job)},
+          {"push_bytes", job.exchange.values * job.exchange.bytes_up},
+          {"broadcast_bytes", job.exchange.values * job.exchange.bytes_down},
+          {"checkpoint_bytes", job.checkpoint_bytes()},
+          {"settings", list_of(traffic_settings(answer), setting)},
+          {"job", whole}};
+}
+
 OrderedJson next_json(const Plan& plan) {
   return {{"slots", list_of(plan.islands, [](const Island& one) { return one.slot.text(); })},
           {"total_eff_tflops", or_null(plan.figures.tflops)},
@@ -266,6 +312,7 @@ std::string inputs_digest(const ShapeAnswer& answer) {
     market.push_back(strf("{} {} {} {}", pinned_to(one, {.count = one.cards}).text(), one.usd_h,
                           one.vcpus.value_or(-1), one.host_gib.value_or(-1)));
   }
+  market.insert(market.end(), job.market->opted_in.begin(), job.market->opted_in.end());
   std::ranges::sort(market);
   OrderedJson all = OrderedJson::array(
       {YETO_VERSION, config_json(answer.asked), model_json(answer.model), answer.model.revision,
@@ -324,6 +371,7 @@ std::string shape_json(const ShapeAnswer& answer) {
       {"egress_usd_h", figures.egress_known ? or_null(figures.egress_usd_h) : OrderedJson(nullptr)},
       {"egress_usd_h_min", or_null(figures.egress_usd_h)},
       {"cost_total", or_null(figures.usd)},
+      {"cost", cost_json(answer)},
       {"quorum", figures.quorum},
       {"p_quorum", figures.quorum_live},
       {"offers", plan.offers},
@@ -346,6 +394,10 @@ std::string shape_json(const ShapeAnswer& answer) {
     }
   }
   return json_document(out);
+}
+
+std::string cost_estimate_json(const ShapeAnswer& answer) {
+  return json_document(cost_json(answer));
 }
 
 std::string rl_estimate_json(const ShapeAnswer& answer) {

@@ -135,6 +135,9 @@ std::vector<Offer> MarketData::live_offers(const std::string& cloud) {
   std::vector<Offer> out;
   std::set<std::string> unknown;
   for (const Json& row : list_in(told->text, "offers")) {
+    if (member(row, "opted_in") == true) {
+      market_->opted_in.insert({text_in(row, "region"), text_in(row, "zone")});
+    }
     if (!add_offers(row, common, out)) {
       unknown.insert(text_in(row, "accelerator"));
     }

@@ -22,7 +22,7 @@ std::optional<double> number(const FlagValues& flags, std::string_view name, dou
 double bytes_on_wire(const FlagValues& flags, std::string_view name, double values) {
   const bool exact = config::is_rl(flags) && !flags.given("wire-dtype");
   const std::string codec = flags.text(name, exact ? "f32" : flags.text("wire-dtype"));
-  return codec == "q4"                                                    ? 0.516
+  return codec == "q4"                                                    ? kQ4Bytes
          : codec == "bf16" || (codec == "auto" && values >= kLargeValues) ? 2
                                                                           : 4;
 }
@@ -174,6 +174,21 @@ std::string store_cloud(const std::string& url) {
   return scheme == "s3" ? "aws" : scheme == "gs" ? "gcp" : scheme == "az" ? "azure" : scheme;
 }
 
+Copies copies_of(const FlagValues& flags, double values) {
+  constexpr double kCommitBytesMax = 256 << 20;  // The rule of the syncer's --durability auto.
+  const std::string durability = flags.text("durability");
+  const bool each_merge =
+      durability == "commit" || (durability == "auto" && 12 * values <= kCommitBytesMax);
+  const std::string outer = flags.text("outer");
+  const bool rl = config::is_rl(flags);
+  const std::string store = flags.text("control-store", store_beside(flags.text("output")));
+  return {.checkpoint_cloud = store_cloud(flags.text("checkpoint-copy", store)),
+          .checkpoint_every_s = each_merge ? 0 : flags.number("checkpoint-every"),
+          .momentum = !rl && outer != "sgd" && outer != "direct",
+          .snapshot_cloud = rl ? "" : store_cloud(flags.text("snapshot-store")),
+          .snapshot_every_s = std::max(30.0, flags.number("snapshot-every"))};
+}
+
 RlWork rl_work(const FlagValues& flags) {
   const auto count = [&](const char* flag) { return static_cast<int>(flags.integer(flag)); };
   const auto unless_auto = [&](const char* flag) { return number_of(flags.text(flag)); };
@@ -226,6 +241,17 @@ double host_gb() {
 }
 
 }  // namespace
+
+std::string store_beside(std::string output) {
+  while (output.ends_with('/')) {
+    output.pop_back();
+  }
+  const std::size_t scheme = output.find("://");
+  const std::size_t last = output.rfind('/');
+  const bool in_bucket = scheme != output.npos && !output.starts_with('/') &&
+                         !output.starts_with("hf:") && last > scheme + 3;
+  return in_bucket ? output.substr(0, last) + "/yeto-runs" : "";
+}
 
 PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors) {
   PlanRequest out;
@@ -304,6 +330,7 @@ void add_model(const FlagValues& flags, const ModelShape& model, Workload& job) 
   job.exchange.values = values;
   job.exchange.bytes_up = bytes_on_wire(flags, "push-dtype", values);
   job.exchange.bytes_down = bytes_on_wire(flags, "bcast-dtype", values);
+  job.copies = copies_of(flags, values);
 }
 
 Result<Workload> workload_of(const FlagValues& flags) {

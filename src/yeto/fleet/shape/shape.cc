@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <cmath>
+#include <set>
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
@@ -126,19 +127,25 @@ std::string head_cloud(const Names& of_fleet, MarketData& clouds) {
   return "aws";
 }
 
-void place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
-                  ShapeAnswer& answer) {
+// Gives the syncer its usual place, and returns the clouds on which it may move to an island.
+Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
+                   ShapeAnswer& answer) {
   Job& job = answer.request.job;
   const bool has_head = !of_fleet.empty() && flags.text("controller") != "local";
-  config::Setting setting = *flags.find("syncer-region");
+  Names out;
   if (job.syncer_cloud.empty()) {
-    setting.origin = "rule";
     job.syncer_cloud = has_head ? head_cloud(of_fleet, clouds) : "local";
-    const std::vector<Slot>& slots = answer.chosen.slots;
-    const auto near = std::ranges::find(slots, job.syncer_cloud, &Slot::cloud);
-    job.syncer_region = job.syncer_cloud == "aws" ? "us-west-2"
-                        : near != slots.end()     ? near->region
-                                                  : "";
+    job.syncer_region = job.syncer_cloud == "aws" ? "us-west-2" : "";
+    std::ranges::copy_if(of_fleet, std::back_inserter(out), [&](const std::string& cloud) {
+      // A head on Lambda would be a GPU machine, which is dear and often sold out.
+      const bool suits = catalogue().cloud(cloud)->head && cloud != "lambda" &&
+                         (clouds.is_enabled(cloud) || !clouds.is_enabled(job.syncer_cloud));
+      return has_head && (suits || cloud == job.syncer_cloud);
+    });
+  } else if (is_rented(job.syncer_cloud) && has_head) {
+    config::Setting setting = *flags.find("syncer-region");
+    setting.text = syncer_place(job);
+    flags.set("syncer-region", std::move(setting));
   }
   if (!flags.given("head-cost")) {
     // Machines for general use cost about as much for each GB, whatever their size.
@@ -149,34 +156,75 @@ void place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
       flags.set("head-cost", {strf("{:g}", answer.request.head_usd_h), "", "rule"});
     }
   }
-  if (is_rented(job.syncer_cloud) && has_head) {
-    setting.text = strf("{}/{}", job.syncer_cloud, job.syncer_region);
-    flags.set("syncer-region", std::move(setting));
+  return out;
+}
+
+// A flag that the user gave stays. A launch on own machines makes no plan, so there the settings
+// change only for a link that was described.
+TrafficFreedom traffic_freedom(const FlagValues& flags, bool rents, Names syncer_clouds) {
+  const bool tunes =
+      !config::is_rl(flags) && (rents || flags.has("uplink") || flags.has("downlink"));
+  const bool merges = tunes && !flags.has("resume-from");  // A run keeps its merge settings.
+  return {.codec = merges && !flags.given("wire-dtype") && !flags.given("push-dtype") &&
+                   !flags.given("bcast-dtype"),
+          // --total-steps counts merges, so another interval would change how much is trained.
+          .interval = merges && !flags.given("sync-interval-steps") && !flags.has("total-steps"),
+          .checkpoints =
+              tunes && !flags.given("checkpoint-every") && flags.text("durability") != "commit",
+          .syncer_clouds = std::move(syncer_clouds)};
+}
+
+// The flags that make `asked` the planned job.
+FlagTexts picks_of(const FlagValues& flags, const Job& asked, const Job& planned) {
+  FlagTexts out;
+  if (flags.text("syncer-region") == "auto" && is_rented(planned.syncer_cloud)) {
+    out.emplace_back("syncer-region", syncer_place(planned));
   }
+  if (planned.exchange.bytes_up != asked.exchange.bytes_up) {
+    out.emplace_back("wire-dtype", "q4");
+  }
+  if (planned.exchange.interval_steps != asked.exchange.interval_steps) {
+    out.emplace_back("sync-interval-steps", strf("{:g}", planned.exchange.interval_steps));
+  }
+  if (planned.copies.checkpoint_every_s != asked.copies.checkpoint_every_s) {
+    out.emplace_back("checkpoint-every", strf("{:g}", planned.copies.checkpoint_every_s));
+    if (asked.copies.checkpoint_every_s == 0) {
+      out.emplace_back("durability", "interval");
+    }
+  }
+  return out;
 }
 
 // A score for one island says little of several: what a fleet counts on is asked, and it is looked
 // for again.
-Plan verified_plan(PlanRequest request, MarketData& clouds) {
-  const auto search = request.job.rl ? plan_rl_fleet : plan_fleet;
+Plan verified_plan(PlanRequest& request, const TrafficFreedom& freedom, MarketData& clouds) {
+  const PlanRequest asked = request;
   clouds.ask(asks_before(request), kAsksFirst);
   for (int round = 0; round < kRoundsMax; ++round) {
-    Plan plan = search(request);
+    Plan plan = plan_with_traffic(request, freedom);
     if (!clouds.ask(asks_of(plan.islands), kAsksMax)) {
       return plan;
     }
+    request = asked;
   }
   request.asked_only = true;
-  return search(request);
+  return plan_with_traffic(request, freedom);
 }
 
-PricedSlot priced(const Island& island) {
+PricedSlot priced(const ShapeAnswer& answer, std::size_t seat, const Island& island) {
   return {island.offer == nullptr ? island.slot : pinned_to(*island.offer, island.slot),
-          island.usd_h.value_or(0)};
+          island.usd_h.value_or(0), merges_usd_h(answer.request.job, answer.plan, seat, island)};
 }
 
-void search_fleet(MarketData& clouds, ShapeAnswer& answer) {
-  const Plan& plan = answer.plan = verified_plan(answer.request, clouds);
+// So that islands of one pool begin on the hosts that the plan has priced.
+void put_hosts_first(const Slot& assigned, std::vector<PricedSlot>& offers) {
+  std::ranges::stable_partition(offers, [&](const PricedSlot& offer) {
+    return assigned.hosts.empty() || offer.slot.hosts == assigned.hosts;
+  });
+}
+
+void search_fleet(const TrafficFreedom& freedom, MarketData& clouds, ShapeAnswer& answer) {
+  const Plan& plan = answer.plan = verified_plan(answer.request, freedom, clouds);
   ChosenFleet& out = answer.chosen;
   if (plan.islands.empty()) {
     out.errors.push_back(
@@ -187,17 +235,12 @@ void search_fleet(MarketData& clouds, ShapeAnswer& answer) {
       out.errors.back().hints.push_back(strf("a fleet is possible with {}", way));
     }
   }
-  for (const Island& island : plan.islands) {
-    out.slots.push_back(island.slot);
-  }
-  const Names used = rented_clouds(out.slots);
-  for (const Island& island : plan.islands) {
-    std::vector<PricedSlot>& offers = out.offers.emplace_back(1, priced(island));
-    for (const Island& other : plan.candidates) {
-      if (offers.size() < kOffersMax && other.slot != island.slot &&
-          std::ranges::count(used, other.slot.cloud) > 0 &&
-          (!plan.figures.rl || can_replace(other, island))) {
-        offers.push_back(priced(other));
+  for (std::size_t seat = 0; seat < plan.islands.size(); ++seat) {
+    out.slots.push_back(plan.islands[seat].slot);
+    auto& offers = out.offers.emplace_back(1, priced(answer, seat, plan.islands[seat]));
+    for (const Island* other : substitutes_for(answer.request, plan, seat)) {
+      if (offers.size() < kOffersMax) {
+        offers.push_back(priced(answer, seat, *other));
       }
     }
   }
@@ -278,10 +321,7 @@ void check_limits(ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
   const Figures& figures = answer.plan.figures;
   check_budget(request.usd_h_max, request.budgeted(figures),
-               figures.rl
-                   ? "the total includes --price-margin, the syncer's machine and the traffic"
-                   : "the total includes --price-margin and the syncer's machine",
-               answer.chosen);
+               "the total includes --price-margin, the head node and the traffic", answer.chosen);
   const auto compare = [&](const char* flag, const char* unit, std::optional<double> value,
                            std::optional<double> limit) {
     if (value && limit && *value > *limit) {
@@ -295,7 +335,8 @@ void check_limits(ShapeAnswer& answer) {
   compare("max-cost", "$", figures.usd, request.usd_max);
 }
 
-void price_fleet(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answer) {
+void price_fleet(const FlagValues& flags, const TrafficFreedom& freedom, MarketData& clouds,
+                 ShapeAnswer& answer) {
   Job& job = answer.request.job;
   ChosenFleet& out = answer.chosen;
   // Islands on this machine share its memory.
@@ -304,12 +345,12 @@ void price_fleet(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answe
   const HostAssignment assigned = assign_hosts(out.slots, job.hosts);
   out.notes.insert(out.notes.end(), assigned.shortages.begin(), assigned.shortages.end());
   const std::size_t trainers = parse_fleet(flags.text("gpu")).fleet.slots.size();
-  Job serving = job;
-  if (serving.rl) {
-    serving.rl->role = RlRole::kRollout;
-  }
-  const auto job_of = [&](std::size_t seat) -> const Job& {
-    return seat < trainers ? job : serving;
+  const auto job_of = [&](std::size_t seat) {
+    Job own = job;
+    if (own.rl && seat >= trainers) {
+      own.rl->role = RlRole::kRollout;
+    }
+    return own;
   };
   const auto rent = [&] {
     std::vector<Island> islands;
@@ -319,12 +360,15 @@ void price_fleet(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answe
     return islands;
   };
   clouds.ask(asks_of(rent()), kAsksMax);
-  answer.plan =
+  const Plan untuned =
       job.rl ? rl_plan_of(answer.request, job.rl->layout, rent()) : plan_of(answer.request, rent());
+  answer.plan = tune_traffic(answer.request, freedom, untuned);
   answer.better = job.rl ? best_layout(answer.request, answer.plan.islands) : std::nullopt;
   for (std::size_t seat = 0; seat < out.slots.size(); ++seat) {
     const std::vector<Island> ways = ways_to_rent(job_of(seat), out.slots[seat], kOffersMax);
-    std::ranges::transform(ways, std::back_inserter(out.offers.emplace_back()), priced);
+    std::ranges::transform(ways, std::back_inserter(out.offers.emplace_back()),
+                           [&](const Island& way) { return priced(answer, seat, way); });
+    put_hosts_first(assigned.slots[seat], out.offers.back());
     const auto error = refuse_slot(answer, answer.plan.islands[seat], ways);
     if (error && (out.errors.empty() || out.errors.back().what != error->what)) {
       out.errors.push_back(*error);
@@ -334,23 +378,12 @@ void price_fleet(const FlagValues& flags, MarketData& clouds, ShapeAnswer& answe
 }
 
 void note_island(const Island& island, Names& notes) {
-  const std::string& cloud = island.slot.cloud;
-  if (!island.egress_known && island.pace.tokens_per_s > 0) {
-    notes.push_back(strf("the egress cost of islands on {} is unknown", cloud));
-  }
   if (island.offer == nullptr) {
     return;
   }
   const Offer& offer = *island.offer;
   if (!offer.doubt.empty()) {
     notes.push_back(strf("the price of {} is implausible: {}", island.slot.text(), offer.doubt));
-  }
-  if (!offer.age_s) {
-    notes.push_back(
-        strf("prices for {} come from the built-in catalog, not from the cloud", cloud));
-  }
-  if (!island.capacity.score) {
-    notes.push_back(strf("availability on {} is unknown", cloud));
   }
   if (island.capacity.score == 0) {
     notes.push_back(strf("{} is currently sold out", pinned_to(offer, island.slot).text()));
@@ -360,6 +393,37 @@ void note_island(const Island& island, Names& notes) {
     notes.push_back(strf("{} needs more than the {:g} vCPUs that remain in the quota {}",
                          island.slot.text(), *left, island.capacity.quota));
   }
+}
+
+// One note for each thing that is not known, with the clouds of which it is not.
+void note_clouds(const ShapeAnswer& answer, Names& notes) {
+  std::set<std::string> undated;
+  std::set<std::string> unscored;
+  std::set<std::string> unpriced = {answer.request.job.syncer_cloud};
+  for (const Island& island : answer.plan.islands) {
+    unpriced.insert(island.slot.cloud);
+    if (island.offer != nullptr && !island.offer->age_s) {
+      undated.insert(island.slot.cloud);
+    }
+    if (island.offer != nullptr && !island.capacity.score) {
+      unscored.insert(island.slot.cloud);
+    }
+  }
+  std::erase_if(unpriced, [](const std::string& cloud) {
+    return catalogue().egress_usd_gb(cloud, Reach::kInternet).has_value();
+  });
+  const auto add = [&](const char* before, const std::set<std::string>& clouds, const char* after) {
+    std::string names;
+    for (const std::string& cloud : clouds) {
+      names += (names.empty() ? "" : cloud == *clouds.rbegin() ? " and " : ", ") + cloud;
+    }
+    if (!names.empty()) {
+      notes.push_back(strf("{} {} {}", before, names, after));
+    }
+  };
+  add("prices for", undated, "come from the built-in catalog, not from the cloud");
+  add("availability on", unscored, "is unknown");
+  add("the price of traffic from", unpriced, "is unknown and not counted");
 }
 
 void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
@@ -384,6 +448,19 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   }
   for (const Island& island : answer.plan.islands) {
     note_island(island, notes);
+  }
+  note_clouds(answer, notes);
+  const Figures& figures = answer.plan.figures;
+  if (const double usd_h = total_usd_h(answer.request, figures);
+      figures.usd_h && figures.traffic_usd_h() > kTrafficShareMax * usd_h) {
+    notes.push_back(
+        strf("traffic is {:.0f} % of the price; it is cheapest within one region{}",
+             100 * figures.traffic_usd_h() / usd_h,
+             figures.rl ? "" : ", with --wire-dtype q4 and a long --sync-interval-steps"));
+  }
+  if (!answer.plan.proved && !answer.plan.islands.empty()) {
+    notes.push_back(strf("the search stopped early; the best fleet may be up to {:.1f} % better",
+                         100 * answer.plan.gap));
   }
   std::sort(notes.begin(), notes.end());
   notes.erase(std::unique(notes.begin(), notes.end()), notes.end());
@@ -498,12 +575,22 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
   out.chosen.slots = named_slots(flags);
   YETO_ASSIGN(out.request.job.hosts, hosts_for(out.chosen.slots));
   MarketData clouds(flags, out.chosen.notes);
-  place_syncer(flags, open_market(flags, clouds, out), clouds, out);
+  const Names of_fleet = open_market(flags, clouds, out);
+  const TrafficFreedom freedom =
+      traffic_freedom(flags, !of_fleet.empty(), place_syncer(flags, of_fleet, clouds, out));
+  const Job asked = out.request.job;
   if (flags.has("gpu")) {
-    price_fleet(flags, clouds, out);
+    price_fleet(flags, freedom, clouds, out);
   } else {
-    search_fleet(clouds, out);
+    search_fleet(freedom, clouds, out);
   }
+  out.picks = picks_of(flags, asked, out.request.job);
+  for (const auto& [flag, value] : out.picks) {
+    flags.set(flag, {value, "", "rule"});
+  }
+  const Figures& figures = out.plan.figures;
+  out.chosen.store_usd_h =
+      figures.rl ? figures.traffic_usd_h() - figures.rl->sync_usd_h : figures.copies_usd_h;
   add_notes(flags, out);
   if (out.chosen.errors.empty()) {
     if (!flags.has("gpu")) {
@@ -523,11 +610,13 @@ ChosenFleet choose_fleet(FlagValues& flags) {
       out.errors = {config::flag_error_of(hosts.error())};
       return out;
     }
-    for (const Slot& slot : out.slots) {
+    for (const Slot& assigned : assign_hosts(out.slots, *hosts).slots) {
+      const Slot& slot = out.slots[out.offers.size()];
       std::vector<PricedSlot>& offers = out.offers.emplace_back();
       for (const Slot& choice : choices_of(slot)) {
         offers.push_back({choice, price_of_hosts(choice, *hosts)});
       }
+      put_hosts_first(assigned, offers);
     }
     check_budget_of_hosts(flags, out);
     resolve_rl_dtype(flags, out.notes);
@@ -540,8 +629,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
     return out;
   }
   out = answer->chosen;
-  out.estimate = shows_estimate(flags) ? std::make_shared<ShapeAnswer>(*answer) : nullptr;
-  out.table = out.errors.empty() ? offer_table(*answer) : "";
+  out.estimate = std::make_shared<ShapeAnswer>(*answer);
   return out;
 }
 

@@ -2,13 +2,14 @@
 // Parts of `yeto shape`, and the plan of `yeto launch`.
 #pragma once
 
+#include <array>
 #include <memory>
 #include <string>
 #include <vector>
 
 #include "yeto/base/result.h"
 #include "yeto/config/flags.h"
-#include "yeto/fleet/plan/planner.h"
+#include "yeto/fleet/plan/traffic.h"
 #include "yeto/fleet/run/run_record.h"
 
 namespace yeto::fleet {
@@ -18,17 +19,17 @@ struct ShapeAnswer;
 struct ChosenFleet {
   std::vector<Slot> slots;
   std::vector<std::vector<PricedSlot>> offers;  // for each seat, in the order to try
-  std::string table;  // to be shown before money is spent; empty if nothing is rented
+  double store_usd_h = 0;                       // See RunRecord.
   std::vector<std::string> notes;
   std::vector<FlagError> errors;
-  std::shared_ptr<const ShapeAnswer> estimate;  // The plan of an RL dry run, if one can be made.
+  std::shared_ptr<const ShapeAnswer> estimate;  // Of a rented fleet, or of an RL dry run.
 };
 
 // What is wrong with the flags of a plan, but for what parse_fleet says. Asks no network.
 std::vector<FlagError> plan_conflicts(const FlagValues& flags);
 
-// The plan of flags without conflicts, which gain --gpu and the place of --syncer-region. Asks
-// no cloud where nothing is rented.
+// The plan of flags without conflicts, which gain --gpu and the settings that the planner picks.
+// Asks no cloud where nothing is rented.
 ChosenFleet choose_fleet(FlagValues& flags);
 
 // They say what fleet to look for, and so do not go with --gpu.
@@ -58,8 +59,20 @@ void add_model(const FlagValues& flags, const ModelShape& model, Workload& job);
 // What the job that the flags describe needs. Fails as size_model does.
 Result<Workload> workload_of(const FlagValues& flags);
 
+// The default control store of a rented head: beside an --output in a bucket, whose credentials the
+// head has anyway. Empty where there is no such.
+std::string store_beside(std::string output);
+
 // The hosts in hosts.yaml, or none if there is no such file.
 Result<std::vector<KnownHost>> known_hosts();
+
+using FlagTexts = std::vector<std::pair<std::string, std::string>>;  // Names without dashes.
+
+// What the learner's check has counted.
+struct DataSize {
+  std::optional<double> tokens;  // Of all epochs.
+  std::optional<double> steps;   // Optimizer steps per island.
+};
 
 struct ShapeAnswer {
   FlagValues asked;
@@ -71,6 +84,8 @@ struct ShapeAnswer {
   std::string calibration;          // the lines that the job's was made of
   bool reaches_tokens = true;       // within --max-hours and --max-cost
   FlagValues launch;  // the flags that start this very fleet; none if there are errors
+  FlagTexts picks;    // The flags about traffic that the planner has set.
+  DataSize data;
 };
 // The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
 Result<ShapeAnswer> make_plan(FlagValues& flags);
@@ -81,15 +96,43 @@ Status read_priors(Priors& priors);
 // cannot be read of a run is passed over. Errors of read_priors.
 Status add_experience(const FlagValues& flags, ShapeAnswer& answer);
 
+// The whole job at today's prices, up to the first of its limits.
+struct JobTotal {
+  std::string work;  // Such as "1.2 B tokens".
+  double hours = 0;  // With the start-up.
+  double start_hours = 0;
+  std::optional<double> usd;
+};
+// Nothing if its length or the fleet's speed is unknown.
+std::optional<JobTotal> job_total(const ShapeAnswer& answer);
+
+// A setting of the plan that lowers its traffic, whoever chose it.
+struct TrafficSetting {
+  std::string flag;
+  std::string value;
+  std::string effect;
+  // Percent more validation loss, far from the optimum and near it; nothing if not measured.
+  std::optional<std::array<double, 2>> loss_percent = {};
+};
+inline constexpr const char* kLossSource = "docs/LM_BENCHMARK.md";
+std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer);
+// "aws/us-west-2", "nebius/" or "local".
+std::string syncer_place(const Job& job);
+// "8.03 B", "41.9 M".
+std::string count_text(double count);
+
 // The one that needs most of its card, of at least one.
 const Island& fullest_of(const std::vector<Island>& islands);
 // The flags that change `from` into `to`, without dashes, and as a user would type them.
-std::vector<std::pair<std::string, std::string>> layout_flags(const Layout& from, const Layout& to);
+FlagTexts layout_flags(const Layout& from, const Layout& to);
 std::string layout_text(const Layout& from, const Layout& to);
-std::string offer_table(const ShapeAnswer& answer);
+// Of a plan with islands: what a user needs to agree to it, and what --explain adds.
+std::string plan_summary(const ShapeAnswer& answer);
+std::string plan_details(const ShapeAnswer& answer);
 std::string shape_text(const ShapeAnswer& answer);
 std::string shape_json(const ShapeAnswer& answer);
-// The `rl` object of shape_json(), as a document.
+// The `cost` and `rl` objects of shape_json(), as documents.
+std::string cost_estimate_json(const ShapeAnswer& answer);
 std::string rl_estimate_json(const ShapeAnswer& answer);
 
 }  // namespace yeto::fleet

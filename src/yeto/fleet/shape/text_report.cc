@@ -10,14 +10,6 @@
 namespace yeto::fleet {
 namespace {
 
-// "8.03 B", "41.9 M".
-std::string count_text(double count) {
-  return count >= 1e12  ? strf("{:.3g} T", count / 1e12)
-         : count >= 1e9 ? strf("{:.3g} B", count / 1e9)
-         : count >= 1e6 ? strf("{:.3g} M", count / 1e6)
-                        : strf("{:.0f}", count);
-}
-
 std::string usd_text(std::optional<double> usd) { return usd ? strf("{:.2f}", *usd) : "-"; }
 
 std::string model_text(const ShapeAnswer& answer) {
@@ -98,18 +90,21 @@ std::string together_text(const ShapeAnswer& answer) {
   const Figures& figures = answer.plan.figures;
   std::string out;
   if (figures.together) {
-    out += strf("total      {:.0f} tokens/s, {:.0f} TFLOPs; each fragment is merged every {}\n",
+    out += strf("speed      {:.0f} tokens/s, {:.0f} TFLOPs; each fragment is merged every {}\n",
                 figures.together->tokens_per_s, *figures.tflops,
                 human_seconds(figures.together->interval_s));
   }
-  if (figures.usd_h) {
-    out += strf("price      {:.2f} $/h for the islands, {:.2f} for the syncer, {}{} for egress\n",
-                *figures.usd_h, answer.request.head_usd_h, figures.egress_known ? "" : "at least ",
-                usd_text(figures.egress_usd_h));
-  }
   const Job& job = answer.request.job;
-  out += strf("syncer     {}{}{}\n", job.syncer_cloud, job.syncer_region.empty() ? "" : "/",
-              job.syncer_region);
+  if (figures.together) {
+    out += strf("merges     each island sends {} and receives {} per interval, {:.2f} $/h in all\n",
+                human_bytes(job.exchange.values * job.exchange.bytes_up),
+                human_bytes(job.exchange.values * job.exchange.bytes_down), *figures.egress_usd_h);
+  }
+  if (figures.together && figures.copies_usd_h > 0) {
+    out += strf("buckets    {} of checkpoints per hour; {:.2f} $/h with the islands' snapshots\n",
+                human_bytes(checkpoint_bytes_h(job, figures.together->interval_s)),
+                figures.copies_usd_h);
+  }
   out += strf("quorum     at least {} of {} islands are up {:.1f} % of the time\n", figures.quorum,
               answer.plan.islands.size(), 100 * figures.quorum_live);
   if (figures.hours) {
@@ -143,10 +138,6 @@ std::string search_text(const Plan& plan) {
   out += "\n";
   if (!plan.proved && plan.islands.empty()) {
     out += "           the search stopped early; a suitable fleet may still exist\n";
-  } else if (!plan.proved) {
-    out +=
-        strf("           the search stopped early; the best fleet may be up to {:.1f} % better\n",
-             100 * plan.gap);
   }
   return out;
 }
@@ -183,11 +174,9 @@ std::string sources_text(const ShapeAnswer& answer) {
     if (const std::string seen = history_text(answer.plan.islands[seat]); !seen.empty()) {
       out += strf("island {:<3} in your runs: {}\n", seat, seen);
     }
-    if (const std::vector<PricedSlot>& offers = answer.chosen.offers[seat]; offers.size() > 1) {
-      const auto dearest =
-          std::ranges::max_element(offers.begin() + 1, offers.end(), {}, &PricedSlot::usd_h);
-      out += strf("           {} fallback offers for island {}, up to {:.2f} $/h\n",
-                  offers.size() - 1, seat, dearest->usd_h);
+    const std::vector<PricedSlot>& offers = answer.chosen.offers[seat];
+    for (std::size_t i = 1; i < offers.size(); ++i) {
+      out += strf("           substitute {}, {:.2f} $/h\n", offers[i].slot.text(), offers[i].usd_h);
     }
   }
   return out;
@@ -205,34 +194,10 @@ std::string gpu_text(const Plan& plan) {
          (layout.empty() ? "" : " " + layout);
 }
 
-// "about 120 rounds/h for 31.40 $/h", with syncer and traffic but without the price margin.
-std::string rl_headline(const PlanRequest& request, const Figures& figures) {
-  const RlFigures& rl = *figures.rl;
-  return strf(
-      "{}, {} for {}", rl.placement,
-      rl.rounds_h > 0 ? strf("about {:.{}f} rounds/h", rl.rounds_h, rl.rounds_h < 10 ? 1 : 0)
-                      : "at an unknown speed",
-      figures.usd_h ? strf("{:.2f} $/h", *figures.usd_h + request.head_usd_h + rl.traffic_usd_h())
-                    : "an unknown price");
-}
-
-std::string rl_plan_text(const ShapeAnswer& answer) {
+std::string rl_round_text(const ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
-  const Figures& figures = answer.plan.figures;
-  const RlFigures& rl = *figures.rl;
-  std::string out = strf("plan       {}\n", rl_headline(request, figures));
-  if (figures.usd_h) {
-    out += strf(
-        "price      {:.2f} $/h for the islands, {:.2f} for the syncer, {}{} for traffic; {:.2f} "
-        "with the price margin\n",
-        *figures.usd_h, request.head_usd_h, rl.prices_known ? "" : "at least ",
-        usd_text(figures.egress_usd_h), request.budgeted(figures));
-  }
-  if (figures.hours) {
-    out += strf("total      {:.0f} rounds take {} with start-up, and cost up to {} $\n",
-                request.job.rl->rounds.value_or(0), human_seconds(*figures.hours * kHour),
-                usd_text(figures.usd));
-  }
+  const RlFigures& rl = *answer.plan.figures.rl;
+  std::string out = strf("placement  {}\n", rl.placement);
   if (const std::string layout = layout_text({}, rl.layout); !layout.empty()) {
     out += strf("layout     {}\n", layout);
   }
@@ -244,11 +209,6 @@ std::string rl_plan_text(const ShapeAnswer& answer) {
         human_seconds(rl.train_s), human_seconds(rl.release_s),
         rl.sync_s > 0 ? ", synchronization " + human_seconds(rl.sync_s) : "",
         rl.placement != "colocated" && request.job.rl->policy_age > 0 ? ", which overlap" : "");
-  }
-  if (const auto& better = answer.better;
-      better && answer.chosen.errors.empty() && better->rounds_h > 1.1 * rl.rounds_h) {
-    out += strf("\nfaster     about {:.0f} rounds/h on the same machines with {}", better->rounds_h,
-                layout_text(rl.layout, better->layout));
   }
   return out + "\n";
 }
@@ -299,11 +259,10 @@ std::string rl_traffic_text(const RlFigures& rl) {
               rl.trainers == 1  ? "no traffic until the end, since there is one trainer"
               : rl.rounds_h > 0 ? human_bytes(rl.sync_bytes_h) + " per hour"
                                 : "unknown traffic",
-              price(rl.sync_usd_h)) +
-         "estimates  speeds and GPU memory rest on assumptions that were never measured on a GPU\n";
+              price(rl.sync_usd_h + rl.checkpoint_usd_h));
 }
 
-// The command that starts the planned machines. Unlike --apply it has no fallback offers.
+// The command that starts the planned machines. Unlike --apply it has no substitutes.
 std::string launch_line(const ShapeAnswer& answer) {
   constexpr std::string_view kPlain =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-+=.,:/@%";
@@ -311,9 +270,13 @@ std::string launch_line(const ShapeAnswer& answer) {
   for (const char* flag : kSearchFlags) {
     flags.forget(flag);
   }
+  for (const auto& [flag, value] : answer.picks) {
+    flags.set(flag, {value, "", "rule"});
+  }
+  const std::optional<RlFigures>& rl = answer.plan.figures.rl;
   std::string out = "yeto launch";
   if (!flags.has("gpu")) {
-    for (const auto& [flag, value] : layout_flags({}, answer.plan.figures.rl->layout)) {
+    for (const auto& [flag, value] : layout_flags({}, rl ? rl->layout : Layout{})) {
       flags.forget(flag);
     }
     out += " " + gpu_text(answer.plan);
@@ -325,10 +288,26 @@ std::string launch_line(const ShapeAnswer& answer) {
     }
     out += " " + (word.find_first_not_of(kPlain) == word.npos ? word : quoted + "'");
   }
-  const bool rewarded = flags.has("reward-function") || flags.has("rl-env") ||
+  const bool rewarded = !rl || flags.has("reward-function") || flags.has("rl-env") ||
                         flags.has("custom-agent-function-path");
-  return out + (flags.has("data") ? "" : " --data PROMPTS") +
+  return out +
+         (flags.has("data") ? ""
+          : rl              ? " --data PROMPTS"
+                            : " --data DATA") +
          (rewarded ? "" : " --reward-function MODULE:NAME");
+}
+
+std::string next_best_text(const ShapeAnswer& answer) {
+  std::string out;
+  for (const Plan& next : answer.plan.next_best) {
+    const Figures& figures = next.figures;
+    out += strf("next best  {} for {:.2f} $/h: {}\n",
+                figures.rl ? strf("{:.1f} rounds per hour", figures.rl->rounds_h)
+                           : strf("{:.0f} tokens per second",
+                                  figures.together.value_or(Together{}).tokens_per_s),
+                total_usd_h(answer.request, figures), gpu_text(next));
+  }
+  return out;
 }
 
 }  // namespace
@@ -339,9 +318,8 @@ const Island& fullest_of(const std::vector<Island>& islands) {
   });
 }
 
-std::vector<std::pair<std::string, std::string>> layout_flags(const Layout& from,
-                                                              const Layout& to) {
-  std::vector<std::pair<std::string, std::string>> out;
+FlagTexts layout_flags(const Layout& from, const Layout& to) {
+  FlagTexts out;
   for (const auto& [flag, size] : {std::pair("rl-rollout-gpus", &Layout::rollout_gpus),
                                    {"rollout-num-gpus-per-engine", &Layout::engine_gpus},
                                    {"tensor-parallel", &Layout::tensor_parallel},
@@ -368,10 +346,10 @@ std::string layout_text(const Layout& from, const Layout& to) {
   return out;
 }
 
-std::string offer_table(const ShapeAnswer& answer) {
+std::string plan_details(const ShapeAnswer& answer) {
   const Plan& plan = answer.plan;
   if (plan.figures.rl) {
-    return rl_plan_text(answer) + "\n" + rl_islands_text(plan.islands) + "\n" +
+    return rl_round_text(answer) + "\n" + rl_islands_text(plan.islands) + "\n" +
            rl_traffic_text(*plan.figures.rl) + "\n" + sources_text(answer) + search_text(plan);
   }
   return model_text(answer) + islands_text(plan) + terms_text(plan.islands) + "\n" +
@@ -380,33 +358,38 @@ std::string offer_table(const ShapeAnswer& answer) {
 
 std::string shape_text(const ShapeAnswer& answer) {
   const Plan& plan = answer.plan;
-  std::string out =
-      plan.islands.empty() ? model_text(answer) + search_text(plan) : offer_table(answer);
-  if (plan.offers > 0 && !plan.islands.empty() && !plan.figures.rl) {
-    out += strf("fleet      {}\n", gpu_text(plan));
-  }
-  for (const Plan& next : plan.next_best) {
-    out += strf("next best  {}: {}\n",
-                next.figures.rl ? rl_headline(answer.request, next.figures)
-                                : strf("{:.0f} TFLOPs for {:.2f} $/h", *next.figures.tflops,
-                                       *next.figures.usd_h),
-                gpu_text(next));
-  }
-  for (const std::string& note : answer.chosen.notes) {
-    out += strf("note       {}\n", note);
-  }
+  const bool explains = answer.asked.has("explain");
+  std::string out = plan.islands.empty() ? "" : plan_summary(answer);
+  const auto add_paragraph = [&](const std::string& text) {
+    out += (out.empty() || out.ends_with("\n\n") || text.empty() ? "" : "\n") + text;
+  };
   for (const FlagError& error : answer.chosen.errors) {
-    out += strf("\n{}\n", error.what);
+    add_paragraph(strf("{}: {}\n", error.what, error.why));
     for (const std::string& hint : error.hints) {
       out += strf("  {}\n", hint);
     }
   }
-  if (plan.figures.rl && answer.chosen.errors.empty()) {
-    return out + strf("to launch  {}\n", launch_line(answer));
+  if (answer.chosen.errors.empty()) {
+    add_paragraph(strf("to launch  {}\n", launch_line(answer)));
+    out += answer.asked.has("gpu") ? ""
+                                   : "           Or repeat this command with --data and --apply, "
+                                     "which rents a substitute if a machine is unavailable.\n";
   }
-  return answer.chosen.errors.empty()
-             ? out + "to launch  repeat this command with --data and --apply\n"
-             : out;
+  add_paragraph(next_best_text(answer));
+  std::string notes;
+  for (const std::string& note : answer.chosen.notes) {
+    notes += strf("note       {}\n", note);
+  }
+  if (!plan.islands.empty()) {
+    notes +=
+        strf("note       speed and GPU memory are estimates that were never measured on a GPU{}\n",
+             explains ? "" : "; --explain shows the details");
+  }
+  add_paragraph(notes);
+  add_paragraph(plan.islands.empty() ? model_text(answer) + search_text(plan)
+                : explains           ? plan_details(answer)
+                                     : "");
+  return out;
 }
 
 }  // namespace yeto::fleet

@@ -48,7 +48,8 @@ bool takes_any_host(const Slot& slot) {
   return slot.cloud == "ssh" && (slot.hosts.empty() || slot.hosts.front().starts_with("pool/"));
 }
 
-std::vector<Slot> on_hosts(const Slot& slot, const std::vector<KnownHost>& hosts) {
+std::vector<Slot> on_hosts(const Slot& slot, std::vector<KnownHost> hosts) {
+  std::ranges::stable_sort(hosts, {}, &KnownHost::usd_h);
   std::vector<Slot> out;
   std::vector<std::string> group;
   for (const KnownHost& host : hosts) {

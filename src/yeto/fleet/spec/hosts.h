@@ -18,8 +18,8 @@ Result<std::vector<KnownHost>> parse_hosts(const std::string& text, const std::s
 
 // Whether the slot leaves its hosts to that file.
 bool takes_any_host(const Slot& slot);
-// The slot on each group of hosts that fits it, in their order; no host is in two.
-std::vector<Slot> on_hosts(const Slot& slot, const std::vector<KnownHost>& hosts);
+// The slot on each group of hosts that fits it, the cheapest first; no host is in two.
+std::vector<Slot> on_hosts(const Slot& slot, std::vector<KnownHost> hosts);
 
 struct HostAssignment {
   std::vector<Slot> slots;

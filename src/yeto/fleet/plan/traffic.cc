@@ -1,0 +1,239 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/plan/traffic.h"
+
+#include <algorithm>
+#include <cmath>
+#include <set>
+#include <tuple>
+#include <utility>
+
+#include "yeto/fleet/plan/rl_planner.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr double kRareCheckpointS = 300;  // As often as islands save their snapshots.
+constexpr double kSavingMin = 0.1;        // The share of the traffic that a change must save,
+constexpr double kSpeedUpMin = 1.02;      // or how much faster it must make the training.
+constexpr double kSubstituteSpeedMin = 1.0 / 3;
+constexpr int kSearchesMax = 3;
+
+// In the order of what they cost in loss.
+enum class Change { kRareCheckpoints, kQ4, kLongInterval, kLongestInterval, kEnd };
+constexpr Change kChanges[] = {Change::kRareCheckpoints, Change::kQ4, Change::kLongInterval,
+                               Change::kLongestInterval};
+
+// False if the change is not allowed, or the job has it already.
+bool apply(Change change, const TrafficFreedom& freedom, Job& job) {
+  const auto raise = [](double& value, double to) {
+    return value < to && std::exchange(value, to) < to;
+  };
+  if (change == Change::kRareCheckpoints) {
+    return freedom.checkpoints && !job.copies.checkpoint_cloud.empty() &&
+           raise(job.copies.checkpoint_every_s, kRareCheckpointS);
+  }
+  if (change != Change::kQ4) {
+    return freedom.interval && raise(job.exchange.interval_steps,
+                                     kIntervalStepsMax / (change == Change::kLongInterval ? 2 : 1));
+  }
+  if (!freedom.codec || job.exchange.bytes_up == kQ4Bytes) {
+    return false;
+  }
+  job.exchange.bytes_up = job.exchange.bytes_down = kQ4Bytes;
+  return true;
+}
+
+// The same machines with other settings.
+std::vector<Island> remade(Job job, const Figures& figures, const std::vector<Island>& islands) {
+  if (job.rl) {
+    job.rl->role = RlRole::kUndecided;
+  }
+  std::vector<Island> out;
+  out.reserve(islands.size());
+  for (const Island& island : islands) {
+    Island& one = out.emplace_back(make_island(job, island.slot, island.offer));
+    one.usd_h_on_demand = island.usd_h_on_demand;
+    if (figures.rl) {
+      size_for_rl(job, island.rl.role, figures.rl->layout, one);
+    }
+  }
+  return out;
+}
+
+Plan replanned(const PlanRequest& request, const Plan& fleet) {
+  std::vector<Island> islands = remade(request.job, fleet.figures, fleet.islands);
+  return fleet.figures.rl ? rl_plan_of(request, fleet.figures.rl->layout, std::move(islands))
+                          : plan_of(request, std::move(islands));
+}
+
+// Compares the price of one merge or round and not of an hour, in which a slow link would seem to
+// save money. An unknown egress price does not count as free.
+void move_syncer(PlanRequest& request, const TrafficFreedom& freedom, const Plan& fleet) {
+  using Place = std::pair<std::string, std::string>;
+  const auto place_of_island = [](const Island& one) {
+    return Place(one.slot.cloud, one.offer == nullptr ? one.slot.region : one.offer->region);
+  };
+  const Place usual(request.job.syncer_cloud, request.job.syncer_region);
+  std::set<Place> places = {usual};
+  for (const Island& island : fleet.islands) {
+    if (std::ranges::count(freedom.syncer_clouds, island.slot.cloud) > 0) {
+      places.insert(place_of_island(island));
+    }
+  }
+  PlanRequest trial = request;
+  trial.job.guesses_egress = true;
+  const auto rank = [&](const Place& place) {
+    std::tie(trial.job.syncer_cloud, trial.job.syncer_region) = place;
+    const Figures figures = replanned(trial, fleet).figures;
+    const double hours = figures.together ? figures.together->interval_s / kHour
+                         : figures.rl && figures.rl->rounds_h > 0 ? 1 / figures.rl->rounds_h
+                                                                  : 0;
+    return std::tuple(std::llround(1e9 * hours * figures.traffic_usd_h()),
+                      -std::ranges::count(fleet.islands, place, place_of_island), place != usual,
+                      place.first != usual.first);
+  };
+  std::tie(request.job.syncer_cloud, request.job.syncer_region) =
+      *std::ranges::min_element(places, {}, rank);
+}
+
+// `now` and `then` are the same fleet before and after a change.
+bool is_worth_it(const PlanRequest& request, const Plan& now, const Plan& then) {
+  const auto fits = [](const Island& one) { return one.fits_host(); };
+  if (!now.figures.together || !then.figures.together || !std::ranges::all_of(then.islands, fits)) {
+    return false;
+  }
+  const double usd_h = now.figures.traffic_usd_h();
+  const double saved = usd_h - then.figures.traffic_usd_h();
+  const double budget = request.usd_h_max.value_or(HUGE_VAL);
+  if (request.budgeted(now.figures) > budget) {
+    return saved > kSavingMin * usd_h || request.budgeted(then.figures) <= budget;
+  }
+  const bool dear = usd_h > kTrafficShareMax * total_usd_h(request, now.figures);
+  return request.budgeted(then.figures) <= budget &&
+         ((dear && saved > kSavingMin * usd_h) ||
+          then.figures.together->tokens_per_s > kSpeedUpMin * now.figures.together->tokens_per_s);
+}
+
+Plan search(const PlanRequest& request) {
+  return request.job.rl ? plan_rl_fleet(request) : plan_fleet(request);
+}
+
+// Begins with the changes that cost next to no loss, so that traffic does not shape the fleet. If
+// that finds none, it tries without them, since q4 needs more host memory, and then with all.
+Plan first_fleet(PlanRequest& request, const TrafficFreedom& freedom) {
+  const Job asked = request.job;
+  Plan out;
+  std::set<int> tried;
+  for (const Change end : {Change::kLongInterval, Change::kRareCheckpoints, Change::kEnd}) {
+    Job job = asked;
+    int changes = 0;
+    for (const Change change : kChanges) {
+      changes += change < end && apply(change, freedom, job) ? 1 : 0;
+    }
+    if (out.islands.empty() && tried.insert(changes).second) {
+      request.job = std::move(job);
+      out = search(request);
+    }
+  }
+  return out;
+}
+
+}  // namespace
+
+double total_usd_h(const PlanRequest& request, const Figures& figures) {
+  return figures.usd_h.value_or(0) + request.head_usd_h + figures.traffic_usd_h();
+}
+
+Plan tune_traffic(PlanRequest& request, const TrafficFreedom& freedom, const Plan& fleet) {
+  move_syncer(request, freedom, fleet);
+  Plan out = replanned(request, fleet);
+  const auto take = [&](Change change) {
+    PlanRequest trial = request;
+    if (!apply(change, freedom, trial.job)) {
+      return false;
+    }
+    Plan then = replanned(trial, fleet);
+    if (!is_worth_it(request, out, then)) {
+      return false;
+    }
+    request = std::move(trial);
+    out = std::move(then);
+    return true;
+  };
+  // After each change, an earlier one may have become worthwhile.
+  while (std::ranges::any_of(kChanges, take)) {
+  }
+  return out;
+}
+
+Plan plan_with_traffic(PlanRequest& request, const TrafficFreedom& freedom) {
+  const PlanRequest asked = request;
+  Plan out = first_fleet(request, freedom);
+  for (int searches = 1; !out.islands.empty(); ++searches) {
+    PlanRequest tuned = asked;
+    Plan same = tune_traffic(tuned, freedom, out);
+    // With cheaper traffic, the money may buy a better fleet.
+    const bool cheaper = tuned.job.syncer_cloud != request.job.syncer_cloud ||
+                         tuned.job.syncer_region != request.job.syncer_region ||
+                         tuned.job.exchange.interval_steps > request.job.exchange.interval_steps;
+    if (Plan next = cheaper && searches < kSearchesMax ? search(tuned) : Plan{};
+        !next.islands.empty()) {
+      request = std::move(tuned);
+      out = std::move(next);
+      continue;
+    }
+    if (is_acceptable(tuned, same)) {
+      request = std::move(tuned);
+      out.islands = std::move(same.islands);
+      out.figures = std::move(same.figures);
+      out.candidates = remade(request.job, out.figures, out.candidates);
+    }
+    break;
+  }
+  return out;
+}
+
+double merges_usd_h(const Job& job, const Plan& plan, std::size_t seat, const Island& island) {
+  if (const std::optional<RlFigures>& rl = plan.figures.rl) {
+    const double merges_h = rl->sync_bytes_h / job.exchange.bytes_both() / rl->trainers;
+    return island.rl.trains() ? island.egress_usd * merges_h : 0;
+  }
+  const std::optional<Together>& together = plan.figures.together;
+  return together ? island.egress_usd * together->shares[seat].merges_h : 0;
+}
+
+std::vector<const Island*> substitutes_for(const PlanRequest& request, const Plan& plan,
+                                           std::size_t seat) {
+  const Island& island = plan.islands[seat];
+  const auto usd_h = [&](const Island& one) {
+    return one.usd_h.value_or(0) + merges_usd_h(request.job, plan, seat, one);
+  };
+  const auto is_same = [&](const Island& one) {
+    return one.slot.gpu == island.slot.gpu && one.slot.count == island.slot.count &&
+           one.slot.nodes == island.slot.nodes;
+  };
+  // The controller counts without the price margin.
+  const double usd_h_max =
+      request.usd_h_max.value_or(HUGE_VAL) - total_usd_h(request, plan.figures) + usd_h(island);
+  std::vector<const Island*> out;
+  for (const Island& other : plan.candidates) {
+    const auto is_on_its_cloud = [&](const Island& one) {
+      return one.slot.cloud == other.slot.cloud;
+    };
+    const bool alike = plan.figures.rl ? is_same(other) && is_on_its_cloud(island) &&
+                                             other.rl.role == island.rl.role
+                                       : other.tflops >= kSubstituteSpeedMin * island.tflops;
+    if (alike && other.slot != island.slot && other.fits_host() && usd_h(other) <= usd_h_max &&
+        std::ranges::any_of(plan.islands, is_on_its_cloud)) {
+      out.push_back(&other);
+    }
+  }
+  std::ranges::stable_sort(out, {}, [&](const Island* one) {
+    return std::tuple(!is_same(*one),
+                      is_same(*one) ? 0 : std::abs(std::log(one->tflops / island.tflops)),
+                      usd_h(*one));
+  });
+  return out;
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,45 @@
+// SPDX-License-Identifier: Apache-2.0
+// Chooses the settings that decide what a fleet's traffic costs: where the syncer is, the codec,
+// the sync interval, and how often the checkpoint is copied. Pure functions.
+#pragma once
+
+#include <string>
+#include <vector>
+
+#include "yeto/fleet/plan/planner.h"
+
+namespace yeto::fleet {
+
+// Traffic is reduced until it is at most this share of the hourly price.
+inline constexpr double kTrafficShareMax = 0.1;
+// The longest interval whose effect on the loss was measured.
+inline constexpr double kIntervalStepsMax = 96;
+
+// What the user has left to the planner.
+struct TrafficFreedom {
+  bool codec = false;
+  bool interval = false;
+  bool checkpoints = false;
+  std::vector<std::string> syncer_clouds =
+      {};  // It may move to an island's region on one of these.
+};
+
+// Dollars an hour at today's prices: islands, syncer and traffic.
+double total_usd_h(const PlanRequest& request, const Figures& figures);
+
+// Changes the settings in `request.job` to suit these islands, and returns their plan with them. A
+// setting changes only if traffic is too dear or over the budget, or if that makes training faster.
+Plan tune_traffic(PlanRequest& request, const TrafficFreedom& freedom, const Plan& fleet);
+
+// Searches for a fleet, SFT or RL, and for its settings in turn. Leaves them in `request.job`.
+Plan plan_with_traffic(PlanRequest& request, const TrafficFreedom& freedom);
+
+// What the merges of `island` cost per hour if it has that seat of the plan.
+double merges_usd_h(const Job& job, const Plan& plan, std::size_t seat, const Island& island);
+
+// The candidates on the plan's clouds that can replace an island within the budget: first the same
+// GPUs elsewhere, then those closest in speed, down to a third of it. RL takes only the same GPUs.
+std::vector<const Island*> substitutes_for(const PlanRequest& request, const Plan& plan,
+                                           std::size_t seat);
+
+}  // namespace yeto::fleet

@@ -1,0 +1,201 @@
+// SPDX-License-Identifier: Apache-2.0
+// A plan for someone who has never seen one: what it trains, what it costs, and on which machines.
+#include <algorithm>
+#include <cctype>
+#include <cmath>
+#include <tuple>
+
+#include "yeto/base/format.h"
+#include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/view/table.h"
+
+namespace yeto::fleet {
+namespace {
+
+// Three significant digits, such as "149,000".
+std::string rounded_text(double value) {
+  const double unit = std::pow(10, std::max(0.0, std::floor(std::log10(value)) - 2));
+  std::string out = strf("{:.0f}", std::round(value / unit) * unit);
+  for (std::size_t at = out.size(); at > 3; at -= 3) {
+    out.insert(at - 3, ",");
+  }
+  return out;
+}
+
+std::string duration_text(double hours) {
+  return hours < 1.5 ? strf("{:.0f} minutes", 60 * hours) : strf("{:.1f} hours", hours);
+}
+
+std::string headline(const ShapeAnswer& answer) {
+  const Plan& plan = answer.plan;
+  const std::optional<RlFigures>& rl = plan.figures.rl;
+  std::string speed = "an unknown speed";
+  if (rl && rl->rounds_h > 0) {
+    speed = strf("about {:.{}f} RL rounds per hour", rl->rounds_h, rl->rounds_h < 10 ? 1 : 0);
+  } else if (plan.figures.together) {
+    speed = strf("about {} tokens per second", rounded_text(plan.figures.together->tokens_per_s));
+  }
+  const bool one = plan.islands.size() == 1;
+  const bool fits = std::ranges::all_of(
+      plan.islands, [](const Island& island) { return island.fitted.fits || !island.memory_gb; });
+  return strf("plan       {} island{} {} {} ({}){}\n", plan.islands.size(), one ? "" : "s",
+              !fits ? "cannot train"
+              : one ? "trains"
+                    : "train",
+              answer.model.name, answer.request.job.train.full ? "all weights" : "LoRA",
+              fits ? " at " + speed : "");
+}
+
+std::string price_line(const PlanRequest& request, const Figures& figures) {
+  if (!figures.usd_h) {
+    return "price      unknown, because no offer matches an island\n";
+  }
+  if (total_usd_h(request, figures) == 0) {
+    return "price      0.00 $/h: nothing is rented\n";
+  }
+  const std::string traffic =
+      !figures.egress_usd_h
+          ? "an unknown amount"
+          : strf("{}{:.2f}", figures.egress_known ? "" : "at least ", figures.traffic_usd_h());
+  return strf(
+      "price      {:.2f} $/h: {:.2f} for the islands, {:.2f} for the head node, {} for traffic\n",
+      total_usd_h(request, figures), *figures.usd_h, request.head_usd_h, traffic);
+}
+
+std::string total_line(const ShapeAnswer& answer) {
+  const PlanRequest& request = answer.request;
+  const std::optional<JobTotal> total = job_total(answer);
+  if (!total) {
+    return answer.asked.has("data") || !answer.plan.figures.egress_usd_h
+               ? ""
+               : strf(
+                     "total      add --data or --{} to see what the whole job costs and how long "
+                     "it takes\n",
+                     request.job.rl ? "total-steps" : "tokens");
+  }
+  std::string out =
+      strf("total      about {}{} for {}, including {} of start-up\n",
+           total->usd ? strf("{:.2f} $ and ", *total->usd) : "", duration_text(total->hours),
+           total->work, duration_text(total->start_hours));
+  for (const auto& [flag, value, limit] :
+       {std::tuple("max-cost", total->usd.value_or(0), request.usd_max),
+        {"max-hours", total->hours, request.hours_max}}) {
+    if (limit && value > *limit) {
+      out += strf("           --{} {:g} will stop the run before that\n", flag, *limit);
+    }
+  }
+  return out;
+}
+
+std::string budget_line(const PlanRequest& request, const Figures& figures) {
+  return !request.usd_h_max || !figures.usd_h
+             ? ""
+             : strf(
+                   "budget     {:.2f} of {:g} $/h, with a margin of {:.0f} % in case the islands' "
+                   "prices rise\n",
+                   request.budgeted(figures), *request.usd_h_max, 100 * request.margin);
+}
+
+std::string where_text(const Island& island) {
+  if (island.offer == nullptr) {
+    return island.slot.hosts.empty() ? island.slot.place() : island.slot.hosts.front();
+  }
+  const Offer& offer = *island.offer;
+  const std::string& region = offer.region.empty() ? island.slot.region : offer.region;
+  const bool spot = offer.spot || catalogue().cloud(offer.cloud)->spot == "always";
+  return strf("{}{}{}, {}", offer.cloud, region.empty() ? "" : "/", region,
+              spot ? "spot" : "on-demand");
+}
+
+// The role of an RL island, or the speed of another.
+std::string work_text(const Island& island, const std::optional<RlFigures>& rl) {
+  if (!rl) {
+    return island.pace.tokens_per_s > 0 ? rounded_text(island.pace.tokens_per_s) : "-";
+  }
+  if (island.rl.role != RlRole::kBoth) {
+    return island.rl.trains() ? "trains" : "generates";
+  }
+  const int serving = rl->layout.rollout_gpus;
+  return serving == 0 ? "generates, then trains"
+                      : strf("{} generate, {} train", serving, island.slot.count - serving);
+}
+
+TableRow island_row(const ShapeAnswer& answer, std::size_t seat) {
+  const Island& island = answer.plan.islands[seat];
+  const std::optional<RlFigures>& rl = answer.plan.figures.rl;
+  const Slot& slot = island.slot;
+  std::string gpus = strf("{} x {}", slot.count, slot.gpu);
+  std::transform(gpus.end() - std::ssize(slot.gpu), gpus.end(), gpus.end() - std::ssize(slot.gpu),
+                 [](unsigned char c) { return static_cast<char>(std::toupper(c)); });
+  const double need_gb = (rl ? island.rl.peak_bytes : island.fitted.memory.total_bytes()) / kGb;
+  const std::vector<PricedSlot>& offers = answer.chosen.offers[seat];
+  return {std::to_string(seat),
+          slot.nodes > 1 ? strf("{} nodes of {}", slot.nodes, gpus) : gpus,
+          where_text(island),
+          island.usd_h ? strf("{:.2f}", *island.usd_h) : "-",
+          work_text(island, rl),
+          island.memory_gb ? strf("{:.0f} of {:.0f} GB{}", std::ceil(need_gb), *island.memory_gb,
+                                  island.fitted.fits ? "" : " (does not fit)")
+                           : strf("{:.1f} GB", need_gb),
+          offers.size() < 2 ? "none"
+                            : strf("{}, up to {:.2f} $/h", offers.size() - 1,
+                                   std::ranges::max_element(offers.begin() + 1, offers.end(), {},
+                                                            &PricedSlot::usd_h)
+                                       ->usd_h)};
+}
+
+std::string machines_table(const ShapeAnswer& answer) {
+  const Job& job = answer.request.job;
+  Table rows = {{"island", "GPUs", "where", "$/h", job.rl ? "role" : "tokens/s", "memory per GPU",
+                 "substitutes"}};
+  for (std::size_t seat = 0; seat < answer.plan.islands.size(); ++seat) {
+    rows.push_back(island_row(answer, seat));
+  }
+  if (is_rented(job.syncer_cloud)) {
+    rows.push_back({"head", "none",
+                    job.syncer_region.empty() ? job.syncer_cloud : syncer_place(job),
+                    strf("{:.2f}", answer.request.head_usd_h)});
+  }
+  return table_text(rows, "  ") +
+         strf("  An island is a machine that {}. The {} merges the islands' updates.\n",
+              job.rl ? "trains or generates responses" : "trains on its part of the data",
+              is_rented(job.syncer_cloud) ? "head node" : "syncer");
+}
+
+std::string settings_text(const ShapeAnswer& answer) {
+  std::string out;
+  int changes_loss = 0;
+  for (const TrafficSetting& setting : traffic_settings(answer)) {
+    const auto& loss = setting.loss_percent;
+    const bool matters = setting.flag != "checkpoint-every";
+    changes_loss += matters ? 1 : 0;
+    out += strf("{:<11}--{} {}: {}{}\n", out.empty() ? "traffic" : "", setting.flag, setting.value,
+                setting.effect,
+                loss      ? strf("; validation loss {:+.2f} %", std::ranges::max(*loss))
+                : matters ? "; the effect on loss was not measured"
+                          : "");
+  }
+  if (changes_loss > 0) {
+    out += strf(
+        "           Loss: the worse of two tasks with a tiny model ({}); not measured for this "
+        "model{}.\n",
+        kLossSource, changes_loss > 1 ? " or in combination" : "");
+  }
+  return out;
+}
+
+}  // namespace
+
+std::string plan_summary(const ShapeAnswer& answer) {
+  const Figures& figures = answer.plan.figures;
+  std::string out = headline(answer) + price_line(answer.request, figures) + total_line(answer) +
+                    budget_line(answer.request, figures);
+  if (const auto& better = answer.better; better && figures.rl && answer.chosen.errors.empty() &&
+                                          better->rounds_h > 1.1 * figures.rl->rounds_h) {
+    out += strf("faster     about {:.0f} rounds per hour on the same machines with {}\n",
+                better->rounds_h, layout_text(figures.rl->layout, better->layout));
+  }
+  return strf("{}\n{}\n{}", out, machines_table(answer), settings_text(answer));
+}
+
+}  // namespace yeto::fleet
