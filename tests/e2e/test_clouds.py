@@ -54,6 +54,7 @@ def machines(cloud: Path) -> list[Path]:
 
 def test_an_image_is_used_or_the_launch_says_where_it_is_not(lab: Lab, cloud: Path) -> None:
     fleet = "verda:1xh100,lambda:1xa10,aws:1xl4[image=ami-1],verda:1xh100"
+    lab.env |= {"VERDA_CLIENT_ID": "id", "VERDA_CLIENT_SECRET": "secret", "LAMBDA_API_KEY": "key"}
     done = lab(*LAUNCH, "--gpu", fleet, "--learner-image=mine,3=docker:mine", "--dry-run")
     assert done.returncode == 0, done.stderr
     islands = json.loads(done.stdout)["islands"]

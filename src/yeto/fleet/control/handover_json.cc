@@ -18,7 +18,8 @@ nlohmann::json bucket_places(const RunRecord& record) {
     for (const std::string& text : record.flags.list(flag)) {
       const std::string url =
           writes ? text : data::parse_source(text).value_or(data::SourceWord{}).place;
-      if (store::is_store_url(url) && !url.starts_with("file:") && !url.starts_with("h")) {
+      const std::string scheme = url.substr(0, url.find(':'));
+      if (store::is_store_url(url) && scheme != "file" && scheme != "hf" && scheme != "https") {
         out.push_back({{"url", url}, {"writes", writes}, {"on_nodes", on_nodes}});
       }
     }

@@ -25,7 +25,7 @@ namespace yeto::fleet::ops {
 namespace {
 
 constexpr double kControllerTimeoutS = 10;
-constexpr double kStoreTimeoutS = 120;  // For a controller that contacts its control store first.
+constexpr double kStoreTimeoutS = 120;  // The controller may ask a store or a login service first.
 
 // One note for each value that a preset has filled, and for each choice given by another name.
 Notes flag_notes(const FlagValues& flags) {
@@ -201,8 +201,8 @@ Status start_local_controller(const Launch& launch, const Context& context) {
   YETO_ASSIGN(const Handle controller,
               spawn_detached({context.program, "_controller", paths.root.string()},
                              paths.controller_log()));
-  const bool stored = launch.record.flags.has("control-store");
-  const Nanos end = monotonic_now() + from_seconds(stored ? kStoreTimeoutS : kControllerTimeoutS);
+  const bool is_slow = launch.record.flags.has("control-store") || !launch.record.offers.empty();
+  const Nanos end = monotonic_now() + from_seconds(is_slow ? kStoreTimeoutS : kControllerTimeoutS);
   while (monotonic_now() < end && is_alive(controller) && writes() <= before) {
     context.sleep(0.02);
   }
