@@ -43,9 +43,9 @@ def build_env(tmp_path_factory):
     packages = tmp_path_factory.mktemp("packages")
     for name in ("pip", "scikit_build_core", "nanobind", "packaging", "pathspec"):
         (packages / name).symlink_to(Path(sysconfig.get_path("purelib"), name))
-    tools = {str(Path(shutil.which(name)).parent) for name in ("cmake", "ninja")}
+    tools = [str(Path(shutil.which(name)).parent) for name in ("cmake", "ninja")]
     return {
-        "PATH": ":".join(["/usr/bin", "/bin", *tools]),
+        "PATH": ":".join([*tools, "/usr/bin", "/bin"]),
         "PYTHONPATH": str(packages),
         **OFFLINE_PIP,
     }
