@@ -49,7 +49,10 @@ int run_controller(int argc, char** argv) {
     return 64;
   }
   std::error_code problem;
-  const std::filesystem::path folder = std::filesystem::canonical(argv[1], problem);
+  // A link in the registry is not followed, since the run's claim is beside it.
+  const std::filesystem::path folder = std::filesystem::is_symlink(argv[1], problem)
+                                           ? std::filesystem::absolute(argv[1], problem)
+                                           : std::filesystem::canonical(argv[1], problem);
   return exit_code(control({problem ? std::filesystem::path(argv[1]) : folder}), false);
 }
 

@@ -9,6 +9,7 @@
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/credentials.h"
 #include "yeto/fleet/relay/files.h"
@@ -214,6 +215,10 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   std::vector<fs::path> places = {paths.run_json(),    paths.lineage_json(), paths.parent(),
                                   paths.inputs(),      paths.input_list(),   paths.wheels(),
                                   paths.known_hosts(), paths.code()};
+  places.push_back(paths.resumed_json());
+  if (is_only_local(paths, record)) {  // Else the syncer downloads it from the store.
+    places.push_back(paths.checkpoint());
+  }
   for (const char* who : {"ca", "syncer", "controller"}) {
     places.insert(places.end(), {paths.certificate(who), paths.private_key(who)});
   }

@@ -3,6 +3,7 @@
 
 #include <cstdlib>
 
+#include "yeto/base/digest.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/ulid.h"
@@ -15,6 +16,7 @@ using store::ObjectStore;
 using store::PutMode;
 
 constexpr std::uint64_t kFileBytesMax = std::uint64_t{64} << 30;
+constexpr const char* kStartFiles = "start-files";
 constexpr std::uint64_t kSmallBytes = std::uint64_t{1} << 20;
 
 std::string folder_of(const RunRecord& record) {
@@ -61,9 +63,9 @@ Result<Listing> list(const ObjectStore& store) {
 }
 
 ControlStore::Depth depth_of(const std::string& name) {
-  return name.starts_with("artifacts/") ? ControlStore::Depth::kResult
-         : name.find('/') != name.npos  ? ControlStore::Depth::kLogs
-                                        : ControlStore::Depth::kState;
+  return name.starts_with("artifacts") ? ControlStore::Depth::kResult
+         : name.find('/') != name.npos ? ControlStore::Depth::kLogs
+                                       : ControlStore::Depth::kState;
 }
 
 struct Claims {
@@ -103,6 +105,23 @@ Status check_free(const std::string& place, const std::string& name, const Claim
       strf("yeto down {} --control-store {}; or choose another --cluster-prefix", name, place));
 }
 
+// By digest, since a key cannot hold every name that a file can have.
+Status put_start_files(const RunPaths& paths, ObjectStore& run) {
+  std::string index;  // as sha256sum writes it
+  for (const auto& place : {paths.lineage_json(), paths.parent(), paths.code()}) {
+    for (const FileEntry& file : files_in(paths.root, place)) {
+      YETO_ASSIGN(const Sha256 digest, sha256_file(paths.root / file.name));
+      YETO_TRY(
+          store::upload_file(run, "file-" + hex(digest), paths.root / file.name, kFileBytesMax));
+      index += strf("{}  {}\n", hex(digest), file.name);
+    }
+  }
+  if (!index.empty()) {
+    YETO_TRY(run.put(kStartFiles, index, PutMode::kReplace));
+  }
+  return Unit{};
+}
+
 }  // namespace
 
 Result<std::unique_ptr<ControlStore>> ControlStore::of(const RunPaths& paths,
@@ -124,14 +143,43 @@ Status ControlStore::take() {
   }
   epoch_ = before.epoch + 1;
   // Read only now: for what the one before writes from here on, it creates nothing.
-  YETO_ASSIGN(const Listing listing, list(*store_));
-  if (const auto key = listing.keys.find(paths_.journal().filename()); key != listing.keys.end()) {
-    YETO_ASSIGN(const std::string journal, text_of(*store_, key->second));
-    if (journal.size() > size_of(paths_.journal())) {
-      YETO_TRY(pull(Depth::kLogs, paths_.state_json()));
-    }
+  YETO_ASSIGN(const bool ahead, is_ahead());
+  if (ahead) {
+    YETO_TRY(pull(Depth::kLogs, paths_.state_json()));
   }
   return push(Depth::kState);
+}
+
+Result<bool> ControlStore::is_ahead() const {
+  YETO_ASSIGN(const Listing listing, list(*store_));
+  const auto key = listing.keys.find(paths_.journal().filename());
+  if (key == listing.keys.end()) {
+    return false;
+  }
+  YETO_ASSIGN(const std::string journal, text_of(*store_, key->second));
+  return journal.size() > size_of(paths_.journal());
+}
+
+Status ControlStore::pull_start_files() const {
+  const Result<std::string> index = text_of(*store_, kStartFiles);
+  if (!index) {
+    return index.error().code == ErrorCode::kNotFound ? Status() : fail(index.error());
+  }
+  for (const std::string& line : split(*index, '\n')) {
+    const std::string digest = line.substr(0, line.find(' '));
+    const std::string name = line.substr(std::min(line.size(), digest.size() + 2));
+    const bool known = name.starts_with("parent/") || name.starts_with("code/") ||
+                       name == paths_.lineage_json().filename();
+    if (std::error_code problem;
+        known && is_plain_name(name) && !std::filesystem::exists(paths_.root / name, problem)) {
+      YETO_ASSIGN(const std::string bytes, text_of(*store_, "file-" + digest));
+      if (hex(sha256(as_bytes_view(bytes))) != digest) {
+        return fail(ErrorCode::kDamaged, name + " does not match its digest", store_->place());
+      }
+      YETO_TRY(put_file(paths_.root / name, bytes));
+    }
+  }
+  return Unit{};
 }
 
 Status ControlStore::push(Depth depth, bool last) {
@@ -157,8 +205,10 @@ Status ControlStore::push(Depth depth, bool last) {
     const bool changed = file.bytes != before || paths_.root / file.name == paths_.status_json();
     if (changed && !waits && depth_of(file.name) <= depth &&
         paths_.root / file.name != paths_.state_json()) {
-      YETO_TRY(
-          store::upload_file(*store_, key_of(file.name), paths_.root / file.name, kFileBytesMax));
+      const bool is_result = depth_of(file.name) == Depth::kResult;
+      const std::string name =
+          is_result ? result_ + file.name.substr(file.name.find('/') + 1) : file.name;
+      YETO_TRY(store::upload_file(*store_, key_of(name), paths_.root / file.name, kFileBytesMax));
       pushed_[file.name] = file.bytes;
     }
   }
@@ -177,7 +227,13 @@ Result<double> ControlStore::pull(Depth depth, const std::filesystem::path& stat
   YETO_ASSIGN(const Listing listing, list(*store_));
   double renewed = 0;
   for (const auto& [name, key] : listing.keys) {
-    const std::filesystem::path file = paths_.root / name;
+    const bool is_result = name.starts_with(result_);
+    const std::filesystem::path file =
+        is_result ? paths_.artifacts() / name.substr(result_.size()) : paths_.root / name;
+    if (depth_of(name) == Depth::kResult &&
+        (!is_result || !is_plain_name(name.substr(result_.size())))) {
+      continue;
+    }
     // A record names programs, which whoever has the run's keys would start.
     if (depth_of(name) > depth || file == paths_.run_json() ||
         (file == paths_.resumed_json() && size_of(paths_.run_token()) > 0)) {
@@ -216,11 +272,15 @@ Status check_name(const std::string& place, const std::string& name) {
   return check_free(place, name, claims);
 }
 
-Status claim_name(const RunRecord& record) {
+Status claim_name(const RunPaths& paths, const RunRecord& record) {
   const std::string place = record.flags.text("control-store");
   YETO_ASSIGN(const Claims claims, claims_of(place, record.name));
+  if (claims.newest == folder_of(record)) {  // It is resumed.
+    return Unit{};
+  }
   YETO_TRY(check_free(place, record.name, claims));
   YETO_ASSIGN(const auto run, open(place, folder_of(record)));
+  YETO_TRY(put_start_files(paths, *run));
   YETO_TRY(run->put("run.json", run_record_json(record), PutMode::kCreate));
   YETO_ASSIGN(const auto names, open(place, record.name));
   YETO_ASSIGN(const bool won, names->put(numbered("claim-", claims.count + 1), folder_of(record),

@@ -37,6 +37,21 @@ TEST(ControlStore, FB22K14TheOlderControllerIsFencedAndItsWritesDoNotCount) {
   EXPECT_EQ(read_text_file(reader.paths.journal()).value(), "rent a\n");
 }
 
+TEST(ControlStore, TheResultOfBeforeAResumeIsNotTakenForTheNewOne) {
+  const auto objects = std::make_shared<store::MemoryStore>();
+  Party first(objects), reader(objects);
+  const auto weights = [](const RunPaths& paths) { return paths.artifacts() / "weights"; };
+  ASSERT_TRUE(first.store.take() && put_file(weights(first.paths), "old") &&
+              first.store.push(Depth::kResult));
+  ControlStore resumed(objects, first.paths, 1);
+  const ControlStore resumed_reader(objects, reader.paths, 1);
+  ASSERT_TRUE(resumed.take() && resumed_reader.pull(Depth::kResult, reader.paths.state_json()));
+  EXPECT_FALSE(read_text_file(weights(reader.paths)));
+  ASSERT_TRUE(put_file(weights(first.paths), "new") && resumed.push(Depth::kResult) &&
+              resumed_reader.pull(Depth::kResult, reader.paths.state_json()));
+  EXPECT_EQ(read_text_file(weights(reader.paths)), "new");
+}
+
 TEST(ControlStore, K14OfThoseWhoRaceOneIsLeft) {
   const auto objects = std::make_shared<store::MemoryStore>();
   std::list<Party> parties;

@@ -7,6 +7,7 @@
 #include "yeto/fleet/control/boot.h"
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/delivery.h"
@@ -23,6 +24,8 @@ void discard(const fs::path& path) {
   std::error_code problem;
   fs::remove_all(path, problem);
 }
+
+Status sync_file(const fs::path& file) { return move_file(file, file); }
 
 }  // namespace
 
@@ -42,7 +45,10 @@ Status Follower::start_head(const std::function<bool()>& go_on) {
   };
   Renter renter(paths_, Rentals(head_config(record_), entries, steady_wall_now()), journal,
                 providers, {.fill = fill});
-  renter.rentals().start(kHeadSeat, 0);
+  // The journal of earlier heads may be on another machine, and their names must not be used again.
+  const auto of_run = read_journal(paths_.journal()).value_or(std::vector<JournalEntry>());
+  renter.rentals().start(
+      kHeadSeat, static_cast<int>(std::ranges::count(of_run, "controller", &JournalEntry::kind)));
   Status going = Unit{};
   const Feed feed = [&](const Event& event) {
     if (const auto* none = std::get_if<event::NoMachine>(&event)) {
@@ -113,13 +119,7 @@ Status Follower::follow(ControlStore::Depth depth) {
     return heard;
   }
   if (submitter && (has_ended(state) || state->phase == run_phase_name(RunPhase::kKept))) {
-    if (const Status fetched = fetch_result(*state, has_ended(state)); !fetched) {
-      return fail(
-          ErrorCode::kDelivery, "cannot download the result of the run: " + fetched.error().what,
-          fetched.error().where,
-          strf("yeto status {0} retries; yeto down {0} --discard-artifact discards the result",
-               record_.name));
-    }
+    YETO_TRY(save_end(*state, has_ended(state)));
   } else if (state->artifact.empty() && size_of(paths_.fetched()) > 0) {  // it delivers anew
     discard(paths_.fetched());
     std::error_code problem;
@@ -136,9 +136,24 @@ Status Follower::follow(ControlStore::Depth depth) {
     }
   }
   YETO_TRY(write_state(paths_, *state));
+  if (submitter && is_terminal(state->state) && record_.flags.has("control-store")) {
+    static_cast<void>(store_end());  // yeto down repeats it
+  }
   return is_terminal(state->state)
              ? Registry(paths_.root.parent_path()).release(record_.name, record_.run_id)
              : heard;
+}
+
+// A head that is terminated right after the end may not have told the store, and the run would stay
+// active there.
+Status Follower::store_end() const {
+  if (check_name(record_.flags.text("control-store"), record_.name)) {
+    return Unit{};
+  }
+  YETO_ASSIGN(const auto store, ControlStore::of(paths_, record_));
+  YETO_ASSIGN(const bool ahead, store->is_ahead());
+  YETO_TRY(ahead ? Unit{} : store->take());
+  return ahead ? Unit{} : store->push(ControlStore::Depth::kLogs, true);
 }
 
 Status Follower::from_head() {
@@ -190,8 +205,85 @@ Status Follower::fetch_folder(const fs::path& folder) {
   return Unit{};
 }
 
-// All that would be lost with the head: the artifact, the best version, and what a run goes on
-// from. Before the `last` time, while machines are kept, only the artifact.
+// All that would be lost with the head. The result comes first, since it is much the smaller.
+Status Follower::save_end(StoredState& state, bool last) {
+  if (const Status fetched = fetch_result(state, last); !fetched) {
+    return fail(
+        ErrorCode::kDelivery, "cannot download the result of the run: " + fetched.error().what,
+        fetched.error().where,
+        strf("yeto status {0} retries; yeto down {0} --discard-artifact discards the result",
+             record_.name));
+  }
+  if (const Status fetched = last ? fetch_checkpoint() : Unit{}; !fetched) {
+    return fail(
+        ErrorCode::kDelivery,
+        strf("the head node stays up, because its checkpoint cannot be downloaded: {}{}",
+             fetched.error().what,
+             state.artifact.empty() ? "" : "; the result is in " + state.artifact),
+        fetched.error().where,
+        strf("yeto status {0} retries; yeto down {0} --discard-artifact terminates the head, and "
+             "then the run cannot be resumed",
+             record_.name));
+  }
+  return Unit{};
+}
+
+// Unless the store has it. A download continues where it broke off, and replaces the checkpoint in
+// the folder only when it is verified.
+Status Follower::fetch_checkpoint() {
+  namespace checkpoint = sync::checkpoint;
+  const auto name_of = [&](std::string_view file) {
+    return (paths_.checkpoint().filename() / file).string();
+  };
+  const RunPaths part{paths_.incoming()};
+  const Result<Reply> listed = call({"list", paths_.checkpoint().filename()});
+  if (!listed && relay_address() && !record_.flags.has("control-store")) {
+    return fail(listed.error());
+  }
+  if (!listed || std::ranges::count(listed->files, name_of(checkpoint::kManifestName),
+                                    &FileEntry::name) == 0) {
+    return drop_outdated_checkpoint(paths_, record_);
+  }
+  for (const std::string_view file : {checkpoint::kManifestName, checkpoint::kTermName}) {
+    discard(part.checkpoint() / file);
+    YETO_TRY(client_->download(name_of(file), part.checkpoint() / file));
+    YETO_TRY(sync_file(part.checkpoint() / file));
+  }
+  YETO_ASSIGN(const CheckpointManifest there, local_checkpoint(part));
+  if (!there || !is_newer(there, local_checkpoint(paths_).value_or(std::nullopt)) ||
+      !is_newer(there, stored_checkpoint(record_).value_or(std::nullopt))) {
+    return drop_outdated_checkpoint(paths_, record_);
+  }
+  const std::vector<checkpoint::FileEntry> files = checkpoint::files_of(*there);
+  std::uint64_t needed = 0;
+  for (const checkpoint::FileEntry& file : files) {
+    if (!is_plain_name(file.name)) {
+      return fail(ErrorCode::kDamaged, "its manifest names a file outside its folder");
+    }
+    needed += file.bytes - std::min(file.bytes, size_of(part.checkpoint() / file.name));
+  }
+  std::error_code problem;
+  if (const std::uint64_t free = fs::space(part.checkpoint(), problem).available; free < needed) {
+    return fail(ErrorCode::kIo,
+                strf("it needs {}, and {} are free", human_bytes(static_cast<double>(needed)),
+                     human_bytes(static_cast<double>(free))),
+                paths_.root.string());
+  }
+  for (const checkpoint::FileEntry& file : files) {
+    const fs::path here = part.checkpoint() / file.name;
+    YETO_TRY(client_->download(name_of(file.name), here));
+    if (sha256_file(here) != file.sha256) {
+      discard(here);
+      return fail(ErrorCode::kDamaged, file.name + " does not match the manifest");
+    }
+    YETO_TRY(sync_file(here));
+  }
+  discard(paths_.checkpoint());
+  return move_file(part.checkpoint(), paths_.checkpoint());
+}
+
+// The artifact and the best version. Before the `last` time, while machines are kept, only the
+// artifact.
 Status Follower::fetch_result(StoredState& state, bool last) {
   if (!last && size_of(paths_.fetched()) > 0) {
     return publish_result(state);
@@ -200,7 +292,7 @@ Status Follower::fetch_result(StoredState& state, bool last) {
   const bool sent = !state.artifact.empty() && !state.artifact.starts_with('/');
   const Result<Reply> there = call({"list"});
   if (there) {
-    std::vector<fs::path> folders(stored || !last ? 0 : 1, paths_.checkpoint());
+    std::vector<fs::path> folders;
     for (int seat = 0; last && seat < record_.seats(); ++seat) {
       folders.push_back(paths_.island(seat) / "best");
     }

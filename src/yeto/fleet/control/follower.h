@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // Follower: a run whose controller is on another machine, seen from this one. It keeps the run's
 // folder here like the one there, by the head's relay or else by the control store, so that verbs
-// read and write files as ever. At the submitter it also starts the head, fetches the result, and
-// ends the head. The caller holds the run's lock during each call. Not thread-safe.
+// read and write files as ever. At the submitter it also starts the head, fetches the result and
+// the checkpoint, and ends the head. The caller holds the run's lock during each call. Not
+// thread-safe.
 #pragma once
 
 #include "yeto/fleet/control/control_store.h"
@@ -21,8 +22,8 @@ class Follower {
   // Returns when a new head has the run. After an error, kClosed when `go_on` has said no, a
   // machine may be there: end_head() finds it.
   Status start_head(const std::function<bool()>& go_on);
-  // Passes a STOP on, and takes what is new. kDelivery if the run has ended and its result is not
-  // here; other errors mean that nobody answers.
+  // Passes a STOP on, and takes what is new. kDelivery if the run has ended and its result or
+  // checkpoint is not safe yet; other errors mean that nobody answers.
   Status follow(ControlStore::Depth depth);
   Status ask_down();
   // What is left of it.
@@ -32,11 +33,14 @@ class Follower {
 
  private:
   Result<Reply> call(const Request& request);
+  Status store_end() const;
   Status from_head();
   Status from_store(ControlStore::Depth depth);
   Status fetch_whole(const std::string& name, const std::filesystem::path& to);
   Status fetch_folder(const std::filesystem::path& folder);
   Status fetch_result(StoredState& state, bool last);
+  Status fetch_checkpoint();
+  Status save_end(StoredState& state, bool last);
   Status publish_result(StoredState& state) const;
 
   const RunPaths paths_;

@@ -12,6 +12,7 @@
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/observed.h"
@@ -190,8 +191,17 @@ bool RunMachines::close(bool down) {
   if (down || !renter_->rentals().keeps_any()) {
     renter_->rentals().close();
   }
-  return renter_->rentals().closed() &&
-         (desk_.joined().empty() || monotonic_now() - *closing_since_ > kFarewell);
+  const bool closed = renter_->rentals().closed() &&
+                      (desk_.joined().empty() || monotonic_now() - *closing_since_ > kFarewell);
+  if (closed) {
+    checkpoint_is_safe();  // before the state says that the head may be terminated
+  }
+  return closed;
+}
+
+// Uploads the last checkpoint of a head, if its syncer has ended before the copy was complete.
+bool RunMachines::checkpoint_is_safe() const {
+  return !record_.has_head() || store_checkpoint(paths_, record_).has_value();
 }
 
 // A head whose result has nowhere else to go parks it.
@@ -276,7 +286,7 @@ bool RunMachines::store_end() {
   if (!store_ && record_.has_head() && !take_run()) {  // started again after the end
     return false;
   }
-  return store_ && !fenced() && store_->push(store_depth(), true);
+  return store_ && !fenced() && store_->push(store_depth(), true) && checkpoint_is_safe();
 }
 
 Result<std::vector<std::string>> give_back(const RunPaths& paths, const RunRecord& record,

@@ -39,6 +39,7 @@ class RunMachines : public Machines {
   // Returns the time until the next renewal, or 0 if none is needed.
   Nanos renew_secrets();
   void keep_secrets(Nanos wait);
+  bool checkpoint_is_safe() const;
   Status keep_signpost();
   void note_link(NodePlace node, LinkRates link);
   Slot slot_of(int seat) const;

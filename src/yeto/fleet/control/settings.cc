@@ -40,6 +40,7 @@ RentConfig rent_config(const RunRecord& record) {
     out.time_max = from_seconds(3600 * *hours);
   }
   out.began = from_seconds(record.created_at);
+  out.earlier_heads_usd = record.earlier_heads_usd;
   out.head_usd_h = record.has_head() ? head_offer(record).usd_h : 0;
   out.store_usd_h = record.store_usd_h;
   // The dearest island of an RL run may be its only trainer, so none is given up for the budget.

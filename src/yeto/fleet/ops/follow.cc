@@ -57,17 +57,21 @@ void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) 
 }
 
 Status follow_head(const RunPaths& paths, const Context& context) {
-  YETO_ASSIGN(const RunRecord record, read_run_record(paths));
+  YETO_ASSIGN(RunRecord record, read_run_record(paths));
   // The process that followed the previous head may be about to exit.
   YETO_ASSIGN(const FileHandle alone, lock_run(paths.far(), 5 * kSecond));
-  Follower follower(paths, record);
+  std::optional<Follower> follower(std::in_place, paths, record);
   while (is_far(paths)) {
     // Under the lock: who has it may be about to start the next head, or fail to end this one.
     if (const Result<FileHandle> lock = lock_run(paths, 0)) {
-      if (!follower.relay_address()) {
+      if (Result<RunRecord> now = read_run_record(paths); now && now->resumed != record.resumed) {
+        record = std::move(*now);  // It may have another head and another output.
+        follower.emplace(paths, record);
+      }
+      if (!follower->relay_address()) {
         break;
       }
-      static_cast<void>(follower.follow(Depth::kState));  // verbs say what goes wrong
+      static_cast<void>(follower->follow(Depth::kState));  // verbs say what goes wrong
     }
     context.sleep(std::min(kLeaseRenewS, record.flags.number("controller-poll")));
   }
@@ -77,7 +81,7 @@ Status follow_head(const RunPaths& paths, const Context& context) {
   };
   for (int tries = 0; tries < 100 && incomplete(); ++tries) {
     if (const Result<FileHandle> lock = lock_run(paths, 0);
-        lock && follower.end_head(30 * kSecond) == std::vector<std::string>()) {
+        lock && follower->end_head(30 * kSecond) == std::vector<std::string>()) {
       break;
     }
     context.sleep(10 * record.flags.number("controller-poll"));

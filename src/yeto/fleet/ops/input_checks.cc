@@ -93,8 +93,9 @@ Status check_signing_key(std::string& path) {
 // because a name that is given out twice could lead two runs into one folder.
 bool anything_alive(const RunPaths& paths) {
   const auto entries = read_journal(paths.journal());
-  return entries && std::ranges::any_of(recorded_processes(*entries),
-                                        [](const Recorded& one) { return is_alive(one.handle); });
+  return entries && std::ranges::any_of(recorded_processes(*entries), [&](const Recorded& one) {
+           return is_alive(one.handle) && one.belongs_to(paths);
+         });
 }
 
 }  // namespace
@@ -119,7 +120,8 @@ std::optional<FlagError> busy_name(const Registry& registry, const std::string& 
   const RunLook look = look_at({registry.dir() / claim->folder});
   // A launch that died before it started a controller left nothing running.
   const bool never_started = !look.record || (!look.state && !look.controller && !look.far);
-  if ((never_started && !is_alive(claim->by)) || (look.is_over() && !anything_alive(look.paths))) {
+  if ((look.moved && !look.far) || (never_started && !is_alive(claim->by)) ||
+      (look.is_over() && !anything_alive(look.paths))) {
     return std::nullopt;
   }
   FlagError error = value_error("cluster-prefix", name, {ErrorCode::kNameTaken, "", "", ""});

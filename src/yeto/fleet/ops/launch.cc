@@ -15,6 +15,7 @@
 #include "yeto/fleet/ops/stop.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/location.h"
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
@@ -137,6 +138,17 @@ void warn_of_few_rounds(Launch& launch) {
   }
 }
 
+// Whether other machines can run this installation.
+Status check_installation(Launch& launch) {
+  if (!launch.record.offers.empty() || launch.record.has_head()) {
+    YETO_ASSIGN(const std::string note, check_wheels(launch.record));
+    if (!note.empty()) {
+      launch.notes.push_back(note);
+    }
+  }
+  return Unit{};
+}
+
 // A run that is taken over has machines already, and its controller is what ends them.
 Status check_credentials(Launch& launch, const Context& context) {
   const FlagValues& flags = launch.record.flags;
@@ -166,12 +178,13 @@ Status fill_folder(Launch& launch, const Registry& registry) {
     set_by_rule(record.flags, "checkpoint-copy", checkpoint_url(record));
   }
   YETO_TRY(write_run_record(paths, record));
+  YETO_TRY(write_location(paths));
   if (record.has_nodes()) {
     YETO_TRY(write_credentials(paths, record));
     YETO_TRY(stage_inputs(paths, record));
   }
   YETO_TRY(record.offers.empty() ? Unit{} : make_wheels(paths));
-  YETO_TRY(stored ? claim_name(record) : Unit{});
+  YETO_TRY(stored ? claim_name(paths, record) : Unit{});
   return registry.link_newest(record.name, paths);
 }
 
@@ -225,6 +238,7 @@ std::string head_text(const RunRecord& record) {
 Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) {
   if (line.values.has("resume-run")) {
     YETO_ASSIGN(Launch resumed, prepare_resume(line, context));
+    YETO_TRY(resumed.kind == Launch::Kind::kResume ? check_installation(resumed) : Unit{});
     if (resumed.kind == Launch::Kind::kResume && costs_money(resumed.record)) {
       YETO_TRY(check_providers(resumed, context));
       YETO_TRY(check_before_renting(resumed, context));
@@ -243,12 +257,7 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   record.version = context.version;
   record.output = record.flags.text("output");
   note_island_sizes(record, launch.notes);
-  if (!record.offers.empty() || record.has_head()) {
-    YETO_ASSIGN(const std::string note, check_wheels(record));
-    if (!note.empty()) {
-      launch.notes.push_back(note);
-    }
-  }
+  YETO_TRY(check_installation(launch));
   YETO_TRY(find_parent(launch, context.registry));
   const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
   YETO_TRY(run_learner_check(launch, context));
@@ -275,14 +284,15 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
 
 Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const Context& context) {
   const RunRecord& record = launch.record;
-  if (launch.kind == Launch::Kind::kTakeOver || !costs_money(record)) {
+  if (launch.kind == Launch::Kind::kTakeOver || launch.kind == Launch::Kind::kDeliver ||
+      !costs_money(record)) {
     return true;
   }
   std::string notes;
   for (const std::string& note : launch.notes) {
     notes += strf("note       {}\n", note);
   }
-  if (launch.kind == Launch::Kind::kResume) {
+  if (launch.kind == Launch::Kind::kResume && !launch.fleet_changed) {
     const std::string rollout = record.flags.text("rl-rollout-fleet");
     return context.ask(given, strf("this rents {}{}{} again\n{}", record.flags.text("gpu"),
                                    rollout.empty() ? "" : " and ", rollout, notes));
@@ -298,6 +308,9 @@ Status write_run(Launch& launch, const Context& context) {
   if (launch.kind == Launch::Kind::kTakeOver) {
     return Unit{};
   }
+  if (launch.kind == Launch::Kind::kDeliver) {
+    return deliver_again(launch);
+  }
   const Registry& registry = context.registry;
   RunRecord& record = launch.record;
   YETO_ASSIGN(const FileHandle lock, registry.lock_claims());
@@ -311,17 +324,22 @@ Status write_run(Launch& launch, const Context& context) {
   if (is_new) {
     record.run_id = make_ulid();
     record.created_at = wall_now();
+  } else {
+    YETO_ASSIGN(launch.paths, registry.adopt(record.name, record.run_id, launch.paths));
   }
   const std::string folder = is_new ? strf("{}.{}", record.name, run6(record.run_id))
                                     : launch.paths.root.filename().string();
   YETO_TRY(registry.claim(record.name, {record.run_id, folder, own_handle(), wall_now()}));
-  Status written = is_new ? create_run(launch, registry) : reopen_run(launch, registry);
+  Status written = is_new ? create_run(launch, registry) : reopen_run(launch, context);
   YETO_TRY(written ? Unit{} : registry.release(record.name, record.run_id));
   return written;
 }
 
 Status start_run(const Launch& launch, const Context& context) {
   const RunRecord& record = launch.record;
+  if (launch.kind == Launch::Kind::kDeliver) {
+    return Unit{};
+  }
   Status started =
       record.has_head() ? start_head(launch, context) : start_local_controller(launch, context);
   if (started) {

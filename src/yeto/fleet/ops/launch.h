@@ -46,8 +46,9 @@ struct StartingPoint {
 };
 
 struct Launch {
-  // A run that is over is resumed. One that has only lost its controller is taken over.
-  enum class Kind { kNew, kResume, kTakeOver };
+  // A run that is over is resumed. One that has only lost its controller is taken over. Of one
+  // whose delivery has failed, only the delivery is repeated.
+  enum class Kind { kNew, kResume, kTakeOver, kDeliver };
   Kind kind = Kind::kNew;
   RunRecord record;
   RunPaths paths;  // Until write_run, the folder and id of a new run are placeholders.
@@ -57,6 +58,9 @@ struct Launch {
   std::vector<std::string> secret_names;             // Of the variables that other machines get.
   std::shared_ptr<const ShapeAnswer> estimate;       // The plan of a rented fleet or an RL dry run.
   std::shared_ptr<exporting::TemporaryFolder> code;  // The check of an RL run packs code/ into it.
+  bool fleet_changed = false;                        // A resumed run was placed again.
+  bool moved = false;  // The folder of a resumed run is not the one that it was in before.
+  std::vector<Machine> old_heads;  // Of a resumed run: they wait for a submitter that is away.
 };
 
 // Runs every check, the learner's included. Creates no run and rents nothing.

@@ -164,6 +164,12 @@ std::string launched_json(const Launch& launch) {
 
 std::string launched_text(const Launch& launch) {
   const RunRecord& record = launch.record;
+  if (launch.kind == Launch::Kind::kDeliver) {
+    return strf(
+        "the result of run {0} was delivered to {1}\nto train further: yeto launch "
+        "--resume-run {0}\n",
+        record.name, record.output);
+  }
   std::string out =
       strf("run {} ({}) {}: {} island{}{}\n", record.name, record.run_id,
            launch.kind == Launch::Kind::kNew ? "started" : "resumed", record.islands.size(),

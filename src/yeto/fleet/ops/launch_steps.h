@@ -3,11 +3,19 @@
 #pragma once
 
 #include "yeto/fleet/ops/launch.h"
+#include "yeto/fleet/view/run_look.h"
+#include "yeto/sync/jobs/checkpoint.h"
 
 namespace yeto::fleet::ops {
 
 inline void set_by_rule(FlagValues& flags, std::string_view name, std::string text) {
   flags.set(name, {std::move(text), "", "rule"});
+}
+
+// Whether the flag is on the command line itself.
+inline bool is_typed(const FlagValues& flags, std::string_view name) {
+  const config::Setting* const setting = flags.find(name);
+  return setting != nullptr && setting->origin == "argv";
 }
 
 // input_checks.cc
@@ -51,6 +59,8 @@ double reserve_usd(const RunRecord& record);
 void size_estimate(Launch& launch);
 
 // parent.cc
+// The digest that manifests record of --model. A model on the Hub is downloaded for it.
+Result<Sha256> digest_of_model(const FlagValues& flags);
 // Fetches and verifies what --resume-from or --branch-from names, and sets `launch.start`.
 Status find_parent(Launch& launch, const Registry& registry);
 // Fails with each difference from the parent that is not allowed. The others become notes.
@@ -61,7 +71,34 @@ Status keep_parent(const StartingPoint& begin, const RunPaths& paths, FlagValues
 
 // resume.cc
 Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& context);
+
+// resume_inputs.cc
+// Whether the flag only says where something is, or names code of an RL run.
+bool is_place_flag(std::string_view flag);
+bool is_code_flag(std::string_view flag);
+// check_places for the inputs of a resumed run. The hints name the command that finds them again.
+std::vector<FlagError> find_inputs(const FlagValues& given, FlagValues& flags,
+                                   const Registry& registry);
+// Runs the learner's check, and fails with each input whose digest is not the recorded one.
+Checked check_same_inputs(const FlagValues& given, const RunRecord& recorded,
+                          const sync::CoreState* checkpoint, Launch& launch,
+                          const Context& context);
+
+// resume_fleet.cc
+bool is_fleet_flag(std::string_view flag);
+// Places the islands and the controller again, if the command has such a flag.
+Checked change_fleet(const FlagValues& given, Launch& launch, const Context& context);
+// The machines with the run's name where its head was, and where it is about to rent.
+std::vector<Machine> machines_of_run(const RunRecord& before, const RunRecord& now,
+                                     const Context& context);
+// Refuses the copy of an active run, if it names machines or a store that the original may use.
+Status check_not_shared(const RunLook& run);
+
+// reopen.cc
+bool has_keys(const RunPaths& paths, const RunRecord& record);
 // Writes the resumed record and a state that is not over. The caller has claimed the name.
-Status reopen_run(const Launch& launch, const Registry& registry);
+Status reopen_run(Launch& launch, const Context& context);
+// Delivers the artifact in the run's folder to the output.
+Status deliver_again(Launch& launch);
 
 }  // namespace yeto::fleet::ops

@@ -90,12 +90,6 @@ Status take_form(const lineage::Parent& parent, FlagValues& flags) {
   return Unit{};
 }
 
-Result<Sha256> digest_of_model(const FlagValues& flags) {
-  YETO_ASSIGN(const fs::path folder, adapter::find_model(flags.text("model")));
-  YETO_ASSIGN(const weights::ModelFolder model, weights::ModelFolder::open(folder));
-  return artifact::base_digest(folder, model.files(), flags.on("trust-remote-code"));
-}
-
 void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
   for (const auto& [field, value] : merge_recipe(flags)) {
     recipe.fields[field].text = value;
@@ -132,6 +126,14 @@ std::vector<FlagError> refusals_of(const StartingPoint& begin, FlagValues flags,
 }
 
 }  // namespace
+
+Result<Sha256> digest_of_model(const FlagValues& flags) {
+  const std::string revision =
+      flags.has("model-revision") ? "@" + flags.text("model-revision") : "";
+  YETO_ASSIGN(const fs::path folder, adapter::find_model(flags.text("model") + revision));
+  YETO_ASSIGN(const weights::ModelFolder model, weights::ModelFolder::open(folder));
+  return artifact::base_digest(folder, model.files(), flags.on("trust-remote-code"));
+}
 
 Status find_parent(Launch& launch, const Registry& registry) {
   FlagValues& flags = launch.record.flags;

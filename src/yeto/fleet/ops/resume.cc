@@ -1,19 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto launch --resume-run NAME`. A run that is over continues in its folder, from the syncer's
-// checkpoint and the islands' snapshots. A run whose controller is gone gets a new one.
+// `yeto launch --resume-run NAME`. A run that is over continues in its folder, wherever that is
+// now, from the syncer's checkpoint and the islands' snapshots. A run whose controller is gone gets
+// a new one, and one whose delivery has failed is delivered again.
 #include <algorithm>
 #include <cstdlib>
 #include <filesystem>
+#include <utility>
 
 #include "yeto/artifact/send.h"
 #include "yeto/fleet/control/control_store.h"
+#include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/spec/rl_rules.h"
-#include "yeto/store/object_store.h"
-#include "yeto/sync/jobs/checkpoint.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -35,16 +38,27 @@ bool any_limit(const FlagValues& given) {
   });
 }
 
+// The flags on the line, besides --output and the limits, that would change the run's record.
+bool any_change(const FlagValues& given) {
+  return std::ranges::any_of(given.all(), [&](const auto& entry) {
+    const std::string& flag = entry.first;
+    return is_typed(given, flag) && flag != "control-store" && flag != "output" &&
+           (is_place_flag(flag) || is_code_flag(flag) || is_fleet_flag(flag));
+  });
+}
+
 // Everything else stands in the run's record.
 std::vector<FlagError> flags_that_are_recorded(const FlagValues& given) {
-  static constexpr std::string_view kAllowed[] = {"resume-run", "output",   "dry-run",  "yes",
+  static constexpr std::string_view kAllowed[] = {"resume-run", "dry-run",  "yes",
                                                   "o",          "max-cost", "max-hours"};
   std::vector<FlagError> out;
   for (const auto& [name, setting] : given.all()) {
-    if (setting.origin == "argv" && !is_limit(name) && std::ranges::count(kAllowed, name) == 0) {
+    if (setting.origin == "argv" && !is_limit(name) && !is_place_flag(name) &&
+        !is_code_flag(name) && !is_fleet_flag(name) && std::ranges::count(kAllowed, name) == 0) {
       out.push_back(flag_error(
           ErrorCode::kConflict, "--" + name, strf("--{} and --resume-run exclude each other", name),
-          "a resumed run keeps its recorded flags; only its limits and --output can change",
+          "a resumed run keeps its training flags; its limits, its machines, and the places of its "
+          "model, data and output can change",
           {"remove the flag, or start a new run without --resume-run"}));
     }
   }
@@ -55,6 +69,7 @@ std::vector<FlagError> flags_that_are_recorded(const FlagValues& given) {
 struct Reached {
   std::optional<sync::CoreState> state;  // of its checkpoint
   std::optional<std::int64_t> rounds, tokens;
+  std::int64_t merged = 0;  // the syncer's last global step, in the checkpoint or not
   std::optional<double> epochs;
   std::vector<std::optional<std::int64_t>> steps;  // of each island's newest snapshot
 };
@@ -72,10 +87,28 @@ std::optional<std::int64_t> newest_snapshot(const fs::path& island) {
   return out;
 }
 
-Result<Reached> find_reached(const RunLook& run) {
+// The newer of the checkpoints in the folder and in the store.
+Result<CheckpointManifest> find_checkpoint(const RunLook& run, const RunRecord& record) {
+  YETO_ASSIGN(CheckpointManifest here, local_checkpoint(run.paths));
+  Result<CheckpointManifest> stored = stored_checkpoint(record);
+  if (stored ? is_newer(*stored, here) : !here) {
+    return stored;
+  }
+  for (const auto& file :
+       here ? sync::checkpoint::files_of(*here) : std::vector<sync::checkpoint::FileEntry>()) {
+    if (const fs::path path = run.paths.checkpoint() / file.name; size_of(path) != file.bytes) {
+      return fail(ErrorCode::kDamaged, "a file of the checkpoint is missing or incomplete",
+                  path.string(), "if this folder is a copy, stop the run and copy it again");
+    }
+  }
+  return here;
+}
+
+Result<Reached> find_reached(const RunLook& run, const RunRecord& now) {
   Reached out;
-  YETO_ASSIGN(const auto folder, store::LocalFolder::open(run.paths.checkpoint()));
-  YETO_ASSIGN(auto manifest, sync::checkpoint::read_manifest(*folder));
+  YETO_ASSIGN(CheckpointManifest manifest, find_checkpoint(run, now));
+  out.merged =
+      read_syncer_status(run.paths.status_json()).value_or(SyncerStatus{}).global_step.value_or(0);
   if (manifest) {
     out.state = std::move(manifest->state);
     out.rounds = static_cast<std::int64_t>(out.state->global_step);
@@ -142,6 +175,15 @@ std::vector<FlagError> refuse_ended(const RunLook& run, const FlagValues& given,
         "a --lockstep run cannot be resumed after its first merge",
         {strf("start a new run; yeto export {} saves what this one has trained", run.name)})};
   }
+  if (!reached.state && reached.merged > 0 && (run.far || run.moved)) {
+    return {cannot_resume(
+        strf("the checkpoint of run {} is not here", run.name),
+        strf("the run had made {} merges, and {} has no checkpoint", reached.merged,
+             run.paths.checkpoint().string()),
+        {run.far ? "it was lost with the head node: start a new run with --branch-from ADAPTER"
+                 : "copy the whole folder of the run"},
+        ErrorCode::kNotFound)};
+  }
   if (run.state->state != RunState::kSucceeded || any_limit(given)) {
     return {};
   }
@@ -166,34 +208,128 @@ std::vector<FlagError> refuse_spent_cost(const RunLook& run, const RunRecord& re
                      {strf("set --max-cost above {:.2f}", least)})};
 }
 
-// Places may have gone since, and the output folder holds what the run has delivered, or something
-// else by now.
-std::vector<FlagError> check_recorded_places(const FlagValues& given, const RunPaths& paths,
-                                             const Registry& registry, RunRecord& record) {
-  FlagValues places = record.flags;
+// A folder that a moved run records is the original's, or one of another machine. Otherwise it
+// holds what the run has delivered, or something else by now.
+std::vector<FlagError> take_output(const FlagValues& given, Launch& launch,
+                                   const Registry& registry) {
+  RunRecord& record = launch.record;
+  FlagValues places;
   if (given.given("output")) {
     places.set("output", *given.find("output"));
-  } else if (artifact::is_remote(record.output) ||
-             (!record.output.empty() && is_own_delivery(paths, record.output))) {
-    places.forget("output");  // far away, sending itself replaces only what is of this run
+  } else if (record.output.empty() || artifact::is_remote(record.output)) {
+    return {};  // Sending replaces only what is of this run.
+  } else if (launch.moved) {
+    launch.notes.push_back(
+        strf("the run was moved, so its result stays in its folder and does not go to {}; "
+             "--output names another place",
+             record.output));
+    record.flags.forget("output");
+    record.output.clear();
+    return {};
+  } else {
+    places.set("output", {record.output, record.output, "argv"});
   }
-  std::vector<FlagError> errors = check_places(places, registry);
-  for (FlagError& error : errors) {
-    if (error.code == ErrorCode::kNameTaken) {  // by a newer run, or by what is left of this one
-      error.flag = "--resume-run";
-      error.hints.resize(1);
-    } else if (error.flag != "--output") {
-      error.hints = {"restore it at that path: a resumed run keeps its recorded paths"};
-    }
-  }
-  if (given.given("output")) {
-    record.flags.set("output", *places.find("output"));
-    record.output = places.text("output");
-  }
-  return errors;
+  const std::vector<FlagError> errors = check_places(places, registry);
+  record.flags.set("output", *places.find("output"));
+  record.output = places.text("output");
+  return is_own_delivery(launch.paths, record.output) ? std::vector<FlagError>() : errors;
 }
 
-std::vector<std::string> notes_of(const Reached& reached, const FlagValues& flags) {
+// Places on the line replace the recorded ones.
+void take_places(const FlagValues& given, const RunPaths& paths, RunRecord& record) {
+  FlagValues& flags = record.flags;
+  for (const char* flag : {"model", "data"}) {
+    if (is_typed(given, flag)) {
+      flags.forget(strf("{}-revision", flag));
+    }
+  }
+  for (const auto& [flag, setting] : given.all()) {
+    if (is_typed(given, flag) && is_place_flag(flag) && flag != "output") {
+      flags.set(flag, setting);
+    }
+  }
+  if (is_typed(given, "control-store")) {
+    flags.set("control-store", {control_store_of(given), "", "argv"});
+  }
+  if (flags.has("resume-from")) {
+    set_by_rule(flags, "resume-from", paths.parent().string());
+  }
+}
+
+void copy_checkpoints_to_store(RunRecord& record) {
+  if (record.flags.has("control-store") && !record.flags.given("checkpoint-copy")) {
+    set_by_rule(record.flags, "checkpoint-copy", checkpoint_url(record));
+  }
+}
+
+// The name may be held by a newer run, by what is left of this one, or by the original of a copy.
+std::vector<FlagError> refuse_busy_name(const std::string& name, const Registry& registry) {
+  std::optional<FlagError> busy = busy_name(registry, name);
+  if (!busy) {
+    return {};
+  }
+  busy->flag = "--resume-run";
+  busy->hints.resize(1);
+  return {*busy};
+}
+
+// The store must not know more of the run than the folder, and gives it what the run started from.
+Status check_store(const RunLook& run, const RunRecord& record) {
+  YETO_ASSIGN(const auto store, ControlStore::of(run.paths, record));
+  if (store) {
+    const std::string place = record.flags.text("control-store");
+    YETO_TRY(check_name(place, record.name));
+    YETO_ASSIGN(const bool ahead, store->is_ahead());
+    // A folder that has followed the store has its journal, but keeps its own record.
+    YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(run.paths.journal()));
+    const auto before = split_where_resumed(entries).before;
+    if (ahead || (!before.empty() && std::atoi(before.back().what.c_str()) > record.resumed)) {
+      return fail(ErrorCode::kConflict,
+                  strf("run {} has continued elsewhere, and this folder is out of date", run.name),
+                  run.paths.root.string(),
+                  strf("move the folder away, then: yeto launch --resume-run {} --control-store {}",
+                       run.name, place));
+    }
+    YETO_TRY(store->pull_start_files());
+  }
+  if (record.flags.has("resume-from") && files_in(run.paths.root, run.paths.parent()).empty()) {
+    return fail(ErrorCode::kNotFound,
+                "the adapter or snapshot that the run started from is missing",
+                run.paths.parent().string(), "copy the whole folder of the run");
+  }
+  return Unit{};
+}
+
+// Two copies of a run would take each other's machines for leftovers, and terminate them. Only a
+// head is left over on purpose, and is not needed once the store has its checkpoint.
+Checked check_no_machines(const RunLook& run, const Reached& reached, Launch& launch,
+                          const Context& context) {
+  const bool stored =
+      run.record->flags.has("control-store") &&
+      (reached.state ? std::cmp_greater_equal(reached.state->global_step, reached.merged)
+                     : reached.merged == 0);
+  for (const Machine& machine : machines_of_run(*run.record, launch.record, context)) {
+    const MachineName name = MachineName::parse(machine.name).value_or(MachineName{});
+    if (name.seat != kHeadSeat || !stored) {
+      return fail(
+          cannot_resume(strf("run {} still has the machine {}", run.name, machine.name),
+                        "another copy of the run may be using it",
+                        {"stop that copy first",
+                         strf("or, if there is none: yeto sweep --terminate --run {}", name.run)},
+                        ErrorCode::kNameTaken));
+    }
+    launch.old_heads.push_back(machine);
+  }
+  return Unit{};
+}
+
+std::vector<std::string> notes_of(Reached reached, const RunRecord& record) {
+  const FlagValues& flags = record.flags;
+  for (std::size_t seat = 0; seat < reached.steps.size(); ++seat) {
+    if (record.offers.contains(static_cast<int>(seat)) && !config::is_rl(flags)) {
+      reached.steps[seat].reset();  // A node does not get the snapshots in this folder.
+    }
+  }
   if (config::is_rl(flags)) {
     std::vector<std::string> out;
     for (const auto& step : reached.steps) {
@@ -212,39 +348,22 @@ std::vector<std::string> notes_of(const Reached& reached, const FlagValues& flag
   std::vector<std::string> out = {
       strf("resuming after {} merges and {} tokens", *reached.rounds, *reached.tokens)};
   for (std::size_t seat = 0; seat < reached.steps.size(); ++seat) {
-    if (!reached.steps[seat]) {
+    if (!reached.steps[seat] && !flags.has("snapshot-store")) {
       out.push_back(strf("island {} has no snapshot: its optimizer state is reset", seat));
     }
   }
   return out;
 }
 
-// The islands would detect changed data too, but only after they have loaded the model.
-Checked check_same_data(const LearnerCheck& before, const LearnerCheck& now) {
-  for (const auto& [part, digest] : {std::pair("tokenizer", &LearnerCheck::tokenizer_digest),
-                                     {"template", &LearnerCheck::template_digest},
-                                     {"cache", &LearnerCheck::cache_digest}}) {
-    if (!(before.*digest).empty() && before.*digest != now.*digest) {
-      return fail(
-          cannot_resume("the data, tokenizer or chat template has changed since the run started",
-                        strf("digest of the {}: {} -> {}", part, before.*digest, now.*digest),
-                        {"restore the original files, or start a new run"}));
-    }
-  }
-  return Unit{};
-}
-
-// Refuses a run with a head node that cannot be resumed from this machine.
+// Refuses a run whose head node has not ended, if this machine cannot give it another.
 Status check_remote_run(const RunLook& run) {
-  if (std::error_code problem; !fs::exists(run.paths.run_token(), problem)) {
-    return fail(ErrorCode::kPermission, "the keys of the run are not on this machine",
-                run.paths.security().string(),
-                "resume it where it was launched, or copy its folder from there");
-  }
-  if (run.is_over()) {
-    return fail(ErrorCode::kNotInBuild,
-                "resuming a run that ended on a head node is not in this build", "",
-                "start a new run from its result with --branch-from ADAPTER");
+  if (!run.controller_alive && !has_keys(run.paths, *run.record)) {
+    return fail(
+        ErrorCode::kPermission, "the keys of the run are not on this machine",
+        run.paths.security().string(),
+        strf("resume it where it was launched; or end it with yeto down {}, and then resume "
+             "it here",
+             run.name));
   }
   if (run.controller_alive) {
     return Unit{};
@@ -272,7 +391,7 @@ Checked check_take_over(const RunLook& run, const FlagValues& given) {
         leftovers ? ErrorCode::kTeardown : ErrorCode::kNameTaken));
   }
   if (any_limit(given) || given.given("output") || given.given("max-cost") ||
-      given.given("max-hours")) {
+      given.given("max-hours") || any_change(given)) {
     return fail(
         cannot_resume(strf("run {} is not over, so its settings cannot change", run.name),
                       "its controller is gone, but the syncer and islands may still be training",
@@ -285,21 +404,46 @@ Checked check_take_over(const RunLook& run, const FlagValues& given) {
 Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launch,
                       const Context& context) {
   RunRecord& record = launch.record;
-  YETO_ASSIGN(const Reached reached, find_reached(run));
+  take_places(given, run.paths, record);
+  copy_checkpoints_to_store(record);
+  YETO_TRY(check_store(run, record));
+  YETO_ASSIGN(const Reached reached, find_reached(run, record));
   // After the last sweep, and without a new limit, only the delivery is left to do.
-  const bool only_delivery = reached.state && reached.state->final &&
-                             reached.state->finish_reason.empty() && !any_limit(given);
+  const bool undelivered = run.state->exit == error_exit_code(ErrorCode::kDelivery);
+  const bool only_delivery = reached.state && reached.state->final && !any_limit(given) &&
+                             (reached.state->finish_reason.empty() || undelivered);
   YETO_TRY(
       fail_if_any({refuse_ended(run, given, reached), take_limits(given, reached, record.flags),
-                   only_delivery ? std::vector<FlagError>() : refuse_spent_cost(run, record),
-                   check_recorded_places(given, run.paths, context.registry, record)}));
-  YETO_TRY(fail_if_any({rl_conflicts(record.flags)}));  // A new limit may be one of SFT.
+                   find_inputs(given, record.flags, context.registry),
+                   take_output(given, launch, context.registry),
+                   refuse_busy_name(record.name, context.registry)}));
+  YETO_TRY(change_fleet(given, launch, context));
+  copy_checkpoints_to_store(record);  // A rented head may have been given a store.
+  YETO_TRY(fail_if_any({only_delivery ? std::vector<FlagError>() : refuse_spent_cost(run, record),
+                        rl_conflicts(record.flags)}));  // A new limit may be one of SFT.
+  YETO_TRY(check_no_machines(run, reached, launch, context));
   record.ended_term = reached.state && !only_delivery ? reached.state->term : 0;
   record.resumed += 1;
-  const LearnerCheck before = launch.check;
-  YETO_TRY(run_learner_check(launch, context));
-  launch.notes = notes_of(reached, record.flags);
-  return check_same_data(before, launch.check);
+  if (run.far) {  // The journal has the islands and the traffic.
+    YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(run.paths.journal()));
+    record.earlier_heads_usd =
+        std::max(0.0, run.state->spent_usd - Ledger(entries).spent_usd(from_seconds(wall_now())));
+  }
+  record.version = context.version;
+  if (run.far || record.has_head()) {  // A record from a store does not choose what is started.
+    YETO_ASSIGN(record.programs, own_programs());
+  }
+  YETO_TRY(use_own_programs(record.programs));
+  std::ranges::move(notes_of(reached, record), std::back_inserter(launch.notes));
+  return check_same_inputs(given, *run.record, reached.state ? &*reached.state : nullptr, launch,
+                           context);
+}
+
+bool awaits_delivery(const RunLook& run, const FlagValues& given) {
+  const bool undelivered =
+      run.state->artifact.empty() || run.state->exit == error_exit_code(ErrorCode::kDelivery);
+  return run.is_over() && undelivered && !any_limit(given) &&
+         verify_artifact(run.paths.artifacts());
 }
 
 }  // namespace
@@ -308,35 +452,36 @@ Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& co
   const FlagValues& given = line.values;
   YETO_TRY(fail_if_any({line.errors, flags_that_are_recorded(given)}));
   Launch launch;
-  YETO_ASSIGN(launch.paths, context.registry.find(given.text("resume-run")));
+  const std::string name = given.text("resume-run");
+  Result<RunPaths> found = context.registry.find(name);
+  if (name.find('/') == name.npos && (!found || is_typed(given, "control-store"))) {
+    found = find_run(name, given, context.registry);
+  }
+  YETO_ASSIGN(launch.paths, std::move(found));
   refresh_run(launch.paths, context, true);
   YETO_ASSIGN(launch.record, read_run_record(launch.paths));
   launch.check = parse_learner_check(launch.record.check_json);
   RunLook run = glance_at(launch.paths);
   run.record = launch.record;
-  YETO_TRY(run.far ? check_remote_run(run) : Unit{});
-  if (run.is_over()) {
+  std::error_code problem;
+  launch.moved =
+      run.moved || !fs::exists(run.far ? run.paths.run_token() : run.paths.security(), problem);
+  YETO_TRY(check_not_shared(run));
+  if (run.state && awaits_delivery(run, given)) {
+    launch.kind = Launch::Kind::kDeliver;
+    take_places(given, run.paths, launch.record);
+    YETO_TRY(fail_if_any({take_output(given, launch, context.registry)}));
+  } else if (run.is_over() ||
+             (run.state && launch.moved && !run.far)) {  // A copy has no processes.
     launch.kind = Launch::Kind::kResume;
     YETO_TRY(prepare_ended(run, given, launch, context));
   } else {
     launch.kind = Launch::Kind::kTakeOver;
+    YETO_TRY(run.far ? check_remote_run(run) : Unit{});
     YETO_TRY(check_take_over(run, given));
     launch.notes = {"its controller was gone and has been replaced"};
   }
   return launch;
-}
-
-Status reopen_run(const Launch& launch, const Registry& registry) {
-  YETO_ASSIGN(StoredState state, read_state(launch.paths));
-  state.state = RunState::kPending;
-  state.phase = run_phase_name(RunPhase::kSubmitted);
-  state.exit.reset();
-  state.error.clear();
-  state.artifact.clear();
-  state.islands.clear();
-  YETO_TRY(write_resumed_record(launch.paths, launch.record));
-  YETO_TRY(registry.link_newest(launch.record.name, launch.paths));
-  return write_next_state(launch.paths, state);
 }
 
 }  // namespace yeto::fleet::ops

@@ -25,9 +25,10 @@ Result<KnownHere> known_here(const Registry& registry) {
   }
   for (const RunPaths& paths : registry.list()) {
     const RunLook run = look_at(paths);
-    // The copy of a run that was launched elsewhere has no token, and may be out of date.
+    // The copy of a run that was launched elsewhere may be out of date. One from a store has no
+    // token.
     if (std::error_code problem;
-        run.record && std::filesystem::exists(paths.run_token(), problem)) {
+        run.record && !run.moved && std::filesystem::exists(paths.run_token(), problem)) {
       RentConfig rent = rent_config(*run.record);
       out.run_is_over[rent.run] =
           run.is_over() || (run.state && run.state->state == RunState::kTeardownIncomplete);

@@ -10,6 +10,7 @@
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/follow.h"
+#include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/stop.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
@@ -165,6 +166,9 @@ class Teardown {
     };
     const auto entries = read_journal(look_.paths.journal()).value_or(std::vector<JournalEntry>());
     for (const Recorded& one : recorded_processes(entries)) {
+      if (!one.belongs_to(look_.paths)) {
+        continue;
+      }
       add(one.token, one.handle);
       for (const Handle& handle :
            one.handle.pid == 0 ? spawner_.find(one.token) : std::vector<Handle>()) {
@@ -172,7 +176,7 @@ class Teardown {
       }
     }
     // A damaged journal must not keep processes alive: the state names the newest ones too.
-    if (look_.state) {
+    if (look_.state && !look_.foreign) {
       for (const StoredIsland& island : look_.state->islands) {
         add(strf("island {}", island.id), island.handle.value_or(Handle{}));
       }
@@ -219,7 +223,7 @@ class Teardown {
       }
       YETO_TRY(write_next_state(look_.paths, state));
     }
-    if (over) {
+    if (over && (look_.far || !look_.moved)) {  // The claim may be that of the original.
       YETO_TRY(Registry(look_.paths.root.parent_path()).release(look_.name, look_.run_id));
     }
     return Unit{};
@@ -284,6 +288,7 @@ Status end_island(const RunPaths& paths, int seat, double timeout_s, const Conte
 
 Status tear_down(const RunPaths& paths, const DownOptions& options, const Context& context) {
   const RunLook look = look_at(paths);
+  YETO_TRY(options.force ? Unit{} : check_not_shared(look));
   YETO_ASSIGN(const std::vector<std::string> left, Teardown(look, options, context).run());
   if (!left.empty() && options.forget) {
     context.say(

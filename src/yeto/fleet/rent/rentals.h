@@ -26,9 +26,10 @@ struct RentConfig {
   std::map<int, std::vector<PricedSlot>> offers;
   std::optional<double> usd_h_max, usd_max;
   std::optional<Nanos> time_max;
-  Nanos began = 0;         // from then on time_max and the head count
-  double head_usd_h = 0;   // of the machine that the controller is on
-  double store_usd_h = 0;  // The planned traffic to and from buckets.
+  Nanos began = 0;               // from then on time_max and the head count
+  double head_usd_h = 0;         // of the machine that the controller is on
+  double store_usd_h = 0;        // The planned traffic to and from buckets.
+  double earlier_heads_usd = 0;  // of the heads before the run was resumed
   int islands_min = 1;
   // The journal may lack machines: at the end all clouds and hosts of the offers are searched.
   bool search = false;

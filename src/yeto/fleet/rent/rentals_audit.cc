@@ -32,7 +32,8 @@ std::string console_of(const std::string& offer) {
 }  // namespace
 
 double Rentals::spent_usd() const {
-  return ledger_.spent_usd(now_) + usd_of(config_.head_usd_h, now_ - config_.began);
+  return ledger_.spent_usd(now_) + config_.earlier_heads_usd +
+         usd_of(config_.head_usd_h, now_ - config_.began);
 }
 
 void Rentals::add_traffic(double usd) {

@@ -2,7 +2,7 @@
 yeto_room(fleet/run
   SPEED warm
   SOURCES commands.cc controller.cc core.cc delivery.cc island_spec.cc
-    journal_json.cc observed_json.cc outline_json.cc
+    journal_json.cc location.cc observed_json.cc outline_json.cc
     registry_json.cc run_record_json.cc states.cc summary_json.cc ulid.cc
   DEPS config artifact fleet/catalogue fleet/spec net
   PRIVATE_LIBS yeto::dep::json

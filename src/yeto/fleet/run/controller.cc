@@ -36,6 +36,17 @@ std::map<int, Recorded> newest_attempts(std::span<const JournalEntry> entries) {
   return out;
 }
 
+// An island may have been a local process before one resume, and a rented machine before another.
+std::map<int, int> highest_attempts(std::span<const JournalEntry> entries) {
+  std::map<int, int> out;
+  for (const JournalEntry& entry : entries) {
+    if (entry.attempt >= 0 && (entry.kind == "intent" || entry.kind == "rent")) {
+      out[entry.who] = std::max(out[entry.who], entry.attempt);
+    }
+  }
+  return out;
+}
+
 template <class... Args>
 void say(LogLevel level, fmt::format_string<Args...> text, Args&&... args) {
   log_line(level, "controller", ::yeto::vformat(text, fmt::make_format_args(args...)));
@@ -91,7 +102,9 @@ Status Controller::take_run() {
   YETO_TRY(machines_.take_run());
   YETO_ASSIGN(journal_, Journal::open(paths_.journal()));
   YETO_TRY(write_controller(paths_, hooks_.self));
-  return journal_->append(JournalEntry{.kind = "controller", .handle = hooks_.self});
+  YETO_TRY(write_location(paths_));
+  return journal_->append(
+      {.kind = "controller", .handle = hooks_.self, .what = location_of(paths_)});
 }
 
 // The first controller after a resumption clears away what would be mistaken for the new end.
@@ -113,7 +126,7 @@ Status Controller::begin_or_restore() {
   YETO_TRY(resume_once());
   YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(paths_.journal()));
   const JournalParts parts = split_where_resumed(entries);
-  const std::map<int, Recorded> before = newest_attempts(parts.before);
+  const std::map<int, int> before = highest_attempts(parts.before);
   const std::map<int, Recorded> newest = newest_attempts(parts.now);
   for (const JournalEntry& entry : parts.now) {
     if (entry.kind == "stop") {
@@ -126,14 +139,17 @@ Status Controller::begin_or_restore() {
                        : "resuming",
       record_.name, record_.run_id, record_.islands.size());
   YETO_ASSIGN(event::Restored restored, machines_.open(*journal_, entries));
-  for (const auto& [who, one] : before) {
-    if (!newest.contains(who)) {
-      restored.processes.push_back({who, one.attempt, 0, true});
+  for (const auto& [who, attempt] : before) {
+    const bool rented_since = std::ranges::any_of(parts.now, [seat = who](const JournalEntry& one) {
+      return one.kind == "rent" && one.who == seat;
+    });
+    if (!newest.contains(who) && !rented_since) {
+      restored.processes.push_back({who, attempt, 0, true});
     }
   }
   for (const auto& [who, one] : newest) {
     const auto earlier = before.find(who);
-    const int first = earlier == before.end() ? 0 : earlier->second.attempt + 1;
+    const int first = earlier == before.end() ? 0 : earlier->second + 1;
     restored.processes.push_back({who, one.attempt, one.attempt - first});
   }
   feed(restored);
@@ -150,8 +166,8 @@ Status Controller::begin_or_restore() {
 
 void Controller::adopt(const std::map<int, Recorded>& newest) {
   for (const auto& [who, one] : newest) {
-    Live live{one.attempt, one.handle};
-    if (live.handle.pid == 0) {
+    Live live{one.attempt, one.handle, !one.belongs_to(paths_)};
+    if (live.handle.pid == 0 && !live.foreign) {
       // The outcome of this create was never recorded: the process is found by its token, or there
       // is none.
       if (const std::vector<Handle> found = spawner_.find(one.token); !found.empty()) {
@@ -164,7 +180,8 @@ void Controller::adopt(const std::map<int, Recorded>& newest) {
       }
     }
     live_[who] = live;
-    if (live.handle.pid != 0 && spawner_.observe(live.handle).state == SpawnState::kUp) {
+    if (live.handle.pid != 0 && !live.foreign &&
+        spawner_.observe(live.handle).state == SpawnState::kUp) {
       say(LogLevel::kInfo, "adopted {} attempt {}, pid {}", who_text(who), one.attempt,
           live.handle.pid);
       feed(event::ProcessUp{who, one.attempt});
@@ -328,7 +345,9 @@ void Controller::process_gone(int who, const SpawnReport& report) {
   const Live live = live_[who];
   live_.erase(who);
   // What is left of its group (workers of a killed learner) would train on against nobody.
-  spawner_.signal(live.handle, Force::kKill);
+  if (!live.foreign) {
+    spawner_.signal(live.handle, Force::kKill);
+  }
   event::Exited exited{who, live.attempt, report.exit, report.signal, has_artifact(who)};
   if (who == kSyncerSeat) {
     watch_status();
@@ -580,7 +599,7 @@ std::vector<std::string> Controller::survivors() {
     return {entries.error().what};
   }
   for (const Recorded& one : recorded_processes(*entries)) {
-    if (one.handle.pid != 0 && !spawner_.is_gone(one.handle)) {
+    if (one.handle.pid != 0 && one.belongs_to(paths_) && !spawner_.is_gone(one.handle)) {
       out.push_back(strf("pid {} ({})", one.handle.pid, one.token));
       spawner_.signal(one.handle, Force::kKill);
     }

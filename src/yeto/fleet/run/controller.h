@@ -44,6 +44,7 @@ class Controller {
   struct Live {
     int attempt = 0;
     Handle handle;
+    bool foreign = false;  // It was started on another machine, or from another folder.
   };
 
   Status take_run();

@@ -15,6 +15,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/core.h"
+#include "yeto/fleet/run/location.h"
 #include "yeto/fleet/run/spawner.h"
 
 namespace yeto::fleet {
@@ -25,7 +26,8 @@ struct JournalEntry {
   int attempt = -1;
   std::string token = {};  // of intent and spawned
   Handle handle = {};      // of spawned, controller
-  // Of a decision; the stop request's id; the state's name; how often the run was resumed.
+  // Of a decision; the stop request's id; the state's name; how often the run was resumed; the
+  // controller's location.
   std::string what = {};
   std::string reason = {};
   double usd = 0;         // a machine's price for an hour; what traffic has cost so far
@@ -61,6 +63,14 @@ struct Recorded {
   int attempt = -1;
   std::string token = {};
   Handle handle = {};
+  // Of the controller that started it (location.h). Nothing if the journal names no controller.
+  std::optional<std::string> location = {};
+
+  // Whether this folder may adopt or signal it.
+  bool belongs_to(const RunPaths& paths) const {
+    return !location || (location->empty() && handle.pid == 0) ||
+           owns_process(paths, *location, handle);
+  }
 };
 std::vector<Recorded> recorded_processes(std::span<const JournalEntry> entries);
 

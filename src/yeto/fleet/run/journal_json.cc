@@ -142,9 +142,12 @@ JournalParts split_where_resumed(std::span<const JournalEntry> entries) {
 
 std::vector<Recorded> recorded_processes(std::span<const JournalEntry> entries) {
   std::vector<Recorded> out;
+  std::optional<std::string> location;
   for (const JournalEntry& entry : entries) {
-    if (entry.kind == "intent") {
-      out.push_back({entry.who, entry.attempt, entry.token, {}});
+    if (entry.kind == "controller") {
+      location = entry.what;
+    } else if (entry.kind == "intent") {
+      out.push_back({entry.who, entry.attempt, entry.token, {}, location});
     } else if (!entry.token.empty() && entry.kind.starts_with("spawn")) {
       const auto intent =
           std::ranges::find(out.rbegin(), out.rend(), entry.token, &Recorded::token);

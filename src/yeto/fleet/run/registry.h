@@ -46,10 +46,14 @@ class Registry {
 
   // Makes the run's folder with its subfolders (security/ with mode 0700).
   Result<RunPaths> create(const std::string& name, const std::string& run_id) const;
+  // Enters a folder that was copied here or lies elsewhere, and makes the subfolders that it lacks.
+  // A folder elsewhere stays there and gets a link. Returns its paths in the registry.
+  Result<RunPaths> adopt(const std::string& name, const std::string& run_id,
+                         const RunPaths& paths) const;
   // Lets `<name>` point to the folder.
   Status link_newest(const std::string& name, const RunPaths& paths) const;
 
-  // A run by name (the newest) or by folder name. kNotFound says where it looked.
+  // A run by name (the newest), by folder name or by path. kNotFound says where it looked.
   Result<RunPaths> find(const std::string& name) const;
   // All run folders, oldest first.
   std::vector<RunPaths> list() const;

@@ -16,6 +16,7 @@
 #include "yeto/base/json_text.h"
 #include "yeto/base/rng.h"
 #include "yeto/fleet/run/registry.h"
+#include "yeto/fleet/run/run_record.h"
 #include "yeto/fleet/run/ulid.h"
 
 namespace yeto::fleet {
@@ -36,6 +37,16 @@ Status make_parents(const fs::path& path) {
   if (problem) {
     return fail(ErrorCode::kIo, "cannot create folder: " + problem.message(), path.string(),
                 "set YETO_HOME to a writable folder");
+  }
+  return Unit{};
+}
+
+Status make_subfolders(const RunPaths& paths) {
+  YETO_TRY(make_folder(paths.security(), 0700));
+  ::chmod(paths.security().c_str(), 0700);  // A copy may have lost the mode.
+  for (const fs::path& folder : {paths.logs(), paths.logs() / "learner", paths.tape().parent_path(),
+                                 paths.checkpoint(), paths.root / "islands"}) {
+    YETO_TRY(make_folder(folder, 0755));
   }
   return Unit{};
 }
@@ -129,12 +140,33 @@ Result<RunPaths> Registry::create(const std::string& name, const std::string& ru
   if (::mkdir(paths.root.c_str(), 0755) != 0) {
     return fail(io_error("cannot create the run folder", paths.root.string(), errno));
   }
-  YETO_TRY(make_folder(paths.security(), 0700));
-  for (const fs::path& folder : {paths.logs(), paths.logs() / "learner", paths.tape().parent_path(),
-                                 paths.checkpoint(), paths.root / "islands"}) {
-    YETO_TRY(make_folder(folder, 0755));
-  }
+  YETO_TRY(make_subfolders(paths));
   return paths;
+}
+
+Result<RunPaths> Registry::adopt(const std::string& name, const std::string& run_id,
+                                 const RunPaths& paths) const {
+  YETO_TRY(make_parents(dir_));
+  YETO_TRY(make_subfolders(paths));
+  std::error_code problem;
+  const bool inside = fs::equivalent(paths.root.parent_path(), dir_, problem);
+  if (inside && paths.root.filename() != name) {  // That name is needed for the link.
+    return paths;
+  }
+  const std::string usual = strf("{}.{}", name, run6(run_id));
+  fs::path entry = dir_ / usual;
+  for (int number = 2; fs::exists(entry, problem); ++number) {
+    if (fs::equivalent(entry, paths.root, problem)) {
+      return RunPaths{entry};
+    }
+    entry = dir_ / strf("{}-{}", usual, number);
+  }
+  fs::remove(entry, problem);  // A link to a folder that is gone.
+  inside ? fs::rename(paths.root, entry, problem) : fs::create_symlink(paths.root, entry, problem);
+  if (problem) {
+    return fail(io_error("cannot enter the run in the registry", entry.string(), problem.value()));
+  }
+  return RunPaths{entry};
 }
 
 Status Registry::link_newest(const std::string& name, const RunPaths& paths) const {
@@ -153,14 +185,30 @@ Status Registry::link_newest(const std::string& name, const RunPaths& paths) con
 
 Result<RunPaths> Registry::find(const std::string& name) const {
   std::error_code problem;
-  const fs::path folder = fs::canonical(dir_ / name, problem);
-  if (name.empty() || name.front() == '.' || name.find('/') != std::string::npos || problem ||
-      !fs::exists(folder / "run.json", problem)) {
-    return fail(
-        ErrorCode::kNotFound, strf("there is no run \"{}\"", name), dir_.string(),
-        "yeto status lists the runs; YETO_HOME or YETO_RUNS_DIR sets where they are stored");
+  const auto is_run = [&](const fs::path& folder) {
+    return fs::exists(RunPaths{folder}.run_json(), problem);
+  };
+  if (!name.empty() && name.front() != '.' && name.find('/') == std::string::npos) {
+    // Only the link of a name is followed: a run's claim is found beside its entry.
+    const fs::path dir = fs::canonical(dir_, problem);
+    const fs::path target = fs::read_symlink(dir / name, problem);
+    const fs::path entry = dir / (problem || name.find('.') != name.npos ? fs::path(name) : target);
+    if (!dir.empty() && is_run(entry)) {
+      return RunPaths{entry};
+    }
+    // A folder that was copied here has no link, and may have been renamed.
+    const std::vector<RunPaths> all = list();
+    for (auto run = all.rbegin(); run != all.rend(); ++run) {
+      if (read_state(*run).value_or(StoredState{}).name == name) {
+        return RunPaths{dir / run->root.filename()};
+      }
+    }
   }
-  return RunPaths{folder};
+  if (!name.empty() && is_run(name)) {
+    return RunPaths{fs::canonical(name, problem)};
+  }
+  return fail(ErrorCode::kNotFound, strf("there is no run \"{}\"", name), dir_.string(),
+              "yeto status lists the runs; YETO_HOME or YETO_RUNS_DIR sets where they are stored");
 }
 
 std::vector<RunPaths> Registry::list() const {
@@ -168,8 +216,9 @@ std::vector<RunPaths> Registry::list() const {
   std::error_code problem;
   for (const fs::directory_entry& entry : fs::directory_iterator(dir_, problem)) {
     const RunPaths paths{entry.path()};
-    if (!entry.is_symlink(problem) && entry.is_directory(problem) &&
-        fs::exists(paths.run_json(), problem)) {
+    // A link without a dot is that of a name. One with a dot leads to a folder elsewhere.
+    if ((!entry.is_symlink(problem) || entry.path().has_extension()) &&
+        entry.is_directory(problem) && fs::exists(paths.run_json(), problem)) {
       found.emplace(fs::last_write_time(paths.run_json(), problem), paths.root);
     }
   }

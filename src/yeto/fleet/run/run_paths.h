@@ -19,6 +19,7 @@ struct RunPaths {
   std::filesystem::path journal() const { return root / "journal.jsonl"; }
   std::filesystem::path lock() const { return root / "lock"; }
   std::filesystem::path controller_json() const { return root / "controller.json"; }
+  std::filesystem::path location() const { return root / "location"; }
   std::filesystem::path stop() const { return root / "STOP"; }
   // Written by yeto-rl-ssh: the run waits to be started; the roles that it has killed or restarted.
   std::filesystem::path prepared() const { return root / "prepared"; }

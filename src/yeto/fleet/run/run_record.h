@@ -19,8 +19,7 @@
 
 namespace yeto::fleet {
 
-// Program and first arguments of each kind of process. They stand in run.json, so that a controller
-// that takes a run over starts the same programs.
+// Program and first arguments of each kind of process.
 struct Programs {
   std::vector<std::string> syncer = {};    // yeto syncer
   std::vector<std::string> learner = {};   // python -m yeto.learner
@@ -31,6 +30,9 @@ struct Programs {
 };
 // Those of this installation. kSetup without a Python.
 Result<Programs> own_programs();
+// Replaces the programs of another installation by those of this one. A command that Yeto does not
+// write by itself stays. kSetup without a Python.
+Status use_own_programs(Programs& programs);
 
 // Machines that an island can be on: a slot without alternatives.
 struct PricedSlot {
@@ -58,6 +60,7 @@ struct RunRecord {
   std::map<int, IslandSpec> specs = {};
   // What the plan expects checkpoints, snapshots, RL releases and samples to cost in traffic.
   double store_usd_h = 0;
+  double earlier_heads_usd = 0;  // What its head nodes had cost when it was resumed.
 
   IslandSpec spec(int seat) const { return specs.contains(seat) ? specs.at(seat) : IslandSpec{}; }
   // The number of seats that share the training data.

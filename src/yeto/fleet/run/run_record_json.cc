@@ -139,6 +139,7 @@ void fill_record(const Json& json, RunRecord& out) {
   }
   out.store_usd_h = json.value("store_usd_h", 0.0);
   out.resumed = json.value("resumed", 0);
+  out.earlier_heads_usd = json.value("earlier_heads_usd", 0.0);
   out.ended_term = json.value("ended_term", std::uint64_t{0});
 }
 
@@ -150,6 +151,19 @@ Result<Programs> own_programs() {
   return Programs{{self, "syncer"},  {python, "-m", "yeto.learner"},
                   {self, "_finish"}, {python, "-m", "yeto.learner.plot"},
                   {self, "_send"},   {self, "export"}};
+}
+
+Status use_own_programs(Programs& programs) {
+  YETO_ASSIGN(const Programs own, own_programs());
+  for (const auto kind : {&Programs::syncer, &Programs::learner, &Programs::finish, &Programs::plot,
+                          &Programs::send, &Programs::exporter}) {
+    std::vector<std::string>& command = programs.*kind;
+    if (!command.empty() && std::equal(command.begin() + 1, command.end(), (own.*kind).begin() + 1,
+                                       (own.*kind).end())) {
+      command = own.*kind;
+    }
+  }
+  return Unit{};
 }
 
 std::string run_record_json(const RunRecord& record) {
@@ -192,6 +206,7 @@ std::string run_record_json(const RunRecord& record) {
   if (record.resumed > 0) {
     out["resumed"] = record.resumed;
     out["ended_term"] = record.ended_term;
+    out["earlier_heads_usd"] = record.earlier_heads_usd;
   }
   return json_document(out);
 }

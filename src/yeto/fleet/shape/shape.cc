@@ -164,7 +164,8 @@ Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
 TrafficFreedom traffic_freedom(const FlagValues& flags, bool rents, Names syncer_clouds) {
   const bool tunes =
       !config::is_rl(flags) && (rents || flags.has("uplink") || flags.has("downlink"));
-  const bool merges = tunes && !flags.has("resume-from");  // A run keeps its merge settings.
+  // A run keeps its merge settings.
+  const bool merges = tunes && !flags.has("resume-from") && !flags.has("resume-run");
   return {.codec = merges && !flags.given("wire-dtype") && !flags.given("push-dtype") &&
                    !flags.given("bcast-dtype"),
           // --total-steps counts merges, so another interval would change how much is trained.

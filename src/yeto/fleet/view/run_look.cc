@@ -6,6 +6,7 @@
 #include "yeto/base/clock.h"
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/providers/process.h"
+#include "yeto/fleet/run/location.h"
 #include "yeto/fleet/run/registry.h"
 
 namespace yeto::fleet {
@@ -16,6 +17,40 @@ void add_record(RunLook& look) {
     look.name = record->name;
     look.run_id = look.state ? look.run_id : record->run_id;
     look.record = std::move(*record);
+  }
+}
+
+// A folder that is not where the run was must not show the original's processes and result.
+void disown_if_moved(RunLook& look) {
+  const std::string location = read_location(look.paths);
+  if (location.empty()) {  // A folder of release 0.1.0 is known as a copy while the original runs.
+    const std::optional<Handle> syncer = look.state ? look.state->syncer.handle : std::nullopt;
+    for (const Handle& handle : {look.controller.value_or(Handle{}), syncer.value_or(Handle{})}) {
+      look.moved = look.moved || (is_alive(handle) && !owns_process(look.paths, "", handle));
+    }
+    look.foreign = look.moved;
+  } else {
+    look.moved = is_other_folder(look.paths, location);
+    look.foreign = !owns_process(look.paths, location, {});
+  }
+  if (look.foreign && !look.far) {
+    look.controller_alive = false;
+  }
+  if (!look.state) {
+    return;
+  }
+  const auto disown = [&](std::optional<Handle>& handle) {
+    if (handle && look.foreign) {
+      handle->start_time = 0;
+    }
+  };
+  disown(look.state->syncer.handle);
+  for (StoredIsland& island : look.state->islands) {
+    disown(island.handle);
+  }
+  if (look.moved && look.state->artifact.starts_with('/') &&
+      ::access(look.paths.artifacts().c_str(), F_OK) == 0) {
+    look.state->artifact = look.paths.artifacts().string();
   }
 }
 
@@ -50,7 +85,8 @@ RunLook glance_at(const RunPaths& paths) {
     out.controller = *controller;
     out.controller_alive = is_alive(*controller);
   }
-  if (!out.controller_alive) {
+  disown_if_moved(out);
+  if (!out.controller_alive && !out.moved) {
     const std::optional<Claim> claim = Registry(paths.root.parent_path()).read_claim(out.name);
     out.launching = claim && claim->run_id == out.run_id && is_alive(claim->by);
   }

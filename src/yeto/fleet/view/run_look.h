@@ -17,6 +17,8 @@ struct RunLook {
   std::optional<StoredState> state;
   std::optional<Handle> controller;
   bool far = false;               // The controller is on another machine.
+  bool moved = false;             // The folder is a copy, or was moved to another disk.
+  bool foreign = false;           // Its pids are of another folder, machine or boot: none is alive.
   bool controller_alive = false;  // For a remote controller: its lease has not expired.
   bool launching = false;         // The launch that created the folder is still running.
 

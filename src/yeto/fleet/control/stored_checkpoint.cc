@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/control/stored_checkpoint.h"
+
+#include <tuple>
+
+#include "yeto/store/remote_store.h"
+#include "yeto/sync/jobs/checkpoint_copy.h"
+
+namespace yeto::fleet {
+
+Result<CheckpointManifest> local_checkpoint(const RunPaths& paths) {
+  if (std::error_code problem; !std::filesystem::exists(paths.checkpoint(), problem)) {
+    return CheckpointManifest();
+  }
+  YETO_ASSIGN(const auto folder, store::LocalFolder::open(paths.checkpoint()));
+  return sync::checkpoint::read_manifest(*folder);
+}
+
+Result<CheckpointManifest> stored_checkpoint(const RunRecord& record) {
+  if (!record.flags.has("checkpoint-copy")) {
+    return CheckpointManifest();
+  }
+  YETO_ASSIGN(const auto copy, store::open_checkpoint_store(record.flags.text("checkpoint-copy")));
+  YETO_ASSIGN(const sync::checkpoint::CopyFound found, sync::checkpoint::look_at_copy(*copy));
+  if (found.newest_manifest.empty()) {
+    return CheckpointManifest();
+  }
+  YETO_ASSIGN(const Bytes bytes,
+              copy->get(found.newest_manifest, sync::checkpoint::kMaxManifestBytes));
+  YETO_ASSIGN(auto manifest, sync::checkpoint::manifest_from_json(
+                                 std::string(bytes.begin(), bytes.end()), copy->place()));
+  return CheckpointManifest(std::move(manifest));
+}
+
+bool is_newer(const CheckpointManifest& one, const CheckpointManifest& other) {
+  const auto age = [](const sync::CoreState& state) {
+    return std::tuple(state.term, state.global_step, state.final);
+  };
+  return one && (!other || age(one->state) > age(other->state));
+}
+
+bool is_only_local(const RunPaths& paths, const RunRecord& record) {
+  const CheckpointManifest here = local_checkpoint(paths).value_or(std::nullopt);
+  return here && is_newer(here, stored_checkpoint(record).value_or(std::nullopt));
+}
+
+Status store_checkpoint(const RunPaths& paths, const RunRecord& record) {
+  YETO_ASSIGN(const CheckpointManifest here, local_checkpoint(paths));
+  if (!here || !record.flags.has("checkpoint-copy") || !is_only_local(paths, record)) {
+    return Unit{};
+  }
+  YETO_ASSIGN(auto source, store::LocalFolder::open(paths.checkpoint()));
+  YETO_ASSIGN(auto target, store::open_checkpoint_store(record.flags.text("checkpoint-copy")));
+  return sync::CheckpointCopy({.source = std::move(source),
+                               .target = std::move(target),
+                               .run_id = record.run_id,
+                               .term = here->state.term,
+                               .claimed = true,
+                               .wait = true})
+      .offer(*here);
+}
+
+Status drop_outdated_checkpoint(const RunPaths& paths, const RunRecord& record) {
+  YETO_ASSIGN(const CheckpointManifest here, local_checkpoint(paths));
+  if (!here || !is_newer(stored_checkpoint(record).value_or(std::nullopt), here)) {
+    return Unit{};
+  }
+  YETO_ASSIGN(const auto folder, store::LocalFolder::open(paths.checkpoint()));
+  YETO_TRY(folder->remove(sync::checkpoint::kManifestName));
+  YETO_ASSIGN(const std::vector<std::string> keys, folder->list());
+  for (const std::string& key : keys) {
+    YETO_TRY(folder->remove(key));
+  }
+  return Unit{};
+}
+
+}  // namespace yeto::fleet

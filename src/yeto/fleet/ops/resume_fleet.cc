@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+// The machines of a resumed run: another fleet or head than before, and machines that the run, or
+// a copy of it, still has.
+#include <algorithm>
+#include <set>
+
+#include "yeto/base/words.h"
+#include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/providers/providers.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/rent/ledger.h"
+#include "yeto/fleet/spec/rl_rules.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+bool is_one_of(std::string_view flag, std::string_view names) {
+  return std::ranges::count(split(names, ' '), flag) > 0;
+}
+
+// Whether a recorded value says something about machines that the command replaces.
+bool is_replaced(const config::FlagSpec& spec, const FlagValues& given, const FlagValues& flags) {
+  if (is_one_of(spec.name, "controller syncer-region syncer-public-addr head-cost")) {
+    return is_typed(given, "gpu") || is_typed(given, "controller") ||
+           is_typed(given, "syncer-region");
+  }
+  if (spec.name == "start-quorum") {
+    return !flags.given(spec.name);
+  }
+  const bool of_machines = spec.section == "machines" || spec.section == "planning" ||
+                           is_one_of(spec.name, "ranks device");
+  return is_typed(given, "gpu") && of_machines && is_fleet_flag(spec.name) &&
+         !is_one_of(spec.name, "budget min-islands env controller-poll orphan-timeout");
+}
+
+// Data is shared out by island, and each has its own snapshots and its place in the checkpoint.
+Checked check_same_islands(const RunRecord& before, const RunRecord& now, const RunPaths& paths) {
+  if (now.seats() != before.seats() || now.trainer_seats() != before.trainer_seats()) {
+    const auto text = [](const RunRecord& record) {
+      const int rollout = record.seats() - record.trainer_seats();
+      return strf("{}{}", std::ssize(record.islands) - rollout,
+                  rollout > 0 ? strf(" and {} for rollouts", rollout) : "");
+    };
+    return fail(flag_error(
+        ErrorCode::kConflict, "--gpu", "a resumed run keeps its number of islands",
+        strf("the run has {}, and the new fleet has {}", text(before), text(now)),
+        {"name as many islands as before, or start a new run with --branch-from ADAPTER"}));
+  }
+  const bool needs_snapshots = config::is_rl(now.flags) && !before.flags.has("snapshot-store");
+  for (int seat = 0; needs_snapshots && seat < now.trainer_seats(); ++seat) {
+    if (now.offers.contains(seat) && !before.offers.contains(seat) &&
+        !files_in(paths.root, paths.island(seat) / "snapshots").empty()) {
+      return fail(flag_error(
+          ErrorCode::kConflict, "--gpu", strf("trainer {} would lose its snapshot", seat),
+          "the run had no --rl-checkpoint-store, so the snapshot is only in the run's folder",
+          {"copy the folder to that machine, and resume it there with local: islands"}));
+    }
+  }
+  return Unit{};
+}
+
+}  // namespace
+
+bool is_fleet_flag(std::string_view flag) {
+  const config::FlagSpec& spec = *config::find_flag(config::kLaunch, flag);
+  if (spec.section == "machines" || spec.section == "planning") {
+    return !is_one_of(flag, "control-store external-learners max-cost max-hours");
+  }
+  return is_one_of(flag, "gpu rl-rollout-fleet ranks shard") ||
+         (spec.affects == config::Affects::kRounding && spec.role != config::Role::kContract);
+}
+
+Checked change_fleet(const FlagValues& given, Launch& launch, const Context& context) {
+  if (std::ranges::none_of(given.all(), [&](const auto& entry) {
+        return is_typed(given, entry.first) && is_fleet_flag(entry.first);
+      })) {
+    return Unit{};
+  }
+  RunRecord& record = launch.record;
+  const RunRecord before = record;
+  const auto take = [&](std::string_view flag, const FlagValues& from) {
+    const config::Setting* const setting = from.find(flag);
+    setting != nullptr ? record.flags.set(flag, *setting) : record.flags.forget(flag);
+  };
+  for (const config::FlagSpec& spec : config::flag_table()) {
+    if ((spec.verbs & config::kLaunch) != 0 &&
+        ((is_typed(given, spec.name) && is_fleet_flag(spec.name)) ||
+         is_replaced(spec, given, before.flags))) {
+      take(spec.name, given);
+    }
+  }
+  YETO_TRY(fail_if_any({island_refusals(record.flags), machine_conflicts(record.flags)}));
+  launch.fleet_changed = true;
+  record.offers.clear();
+  record.specs.clear();
+  take("resume-run", given);  // It tells the planner that the run has begun, and is not recorded.
+  YETO_TRY(place_islands(launch, context));
+  // The planner may choose how a new run trains and merges, but not this one.
+  for (const config::FlagSpec& spec : config::flag_table()) {
+    if ((spec.verbs & config::kLaunch) != 0 &&
+        (spec.role == config::Role::kContract || spec.affects > config::Affects::kRounding)) {
+      take(spec.name, before.flags);
+    }
+  }
+  return check_same_islands(before, record, launch.paths);
+}
+
+std::vector<Machine> machines_of_run(const RunRecord& before, const RunRecord& now,
+                                     const Context& context) {
+  std::vector<Slot> places;
+  for (const RunRecord* record : {&before, &now}) {
+    if (record->has_head()) {
+      places.push_back(head_offer(*record).slot);
+    }
+  }
+  for (const auto& [seat, offers] : now.offers) {
+    for (const PricedSlot& offer : offers) {
+      if (offer.slot.is_rented()) {  // A host serves one island at a time anyway.
+        places.push_back(offer.slot);
+      }
+    }
+  }
+  Providers real;
+  const std::string run = rent_config(now).run;
+  std::set<std::pair<std::string, std::vector<std::string>>> searched;
+  std::vector<Machine> out;
+  for (const Slot& place : places) {
+    // This machine may have no access to the previous head. Renting reports such errors.
+    if (searched.emplace(place.cloud, place.hosts).second) {
+      std::ranges::move(
+          context.provider_or(real).find(place, run + "-").value_or(std::vector<Machine>()),
+          std::back_inserter(out));
+    }
+  }
+  return out;
+}
+
+Status check_not_shared(const RunLook& run) {
+  const auto entries = read_journal(run.paths.journal());
+  if (!run.moved || run.far || run.is_over() || !run.record || !entries) {
+    return Unit{};
+  }
+  const Ledger ledger(*entries);
+  const bool machines =
+      std::ranges::any_of(ledger.rentals(), [](const Rental& one) { return !one.gone; });
+  const bool stores =
+      std::ranges::any_of(split("control-store checkpoint-copy snapshot-store rl-store", ' '),
+                          [&](const std::string& flag) { return run.record->flags.has(flag); });
+  if (!machines && !stores) {
+    return Unit{};
+  }
+  return fail(ErrorCode::kConflict,
+              strf("this folder was copied while run {} was active, and the original may still use "
+                   "its {}",
+                   run.name, machines ? "machines" : "stores"),
+              run.paths.root.string(),
+              strf("stop the original and copy it again; if it is lost, end the run from here "
+                   "with: yeto down {} --force",
+                   run.name));
+}
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,239 @@
+// SPDX-License-Identifier: Apache-2.0
+// The model, data and code of a resumed run. They may be at other places than before, and are
+// recognised by their digests.
+#include <algorithm>
+#include <set>
+
+#include "yeto/base/words.h"
+#include "yeto/data/rows/recipe.h"
+#include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/providers/hosts.h"
+#include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/spec/rl_rules.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+// The flags that name a place which must exist, in the order in which a hint shows them.
+constexpr const char* kInputFlags[] = {"model", "data", "val-data", "chat-template", "signing-key"};
+constexpr const char* kCodeFlags[] = {"reward-function", "custom-agent-function-path", "rl-env",
+                                      "rl-loss-function", "rl-algorithm-spec"};
+
+FlagError input_differs(const std::string& flag, const std::string& what, std::string why) {
+  return flag_error(ErrorCode::kConflict, "--" + flag,
+                    strf("--{}: {} has changed since the run started", flag, what), std::move(why),
+                    {strf("pass the original with --{}, or start a new run; --branch-from starts "
+                          "one from this run's adapter",
+                          flag)});
+}
+
+std::string digest_change(const std::string& before, const std::string& now) {
+  return strf("digest {:.16} -> {:.16}", before, now);
+}
+
+// The command that resumes the run, with PATH for each input that is not at its recorded place.
+std::string command_with_inputs(const FlagValues& given, const FlagValues& flags,
+                                const std::vector<FlagError>& errors) {
+  std::string out = "yeto launch --resume-run " + given.text("resume-run");
+  for (const char* flag : kInputFlags) {
+    const bool missing = std::ranges::count(errors, strf("--{}", flag), &FlagError::flag) > 0;
+    for (const std::string& value : missing || is_typed(given, flag) ? flags.list(flag) : Notes()) {
+      const std::size_t options = std::min(value.find('#'), value.size());
+      const std::string word = missing ? "PATH" + value.substr(options) : value;
+      out += strf(" --{} {}", flag, word == "PATH" ? word : shell_word(word));
+    }
+  }
+  return out;
+}
+
+// How often the rows of each source are trained. The token cache does not depend on it.
+std::string mixture_of(const FlagValues& flags) {
+  Notes out;
+  for (const std::string& text : flags.list("data")) {
+    const data::SourceWord word = data::parse_source(text).value_or(data::SourceWord{});
+    out.push_back(word.weight ? strf("weight={:g}", *word.weight) : strf("repeat={}", word.repeat));
+  }
+  return joined(out);
+}
+
+// The digests of the rows of each source: those of --data, then those of --val-data.
+Notes source_digests(const RunRecord& record) {
+  const auto check = try_parse_json<nlohmann::ordered_json>(record.check_json);
+  Notes out;
+  for (const auto& source : member(check, "sources")) {
+    out.push_back(text_in(source, "content_sha256"));
+  }
+  return out;
+}
+
+std::vector<FlagError> compare_sources(const RunRecord& before, const RunRecord& now) {
+  const Notes then = source_digests(before);
+  const Notes found = source_digests(now);
+  std::vector<FlagError> out;
+  std::size_t index = 0;
+  for (const char* flag : {"data", "val-data"}) {
+    for (const std::string& source : now.flags.list(flag)) {
+      if (index < std::min(then.size(), found.size()) && then[index] != found[index]) {
+        out.push_back(input_differs(flag, source, digest_change(then[index], found[index])));
+      }
+      ++index;
+    }
+  }
+  return out;
+}
+
+std::vector<FlagError> compare_data(const RunRecord& recorded, const Launch& launch) {
+  const LearnerCheck before = parse_learner_check(recorded.check_json);
+  const LearnerCheck& now = launch.check;
+  const FlagValues& flags = launch.record.flags;
+  const auto differs = [&](std::string LearnerCheck::* digest) {
+    return !(before.*digest).empty() && before.*digest != now.*digest;
+  };
+  std::vector<FlagError> out;
+  // Rows that give the same tokens are the same. The digest of an RL run omits held-out prompts.
+  if (differs(&LearnerCheck::cache_digest) || config::is_rl(flags)) {
+    out = compare_sources(recorded, launch.record);
+  }
+  if (differs(&LearnerCheck::tokenizer_digest)) {
+    out.push_back(input_differs("model", "the tokenizer",
+                                digest_change(before.tokenizer_digest, now.tokenizer_digest)));
+  }
+  if (differs(&LearnerCheck::template_digest)) {
+    out.push_back(input_differs(flags.has("chat-template") ? "chat-template" : "model",
+                                "the chat template",
+                                digest_change(before.template_digest, now.template_digest)));
+  }
+  if (out.empty() && differs(&LearnerCheck::cache_digest)) {
+    out.push_back(input_differs("data", "the tokenized data",
+                                digest_change(before.cache_digest, now.cache_digest)));
+  }
+  if (mixture_of(recorded.flags) != mixture_of(flags)) {
+    out.push_back(input_differs("data", "the mixture of the sources",
+                                strf("{} -> {}", mixture_of(recorded.flags), mixture_of(flags))));
+  }
+  return out;
+}
+
+// A checkpoint's contract has the first bytes of the SHA-256 of the base model's digest as text.
+Result<std::vector<FlagError>> compare_model(const FlagValues& flags, const sync::CoreState& state,
+                                             const Context& context) {
+  std::vector<FlagError> out;
+  const auto recorded = std::ranges::find(state.contract, "base-model", &wire::ContractPair::name);
+  if (recorded != state.contract.end()) {
+    context.say("comparing the model's weights with those that the run started from\n");
+    YETO_ASSIGN(const Sha256 digest, digest_of_model(flags));
+    const Sha256 hash = sha256(as_bytes_view(hex(digest)));
+    if (!std::equal(recorded->hash.begin(), recorded->hash.end(), hash.begin())) {
+      out.push_back(input_differs(
+          "model", "the model",
+          strf("the weights or the configuration of {} are not those that the checkpoint records",
+               flags.text("model"))));
+    }
+  }
+  return out;
+}
+
+// The name and digest of each file. Folders are left out: they are named after the original paths.
+Result<std::set<std::string>> packed_files(const std::filesystem::path& folder) {
+  std::set<std::string> out;
+  for (const FileEntry& file : files_in(folder, folder)) {
+    YETO_ASSIGN(const Sha256 digest, sha256_file(folder / file.name));
+    if (!file.name.ends_with(".pyc")) {
+      out.insert(strf("{}/{}", std::filesystem::path(file.name).filename().string(), hex(digest)));
+    }
+  }
+  return out;
+}
+
+std::string without_folders(const Notes& names) {
+  Notes out;
+  for (const std::string& name : names) {
+    out.push_back(name.find("://") == name.npos ? name.substr(name.rfind('/') + 1) : name);
+  }
+  return joined(out);
+}
+
+// An RL run loads the copy of its code that is in its folder. Code that the command names is packed
+// in the same way, and must give the same files.
+Checked compare_code(const FlagValues& given, Launch launch, const Context& context) {
+  const char* named = nullptr;
+  for (const char* flag : kCodeFlags) {
+    if (is_typed(given, flag)) {
+      const std::string before = without_folders(launch.record.flags.list(flag));
+      if (const std::string now = without_folders(given.list(flag)); now != before) {
+        return fail(input_differs(flag, "the name", strf("\"{}\" -> \"{}\"", before, now)));
+      }
+      launch.record.flags.set(flag, *given.find(flag));
+      named = flag;
+    }
+  }
+  if (named == nullptr) {
+    return Unit{};
+  }
+  launch.kind = Launch::Kind::kNew;
+  YETO_TRY(run_learner_check(launch, context));
+  YETO_ASSIGN(const auto before, packed_files(launch.paths.code()));
+  YETO_ASSIGN(const auto now, packed_files(RunPaths{launch.code->path()}.code()));
+  Notes changed;
+  std::ranges::set_symmetric_difference(before, now, std::back_inserter(changed));
+  if (changed.empty()) {
+    return Unit{};
+  }
+  FlagError error = input_differs(named, split(changed.front(), '/').front(),
+                                  "it differs from the copy in " + launch.paths.code().string());
+  error.hints = {"remove the flag: the run loads that copy"};
+  return fail(error);
+}
+
+}  // namespace
+
+bool is_place_flag(std::string_view flag) {
+  static const Notes others = split(
+      "output hf-public model-revision data-revision cache-dir cache-store snapshot-store rl-store "
+      "rollout-python rollout-url rl-trainer-python control-store checkpoint-copy http",
+      ' ');
+  return std::ranges::count(kInputFlags, flag) + std::ranges::count(others, flag) > 0;
+}
+
+bool is_code_flag(std::string_view flag) { return std::ranges::count(kCodeFlags, flag) > 0; }
+
+std::vector<FlagError> find_inputs(const FlagValues& given, FlagValues& flags,
+                                   const Registry& registry) {
+  FlagValues places = flags;
+  for (const char* flag : {"output", "hf-public", "cluster-prefix"}) {
+    places.forget(flag);
+  }
+  std::vector<FlagError> errors = check_places(places, registry);
+  for (const auto& [flag, setting] : places.all()) {
+    flags.set(flag, setting);
+  }
+  const std::string command = command_with_inputs(given, flags, errors);
+  for (FlagError& error : errors) {
+    if (!is_typed(given, error.flag.substr(2))) {
+      error.hints = {"restore it at that path, or name its new place: " + command};
+    }
+  }
+  return errors;
+}
+
+Checked check_same_inputs(const FlagValues& given, const RunRecord& recorded,
+                          const sync::CoreState* checkpoint, Launch& launch,
+                          const Context& context) {
+  YETO_TRY(compare_code(given, launch, context));
+  YETO_TRY(run_learner_check(launch, context));
+  YETO_TRY(fail_if_any({compare_data(recorded, launch)}));
+  FlagValues& flags = launch.record.flags;
+  pin_sources(flags, launch.check);
+  // A commit on the Hub stands for its weights, which need not be downloaded.
+  const bool same_commit = !flags.text("model").starts_with('/') &&
+                           flags.text("model") == recorded.flags.text("model") &&
+                           flags.text("model-revision") == recorded.flags.text("model-revision");
+  if (checkpoint == nullptr || same_commit) {
+    return Unit{};
+  }
+  YETO_ASSIGN(const std::vector<FlagError> errors, compare_model(flags, *checkpoint, context));
+  return fail_if_any({errors});
+}
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+// Where a run's folder was when processes were started from it. A pid in the folder means something
+// only there: not in a copy, not on another machine and not after a reboot. Thread-safe.
+#pragma once
+
+#include <string>
+
+#include "yeto/base/result.h"
+#include "yeto/fleet/run/run_paths.h"
+#include "yeto/fleet/run/spawner.h"
+
+namespace yeto::fleet {
+
+// One line: "yeto.location/1", the system's boot, and the folder's device, inode and path digest.
+std::string location_of(const RunPaths& paths);
+Status write_location(const RunPaths& paths);
+// Empty for a folder of release 0.1.0.
+std::string read_location(const RunPaths& paths);
+
+// Whether `location` is that of another folder than this one. False if it is empty.
+bool is_other_folder(const RunPaths& paths, const std::string& location);
+// Whether a process that was started at `location` may be adopted or signalled from this folder.
+// With an empty location it must still exist, and must not write its log into another folder.
+bool owns_process(const RunPaths& paths, const std::string& location, const Handle& handle);
+
+}  // namespace yeto::fleet
