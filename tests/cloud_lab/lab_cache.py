@@ -56,7 +56,9 @@ def _make_image(needs):
 def prepare():
     """Does only what a changed list of requirements makes necessary."""
     build = [*PROJECT["build-system"]["requires"], "cmake", "ninja", "setuptools", "wheel"]
-    extras = _needs("launcher", "train", "data", "plot", "object-store", "rl")
+    extras = _needs(
+        "launcher", "train", "data", "plot", "object-store", "rl", "qlora", "linear-attention"
+    )
     # The release that the tests run with: a newer one may bring several GB of CUDA.
     torch = "torch==" + metadata.version("torch").partition("+")[0]
     WHEELS.mkdir(parents=True, exist_ok=True)
