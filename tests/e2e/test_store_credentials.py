@@ -38,15 +38,15 @@ def test_a_node_gets_short_keys_and_their_renewals(lab):  # noqa: F811
     lab.env = {name: value for name, value in lab.env.items() if not name.startswith("AWS_")}
     lab.env |= {"AWS_CONFIG_FILE": f"{lab.folder}/aws-config", "AWS_EC2_METADATA_DISABLED": "true"}
     stores = ("--data", "s3://runs/rows.jsonl", "--snapshot-store", "s3://runs/snapshots")
-    run = lab.launch("keys", "ssh:1xcpu@box1", *ENDLESS, *stores)
+    run = lab.launch("keys", "ssh:1xcpu@box1", *ENDLESS, *stores, "--snapshot-every", "30")
     run.wait_for_step(2)
 
-    (file,) = lab.nodes("box1").glob("*/security/store-credentials")
+    (file,) = lab.nodes("box1").glob("keys-*/security/store-credentials")
     first = file.read_text()
     assert "AWS_SESSION_TOKEN=token-" in first and file.stat().st_mode & 0o077 == 0
     assert processes_with("YETO_CREDENTIALS_FILE=" + str(lab.nodes("box1")))
     until(lambda: file.read_text() != first, "renewed keys")
+    run.until(lambda: "snapshots/" in (lab.folder / "objects").read_text(), "a snapshot's copy")
     assert lab("stop-run", "keys").returncode == 0
     run.expect_end("STOPPED")
-    assert "snapshots/" in (lab.folder / "objects").read_text()
     assert lab.is_clean("box1") and not (lab.folder / "box1/.aws").exists()
