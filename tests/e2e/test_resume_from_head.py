@@ -118,7 +118,7 @@ def test_another_machine_resumes_a_finished_run_from_the_store(lab: Lab) -> None
 def test_a_rented_run_that_has_reached_its_max_cost_is_resumed(lab: Lab, cloud: Path) -> None:
     lab.shell("hub", "ip addr add 10.8.0.1/24 dev lan")  # of the second head
     store = lab.folder / "store"
-    flags = ("--head-cost", "3600", f"--control-store=file://{store}", "--offline", "-y")
+    flags = ("--head-cost", "900", f"--control-store=file://{store}", "--offline", "-y")
     run = lab.launch("paid", "aws:1xl4@us-west-2", *ENDLESS, *flags)
     run.wait_for_step(2)
     # The copy falls behind, as that of a large checkpoint does.
@@ -130,11 +130,12 @@ def test_a_rented_run_that_has_reached_its_max_cost_is_resumed(lab: Lab, cloud: 
     (copy / f"term-{2:020}.claim").unlink()
 
     spent = run.status()["spent_usd"]
-    assert "already cost" in lab("launch", "--resume-run", "paid", "--max-cost", "600").stderr
-    resume(lab, run, "--max-cost", spent + 600 + 90, "-y")  # The head costs a dollar a second.
+    assert "already cost" in lab("launch", "--resume-run", "paid", "--max-cost", "150").stderr
+    # The head costs 150 $ in the ten minutes of the reserve, and 30 $ in two minutes.
+    resume(lab, run, "--max-cost", spent + 150 + 30, "-y")
     end = run.wait_for_end()
     assert (end["state"], end["exit"]) == ("STOPPED", 8) and not machines(cloud)
-    assert end["spent_usd"] >= spent + 89, "the first head still counts"
+    assert end["spent_usd"] >= spent + 29, "the first head still counts"
     assert not any((run.folder / "syncer").iterdir()), "the store has a newer one"
     resume(lab, run, "--gpu", "local:1xcpu")
     stop(run)
