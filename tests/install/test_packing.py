@@ -152,6 +152,10 @@ def test_a_machine_builds_if_a_wheel_for_its_processor_does_not_run(machine, rea
 def test_the_sources_in_the_wheel_build_a_portable_wheel(machine, packed):
     make_foreign(machine.wheel)
     machine.env |= {"CC": "cc", "CXX": "c++"}
+    # ccache tells locales apart.
+    machine.env |= {
+        key: text for key, text in os.environ.items() if key.startswith(("LANG", "LC_"))
+    }
     if shutil.which("ccache"):  # As in scripts/setup.py, so that the wheel's objects are found.
         machine.env |= {
             "CMAKE_CXX_COMPILER_LAUNCHER": "ccache",
