@@ -2,8 +2,9 @@
 """In the place of `python -m yeto.bridge sky`: a cloud whose machines are folders below $CLOUD.
 
 They really boot. `cloud_double.py metadata` is their instance metadata service, which gives notice
-once the file $CLOUD/notice is there. us-east-2 is sold out. With $CLOUD/slow a machine is made and
-the answer never comes; with $CLOUD/deaf none is ended. NAME.listed says more of a machine.
+once the file $CLOUD/notice is there. us-east-2 is sold out, and us-east-1 has no quota. With
+$CLOUD/slow a machine is made and the answer never comes; with $CLOUD/deaf none is ended.
+NAME.listed says more of a machine.
 """
 
 import contextlib
@@ -29,6 +30,12 @@ Answer = dict[str, Any]
 def check(cloud: str) -> Answer:
     if not ((Path.home() / ".aws/credentials").exists() or "AWS_ACCESS_KEY_ID" in os.environ):
         raise YetoError("E_CREDENTIALS", f"{cloud} has no credentials", hint="aws configure")
+    return {}
+
+
+def check_offer(offer: Answer, ports: list[int]) -> Answer:
+    if offer["region"] == "us-east-1":
+        raise YetoError("E_QUOTA", "the quota is zero")
     return {}
 
 
@@ -83,7 +90,9 @@ class Metadata(BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.0 %d -\r\n\r\n" % (200 if due else 404))
 
 
-METHODS: Answer = {one.__name__: one for one in (check, create, start, terminate, find)} | {
+METHODS: Answer = {
+    one.__name__: one for one in (check, check_offer, create, start, terminate, find)
+} | {
     "observe": lambda cloud, name, id: {"state": "up" if (CLOUD / name).exists() else "gone"},
     "log": lambda cloud, name, id: {"text": (CLOUD / name / "boot/boot.log").read_text()},
 }

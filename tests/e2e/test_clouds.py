@@ -103,6 +103,21 @@ def test_nothing_is_rented_without_a_yes_and_a_way_in(lab: Lab, cloud: Path) -> 
     assert not any(cloud.iterdir()) and not (lab.home / "runs").exists()
 
 
+def test_offers_and_ports_are_checked_before_the_question(lab: Lab, cloud: Path) -> None:
+    def launch(fleet: str, *flags: str) -> subprocess.CompletedProcess[str]:
+        line = [word for word in LAUNCH if word != "--offline"]
+        return lab(*line, "--dry-run", f"--gpu={fleet}", *flags)
+
+    bad, good = "aws:1xl4@us-east-1", "aws:1xl4@us-west-2"
+    assert "--gpu: the quota is zero" in launch(bad).stderr
+    assert launch(bad, "--skip-capacity-check").returncode == 0
+    assert "the quota is zero" in str(json.loads(launch(f"{bad}|{good}").stdout)["notes"])
+    assert "--syncer-region: the quota" in launch(good, "--syncer-region=us-east-1").stderr
+    lab.spawn("hub", sys.executable, DOUBLE, "metadata")  # It listens on port 8169.
+    here = ("--controller=local", "--syncer-public-addr=syncer.invalid:8169")
+    until(lambda: "lsof -i :8169" in launch(good, *here).stderr, "the port is found in use")
+
+
 def test_a_rented_fleet_outlasts_a_notice_delivers_and_is_gone(lab: Lab, cloud: Path) -> None:
     """V-2, V-5, K-11 (a whole model comes from the checkpoint), K-12, FB-10."""
     lab.use_torch()
