@@ -11,6 +11,7 @@ import csv
 import json
 import os
 import signal
+import socket
 import subprocess
 import threading
 import time
@@ -318,7 +319,7 @@ def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -
 
 
 def test_an_offer_is_checked_without_a_server(
-    elsewhere: Bridge, url: str, monkeypatch: pytest.MonkeyPatch
+    elsewhere: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refusal(cloud: str, ports: tuple[int, ...] = (), **changes: Any) -> str:
         offer = request(cloud, "", **changes)["offer"]
@@ -339,6 +340,9 @@ def test_an_offer_is_checked_without_a_server(
         assert "E_CLOUD_RULE" in text and words in text, text
     monkeypatch.setattr(CLOUDS, "quota", 0)
     assert "error[E_QUOTA]: your quota for on-demand g5.xlarge" in refusal("aws")
+    port = int(elsewhere.call("ports", fix=False)["findings"][0]["found"].split()[0])
+    with socket.create_server(("127.0.0.1", port)):
+        assert f"server cannot start: {port} is in use" in refusal("verda")
 
 
 def test_doctor_reads_regions_and_quotas(

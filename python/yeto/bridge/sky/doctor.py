@@ -126,7 +126,11 @@ def _quota(kind: Kind, count: int, offers: list[dict[str, Any]]) -> Finding:
 
 
 def check_task(offer: Offer, task: Any) -> None:
-    """Raises for an unknown region, zone, instance type or image, and for a quota of zero."""
+    """Raises for an unknown region, zone, instance type or image, for a quota of zero, and if the
+    server could not start."""
+    if (found := ports(fix=False)).verdict == "bad":
+        what = f"SkyPilot's server cannot start: {found.found}"
+        raise YetoError("E_CLOUD_RULE", what, hint=found.next)
     task.validate()
     (wanted,) = task.resources
     where = f"{offer.cloud}/{offer.region}".rstrip("/")
