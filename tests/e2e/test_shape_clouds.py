@@ -29,7 +29,8 @@ for line in sys.stdin:
         for ask in params.get("asks", [])
     ]
     reply = {"result": {"offers": world["offers"], "answers": answers, "note": world.get("note")}}
-    if params["cloud"] != world["enabled"] or method == world["broken"]:
+    reply["result"]["region"] = world.get("bucket_region")
+    if params.get("cloud", "aws") != world["enabled"] or method == world["broken"]:
         reply = {"error": {"code": -32000, "message": "no", "data": {"error": "E_CREDENTIALS"}}}
     print(json.dumps({"jsonrpc": "2.0", "id": call["id"], **reply}), flush=True)
 """
@@ -151,6 +152,29 @@ def test_a_place_that_needs_an_opt_in_is_used_only_if_the_account_has_it_or_it_i
     for line in (["--flops=1", "--regions=all"], ["--gpu=aws:8xh100"]):
         assert prices(*line) == [20] and prices(*line, opted_in=True) == [15, 20]
     assert prices(f"--gpu=aws:8xh100@{named}") == [15]
+
+
+def test_traffic_with_a_bucket_is_free_only_in_its_region(sky: Sky) -> None:
+    def cost(*flags: str, region: str | None) -> Any:
+        return sky.plan(*flags, "--no-cache", bucket_region=region)["cost"]
+
+    line = ("--gpu=aws:8xh100", "--output=s3://bucket/result", "--wire-dtype=f32")
+    assert cost(*line, region="us-east-1")["copies_usd_h"] == 0
+    assert {"url": "s3://bucket"} in [call["params"] for call in sky.calls]
+    assert cost(*line, region=None)["copies_usd_h"] > 0
+    assert cost("--gpu=verda:1xh100", line[1], region="eu-north-1")["syncer"] == "aws/eu-north-1"
+    rl = ("--training-mode=rl", line[0], "--rl-store=s3://bucket/rl")
+    assert cost(*rl, region="us-east-1")["traffic_usd_h"] == 0
+    assert cost(*rl, region="us-west-2")["traffic_usd_h"] > 0
+
+
+def test_the_store_bridge_tells_the_region_of_a_bucket_only_on_aws(monkeypatch: Any) -> None:
+    store = pytest.importorskip("yeto.bridge.store")
+    monkeypatch.setenv("YETO_S3_REGIONS", "bucket=eu-north-1")
+    monkeypatch.setattr(store.aws, "endpoint", lambda: "")
+    assert store.METHODS["region"](url="s3://bucket") == {"region": "eu-north-1"}
+    monkeypatch.setattr(store.aws, "endpoint", lambda: "http://127.0.0.1:1")
+    assert store.METHODS["region"](url="s3://bucket") == {"region": None}
 
 
 def test_g5_a_card_is_never_guessed(sky: Sky) -> None:

@@ -190,7 +190,6 @@ def test_a_real_run_sends_the_bytes_of_its_plan(islands, backend, flags):
     run.expect_end("SUCCEEDED")
     for seat in run.json("status.json")["seats"]:
         merges = seat["pushes"] / 2
-        print(seat, planned)
         assert seat["bytes_pushed"] / merges == pytest.approx(planned["push"], rel=0.03)
         assert seat["bytes_received"] / merges == pytest.approx(planned["broadcast"], rel=0.03)
         # The run ends with one more merge. Only in lockstep can a busy machine not cause fewer.

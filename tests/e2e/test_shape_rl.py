@@ -142,7 +142,7 @@ def test_traffic_is_priced_by_where_islands_and_store_are(model):
     traffic, weights = found["traffic"], 2 * 8.03e9
     assert traffic["release_download_bytes"] == pytest.approx(weights / 100, 0.01)
     assert traffic["release_upload_bytes"] == pytest.approx(weights / 100 + weights / 16, 0.01)
-    usd = 0.01 * traffic["release_upload_bytes"] + 2 * 0.09 * traffic["release_download_bytes"]
+    usd = 0.02 * traffic["release_upload_bytes"] + 2 * 0.09 * traffic["release_download_bytes"]
     assert traffic["releases_usd_h"] == pytest.approx(found["rounds_per_h"] * usd / 1e9)
     assert traffic["syncer_bytes_per_h"] == 0
     budget = found["budgeted_usd_h"] - traffic["releases_usd_h"] / 2

@@ -231,6 +231,11 @@ def check(url: str) -> dict[str, Any]:
     return {}
 
 
+def region_of(url: str) -> dict[str, Any]:
+    """The AWS region of an s3:// bucket. None on another server, or without an answer."""
+    return {"region": None if aws.endpoint() else aws.bucket_region(urlsplit(url).netloc, 10)}
+
+
 def probe(url: str, writes: bool) -> dict[str, Any]:
     """The credentials allow what a run does at this URL. To be read, it may be an object, a prefix
     or a pattern; to be written, it gets a small object for a moment."""
@@ -472,6 +477,7 @@ def delete(url: str, key: str) -> dict[str, Any]:
 METHODS = {
     "check": check,
     "probe": probe,
+    "region": region_of,
     "put": put,
     "get": get,
     "head": head,

@@ -65,11 +65,23 @@ std::optional<double> egress_price(const Job& job, const std::string& cloud, Rea
   return known || !job.guesses_egress ? known : catalogue().egress_usd_gb("aws", reach);
 }
 
-// A bucket's region is not known, so it is priced as another one than the sender's.
-double upload_usd(const Job& job, const std::string& cloud, const std::string& bucket_cloud,
-                  double bytes) {
-  const Reach reach = cloud == bucket_cloud ? Reach::kCloud : Reach::kInternet;
-  return bucket_cloud.empty() ? 0 : bytes / kGb * egress_price(job, cloud, reach).value_or(0);
+// A bucket whose region is not known counts as being in another one.
+Reach reach_of_bucket(const Bucket& bucket, const std::string& cloud, const std::string& region) {
+  return cloud != bucket.cloud                        ? Reach::kInternet
+         : !region.empty() && region == bucket.region ? Reach::kRegion
+                                                      : Reach::kCloud;
+}
+
+// Traffic between a bucket and the machines of its region is free.
+std::optional<double> bucket_price(const Job& job, const std::string& sender, Reach reach) {
+  return reach == Reach::kRegion ? 0 : egress_price(job, sender, reach);
+}
+
+double upload_usd_gb(const Job& job, const Bucket& bucket, const std::string& cloud,
+                     const std::string& region) {
+  return bucket.cloud.empty()
+             ? 0
+             : bucket_price(job, cloud, reach_of_bucket(bucket, cloud, region)).value_or(0);
 }
 
 // Both ends pay for what they send.
@@ -80,22 +92,21 @@ void add_egress(const Job& job, Reach reach, Island& out) {
   const Exchange& e = job.exchange;
   out.egress_known = up && down;
   out.egress_usd = e.values * (e.bytes_up * up.value_or(0) + e.bytes_down * down.value_or(0)) / kGb;
-  out.snapshots_usd_h = upload_usd(job, out.slot.cloud, job.copies.snapshot_cloud,
-                                   kSnapshotBytes * e.values * kHour / job.copies.snapshot_every_s);
+  const std::string& region = out.offer == nullptr ? out.slot.region : out.offer->region;
+  out.snapshots_usd_h = kSnapshotBytes * e.values / kGb * kHour / job.copies.snapshot_every_s *
+                        upload_usd_gb(job, job.copies.snapshot, out.slot.cloud, region);
 }
 
-// A store is taken to be in the syncer's region if it is on the syncer's cloud, and a folder to be
-// on the island's own network.
-StorePath store_path(const Job& job, const Slot& slot, std::optional<Reach> to_syncer) {
-  const std::string& cloud = job.rl->store_cloud;
-  if (cloud.empty()) {
+// A folder is taken to be on the island's own network.
+StorePath store_path(const Job& job, const Slot& slot) {
+  const Bucket& bucket = job.rl->store;
+  if (bucket.cloud.empty()) {
     return {{job.priors.link_region_bit_s, job.priors.link_region_bit_s, 0}, 0, 0};
   }
-  const Reach reach = cloud != slot.cloud         ? Reach::kInternet
-                      : cloud == job.syncer_cloud ? to_syncer.value_or(Reach::kCloud)
-                                                  : Reach::kCloud;
-  return {link_of(job, {slot.place(), cloud}, to_syncer ? std::optional(reach) : std::nullopt),
-          egress_price(job, slot.cloud, reach), egress_price(job, cloud, reach)};
+  const Reach reach = reach_of_bucket(bucket, slot.cloud, slot.region);
+  return {link_of(job, {slot.place(), bucket.cloud},
+                  slot.is_rented() ? std::optional(reach) : std::nullopt),
+          bucket_price(job, slot.cloud, reach), bucket_price(job, bucket.cloud, reach)};
 }
 
 // What the learner does on such a device, and how many of them share the work.
@@ -214,14 +225,12 @@ std::shared_ptr<const Market> market_of_tables() {
 double checkpoint_bytes_h(const Job& job, double interval_s) {
   // Only fragments that were merged since the last checkpoint are copied.
   const double every_s = std::max(interval_s, job.copies.checkpoint_every_s);
-  return job.copies.checkpoint_cloud.empty() ? 0 : job.checkpoint_bytes() * kHour / every_s;
+  return job.copies.checkpoint.cloud.empty() ? 0 : job.checkpoint_bytes() * kHour / every_s;
 }
 
 double checkpoint_usd_h(const Job& job, double interval_s) {
-  const std::string& bucket = job.copies.checkpoint_cloud;
-  return bucket.empty()
-             ? 0
-             : upload_usd(job, job.syncer_cloud, bucket, checkpoint_bytes_h(job, interval_s));
+  return checkpoint_bytes_h(job, interval_s) / kGb *
+         upload_usd_gb(job, job.copies.checkpoint, job.syncer_cloud, job.syncer_region);
 }
 
 double usable_bytes(const Island& island) {
@@ -282,7 +291,7 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
   }
   if (job.rl) {
     out.pace.tokens_per_s = 0;  // RL counts rounds, whose time depends on the other islands.
-    out.store = store_path(job, pinned, reach);
+    out.store = store_path(job, pinned);
     if (job.rl->role != RlRole::kUndecided) {
       size_for_rl(job, job.rl->role, job.rl->layout, out);
     }

@@ -358,9 +358,9 @@ TEST(Planner, FindsWhatTryingEveryFleetFinds) {
     request.usd_h_max = 30 + 200 * rng.uniform();
     request.risk = rng.below(2) == 0 ? 0.05 : 0.002;
     request.islands_max = 6;
-    request.job.copies = {.checkpoint_cloud = rng.below(2) == 0 ? "gcp" : "",
+    request.job.copies = {.checkpoint = {rng.below(2) == 0 ? "gcp" : ""},
                           .checkpoint_every_s = 30.0 * static_cast<double>(rng.below(2)),
-                          .snapshot_cloud = rng.below(2) == 0 ? "aws" : ""};
+                          .snapshot = {rng.below(2) == 0 ? "aws" : ""}};
     const Plan plan = plan_fleet(request);
     const double found = badness(request, plan.figures).value_or(1e9);
     ASSERT_NEAR(found, best_of_all(request, plan.candidates).first, 2e-3) << "round " << round;
@@ -456,7 +456,7 @@ TEST(Traffic, RandomPlansKeepTheirBudgetAndHaveNoTinyIsland) {
   const std::uint64_t seed = 21;
   Rng rng(seed);
   int planned = 0;
-  const int rounds = search_size(300);
+  const int rounds = search_size(300, 15);
   for (int round = 0; round < rounds; ++round) {
     SCOPED_TRACE(strf("seed {}, round {}", seed, round));
     const auto market = std::make_shared<Market>();
@@ -464,7 +464,7 @@ TEST(Traffic, RandomPlansKeepTheirBudgetAndHaveNoTinyIsland) {
     PlanRequest request = request_8b();
     request.job.market = market;
     request.job.exchange.values *= std::pow(4, rng.below(3));
-    request.job.copies.checkpoint_cloud = rng.below(2) == 0 ? "aws" : "";
+    request.job.copies.checkpoint.cloud = rng.below(2) == 0 ? "aws" : "";
     const double budget = 5 * std::pow(30, rng.uniform());
     request.usd_h_max = budget;
     TrafficFreedom freedom = all_free();

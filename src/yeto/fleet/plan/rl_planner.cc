@@ -137,7 +137,7 @@ class RlSearch {
         job_(request.job),
         trainers_(static_cast<std::size_t>(std::max(request.islands_min, job_.exchange.quorum))) {
     // Only a trainer without engines may have several nodes, and that needs a store.
-    const int nodes_max = job_.rl->store_cloud.empty() ? 1 : request.nodes_max;
+    const int nodes_max = job_.rl->store.cloud.empty() ? 1 : request.nodes_max;
     add_machines(1);
     for (int nodes = 2; nodes <= nodes_max; ++nodes) {
       if (job_.rl->actor_nodes > 0 ? nodes == job_.rl->actor_nodes : (nodes & (nodes - 1)) == 0) {
@@ -209,7 +209,7 @@ class RlSearch {
     Island largest = *std::ranges::max_element(
         type.offers, {}, [](const Island& one) { return one.host_gb.value_or(1e9); });
     const bool one_node = largest.slot.nodes == 1;
-    const bool apart = !job_.rl->store_cloud.empty() && job_.rl->layout.rollout_gpus == 0;
+    const bool apart = !job_.rl->store.cloud.empty() && job_.rl->layout.rollout_gpus == 0;
     const std::size_t before = parts_.size();
     for (const RlRole role : {RlRole::kBoth, RlRole::kTrainer, RlRole::kRollout}) {
       if ((role != RlRole::kBoth && !apart) || (role != RlRole::kTrainer && !one_node)) {

@@ -26,6 +26,12 @@ struct Layout {
   bool native = false;  // --rl-backend native, for a model that the default cannot train.
 };
 
+// Where an object store is. The cloud is empty for a folder, and the region if it is not known.
+struct Bucket {
+  std::string cloud = {};
+  std::string region = {};
+};
+
 struct RlWork {
   double prompts = 16;          // Per round and trainer island.
   double responses = 8;         // Per prompt.
@@ -40,7 +46,7 @@ struct RlWork {
   TrainerKind on_cpu = TrainerKind::kNative;
   std::string release = "auto";  // auto, adapter, delta or full
   double full_release_every = 16;
-  std::string store_cloud;  // Empty for a folder.
+  Bucket store;
 
   RlRole role = RlRole::kBoth;  // That of the islands which make_island() sizes.
   Layout layout;

@@ -29,7 +29,7 @@ bool apply(Change change, const TrafficFreedom& freedom, Job& job) {
     return value < to && std::exchange(value, to) < to;
   };
   if (change == Change::kRareCheckpoints) {
-    return freedom.checkpoints && !job.copies.checkpoint_cloud.empty() &&
+    return freedom.checkpoints && !job.copies.checkpoint.cloud.empty() &&
            raise(job.copies.checkpoint_every_s, kRareCheckpointS);
   }
   if (change != Change::kQ4) {
@@ -79,6 +79,10 @@ void move_syncer(PlanRequest& request, const TrafficFreedom& freedom, const Plan
     if (std::ranges::count(freedom.syncer_clouds, island.slot.cloud) > 0) {
       places.insert(place_of_island(island));
     }
+  }
+  if (const Bucket& bucket = request.job.copies.checkpoint;
+      !bucket.region.empty() && std::ranges::count(freedom.syncer_clouds, bucket.cloud) > 0) {
+    places.emplace(bucket.cloud, bucket.region);
   }
   PlanRequest trial = request;
   trial.job.guesses_egress = true;

@@ -20,8 +20,7 @@ struct TrafficFreedom {
   bool codec = false;
   bool interval = false;
   bool checkpoints = false;
-  std::vector<std::string> syncer_clouds =
-      {};  // It may move to an island's region on one of these.
+  std::vector<std::string> syncer_clouds = {};  // It may move to an island or the bucket on these.
 };
 
 // Dollars an hour at today's prices: islands, syncer and traffic.

@@ -17,10 +17,10 @@ inline constexpr double kUsualHeadGb = 32;
 
 // What is copied to buckets while the job trains. An empty cloud means that there is no such copy.
 struct Copies {
-  std::string checkpoint_cloud;
+  Bucket checkpoint;
   double checkpoint_every_s = 0;  // 0: after every merge.
   bool momentum = true;           // The checkpoint has that of the outer optimizer.
-  std::string snapshot_cloud;
+  Bucket snapshot;
   double snapshot_every_s = 300;
 };
 

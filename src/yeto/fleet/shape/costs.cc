@@ -95,7 +95,7 @@ std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer) {
          steps == kIntervalStepsMax ? std::optional(kLongestIntervalLossPercent) : std::nullopt});
   }
   if (const double every_s = job.copies.checkpoint_every_s;
-      every_s >= 60 && !job.copies.checkpoint_cloud.empty()) {
+      every_s >= 60 && !job.copies.checkpoint.cloud.empty()) {
     out.push_back({"checkpoint-every", strf("{:g}", every_s),
                    strf("if the syncer fails, up to {:g} s of merges are lost", every_s)});
   }

@@ -93,7 +93,9 @@ Result<CloudAnswer> MarketData::call(const CloudQuery& question, double age_s_ma
   if (const std::optional<CloudAnswer> kept = recall(question); kept && kept->age_s <= age_s_max) {
     return *kept;
   }
-  bridge::Bridge& bridge = question.cloud == "modal" ? modal_ : sky_;
+  bridge::Bridge& bridge = question.cloud == "modal" ? modal_
+                           : question.cloud == "s3"  ? store_
+                                                     : sky_;
   YETO_ASSIGN(const std::string text,
               fetch_ ? fetch_(question) : bridge.call(question.method, question.params, kTimeout));
   if (flags_.on("cache") && !flags_.on("dry-run") && !cache_.store(question, text, wall_now())) {
@@ -166,6 +168,16 @@ std::shared_ptr<Market> MarketData::open_market(const std::vector<std::string>& 
   mark_doubts(tables);
   market_->offers = std::move(tables.offers);
   return market_;
+}
+
+std::string MarketData::bucket_region(const std::string& url) {
+  if (!url.starts_with("s3://") || !is_enabled("aws")) {
+    return "";
+  }
+  const Json params{{"url", url.substr(0, url.find('/', 5))}};
+  const std::string text = params.dump(-1, ' ', false, Json::error_handler_t::replace);
+  const Result<CloudAnswer> told = call({"s3", "region", text}, kAccountFreshS);
+  return told ? text_in(try_parse_json<Json>(told->text), "region") : "";
 }
 
 void MarketData::ask_cloud(const std::string& cloud, const std::vector<Ask>& asks) {

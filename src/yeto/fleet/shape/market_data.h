@@ -32,6 +32,8 @@ class MarketData {
   // Adds to that market what it lacks of `asks`, until it has `most` of AWS. False if it lacked
   // nothing that could be asked.
   bool ask(const std::vector<Ask>& asks, int most);
+  // Of an s3:// URL, if AWS is enabled and tells it; else empty.
+  std::string bucket_region(const std::string& url);
 
  private:
   std::optional<CloudAnswer> recall(const CloudQuery& question) const;
@@ -46,6 +48,7 @@ class MarketData {
   const PriceCache cache_;
   bridge::Bridge sky_{{"sky", {}}};
   bridge::Bridge modal_{{"modal", {}}};
+  bridge::Bridge store_{{"store", {}}};
   std::map<std::string, bool> enabled_;
   int aws_asked_ = 0;
   std::shared_ptr<Market> market_ = std::make_shared<Market>();

@@ -66,7 +66,8 @@ std::string total_line(const ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
   const std::optional<JobTotal> total = job_total(answer);
   if (!total) {
-    return answer.asked.has("data") || !answer.plan.figures.egress_usd_h
+    return answer.asked.has("data") || !answer.chosen.errors.empty() ||
+                   !answer.plan.figures.egress_usd_h
                ? ""
                : strf(
                      "total      add --data or --{} to see what the whole job costs and how long "
@@ -164,22 +165,23 @@ std::string machines_table(const ShapeAnswer& answer) {
 
 std::string settings_text(const ShapeAnswer& answer) {
   std::string out;
+  bool measured = false;
   int changes_loss = 0;
   for (const TrafficSetting& setting : traffic_settings(answer)) {
     const auto& loss = setting.loss_percent;
     const bool matters = setting.flag != "checkpoint-every";
     changes_loss += matters ? 1 : 0;
-    out += strf("{:<11}--{} {}: {}{}\n", out.empty() ? "traffic" : "", setting.flag, setting.value,
-                setting.effect,
-                loss      ? strf("; validation loss {:+.2f} %", std::ranges::max(*loss))
-                : matters ? "; the effect on loss was not measured"
-                          : "");
+    measured = measured || loss;
+    out +=
+        strf("{:<11}--{} {}: {}{}\n", out.empty() ? "traffic" : "", setting.flag, setting.value,
+             setting.effect,
+             loss ? strf(", which raises the validation loss by {:.2f} %", std::ranges::max(*loss))
+             : matters ? "; the effect on loss was not measured"
+                       : "");
   }
-  if (changes_loss > 0) {
-    out += strf(
-        "           Loss: the worse of two tasks with a tiny model ({}); not measured for this "
-        "model{}.\n",
-        kLossSource, changes_loss > 1 ? " or in combination" : "");
+  if (measured) {
+    out += strf("           Measured with a tiny model ({}, worse task), not with this one{}.\n",
+                kLossSource, changes_loss > 1 ? " or in combination" : "");
   }
   return out;
 }

@@ -181,11 +181,10 @@ Copies copies_of(const FlagValues& flags, double values) {
       durability == "commit" || (durability == "auto" && 12 * values <= kCommitBytesMax);
   const std::string outer = flags.text("outer");
   const bool rl = config::is_rl(flags);
-  const std::string store = flags.text("control-store", store_beside(flags.text("output")));
-  return {.checkpoint_cloud = store_cloud(flags.text("checkpoint-copy", store)),
+  return {.checkpoint = {store_cloud(checkpoint_store(flags))},
           .checkpoint_every_s = each_merge ? 0 : flags.number("checkpoint-every"),
           .momentum = !rl && outer != "sgd" && outer != "direct",
-          .snapshot_cloud = rl ? "" : store_cloud(flags.text("snapshot-store")),
+          .snapshot = {rl ? "" : store_cloud(flags.text("snapshot-store"))},
           .snapshot_every_s = std::max(30.0, flags.number("snapshot-every"))};
 }
 
@@ -206,7 +205,7 @@ RlWork rl_work(const FlagValues& flags) {
   out.memory_fraction = unless_auto("rollout-memory-fraction");
   out.release = flags.text("rl-release-format");
   out.full_release_every = flags.number("rl-full-release-every");
-  out.store_cloud = store_cloud(flags.text("rl-store"));
+  out.store.cloud = store_cloud(flags.text("rl-store"));
   out.role = !flags.has("gpu")               ? RlRole::kUndecided
              : flags.has("rl-rollout-fleet") ? RlRole::kTrainer
                                              : RlRole::kBoth;
@@ -251,6 +250,11 @@ std::string store_beside(std::string output) {
   const bool in_bucket = scheme != output.npos && !output.starts_with('/') &&
                          !output.starts_with("hf:") && last > scheme + 3;
   return in_bucket ? output.substr(0, last) + "/yeto-runs" : "";
+}
+
+std::string checkpoint_store(const FlagValues& flags) {
+  return flags.text("checkpoint-copy",
+                    flags.text("control-store", store_beside(flags.text("output"))));
 }
 
 PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors) {

@@ -127,7 +127,7 @@ std::string head_cloud(const Names& of_fleet, MarketData& clouds) {
   return "aws";
 }
 
-// Gives the syncer its usual place, and returns the clouds on which it may move to an island.
+// Gives the syncer its usual place, and returns the clouds on which it may move.
 Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
                    ShapeAnswer& answer) {
   Job& job = answer.request.job;
@@ -140,8 +140,11 @@ Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
       // A head on Lambda would be a GPU machine, which is dear and often sold out.
       const bool suits = catalogue().cloud(cloud)->head && cloud != "lambda" &&
                          (clouds.is_enabled(cloud) || !clouds.is_enabled(job.syncer_cloud));
-      return has_head && (suits || cloud == job.syncer_cloud);
+      return has_head && suits;
     });
+    if (has_head) {
+      out.push_back(job.syncer_cloud);
+    }
   } else if (is_rented(job.syncer_cloud) && has_head) {
     config::Setting setting = *flags.find("syncer-region");
     setting.text = syncer_place(job);
@@ -157,6 +160,15 @@ Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
     }
   }
   return out;
+}
+
+void locate_buckets(const FlagValues& flags, MarketData& clouds, Job& job) {
+  job.copies.checkpoint.region = clouds.bucket_region(checkpoint_store(flags));
+  if (job.rl) {
+    job.rl->store.region = clouds.bucket_region(flags.text("rl-store"));
+  } else {
+    job.copies.snapshot.region = clouds.bucket_region(flags.text("snapshot-store"));
+  }
 }
 
 // A flag that the user gave stays. A launch on own machines makes no plan, so there the settings
@@ -441,7 +453,7 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
       notes.push_back(strf("the memory estimate does not include --{}", flag));
     }
   }
-  if (const auto& rl = answer.request.job.rl; rl && !flags.has("gpu") && rl->store_cloud.empty()) {
+  if (const auto& rl = answer.request.job.rl; rl && !flags.has("gpu") && rl->store.cloud.empty()) {
     notes.emplace_back("separate rollout islands are considered only with a bucket as --rl-store");
   }
   if (answer.request.job.rl && flags.has("rl-algorithm-spec") && !flags.has("rl-kl-coef")) {
@@ -455,9 +467,8 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   if (const double usd_h = total_usd_h(answer.request, figures);
       figures.usd_h && figures.traffic_usd_h() > kTrafficShareMax * usd_h) {
     notes.push_back(
-        strf("traffic is {:.0f} % of the price; it is cheapest within one region{}",
-             100 * figures.traffic_usd_h() / usd_h,
-             figures.rl ? "" : ", with --wire-dtype q4 and a long --sync-interval-steps"));
+        strf("traffic is {:.0f} % of the price; it is cheapest with all islands{} in one region",
+             100 * figures.traffic_usd_h() / usd_h, figures.rl ? " and the bucket" : ""));
   }
   if (!answer.plan.proved && !answer.plan.islands.empty()) {
     notes.push_back(strf("the search stopped early; the best fleet may be up to {:.1f} % better",
@@ -579,6 +590,9 @@ Result<ShapeAnswer> make_plan(FlagValues& flags) {
   const Names of_fleet = open_market(flags, clouds, out);
   const TrafficFreedom freedom =
       traffic_freedom(flags, !of_fleet.empty(), place_syncer(flags, of_fleet, clouds, out));
+  if (!of_fleet.empty()) {
+    locate_buckets(flags, clouds, out.request.job);
+  }
   const Job asked = out.request.job;
   if (flags.has("gpu")) {
     price_fleet(flags, freedom, clouds, out);

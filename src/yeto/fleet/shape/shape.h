@@ -62,6 +62,8 @@ Result<Workload> workload_of(const FlagValues& flags);
 // The default control store of a rented head: beside an --output in a bucket, whose credentials the
 // head has anyway. Empty where there is no such.
 std::string store_beside(std::string output);
+// Where a run with a rented head copies its checkpoint to; empty if nowhere.
+std::string checkpoint_store(const FlagValues& flags);
 
 // The hosts in hosts.yaml, or none if there is no such file.
 Result<std::vector<KnownHost>> known_hosts();
