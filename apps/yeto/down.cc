@@ -3,7 +3,9 @@
 #include <cstdio>
 
 #include "verbs.h"
+#include "yeto/base/terminal.h"
 #include "yeto/fleet/ops/stop.h"
+#include "yeto/fleet/view/status.h"
 
 namespace yeto::apps {
 namespace {
@@ -29,6 +31,9 @@ ops::Outcome<int> run_stop_run(const VerbLine& line) {
   } else if (run.is_over()) {
     text = strf("is {}over: {}", stopped == ops::Stopped::kWasOver ? "already " : "",
                 run.state_text());
+    for (const fleet::RunProblem& problem : read_status(paths).problems) {
+      print_err(problem_text(problem, "problem"));
+    }
   } else {
     text = strf(
         "{}; follow it: yeto status {} --watch",

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <cstdio>
+#include <set>
 
 #include "verbs.h"
 #include "yeto/base/format.h"
@@ -71,18 +72,39 @@ Result<fleet::LogFilter> read_filter(const VerbLine& line, const fleet::RunPaths
   return out;
 }
 
-// Calls `read` until the run is over. Returns its final state, or nothing after Ctrl-C.
+// Prints each problem once while it lasts. `known` holds those of the previous call.
+void print_new_problems(const fleet::RunStatus& run, std::set<std::string>& known) {
+  std::set<std::string> now;
+  for (const fleet::RunProblem& problem : run.problems) {
+    const std::string key = strf("{} {}", problem.code, problem.island.value_or(-1));
+    now.insert(key);
+    if (!known.contains(key)) {
+      print_err(problem_text(problem, "problem"));
+    }
+  }
+  known = std::move(now);
+}
+
+// Calls `read` until the run is over or dead. Returns which of them, or nothing after Ctrl-C.
 std::optional<std::string> follow_logs(const fleet::RunPaths& paths,
                                        const std::function<void()>& read) {
   catch_interrupt();
-  while (!interrupted()) {
+  std::set<std::string> known;
+  for (int turn = 0; !interrupted(); ++turn) {
     ops::refresh_run(paths, terminal(), true);
     // The state is read first, so that the lines written just before the end are not missed.
     const fleet::RunLook look = glance_at(paths);
     read();
     std::fflush(stdout);
+    if (look.far || !look.controller_alive || turn % 10 == 9) {
+      const fleet::RunStatus run = read_status(paths);
+      print_new_problems(run, known);
+      if (run.dead) {
+        return "the run is dead: none of its processes is left";
+      }
+    }
     if (look.is_over() && !look.controller_alive) {
-      return look.state_text();
+      return "the run is over: " + look.state_text();
     }
     wait_seconds(look.far ? 10 * kPollS : kPollS);
   }
@@ -113,7 +135,7 @@ ops::Outcome<int> run_logs(const VerbLine& line) {
     }
     logs.finish(print);
     std::fflush(stdout);
-    std::fprintf(stderr, "the run is over: %s\n", state->c_str());
+    std::fprintf(stderr, "%s\n", state->c_str());
     return 0;
   }
   ops::refresh_run(paths, terminal(), true);

@@ -105,11 +105,26 @@ std::string details(const RunStatus& run) {
   if (run.phase == "KEPT") {
     out += strf("  its machines are still running; to terminate them: yeto down {}\n", run.name);
   }
-  if (run.phase == "CONTROL_LOST") {
+  if (!run.over && std::ranges::count(run.islands, "SETUP", &IslandStatus::state) > 0) {
     out += strf(
-        "  the controller is gone; the islands and the syncer may still be running\n"
-        "  to resume the run: yeto launch --resume-run {0}\n  to shut it down: yeto down {0}\n",
+        "  islands in SETUP are loading and do not train yet; to follow them: yeto logs {} -f\n",
         run.name);
+  }
+  for (const fleet::RunProblem& problem : run.problems) {
+    out += problem_text(problem, "  problem");
+  }
+  return out;
+}
+
+// The list leaves out what the state of a run that is over says already.
+std::string listed_problems(const std::vector<RunStatus>& runs) {
+  std::string out;
+  for (const RunStatus& run : runs) {
+    for (const fleet::RunProblem& problem : run.problems) {
+      if (!run.over || run.exit == error_exit_code(ErrorCode::kDelivery)) {
+        out += problem_text(problem, "run " + run.name);
+      }
+    }
   }
   return out;
 }
@@ -157,7 +172,7 @@ ops::Outcome<int> show_tape(const VerbLine& line) {
   return 0;
 }
 
-// Shows the named run, or the list. Returns whether all of them are over.
+// Shows the named run, or the list. Returns whether all of them are over or dead.
 Result<bool> show_runs(const VerbLine& line) {
   const fleet::Registry registry = open_registry();
   const bool one = !line.name.empty();
@@ -185,7 +200,7 @@ Result<bool> show_runs(const VerbLine& line) {
     if (line.values.has("watch") && ::isatty(STDOUT_FILENO) != 0) {
       std::fputs("\033[H\033[2J", stdout);
     }
-    print_answer(runs_table(runs) + (one ? details(runs.front()) : ""));
+    print_answer(runs_table(runs) + (one ? details(runs.front()) : listed_problems(runs)));
   }
   if (runs.empty()) {
     (line.json ? print_err : print_out)(strf("no runs in {}\n", registry.dir().string()));
@@ -196,7 +211,7 @@ Result<bool> show_runs(const VerbLine& line) {
       print_err(strf("warning: {}\n", warning));
     }
   }
-  return std::ranges::all_of(runs, &RunStatus::over);
+  return std::ranges::all_of(runs, [](const RunStatus& run) { return run.over || run.dead; });
 }
 
 Status check_line(const VerbLine& line) {

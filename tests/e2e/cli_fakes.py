@@ -2,7 +2,8 @@
 """Stand-ins for syncer, learner, finish and plot that keep the contract of the run folder's files.
 
 They train nothing and wait for files that a test writes into the run folder, so that a test decides
-when a run goes on. `hold` keeps the syncer in the phase "waiting", `end` (an exit code) ends it.
+when a run goes on. `hold` keeps the syncer in the phase "waiting", `end` (an exit code) ends it,
+and `busy` holds a request to finish back.
 """
 
 import json
@@ -53,8 +54,8 @@ esac; done
 [ -e "$dir/fail" ] && exit "$(cat "$dir/fail")"
 trap 'exit 81' TERM
 echo "island $seat says hello"
-echo $$ > "$dir/up.$seat.tmp"; mv "$dir/up.$seat.tmp" "$dir/up.$seat"
 echo '{"step": 1, "loss": 2.5, "targets": 4, "tok_s": 100.0, "ts": 1.0}' >> "$out/metrics.jsonl"
+echo $$ > "$dir/up.$seat.tmp"; mv "$dir/up.$seat.tmp" "$dir/up.$seat"
 while [ ! -e "$dir/final" ]; do sleep 0.05; done
 mkdir -p "$out/adapter.tmp"
 printf weights > "$out/adapter.tmp/adapter_model.safetensors"
@@ -66,6 +67,7 @@ mv "$out/adapter.tmp" "$out/adapter"
 
 FINISH = r"""#!/bin/sh
 for arg in "$@"; do case "$arg" in --endpoint=*) dir=$(dirname "${arg#--endpoint=}");; esac; done
+while [ -e "$dir/busy" ]; do sleep 0.05; done
 echo 0 > "$dir/end.tmp"; mv "$dir/end.tmp" "$dir/end"
 """
 

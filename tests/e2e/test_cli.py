@@ -27,11 +27,11 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 STATUS_KEYS = [
     "schema", "name", "run_id", "state", "phase", "exit", "global_step", "total_steps", "loss",
     "tokens_per_s", "usd_per_h", "spent_usd", "checked_at", "age_s", "islands", "warnings",
-    "progress", "eta_s",
+    "progress", "eta_s", "error", "artifact", "problems",
 ]  # fmt: skip
 ISLAND_KEYS = [
     "id", "state", "name", "attempt", "offer",
-    "pid", "version_lag", "participation", "tokens", "heartbeat_age_s",
+    "pid", "version_lag", "participation", "tokens", "heartbeat_age_s", "restarts", "failure",
 ]  # fmt: skip
 
 
@@ -565,13 +565,11 @@ def test_every_verb_in_every_state(yeto: Yeto, state: str) -> None:
     assert logs.returncode == 0
     assert "syncer | syncer says hello" in logs.stdout and "controller | " in logs.stdout
 
-    stop = yeto("stop-run", "demo", "--timeout", "2" if state == "CONTROL_LOST" else "30")
-    if state == "CONTROL_LOST":
-        assert stop.returncode == 75
-        assert str(run.folder / "STOP") in stop.stderr and "yeto down demo" in stop.stderr
-    else:
-        assert stop.returncode == 0, stop.stderr
-        assert ("is stopping" if state in LIVE else f"is already over: {state}") in stop.stdout
+    run.put("busy", "")  # Otherwise the run may be over before stop-run looks again.
+    stop = yeto("stop-run", "demo", "--timeout", "30")
+    (run.folder / "busy").unlink()
+    assert stop.returncode == 0, stop.stderr
+    assert ("is stopping" if state in LIVE else f"is already over: {state}") in stop.stdout
     for _ in range(2):
         down = yeto("down", "demo")
         assert down.returncode == 0, down.stderr
@@ -581,6 +579,18 @@ def test_every_verb_in_every_state(yeto: Yeto, state: str) -> None:
     # A run that was stopping may have reached its own end before `down` came.
     assert after in ({"DOWN", "STOPPED"} if state in LIVE else {state})
     assert not (yeto.runs / "claims" / "demo").exists()
+
+
+def test_stop_run_says_when_the_run_has_ended_meanwhile(yeto: Yeto) -> None:
+    run = make_run(yeto, "RUNNING")
+    run.controller.send_signal(signal.SIGSTOP)
+    stop = yeto.start("stop-run", "demo")
+    until((run.folder / "STOP").exists, "the request")
+    stop.send_signal(signal.SIGSTOP)
+    run.controller.send_signal(signal.SIGCONT)
+    run.reach("STOPPED")
+    stop.send_signal(signal.SIGCONT)
+    assert stop.communicate(timeout=60)[0] == "run demo is over: STOPPED\n"
 
 
 @pytest.mark.parametrize("verb", ["status", "logs", "stop-run", "down"])
@@ -652,7 +662,8 @@ def test_logs_follow_new_attempts_until_the_run_is_over(yeto: Yeto) -> None:
     assert follow.stdout is not None
     assert follow.stdout.readline() == "island 1 a0 | island 1 says hello\n"
     os.kill(run.state()["islands"][1]["pid"], signal.SIGKILL)
-    assert follow.stdout.readline() == "island 1 a1 | island 1 says hello\n"
+    logged = (line for line in follow.stdout if " | " in line)  # not the notice of the restart
+    assert next(logged) == "island 1 a1 | island 1 says hello\n"
     run.reach("RUNNING", "TRAINING").put("end", "0")
     rest = follow.stdout.read()
     assert follow.wait(timeout=60) == 0 and "the run is over: SUCCEEDED" in rest

@@ -34,6 +34,19 @@ def stop(run):
     return run.rounds()[-1]["step"]
 
 
+def test_stop_run_while_the_trainer_restarts_delivers_what_it_had_trained(rl):  # noqa: F811
+    run = rl.tiny("restarting", ENDLESS, "--rl-cut-every", "1")
+    run.await_round(4)
+    run.kill(TRAINER)
+    run.until(lambda: run.island(0)["restarts"] == 1, "the restart")
+    stop(run)
+    assert run.events("resume")[0]["from_step"] >= 2
+    assert run.islands("export", run.name, "--out", "exported").returncode == 0
+    exported = load_file(rl.lab.folder / "exported" / "adapter_model.safetensors")
+    for name, tensor in weights(run).items():
+        assert tensor.any() and abs(tensor - exported[name]).max() < 1e-6, name
+
+
 def test_a_killed_trainer_trains_every_finished_group_once(rl):  # noqa: F811
     flags = (*DECOUPLED, "--rl-max-policy-age", "0", "--rl-cut-every", "7")
     killed = rl.tiny("killed", 40, *flags)

@@ -67,6 +67,15 @@ def test_strict_islands_keep_one_policy_through_kills_a_stop_and_a_resume(rl):  
     torch.testing.assert_close(weights(merged), weights(run.output), atol=0, rtol=0)
 
 
+def test_stop_run_delivers_when_a_strict_island_has_just_died(rl):  # noqa: F811
+    run = rl.tiny("short", ENDLESS, *TWO, *STRICT)
+    advance(run, 1)
+    os.kill(run.island(1)["pid"], signal.SIGKILL)
+    stop(run)
+    assert rl.lab("verify", str(run.output)).returncode == 0
+    assert all(tensor.any() for tensor in weights(run.output).values()), "it is trained"
+
+
 def test_rollout_islands_move_to_the_trainer_that_is_left(rl):  # noqa: F811
     flags = (*TWO, "--rl-rollout-fleet", "2*local:1xcpu", "--val-data", "held_out.jsonl")
     run = rl.tiny("move", ENDLESS, *flags, "--lr", "1e-5", "--no-island-relaunch")

@@ -7,6 +7,8 @@
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/controller.h"
 #include "yeto/fleet/view/run_look.h"
+#include "yeto/store/object_store.h"
+#include "yeto/sync/jobs/checkpoint.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -26,6 +28,12 @@ void wait_for_submitter(const RunPaths& paths, const RunRecord& record, RunMachi
     context.sleep(5);
     stored = stored || machines.store_end();
   }
+}
+
+Result<std::int64_t> checkpoint_step(const RunPaths& paths) {
+  YETO_ASSIGN(const auto folder, store::LocalFolder::open(paths.checkpoint()));
+  YETO_ASSIGN(const auto manifest, sync::checkpoint::read_manifest(*folder));
+  return manifest ? static_cast<std::int64_t>(manifest->state.global_step) : 0;
 }
 
 }  // namespace
@@ -50,7 +58,8 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
   RunMachines machines(paths, record, context.provider);
   const auto must_end = [&] { return context.interrupted() || machines.down_requested(); };
   const auto wait = [&](Nanos limit) { context.sleep(seconds(limit)); };
-  Controller controller(paths, record, spawner, machines, {own_handle(), must_end, wait});
+  const auto step = [&] { return checkpoint_step(paths).value_or(0); };
+  Controller controller(paths, record, spawner, machines, {own_handle(), must_end, wait, step});
   YETO_ASSIGN(const int exit, controller.run());
   if (record.has_head()) {
     wait_for_submitter(paths, record, machines, context);

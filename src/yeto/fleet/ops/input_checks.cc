@@ -79,7 +79,8 @@ Status check_output(std::string& place) {
     return artifact::check_remote(place);
   }
   make_absolute(place);
-  return artifact::check_target(place);
+  YETO_TRY(artifact::check_target(place));
+  return artifact::check_room(place, 1 << 20);  // The size of the result is not known yet.
 }
 
 // The key is read again at the end. If it were missing then, the result would stay unsigned.

@@ -166,6 +166,17 @@ Status check_credentials(Launch& launch, const Context& context) {
   return Unit{};
 }
 
+// A whole model has at least two bytes for each parameter.
+Checked check_output_space(const Launch& launch) {
+  const std::string& output = launch.record.output;
+  if (launch.record.flags.text("tuning") != "full" || !output.starts_with('/')) {
+    return Unit{};
+  }
+  const Status fits = artifact::check_room(
+      output, 2 * static_cast<std::uint64_t>(launch.check.parameters.value_or(0)));
+  return fits ? Checked() : fail(value_error("output", output, fits.error()));
+}
+
 Status fill_folder(Launch& launch, const Registry& registry) {
   RunRecord& record = launch.record;
   const RunPaths& paths = launch.paths;
@@ -261,6 +272,7 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   YETO_TRY(find_parent(launch, context.registry));
   const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
   YETO_TRY(run_learner_check(launch, context));
+  YETO_TRY(check_output_space(launch));
   if (has_no_limit) {
     launch.notes.push_back("no limit was given: --epochs " + record.flags.text("epochs"));
   }

@@ -6,7 +6,9 @@
 #include <algorithm>
 
 #include "yeto/fleet/ops/follow.h"
+#include "yeto/fleet/ops/launch.h"
 #include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/ulid.h"
 
 namespace yeto::fleet::ops {
@@ -19,18 +21,39 @@ bool acknowledged(const RunPaths& paths, const std::string& id) {
          });
 }
 
-}  // namespace
-
-Status ask_controller(const RunPaths& paths, StopRequest request, double timeout_s,
-                      const Context& context) {
+// Returns the id of the request.
+Result<std::string> store_request(const RunPaths& paths, StopRequest request) {
   request.id = make_ulid();
   request.by = variable("USER").empty() ? strf("uid {}", ::getuid()) : variable("USER");
-  YETO_TRY(write_stop(paths, request));
+  const Status written = write_stop(paths, request);
+  if (const std::string full = written ? "" : disk_shortage(paths); !full.empty()) {
+    return fail(ErrorCode::kIo, "the request cannot be stored: " + full, "",
+                strf("free some space and try again; or save the merged weights to another disk: "
+                     "yeto export {} --out DIR",
+                     glance_at(paths).name));
+  }
+  YETO_TRY(written);
+  return request.id;
+}
+
+Checked replace_controller(const RunPaths& paths, const Context& context) {
+  const std::vector<std::string> words = {"--resume-run", paths.root.filename().string()};
+  YETO_ASSIGN(Launch launch, prepare_launch(config::parse_line(config::kLaunch, words), context));
+  if (launch.kind == Launch::Kind::kTakeOver) {  // Otherwise the run has just ended.
+    context.say("the controller was gone; starting a new one to stop the run\n");
+    YETO_TRY(write_run(launch, context));
+    YETO_TRY(start_run(launch, context));
+  }
+  return Unit{};
+}
+
+Status await_answer(const RunPaths& paths, const std::string& id, double timeout_s,
+                    const Context& context) {
   const Nanos end = monotonic_now() + from_seconds(timeout_s);
   while (true) {
     refresh_run(paths, context);
     const RunLook now = look_at(paths);
-    if (acknowledged(paths, request.id) || now.is_over()) {
+    if (acknowledged(paths, id) || now.is_over()) {
       return Unit{};
     }
     if (monotonic_now() >= end) {
@@ -48,15 +71,29 @@ Status ask_controller(const RunPaths& paths, StopRequest request, double timeout
   }
 }
 
-Result<Stopped> stop_run(const RunPaths& paths, const FlagValues& flags, const Context& context) {
+}  // namespace
+
+Status ask_controller(const RunPaths& paths, StopRequest request, double timeout_s,
+                      const Context& context) {
+  YETO_ASSIGN(const std::string id, store_request(paths, std::move(request)));
+  return await_answer(paths, id, timeout_s, context);
+}
+
+Outcome<Stopped> stop_run(const RunPaths& paths, const FlagValues& flags, const Context& context) {
   refresh_run(paths, context);
   const RunLook run = look_at(paths);
   if (run.is_over() || run.phase_text() == run_phase_name(RunPhase::kKept)) {
     return run.is_over() ? Stopped::kWasOver : Stopped::kOnlyMachinesLeft;
   }
-  YETO_TRY(ask_controller(paths,
-                          {.mode = stop_mode_of(flags.text("mode")), .reason = "yeto stop-run"},
-                          flags.number("timeout"), context));
+  const StopMode mode = stop_mode_of(flags.text("mode"));
+  YETO_ASSIGN(const std::string id,
+              store_request(paths, {.mode = mode, .reason = "yeto stop-run"}));
+  // A new head node costs money and a copied folder would train again: both are left to the user.
+  if (run.phase_text() == "CONTROL_LOST" && run.controller && !run.moved &&
+      mode != StopMode::kNoRelaunch) {
+    YETO_TRY(replace_controller(paths, context));
+  }
+  YETO_TRY(await_answer(paths, id, flags.number("timeout"), context));
   return Stopped::kAcknowledged;
 }
 

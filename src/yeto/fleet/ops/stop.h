@@ -12,8 +12,9 @@ Status ask_controller(const RunPaths& paths, StopRequest request, double timeout
                       const Context& context);
 
 enum class Stopped { kWasOver, kOnlyMachinesLeft, kAcknowledged };
-// Applies --mode and --timeout. Stores no request for a run that has finished.
-Result<Stopped> stop_run(const RunPaths& paths, const FlagValues& flags, const Context& context);
+// Applies --mode and --timeout. Stores no request for a run that has finished. A controller that
+// has died on this machine is replaced, so that the run still delivers.
+Outcome<Stopped> stop_run(const RunPaths& paths, const FlagValues& flags, const Context& context);
 
 struct DownOptions {
   double timeout_s = 300;

@@ -48,12 +48,12 @@ TEST_F(StopTest, StopWaitsForTheControllersAcknowledgement) {
   EXPECT_EQ(read_stop(run.paths)->mode, StopMode::kNow);
 }
 
-TEST_F(StopTest, WithoutAControllerTheRequestIsStoredAndTheHintSaysHowToRestartIt) {
+TEST_F(StopTest, IfNoControllerEverRanHereTheRequestIsStoredAndTheHintSaysHowToStartOne) {
   const Launch run = run_with_a_machine();
   const auto stopped = stop_run(run.paths, flags(config::kStopRun, "demo --timeout 0"), context_);
   ASSERT_FALSE(stopped);
-  EXPECT_EQ(stopped.error().code, ErrorCode::kNoAck);
-  EXPECT_TRUE(has(stopped.error().hint, "--resume-run demo"));
+  EXPECT_EQ(stopped.error().errors.at(0).code, ErrorCode::kNoAck);
+  EXPECT_TRUE(has(stopped.error().text, "--resume-run demo"));
   EXPECT_TRUE(read_stop(run.paths));
 }
 

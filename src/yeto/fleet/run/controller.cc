@@ -18,6 +18,8 @@ namespace {
 constexpr Nanos kPoll = 100 * kMillisecond;
 constexpr Nanos kHelperTimeout = 120 * kSecond;
 constexpr Nanos kStartRetry = 5 * kSecond;
+constexpr Nanos kDiskCheck = 5 * kSecond;
+constexpr std::size_t kReserveBytes = 64 << 10;
 constexpr int kVerifyTries = 5;
 
 std::string who_text(int who) {
@@ -152,6 +154,7 @@ Status Controller::begin_or_restore() {
     const int first = earlier == before.end() ? 0 : earlier->second + 1;
     restored.processes.push_back({who, one.attempt, one.attempt - first});
   }
+  restored.global_step = hooks_.checkpoint_step();
   feed(restored);
   adopt(newest);
   for (const JournalEntry& entry : parts.now) {
@@ -199,6 +202,7 @@ void Controller::step() {
   watch_helpers();
   watch_status();
   watch_stop();
+  watch_disk();
   if (hooks_.down_requested()) {
     feed(event::Down{});
   }
@@ -415,8 +419,8 @@ void Controller::watch_helpers() {
     end_delivery(record_.output);
   } else if (report) {
     feed(event::Delivered{
-        false, strf("the upload to {} failed, see {}; the artifact is in {}", record_.output,
-                    paths_.controller_log().string(), paths_.artifacts().string())});
+        false, strf("the upload to {} failed, see yeto logs {} --stream controller", record_.output,
+                    record_.name)});
   }
 }
 
@@ -464,7 +468,9 @@ void Controller::apply_deliver(const std::vector<int>& seats) {
       results.push_back(paths_.result(seat));
     }
   }
-  if (results.empty()) {
+  // A checkpoint without a merge has the initial weights, whatever an island has trained.
+  if (results.empty() &&
+      read_syncer_status(paths_.status_json()).value_or(SyncerStatus{}).global_step != 0) {
     std::error_code problem;
     std::filesystem::remove_all(paths_.exported(), problem);
     export_ = spawn_helper("export", export_argv(record_, paths_));
@@ -545,6 +551,21 @@ void Controller::end_delivery(const std::string& place) {
 
 // --- state.json and the end
 
+void Controller::watch_disk() {
+  if (monotonic_now() < next_disk_check_) {
+    return;
+  }
+  next_disk_check_ = monotonic_now() + kDiskCheck;
+  const bool was_short = !std::exchange(disk_shortage_, disk_shortage(paths_)).empty();
+  std::error_code problem;
+  if (!disk_shortage_.empty() && !was_short) {
+    std::filesystem::remove(paths_.reserve(), problem);
+    say(LogLevel::kWarn, "{}", disk_shortage_);
+  } else if (disk_shortage_.empty() && !std::filesystem::exists(paths_.reserve(), problem)) {
+    static_cast<void>(write_file_atomic(paths_.reserve(), std::string(kReserveBytes, '\0')));
+  }
+}
+
 void Controller::save_state() {
   CoreView view = core_.view();
   if (core_.over() && !closed_) {
@@ -564,17 +585,19 @@ void Controller::save_state() {
     const auto found = live_.find(who);
     return found == live_.end() ? std::optional<Handle>() : found->second.handle;
   };
-  std::string digest = strf("{} {} {} {}", run_state_name(state.state), state.exit.value_or(-1),
-                            state.error, state.artifact);
+  state.disk_shortage = disk_shortage_;
+  std::string digest =
+      strf("{} {} {} {} {} {}", run_state_name(state.state), state.exit.value_or(-1), state.error,
+           state.artifact, disk_shortage_, view.syncer_failure);
   for (std::size_t seat = 0; seat < view.islands.size(); ++seat) {
     const IslandView& island = view.islands[seat];
     const int who = static_cast<int>(seat);
     state.islands.push_back({who, std::string(island_state_name(island.state)), island.attempt,
-                             handle_of(who), island.exit, island.restarts});
-    digest += strf(" {} {} {} {}", state.islands.back().state, island.attempt, island.restarts,
-                   state.islands.back().handle.value_or(Handle{}).pid);
+                             handle_of(who), island.exit, island.restarts, "", island.failure});
+    digest += strf(" {} {} {} {} {}", state.islands.back().state, island.attempt, island.restarts,
+                   state.islands.back().handle.value_or(Handle{}).pid, island.failure);
   }
-  state.syncer = {handle_of(kSyncerSeat), view.syncer_restarts};
+  state.syncer = {handle_of(kSyncerSeat), view.syncer_restarts, view.syncer_failure};
   digest += strf(" {} {}", state.syncer.handle.value_or(Handle{}).pid, state.syncer.restarts);
   machines_.describe(state);
   digest += strf(" {} {} {:.2f}", state.phase, state.usd_h, state.spent_usd);
@@ -586,8 +609,26 @@ void Controller::save_state() {
   const Status written = write_state(paths_, state);
   if (written) {
     saved_ = std::move(digest);
+  } else if (!saving_fails_) {
+    say(LogLevel::kWarn, "state.json: {}; trying again until it works", written.error().what);
+  }
+  saving_fails_ = !written;
+}
+
+void Controller::log_result(const CoreView& view) const {
+  std::error_code problem;
+  if (!view.artifact.empty() || view.state == RunState::kDown) {
+    return;
+  }
+  if (std::filesystem::exists(paths_.artifacts(), problem)) {
+    say(LogLevel::kError, "the result was not delivered, but it is safe in {}; {}",
+        record_.has_head() ? "the run's folder" : paths_.artifacts().string(),
+        redelivery_hint(record_.name));
+  } else if (hooks_.checkpoint_step() > 0) {
+    say(LogLevel::kWarn, "the merged weights are in the checkpoint: yeto export {} --out DIR",
+        record_.name);
   } else {
-    say(LogLevel::kWarn, "state.json: {}", written.error().what);
+    say(LogLevel::kInfo, "nothing was merged, so there is no result");
   }
 }
 
@@ -631,7 +672,10 @@ int Controller::close_run() {
     return 5;
   }
   closed_ = true;
+  std::error_code problem;
+  std::filesystem::remove(paths_.reserve(), problem);
   const CoreView view = core_.view();
+  log_result(view);
   note({.kind = "state", .what = std::string(run_state_name(view.state)), .reason = view.error});
   // A terminal state that is not on disk would leave the run "lost" for ever.
   for (int i = 0; i < 60; ++i) {

@@ -30,6 +30,7 @@ struct ControllerHooks {
   Handle self;                           // this process
   std::function<bool()> down_requested;  // a TERM has come
   std::function<void(Nanos)> wait;       // waits so long, or until a signal
+  std::function<std::int64_t()> checkpoint_step = [] { return 0; };  // its global step, or 0
 };
 
 class Controller {
@@ -70,7 +71,9 @@ class Controller {
   void watch_status();
   void watch_stop();
   void obey(const JournalEntry& stop);
+  void watch_disk();
   void save_state();
+  void log_result(const CoreView& view) const;
   int close_run();
   std::vector<std::string> survivors();
   void note(JournalEntry entry);
@@ -102,6 +105,9 @@ class Controller {
   int helpers_ = 0;
   std::uint64_t seq_ = 0;
   std::string saved_;  // what state.json was made from
+  bool saving_fails_ = false;
+  std::string disk_shortage_;
+  Nanos next_disk_check_ = 0;
 };
 
 }  // namespace yeto::fleet

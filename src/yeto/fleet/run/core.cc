@@ -102,7 +102,7 @@ void FleetCore::start(int who) {
   if (who != kSyncerSeat) {
     Island& island = islands_[static_cast<std::size_t>(who)];
     island.state = IslandState::kSetup;
-    island.joined = false;
+    island.joined = island.adopted = false;
     island.phase.clear();
     island.local_step = -1;
     island.heartbeat_stamp = 0;
@@ -135,6 +135,8 @@ void FleetCore::escalate(int who, Process& p, Nanos now) {
 
 void FleetCore::handle(const event::Restored& e, Nanos now) {
   last_report_ = now;
+  restored_ = !e.processes.empty();
+  global_step_ = e.global_step;
   for (const auto& restored : e.processes) {
     Process& p = process(restored.who);
     p.attempt = restored.attempt;
@@ -143,6 +145,7 @@ void FleetCore::handle(const event::Restored& e, Nanos now) {
     p.starting = restored.attempt >= 0 && !restored.before;
     if (restored.who != kSyncerSeat && p.starting) {
       islands_[static_cast<std::size_t>(restored.who)].state = IslandState::kSetup;
+      islands_[static_cast<std::size_t>(restored.who)].adopted = true;
     }
   }
   for (int who = kSyncerSeat; who < config_.islands; ++who) {
@@ -221,8 +224,12 @@ void FleetCore::handle(const event::Exited& e, Nanos now) {
   p.starting = false;
   p.ending = false;
   p.exit = e.exit;
-  decide(e.who, "exited",
-         was_ending ? strf("{} after: {}", ended_text(e), p.ending_why) : ended_text(e));
+  const std::string how =
+      was_ending ? strf("{} after: {}", ended_text(e), p.ending_why) : ended_text(e);
+  decide(e.who, "exited", how);
+  if (stage_ == Stage::kRunning && !stop_) {
+    p.failure = how;
+  }
   if (e.who == kSyncerSeat) {
     syncer_exited(e, now);
   } else {
@@ -341,8 +348,9 @@ void FleetCore::give_up(int seat, IslandState state, const std::string& why) {
   island.state = state;
   island.waiting = false;
   decide(seat, "give_up", why);
-  if (error_.empty() && stage_ == Stage::kRunning && !stop_) {
-    error_ = strf("island {}: {}", seat, why);
+  if (stage_ == Stage::kRunning && !stop_) {
+    island.failure = why;
+    error_ = error_.empty() ? strf("island {}: {}", seat, why) : error_;
   }
 }
 
@@ -363,6 +371,10 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
     }
   }
   last_report_ = now;
+  const auto connected = [](const SeatReport& seat) {
+    return (seat.live && !seat.left) || seat.joining;
+  };
+  final_for_nobody_ = e.phase == "final" && e.durable && std::ranges::none_of(e.seats, connected);
   for (const SeatReport& report : e.seats) {
     if (report.seat >= 0 && report.seat < config_.islands) {
       seat_report(report, training, now);
@@ -376,13 +388,19 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   if (!island.up || lacks_machine(island.state) || of_dead || island.own_heartbeat) {
     return;
   }
-  if (!report.joined) {
+  // A silent seat may be that of an earlier process, or one that the syncer knows only from its
+  // checkpoint. The island is then still loading.
+  const bool is_own =
+      island.joined || report.live ||
+      (island.adopted && report.incarnation.find_first_not_of('0') != std::string::npos);
+  if (!report.joined || !is_own) {
     if (report.joining && island.state == IslandState::kSetup) {
       island.state = IslandState::kJoining;
     }
     return;
   }
   island.incarnation = report.incarnation;
+  island.left = report.left;
   const bool stepped = report.local_step != island.local_step;
   if (stepped || report.at_limit || report.phase != "train" || !training) {
     island.last_progress = now;
@@ -436,6 +454,12 @@ void FleetCore::handle(const event::Stop& e, Nanos now) {
     start_no_more(now, "stop-run --mode no-relaunch");
     return;
   }
+  if (e.mode == StopMode::kFinish && e.limit.empty() && awaits_trainer()) {
+    stop_deferred_ = true;
+    decide(kWholeRun, "await_trainer", "the run stops as soon as the trainer has restarted");
+    return;
+  }
+  stop_deferred_ = false;
   stop_ = e.mode;
   limit_ = e.limit;
   error_.clear();
@@ -446,6 +470,14 @@ void FleetCore::handle(const event::Stop& e, Nanos now) {
   decide(kWholeRun, e.mode == StopMode::kNow ? "stop_now" : "finish",
          limit_.empty() ? "requested by stop-run" : limit_);
   start_no_more(now, "the run is ending");
+}
+
+// A final sync without the trainer would drop all that it has trained.
+bool FleetCore::awaits_trainer() const {
+  const Island& trainer = islands_.front();
+  return config_.merges_only_at_end && (trainer.ever_joined || restored_) && !settled(trainer) &&
+         !(trainer.up && trainer.joined && !trainer.left &&
+           trainer.state != IslandState::kRecovering);
 }
 
 void FleetCore::start_no_more(Nanos now, const std::string& why) {
@@ -514,6 +546,9 @@ void FleetCore::advance(Nanos now) {
 }
 
 void FleetCore::advance_running(Nanos now) {
+  if (stop_deferred_ && !awaits_trainer()) {
+    handle(event::Stop{}, now);
+  }
   if (stop_) {
     advance_finish(now);
   }
@@ -582,6 +617,18 @@ void FleetCore::advance_finish(Nanos now) {
   if (now >= finish_deadline_) {
     stop_all(now,
              *stop_ == StopMode::kNow ? "stop-run --mode now" : "the final sync makes no progress");
+    return;
+  }
+  // The checkpoint has the result, so nothing is gained by waiting for islands that still load.
+  const bool is_final = syncer_phase_ == "final";
+  const bool incomplete =
+      config_.fixed_roster && std::ranges::any_of(islands_, [&](const Island& i) {
+        return i.trains && settled(i) && i.state != IslandState::kDone;
+      });
+  const bool has_result = config_.exports_on_stop && !config_.merges_only_at_end;
+  if (has_result && (is_final ? final_for_nobody_ : incomplete)) {
+    stop_all(now,
+             is_final ? "no island is connected" : "the final sync needs an island that is gone");
     return;
   }
   if (syncer_.up && !finish_accepted_ && !finish_in_flight_ && now >= finish_next_) {
@@ -729,7 +776,8 @@ void FleetCore::deliver(Nanos now) {
       seats.push_back(seat);
     }
   }
-  const bool anything = !seats.empty() || (config_.exports && global_step_ > 0);
+  const bool exports = config_.exports || (config_.exports_on_stop && stop_);
+  const bool anything = !seats.empty() || (exports && global_step_ > 0);
   if (down_ || !anything || delivery_tries_ >= config_.delivery_tries) {
     if (!delivery_in_flight_) {
       end_run();
@@ -756,12 +804,14 @@ void FleetCore::conclude() {
   if (down_) {
     final_state_ = RunState::kDown;
     error_.clear();
-  } else if (failure_ || syncer_exit_ == 4) {
+  } else if (failure_ || (syncer_exit_ == 4 && !stop_)) {
     final_exit_ = failure_.value_or(4);
     error_ = !error_.empty() ? error_ : failure_ ? "no island is left" : "quorum lost";
   } else if (stop_) {
     final_state_ = RunState::kStopped;
-    const bool lost_work = !delivered && global_step_ > 0 && *stop_ == StopMode::kFinish;
+    const bool trained =
+        global_step_ > 0 || (config_.merges_only_at_end && islands_.front().ever_joined);
+    const bool lost_work = !delivered && trained && *stop_ == StopMode::kFinish;
     final_exit_ = lost_work || !delivery_error_.empty() ? 2 : limit_.empty() ? 0 : kExitLimit;
     error_ = !delivery_error_.empty() ? delivery_error_
              : lost_work              ? "no island saved an adapter"
@@ -776,14 +826,27 @@ void FleetCore::conclude() {
   }
 }
 
+bool FleetCore::restarts_often(const Island& island) const {
+  return std::ranges::count_if(island.recoveries,
+                               [&](Nanos at) { return last_event_ - at < kHealthy; }) >= 2;
+}
+
 CoreView FleetCore::view() const {
   CoreView out;
   out.syncer_restarts = syncer_.restarts;
+  if (!syncer_.up || (syncer_.failures >= 2 && last_event_ - syncer_.up_since <= 60 * kSecond)) {
+    out.syncer_failure = syncer_exit_ ? "" : syncer_.failure;
+  }
   out.artifact = artifact_;
   out.error = error_;
   bool all_well = true;
   for (const Island& island : islands_) {
-    out.islands.push_back(IslandView{island.state, island.attempt, island.restarts, island.exit});
+    const bool steady = island.state == IslandState::kDone ||
+                        (island.up && island.joined && !island.ending && !restarts_often(island));
+    const std::string& failure =
+        island.state == IslandState::kRecovering ? island.ending_why : island.failure;
+    out.islands.push_back(
+        {island.state, island.attempt, island.restarts, island.exit, steady ? "" : failure});
     all_well =
         all_well && (island.state == IslandState::kRunning || island.state == IslandState::kDone);
   }
@@ -792,8 +855,8 @@ CoreView FleetCore::view() const {
     out.exit = final_exit_;
     return out;
   }
-  const bool ending =
-      stop_ || stage_ == Stage::kSaving || syncer_phase_ == "sweeping" || syncer_phase_ == "final";
+  const bool ending = stop_ || stop_deferred_ || stage_ == Stage::kSaving ||
+                      syncer_phase_ == "sweeping" || syncer_phase_ == "final";
   out.state = training_seen_ || ending || stage_ != Stage::kRunning ? RunState::kRunning
                                                                     : RunState::kPending;
   out.phase = stage_ == Stage::kStopping     ? RunPhase::kTeardown

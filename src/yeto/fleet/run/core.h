@@ -34,6 +34,10 @@ struct CoreConfig {
   int islands_min = 1;   // with fewer trainers left the run fails
   int start_quorum = 1;  // the same before training has begun
   bool exports = false;  // the result can be made of the syncer's checkpoint, without any island
+  bool exports_on_stop = false;  // the same, but only for a run that was asked to stop
+  bool fixed_roster = false;     // the final sync needs every trainer
+  bool merges_only_at_end =
+      false;  // until the final sync, only the one trainer has what it trained
   bool relaunch = true;
   int max_recoveries = 10;  // of one island in an hour
   Nanos recover_timeout =
@@ -62,6 +66,7 @@ struct SeatReport {
   std::int64_t local_step = 0;
   bool at_limit = false;  // has trained its share and waits for the end of the run
   bool joining = false;   // is let in and waits for the weights
+  bool left = false;      // has said LEAVE; it may come back, also within one attempt
 };
 
 namespace event {
@@ -104,6 +109,7 @@ struct Report {
   std::string phase = {};
   std::int64_t global_step = 0;
   std::vector<SeatReport> seats = {};
+  bool durable = true;  // the checkpoint is at that global step
 };
 // The heartbeat_stamp() of an island with HeartbeatSource::kFile. Only a changed one is a
 // heartbeat.
@@ -140,6 +146,7 @@ struct Restored {
     bool before = false;  // the run was resumed since then
   };
   std::vector<Process> processes = {};
+  std::int64_t global_step = 0;  // of the checkpoint
 };
 }  // namespace event
 using Event = std::variant<event::ProcessUp, event::SpawnFailed, event::Exited, event::Report,
@@ -177,6 +184,7 @@ struct IslandView {
   int attempt = -1;
   int restarts = 0;
   std::optional<int> exit = {};
+  std::string failure = {};  // why it last ended; empty once it runs steadily again
 };
 struct CoreView {
   RunState state = RunState::kPending;
@@ -185,6 +193,7 @@ struct CoreView {
   std::string error = {};
   std::vector<IslandView> islands = {};
   int syncer_restarts = 0;
+  std::string syncer_failure = {};  // as of an island
   std::string artifact = {};
 };
 
@@ -212,6 +221,7 @@ class FleetCore {
     bool ending = false;
     Nanos kill_at = 0;
     std::string ending_why = {};
+    std::string failure = {};  // why its last attempt ended
     std::optional<int> exit = {};
   };
   struct Island : Process {
@@ -221,6 +231,8 @@ class FleetCore {
     std::int64_t heartbeat_stamp = 0;
     bool joined = false;  // in this attempt
     bool ever_joined = false;
+    bool left = false;
+    bool adopted = false;  // an earlier controller started this attempt
     bool dropped = false;
     std::string incarnation = {};
     std::string dead_incarnation = {};
@@ -255,6 +267,8 @@ class FleetCore {
   void advance_running(Nanos now);
   void advance_island(int seat, Nanos now);
   void advance_finish(Nanos now);
+  bool awaits_trainer() const;
+  bool restarts_often(const Island& island) const;
   void check_settled(Nanos now);
   void check_enough(Nanos now);
   void check_rollouts(Nanos now);
@@ -294,6 +308,9 @@ class FleetCore {
   Nanos last_event_ = 0;
   std::optional<int> syncer_exit_;  // 0 or 4: the syncer reported the end
   std::optional<StopMode> stop_;
+  bool stop_deferred_ = false;     // see awaits_trainer
+  bool restored_ = false;          // an earlier controller had the run
+  bool final_for_nobody_ = false;  // the final weights are durable, and no island is connected
   std::string limit_;
   bool training_seen_ = false;
   bool no_relaunch_ = false;

@@ -85,6 +85,10 @@ Status clear_away(const fs::path& path) {
 
 }  // namespace
 
+std::string redelivery_hint(const std::string& name) {
+  return strf("to deliver it again: yeto launch --resume-run {} [--output NEW_PLACE]", name);
+}
+
 void add_origin(const RunPaths& paths, artifact::Manifest& manifest) {
   if (const Result<RunRecord> record = read_run_record(paths)) {
     for (auto& [field, value] : merge_recipe(record->flags)) {

@@ -31,6 +31,9 @@ Result<std::filesystem::path> publish_artifact(const RunPaths& paths,
                                                const std::filesystem::path& output,
                                                const artifact::SigningKey* key = nullptr);
 
+// The command that delivers the result of a run again, with a few words around it.
+std::string redelivery_hint(const std::string& name);
+
 // What an island does not know of the run: how merges were made, and what the run began from.
 void add_origin(const RunPaths& paths, artifact::Manifest& manifest);
 

@@ -742,6 +742,146 @@ TEST(FleetCore, StoppedWithoutAnAdapterSaysSo) {
   EXPECT_EQ(h.core.view().exit, 2);
 }
 
+// Ends what was told to end, and expects that the checkpoint is delivered.
+void expect_export(Harness& h) {
+  for (const auto& [who, count] : std::map(h.terms)) {
+    h.exit(who, count > 0 ? 81 : 0);
+  }
+  ASSERT_EQ(h.deliveries, std::vector<std::vector<int>>(1));
+  h.feed(event::Delivered{true, "out"});
+  EXPECT_EQ(h.core.view().state, RunState::kStopped);
+  EXPECT_EQ(h.core.view().exit, 0);
+  EXPECT_EQ(h.core.view().error, "");
+}
+
+Harness with_killed_islands(CoreConfig config = {}) {
+  config.exports_on_stop = true;
+  Harness h(2, config);
+  h.feed(event::Restored{});
+  h.train(3);
+  for (const int seat : {0, 1}) {
+    h.exit(seat, std::nullopt, 9);
+    h.live[seat] = false;
+  }
+  return h;
+}
+
+TEST(FleetCore, AStopWhileAllIslandsLoadAgainDeliversTheCheckpointWithoutWaiting) {
+  Harness h = with_killed_islands();
+  h.tick(2);
+  h.feed(event::Stop{});
+  h.report("sweeping", h.global);
+  EXPECT_EQ(h.state(0), IslandState::kSetup);
+  EXPECT_TRUE(h.terms.empty());
+  h.report("final", h.global);
+  expect_export(h);
+}
+
+TEST(FleetCore, AStopWithNoIslandLeftDeliversTheCheckpoint) {
+  Harness h = with_killed_islands();
+  h.feed(event::Stop{});
+  expect_export(h);
+}
+
+TEST(FleetCore, AStopDeliversThoughTheSyncerEndsWithoutAnAcknowledgement) {
+  Harness h = with_killed_islands();
+  h.tick(2);
+  h.feed(event::Stop{});
+  h.exit(kSyncerSeat, 4);
+  expect_export(h);
+}
+
+TEST(FleetCore, AStopOfAResumedRunDeliversBeforeItsSyncerHasReported) {
+  Harness h(1, {.exports_on_stop = true});
+  h.feed(event::Restored{{{kSyncerSeat, 0, 0, true}, {0, 0, 0, true}}, 7});
+  h.exit(0, std::nullopt, 9);
+  h.feed(event::Stop{});
+  expect_export(h);
+}
+
+TEST(FleetCore, AStopDoesNotWaitForAFixedRosterThatCannotBeComplete) {
+  Harness h(2, {.exports_on_stop = true, .fixed_roster = true});
+  h.feed(event::Restored{});
+  h.train();
+  h.exit(1, 1);
+  h.feed(event::Stop{});
+  expect_export(h);
+}
+
+TEST(FleetCore, AStopWaitsForATrainerThatAloneHasTheResult) {
+  Harness h(1, {.exports_on_stop = true, .merges_only_at_end = true});
+  h.feed(event::Restored{});
+  h.report("training", 0);
+  h.exit(0, std::nullopt, 9);
+  h.feed(event::Stop{});
+  h.tick(2);
+  EXPECT_EQ(h.phase(), "FINISHING");
+  EXPECT_EQ(h.starts[0], 2);
+  EXPECT_TRUE(h.finishes.empty());
+  h.report("training", 0);
+  EXPECT_EQ(h.finishes.size(), 1u);
+  h.finish_well();
+  h.feed(event::Delivered{true, "out"});
+  EXPECT_EQ(h.core.view().state, RunState::kStopped);
+}
+
+TEST(FleetCore, AStopWaitsForATrainerThatHasLeftToChangeItsRanks) {
+  Harness h(1, {.exports_on_stop = true, .merges_only_at_end = true});
+  h.feed(event::Restored{});
+  h.feed(event::Report{"training", 0, {{.joined = true, .live = true, .left = true}}});
+  h.feed(event::Stop{});
+  EXPECT_TRUE(h.finishes.empty());
+  h.report("training", 0);
+  EXPECT_EQ(h.finishes.size(), 1u);
+  h.feed(event::Report{"final", 0, {{.joined = true, .live = true, .left = true}}});
+  EXPECT_TRUE(h.terms.empty()) << "it can still join and save its own weights";
+}
+
+TEST(FleetCore, AStopDoesNotWaitForATrainerThatNeverJoinedOrBeyondALimit) {
+  Harness fresh(1, {.merges_only_at_end = true});
+  fresh.feed(event::Restored{});
+  fresh.feed(event::Stop{});
+  EXPECT_EQ(fresh.finishes.size(), 1u);
+  Harness costly(1, {.merges_only_at_end = true});
+  costly.feed(event::Restored{});
+  costly.report("training", 0);
+  costly.exit(0, 1);
+  costly.feed(event::Stop{StopMode::kFinish, "--max-cost"});
+  costly.exit(kSyncerSeat, 130);
+  EXPECT_EQ(costly.starts[0], 1);
+  EXPECT_EQ(costly.core.view().exit, 2) << "what it trained was not delivered";
+}
+
+TEST(FleetCore, IslandsThatLoadAfterAResumeAreInSetupAndNotSuspect) {
+  Harness h;
+  h.feed(event::Restored{{{kSyncerSeat, 0, 0, true}, {0, 0, 0, true}, {1, 0, 0, true}}});
+  h.live = {{0, false}, {1, false}};
+  h.report("waiting", 7);
+  EXPECT_EQ(h.state(0), IslandState::kSetup);
+}
+
+TEST(FleetCore, AFailureIsShownDuringTheRestartAndWhileItRepeats) {
+  Harness h;
+  h.feed(event::Restored{});
+  const auto failure = [&] { return h.core.view().islands[1].failure; };
+  for (const char* afterwards : {"", "exit 66"}) {
+    h.train();
+    h.exit(1, 66);
+    h.tick(2);
+    EXPECT_EQ(failure(), "exit 66");
+    h.train();
+    EXPECT_EQ(failure(), afterwards);
+  }
+  h.train(600);
+  EXPECT_EQ(failure(), "");
+  for (const char* afterwards : {"", "", "killed by signal 11"}) {
+    h.exit(kSyncerSeat, std::nullopt, 11);
+    EXPECT_EQ(h.core.view().syncer_failure, "killed by signal 11");
+    h.tick(2);
+    EXPECT_EQ(h.core.view().syncer_failure, afterwards);
+  }
+}
+
 TEST(FleetCore, DownEndsEverythingAndDeliversNothing) {
   Harness h;
   h.feed(event::Restored{});

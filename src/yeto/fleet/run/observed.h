@@ -11,6 +11,7 @@
 
 #include "yeto/base/result.h"
 #include "yeto/fleet/run/core.h"
+#include "yeto/fleet/run/run_paths.h"
 
 namespace yeto::fleet {
 
@@ -20,24 +21,31 @@ struct SeatStatus {
   std::string incarnation = {};  // text of the number
   std::string phase = {};
   bool at_limit = false;
-  std::optional<std::int64_t> local_step, tokens, version_lag, pushes, bytes_pushed, bytes_received;
+  std::optional<std::int64_t> local_step, tokens, tokens_now, version_lag, pushes, bytes_pushed,
+      bytes_received;
   std::optional<double> participation, heartbeat_age_s;
 };
 
 struct SyncerStatus {
   std::string phase = {};  // waiting, initialising, training, sweeping, final, ended
-  std::optional<std::int64_t> global_step, total_steps, run_tokens;
+  std::optional<std::int64_t> global_step, durable_step, total_steps, run_tokens;
   std::int64_t pid = 0;
   double updated_at = 0;  // wall seconds
   std::vector<SeatStatus> seats = {};
   std::optional<int> exit = {};
+  std::string error = {}, copy_error = {};  // newest trouble; that of --checkpoint-copy
 };
 
 // kNotFound before the syncer has written one.
 Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path);
 event::Report report_of(const SyncerStatus& status);
 
-// The newest step line of an island's metrics.jsonl; only the file's end is read.
+// Says how many bytes are needed and free, if the disk of the run's folder cannot hold another
+// checkpoint and another snapshot of each island. Otherwise empty.
+std::string disk_shortage(const RunPaths& paths);
+
+// The newest step line of an island's metrics.jsonl; only the file's end is read. Speed and time
+// left are empty if the island has restarted since.
 struct IslandMetrics {
   std::optional<double> loss, tokens_per_s, progress, eta_s;
   std::optional<std::int64_t> step, targets;

@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "yeto/base/files.h"
+#include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
 #include "yeto/fleet/run/json_fields.h"
@@ -26,6 +27,7 @@ SeatStatus seat_of(const Json& json) {
   }
   out.local_step = whole_number<std::int64_t>(member(json, "local_step"));
   out.tokens = whole_number<std::int64_t>(member(json, "tokens"));
+  out.tokens_now = whole_number<std::int64_t>(member(json, "tokens_now"));
   out.version_lag = whole_number<std::int64_t>(member(json, "version_lag"));
   out.pushes = whole_number<std::int64_t>(member(json, "pushes"));
   out.bytes_pushed = whole_number<std::int64_t>(member(json, "bytes_pushed"));
@@ -49,7 +51,40 @@ std::string tail_of(const std::filesystem::path& path, std::size_t most) {
   return out;
 }
 
+std::uint64_t bytes_below(const std::filesystem::path& folder) {
+  std::uint64_t out = 0;
+  std::error_code problem;  // Files come and go while they are counted.
+  for (std::filesystem::recursive_directory_iterator at(folder, problem), end; at != end;
+       at.increment(problem)) {
+    const std::uint64_t size = at->file_size(problem);
+    out += problem ? 0 : size;
+  }
+  return out;
+}
+
 }  // namespace
+
+std::string disk_shortage(const RunPaths& paths) {
+  using Entries = std::filesystem::directory_iterator;
+  constexpr std::uint64_t kLogBytes = 1 << 20;
+  std::uint64_t needed = kLogBytes + bytes_below(paths.checkpoint());
+  std::error_code problem;
+  for (const auto& island : Entries(paths.island(0).parent_path(), problem)) {
+    std::uint64_t largest = 0;
+    for (const auto& snapshot : Entries(island.path() / "snapshots", problem)) {
+      largest = std::max(largest, bytes_below(snapshot.path()));
+    }
+    needed += largest;
+  }
+  const std::uint64_t free = std::filesystem::space(paths.root, problem).available;
+  return problem || free >= needed
+             ? ""
+             : strf(
+                   "the disk of {} is full: the next checkpoint and snapshots need {}, but {} is "
+                   "free",
+                   paths.root.string(), human_bytes(static_cast<double>(needed)),
+                   human_bytes(static_cast<double>(free)));
+}
 
 Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
   YETO_ASSIGN(const std::string body, read_json_text(path, std::size_t{1} << 26));
@@ -60,11 +95,14 @@ Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
   SyncerStatus out;
   out.phase = text_in(json, "phase");
   out.global_step = whole_number<std::int64_t>(member(json, "global_step"));
+  out.durable_step = whole_number<std::int64_t>(member(json, "durable_step"));
   out.total_steps = whole_number<std::int64_t>(member(json, "total_steps"));
   out.run_tokens = whole_number<std::int64_t>(member(json, "run_tokens"));
   out.pid = whole_number<std::int64_t>(member(json, "pid")).value_or(0);
   out.updated_at = number_in(json, "updated_at").value_or(0);
   out.exit = whole_number<int>(member(json, "exit"));
+  out.error = text_in(json, "error");
+  out.copy_error = text_in(member(json, "checkpoint_copy"), "error");
   const Json& seats = member(json, "seats");
   for (const Json& seat : seats) {
     if (seats.is_array() && seat.is_object()) {
@@ -78,6 +116,7 @@ event::Report report_of(const SyncerStatus& status) {
   event::Report out;
   out.phase = status.phase;
   out.global_step = status.global_step.value_or(0);
+  out.durable = status.durable_step == status.global_step;
   for (const SeatStatus& seat : status.seats) {
     const bool silent = seat.state == "suspended" || seat.state == "lost";
     out.seats.push_back(SeatReport{.seat = seat.seat,
@@ -87,7 +126,8 @@ event::Report report_of(const SyncerStatus& status) {
                                    .incarnation = seat.incarnation,
                                    .local_step = seat.local_step.value_or(0),
                                    .at_limit = seat.at_limit,
-                                   .joining = seat.state == "joining"});
+                                   .joining = seat.state == "joining",
+                                   .left = seat.state == "left"});
   }
   return out;
 }
@@ -105,6 +145,7 @@ std::optional<BetterVersion> read_better_version(const std::filesystem::path& su
 IslandMetrics read_last_metrics(const std::filesystem::path& path) {
   IslandMetrics out;
   const std::string body = tail_of(path, 1 << 16);
+  bool restarted = false;
   // From the end to the first line that is a step; the newest line may be torn.
   for (std::size_t end = body.size(); end > 0;) {
     const std::size_t newline = body.rfind('\n', end - 1);
@@ -112,13 +153,14 @@ IslandMetrics read_last_metrics(const std::filesystem::path& path) {
     const Json json = try_parse_json<Json>(std::string_view(body).substr(begin, end - begin));
     if (json.is_object() && !json.contains("event") && json.contains("step")) {
       out.loss = number_in(json, "loss");
-      out.tokens_per_s = number_in(json, "tok_s");
+      out.tokens_per_s = restarted ? std::nullopt : number_in(json, "tok_s");
       out.progress = number_in(json, "progress");
-      out.eta_s = number_in(json, "eta_s");
+      out.eta_s = restarted ? std::nullopt : number_in(json, "eta_s");
       out.step = whole_number<std::int64_t>(member(json, "step"));
       out.targets = whole_number<std::int64_t>(member(json, "targets"));
       return out;
     }
+    restarted = restarted || text_in(json, "event") == "resume";
     end = newline == std::string::npos ? 0 : newline;
   }
   return out;

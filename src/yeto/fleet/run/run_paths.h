@@ -17,6 +17,8 @@ struct RunPaths {
   std::filesystem::path resumed_json() const { return root / "resumed.json"; }
   std::filesystem::path state_json() const { return root / "state.json"; }
   std::filesystem::path journal() const { return root / "journal.jsonl"; }
+  // Holds a little disk space back, so that state.json can still report a full disk.
+  std::filesystem::path reserve() const { return root / "reserve"; }
   std::filesystem::path lock() const { return root / "lock"; }
   std::filesystem::path controller_json() const { return root / "controller.json"; }
   std::filesystem::path location() const { return root / "location"; }

@@ -98,6 +98,7 @@ std::map<std::string, std::string> merge_recipe(const FlagValues& flags);
 struct ProcessState {
   std::optional<Handle> handle = {};
   int restarts = 0;
+  std::string failure = {};  // see IslandView
 };
 struct StoredIsland {
   int id = 0;
@@ -106,7 +107,8 @@ struct StoredIsland {
   std::optional<Handle> handle = {};
   std::optional<int> exit = {};
   int restarts = 0;
-  std::string offer = {};  // of its newest machines
+  std::string offer = {};    // of its newest machines
+  std::string failure = {};  // see IslandView
 };
 struct StoredState {
   std::string name = {};
@@ -122,6 +124,7 @@ struct StoredState {
   double spent_usd = 0;
   double updated_at = 0;
   std::uint64_t seq = 0;
+  std::string disk_shortage = {};  // on the controller's machine, in words
 };
 
 // Keys of the file that this version does not know stay. kConflict if it is of a newer schema.

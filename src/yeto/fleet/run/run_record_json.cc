@@ -274,6 +274,9 @@ CoreConfig core_config(const RunRecord& record) {
   out.start_quorum = static_cast<int>(flags.integer("start-quorum", 1) - external);
   out.specs = record.specs;
   out.exports = record.has_nodes();
+  out.exports_on_stop = !record.programs.exporter.empty();
+  out.fixed_roster = flags.text("roster") == "fixed";
+  out.merges_only_at_end = flags.text("training-mode") == "rl" && record.trainer_seats() == 1;
   out.relaunch = flags.text("island-relaunch", "true") == "true";
   out.max_recoveries = static_cast<int>(flags.integer("max-recoveries", out.max_recoveries));
   const auto timeout = [&](const char* name, Nanos usual) {
@@ -314,11 +317,13 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
     one["exit"] = or_null(island.exit);
     one["restarts"] = island.restarts;
     one["offer"] = or_null(island.offer);
+    one["failure"] = or_null(island.failure);
     islands.push_back(std::move(one));
   }
   Json syncer = Json::object();
   handle_into(syncer, state.syncer.handle);
   syncer["restarts"] = state.syncer.restarts;
+  syncer["failure"] = or_null(state.syncer.failure);
   Json all = try_parse_json<Json>(read_text_file(paths.state_json()).value_or(""));
   if (!all.is_object()) {
     all = Json::object();
@@ -339,7 +344,8 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                   {"usd_per_h", state.usd_h},
                   {"spent_usd", state.spent_usd},
                   {"updated_at", state.updated_at},
-                  {"seq", state.seq}});
+                  {"seq", state.seq},
+                  {"disk_shortage", or_null(state.disk_shortage)}});
   return write_file_atomic(paths.state_json(), json_document(all));
 }
 
@@ -357,10 +363,13 @@ Result<StoredState> read_state(const RunPaths& paths) {
     for (const Json& one : json.at("islands")) {
       out.islands.push_back({one.at("id").get<int>(), one.value("state", ""),
                              one.value("attempt", -1), handle_from(one), int_of(one, "exit"),
-                             one.value("restarts", 0), text_of(one, "offer")});
+                             one.value("restarts", 0), text_of(one, "offer"),
+                             text_of(one, "failure")});
     }
     out.syncer.handle = handle_from(json.at("syncer"));
     out.syncer.restarts = json.at("syncer").value("restarts", 0);
+    out.syncer.failure = text_of(json.at("syncer"), "failure");
+    out.disk_shortage = text_of(json, "disk_shortage");
     out.usd_h = json.value("usd_per_h", 0.0);
     out.spent_usd = json.value("spent_usd", 0.0);
     out.updated_at = bounded(json.value("updated_at", 0.0));

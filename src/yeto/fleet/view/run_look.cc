@@ -66,7 +66,9 @@ RunLook look_at(const RunPaths& paths) {
   return out;
 }
 
-RunLook glance_at(const RunPaths& paths) {
+namespace {
+
+RunLook glance_once(const RunPaths& paths) {
   RunLook out;
   out.paths = paths;
   const std::string folder = paths.root.filename().string();
@@ -91,6 +93,14 @@ RunLook glance_at(const RunPaths& paths) {
     out.launching = claim && claim->run_id == out.run_id && is_alive(claim->by);
   }
   return out;
+}
+
+}  // namespace
+
+RunLook glance_at(const RunPaths& paths) {
+  // A controller may write its last state, or a launch hand over, while the files are read.
+  RunLook out = glance_once(paths);
+  return out.phase_text() == "CONTROL_LOST" ? glance_once(paths) : out;
 }
 
 std::string RunLook::state_text() const {

@@ -224,6 +224,87 @@ TEST_F(RunViewTest, ProgressIsThatOfTheSlowestRunningIslandAndEndsAtOne) {
   EXPECT_EQ(view_.status().progress, 1);
 }
 
+class ProblemTest : public RunViewTest {
+ protected:
+  void SetUp() override {
+    append(run_.metrics(0), "{\"step\":9,\"tok_s\":100,\"progress\":0.5,\"eta_s\":10}\n");
+    ASSERT_TRUE(write_controller(run_, own_handle()));
+    ASSERT_TRUE(write_state(run_, state_));
+    report(0);
+  }
+  void report(double age_s, const char* seat = "live", const char* more = "") const {
+    replace(run_.status_json(),
+            strf(R"({{"phase":"training","global_step":3,"updated_at":{},{}"seats":[)"
+                 R"({{"seat":0,"state":"{}","tokens":900,"tokens_now":400}}]}})",
+                 wall_now() - age_s, more, seat));
+  }
+  void hear_head(double age_s) const {
+    fs::create_directories(run_.far().root);
+    replace(run_.heard(), strf("{:.0f}", wall_now() - age_s));
+  }
+  // The phase, the state of the island, its speed, and the codes of the problems.
+  std::string shown() const {
+    const RunStatus run = view_.status();
+    std::string out =
+        strf("{} {} {}", run.phase, run.islands.at(0).state, run.tokens_per_s.value_or(-1));
+    for (const RunProblem& problem : run.problems) {
+      out += " " + problem.code;
+      EXPECT_NE(problem.next.at(0).find("yeto "), std::string::npos) << problem.code;
+    }
+    return out;
+  }
+
+  StoredState state_{.state = RunState::kRunning, .phase = "TRAINING", .islands = {{0, "RUNNING"}}};
+};
+
+TEST_F(ProblemTest, OnlyFreshFiguresAreShown) {
+  EXPECT_EQ(shown(), "TRAINING RUNNING 100");
+  report(0, "stalled");
+  EXPECT_EQ(shown(), "DEGRADED RUNNING -1 island_stalled");
+  report(600);
+  EXPECT_EQ(shown(), "DEGRADED UNKNOWN -1 syncer_silent");
+  EXPECT_EQ(view_.status().eta_s, std::nullopt);
+}
+
+TEST_F(ProblemTest, AnIslandThatResumedFromAnOlderSnapshotShowsItsOwnCount) {
+  append(run_.metrics(0), "{\"event\":\"resume\",\"from_step\":4}\n");
+  EXPECT_EQ(shown(), "TRAINING RUNNING -1");
+  EXPECT_EQ(view_.status().islands.at(0).tokens, 400);
+}
+
+TEST_F(ProblemTest, ErrorsOfTheSyncerAreShown) {
+  report(0, "live", R"("error":"checkpoint failed","checkpoint_copy":{"error":"denied"},)");
+  EXPECT_EQ(shown(), "DEGRADED RUNNING 100 syncer_error checkpoint_copy_failed");
+}
+
+TEST_F(ProblemTest, TheNewsOfAHeadAreJudgedByTheirAge) {
+  hear_head(0);
+  EXPECT_EQ(shown(), "TRAINING RUNNING 100");
+  hear_head(600);
+  report(600);
+  EXPECT_EQ(shown(), "CONTROL_LOST UNKNOWN -1 head_silent");
+  EXPECT_FALSE(view_.status().dead) << "it may only be out of reach";
+  hear_head(0);
+  state_.disk_shortage = "the disk is full";
+  ASSERT_TRUE(write_state(run_, state_));
+  EXPECT_EQ(shown(), "DEGRADED UNKNOWN -1 disk_full syncer_silent");
+}
+
+TEST_F(ProblemTest, AResultThatIsStillOnTheHeadIsNamed) {
+  hear_head(0);
+  ASSERT_TRUE(write_state(run_.far(), {.state = RunState::kSucceeded}));
+  EXPECT_EQ(shown(), "DELIVERING UNKNOWN -1 result_on_head");
+}
+
+TEST_F(ProblemTest, AnIslandThatJoinedHasTheNameOfItsNewestMachine) {
+  append(
+      run_.run_json(),
+      R"({"created_at":1,"flags":{"external-learners":{"text":"1"}},"islands":[{"slot":"local:1xcpu"}]})");
+  append(run_.node_log(1, 0, 0), "2020-01-01T12:00:00.000Z node: node name: first\n");
+  append(run_.node_log(1, 1, 0), "2020-01-01T12:00:00.000Z node: node name: lab pc\nmore\n");
+  EXPECT_EQ(view_.status().islands.at(1).name, "lab pc");
+}
+
 constexpr std::string_view kRlRecord =
     R"({"created_at":1,"flags":{"training-mode":{"text":"rl"}},"islands":[{"slot":"local:1xcpu"},)"
     R"({"slot":"local:1xcpu","spec":{"role":"rollout"}}]})";
@@ -247,6 +328,8 @@ TEST_F(RunViewTest, AnRlRunCountsRoundsAndSaysWhoWaits) {
           R"({"name":"two","alive":false,"version":null,"note":"engine restarts"}]})"
           "\n"
           R"({"ts":5,"step":5,"rl":{"rew)");
+  EXPECT_TRUE(view_.status().rl.value_or(RlStatus{}).workers.empty()) << "the run is dead";
+  ASSERT_TRUE(write_controller(run_, own_handle()));
   const RunStatus status = view_.status();
   EXPECT_EQ(status.global_step, 3);  // The trainer has gone back to a snapshot.
   EXPECT_EQ(status.total_steps, 12);

@@ -2,20 +2,35 @@
 #include "yeto/fleet/view/status.h"
 
 #include <algorithm>
+#include <fstream>
 
 #include "yeto/base/clock.h"
 #include "yeto/base/json_output.h"
-#include "yeto/fleet/control/follower.h"
+#include "yeto/base/words.h"
+#include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/outline.h"
-#include "yeto/fleet/view/run_look.h"
+#include "yeto/fleet/view/problems.h"
 
 namespace yeto::fleet {
 namespace {
 
+bool is_present(const std::string& state) {
+  return state == "RUNNING" || state == "NOTICED" || state == "SUSPECT";
+}
+
+// Of a process that the controller has started on this machine.
+bool has_exited(const RunLook& look, const std::optional<Handle>& process) {
+  return process && !look.far && !is_alive(*process);
+}
+
 void fill_from_state(const RunLook& look, RunStatus& out) {
+  const bool lost = out.phase == "CONTROL_LOST";
+  out.dead = lost && !look.far;
   if (look.state) {
+    const std::optional<Handle>& syncer = look.state->syncer.handle;
+    out.dead = out.dead && (!syncer || has_exited(look, syncer));
     out.exit = look.state->exit;
     out.error = look.state->error;
     out.artifact = look.state->artifact;
@@ -29,11 +44,15 @@ void fill_from_state(const RunLook& look, RunStatus& out) {
       line.state = island.state;
       line.offer = island.offer;
       line.attempt = island.attempt >= 0 ? std::optional(island.attempt) : std::nullopt;
-      line.present = !out.over && (island.state == "RUNNING" || island.state == "NOTICED" ||
-                                   island.state == "SUSPECT");
-      if (island.handle) {
+      line.failure = island.failure;
+      line.restarts = island.restarts;
+      if (!out.over && has_exited(look, island.handle)) {
+        line.state = "EXITED";
+      } else if (island.handle) {
         line.pid = island.handle->pid;
+        out.dead = false;
       }
+      line.present = line.trains = !out.over && is_present(line.state);
       out.islands.push_back(line);
     }
   } else if (const auto state = read_state(look.paths);
@@ -41,6 +60,20 @@ void fill_from_state(const RunLook& look, RunStatus& out) {
     out.state = "unknown";
     out.warnings.push_back(strf("{}: {}", state.error().where, state.error().what));
   }
+}
+
+// A machine logs its `yeto join --name` when it has enrolled.
+std::string joined_name(const RunPaths& paths, int seat) {
+  constexpr std::string_view kMark = " node: node name: ";
+  int attempt = 0;
+  for (std::error_code problem;
+       std::filesystem::exists(paths.node_log(seat, attempt + 1, 0), problem);) {
+    ++attempt;
+  }
+  std::string head(4096, '\n');
+  std::ifstream(paths.node_log(seat, attempt, 0)).read(head.data(), std::ssize(head));
+  const std::size_t at = head.find(kMark);
+  return at == head.npos ? "" : split(head.substr(at + kMark.size()), '\n').front();
 }
 
 void fill_from_record(const RunPaths& paths, RunStatus& out) {
@@ -59,18 +92,17 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
       out.islands.emplace_back().id = seat;
       out.islands.back().state = slot ? "PLANNED" : "OPEN";
     }
-    out.islands[index].name = slot ? run->names[index] : "";
+    out.islands[index].name = slot ? run->names[index] : joined_name(paths, seat);
     out.islands[index].role = run->rollout_islands.contains(seat) ? "rollout" : "trainer";
   }
   if (run->is_rl) {
     out.rl = read_rl_status(
-        paths, out.over,
+        paths, out.over || out.dead,
         static_cast<int>(run->names.size() - run->rollout_islands.size()) + run->external_seats);
   }
 }
 
-void fill_from_syncer(const RunLook& look, RunStatus& out) {
-  const Result<SyncerStatus> status = read_syncer_status(look.paths.status_json());
+void fill_from_syncer(const std::optional<SyncerStatus>& status, RunStatus& out) {
   if (!status) {
     return;
   }
@@ -88,8 +120,15 @@ void fill_from_syncer(const RunLook& look, RunStatus& out) {
         line.present = !out.over && seat.state == "live";
         line.state = line.present ? "RUNNING" : seat.state == "joining" ? "JOINING" : "LEFT";
       }
+      line.trains = line.present && seat.state == "live" && !seat.at_limit;
+      line.stalled = line.present && seat.state == "stalled";
+      if (line.state == "RUNNING" && out.phase == "CONTROL_LOST" &&
+          (seat.state == "lost" || seat.state == "suspended")) {
+        line.state = "SUSPECT";  // There is no controller to say so.
+      }
       // Of a process that has ended or has not joined, the syncer only knows what was before.
       if (line.present) {
+        line.tokens = seat.tokens_now ? seat.tokens_now : seat.tokens;
         line.version_lag = seat.version_lag;
       }
       if (line.present && seat.heartbeat_age_s) {
@@ -99,8 +138,25 @@ void fill_from_syncer(const RunLook& look, RunStatus& out) {
   }
 }
 
+// Without news from the syncer, nobody knows whether an island trains.
+void forget_old_news(const RunLook& look, const std::optional<SyncerStatus>& syncer,
+                     RunStatus& out) {
+  const bool lost = out.phase == "CONTROL_LOST";
+  const bool unknown = end_on_head(look) || (syncer && syncer_silence_s(look, *syncer)) ||
+                       (lost && (look.far || out.dead ||
+                                 (look.state && has_exited(look, look.state->syncer.handle))));
+  for (IslandStatus& line : out.islands) {
+    if (unknown && line.present) {
+      line.state = "UNKNOWN";
+      line.present = line.stalled = false;
+      line.version_lag.reset();
+    }
+    line.trains = line.trains && line.present && line.state != "SUSPECT";
+  }
+}
+
 // Loss: mean over the islands' newest steps, weighted by their targets. Rate: sum of the islands
-// that run. Progress and time left: of the running island that is furthest behind.
+// that train. Progress and time left: of the running island that is furthest behind.
 void fill_from_metrics(const RunLook& look, RunStatus& out) {
   double weighted = 0;
   double weight = 0;
@@ -115,9 +171,9 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
     furthest = std::max(furthest, metrics.progress);
     if (metrics.progress && line.present) {
       out.progress = std::min(out.progress.value_or(1), *metrics.progress);
-      out.eta_s = std::max(out.eta_s, metrics.eta_s);
+      out.eta_s = std::max(out.eta_s, line.trains ? metrics.eta_s : std::nullopt);
     }
-    if (metrics.tokens_per_s && line.present) {
+    if (metrics.tokens_per_s && line.trains) {
       out.tokens_per_s = out.tokens_per_s.value_or(0) + *metrics.tokens_per_s;
     }
   }
@@ -195,9 +251,22 @@ OrderedJson run_json(const RunStatus& run) {
                        {"version_lag", or_null(island.version_lag)},
                        {"participation", or_null(island.participation)},
                        {"tokens", or_null(island.tokens)},
-                       {"heartbeat_age_s", or_null(island.heartbeat_age_s)}});
+                       {"heartbeat_age_s", or_null(island.heartbeat_age_s)},
+                       {"restarts", island.restarts},
+                       {"failure", or_null(island.failure)}});
     if (run.rl) {
       islands.back()["role"] = island.role;
+    }
+  }
+  OrderedJson problems = OrderedJson::array();
+  std::vector<std::string> warnings = run.warnings;
+  for (const RunProblem& problem : run.problems) {
+    problems.push_back({{"code", problem.code},
+                        {"island", or_null(problem.island)},
+                        {"message", problem.message},
+                        {"next", problem.next}});
+    if (!run.over && run.state != "unknown") {  // For programs that know only "warnings".
+      warnings.push_back(problem.message);
     }
   }
   OrderedJson out = {{"schema", "yeto.status/1"},
@@ -215,9 +284,12 @@ OrderedJson run_json(const RunStatus& run) {
                      {"checked_at", utc_text(run.checked_at)},
                      {"age_s", or_null(run.age_s)},
                      {"islands", islands},
-                     {"warnings", run.warnings},
+                     {"warnings", warnings},
                      {"progress", or_null(run.progress)},
-                     {"eta_s", or_null(run.eta_s)}};
+                     {"eta_s", or_null(run.eta_s)},
+                     {"error", or_null(run.error)},
+                     {"artifact", or_null(run.artifact)},
+                     {"problems", problems}};
   if (run.rl) {
     out["rl"] = rl_json(*run.rl);
   }
@@ -238,20 +310,22 @@ RunStatus read_status(const RunPaths& paths) {
   out.paths = paths;
   fill_from_state(look, out);
   fill_from_record(paths, out);
-  fill_from_syncer(look, out);
+  std::optional<SyncerStatus> syncer;
+  if (Result<SyncerStatus> read = read_syncer_status(paths.status_json())) {
+    syncer = std::move(*read);
+  }
+  fill_from_syncer(syncer, out);
+  forget_old_news(look, syncer, out);
   fill_from_metrics(look, out);
+  out.problems = find_problems(look, syncer, out);
+  if (end_on_head(look) && out.phase != "CONTROL_LOST") {
+    out.phase = run_phase_name(RunPhase::kDelivering);
+  } else if (out.phase == "TRAINING" && !out.problems.empty()) {
+    out.phase = run_phase_name(RunPhase::kDegraded);
+  }
   if (out.rl) {
     out.global_step = out.rl->round;
     out.total_steps = out.rl->rounds;
-  }
-  if (look.far && !out.over && !look.controller_alive && !look.launching) {
-    const double heard = last_heard(paths);
-    out.tokens_per_s.reset();
-    out.eta_s.reset();
-    out.warnings.push_back(
-        strf("the controller of {} has {}; its current state is unknown", out.name,
-             heard > 0 ? strf("not responded for {}", human_seconds(out.checked_at - heard))
-                       : "never responded"));
   }
   return out;
 }

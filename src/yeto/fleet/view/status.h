@@ -18,14 +18,27 @@ struct IslandStatus {
   std::string offer, name;
   std::string role = "trainer";  // or "rollout"
   bool present = false;          // It has joined and has not ended.
+  bool trains = false;           // It is present, and the syncer has just heard of its steps.
+  bool stalled = false;          // It is connected, but makes no step.
+  std::string failure;           // Why it last ended; empty once it runs steadily again.
+  int restarts = 0;
   std::optional<std::int64_t> attempt, pid, version_lag, tokens;
   std::optional<double> participation, heartbeat_age_s;
+};
+
+// Something that is wrong with a run.
+struct RunProblem {
+  std::string code;  // Listed in docs/formats/run_folder.md.
+  std::string message;
+  std::vector<std::string> next;  // What to do, each with its command.
+  std::optional<int> island = {};
 };
 
 struct RunStatus {
   RunPaths paths;
   std::string name, run_id, state, phase, error, artifact;
   bool over = false;
+  bool dead = false;  // It is not over, but none of its processes is left to change that.
   std::optional<int> exit;
   std::optional<std::int64_t> global_step, total_steps;
   std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
@@ -35,11 +48,15 @@ struct RunStatus {
   double checked_at = 0;
   std::optional<double> age_s;
   std::vector<std::string> warnings;  // What could not be read or is out of date.
+  std::vector<RunProblem> problems;
 };
 
 // Its cost does not grow with the length of the run. It skips most of run.json, so that a list of
 // a thousand runs stays fast.
 RunStatus read_status(const RunPaths& paths);
+
+// A few lines; the first begins with `label`.
+std::string problem_text(const RunProblem& problem, const std::string& label);
 
 // The schema "yeto.status/1": one object, or an array of them.
 std::string status_json(const RunStatus& run);

@@ -392,12 +392,17 @@ void Core::note_broadcast(const Sending& sending) {
 }
 
 void Core::send_broadcasts() {
-  if (!started_ || !broadcasts_ || phase_ == RunPhase::kFinal || phase_ == RunPhase::kEnded) {
+  if (!started_ || !broadcasts_ || phase_ == RunPhase::kEnded) {
     return;
   }
   for (const Seat seat : broadcasts_->wanting()) {
     Member& member = *roster_.find(seat);
     if (!member.conn || !member.present() || now_ < broadcast_retry_at_[seat]) {
+      continue;
+    }
+    // A learner that joins now takes the final values only once it has every fragment. Any other
+    // may hold them already, and a broadcast would overwrite them.
+    if (phase_ == RunPhase::kFinal && (broadcasts_->complete(seat) || !member.is_loading())) {
       continue;
     }
     const auto order = broadcasts_->next(seat);

@@ -72,6 +72,7 @@ CoreStatus Core::status(Nanos now) const {
     row.at_limit = member.limit;
     row.local_step = member.local_step;
     row.tokens = member.tokens;
+    row.tokens_now = member.beat_tokens;
     if (member.step_time) {
       row.step_time_s = seconds(*member.step_time);
     }

@@ -445,6 +445,7 @@ struct SeatStatus {
   bool at_limit = false;  // has trained what it was to train, and waits for the end of the run
   std::uint64_t local_step = 0;
   std::uint64_t tokens = 0;
+  std::optional<std::uint64_t> tokens_now;  // below `tokens` after a restart from an older snapshot
   std::optional<double> step_time_s;
   std::optional<std::uint64_t> version_lag;  // largest over fragments
   std::optional<double> participation;       // responded / expected

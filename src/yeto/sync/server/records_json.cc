@@ -174,6 +174,7 @@ Json seat_json(const SeatStatus& seat) {
               {"at_limit", seat.at_limit},
               {"local_step", seat.local_step},
               {"tokens", seat.tokens},
+              {"tokens_now", or_null(seat.tokens_now)},
               {"step_time_s", or_null(seat.step_time_s)},
               {"version_lag", or_null(seat.version_lag)},
               {"participation", or_null(seat.participation)},

@@ -89,6 +89,7 @@ AdmissionResult Roster::admit(const wire::Hello& hello, std::uint64_t conn, bool
   member.conn = conn;
   seat_of_conn_[conn] = seat;
   member.device = hello.device;
+  member.beat_tokens.reset();
   member.local_step = std::max(admission.resumed ? member.local_step : 0, hello.local_step);
   member.tokens = std::max(member.tokens, hello.tokens);
   member.progress_at = now;
@@ -237,6 +238,7 @@ void Roster::beat(std::uint64_t conn, const wire::LearnerBeat& beat, Nanos now) 
   const bool was_new = steps_since_join(*member) < steps_to_capture_;
   member->local_step = std::max(member->local_step, beat.local_step);
   member->phase = beat.phase;
+  member->beat_tokens = beat.tokens;
   member->tokens = std::max(member->tokens, beat.tokens);
   if (beat.step_time_s > 0.0 && beat.step_time_s < 1e6) {
     const Nanos step_time = from_seconds(beat.step_time_s);

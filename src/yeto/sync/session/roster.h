@@ -47,12 +47,13 @@ struct Member {
   std::uint64_t local_step = 0;
   std::uint64_t step_at_join = 0;
   Nanos progress_at = 0;
-  std::optional<Nanos> step_time;       // newest report; nothing: unknown
-  std::optional<Nanos> mean_step_time;  // of about eight reports; rounds are paced by it
-  std::uint64_t tokens = 0;             // highest cumulative count of the seat
-  bool limit = false;                   // it reached its own limit
-  std::set<std::uint32_t> drained;      // fragments it has nothing new for since LIMIT
-  std::uint64_t rows_wanted = 0;        // data leases: asked for, and nothing was left
+  std::optional<Nanos> step_time;            // newest report; nothing: unknown
+  std::optional<Nanos> mean_step_time;       // of about eight reports; rounds are paced by it
+  std::uint64_t tokens = 0;                  // highest cumulative count of the seat
+  std::optional<std::uint64_t> beat_tokens;  // of the newest heartbeat on this connection
+  bool limit = false;                        // it reached its own limit
+  std::set<std::uint32_t> drained;           // fragments it has nothing new for since LIMIT
+  std::uint64_t rows_wanted = 0;             // data leases: asked for, and nothing was left
 
   // Of the process: another one of the seat starts without them.
   std::uint32_t bad_in_a_row = 0;
@@ -67,6 +68,8 @@ struct Member {
   std::uint64_t bytes_received = 0;
 
   bool present() const { return !lost && !left; }
+  // It has said on this connection that it has not begun to train.
+  bool is_loading() const { return beat_tokens && phase == wire::Phase::kLoad; }
 };
 
 // Admitted. `replaced` is the connection that this one takes the place of.

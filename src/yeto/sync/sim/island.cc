@@ -93,6 +93,12 @@ void Island::kill(bool machine) {
   world_.checks().touched(shape_.seat, world_.now());
 }
 
+void Island::say_leave() {
+  if (has_process() && courier_ == Courier::kSession) {
+    world_.network().send(conn_, End::kIsland, wire::Leave{});
+  }
+}
+
 void Island::hang(Nanos until) {
   if (state_ == State::kTraining) {
     catch_up();
@@ -259,6 +265,10 @@ void Island::do_value_work(const client::Action& action) {
     later(worker_free_at_,
           [this, ticket = init->ticket] { on_event(init_encoded_.extract(ticket).mapped()); });
   } else if (const auto* apply = std::get_if<client::Apply>(&action)) {
+    if (client_->acknowledged()) {
+      world_.checks().violate(
+          strf("a broadcast replaced the final values of seat {}", shape_.seat));
+    }
     if (!values_) {
       return;
     }

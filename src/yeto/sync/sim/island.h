@@ -29,6 +29,7 @@ class Island final : public EndHandler {
 
   void start();
   void kill(bool machine);
+  void say_leave();
   void hang(Nanos until);
   void pause(Nanos until);
   void spoil();

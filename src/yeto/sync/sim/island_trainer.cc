@@ -225,6 +225,7 @@ void Island::try_ready() {
   world_.note_ready(world_.now() - started_at_);
   world_.checks().touched(shape_.seat, world_.now());
   if (client_->draining()) {
+    client_->resume_training(local_now());
     return finish(false);
   }
   begin_step(world_.now());

@@ -128,9 +128,9 @@ Nanos round_span(const Plan& plan) {
 
 std::string_view fault_name(FaultKind kind) {
   static constexpr std::string_view kNames[] = {
-      "kill",         "crash",      "hang",         "pause",       "partition",
-      "cut",          "data cut",   "bad values",   "syncer kill", "syncer crash",
-      "syncer pause", "disk fails", "disk is slow", "clock jump",  "finish"};
+      "kill",         "crash",      "hang",        "pause",        "partition",    "cut",
+      "data cut",     "bad values", "syncer kill", "syncer crash", "syncer pause", "disk fails",
+      "disk is slow", "clock jump", "finish",      "leave"};
   return kNames[static_cast<std::size_t>(kind)];
 }
 

@@ -60,6 +60,7 @@ enum class FaultKind : std::uint8_t {
   kDiskSlow,       // writes take 100 times longer for `lasts`
   kClockJump,      // the monotonic clock of island `who` (or the syncer) jumps ahead by `lasts`
   kFinish,         // somebody asks to finish
+  kLeaveIsland,    // it says LEAVE and ends; a new process after `lasts`
 };
 std::string_view fault_name(FaultKind kind);
 inline constexpr std::uint32_t kSyncerItself = 0xffffffff;

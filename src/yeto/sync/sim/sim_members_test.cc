@@ -16,6 +16,55 @@ TEST(SimMembers, DeadMemberExpires) {
   expect_broken(plan, Breakage::kNoExpiry);
 }
 
+void expect_final_values_everywhere(const Plan& plan) {
+  World world(plan);
+  const Outcome outcome = world.run();
+  EXPECT_TRUE(outcome.good()) << outcome.violation << "\n" << describe(plan);
+  EXPECT_EQ(outcome.exit_code, 0) << outcome.end_reason << "\n" << describe(plan);
+  EXPECT_TRUE(world.island(0).acknowledged()) << describe(plan);
+}
+
+TEST(SimMembers, AFinishWhileAllIslandsRestartEndsWell) {
+  for (const std::uint32_t islands : {1U, 3U}) {
+    for (const double down_s : {3.0, 40.0}) {  // shorter and longer than the lease
+      Plan plan = healthy(islands);
+      for (std::uint32_t island = 0; island < islands; ++island) {
+        plan.faults.push_back(fault(FaultKind::kKillIsland, island, 10, down_s));
+      }
+      plan.faults.push_back(fault(FaultKind::kFinish, kSyncerItself, 11, 0));
+      expect_final_values_everywhere(plan);
+      if (down_s > 30) {
+        plan.faults.push_back(fault(FaultKind::kKillSyncer, kSyncerItself, 30, 2));
+        expect_final_values_everywhere(plan);
+      }
+    }
+  }
+}
+
+// As an RL trainer does that changes its number of ranks.
+TEST(SimMembers, AnIslandThatLeavesRightAfterAFinishTakesTheFinalValuesWhenItIsBack) {
+  Plan plan = healthy(1);
+  plan.faults = {fault(FaultKind::kFinish, kSyncerItself, 10.5, 0),
+                 fault(FaultKind::kLeaveIsland, 0, 10.501, 45)};
+  expect_final_values_everywhere(plan);
+  EXPECT_EQ(run(plan).totals.lost, 0u) << "the syncer has heard its LEAVE";
+}
+
+// Island 1 has a slow link, so the final phase lasts long enough for island 0 to join in it.
+TEST(SimMembers, AnIslandThatJoinsInTheFinalPhaseDoesNotHoldUpTheEnd) {
+  Plan plan = phantom(2, 2, 1000);
+  plan.islands[1].link.bytes_per_s = 1000;
+  plan.faults = {fault(FaultKind::kFinish, kSyncerItself, 30, 0)};
+  World undisturbed(plan);
+  Nanos final_at = 30 * kSecond;
+  while (undisturbed.run_until(final_at) &&
+         undisturbed.syncer().status().phase != RunPhase::kFinal) {
+    final_at += kSecond / 100;
+  }
+  plan.faults.push_back({FaultKind::kKillIsland, 0, final_at, kSecond});
+  expect_final_values_everywhere(plan);
+}
+
 // Commits between two times of a plan.
 std::uint64_t commits_between(const Plan& plan, Nanos from, Nanos to) {
   World world(plan);

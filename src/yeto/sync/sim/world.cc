@@ -237,6 +237,9 @@ void World::inject(const Fault& fault) {
     }
   }
   switch (fault.kind) {
+    case FaultKind::kLeaveIsland:
+      island->say_leave();
+      [[fallthrough]];
     case FaultKind::kKillIsland:
     case FaultKind::kCrashIsland:
       island->kill(fault.kind == FaultKind::kCrashIsland);

@@ -1,0 +1,225 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/view/problems.h"
+
+#include <algorithm>
+
+#include "yeto/base/clock.h"
+#include "yeto/base/words.h"
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/run/delivery.h"
+#include "yeto/fleet/view/line_reader.h"
+
+namespace yeto::fleet {
+namespace {
+
+using Problems = std::vector<RunProblem>;
+
+// The syncer writes its status every second. That of a head node arrives later, and by its clock.
+constexpr double kSilenceS = 15;
+constexpr double kHeadSilenceS = 120;
+
+std::string resume_hint(const RunStatus& run) {
+  return "to resume the run: yeto launch --resume-run " + run.name;
+}
+
+std::string export_hint(const RunStatus& run) {
+  return strf("to save the merged weights: yeto export {} --out DIR", run.name);
+}
+
+std::string syncer_log_hint(const RunStatus& run) {
+  return strf("to see its log: yeto logs {} --stream syncer --tail 20", run.name);
+}
+
+// The last error message near the end of a log, after ": ". Empty if there is none.
+std::string last_error_in(const std::filesystem::path& log) {
+  std::string out;
+  for (const std::string& line : split(last_lines(log, 10), '\n')) {
+    if (const std::size_t at = line.find("error["); at != line.npos) {
+      out = ": " + line.substr(at, 300);
+    } else if (const std::size_t type = line.find("Error: "); type != line.npos) {
+      out = ": " + line.substr(line.rfind(' ', type) + 1, 300);  // A Python exception.
+    }
+  }
+  return out;
+}
+
+void add_failure(const RunStatus& run, const IslandStatus& island, Problems& out) {
+  const bool given_up = island.state == "ABANDONED" || island.state.ends_with("FAILED");
+  const bool replaced = !given_up && island.state != "WAITING" && island.state != "RECOVERING";
+  const int attempt =
+      std::max(0, static_cast<int>(island.attempt.value_or(0)) - (replaced ? 1 : 0));
+  const std::string cause = island.failure +
+                            last_error_in(run.paths.learner_log(island.id, attempt)) +
+                            last_error_in(run.paths.node_log(island.id, attempt, 0));
+  out.push_back(
+      {given_up ? "island_failed" : "island_restarting",
+       given_up ? strf("island {} is not restarted: {}", island.id, cause)
+                : strf("island {} {} (restarts: {}): {}", island.id,
+                       island.present ? "keeps failing" : "is restarting", island.restarts, cause),
+       {strf("to see its log: yeto logs {} --island {} --tail 20", run.name, island.id)},
+       island.id});
+}
+
+void add_islands(const RunStatus& run, Problems& out) {
+  for (const IslandStatus& island : run.islands) {
+    const auto add = [&](const char* code, const char* what) {
+      out.push_back(
+          {code,
+           strf("island {} {}", island.id, what),
+           {strf("to see its log: yeto logs {} --island {} --tail 20", run.name, island.id)},
+           island.id});
+    };
+    if (island.state == "EXITED") {
+      add("island_exited", "has exited and has not been restarted");
+    } else if (island.state == "SUSPECT") {
+      add("island_silent", "does not answer the syncer; it is restarted after --stall-timeout");
+    } else if (island.stalled) {
+      add("island_stalled", "makes no training step; it is restarted after --stall-timeout");
+    } else if (!island.failure.empty()) {
+      add_failure(run, island, out);
+    }
+  }
+}
+
+void add_syncer(const RunLook& look, const std::optional<SyncerStatus>& syncer,
+                const RunStatus& run, Problems& out) {
+  if (look.state && !look.state->syncer.failure.empty()) {
+    out.push_back({"syncer_restarting",
+                   strf("the syncer has failed (restarts: {}): {}{}", look.state->syncer.restarts,
+                        look.state->syncer.failure, last_error_in(run.paths.syncer_log())),
+                   {syncer_log_hint(run)}});
+  } else if (const auto silence = syncer ? syncer_silence_s(look, *syncer) : std::nullopt) {
+    out.push_back({"syncer_silent",
+                   strf("the syncer has not reported for {}: it has ended, hangs, or cannot write",
+                        human_seconds(*silence)),
+                   {syncer_log_hint(run)}});
+  }
+  if (syncer && !syncer->error.empty()) {
+    out.push_back({"syncer_error", "the syncer reports: " + syncer->error, {syncer_log_hint(run)}});
+  }
+  if (syncer && !syncer->copy_error.empty()) {
+    out.push_back({"checkpoint_copy_failed",
+                   "the checkpoint cannot be copied: " + syncer->copy_error,
+                   {syncer_log_hint(run)}});
+  }
+}
+
+RunProblem lost_controller(const RunLook& look, const RunStatus& run) {
+  const std::string down =
+      strf("to shut it down{}: yeto down {}",
+           run.usd_h > 0 ? " (its machines may still be billed)" : "", run.name);
+  if (look.far) {
+    const double heard = last_heard(run.paths);
+    return {"head_silent",
+            strf("the controller of {} has {}; its current state is unknown", run.name,
+                 heard > 0 ? "not responded for " + human_seconds(run.checked_at - heard)
+                           : "never responded"),
+            {"to ask it again: yeto status " + run.name,
+             "to replace a lost head node: yeto launch --resume-run " + run.name, down}};
+  }
+  return {run.dead ? "run_dead" : "controller_lost",
+          run.dead ? "the controller, the syncer and all islands on this machine have exited"
+                   : "the controller is gone, so nothing is restarted or delivered",
+          {resume_hint(run), "to deliver what it has trained: yeto stop-run " + run.name, down}};
+}
+
+// Says where the result of a run that is over can be found, unless it was delivered.
+void add_result(const std::optional<SyncerStatus>& syncer, const RunStatus& run, Problems& out) {
+  std::error_code problem;
+  // A run that ended right after it was resumed has a checkpoint, but no status of the syncer.
+  const bool merged = syncer ? syncer->global_step > 0
+                             : std::filesystem::exists(run.paths.resumed_json(), problem) &&
+                                   !std::filesystem::is_empty(run.paths.checkpoint(), problem);
+  const bool undelivered =
+      run.artifact.empty() || run.exit == error_exit_code(ErrorCode::kDelivery);
+  if (undelivered &&
+      std::filesystem::exists(run.paths.artifacts() / artifact::kManifestName, problem)) {
+    out.push_back(
+        {"not_delivered",
+         "the result was not delivered, but it is safe in " + run.paths.artifacts().string(),
+         {redelivery_hint(run.name)}});
+  } else if (undelivered && merged) {
+    out.push_back({"no_result",
+                   "the run ended without a result, but its checkpoint is kept",
+                   {export_hint(run), resume_hint(run)}});
+  } else if (undelivered && run.state != "SUCCEEDED") {
+    out.push_back(
+        {"nothing_merged", "nothing was merged, so there is no result", {resume_hint(run)}});
+  } else if (syncer && !merged && !run.rl) {
+    out.push_back({"nothing_merged",
+                   "nothing was merged, so the result has the initial weights",
+                   {resume_hint(run)}});
+  }
+}
+
+}  // namespace
+
+std::optional<double> syncer_silence_s(const RunLook& look, const SyncerStatus& syncer) {
+  const double age = (look.far ? last_heard(look.paths) : wall_now()) - syncer.updated_at;
+  return syncer.phase != "ended" && age > (look.far ? kHeadSilenceS : kSilenceS)
+             ? std::optional(age)
+             : std::nullopt;
+}
+
+std::optional<RunState> end_on_head(const RunLook& look) {
+  if (!look.far || look.is_over()) {
+    return std::nullopt;
+  }
+  const RunState state = read_state(look.paths.far()).value_or(StoredState{}).state;
+  return is_terminal(state) ? std::optional(state) : std::nullopt;
+}
+
+std::vector<RunProblem> find_problems(const RunLook& look,
+                                      const std::optional<SyncerStatus>& syncer,
+                                      const RunStatus& run) {
+  Problems out;
+  if (run.over) {
+    for (const IslandStatus& island : run.islands) {
+      if (run.state == "FAILED" && !island.failure.empty() &&
+          (island.state == "ABANDONED" || island.state.ends_with("FAILED"))) {
+        add_failure(run, island, out);
+      }
+    }
+    add_result(syncer, run, out);
+    return out;
+  }
+  if (run.state == "TEARDOWN_INCOMPLETE") {
+    return {{"teardown_incomplete", run.error, {"to try again: yeto down " + run.name}}};
+  }
+  if (const std::optional<RunState> end = end_on_head(look)) {
+    return {{"result_on_head",
+             strf("the run has ended on its head node ({}), but its result is not downloaded yet",
+                  run_state_name(*end)),
+             {"to download it and terminate the head node: yeto status " + run.name}}};
+  }
+  const std::string full = !look.far    ? disk_shortage(run.paths)
+                           : look.state ? look.state->disk_shortage
+                                        : "";
+  if (!full.empty() && run.phase != "KEPT") {
+    out.push_back(
+        {"disk_full",
+         (look.far ? "on the head node, " : "") + full,
+         {strf("free some space; to see the run recover: yeto status {} --watch", run.name),
+          look.far ? "to stop the run: yeto stop-run " + run.name : export_hint(run)}});
+  }
+  const bool lost = run.phase == "CONTROL_LOST";
+  if (lost) {
+    out.push_back(lost_controller(look, run));
+  }
+  if (lost ? !look.far && !run.dead
+           : run.phase == "PROVISIONING" || run.phase == "TRAINING" || run.phase == "DEGRADED") {
+    add_syncer(look, syncer, run, out);
+    add_islands(run, out);
+  }
+  return out;
+}
+
+std::string problem_text(const RunProblem& problem, const std::string& label) {
+  std::string out = strf("{}: {}\n", label, problem.message);
+  for (const std::string& step : problem.next) {
+    out += strf("    {}\n", step);
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet
