@@ -167,6 +167,11 @@ TEST(RowFields, TokenMasksAreObeyed) {
   for (const char* mask : {R"("loss_mask":[0,1])", R"("attention_mask":[1,1,2])"}) {
     EXPECT_EQ(read_lines(strf(R"({{"input_ids":[5,6,7],{}}})", mask)).dropped(Rule::kSchema), 1U);
   }
+  for (const char* row : {R"({"input_ids":[5,99999999999]})",
+                          R"({"input_ids":[5,0],"labels":[-100,99999999999999999999]})",
+                          R"({"input_ids":[5,6,7],"loss_weights":[0,1,1e999]})"}) {
+    EXPECT_EQ(read_lines(row).dropped(Rule::kSchema), 1U) << row;
+  }
   EXPECT_EQ(unused_of(R"({"input_ids":[5,6],"seq_lengths":[1,1],"my_mask":[0,1],"length":2})"),
             "seq_lengths! my_mask! length");
 }

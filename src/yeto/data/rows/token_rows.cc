@@ -19,15 +19,20 @@ template <class T>
 bool whole_number(JsonValue value, T& out) {
   const std::string_view text = value.text();
   const char* const end = text.data() + text.size();
-  return value.is(JsonKind::kNumber) && std::from_chars(text.data(), end, out).ptr == end;
+  const auto [stop, problem] = std::from_chars(text.data(), end, out);
+  return value.is(JsonKind::kNumber) && stop == end && problem == std::errc();
 }
 
-#ifndef __cpp_lib_to_chars  // Apple's library has from_chars for floats only since macOS 26.
-bool whole_number(JsonValue value, float& out) {
+// A number beyond the range of float becomes infinity or zero.
+bool read_weight(JsonValue value, float& out) {
+#ifdef __cpp_lib_to_chars  // Apple's library has from_chars for floats only since macOS 26.
+  if (whole_number(value, out)) {
+    return true;
+  }
+#endif
   out = std::strtof(std::string(value.text()).c_str(), nullptr);
   return value.is(JsonKind::kNumber);
 }
-#endif
 
 std::string ids_text(const std::vector<std::uint32_t>& ids, std::size_t count) {
   std::string out = R"({"ids":[)";
@@ -130,7 +135,7 @@ bool Normaliser::token_weights(Fields& row) {
     float weight = 0;
     std::int64_t label = 0;
     if (labels.absent()) {
-      if (!whole_number(item, weight) || !(weight >= 0 && weight <= 1)) {
+      if (!read_weight(item, weight) || !(weight >= 0 && weight <= 1)) {
         return refuse(Rule::kSchema, strf("`loss_weights`[{}] is not a number from 0 to 1", at));
       }
     } else if (!whole_number(item, label) || (label != -100 && label != ids[at])) {
