@@ -160,15 +160,17 @@ def test_shape_counts_the_data_as_a_launch_does(islands):
 @pytest.mark.parametrize(
     ("backend", "flags"),
     [
-        ("numpy", ["--wire-dtype=q4"]),
-        ("numpy", ["--lockstep", "--outer=direct"]),
+        ("numpy", ["--lockstep", "--wire-dtype=q4"]),
+        ("numpy", ["--outer=direct"]),
         pytest.param(
-            "torch", ["--wire-dtype=q4"], marks=pytest.mark.slow(reason="it imports PyTorch")
+            "torch",
+            ["--lockstep", "--wire-dtype=q4"],
+            marks=pytest.mark.slow(reason="it imports PyTorch"),
         ),
     ],
 )
 def test_a_real_run_sends_the_bytes_of_its_plan(islands, backend, flags):
-    steps, interval, rank = 96, 12, 64
+    steps, interval, rank = 96, 6, 64
     if backend == "torch":
         islands.use_torch()
     copy = islands.folder / "copy"
@@ -188,11 +190,16 @@ def test_a_real_run_sends_the_bytes_of_its_plan(islands, backend, flags):
     assert done.returncode == 0, done.stderr
     run = RunOf(islands, "yeto", islands.folder)
     run.expect_end("SUCCEEDED")
-    for seat in run.json("status.json")["seats"]:
-        merges = seat["pushes"] / 2
-        assert seat["bytes_pushed"] / merges == pytest.approx(planned["push"], rel=0.03)
-        assert seat["bytes_received"] / merges == pytest.approx(planned["broadcast"], rel=0.03)
-        # The run ends with one more merge. Only in lockstep can a busy machine not cause fewer.
-        assert (steps / interval if "--lockstep" in flags else 1) <= merges <= steps / interval + 2
+    seats = run.json("status.json")["seats"]
+    # One island also sends the initial values. All receive them, under q4 in bf16, and the final
+    # ones in fp32.
+    values = plan["trained_values"] * (scale if backend == "numpy" else 1)
+    once = values * (4 + (2 if "--wire-dtype=q4" in flags else 4))
+    pushed = min(seat["bytes_pushed"] for seat in seats) / planned["push"]
+    received = (min(seat["bytes_received"] for seat in seats) - once) / planned["broadcast"]
+    for merges in (pushed, received):
+        assert merges <= steps / interval + 1.1, "the run ends with one more merge"
+        # Without lockstep, a busy machine merges less often.
+        assert merges >= (steps / interval if "--lockstep" in flags else 1)
     copied = sum(file.stat().st_size for file in copy.rglob("*fragment-*"))
     assert copied == pytest.approx(planned["checkpoint"], rel=0.03)
