@@ -200,6 +200,13 @@ def test_a_refusal_of_the_cloud_keeps_its_meaning(
     assert "VcpuLimitExceeded" in bridge.call("log", cloud="aws", name=name, id="")["text"]
 
 
+def test_aws_needs_no_default_region_which_a_head_lacks(environment, tmp_path):
+    head = make_home(tmp_path, environment["AWS_ENDPOINT_URL"])
+    del head["AWS_DEFAULT_REGION"]
+    code = "from yeto.bridge.sky import methods\nresult = methods.check('aws')"
+    assert with_sdk(head, code) == {}
+
+
 NOISY = """
 import os, tempfile
 from yeto.bridge.sky import methods

@@ -22,6 +22,7 @@ from sky.utils.dag_utils import convert_entrypoint_to_dag
 from sky.utils.registry import CLOUD_REGISTRY
 
 from yeto.bridge import provider
+from yeto.bridge.credentials import aws
 from yeto.bridge.sky import STATE, doctor, keys, market, nodes, tasks, vendors
 from yeto.errors import YetoError
 
@@ -68,6 +69,10 @@ def _guarded(cloud: str, name: str | None = None) -> Iterator[None]:
         provider.check_name(name)
     try:
         keys.locate(cloud)
+        # SkyPilot asks STS without a region, and a head has no ~/.aws/config. Set for every cloud,
+        # because the first call starts the server that all of them use.
+        with suppress(YetoError):
+            os.environ.setdefault("AWS_DEFAULT_REGION", aws.default_region())
         with _silenced():
             yield
     except YetoError:
@@ -167,7 +172,9 @@ def check(cloud: str) -> dict[str, Any]:
         good, reason = CLOUD_REGISTRY.from_str(cloud).check_credentials(CloudCapability.COMPUTE)
     if not good:
         # Its further lines are advice, which names packages whatever is wrong.
-        raise _refused(cloud, cloud, str(reason).strip().partition("\n")[0], "E_CREDENTIALS")
+        first, *more = str(reason).strip().split("\n")
+        said = " ".join([first, *(line for line in more if line.strip().startswith("Reason:"))])
+        raise _refused(cloud, cloud, said, "E_CREDENTIALS")
     if not (shutil.which("ssh") and shutil.which("rsync")):
         hint = "sudo apt-get install openssh-client rsync"
         raise YetoError("E_SETUP", "SkyPilot needs ssh and rsync", cloud, hint)
