@@ -95,7 +95,9 @@ Checked change_fleet(const FlagValues& given, Launch& launch, const Context& con
   record.offers.clear();
   record.specs.clear();
   take("resume-run", given);  // It tells the planner that the run has begun, and is not recorded.
+  record.flags.forget("branch-from");  // The launch has added --resume-from, which excludes it.
   YETO_TRY(place_islands(launch, context));
+  take("branch-from", before.flags);
   // The planner may choose how a new run trains and merges, but not this one.
   for (const config::FlagSpec& spec : config::flag_table()) {
     if ((spec.verbs & config::kLaunch) != 0 &&
