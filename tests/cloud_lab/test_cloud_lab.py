@@ -168,7 +168,8 @@ def test_the_quick_start_leaves_an_adapter_in_the_bucket_and_no_machine(lab):
     assert "$/h" in shown and "Proceed?" in shown
     lab.type("yeto logs qwen-sft")
     status = lab.ends("qwen-sft", "SUCCEEDED")
-    assert status["artifact"] == "s3://my-bucket/tiny-sft" and status["spent_usd"] > 0
+    assert status["spent_usd"] > 0
+    assert "artifact: s3://my-bucket/tiny-sft" in lab.type("yeto status qwen-sft")
     lab.expect_adapter("tiny-sft")
     machines = lab.machines("qwen-sft")
     assert sorted(machines) == ["head-a0", "l0-a0", "l1-a0"]
