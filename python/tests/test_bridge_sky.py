@@ -535,7 +535,8 @@ def test_our_table_of_clouds_is_what_the_sdk_declares(environment: dict[str, str
         table = {row["cloud"]: row for row in csv.DictReader(file)}
     for cloud, has in with_sdk(environment, DECLARED).items():
         ours = [table[cloud][column] == "yes" for column in ("several_nodes", "spot", "image")]
-        image = "IMAGE_ID" in has and "DOCKER_IMAGE" in has
+        # Verda takes the name of one of its own images, but no Docker image.
+        image = "IMAGE_ID" in has and ("DOCKER_IMAGE" in has or cloud == "verda")
         assert ours == ["MULTI_NODE" in has, "SPOT_INSTANCE" in has, image], cloud
         assert ("AUTODOWN" in has) == ("OPEN_PORTS" in has) == (cloud != "verda")
         asked = [one for one in has if one.startswith("RDMA")]

@@ -111,7 +111,9 @@ def test_offers_and_ports_are_checked_before_the_question(lab: Lab, cloud: Path)
     bad, good = "aws:1xl4@us-east-1", "aws:1xl4@us-west-2"
     assert "--gpu: the quota is zero" in launch(bad).stderr
     assert launch(bad, "--skip-capacity-check").returncode == 0
-    assert "the quota is zero" in str(json.loads(launch(f"{bad}|{good}").stdout)["warnings"])
+    either = launch(f"{bad}|{good}", "--syncer-region=us-west-2")  # Else in the first region.
+    assert either.returncode == 0, either.stderr
+    assert "the quota is zero" in str(json.loads(either.stdout)["warnings"])
     assert "--syncer-region: the quota" in launch(good, "--syncer-region=us-east-1").stderr
     lab.spawn("hub", sys.executable, DOUBLE, "metadata")  # It listens on port 8169.
     here = ("--controller=local", "--syncer-public-addr=syncer.invalid:8169")

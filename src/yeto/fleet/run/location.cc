@@ -12,10 +12,14 @@ namespace {
 
 // Pids are unique within one boot and one pid namespace. A system without /proc tells neither.
 std::string pid_space() {
+#ifdef __linux__
   std::error_code problem;
   const std::string boot = read_text_file("/proc/sys/kernel/random/boot_id").value_or("");
   return strf("{}/{}", boot.substr(0, boot.find('\n')),
               std::filesystem::read_symlink("/proc/self/ns/pid", problem).string());
+#else
+  return "/";
+#endif
 }
 
 struct SameLocation {
@@ -64,11 +68,13 @@ bool is_other_folder(const RunPaths& paths, const std::string& location) {
   return same.boot ? !same.path && !(same.device && same.inode) : !same.inode;
 }
 
-bool owns_process(const RunPaths& paths, const std::string& location, const Handle& handle) {
+bool owns_process(const RunPaths& paths, const std::string& location,
+                  [[maybe_unused]] const Handle& handle) {
   if (!location.empty()) {
     const SameLocation same = compare_location(paths, location);
     return same.boot && (same.path || (same.device && same.inode));
   }
+#ifdef __linux__
   std::error_code problem;
   const std::filesystem::path process = strf("/proc/{}", handle.pid);
   const std::string log = std::filesystem::read_symlink(process / "fd/1", problem).string();
@@ -78,6 +84,9 @@ bool owns_process(const RunPaths& paths, const std::string& location, const Hand
                           std::filesystem::exists(writes_to.run_json(), problem) &&
                           !std::filesystem::equivalent(writes_to.root, paths.root, problem);
   return !of_another && std::filesystem::exists(process, problem);
+#else
+  return false;  // Only releases for Linux wrote no location.
+#endif
 }
 
 }  // namespace yeto::fleet
