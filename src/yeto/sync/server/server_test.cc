@@ -518,7 +518,6 @@ TEST_F(ServerTest, LearnerKeyDoesNotOpenTheControllersRole) {
 
 TEST_F(ServerTest, LearnerThatDiesIsLostAndItsSeatComesBack) {
   options_.core.total_steps = 0;
-  options_.core.lease = 300 * kMillisecond;
   start();
   add_learner(0);
   ScriptedLearner& second = add_learner(1);
