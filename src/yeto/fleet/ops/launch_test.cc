@@ -141,7 +141,7 @@ TEST_F(LaunchTest, OnlyRentedMachinesNeedConfirmation) {
   EXPECT_EQ(confirm_cost(prepared("--gpu local:1xcpu"), {}, context_), true);
   const Launch rented = prepared(kRented);
   EXPECT_EQ(confirm_cost(rented, {}, context_), false);
-  EXPECT_TRUE(has(said_, "h100"));
+  EXPECT_TRUE(has(said_, "8 x H100") && has(said_, "for traffic"));
   EXPECT_EQ(confirm_cost(rented, prepared("--gpu local:1xcpu --yes").record.flags, context_), true);
   EXPECT_EQ(provider_.created, 0);
 }
@@ -150,8 +150,10 @@ TEST_F(PlacementTest, AnSshIslandWithoutHostsMayUseEveryMatchingKnownHost) {
   const RunRecord record = prepared("--gpu local:1xcpu,ssh:1xcpu").record;
   EXPECT_FALSE(record.offers.contains(0));
   ASSERT_EQ(record.offers.at(1).size(), 2U);
-  EXPECT_EQ(record.offers.at(1)[0].slot.hosts.at(0), "box1");
-  EXPECT_EQ(record.offers.at(1)[0].usd_h, 3600);
+  EXPECT_EQ(record.offers.at(1)[0].slot.hosts.at(0), "box2");  // The cheaper one comes first.
+  EXPECT_EQ(record.offers.at(1)[0].usd_h, 0);
+  EXPECT_EQ(record.offers.at(1)[1].slot.hosts.at(0), "box1");
+  EXPECT_EQ(record.offers.at(1)[1].usd_h, 3600);
   EXPECT_FALSE(record.has_head());
   EXPECT_TRUE(has(refusal("--gpu ssh:8xh100"), "no host in hosts.yaml matches"));
 }
