@@ -115,7 +115,7 @@ class Machine:
         )
         while not self._answers():
             assert self._process.poll() is None, "sshd did not start"
-            time.sleep(0.05)
+            time.sleep(0.05)  # sshd does not say when it listens.
 
     def _answers(self):
         with socket.socket() as probe:

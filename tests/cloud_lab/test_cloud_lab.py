@@ -60,7 +60,7 @@ class Lab:
         end = time.monotonic() + 2400
         while not (found := done()):
             assert time.monotonic() < end, f"waited in vain for {what}"
-            time.sleep(3)
+            time.sleep(3)  # A look costs CPU time that the machines need.
         return found
 
     def wait(self, name, done, what):

@@ -157,7 +157,7 @@ def _wait_for(lock: IO[str], say: Say) -> None:
             return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if tick % (10 * _PROGRESS_S) == 0:
             say("waiting for another process that is installing SkyPilot")
-        time.sleep(0.1)
+        time.sleep(0.1)  # flock has no timeout, so it is polled.
     what = "another process has been installing SkyPilot for an hour"
     raise YetoError("E_SETUP", what, lock.name, "end that process, and try again")
 

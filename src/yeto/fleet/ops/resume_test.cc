@@ -95,7 +95,7 @@ TEST_F(ResumeTest, APidOfAnotherMachineIsNotSignalled) {
   const Handle stranger =
       spawner.create({"s", {"/bin/sh", "-c", "sleep 600 &"}, {}, home_ / "log"}).value();
   while (spawner.observe(stranger).state == SpawnState::kUp) {
-    context_.sleep(0.01);
+    context_.sleep(0.01);  // The spawner offers no way to wait for an exit.
   }
   // Its group has lost its leader, so no start time tells it from an island's group.
   std::vector<std::string> location = split(location_of(paths), ' ');
