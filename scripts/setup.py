@@ -367,7 +367,7 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
             "train", [*build, TORCH] + extras(["train", "plot", "data", "rl-rollout"]), say
         )
         if launcher:
-            python_packages("test", extras(["object-store", "modal", "test", "dev"]), say)
+            python_packages("test", extras(["object-store", "modal", "wandb", "test", "dev"]), say)
             launcher.result()
         engines = pool.submit(engine_packages) if profile == "test" else None
         if build_yeto:

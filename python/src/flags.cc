@@ -44,6 +44,16 @@ nb::list learner_flags() {
   return out;
 }
 
+nb::list typed_launch_flags() {
+  nb::list out;
+  for (const FlagSpec& flag : config::flag_table()) {
+    if ((flag.verbs & config::kLaunch) != 0 && flag.type != FlagType::kText) {
+      out.append(std::string(flag.name));
+    }
+  }
+  return out;
+}
+
 // Like os.fsdecode, because an argument may be a path that is not UTF-8.
 nb::object decoded(std::string text) {
   std::ranges::replace(text, '\0', '\n');  // see parse_learner
@@ -127,6 +137,7 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
 void bind_flags(nb::module_& module) {
   nb::module_ flags = module.def_submodule("flags", "The flag table.");
   flags.def("learner_flags", &learner_flags);
+  flags.def("typed_launch_flags", &typed_launch_flags);
   flags.def("parse_learner", &parse_learner, nb::arg("argv"));
 }
 

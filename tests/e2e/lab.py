@@ -80,6 +80,9 @@ class Lab(Islands):
         self.shell("hub", f"ip link add {name} type veth peer name eth0 netns {self._spaces[name]}")
         self.shell("hub", f"ip link set {name} master lan up")
         self.shell(name, f"ip addr add 10.7.0.1{name[-1]}/24 dev eth0; ip link set eth0 up")
+        self.start_sshd(name, name, variables)
+
+    def start_sshd(self, name: str, space: str, variables: dict[str, str], *options: str) -> None:
         home = self.folder / name
         self._let_log_in(home / ".yeto")
         self.new_key(f"{name}.key")
@@ -98,7 +101,7 @@ class Lab(Islands):
             if ROOT_USER
             else ["unshare", f"--map-user={os.getuid()}", f"--map-group={os.getgid()}"]
         )
-        self.spawn(name, *as_user, SSHD, "-Dep2222", "-f", str(home / "sshd_config"))
+        self.spawn(space, *as_user, SSHD, "-Dep2222", *options, "-f", str(home / "sshd_config"))
         until((home / "pid").exists, f"sshd of {name}")
 
     def nodes(self, host: str) -> Path:

@@ -13,6 +13,9 @@ class _Line(TypedDict):
 def learner_flags() -> list[tuple[str, str, bool, bool]]:
     """The fields of `yeto.learner.options.Flag` for each row."""
 
+def typed_launch_flags() -> list[str]:
+    """The flags of `yeto launch` that take a number, a switch or a choice, and never free text."""
+
 def parse_learner(argv: Sequence[bytes]) -> _Line:
     """Checks a command line and fills in the defaults. A value has the type of its row; a
     percentage becomes a fraction; None stands for no value, or for `auto` in place of a number.

@@ -18,6 +18,7 @@ PARTS = {
     "modal": "yeto.bridge.modal",
     "sky": "yeto.bridge.sky.methods",
     "store": "yeto.bridge.store",
+    "wandb": "yeto.bridge.wandb.methods",
 }
 # An environment with SkyPilot that is used if it has the SDKs; see sky_environment.py.
 LAUNCHER = Path(sys.prefix, "launcher", "bin", "python")

@@ -61,6 +61,8 @@ constexpr ConditionCase kConditionCases[] = {
      "with --durability commit and --data-sharding static", "--durability=commit"},
     {kLaunch, "--max-recoveries=1", "--no-island-relaunch", "with --no-island-relaunch", ""},
     {kLaunch, "--max-recoveries=1", "--recover-timeout=0", "with --recover-timeout 0", ""},
+    {kLaunch, "--wandb-project=p --wandb-entity=e --wandb-mode=offline", "", "without --wandb",
+     "--wandb"},
     {kLaunch, "--keep-abandoned", "--keep", "with --keep", ""},
     {kLaunch, "--rl-eval-every=1 --rl-eval-samples=1", "--training-mode=rl", kNoValidation,
      "--training-mode=rl --val-rows=2"},

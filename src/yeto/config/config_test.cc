@@ -51,7 +51,9 @@ TEST(Config, C3VariablesOfTheTableComeAfterFiles) {
   EXPECT_EQ(store({"--config=control-store: f", "--control-store=a"}), "a argv");
   const FlagValues launch = parse_line(kLaunch, Words{}, own_name, all_set).values;
   EXPECT_TRUE(
-      print_config(kLaunch, launch).starts_with("control-store: \"YETO_CONTROL_STORE\"\n\n"));
+      print_config(kLaunch, launch)
+          .starts_with("control-store: \"YETO_CONTROL_STORE\"\n"
+                       "wandb-project: \"WANDB_PROJECT\"\nwandb-entity: \"WANDB_ENTITY\"\n\n"));
   for (const FlagSpec& spec : flag_table()) {
     EXPECT_TRUE(spec.variable.empty() || spec.type == FlagType::kText) << spec.name;
   }

@@ -178,9 +178,9 @@ TEST(Flags, BooleansHaveANoForm) {
 
 TEST(Flags, AllErrorsComeTogether) {
   const ParsedLine line = launch({"--gpu=local:1xcpu", "--lora-r=zero", "--seq-len=0", "--nope=1",
-                                  "--wandb=on", "--overlong=keep", "stray"});
+                                  "--rl-runtime=on", "--overlong=keep", "stray"});
   EXPECT_EQ(codes(line),
-            "E_TYPE--lora-r E_RANGE--seq-len E_FLAG_UNKNOWN--nope E_NOT_IN_BUILD--wandb "
+            "E_TYPE--lora-r E_RANGE--seq-len E_FLAG_UNKNOWN--nope E_NOT_IN_BUILD--rl-runtime "
             "E_TYPE--overlong E_USAGE--model E_USAGE--data E_USAGE");
   EXPECT_EQ(exit_code_of(line.errors), 64);
 }

@@ -137,7 +137,11 @@ constexpr Hint kFlagHints[] = {
     {"load-best-model-at-end", "keep-best", "the best weights are kept (--keep-best); get them with yeto export --version best"},
     {"early-stopping-patience", "early-stop", "use --early-stop patience=N"},
     {"logging-steps", "log-every"},
-    {"report-to|logging-dir|wandb-*|use-wandb|use-tensorboard", "log-every",
+    {"report-to|use-wandb", "wandb"},
+    {"wandb-name|wandb-run-name|wandb-group|wandb-run-id", "cluster-prefix",
+     "the W&B group and its runs are named after the run: use --name"},
+    {"wandb-key|wandb-api-key|wandb-host", "wandb", "run wandb login, or set WANDB_API_KEY and WANDB_BASE_URL"},
+    {"logging-dir|use-tensorboard", "log-every",
      "metrics are written to the run directory; see them with yeto status and yeto plot"},
     // SkyPilot.
     {"accelerators|infra|num-nodes|num-gpus|zone", "gpu", "use --gpu CLOUD:[NODESx]COUNTxGPU[@REGION], such as aws:2x8xh100"},

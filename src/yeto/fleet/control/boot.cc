@@ -10,6 +10,7 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/credentials.h"
 #include "yeto/fleet/relay/files.h"
@@ -232,7 +233,11 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   std::vector<std::string>& variables = handover.variables;
   variables.push_back("YETO_OWNER=" + owner_tag());
   variables.push_back(strf("YETO_NODE_TIMEOUT_S={:g}", seconds(rent_config(record).dead)));
+  // The launch has reported a failure, and a lost head must be replaced even then.
+  const WandbLogin wandb = find_wandb_login(record, false).value_or(WandbLogin{});
+  variables.insert(variables.end(), wandb.variables.begin(), wandb.variables.end());
   std::string extras = "plot,data,object-store";
+  extras += record.flags.on("wandb") ? ",wandb" : "";
   std::string sdks;
   for (const std::string& cloud : clouds_of(record)) {
     extras += cloud == "modal" ? ",modal" : "";

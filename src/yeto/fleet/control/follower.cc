@@ -195,10 +195,10 @@ Status Follower::fetch_whole(const std::string& name, const fs::path& to) {
   return move_file(part, to);
 }
 
-Status Follower::fetch_folder(const fs::path& folder) {
+Status Follower::fetch_folder(const fs::path& folder, std::string_view suffix) {
   YETO_ASSIGN(const Reply listed, call({"list", folder.lexically_relative(paths_.root)}));
   for (const FileEntry& file : listed.files) {
-    if (is_plain_name(file.name)) {
+    if (is_plain_name(file.name) && file.name.ends_with(suffix)) {
       YETO_TRY(fetch_whole(file.name, paths_.root / file.name));
     }
   }
@@ -301,6 +301,10 @@ Status Follower::fetch_result(StoredState& state, bool last) {
     }
     for (const fs::path& folder : folders) {
       YETO_TRY(fetch_folder(folder));
+    }
+    if (last && record_.flags.on("wandb") && record_.flags.text("wandb-mode") == "offline") {
+      discard(paths_.wandb());  // The head has written the whole run again.
+      YETO_TRY(fetch_folder(paths_.wandb(), ".wandb"));
     }
   } else if (stored) {
     YETO_TRY(from_store(ControlStore::Depth::kResult));

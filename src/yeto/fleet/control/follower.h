@@ -37,7 +37,7 @@ class Follower {
   Status from_head();
   Status from_store(ControlStore::Depth depth);
   Status fetch_whole(const std::string& name, const std::filesystem::path& to);
-  Status fetch_folder(const std::filesystem::path& folder);
+  Status fetch_folder(const std::filesystem::path& folder, std::string_view suffix = "");
   Status fetch_result(StoredState& state, bool last);
   Status fetch_checkpoint();
   Status save_end(StoredState& state, bool last);

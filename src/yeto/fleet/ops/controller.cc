@@ -3,6 +3,7 @@
 
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/controller.h"
@@ -59,7 +60,10 @@ Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Co
   const auto must_end = [&] { return context.interrupted() || machines.down_requested(); };
   const auto wait = [&](Nanos limit) { context.sleep(seconds(limit)); };
   const auto step = [&] { return checkpoint_step(paths).value_or(0); };
-  Controller controller(paths, record, spawner, machines, {own_handle(), must_end, wait, step});
+  WandbUploader wandb(paths, record);
+  const auto report = [&](std::optional<RunState> end) { return wandb.poll(end, must_end()); };
+  Controller controller(paths, record, spawner, machines,
+                        {own_handle(), must_end, wait, step, report});
   YETO_ASSIGN(const int exit, controller.run());
   if (record.has_head()) {
     wait_for_submitter(paths, record, machines, context);

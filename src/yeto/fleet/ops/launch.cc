@@ -11,6 +11,7 @@
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/stop.h"
 #include "yeto/fleet/providers/local.h"
@@ -156,12 +157,37 @@ Status check_credentials(Launch& launch, const Context& context) {
       context.provider == nullptr ? check_handover(launch.record) : HandoverCheck{};
   if (found) {
     std::ranges::copy(found->notes, std::back_inserter(launch.notes));
-    launch.secret_names = found->names;
+    std::ranges::copy(found->names, std::back_inserter(launch.secret_names));
   } else if (launch.kind == Launch::Kind::kTakeOver ||
              (config::is_rl(flags) && flags.on("dry-run"))) {
     launch.notes.push_back("a new launch would be refused: " + found.error().what);
   } else {
     return fail(found.error());
+  }
+  return Unit{};
+}
+
+// Where W&B's own variable forbids uploads, only --wandb-mode allows them. W&B never keeps a run
+// from being taken over.
+Status check_wandb(Launch& launch) {
+  FlagValues& flags = launch.record.flags;
+  const bool takes_over = launch.kind == Launch::Kind::kTakeOver;
+  const std::string mode = variable("WANDB_MODE");
+  const bool forbidden = !mode.empty() && mode != "online";
+  if (flags.on("wandb") && forbidden && !flags.given("wandb-mode") && !takes_over) {
+    set_by_rule(flags, "wandb-mode", "offline");
+    launch.notes.push_back(strf("WANDB_MODE is {}: --wandb-mode offline", mode));
+  }
+  Result<WandbLogin> login = find_wandb_login(launch.record, !flags.on("offline"));
+  if (!login && takes_over) {
+    login = WandbLogin{.note = "nothing will be logged to W&B: " + login.error().what};
+  }
+  YETO_TRY(login);
+  if (!login->note.empty()) {
+    launch.notes.push_back(login->note);
+  }
+  for (const std::string& one : login->variables) {
+    launch.secret_names.push_back(one.substr(0, one.find('=')));
   }
   return Unit{};
 }
@@ -255,6 +281,7 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
       YETO_TRY(check_before_renting(resumed, context));
     }
     if (resumed.kind == Launch::Kind::kResume || resumed.kind == Launch::Kind::kTakeOver) {
+      YETO_TRY(check_wandb(resumed));
       YETO_TRY(check_credentials(resumed, context));
     }
     return resumed;
@@ -269,6 +296,7 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   record.output = record.flags.text("output");
   note_island_sizes(record, launch.notes);
   YETO_TRY(check_installation(launch));
+  YETO_TRY(check_wandb(launch));
   YETO_TRY(find_parent(launch, context.registry));
   const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
   YETO_TRY(run_learner_check(launch, context));

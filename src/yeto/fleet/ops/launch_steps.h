@@ -73,7 +73,7 @@ Status keep_parent(const StartingPoint& begin, const RunPaths& paths, FlagValues
 Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& context);
 
 // resume_inputs.cc
-// Whether the flag only says where something is, or names code of an RL run.
+// Whether the flag only says where something is or goes (metrics too), or names code of an RL run.
 bool is_place_flag(std::string_view flag);
 bool is_code_flag(std::string_view flag);
 // check_places for the inputs of a resumed run. The hints name the command that finds them again.

@@ -191,7 +191,8 @@ Checked compare_code(const FlagValues& given, Launch launch, const Context& cont
 bool is_place_flag(std::string_view flag) {
   static const Notes others = split(
       "output hf-public model-revision data-revision cache-dir cache-store snapshot-store rl-store "
-      "rollout-python rollout-url rl-trainer-python control-store checkpoint-copy http",
+      "rollout-python rollout-url rl-trainer-python control-store checkpoint-copy http "
+      "wandb wandb-project wandb-entity wandb-mode",
       ' ');
   return std::ranges::count(kInputFlags, flag) + std::ranges::count(others, flag) > 0;
 }

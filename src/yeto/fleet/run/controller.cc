@@ -88,7 +88,12 @@ Result<int> Controller::run() {
   const auto down = [&] {
     return hooks_.down_requested() || core_.view().state == RunState::kDown;
   };
-  for (step(); !core_.over() || !machines_.close(down()); step()) {
+  const auto closed = [&] {
+    const bool reported =
+        hooks_.report(core_.over() ? std::optional(core_.view().state) : std::nullopt);
+    return core_.over() && machines_.close(down()) && reported;
+  };
+  for (step(); !closed(); step()) {
     if (machines_.fenced()) {
       say(LogLevel::kError, "a newer controller has taken over the run");
       survivors();

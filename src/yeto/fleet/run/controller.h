@@ -31,6 +31,9 @@ struct ControllerHooks {
   std::function<bool()> down_requested;  // a TERM has come
   std::function<void(Nanos)> wait;       // waits so long, or until a signal
   std::function<std::int64_t()> checkpoint_step = [] { return 0; };  // its global step, or 0
+  // Called at every poll, with the run's final state once that is known. The state is stored only
+  // after this has returned true. It must not block.
+  std::function<bool(std::optional<RunState>)> report = [](auto) { return true; };
 };
 
 class Controller {

@@ -69,6 +69,7 @@ struct RunPaths {
   std::filesystem::path provision_log(int seat, int attempt) const {
     return logs() / "provision" / strf("{}-a{}.log", seat, attempt);
   }
+  std::filesystem::path wandb() const { return root / "wandb"; }        // the W&B client's files
   std::filesystem::path exported() const { return root / "exported"; }  // on its way to artifacts/
   std::filesystem::path island(int seat) const { return root / "islands" / strf("{}", seat); }
   std::filesystem::path metrics(int seat) const { return island(seat) / "metrics.jsonl"; }
