@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tomllib
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -54,16 +55,19 @@ class Site:
         until((self.folder / "runs.json").exists, "the server")
 
     def python(self, *arguments):
-        command = [*self.lab.enter("hub"), sys.executable, "-m", *map(str, arguments)]
+        command = [*self.lab.enter("hub"), sys.executable, *map(str, arguments)]
         env = self.lab.env | {"WANDB_ERROR_REPORTING": "false"}
         return subprocess.run(command, env=env, cwd=self.lab.folder, capture_output=True, text=True)
 
     def tape(self, *arguments):
-        return self.python("yeto.bridge.wandb.tape", *arguments)
+        """Runs yeto-wandb-tape as the script that pip makes does."""
+        scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
+        module, function = scripts["yeto-wandb-tape"].split(":")
+        return self.python("-c", f"import {module} as m; exit(m.{function}())", *arguments)
 
     def sync(self, run):
         del self.lab.env["WANDB_RUN_ID"]
-        done = self.python("wandb", "sync", *(run.folder / "wandb").glob("offline-run-*"))
+        done = self.python("-m", "wandb", "sync", *(run.folder / "wandb").glob("offline-run-*"))
         assert done.returncode == 0, done.stdout + done.stderr
 
     def runs(self):
