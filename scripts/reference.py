@@ -77,7 +77,7 @@ def help_of(command: str, *topic: str) -> str:
 def commands() -> list[str]:
     """The commands that `yeto --help` lists."""
     listed = help_of("").split("commands:\n")[1].split("\n\n")[0]
-    return [line[2:16].strip() for line in listed.splitlines()]
+    return [line[2:18].strip() for line in listed.splitlines()]
 
 
 def cli_page() -> str:

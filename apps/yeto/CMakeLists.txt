@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # The `yeto` executable: main.cc dispatches, each verb has its own file.
 add_executable(yeto
-  cli.cc codex_traces.cc controller.cc data.cc doctor.cc down.cc export.cc
+  cli.cc codex_traces.cc controller.cc data.cc diffusion.cc doctor.cc down.cc export.cc
   finish.cc join.cc launch.cc
   learner.cc logs.cc main.cc merge.cc
   plot.cc rl.cc rl_ssh.cc send.cc shape.cc
@@ -29,7 +29,7 @@ if(SKBUILD)
 else()
   install(TARGETS yeto RUNTIME DESTINATION bin COMPONENT yeto)
   # Programs that are called by their own names; in a wheel they are scripts (pyproject.toml).
-  foreach(name yeto-codex-traces yeto-export yeto-rl-export yeto-rl-ssh yeto-stage1)
+  foreach(name yeto-codex-traces yeto-diffusion-export yeto-diffusion-sample yeto-export yeto-rl-export yeto-rl-ssh yeto-stage1)
     install(CODE "file(CREATE_LINK yeto \"\$ENV{DESTDIR}\${CMAKE_INSTALL_PREFIX}/bin/${name}\" SYMBOLIC)"
       COMPONENT yeto)
   endforeach()

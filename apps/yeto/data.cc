@@ -12,6 +12,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/terminal.h"
 #include "yeto/bridge/cancel_scope.h"
+#include "yeto/config/conditions.h"
 #include "yeto/config/nearest.h"
 #include "yeto/data/build/cache_folder.h"
 #include "yeto/data/build/preview_reader.h"
@@ -76,6 +77,9 @@ Result<std::string> build_and_tell(config::Verb verb, const VerbLine& line) {
 
 template <config::Verb verb>
 ops::Outcome<int> read_rows(const VerbLine& line) {
+  if (config::is_diffusion(line.values)) {
+    return run_media_data(verb, line);
+  }
   catch_interrupt();
   return print_result(build_and_tell(verb, line));
 }
@@ -129,6 +133,9 @@ Result<std::string> preview(const VerbLine& line) {
 }
 
 ops::Outcome<int> preview_data(const VerbLine& line) {
+  if (config::is_diffusion(line.values)) {
+    return run_media_data(config::kDataPreview, line);
+  }
   catch_interrupt();
   const bridge::CancelScope scope(interrupted);
   return print_result(preview(line));

@@ -67,6 +67,10 @@ constexpr VerbRow kVerbs[] = {
     {"rl-export", parsed<config::kRlExport, run_rl_export>},
     {"rl-ssh", run_rl_ssh},
     {"stage1", parsed<config::kStage1, run_stage1>},
+    {"diffusion", run_diffusion},
+    {"diffusion-sample", parsed<config::kDiffusionSample, run_diffusion_sample>},
+    {"diffusion-export", parsed<config::kDiffusionExport, run_diffusion_export>},
+    {"sample-diffusion", parsed<config::kSampleRemote, run_sample_remote>},
     {"merge", parsed<config::kMerge, run_merge>},
     {"sign", parsed<config::kSign, run_sign>},
     {"verify", parsed<config::kVerify, run_verify>},
@@ -98,10 +102,6 @@ int unknown_verb(int argc, char** argv) {
     error.what = "the command is missing";
     error.hints = {"did you mean yeto launch " + joined({argv + 1, argv + argc}),
                    "yeto --help lists the commands"};
-  } else if (word == "diffusion") {
-    error.code = ErrorCode::kNotInBuild;
-    error.what = strf("yeto {} is not in this build", word);
-    error.hints = {"yeto --help lists the commands"};
   } else {
     error.what = strf("yeto has no command \"{}\"", word);
     error.hints = {config::hint_for_command(word)};

@@ -23,12 +23,18 @@ ops::Outcome<int> run_shape(const VerbLine& line);
 ops::Outcome<int> run_codex_traces(const VerbLine& line);
 ops::Outcome<int> run_rl_export(const VerbLine& line);
 ops::Outcome<int> run_stage1(const VerbLine& line);
+ops::Outcome<int> run_diffusion_sample(const VerbLine& line);
+ops::Outcome<int> run_diffusion_export(const VerbLine& line);
+ops::Outcome<int> run_sample_remote(const VerbLine& line);
+// `yeto data check`, `stats` or `preview` with --model-kind diffusion.
+ops::Outcome<int> run_media_data(config::Verb verb, const VerbLine& line);
 // These parse it themselves; argv[0] is the command's name.
 int run_launch(int argc, char** argv);
 int run_join(int argc, char** argv);
 int run_syncer(int argc, char** argv);
 int run_learner(int argc, char** argv);
 int run_data(int argc, char** argv);
+int run_diffusion(int argc, char** argv);
 int run_rl(int argc, char** argv);
 int run_rl_ssh(int argc, char** argv);
 // Started by other verbs, not shown in the overview.

@@ -227,6 +227,14 @@ nb::dict padded(const std::vector<PyBin*>& bins, std::uint32_t multiple) {
 void bind_bin(nb::module_& module) {
   nb::class_<PyBin>(module, "Bin")
       .def_prop_ro("rows", &PyBin::rows)
+      .def_prop_ro("positions",
+                   [](const PyBin& self) {
+                     nb::list out;
+                     for (const data::Piece& piece : self.bin().pieces) {
+                       out.append(nb::make_tuple(piece.epoch, piece.position));
+                     }
+                     return out;
+                   })
       .def_prop_ro("tokens", [](const PyBin& self) { return self.bin().tokens; })
       .def_prop_ro("targets", [](const PyBin& self) { return self.bin().targets; })
       .def_prop_ro("weight_sum", [](const PyBin& self) { return self.bin().weight_sum; })

@@ -2,6 +2,7 @@
 // data/build as yeto._core.data.build: from the flags about data to their token cache, or to the
 // prompts of an RL run.
 #include <nanobind/nanobind.h>
+#include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
 #include <nanobind/stl/vector.h>
 #include <unistd.h>
@@ -13,13 +14,16 @@
 
 #include "arrays.h"
 #include "bindings.h"
+#include "yeto/artifact/pipeline.h"
 #include "yeto/base/clock.h"
 #include "yeto/data/build/build.h"
+#include "yeto/data/build/cache_folder.h"
 #include "yeto/data/build/prompt_table.h"
 #include "yeto/data/build/report.h"
 #include "yeto/data/plan/mixing.h"
 #include "yeto/data/plan/order.h"
 #include "yeto/data/rows/json_tree.h"
+#include "yeto/data/rows/media_files.h"
 
 namespace nb = nanobind;
 
@@ -170,11 +174,45 @@ void bind_prompts(nb::module_& module) {
       });
 }
 
+// Texts travel as bytes, because a file's name need not be UTF-8.
+nb::dict find_media(const nb::bytes& text, const nb::module_& module) {
+  const auto bytes = [](const std::string& one) { return nb::bytes(one.data(), one.size()); };
+  data::Source source;
+  source.word = or_build_error(data::parse_source({text.c_str(), text.size()}), module);
+  const bool here = or_build_error(data::find_media(source), module);
+  nb::list names;
+  for (const data::SourceFile& file : source.files) {
+    names.append(bytes(file.name));
+  }
+  nb::dict out;
+  out["place"] = bytes(here ? data::absolute_place(source.word.place) : source.word.place);
+  out["names"] = names;
+  out["weight"] = source.word.weight;
+  out["repeat"] = source.word.repeat;
+  out["rows"] = source.word.rows;
+  out["split"] = source.word.split;
+  out["config"] = source.word.config;
+  return out;
+}
+
+void bind_media(nb::module_& module) {
+  module.def("find_media", [module](const nb::bytes& text) { return find_media(text, module); });
+  module.def("pipeline_files", [module](const nb::bytes& folder) {
+    return or_build_error(artifact::pipeline_files(folder.c_str()), module);
+  });
+  module.def("shrink_caches", [module](const nb::dict& recipe) {
+    const data::BuildSettings settings =
+        or_build_error(data::settings_of(flags_of(recipe)), module);
+    or_build_error(data::CacheFolder(settings.cache_dir).shrink(settings.cache_bytes_max), module);
+  });
+}
+
 }  // namespace
 
 void bind_data_build(nb::module_& module) {
   nb::module_ data = nb::cast<nb::module_>(module.attr("data"));
   bind_prompts(data);
+  bind_media(data);
   data.def(
       "build",
       [data](const nb::dict& recipe) {

@@ -38,7 +38,8 @@ nb::list learner_flags() {
       const bool shapes_snapshot = flag.affects >= config::Affects::kTensors &&
                                    flag.affects <= config::Affects::kOptimization;
       out.append(nb::make_tuple(flag.field(), kRoles[static_cast<int>(flag.role)], shapes_snapshot,
-                                builds_token_cache(flag), config::is_rl_flag(flag)));
+                                builds_token_cache(flag), config::is_rl_flag(flag),
+                                config::is_diffusion_flag(flag)));
     }
   }
   return out;
@@ -114,8 +115,11 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
   const config::ParsedLine line = config::parse_line(config::kLearner, argv);
   nb::dict values;
   nb::list errors;
-  for (const config::FlagError& error :
-       line.errors.empty() ? config::tls_conflicts(line.values) : line.errors) {
+  std::vector<config::FlagError> found = line.errors;
+  for (const auto rule : {config::tls_conflicts, config::model_kind_conflicts}) {
+    found = found.empty() ? rule(line.values) : found;
+  }
+  for (const config::FlagError& error : found) {
     errors.append(nb::make_tuple(std::string(error_name(error.code)), decoded(error.what),
                                  error.hints.empty() ? error.why : error.hints.front()));
   }

@@ -92,7 +92,7 @@ def test_a_missing_verb_shows_the_corrected_line(yeto: Yeto) -> None:
     ("words", "expected"),
     [
         (["lanuch"], "did you mean yeto launch"),
-        (["diffusion"], "yeto diffusion is not in this build"),
+        (["diffusion"], "yeto diffusion needs a subcommand"),
         (["status", "--wach"], "--watch"),
         (["down"], "needs the name of a run"),
         (["down", "a", "b"], 'unexpected argument "b"'),
@@ -398,7 +398,7 @@ def test_every_flag_of_the_learner_stands_on_launch(yeto: Yeto) -> None:
     on_launch = set(
         re.findall(r"^  (?:-\w, )?(--[\w-]+)", yeto("launch", "--help", "all").stdout, re.M)
     )
-    assert known - wiring <= on_launch
+    assert known - wiring <= on_launch | {name.replace("--no-", "--") for name in on_launch}
     assert wiring <= known
 
 

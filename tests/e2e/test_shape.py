@@ -156,7 +156,7 @@ def test_refused_lines(model: str, words: list[str], code: str, expected: str) -
     ("name", "code", "expected"),
     [
         ("gptoss-20b", "E_MODEL", "use --model gptoss-20b-bf16"),
-        ("flux", "E_NOT_IN_BUILD", "diffusion models are not in this build"),
+        ("flux", "E_CONFLICT", "use --model-kind diffusion"),
         ("nothing", "E_MODEL", "there is no model nothing"),
     ],
 )

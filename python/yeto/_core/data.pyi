@@ -98,6 +98,9 @@ class Bin:
     def rows(self) -> list[int]:
         """Rows of the cache, in the order of the sequence."""
     @property
+    def positions(self) -> list[tuple[int, int]]:
+        """Of each sample: its epoch, and its position in that epoch's order over all islands."""
+    @property
     def tokens(self) -> int: ...
     @property
     def targets(self) -> int: ...
@@ -216,6 +219,16 @@ def read_prompts(recipe: dict[str, Any], fd: int) -> dict[str, Any]:
     {"sources", "columns", "mappings": [(field, column)], "offsets", "row_keys", "prompt_keys",
     "rows_read", "report": the unreadable rows, "template_args": JSON}. Raises `DataError`.
     """
+
+def find_media(text: bytes) -> dict[str, Any]:
+    """A --data value of a diffusion run: {"place", "names": its files, which are none for the Hub,
+    "weight", "repeat", "rows", "split", "config"}. Raises `DataError`."""
+
+def pipeline_files(folder: bytes) -> list[str]:
+    """The files of a Diffusers pipeline that are read, sorted. Raises `DataError`."""
+
+def shrink_caches(recipe: dict[str, Any]) -> None:
+    """Removes caches that nobody uses until those in --cache-dir fit into --cache-max."""
 
 def shuffled(count: int, position: int, seed: int, source: int = 0) -> int:
     """The index below `count` at a position. Each epoch of `count` positions has its own order."""

@@ -7,6 +7,7 @@
 #include "yeto/adapter/merge.h"
 #include "yeto/adapter/stop_token.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/pipeline.h"
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/tensor/values.h"
@@ -165,6 +166,8 @@ Status refuse_gguf(std::string_view target) {
 
 Result<MergeJob> prepare_merge(const MergeOptions& options) {
   YETO_TRY(artifact::check_target(options.out));
+  YETO_TRY(artifact::refuse_diffusion_merge(
+      artifact::read_manifest(options.adapter).value_or(artifact::Manifest{})));
   MergeJob job;
   YETO_ASSIGN(job.adapter, open_adapter(options.adapter));
   YETO_ASSIGN(const artifact::Manifest trained, artifact::read_adapter_manifest(options.adapter));

@@ -227,11 +227,17 @@ Result<Sha256> base_digest(const fs::path& folder, const std::vector<std::string
       names.push_back(name);
     }
   }
+  YETO_ASSIGN(const Files files, digest_linked_files(folder, names, stop));
+  return tree_digest(files);
+}
+
+Result<Files> digest_linked_files(const fs::path& folder, const std::vector<std::string>& names,
+                                  const std::atomic<bool>* stop) {
   Files files;
   for (const std::string& name : names) {
     YETO_ASSIGN(files[name], digest_file(folder / name, 0, stop));
   }
-  return tree_digest(files);
+  return files;
 }
 
 bool ran_base_code(const Manifest& manifest) {

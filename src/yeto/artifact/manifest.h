@@ -126,7 +126,7 @@ struct MergePart {
 };
 
 struct Manifest {
-  std::string kind;  // adapter, model, merged-model, diffusion-adapter, diffusion-cache
+  std::string kind;  // adapter, model, merged-model, diffusion-adapter, diffusion-samples
   Text created_utc;  // ISO 8601; set by publish
   RunPart run;
   BasePart base;
@@ -179,6 +179,10 @@ Status check_files(const std::filesystem::path& folder, const Manifest& manifest
 Result<Sha256> base_digest(const std::filesystem::path& folder,
                            const std::vector<std::string>& weight_files, bool with_code,
                            const std::atomic<bool>* stop = nullptr);
+// As digest_files, but follows links.
+Result<Files> digest_linked_files(const std::filesystem::path& folder,
+                                  const std::vector<std::string>& names,
+                                  const std::atomic<bool>* stop = nullptr);
 // Whether the base's own Python files ran in training.
 bool ran_base_code(const Manifest& manifest);
 

@@ -3,6 +3,7 @@
 
 #include <utility>
 
+#include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
 
@@ -57,11 +58,15 @@ void add_run_files(const std::filesystem::path& run_dir, Manifest& manifest) {
 
 Manifest complete_trained(Manifest manifest, const std::filesystem::path& run_dir) {
   manifest.run.islands = recipe_value<std::uint64_t>(manifest, "seats");
+  const bool is_diffusion = recipe_value<std::string>(manifest, "model_kind") == "diffusion";
   if (recipe_value<std::string>(manifest, "tuning") == "full") {
     manifest.kind = "model";
     manifest.adapter.reset();
+  } else if (is_diffusion && manifest.adapter && manifest.adapter->tensors == 0) {
+    manifest.kind = "diffusion-samples";
+    manifest.adapter.reset();
   } else {
-    manifest.kind = "adapter";
+    manifest.kind = is_diffusion ? kDiffusionAdapter : "adapter";
     add_lora_settings(manifest, manifest.adapter ? *manifest.adapter : manifest.adapter.emplace());
   }
   if (!run_dir.empty()) {

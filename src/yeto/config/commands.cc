@@ -24,6 +24,8 @@ R"(  # LoRA on this machine, on two islands with one CPU core each
   yeto launch --budget 50 --model qwen3-8b --data 'text/*.jsonl' --tuning full --tokens 1B
   # Reinforcement learning (GRPO) on math problems
   yeto launch --training-mode rl --gpu aws:8xh100 --model ./m --data q.jsonl --reward-function math
+  # A LoRA adapter for an image model, from a folder of pictures with captions
+  yeto launch --model-kind diffusion --gpu aws:1xl40s --model flux --data ./pictures --output out
 )",
 "gpu model data val-rows output cluster-prefix tuning load-in-4bit lora-r inner-lr epochs "
 "local-steps seq-len grad-accum max-cost config dry-run"},
@@ -112,7 +114,8 @@ with 65 if the dataset is rejected. A run reuses the token cache that this comma
 {kDataPreview, "data preview", "show rendered examples with their loss mask",
 "yeto data preview --model MODEL --data SRC [--rows N | --row N | --rule NAME] [flags]",
 R"(Tokens that count in the loss are colored, or enclosed in ⟦ and ⟧ where color is not available.
-Needs only the tokenizer files, not the weights.
+Needs only the tokenizer files, not the weights. With --model-kind diffusion it writes a contact
+sheet of the images as they are trained, with their captions.
 )",
 "  yeto data preview --model ./SmolLM2-135M-Instruct --data rows.jsonl --rows 2\n"},
 
@@ -169,6 +172,24 @@ installed as yeto-rl-export.
 R"(  yeto rl export yeto --out ./adapter
   yeto rl export yeto --version 8 --out ./round-8
 )"},
+
+{kDiffusionSample, "diffusion sample", "generate images or videos with a diffusion adapter",
+"yeto diffusion sample --adapter DIR --prompt TEXT --out DIR [flags]",
+"Runs on this machine, and writes PNG or MP4 files. Also installed as yeto-diffusion-sample.\n",
+"  yeto diffusion sample --adapter ./out --prompt 'sks dog on a beach' --count 4 --out samples\n"},
+
+{kDiffusionExport, "diffusion export", "convert a diffusion adapter for Diffusers, ComfyUI or kohya",
+"yeto diffusion export --adapter DIR --style STYLE --out DIR [flags]",
+R"(The scale alpha / r is folded into the weights, so strength 1 is the trained strength everywhere.
+Also installed as yeto-diffusion-export.
+)",
+"  yeto diffusion export --adapter ./out --style comfy --out comfy\n"},
+
+{kSampleRemote, "sample-diffusion", "sample with a diffusion adapter on a rented or SSH machine",
+"yeto sample-diffusion --gpu ISLAND --adapter DIR --prompt TEXT --out DIR [flags]",
+R"(Starts the machine, waits for the samples, fetches them, and ends the machine. Ctrl-C ends it too.
+)",
+"  yeto sample-diffusion --gpu aws:1xl40s --adapter ./out --prompt 'sks dog' --out samples\n"},
 
 {kStage1, "stage1", "go from SSH hosts to a first trained RL round, and clean up",
 "yeto stage1 --hosts HOST,... [flags]",

@@ -33,5 +33,7 @@ const Command& command_of(Verb verb);
 std::string rl_overview_text();
 // The text of `yeto rl-ssh --help`.
 std::string rl_ssh_overview_text();
+// The text of `yeto diffusion --help`.
+std::string diffusion_overview_text();
 
 }  // namespace yeto::config

@@ -82,4 +82,10 @@ bool is_rl_flag(const FlagSpec& spec) {
   return spec.name == "training-mode" || spec.only_with.starts_with("training-mode=rl");
 }
 
+bool is_diffusion(const FlagValues& values) { return values.text("model-kind") == "diffusion"; }
+
+bool is_diffusion_flag(const FlagSpec& spec) {
+  return spec.name == "model-kind" || spec.only_with.starts_with("model-kind=diffusion");
+}
+
 }  // namespace yeto::config

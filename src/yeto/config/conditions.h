@@ -32,5 +32,8 @@ bool is_rl(const FlagValues& values);
 // Whether this is --training-mode or a flag that requires --training-mode rl. An SFT run has no
 // values for them, so they appear in none of its records and command lines.
 bool is_rl_flag(const FlagSpec& spec);
+// The same two for --model-kind diffusion.
+bool is_diffusion(const FlagValues& values);
+bool is_diffusion_flag(const FlagSpec& spec);
 
 }  // namespace yeto::config

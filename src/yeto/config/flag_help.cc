@@ -106,7 +106,7 @@ std::string command_list(Verbs verbs) {
   std::string out;
   for (const Command& command : commands()) {
     if ((command.verb & verbs) != 0 && !command.purpose.empty()) {
-      out += strf("  {:<14} {}\n", command.name, command.purpose);
+      out += strf("  {:<16} {}\n", command.name, command.purpose);
     }
   }
   return out;
@@ -227,9 +227,15 @@ std::string rl_ssh_overview_text() {
                           kSshCommands);
 }
 
+std::string diffusion_overview_text() {
+  return subcommands_text("diffusion", "use adapters of yeto launch --model-kind diffusion",
+                          kDiffusionSample | kDiffusionExport);
+}
+
 std::string overview_text() {
   return strf(
-      "yeto: post-train language models on islands of machines that sync over ordinary networks\n\n"
+      "yeto: post-train language and diffusion models on islands that sync over ordinary "
+      "networks\n\n"
       "usage: yeto COMMAND [flags]\n\ncommands:\n{}\nexample:\n"
       "  yeto launch --gpu local:1xcpu,local:1xcpu --model ./model --data chat.jsonl --name demo\n"
       "  yeto status demo --watch\n\n"

@@ -23,7 +23,8 @@ FlagSpec in_group(FlagSpec spec, const FlagSpec& group) {
   spec.verbs = spec.verbs == 0 ? group.verbs : spec.verbs;
   spec.verbs |= (spec.to & kToLearner) != 0 ? kLearner : Verbs{0};
   spec.verbs |= (spec.verbs & kLaunch) != 0 ? kShape : Verbs{0};
-  spec.verbs |= (spec.verbs & kLaunch) != 0 && spec.to != 0 ? kSshLaunch : Verbs{0};
+  spec.verbs |= (spec.verbs & kLaunch) != 0 && spec.to != 0 && !is_diffusion_flag(spec) ? kSshLaunch
+                                                                                        : Verbs{0};
   return spec;
 }
 
@@ -341,9 +342,10 @@ class LineReader {
       out_.values.set("training-mode", {"rl", "", "rule"});
     }
     const bool omits_rl = verb_ != kLearner && !is_rl(out_.values);
+    const bool omits_diffusion = verb_ != kLearner && !is_diffusion(out_.values);
     for (const FlagSpec& spec : flag_table()) {
       if ((spec.verbs & verb_) == 0 || out_.values.has(spec.name) ||
-          (omits_rl && is_rl_flag(spec))) {
+          (omits_rl && is_rl_flag(spec)) || (omits_diffusion && is_diffusion_flag(spec))) {
         continue;
       }
       if (!spec.preset.empty()) {
@@ -526,6 +528,8 @@ std::vector<std::string> forward_argv(const FlagValues& values, Receiver receive
       out.push_back(strf("--{}={}", spec.name, setting->text));
     } else if (setting->text == "true") {
       out.push_back(strf("--{}", spec.name));
+    } else if (spec.preset == "true") {
+      out.push_back(strf("--no-{}", spec.name));
     }
   }
   return out;

@@ -104,6 +104,9 @@ enum Verb : Verbs {
   kSshVerify = Verbs{1} << 37,
   kSshExport = Verbs{1} << 38,
   kSshStop = Verbs{1} << 39,
+  kDiffusionSample = Verbs{1} << 56,
+  kDiffusionExport = Verbs{1} << 57,
+  kSampleRemote = Verbs{1} << 58,
 };
 // The commands of `yeto rl` that only show something, and all of them.
 inline constexpr Verbs kRlInspect = kRlLedger | kRlSamples | kRlReleases;
@@ -114,6 +117,9 @@ inline constexpr Verbs kData = kDataRows | kDataLs | kDataGc;
 // All verbs that read rows, and those that read them to the end.
 inline constexpr Verbs kRows = kLaunch | kDataRows;
 inline constexpr Verbs kWholeRows = kRows & ~kDataPreview;
+// The commands that read images and clips, and those that work on a diffusion adapter.
+inline constexpr Verbs kMediaRows = kRows & ~kDataBuild;
+inline constexpr Verbs kDiffusionCommands = kDiffusionSample | kDiffusionExport | kSampleRemote;
 // The verbs that look after runs and machines.
 inline constexpr Verbs kCare = kStatus | kLogs | kStopRun | kDown | kJoin | kSweep | kDoctor;
 
@@ -225,7 +231,8 @@ Result<std::string> check_learner_value(const FlagSpec& spec, std::string_view t
 // set, with origin "rule". True if it was.
 bool apply_limit_rule(FlagValues& values);
 
-// "--name=value" for every flag of the receiver that has a value (booleans: "--name" where true).
+// "--name=value" for every flag of the receiver that has a value. Booleans are "--name" where true,
+// and "--no-name" where false against their default.
 std::vector<std::string> forward_argv(const FlagValues& values, Receiver receiver);
 
 // The words that may follow --help: the command's groups of flags, then "all".

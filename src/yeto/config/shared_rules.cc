@@ -4,6 +4,8 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/config/conditions.h"
 
 namespace yeto::config {
 
@@ -66,6 +68,57 @@ std::vector<FlagError> tls_conflicts(const FlagValues& values) {
                              strf("--{} and --tls-cert exclude each other", flag),
                              strf("with TLS, certificates identify the peers: remove --{}", flag)));
     }
+  }
+  return out;
+}
+
+std::vector<FlagError> model_kind_conflicts(const FlagValues& values) {
+  // A name stands for any value but the default, and NAME=VALUE for that value.
+  static constexpr std::pair<const char*, const char*> kNotForDiffusion[] = {
+      {"training-mode=rl tuning=full dora train-modules untie",
+       "remove it: diffusion models get a plain LoRA adapter by supervised training"},
+      {"shard=fsdp", "use --base-quantization nf4 for a model that does not fit one device"},
+      {"seq-len overlong", "set the size of a sample with --resolution and --num-frames"},
+      {"batch-tokens", "set the batch with --micro-batch-size and --grad-accum"},
+      {"data-format data-columns", "name columns with --image-column and --prompt-column"},
+      {"html row rule", "remove it: the preview is a contact sheet, which --out names"},
+      {"packing pack-lookahead train-on reasoning train-reasoning train-tool-calls chat-template "
+       "template-arg allow-special-tokens assistant-mask-mode recipe-version dedup lossy "
+       "keep-empty "
+       "max-row-bytes stream-workers cache-store attention-backend kernel-backend loss-chunk "
+       "trust-remote-code model-store weights-gb",
+       "remove it"}};
+  std::vector<FlagError> out;
+  for (const FlagSpec& spec : flag_table()) {
+    if (is_diffusion_flag(spec) && spec.name != "model-kind" && (spec.verbs & kLaunch) != 0 &&
+        values.given(spec.name) && !is_diffusion(values)) {
+      return {error_at(ErrorCode::kConflict, values, spec.name,
+                       strf("--{} needs --model-kind diffusion", values.typed_name(spec.name)),
+                       "add --model-kind diffusion, or remove it")};
+    }
+  }
+  if (!is_diffusion(values)) {
+    return out;
+  }
+  for (const auto& [terms, hint] : kNotForDiffusion) {
+    for (const std::string& term : split(terms, ' ')) {
+      const std::string name = term.substr(0, term.find('='));
+      const FlagSpec* const spec = find_flag(kLaunch, name);
+      const std::string value = values.text(name);
+      const bool is_default =
+          value == "false" || (spec != nullptr && check_value(*spec, spec->preset) == value);
+      if (values.given(name) && (name == term ? !is_default : term == name + "=" + value)) {
+        out.push_back(error_at(ErrorCode::kConflict, values, name,
+                               strf("--{}{} does not apply to diffusion models",
+                                    values.typed_name(name), name == term ? "" : " " + value),
+                               hint));
+      }
+    }
+  }
+  if (values.has("height") != values.has("width")) {
+    out.push_back(error_at(ErrorCode::kConflict, values, values.has("width") ? "width" : "height",
+                           "--height and --width must be given together",
+                           "give both, or use --resolution"));
   }
   return out;
 }

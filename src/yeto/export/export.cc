@@ -11,6 +11,8 @@
 #include "yeto/adapter/model_config.h"
 #include "yeto/artifact/description.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/pipeline.h"
+#include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/export/source.h"
 #include "yeto/store/remote_store.h"
@@ -129,7 +131,11 @@ Result<std::vector<weights::Shard>> plan_files(const Source& source, bool is_ada
   if (!is_adapter) {
     return weights::plan_shards(std::move(tensors), shard_bytes_max);
   }
-  YETO_ASSIGN(weights::FileHead head, weights::layout_head(std::move(tensors), {{"format", "pt"}}));
+  weights::Metadata metadata = {{"format", "pt"}};
+  if (const auto text = read_text_file(folder / strf("{}.json", artifact::kLoraMetadata))) {
+    metadata.emplace(artifact::kLoraMetadata, *text);
+  }
+  YETO_ASSIGN(weights::FileHead head, weights::layout_head(std::move(tensors), metadata));
   return std::vector<weights::Shard>{{std::string(artifact::kAdapterWeights), std::move(head)}};
 }
 
@@ -164,6 +170,7 @@ Status check_version(const Source& source, const std::string& version) {
 }
 
 Status check_kind(const artifact::Manifest& manifest, const ExportOptions& options) {
+  YETO_TRY(options.adapter_only ? artifact::refuse_diffusion_merge(manifest) : Unit{});
   if (options.adapter_only && manifest.kind != "adapter") {
     return fail(ErrorCode::kConflict,
                 "the run was a full fine-tune, so there is no adapter to merge", options.checkpoint,
@@ -179,7 +186,7 @@ Result<artifact::Manifest> export_last(const ExportOptions& options, const fs::p
   YETO_ASSIGN(artifact::Manifest manifest,
               artifact::unpack_description(source.description, source.place, draft.folder()));
   YETO_TRY(check_kind(manifest, options));
-  const bool is_adapter = manifest.kind == "adapter";
+  const bool is_adapter = manifest.kind.ends_with("adapter");
   YETO_ASSIGN(const std::vector<weights::Shard> shards,
               plan_files(source, is_adapter, options.shard_bytes_max, draft.folder()));
   const Tensors tensors(source);

@@ -6,7 +6,9 @@
 #include <span>
 #include <utility>
 
+#include "yeto/artifact/pipeline.h"
 #include "yeto/base/format.h"
+#include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/recipe.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/lineage/parent.h"
@@ -215,10 +217,7 @@ Link base_link(const Manifest& manifest, const Places& places) {
     return {"base", Verdict::kUnknown,
             strf("{}: pass --deep to compare the weights in {}", label, folder.string())};
   }
-  const auto model = weights::ModelFolder::open(folder);
-  const Result<Sha256> found =
-      model ? artifact::base_digest(folder, model->files(), artifact::ran_base_code(manifest))
-            : Result<Sha256>(fail(model.error()));
+  const Result<Sha256> found = artifact::model_digest(folder, artifact::ran_base_code(manifest));
   if (!found) {
     return {"base", Verdict::kMismatch, error_text(found.error())};
   }
@@ -228,8 +227,18 @@ Link base_link(const Manifest& manifest, const Places& places) {
 }
 
 // One source as it is now. Its digest is over all its bytes.
-Result<data::Source> find_source(const std::string& text) {
+Result<data::Source> find_source(const std::string& text, bool is_media) {
   YETO_ASSIGN(data::SourceWord word, data::parse_source(text));
+  if (is_media) {
+    data::Source source;
+    source.word = std::move(word);
+    YETO_ASSIGN(const bool here, data::find_media(source));
+    if (!here) {
+      return fail(ErrorCode::kNotFound, "images and clips are only checked in a folder", text);
+    }
+    YETO_TRY(data::add_digests(source, true));
+    return source;
+  }
   data::RowsRecipe recipe;
   recipe.sources.push_back(std::move(word));
   YETO_ASSIGN(std::vector<data::Source> found, data::find_sources(recipe));
@@ -239,7 +248,8 @@ Result<data::Source> find_source(const std::string& text) {
 void add_data(const Manifest& manifest, const Places& places, std::vector<Link>& links) {
   std::vector<std::pair<std::string, Sha256>> unused;
   for (const std::string& text : places.data) {
-    const Result<data::Source> source = find_source(text);
+    const Result<data::Source> source =
+        find_source(text, manifest.kind == artifact::kDiffusionAdapter);
     if (source) {
       unused.emplace_back(text, source->digest);
     } else {

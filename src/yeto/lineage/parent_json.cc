@@ -257,7 +257,7 @@ Result<Parent> open_adapter(const fs::path& folder, const ParentTrust& trust) {
   Result<Manifest> manifest = artifact::read_adapter_manifest(folder);
   YETO_TRY(manifest);
   YETO_TRY(check_trust(folder, *manifest, trust));
-  if (manifest->kind != "adapter") {
+  if (!manifest->kind.ends_with("adapter")) {
     return fail(ErrorCode::kModel, strf("the artifact is a {}, not an adapter", manifest->kind),
                 folder.string(), "pass a full model with --model");
   }

@@ -275,10 +275,15 @@ std::string Change::remedy() const {
 std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now) {
   std::vector<Change> out;
   const bool same_mode = typed_field(before, "training_mode") == typed_field(now, "training_mode");
+  const bool same_kind = typed_field(before, "model_kind") == typed_field(now, "model_kind");
   for (const Rule& rule : recipe_rules()) {
     if (!same_mode && rule.flag != nullptr && config::is_rl_flag(*rule.flag) &&
         rule.field != "training_mode") {
       continue;  // The change of the mode implies these.
+    }
+    if (!same_kind && rule.flag != nullptr && config::is_diffusion_flag(*rule.flag) &&
+        rule.field != "model_kind") {
+      continue;
     }
     const std::optional<Json> old = value_of(before, rule);
     const std::optional<Json> fresh = value_of(now, rule);

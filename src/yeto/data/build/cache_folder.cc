@@ -22,6 +22,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr const char* kSuffix = ".ytc";
+constexpr const char* kDiffusionSuffix = ".ydc";
 constexpr const char* kLockSuffix = ".lock";
 constexpr const char* kFolderLock = ".builders";
 constexpr auto kWait = std::chrono::milliseconds(100);
@@ -42,6 +43,20 @@ Result<FileHandle> open_lock(const fs::path& path) {
 bool has_reader(const fs::path& cache) {
   const FileHandle file(::open(cache.c_str(), O_RDONLY | O_CLOEXEC));
   return file && ::flock(file.get(), LOCK_EX | LOCK_NB) != 0;
+}
+
+std::uint64_t cache_bytes(const fs::path& cache, std::error_code& problem) {
+  if (cache.extension() == kSuffix) {
+    return fs::file_size(cache, problem);
+  }
+  std::uint64_t out = 0;
+  for (fs::directory_iterator at(cache, problem), end; !problem && at != end;
+       at.increment(problem)) {
+    std::error_code renamed;
+    const std::uint64_t bytes = at->file_size(renamed);
+    out += renamed ? 0 : bytes;
+  }
+  return out;
 }
 
 }  // namespace
@@ -103,7 +118,7 @@ void CacheFolder::sweep() const {
 void CacheFolder::remove(const fs::path& cache) const {
   for (const fs::path& path : {cache, check_stamp(cache), names_file(cache)}) {
     std::error_code ignored;
-    fs::remove(path, ignored);
+    fs::remove_all(path, ignored);
   }
 }
 
@@ -122,11 +137,12 @@ std::vector<CacheFile> CacheFolder::list() const {
   for (fs::directory_iterator at(dir_, problem), end; !problem && at != end;
        at.increment(problem)) {
     const fs::path& path = at->path();
-    if (path.extension() != kSuffix || path.filename().string().starts_with(".")) {
+    if ((path.extension() != kSuffix && path.extension() != kDiffusionSuffix) ||
+        path.filename().string().starts_with(".")) {
       continue;
     }
     std::error_code gone;  // meanwhile, by another process
-    const std::uint64_t bytes = fs::file_size(path, gone);
+    const std::uint64_t bytes = cache_bytes(path, gone);
     const fs::file_time_type used = fs::last_write_time(path, gone);
     if (!gone) {
       const std::chrono::duration<double> age = now - used;

@@ -2,6 +2,7 @@
 // CacheFolder: the folder of token caches, KEY.ytc. It has a limit in bytes: files that were not
 // used for longest go first, never one that a reader has open. Thread-safe; several processes may
 // share the folder.
+// The caches of diffusion runs, folders KEY.ydc that Python fills, count towards the same limit.
 //
 // A builder holds a BuildLock of its key, so equal caches are made once. What killed builders left
 // behind is removed when no builder is at work.

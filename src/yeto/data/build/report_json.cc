@@ -156,6 +156,9 @@ std::string files_json(const std::vector<CacheFile>& files) {
 
 std::string source_names(const std::filesystem::path& cache) {
   constexpr std::size_t kNamed = 3;
+  if (const Result<std::string> label = read_text_file(cache / "label")) {
+    return *label;  // A cache of a diffusion run.
+  }
   const OrderedJson json =
       try_parse_json<OrderedJson>(read_text_file(names_file(cache)).value_or(""));
   std::vector<std::string> names;

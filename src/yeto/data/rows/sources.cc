@@ -11,28 +11,6 @@
 namespace yeto::data {
 namespace {
 
-// Over the size and digest of each file, so that moving or renaming files changes nothing.
-Status add_digests(Source& source, bool wanted) {
-  Sha256Stream all;
-  for (SourceFile& file : source.files) {
-    std::error_code error;
-    file.bytes = std::filesystem::file_size(file.path, error);
-    if (error) {
-      return fail(io_error("cannot read file", file.name, error.value()));
-    }
-    if (wanted) {
-      YETO_ASSIGN(file.digest, sha256_file(file.path));
-      Bytes entry;
-      ByteWriter writer(entry);
-      writer.number(file.bytes);
-      writer.raw(file.digest);
-      all.update(entry);
-    }
-  }
-  source.digest = wanted ? all.finish() : Sha256{};
-  return Unit{};
-}
-
 // Any text file can be read as rows, so a pattern that also matches notes would train on them.
 Status refuse_stray_text(const Source& source) {
   const auto is_text = [](const SourceFile& file) { return file.kind == FileKind::kText; };
@@ -88,6 +66,27 @@ class Finder {
 };
 
 }  // namespace
+
+Status add_digests(Source& source, bool wanted) {
+  Sha256Stream all;
+  for (SourceFile& file : source.files) {
+    std::error_code error;
+    file.bytes = std::filesystem::file_size(file.path, error);
+    if (error) {
+      return fail(io_error("cannot read file", file.name, error.value()));
+    }
+    if (wanted) {
+      YETO_ASSIGN(file.digest, sha256_file(file.path));
+      Bytes entry;
+      ByteWriter writer(entry);
+      writer.number(file.bytes);
+      writer.raw(file.digest);
+      all.update(entry);
+    }
+  }
+  source.digest = wanted ? all.finish() : Sha256{};
+  return Unit{};
+}
 
 Result<bool> find_here(Source& source) {
   const std::string& place = source.word.place;

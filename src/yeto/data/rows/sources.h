@@ -60,6 +60,10 @@ Result<std::vector<Source>> find_sources(const RowsRecipe& recipe);
 // object store and for the Hub.
 Result<bool> find_here(Source& source);
 
+// Sets the sizes of the source's files, and if `wanted` their digests and the source's. That is
+// over the size and digest of each file, so that moving or renaming files changes nothing.
+Status add_digests(Source& source, bool wanted);
+
 // A path or pattern of this machine as a process in any other folder can use it.
 std::string absolute_place(const std::string& place);
 

@@ -100,6 +100,7 @@ KnownModel read_model(Row& row, std::set<std::string>& aliases) {
   out.alias = row.name("alias");
   out.hub_id = row.text("hf_id");
   out.kind = row.name("kind");
+  out.family = row.text("family");
   out.parameters = times_billion(row.number("params_b"));
   out.active = times_billion(row.number("active_params_b"));
   out.stored = row.text("stored");
@@ -216,14 +217,15 @@ std::optional<double> Catalogue::egress_usd_gb(std::string_view cloud_name, Reac
   return found == nullptr ? std::nullopt : found->usd_gb;
 }
 
-Result<std::string> trainable_id(const Catalogue& catalogue, std::string_view name) {
+Result<std::string> trainable_id(const Catalogue& catalogue, std::string_view name,
+                                 std::string_view kind) {
   const KnownModel* const known = catalogue.model(name);
   if (known == nullptr) {
     return std::string(name);
   }
-  if (known->kind != "causal-lm") {
-    return fail(ErrorCode::kNotInBuild, strf("{} models are not in this build", known->kind),
-                known->alias, "use a causal language model");
+  if (known->kind != kind) {
+    return fail(ErrorCode::kConflict, strf("{} is a {} model", known->alias, known->kind),
+                known->alias, strf("use --model-kind {}", known->kind));
   }
   if (!known->stored.empty()) {
     return fail(ErrorCode::kModel,

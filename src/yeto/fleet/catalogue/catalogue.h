@@ -57,8 +57,9 @@ struct Cloud {
 // A model by its short name.
 struct KnownModel {
   std::string alias;
-  std::string hub_id;                // empty where none is known
-  std::string kind;                  // causal-lm or diffusion
+  std::string hub_id;  // empty where none is known
+  std::string kind;    // causal-lm or diffusion
+  std::string family;  // Of a diffusion model: its pipeline class, if Yeto can train it.
   std::optional<double> parameters;  // nothing where unknown
   std::optional<double> active;      // of one token, for a mixture of experts
   std::string stored;                // fp8, mxfp4, int4 or nf4 where the weights are no bf16
@@ -122,7 +123,8 @@ struct CatalogueTexts {
 // The Hub id behind a short name; other texts as they are. kNotInBuild for a model that is no
 // causal language model, kModel for one that cannot be trained as it is stored, with the copy that
 // can.
-Result<std::string> trainable_id(const Catalogue& catalogue, std::string_view name);
+Result<std::string> trainable_id(const Catalogue& catalogue, std::string_view name,
+                                 std::string_view kind = "causal-lm");
 
 // kConfig with file and line for the first row that is wrong or does not fit the other tables.
 Result<Catalogue> read_catalogue(const CatalogueTexts& texts);

@@ -57,7 +57,7 @@ TEST(Catalogue, AShortNameIsAModelThatCanBeTrained) {
   EXPECT_EQ(id("llama31-8b").value(), "meta-llama/Llama-3.1-8B");
   EXPECT_EQ(id("org/other").value(), "org/other");
   EXPECT_EQ(id("gptoss-20b").error().hint, "use --model gptoss-20b-bf16");
-  EXPECT_EQ(id("flux").error().code, ErrorCode::kNotInBuild);
+  EXPECT_EQ(id("flux").error().code, ErrorCode::kConflict);
 }
 
 constexpr const char* kCards =

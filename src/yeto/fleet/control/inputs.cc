@@ -5,10 +5,12 @@
 
 #include <set>
 
+#include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/secrets.h"
+#include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"
@@ -53,10 +55,47 @@ bool is_ignored(const std::string& name, const std::string& lines) {
   return ignored;
 }
 
-Status add_rows(const std::string& text, std::set<fs::path>& out) {
+Status add_model_files(const fs::path& model, std::set<fs::path>& out) {
+  if (artifact::is_pipeline(model)) {
+    YETO_ASSIGN(const std::vector<std::string> names, artifact::pipeline_files(model));
+    for (const std::string& name : names) {
+      out.insert(model / name);
+    }
+    return Unit{};
+  }
+  std::error_code problem;
+  std::string ignore;
+  if (fs::exists(model / ".yetoignore", problem)) {
+    YETO_ASSIGN(ignore, read_text_file(model / ".yetoignore"));
+  }
+  for (const fs::directory_entry& entry : fs::directory_iterator(model, problem)) {
+    if (!entry.is_regular_file(problem) || !is_model_file(entry.path()) ||
+        (is_ignored(entry.path().filename(), ignore) &&
+         !is_part_of_base(entry.path().filename()))) {
+      continue;
+    }
+    if (config::looks_like_key_file(entry.path().filename())) {
+      return fail(
+          ErrorCode::kUnsafe,
+          "a file in the model folder looks like a private key and would be copied to every node",
+          entry.path().string(),
+          "move it out of the folder, or list it in a .yetoignore file there");
+    }
+    out.insert(entry.path());
+  }
+  for (const fs::directory_entry& entry :
+       fs::directory_iterator(model / "additional_chat_templates", problem)) {
+    if (entry.is_regular_file(problem) && entry.path().extension() == ".jinja") {
+      out.insert(entry.path());
+    }
+  }
+  return Unit{};
+}
+
+Status add_rows(const std::string& text, bool is_media, std::set<fs::path>& out) {
   data::Source source;
   YETO_ASSIGN(source.word, data::parse_source(text));
-  YETO_TRY(data::find_here(source));
+  YETO_TRY(is_media ? data::find_media(source) : data::find_here(source));
   for (const data::SourceFile& file : source.files) {
     out.insert(file.path.lexically_normal());
   }
@@ -101,39 +140,15 @@ std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
 
 Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   std::set<fs::path> out;
-  std::error_code problem;
-  const fs::path model = flags.text("model");
-  std::string ignore;
-  if (fs::exists(model / ".yetoignore", problem)) {
-    YETO_ASSIGN(ignore, read_text_file(model / ".yetoignore"));
-  }
-  for (const fs::directory_entry& entry : fs::directory_iterator(model, problem)) {
-    if (!entry.is_regular_file(problem) || !is_model_file(entry.path()) ||
-        (is_ignored(entry.path().filename(), ignore) &&
-         !is_part_of_base(entry.path().filename()))) {
-      continue;
+  YETO_TRY(add_model_files(flags.text("model"), out));
+  for (const char* flag : {"chat-template", "diffusion-adapter"}) {
+    if (flags.has(flag)) {
+      out.insert(flags.text(flag));
     }
-    if (config::looks_like_key_file(entry.path().filename())) {
-      return fail(
-          ErrorCode::kUnsafe,
-          "a file in the model folder looks like a private key and would be copied to every node",
-          entry.path().string(),
-          "move it out of the folder, or list it in a .yetoignore file there");
-    }
-    out.insert(entry.path());
-  }
-  for (const fs::directory_entry& entry :
-       fs::directory_iterator(model / "additional_chat_templates", problem)) {
-    if (entry.is_regular_file(problem) && entry.path().extension() == ".jinja") {
-      out.insert(entry.path());
-    }
-  }
-  if (flags.has("chat-template")) {
-    out.insert(flags.text("chat-template"));
   }
   for (const char* flag : {"data", "val-data"}) {
     for (const std::string& text : flags.list(flag)) {
-      YETO_TRY(add_rows(text, out));
+      YETO_TRY(add_rows(text, config::is_diffusion(flags), out));
     }
   }
   return std::vector<fs::path>(out.begin(), out.end());
@@ -214,7 +229,7 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   const RunPaths there{"."};
   RunRecord copy = record;
   FlagValues& flags = copy.flags;
-  for (const char* flag : {"model", "chat-template", "data", "val-data"}) {
+  for (const char* flag : {"model", "chat-template", "diffusion-adapter", "data", "val-data"}) {
     std::string text;
     for (const std::string& place : flags.list(flag)) {
       text += strf("{}{}{}", text.empty() ? "" : "\n",
@@ -238,6 +253,7 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   out.extras = strf("train,data,object-store{}{}{}", for_device.empty() ? "" : ",", for_device,
                     flags.text("kernel-backend") == "liger" ? ",a100-liger" : "");
   out.extras += config::is_rl(flags) ? ",rl" : "";
+  out.extras += config::is_diffusion(flags) ? ",diffusion" : "";
   // Of a rollout island's programs, only the hf engine and torchrun need Yeto's PyTorch.
   const std::string engine = flags.text("rollout-engine");
   const bool on_cuda = island.device_on(slot).name == "cuda" && flags.text("device") != "cpu";

@@ -392,6 +392,7 @@ class Node {
 
   Status ship(bool last) {
     YETO_TRY(send_whole("description", paths_.description()));
+    YETO_TRY(send_folder(paths_.samples(spec_.seat)));
     YETO_TRY(send_lines("metrics", paths_.metrics(spec_.seat), false));
     YETO_TRY(send_lines("log", log_, last));
     return last ? ship_results() : Unit{};
@@ -399,13 +400,15 @@ class Node {
 
   // A whole model is made of the syncer's checkpoint instead, where that can describe it.
   Status ship_results() {
-    const fs::path island = paths_.island(spec_.seat);
     const bool described = size_of(paths_.description()) > 0;
-    for (const fs::path& folder :
-         {described ? paths_.adapter(spec_.seat) : paths_.result(spec_.seat), island / "best"}) {
-      for (const FileEntry& file : files_in(island, folder)) {
-        YETO_TRY(send_whole(file.name, island / file.name));
-      }
+    YETO_TRY(send_folder(described ? paths_.adapter(spec_.seat) : paths_.result(spec_.seat)));
+    return send_folder(paths_.island(spec_.seat) / "best");
+  }
+
+  Status send_folder(const fs::path& folder) {
+    const fs::path island = paths_.island(spec_.seat);
+    for (const FileEntry& file : files_in(island, folder)) {
+      YETO_TRY(send_whole(file.name, island / file.name));
     }
     return Unit{};
   }

@@ -7,7 +7,9 @@
 #include <filesystem>
 #include <span>
 
+#include "yeto/config/conditions.h"
 #include "yeto/data/build/build_recipe.h"
+#include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/ops/launch_steps.h"
 
@@ -37,10 +39,10 @@ void set_list(FlagValues& values, std::string_view flag, std::span<const std::st
 }
 
 // The word as every process can use it. Asks no network.
-Result<std::string> settled(const data::SourceWord& word) {
+Result<std::string> settled(const data::SourceWord& word, bool is_media) {
   data::Source source;
   source.word = word;
-  YETO_ASSIGN(const bool here, data::find_here(source));
+  YETO_ASSIGN(const bool here, is_media ? data::find_media(source) : data::find_here(source));
   for (const data::SourceFile& file : source.files) {
     if (::access(file.path.c_str(), R_OK) != 0) {
       return fail(ErrorCode::kData, strf("{} cannot be read", file.name), "",
@@ -80,7 +82,7 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
         errors.push_back(about_word(flag, text, word.error()));
         continue;
       }
-      Result<std::string> found = settled(*word);
+      Result<std::string> found = settled(*word, config::is_diffusion(values));
       if (!found) {
         errors.push_back(about_word(flag, text, found.error()));
         errors.back().why = looked_at(*word);

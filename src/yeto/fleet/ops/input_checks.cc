@@ -6,12 +6,15 @@
 #include <filesystem>
 
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/pipeline.h"
 #include "yeto/artifact/send.h"
 #include "yeto/artifact/signature.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::fleet::ops {
@@ -56,20 +59,28 @@ Status check_template(std::string& path) {
 }
 
 // Hub ids are NAME or OWNER/NAME. Everything else is meant as a path and must exist.
-Status check_model(std::string& text) {
+Status check_model(const FlagValues& values, std::string& text) {
   std::error_code problem;
   const fs::file_status status = fs::status(text, problem);
   if (!fs::exists(status) && text.find_first_of("/.~") != 0 && !text.ends_with('/') &&
       std::ranges::count(text, '/') <= 1) {
-    const Result<std::string> id = trainable_id(catalogue(), text);
+    const Result<std::string> id = model_id(values, text);
     text = id.value_or(text);
     return id ? Status() : fail(id.error().code, id.error().what, "", id.error().hint);
   }
   make_absolute(text);
   if (!fs::is_directory(status)) {
-    return fail(ErrorCode::kModel,
-                fs::exists(status) ? "is a file, not a folder" : "the folder does not exist", text,
-                "pass a folder with config.json and safetensors files, or a Hub id OWNER/NAME");
+    return fail(
+        ErrorCode::kModel,
+        fs::exists(status) ? "is a file, not a folder" : "the folder does not exist", text,
+        config::is_diffusion(values)
+            ? "pass a folder with model_index.json, or a Hub id; Diffusers converts a single "
+              "checkpoint file with from_single_file and save_pretrained"
+            : "pass a folder with config.json and safetensors files, or a Hub id OWNER/NAME");
+  }
+  if (artifact::is_pipeline(text) && !config::is_diffusion(values)) {
+    return fail(ErrorCode::kConflict, "the model is a diffusion pipeline", text,
+                "add --model-kind diffusion");
   }
   return Unit{};
 }
@@ -138,9 +149,10 @@ std::optional<FlagError> busy_name(const Registry& registry, const std::string& 
 
 std::vector<FlagError> check_inputs(FlagValues& values) {
   std::vector<FlagError> errors;
-  check_flag(values, "model", check_model, errors);
+  check_flag(values, "model", [&](std::string& text) { return check_model(values, text); }, errors);
   check_sources(values, errors);
   check_flag(values, "chat-template", check_template, errors);
+  check_flag(values, "diffusion-adapter", check_template, errors);
   return errors;
 }
 

@@ -34,6 +34,7 @@ struct LearnerCheck {
   Notes mixture, warnings;
   Notes metadata_fields{};  // A line for each unused field that cannot change what is trained.
   Notes rl_plan{};          // Lines about placement, algorithm, rewards, engine and store.
+  Notes media{};            // Lines about the images and clips of a diffusion run.
 };
 LearnerCheck parse_learner_check(const std::string& text);
 

@@ -35,9 +35,15 @@ std::string check_text(const LearnerCheck& check) {
   };
   const auto text = [](const std::string& value) { return value.empty() ? "unknown" : value; };
   std::string out =
-      strf("  model     {}, {}, vocabulary {}\n", text(check.model_type),
+      strf("  model     {}, {}{}\n", text(check.model_type),
            check.parameters ? strf("{} parameters", *check.parameters) : "size unknown",
-           count(check.vocabulary));
+           check.media.empty() ? ", vocabulary " + count(check.vocabulary) : "");
+  if (!check.media.empty()) {
+    for (const std::string& line : check.media) {
+      out += strf("  {:<9} {}\n", &line == check.media.data() ? "data" : "", line);
+    }
+    return out + strf("  training  {}\n", check.training);
+  }
   if (!check.rl_plan.empty()) {
     out += strf("  training  {}\n", check.training);
     for (const std::string& line : check.rl_plan) {

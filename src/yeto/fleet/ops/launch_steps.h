@@ -2,6 +2,7 @@
 // The parts of a launch, grouped by the file that defines them.
 #pragma once
 
+#include "yeto/base/capture.h"
 #include "yeto/fleet/ops/launch.h"
 #include "yeto/fleet/view/run_look.h"
 #include "yeto/sync/jobs/checkpoint.h"
@@ -100,5 +101,8 @@ bool has_keys(const RunPaths& paths, const RunRecord& record);
 Status reopen_run(Launch& launch, const Context& context);
 // Delivers the artifact in the run's folder to the output.
 Status deliver_again(Launch& launch);
+
+// The error that a Python program of Yeto has printed, or else that it cannot run.
+Failure python_failure(const Captured& ran, const std::string& python);
 
 }  // namespace yeto::fleet::ops

@@ -40,26 +40,6 @@ ErrorCode code_of_refusal(std::string_view text) {
   return ErrorCode::kSetup;
 }
 
-Failure failure_of_check(const Captured& ran, const std::string& python) {
-  const std::string err = ran.err.substr(0, ran.err.find_last_not_of('\n') + 1);
-  const std::size_t begin = err.find("error[E_");
-  if (begin == err.npos) {
-    return flag_error(
-        ErrorCode::kSetup, "",
-        strf("the learner cannot run: {} exited with code {}", python, ran.exit),
-        err.substr(err.rfind('\n') + 1),
-        {"install Yeto into that Python; in a clone: pip install '.[train]', or '.[launcher]' to "
-         "launch only on other machines",
-         "or set YETO_PYTHON to a Python that has it"});
-  }
-  const std::size_t colon = err.find("]: ", begin);
-  Failure out(Error{code_of_refusal(err.substr(begin)),
-                    err.substr(colon == err.npos ? begin : colon + 3), "", ""});
-  out.text = ran.err.substr(begin);
-  out.exit = ran.exit != 0 ? ran.exit : out.exit;
-  return out;
-}
-
 // Names the rows that rules dropped and the fields that were not used.
 void add_row_findings(const Json& json, LearnerCheck& out) {
   for (const Json& rule : member(json, "rules")) {
@@ -154,7 +134,8 @@ Status refuse_local_islands(const RunRecord& record, const std::string& install_
                                    : engine == "hf" || (engine == "auto" && slot.gpu == "cpu");
     if (uses_torch && std::ranges::count(choices_of(slot), "local", &Slot::cloud) > 0) {
       return fail(ErrorCode::kSetup,
-                  strf("the island {} runs on this machine, which has no PyTorch", slot.text()),
+                  strf("the island {} runs on this machine, which has no {}", slot.text(),
+                       config::is_diffusion(flags) ? "Diffusers" : "PyTorch"),
                   record.programs.learner.front(), "run: " + install_command);
     }
   }
@@ -162,6 +143,26 @@ Status refuse_local_islands(const RunRecord& record, const std::string& install_
 }
 
 }  // namespace
+
+Failure python_failure(const Captured& ran, const std::string& python) {
+  const std::string err = ran.err.substr(0, ran.err.find_last_not_of('\n') + 1);
+  const std::size_t begin = err.find("error[E_");
+  if (begin == err.npos) {
+    return flag_error(
+        ErrorCode::kSetup, "",
+        strf("the learner cannot run: {} exited with code {}", python, ran.exit),
+        err.substr(err.rfind('\n') + 1),
+        {"install Yeto into that Python; in a clone: pip install '.[train]', or '.[launcher]' to "
+         "launch only on other machines",
+         "or set YETO_PYTHON to a Python that has it"});
+  }
+  const std::size_t colon = err.find("]: ", begin);
+  Failure out(Error{code_of_refusal(err.substr(begin)),
+                    err.substr(colon == err.npos ? begin : colon + 3), "", ""});
+  out.text = ran.err.substr(begin);
+  out.exit = ran.exit != 0 ? ran.exit : out.exit;
+  return out;
+}
 
 LearnerCheck parse_learner_check(const std::string& text) {
   const Json json = try_parse_json<Json>(text);
@@ -188,7 +189,8 @@ LearnerCheck parse_learner_check(const std::string& text) {
                    .recipe_json = member(json, "recipe").dump(),
                    .mixture = texts_of(member(json, "mixture")),
                    .warnings = texts_of(member(json, "warnings")),
-                   .rl_plan = texts_of(member(member(json, "rl"), "plan"))};
+                   .rl_plan = texts_of(member(member(json, "rl"), "plan")),
+                   .media = texts_of(member(json, "media"))};
   if (const std::int64_t without = count("rows_without_target").value_or(0); without > 0) {
     std::string places;
     for (const std::string& place : texts_of(member(json, "rows_without_target_listed"))) {
@@ -233,7 +235,7 @@ Checked run_learner_check(Launch& launch, const Context& context) {
     return fail(ErrorCode::kSetup, ran.error().what, "", kPythonHint);
   }
   if (ran->exit != 0 || !ran->out.starts_with('{')) {
-    return fail(failure_of_check(*ran, argv.front()));
+    return fail(python_failure(*ran, argv.front()));
   }
   const std::string install = text_of(member(try_parse_json<Json>(ran->out), "install_torch"));
   YETO_TRY(install.empty() ? Unit{} : refuse_local_islands(record, install));

@@ -7,9 +7,10 @@
 
 #include "yeto/adapter/base_model.h"
 #include "yeto/artifact/draft.h"
+#include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/ops/launch_steps.h"
-#include "yeto/weights/model_folder.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -131,8 +132,7 @@ Result<Sha256> digest_of_model(const FlagValues& flags) {
   const std::string revision =
       flags.has("model-revision") ? "@" + flags.text("model-revision") : "";
   YETO_ASSIGN(const fs::path folder, adapter::find_model(flags.text("model") + revision));
-  YETO_ASSIGN(const weights::ModelFolder model, weights::ModelFolder::open(folder));
-  return artifact::base_digest(folder, model.files(), flags.on("trust-remote-code"));
+  return artifact::model_digest(folder, flags.on("trust-remote-code"));
 }
 
 Status find_parent(Launch& launch, const Registry& registry) {
@@ -189,7 +189,12 @@ Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
   add_merges(record.flags, now);
   const artifact::Digest& base = begin.parent.manifest.base.tree_sha256;
   if (base) {
-    YETO_ASSIGN(const Sha256 found, digest_of_model(record.flags));
+    // A commit on the Hub stands for a pipeline's weights, which need not be downloaded.
+    const artifact::BasePart& before = begin.parent.manifest.base;
+    const bool same_commit = config::is_diffusion(record.flags) &&
+                             before.id == record.flags.text("model") &&
+                             before.revision == check.model_revision;
+    YETO_ASSIGN(const Sha256 found, same_commit ? *base : digest_of_model(record.flags));
     now.fields["base"].text = strf("\"{}\"", hex(found));
   } else {
     notes.emplace_back(

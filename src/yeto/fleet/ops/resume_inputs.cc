@@ -16,7 +16,8 @@ namespace yeto::fleet::ops {
 namespace {
 
 // The flags that name a place which must exist, in the order in which a hint shows them.
-constexpr const char* kInputFlags[] = {"model", "data", "val-data", "chat-template", "signing-key"};
+constexpr const char* kInputFlags[] = {
+    "model", "data", "val-data", "chat-template", "diffusion-adapter", "signing-key"};
 constexpr const char* kCodeFlags[] = {"reward-function", "custom-agent-function-path", "rl-env",
                                       "rl-loss-function", "rl-algorithm-spec"};
 
@@ -105,8 +106,10 @@ std::vector<FlagError> compare_data(const RunRecord& recorded, const Launch& lau
                                 digest_change(before.template_digest, now.template_digest)));
   }
   if (out.empty() && differs(&LearnerCheck::cache_digest)) {
-    out.push_back(input_differs("data", "the tokenized data",
-                                digest_change(before.cache_digest, now.cache_digest)));
+    out.push_back(input_differs(
+        "data",
+        config::is_diffusion(flags) ? "the list of samples and captions" : "the tokenized data",
+        digest_change(before.cache_digest, now.cache_digest)));
   }
   if (mixture_of(recorded.flags) != mixture_of(flags)) {
     out.push_back(input_differs("data", "the mixture of the sources",

@@ -84,6 +84,9 @@ double trained_values(const ModelShape& model, const TrainShape& train) {
   if (train.full) {
     return model.parameters;
   }
+  if (model.is_diffusion()) {
+    return model.adapter_width * train.lora_r;
+  }
   if (!model.is_known()) {
     return kCoarseTrained * model.parameters * train.lora_r / 16;
   }

@@ -39,7 +39,12 @@ struct ModelShape {
   double expert_ff = 0;
   double parameters = 0;  // all of them, a tied head once
   double active = 0;      // those that one token passes
+  // Only of a diffusion model, whose blocks differ from each other.
+  double sample_tokens = 0;  // of an image or clip, with those of its caption
+  double block_linear = 0;   // parameters of the linear layers in all blocks
+  double adapter_width = 0;  // trained values per unit of rank
 
+  bool is_diffusion() const { return sample_tokens > 0; }
   bool is_known() const { return layers > 0; }
   // Of one block, without experts.
   std::vector<Linear> linears() const;

@@ -100,6 +100,9 @@ std::vector<Linear> ModelShape::linears() const {
 }
 
 double ModelShape::linear_parameters() const {
+  if (is_diffusion()) {
+    return block_linear;
+  }
   double out = 0;
   for (const Linear& linear : linears()) {
     out += layers * linear.in * linear.out;

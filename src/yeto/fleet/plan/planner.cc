@@ -593,7 +593,9 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
   smaller = request;
   smaller.job.train.seq_len /= 2;
   if (!best_plan(smaller).islands.empty()) {
-    out.push_back(strf("--seq-len {:.0f}", smaller.job.train.seq_len));
+    out.push_back(request.job.model.is_diffusion()
+                      ? "a lower --resolution or --num-frames"
+                      : strf("--seq-len {:.0f}", smaller.job.train.seq_len));
   }
   return out;
 }

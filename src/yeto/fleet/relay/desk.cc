@@ -202,9 +202,9 @@ Result<Reply> Desk::beat(NodePlace node, const Beat& beat) {
 // Bytes count only at the file's end; the answer says where that is.
 Result<Reply> Desk::put(NodePlace node, const Request& request) const {
   const std::string& name = request.name;
-  const bool result =
-      (name.starts_with("best/") || name.starts_with("adapter/") || name.starts_with("model/")) &&
-      is_plain_name(name);
+  const bool result = (name.starts_with("best/") || name.starts_with("adapter/") ||
+                       name.starts_with("model/") || name.starts_with("samples/")) &&
+                      is_plain_name(name);
   if (name != "log" && name != "metrics" && name != "description" && !result) {
     return not_allowed(request);
   }

@@ -95,6 +95,7 @@ std::vector<FileEntry> shown_files(const RunPaths& paths) {
   std::error_code problem;
   for (const auto& island : fs::directory_iterator(paths.island(0).parent_path(), problem)) {
     places.push_back(island.path() / paths.metrics(0).filename());
+    places.push_back(island.path() / paths.samples(0).filename());
   }
   std::vector<FileEntry> out;
   for (const fs::path& place : places) {

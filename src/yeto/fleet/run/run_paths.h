@@ -74,6 +74,7 @@ struct RunPaths {
   std::filesystem::path island(int seat) const { return root / "islands" / strf("{}", seat); }
   std::filesystem::path metrics(int seat) const { return island(seat) / "metrics.jsonl"; }
   std::filesystem::path heartbeat(int seat) const { return island(seat) / "heartbeat"; }
+  std::filesystem::path samples(int seat) const { return island(seat) / "samples"; }
   std::filesystem::path adapter(int seat) const { return island(seat) / "adapter"; }
   std::filesystem::path model(int seat) const { return island(seat) / "model"; }
   // What an island has made: a whole model under --tuning full, else an adapter.

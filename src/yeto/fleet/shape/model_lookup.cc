@@ -2,14 +2,18 @@
 #include <algorithm>
 #include <filesystem>
 
+#include "yeto/base/capture.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
+#include "yeto/base/process.h"
 #include "yeto/bridge/bridge.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/conflicts.h"
 #include "yeto/lineage/lineage.h"
 #include "yeto/weights/model_folder.h"
 
@@ -78,15 +82,69 @@ Result<SizedModel> read_sizes(const fs::path& config) {
   return SizedModel{"", *shape, "config.json"};
 }
 
+// Python knows how each model family turns pixels into tokens. It needs no PyTorch for this.
+Result<SizedModel> size_pipeline(const FlagValues& flags) {
+  const std::string model = flags.text("model");
+  std::error_code problem;
+  YETO_ASSIGN(const std::string id, fs::exists(model, problem) ? model : model_id(flags, model));
+  YETO_ASSIGN(const std::string python, find_python());
+  std::vector<std::string> argv = {python, "-m", "yeto.tasks.diffusion", "sizes", "--data=."};
+  for (const std::string& word : config::forward_argv(flags, config::kToLearner)) {
+    argv.push_back(word.starts_with("--model=") ? "--model=" + id : word);
+  }
+  if (const KnownModel* const known = catalogue().model(model);
+      known != nullptr && known->parameters) {
+    argv.push_back(strf("--known={},{},{}", known->family, *known->parameters,
+                        known->active.value_or(*known->parameters)));
+  }
+  if (flags.on("offline")) {
+    argv.emplace_back("--offline");
+  }
+  YETO_ASSIGN(const Captured ran, run_captured(argv));
+  const Json json = try_parse_json<Json>(ran.out);
+  if (ran.exit != 0 || !json.is_object()) {
+    return fail(ErrorCode::kModel, "the model's sizes cannot be read", ran.err);
+  }
+  if (json.contains("error")) {
+    return fail(ErrorCode::kModel, text_in(json, "error"), text_in(json, "where"),
+                text_in(json, "hint"));
+  }
+  const auto number = [&](const char* key) { return json.value(key, 0.0); };
+  const double hidden = number("hidden");
+  return SizedModel{id,
+                    {.family = text_in(json, "family"),
+                     .layers = number("layers"),
+                     .hidden = hidden,
+                     .heads = 1,
+                     .kv_heads = 1,
+                     .head_dim = hidden,
+                     .ff = 4 * hidden,
+                     .gated = false,
+                     .norms = 4,
+                     .parameters = number("parameters"),
+                     .active = number("active"),
+                     .sample_tokens = number("tokens"),
+                     .block_linear = number("block_linear"),
+                     .adapter_width = number("adapter_width")},
+                    text_in(json, "source")};
+}
+
 }  // namespace
 
 Result<SizedModel> size_model(const FlagValues& flags) {
+  if (config::is_diffusion(flags)) {
+    return size_pipeline(flags);
+  }
   const std::string model = flags.text("model");
   if (flags.has("weights-gb")) {
     const double parameters = flags.number("weights-gb") * 1e9 / 2;
     return SizedModel{model, {.parameters = parameters, .active = parameters}, "--weights-gb"};
   }
   std::error_code problem;
+  if (fs::exists(fs::path(model) / "model_index.json", problem)) {
+    return fail(ErrorCode::kConflict, "the model is a diffusion pipeline", model,
+                "add --model-kind diffusion");
+  }
   if (fs::is_directory(model, problem)) {
     YETO_ASSIGN(SizedModel out, read_sizes(fs::path(model) / "config.json"));
     out.name = fs::weakly_canonical(model, problem).filename().string();

@@ -263,10 +263,12 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   job.train = train_shape(flags);
   const bool any_batch = flags.text("micro-batch-size") == "auto";
   job.freedom.shard = flags.text("shard") == "auto" && !job.train.nf4 && !flags.on("eval-worker") &&
-                      flags.text("kernel-backend") != "liger";
+                      !config::is_diffusion(flags) && flags.text("kernel-backend") != "liger";
   job.freedom.checkpointing = flags.text("gradient-checkpointing") == "auto";
   // `auto` is planned at its largest, which a large data set gets.
-  const double passes = flags.text("grad-accum") == "auto" ? 4 : flags.number("grad-accum");
+  const double most_passes = config::is_diffusion(flags) ? 1 : 4;
+  const double passes =
+      flags.text("grad-accum") == "auto" ? most_passes : flags.number("grad-accum");
   job.freedom.rows = any_batch ? static_cast<int>(passes) : 0;
   job.dtype = flags.text("dtype");
   job.rows = passes * job.train.micro_batch;
@@ -320,6 +322,7 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
 void add_model(const FlagValues& flags, const ModelShape& model, Workload& job) {
   const std::string targets = flags.text("lora-targets");
   job.model = model;
+  job.train.seq_len = model.is_diffusion() ? model.sample_tokens : job.train.seq_len;
   // The families of python/yeto/rl/trainers/megatron_layout.py, and that of an unknown model.
   constexpr std::string_view kOfMegatron[] = {"llama", "mistral",   "qwen2",
                                               "qwen3", "qwen3_moe", ""};

@@ -300,10 +300,13 @@ std::optional<FlagError> refuse_slot(const ShapeAnswer& answer, const Island& fi
       return refuse_rl_memory(answer, way);
     }
     if (way.memory_gb && !way.fitted.fits) {
-      return plan_error(ErrorCode::kNoPlan, strf("the model does not fit {}", way.slot.text()),
-                        strf("it needs {:.1f} GB per GPU, and the GPU has {:.0f} GB",
-                             way.fitted.memory.total_bytes() / 1e9, *way.memory_gb),
-                        "use more or larger GPUs, a lower --seq-len, or --base-quantization nf4");
+      return plan_error(
+          ErrorCode::kNoPlan, strf("the model does not fit {}", way.slot.text()),
+          strf("it needs {:.1f} GB per GPU, and the GPU has {:.0f} GB",
+               way.fitted.memory.total_bytes() / 1e9, *way.memory_gb),
+          request.job.model.is_diffusion()
+              ? "use a larger GPU, a lower --resolution or --num-frames, or --base-quantization nf4"
+              : "use more or larger GPUs, a lower --seq-len, or --base-quantization nf4");
     }
     if (!way.fits_host()) {
       return plan_error(ErrorCode::kNoPlan,
@@ -444,8 +447,13 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   if (!answer.model.shape.is_known()) {
     notes.emplace_back("only the parameter count is known, so the memory estimate is rough");
   }
-  if (const std::string targets = flags.text("lora-targets");
-      targets != "auto" && targets != "all-linear" && targets != "attention") {
+  if (answer.model.shape.is_diffusion()) {
+    notes.emplace_back(answer.model.source == "table"
+                           ? "only the parameter count is known, so the estimates are rough"
+                           : "the estimates use a model of transformer blocks that was never "
+                             "calibrated on diffusion runs");
+  } else if (const std::string targets = flags.text("lora-targets");
+             targets != "auto" && targets != "all-linear" && targets != "attention") {
     notes.emplace_back("the estimate treats --lora-targets as all-linear");
   }
   for (const char* flag : {"train-modules", "dora", "eval-worker"}) {

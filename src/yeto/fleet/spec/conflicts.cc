@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
+#include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::fleet {
@@ -143,8 +144,21 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
     }
   }
   std::ranges::move(rl_conflicts(values), std::back_inserter(out));
+  std::ranges::move(config::model_kind_conflicts(values), std::back_inserter(out));
   std::ranges::move(config::merge_conflicts(values), std::back_inserter(out));
   return out;
+}
+
+Result<std::string> model_id(const FlagValues& values, std::string_view name) {
+  YETO_ASSIGN(std::string id,
+              trainable_id(catalogue(), name, values.text("model-kind", "causal-lm")));
+  const KnownModel* const known = catalogue().model(name);
+  if (known != nullptr && config::is_diffusion(values) && known->family.empty() &&
+      !values.has("diffusion-adapter")) {
+    return fail(ErrorCode::kModel, strf("{} belongs to no supported model family", known->alias),
+                known->alias, "describe its pipeline with --diffusion-adapter FILE.py");
+  }
+  return id;
 }
 
 std::vector<std::string> fleet_warnings(config::Verb verb, const FlagValues& values) {

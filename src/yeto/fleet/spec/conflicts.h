@@ -21,4 +21,7 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
 //   @planned  the planner runs; a launch on the user's own CPUs skips it
 std::vector<std::string> fleet_warnings(config::Verb verb, const FlagValues& values);
 
+// As trainable_id, for the --model-kind of these flags.
+Result<std::string> model_id(const FlagValues& values, std::string_view name);
+
 }  // namespace yeto::fleet

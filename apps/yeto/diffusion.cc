@@ -1,0 +1,89 @@
+// SPDX-License-Identifier: Apache-2.0
+// The commands for diffusion adapters and image data. Python does their work.
+#include <filesystem>
+
+#include "verbs.h"
+#include "yeto/base/process.h"
+#include "yeto/base/words.h"
+#include "yeto/config/commands.h"
+#include "yeto/config/shared_rules.h"
+#include "yeto/fleet/ops/sample.h"
+#include "yeto/fleet/spec/conflicts.h"
+
+namespace yeto::apps {
+namespace {
+
+ops::Outcome<int> run_diffusion_python(const std::string& command, std::vector<std::string> flags) {
+  YETO_ASSIGN(const std::string python, find_python());
+  flags.insert(flags.begin(), {python, "-m", "yeto.tasks.diffusion", command});
+  return become(std::move(flags));
+}
+
+// An alias of the catalog stands for its Hub id, unless there is a folder of that name.
+Result<config::FlagValues> with_pipeline_id(config::FlagValues values) {
+  std::error_code problem;
+  if (values.has("model") && !std::filesystem::exists(values.text("model"), problem)) {
+    config::FlagValues kind = values;
+    kind.set("model-kind", {"diffusion", "", "rule"});
+    YETO_ASSIGN(const std::string id, fleet::model_id(kind, values.text("model")));
+    values.set("model", {id, id, "argv"});
+  }
+  return values;
+}
+
+}  // namespace
+
+ops::Outcome<int> run_media_data(config::Verb verb, const VerbLine& line) {
+  YETO_TRY(ops::fail_if_any({config::model_kind_conflicts(line.values)}));
+  YETO_ASSIGN(config::FlagValues values, with_pipeline_id(line.values));
+  for (const auto& [name, setting] : line.values.all()) {
+    if (setting.origin == "default") {
+      values.forget(name);
+    }
+  }
+  std::vector<std::string> flags = config::forward_argv(values, config::kToLearner);
+  for (const char* name : {"model", "o", "rows", "out"}) {
+    if (values.has(name)) {
+      flags.push_back(strf("--{}={}", name, values.text(name)));
+    }
+  }
+  return run_diffusion_python(verb == config::kDataPreview ? "preview" : "check", std::move(flags));
+}
+
+ops::Outcome<int> run_diffusion_sample(const VerbLine& line) {
+  YETO_ASSIGN(const config::FlagValues values, with_pipeline_id(line.values));
+  return run_diffusion_python("sample", ops::adapter_command_flags(values));
+}
+
+ops::Outcome<int> run_diffusion_export(const VerbLine& line) {
+  return run_diffusion_python("export", ops::adapter_command_flags(line.values));
+}
+
+ops::Outcome<int> run_sample_remote(const VerbLine& line) {
+  YETO_ASSIGN(const config::FlagValues values, with_pipeline_id(line.values));
+  ops::Context context = terminal();
+  // Ctrl-C must end the machine. It simply ends the program only while the price question is open.
+  catch_interrupt({SIGINT, SIGTERM, SIGHUP});
+  context.confirm = [ask = context.confirm] {
+    std::signal(SIGINT, SIG_DFL);
+    const Result<bool> agreed = ask();
+    catch_interrupt();
+    return agreed;
+  };
+  YETO_ASSIGN(const std::string written, ops::sample_remotely(values, context));
+  print_answer(written);
+  return 0;
+}
+
+int run_diffusion(int argc, char** argv) {
+  const std::string_view word = argc < 2 ? "" : argv[1];
+  if (word == "--help" || word == "-h") {
+    print_answer(config::diffusion_overview_text());
+    return 0;
+  }
+  return run_subcommand("diffusion", argc, argv,
+                        {{config::kDiffusionSample, run_diffusion_sample},
+                         {config::kDiffusionExport, run_diffusion_export}});
+}
+
+}  // namespace yeto::apps

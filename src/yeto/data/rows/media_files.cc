@@ -1,0 +1,72 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/data/rows/media_files.h"
+
+#include <algorithm>
+
+#include "yeto/base/words.h"
+#include "yeto/data/rows/glob.h"
+#include "yeto/data/rows/remote.h"
+
+namespace yeto::data {
+namespace {
+
+bool has_suffix_of(const std::string& name, std::string_view suffixes) {
+  const std::string suffix = plain_name(std::filesystem::path(name).extension().string());
+  return std::ranges::count(split(suffixes, ' '), suffix) > 0;
+}
+
+// python/yeto/tasks/diffusion/media.py tells images from clips. Formats that it cannot decode are
+// listed too, so that such files are reported and not passed over.
+bool is_media_or_caption(const std::string& name) {
+  return has_suffix_of(name,
+                       ".jpg .jpeg .jfif .png .webp .bmp .tif .tiff .gif .avif .heic .heif .jxl "
+                       ".mp4 .m4v .mov .mkv .webm .avi .mpg .mpeg .txt .caption");
+}
+
+bool is_row_table(const std::string& name) {
+  return has_suffix_of(name, ".jsonl .csv .parquet .arrow");
+}
+
+}  // namespace
+
+Result<bool> find_media(Source& source) {
+  namespace fs = std::filesystem;
+  const std::string& word = source.word.place;
+  const fs::path place = absolute_place(word);
+  std::error_code problem;
+  if (word.find("://") != word.npos) {
+    return fail(ErrorCode::kConfig, "images and clips cannot be read from a URL", source.word.text,
+                "copy them into a folder on this machine, or use a dataset on the Hub");
+  }
+  if (word.starts_with("hub:") || !fs::exists(place, problem)) {
+    if (is_hub_id(word) && word.find_first_of("./~") != 0) {
+      return false;
+    }
+    return fail(ErrorCode::kNotFound, "there is no such file or folder", source.word.text,
+                "pass a folder of images or clips, or a Hub dataset as org/name");
+  }
+  const bool is_table = !fs::is_directory(place, problem);
+  if (is_table && !is_row_table(place)) {
+    return fail(
+        ErrorCode::kConfig, "this is neither a folder nor a table", source.word.text,
+        "pass the folder of the images, or a .jsonl, .csv or .parquet file that lists them");
+  }
+  const fs::path folder = is_table ? place.parent_path() : place;
+  YETO_ASSIGN(const std::vector<std::string> names, files_below(folder));
+  const bool embeds_media = is_table && has_suffix_of(place, ".parquet .arrow") &&
+                            plain_name(place.stem().string()) != "metadata";
+  for (const std::string& name : names) {
+    const bool is_wanted_table = is_table ? name == place.filename() : is_row_table(name);
+    if (is_wanted_table || (is_media_or_caption(name) && !embeds_media)) {
+      source.files.emplace_back().name = name;
+      source.files.back().path = folder / name;
+    }
+  }
+  if (source.files.empty()) {
+    return fail(ErrorCode::kNotFound, "the folder has no images, clips or tables", source.word.text,
+                "pass a folder with files such as 001.jpg and 001.txt");
+  }
+  return true;
+}
+
+}  // namespace yeto::data
