@@ -20,7 +20,7 @@ import tidy
 ROOT = Path(__file__).resolve().parent.parent
 TOOLS = Path(sys.executable).parent
 # Source, not tests. Each is checked as one program: the scripts import each other by file name.
-MYPY_TARGETS = ["python/yeto", "scripts", "examples/numpy_backend"]
+MYPY_TARGETS = ["python/yeto", "scripts", "examples/numpy_backend", "examples/diffusion"]
 
 
 def run(command: list[str], **more: str) -> bool:

@@ -364,7 +364,9 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
     with ThreadPoolExecutor(max_workers=1) as pool:  # pip uses one core
         launcher = pool.submit(launcher_packages, say) if profile == "test" else None
         python_packages(
-            "train", [*build, TORCH] + extras(["train", "plot", "data", "rl-rollout"]), say
+            "train",
+            [*build, TORCH] + extras(["train", "plot", "data", "rl-rollout", "media", "diffusion"]),
+            say,
         )
         if launcher:
             python_packages("test", extras(["object-store", "modal", "wandb", "test", "dev"]), say)

@@ -53,3 +53,18 @@ def rows_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def heldout_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
     rows = [talk(f"tell {i}", f"number {i} is here") for i in range(5)]
     return write_rows(tmp_path_factory.mktemp("data") / "heldout.jsonl", rows)
+
+
+@pytest.fixture(scope="session")
+def pipelines(tmp_path_factory):
+    """From a name of diffusion_fixtures.PIPELINES to the folder of that pipeline."""
+    from diffusion_fixtures import make_pipeline
+
+    root = tmp_path_factory.mktemp("pipelines")
+
+    def folder_of(name):
+        if not (root / name).exists():
+            make_pipeline(name, root / name)
+        return root / name
+
+    return folder_of

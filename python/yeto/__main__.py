@@ -48,6 +48,14 @@ def rl_export() -> int:
     return run("yeto-rl-export")
 
 
+def diffusion_export() -> int:
+    return run("yeto-diffusion-export")
+
+
+def diffusion_sample() -> int:
+    return run("yeto-diffusion-sample")
+
+
 def rl_ssh() -> int:
     return run("yeto-rl-ssh")
 

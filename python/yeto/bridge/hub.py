@@ -45,6 +45,13 @@ DATA_NAMES = (
     re.compile(r"\.(csv|tsv|tab)(\.gz|\.zst)?$", re.IGNORECASE),
     re.compile(r"(?<!readme)(?<!license)(?<!requirements)\.txt(\.gz|\.zst)?$", re.IGNORECASE),
 )
+# The files of an image or video dataset, as in data/rows/media_files.cc.
+MEDIA_NAME = re.compile(
+    r"\.(jpe?g|jfif|png|webp|bmp|tiff?|gif|avif|hei[cf]|jxl|mp4|m4v|mov|mkv|webm|avi|mpe?g|txt"
+    r"|caption|jsonl|csv|parquet)$",
+    re.IGNORECASE,
+)
+MEDIA_TABLE_NAME = re.compile(r"(?<!metadata)\.(parquet|arrow)$")
 # They describe a data set, though their names look like data.
 DESCRIPTIONS = {
     "config.json",
@@ -180,6 +187,79 @@ def _choose_split(splits: dict[str, list[str]], split: str, where: str) -> tuple
             "E_NOT_FOUND", f"there is no split {wanted}", where, f"available splits: {known}"
         )
     return wanted, list(dict.fromkeys(splits[wanted]))
+
+
+def resolve_media(
+    id: str, revision: str, config: str, split: str
+) -> tuple[str, list[str], list[str]]:
+    """Of an image or video dataset: its commit, the split's files, and those of other splits."""
+    where = f"{id}@{revision}" if revision else id
+    with _guarded(where):
+        info = HfApi().dataset_info(id, revision=revision or None)
+    names = sorted(one.rfilename for one in info.siblings or [] if "/." not in f"/{one.rfilename}")
+    if any(map(MEDIA_TABLE_NAME.search, names)):
+        splits = find_splits(info, config, where, MEDIA_TABLE_NAME)
+        return str(info.sha), _choose_split(splits, split, where)[1], []
+    # Only a folder names a split: "toy train.jpg" is a picture like any other.
+    names = [name for name in names if MEDIA_NAME.search(name) and name.startswith(config)]
+    splits = {}
+    for name in names:
+        splits.setdefault(split_by_name(str(PurePosixPath(name).parent)) or "", []).append(name)
+    shared = splits.pop("", [])
+    if splits:
+        shared = [name for name in shared if PurePosixPath(name).stem == "metadata"]
+    chosen = {*_choose_split(splits or {"train": shared}, split, where)[1], *shared}
+    return str(info.sha), sorted(chosen), [name for name in names if name not in chosen]
+
+
+def pipeline(id: str, revision: str | None, weights: bool, offline: bool) -> Path:
+    """The folder in the Hub's cache with a Diffusers pipeline. Of the many files that such
+    repositories have, only its components are downloaded, each in one precision."""
+
+    def download(wanted: list[str], unwanted: list[str]) -> Path:
+        with _guarded(f"{id}@{revision}" if revision else id, "model"):
+            found = snapshot_download(
+                id,
+                revision=revision,
+                allow_patterns=wanted,
+                ignore_patterns=["*/*/*", *unwanted],
+                local_files_only=offline,
+            )
+        return Path(found)
+
+    variants = ["*.fp16*", "*.bf16*", "*.non_ema*", "*.ema*"]
+    small = ["model_index.json", "*/*.json", "*/*.txt", "*/*.model", "*/*.jinja"]
+    folder = download(small, variants)
+    revision = folder.name
+    if weights and (folder / "model_index.json").is_file():
+        index = (folder / "model_index.json").read_text(encoding="utf-8", errors="replace")
+        found = (config.parent.name for config in folder.glob("*/config.json"))
+        parts = [part for part in found if f'"{part}"' in index and part != "safety_checker"]
+        download([f"{part}/*.safetensors" for part in parts], variants)
+        if left := [part for part in parts if not any(folder.glob(f"{part}/*.safetensors"))]:
+            download(
+                [f"{part}/*fp16*{end}" for part in left for end in (".safetensors", ".json")], []
+            )
+    return folder
+
+
+def tensor_shapes(
+    id: str, commit: str, parts: list[str], offline: bool
+) -> dict[str, tuple[int, ...]]:
+    """Of some components of a pipeline, by "component.tensor". Only the files' headers are read."""
+    if offline:
+        raise YetoError(
+            "E_UNREACHABLE", "the model's size is unknown offline", id, "remove --offline"
+        )
+    api = HfApi()
+    out: dict[str, tuple[int, ...]] = {}
+    with _guarded(id, "model"):
+        for name in api.list_repo_files(id, revision=commit):
+            part, _, file = name.partition("/")
+            if part in parts and re.fullmatch(r"[^./]+\.safetensors", file):
+                header = api.parse_safetensors_file_metadata(id, name, revision=commit)
+                out |= {f"{part}.{key}": tuple(one.shape) for key, one in header.tensors.items()}
+    return out
 
 
 def fetch(id: str, commit: str, name: str) -> dict[str, Any]:

@@ -191,11 +191,11 @@ def _weights(folder: Path) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]
         )
     tensors: dict[str, tuple[int, ...]] = {}
     for name in names:
-        tensors.update(_header(folder / name))
+        tensors.update(weight_shapes(folder / name))
     return tuple(names), tensors
 
 
-def _header(path: Path) -> dict[str, tuple[int, ...]]:
+def weight_shapes(path: Path) -> dict[str, tuple[int, ...]]:
     """The shapes in a safetensors file, whose length must be what its header says."""
     try:
         size = path.stat().st_size

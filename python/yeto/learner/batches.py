@@ -36,16 +36,28 @@ class Step:
         )
 
 
+def _make_arrays(one: Any) -> object:
+    return one.ids
+
+
 class Feed:
     """Steps of `size` bins of a `yeto._core.data.Plan`.
 
-    With `threads` the arrays of the next step are made while this one is trained. The cursor moves
-    only when a step is done, so reading ahead changes nothing.
+    With `threads`, `prepare` makes the arrays of the next step while this one is trained. The
+    cursor moves only when a step is done, so reading ahead changes nothing.
     """
 
     def __init__(
-        self, cache: Any, plan: Any, size: int, threads: int, *, leased: bool = False
+        self,
+        cache: Any,
+        plan: Any,
+        size: int,
+        threads: int,
+        *,
+        leased: bool = False,
+        prepare: Callable[[Any], object] = _make_arrays,
     ) -> None:
+        self._prepare = prepare
         self._leased = leased
         self._cache = cache
         self._plan = plan
@@ -63,7 +75,7 @@ class Feed:
                 break  # with leased rows perhaps only for now: asked again when all are trained
             if self._pool is not None:
                 for one in bins:
-                    self._pool.submit(getattr, one, "ids")
+                    self._pool.submit(self._prepare, one)
             self._ahead.append(bins)
         return Step(self._ahead.popleft()) if self._ahead else None
 

@@ -19,6 +19,7 @@ from yeto.terminal import show_controls
 _TRAIN_EXTRA = frozenset(
     {"jinja2", "numpy", "peft", "safetensors", "tokenizers", "torch", "transformers"}
 )
+_DIFFUSION_EXTRA = frozenset({"av", "diffusers", "PIL", "tqdm"})
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -41,7 +42,7 @@ def _run(argv: Sequence[str] | None) -> int:
         from yeto.learner.island import run_island
 
         # These checks import their libraries themselves, RL's after its quick checks.
-        if options.check and (options.is_rl or _lacks_torch(options)):
+        if options.check and (options.is_rl or options.is_diffusion or _lacks_torch(options)):
             print(run_check(options))
             return 0
         # RL is imported by name, because it depends on the learner and not the reverse.
@@ -65,9 +66,11 @@ def exit_code_of(run: Callable[[], int]) -> int:
         sys.stderr.write(show_controls(error.text()))
         return error.exit_code
     except ModuleNotFoundError as error:
-        if (error.name or "").partition(".")[0] not in _TRAIN_EXTRA:
+        package = (error.name or "").partition(".")[0]
+        if package not in _TRAIN_EXTRA | _DIFFUSION_EXTRA:
             raise
-        sys.stderr.write(_missing_extra(str(error.name)).text())
+        extra = "train" if package in _TRAIN_EXTRA else "diffusion"
+        sys.stderr.write(_missing_extra(str(error.name), extra).text())
         return EXIT_CODES["E_SETUP"]
     except RuntimeError as error:
         # The native boundary's errors carry their code; anything else is a bug and keeps its trace.
@@ -89,13 +92,14 @@ def run_check(options: Options) -> str:
     lacks_torch = _lacks_torch(options)
     if options.is_rl:
         report = import_module("yeto.rl.check").check(options)
-    elif lacks_torch:
-        report = import_module("yeto.tasks.causal_lm.check").check(options)
+    elif lacks_torch or (options.is_diffusion and options.island_backend == "torch"):
+        report = import_module(f"yeto.tasks.{options.task}.check").check(options)
     else:
         report = load_backend(options).check(options)
-    if lacks_torch:  # Launch then refuses islands on this machine.
-        report["install_torch"] = install_hint("train")
-    return json.dumps(report, ensure_ascii=False)
+    if lacks_torch or (options.is_diffusion and not find_spec("diffusers")):
+        # Launch then refuses islands on this machine.
+        report["install_torch"] = install_hint("diffusion" if options.is_diffusion else "train")
+    return json.dumps(report, ensure_ascii=False).encode(errors="replace").decode()
 
 
 def _lacks_torch(options: Options) -> bool:
@@ -115,11 +119,11 @@ def _importing() -> Iterator[None]:
         gc.enable()
 
 
-def _missing_extra(module: str) -> YetoError:
+def _missing_extra(module: str, extra: str) -> YetoError:
     return YetoError(
         "E_SETUP",
         f"the Python module {module} is not installed",
         sys.executable,
-        f"run: {install_hint('train')}; to launch only on other machines, the extra launcher "
+        f"run: {install_hint(extra)}; to launch only on other machines, the extra launcher "
         "is enough",
     )

@@ -42,15 +42,7 @@ class Dataset:
         """How an epoch draws from the sources, for `yeto._core.data.Plan`. Raises YetoError for
         `epoch_rows` where no source has a weight."""
         mixed = [source for source in self.summary["sources"] if not source["held_out"]]
-        if mixed[0]["weight"] is not None:  # then all have one
-            return {"weights": [one["weight"] for one in mixed], "epoch_rows": epoch_rows or 0}
-        if epoch_rows is not None:
-            raise YetoError(
-                "E_CONFLICT",
-                "--epoch-rows needs sources with weights",
-                hint="without weights an epoch uses every row; add rows=N to a source to use fewer",
-            )
-        return {"repeats": [one["repeat"] for one in mixed]}
+        return mixture_of([(one["weight"], one["repeat"]) for one in mixed], epoch_rows)
 
     def digests(self, epoch_rows: int | None) -> dict[str, str]:
         """What identifies the data, by its names in snapshots."""
@@ -91,6 +83,19 @@ class Dataset:
             out.append(f"data check {rule['rule']}: {counts}")
             out += [f"  {row['row']}: {row['text']}" for row in rule["first"][:_LISTED]]
         return out + [field["text"] for field in self.summary.get("unused_fields", [])]
+
+
+def mixture_of(sources: list[tuple[float | None, int]], epoch_rows: int | None) -> dict[str, Any]:
+    """As `Dataset.mixture`, from the weight and the repeats of each source."""
+    if sources[0][0] is not None:  # then all have one
+        return {"weights": [weight for weight, _ in sources], "epoch_rows": epoch_rows or 0}
+    if epoch_rows is not None:
+        raise YetoError(
+            "E_CONFLICT",
+            "--epoch-rows needs sources with weights",
+            hint="without weights an epoch uses every row; add rows=N to a source to use fewer",
+        )
+    return {"repeats": [repeat for _, repeat in sources]}
 
 
 def _kind(source: dict[str, Any]) -> str:

@@ -28,6 +28,7 @@ from yeto.learner.options import Options
 from yeto.learner.publish import publish_description, publish_trained
 from yeto.learner.ranks import Ranks, follows
 from yeto.learner.recipe import contract, recipe
+from yeto.learner.samples import SampleGrids
 from yeto.learner.schedule import Budget, Schedule
 from yeto.learner.signals import PREEMPTED, Preempted, StopRequest
 from yeto.learner.snapshot import State
@@ -112,7 +113,13 @@ class Island:
         self._checkpointer = Checkpointer(options, ranks, common, slices, parameters.framework)
         self._schedule = Schedule(options, self._budget())
         self._evaluator = self._make_evaluator() if trainer.data.heldout else None
-        tools = Tools(trainer, self._schedule, self._checkpointer, ranks, self._evaluator)
+        self._grids = None
+        if options.is_diffusion and options.sample_prompt:
+            emit = self._metrics.emit
+            self._grids = SampleGrids(options, trainer.sample_grid, self._check_stop, emit)
+        tools = Tools(
+            trainer, self._schedule, self._checkpointer, ranks, self._evaluator, self._grids
+        )
         self._loop = Loop(options, tools, process.stop)
         self._cursor: str | None = None
         self._exchange = Exchange()
@@ -324,7 +331,7 @@ class Island:
             base=self._trainer.base,
             tokenizer=None,  # the trainer saves it
             base_sha256=self._digests["base"],
-            template_sha256=self._digests["template_sha256"],
+            template_sha256=self._digests["template_sha256"] or None,
             cache_sha256=self._digests["data"],
             data=self._trainer.data.sources(),
             global_step=global_step,
@@ -353,7 +360,9 @@ class Island:
             self._metrics.emit({"event": "eval", "when": when, **score.facts()})
             result = f"{score.loss:.4f} over {score.targets} target tokens"
             log.info(f"held-out loss {when} training: {result}")
-        if options.sample_prompt and "sample" not in done:
+        if self._grids and "sample" not in done:
+            self._grids.take(when, self._loop.counts.steps)
+        elif options.sample_prompt and "sample" not in done:
             prompt = options.sample_prompt
             text = self._trainer.sample(prompt)
             event = {"event": "sample", "when": when, "prompt": prompt[:1000], "text": text}

@@ -15,6 +15,7 @@ from yeto.learner.metrics import Metrics, Progress, Window, resident_bytes
 from yeto.learner.non_finite import NonFiniteGuard
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
+from yeto.learner.samples import SampleGrids
 from yeto.learner.schedule import Schedule
 from yeto.learner.signals import Preempted, StopRequest
 from yeto.learner.trainer import StepResult, Trainer
@@ -53,6 +54,7 @@ class Tools:
     checkpointer: Checkpointer
     ranks: Ranks
     evaluator: Evaluator | None  # None: nothing is held out
+    grids: SampleGrids | None = None
 
 
 class Loop:
@@ -168,6 +170,9 @@ class Loop:
             self._enough = tools.trainer.parameters().once(
                 tools.ranks, lambda: self._evaluate(boundary, metrics)
             )
+        elif wish == "sample" and (grids := self._tools.grids):
+            boundary.set_phase("eval")
+            self._tools.ranks.first(lambda: grids.take("during", self.counts.steps))
         if wish:
             boundary.set_phase("train")
 
@@ -178,8 +183,9 @@ class Loop:
         if tools.checkpointer.due():
             return "keep"
         progress, seat = tools.schedule.progress, self._options.seat or 0
-        due = tools.evaluator and tools.evaluator.due(progress, self._live, seat)
-        return "evaluate" if due else ""
+        if tools.evaluator and tools.evaluator.due(progress, self._live, seat):
+            return "evaluate"
+        return "sample" if tools.grids and tools.grids.due(progress, self._live) else ""
 
     def _evaluate(self, boundary: Boundary, metrics: Metrics, ended: bool = False) -> bool:
         """Scores the run's values. True if this island shall end by itself."""

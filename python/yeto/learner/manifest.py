@@ -15,7 +15,7 @@ from yeto.text.tokenizer import tree_digest
 def trained_by(options: Options) -> dict[str, Any]:
     """The flags whose role in the flag table says that they describe what was trained."""
     values = asdict(options) | options.recipe | {"recipe_version": str(options.recipe_version)}
-    flags = [flag for flag in FLAGS if options.is_rl or not flag.is_rl]
+    flags = [flag for flag in FLAGS if options.records(flag)]
     names = [flag.name for flag in flags if flag.role in ("recipe", "contract")]
     return {name: values[name] for name in names if name in values}
 
@@ -45,7 +45,7 @@ class Provenance:
     base: BaseFolder
     tokenizer: Any
     base_sha256: str
-    template_sha256: str
+    template_sha256: str | None
     cache_sha256: str
     data: list[dict[str, Any]]  # the sources of the rows
     global_step: int | None

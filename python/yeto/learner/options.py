@@ -24,6 +24,7 @@ class Flag(NamedTuple):
     shapes_snapshot: bool  # A snapshot can only be resumed with the same value.
     builds_token_cache: bool  # `yeto data build` has it too; its value is in `Options.recipe`.
     is_rl: bool = False  # Only RL runs record it.
+    is_diffusion: bool = False  # Only diffusion runs record it.
 
 
 FLAGS = tuple(Flag(*row) for row in learner_flags())
@@ -70,6 +71,19 @@ class Options(_Values):
     @property
     def is_rl(self) -> bool:
         return bool(self.training_mode == "rl")
+
+    @property
+    def is_diffusion(self) -> bool:
+        return bool(self.model_kind == "diffusion")
+
+    @property
+    def task(self) -> str:
+        """The folder of yeto/tasks that trains this kind of model."""
+        return str(self.model_kind).replace("-", "_")
+
+    def records(self, flag: Flag) -> bool:
+        """Whether manifests and snapshots of this kind of run have the flag."""
+        return (self.is_rl or not flag.is_rl) and (self.is_diffusion or not flag.is_diffusion)
 
     @property
     def rl_placement(self) -> str:
@@ -215,10 +229,11 @@ def _resolve_rl_auto(values: dict[str, Any]) -> None:
 def _resolve_auto(values: dict[str, Any]) -> None:
     """Defaults that depend on what is trained."""
     full = values.get("tuning") == "full"
+    is_diffusion = values.get("model_kind") == "diffusion"
     if values.get("training_mode") == "rl":
         _resolve_rl_auto(values)
     if values["inner_lr"] is None:
-        values["inner_lr"] = 1e-5 if full else 3e-4
+        values["inner_lr"] = 1e-5 if full else 1e-4 if is_diffusion else 3e-4
     if values["weight_decay"] is None:
         values["weight_decay"] = 0.01 if full else 0.0
     if values["eval_worker"] or values["kernel_backend"] == "liger":

@@ -7,14 +7,13 @@ from typing import Any
 from yeto.learner.options import FLAGS, Options
 
 _SHAPING = [flag for flag in FLAGS if flag.shapes_snapshot and not flag.builds_token_cache]
-RECIPE = tuple(flag.name for flag in _SHAPING if not flag.is_rl)
-RL_RECIPE = tuple(flag.name for flag in _SHAPING)
+RECIPE = tuple(flag.name for flag in _SHAPING if not flag.is_rl and not flag.is_diffusion)
 
 
 def recipe(options: Options, facts: dict[str, str]) -> dict[str, Any]:
     """What a resumed island must have in common with its snapshot. `facts` holds digests, one of
     which covers the flags of the token cache."""
-    values = {name: getattr(options, name) for name in (RL_RECIPE if options.is_rl else RECIPE)}
+    values = {flag.name: getattr(options, flag.name) for flag in _SHAPING if options.records(flag)}
     # JSON gives a tuple back as a list.
     return {name: list(v) if isinstance(v, tuple) else v for name, v in values.items()} | facts
 
@@ -27,11 +26,15 @@ def contract(options: Options, facts: dict[str, str]) -> dict[str, str]:
     names = [flag.name for flag in FLAGS if flag.role == "contract" and flag.name != "seq_len"]
     recipe = {name.removeprefix("lora_"): getattr(options, name) for name in names}
     recipe |= {"targets": facts["targets"], "mixture": facts["mixture"]}
+    loss = "policy_gradient" if options.is_rl else "cross_entropy"
+    if options.is_diffusion:
+        own = {flag.name: getattr(options, flag.name) for flag in _SHAPING if flag.is_diffusion}
+        loss = json.dumps(own, sort_keys=True)
     return {
         "base-model": facts["base"],
         "tokenizer": facts["tokenizer"],
         "recipe": json.dumps(recipe, sort_keys=True),
         "data": facts["data"],
         "seq-len": str(options.seq_len),
-        "loss": "policy_gradient" if options.is_rl else "cross_entropy",
+        "loss": loss,
     }

@@ -206,6 +206,11 @@ class Trainer(TrainerBase):
         """The model's answer to --sample-prompt."""
         raise YetoError("E_CONFLICT", "this backend cannot sample", hint="remove --sample-prompt")
 
+    def sample_grid(self, between: Callable[[], None]) -> bytes:
+        """A diffusion model's pictures for --sample-prompt, as one JPEG file. `between` is called
+        after each denoising step and may raise."""
+        raise YetoError("E_CONFLICT", "this backend cannot draw", hint="remove --sample-prompt")
+
     def score(self, between: Callable[[], None] = lambda: None) -> Score:
         """Evaluates all held-out sources. `between` is called before each batch and may raise."""
 

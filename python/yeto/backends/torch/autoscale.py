@@ -164,8 +164,8 @@ def _too_small(problem: str) -> YetoError:
         "E_CONFLICT",
         "out of memory with micro-batch size 1",
         problem.partition("\n")[0],
-        "lower --seq-len, try --gradient-checkpointing on or --base-quantization nf4, "
-        "or use a smaller model",
+        "lower --seq-len or --resolution, try --gradient-checkpointing on or --base-quantization "
+        "nf4, or use a smaller model",
     )
 
 

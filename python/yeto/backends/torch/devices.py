@@ -26,7 +26,12 @@ def device_kind(name: str = "auto") -> Device:
 
 def choose_device(options: Options) -> tuple[torch.device, torch.dtype]:
     """Device and base precision. Raises YetoError if the machine lacks the requested device."""
-    kind = device_kind(options.device)
+    return named_device(options.device, options.dtype)
+
+
+def named_device(device: str, dtype: str) -> tuple[torch.device, torch.dtype]:
+    """As `choose_device`, for values of --device and --dtype."""
+    kind = device_kind(device)
     if not kind.available():
         raise YetoError(
             "E_CONFLICT",
@@ -35,5 +40,4 @@ def choose_device(options: Options) -> tuple[torch.device, torch.dtype]:
             f"check {kind.probe_command} and install a build of PyTorch for this device, or use "
             "--device cpu",
         )
-    dtype = kind.default_dtype() if options.dtype == "auto" else _DTYPES[options.dtype]
-    return torch.device(kind.name), dtype
+    return torch.device(kind.name), kind.default_dtype() if dtype == "auto" else _DTYPES[dtype]

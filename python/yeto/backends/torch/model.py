@@ -10,6 +10,7 @@ import torch
 
 from yeto.backends.torch.mirrors import Mirrors
 from yeto.backends.torch.shard import Shards
+from yeto.learner import lora_init
 from yeto.learner.parameters import Parameters, Slice
 from yeto.learner.ranks import Ranks
 
@@ -133,6 +134,16 @@ def _buckets(tensors: Sequence[torch.Tensor]) -> Iterator[list[torch.Tensor]]:
         size += len(piece)
     if bucket:
         yield bucket
+
+
+def set_first_values(named: dict[str, torch.nn.Parameter], seed: int, device: torch.device) -> None:
+    """What is trained is float32; LoRA matrices begin with values of the seed and their names."""
+    with torch.no_grad():
+        for name, parameter in named.items():
+            parameter.data = parameter.data.to(device, torch.float32).contiguous()
+            if ".lora_" in name and not name.endswith("magnitude_vector"):
+                values = lora_init.initial_values(seed, name, tuple(parameter.shape))
+                parameter.copy_(torch.from_numpy(values))
 
 
 def base_of(model: Any) -> Any:

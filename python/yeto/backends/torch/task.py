@@ -3,7 +3,7 @@
 yeto/tasks whose task.py sets `TASK` to a subclass of `Task`."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Protocol
@@ -11,6 +11,7 @@ from typing import Any, Protocol
 import torch
 
 from yeto.backends.torch.model import TrainableModel
+from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
@@ -99,9 +100,15 @@ class Task(TaskBase):
     def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         """Loads the model and the data, and sets the attributes above."""
 
-    @abstractmethod
+    # A task implements the one that suits its models.
+
     def sample(self, prompt: str) -> str:
         """As `Trainer.sample`."""
+        raise YetoError("E_CONFLICT", "this model generates no text", hint="remove --sample-prompt")
+
+    def sample_grid(self, between: Callable[[], None]) -> bytes:
+        """As `Trainer.sample_grid`."""
+        raise YetoError("E_CONFLICT", "this model makes no images", hint="remove --sample-prompt")
 
 
 def find_task(name: str = "causal_lm") -> type[Task]:

@@ -162,14 +162,14 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:
-        find_task().import_libraries(options)
+        find_task(options.task).import_libraries(options)
 
     @classmethod
     def check(cls, options: Options) -> dict[str, Any]:
-        return find_task().check(options)
+        return find_task(options.task).check(options)
 
     def __init__(self, options: Options, ranks: Ranks) -> None:
-        task = find_task()
+        task = find_task(options.task)
         self._load(options, ranks, task.fetch, task)
         self.data = self._task.data
 
@@ -183,6 +183,9 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
 
     def sample(self, prompt: str) -> str:
         return self._task.sample(prompt)
+
+    def sample_grid(self, between: Callable[[], None]) -> bytes:
+        return self._task.sample_grid(between)
 
     def _find_micro_batch_size(self, emit: Callable[[dict[str, Any]], None]) -> int:
         """Tries the longest sequences. All ranks get the same size."""

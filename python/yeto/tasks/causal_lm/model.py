@@ -10,10 +10,10 @@ import torch
 from yeto.backends.torch import nf4
 from yeto.backends.torch.devices import choose_device
 from yeto.backends.torch.memory import Memory
-from yeto.backends.torch.model import TrainableModel, base_of
+from yeto.backends.torch.model import TrainableModel, base_of, set_first_values
 from yeto.backends.torch.shard import Shards, own_rows
 from yeto.errors import YetoError, first_line
-from yeto.learner import lora_init, targets
+from yeto.learner import targets
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -62,7 +62,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         tensors, slices = [rows for rows, _ in pairs], [piece for _, piece in pairs]
     else:
         tensors, slices = parameters, []
-        _set_first_values(named, options.seed, device)
+        set_first_values(named, options.seed, device)
     run = shards.run if shards else None
     packs = attention.choose(base_of(model), options.attention_backend, device, run, dtype)
     adapted = TrainableModel(
@@ -102,7 +102,7 @@ def load_skeleton(options: Options, base: BaseFolder, dtype: torch.dtype) -> Tra
         if parameter.requires_grad:
             torch.utils.swap_tensors(parameter, torch.nn.Parameter(torch.empty(parameter.shape)))
     named = trained_tensors(model)
-    _set_first_values(named, options.seed, host)
+    set_first_values(named, options.seed, host)
     names = sorted(named)
     tensors, kinds = [named[name] for name in names], [tensor_kind(name) for name in names]
     return TrainableModel(model, names, tensors, kinds, chosen, host, dtype, None, False)
@@ -124,18 +124,6 @@ def _freeze_others(model: Any, trained: Callable[[str], bool]) -> None:
     for name, parameter in model.named_parameters():
         if not trained(name):
             parameter.requires_grad_(False)
-
-
-def _set_first_values(
-    named: dict[str, torch.nn.Parameter], seed: int, device: torch.device
-) -> None:
-    """What is trained is float32; LoRA matrices begin with values of the seed and their names."""
-    with torch.no_grad():
-        for name, parameter in named.items():
-            parameter.data = parameter.data.to(device, torch.float32).contiguous()
-            if ".lora_" in name and not name.endswith("magnitude_vector"):
-                values = lora_init.initial_values(seed, name, tuple(parameter.shape))
-                parameter.copy_(torch.from_numpy(values))
 
 
 def _is_shared_out(

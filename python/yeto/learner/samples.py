@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The sample grids of a diffusion run. A grid that fails is logged, and training continues."""
+
+import hashlib
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from yeto.errors import first_line
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.learner.signals import Preempted
+
+FOLDER = "samples"
+# Below the default --stall-timeout, after which the controller would restart the island.
+_DURING_TRAINING_MAX_S = 600
+
+
+class SampleGrids:
+    """For rank 0. `draw` is `Trainer.sample_grid`, and `check_stop` raises after a signal."""
+
+    def __init__(
+        self,
+        options: Options,
+        draw: Callable[[Callable[[], None]], bytes],
+        check_stop: Callable[[], None],
+        emit: Callable[[dict[str, Any]], None],
+    ) -> None:
+        self._options, self._draw, self._check_stop, self._emit = options, draw, check_stop, emit
+        self._share: int | None = None  # Of the run, counted in --sample-every.
+
+    def due(self, progress: float, live: list[int]) -> bool:
+        """The live island with the lowest number draws the grids."""
+        every, seat = self._options.sample_every, self._options.seat or 0
+        if not every or progress >= 1:
+            return False
+        share = int(progress / every + 1e-9)
+        before, self._share = self._share, share
+        return before is not None and share > before and seat == min(live, default=seat)
+
+    def take(self, when: str, step: int) -> None:
+        """`when` is before, during or after."""
+        begin = time.monotonic()
+
+        def between() -> None:
+            self._check_stop()
+            if when == "during" and time.monotonic() - begin > _DURING_TRAINING_MAX_S:
+                raise TimeoutError(f"it took over {_DURING_TRAINING_MAX_S} s; lower --sample-steps")
+
+        out_dir = Path(self._options.out_dir)
+        try:
+            content = self._draw(between)
+            # Copies on other machines rely on a name never getting new content.
+            name = f"{FOLDER}/step-{step:06}-{hashlib.sha256(content).hexdigest()[:6]}.jpg"
+            (out_dir / FOLDER).mkdir(exist_ok=True)
+            (out_dir / "sample.tmp").write_bytes(content)
+            (out_dir / "sample.tmp").replace(out_dir / name)
+        except Preempted:
+            raise
+        except Exception as error:
+            log.warning(f"the sample grid of step {step} failed: {first_line(error)}")
+            return
+        prompt = self._options.sample_prompt[:1000]
+        self._emit({"event": "sample", "when": when, "step": step, "image": name, "prompt": prompt})
+        log.info(f"sample grid {when} training: {out_dir / name}")

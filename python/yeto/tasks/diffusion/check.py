@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The check before launch, from configuration files and data alone. Needs no PyTorch."""
+
+from typing import Any
+
+from yeto.errors import YetoError
+from yeto.learner.manifest import library_versions, trained_by
+from yeto.learner.options import Options
+from yeto.tasks.diffusion.data import MediaData
+from yeto.tasks.diffusion.examples import LISTED, Examples
+from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
+from yeto.tasks.diffusion.targets import choose_targets
+
+
+def check_objective(options: Options, base: PipelineFolder) -> None:
+    if options.flow_shift is not None and not base.family.flow_matching:
+        what = f"--flow-shift needs a flow-matching model, and {base.family.pipeline} is none"
+        raise YetoError("E_CONFLICT", what, hint="remove --flow-shift")
+
+
+def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
+    """The yeto.check/1 report. Raises YetoError or DataError if a run would be refused."""
+    base = open_pipeline(Choice.of(options), fetch_weights=False)
+    check_objective(options, base)
+    if base.tensors:
+        for denoiser in base.family.denoisers:
+            choose_targets(options.lora_targets, base, denoiser)
+    examples = Examples(options, base)
+    data = MediaData(options, base, examples)
+    training, digests = data.training, data.digests()
+    findings = {
+        "schema": "yeto.check/1",
+        "rows": sum(examples.rows),
+        "trainable_rows": len({one.entry for one in examples.training}),
+        "heldout_rows": len({one.entry for one in examples.heldout}),
+        "left_out": [vars(problem) for problem in examples.problems[:listed]],
+        "tokens": training.survey["tokens"],
+        "steps": training.steps,
+        "epochs": training.options.epochs,
+        "training": training.describe(),
+        "media": examples.describe(),
+        "cache": digests["data"],
+        "tokenizer": digests["tokenizer"],
+        "sources": data.sources(),
+        "model_type": base.family.pipeline,
+        "model_revision": base.revision,
+        "model_parameters": base.parameters,
+        "warnings": [*examples.warnings(listed), *training.warnings()],
+    }
+    if options.resume_from is not None:  # Launch compares this with the parent's manifest.
+        known = {name: digest for name, digest in digests.items() if digest}
+        findings["recipe"] = {
+            **trained_by(training.options),
+            **library_versions(),
+            **known,
+            "tokenizer_sha256": digests["tokenizer"],
+        }
+    return findings

@@ -1,0 +1,150 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Loads a pipeline's components one at a time, so that a step has in memory only what it needs."""
+
+import ctypes
+import gc
+import inspect
+import re
+import sys
+import warnings
+from collections.abc import Mapping
+from importlib import import_module
+from typing import Any
+
+import torch
+
+from yeto.backends.torch import nf4
+from yeto.backends.torch.devices import device_kind
+from yeto.errors import YetoError, first_line
+from yeto.learner.log import log
+from yeto.tasks.causal_lm.check import quiet_libraries
+from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
+from yeto.tasks.diffusion.targets import block_layers
+
+
+def import_libraries() -> None:
+    quiet_libraries()
+    warnings.filterwarnings("ignore", category=UserWarning, module=r"diffusers\.")
+    logging = import_module("diffusers.utils.logging")
+    logging.set_verbosity_error()
+    logging.disable_progress_bar()
+
+
+class Components:
+    def __init__(self, base: PipelineFolder, device: torch.device, dtype: torch.dtype) -> None:
+        self.base, self.family = base, base.family
+        self.device, self.dtype = device, dtype
+
+    def scheduler(self) -> Any:
+        return self._class("scheduler").from_config(dict(self.family.configs["scheduler"]))
+
+    def denoiser(self, part: str, quantized: bool = False, doubled: bool = True) -> Any:
+        model = self._model(part, self.dtype)
+        try:
+            if quantized:
+                layers = list(block_layers(self.family, self.base.tensors, part))
+                nf4.quantize_model(model, layers, doubled, self.device)
+            return model.to(self.device)
+        except torch.OutOfMemoryError as error:
+            hint = "use --base-quantization nf4, or a device with more memory"
+            what = f"out of memory while loading the {part}"
+            raise YetoError("E_CONFLICT", what, first_line(error), hint) from error
+
+    def vae(self, dtype: torch.dtype) -> Any:
+        vae = self._model("vae", dtype).to(self.device)
+        if self.family.frames > 1 and self.device.type != "cpu":
+            vae.enable_tiling()
+        return vae
+
+    def image_encoders(self) -> dict[str, Any]:
+        """The VAE in float32, because some overflow in 16 bits, and what else sees images."""
+        out = {"vae": self.vae(torch.float32)}
+        if self.family.takes == "first-frame":
+            for part in self.base.parts("image_encoder"):
+                out[part] = self._model(part, torch.float32).to(self.device)
+            out |= {part: self._processor(part) for part in self.base.parts("image_processor")}
+        return out
+
+    def text_encoders(self) -> tuple[dict[str, Any], torch.device]:
+        """Tokenizers and encoders, and where they are: on the CPU if the device is too small."""
+        models = {part: self._model(part, self.dtype) for part in self.base.parts("text_encoder")}
+        device = self.device
+        try:
+            for model in models.values():
+                model.to(device)
+        except torch.OutOfMemoryError:
+            log.warning("the text encoders do not fit on the device; running them on the CPU")
+            device = torch.device("cpu")
+            for model in models.values():
+                model.to(device)
+        return models | {
+            part: self._processor(part) for part in self.base.parts("tokenizer")
+        }, device
+
+    def pipeline(self, loaded: Mapping[str, Any]) -> Any:
+        """The stock pipeline with these components. A denoiser that is not among them has no
+        weights, and only shows its configuration."""
+        kind = getattr(import_module("diffusers"), self.family.pipeline, None)
+        if kind is None:
+            what = f"Diffusers has no pipeline {self.family.pipeline}"
+            raise YetoError("E_MODEL", what, hint="check the pipeline of --diffusion-adapter")
+        given = {"scheduler": self.scheduler(), "requires_safety_checker": False, **loaded}
+        for part in self.family.denoisers - given.keys():
+            with torch.device("meta"):
+                given[part] = self._class(part).from_config(dict(self.family.configs[part]))
+        arguments = {}
+        for name, parameter in inspect.signature(kind).parameters.items():
+            stored = self.base.config.get(name, parameter.default)
+            is_absent = isinstance(stored, list) or stored is parameter.empty
+            arguments[name] = given.get(name, None if is_absent else stored)
+        pipe = kind(**arguments)
+        pipe.set_progress_bar_config(disable=True)
+        return pipe
+
+    def release_memory(self) -> None:
+        """After the last reference to a component is gone."""
+        gc.collect()
+        device_kind(self.device.type).empty_cache()
+        if sys.platform == "linux" and (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)):
+            trim(0)
+
+    def _class(self, part: str) -> Any:
+        library, name = self.base.config[part]
+        known = library in ("diffusers", "transformers")
+        if not known or (kind := getattr(import_module(library), name, None)) is None:
+            hint = "a pipeline's own code is never run; use classes of Diffusers or Transformers"
+            what = f"the {part} is a {library}.{name}, which is unknown"
+            raise YetoError("E_MODEL", what, str(self.base.path), hint)
+        return kind
+
+    def _processor(self, part: str) -> Any:
+        # Flux.2's tokenizer is a processor that needs torchvision for images, but gets only text.
+        name = "AutoTokenizer" if part.startswith("tokenizer") else self.base.config[part][1]
+        if self.base.config[part][1].endswith(("Tokenizer", "TokenizerFast")):
+            name = self.base.config[part][1].removesuffix("Fast")
+        transformers = import_module("transformers")
+        kind = getattr(transformers, name, transformers.AutoTokenizer)
+        return self._load(part, kind)
+
+    def _model(self, part: str, dtype: torch.dtype) -> Any:
+        variant = re.search(r"\.(\w+)(-\d+-of-\d+)?\.safetensors$", self.base.weights_of(part)[0])
+        model, info = self._load(
+            part,
+            self._class(part),
+            dtype=dtype,
+            variant=variant and variant[1],
+            use_safetensors=True,
+            output_loading_info=True,
+        )
+        if missing := sorted(info["missing_keys"]):  # They would be random numbers.
+            what = f"{len(missing)} weights of the {part} are missing, starting with {missing[0]}"
+            raise YetoError("E_MODEL", what, str(self.base.path), "download the model again")
+        return model.requires_grad_(False).eval()
+
+    def _load(self, part: str, kind: Any, **more: Any) -> Any:
+        try:
+            return kind.from_pretrained(self.base.path / part, **more)
+        except Exception as error:  # The libraries raise many kinds, all meaning: not loadable.
+            what = f"the {part} cannot be loaded: {first_line(error)}"
+            hint = "check that Diffusers can load this pipeline"
+            raise YetoError("E_MODEL", what, str(self.base.path / part), hint) from error

@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Writes an adapter with the module names that Diffusers, ComfyUI or kohya's scripts expect."""
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+import numpy as np
+from safetensors.numpy import save
+
+from yeto.errors import YetoError
+from yeto.tasks.diffusion import adapter
+from yeto.tasks.diffusion.adapter import Factors
+from yeto.tasks.diffusion.families import find_family
+from yeto.tasks.diffusion.family import Family
+
+_BLOCK_NUMBER = re.compile(r"(.*blocks)\.(\d+)\.")
+_NOISE_RANGES = {"transformer": "_high_noise", "transformer_2": "_low_noise"}
+
+
+def export(folder: Path, out: Path, style: str, dtype: str, family_file: str | None) -> list[Path]:
+    """One file for each denoiser. Raises YetoError."""
+    settings = adapter.read_settings(folder)
+    family = find_family(settings.pipeline, {}, family_file)
+    if style != "diffusers" and style not in family.export_styles:
+        hint = f"use --style {' or '.join(['diffusers', *family.export_styles])}"
+        raise YetoError("E_CONFLICT", f"{family.pipeline} has no {style} style", hint=hint)
+    factors = adapter.read_factors(folder)
+    adapter.new_folder(out)
+    metadata = {"format": "pt"}
+    if settings.trigger_word:
+        metadata["modelspec.trigger_phrase"] = settings.trigger_word
+    written = []
+    for denoiser, modules in factors.items():
+        tensors = styled(family, modules, style)
+        kind = np.float16 if dtype == "fp16" else np.float32
+        name = "pytorch_lora_weights" if style == "diffusers" else "lora"
+        path = out / f"{name}{_NOISE_RANGES[denoiser] if len(factors) > 1 else ''}.safetensors"
+        path.write_bytes(
+            save({n: np.asarray(t, kind, order="C") for n, t in tensors.items()}, metadata)
+        )
+        written.append(path)
+    return written
+
+
+def styled(family: Family, modules: Mapping[str, Factors], style: str) -> dict[str, np.ndarray]:
+    """The tensors of one denoiser's file. Their scale is 1, so a stored alpha is the rank."""
+    if style == "diffusers":
+        prefix, down, up = f"{family.denoiser}.", "lora_A", "lora_B"
+    else:
+        prefix, down, up = family.export_styles[style]
+        modules = _with_names(modules, family.names_for(style))
+    out: dict[str, np.ndarray] = {}
+    for name, (a, b) in modules.items():
+        key = prefix + (name.replace(".", "_") if prefix.endswith("_") else name)
+        out |= {f"{key}.{down}.weight": a, f"{key}.{up}.weight": b}
+        if down == "lora_down":
+            out[f"{key}.alpha"] = np.array(len(a))
+    return out
+
+
+def _with_names(modules: Mapping[str, Factors], names: Mapping[str, str]) -> dict[str, Factors]:
+    out = {}
+    for name, factors in modules.items():
+        block = _BLOCK_NUMBER.match(name)
+        theirs = names.get(f"{block[1]}.N.{name[block.end() :]}") if block else None
+        if block is None or theirs is None:
+            out[name] = factors
+            continue
+        number = f".{block[2]}."
+        parts = [ours.replace(".N.", number) for ours in names if names[ours] == theirs]
+        out[theirs.replace(".N.", number)] = _fused(parts, modules, width=factors[0].shape[1])
+    return out
+
+
+def _fused(parts: list[str], modules: Mapping[str, Factors], width: int) -> Factors:
+    """The adapter of one matrix that has the rows of all `parts`: the A matrices stacked, and the B
+    matrices on a diagonal. A part without an adapter gets rows of zeros."""
+    rows = []
+    for part in parts:
+        # Queries, keys and values are as wide as their input, and the MLP four times as wide.
+        unadapted = np.zeros((0, width)), np.zeros((width * (4 if "mlp" in part else 1), 0))
+        rows.append(modules.get(part, unadapted))
+    diagonal = [
+        [b if i == j else np.zeros((len(b), len(a))) for j, (a, _) in enumerate(rows)]
+        for i, (_, b) in enumerate(rows)
+    ]
+    return np.concatenate([a for a, _ in rows]), np.block(diagonal)

@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Flux.1, and Kontext, which edits a control image."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from yeto.tasks.diffusion.family import Batch, Family, Size, joined, renamed
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+DOUBLE_ATTENTION = {
+    "attn.to_q attn.to_k attn.to_v": "img_attn.qkv",
+    "attn.to_out.0": "img_attn.proj",
+    "attn.add_q_proj attn.add_k_proj attn.add_v_proj": "txt_attn.qkv",
+    "attn.to_add_out": "txt_attn.proj",
+}
+SINGLE_NAMES = renamed(
+    "single_transformer_blocks",
+    "single_blocks",
+    {"attn.to_q attn.to_k attn.to_v proj_mlp": "linear1", "proj_out": "linear2"},
+)
+
+
+def pack(latents: Tensor) -> Tensor:
+    """One token for each square of 2 x 2 latents."""
+    count, channels, _, height, width = latents.shape
+    squares = latents.reshape(count, channels, height // 2, 2, width // 2, 2)
+    return squares.permute(0, 2, 4, 1, 3, 5).reshape(count, -1, 4 * channels)
+
+
+def unpack(tokens: Tensor, like: Tensor) -> Tensor:
+    """The reverse of `pack`. Tokens of a control image, which come last, are left out."""
+    count, channels, _, height, width = like.shape
+    squares = tokens[:, : height * width // 4].reshape(count, height // 2, -1, channels, 2, 2)
+    return squares.permute(0, 3, 1, 4, 2, 5).reshape(like.shape)
+
+
+class Flux(Family):
+    pipeline = "FluxPipeline"
+    tokenizer = "tokenizer_2"
+    export_styles = {
+        **Family.export_styles,
+        "comfy": ("diffusion_model.", "lora_down", "lora_up"),
+    }
+    original_names = SINGLE_NAMES | renamed(
+        "transformer_blocks",
+        "double_blocks",
+        {
+            **DOUBLE_ATTENTION,
+            "ff.net.0.proj": "img_mlp.0",
+            "ff.net.2": "img_mlp.2",
+            "ff_context.net.0.proj": "txt_mlp.0",
+            "ff_context.net.2": "txt_mlp.2",
+        },
+    )
+
+    @property
+    def takes_negative_prompt(self) -> bool:
+        return False
+
+    def encode_text(self, pipe: Any, caption: str, device: Any) -> dict[str, Tensor]:
+        text, pooled, _ = pipe.encode_prompt(caption, device=device)
+        return {"prompt_embeds": text, "pooled_prompt_embeds": pooled}
+
+    def arguments(self, pipe: Any, batch: Batch) -> dict[str, Any]:
+        noisy, text = batch.noisy, batch.text["prompt_embeds"]
+        rows, columns = noisy.shape[-2] // 2, noisy.shape[-1] // 2
+        tokens = pack(noisy)
+        ids = pipe._prepare_latent_image_ids(1, rows, columns, noisy.device, noisy.dtype)
+        if batch.condition:
+            tokens = joined(tokens, pack(batch.condition["latents"]), 1)
+            ids = joined(ids, ids + ids.new_tensor([1, 0, 0]), 0)
+        return {
+            "hidden_states": tokens,
+            "timestep": batch.time / 1000,
+            "guidance": batch.guidance if self.config.get("guidance_embeds") else None,
+            "encoder_hidden_states": text,
+            "pooled_projections": batch.text["pooled_prompt_embeds"],
+            "txt_ids": text.new_zeros(text.shape[1], 3),
+            "img_ids": ids,
+        }
+
+    def prediction(self, pipe: Any, output: Any, batch: Batch) -> Tensor:
+        return unpack(output, batch.noisy)
+
+
+class FluxKontext(Flux):
+    pipeline = "FluxKontextPipeline"
+    takes = "control"
+
+    def sampling_arguments(self, size: Size, fps: float) -> dict[str, Any]:
+        # Otherwise the pipeline scales both images to about one megapixel.
+        fixed = {"max_area": size.width * size.height, "_auto_resize": False}
+        return super().sampling_arguments(size, fps) | fixed

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Flux.2 dev and klein."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from yeto.tasks.diffusion.families.flux import DOUBLE_ATTENTION, pack
+from yeto.tasks.diffusion.family import Batch, Family, joined, per_channel, renamed
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+class Flux2(Family):
+    """Its latents hold the channels of 2 x 2 squares, because the VAE's statistics are of those."""
+
+    pipeline = "Flux2Pipeline"
+    takes = "optional-control"
+    original_names = renamed(
+        "transformer_blocks",
+        "double_blocks",
+        {
+            **DOUBLE_ATTENTION,
+            "ff.linear_in": "img_mlp.0",
+            "ff.linear_out": "img_mlp.2",
+            "ff_context.linear_in": "txt_mlp.0",
+            "ff_context.linear_out": "txt_mlp.2",
+        },
+    ) | renamed(
+        "single_transformer_blocks",
+        "single_blocks",
+        {"attn.to_qkv_mlp_proj": "linear1", "attn.to_out": "linear2"},
+    )
+
+    @property
+    def takes_negative_prompt(self) -> bool:
+        return False
+
+    def encode_text(self, pipe: Any, caption: str, device: Any) -> dict[str, Tensor]:
+        return {"prompt_embeds": pipe.encode_prompt(caption, device)[0]}
+
+    def normalize(self, vae: Any, latents: Tensor) -> Tensor:
+        count, channels, _, height, width = latents.shape
+        squares = pack(latents).transpose(1, 2).reshape(count, 4 * channels, 1, height // 2, -1)
+        deviation = (vae.bn.running_var + vae.config.batch_norm_eps).sqrt()
+        centered = squares - per_channel(squares, vae.bn.running_mean)
+        return centered / per_channel(squares, deviation)
+
+    def dynamic_mu(self, scheduler: Mapping[str, Any], tokens: int) -> float:
+        from diffusers.pipelines.flux2.pipeline_flux2 import compute_empirical_mu
+
+        return float(compute_empirical_mu(tokens, num_steps=50))
+
+    def arguments(self, pipe: Any, batch: Batch) -> dict[str, Any]:
+        latents, text = batch.noisy[:, :, 0], batch.text["prompt_embeds"]
+        tokens, ids = pipe._pack_latents(latents), pipe._prepare_latent_ids(latents)
+        if batch.condition:
+            control = batch.condition["latents"][:, :, 0]
+            tokens = joined(tokens, pipe._pack_latents(control), 1)
+            ids = joined(ids, pipe._prepare_image_ids([control[:1]]).expand_as(ids), 1)
+        return {
+            "hidden_states": tokens,
+            "timestep": batch.time / 1000,
+            "guidance": batch.guidance,
+            "encoder_hidden_states": text,
+            "txt_ids": pipe._prepare_text_ids(text).to(text.device),
+            "img_ids": ids.to(text.device),
+        }
+
+    def prediction(self, pipe: Any, output: Any, batch: Batch) -> Tensor:
+        own = output[:, : batch.noisy[0, 0].numel()]
+        return super().prediction(pipe, own.transpose(1, 2), batch)
+
+
+class Flux2Klein(Flux2):
+    pipeline = "Flux2KleinPipeline"
+
+    @property
+    def takes_negative_prompt(self) -> bool:
+        return not self.index.get("is_distilled")
+
+    def arguments(self, pipe: Any, batch: Batch) -> dict[str, Any]:
+        return super().arguments(pipe, batch) | {"guidance": None}

@@ -1,0 +1,34 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Z-Image, which takes lists, counts time backwards and predicts the negative velocity."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from yeto.tasks.diffusion.family import Batch, Family
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+class ZImage(Family):
+    pipeline = "ZImagePipeline"
+
+    def encode_text(self, pipe: Any, caption: str, device: Any) -> dict[str, Tensor]:
+        texts, _ = pipe.encode_prompt(caption, device, do_classifier_free_guidance=False)
+        return {"prompt_embeds": texts[0][None]}
+
+    def text_argument(self, embedding: Tensor) -> Any:
+        return list(embedding)
+
+    def arguments(self, pipe: Any, batch: Batch) -> dict[str, Any]:
+        return {
+            "x": list(batch.noisy),
+            "t": (1000 - batch.time) / 1000,
+            "cap_feats": list(batch.text["prompt_embeds"]),
+        }
+
+    def prediction(self, pipe: Any, output: Any, batch: Batch) -> Tensor:
+        import torch
+
+        return -torch.stack(output)

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The denoisers with their LoRA adapters, as one trainable model."""
+
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from peft import LoraConfig, inject_adapter_in_model
+
+from yeto.backends.torch.lora import LoraLinear
+from yeto.backends.torch.model import TrainableModel, set_first_values
+from yeto.learner.options import Options
+from yeto.tasks.diffusion.components import Components
+from yeto.tasks.diffusion.targets import choose_targets
+
+
+@dataclass(frozen=True)
+class Denoisers(TrainableModel):
+    """`model` holds the denoisers by their names in the pipeline, which begin the tensors' names.
+    `targets` are full module names within a denoiser."""
+
+    def set_checkpointing(self, on: bool) -> None:
+        for denoiser in self.model.values():
+            getattr(denoiser, f"{'enable' if on else 'disable'}_gradient_checkpointing")()
+
+
+def load_denoisers(options: Options, components: Components) -> Denoisers:
+    model: Any = torch.nn.ModuleDict()
+    targets: set[str] = set()
+    for part in components.family.denoisers:
+        chosen = choose_targets(options.lora_targets, components.base, part)
+        config = LoraConfig(
+            r=options.lora_r,
+            lora_alpha=options.lora_alpha,
+            lora_dropout=options.lora_dropout,
+            use_rslora=options.rslora,
+            # PEFT takes a list for suffixes, and blocks.0.ff would select other_blocks.0.ff too.
+            target_modules="|".join(chosen),
+        )
+        config._register_custom_module({torch.nn.Linear: LoraLinear})
+        quantized = options.base_quantization == "nf4"
+        denoiser = components.denoiser(part, quantized, options.nf4_double)
+        model[part] = inject_adapter_in_model(config, denoiser)
+        targets.update(chosen)
+    trained = ((name, one) for name, one in model.named_parameters() if one.requires_grad)
+    named = dict(sorted((name.replace(".default.", "."), one) for name, one in trained))
+    set_first_values(named, options.seed, components.device)
+    kinds = ["lora_a" if ".lora_A." in name else "lora_b" for name in named]
+    device, dtype = components.device, components.dtype
+    out = Denoisers(
+        model, list(named), list(named.values()), kinds, sorted(targets), device, dtype, None, False
+    )
+    out.set_checkpointing(options.gradient_checkpointing == "on")
+    model.train()
+    return out

@@ -1,0 +1,180 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Noise, targets and the loss, for flow matching, epsilon prediction and v prediction."""
+
+import math
+from collections import defaultdict
+from dataclasses import dataclass, replace
+from statistics import NormalDist
+from typing import Any
+
+import torch
+
+from yeto.learner.options import Options
+from yeto.tasks.diffusion.data import Sample
+from yeto.tasks.diffusion.encodings import CONDITION, Encoded, Tensors
+from yeto.tasks.diffusion.examples import Example
+from yeto.tasks.diffusion.family import Batch, Family
+
+
+@dataclass(frozen=True)
+class Level:
+    """A noisy latent is signal * clean + noise * epsilon. The denoiser is told `time`."""
+
+    time: float
+    signal: float
+    noise: float
+
+
+class NoiseSchedule:
+    def __init__(self, options: Options, family: Family, scheduler: Any) -> None:
+        self._options, self._family, self._scheduler = options, family, scheduler
+        self._predicts = "flow" if family.flow_matching else scheduler.config.prediction_type
+        sampling = options.timestep_sampling
+        self._sampling = family.timestep_sampling if sampling == "auto" else sampling
+
+    def describe(self) -> str:
+        names = {"flow": "flow matching", "epsilon": "epsilon prediction"}
+        return f"{names.get(self._predicts, 'v prediction')}, {self._sampling} timesteps"
+
+    def level(self, quantile: float, tokens: int) -> Level:
+        share, config = min(max(quantile, 1e-9), 1 - 1e-9), self._scheduler.config
+        if self._sampling == "logit-normal":
+            share = 1 / (1 + math.exp(-NormalDist().inv_cdf(share)))
+        if self._predicts == "flow":
+            shift = self._options.flow_shift or self._family.flow_shift(config, tokens)
+            sigma = shift * share / (1 + (shift - 1) * share)
+            return Level(config.num_train_timesteps * sigma, 1 - sigma, sigma)
+        step = int(share * config.num_train_timesteps)
+        kept = float(self._scheduler.alphas_cumprod[step])
+        return Level(step, math.sqrt(kept), math.sqrt(1 - kept))
+
+    def target(self, level: Level, clean: torch.Tensor, epsilon: torch.Tensor) -> torch.Tensor:
+        if self._predicts == "flow":
+            return epsilon - clean
+        return (
+            epsilon if self._predicts == "epsilon" else level.signal * epsilon - level.noise * clean
+        )
+
+    def weight(self, level: Level) -> float:
+        """Min-SNR (Hang and others, 2023) weighs the error of the clean latent by min(SNR, gamma).
+        That error is the prediction's times noise, and for epsilon also divided by signal."""
+        if self._options.diffusion_loss_weighting == "none":
+            return 1.0
+        capped: float = min(level.signal**2, self._options.diffusion_min_snr_gamma * level.noise**2)
+        if self._predicts != "epsilon":
+            return capped
+        return capped / level.signal**2 if level.signal else 1.0
+
+
+@dataclass(frozen=True)
+class Noised:
+    """A sample's tensors, each with a batch axis of 1."""
+
+    level: Level
+    weight: float
+    tensors: Tensors  # noisy, target and crop
+    text: Tensors
+    condition: Tensors
+
+
+@dataclass(frozen=True)
+class MicroBatch:
+    samples: list[Noised]
+    targets: int
+    padded_tokens: int
+    device: torch.device | None = None
+
+    @property
+    def weight_sum(self) -> float:
+        return float(len(self.samples))
+
+    def to(self, device: torch.device) -> "MicroBatch":
+        return replace(self, device=device)
+
+    def without_targets(self) -> "MicroBatch":
+        return replace(self, samples=[replace(one, weight=0) for one in self.samples], targets=0)
+
+
+class Noiser:
+    """Draws a sample's random numbers on the host, so that they are the same on every device."""
+
+    def __init__(
+        self, options: Options, family: Family, schedule: NoiseSchedule,
+        encoded: tuple[Encoded[Example], Encoded[str]],
+    ) -> None:  # fmt: skip
+        self._dropout, self._family, self._schedule = options.caption_dropout, family, schedule
+        self._latents, self._texts = encoded
+
+    def __call__(self, sample: Sample) -> Noised:
+        example, schedule = sample.example, self._schedule
+        generator = torch.Generator().manual_seed(sample.seed)
+        quantile, drop = torch.rand(2, generator=generator, dtype=torch.float64).tolist()
+        if sample.quantile is not None:
+            quantile, drop = sample.quantile, 1
+        level, stored = schedule.level(quantile, sample.tokens), self._latents[example]
+        spread, epsilon = torch.randn(2, *stored["mean"].shape, generator=generator)
+        clean = torch.addcmul(stored["mean"], stored["deviation"], spread)
+        noisy = level.signal * clean + level.noise * epsilon
+        if self._family.keeps_first_frame:
+            noisy[:, :, 0] = clean[:, :, 0]
+        target, crop = schedule.target(level, clean, epsilon), torch.tensor([example.crop]).float()
+        return Noised(
+            level,
+            schedule.weight(level),
+            {"noisy": noisy, "target": target, "crop": crop},
+            self._texts["" if drop < self._dropout else example.entry.caption],
+            {n.removeprefix(CONDITION): v for n, v in stored.items() if n.startswith(CONDITION)},
+        )
+
+
+class DenoisingLoss:
+    """The sum over the samples of their weighted mean squared errors."""
+
+    def __init__(
+        self, family: Family, pipe: Any, dtype: torch.dtype, guidance: float, fps: float
+    ) -> None:
+        self._family, self._pipe, self._dtype = family, pipe, dtype
+        self._guidance, self._fps = guidance, fps
+        self._scale = 1.0
+
+    def scale_gradients(self, factor: float) -> None:
+        self._scale = factor
+
+    def __call__(self, batch: MicroBatch) -> torch.Tensor:
+        """Samples go through a denoiser together if all their shapes are equal. None is padded."""
+        groups = defaultdict(list)
+        for one in batch.samples:
+            shapes = [
+                t.shape for part in (one.tensors, one.text, one.condition) for t in part.values()
+            ]
+            groups[self._family.denoiser_at(one.level.time), *sorted(shapes)].append(one)
+        losses = torch.stack(
+            [self._loss(key[0], group, batch.device) for key, group in groups.items()]
+        )
+        if losses.requires_grad and self._scale != 1:
+            losses.register_hook(lambda gradient: gradient * self._scale)
+        return losses.sum()
+
+    def _loss(self, denoiser: str, group: list[Noised], device: Any) -> torch.Tensor:
+        def stacked(parts: list[Tensors], dtype: torch.dtype) -> Tensors:
+            joined = {name: torch.cat([part[name] for part in parts]) for name in parts[0]}
+            return {
+                name: value.to(device, dtype if value.is_floating_point() else value.dtype)
+                for name, value in joined.items()
+            }
+
+        family, own = self._family, stacked([one.tensors for one in group], torch.float32)
+        time, weights = own["crop"].new_tensor([(one.level.time, one.weight) for one in group]).T
+        batch = Batch(
+            own["noisy"].to(self._dtype),
+            time.contiguous(),
+            stacked([one.text for one in group], self._dtype),
+            stacked([one.condition for one in group], self._dtype),
+            own["crop"],
+            torch.full_like(time, self._guidance),
+            self._fps,
+        )
+        arguments = family.arguments(self._pipe, batch)
+        output = getattr(self._pipe, denoiser)(**arguments, return_dict=False)[0]
+        error = family.prediction(self._pipe, output, batch).float() - own["target"]
+        return error[:, :, int(family.keeps_first_frame) :].square().flatten(1).mean(1) @ weights

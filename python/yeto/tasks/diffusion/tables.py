@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rows of a JSONL, CSV, Parquet or Arrow file that lists images or clips."""
+
+import codecs
+import csv
+import io
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from yeto.errors import YetoError, first_line
+from yeto.json_text import parse_json
+
+TEXT_TABLE_BYTES_MAX = 1 << 30
+
+
+def decode(content: bytes) -> str:
+    """UTF-8, or UTF-16 with a byte order mark as Notepad saves it. Raises UnicodeDecodeError."""
+    wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content.decode("utf-16" if wide else "utf-8-sig")
+
+
+def read_rows(path: Path) -> Iterator[tuple[int, dict[str, Any] | str]]:
+    """Each row's number, and its cells or else what is wrong with it. Raises YetoError if the whole
+    file cannot be read."""
+    suffix = path.suffix.lower()
+    try:
+        if suffix in (".parquet", ".arrow"):
+            yield from enumerate(_column_rows(path), 1)
+        elif path.stat().st_size > TEXT_TABLE_BYTES_MAX:
+            raise ValueError("it is larger than 1 GiB")
+        else:
+            text = decode(path.read_bytes())
+            yield from _csv_rows(text) if suffix == ".csv" else _json_rows(text)
+    except (OSError, ValueError, csv.Error) as error:
+        hint = "save it again; text must be UTF-8"
+        what = f"the table cannot be read: {first_line(error)}"
+        raise YetoError("E_DATA", what, str(path), hint) from error
+
+
+def find_column(row: dict[str, Any], named: str | None, usual: Sequence[str]) -> str | None:
+    """The column that a flag names, or else the first usual one, in any letter case."""
+    if named is not None:
+        return named if named in row else None
+    present = {name.strip().lower(): name for name in row}
+    return next((present[name] for name in usual if name in present), None)
+
+
+def _json_rows(text: str) -> Iterator[tuple[int, dict[str, Any] | str]]:
+    for number, line in enumerate(text.split("\n"), 1):
+        if line.strip():
+            try:
+                row = parse_json(line)
+            except ValueError as error:
+                yield number, f"the line is not JSON: {first_line(error)}"
+            else:
+                yield number, row if isinstance(row, dict) else "the line is not a JSON object"
+
+
+def _csv_rows(text: str) -> Iterator[tuple[int, dict[str, Any] | str]]:
+    delimiter = max(",;\t", key=text.partition("\n")[0].count)
+    lines = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, strict=True)
+    header = next(lines, [])
+    for cells in filter(any, lines):
+        if len(cells) > len(header):
+            yield lines.line_num, "it has more cells than the header; put the caption in quotes"
+        else:
+            yield lines.line_num, dict(zip(header, cells + [""] * len(header), strict=False))
+
+
+def _column_rows(path: Path) -> Iterator[dict[str, Any]]:
+    import pyarrow.ipc
+    import pyarrow.parquet
+
+    with open(path, "rb") as file:
+        if path.suffix.lower() == ".parquet":
+            batches = pyarrow.parquet.ParquetFile(file).iter_batches(batch_size=32)
+        else:
+            batches = pyarrow.ipc.open_stream(file)
+        for batch in batches:
+            yield from batch.to_pylist()

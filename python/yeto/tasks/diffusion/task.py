@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `Task` that trains a LoRA adapter for the denoisers of a Diffusers pipeline."""
+
+import io
+import re
+import shutil
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from yeto.backends.torch.devices import choose_device
+from yeto.backends.torch.task import Task
+from yeto.learner.base import BaseFolder
+from yeto.learner.log import log
+from yeto.learner.manifest import Contents
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.learner.samples import FOLDER
+from yeto.tasks.diffusion import adapter, components, sheet
+from yeto.tasks.diffusion.check import check, check_objective
+from yeto.tasks.diffusion.data import MediaData, Sample
+from yeto.tasks.diffusion.encodings import encode_all
+from yeto.tasks.diffusion.examples import Examples
+from yeto.tasks.diffusion.objective import DenoisingLoss, MicroBatch, Noiser, NoiseSchedule
+from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
+from yeto.tasks.diffusion.request import fill_trigger
+from yeto.tasks.diffusion.sampling import Sampler, Shot
+
+_IMAGES_PER_PROMPT = 4
+
+
+class Diffusion(Task):
+    data: MediaData
+
+    @classmethod
+    def import_libraries(cls, options: Options) -> None:
+        if not options.check:
+            components.import_libraries()
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        return check(options)
+
+    @classmethod
+    def fetch(cls, options: Options) -> BaseFolder:
+        return open_pipeline(Choice.of(options), fetch_weights=True)
+
+    def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
+        from yeto.tasks.diffusion.model import load_denoisers  # PEFT is slow to import.
+
+        assert isinstance(base, PipelineFolder)
+        check_objective(options, base)
+        self._options, self._base, family = options, base, base.family
+        examples = Examples(options, base)
+        self.data = MediaData(options, base, examples)
+        self.longest = self.data.largest()
+        lines = filter(str.strip, (options.sample_prompt or "").splitlines())
+        self._prompts = [fill_trigger(line, options.trigger_word) for line in lines]
+        used = examples.training + self.data.scored
+        captions = [one.entry.caption for one in used] + self._prompts
+        captions += [""] if self._prompts or options.caption_dropout else []
+        self._components = parts = components.Components(base, *choose_device(options))
+        latents, self._texts = encode_all(options, parts, used, captions, ranks.rank)
+        self.model = model = load_denoisers(options, parts)
+        pipe = parts.pipeline(dict(model.model))
+        schedule = NoiseSchedule(options, family, pipe.scheduler)
+        self._noised = Noiser(options, family, schedule, (latents, self._texts))
+        if options.cache_latents and options.cache_text_embeds:
+            self.data.load = self._noised
+        self._fps = examples.buckets.fps
+        self.loss = DenoisingLoss(family, pipe, model.dtype, options.training_guidance, self._fps)
+        # Samples get the most common size among those with the most frames.
+        sizes = Counter(one.size for one in examples.training)
+        self._size = max(sizes, key=lambda size: (size.frames, sizes[size], size))
+        log.info(
+            f"model {base.id}: {family.pipeline}, {base.parameters:,} denoiser parameters, "
+            f"{model.trainable:,} trainable in {len(model.names)} tensors, "
+            f"{str(model.dtype).removeprefix('torch.')} on {model.device}; {schedule.describe()}"
+        )
+
+    def collate(self, sequences: Sequence[Sample]) -> MicroBatch:
+        tokens = sum(one.tokens for one in sequences)
+        return MicroBatch([one.loaded or self._noised(one) for one in sequences], tokens, tokens)
+
+    def contents(self) -> Contents:
+        kinds = {re.sub(r".*(blocks|layers|refiner)\.\d+\.", "", n) for n in self.model.targets}
+        return Contents(sorted(kinds), len(self.model.names), self.model.trainable, False)
+
+    def save(self, folder: Path, trained: bool, gathered: Mapping[str, torch.Tensor]) -> None:
+        self.save_config(folder)
+        values = (tensor.detach().cpu().numpy() for tensor in self.model.tensors)
+        adapter.write_weights(folder, dict(zip(self.model.names, values, strict=True)))
+        if (grids := Path(self._options.out_dir) / FOLDER).is_dir():
+            shutil.copytree(grids, folder / FOLDER)
+
+    def save_config(self, folder: Path) -> bool:
+        options, base, size = self._options, self._base, self._size
+        settings = adapter.Settings(
+            model=base.reference,
+            model_revision=base.revision,
+            pipeline=base.family.pipeline,
+            denoisers=base.family.denoisers,
+            own_family=bool(base.family_digest),
+            first_frame=options.first_frame,
+            width=size.width,
+            height=size.height,
+            frames=size.frames,
+            fps=self._fps,
+            trigger_word=options.trigger_word,
+        )
+        adapter.write_config(folder, options, settings, self.model.targets)
+        return True
+
+    def sample_grid(self, between: Callable[[], None]) -> bytes:
+        """A row for each prompt: images from the same seeds each time, or frames of one clip."""
+        options, size = self._options, self._size
+        example = next(one for one in self.data.examples.training if one.size == size)
+        first_frame = self._base.family.takes == "first-frame"
+        image = example.frames()[0] if first_frame else example.control()
+        steps, guidance = options.sample_steps, options.sample_guidance
+        shot = Shot(size, self._fps, steps, guidance, self._texts[""], image)
+        seeds = range(_IMAGES_PER_PROMPT if size.frames == 1 else 1)
+        tiles = []
+        self.model.model.eval()
+        try:
+            sampler = Sampler(self._components, dict(self.model.model))
+            for prompt in self._prompts:
+                made = (sampler.frames(self._texts[prompt], shot, seed, between) for seed in seeds)
+                tiles.append(sheet.Tile(sheet.some_frames(sum(made, [])), prompt))
+            del sampler
+        finally:
+            self.model.model.train()
+            self._components.release_memory()
+        content, side = io.BytesIO(), min(512, max(128, size.width, size.height))
+        sheet.draw_sheet(tiles, 1, side).save(content, "JPEG", quality=90)
+        return content.getvalue()
+
+
+TASK = Diffusion
