@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 # Thin on purpose: what each target does is written in scripts/.
-.PHONY: help demo demo-rl test bench soak fuzz format lint check-all docs clean
+.PHONY: help demo demo-rl demo-diffusion test bench soak fuzz format lint check-all docs clean
 
 help:
 	@echo "make demo       set up, then two islands fine-tune a small model on this machine"
 	@echo "make demo-rl    set up, then reinforcement learning teaches that model to add"
+	@echo "make demo-diffusion  set up, then two islands teach an image model a new look (MODEL=a real one)"
 	@echo "make test       set up, then every check and test"
 	@echo "make bench      the short benchmarks (BENCH=name for one of them)"
 	@echo "make soak       what CI has no time for: more seeds (SEEDS=A..B), a longer run beside TRL"
@@ -20,6 +21,9 @@ demo:
 
 demo-rl:
 	@scripts/demo rl
+
+demo-diffusion:
+	@scripts/demo diffusion
 
 test:
 	@scripts/test $(ARGS)
