@@ -16,16 +16,14 @@ until it reaches its first limit (--epochs, --tokens, --local-steps or --total-s
 )",
 R"(  # LoRA on this machine, on two islands with one CPU core each
   yeto launch --gpu local:1xcpu,local:1xcpu --model ./model --data chat.jsonl --output ./adapter
-  # QLoRA on the GPUs of your own server
-  yeto launch --gpu ssh:me@box1 --model qwen3-8b --data chat.jsonl --load-in-4bit --lr 2e-4
+  # QLoRA for an image model, from pictures with captions, on the GPUs of your own server
+  yeto launch --model-kind diffusion --gpu ssh:me@box1 --model flux --data ./images --load-in-4bit
   # Full fine-tuning on spot instances in two clouds
   yeto launch --gpu aws:8xh100,gcp:8xh100 --spot --model qwen3-8b --data chat.jsonl --tuning full
   # Continued pretraining on plain text, on the fastest fleet for 50 dollars per hour
   yeto launch --budget 50 --model qwen3-8b --data 'text/*.jsonl' --tuning full --tokens 1B
   # Reinforcement learning (GRPO) on math problems
   yeto launch --training-mode rl --gpu aws:8xh100 --model ./m --data q.jsonl --reward-function math
-  # A LoRA adapter for an image model, from a folder of pictures with captions
-  yeto launch --model-kind diffusion --gpu aws:1xl40s --model flux --data ./pictures --output out
 )",
 "gpu model data val-rows output cluster-prefix tuning load-in-4bit lora-r inner-lr epochs "
 "local-steps seq-len grad-accum max-cost config dry-run"},

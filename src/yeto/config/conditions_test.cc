@@ -71,6 +71,15 @@ constexpr ConditionCase kConditionCases[] = {
     {kLaunch, "--rl-elastic", "--training-mode=rl", "without --rl-rollout-gpus",
      "--training-mode=rl --rl-rollout-gpus=1"},
     {kLearner, "--rl-rounds=1", "", "with --training-mode sft", "--training-mode=rl"},
+    {kLaunch, "--fps=8 --resolution=64 --sample-steps=1", "--model-kind=causal-lm",
+     "with --model-kind causal-lm", "--model-kind=diffusion --sample-prompt=a"},
+    {kLaunch, "--resolution=64", "--model-kind=diffusion --height=64 --width=64",
+     "with --height 64", "--model-kind=diffusion"},
+    {kLaunch, "--diffusion-min-snr-gamma=1", "--model-kind=diffusion",
+     "with --diffusion-loss-weighting none",
+     "--model-kind=diffusion --diffusion-loss-weighting=min-snr"},
+    {kLaunch, "--sample-every=1 --sample-steps=1 --sample-guidance=1", "--model-kind=diffusion",
+     "without --sample-prompt", "--model-kind=diffusion --sample-prompt=a"},
     {kShape, "--min-score=3", "--skip-capacity-check", "with --skip-capacity-check", ""},
     {kShape, "--min-score=3", "--offline", "with --offline", ""},
     {kShape, "--lora-r=8", "--tuning=full", "with --tuning full", ""},
@@ -103,8 +112,8 @@ TEST(Conditions, EveryConditionalFlagWarnsOnlyWhereItHasNoEffect) {
     }
   }
   for (const FlagSpec& spec : flag_table()) {  // fleet/spec tests the conditions on the fleet.
-    if (spec.only_with == "training-mode=rl") {
-      continue;  // The case of --rl-rounds stands for all of them.
+    if (spec.only_with == "training-mode=rl" || spec.only_with == "model-kind=diffusion") {
+      continue;  // The cases of --rl-rounds and --fps stand for all of them.
     }
     EXPECT_EQ(covered.contains(&spec), !spec.only_with.empty() && !spec.only_with.starts_with('@'))
         << spec.name;

@@ -6,6 +6,7 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <regex>
 #include <set>
 #include <utility>
 
@@ -90,7 +91,7 @@ TEST(Flags, AFlagThatRepeatsKeepsItsValuesInOrder) {
 }
 
 TEST(Flags, LaunchTakesWhatDecidesATokenCache) {
-  const std::set<std::string_view> of_preview = {"rows", "row", "rule", "html"};
+  const std::set<std::string_view> of_preview = {"rows", "row", "rule", "html", "out"};
   for (const FlagSpec& spec : flag_table()) {
     if ((spec.verbs & kDataRows) != 0 && !of_preview.contains(spec.name)) {
       const FlagSpec* const on_launch = find_flag(kLaunch, spec.name);
@@ -327,6 +328,17 @@ TEST(Flags, C11NoFlagInjectsFaults) {
   }
 }
 
+TEST(Flags, OnlyADiffusionRunHasValuesForDiffusionFlags) {
+  const FlagValues sft = launch(kGood).values;
+  const FlagValues diffusion = launch(plus({"--model-kind=diffusion"})).values;
+  for (const FlagSpec& spec : flag_table()) {
+    if ((spec.verbs & kLaunch) != 0 && spec.section == "diffusion") {
+      EXPECT_FALSE(sft.has(spec.name)) << spec.name;
+      EXPECT_TRUE(spec.preset.empty() || diffusion.has(spec.name)) << spec.name;
+    }
+  }
+}
+
 TEST(Flags, OnlyAnRlRunHasValuesForRlFlags) {
   const FlagValues sft = launch(kGood).values;
   const FlagValues rl = launch(plus({"--training-mode=rl", "--max-prompt-length=20"})).values;
@@ -336,7 +348,7 @@ TEST(Flags, OnlyAnRlRunHasValuesForRlFlags) {
     if ((spec.verbs & kLaunch) != 0) {
       EXPECT_EQ(is_rl_flag(spec), in_rl_group) << spec.name;
       EXPECT_FALSE(in_rl_group && sft.has(spec.name)) << spec.name;
-      EXPECT_TRUE(spec.preset.empty() || rl.has(spec.name)) << spec.name;
+      EXPECT_TRUE(spec.preset.empty() || is_diffusion_flag(spec) || rl.has(spec.name)) << spec.name;
     }
   }
   EXPECT_EQ((Args{rl.text("schedule"), rl.text("warmup"), rl.text("seq-len")}),
@@ -410,7 +422,8 @@ TEST(Help, TheExamplesAreValidCommandLines) {
         continue;
       }
       if (const std::string whole = std::exchange(pending, ""); whole.starts_with(start)) {
-        Args words = split(whole.substr(start.size()), ' ');
+        const std::regex quoted("'[^']*'");
+        Args words = split(std::regex_replace(whole.substr(start.size()), quoted, "text"), ' ');
         std::erase(words, "");
         const ParsedLine parsed = parse_line(command.verb, words);
         EXPECT_EQ(codes(parsed) + joined(parsed.warnings), "") << whole;
