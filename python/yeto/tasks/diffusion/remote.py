@@ -46,6 +46,7 @@ def write_request(request: Request, folder: Path) -> list[str]:
         "branch-from": request.adapter,
         "local-steps": 1,
         "fragments": 1,
+        "setup-timeout": 24 * 3600,  # It samples before it joins the run.
         # The planner checks that the machine has enough memory for these.
         "width": job.size.width,
         "height": job.size.height,

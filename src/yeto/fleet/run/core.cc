@@ -599,7 +599,7 @@ void FleetCore::advance_island(int seat, Nanos now) {
   }
   if (!island.joined && now - island.up_since > config_.setup_timeout) {
     island.state = IslandState::kRecovering;
-    terminate(seat, now, "it did not join in time");
+    terminate(seat, now, "it did not join in time (--setup-timeout)");
   }
   const bool heard = now - last_report_ <= kReportGap;
   const bool watched =

@@ -69,6 +69,7 @@ RunRecord sample_record() {
                                          "--data=rows.jsonl",
                                          "--total-steps=4",
                                          "--stall-timeout=7.5",
+                                         "--setup-timeout=9000",
                                          "--lockstep",
                                          "--sample-prompt=what is \"it\"?"};
   record.flags = config::parse_line(config::kLaunch, args).values;
@@ -104,6 +105,7 @@ TEST_F(FleetFiles, RunRecordComesBackEqual) {
   EXPECT_EQ(back->flags.find("total-steps")->origin, "argv");
   EXPECT_EQ(back->flags.find("seed")->origin, "default");
   EXPECT_EQ(core_config(*back).stall_timeout, from_seconds(7.5));
+  EXPECT_EQ(core_config(*back).setup_timeout, from_seconds(9000));
   EXPECT_EQ(core_config(*back).islands, 2);
 }
 

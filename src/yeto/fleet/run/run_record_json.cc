@@ -284,6 +284,7 @@ CoreConfig core_config(const RunRecord& record) {
   };
   out.recover_timeout = timeout("recover-timeout", out.recover_timeout);
   out.stall_timeout = timeout("stall-timeout", out.stall_timeout);
+  out.setup_timeout = timeout("setup-timeout", out.setup_timeout);
   out.final_timeout = timeout("final-timeout", out.final_timeout);
   if (flags.text("training-mode") == "rl" && record.trainer_seats() > 1) {
     out.scores_at_end = true;
