@@ -201,6 +201,32 @@ def test_one_caption_for_all_and_a_trigger_word(read, tmp_path):
     ]
 
 
+def test_a_trigger_word_is_no_caption(read, tmp_path):
+    write_pictures(tmp_path, 2)
+    (tmp_path / "1.txt").unlink()
+    with pytest.raises(YetoError, match="1 of 2 files"):
+        read(tmp_path, "--trigger-word=sks")
+
+
+def test_captions_and_repeats_that_go_unused_get_a_warning(read, tmp_path):
+    folder = write_pictures(tmp_path / "10_dog", 1)
+    (folder / "metadata.csv").write_text("file_name,description\n0.png,a dog\n")
+    repeats, column = read(folder).warnings()
+    assert "#repeat=10" in repeats and column.endswith("one of these: description")
+
+
+def test_cogvideox_trains_at_the_size_of_its_checkpoint():
+    def largest(*flags, **config):
+        family = FAMILIES["CogVideoXPipeline"]({"transformer": config})
+        return Buckets(diffusion_options("m", "d", *flags), family).largest
+
+    assert largest() == [Size(720, 480, 49)]
+    assert largest("--resolution=256") == [Size(256, 256, 49)]
+    assert largest(patch_size_t=2) == [Size(576, 576, 49)]
+    with pytest.raises(YetoError, match="only the size 720x480x49"):
+        largest("--num-frames=33", use_learned_positional_embeddings=True)
+
+
 def test_unfit_files_are_named_before_training(read, tmp_path):
     write_pictures(tmp_path, 2)
     (tmp_path / "cut.png").write_bytes(png(picture(5))[:200])

@@ -14,16 +14,19 @@ from diffusers.training_utils import compute_snr
 from diffusion_fixtures import diffusion_options, make_pipeline, picture, write_pictures
 from PIL import Image
 from safetensors.torch import load_file
+from tokenizers import Tokenizer
 
 from yeto.backends.torch.trainer import TorchTrainer
 from yeto.learner.batches import Step
 from yeto.learner.island import run_island
 from yeto.learner.ranks import Ranks
+from yeto.learner.signals import Preempted
 from yeto.tasks.diffusion import encodings
 from yeto.tasks.diffusion.components import Components
 from yeto.tasks.diffusion.families import FAMILIES
 from yeto.tasks.diffusion.family import Size
 from yeto.tasks.diffusion.objective import NoiseSchedule
+from yeto.tasks.diffusion.pipeline_folder import Choice, open_pipeline
 from yeto.tasks.diffusion.sampling import Sampler
 
 
@@ -185,6 +188,28 @@ def test_lower_precision_gives_nearly_the_same_step(options, model, flag):
         assert layer.base_layer.codes.numel() == layer.in_features * layer.out_features // 2
 
 
+def test_nf4_leaves_the_other_weights_in_the_types_that_diffusers_gives_them(options):
+    given = options("--dtype=bf16", "--base-quantization=nf4", "--num-frames=1", model="wan21")
+    components = Components(trainer_of(given).base, torch.device("cpu"), torch.bfloat16)
+    plain, packed = (components.denoiser("transformer", on).state_dict() for on in (False, True))
+    shared = plain.keys() & packed.keys()
+    assert {plain[name].dtype for name in shared} == {torch.bfloat16, torch.float32}
+    assert [name for name in shared if plain[name].dtype != packed[name].dtype] == []
+
+
+def test_a_llama_3_tokenizer_splits_words_as_its_file_says(pipelines, tmp_path):
+    model = shutil.copytree(pipelines("hunyuan-video"), tmp_path / "model")
+    for name, key, value in (
+        ("model_index.json", "tokenizer", ["transformers", "LlamaTokenizerFast"]),
+        ("tokenizer/tokenizer_config.json", "tokenizer_class", "LlamaTokenizer"),
+    ):
+        (model / name).write_text(json.dumps(json.loads((model / name).read_text()) | {key: value}))
+    base = open_pipeline(Choice.of(diffusion_options(model, "d")), fetch_weights=True)
+    loaded = Components(base, torch.device("cpu"), torch.float32).text_encoders()[0]["tokenizer"]
+    stored = Tokenizer.from_file(str(model / "tokenizer/tokenizer.json"))
+    assert loaded("a cat walks").input_ids == stored.encode("a cat walks").ids
+
+
 def test_with_both_caches_training_loads_neither_vae_nor_text_encoder(options, monkeypatch):
     loaded, load = [], Components._model
     monkeypatch.setattr(
@@ -288,6 +313,20 @@ def test_a_failed_sample_never_stops_the_run(options, monkeypatch, capfd):
     given = options("--local-steps=4", "--sample-prompt=a")
     assert run_island(given) == 0 and not events(given, "sample")
     assert "".join(capfd.readouterr()).count("failed: no memory for the VAE") == 5
+
+
+def test_a_stop_during_the_last_grid_still_saves_the_adapter(options, monkeypatch):
+    grids = iter([b"before"])
+
+    def draw(*_):
+        if (grid := next(grids, None)) is None:
+            raise Preempted
+        return grid
+
+    monkeypatch.setattr(TorchTrainer, "sample_grid", draw)
+    given = options("--local-steps=1", "--sample-prompt=a", "--sample-every=0")
+    assert run_island(given) == 0
+    assert load_file(f"{given.out_dir}/adapter/adapter_model.safetensors")
 
 
 def test_a_model_with_only_fp16_files_trains(options, tmp_path):

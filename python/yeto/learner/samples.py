@@ -13,8 +13,8 @@ from yeto.learner.options import Options
 from yeto.learner.signals import Preempted
 
 FOLDER = "samples"
-# Below the default --stall-timeout, after which the controller would restart the island.
-_DURING_TRAINING_MAX_S = 600
+# After 900 s the controller restarts an island that makes no step, or ends one that has not saved.
+_GRID_MAX_S = 600
 
 
 class SampleGrids:
@@ -45,8 +45,8 @@ class SampleGrids:
 
         def between() -> None:
             self._check_stop()
-            if when == "during" and time.monotonic() - begin > _DURING_TRAINING_MAX_S:
-                raise TimeoutError(f"it took over {_DURING_TRAINING_MAX_S} s; lower --sample-steps")
+            if when != "before" and time.monotonic() - begin > _GRID_MAX_S:
+                raise TimeoutError(f"it took over {_GRID_MAX_S} s; lower --sample-steps")
 
         out_dir = Path(self._options.out_dir)
         try:
@@ -57,7 +57,10 @@ class SampleGrids:
             (out_dir / "sample.tmp").write_bytes(content)
             (out_dir / "sample.tmp").replace(out_dir / name)
         except Preempted:
-            raise
+            if when != "after":
+                raise
+            log.warning("stopping: saving the adapter without the last sample grid")
+            return
         except Exception as error:
             log.warning(f"the sample grid of step {step} failed: {first_line(error)}")
             return

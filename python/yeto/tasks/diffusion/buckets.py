@@ -21,6 +21,9 @@ def check_size(family: Family, size: Size) -> None:
     if fixed and (size.width, size.height) != (fixed.width, fixed.height):
         hint = f"use --width {fixed.width} --height {fixed.height}"
         raise YetoError("E_RANGE", f"this model takes only the size {fixed}", hint=hint)
+    if fixed and fixed.frames not in (1, size.frames):
+        hint = f"use --num-frames {fixed.frames}"
+        raise YetoError("E_RANGE", f"this model takes only the size {fixed}", hint=hint)
     for flag, value in ("width", size.width), ("height", size.height):
         if value % step:
             what = f"--{flag} {value}: this model needs a multiple of {step}"
@@ -41,7 +44,7 @@ class Buckets:
         self.fps: float = options.fps or family.fps
         frames = options.num_frames or family.frames
         given = Size(options.width, options.height) if options.height else None
-        self._fixed = given or family.fixed_size
+        self._fixed = given or (family.fixed_size if options.resolution else family.default_size)
         if self._fixed:
             self.largest = [Size(self._fixed.width, self._fixed.height, frames)]
         else:

@@ -12,6 +12,7 @@ from importlib import import_module
 from typing import Any
 
 import torch
+from safetensors import safe_open
 
 from yeto.backends.torch import nf4
 from yeto.backends.torch.devices import device_kind
@@ -39,11 +40,15 @@ class Components:
         return self._class("scheduler").from_config(dict(self.family.configs["scheduler"]))
 
     def denoiser(self, part: str, quantized: bool = False, doubled: bool = True) -> Any:
-        model = self._model(part, self.dtype)
+        layers = list(block_layers(self.family, self.base.tensors, part)) if quantized else []
+        if layers and self._is_float32(part):
+            # Weights that are not cast stay mapped files. A cast 14B model needs 28 GB of RAM.
+            model = self._model(part, torch.float32)
+            _cast(model, self.dtype, {f"{name}.weight" for name in layers})
+        else:
+            model = self._model(part, self.dtype)
         try:
-            if quantized:
-                layers = list(block_layers(self.family, self.base.tensors, part))
-                nf4.quantize_model(model, layers, doubled, self.device)
+            nf4.quantize_model(model, layers, doubled, self.device, self.dtype)
             return model.to(self.device)
         except torch.OutOfMemoryError as error:
             hint = "use --base-quantization nf4, or a device with more memory"
@@ -122,9 +127,16 @@ class Components:
         name = "AutoTokenizer" if part.startswith("tokenizer") else self.base.config[part][1]
         if self.base.config[part][1].endswith(("Tokenizer", "TokenizerFast")):
             name = self.base.config[part][1].removesuffix("Fast")
+        if name == "LlamaTokenizer" and (self.base.path / part / "tokenizer.json").exists():
+            # HunyuanVideo's is Llama 3's. That class would split words as Llama 2 does.
+            name = "PreTrainedTokenizerFast"
         transformers = import_module("transformers")
         kind = getattr(transformers, name, transformers.AutoTokenizer)
         return self._load(part, kind)
+
+    def _is_float32(self, part: str) -> bool:
+        with safe_open(self.base.path / self.base.weights_of(part)[0], "pt") as file:
+            return {file.get_slice(name).get_dtype() for name in file.offset_keys()} == {"F32"}
 
     def _model(self, part: str, dtype: torch.dtype) -> Any:
         variant = re.search(r"\.(\w+)(-\d+-of-\d+)?\.safetensors$", self.base.weights_of(part)[0])
@@ -148,3 +160,11 @@ class Components:
             what = f"the {part} cannot be loaded: {first_line(error)}"
             hint = "check that Diffusers can load this pipeline"
             raise YetoError("E_MODEL", what, str(self.base.path / part), hint) from error
+
+
+def _cast(model: Any, dtype: torch.dtype, spared: set[str]) -> None:
+    """As `from_pretrained` does with `dtype`, except for the tensors named in `spared`."""
+    precise = set(model._keep_in_fp32_modules or ())
+    for name, tensor in model.state_dict(keep_vars=True).items():
+        if tensor.is_floating_point() and name not in spared and not precise & {*name.split(".")}:
+            tensor.data = tensor.data.to(dtype)

@@ -25,7 +25,7 @@ from yeto.tasks.diffusion.sources import Entry, MediaFile, Problem, Source
 LISTED = 20
 _ENLARGED_MAX = 4  # Per side. A smaller file would teach the model to blur.
 _HINTS = {
-    "uncaptioned": "add NAME.txt beside each file, or --instance-prompt TEXT for all",
+    "uncaptioned": "add NAME.txt beside each file, --prompt-column NAME, or --instance-prompt TEXT",
     "tiny": "lower --resolution, or use larger files",
     "control": "put NAME's control image at control/NAME.png, or name it with --control-column",
 }
@@ -201,6 +201,8 @@ class Examples:
         cuts = self.buckets.cuts(probe) if self._is_clip(entry.file) else [()]
         if family.takes == "first-frame" and len(cuts[0]) < 2:
             raise MediaError("short", "image-to-video needs a clip of several frames")
+        if (fixed := family.fixed_size) and fixed.frames > max(1, len(cuts[0])):
+            raise MediaError("short", f"this model needs clips of {fixed.frames} frames")
         shapes = [
             s for s in self.buckets.shapes(probe) if _enlarged(probe, Size(*s)) <= _ENLARGED_MAX
         ]

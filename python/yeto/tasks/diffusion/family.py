@@ -99,8 +99,13 @@ class Family(ABC):
 
     @property
     def fixed_size(self) -> Size | None:
-        """The only width and height that the model takes, if it has such a limit."""
+        """The only size that the model takes, if it has such a limit. One frame means any."""
         return None
+
+    @property
+    def default_size(self) -> Size | None:
+        """The width and height without --resolution, if the model was not trained on buckets."""
+        return self.fixed_size
 
     def tokens(self, size: Size) -> int:
         frames = (size.frames - 1) // self.time_factor + 1

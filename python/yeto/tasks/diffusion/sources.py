@@ -81,6 +81,11 @@ class Source:
                 raise YetoError("E_CONFLICT", "a local folder has no splits", text, hint)
             self.name, self._only_listed = Path(place).name, Path(place).is_file()
             self._folder = Path(place).parent if self._only_listed else Path(place)
+            if (found_repeats := _REPEATS_FOLDER.fullmatch(self.name)) and self.repeat == 1:
+                self.notes.append(
+                    f"the name {self.name} sets repeats only inside --data; pass the folder above "
+                    f"it, or add #repeat={found_repeats[1]}"
+                )
         else:
             self._only_listed = False
             names = self._download(place.removeprefix("hub:"), word["config"], word["split"])
@@ -184,6 +189,9 @@ class Source:
                 what = f"the table has no column {named or 'of images or clips'}"
                 hint = f"name one of these with --{flag}-column: {', '.join(row)}"
                 raise YetoError("E_DATA", what, str(self._folder / table), hint)
+        if found[1] is None and (unused := [name for name in row if name not in found]):
+            hint = f"--prompt-column can name one of these: {', '.join(unused)}"
+            self.notes.append(f"{table} has no column of captions; {hint}")
         return True
 
     def _relative(self, table: str, cell: str) -> str:
@@ -221,9 +229,9 @@ class Source:
             raise MediaError("uncaptioned", f"its caption is a {type(caption).__name__}, not text")
         folder = _REPEATS_FOLDER.fullmatch(posixpath.basename(posixpath.dirname(stem)))
         caption = caption.strip() or self._caption_file(stem) or self._options.instance_prompt
-        caption = with_trigger(caption or (folder[2] if folder else ""), self._options.trigger_word)
-        if not caption:
+        if not (caption := caption or (folder[2] if folder else "")):
             raise MediaError("uncaptioned", "it has no caption")
+        caption = with_trigger(caption, self._options.trigger_word)
         if len(caption) > CAPTION_BYTES_MAX or re.search("[\0\ud800-\udfff]", caption):
             raise MediaError("uncaptioned", "its caption is too long, or is not valid text")
         if control is None and stem in self._controls:
@@ -247,7 +255,7 @@ def with_trigger(caption: str, trigger: str | None) -> str:
     caption = caption.replace("[trigger]", trigger)
     if re.search(rf"(?<!\w){re.escape(trigger)}(?!\w)", caption):
         return caption
-    return f"{trigger}, {caption}" if caption else trigger
+    return f"{trigger}, {caption}"
 
 
 def _normal(name: str) -> str:

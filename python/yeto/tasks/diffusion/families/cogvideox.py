@@ -34,7 +34,17 @@ class CogVideoX(Family):
     def fixed_size(self) -> Size | None:
         if not self.config.get("use_learned_positional_embeddings"):
             return None
-        return Size(*(self.vae_factor * self.config[f"sample_{n}"] for n in ("width", "height")))
+        return self._trained_size
+
+    @property
+    def default_size(self) -> Size | None:
+        return None if self.config.get("patch_size_t") else self._trained_size  # 1.5 takes any.
+
+    @property
+    def _trained_size(self) -> Size:
+        width, height = self.config.get("sample_width", 90), self.config.get("sample_height", 60)
+        frames = self.config.get("sample_frames", self.frames)
+        return Size(self.vae_factor * width, self.vae_factor * height, frames)
 
     @property
     def _frames_per_token(self) -> int:
