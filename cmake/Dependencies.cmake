@@ -138,6 +138,12 @@ endif()
 yeto_require_packages(${yeto_missing})
 
 if(YETO_PYTHON)
+  # The wheel carries the dashboard's chart library. No other part needs it, so it may be missing.
+  find_file(YETO_CHART_JS chart.min.js PATHS /usr/share/javascript/chart.js)
+  if(SKBUILD AND NOT YETO_CHART_JS)
+    message(WARNING "Chart.js was not found (apt-get install libjs-chart.js), so this wheel does not "
+      "carry it. docs/guide/dashboard.md says how to add it later.")
+  endif()
   if(NOT nanobind_ROOT)
     execute_process(COMMAND "${Python_EXECUTABLE}" -m nanobind --cmake_dir
       OUTPUT_STRIP_TRAILING_WHITESPACE OUTPUT_VARIABLE nanobind_ROOT)

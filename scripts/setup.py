@@ -55,6 +55,7 @@ APT_BUILD = [
     ("libzstd-dev", "packed rows", None),
     ("libpcre2-dev", "regular expressions", None),
     ("libyaml-cpp-dev", "config files", None),
+    ("libjs-chart.js", "charts of the dashboard", None),
 ]
 APT_TEST = [
     ("libgtest-dev", "C++ tests", None),
@@ -64,6 +65,7 @@ APT_TEST = [
     ("rsync", "files for them", "rsync"),
     ("iproute2", "their network", "ip"),
     ("bubblewrap", "machines of the cloud lab", "bwrap"),
+    ("chromium", "browser of the dashboard's tests", "chromium"),
     ("curl", "notices of spot machines", "curl"),
     ("clang-19|clang-20|clang", "compiler of the C++ tests", None),
     ("libclang-rt-19-dev|libclang-rt-20-dev|libclang-rt-dev", "its sanitizers", None),

@@ -33,6 +33,7 @@ int run_launch(int argc, char** argv);
 int run_join(int argc, char** argv);
 int run_syncer(int argc, char** argv);
 int run_learner(int argc, char** argv);
+int run_dashboard(int argc, char** argv);
 int run_data(int argc, char** argv);
 int run_diffusion(int argc, char** argv);
 int run_rl(int argc, char** argv);
@@ -41,6 +42,7 @@ int run_rl_ssh(int argc, char** argv);
 int run_controller(int argc, char** argv);
 int run_node(int argc, char** argv);
 int run_follow(int argc, char** argv);
+int run_view(int argc, char** argv);
 int run_finish(int argc, char** argv);
 int run_send(int argc, char** argv);
 

@@ -9,12 +9,16 @@ import xml.dom.minidom
 from pathlib import Path
 
 import pytest
+from dashboard_checks import content_of
 
 from yeto.learner.plot import load_picture, main, render_html, short, smooth, thin, ticks
 from yeto.report import timeline
 from yeto.report.chart import Line
 from yeto.report.loss import loss_report
 from yeto.report.output import Fact, Report, to_html, to_png
+
+POINT = {"at_s": 5, "training": 1, "participation": 1, "goodput": 0.5, "round_s": 0, "faults": 2}
+SIMULATION = json.dumps({"simulated_s": 10, "timeline": [POINT]})
 
 
 def make_run(folder: Path, steps: int = 40) -> tuple[Path, list[Path]]:
@@ -215,7 +219,21 @@ def test_the_stored_command_runs_without_a_training_framework(tmp_path: Path) ->
         "runpy.run_module('yeto.learner.plot', run_name='__main__')"
     )
     subprocess.run([sys.executable, "-c", script, "--tape", tape, "--out", tmp_path], check=True)
-    assert "island 0" in (tmp_path / "loss.html").read_text()
+    (run,) = content_of((tmp_path / "loss.html").read_text())["runs"]
+    assert (run["islands"][0]["id"], run["islands"][0]["series"]["values"]["loss"]) == (0, [1.0])
+
+
+def test_without_the_chart_library_the_pages_are_plain_charts(tmp_path, monkeypatch, capsys):
+    tape, metrics = make_run(tmp_path)
+    monkeypatch.setenv("YETO_CHART_JS", str(tmp_path / "none.js"))
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    assert main(["--tape", str(tape), "--metrics", str(metrics[0]), "--out", str(tmp_path)]) == 0
+    assert "apt-get install libjs-chart.js" in capsys.readouterr().out
+    page = (tmp_path / "loss.html").read_text()
+    assert "<svg" in page and "island 0" in page
+    assert timeline.main(["html", SIMULATION, "lease", "20 s"]) == 0
+    page = capsys.readouterr().out
+    assert page.count("<svg") == page.count("failures: 2") == 4 and "20 s" in page
 
 
 def test_texts_are_never_read_as_markup() -> None:
@@ -228,18 +246,10 @@ def test_texts_are_never_read_as_markup() -> None:
 def test_a_timeline_page_needs_no_matplotlib_and_an_image_says_that_it_does(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    point = {
-        "at_s": 5,
-        "training": 1,
-        "participation": 1,
-        "goodput": 0.5,
-        "round_s": 0,
-        "faults": 2,
-    }
-    report = json.dumps({"simulated_s": 10, "timeline": [point]})
     monkeypatch.setitem(sys.modules, "matplotlib", None)
-    assert timeline.main(["html", report, "lease", "20 s"]) == 0
-    page = capsys.readouterr().out
-    assert page.count("<svg") == page.count("failures: 2") == 4 and "20 s" in page
-    assert timeline.main(["png", report]) == 1
+    assert timeline.main(["html", SIMULATION, "lease", "20 s"]) == 0
+    content = content_of(capsys.readouterr().out)
+    assert content["simulation"]["timeline"] == [POINT]
+    assert content["summary"] == [["lease", "20 s"]]
+    assert timeline.main(["png", SIMULATION]) == 1
     assert "pip install 'yeto[plot]==" in capsys.readouterr().err

@@ -24,7 +24,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import yeto
-from yeto.__main__ import find_executable
+from yeto.executable import find_executable
 
 SOURCES = "sources.tar.gz"  # Written by cmake/SourceArchive.cmake.
 _GLIBC_OLDEST = 28  # See cmake/Portable.cmake.
@@ -134,7 +134,8 @@ def _installed() -> _Wheel:
     stem, package, extension = f"yeto-{version}", Path(yeto.__file__).parent, Path(core.origin)
     # In an editable installation the package is in the checkout, and what was built is elsewhere.
     paths = {path.relative_to(package.parent): path for path in package.rglob("*")}
-    paths |= {Path("yeto", path.name): path for path in (extension, extension.with_name(SOURCES))}
+    built = (extension, extension.with_name(SOURCES), extension.with_name("chart.min.js"))
+    paths |= {Path("yeto", path.name): path for path in built}
     files = {
         name.as_posix(): path.read_bytes()
         for name, path in paths.items()

@@ -10,6 +10,7 @@ LAYERS = {
     "": 0,
     "_core": 1,
     "errors": 1,
+    "executable": 1,
     "json_text": 1,
     "terminal": 1,
     "bridge": 2,

@@ -152,7 +152,7 @@ def colocated(rl, backend, engine, *flags, **how):
 
 def partitioned(rl, backend, engine, *flags, **how):
     flags += ("--gpu", "local:2xcpu", "--rl-rollout-gpus", "1")
-    train(rl, "split", backend, engine, *flags, **how)
+    return train(rl, "split", backend, engine, *flags, **how)
 
 
 def decoupled(rl, backend, engine, *flags, **how):
@@ -166,3 +166,4 @@ def decoupled(rl, backend, engine, *flags, **how):
     assert (manifest["rl"]["rounds"], manifest["rl"]["heldout_reward"]) == (ROUNDS, after["reward"])
     assert (run.output / "reward.png").exists()
     assert "serving policy version" in rl.lab("logs", "apart", "--island", "1").stdout
+    return run

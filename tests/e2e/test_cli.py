@@ -18,6 +18,7 @@ from typing import Any
 import jsonschema
 import pytest
 import yaml
+from dashboard_checks import content_of
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
@@ -690,8 +691,8 @@ def test_the_curves_of_a_run_are_drawn_again(yeto: Yeto) -> None:
     env = {"YETO_PYTHON": sys.executable, "PYTHONPATH": str(ROOT / "python")}
     done = yeto("plot", "demo", "--out", "plots", env=env)
     assert done.returncode == 0, done.stderr
-    page = (yeto.folder / "plots" / "loss.html").read_text()
-    assert "<svg" in page and "island 1" in page
+    (shown,) = content_of((yeto.folder / "plots" / "loss.html").read_text())["runs"]
+    assert [island["series"]["values"]["loss"] for island in shown["islands"]] == [[2.5], [2.5]]
     assert yeto("plot", "nobody", env=env).returncode == 66
 
 

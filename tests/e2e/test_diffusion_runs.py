@@ -12,7 +12,9 @@ from pathlib import Path
 import av
 import pytest
 import torch
+from browser import chromium, dashboard_server, loopback_only, new_page
 from cli_fakes import until
+from dashboard_checks import curves, expect_figures_of_ended_run, open_tab
 from lab import lab
 from PIL import Image
 from safetensors import safe_open
@@ -51,6 +53,34 @@ def installed(yeto, name, *words):
     )
 
 
+def expect_dashboard(run, before, after):
+    """Live, exported and as delivered, it shows the status, the held-out loss and both grids."""
+    yeto, status = run.islands, run.status()
+    ok(yeto("dashboard", "export", run.name, "--out=page.html"))
+    files = (yeto.folder / "page.html").as_uri(), (run.output / "loss.html").as_uri()
+    sizes = [list(Image.open(path).size) for path in sorted(run.output.glob("samples/*.jpg"))]
+    decoded = "(all) => Promise.all(all.map((one) => one.decode().then(() => one)))"
+    decoded += ".then((all) => all.map((one) => [one.naturalWidth, one.naturalHeight]))"
+    with (
+        loopback_only() as enter,
+        dashboard_server([*enter, yeto.program], yeto.env, run.name) as server,
+        chromium(enter) as browser,
+    ):
+        for url in (server.url, *files):
+            with new_page(browser, offline=url in files) as page:
+                page.goto(url)
+                if url != files[1]:  # The delivered page was written before the run had ended.
+                    expect_figures_of_ended_run(page, status)
+                assert [y for _, y in curves(page, "Loss")["Held-out"]] == [before, after]
+                assert page.locator('svg[data-island="1"] rect.down').count() == 1
+                open_tab(page, "Samples")
+                assert page.locator("figure img").evaluate_all(decoded) == sizes
+                assert page.locator("figcaption b").all_inner_texts() == [
+                    "Before training",
+                    "After training",
+                ]
+
+
 def test_a_video_adapter_trains_on_two_islands_survives_a_kill_and_samples_an_mp4(islands):
     islands.use_torch()
     flags = *prepare(islands, "wan22", video=True), "--num-frames=5", "--fps=8", "--val-rows=1"
@@ -71,6 +101,7 @@ def test_a_video_adapter_trains_on_two_islands_survives_a_kill_and_samples_an_mp
     before, after = (line["loss"] for line in lines if line.get("event") == "eval")
     assert after < before
     assert len(list(run.output.glob("samples/*.jpg"))) == 2
+    expect_dashboard(run, before, after)
     manifest = json.loads((run.output / "yeto_manifest.json").read_text())
     assert (manifest["kind"], manifest["recipe"]["num_frames"]) == ("diffusion-adapter", 5)
     checked = ok(islands("verify", "clips", "--deep", "--base=pipeline", "--data=data"))

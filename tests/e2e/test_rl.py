@@ -3,6 +3,7 @@
 placement; the other two are in files of their own, so that they run in parallel."""
 
 import pytest
+from rl_dashboard import expect_rl_dashboard
 from rl_pairs import colocated, decoupled, partitioned
 from rl_runs import lab, rl  # noqa: F401
 
@@ -10,12 +11,12 @@ slow = pytest.mark.slow(reason="another pair of backend and engine")
 
 
 def test_hf_on_a_partition_serves_an_adapter(rl):  # noqa: F811
-    partitioned(rl, "native", "hf")
+    expect_rl_dashboard(partitioned(rl, "native", "hf"))
 
 
 @slow
 def test_a_rollout_island_with_hf_trains_an_adapter(rl):  # noqa: F811
-    decoupled(rl, "native", "hf")
+    expect_rl_dashboard(decoupled(rl, "native", "hf"))
 
 
 @slow

@@ -10,6 +10,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from browser import chromium, new_page
+from dashboard_checks import curves
 
 PLAN = ["--learners", "6", "--params", "40M", "--codec", "q4", "--link", "100Mbit,80ms"]
 
@@ -45,7 +47,11 @@ def test_plan_reports_rates_and_draws_a_timeline(tmp_path: Path) -> None:
     assert plan["schema"] == "yeto.sim/1" and plan["violation"] is None
     assert 0.3 < plan["goodput"] <= 1.0 and 0.5 < plan["participation"] <= 1.0
     assert 0.0 < plan["round_p50_s"] <= plan["round_p99_s"]
-    assert "<svg" in html.read_text() and "goodput" in html.read_text()
+    with chromium() as browser, new_page(browser) as page:
+        page.goto(html.as_uri())
+        assert f"{100 * plan['goodput']:.1f}%" in page.inner_text("[data-key=Goodput]")
+        (curve,) = curves(page, "Goodput").values()
+        assert [y for _, y in curve] == [point["goodput"] for point in plan["timeline"]]
     assert sim(*PLAN, *more, "--timeline", str(png)).returncode == 0
     assert png.read_bytes().startswith(b"\x89PNG\r\n\x1a\n")
 

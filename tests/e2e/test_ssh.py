@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 from cli_fakes import write_program
+from dashboard_checks import content_of
 from lab import ENDLESS, Lab, kill_all, lab, processes_with
 from test_islands import RunOf
 
@@ -154,6 +155,10 @@ def test_a_head_goes_on_without_its_submitter_and_another_without_it(lab: Lab) -
     assert done.returncode == 0, done.stderr
     run.until(lambda: step() > before + 3, "steps under the second head")
     assert run.island(0)["attempt"] == 0 and run.json("status.json")["term"] == 2
+    assert lab("dashboard", "mirror", "far", "--once").returncode == 0
+    assert lab("dashboard", "export", "far", "--out", "far.html").returncode == 0
+    (shown,) = content_of((lab.folder / "far.html").read_text())["runs"]
+    assert shown["active"] and shown["rounds"]["commits"] > 3 and shown["logs"]["0"]
 
     lab.env["YETO_HOME"] = str(lab.folder / "third")
     assert lab("stop-run", "far", *store).returncode == 0

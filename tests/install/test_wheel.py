@@ -119,6 +119,7 @@ def test_wheel_holds_no_tests_and_sources_only_as_an_archive(wheel: Path) -> Non
     import zipfile
 
     names = zipfile.ZipFile(wheel).namelist()
+    assert {"yeto/chart.min.js", "yeto/report/dashboard/static/app.js"} <= set(names)
     assert not [name for name in names if name.endswith((".cc", ".h", "_test.py", "README.md"))]
     assert any(name.endswith(".data/scripts/yeto") for name in names)
 

@@ -7,9 +7,12 @@ import numpy as np
 import pyarrow.parquet
 import pytest
 from chat_fixtures import make_tokenizer
+from dashboard_checks import content_of
 from safetensors.numpy import save
 
 from yeto.report import loss
+from yeto.report.output import to_html
+from yeto.report.reward import reward_report
 from yeto.rl import commands
 from yeto.rl.buffer import BufferReader, BufferSettings, BufferWriter
 from yeto.rl.ports import Probe
@@ -127,6 +130,22 @@ def test_releases_are_listed(rl, tmp_path):
     assert f"release {release.key} is damaged" in rl.err
 
 
+def test_the_dashboard_gets_the_newest_rollouts_token_by_token(rl):
+    good, failed, *older = json.loads(rl("recent"))
+    assert [one["position"] for one in (good, failed, *older)] == [1, 1, 0, 0]
+    assert good["pieces"] == ["Q", ":", "4", "\x1b", "x", "y", "2", "<|im_end|>"]
+    assert good["loss_mask"] == [0, 0, 1, 1, 0, 0, 1, 1] and good["logprobs"][2] == -0.5
+    assert good["versions"][1] == {"begin": 6, "end": 8, "version": 0}
+    assert (failed["reward"], failed["ids"]) == (None, []) and "it broke" in failed["error"]
+
+
+def test_a_character_of_several_tokens_is_shown_whole():
+    tokenizer = make_tokenizer("chatml")
+    ids = tokenizer.encode("a 日本 b")
+    pieces = commands._pieces(ids, tokenizer.decode)
+    assert "".join(pieces) == "a 日本 b" and len(pieces) == len(ids) > 6
+
+
 def test_the_reward_plot_leaves_out_rounds_that_were_trained_again(tmp_path):
     def step(number, reward):
         return {"step": number, "loss": None, "rl": {"reward": reward, "response_len": None}}
@@ -138,7 +157,12 @@ def test_the_reward_plot_leaves_out_rounds_that_were_trained_again(tmp_path):
     rows += [{"event": "resume"}, step(2, 0.75), step(3, None), score(3, 0.875)]
     (tmp_path / "metrics.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
     assert loss.main(["--metrics", str(tmp_path / "metrics.jsonl"), "--out", str(tmp_path)]) == 0
-    page = (tmp_path / "reward.html").read_text()
+    (run,) = content_of((tmp_path / "reward.html").read_text())["runs"]
+    series = run["islands"][0]["series"]
+    assert (series["step"], series["values"]["reward"]) == ([1, 2, 3], [-0.25, 0.75, None])
+    assert [(one["value"], one["k"]) for one in run["evaluations"]] == [(0.5, 4), (0.875, 4)]
+    assert run["best"]["value"] == 0.875
+    page = to_html(reward_report(rows))  # The shapes of the image.
     assert "0.500 → 0.875" in page and "round 2: reward 0.75" in page and "pass@4" in page
     assert not any(lost in page for lost in ("0.111", "0.222", "0.99"))
     assert (tmp_path / "reward.png").read_bytes().startswith(b"\x89PNG")

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loss curves of a run: loss.html, and loss.png if matplotlib is installed. An RL run gets
-reward.html and reward.png instead.
+"""Loss curves of a run: loss.html, which is its dashboard, and loss.png if matplotlib is
+installed. An RL run gets reward.html and reward.png instead.
 
     python -m yeto.report.loss --tape events/syncer.jsonl \\
         --metrics islands/0/metrics.jsonl islands/1/metrics.jsonl --out artifacts
@@ -15,8 +15,10 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+from yeto.errors import YetoError
 from yeto.report.chart import INK, PALETTE, SOFT, TOP, WIDTH, Chart, Line, Marker, Point, Text, thin
 from yeto.report.chart import smooth as smooth
+from yeto.report.dashboard.export import result_page
 from yeto.report.output import NO_MATPLOTLIB, Fact, Report, to_html, to_png
 from yeto.report.records import clock_text, read_metrics
 from yeto.report.reward import reward_report
@@ -81,9 +83,7 @@ def load_picture(tape: Path | None, metrics: Sequence[Path]) -> Picture:
     """Reads the files of a run; files that are missing or torn give what they hold."""
     objects: dict[int, list[dict[str, Any]]] = {}
     for order, path in enumerate(metrics):
-        name = path.parent.name
-        seat = int(name) if name.isdigit() else order
-        objects.setdefault(seat, []).extend(read_metrics(path))
+        objects.setdefault(_seat_of(path, order), []).extend(read_metrics(path))
     events = read_metrics(tape) if tape is not None else []
     if not objects:  # the tape carries the same objects
         for event in events:
@@ -100,6 +100,10 @@ def load_picture(tape: Path | None, metrics: Sequence[Path]) -> Picture:
     ]
     commits = sum(event.get("event") == "round" for event in events)
     return Picture([c for c in curves if c.points], evals, _marks(events, objects), commits)
+
+
+def _seat_of(metrics: Path, order: int) -> int:
+    return int(metrics.parent.name) if metrics.parent.name.isdecimal() else order
 
 
 def _recount_after_restarts(objects: dict[int, list[dict[str, Any]]]) -> None:
@@ -298,7 +302,7 @@ def _facts(picture: Picture) -> list[Fact]:
 
 
 def render_html(picture: Picture) -> str:
-    """Returns a page that needs no other file and no network."""
+    """Returns a page with the chart of loss.png as SVG. It has no script and needs no network."""
     return to_html(loss_report(picture))
 
 
@@ -316,6 +320,17 @@ def _trainer_metrics(tape: Path | None, metrics: Sequence[Path]) -> list[dict[st
         return read_metrics(metrics[0])
     events = read_metrics(tape) if tape is not None else []
     return [event["data"] for event in events if isinstance(event.get("data"), dict)]
+
+
+def _page(tape: Path | None, metrics: Sequence[Path], report: Report) -> str:
+    """The dashboard, or the PNG's chart as SVG where the dashboard's library is missing."""
+    try:
+        return result_page(
+            tape, {_seat_of(path, order): path for order, path in enumerate(metrics)}
+        )
+    except YetoError as error:
+        print(f"the page is a plain chart, because {error.what}: {error.hint}")
+        return to_html(report)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -346,7 +361,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         options.out.mkdir(parents=True, exist_ok=True)
         page, image = options.out / f"{name}.html", options.out / f"{name}.png"
-        page.write_text(to_html(report), encoding="utf-8")
+        page.write_text(_page(options.tape, options.metrics, report), encoding="utf-8")
         print(f"wrote {page}")
         if content := to_png(report):
             image.write_bytes(content)

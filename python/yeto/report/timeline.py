@@ -10,7 +10,9 @@ import json
 import sys
 from collections.abc import Sequence
 
+from yeto.errors import YetoError
 from yeto.report.chart import PALETTE, Chart, Line
+from yeto.report.dashboard.page import render
 from yeto.report.output import NO_MATPLOTLIB, Fact, Report, to_html, to_png
 
 # The key in a point of the timeline, the label of its chart, and whether it is a fraction.
@@ -42,10 +44,19 @@ def timeline_report(report_json: str, facts: Sequence[Fact]) -> Report:
     return Report("yeto sim", charts, "Red lines mark island failures.", facts=facts)
 
 
+def _page(report_json: str, report: Report) -> str:
+    """The dashboard, or the PNG's charts as SVG where the dashboard's library is missing."""
+    facts = [(fact.heading, fact.text) for fact in report.facts]
+    try:
+        return render({"simulation": json.loads(report_json), "summary": facts}).html
+    except YetoError:
+        return to_html(report)
+
+
 def main(arguments: Sequence[str]) -> int:
     kind, report_json, *rows = arguments
     report = timeline_report(report_json, list(map(Fact, rows[::2], rows[1::2])))
-    content = to_png(report) if kind == "png" else to_html(report).encode()
+    content = to_png(report) if kind == "png" else _page(report_json, report).encode()
     if content is None:
         sys.stderr.write(f"{NO_MATPLOTLIB}; an .html timeline does not need it\n")
         return 1

@@ -157,11 +157,14 @@ class BufferWriter:
         self._core.spooled(key, len(content))
 
 
-def read_segments(store: Store) -> Iterator[tuple[str, Group]]:
+def read_segments(store: Store, newest_first: bool = False) -> Iterator[tuple[str, Group]]:
     """Every stored group with its segment's key. A damaged segment is named in a warning."""
     live, kept = store.child("segments"), store.child("kept")
     live_keys = set(live.keys())
-    for key in sorted(live_keys.union(kept.keys())):
+    keys = sorted(live_keys.union(kept.keys()))
+    if newest_first:  # By the worker's incarnation, and then by sequence number.
+        keys.sort(key=lambda key: key.split(".")[-4:-2], reverse=True)
+    for key in keys:
         # A running trainer may move a segment to the second folder, or delete it.
         for folder in (live, kept) if key in live_keys else (kept,):
             try:

@@ -26,6 +26,8 @@ from yeto.text.tokenizer import open_tokenizer
 
 _FATES = ("trained", "filtered", "stale", "duplicate", "failed", "invalid", "waiting")
 _SHOWN_EPISODES, _SHOWN_CHARACTERS, _PARQUET_GROUP_ROWS = 20, 60, 256
+_RECENT_TRAINERS, _RECENT_GROUPS, _RECENT_GROUP_EPISODES = 4, 6, 8
+_RECENT_TOKENS, _RECENT_SAMPLE_TOKENS = 50_000, 16_384
 
 Decode = Callable[[Sequence[int]], str]
 Stores = Mapping[int, Store]  # By trainer island.
@@ -150,6 +152,51 @@ def _samples(arguments: argparse.Namespace, stores: Stores) -> int:
     if next(episodes, None):
         log.warning(f"only the first {limit} episodes are shown; --limit N shows more")
     return 0
+
+
+def _recent(arguments: argparse.Namespace, stores: Stores) -> int:
+    """For the dashboard: a JSON list of the newest samples, with the text of each token."""
+    decode = _decoder(arguments)
+    episodes = (
+        (island, (segment, group.position, index, episode))
+        for island, store in islice(stores.items(), _RECENT_TRAINERS)
+        for segment, group in islice(
+            read_segments(store.child("buffer"), newest_first=True), _RECENT_GROUPS
+        )
+        for index, episode in enumerate(group.episodes[:_RECENT_GROUP_EPISODES])
+    )
+    rows = ((island, row) for island, one in episodes for row in _rows(*one, None))
+    shown, tokens = [], 0
+    for island, row in rows:
+        if tokens > _RECENT_TOKENS:
+            break
+        ids = row.ids[:_RECENT_SAMPLE_TOKENS]
+        tokens += len(ids) + 100
+        rollout = {
+            "island": island,
+            "length": len(row.ids),
+            "trained": sum(row.loss_mask),
+            "ids": ids,
+            "pieces": _pieces(ids, decode) if decode else None,
+            "loss_mask": list(map(int, row.loss_mask[: len(ids)])),
+            "logprobs": [round(value, 3) for value in row.logprobs[: len(ids)]],
+        }
+        shown.append(vars(row) | rollout)
+    print(json.dumps(sorted(shown, key=lambda one: -one["position"])))
+    return 0
+
+
+def _pieces(ids: Sequence[int], decode: Decode) -> list[str]:
+    """The text that each token adds. A character of several tokens belongs to the last of them."""
+    pieces, context, begin = [], 0, 0
+    for end in range(1, len(ids) + 1):
+        text = decode(ids[context:end])
+        if text.endswith("\ufffd") and end - begin < 4 and end < len(ids):
+            pieces.append("")
+        else:
+            pieces.append(text[len(decode(ids[context:begin])) :])
+            context, begin = begin, end
+    return pieces
 
 
 def _decoder(arguments: argparse.Namespace) -> Decode | None:
@@ -306,7 +353,7 @@ def _write_parquet(rows: Iterator[SampleRow], path: Path) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    commands = {"ledger": _ledger, "samples": _samples, "releases": _releases}
+    commands = {"ledger": _ledger, "samples": _samples, "releases": _releases, "recent": _recent}
     parser = argparse.ArgumentParser(prog="python -m yeto.rl.commands")
     parser.add_argument("command", choices=commands)
     parser.add_argument("--run-dir", type=Path, required=True)

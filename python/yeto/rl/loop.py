@@ -288,6 +288,7 @@ class RoundLoop:
                 "kl": update.kl,
                 "clip_fraction": update.clip_fraction,
                 "mismatch": update.mismatch,
+                "mismatch_limit": self._parts.updater.mismatch_limit,
             }
             step = {"loss": update.loss, "lr": rate, "grad_norm": update.grad_norm}
             self._log(step, asdict(statistics) | details, update.tokens)
@@ -323,6 +324,7 @@ class RoundLoop:
                 "tokens": counts.tokens,
                 "targets": counts.targets,
                 **step,
+                "nan_steps": self._parts.updater.nan_steps,
                 "tok_s": tokens / seconds,
                 "step_s": seconds,
                 "progress": counts.steps / rounds,

@@ -27,7 +27,7 @@ def is_current(sample: Sample, version: int) -> bool:
 class MismatchMonitor:
     def __init__(self, options: Options, tolerance: Tolerance, quiet: bool) -> None:
         self._action = options.rl_mismatch
-        self._limit = options.rl_mismatch_limit or tolerance.samples
+        self.limit = options.rl_mismatch_limit or tolerance.samples
         self._source = "--rl-mismatch-limit" if options.rl_mismatch_limit else tolerance.name
         self._reported = math.inf if quiet else 0.0
 
@@ -38,14 +38,14 @@ class MismatchMonitor:
             return None
         gaps = [scores.truncated - sample.logprobs[sample.loss_mask] for sample, scores in scored]
         gap = float(np.nan_to_num(np.abs(np.concatenate(gaps)).mean(), nan=np.inf, posinf=np.inf))
-        if gap > self._limit:
+        if gap > self.limit:
             self._report(gap, version)
         return gap if math.isfinite(gap) else None
 
     def _report(self, gap: float, version: int) -> None:
         what = (
             f"the engine's and the trainer's log-probs of policy version {version} differ by "
-            f"{gap:.3g} on average, above the limit of {self._limit:g} ({self._source})"
+            f"{gap:.3g} on average, above the limit of {self.limit:g} ({self._source})"
         )
         if self._action == "stop":
             hint = f"{_CAUSES}; to train anyway, use --rl-mismatch correct"

@@ -19,6 +19,7 @@ class RoundStatistics:
     components: dict[str, float]
     response_len: float  # Generated tokens.
     response_len_max: int
+    entropy: float | None  # In nats per token: minus the mean log-prob of the sampled tokens.
     truncated: float  # The share that reached the length limit.
     no_variance: float  # The share of groups whose rewards are all equal.
     policy_lag: float  # Rounds since the oldest token of an episode was generated.
@@ -37,12 +38,15 @@ def round_statistics(groups: Sequence[Group], version: int) -> RoundStatistics:
             components[name].append(value)
         versions = [span.version for sample in one.samples for span in sample.versions]
         lags.append(version - min([version, *versions]))
+    logprobs = [sample.logprobs[sample.loss_mask] for one in episodes for sample in one.samples]
+    sampled = sum(map(len, logprobs))
     return RoundStatistics(
         reward=fmean(rewards),
         reward_std=pstdev(rewards),
         components={name: fmean(values) for name, values in components.items()},
         response_len=fmean(lengths),
         response_len_max=max(lengths),
+        entropy=-sum(float(part.sum()) for part in logprobs) / sampled if sampled else None,
         truncated=fmean(one.finish == "length" for one in episodes),
         no_variance=fmean(len({e.reward for e in g.episodes} - {None}) < 2 for g in groups),
         policy_lag=fmean(lags),

@@ -83,7 +83,13 @@ class Updater:
         self._islands = islands
         self._options, self._spec, self._trainer = options, spec, trainer
         self._monitor = MismatchMonitor(options, trainer.tolerance, quiet=ranks.rank != 0)
+        self.mismatch_limit = self._monitor.limit
         self._guard = NonFiniteGuard(options.nan_policy)
+
+    @property
+    def nan_steps(self) -> int:
+        """The optimizer steps that this process has skipped under --nan-policy."""
+        return self._guard.skipped
 
     def run(self, groups: Sequence[Group], version: int, lr: float) -> UpdateReport:
         """Trains the policy of `version` on `groups`, which all ranks get. Raises YetoError for

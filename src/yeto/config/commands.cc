@@ -45,6 +45,32 @@ a line without a timestamp belongs to the line before it.
 )",
 "  yeto logs yeto --island 0 --tail 20 -f\n"},
 
+{kDashboardServe, "dashboard serve", "serve a live, read-only page of one run, or of all runs",
+"yeto dashboard serve [RUN] [flags]",
+R"(RUN is a name or a run directory. Prints the address of the page, which includes an access token,
+and serves it on loopback until Ctrl-C. From another machine, forward the port with ssh -L.
+)",
+R"(  yeto dashboard serve yeto
+  yeto dashboard serve --port 8787
+)"},
+
+{kDashboardExport, "dashboard export", "save the dashboard of a run as one HTML file",
+"yeto dashboard export RUN --out FILE.html [flags]",
+R"(The file opens without a network. It includes the last lines of the logs and recent RL rollouts, so
+read it before you share it.
+)",
+"  yeto dashboard export yeto --out yeto.html --compare baseline\n"},
+
+{kDashboardMirror, "dashboard mirror", "keep a local copy of a remote run's events and logs",
+"yeto dashboard mirror HOST:RUN --out DIR [flags] | yeto dashboard mirror RUN [flags]",
+R"(HOST:RUN is a run that was launched on another machine, which needs sshd and rsync. RUN alone is a
+run on a head node or in a control store, and is copied into its local run directory. The command
+retries after a lost connection, continues an earlier copy, and exits when the run has ended.
+)",
+R"(  yeto dashboard mirror me@box1:yeto --out ./yeto-copy
+  yeto dashboard mirror yeto --control-store s3://bucket/runs
+)"},
+
 {kStopRun, "stop-run", "stop a run gracefully and save its result",
 "yeto stop-run NAME [flags]",
 R"(Stores the request in the run directory and waits for the controller to confirm it. Exits with 75

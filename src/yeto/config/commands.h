@@ -33,6 +33,8 @@ const Command& command_of(Verb verb);
 std::string rl_overview_text();
 // The text of `yeto rl-ssh --help`.
 std::string rl_ssh_overview_text();
+// The help of `yeto dashboard`.
+std::string dashboard_overview_text();
 // The text of `yeto diffusion --help`.
 std::string diffusion_overview_text();
 

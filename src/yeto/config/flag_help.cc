@@ -232,6 +232,10 @@ std::string diffusion_overview_text() {
                           kDiffusionSample | kDiffusionExport);
 }
 
+std::string dashboard_overview_text() {
+  return subcommands_text("dashboard", "show runs in a browser", kDashboard);
+}
+
 std::string overview_text() {
   return strf(
       "yeto: post-train language and diffusion models on islands that sync over ordinary "

@@ -431,11 +431,12 @@ class LineReader {
       return;
     }
     const bool needs_run =
-        (verb_ & (kLogs | kStopRun | kDown | kPlot | kRlInspect | (kSshCommands & ~kSshLaunch))) !=
-        0;
+        (verb_ & (kLogs | kStopRun | kDown | kPlot | kRlInspect | kDashboardExport |
+                  kDashboardMirror | (kSshCommands & ~kSshLaunch))) != 0;
     const bool folder = verb_ == kVerify || verb_ == kSign;
     const std::size_t most =
-        needs_run || folder || (verb_ & (kStatus | kExport | kRlExport)) != 0 ? 1 : 0;
+        needs_run || folder || (verb_ & (kStatus | kExport | kRlExport | kDashboardServe)) != 0 ? 1
+                                                                                                : 0;
     for (std::size_t i = most; i < out_.positionals.size(); ++i) {
       const std::string& word = out_.positionals[i];
       FlagError& error = refuse(ErrorCode::kUsage, "", strf("unexpected argument \"{}\"", word));

@@ -104,10 +104,14 @@ enum Verb : Verbs {
   kSshVerify = Verbs{1} << 37,
   kSshExport = Verbs{1} << 38,
   kSshStop = Verbs{1} << 39,
+  kDashboardServe = Verbs{1} << 48,
+  kDashboardExport = Verbs{1} << 49,
+  kDashboardMirror = Verbs{1} << 50,
   kDiffusionSample = Verbs{1} << 56,
   kDiffusionExport = Verbs{1} << 57,
   kSampleRemote = Verbs{1} << 58,
 };
+inline constexpr Verbs kDashboard = kDashboardServe | kDashboardExport | kDashboardMirror;
 // The commands of `yeto rl` that only show something, and all of them.
 inline constexpr Verbs kRlInspect = kRlLedger | kRlSamples | kRlReleases;
 inline constexpr Verbs kRlCommands = kRlInspect | kRlExport;

@@ -55,7 +55,7 @@ TEST(Flags, DefaultsPassTheirOwnCheck) {
 }
 
 TEST(Flags, C1AShellCompletesVerbsFlagsAndChoicesFromTheTable) {
-  EXPECT_EQ(completions("yeto da"), Args{"data"});
+  EXPECT_EQ(completions("yeto da"), (Args{"dashboard", "data"}));
   EXPECT_EQ(completions("yeto  data p"), Args{"preview"});
   EXPECT_EQ(completions("yeto launch --dora --lora-a"), Args{"--lora-alpha"});
   EXPECT_EQ(completions("yeto launch --no-isl"), Args{"--no-island-relaunch"});

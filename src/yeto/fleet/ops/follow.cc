@@ -39,7 +39,7 @@ Result<RunPaths> find_run(const std::string& name, const FlagValues& flags,
 }
 
 void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) {
-  if (!is_far(paths)) {
+  if (!is_far(paths) || size_of(paths.mirror()) > 0) {
     return;
   }
   const Result<RunRecord> record = read_run_record(paths);

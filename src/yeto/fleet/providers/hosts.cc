@@ -244,22 +244,33 @@ Result<std::vector<Machine>> HostProvider::find(const Slot& slot, const std::str
   return out;
 }
 
+std::vector<std::string> HostProvider::rsync(const std::string& host) const {
+  std::vector<std::string> shell = ssh(host);
+  shell.pop_back();
+  std::ranges::transform(shell, shell.begin(), shell_word);
+  return {"rsync", "-rs", "--timeout=300", "-e", joined(shell)};
+}
+
+Status HostProvider::download(const std::string& host, const std::string& folder,
+                              const std::vector<std::string>& rules, const fs::path& to) const {
+  std::vector<std::string> argv = rsync(host);
+  argv.insert(argv.end(), rules.begin(), rules.end());
+  argv.insert(argv.end(), {"-tzm", "--modify-window=-1", "--partial-dir=.partial",
+                           strf("{}:{}/", login_of(host).target, folder), (to / "").string()});
+  if (const auto copied = execute(std::move(argv), host, kRsyncLimit); !copied) {
+    return fail(ErrorCode::kUnreachable, copied.error().what);
+  }
+  return Unit{};
+}
+
 Status HostProvider::copy(const Machine& machine, int rank, const fs::path& folder) const {
   const std::string host = host_of(machine, rank);
   YETO_ASSIGN(const std::string dir,
               run(machine, rank, R"(mkdir -p -m 700 "$dir" && echo "$dir")"));
   std::vector<std::string> argv = {"cp", "-R", (folder / ".").string(), dir};
   if (!host.empty()) {
-    std::vector<std::string> shell = ssh(host);
-    shell.pop_back();
-    std::ranges::transform(shell, shell.begin(), shell_word);
-    argv = {"rsync",
-            "-rps",
-            "--timeout=300",
-            "-e",
-            joined(shell),
-            (folder / "").string(),
-            login_of(host).target + ":" + dir};
+    argv = rsync(host);
+    argv.insert(argv.end(), {"-p", (folder / "").string(), login_of(host).target + ":" + dir});
   }
   if (const auto copied = execute(std::move(argv), host, kRsyncLimit); !copied) {
     return fail(ErrorCode::kUnreachable, copied.error().what);

@@ -31,8 +31,13 @@ class HostProvider : public Provider {
   // What a script prints on one node, without the last line's end. kUnreachable if ssh fails,
   // kPermission if a key is refused or has changed, kSetup if the script fails.
   Result<std::string> run(const Machine& machine, int rank, std::string_view script) const;
+  // Updates `to` from a folder on a host. `rules` are rsync's options that select the files. Each
+  // file is replaced atomically. Fails with kUnreachable.
+  Status download(const std::string& host, const std::string& folder,
+                  const std::vector<std::string>& rules, const std::filesystem::path& to) const;
 
  private:
+  std::vector<std::string> rsync(const std::string& host) const;
   std::vector<std::string> ssh(const std::string& host) const;
   Result<std::string> execute(std::vector<std::string> argv, const std::string& host,
                               Nanos limit) const;

@@ -52,6 +52,8 @@ struct RunPaths {
   RunPaths far() const { return {root / "far"}; }
   std::filesystem::path heard() const { return root / "far" / "heard"; }
   std::filesystem::path fetched() const { return root / "far" / "fetched"; }  // the result's place
+  // Only in a copy that `yeto dashboard mirror` keeps over SSH: where it comes from.
+  std::filesystem::path mirror() const { return root / "mirror"; }
   std::filesystem::path endpoint_json() const { return root / "endpoint.json"; }
   std::filesystem::path status_json() const { return root / "status.json"; }
   std::filesystem::path tape() const { return root / "events" / "syncer.jsonl"; }

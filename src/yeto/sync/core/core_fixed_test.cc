@@ -74,6 +74,10 @@ TEST_F(FixedRosterTest, RoundWaitsForALostSeatHoweverLongAndGoesOnWhenItReturns)
   world.disconnect(*learners[2]);
   world.pass(50 * kSecond);
   EXPECT_TRUE(world.commits().empty()) << "two of three do not close a round";
+  const OpenRoundStatus open = world.core.status(world.now).open_round.value_or(OpenRoundStatus{});
+  EXPECT_EQ(open.awaited, std::vector<Seat>{2});
+  EXPECT_EQ(std::pair(open.accepted, open.needed), std::pair(2U, 3U));
+  EXPECT_GE(open.age_s, 50);
   EXPECT_EQ(waiting_for(), "the fixed roster waits for island 2 (socket closed and lease ended)");
   auto& again = world.connect(2, 102, [&](wire::Hello& hello) {
     hello.held = held;

@@ -56,6 +56,25 @@ CoreStatus Core::status(Nanos now) const {
   out.error = error_;
   const std::string& of_open_rounds = pause_reason_.empty() ? room_obstacle_ : pause_reason_;
   out.waiting_for = rounds_.empty() ? launch_obstacle_ : of_open_rounds;
+  if (!rounds_.empty()) {
+    const Attempt& attempt = rounds_.front().attempt;
+    out.open_round = OpenRoundStatus{attempt.round,
+                                     seconds(now - attempt.launched),
+                                     attempt.count(Duty::kAccepted),
+                                     needed_pushes(round_options_, attempt),
+                                     {}};
+    for (const auto& [seat, duty] : attempt.duties) {
+      // A fixed roster also waits for a member that is lost.
+      const bool is_missed = duty == Duty::kGone && round_options_.all_answer;
+      if (duty == Duty::kOutstanding || duty == Duty::kReceiving || is_missed) {
+        out.open_round->awaited.push_back(seat);
+      }
+    }
+    if (round_options_.all_answer) {
+      out.open_round->needed =
+          attempt.count(Duty::kAccepted) + attempt.open() + attempt.count(Duty::kGone);
+    }
+  }
   out.carried_pushes = carried_.size();
   out.data = data_.state();
   if (layout_) {

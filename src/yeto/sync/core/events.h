@@ -472,7 +472,17 @@ struct EffectiveSettings {
   std::uint64_t max_buffer = 0;
 };
 
+// The oldest round in flight, which is the next to close.
+struct OpenRoundStatus {
+  std::uint64_t round = 0;
+  double age_s = 0;
+  std::uint32_t accepted = 0;
+  std::uint32_t needed = 0;   // Accepted pushes that make its quorum.
+  std::vector<Seat> awaited;  // Members whose push it still waits for.
+};
+
 struct CoreStatus {
+  std::optional<OpenRoundStatus> open_round;
   RunPhase phase = RunPhase::kWaiting;
   std::uint64_t term = 0;
   std::uint64_t global_step = 0;

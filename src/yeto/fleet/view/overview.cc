@@ -1,0 +1,87 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/view/overview.h"
+
+#include "yeto/base/json_output.h"
+#include "yeto/base/json_text.h"
+#include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/rent/ledger.h"
+#include "yeto/fleet/rent/rentals.h"
+#include "yeto/fleet/view/line_reader.h"
+#include "yeto/fleet/view/run_look.h"
+#include "yeto/fleet/view/status.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr const char* kViewSchema = "yeto.view/1";
+
+OrderedJson folder_and_status(const RunStatus& status) {
+  return {{"folder", status.paths.root.string()},
+          {"status", try_parse_json<OrderedJson>(status_json(status))}};
+}
+
+// Adds the machines, the traffic and the events of one journal. Returns its damaged lines.
+int add_journal(const std::filesystem::path& file, double now, OrderedJson& out) {
+  Ledger ledger;
+  int damaged = 0;
+  LineReader(file).read([&](std::string_view line) {
+    const std::optional<JournalEntry> entry = parse_journal_line(line);
+    if (!entry) {
+      ++damaged;
+      return;
+    }
+    ledger.add(*entry);
+    if (entry->kind == "traffic") {
+      out["traffic"].push_back({{"ts", entry->ts}, {"usd", entry->usd}});
+    } else if (entry->who >= 0) {
+      out["journal"].push_back({{"ts", entry->ts},
+                                {"island", entry->who},
+                                {"what", entry->kind == "decision" ? entry->what : entry->kind},
+                                {"reason", entry->reason}});
+    }
+  });
+  for (const Rental& one : ledger.rentals()) {
+    out["machines"].push_back({{"island", one.seat < 0 ? OrderedJson() : OrderedJson(one.seat)},
+                               {"usd_per_h", one.usd_h},
+                               {"from", seconds(one.asked)},
+                               {"to", one.gone ? OrderedJson(seconds(*one.gone)) : OrderedJson()},
+                               {"usd", one.usd(from_seconds(now))}});
+  }
+  return damaged;
+}
+
+}  // namespace
+
+std::string overview_json(const RunPaths& paths) {
+  const RunStatus status = read_status(paths);
+  const RunLook look = look_at(paths);
+  OrderedJson out = folder_and_status(status);
+  out["schema"] = kViewSchema;
+  out["now"] = status.checked_at;
+  out["active"] = !status.over && !status.dead;
+  out["heard"] = look.far ? OrderedJson(last_heard(paths)) : OrderedJson();
+  out["machines"] = out["traffic"] = out["journal"] = OrderedJson::array();
+  const int damaged = add_journal(paths.far().journal(), status.checked_at, out);
+  out["damaged_lines"] = damaged + add_journal(paths.journal(), status.checked_at, out);
+  const auto syncer = try_parse_json<OrderedJson>(read_text_file(paths.status_json()).value_or(""));
+  out["syncer"] = syncer.is_object() ? syncer : OrderedJson();
+  // A run stops so much below --max-cost, to pay for saving its result.
+  out["reserved_usd"] = usd_of(status.usd_h.value_or(0), RentConfig{}.reserve);
+  out["flags"] = OrderedJson::object();
+  for (const char* name : {"model", "model-kind", "max-cost", "rl-store"}) {
+    if (look.record && look.record->flags.has(name)) {
+      out["flags"][name] = look.record->flags.text(name);
+    }
+  }
+  return json_line(out);
+}
+
+std::string overview_json(const std::vector<RunPaths>& runs) {
+  OrderedJson listed = OrderedJson::array();
+  for (const RunPaths& paths : runs) {
+    listed.push_back(folder_and_status(read_status(paths)));
+  }
+  return json_line({{"schema", kViewSchema}, {"runs", listed}});
+}
+
+}  // namespace yeto::fleet
