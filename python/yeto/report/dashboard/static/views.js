@@ -69,13 +69,13 @@ function learningTile(run) {
     : tile("Training loss", field("loss", fixed(run.status ? run.status.loss : latest("loss"), 4)), lines);
 }
 
-function costTile({ status, active, projected_usd: projected, max_cost: limit }) {
+function costTile({ status, active, alerts, projected_usd: projected, max_cost: limit }) {
   const share = limit && status.spent_usd / limit;
   const isFree = status.spent_usd === 0 && !status.usd_per_h;
   return tile(
     "Cost",
     [field("spent_usd", dollars(status.spent_usd)), h("small", limit ? `of ${dollars(limit)}` : "spent")],
-    limit != null && meter(share, share >= 0.8 ? "warning" : ""),
+    limit != null && meter(share, alerts.some(({ code }) => code === "budget") ? "warning" : ""),
     h("p", field("usd_per_h", dollars(status.usd_per_h)), " per hour",
       active && !isFree && [" · ", projected == null ? "total unknown" : [h("b", dollars(projected)), " projected"]]),
     isFree && h("p", "No machine of this run has a price"),
