@@ -88,6 +88,21 @@ def test_a_log_prob_mismatch_is_an_alert_until_it_has_passed(tmp_path):
     assert "differ by 0.4" in found[1][0] and "limit of 0.05" in found[1][0]
 
 
+def test_a_mismatch_that_is_not_finite_is_an_alert(tmp_path):
+    run = GeneratedRun(tmp_path, "run", 1)
+    rl = {"mismatch": None, "mismatch_non_finite": True, "mismatch_limit": 0.05}
+    run.metrics(0, run.step(1, rl=rl))
+    assert [alert["code"] for alert in shown(read(run.folder))["alerts"]] == ["logprob_mismatch"]
+
+
+def test_steps_repeat_after_a_snapshot_and_continue_without_one(tmp_path):
+    run = GeneratedRun(tmp_path, "run", 1)
+    lines = [run.step(turn, ts=ts) for ts, turn in enumerate((1, 2, 1, 2, 2), 1)]
+    run.metrics(0, *lines[:4], {"ts": 4.5, "event": "resume", "tokens": 81920}, lines[4])
+    series = shown(read(run.folder))["islands"][0]["series"]
+    assert (series["step"], series["gaps"]) == ([10, 20, 30, 40, 40], [2, 4])
+
+
 def test_a_pause_is_a_gap_and_ordinary_jitter_is_not(tmp_path):
     run = GeneratedRun(tmp_path, "run", 1)
     times = (0, 10, 22, 30, 55, 65, 400, 410, 420)

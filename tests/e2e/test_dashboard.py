@@ -145,6 +145,8 @@ def test_a_mirror_resumes_after_a_cut_and_a_store_serves_another_machine(lab):  
     assert lab(*mirror, "--once").returncode == 0
     status = lab("status", str(copy), "-o", "json")
     assert (json.loads(status.stdout)["state"], status.stderr) == ("RUNNING", "")
+    for command in ("down", "--yes"), ("stop-run",), ("launch", "--resume-run"):
+        assert "read-only copy" in lab(*command, str(copy)).stderr, command
 
     lab.shell("hub", "ip route add unreachable 10.7.0.11")
     assert lab(*mirror, "--once").returncode == 69

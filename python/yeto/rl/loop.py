@@ -288,7 +288,8 @@ class RoundLoop:
                 "kl": update.kl,
                 "clip_fraction": update.clip_fraction,
                 "mismatch": update.mismatch,
-                "mismatch_limit": self._parts.updater.mismatch_limit,
+                "mismatch_limit": self._parts.updater.monitor.limit,
+                "mismatch_non_finite": self._parts.updater.monitor.is_non_finite,
             }
             step = {"loss": update.loss, "lr": rate, "grad_norm": update.grad_norm}
             self._log(step, asdict(statistics) | details, update.tokens)

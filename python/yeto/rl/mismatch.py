@@ -28,6 +28,7 @@ class MismatchMonitor:
     def __init__(self, options: Options, tolerance: Tolerance, quiet: bool) -> None:
         self._action = options.rl_mismatch
         self.limit = options.rl_mismatch_limit or tolerance.samples
+        self.is_non_finite = False  # In the newest measurement.
         self._source = "--rl-mismatch-limit" if options.rl_mismatch_limit else tolerance.name
         self._reported = math.inf if quiet else 0.0
 
@@ -40,7 +41,8 @@ class MismatchMonitor:
         gap = float(np.nan_to_num(np.abs(np.concatenate(gaps)).mean(), nan=np.inf, posinf=np.inf))
         if gap > self.limit:
             self._report(gap, version)
-        return gap if math.isfinite(gap) else None
+        self.is_non_finite = not math.isfinite(gap)
+        return None if self.is_non_finite else gap
 
     def _report(self, gap: float, version: int) -> None:
         what = (

@@ -82,8 +82,7 @@ class Updater:
         self.first_monitored = 0  # Earlier versions may have had other weights for the engine.
         self._islands = islands
         self._options, self._spec, self._trainer = options, spec, trainer
-        self._monitor = MismatchMonitor(options, trainer.tolerance, quiet=ranks.rank != 0)
-        self.mismatch_limit = self._monitor.limit
+        self.monitor = MismatchMonitor(options, trainer.tolerance, quiet=ranks.rank != 0)
         self._guard = NonFiniteGuard(options.nan_policy)
 
     @property
@@ -173,7 +172,7 @@ class Updater:
         current = [one for one in samples if is_current(one.sample, version)]
         if all(one.old is None for one in current):
             self._set_old(current[:_MONITOR_SAMPLES])
-        return self._monitor.check([(one.sample, one.old) for one in current if one.old], version)
+        return self.monitor.check([(one.sample, one.old) for one in current if one.old], version)
 
     def _token_rewards(self, episode: _Episode) -> Floats:
         spec, rewards = self._spec, np.zeros(episode.length)

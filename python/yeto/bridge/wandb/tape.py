@@ -53,7 +53,8 @@ def _upload(options: argparse.Namespace) -> str:
     source, outcome = _find(options.run)
     if source.has_flag and source.target.online and not outcome.over:
         what = f"run {source.group} is not over, and its controller uploads it"
-        hint = f"wait until yeto status {source.group.partition('.')[0]} shows its end"
+        name = source.group.partition(".")[0]
+        hint = f"wait for its end; if its controller has died, first run yeto stop-run {name}"
         raise YetoError("E_CONFLICT", what, hint=hint)
     target = Target(
         options.project or source.target.project or os.environ.get("WANDB_PROJECT"),

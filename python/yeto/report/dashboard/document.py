@@ -106,7 +106,7 @@ def _islands(overview: Json, history: History, end: float) -> list[Json]:
                 "share": part.weight / all_weight if tape.commits and all_weight > 0 else None,
                 "bytes_up": seats.get(seat, {}).get("bytes_pushed"),
                 "bytes_down": seats.get(seat, {}).get("bytes_received"),
-                "usd": costs[seat] if overview else None,
+                "usd": costs.get(seat),
             }
         )
     return out

@@ -82,6 +82,7 @@ class IslandHistory:
         self.ts = 0.0  # Of the newest line.
         self._points_max, self._sampled = points_max, sampled
         self._step = self._tokens = self._work = self._nan_steps = 0.0
+        self._steps_before = 0.0  # Those before the last restart without a snapshot.
         self._step_ts: float | None = None
         self._usual_s = self._usual_steps = 0.0
         self._log_norm, self._norms = 0.0, 0
@@ -118,11 +119,13 @@ class IslandHistory:
         tokens = number(line.get("tokens")) or 0
         # An island that restarts without a snapshot counts from zero.
         self._work += tokens - self._tokens if tokens >= self._tokens else tokens
+        if step <= self._step and not (self._resumed or self.is_rl or self._sampled):
+            self._steps_before += self._step  # It has the merged weights, so nothing is repeated.
         gap = self._follows_gap(ts, step)
         since = self._step_ts
         if gap or since is None:
             since = max(ts - (number(line.get("step_s")) or 0), since or 0)
-        self.series.add(Point(since, ts, step, self._work, values, gap))
+        self.series.add(Point(since, ts, self._steps_before + step, self._work, values, gap))
         self._watch_gradient(line, ts, step, values.get("grad_norm"))
         self.tokens_per_s = values.get("tok_s")
         self.finished_at = (self.finished_at or ts) if line.get("progress") == 1 else None
@@ -160,7 +163,8 @@ class IslandHistory:
             self.best = max(trained, key=lambda one: one.value, default=None)
         if self.releases and self.releases[-1].version == step:
             self.releases[-1].bytes = values.get("release_bytes")
-        gap, limit = values.get("mismatch"), number(rl.get("mismatch_limit"))
+        gap = math.inf if rl.get("mismatch_non_finite") else values.get("mismatch")
+        limit = number(rl.get("mismatch_limit"))
         if gap is not None and limit is not None:
             count = self.mismatch.count + 1 if self.mismatch else 1
             self.mismatch = Anomaly(ts, step, count, gap, limit) if gap > limit else None
@@ -181,7 +185,7 @@ class IslandHistory:
 
     def _take_evaluation(self, line: Line, ts: float) -> None:
         is_rl = line["event"] == "rl_eval"
-        step = required(line["version"]) if is_rl else self._step
+        step = required(line["version"]) if is_rl else self._steps_before + self._step
         self.is_rl |= is_rl
         if (value := number(line.get("reward" if is_rl else "loss"))) is None:
             return

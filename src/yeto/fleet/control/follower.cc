@@ -102,7 +102,7 @@ Status Follower::ask_down() {
   return Unit{};
 }
 
-Status Follower::follow(ControlStore::Depth depth) {
+Status Follower::follow(ControlStore::Depth depth, AtEnd at_end) {
   const auto has_ended = [](const Result<StoredState>& state) {
     return state && (is_terminal(state->state) || state->state == RunState::kTeardownIncomplete);
   };
@@ -119,6 +119,13 @@ Status Follower::follow(ControlStore::Depth depth) {
     return heard;
   }
   if (submitter && (has_ended(state) || state->phase == run_phase_name(RunPhase::kKept))) {
+    if (at_end == AtEnd::kOnlyReport) {  // Storing the end would say that it has been delivered.
+      return size_of(paths_.fetched()) > 0 && !has_ended(state)
+                 ? heard
+                 : fail(
+                       ErrorCode::kDelivery,
+                       strf("training has ended; yeto status {} fetches the result", record_.name));
+    }
     YETO_TRY(save_end(*state, has_ended(state)));
   } else if (state->artifact.empty() && size_of(paths_.fetched()) > 0) {  // it delivers anew
     discard(paths_.fetched());

@@ -16,6 +16,9 @@ double last_heard(const RunPaths& paths);
 
 class Follower {
  public:
+  // Whether to fetch the result and terminate the head once the run has ended.
+  enum class AtEnd { kDeliver, kOnlyReport };
+
   Follower(RunPaths paths, RunRecord record)
       : paths_(std::move(paths)), record_(std::move(record)) {}
 
@@ -24,7 +27,7 @@ class Follower {
   Status start_head(const std::function<bool()>& go_on);
   // Passes a STOP on, and takes what is new. kDelivery if the run has ended and its result or
   // checkpoint is not safe yet; other errors mean that nobody answers.
-  Status follow(ControlStore::Depth depth);
+  Status follow(ControlStore::Depth depth, AtEnd at_end = AtEnd::kDeliver);
   Status ask_down();
   // What is left of it.
   Result<std::vector<std::string>> end_head(Nanos limit) const;

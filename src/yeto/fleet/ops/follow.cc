@@ -38,6 +38,14 @@ Result<RunPaths> find_run(const std::string& name, const FlagValues& flags,
   return paths;
 }
 
+Status refuse_mirror(const RunPaths& paths) {
+  if (size_of(paths.mirror()) == 0) {
+    return Unit{};
+  }
+  return fail(ErrorCode::kConflict, "this folder is a read-only copy of a run on another machine",
+              paths.root.string(), "run the command on the machine that launched the run");
+}
+
 void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) {
   if (!is_far(paths) || size_of(paths.mirror()) > 0) {
     return;

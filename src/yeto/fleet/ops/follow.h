@@ -11,6 +11,8 @@ std::string control_store_of(const FlagValues& flags);
 // The run of that name on this machine, or in the --control-store, for which a folder is created.
 Result<RunPaths> find_run(const std::string& name, const FlagValues& flags,
                           const Registry& registry);
+// kConflict for a copy that `yeto dashboard mirror` has made: changing it would not reach the run.
+Status refuse_mirror(const RunPaths& paths);
 // Updates the folder of a run with a remote controller, or says a warning.
 void refresh_run(const RunPaths& paths, const Context& context, bool with_logs = false);
 // `yeto _follow`: keeps refreshing the run until its head node is gone.

@@ -458,6 +458,7 @@ Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& co
     found = find_run(name, given, context.registry);
   }
   YETO_ASSIGN(launch.paths, std::move(found));
+  YETO_TRY(refuse_mirror(launch.paths));
   refresh_run(launch.paths, context, true);
   YETO_ASSIGN(launch.record, read_run_record(launch.paths));
   launch.check = parse_learner_check(launch.record.check_json);

@@ -287,6 +287,7 @@ Status end_island(const RunPaths& paths, int seat, double timeout_s, const Conte
 }  // namespace
 
 Status tear_down(const RunPaths& paths, const DownOptions& options, const Context& context) {
+  YETO_TRY(refuse_mirror(paths));
   const RunLook look = look_at(paths);
   YETO_TRY(options.force ? Unit{} : check_not_shared(look));
   YETO_ASSIGN(const std::vector<std::string> left, Teardown(look, options, context).run());
@@ -314,6 +315,7 @@ Status down(const RunLook& run, const FlagValues& flags, const Context& context)
     return fail(ErrorCode::kConflict, "--only excludes --force, --forget and --discard-artifact",
                 "", "those flags apply to the whole run: remove them");
   }
+  YETO_TRY(refuse_mirror(run.paths));
   return end_island(run.paths, static_cast<int>(flags.integer("only")), options.timeout_s, context);
 }
 

@@ -126,7 +126,7 @@ function combine(curves) {
   const newest = new Set(each.map((own) => own.at(-1)));
   const lines = parts.map((part) => {
     const [from, to] = [part[0].x, part.at(-1).x];
-    const holds = newest.has(part) ? Math.max((2 * (to - from)) / part.length, 0.03 * to) : 0;
+    const holds = newest.has(part) ? (2 * (to - from)) / part.length : 0;
     return [from, to + holds, interpolation(part.map(({ x, y }) => [x, y]))];
   });
   return xs.map((x) => {

@@ -169,7 +169,7 @@ function islandsTab(view) {
         ["Machine", of(one).offer ?? UNKNOWN],
         ...columns.slice(1).map(([title, cell]) => [title, cell(one)]),
         ...(of(one).failure ? [["Last failure", of(one).failure]] : [])]))
-      : card("Islands", note("Choose an island to see more"), table(columns, shown)),
+      : card("Islands", note("Traffic counts from the syncer's last start. Choose an island to see more"), table(columns, shown)),
     one && view.logs && card("Log", null, logText(view, String(island))),
     h("div.grid",
       one && quantity(view, "Loss", "loss", { island, smoothed: true, zero: false }),
