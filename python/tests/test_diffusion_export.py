@@ -13,6 +13,7 @@ import torch
 from diffusers.loaders import single_file_utils
 from diffusers.utils import convert_unet_state_dict_to_peft
 from diffusion_fixtures import diffusion_options, make_pipeline
+from safetensors import safe_open
 from safetensors.torch import load_file
 
 from yeto.errors import YetoError
@@ -216,3 +217,11 @@ def test_export_refuses_what_it_cannot_do_and_overwrites_nothing(tmp_path):
     refused("this version reads")
     settings.unlink()
     refused("not a diffusion adapter")
+
+
+def test_equal_adapters_are_equal_files(tmp_path):
+    tensors, metadata = {"a": np.ones((2, 3), np.float32)}, dict.fromkeys("abcdef", "ü")
+    (content,) = {adapter.serialize(tensors, metadata) for _ in range(8)}
+    (tmp_path / "file").write_bytes(content)
+    with safe_open(tmp_path / "file", "np") as file:
+        assert file.metadata() == metadata and (file.get_tensor("a") == 1).all()

@@ -67,7 +67,18 @@ def write_config(folder: Path, options: Options, settings: Settings, targets: li
 def write_weights(folder: Path, tensors: dict[str, np.ndarray]) -> None:
     """After `write_config`. Without the metadata, Diffusers would take alpha to be the rank."""
     metadata = {"format": "pt", _METADATA: (folder / f"{_METADATA}.json").read_text("utf-8")}
-    (folder / WEIGHTS).write_bytes(save(tensors, metadata))
+    (folder / WEIGHTS).write_bytes(serialize(tensors, metadata))
+
+
+def serialize(tensors: dict[str, np.ndarray], metadata: dict[str, str]) -> bytes:
+    """A safetensors file. The library would put the metadata in a random order, and equal adapters
+    must have equal digests."""
+    content = save(tensors)
+    end = 8 + int.from_bytes(content[:8], "little")
+    fields = {"__metadata__": metadata, **json.loads(content[8:end])}
+    header = json.dumps(fields, separators=(",", ":")).encode()
+    header += b" " * (-len(header) % 8)
+    return len(header).to_bytes(8, "little") + header + content[end:]
 
 
 def read_settings(folder: Path) -> Settings:

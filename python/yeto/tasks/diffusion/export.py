@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import numpy as np
-from safetensors.numpy import save
 
 from yeto.errors import YetoError
 from yeto.tasks.diffusion import adapter
@@ -37,7 +36,9 @@ def export(folder: Path, out: Path, style: str, dtype: str, family_file: str | N
         name = "pytorch_lora_weights" if style == "diffusers" else "lora"
         path = out / f"{name}{_NOISE_RANGES[denoiser] if len(factors) > 1 else ''}.safetensors"
         path.write_bytes(
-            save({n: np.asarray(t, kind, order="C") for n, t in tensors.items()}, metadata)
+            adapter.serialize(
+                {n: np.asarray(t, kind, order="C") for n, t in tensors.items()}, metadata
+            )
         )
         written.append(path)
     return written
