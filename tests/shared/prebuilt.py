@@ -15,11 +15,13 @@ OFFLINE_PIP = {"PIP_NO_BUILD_ISOLATION": "0", "PIP_NO_INDEX": "1", "PIP_COMPILE"
 
 def cmake_project(first=""):
     """A CMakeLists.txt. `first` runs before anything else."""
+    core = Path(find_spec("yeto._core").origin)
     return f"""cmake_minimum_required(VERSION 3.24)
 {first}
 project(yeto NONE)
 install(PROGRAMS {os.environ["YETO_BIN"]} DESTINATION ${{SKBUILD_SCRIPTS_DIR}} COMPONENT python)
-install(FILES {find_spec("yeto._core").origin} DESTINATION yeto COMPONENT python)
+install(FILES {core} DESTINATION yeto COMPONENT python)
+install(FILES {core.with_name("chart.min.js")} DESTINATION yeto COMPONENT python OPTIONAL)
 """
 
 

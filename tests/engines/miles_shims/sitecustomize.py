@@ -30,6 +30,9 @@ class _Member(type):
 class _StandIn(ModuleType):
     __version__ = "99"
 
+    def get_ipython(self):
+        """Megatron imports wandb, which asks whether it runs in a notebook."""
+
     def __getattr__(self, name):
         return getattr(_Member("", (), {}), name)
 
