@@ -11,6 +11,7 @@ from typing import NoReturn
 from yeto.bridge.wandb.client import Client, Upload
 from yeto.bridge.wandb.source import Outcome, Source, Target, read_outcome, read_run, read_tape
 from yeto.errors import YetoError
+from yeto.terminal import show_controls
 
 _FINISH_S = 600
 
@@ -75,7 +76,7 @@ def main() -> int:
         print(_upload(_parse()))
     except (YetoError, OSError) as error:
         failure = error if isinstance(error, YetoError) else YetoError("E_IO", str(error))
-        sys.stderr.write(failure.text())
+        sys.stderr.write(show_controls(failure.text()))
         return failure.exit_code
     except KeyboardInterrupt:
         return 130
