@@ -223,7 +223,8 @@ def test_a_snapshot_resumes_under_other_layouts_and_the_result_loads(
     )
 
 
-@rows(row("llama", LORA, PP), row("qwen3_moe", FULL, TP, EP), row("qwen3", FULL, DP))
+# Not "llama": its unused `sliding_window` still cuts the cache when Transformers generates.
+@rows(row("qwen3", LORA, PP), row("qwen3_moe", FULL, TP, EP), row("qwen3", FULL, DP))
 def test_scores_samples_and_the_best_version_equal_the_torch_backend(
     run, line, tmp_path, name, flags
 ):
