@@ -21,6 +21,12 @@ SKYPILOT = "skypilot[aws,remote]>=0.14.1,<0.15"
 RUNTIME = [SKYPILOT, "ray==2.9.3", "click<8.3.0", "setuptools<70", "pip"]
 # SkyPilot starts Python dozens of times on a machine, and half of each start is garbage collection.
 LESS_GC = "import atexit, gc; gc.set_threshold(500_000); atexit.register(gc.freeze)\n"
+# SkyPilot has no variable for Ray's worker ports. Machines that share them race for the same one.
+OWN_WORKER_PORTS = (
+    "import os, sys; '--min-worker-port' in sys.argv and sys.argv.__setitem__("
+    "sys.argv.index('--min-worker-port') + 1, os.environ['LAB_RAY_WORKER_PORT'])\n"
+)
+AT_START = LESS_GC + OWN_WORKER_PORTS
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
@@ -50,7 +56,7 @@ def _make_image(needs):
     subprocess.run([*uv, "venv", "--relocatable", f"-p{sys._base_executable}", runtime], check=True)
     install = ["pip", "install", f"-p{runtime}", "--compile-bytecode", *local, *needs]
     subprocess.run([*uv, *install], check=True)
-    (runtime / "lib/python3.11/site-packages/less_gc.pth").write_text(LESS_GC)
+    (runtime / "lib/python3.11/site-packages/lab.pth").write_text(AT_START)
 
 
 def prepare():
@@ -65,7 +71,8 @@ def prepare():
     with open(CACHE / "lock", "w") as mutex:
         fcntl.flock(mutex, fcntl.LOCK_EX)
         for make, needs in ((_make_image, RUNTIME), (_fetch, sorted({torch, *build, *extras}))):
-            digest = hashlib.sha256(repr((sys._base_executable, needs)).encode()).hexdigest()
+            inputs = (sys._base_executable, needs, *[AT_START] * (make is _make_image))
+            digest = hashlib.sha256(repr(inputs).encode()).hexdigest()
             if not (done := CACHE / f"done-{digest[:16]}").exists():
                 make(needs)
                 done.touch()

@@ -54,6 +54,7 @@ class Machine:
             "YETO_SKY_PORT": 20000 + number,
             "SKYPILOT_RAY_NODE_IP": self.address,
             **{f"SKYPILOT_RAY_{port}": 5000 + 10 * number + i for i, port in enumerate(RAY_PORTS)},
+            "LAB_RAY_WORKER_PORT": 11000 + 200 * number,
             **variables,
         }
         settings = " ".join(f"{key}={value}" for key, value in variables.items())
