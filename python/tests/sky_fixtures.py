@@ -69,7 +69,8 @@ def catalogue() -> dict[str, list[str]]:
             *(f"{row},V2,x86_64,{region}" + (zone and f",{zone}") for row in rows),
         ]
     for cloud, (image, tags) in IMAGES.items():
-        rows = [f"skypilot:custom-{tag},{ROWS[cloud][0]},{image}" for tag in tags]
+        names = [tag + ray for tag in tags for ray in ("", "-ray256")]  # 0.14.1, 0.14.3
+        rows = [f"skypilot:custom-{name},{ROWS[cloud][0]},{image}" for name in names]
         files[f"{cloud}/images.csv"] = ["Tag,Region,ImageId", *rows]
     return files
 

@@ -30,13 +30,13 @@ EXTRAS = {"aws": "awscli", "nebius": "nebius", "runpod": "runpod"}
 
 
 def write_wheel(folder, name, files, metadata=""):
-    info = f"{name}-0.14.9.dist-info"
+    info = f"{name}-0.14.1.dist-info"
     files = files | {
-        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: 0.14.9\n{metadata}",
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: 0.14.1\n{metadata}",
         f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         f"{info}/RECORD": "",
     }
-    with zipfile.ZipFile(folder / f"{name}-0.14.9-py3-none-any.whl", "w") as wheel:
+    with zipfile.ZipFile(folder / f"{name}-0.14.1-py3-none-any.whl", "w") as wheel:
         for path, text in files.items():
             wheel.writestr(path, text)
 

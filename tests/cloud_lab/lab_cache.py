@@ -12,13 +12,14 @@ import tomllib
 from importlib import metadata
 from pathlib import Path
 
+from yeto.bridge.sky_environment import requirement
+
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "yeto" / "cloud-lab"
 WHEELS = CACHE / "wheels"
 # A home folder as in SkyPilot's machine images: uv, and SkyPilot's runtime with Ray.
 IMAGE = CACHE / "image"
-SKYPILOT = "skypilot[aws,remote]>=0.14.1,<0.15"
-RUNTIME = [SKYPILOT, "ray==2.9.3", "click<8.3.0", "setuptools<70", "pip"]
+RUNTIME = [requirement(["remote"]), "ray[default]==2.56.1", "click<8.3.0", "setuptools<70", "pip"]
 # SkyPilot starts Python dozens of times on a machine, and half of each start is garbage collection.
 LESS_GC = "import atexit, gc; gc.set_threshold(500_000); atexit.register(gc.freeze)\n"
 # SkyPilot has no variable for Ray's worker ports. Machines that share them race for the same one.

@@ -58,7 +58,7 @@ def catalogue():
     for region, zone in zip(REGIONS, ("use1-az1", "use2-az1", "usw2-az1"), strict=True):
         vms.append(f"m6i.2xlarge,,,,8,32,0.384,,{region},{zone},x86_64")
         for tag in ("cpu-ubuntu", "gpu-ubuntu-cuda13"):
-            images.append(f"skypilot:custom-{tag},{region},ami-12c6146b")
+            images.append(f"skypilot:custom-{tag}-ray256,{region},ami-12c6146b")
     tables = {
         "aws/vms.csv": vms,
         "aws/images.csv": images,

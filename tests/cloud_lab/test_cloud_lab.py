@@ -139,7 +139,7 @@ def installed(tmp_path_factory):
         if not shutil.which(program):
             pytest.skip(f"{program} is not installed")
     if sys.version_info[:2] != (3, 11):
-        pytest.skip("SkyPilot's version of Ray has no wheel for Python after 3.11")
+        pytest.skip("the lab's machines have Python 3.11, which they take from this one")
     if subprocess.run([*lab_cloud.UNSHARE, "true"], capture_output=True).returncode != 0:
         pytest.skip("this user may not create namespaces")
     lab_cache.prepare()

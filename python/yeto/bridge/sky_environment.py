@@ -24,9 +24,10 @@ from typing import IO
 import yeto
 from yeto.errors import YetoError
 
-# One minor version, because the bridge also calls SkyPilot's provisioners.
+# Only releases that have passed the cloud lab. The bridge also calls SkyPilot's provisioners, and a
+# patch release may change those, the machine images and the version of Ray.
 _VERSION = "0.14"
-_VERSIONS = ">=0.14.1,<0.15"
+_VERSIONS = ">=0.14.1,<=0.14.3"
 _PROGRESS_S = 10
 _INSTALL_S_MAX = 3600
 # A server of another environment lacks the new SDKs. The next call that needs one starts it again.
