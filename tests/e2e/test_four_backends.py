@@ -30,6 +30,7 @@ FLEET = (
     "local:1xcpu,local:1xcpu[backend=mlx],local:2xcpu[backend=megatron,ranks=2,tp=2],local:1x910b"
 )
 SEATS, STEPS, FIRST_STEPS = range(4), 64, 8
+LIMIT_S = 600  # Five processes import their frameworks.
 # Outer momentum would make the result depend on when rounds happen, by as much as the tolerance.
 FLAGS = (
     f"--roster fixed --data-sharding static --outer direct --local-steps {STEPS} --dtype fp32 "
@@ -54,12 +55,14 @@ class Pacer:
         return 0
 
     def send(self, seat, number):
-        with contextlib.suppress(KeyError, ProcessLookupError):
+        with contextlib.suppress(ProcessLookupError):
             os.kill(self.pids[seat], number)
 
     def until(self, condition, what):
-        def paced():
-            for _ in range(50):
+        end = time.monotonic() + LIMIT_S
+
+        def paced():  # One call, because islands would run ahead in the pauses between calls.
+            while time.monotonic() < end:
                 steps = [self.step(seat) for seat in SEATS]
                 for seat, step in enumerate(steps):
                     self.send(seat, signal.SIGSTOP if step > min(steps) + 1 else signal.SIGCONT)
@@ -77,13 +80,19 @@ class Pacer:
         for seat in SEATS:
             self.send(seat, number)
 
-    def kill(self, seat):
-        """Kills an island that has a snapshot. Returns the step from which it has resumed."""
-        self.until(lambda: any(self.snapshots(seat).glob("step-" + "?" * 9)), "a snapshot")
-        os.kill(self.pids.pop(seat), signal.SIGKILL)
-        self.until(lambda: events(self.run, seat, "resume"), f"island {seat} resumes")
-        self.pids[seat] = self.run.island(seat)["pid"]
-        return events(self.run, seat, "resume")[0]["from_step"]
+    def kill_each(self):
+        """Kills the islands in turn. Returns the steps from which they have resumed.
+
+        The others are paused, because steps after a snapshot are trained twice and lower the loss.
+        """
+        saved = "step-" + "?" * 9
+        self.until(lambda: all(any(self.snapshots(s).glob(saved)) for s in SEATS), "snapshots")
+        for seat in SEATS:
+            self.send_all(signal.SIGSTOP)
+            os.kill(self.pids[seat], signal.SIGKILL)
+            self.run.until(lambda s=seat: events(self.run, s, "resume"), f"island {seat} resumes")
+            self.pids[seat] = self.run.island(seat)["pid"]
+        return [events(self.run, seat, "resume")[0]["from_step"] for seat in SEATS]
 
     def finish(self):
         """The summary of the run."""
@@ -103,8 +112,10 @@ def sums(pairs):
 def test_four_backends_end_equal_and_learn_what_torch_learns(
     islands: Islands, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("test_islands.LIMIT_S", 600)  # Five processes import their frameworks.
+    monkeypatch.setattr("test_islands.LIMIT_S", LIMIT_S)
     islands.use_torch()
+    # Any other interval is converted to seconds by the step time, which pauses and kills distort.
+    islands.interval = 0
     pairs = [(a, b) for a in range(20) for b in range(20)]
     write_rows(islands.rows, sums(pair for index, pair in enumerate(pairs) if index % 13))
     write_rows(islands.heldout, sums(pairs[::13]))
@@ -120,7 +131,7 @@ def test_four_backends_end_equal_and_learn_what_torch_learns(
     expected = Pacer(islands.launch("torch", len(SEATS), *FLAGS)).finish()
     time.sleep(max(0, due - time.monotonic()))
 
-    assert all(mixed.kill(seat) > 0 for seat in SEATS)
+    assert min(mixed.kill_each()) > 0
     found = mixed.finish()
     assert [island["restarts"] for island in found["islands"]] == [1] * len(SEATS)
     shares = [one for row in mixed.run.tape("round") for one in row["weights"]]

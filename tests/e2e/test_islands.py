@@ -43,6 +43,7 @@ class Islands:
         self.backend: tuple[str, ...] = NUMPY
         self.program = os.environ["YETO_BIN"]
         self.launched = 0
+        self.interval = 4
         self.model = make_model(folder / "model")
         rows = [talk(f"Question {i}?", f"Answer number {i}, said in full.") for i in range(48)]
         self.rows = write_rows(folder / "rows.jsonl", rows)
@@ -76,7 +77,7 @@ class Islands:
             "--model", str(self.model), "--data", str(self.rows), "--val-data", str(self.heldout),
             "--output", output or str(folder), "--seq-len", "128",
             "--micro-batch-size", "2", "--grad-accum", "1", "--lora-r", "4", "--fragments", "4",
-            "--sync-interval-steps", "4", *self.backend, *flags,
+            "--sync-interval-steps", str(self.interval), *self.backend, *flags,
         )  # fmt: skip
         assert done.returncode == 0, done.stdout + done.stderr
         return RunOf(self, name, folder)
