@@ -224,6 +224,7 @@ methods.terminate = lambda cloud, name, id: ended.append(name)
 for error, log in (
     (RuntimeError("Failed to run setup commands\\n\\x1b[31mdisk full\\x1b[0m"), ""),
     (sky.exceptions.ResourcesUnavailableError("no"), "SKYPILOT_ERROR_NO_NODES_LAUNCHED: no VPC"),
+    (sky.exceptions.ResourcesUnavailableError("no"), "No image found in catalog for region x."),
     (sky.exceptions.ResourcesUnavailableError("no"), "<sky-payload>1</sky-payload>\\nsold out"),
 ):
     def fail(request, output_stream):
@@ -238,11 +239,12 @@ for error, log in (
 
 
 def test_skypilots_own_failures_are_named_and_its_noise_is_dropped(environment):
-    printed, setup, network, stock = with_sdk(environment, NOISY)
+    printed, setup, network, image, stock = with_sdk(environment, NOISY)
     assert printed == 0
     assert setup[0] == "E_SETUP" and setup[1].endswith("| disk full")
     assert setup[2] == 1, "the machine has no timer yet, so it is terminated"
     assert network[0] == "E_CLOUD_RULE" and "no VPC" in network[1]
+    assert image[:2] == ["E_CLOUD_RULE", "aws reports: No image found in catalog for region x."]
     assert stock[:2] == ["E_NO_CAPACITY", "aws reports: no sold out"]
 
 

@@ -40,7 +40,7 @@ WORDS = {
     "E_NO_CAPACITY": r"insufficient.{0,12}capacity|RESOURCE_POOL_EXHAUSTED|AllocationFailed",
     "E_RATE_LIMITED": r"RequestLimitExceeded|Throttl|rate.?limit|too many requests",
     "E_CLOUD_RULE": r"InvalidParameter|InvalidAMIID|not supported by|Catalog does not contain"
-    r"|SKYPILOT_ERROR_NO_NODES_LAUNCHED",  # no usable VPC or subnet
+    r"|No image found|SKYPILOT_ERROR_NO_NODES_LAUNCHED",  # the last: no usable VPC or subnet
     "E_UNREACHABLE": r"ConnectionError|could not connect|connection (refused|reset)|your network",
     "E_TIMEOUT": r"Timeout(Error|Expired)|timed out",
 }
