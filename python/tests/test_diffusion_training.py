@@ -332,4 +332,9 @@ def test_a_stop_during_the_last_grid_still_saves_the_adapter(options, monkeypatc
 def test_a_model_with_only_fp16_files_trains(options, tmp_path):
     make_pipeline("sd15").save_pretrained(tmp_path / "half", variant="fp16", max_shard_size="200KB")
     assert len(list((tmp_path / "half/unet").glob("*fp16*"))) > 2
-    assert first_step(options(model=tmp_path / "half"))[0] == first_step(options())[0]
+    found, _ = first_step(options(model=tmp_path / "half"))
+    expected, _ = first_step(options())
+    # Weights are mapped from their files, and on some CPUs the rounding depends on their alignment.
+    assert (found.loss, found.grad_norm) == pytest.approx(
+        (expected.loss, expected.grad_norm), rel=1e-5
+    )

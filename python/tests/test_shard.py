@@ -59,10 +59,13 @@ def test_a_shared_out_model_gets_the_update_of_one_process(
         run = line(llama_folder, rows_file, out, ranks, 4 // ranks, *more)
         assert together(run, ranks) == [0] * ranks
     one, first = last_state(tmp_path / "1"), metrics_of(tmp_path / "1")
+    # AdamW divides by a gradient's size, which magnifies the rounding of tiny gradients: even one
+    # process moves the weights by 1e-6 if it adds up its rows in another order.
+    limits = {"params-0.safetensors": 1e-5, "optimizer-0.safetensors": 1e-6}
     for ranks in (2, 4):
         other = last_state(tmp_path / str(ranks))
-        for file in ("params-0.safetensors", "optimizer-0.safetensors"):
-            assert apart(one.tensors[file], other.tensors[file]) <= 1e-6, (ranks, file)
+        for file, limit in limits.items():
+            assert apart(one.tensors[file], other.tensors[file]) <= limit, (ranks, file)
         for a, b in zip(first, metrics_of(tmp_path / str(ranks)), strict=True):
             assert (a["tokens"], a["targets"]) == (b["tokens"], b["targets"])
             assert a["loss"] == pytest.approx(b["loss"], rel=1e-6)
