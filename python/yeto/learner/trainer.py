@@ -16,6 +16,7 @@ from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.batches import Feed, Leases, Step
 from yeto.learner.check import check_inputs
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.parameters import Parameters
@@ -218,6 +219,7 @@ class Trainer(TrainerBase):
             for batch in batches:
                 between()
                 yield batch
+                report_progress()
 
         sources: dict[str, tuple[float, int]] = {}
         total = weight = 0.0

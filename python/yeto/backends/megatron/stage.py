@@ -22,6 +22,7 @@ from yeto.backends.torch.devices import choose_device, device_kind
 from yeto.backends.torch.distributed import Group
 from yeto.errors import YetoError, first_line
 from yeto.learner.base import BaseFolder
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 
@@ -122,6 +123,7 @@ class Stage:
 
         def forward(numbers: Iterator[int], model: Any) -> tuple[torch.Tensor, Any]:
             number = next(numbers)
+            report_progress()
 
             def end(hidden: torch.Tensor) -> tuple[torch.Tensor, int, None]:
                 loss = finish(number, whole_sequence(hidden))

@@ -15,6 +15,7 @@ from yeto.backends.mlx.sample import answer
 from yeto.backends.mlx.start_check import check_model
 from yeto.learner.base import BaseFolder
 from yeto.learner.batches import Step
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.trainer import StepResult
@@ -69,6 +70,7 @@ class Engine:
             gradient = gradient + more
             mx.eval(loss, gradient)
             total += float(loss)
+            report_progress()
         result = self.optimizer.apply(vector, total, gradient, step.work, lr)
         mx.clear_cache()  # Each step has other shapes, so buffers for reuse would pile up.
         return result

@@ -20,6 +20,7 @@ from yeto.backends.torch.muon import make_muon
 from yeto.backends.torch.task import Loss, MicroBatch
 from yeto.errors import YetoError, install_hint
 from yeto.learner.batches import Work
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult
@@ -189,6 +190,7 @@ class Optimizer:
             loss = self._loss(batch.to(self._adapted.device))
             loss.backward()
             self._gradients.add_loss(loss)
+            report_progress()
 
     def gradients(self) -> list[torch.Tensor]:
         """What all ranks have accumulated, times the loss scale. Of replicated tensors only rank 0

@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from yeto.learner.heartbeat import report_progress
 from yeto.rl.algorithms import AlgorithmSpec
 from yeto.rl.algorithms.loss import TokenLoss, Tokens, value_loss
 from yeto.rl.trainers.port import Scores, TrainingSample
@@ -22,6 +23,7 @@ def split_scores(
     truncated = logprobs if truncated is None else truncated
     values = torch.zeros_like(logprobs) if values is None else values
     host = torch.stack([logprobs, truncated, values]).detach().cpu().double().numpy()
+    report_progress()  # Every backend comes here with each micro-batch, also when it only scores.
     ends = np.cumsum([len(one.advantages) for one in samples])
     return [Scores(*part) for part in np.split(host, ends, axis=1)[:-1]]
 
