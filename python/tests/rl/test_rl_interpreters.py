@@ -117,7 +117,7 @@ def test_what_an_interpreter_lacks_for_yeto_is_named_with_the_command(tmp_path):
     python = python_with(tmp_path / "my env", MILES, files_of("transformers", "5.12.1"))
     error = refusal(Environment("miles", python, on_cpu=False))
     assert error.what.endswith("does not fit Yeto: transformers 5.12.1")
-    assert error.hint == f"run `'{python}' -m pip install 'transformers<6,>=5.24'`"
+    assert error.hint == f"run `'{python}' -m pip install 'transformers<5.28,>=5.24'`"
     other = {"sitecustomize.py": "import sys; sys.implementation.cache_tag = 'cpython-399'"}
     python = python_with(tmp_path / "other", MILES, other, files_of("yeto", "0.0.1"))
     assert "needs its own copy of Yeto" in refusal(Environment("miles", python, False)).what
