@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Rows that compute their common first tokens once equal the same rows alone in Transformers."""
 
+import numpy as np
 import pytest
 import torch
 from family_fixtures import PUBLISHED, make_published, open_published
@@ -14,12 +15,11 @@ from yeto.tasks.causal_lm.batch import pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss
 
 CPU = torch.device("cpu")
-# These have recurrent layers or their own masks, or are not packed at all.
-UNSHARED = {"qwen3_next", "qwen3_5", "qwen3_5_moe", "nemotron_h", "granitemoehybrid", "lfm2"}
-UNSHARED |= {"lfm2_moe", "glm_moe_dsa", "deepseek_v4", "llama4"}
-QUICK = {"llama", "gemma4", "gpt_oss", "lfm2", "glm_moe_dsa"}
+# These have their own masks, or are not packed at all.
+UNSHARED = {"glm_moe_dsa", "deepseek_v4", "llama4"}
+QUICK = {"llama", "gemma4", "gpt_oss", "qwen3_5", "glm_moe_dsa"}
 WIDE = pytest.mark.slow(reason="the other families have the same kinds of layers")
-COMPUTED = 70 + (90 - 30) + (80 - 60) + 9
+COMPUTED = 70 + (90 - 30) + (80 - 60) + 1 + 9
 
 
 def similar_rows():
@@ -93,10 +93,11 @@ def test_padded_rows_and_rows_with_little_in_common_are_left_as_they_are():
 
 
 @pytest.mark.parametrize(
-    "mix", [lambda out: out + out.roll(1, 1), lambda out: out * torch.ones(8, 1)]
+    "mix", [lambda out: out + out.roll(1, 1) / 100, lambda out: out * torch.ones(8, 1)]
 )
-def test_a_layer_that_needs_whole_rows_is_found(mix, llama_folder):
-    adapted = load(llama_folder)
+@pytest.mark.parametrize("dtype", ["fp32", "bf16"])
+def test_a_layer_that_needs_whole_rows_is_found(mix, dtype, llama_folder):
+    adapted = load(llama_folder, "--dtype", dtype)
     adapted.base.model.layers[0].register_forward_hook(lambda _m, _in, out: mix(out))
     assert not TargetLoss(adapted.model).share_prefixes()
     assert adapted.model.training
@@ -118,8 +119,18 @@ def test_a_layer_that_depends_on_the_whole_sequence_is_not_packed(mix, llama_fol
     assert not attention.choose(model, "auto", CPU)
 
 
-def test_half_precision_computes_whole_rows(llama_folder):
-    assert not TargetLoss(load(llama_folder, "--dtype", "bf16").model).share_prefixes()
+def test_tokens_are_shared_exactly_where_all_before_them_are_equal():
+    random = np.random.default_rng(0)
+    for _ in range(200):
+        whole = make_bin(random.integers(2, 9, 12).tolist())
+        whole.ids[:] = random.integers(0, 2, len(whole.ids))
+        rows = [tuple(row.ids) for row in split_bin(whole)]
+        starts = [row[: end + 1] for row in rows for end in range(len(row))]
+        shared = prefixes.find(pack([whole]))
+        assert [starts[at] for at in shared.kept[shared.source]] == starts
+        assert len(shared.kept) <= len(set(starts)) + len(rows)
+        lasts = shared.kept[np.array(shared.kept_ends[1:]) - 1]
+        assert (lasts + 1).tolist() == whole.cu_seqlens[1:].tolist()
 
 
 def test_the_learner_shares_prefixes_by_default(llama_folder, rows_file, tmp_path, capsys):

@@ -4,6 +4,7 @@
 import torch
 
 from yeto.backends.torch.devices import device_kind
+from yeto.backends.torch.offload import restore
 
 
 class Mirrors:
@@ -21,6 +22,7 @@ class Mirrors:
 
     def stage(self, indices: list[int]) -> None:
         """Orders a copy inside the device, which is all that the next step waits for."""
+        restore()
         self._staged = {index: _copy(self.device[index].detach()) for index in indices}
         self._side.wait_stream(self._runtime.current_stream())
 
@@ -34,12 +36,14 @@ class Mirrors:
 
     def refresh(self, indices: list[int]) -> None:
         """Device to host, before the boundary reads."""
+        restore()
         for index in indices:
             self.host[index].copy_(self.device[index].detach(), non_blocking=True)
         self._runtime.synchronize()
 
     def push(self, indices: list[int]) -> None:
         """Host to device, after the boundary has written."""
+        restore()
         with torch.no_grad():
             for index in indices:
                 self.device[index].copy_(self.host[index], non_blocking=True)

@@ -9,6 +9,7 @@ import numpy as np
 import torch
 
 from yeto.backends.torch.mirrors import Mirrors
+from yeto.backends.torch.offload import restore
 from yeto.backends.torch.shard import Shards
 from yeto.learner import lora_init
 from yeto.learner.parameters import Parameters, Slice
@@ -66,6 +67,7 @@ class TrainableModel(Parameters):
 
     def run(self, call: Callable[[], T]) -> T:
         """What `call` gives, which passes data through the model."""
+        self._restore()
         return call() if self.shards is None else self.shards.run(call)
 
     def host_views(self) -> tuple[list[np.ndarray], Mirrors | None]:
@@ -78,21 +80,25 @@ class TrainableModel(Parameters):
         return [tensor.numpy() for tensor in host], mirrors
 
     def copy_to(self, arrays: Sequence[np.ndarray]) -> None:
+        self._restore()
         for tensor, array in zip(self.tensors, arrays, strict=True):
             torch.from_numpy(array).copy_(tensor.detach())
 
     def assign(self, values: Sequence[Any]) -> None:
+        self._restore()
         with torch.no_grad():
             for tensor, value in zip(self.tensors, values, strict=True):
                 tensor.copy_(torch.as_tensor(value))
 
     def swap(self, arrays: Sequence[np.ndarray]) -> None:
+        self._restore()
         for tensor, array in zip(self.tensors, arrays, strict=True):
             before = tensor.detach().to("cpu", copy=True)
             tensor.detach().copy_(torch.from_numpy(array))
             array[...] = before.numpy()
 
     def broadcast(self, indices: Sequence[int], ranks: Ranks) -> None:
+        self._restore()
         for bucket in _buckets([self.tensors[index].detach() for index in indices]):
             flat = torch.cat(bucket)
             ranks.copy_(flat)
@@ -120,6 +126,10 @@ class TrainableModel(Parameters):
         old = f"gradient_checkpointing_{verb}"  # what older releases call it
         switch = getattr(self.base, f"activation_checkpointing_{verb}", None)
         (switch or getattr(self.base, old))(*[{"use_reentrant": False}] * on)
+
+    def _restore(self) -> None:
+        if self.device.type != "cpu":  # A framework's host copy is usable while it is offloaded.
+            restore()
 
 
 def _buckets(tensors: Sequence[torch.Tensor]) -> Iterator[list[torch.Tensor]]:

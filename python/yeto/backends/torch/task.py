@@ -53,6 +53,7 @@ class TaskBase(ABC):
 
     model: TrainableModel
     loss: Loss
+    fused_kernels = False  # They keep fewer activations.
 
     @classmethod  # noqa: B027
     def import_libraries(cls, options: Options) -> None:

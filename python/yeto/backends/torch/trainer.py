@@ -15,6 +15,7 @@ from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.devices import DEVICES, check_kernels, device_kind
 from yeto.backends.torch.memory import Memory, memory_needed
 from yeto.backends.torch.model import TrainableModel
+from yeto.backends.torch.offload import restore
 from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.shard import gather_rows
 from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task
@@ -132,6 +133,7 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
 
     @contextmanager
     def gathered(self, scratch: Path) -> Iterator[None]:
+        restore()
         self._gathered = gather_rows(self._model.rows, self._ranks, scratch, self._task.saved_dtype)
         try:
             yield
@@ -139,6 +141,7 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
             self._gathered = {}
 
     def save(self, folder: Path, trained: bool) -> None:
+        restore()
         self._task.save(folder, trained, self._gathered)
 
     def save_config(self, folder: Path) -> bool:

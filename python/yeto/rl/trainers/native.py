@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from yeto.backends.torch.offload import offload, restore
 from yeto.backends.torch.shard import gather_rows
 from yeto.backends.torch.trainer import TorchTrainerBase
 from yeto.learner.batches import Work
@@ -53,16 +54,19 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         self.tolerance = tolerance_for(options, self._servable.dtype == torch.float32)
 
     def forward(self, samples: Sequence[Sample], reference: bool = False) -> list[Scores]:
+        restore()
         if not reference:
             return self._score(samples, self._loss, self._loss.sampler)
         with self._task.reference() as loss:
             return self._score(samples, loss, Sampler(loss.sampler.temperature))
 
     def forward_backward(self, samples: Sequence[TrainingSample]) -> list[Scores]:
+        restore()
         self._passes.run(self._optimizer, *self._bins(samples))
         return self._collect(self._loss)
 
     def optimizer_step(self, denominator: float, lr: float) -> StepResult:
+        restore()
         scale = self._optimizer.scale.value
         result = self._passes.apply(self._optimizer, Work(0, 0, denominator), lr)
         if result.applied and self._loss.value_head is not None:
@@ -70,20 +74,24 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         return result
 
     def read_gradients(self, into: Sequence[np.ndarray], factor: float) -> None:
+        restore()
         for gradient, array in zip(self._optimizer.gradients(), into, strict=False):
             torch.from_numpy(array).copy_(gradient).mul_(factor / self._optimizer.scale.value)
 
     def write_gradients(self, values: Sequence[np.ndarray], factor: float) -> None:
+        restore()
         for gradient, array in zip(self._optimizer.gradients(), values, strict=False):
             gradient.copy_(torch.from_numpy(array)).mul_(factor * self._optimizer.scale.value)
 
     def state_dict(self) -> TrainerState:
+        restore()
         state, head = super().state_dict(), self._loss.value_head
         if head is None:
             return state
         return replace(state, values={**state.values, "value_head": head.state()})
 
     def load_state_dict(self, saved: TrainerState) -> None:
+        restore()
         super().load_state_dict(saved)
         if self._loss.value_head is not None and "value_head" in saved.values:
             self._loss.value_head.restore(saved.values["value_head"])
@@ -92,10 +100,10 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         self._task.set_chat(stop_ids, uses_template)
 
     def free_memory(self) -> None:
-        """Activations only: weights, gradient buffer and optimizer state stay on the device."""
-        self._kind.empty_cache()
+        offload(self._model.device, self)
 
     def export(self, folder: Path, ids: Sequence[int]) -> Probe:
+        restore()
         model = self._model
         gathered = gather_rows(model.rows, self._ranks, folder.parent, torch.float32)
         tensors = gathered or dict(zip(model.names, model.tensors, strict=True))
@@ -137,7 +145,9 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         check_samples([one.sample for one in samples], vocabulary)
         bin_tokens = 0 if self._options.micro_batch_size else self._options.seq_len
         ranks = self._data_ranks()
-        shares = distribute(samples, ranks.size, bin_tokens, self._task.packing)
+        shares = distribute(
+            samples, ranks.size, bin_tokens, self._task.packing, self._task.repeat_cost
+        )
         return shares[ranks.rank], max(shares, key=len) if self._model.sharded else []
 
     def _data_ranks(self) -> Ranks:

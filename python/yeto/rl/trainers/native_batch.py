@@ -3,13 +3,14 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from itertools import accumulate
+from itertools import accumulate, groupby, pairwise
 
 import numpy as np
 import torch
 
 from yeto.rl.trainers.port import TrainingSample
 from yeto.tasks.causal_lm.batch import PAD_MULTIPLE, Batch
+from yeto.tasks.causal_lm.prefixes import common_length
 
 
 @dataclass(frozen=True)
@@ -19,6 +20,10 @@ class Row:
 
     ids: np.ndarray
     samples: dict[int, TrainingSample]
+
+    @property
+    def prompt(self) -> bytes:
+        return self.ids[: next(iter(self.samples.values())).sample.loss_mask.argmax()].tobytes()
 
 
 @dataclass(frozen=True)
@@ -59,25 +64,56 @@ class PolicyBatch:
 
 
 def distribute(
-    samples: Sequence[TrainingSample], ranks: int, bin_tokens: int, packed: bool
+    samples: Sequence[TrainingSample],
+    ranks: int,
+    bin_tokens: int,
+    packed: bool,
+    repeat_cost: float = 1,
 ) -> list[list[Bin]]:
-    """The bins of each rank. A bin has one row, or at most `bin_tokens` positions. Ranks get about
-    equally many tokens, and neighbours stay together, because they share their prompt."""
+    """The bins of each rank. A bin has one row, or at most `bin_tokens` positions, of which those
+    that a row shares with the one before it count `repeat_cost`. Ranks get about equally many
+    tokens, and neighbours stay together, because they share their prompt."""
     rows: dict[bytes, Row] = {}
     for number, one in enumerate(samples):
         ids = one.sample.ids[: np.flatnonzero(one.sample.loss_mask)[-1]]
         rows.setdefault(ids.tobytes(), Row(ids, {})).samples[number] = one
     total, done = sum(len(row.ids) for row in rows.values()), 0
-    shares: list[list[Bin]] = [[] for _ in range(ranks)]
+    shares: list[list[Row]] = [[] for _ in range(ranks)]
     for row in rows.values():
-        bins = shares[ranks * (done + len(row.ids) // 2) // total]
+        shares[ranks * (done + len(row.ids) // 2) // total].append(row)
         done += len(row.ids)
+    if packed:
+        return [_packed_bins(share, bin_tokens, repeat_cost) for share in shares]
+    return [_padded_bins(share, bin_tokens) for share in shares]
+
+
+def _packed_bins(rows: Sequence[Row], limit: int, repeat_cost: float) -> list[Bin]:
+    """The rows of a prompt begin a new bin if that saves splitting them."""
+    bins: list[Bin] = []
+    shared = [0, *(common_length(first.ids, second.ids) for first, second in pairwise(rows))]
+    costs = [len(row.ids) - (1 - repeat_cost) * n for row, n in zip(rows, shared, strict=False)]
+    free = 0.0
+    for _, numbers in groupby(range(len(rows)), lambda number: rows[number].prompt):
+        group = list(numbers)
+        if repeat_cost < 1 and free < sum(costs[number] for number in group) <= limit:
+            free = 0
+        for number in group:
+            if (free := free - costs[number]) < 0:
+                bins.append(Bin([]))
+                free = limit - len(rows[number].ids)
+            bins[-1].rows.append(rows[number])
+    return bins
+
+
+def _padded_bins(rows: Sequence[Row], limit: int) -> list[Bin]:
+    bins: list[Bin] = []
+    for row in rows:
         lengths = [len(one.ids) for one in (*bins[-1].rows, row)] if bins else []
-        if bins and (sum(lengths) if packed else len(lengths) * max(lengths)) <= bin_tokens:
+        if bins and len(lengths) * max(lengths) <= limit:
             bins[-1].rows.append(row)
         else:
             bins.append(Bin([row]))
-    return shares
+    return bins
 
 
 def collate(bins: Sequence[Bin], packed: bool) -> PolicyBatch:

@@ -4,7 +4,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 import torch
@@ -21,6 +21,7 @@ from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.native_batch import Bin, PolicyBatch, collate
 from yeto.rl.trainers.port import Scores
 from yeto.rl.trainers.value_head import ValueHead
+from yeto.tasks.causal_lm import linear_attention
 from yeto.tasks.causal_lm.artifact import Saver
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.check import check_policy
@@ -94,13 +95,13 @@ class PolicyTask(CausalModel):
         self.loss = self._frozen = PolicyLoss(self.model, options, spec)
         ids = torch.arange(_CHECK_TOKENS)
         probe = Batch(ids[None], ids, ids + 1, _CHECK_TOKENS, ())
-        self._choose_kernels(self.loss.logprobs, probe)
+        self._choose_kernels(self.model, self.loss.logprobs, probe)
         disable_dropout(self.model.model)
         if spec.kl_coef and options.tuning == "full":
             copy = load_adapted(options, base, ranks)
             copy.model.eval()
             self._frozen = PolicyLoss(copy, options, spec)
-            self._choose_kernels(self._frozen.logprobs, probe)
+            self._choose_kernels(copy, self._frozen.logprobs, probe)
         if spec.has_values:
             if not self.loss.logprobs.selective:
                 what = "a value head needs hidden states, which this model does not expose"
@@ -110,6 +111,14 @@ class PolicyTask(CausalModel):
 
     def collate(self, sequences: Sequence[Bin]) -> PolicyBatch:
         return collate(sequences, self.packing)
+
+    @cached_property
+    def repeat_cost(self) -> float:
+        """The memory of a token that repeats another row's, as a share of a computed token's. It
+        needs only its keys and values, or all inputs of a recurrent layer."""
+        if not self.shares_prefixes:
+            return 1
+        return 1 / 2 if linear_attention.install(self.model.base) else 1 / 32
 
     def set_chat(self, stop_ids: Sequence[int], uses_template: bool) -> None:
         serving = ServingFiles(self._base, self.tokenizer, stop_ids, uses_template)

@@ -28,9 +28,11 @@ __all__ = ["OWN", "RowMask", "Run", "check_backend", "choose", "report", "rows",
 
 OWN = "yeto_rows"
 _ROW_BY_ROW = "yeto_row_by_row"  # The same without the variable-length kernel.
+BY_ROWS = (OWN, _ROW_BY_ROW)
 _MASKED = "yeto_masked"  # Our kernels with the library's masks, for models that edit their masks.
 _FLASH, _FLEX = "flash_attention_2", "flex_attention"
 _CHECKED_WINDOW = 5
+_CHECKED_QUERIES = (0, 139, 140, 170)  # The ends of the queries that `kernel_check.ENDS` keep.
 
 _rejected: dict[str, str] = {}  # Why the last `choose` passed over these attentions.
 
@@ -92,16 +94,24 @@ def attend(
         out = kernel(inputs[0], inputs[1], inputs[2], attention_mask, causal)
         return out.transpose(1, 2).contiguous(), None
     ends, window = attention_mask.cu_seqlens, attention_mask.window
-    if shared := attention_mask.shared:
-        whole = tuple(shared.spread(tensor) for tensor in inputs)
-        return shared.select(_row_by_row(kernel, whole, ends, window)), None
-    if varlen and _takes_varlen(kernel, inputs, window is not None):
+    shared, windowed = attention_mask.shared, window is not None
+    if shared:
+        inputs = (inputs[0], shared.spread(inputs[1]), shared.spread(inputs[2]))
+        if varlen and _takes_varlen(kernel, inputs, windowed, _CHECKED_QUERIES):
+            return kernel.varlen(inputs, ends, window, shared.kept_ends), None
+        inputs = (shared.spread(inputs[0]), *inputs[1:])
+    if varlen and _takes_varlen(kernel, inputs, windowed):
         kernel_check.used.add(VARLEN)
-        return kernel.varlen(inputs, ends, window), None
-    return _row_by_row(kernel, inputs, ends, window), None
+        out = kernel.varlen(inputs, ends, window)
+    else:
+        out = _row_by_row(kernel, inputs, ends, window)
+    return shared.select(out) if shared else out, None
 
 
-def _takes_varlen(kernel: Kernel, inputs: tuple[torch.Tensor, ...], windowed: bool) -> bool:
+def _takes_varlen(
+    kernel: Kernel, inputs: tuple[torch.Tensor, ...], windowed: bool, queries: Ends | None = None
+) -> bool:
+    """With `queries`, the check is of rows that have queries only for their last tokens."""
     if not kernel.fits_varlen(inputs[0], inputs[2]):
         return False
 
@@ -110,13 +120,21 @@ def _takes_varlen(kernel: Kernel, inputs: tuple[torch.Tensor, ...], windowed: bo
         windows = (None, _CHECKED_WINDOW) if windowed else (None,)
         return torch.cat([compute(sampled, tensors[:3], kernel_check.ENDS, w) for w in windows])
 
+    def last(tensor: torch.Tensor, dim: int) -> torch.Tensor:
+        kept = zip(kernel_check.ENDS[1:], lengths(queries or kernel_check.ENDS), strict=True)
+        return torch.cat([tensor.narrow(dim, end - count, count) for end, count in kept], dim)
+
+    def fused(one: Kernel, qkv: Any, ends: Ends, window: int | None) -> torch.Tensor:
+        return one.varlen((last(qkv[0], 2), *qkv[1:]), ends, window, queries)
+
     # The scores get a spread of about 1.3 whatever the model's scale is.
     size = 2 / (kernel.scale * inputs[0].shape[-1] ** 0.5)
     samples = [Sample.like(inputs[0], 2, -size, size), *(Sample.like(t, 2) for t in inputs[1:])]
     if kernel.sinks is not None:
         samples.append(Sample.like(kernel.sinks, None))
     name = f"{VARLEN} with a window" if windowed else VARLEN
-    fast, plain = partial(run, Kernel.varlen), partial(run, _row_by_row)
+    name += " for shared prefixes" if queries else ""
+    fast, plain = partial(run, fused), partial(run, lambda *given: last(_row_by_row(*given), 1))
     return kernel_check.verified(name, fast, plain, samples, inputs[0].device)
 
 
@@ -255,7 +273,7 @@ def _row_keywords(model: Any) -> Callable[..., Any]:
     def add(_module: Any, args: Any, kwargs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
         ends, more = current.get(), dict[str, Any]()
         if ends is not None and recurrent:
-            more[linear_attention.ROWS] = ends
+            more = {linear_attention.ROWS: ends, linear_attention.SHARED: prefixes.current.get()}
         if ends is not None and len(ends) > 2 and kwargs.get("position_ids") is not None:
             starts, longest = offsets(ends, 1, kwargs["position_ids"].device), max(lengths(ends))
             more.update(cu_seq_lens_q=starts, cu_seq_lens_k=starts)

@@ -134,9 +134,14 @@ class Kernel:
         )
 
     def varlen(
-        self, inputs: tuple[torch.Tensor, ...], ends: Ends, window: int | None
+        self,
+        inputs: tuple[torch.Tensor, ...],
+        ends: Ends,
+        window: int | None,
+        query_ends: Ends | None = None,
     ) -> torch.Tensor:
-        """All rows of queries, keys and values in one call: [batch, length, heads, width]."""
+        """All rows of queries, keys and values in one call: [batch, length, heads, width]. With
+        `query_ends`, each row has queries only for its last tokens."""
         from torch.nn.attention.varlen import varlen_attn
 
         query, key, value = inputs
@@ -145,7 +150,8 @@ class Kernel:
             value = functional.pad(value, (0, query.shape[-1] - width))
         flat = [t.transpose(1, 2).flatten(0, 1).contiguous() for t in (query, key, value)]
         starts, longest = offsets(ends, batch, query.device), max(lengths(ends))
-        layout = (starts, starts, longest, longest)
+        queries = query_ends or ends
+        layout = (offsets(queries, batch, query.device), starts, max(lengths(queries)), longest)
         reach = _CAUSAL if window is None or window >= longest else (window - 1, 0)
         if self.sinks is None:
             out = varlen_attn(*flat, *layout, scale=self.scale, window_size=reach, enable_gqa=True)

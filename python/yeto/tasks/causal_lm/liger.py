@@ -1,36 +1,66 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`--kernel-backend liger`: Liger's Triton kernels for norms, rotary embedding and gated layers
-(Hsu and others, 2024). The loss stays ours, which makes logits for targets only."""
+"""Liger's Triton kernels for norms, rotary embedding and gated layers (Hsu and others, 2024). The
+loss stays ours, which makes logits for targets only."""
+
+import logging
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
 
 import torch
 
 from yeto.backends.torch.model import TrainableModel
-from yeto.errors import YetoError, install_hint
+from yeto.errors import YetoError, first_line, install_hint
+from yeto.learner.log import log
+from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
+from yeto.tasks.causal_lm.packing_check import evaluating, watched_embeddings
 
 _WAY_OUT = "use --kernel-backend native"
 # Relative, of loss and gradient. The gradient has been rounded in every layer.
 _EXACT, _HALF = (1e-5, 1e-4), (1e-2, 1e-1)
+_PROBE_TOKENS = 64
+
+_Results = tuple[torch.Tensor, torch.Tensor]  # The loss, and the gradients as one vector.
+
+
+def enable(
+    model: Any,
+    loss: TargetLoss,
+    dtype: torch.dtype,
+    flag: str,
+    ranks: Ranks | None = None,
+    probe: Batch | None = None,
+) -> bool:
+    """Gives a Transformers model Liger's kernels if --kernel-backend `flag` allows it and they
+    leave loss and gradients as they were. Otherwise the model is unchanged. All ranks call this.
+
+    With the flag "liger" it raises YetoError instead of returning False: E_CONFLICT without CUDA,
+    E_SETUP if the package does not work, E_MODEL if it cannot compute this model.
+    """
+    device = model.get_input_embeddings().weight.device
+    if flag == "native" or (flag == "auto" and device.type != "cuda"):
+        return False
+    _check_device(device)
+    try:
+        # A rank that failed inside a sharded pass would leave the others waiting.
+        if problem := next(filter(None, (ranks or Ranks()).gather(_setup_problem(device))), None):
+            what = "Liger needs the package liger-kernel and a C compiler"
+            raise YetoError("E_SETUP", what, problem, install_hint("a100-liger"))
+        _patch_and_compare(model, loss, dtype, (probe or _any_probe()).to(device))
+    except YetoError as error:
+        if flag == "liger":
+            raise
+        log.warning(f"fused kernels are not used: {error.what} ({error.where})")
+        return False
+    log.info("fused kernels: Liger")
+    return True
 
 
 def switch(adapted: TrainableModel, loss: TargetLoss, probe: Batch) -> None:
-    """Gives the model Liger's kernels, and compares loss and gradients on `probe` with those of
-    before. Raises YetoError: E_CONFLICT without CUDA, E_SETUP without the package, E_MODEL where
-    Liger does not know the model or computes something else; its changes cannot be taken back."""
-    _check_device(adapted.device)
-    before = _loss_and_gradient(adapted, loss, probe)
-    _patch(adapted)
-    after = _loss_and_gradient(adapted, loss, probe)
-    limits = _EXACT if adapted.dtype == torch.float32 else _HALF
-    for name, old, new, limit in zip(("loss", "gradient"), before, after, limits, strict=True):
-        apart = float((new - old).norm() / old.norm())
-        if not apart <= limit:
-            raise YetoError(
-                "E_MODEL",
-                f"with Liger's kernels the {name} differs by {apart:.2g}; {limit:g} is allowed",
-                adapted.base.config.model_type,
-                _WAY_OUT,
-            )
+    """As `enable` with the flag "liger"."""
+    enable(adapted.base, loss, adapted.dtype, "liger", probe=probe)
 
 
 def _check_device(device: torch.device) -> None:
@@ -39,29 +69,83 @@ def _check_device(device: torch.device) -> None:
         raise YetoError("E_CONFLICT", what, f"device {device.type}", _WAY_OUT)
 
 
-def _patch(adapted: TrainableModel) -> None:
+def _setup_problem(device: torch.device) -> str | None:
+    logging.getLogger("liger_kernel").setLevel(logging.ERROR)  # It lists other vendors' kernels.
     try:
-        from liger_kernel.transformers import monkey_patch
-    except ImportError as error:
-        what = "--kernel-backend liger needs the package liger-kernel"
-        raise YetoError("E_SETUP", what, str(error), install_hint("a100-liger")) from error
-    kind = adapted.base.config.model_type
-    if kind not in monkey_patch.MODEL_TYPE_TO_APPLY_LIGER_FN:
-        raise YetoError("E_MODEL", "Liger has no kernels for this model type", kind, _WAY_OUT)
-    # The entry that Transformers' Trainer uses too.
+        from liger_kernel.transformers import LigerRMSNorm
+
+        LigerRMSNorm(64).to(device)(torch.ones(1, 64, device=device))
+    except Exception as error:  # Compilers raise all kinds.
+        return f"{type(error).__name__}: {first_line(error)}"
+    return None
+
+
+def _any_probe() -> Batch:
+    ids = torch.arange(_PROBE_TOKENS)
+    return Batch(ids[None], ids, ids + 1, _PROBE_TOKENS, ())
+
+
+def _patch_and_compare(model: Any, loss: TargetLoss, dtype: torch.dtype, probe: Batch) -> None:
+    with _undone_on_error(model):
+        try:
+            before = _loss_and_gradient(model, loss, probe)
+            _patch(model)
+            problem = _difference(before, _loss_and_gradient(model, loss, probe), dtype)
+        except Exception as error:  # The model's code and Liger's do not fit together.
+            problem = f"Liger cannot compute this model: {first_line(error)}"
+        if problem:
+            raise YetoError("E_MODEL", problem, model.config.model_type, _WAY_OUT)
+
+
+def _patch(model: Any) -> None:
+    from liger_kernel.transformers import monkey_patch
+
+    if model.config.model_type not in monkey_patch.MODEL_TYPE_TO_APPLY_LIGER_FN:
+        raise LookupError("it has no kernels for this model type")
+    # The entry that Transformers' Trainer uses too. `layer_norm` would replace PyTorch's class.
     monkey_patch._apply_liger_kernel_to_instance(
-        adapted.base, cross_entropy=False, fused_linear_cross_entropy=False
+        model, cross_entropy=False, fused_linear_cross_entropy=False, layer_norm=False
     )
 
 
-def _loss_and_gradient(
-    adapted: TrainableModel, loss: TargetLoss, probe: Batch
-) -> tuple[torch.Tensor, torch.Tensor]:
-    """A scalar, and the gradient to all that is trained as one vector; without dropout."""
-    adapted.model.eval()
+@contextmanager
+def _undone_on_error(model: Any) -> Iterator[None]:
+    """Liger changes the layers and the modules that define them. Their classes always come back,
+    so that models which are built later are unchanged."""
+    homes = {type(layer).__module__ for layer in model.modules()}
+    spaces = [vars(sys.modules[home]) for home in homes if home.startswith("transformers.models.")]
+    spaces += [space for layer in model.modules() for space in (vars(layer), layer._modules)]
+    saved = [(space, dict(space)) for space in spaces]
     try:
+        yield
+    except BaseException:
+        for space, old in saved:
+            space.clear()
+            space.update(old)
+        raise
+    for space, old in saved:
+        space.update({name: value for name, value in old.items() if isinstance(value, type)})
+
+
+def _difference(before: _Results, after: _Results, dtype: torch.dtype) -> str | None:
+    limits = _EXACT if dtype == torch.float32 else _HALF
+    for name, old, new, limit in zip(("loss", "gradient"), before, after, limits, strict=True):
+        apart = float((new - old).norm() / old.norm())
+        if not apart <= limit:
+            return f"with Liger's kernels the {name} differs by {apart:.2g}; {limit:g} is allowed"
+    return None
+
+
+def _loss_and_gradient(model: Any, loss: TargetLoss, probe: Batch) -> _Results:
+    """The gradients are those of the embedded tokens, which have passed every kernel, and of the
+    adapters and norms that this rank holds whole. Those of a whole model would not fit."""
+    small = [
+        one
+        for name, one in model.named_parameters()
+        if type(one) is torch.nn.Parameter and one.requires_grad
+        if one.dim() == 1 or ".lora_" in name
+    ]
+    with evaluating(model), watched_embeddings(model) as embedded:
         total = loss(probe)
-        parts = torch.autograd.grad(total, adapted.tensors, materialize_grads=True)
-    finally:
-        adapted.model.train()
-    return total.detach(), torch.cat([part.flatten() for part in parts])
+        parts = torch.autograd.grad(total, [*embedded, *small], materialize_grads=True)
+    return total.detach(), torch.cat([part.flatten().float() for part in parts])

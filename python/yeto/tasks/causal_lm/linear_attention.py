@@ -21,9 +21,11 @@ from torch.nn import functional
 
 from yeto.tasks.causal_lm import kernel_check
 from yeto.tasks.causal_lm.kernel_check import Sample
+from yeto.tasks.causal_lm.prefixes import SharedPrefixes
 from yeto.tasks.causal_lm.rows import Ends, lengths, offsets, row_numbers
 
 ROWS = "yeto_rows"
+SHARED = "yeto_shared"  # The pass's `SharedPrefixes`, if it has any.
 REFERENCE = "reference code"
 KERNEL_DEVICES = ("cuda",)
 _PACKAGES = {
@@ -44,11 +46,29 @@ class _Wrapped:
     by_rows: Callable[..., Any]
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        ends = kwargs.pop(ROWS, None)
+        ends, shared = kwargs.pop(ROWS, None), kwargs.pop(SHARED, None)
+        if shared is not None:
+            return self._on_whole_rows(shared, ends, args, kwargs)
         if ends is not None:
             return self.by_rows(self, ends, *args, **kwargs)
         packed = kwargs.get("cu_seqlens") is not None or kwargs.get("seq_idx") is not None
         return (self.library if packed else self.reference)(*args, **kwargs)
+
+    def _on_whole_rows(
+        self, shared: SharedPrefixes, ends: Ends, args: Sequence[Any], kwargs: dict[str, Any]
+    ) -> Any:
+        """Parameters have at most two dimensions, and what belongs to tokens has more."""
+        dim = 2 if self.by_rows is _convolution else 1
+
+        def spread(value: Any) -> Any:
+            of_tokens = isinstance(value, torch.Tensor) and value.dim() > 2
+            return shared.spread(value, dim) if of_tokens else value
+
+        if self.by_rows is _not_fused:
+            return None
+        named = {name: spread(value) for name, value in kwargs.items()}
+        out = self.by_rows(self, ends, *map(spread, args), **named)
+        return (shared.select(out[0]), None) if isinstance(out, tuple) else shared.select(out, dim)
 
     @cached_property
     def reference(self) -> Callable[..., Any]:

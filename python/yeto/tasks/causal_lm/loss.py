@@ -17,7 +17,7 @@ from torch.nn import functional
 
 from yeto.backends.torch.device import Device
 from yeto.backends.torch.devices import DEVICES
-from yeto.tasks.causal_lm import attention, linear_attention, prefixes
+from yeto.tasks.causal_lm import attention, prefixes
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.decoder import decoder_of
 
@@ -26,9 +26,6 @@ __all__ = ["Batch", "TargetLoss", "probe_of"]
 CHUNK_BYTES = {kind.name: kind.loss_chunk_bytes for kind in DEVICES}
 _PROBE_TARGETS = 64
 _PROBE_TARGETS_FP32 = 16  # Its tolerance is so tight that few targets show a difference.
-# The last row shares two tokens with the second. The first is its reference and shares nothing.
-_PREFIX_PROBE = ((11, 12, 15, 16), (11, 12, 13, 14), (11, 12, 15, 16))
-_PREFIX_TOLERANCE = 1e-4  # Of a token's hidden state, relative.
 
 
 @dataclass(frozen=True)
@@ -187,48 +184,23 @@ class TargetLoss:
         with prefixes.computed_once(batch, shared) as computed:
             return self._forward(self._decoder, computed).last_hidden_state, computed
 
-    def share_prefixes(self) -> bool:
+    def share_prefixes(self, dtype: torch.dtype | None = None) -> bool:
         """Makes packed rows compute their common first tokens once, if that gives this model the
-        same hidden states. It does where tokens meet only in our attention. Only float32 shows
-        that beyond doubt, and on a GPU the search would wait for the device in every pass.
+        same hidden states. It does where tokens meet only in our attention and recurrent layers.
+        `dtype` is the precision that FSDP casts the parameters to."""
 
-        The model must have passed `PackingCheck` with packed rows. That rules out a dependence on
-        the whole sequence, so one pass can hold both the shared row and its reference."""
-        parameter = next(self._decoder.parameters())
-        if not (
-            self.selective
-            and (parameter.device.type, parameter.dtype) == ("cpu", torch.float32)
-            and self._compute is None
-            and self._decoder.config._attn_implementation == attention.OWN
-            and not linear_attention.install(self._decoder)
-        ):
+        def decode(batch: Batch) -> torch.Tensor:
+            with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):
+                return self._run(lambda: self._forward(self._decoder, batch).last_hidden_state)
+
+        if not self.selective or self._decoder.config._attn_implementation not in attention.BY_ROWS:
             return False
-        training = self._model.training
-        self._model.eval()
+        exact = (dtype or self._compute or next(self._decoder.parameters()).dtype) == torch.float32
         try:
-            plain, _, shared = self._run(self._probe_states)
-            apart = (shared - plain).norm(dim=-1)
-            self._shares_prefixes = bool((apart <= _PREFIX_TOLERANCE * plain.norm(dim=-1)).all())
+            self._shares_prefixes = prefixes.gives_same_states(self._model, decode, exact)
         except (IndexError, RuntimeError, ValueError):  # Some layer needs the whole rows.
             self._shares_prefixes = False
-        self._model.train(training)
         return self._shares_prefixes
-
-    def _probe_states(self) -> torch.Tensor:
-        """The hidden states of `_PREFIX_PROBE` as [rows, length, width]."""
-        rows = torch.tensor(_PREFIX_PROBE)
-        ids, every, length = rows.view(1, -1), torch.arange(rows.numel()), rows.shape[1]
-        ends = tuple(range(0, len(every) + 1, length))
-        batch = Batch(ids, every, ids[0], len(every), (), None, every[None] % length, ends)
-        # The search sees other tokens in the first row, and so leaves that row whole.
-        shared = prefixes.find(replace(batch, ids=ids.where(every >= length, 0)))
-        with (
-            torch.no_grad(),
-            attention.rows(ends, len(every)),
-            prefixes.computed_once(batch, shared) as computed,
-        ):
-            states: torch.Tensor = self._forward(self._decoder, computed).last_hidden_state
-        return states[0, computed.positions].view(*rows.shape, -1)
 
     def agrees(self, batch: Batch) -> bool:
         """Compares loss and hidden gradient of both ways on a few targets; on a difference the

@@ -142,7 +142,7 @@ def _is_shared_out(
             hint="add --ranks N or start with torchrun, or remove --shard",
         )
     fixed = options.ranks == 1 or options.base_quantization != "none" or device.type == "cpu"
-    if options.shard != "auto" or fixed or options.eval_worker or options.kernel_backend == "liger":
+    if options.shard != "auto" or fixed or options.eval_worker:
         return options.shard == "fsdp"
     return not Memory(options, base.config, device, dtype).fits_whole(base.parameters or 0)
 

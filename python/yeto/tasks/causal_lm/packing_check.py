@@ -5,8 +5,8 @@ A leak is found by a gradient, which is exactly zero between separate rows in an
 depend on rounding and on which experts a token gets, so their comparison only finds wrong kernels.
 """
 
-from collections.abc import Callable
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import torch
@@ -45,20 +45,13 @@ class PackingCheck:
         """What is wrong with rows that share a sequence, or None."""
         ids = self._ids.view(1, -1)[:, : _FIRST + _SECOND]
         positions = torch.cat([torch.arange(_FIRST), torch.arange(_SECOND)])[None].to(ids.device)
-        embedded: list[torch.Tensor] = []
-
-        def watch(_module: Any, _inputs: Any, output: torch.Tensor) -> torch.Tensor:
-            embedded.append(output.detach().requires_grad_())
-            return embedded[-1].clone()  # Some models scale their embeddings in place.
-
-        with torch.enable_grad(), self._model.get_input_embeddings().register_forward_hook(watch):
+        with watched_embeddings(self._model) as embedded:
             states = self._states(ids, positions, (0, _FIRST, _FIRST + _SECOND))
-        if not embedded:
-            return "the model does not call its embedding layer"
-        weights = torch.randn(states.shape, generator=torch.Generator().manual_seed(2))
-        weights[:, :_FIRST] = 0
-        (gradient,) = torch.autograd.grad(states, embedded[0], weights.to(states))
-        self._model.zero_grad()  # FSDP gives its parameters gradients even so.
+            if not embedded:
+                return "the model does not call its embedding layer"
+            weights = torch.randn(states.shape, generator=torch.Generator().manual_seed(2))
+            weights[:, :_FIRST] = 0
+            (gradient,) = torch.autograd.grad(states, embedded[0], weights.to(states))
         if bool(gradient[:, :_FIRST].any()):
             return "packed examples would attend to each other"
         return self._difference(states.detach()[0])
@@ -79,11 +72,45 @@ class PackingCheck:
         return self._run(forward)
 
     def _difference(self, states: torch.Tensor) -> str | None:
-        expected = self._expected.float()
-        errors = (states.float() - expected).norm(dim=-1) / expected.norm(dim=-1).clamp(min=1e-30)
-        if not self._exact:
-            errors = torch.stack([errors[:_FIRST].median(), errors[_FIRST:].median()])
-        error, limit = float(errors.max()), _EXACT if self._exact else _HALF
-        if error <= limit:
-            return None
-        return f"hidden states differ from the reference by {error:.2g}, and {limit:g} is allowed"
+        return state_difference(states, self._expected, _FIRST, self._exact)
+
+
+def state_difference(
+    states: torch.Tensor, expected: torch.Tensor, split: int, exact: bool
+) -> str | None:
+    """What is wrong with hidden states [tokens, width], or None. Unless they are `exact`, the
+    median tokens before and after `split` count."""
+    expected = expected.float()
+    errors = (states.float() - expected).norm(dim=-1) / expected.norm(dim=-1).clamp(min=1e-30)
+    if not exact:
+        errors = torch.stack([errors[:split].median(), errors[split:].median()])
+    error, limit = float(errors.max()), _EXACT if exact else _HALF
+    if error <= limit:
+        return None
+    return f"hidden states differ from the reference by {error:.2g}, and {limit:g} is allowed"
+
+
+@contextmanager
+def watched_embeddings(model: Any) -> Iterator[list[torch.Tensor]]:
+    """Collects the embedding layer's outputs, so that a check can take gradients to them."""
+    embedded: list[torch.Tensor] = []
+
+    def watch(_module: Any, _inputs: Any, output: torch.Tensor) -> torch.Tensor:
+        embedded.append(output.detach().requires_grad_())
+        return embedded[-1].clone()  # Some models scale their embeddings in place.
+
+    with torch.enable_grad(), model.get_input_embeddings().register_forward_hook(watch):
+        yield embedded
+    model.zero_grad()  # FSDP gives its parameters gradients even so.
+
+
+@contextmanager
+def evaluating(model: Any) -> Iterator[None]:
+    """Evaluation mode, after which each layer has the mode that it had."""
+    modes = {layer: layer.training for layer in model.modules()}
+    model.eval()
+    try:
+        yield
+    finally:
+        for layer, training in modes.items():
+            layer.training = training

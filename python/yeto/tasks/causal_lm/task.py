@@ -10,6 +10,7 @@ import torch
 from yeto.backends.pretrained import load_config, load_tokenizer
 from yeto.backends.serving import ServingFiles, stop_token_notes
 from yeto.backends.torch.devices import choose_device
+from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.task import Task, TaskBase
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
@@ -34,6 +35,7 @@ class CausalModel(TaskBase):
 
     tokenizer: Any
     _saver: artifact.Saver
+    shares_prefixes = False
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:
@@ -64,6 +66,7 @@ class CausalModel(TaskBase):
     def _load_model(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         self._options = options
         self._base = base
+        self._ranks = ranks
         if template := options.recipe.get("chat_template"):  # it is saved with the result
             self.tokenizer.chat_template = Path(template).read_text(encoding="utf-8")
         self._load_weights(options, base, ranks)
@@ -76,15 +79,19 @@ class CausalModel(TaskBase):
         self.model = model
         self.packing = self._can_pack()
 
-    def _choose_kernels(self, loss: TargetLoss, probe: Batch) -> None:
+    def _choose_kernels(self, model: TrainableModel, loss: TargetLoss, probe: Batch) -> None:
         """Turns on the faster ways that give this model the same results."""
-        probe = probe.to(self.model.device)
+        probe, flag, ranks = probe.to(model.device), self._options.kernel_backend, self._ranks
         if not loss.agrees(probe):
             log.info("chunked cross-entropy does not match this model's head; using full logits")
-        if self.packing and loss.share_prefixes():
+        fused = liger.enable(model.base, loss, model.dtype, flag, ranks, probe_of(probe))
+        shares = self.packing and loss.share_prefixes(model.dtype)
+        # The ranks must agree, because each of them plans the passes of all.
+        self.fused_kernels, self.shares_prefixes = map(
+            all, zip(*ranks.gather((fused, shares)), strict=True)
+        )
+        if shares:
             log.info("packed examples that begin with the same tokens compute them once")
-        if self._options.kernel_backend == "liger":
-            liger.switch(self.model, loss, probe_of(probe))
 
     def _can_pack(self) -> bool:
         if self._options.packing == "off":
@@ -131,7 +138,7 @@ class CausalLM(CausalModel, Task):
     def _set_loss(self) -> None:
         model = self.model
         self.loss = TargetLoss(model.model, self._options.loss_chunk, model.compute, model.run)
-        self._choose_kernels(self.loss, self.collate(self.longest[-1:]))
+        self._choose_kernels(model, self.loss, self.collate(self.longest[-1:]))
 
     def _plans_packed(self) -> bool:
         """Whether the steps are made of packed sequences. A run of release 0.1.0 keeps the steps
