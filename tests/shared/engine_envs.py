@@ -79,4 +79,4 @@ def engine_python(name):
 
 if __name__ == "__main__":
     with ThreadPoolExecutor(4) as pool:  # One downloads while another unpacks.
-        print(*pool.map(engine_python, (*ENGINES, *FRAMEWORKS, "megatron")), sep="\n")
+        print(*pool.map(engine_python, (*ENGINES, *FRAMEWORKS, "megatron", "kernels")), sep="\n")

@@ -5,9 +5,10 @@ import warnings
 from functools import partial
 
 import torch
+from host_device import each, on_host
 from torch import distributed
 
-from torch_npu import kernels, npu
+from torch_npu import npu
 
 _COLLECTIVES = "allreduce_ broadcast_ _allgather_base_ _reduce_scatter_base_".split()
 _library = torch.library.Library("c10d", "IMPL")
@@ -21,9 +22,9 @@ def _collective(operator, *args):
     tensors = [one for one in args if isinstance(one, torch.Tensor | list)]
 
     def to_host(value):
-        return kernels.on_host(value) if isinstance(value, torch.Tensor) else value
+        return on_host(value) if isinstance(value, torch.Tensor) else value
 
-    _, work = operator(*kernels._each(to_host, args))
+    _, work = operator(*each(to_host, args))
     return tensors[0], work
 
 

@@ -8,10 +8,11 @@ from functools import wraps
 from types import SimpleNamespace
 
 import torch
+from host_device import Event, HostDevice, Stream, nothing  # noqa: F401
 
 calls = Counter()  # How often each counted function was called.
 generator = torch.Generator()
-memory = SimpleNamespace(used=0, peak=0, total=64 << 30)  # In bytes. Tests may lower `total`.
+memory = HostDevice("npu", dlpack_type=12, total=64 << 30)
 settings = SimpleNamespace(device=None, jit_compile=True)
 
 
@@ -22,10 +23,6 @@ def _counted(function):
         return function(*args, **kwargs)
 
     return count
-
-
-def _nothing(*_args, **_kwargs):
-    pass
 
 
 def device_count():
@@ -106,19 +103,6 @@ def empty_cache():
     pass
 
 
-class Event:
-    __init__ = record = wait = synchronize = _nothing
-
-
-class Stream:
-    """Kernels have finished when they return, so nothing ever waits."""
-
-    __init__ = wait_stream = wait_event = synchronize = _nothing
-
-    def record_event(self, event=None):
-        return event or Event()
-
-
 def current_stream(device=None):
     return Stream()
 
@@ -131,4 +115,4 @@ def device(device):
     return nullcontext()
 
 
-init = synchronize = _nothing
+init = synchronize = nothing

@@ -1,0 +1,124 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Folders of models with their published sizes. The weights are sparse files of zeros."""
+
+import json
+import shutil
+import struct
+from pathlib import Path
+
+TINY = Path(__file__).resolve().parents[1] / "compat/cdee151/model"
+_SHARD_BYTES = 5e9
+
+
+def _decoder(kind, layers, hidden, ff, heads, kv_heads, vocabulary=151936, **more):
+    return {
+        "model_type": kind, "num_hidden_layers": layers, "hidden_size": hidden,
+        "intermediate_size": ff, "num_attention_heads": heads, "num_key_value_heads": kv_heads,
+        "head_dim": 128, "vocab_size": vocabulary, "max_position_embeddings": 40960,
+        "tie_word_embeddings": False, "eos_token_id": 2, **more,
+    }  # fmt: skip
+
+
+LANGUAGE_MODELS = {
+    "qwen3-8b": _decoder("qwen3", 36, 4096, 12288, 32, 8),
+    "qwen3-2-layers": _decoder("qwen3", 2, 4096, 12288, 32, 8),  # For quick trials.
+    # The linear attention and the vision tower have the sizes that are Transformers' defaults.
+    "qwen3.5-9b": {
+        "model_type": "qwen3_5",
+        "text_config": _decoder("qwen3_5_text", 32, 4096, 12288, 16, 4, 248320, head_dim=256),
+        "vision_config": {"out_hidden_size": 4096},
+    },
+    "llama-70b": _decoder("llama", 80, 8192, 28672, 64, 8, 128256),
+    "qwen3-30b-a3b": _decoder(
+        "qwen3_moe", 48, 2048, 6144, 32, 4,
+        num_experts=128, num_experts_per_tok=8, moe_intermediate_size=768, norm_topk_prob=True,
+    ),
+}  # fmt: skip
+
+
+def _write_sparse(folder, stem, tensors):
+    shards = [{}]
+    end = 0
+    for name, tensor in tensors.items():
+        if end > _SHARD_BYTES:
+            shards.append({})
+            end = 0
+        begin, end = end, end + 2 * tensor.numel()
+        shards[-1][name] = {"dtype": "BF16", "shape": tensor.shape, "data_offsets": [begin, end]}
+    files = {}
+    for number, shard in enumerate(shards, 1):
+        header = json.dumps({"__metadata__": {"format": "pt"}, **shard}).encode()
+        header += b" " * (-len(header) % 8)
+        path = folder / f"{stem}-{number:05}-of-{len(shards):05}.safetensors"
+        with open(path, "wb") as file:
+            file.write(struct.pack("<Q", len(header)) + header)
+            file.truncate(file.tell() + max(one["data_offsets"][1] for one in shard.values()))
+        files |= dict.fromkeys(shard, path.name)
+    total = 2 * sum(tensor.numel() for tensor in tensors.values())
+    index = {"metadata": {"total_size": total}, "weight_map": files}
+    (folder / f"{stem}.safetensors.index.json").write_text(json.dumps(index))
+
+
+def _write_language_model(name, folder):
+    import torch
+    import transformers as t
+    from transformers.core_model_loading import revert_weight_conversion
+
+    config = t.AutoConfig.for_model(**LANGUAGE_MODELS[name], dtype="bfloat16")
+    auto = t.AutoModelForImageTextToText if config.sub_configs else t.AutoModelForCausalLM
+    with torch.device("meta"):
+        model = auto.from_config(config)
+    shutil.copytree(TINY, folder, ignore=shutil.ignore_patterns("*.safetensors"))
+    config.architectures = [type(model).__name__]
+    config.save_pretrained(folder)
+    _write_sparse(folder, "model", revert_weight_conversion(model, model.state_dict()))
+
+
+def _pipeline_parts(name):
+    """Diffusers' defaults are the sizes of FLUX.1 and Wan 2.1 14B."""
+    import diffusers as d
+    import transformers as t
+
+    xxl = {"d_model": 4096, "d_ff": 10240, "num_layers": 24, "num_heads": 64}
+    xxl["feed_forward_proj"] = "gated-gelu"
+    if name == "wan":
+        text = t.UMT5EncoderModel(t.UMT5Config(vocab_size=256384, **xxl))
+        parts = {"transformer": d.WanTransformer3DModel(), "vae": d.AutoencoderKLWan()}
+        return parts | {"text_encoder": text}
+    clip = t.CLIPTextConfig(hidden_size=768, intermediate_size=3072, num_attention_heads=12)
+    vae = d.AutoencoderKL(
+        down_block_types=["DownEncoderBlock2D"] * 4, up_block_types=["UpDecoderBlock2D"] * 4,
+        block_out_channels=[128, 256, 512, 512], layers_per_block=2, latent_channels=16,
+        scaling_factor=0.36, shift_factor=0.11, use_quant_conv=False, use_post_quant_conv=False,
+    )  # fmt: skip
+    return {
+        "transformer": d.FluxTransformer2DModel(guidance_embeds=True),
+        "vae": vae,
+        "text_encoder": t.CLIPTextModel(clip),
+        "text_encoder_2": t.T5EncoderModel(t.T5Config(**xxl)),
+    }
+
+
+def _write_pipeline(name, folder):
+    import torch
+    from diffusion_fixtures import make_pipeline
+
+    make_pipeline(name, folder)  # Its tokenizers and scheduler stay.
+    with torch.device("meta"):
+        parts = _pipeline_parts(name)
+    for part, model in parts.items():
+        shutil.rmtree(folder / part)
+        if part.startswith("text"):
+            model.config.save_pretrained(folder / part)
+            _write_sparse(folder / part, "model", dict(model.named_parameters()))
+        else:
+            model.save_config(folder / part)
+            _write_sparse(folder / part, "diffusion_pytorch_model", model.state_dict())
+
+
+def model_folder(name, parent):
+    """`name` is one of LANGUAGE_MODELS, "flux" or "wan"."""
+    folder = parent / name
+    if not folder.exists():
+        (_write_language_model if name in LANGUAGE_MODELS else _write_pipeline)(name, folder)
+    return folder

@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The process that runs one of Yeto's trainers on the simulated GPU. gpu_traces.py starts it."""
+
+import gc
+import json
+import os
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from unittest.mock import Mock
+
+import numpy as np
+import simulated_gpu
+
+phases = {}
+
+
+@contextmanager
+def phase(name):
+    with simulated_gpu.counted() as phases[name]:
+        yield
+
+
+def skip_value_checks():
+    """Without values, the start-up checks cannot compare anything."""
+    from yeto.backends.torch import autoscale
+    from yeto.learner import base, lora_init
+    from yeto.tasks.causal_lm import kernel_check, liger, loss, packing_check, prefixes
+
+    base.tree_digest = lambda *_: "0" * 64
+    lora_init.initial_values = lambda _seed, _name, shape: np.zeros(shape, np.float32)
+    autoscale._TRIES = 1
+    kernel_check._problem = liger._difference = lambda *_: None
+    packing_check.PackingCheck.__init__ = packing_check.PackingCheck.packed_problem = Mock(
+        return_value=None
+    )
+    loss.TargetLoss.agrees = prefixes.gives_same_states = lambda *_: True
+
+
+def start_ranks(options, kind):
+    """Rank 0 alone, which for Miles is an actor in this process."""
+    from yeto.backends.torch.distributed import Group
+    from yeto.learner.ranks import Ranks
+
+    if "Miles" not in kind.__name__:
+        return Group([], "cuda") if options.ranks > 1 else Ranks()
+    from yeto.rl.trainers.miles.actors import Actors, Rank
+    from yeto.rl.trainers.miles.job import Outcome
+
+    class FirstActor(Actors):
+        def start(self, job):
+            self._rank = Rank()
+            self._rank.start(job, (self.count, 0, "127.0.0.1", 1), 0)
+
+        def call(self, *arguments):
+            (own,) = super().call(*arguments)
+            other = simulated_gpu.nccl.from_other_rank
+            return [own, Outcome(other(own.scores))] if isinstance(own, Outcome) else [own]
+
+    return FirstActor(0, options.ranks)
+
+
+def trace_supervised(options, _request):
+    from yeto.learner.backend import load_backend
+
+    kind = load_backend(options)
+    kind.import_libraries(options)
+    with phase("load"):
+        trainer = kind(options, start_ranks(options, kind))
+    with phase("prepare"):
+        trainer.prepare(lambda _: None)
+    gc.freeze()
+    step = trainer.data.feed((0, 1), None).next()
+    for name in ("first step", "step"):  # The first makes the optimizer's state.
+        with phase(name):
+            assert trainer.step(step, 1e-4).applied
+    return trainer
+
+
+def make_groups(prompts, responses, prompt_tokens, response_tokens):
+    from yeto.rl.samples import Episode, Group, Sample, VersionSpan
+
+    random, length = np.random.default_rng(0), prompt_tokens + response_tokens
+
+    def episode(prompt, number):
+        ids = np.concatenate([prompt, random.integers(3, 300, response_tokens)]).astype(np.int32)
+        mask, versions = np.arange(length) >= prompt_tokens, [VersionSpan(prompt_tokens, length, 0)]
+        return Episode([Sample(ids, mask, np.zeros(length, np.float32), versions)], "stop", number)
+
+    texts = random.integers(3, 300, (prompts, prompt_tokens))
+    return [Group(at, [episode(one, n) for n in range(responses)]) for at, one in enumerate(texts)]
+
+
+def answer_for_other_ranks(trainer):
+    """They report a log-prob of 0 for each token of the samples that this rank did not get."""
+    from yeto.rl.trainers.port import Scores
+
+    zeros = {}
+
+    def from_other_rank(own):
+        if type(own) is tuple:
+            return tuple(map(from_other_rank, own))
+        is_scores = type(own) is dict and all(isinstance(one, Scores) for one in own.values())
+        return zeros | own if is_scores else own
+
+    def noting(method):
+        def call(samples, *args, **kwargs):
+            zeros.clear()
+            for number, one in enumerate(samples):
+                zeros[number] = Scores(*np.zeros((3, getattr(one, "sample", one).loss_mask.sum())))
+            return method(samples, *args, **kwargs)
+
+        return call
+
+    simulated_gpu.nccl.from_other_rank = from_other_rank
+    trainer._score = noting(trainer._score)
+    trainer.forward_backward = noting(trainer.forward_backward)
+
+
+def trace_rl(options, request):
+    from yeto.rl.algorithms import load_spec
+    from yeto.rl.trainers import find_trainer
+    from yeto.rl.trainers.port import TrainingSample
+    from yeto.rl.update import Updater
+
+    kind, spec = find_trainer(options), load_spec(options)
+    kind.import_libraries(options)
+    ranks = start_ranks(options, kind)
+    with phase("load"):
+        trainer = kind(options, ranks, spec)
+        answer_for_other_ranks(trainer)
+        trainer.prepare(lambda _: None)
+    gc.freeze()
+    groups = make_groups(*request["groups"])
+    with phase("offload before"):
+        trainer.free_memory()
+    with phase("round"):
+        updater = Updater(options, spec, trainer, ranks)
+        updater.first_monitored = 1
+        assert updater.run(groups, 0, 1e-5).steps > 0
+    ones = np.ones(request["groups"][-1])
+    samples = [one.samples[0] for group in groups for one in group.episodes]
+    with phase("step"):  # Beside the optimizer's state, which the round has made.
+        trainer.forward_backward([TrainingSample(one, ones, reference=ones) for one in samples])
+    with phase("update"):
+        trainer.optimizer_step(1, 1e-5)
+        trainer.finish_round()
+    with phase("offload"):
+        trainer.free_memory()
+    return trainer
+
+
+def main(request):
+    # The frameworks get the GPU in place of their stand-ins for the CPU.
+    sys.modules["miles_cpu"] = Mock()
+    for name in ("VERL_PLATFORM", "VERL_USE_EXTERNAL_MODULES"):
+        os.environ.pop(name, None)
+    for unused in ("utils.dataset.rl_dataset", "utils.dataset.rm_dataset", "workers.rollout.utils"):
+        sys.modules[f"verl.{unused}"] = Mock(__spec__=None)
+    gc.disable()
+    simulated_gpu.install(request["bytes"], request["ranks"])
+    skip_value_checks()
+    from yeto.learner.options import parse
+
+    options = parse(request["flags"])
+    trainer = (trace_rl if options.training_mode == "rl" else trace_supervised)(options, request)
+    chosen = {"trainer": type(trainer).__name__}
+    if hasattr(trainer, "_memory"):
+        train = trainer._memory.train
+        chosen |= {"checkpointing": train.checkpointing, "sharded": train.sharded}
+        chosen |= {"micro_batch": trainer._passes.size}
+    Path(request["out"]).write_text(json.dumps({"phases": phases, "chosen": chosen}))
+
+
+if __name__ == "__main__":
+    simulated_gpu.run_and_exit(main, json.loads(sys.argv[1]))

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A device of type `cuda` in the CPU build of PyTorch. See docs/internals/simulated_gpu.md.
+
+`install` changes the whole process for good, so call it in a process of its own, before any library
+that looks for a GPU is imported.
+"""
+
+import faulthandler
+import os
+import sys
+import traceback
+import warnings
+
+import torch
+import torch._dynamo  # It must find no GPU when it is imported.
+
+from simulated_gpu import attention, cuda_module, hollow, libraries, nccl, operators
+from simulated_gpu.counters import counted, gpu
+
+__all__ = ["counted", "gpu", "install", "run_and_exit"]
+TORCH = "2.13.0+cpu"
+
+
+def install(total_bytes, ranks=8, values=False):
+    """This process becomes rank 0 of `ranks`. With `values`, large tensors are computed too."""
+    if torch.__version__ != TORCH:
+        raise RuntimeError(f"the simulated GPU needs PyTorch {TORCH}, not {torch.__version__}")
+    gpu.total = total_bytes
+    with warnings.catch_warnings(action="ignore"):  # These replace kernels of PyTorch.
+        cuda_module.install()
+        operators.install()
+        attention.install()
+        nccl.install(ranks)
+        if not values:
+            hollow.install()
+    libraries.install()
+
+
+def run_and_exit(function, *arguments):
+    """Ends the process without PyTorch's destructors, which would call the device's Python code."""
+    faulthandler.enable()
+    code = 0
+    try:
+        function(*arguments)
+    except BaseException:
+        traceback.print_exc()
+        code = 1
+    sys.stdout.flush()
+    os._exit(code)

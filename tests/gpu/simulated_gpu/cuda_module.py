@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes PyTorch believe in eight A100s. This depends on the layout of its C++ objects."""
+
+import ctypes
+from contextlib import nullcontext
+from functools import wraps
+from pathlib import Path
+from types import SimpleNamespace
+
+import torch
+from host_device import Event, Stream, nothing
+from torch.utils._device import _device_constructors
+
+from simulated_gpu.counters import count_sync, gpu
+
+NAME, CAPABILITY, PROCESSORS = "Simulated A100", (8, 0), 108
+_CUDA, _PRIVATE_USE = 1, 20  # Values of c10::DeviceType.
+_VTABLE_HEADER, _VTABLE_SIZE = 2, 90
+_kept = []  # C++ points to these.
+
+
+class _Guard(torch._C._acc.DeviceGuard):
+    def type_(self):
+        return torch._C._autograd.DeviceType.CUDA
+
+
+class _Scope(nullcontext):
+    pass
+
+
+def _library(name):
+    return ctypes.CDLL(str(Path(torch.__file__).parent / "lib" / name))
+
+
+def _install_guard():
+    """Python can register a device guard only for a private device, so it is moved from there."""
+    _kept.append(_Guard())
+    torch._C._acc.register_python_privateuseone_device_guard(_kept[-1])
+    symbol = "_ZN3c104impl26device_guard_impl_registryE"
+    guards = (ctypes.c_void_p * (_PRIVATE_USE + 1)).in_dll(_library("libc10.so"), symbol)
+    guards[_CUDA], guards[_PRIVATE_USE] = guards[_PRIVATE_USE], None
+
+
+def _install_hooks():
+    """Gives at::CUDAHooksInterface a vtable in which the five methods after the destructors, from
+    isBuilt to deviceCount, return 1."""
+    hooks = _library("libtorch_cpu.so")._ZN2at6detail12getCUDAHooksEv
+    hooks.restype = ctypes.c_void_p
+    pointer, header = ctypes.c_void_p.from_address(hooks()), 8 * _VTABLE_HEADER
+    kind = ctypes.c_void_p * _VTABLE_SIZE
+    table = kind(*kind.from_address(pointer.value - header))
+    one = ctypes.CFUNCTYPE(ctypes.c_int)(lambda: 1)
+    for method in range(2, 7):
+        table[_VTABLE_HEADER + method] = ctypes.cast(one, ctypes.c_void_p)
+    pointer.value = ctypes.addressof(table) + header
+    _kept.extend([table, one])
+
+
+def _returning(value):
+    return lambda *_args, **_kwargs: value
+
+
+def _properties(*_args, **_kwargs):
+    major, minor = CAPABILITY
+    sizes = {"total_memory": gpu.total, "multi_processor_count": PROCESSORS}
+    return SimpleNamespace(name=NAME, major=major, minor=minor, **sizes)
+
+
+def _without_pinning(function):
+    return wraps(function)(lambda *args, pin_memory=False, **kwargs: function(*args, **kwargs))
+
+
+def install():
+    _install_guard()
+    _install_hooks()
+    torch.autograd.set_multithreading_enabled(False)
+    generator = torch.Generator()
+    idle = "_lazy_init init set_device empty_cache ipc_collect manual_seed manual_seed_all"
+    constants = dict(
+        is_available=True,
+        is_initialized=True,
+        is_bf16_supported=True,
+        is_current_stream_capturing=False,
+        device_count=8,
+        current_device=0,
+        current_stream=Stream(),
+        default_stream=Stream(),
+        get_device_capability=CAPABILITY,
+        get_device_name=NAME,
+        get_rng_state=generator.get_state(),
+    )
+    vars(torch.cuda).update(
+        {name: _returning(value) for name, value in constants.items()},
+        **dict.fromkeys([*idle.split(), "set_rng_state"], nothing),
+        **dict.fromkeys(["memory_allocated", "memory_reserved"], lambda *_: gpu.used),
+        **dict.fromkeys(["max_memory_allocated", "max_memory_reserved"], lambda *_: gpu.peak),
+        reset_peak_memory_stats=lambda *_: setattr(gpu, "peak", gpu.used),
+        mem_get_info=lambda *_: (gpu.total - gpu.used, gpu.total),
+        get_device_properties=_properties,
+        synchronize=count_sync,
+        default_generators=(generator,) * 8,
+        Stream=Stream,
+        Event=Event,
+        stream=_Scope,
+        device=_Scope,
+    )
+    torch.cuda.random.get_rng_state = torch.cuda.get_rng_state
+    torch.cuda.nvtx.range_push = torch.cuda.nvtx.range_pop = torch._C._host_emptyCache = nothing
+    torch._C._cuda_getCurrentRawStream = _returning(0)
+    torch.version.cuda = "13.0"
+    _device_constructors()  # `with torch.device` must remember the original functions.
+    for name in ("empty", "empty_like", "zeros", "tensor"):
+        setattr(torch, name, _without_pinning(getattr(torch, name)))
+    torch.Tensor.pin_memory = lambda tensor, *_: tensor

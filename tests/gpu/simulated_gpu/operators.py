@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The device's operators. Each is checked and counted, and then computed on the CPU or skipped."""
+
+from functools import cache, partial
+
+import torch
+from host_device import aten, each, on_host, tensors_in
+
+from simulated_gpu import hollow
+from simulated_gpu.counters import count_call, count_sync, counts, gpu
+
+# CUDA has one kernel for each of these, where the generic version has many or none.
+_NOT_GENERIC = """convolution convolution_backward _chunk_cat.out split_with_sizes_copy.out
+    _fused_adamw_ embedding_dense_backward silu_backward.grad_input native_group_norm
+    native_layer_norm _grouped_mm _foreach_mul_.Scalar _foreach_norm.Scalar""".split()
+_SYNCING = """_local_scalar_dense nonzero _unique2 unique_consecutive bincount equal masked_select
+    repeat_interleave""".split()
+_INFINITE_AT_ZERO = ("log", "div", "rsqrt", "reciprocal")  # Skipped operators give zeros.
+# These touch only a part of their first operand.
+_SPARSE = ("index", "_index", "gather", "scatter")
+# Functions of CPU tensors for the operators that only CUDA has, by name.
+cpu_kernels = {}
+
+
+def _allocate(meta):
+    return gpu.adopt(hollow.zeros_like(meta)) if isinstance(meta, torch.Tensor) else meta
+
+
+def _empty(operator, *args, pin_memory=None, **kwargs):
+    return _allocate(hollow.meta_result(operator, args, kwargs))
+
+
+@cache
+def _outputs(operator):
+    """Whether it writes into arguments, the names of those that are outputs, and its results."""
+    schema = operator._schema
+    return schema.is_mutable, [one.name for one in schema.arguments if one.is_out], schema.returns
+
+
+def _skip(operator, args, kwargs):
+    writes, names, results = _outputs(operator)
+    if not writes:
+        if operator._opname == "equal":
+            return args[0].data_ptr() == args[1].data_ptr()
+        return each(_allocate, hollow.meta_result(operator, args, kwargs))
+    written = [kwargs[name] for name in names] or [args[0]]
+    return None if not results else written[0] if len(results) == 1 else tuple(written)
+
+
+def _on_cpu(operator, *args, **kwargs):
+    """CUDA's kernels mix precisions where the CPU's do not."""
+    name = operator._opname
+    if name in ("_softmax", "_log_softmax") and args[2]:
+        args = (args[0].float(), args[1], False)
+    elif name.endswith("softmax_backward_data") and args[3] != args[0].dtype:
+        (out,) = kwargs.values()
+        return out.copy_(operator.overloadpacket(*args[:3], args[0].dtype))
+    elif name in ("sum", "mean") and "out" in kwargs:
+        kwargs["dtype"] = kwargs["out"].dtype
+    elif name == "histc":
+        return operator(args[0].float(), *args[1:]).to(args[0].dtype)
+    elif "out" in kwargs and len(args) == 2 and not isinstance(args[1], torch.Tensor):
+        operator = operator.overloadpacket  # PyTorch has unwrapped a scalar.
+    result = cpu_kernels.get(name, operator)(*args, **kwargs)
+    if hollow.enabled and name in _INFINITE_AT_ZERO:
+        result.nan_to_num_(0, 0, 0)
+    return result
+
+
+def run(operator, *args, **kwargs):
+    name = operator._opname
+    if name == "record_stream":
+        return None
+    operands = tensors_in(args)
+    tensors = operands + tensors_in(kwargs.values())
+    gpu.check(operator, tensors)
+    if name in _SYNCING:
+        count_sync()
+    if any(map(hollow.is_hollow, tensors)) or (hollow.enabled and "attention" in name):
+        result = _skip(operator, args, kwargs)
+    else:
+        result = gpu.compute(partial(_on_cpu, operator), args, kwargs)
+    results = tensors_in([result])
+    if name.startswith(_SPARSE):
+        count_call(name, 2 * (results if name in ("index", "index_select") else operands[-1:]))
+    else:
+        count_call(name, operands + results)
+    return result
+
+
+def _copy(target, source, non_blocking=False):
+    if not isinstance(source, torch.Tensor):
+        return target.fill_(source)
+    on_device = [one for one in (target, source) if one.is_cuda]
+    gpu.check(aten.copy_.default, on_device)
+    count_call("copy_", on_device)
+    counts.to_host += 0 if target.is_cuda else target.nbytes
+    counts.to_device += 0 if source.is_cuda else target.nbytes
+    if len(on_device) == 1 and not non_blocking:
+        count_sync()
+    if not hollow.is_hollow(target):
+        on_host(target).copy_(on_host(source))
+    return target
+
+
+def _to_copy(source, dtype=None, device=None, non_blocking=False, memory_format=None, **_):
+    layout = memory_format or torch.preserve_format
+    target = torch.empty_like(source, dtype=dtype, device=device, memory_format=layout)
+    if target.is_cpu and hollow.is_hollow(target):
+        target = hollow.zeros_like(target)
+    return target if target.is_meta else _copy(target, source, non_blocking)
+
+
+def _embedding(weight, indices, *_):
+    counts.tokens += indices.numel()
+    return weight.index_select(0, indices.flatten()).unflatten(0, indices.shape)
+
+
+def install():
+    _, own = gpu.register("CUDA", run, _NOT_GENERIC)
+    own.impl("empty.memory_format", partial(_empty, aten.empty.memory_format), "CUDA")
+    own.impl("empty_strided", partial(_empty, aten.empty_strided.default), "CUDA")
+    own.impl("copy_", _copy, "CUDA")
+    own.impl("_to_copy", _to_copy, "CUDA")
+    own.impl("embedding", _embedding, "CUDA")
