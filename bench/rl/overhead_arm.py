@@ -53,9 +53,10 @@ def bare_verl(
     from verl.workers.config import ActorConfig
     from verl.workers.utils.losses import ppo_loss
 
-    from yeto.rl.trainers.verl.worker import make_batch
+    from yeto.rl.trainers.verl.worker import make_batch, start_worker
 
-    batch = make_batch(trainer.worker, samples, temperature=1.0, packed=True)
+    worker = start_worker(trainer.overrides)  # With verl's own model code.
+    batch = make_batch(worker, samples, temperature=1.0, packed=True)
     ids = torch.tensor(np.stack([one.ids for one in samples])).long()
     old = torch.tensor(np.stack([one.logprobs for one in trainer.forward(samples)])).float()
     batch.update({
@@ -65,13 +66,14 @@ def bare_verl(
     })  # fmt: skip
     batch.set_non_tensor("global_batch_size", len(samples))
     actor = ActorConfig(strategy="fsdp2", rollout_n=SAMPLES, use_dynamic_bsz=True)
-    trainer.worker.set_loss_fn(partial(ppo_loss, config=actor))
-    return partial(trainer.worker.train_batch, batch)
+    worker.set_loss_fn(partial(ppo_loss, config=actor))
+    return partial(worker.train_batch, batch)
 
 
 def bare_miles(
     trainer: Any, samples: Sequence[Sample], advantages: list[float]
 ) -> Callable[[], Any]:
+    from megatron.core.utils import unwrap_model
     from miles.backends.megatron_utils.model import train_one_step
     from miles.backends.training_utils.data import DataIterator
 
@@ -90,7 +92,9 @@ def bare_miles(
         actor.model[0].train()
         batches, count = [DataIterator(data, MICRO_BATCH)], len(samples) // MICRO_BATCH
         parts = (actor.model, actor.optimizer, actor.opt_param_scheduler)
-        with patch.object(actor.args, "loss_type", "policy_loss"):
+        head = vars(unwrap_model(actor.model[0]).output_layer)
+        with patch.object(actor.args, "loss_type", "policy_loss"), patch.dict(head):
+            del head["forward"]  # Miles' own loss takes whole logits.
             train_one_step(actor.args, 0, 0, batches, *parts, count)
 
     return step

@@ -59,7 +59,7 @@ def train_yeto(base: str, rows: str, out: Path) -> dict[str, float]:
         "--gradient-checkpointing", "on", "--device", "cpu", "--threads", 1,
     ]  # fmt: skip
     begin = time.perf_counter()
-    with watched(model, "_load") as load, watched(island.Loop, "run") as steps:
+    with watched(model, "load_base") as load, watched(island.Loop, "run") as steps:
         if code := cli.main([str(flag) for flag in flags]):
             sys.exit(code)
     return {

@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from family_fixtures import open_published
 from rl_trainer_fixtures import distance, make_round, native, open_plain, plain_pass, rl_options
 from test_rl_update import IDS, WARM, PlainRound
 
@@ -223,6 +224,36 @@ def bf16_keeps_small_updates(flags, base):
         for name, after in copy_of(trainer, "weights").items():
             moved = (after - before[name]).abs()
             assert after.dtype == torch.float32 and 0 < moved.max() < 4e-6, name
+
+
+def family_trains(flags, base, folder):
+    """After a step, the release has the trainer's log-probs and gradient norm in Transformers,
+    which computes each sample alone. The reference is still the base model."""
+    from peft import PeftModel
+
+    base, folder, samples = Path(base), Path(folder), samples_of(make_round())
+    batch = [TrainingSample(one, np.ones(one.loss_mask.sum())) for one in samples]
+    with framework(base, [*flags, "--rl-max-policy-age", 0]) as (trainer, _):
+        for lr in (LR, 0.0):
+            for one, scores in zip(batch, trainer.forward(samples), strict=True):
+                one.reference = scores.logprobs  # So the KL term has no gradient.
+            trainer.forward_backward(batch)
+            result = trainer.optimizer_step(1.0, lr)
+        trainer.export(folder, IDS)
+        getattr(trainer, "ranks", Ranks()).gather(None)
+        model = open_published(base)
+        expect_scores(trainer, model, samples, reference=True)
+        before = sum(plain_pass(model, one, WARM)[0].sum().item() for one in samples)
+        if "full" in flags:
+            model = open_published(folder)
+        else:
+            model = PeftModel.from_pretrained(model, folder, is_trainable=True).eval()
+        expect_scores(trainer, model, samples)
+        after = sum(plain_pass(model, one, WARM)[0].sum() for one in samples)
+        after.backward()
+        gradients = [p.grad for p in model.parameters() if p.grad is not None]
+        norm = torch.nn.utils.get_total_norm(gradients).item()
+        assert after > before and result.grad_norm == pytest.approx(norm, rel=1e-4)
 
 
 def scores_match(flags, base):

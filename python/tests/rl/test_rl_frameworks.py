@@ -3,13 +3,19 @@
 samples. The checks are in rl_framework_cases.py, because they run in the framework's interpreter.
 """
 
+from pathlib import Path
+
 import pytest
+from family_fixtures import PUBLISHED, make_published
 from model_fixtures import make_family
+from rl_framework_cases import family_trains
 from rl_framework_process import FrameworkProcess
+from safetensors.torch import load, save_file
 
 FULL, LORA = ("--tuning", "full"), ("--tuning", "lora")
 MEGATRON = ("--island-backend", "megatron")
 TP, PP, EP = ("--tensor-parallel", 2), ("--pipeline-parallel", 2), ("--expert-parallel", 2)
+CHUNKS = ("--loss-chunk", 4000)
 RECOMPUTE = ("--gradient-checkpointing", "on")
 LLAMA3_ROPE = {
     "rope_type": "llama3", "rope_theta": 500.0, "factor": 8.0, "low_freq_factor": 1.0,
@@ -25,7 +31,7 @@ MODELS = {
     "scaled": ("llama", {"rope_parameters": LLAMA3_ROPE}),
     "unnormed": ("qwen3_moe", {"norm_topk_prob": False}),
     "recurrent": ("mamba", {}),
-    "hybrid": ("llama", {"model_type": "lfm2", "layer_types": ["conv", "full_attention"]}),
+    "stray_window": ("llama", {"sliding_window": 3}),
 }
 
 
@@ -45,7 +51,9 @@ def run(tmp_path_factory):
     processes, models = {}, {}
 
     def call(name, case, model, ranks, flags, *arguments):
-        if model not in models:
+        if isinstance(model, Path):
+            models[model] = model
+        elif model not in models:
             family, changes = MODELS[model]
             models[model] = make_family(tmp_path_factory.mktemp(model), family, **changes)
         arguments, key = (models[model], *arguments), (name,)
@@ -69,7 +77,7 @@ def run(tmp_path_factory):
     row("verl", "moe", 2, *FULL, "--deterministic", "--threads", 2),
     row("verl", "tied", 1, *MEGATRON, *FULL),
     row("verl", "tied", 2, *MEGATRON, *FULL, "--packing", "off", *RECOMPUTE),
-    row("verl", "llama", 2, *MEGATRON, *FULL, *TP),
+    row("verl", "llama", 2, *MEGATRON, *FULL, *TP, *CHUNKS),
     row("verl", "qwen3", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
     row("verl", "moe", 2, *MEGATRON, *FULL, *EP),
     row("verl", "moe", 4, *MEGATRON, *FULL, *TP, *PP, *EP),
@@ -77,7 +85,7 @@ def run(tmp_path_factory):
     row("miles", "tied", 1, *LORA, slow=False),
     row("miles", "moe", 2, *FULL, "--micro-batch-size", 4, "--deterministic", "--threads", 2),
     row("miles", "scaled", 2, *MEGATRON, *FULL, "--packing", "off"),
-    row("miles", "qwen2", 2, *LORA, *TP, *RECOMPUTE, slow=False),
+    row("miles", "qwen2", 2, *LORA, *TP, *RECOMPUTE, *CHUNKS, slow=False),
     row("miles", "windowed", 2, *LORA, *TP, "--lora-targets", "v_proj,up_proj"),
     row("miles", "tied", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
     row("miles", "moe", 2, *MEGATRON, *FULL, *TP),
@@ -128,7 +136,45 @@ def test_bf16_has_float32_master_weights(run, name, model, ranks, flags):
     run(name, "bf16_keeps_small_updates", model, ranks, flags)
 
 
-@rows(row("verl", "hybrid", 1, *FULL), row("miles", "recurrent", 1, *FULL))
+def family_rows():
+    """With FSDP, ranks that apply the head in different numbers of chunks must stay in step."""
+    for family in PUBLISHED:
+        slow = family != "qwen3_5"
+        common = (*RECOMPUTE, *CHUNKS, "--packing", "auto" if slow else "on")
+        yield row("native", family, 1, *LORA, *common, slow=slow)
+        yield row("native", family, 1, *FULL, *common)
+        yield row("verl", family, 2, *LORA, *common, slow=slow)
+        yield row("verl", family, 2, *FULL, *common)
+        yield row("miles", family, 2, *FULL, *common, slow=slow)
+        if family in ("llama", "qwen2", "qwen3", "qwen3_moe"):
+            yield row("miles", family, 1, *LORA, *common)
+            yield row("miles", family, 1, *MEGATRON, *FULL, *common)
+
+
+@rows(*family_rows())
+def test_a_family_trains_as_in_transformers(run, tmp_path, name, model, ranks, flags):
+    base = make_published(tmp_path / "base", model)
+    if name == "native":
+        family_trains(flags, base, tmp_path / "release")
+    else:
+        run(name, "family_trains", base, ranks, flags, tmp_path / "release")
+
+
+@rows(row("verl", "qwen2", 2, *FULL), row("miles", "qwen2", 2, *FULL))
+def test_a_tied_head_may_be_stored_too(run, tmp_path, name, model, ranks, flags):
+    """As in the small Qwen3 models."""
+    file = make_published(tmp_path / "base", model) / "model.safetensors"
+    tensors = load(file.read_bytes())
+    tensors["lm_head.weight"] = tensors["model.embed_tokens.weight"].clone()
+    save_file(tensors, file, {"format": "pt"})
+    run(name, "family_trains", file.parent, ranks, flags, tmp_path / "release")
+
+
+def test_llama_ignores_a_sliding_window_in_its_configuration(run):
+    run("miles", "scores_match", "stray_window", 1, LORA)
+
+
+@rows(row("verl", "recurrent", 1, *FULL), row("miles", "recurrent", 1, *FULL))
 def test_a_recurrent_model_is_not_packed(run, name, model, ranks, flags):
     run(name, "scores_match", model, ranks, flags)
     run(name, "refuses", model, ranks, (*flags, "--packing", "on"), "packed")

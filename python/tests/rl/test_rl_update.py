@@ -32,6 +32,7 @@ from yeto.rl.samples import Episode, Group
 from yeto.rl.trainers.native_batch import distribute
 from yeto.rl.trainers.native_task import PolicyTask
 from yeto.rl.trainers.port import TrainingSample, tolerance_for
+from yeto.tasks.causal_lm import chunked_head
 from yeto.tasks.causal_lm.logprobs import TargetLogprobs
 
 ALGORITHMS = ["grpo", "dr_grpo", "dapo", "rloo", "reinforce_pp", "gspo", "cispo", "ppo"]
@@ -202,7 +203,7 @@ def test_each_algorithm_makes_the_update_of_plain_autograd(base, tmp_path, name)
     ],
 )
 def test_kl_penalty_and_importance_weights_match_plain_autograd(base, tmp_path, name, tuning):
-    flags = ["--tuning", tuning, "--loss-chunk", 16 * VOCABULARY * 4]  # Four positions at once.
+    flags = ["--tuning", tuning, "--loss-chunk", 4 * VOCABULARY * 4]  # Four positions at once.
     compare(base, tmp_path, name, *flags, kl=0.1, stale=True, lr=0.01)
 
 
@@ -318,34 +319,41 @@ def test_the_tolerance_follows_the_engines_precision_too(flags, name):
     assert tolerance_for(rl_options("unused", *flags), float32=True).name == name
 
 
-def test_a_round_of_one_step_computes_each_needed_token_once(base):
-    ours, inputs, logits = native(base), [], []
+@pytest.fixture
+def logits(monkeypatch):
+    """The shapes of all logits that are computed."""
+    shapes, chunks = [], chunked_head._chunks
+
+    def noted(*arguments):
+        for chunk in chunks(*arguments):
+            shapes.append(chunk.logits.shape)
+            yield chunk
+
+    monkeypatch.setattr(chunked_head, "_chunks", noted)
+    return shapes
+
+
+def test_a_round_of_one_step_computes_each_needed_token_once(base, logits):
+    ours, inputs = native(base), []
     model = ours.trainer.parameters().base
     groups = make_round()[::2]
-    with (
-        model.get_input_embeddings().register_forward_hook(lambda *io: inputs.append(io[2].shape)),
-        model.get_output_embeddings().register_forward_hook(lambda *io: logits.append(io[2].shape)),
-    ):
+    with model.get_input_embeddings().register_forward_hook(lambda *io: inputs.append(io[2].shape)):
         report = ours.updater.run(groups, 0, 1e-3)
     # The prompt of 4 tokens, and responses of 3 and 9 without their last one.
     assert (inputs, logits) == ([(1, 4 + 2 + 8, 32)], [(1 + 2 + 8, VOCABULARY)])
     assert report.steps == 1 and report.mismatch is not None
 
 
-def test_logits_exist_only_in_chunks(base):
-    ours, sizes, kept = native(base, "--loss-chunk", 16 * VOCABULARY * 4), [], []
-    head = ours.trainer.parameters().base.get_output_embeddings()
+def test_logits_exist_only_in_chunks(base, logits):
+    ours, kept = native(base, "--loss-chunk", 4 * VOCABULARY * 4), []
 
     def note(tensor):
         kept.append(tensor.shape)
         return tensor
 
-    with (
-        head.register_forward_hook(lambda *io: sizes.append(len(io[2]))),
-        torch.autograd.graph.saved_tensors_hooks(note, lambda tensor: tensor),
-    ):
+    with torch.autograd.graph.saved_tensors_hooks(note, lambda tensor: tensor):
         ours.updater.run(make_round(), 0, 1e-3)
-    assert max(sizes) == 4 and kept and not any(VOCABULARY in shape for shape in kept)
+    assert max(logits)[0] == 4 and kept and not any(VOCABULARY in shape for shape in kept)
 
 
 @pytest.mark.parametrize("name", ["grpo", pytest.param("ppo", marks=slow)])

@@ -18,6 +18,7 @@ from torch import distributed
 
 from yeto.backends.megatron.checkpoint import Checkpoint, StoredPart, stored_parts
 from yeto.backends.megatron.pieces import Piece, mismatch
+from yeto.backends.torch.offload import discard
 from yeto.backends.torch.optimizer import sum_of_squares
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
@@ -110,6 +111,11 @@ class MasterWeights:
     def release(self) -> None:
         for tensor in self.tensors:
             tensor.grad = None
+
+    def drop_gradients(self) -> None:
+        """Before offloading, which would copy each rank's float32 sums to the host."""
+        self.release()
+        discard(self._sums.values())
 
     def _deal(self, name: str, shape: tuple[int, ...], rounds: dict[int, _Round]) -> None:
         stored = [part.name for part in stored_parts(name, Slice(shape, 0, shape[0]))]

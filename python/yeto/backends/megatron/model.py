@@ -25,16 +25,24 @@ from megatron.core.transformer.multi_latent_attention import (
     MLASelfAttentionSubmodules,
 )
 from megatron.core.transformer.spec_utils import ModuleSpec
-from megatron.core.transformer.transformer_block import TransformerBlockSubmodules
+from megatron.core.transformer.transformer_block import (
+    TransformerBlockSubmodules,
+    get_num_layers_to_build,
+)
 from megatron.core.transformer.transformer_config import MLATransformerConfig, TransformerConfig
 from megatron.core.transformer.transformer_layer import (
     TransformerLayer,
     TransformerLayerSubmodules,
+    get_transformer_layer_offset,
 )
 
+from yeto.backends.megatron.head import skip_head
 from yeto.backends.megatron.layout import stage_layers
 from yeto.backends.megatron.norm import Norm
+from yeto.backends.megatron.rotary import Rotary
+from yeto.backends.pretrained import load_config
 from yeto.backends.torch.devices import choose_device, device_kind
+from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 
 # Without Transformer Engine, Megatron-Core 0.16 leaves the first undefined and the second true.
@@ -64,15 +72,29 @@ def has_transformer_engine() -> bool:
     return bool(te.HAVE_TE)
 
 
-def build_model(options: Options, empty: Any, attention: type) -> Any:
-    """`empty` is the Transformers model on the meta device. `attention` computes packed rows. The
-    model returns hidden states, not logits."""
-    hub, (device, _) = empty.config, choose_device(options)
-    rotary = type(empty.model.rotary_emb)(hub)
-    config = _config(options, empty, rotary.attention_scaling)
-    layers = _layers(attention)
+def meta_model(base: BaseFolder) -> Any:
+    """The Transformers model on the meta device."""
+    from transformers import AutoModelForCausalLM
+
+    with torch.device("meta"):
+        return AutoModelForCausalLM.from_config(load_config(base), trust_remote_code=False)
+
+
+def build_model(options: Options, empty: Any, attention: type, config: Any = None) -> Any:
+    """`empty` is the `meta_model`, and `attention` computes packed rows. The model returns hidden
+    states, not logits. A framework that trains it with Megatron's own optimizer gives the
+    `TransformerConfig` that it has made from its options."""
+    hub, device = empty.config, torch.cuda.current_device()
     stage, stages = parallel_state.get_pipeline_model_parallel_rank(), options.pipeline_parallel
-    own = [empty.model.layers[at] for at in stage_layers(hub.num_hidden_layers, stages)[stage]]
+    # Between stages, either Megatron's optimizer or `MasterWeights` keeps a tied head equal.
+    tied = is_tied(options, hub) and (stages == 1 or config is not None)
+    if config is None:
+        config = _config(options, empty)
+    else:
+        vars(config).update(_attention_values(empty))
+    rotary, layers = type(empty.model.rotary_emb)(hub), _layers(attention, config)
+    first = get_transformer_layer_offset(config)
+    own = empty.model.layers[first : first + get_num_layers_to_build(config)]
     specs = [_layer_spec(config, layers, hasattr(layer.mlp, "experts")) for layer in own]
     model = GPTModel(
         config,
@@ -81,15 +103,16 @@ def build_model(options: Options, empty: Any, attention: type) -> Any:
         hub.max_position_embeddings,
         pre_process=stage == 0,
         post_process=stage == stages - 1,
-        share_embeddings_and_output_weights=is_tied(options, hub) and stages == 1,
-        position_embedding_type="rope",
+        share_embeddings_and_output_weights=tied,
+        position_embedding_type="none",
     )
-    model.post_process = False  # The loss applies the head, and only where there is a target.
-    if config.multi_latent_attention:
-        for layer, original in zip(model.decoder.layers, own, strict=True):
+    skip_head(model)
+    for layer, original in zip(model.decoder.layers, own, strict=True):
+        if config.multi_latent_attention:
             _fit_latent_attention(layer.self_attention, original.self_attn, rotary.inv_freq)
-    else:
-        model.rotary_pos_emb.inv_freq.copy_(rotary.inv_freq)
+        else:
+            core = layer.self_attention.core_attention
+            core.register_forward_pre_hook(Rotary(rotary.to(device)), with_kwargs=True)
     if model.pre_process and config.recompute_granularity:
         # A recomputed layer gives no gradients unless its input needs one.
         model.embedding.register_forward_hook(lambda _, __, output: output.requires_grad_())
@@ -105,9 +128,9 @@ def attention_window(hub: Any) -> int | None:
     return hub.sliding_window if hub.model_type == "mistral" else None
 
 
-def _config(options: Options, empty: Any, rotary_scale: float) -> Any:
+def _config(options: Options, empty: Any) -> Any:
     hub, (device, dtype) = empty.config, choose_device(options)
-    attention, stages = empty.model.layers[0].self_attn, options.pipeline_parallel
+    stages = options.pipeline_parallel
     values: dict[str, Any] = dict(
         num_layers=hub.num_hidden_layers,
         hidden_size=hub.hidden_size,
@@ -150,16 +173,19 @@ def _config(options: Options, empty: Any, rotary_scale: float) -> Any:
         )
     if hub.model_type == "deepseek_v3":
         return MLATransformerConfig(**values, **_latent_values(hub))
+    return TransformerConfig(**values, **_attention_values(empty))
+
+
+def _attention_values(empty: Any) -> dict[str, Any]:
+    hub, attention = empty.config, empty.model.layers[0].self_attn
     window = attention_window(hub)
-    return TransformerConfig(
-        **values,
+    return dict(
         num_query_groups=hub.num_key_value_heads,
         kv_channels=attention.head_dim,
         add_qkv_bias=attention.q_proj.bias is not None,
         qk_layernorm=hasattr(attention, "q_norm"),
-        softmax_scale=attention.scaling * rotary_scale**2,  # YaRN scales queries and keys.
+        softmax_scale=attention.scaling,
         window_size=(window - 1, 0) if window else None,
-        apply_rope_fusion=has_transformer_engine(),
     )
 
 
@@ -210,10 +236,10 @@ def _latent_values(hub: Any) -> dict[str, Any]:
     )
 
 
-def _layers(attention: type) -> _Layers:
+def _layers(attention: type, config: Any) -> _Layers:
     """Transformer Engine's attention is not used. Where it has no fused kernel for packed rows, it
     silently pads them all to the longest and stores their scores."""
-    if not has_transformer_engine():
+    if not has_transformer_engine() or config.transformer_impl == "local":
         column, row = tensor_parallel.ColumnParallelLinear, tensor_parallel.RowParallelLinear
         each = MLPSubmodules(linear_fc1=column, linear_fc2=row)
         return _Layers(Norm, column, row, ModuleSpec(SequentialMLP, submodules=each), attention)

@@ -13,11 +13,11 @@ from torch import distributed
 from torch.nn import functional
 
 from yeto.backends.megatron.checkpoint import HEAD, Checkpoint
+from yeto.backends.megatron.head import head_weight
 from yeto.backends.megatron.layout import USE_TORCH
 from yeto.backends.megatron.masters import MasterWeights
-from yeto.backends.megatron.model import build_model, is_tied
+from yeto.backends.megatron.model import build_model, is_tied, meta_model
 from yeto.backends.megatron.pieces import load_pieces, pieces_of
-from yeto.backends.pretrained import load_config
 from yeto.backends.torch.devices import choose_device, device_kind
 from yeto.backends.torch.distributed import Group
 from yeto.errors import YetoError, first_line
@@ -82,11 +82,8 @@ class Stage:
     the meta device. `masters` is None if the weights are frozen."""
 
     def __init__(self, options: Options, base: BaseFolder, attention: type) -> None:
-        from transformers import AutoModelForCausalLM
-
-        hub = load_config(base)
-        with torch.device("meta"):
-            self.empty = AutoModelForCausalLM.from_config(hub, trust_remote_code=False)
+        self.empty = meta_model(base)
+        hub = self.empty.config
         self.checkpoint = Checkpoint(base, hub.tie_word_embeddings)
         self.checkpoint.check(self.empty.state_dict())
         self.device, self.dtype = choose_device(options)
@@ -126,7 +123,7 @@ class Stage:
             report_progress()
 
             def end(hidden: torch.Tensor) -> tuple[torch.Tensor, int, None]:
-                loss = finish(number, whole_sequence(hidden))
+                loss = finish(number, hidden.squeeze(0))
                 return hidden.new_zeros(()) if loss is None else loss, 0, None
 
             ids, packed = self._inputs(batches[number])
@@ -154,7 +151,7 @@ class Stage:
 
     def logits(self, hidden: torch.Tensor) -> torch.Tensor:
         """Over the whole vocabulary, on the last stage."""
-        own = functional.linear(hidden, self._head)
+        own = functional.linear(hidden, head_weight(self.model))
         return tensor_parallel.gather_from_tensor_model_parallel_region(own)
 
     def cross_entropy(
@@ -162,7 +159,7 @@ class Stage:
     ) -> tuple[torch.Tensor, torch.Tensor]:
         """The weighted sum of the losses of `hidden` [targets, width], and a scalar with `scale`
         times its gradient. Each chunk of logits is differentiated at once, so only one exists."""
-        head, train = self._head, torch.is_grad_enabled()
+        head, train = head_weight(self.model), torch.is_grad_enabled()
         total = hidden.new_zeros((), dtype=torch.float32)
         gradient = torch.zeros_like(hidden)
         size = max(1, self.chunk_bytes // (4 * len(head)))
@@ -177,22 +174,14 @@ class Stage:
                 gradient[part] = inputs.grad
         return total, (hidden * gradient).sum()
 
-    @property
-    def _head(self) -> torch.Tensor:
-        weight = self.model.output_layer.weight
-        return self.model.shared_embedding_or_output_weight() if weight is None else weight
-
     def _inputs(self, batch: Rows) -> tuple[torch.Tensor, Any]:
         """Sequence parallelism splits the tokens evenly, so a short row of padding may follow."""
         config, ends = self.model.config, tuple(batch.cu_seqlens)
         if padding := -ends[-1] % config.tensor_model_parallel_size:
             ends = (*ends, ends[-1] + padding)
         longest = max(end - begin for begin, end in pairwise(ends))
-        # Without Transformer Engine every layer reads them on the host.
-        device = self.device if config.apply_rope_fusion else "cpu"
-        starts = torch.tensor(ends, dtype=torch.int32, device=device)
+        starts = torch.tensor(ends, dtype=torch.int32)  # Only the host reads them.
         packed = PackedSeqParams("thd", starts, starts, max_seqlen_q=longest, max_seqlen_kv=longest)
-        packed.ends = ends
         return functional.pad(batch.ids, (0, padding)).to(self.device), packed
 
 

@@ -21,7 +21,7 @@ _NOT_FOLLOWED = (type, ModuleType, FunctionType, MethodType, FrameType)
 
 # The buffers are kept for the next time, because new pages cost more than the copy.
 _buffers: WeakKeyDictionary[torch.UntypedStorage, torch.UntypedStorage] = WeakKeyDictionary()
-_offloaded: list[torch.UntypedStorage] = []
+_offloaded: list[tuple[torch.UntypedStorage, int]] = []  # With their sizes.
 
 
 def offload(device: torch.device, *owners: object) -> None:
@@ -37,22 +37,32 @@ def offload(device: torch.device, *owners: object) -> None:
                 _buffers[storage] = torch.UntypedStorage(size)
             _buffers[storage].copy_(storage)
             storage.resize_(0)
-            _offloaded.append(storage)
+            _offloaded.append((storage, size))
     gc.collect()
     kind.empty_cache()
+
+
+def discard(tensors: Iterable[torch.Tensor]) -> None:
+    """Frees device buffers whose values are not needed again. `restore` leaves them unset."""
+    for tensor in tensors:
+        storage = tensor.untyped_storage()
+        if not kind_of(tensor.device).is_host and storage.nbytes() and storage.resizable():
+            _offloaded.append((storage, storage.nbytes()))
+            storage.resize_(0)
 
 
 def restore() -> None:
     """Brings back all that this process has offloaded. Raises YetoError if it does not fit."""
     while _offloaded:
-        storage = _offloaded[-1]
+        storage, size = _offloaded[-1]
         try:
-            storage.resize_(_buffers[storage].nbytes())
+            storage.resize_(size)
         except torch.OutOfMemoryError as error:
             what = "out of memory while the trainer returns to the GPU"
             hint = "check with nvidia-smi that no other program uses this GPU"
             raise YetoError("E_NODE_UNFIT", what, first_line(error), hint) from error
-        storage.copy_(_buffers[storage])
+        if storage in _buffers:
+            storage.copy_(_buffers[storage])
         _offloaded.pop()
 
 

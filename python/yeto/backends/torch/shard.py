@@ -63,15 +63,20 @@ class Shards:
 
     def run(self, call: Callable[[], T]) -> T:
         """What `call` gives, which passes data through the model. All ranks call it together."""
-        try:
-            result = self._root(call)
-        except Exception:
-            fsdp_compat.reset_after_error(self._root)
-            raise
-        if not (isinstance(result, torch.Tensor) and result.requires_grad):
-            # No backward pass will let go of them, and the next pass may find other values.
-            self._root.reshard()
-        return result
+        return run_sharded(self._root, call)
+
+
+def run_sharded(root: Any, call: Callable[[], T]) -> T:
+    """As `Shards.run`, for an FSDP root whose forward pass calls its argument."""
+    try:
+        result = root(call)
+    except Exception:
+        fsdp_compat.reset_after_error(root)
+        raise
+    if not (isinstance(result, torch.Tensor) and result.requires_grad):
+        # No backward pass will let go of them, and the next pass may find other values.
+        root.reshard()
+    return result
 
 
 def rank_mesh(device: torch.device) -> Any:

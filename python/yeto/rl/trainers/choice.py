@@ -40,7 +40,6 @@ _ANY_FRAMEWORK: Limits = {
     "train_modules": [()],
     "untie": [False],
     "kernel_backend": ["native"],
-    "loss_chunk": [None],
     "shard": ["auto", "fsdp"],
     "optimizer": ["adamw"],
     "dtype": ["auto", "bf16", "fp32"],

@@ -21,6 +21,7 @@ from yeto.backends.torch.devices import choose_device, device_kind
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.learner.base import open_model
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
@@ -169,6 +170,7 @@ class FrameworkTrainer(PolicyTrainer):
             if name not in missing or value.shape != self._tensors[name].shape:
                 raise self._mismatch(f"has the unexpected tensor {name} {list(value.shape)}")
             missing.remove(name)
+            report_progress()
             if self.ranks.rank == 0:
                 self._tensors[name].copy_(value)
         if missing and self.ranks.rank == 0:
@@ -232,6 +234,7 @@ class FrameworkTrainer(PolicyTrainer):
         for name, tensor in zip(self._tensors, tensors, strict=True):
             value = tensor if self.ranks.rank == 0 else torch.empty_like(tensor)
             self.ranks.copy_(value)
+            report_progress()
             yield name, value
 
     def _mismatch(self, problem: str) -> YetoError:

@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from torch.distributed.tensor import DTensor, distribute_tensor
 
+from yeto.rl.trainers.fsdp_policy import FsdpPolicy
 from yeto.tasks.causal_lm.model import ADAPTER
 
 
@@ -18,7 +19,8 @@ class FsdpState:
         """Call this before the first pass, while the parameters are the sharded ones. It also
         exempts embeddings, norms and biases from weight decay, as --weight-decay promises."""
         self._model, self._optimizer = model, optimizer
-        named = {_saved_name(name): p for name, p in model.named_parameters() if p.requires_grad}
+        inner = model.model if isinstance(model, FsdpPolicy) else model
+        named = {_saved_name(name): p for name, p in inner.named_parameters() if p.requires_grad}
         self._parameters = dict(sorted(named.items()))
         embeddings = {id(m.weight) for m in model.modules() if isinstance(m, torch.nn.Embedding)}
         exempt = {id(p) for p in named.values() if p.dim() < 2} | embeddings
@@ -48,6 +50,10 @@ class FsdpState:
         for parameter in self._parameters.values():
             if parameter.grad is not None:
                 parameter.grad.mul_(factor)
+
+    def drop_gradients(self) -> None:
+        """Before offloading, which follows a round's last step."""
+        self._optimizer.zero_grad(set_to_none=True)
 
     def optimizer_state(self, keep: bool) -> dict[str, torch.Tensor]:
         """In host memory. Ranks without `keep` take part, and get nothing."""

@@ -12,11 +12,13 @@ from dataclasses import dataclass
 from typing import Any
 
 import torch
+from megatron.core import parallel_state
 from megatron.core.utils import unwrap_model
 from torch import distributed
 
 from yeto.backends.megatron.pieces import locate, mismatch
 from yeto.backends.torch.model import TrainableModel
+from yeto.backends.torch.offload import discard
 
 _MOMENTS = ("exp_avg", "exp_avg_sq")
 
@@ -102,6 +104,12 @@ class MegatronState:
     def scale_gradients(self, factor: float) -> None:
         for chunk in self._chunks:
             chunk.scale_gradients(factor)
+
+    def drop_gradients(self) -> None:
+        """Also Megatron's scratch buffer. Each data-parallel rank has whole float32 gradients."""
+        for chunk in self._chunks:
+            discard(one.grad_data for one in (*chunk.buffers, *chunk.expert_parallel_buffers))
+        parallel_state.get_global_memory_buffer().buffer.clear()
 
     def grad_norm(self) -> float:
         """Megatron applies a step in bf16 even if this is not finite."""

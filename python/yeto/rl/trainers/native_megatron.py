@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 import torch
+from megatron.core import parallel_state
 
 from yeto.backends.megatron.stage import Stage
 from yeto.backends.megatron.trainer import MegatronTrainerBase, configure_megatron
@@ -19,6 +20,7 @@ from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
 from yeto.tasks.causal_lm.megatron import MegatronCausalModel
 from yeto.tasks.causal_lm.megatron_attention import attention_class
+from yeto.tasks.causal_lm.megatron_logprobs import SplitHead
 
 
 class _Logprobs(TargetLogprobs):
@@ -33,8 +35,8 @@ class _Logprobs(TargetLogprobs):
     def _states(self, batch: Batch) -> tuple[torch.Tensor, Batch]:
         return vars(self).pop("states")[None], batch
 
-    def _apply_head(self, hidden: torch.Tensor) -> torch.Tensor:
-        return self._stage.logits(hidden)
+    def _active_head(self) -> SplitHead:
+        return SplitHead(self._stage.model, self._stage.chunk_bytes)
 
 
 class _PipelineLoss(PolicyLoss):
@@ -92,6 +94,12 @@ class NativeMegatronTrainer(MegatronTrainerBase, NativeTrainer):
     def import_libraries(cls, options: Options) -> None:
         super().import_libraries(options)
         configure_megatron(options)
+
+    def free_memory(self) -> None:
+        if (masters := self._task.stage.masters) is not None:
+            masters.drop_gradients()
+        parallel_state.get_global_memory_buffer().buffer.clear()
+        super().free_memory()
 
     def _data_ranks(self) -> Ranks:
         ranks: Ranks = self._task.stage.data_ranks

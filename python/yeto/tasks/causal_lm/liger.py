@@ -39,7 +39,8 @@ def enable(
     With the flag "liger" it raises YetoError instead of returning False: E_CONFLICT without CUDA,
     E_SETUP if the package does not work, E_MODEL if it cannot compute this model.
     """
-    device = model.get_input_embeddings().weight.device
+    # FSDP may keep the weights in host memory.
+    device = (probe.ids if probe else model.get_input_embeddings().weight).device
     if flag == "native" or (flag == "auto" and device.type != "cuda"):
         return False
     _check_device(device)

@@ -1,23 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 """The log-prob of each target, with gradients, for losses that are not a cross-entropy.
 
-The head is applied in chunks, once per distinct position. If there are several chunks, the backward
-pass computes each one again, so full logits never exist.
+The head is applied in chunks, once per distinct position, so full logits never exist.
 """
 
 from dataclasses import dataclass
-from functools import partial
 from typing import NamedTuple
 
 import torch
-from torch.utils.checkpoint import checkpoint
 
 from yeto.tasks.causal_lm import attention
 from yeto.tasks.causal_lm.batch import Batch
+from yeto.tasks.causal_lm.chunked_head import ChunkedHead
 from yeto.tasks.causal_lm.loss import TargetLoss
 
-# Autograd holds about this many float32 tensors of a chunk's size at once.
-_CHUNK_COPIES = 4
+# Ranking a chunk's logits for top-p takes about this many tensors of their size.
+_RANKING_COPIES = 4
 
 
 @dataclass(frozen=True)
@@ -37,58 +35,79 @@ class Targets(NamedTuple):
     hidden: torch.Tensor  # The head's input; the logits if the model is not `selective`.
 
 
+@dataclass
+class Head:
+    """An output head, as `ChunkedHead` describes it. `chunk_bytes` bounds its float32 logits. If
+    `ranks` split the vocabulary evenly, `layer` and `vocabulary` are this rank's part."""
+
+    layer: torch.Tensor | torch.nn.Module
+    vocabulary: int
+    chunk_bytes: int
+    scale: float = 1.0
+    softcap: float | None = None
+    ranks: int = 1
+
+    def join(self, columns: torch.Tensor) -> torch.Tensor:
+        """The columns of all ranks side by side."""
+        return columns
+
+    def targets(
+        self, states: torch.Tensor, positions: torch.Tensor, labels: torch.Tensor, sampler: Sampler
+    ) -> Targets:
+        """`states` are [..., width]. The flat `positions`, which may repeat, predict `labels`."""
+        positions, rows = torch.unique(positions, return_inverse=True)
+        hidden = inputs = states.flatten(0, -2).index_select(0, positions)
+        if isinstance(self.layer, torch.Tensor):
+            inputs = hidden.to(self.layer.dtype)
+        truncates = sampler.top_k != 0 or sampler.top_p != 1
+        mass, lowest = hidden.new_empty(2, len(hidden), dtype=torch.float32)
+
+        def rank_logits(part: slice, logits: torch.Tensor) -> None:
+            mass[part], lowest[part] = _kept(self.join(logits), sampler)
+
+        copies = _RANKING_COPIES * self.ranks if truncates else 1
+        size = max(1, self.chunk_bytes // (4 * copies * self.vocabulary))
+        form = self.scale, self.softcap, sampler.temperature, rank_logits if truncates else None
+        owners = labels // self.vocabulary
+        chunked = ChunkedHead(self.layer, self.vocabulary, size, *form)
+        chosen, normalizers = chunked(inputs, rows, labels - owners * self.vocabulary)
+        if self.ranks > 1 and len(labels):
+            chosen = self.join(chosen[:, None]).gather(1, owners[:, None])[:, 0]
+            normalizers = self.join(normalizers[:, None]).logsumexp(dim=1)
+        logprobs = chosen - normalizers.index_select(0, rows)
+        truncated = logprobs.detach()
+        if truncates:
+            # A chosen token counts as kept: the engine sampled it, even if rounding or newer
+            # weights put it just outside.
+            logit, kept = chosen.detach(), mass[rows]
+            truncated = logit - torch.where(logit < lowest[rows], kept.logaddexp(logit), kept)
+        return Targets(logprobs, truncated, hidden.index_select(0, rows))
+
+
 class TargetLogprobs(TargetLoss):
     def targets(self, batch: Batch, sampler: Sampler) -> Targets:
         """Call this inside `TrainableModel.run`. Several targets may have the same position."""
         with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):
             if self.selective:
                 states, batch = self._states(batch)
+                head = self._active_head()
             else:
                 states = self._forward(self._model, batch).logits
-            positions, rows = torch.unique(batch.positions, return_inverse=True)
-            hidden = states.flatten(0, 1).index_select(0, positions)
-            size = self._form.chunk_bytes // (4 * _CHUNK_COPIES * self._head.weight.shape[0])
-            chunks = hidden.split(max(1, size))
-            compute = partial(self._chunk, sampler=sampler)
-            if len(chunks) > 1 and torch.is_grad_enabled():
-                compute = partial(checkpoint, compute, use_reentrant=False)
-            order = rows.argsort(stable=True)
-            counts = torch.bincount(rows // len(chunks[0])).tolist()
-            parts = [
-                compute(chunk, rows[own] % len(chunks[0]), batch.labels[own])
-                for chunk, own in zip(chunks, order.split(counts), strict=True)
-            ]
-        logprobs, truncated = (torch.cat(one)[order.argsort()] for one in zip(*parts, strict=True))
-        return Targets(logprobs, truncated, hidden.index_select(0, rows))
+                head = Head(torch.nn.Identity(), states.shape[-1], self._form.chunk_bytes)
+            return head.targets(states, batch.positions, batch.labels, sampler)
 
-    def _chunk(
-        self, hidden: torch.Tensor, rows: torch.Tensor, labels: torch.Tensor, sampler: Sampler
-    ) -> tuple[torch.Tensor, torch.Tensor]:
-        if self.selective:
-            logits = self._apply_head(hidden).float() * self._form.scale
-            if (cap := self._form.softcap) is not None:
-                logits = torch.tanh(logits / cap) * cap
-        else:
-            logits = hidden.float()
-        logprobs = torch.log_softmax(logits / sampler.temperature, dim=1)
-        chosen = logprobs[rows, labels]
-        return chosen, _truncate(logprobs.detach(), rows, chosen.detach(), sampler)
-
-    def _apply_head(self, hidden: torch.Tensor) -> torch.Tensor:
+    def _active_head(self) -> Head:
         # This is not `_head`, which stays the trained copy while the adapter is disabled.
-        return self._model.get_output_embeddings()(hidden)
+        layer, form = self._model.get_output_embeddings(), self._form
+        if type(layer) is torch.nn.Linear and layer.bias is None:
+            layer = layer.weight.to(self._compute or layer.weight.dtype)
+        return Head(layer, len(self._head.weight), form.chunk_bytes, form.scale, form.softcap)
 
 
-def _truncate(
-    logprobs: torch.Tensor, rows: torch.Tensor, chosen: torch.Tensor, sampler: Sampler
-) -> torch.Tensor:
-    """Renormalises `chosen` over the tokens that top-k and top-p keep. A chosen token counts as
-    kept: the engine sampled it, even if rounding or newer weights put it just outside."""
-    if sampler.top_k == 0 and sampler.top_p == 1:
-        return chosen
-    ranked = logprobs.topk(min(sampler.top_k or logprobs.shape[1], logprobs.shape[1])).values
+def _kept(logits: torch.Tensor, sampler: Sampler) -> tuple[torch.Tensor, torch.Tensor]:
+    """For each position, the log-sum-exp and the lowest of the logits that top-k and top-p keep."""
+    ranked = logits.topk(min(sampler.top_k or logits.shape[1], logits.shape[1])).values
     shares = ranked.softmax(dim=1)
-    dropped = (shares.cumsum(dim=1) - shares >= sampler.top_p) & (sampler.top_p < 1)
-    mass = ranked.masked_fill(dropped, -torch.inf).logsumexp(dim=1)[rows]
-    lowest = ranked.masked_fill(dropped, torch.inf).amin(dim=1)[rows]
-    return chosen - torch.where(chosen < lowest, torch.logaddexp(mass, chosen), mass)
+    dropped = (shares.cumsum(dim=1).sub_(shares) >= sampler.top_p) & (sampler.top_p < 1)
+    mass = ranked.masked_fill_(dropped, -torch.inf).logsumexp(dim=1)
+    return mass, ranked.masked_fill_(dropped, torch.inf).amin(dim=1)

@@ -6,6 +6,7 @@ from typing import Any
 
 import torch
 
+from yeto.backends.megatron.rotary import row_ends
 from yeto.tasks.causal_lm import attention
 
 
@@ -20,12 +21,10 @@ class PackedAttention(torch.nn.Module):
     def forward(self, *inputs: Any, packed_seq_params: Any, **_: Any) -> torch.Tensor:
         """Query, key, value and result are [tokens, heads, width]."""
         query, key, value = (one.transpose(0, 1)[None] for one in inputs[:3])
-        packed, dropout = packed_seq_params, self._dropout if self.training else 0.0
-        if not hasattr(packed, "ends"):  # Only the first layer waits for the device.
-            packed.ends = tuple(packed.cu_seqlens_q.tolist())
-        mask = attention.RowMask(packed.ends, self._window)
+        dropout = self._dropout if self.training else 0.0
+        mask = attention.RowMask(row_ends(packed_seq_params), self._window)
         out = attention.attend(self, query, key, value, mask, self._scale, dropout, self.varlen)
-        return out[0][0]
+        return out[0].squeeze(0)
 
 
 class _RowByRowAttention(PackedAttention):

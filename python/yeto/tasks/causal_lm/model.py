@@ -31,7 +31,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
     shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype))
     placement = Placement(device, sharded=shared_out, quantized=options.base_quantization != "none")
     with placement.loading(master_weights=full and shared_out):
-        model = _load(base, torch.float32 if full and not shared_out else dtype)
+        model = load_base(base, torch.float32 if full and not shared_out else dtype)
     _fit_vocabulary(model, options, base)
     _settle_ties(model, options)
     first = options.recipe_version == 1
@@ -46,7 +46,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         choose = first_recipe.choose_targets if first else layers.choose_targets
         selected = choose(model, options.lora_targets)
         chosen = sorted(map(run_name, selected.modules))
-        model = _add_adapter(model, selected, options, device)
+        model = add_adapter(model, selected, options, device)
     shards = None
     if shared_out:
         own = [] if full else [p for p in model.parameters() if p.requires_grad]
@@ -96,7 +96,7 @@ def empty_model(options: Options, base: BaseFolder) -> tuple[Any, list[str]]:
         _freeze_others(model, layers.trained_by_text(model))
         return model, []
     selected = layers.choose_targets(model, options.lora_targets)
-    return _add_adapter(model, selected, options, torch.device("cpu")), sorted(selected.modules)
+    return add_adapter(model, selected, options, torch.device("cpu")), sorted(selected.modules)
 
 
 def load_skeleton(options: Options, base: BaseFolder, dtype: torch.dtype) -> TrainableModel:
@@ -147,7 +147,7 @@ def _is_shared_out(
     return not Memory(options, base.config, device, dtype).fits_whole(base.parameters or 0)
 
 
-def _load(base: BaseFolder, dtype: torch.dtype) -> Any:
+def load_base(base: BaseFolder, dtype: torch.dtype) -> Any:
     loader = auto_class(load_config(base), base.tensors)
     try:
         loaded: Any = loader.from_pretrained(
@@ -226,7 +226,7 @@ def _leaf(model: Any, wanted: Any) -> str:
     return next(n for n, module in model.named_modules() if module is wanted).rsplit(".", 1)[-1]
 
 
-def _add_adapter(model: Any, chosen: layers.Targets, options: Options, device: torch.device) -> Any:
+def add_adapter(model: Any, chosen: layers.Targets, options: Options, device: torch.device) -> Any:
     """The frozen model with a LoRA adapter."""
     from peft import LoraConfig, get_peft_model
     from transformers.pytorch_utils import Conv1D

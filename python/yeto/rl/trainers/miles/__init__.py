@@ -62,6 +62,7 @@ def _command_line(options: Options, base: BaseFolder, island_backend: str) -> li
     defaults: Values = {
         "max-tokens-per-gpu": max(options.seq_len, _PASS_TOKENS_MIN),
         "data-pad-size-multiplier": 8 if on_cpu else 128,
+        "distributed-timeout-minutes": 1440,  # The ranks wait while the first loads the model.
     }
     return words_with_extras(ours, defaults, options.rl_backend_arg or ())
 

@@ -11,11 +11,11 @@ from typing import Any
 import numpy as np
 import torch
 from miles.backends.training_utils.data import DataIterator, get_batch
-from miles.backends.training_utils.loss import get_log_probs_and_entropy
 from miles.backends.training_utils.parallel import get_parallel_state
 from miles.utils.data import get_minimum_num_micro_batch_size
 from miles.utils.seqlen_balancing import get_seqlen_balanced_partitions
 
+from yeto.backends.torch.offload import offload
 from yeto.learner.trainer import StepResult
 from yeto.rl.samples import Sample
 from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
@@ -34,14 +34,19 @@ class Pass:
     outcome: Outcome = field(default_factory=Outcome)
 
 
+def targets_of(batch: Batch) -> tuple[torch.Tensor, torch.Tensor]:
+    """The positions that predict a generated token, and these tokens."""
+    positions = batch["full_loss_masks"][0].nonzero()[:, 0]
+    return positions, batch["tokens"][0, positions + 1]
+
+
 def policy_loss(
     args: Namespace, batch: Batch, logits: torch.Tensor, _reduce: object
 ) -> tuple[torch.Tensor, dict[str, torch.Tensor]]:
-    """Miles calls this for each micro-batch, by --custom-loss-function-path."""
+    """Miles calls this for each micro-batch, by --custom-loss-function-path. In place of `logits`,
+    the actors give it the log-probs of `targets_of`."""
     current: Pass = args.yeto_pass
-    inputs = {key: batch[key] for key in ("unconcat_tokens", "total_lengths", "response_lengths")}
-    found = get_log_probs_and_entropy(logits.float(), args=args, **inputs)["log_probs"]
-    logprobs = torch.hstack(found)[torch.cat(batch["loss_masks"]).bool()]
+    logprobs = logits
     numbers = [number for number in batch["numbers"] if number >= 0]
     samples = [current.samples[number] for number in numbers]
     current.outcome.scores.update(zip(numbers, split_scores(samples, logprobs), strict=True))
@@ -70,6 +75,10 @@ class YetoActor:
     @abstractmethod
     def update(self, lr: float) -> None:
         """The optimizer's step."""
+
+    @property
+    def device(self) -> torch.device:
+        return torch.empty(0, device=torch.cuda.current_device()).device
 
     def attach(self, job: Job) -> None:
         """Follows Miles' `init`."""
@@ -124,7 +133,8 @@ class YetoActor:
         self._moments = {}
 
     def free_memory(self) -> None:
-        torch.cuda.empty_cache()
+        self.state.drop_gradients()
+        offload(self.device, self)
 
     def _micro_batches(
         self, samples: Sequence[Sample], ranks: int, packing: bool
@@ -147,8 +157,6 @@ class YetoActor:
         args = Namespace(**vars(self.args), yeto_pass=current)
         args.rollout_temperature = temperature
         args.global_batch_size = 1  # The step divides.
-        # Miles' other way to log-probs rounds their gradient to bf16.
-        args.true_on_policy_mode, args.bf16 = True, False
         batches = (self._batch(current.samples, numbers) for numbers in plan)
         with torch.set_grad_enabled(current.loss is not None):
             self.forward_passes(batches, len(plan), args)

@@ -27,7 +27,7 @@ from yeto.rl.trainers.miles.job import Arrays, Job, Rank
 from yeto.rl.trainers.miles.versions import miles_module
 
 _LOOPBACK = "127.0.0.1"
-_START_SECONDS = 1800  # Other nodes first download the model.
+_START_SECONDS = 86400  # Other nodes first download the model. --setup-timeout bounds that.
 _OWN_MODEL = "YETO_MILES_MODEL"  # For their actors: the folder of this node's copy.
 _RAY_VARIABLES = {
     "RAY_USAGE_STATS_ENABLED": "0",

@@ -3,7 +3,9 @@
 
 from argparse import Namespace
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from itertools import accumulate
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -12,23 +14,25 @@ import torch
 from miles.backends.training_utils.loss import loss_function
 from torch.distributed import fsdp
 
+from yeto.rl.trainers.fsdp_policy import FsdpPolicy
 from yeto.rl.trainers.fsdp_state import FsdpState
 from yeto.rl.trainers.miles import versions
-from yeto.rl.trainers.miles.actor import Batch, YetoActor
+from yeto.rl.trainers.miles.actor import Batch, YetoActor, targets_of
 from yeto.rl.trainers.miles.job import Job
-from yeto.rl.trainers.native_task import disable_dropout
+from yeto.tasks.causal_lm.batch import Batch as Inputs
 
 _MilesActor: Any = versions.fsdp_actor()
 
 
 def start(job: Job, args: Namespace, place: tuple[Any, ...]) -> "FsdpActor":
+    args.yeto_job = job
     # Miles has no option for computing in float32.
     policy = fsdp.MixedPrecisionPolicy(param_dtype=job.dtype, reduce_dtype=torch.float32)
     with patch.object(fsdp, "MixedPrecisionPolicy", lambda **_: policy):
         actor: FsdpActor = versions.start_actor(FsdpActor, args, place, bool(job.spec.kl_coef))
     actor.state = FsdpState(actor.model, actor.optimizer)
     for model in filter(None, (actor.model, actor.ref_model)):
-        disable_dropout(model)
+        model.prepare(actor.device)
     return actor
 
 
@@ -36,25 +40,15 @@ class FsdpActor(YetoActor, _MilesActor):
     model: Any
 
     def get_model_cls(self) -> Any:
-        kind = super().get_model_cls()
+        job, reference = self.args.yeto_job, hasattr(self, "optimizer")  # The policy comes first.
+        arguments = job.options, job.base, job.dtype, reference
+        return SimpleNamespace(from_pretrained=lambda *_, **__: FsdpPolicy(*arguments))
 
-        def load(path: str, attn_implementation: str, **more: Any) -> Any:
-            model = kind.from_pretrained(
-                path,
-                # By default Transformers takes SDPA, unless the model lacks it.
-                attn_implementation=None if attn_implementation == "sdpa" else attn_implementation,
-                dtype=torch.float32,  # Miles 0.0.2 would train in the checkpoint's precision.
-                use_kernels=False,  # They are code from the Hub.
-                **more,
-            )
-            # Miles shards these from the outside in, which fails if one lies within another.
-            names = set(model._no_split_modules)
-            units = [one for one in model.modules() if type(one).__name__ in names]
-            inner = {type(m).__name__ for one in units for m in one.modules() if m is not one}
-            model._no_split_modules = sorted(names - inner)
-            return model
+    def _get_init_weight_context_manager(self) -> Any:
+        return nullcontext  # Miles would load a model with a tied head whole on every rank.
 
-        return SimpleNamespace(from_pretrained=load)
+    def packs(self) -> bool:
+        return all(model.packs for model in filter(None, (self.model, self.ref_model)))
 
     def _enable_true_on_policy_optimizations(self, args: Namespace) -> None:
         """Here Miles 0.0.2 would replace Qwen3's expert layer by one for Transformers 4."""
@@ -64,13 +58,10 @@ class FsdpActor(YetoActor, _MilesActor):
         if training:
             self.optimizer.zero_grad(set_to_none=True)
         for batch in batches:
-            # With a cache, Transformers lets packed samples attend to each other.
-            logits = self.model(**self._get_model_inputs_args(batch), use_cache=False).logits
-            loss, _, _ = loss_function(args, batch, count, logits)
+            logprobs = self.model.logprobs(_inputs(batch), args.rollout_temperature)
+            loss, _, _ = loss_function(args, batch, count, logprobs)
             if training:
                 loss.backward()
-        if not training:
-            self.model.reshard()  # Its gathered copies would not follow an update.
 
     @contextmanager
     def as_reference(self) -> Iterator[None]:
@@ -89,3 +80,12 @@ class FsdpActor(YetoActor, _MilesActor):
         for group in self.optimizer.param_groups:
             group["lr"] = lr
         self.optimizer.step()
+
+
+def _inputs(batch: Batch) -> Inputs:
+    """Without the padding that Miles adds."""
+    ends = (0, *accumulate(batch["total_lengths"]))
+    inputs = Inputs(batch["tokens"][:, : ends[-1]], *targets_of(batch), ends[-1], ())
+    if len(ends) == 2:
+        return inputs
+    return replace(inputs, position_ids=batch["position_ids"][:, : ends[-1]], cu_seqlens=ends)

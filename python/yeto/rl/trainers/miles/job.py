@@ -16,9 +16,11 @@ from unittest.mock import patch
 import numpy as np
 import torch
 
+from yeto.backends.torch.offload import restore
 from yeto.backends.torch.trainer import configure_torch
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.options import Options
 from yeto.rl.algorithms import AlgorithmSpec
 from yeto.rl.trainers.miles.versions import miles_module
@@ -54,6 +56,7 @@ def in_chunks(tensors: Iterable[tuple[str, torch.Tensor]]) -> Iterator[Arrays]:
         chunk[name] = tensor.detach().cpu().numpy()
         size += chunk[name].nbytes
         if size >= _CHUNK_BYTES:
+            report_progress()
             yield chunk
             chunk, size = {}, 0
     if chunk:
@@ -102,4 +105,6 @@ class Rank:
         self._actor.attach(job)
 
     def call(self, method: str, *arguments: Any) -> Any:
+        if method != "free_memory":
+            restore()
         return getattr(self._actor, method)(*arguments)

@@ -10,16 +10,19 @@ from unittest.mock import patch
 
 import torch
 from megatron.core.pipeline_parallel import get_forward_backward_func
-from megatron.core.utils import get_model_config
+from megatron.core.utils import get_model_config, unwrap_model
 from miles.backends.megatron_utils import model as miles_model
 from miles.backends.megatron_utils.parallel import get_packed_seq_params
 from miles.backends.training_utils.loss import loss_function
 
+from yeto.learner.heartbeat import report_progress
 from yeto.rl.trainers.megatron_state import MegatronState
 from yeto.rl.trainers.miles import versions
-from yeto.rl.trainers.miles.actor import Batch, YetoActor
+from yeto.rl.trainers.miles.actor import Batch, YetoActor, targets_of
 from yeto.rl.trainers.miles.job import Job
 from yeto.rl.trainers.miles.megatron_model import Adapter, described, stored_tensors
+from yeto.tasks.causal_lm.logprobs import Sampler
+from yeto.tasks.causal_lm.megatron_logprobs import SplitHead
 
 _MilesActor: Any = versions.megatron_actor()
 
@@ -28,8 +31,12 @@ def start(job: Job, args: Namespace, place: tuple[Any, ...]) -> "MegatronActor":
     args.yeto_job = job
     args.lora_rank = 0  # The adapters are part of the model. Miles would look for its own.
     args.bf16, args.params_dtype = job.dtype == torch.bfloat16, job.dtype  # Miles insists on bf16.
-    # Miles loads only Megatron's own checkpoints without Megatron-Bridge.
-    with patch.object(miles_model, "load_checkpoint", lambda *_, **__: (0, 0)):
+    with (
+        # Miles loads only Megatron's own checkpoints without Megatron-Bridge.
+        patch.object(miles_model, "load_checkpoint", lambda *_, **__: (0, 0)),
+        # Each rank would pin a copy of its weights in host memory, for Miles' own engines.
+        patch(f"{_MilesActor.__module__}.named_params_and_buffers", lambda *_, **__: ()),
+    ):
         actor: MegatronActor = versions.start_actor(MegatronActor, args, place, with_ref=False)
     decay = job.options.weight_decay
     actor.state = MegatronState(actor.model, actor.optimizer, described(job.shapes), decay)
@@ -46,11 +53,16 @@ def start(job: Job, args: Namespace, place: tuple[Any, ...]) -> "MegatronActor":
 class MegatronActor(YetoActor, _MilesActor):
     def forward_passes(self, batches: Iterator[Batch], count: int, args: Namespace) -> None:
         def forward(batches: Iterator[Batch], model: Any) -> tuple[torch.Tensor, Any]:
+            report_progress()
             batch = next(batches)
             packed = get_packed_seq_params(batch, args)
-            output = model(batch["tokens"], None, None, packed_seq_params=packed)
-            loss = partial(loss_function, args, batch, count, apply_megatron_loss_scaling=True)
-            return output, loss
+            return model(batch["tokens"], None, None, packed_seq_params=packed), partial(end, batch)
+
+        def end(batch: Batch, states: torch.Tensor) -> Any:
+            head = SplitHead(unwrap_model(self.model[0]), self.job.options.loss_chunk)
+            sampler = Sampler(args.rollout_temperature)
+            logprobs = head.targets(states, *targets_of(batch), sampler).logprobs
+            return loss_function(args, batch, count, logprobs, apply_megatron_loss_scaling=True)
 
         training = torch.is_grad_enabled()
         (model,) = self.model

@@ -16,8 +16,6 @@ from yeto.rl.trainers.miles.actors import Actors, start_actors
 from yeto.rl.trainers.miles.job import Job, as_tensors, in_chunks
 from yeto.rl.trainers.port import Scores, TrainingSample
 
-_LEAK_MAX = 1e-4
-
 
 class MilesTrainer(FrameworkTrainer):
     @classmethod
@@ -35,7 +33,7 @@ class MilesTrainer(FrameworkTrainer):
         shapes = {name: tuple(tensor.shape) for name, tensor in self._tensors.items()}
         self._actors.start(Job(words, options, self.base, self.spec, self.dtype, shapes))
         if kind == "fsdp":
-            self.check_packing(self._packing_leaks)
+            self.check_packing(lambda: not all(self._actors.call("packs")))
 
     def score(
         self, samples: Sequence[TrainingSample], temperature: float, reference: bool
@@ -74,9 +72,6 @@ class MilesTrainer(FrameworkTrainer):
         parts = self._actors.call("run", samples, temperature, mode, self.packing)
         found = {number: one for part in parts for number, one in part.scores.items()}
         return [found[number] for number in range(len(samples))], sum(p.loss for p in parts)
-
-    def _packing_leaks(self) -> bool:
-        return not all(leak <= _LEAK_MAX for leak in self._actors.call("leak_between_samples"))
 
 
 TRAINER = MilesTrainer

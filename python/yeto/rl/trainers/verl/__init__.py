@@ -81,6 +81,9 @@ def command_line(options: Options, base: BaseFolder, island_backend: str) -> lis
         fixed |= _megatron(options, base, checkpointing)
         # Expert parallelism then needs no more devices than tensor parallelism.
         defaults |= {"engine.expert_tensor_parallel_size": 1, _BRIDGE: True}
+        # Unfused, every layer would read the rows' ends on the host.
+        if not any("apply_rope_fusion" in one for one in options.rl_backend_arg or ()):
+            defaults[f"+{_TRANSFORMER}.apply_rope_fusion"] = not on_cpu
     for argument in options.rl_backend_arg or ():
         _check_argument(argument, {key.lstrip("+"): value for key, value in fixed.items()})
     ours = [f"{key}={hydra_value(value)}" for key, value in (defaults | fixed).items()]
@@ -164,7 +167,7 @@ def _check_argument(argument: str, fixed: dict[str, Any]) -> None:
     flag = f"--rl-backend-arg {argument}"
     match = re.fullmatch(r"(\+{0,2}|~)(\w+(?:\.\w+)*)(?:=(.*))?", argument, re.ASCII | re.DOTALL)
     if match is None or (match[3] is None and match[1] != "~"):
-        hint = "for example model.use_fused_kernels=true"
+        hint = "for example engine.forward_prefetch=true"
         raise YetoError("E_TYPE", f"{flag} is not of the form key=value", hint=hint)
     operator, key, value = match.groups()
     if key in fixed and operator in ("", "++") and _same(value, hydra_value(fixed[key])):

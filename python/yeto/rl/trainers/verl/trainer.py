@@ -11,10 +11,12 @@ import torch
 from torch import distributed
 
 from yeto.backends.torch.devices import device_kind
+from yeto.backends.torch.offload import offload, restore
 from yeto.backends.torch.trainer import TorchRanks, configure_torch
 from yeto.learner.trainer import StepResult
 from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.framework import FrameworkTrainer, NamedTensors, Part
+from yeto.rl.trainers.fsdp_policy import FsdpPolicy
 from yeto.rl.trainers.fsdp_state import FsdpState
 from yeto.rl.trainers.native_task import disable_dropout
 from yeto.rl.trainers.port import Scores, TrainingSample
@@ -36,16 +38,14 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
         self._fsdp = self.backend.island_backend == "fsdp"
         import_engine(self.backend.island_backend)
         overrides = command_line(options, self.base, self.backend.island_backend)
-        # Only the model can tell the next two.
-        if self._fsdp and options.attention_backend == "auto" and not self.host.base._supports_sdpa:
-            overrides.append("model.override_config.attn_implementation=eager")
-        if self._fsdp and options.tuning == "lora":
+        if self._fsdp and options.tuning == "lora":  # Only the model can tell these.
             adapter = self.host.model.peft_config[ADAPTER]
             overrides.append(f"model.target_modules={hydra_value(adapter.target_modules)}")
             overrides.append(f"model.exclude_modules={hydra_value(adapter.exclude_modules)}")
-        self.worker, self._frozen = start_worker(overrides), None
+        self.overrides = overrides
+        self.worker, self._frozen = start_worker(overrides, self), None
         if self.spec.kl_coef and options.tuning == "full":
-            self._frozen = start_worker([*overrides, "engine.forward_only=true"])
+            self._frozen = start_worker([*overrides, "engine.forward_only=true"], self)
         self._engine = engine = self.worker.engine
         if self._fsdp:
             self._state: Any = FsdpState(engine.module, engine.optimizer)
@@ -54,13 +54,13 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
 
             decay = options.weight_decay
             self._state = MegatronState(engine.module, engine.optimizer, self.host, decay)
-        self._batch_loss, self._loss_sum, self._offloaded = BatchLoss(self.spec), 0.0, False
+        self._batch_loss, self._loss_sum = BatchLoss(self.spec), 0.0
         self.check_packing(self._packing_leaks)
 
     def score(
         self, samples: Sequence[TrainingSample], temperature: float, reference: bool
     ) -> list[Scores]:
-        self._to_device()
+        restore()
         worker = self._frozen if reference and self._frozen else self.worker
         engine, without_adapter = worker.engine, reference and self.options.tuning == "lora"
         with engine.eval_mode(disable_auto_offload=True), torch.no_grad():
@@ -71,7 +71,7 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
         return scores
 
     def accumulate(self, samples: Sequence[TrainingSample]) -> list[Scores]:
-        self._to_device()
+        restore()
         engine, temperature = self._engine, self.options.rollout_temperature
         with engine.train_mode(disable_auto_offload=True, zero_grad_on_exit=False):
             if self._fsdp:
@@ -94,33 +94,24 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
         return StepResult(math.isfinite(norm), loss, norm, norm > self.options.clip, lr, 0, 0)
 
     def read(self, part: Part) -> NamedTensors:
+        restore()
         return self._state.read(part)
 
     def write(self, part: Part, tensors: NamedTensors) -> None:
-        self._to_device()
+        restore()
         self._state.write(part, tensors)
 
     def optimizer_state(self) -> Mapping[str, torch.Tensor]:
+        restore()
         return self._state.optimizer_state(self.ranks.rank == 0)
 
     def load_optimizer_state(self, state: Mapping[str, torch.Tensor]) -> None:
+        restore()
         self._state.load_optimizer_state(state)
 
     def free_memory(self) -> None:
-        """Weights and optimizer state wait in host memory, where a cut can still read them."""
-        self._move("cpu")
-        super().free_memory()
-
-    def _to_device(self) -> None:
-        if self._offloaded:
-            self._move("device")
-
-    def _move(self, place: str) -> None:
-        for worker in filter(None, (self.worker, self._frozen)):
-            worker.to(place)
-        self._offloaded = place == "cpu"
-        if self.device.type != "cpu":  # verl does not wait for its copies.
-            device_kind(self.device.type).module.synchronize()
+        self._state.drop_gradients()
+        offload(self.device, self)
 
     def _passes(
         self, worker: Any, samples: Sequence[TrainingSample], temperature: float, train: bool
@@ -131,7 +122,9 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
         def loss_function(model_output: Any, data: Any, dp_group: Any) -> Any:
             numbers = [number for number in data["numbers"].tolist() if number != FILLER]
             own = [samples[number] for number in numbers]
-            logprobs = model_output["log_probs"].values()[data["loss_mask"].values().bool()].float()
+            if (logprobs := model_output.get("targets")) is None:
+                targets = data["loss_mask"].values().bool()
+                logprobs = model_output["log_probs"].values()[targets].float()
             found.update(zip(numbers, split_scores(own, logprobs), strict=True))
             loss = self._batch_loss(own if train else [], logprobs)
             losses.append(loss.item())
@@ -147,6 +140,9 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
 
     def _packing_leaks(self) -> bool:
         """Whether a sample depends on the one before it, as in a recurrent layer."""
+        if isinstance(self._engine.module, FsdpPolicy):
+            workers = filter(None, (self.worker, self._frozen))
+            return not all(worker.engine.module.packs for worker in workers)
         ranks, last = self._engine.get_data_parallel_size(), probe_sample(range(1, 9))
         first, second = (
             self._score([probe_sample([token] * 12)] * ranks + [last] * ranks, 1.0, False)[-1]

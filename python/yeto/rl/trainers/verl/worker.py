@@ -5,6 +5,7 @@ import os
 import sys
 import warnings
 from collections.abc import Sequence
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,7 @@ from yeto.rl.samples import Sample
 
 # The one file of verl that configures a worker alone. Its trainer and its data are not used.
 _CONFIG = "sft_trainer_engine"
+OWN_ENGINE = "yeto"  # The model type under which fsdp.py and megatron.py register their engines.
 FILLER = -1  # The number of a row that only makes a batch divisible.
 
 
@@ -33,6 +35,7 @@ def import_engine(island_backend: str) -> None:
     try:
         with warnings.catch_warnings(action="ignore"):
             import_module(f"verl.workers.engine.{island_backend}")
+            import_module(f"{__package__}.{island_backend}")
     except ImportError as error:
         what = f"verl's {island_backend} engine cannot be imported: {error}"
         hint = f"run `{sys.executable} -m pip install 'verl[{island_backend}]=={verl.__version__}'`"
@@ -62,9 +65,12 @@ def parse(overrides: Sequence[str]) -> Any:
     )
 
 
-def start_worker(overrides: Sequence[str]) -> Any:
-    """Loads the model, in the process group that exists."""
+def start_worker(overrides: Sequence[str], trainer: Any = None) -> Any:
+    """Loads the model, in the process group that exists. For a `FrameworkTrainer` the engine is
+    Yeto's subclass of verl's, except with Ulysses, which needs verl's own model code."""
     config, device = parse(overrides), get_device_id()
+    if trainer and getattr(config.engine_config, "ulysses_sequence_parallel_size", 1) == 1:
+        config = replace(config, model_type=OWN_ENGINE)
     place = {
         "RANK": distributed.get_rank(),
         "WORLD_SIZE": distributed.get_world_size(),
@@ -76,7 +82,10 @@ def start_worker(overrides: Sequence[str]) -> Any:
     os.environ.update({name: str(value) for name, value in place.items()})
     try:
         worker = TrainingWorker(config)
+        worker.engine.trainer = trainer
         worker.reset()
+    except YetoError:
+        raise
     except Exception as error:  # verl and the libraries below it raise many kinds.
         what = f"verl cannot load the model: {type(error).__name__}: {first_line(error)}"
         hint = "check memory and --rl-backend-arg, or use --rl-backend native"

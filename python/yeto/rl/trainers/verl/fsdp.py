@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""verl's FSDP engine around Yeto's model. verl shards it, makes the micro-batches and steps."""
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+from verl.utils.tensordict_utils import get_non_tensor_data
+from verl.workers.engine import EngineRegistry
+from verl.workers.engine.fsdp import FSDPEngineWithLMHead
+
+from yeto.rl.trainers.framework import FrameworkTrainer
+from yeto.rl.trainers.fsdp_policy import FsdpPolicy
+from yeto.rl.trainers.verl.worker import OWN_ENGINE
+from yeto.tasks.causal_lm.batch import pack, pad
+
+
+@EngineRegistry.register(model_type=OWN_ENGINE, backend="fsdp2", device=["cuda", "npu"])
+class FsdpEngine(FSDPEngineWithLMHead):
+    trainer: FrameworkTrainer
+    module: FsdpPolicy
+
+    def _build_module(self) -> FsdpPolicy:
+        trainer, reference = self.trainer, self.engine_config.forward_only
+        policy = FsdpPolicy(trainer.options, trainer.base, trainer.dtype, reference)
+        if self.model_config.enable_gradient_checkpointing:
+            policy.gradient_checkpointing_enable()
+        return policy
+
+    def _build_lora_module(self, policy: FsdpPolicy) -> FsdpPolicy:
+        return policy  # It adds the adapter after sharding.
+
+    def _build_fsdp_module(self, policy: FsdpPolicy) -> FsdpPolicy:
+        super()._build_fsdp_module(policy).prepare(self.trainer.device)
+        return policy
+
+    def disable_adapter(self) -> Any:
+        return self.module.model.disable_adapter()
+
+    def forward_backward_batch(
+        self, data: Any, loss_function: Callable[..., Any], forward_only: bool = False
+    ) -> Any:
+        result = super().forward_backward_batch(data, loss_function, forward_only)
+        if not forward_only:
+            self.module.average_adapter_gradients()
+        return result
+
+    def forward_step(self, data: Any, loss_function: Callable[..., Any], forward_only: bool) -> Any:
+        rows: Any = SimpleNamespace(
+            ids=data["input_ids"].values().numpy(),
+            weights=np.roll(data["loss_mask"].values().numpy(), 1),
+            position_ids=data["position_ids"].values().numpy(),
+            cu_seqlens=data["input_ids"].offsets().numpy(),
+        )
+        collate = pack if get_non_tensor_data(data, "use_remove_padding", True) else pad
+        output = {"targets": self.module.logprobs(collate([rows]), data["temperature"])}
+        return loss_function(output, data, self.get_data_parallel_group())[0], {}
