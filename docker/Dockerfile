@@ -5,7 +5,8 @@ FROM python:${PYTHON}-bookworm
 
 # One or more of sglang, vllm, miles and verl.
 ARG ENVIRONMENTS=sglang
-# CUDA comes with the wheels, and the container runtime adds the driver.
+# CUDA and nvcc come with the wheels, and the container runtime adds the driver. The engines also
+# need g++ and Python's headers, which a slim base image lacks.
 ENV NVIDIA_VISIBLE_DEVICES=all NVIDIA_DRIVER_CAPABILITIES=compute,utility
 
 # Only the installer and the lock files are used. A run brings its own Yeto.

@@ -36,6 +36,12 @@ class Gpu:
             return f"CUDA 13 needs driver {CUDA_13_DRIVER} or newer, and this is {self.driver}"
         return None
 
+    @property
+    def needs_tilelang(self) -> bool:
+        """The Triton of PyTorch for CUDA 12 computes a wrong gradient of the gated delta rule on
+        Hopper, so flash-linear-attention refuses it there."""
+        return bool(self.cuda_13_problem and re.search(r"\bG?H(100|200|800|20)\b", self.name))
+
 
 @dataclass(frozen=True)
 class Build:
@@ -91,6 +97,9 @@ def install(extras: str) -> int:
         return _pip(*ours)
     build, reason = choose_build(first_gpu(), platform.machine())
     torch = f"torch=={build.version}"
+    if "linear-attention" in extras.split(",") and (gpu := first_gpu()) and gpu.needs_tilelang:
+        _say("adding TileLang for linear attention on this GPU; it uses the machine's nvcc")
+        ours.append("flash-linear-attention[tilelang]")
     _say(f"choosing PyTorch {build.version} for {build.target}: {reason}")
     if variables := ", ".join(name for name in _USERS_CHOICE if os.environ.get(name)):
         _say(f"pip follows {variables}, which may lead to another build")

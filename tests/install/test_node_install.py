@@ -114,6 +114,23 @@ def test_an_old_driver_gets_cuda_12_and_the_node_says_so_first(node):
     )
 
 
+@pytest.mark.parametrize(
+    ("name", "driver", "needed"),
+    [
+        ("NVIDIA H100 80GB HBM3", "570.86", True),
+        ("NVIDIA H200", "575.57", True),
+        ("NVIDIA H100 80GB HBM3", "580.65", False),
+        ("NVIDIA A100-SXM4-40GB", "570.86", False),
+    ],
+)
+def test_hopper_with_cuda_12_gets_tilelang(name, driver, needed, monkeypatch):
+    asked = []
+    monkeypatch.setattr(node_install, "first_gpu", lambda: Gpu(name, driver))
+    monkeypatch.setattr(node_install, "_pip", lambda *words: asked.extend(words) or 0)
+    assert node_install.install("train,linear-attention") == 0
+    assert ("flash-linear-attention[tilelang]" in asked) == needed
+
+
 def test_a_node_without_a_gpu_gets_the_cpu_build(node):
     node.publish("cpu", "2.13.0+cpu")
     assert node.install()[0] == ["2.13.0+cpu"]

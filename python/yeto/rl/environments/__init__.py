@@ -15,7 +15,7 @@ import yeto
 from yeto.errors import YetoError, install_hint
 from yeto.learner.log import log
 from yeto.node_install import first_gpu
-from yeto.rl.environments import build
+from yeto.rl.environments import build, toolkit
 from yeto.rl.environments.interpreter import Installation, base_python, inspect
 
 
@@ -58,7 +58,10 @@ class Environment:
     def prepare(self) -> Installation | None:
         """As `python`, and checks what that interpreter has. None for a part of Yeto."""
         python = self.python()
-        return self._check(python) if self.name in PACKAGES else None
+        found = self._check(python) if self.name in PACKAGES else None
+        if found and not (self.on_cpu or self._package.trains):
+            self._check_toolkit(python)
+        return found
 
     def repair_command(self) -> str:
         """A shell command that installs the supported version with all that it needs."""
@@ -116,7 +119,19 @@ class Environment:
                 f"interpreter with {self._package.flag}"
             )
             raise YetoError("E_NODE_UNFIT", what, hint=hint)
+        if gpu and not self._package.trains and (missing := toolkit.missing_system_packages()):
+            what = f"{self.name} compiles kernels, but this machine lacks {' and '.join(missing)}"
+            hint = f"run `sudo apt-get install {' '.join(missing)}`, or use another --learner-image"
+            raise YetoError("E_NODE_UNFIT", what, hint=hint)
         return self._lock.installed()
+
+    def _check_toolkit(self, python: str) -> None:
+        problem = toolkit.find(python).problem()
+        if problem and python == self._lock.installed():
+            hint = f"install a g++ that CUDA 13 supports, or run `{self.repair_command()}`"
+            raise YetoError("E_SETUP", f"{self.name} cannot start: {problem}", python, hint)
+        if problem:  # The user's installation may have precompiled kernels.
+            log.warning(f"{self.name} may need a CUDA toolkit in CUDA_HOME; {problem}")
 
     def _needs_gpu(self) -> YetoError:
         package = self._package
