@@ -520,6 +520,22 @@ def test_start_sends_one_task_without_the_ticket(
         assert subprocess.check_output(command, cwd=folder, env=environment | node) == expected
 
 
+DISKS = """
+from yeto.bridge.sky.tasks import Offer, rent
+result = []
+for cloud, size in (("aws", 150), ("aws", 412), ("gcp", 412), ("nebius", 412), ("lambda", 412)):
+    (wanted,) = rent("y", Offer(cloud=cloud, disk_gb=size), {}, []).resources
+    wanted._try_validate_disk_tier()
+    specs = wanted.cloud._get_disk_specs(wanted.disk_tier) if cloud == "aws" else {}
+    result.append(specs.get("disk_throughput") or bool(wanted.disk_tier))
+"""
+
+
+def test_the_disk_for_full_tuning_of_8b_writes_a_snapshot_before_the_next(environment):
+    small, large, *others = with_sdk(environment, DISKS)
+    assert 98e9 / (large << 20) < 300 < 98e9 / (small << 20) and others == [True, True, False]
+
+
 DECLARED = f"""
 from yeto.bridge.sky.tasks import Feature, Offer, rent, supports
 result = {{c: [one.name for one in Feature if supports(c, one)] for c in {list(ROWS)}}}

@@ -19,6 +19,10 @@ from yeto.errors import YetoError
 LABELLED = ("aws", "gcp", "azure")
 # As fast_network of clouds.csv. Not aws: a node with a public address gets one EFA device of many.
 FAST_NETWORK = ("nebius",)
+FAST_DISK = ("aws", "gcp", "nebius")
+# A disk is sized for the weights and three snapshots. From this size on, SkyPilot's default tier
+# (218 MiB/s on AWS) needs over half of the five minutes between snapshots to write one.
+FAST_DISK_GB = 220
 LAMBDA_NAME_MAX = 48  # SkyPilot shortens longer ones, and no label there holds the whole
 BOOT_JOB = "yeto-boot"
 # Begins in SkyPilot's copy of the folder. SkyPilot has put uv into ~/.local/bin.
@@ -74,6 +78,7 @@ def rent(name: str, offer: Offer, tags: dict[str, str], ports: list[int]) -> Any
         use_spot=offer.spot,
         image_id=offer.image or None,
         disk_size=int(offer.disk_gb) or None,
+        disk_tier="high" if cloud in FAST_DISK and offer.disk_gb >= FAST_DISK_GB else None,
         ports=[str(port) for port in ports] or None,
         labels=_labels(cloud, tags | {NAME_TAG: name}),
         autostop=autodown if supports(cloud, Feature.AUTODOWN) else None,
