@@ -6,7 +6,6 @@ tried. Only what is certain to fail counts: a size that cannot be found out is s
 """
 
 import argparse
-import os
 import shutil
 import sys
 from dataclasses import dataclass
@@ -16,11 +15,11 @@ from pathlib import Path
 import yeto
 from yeto import ascend
 from yeto.errors import EXIT_CODES, YetoError
+from yeto.host import host_bytes
 from yeto.learner.base import stored_commit
 
 UNFIT = EXIT_CODES["E_NODE_UNFIT"]
 _OWN_FLAGS = ("--cards", "--ranks-here", "--weights-bytes", "--verdict", "--role")
-_MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
 
 
 @dataclass(frozen=True)
@@ -96,13 +95,6 @@ def environment_trouble(arguments: list[str], trains: bool) -> str | None:
 
 def _free_bytes(folder: Path) -> int:
     return shutil.disk_usage(next(path for path in (folder, *folder.parents) if path.exists())).free
-
-
-def host_bytes() -> int:
-    """The memory of this machine, or the less that its container may take."""
-    limits = [Path(name).read_text().strip() for name in _MEMORY_LIMITS if os.access(name, os.R_OK)]
-    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([physical, *(int(limit) for limit in limits if limit.isdigit())])
 
 
 def least_host_bytes(flags: argparse.Namespace, weights: Weights) -> float:

@@ -11,6 +11,7 @@ LAYERS = {
     "_core": 1,
     "errors": 1,
     "executable": 1,
+    "host": 1,
     "json_text": 1,
     "terminal": 1,
     "bridge": 2,
@@ -24,7 +25,7 @@ LAYERS = {
     "rl": 7,
     "legacy": 7,
     "preflight": 7,
-    "self_test": 7,
+    "self_test": 8,
     "__main__": 7,
     "wheel": 8,
 }

@@ -21,6 +21,7 @@ def _decoder(kind, layers, hidden, ff, heads, kv_heads, vocabulary=151936, **mor
 
 LANGUAGE_MODELS = {
     "qwen3-8b": _decoder("qwen3", 36, 4096, 12288, 32, 8),
+    "qwen3-14b": _decoder("qwen3", 40, 5120, 17408, 40, 8),
     "qwen3-2-layers": _decoder("qwen3", 2, 4096, 12288, 32, 8),  # For quick trials.
     # The linear attention and the vision tower have the sizes that are Transformers' defaults.
     "qwen3.5-9b": {

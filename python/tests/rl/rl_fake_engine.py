@@ -75,6 +75,8 @@ class Handler(BaseHTTPRequestHandler):
             self.wfile.write(f"data: {json.dumps({'tokens': [[position, logprob]]})}\n\n".encode())
 
 
+if "-c" in sys.argv:  # Yeto asks what the interpreter has.
+    sys.exit(1)
 if fault("fail-to-start"):
     sys.exit(f"key {os.environ['YETO_ENGINE_KEY']}\ntorch.OutOfMemoryError: CUDA out of memory")
 if fault("killed-at-start"):

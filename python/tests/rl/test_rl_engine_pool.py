@@ -326,6 +326,34 @@ async def test_a_shared_gpu_is_used_only_between_activation_and_sleep(fake):
 
 
 @in_event_loop
+async def test_every_start_of_a_server_measures_the_free_memory(fake, monkeypatch):
+    tool, answer = fake.folder / "nvidia-smi", fake.folder / "memory"
+    tool.write_text(f'#!/bin/sh\ncase "$*" in *memory.free*--id=5) cat {answer};; esac\n')
+    tool.chmod(0o755)
+    monkeypatch.setenv("PATH", str(fake.folder), prepend=":")
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "5")
+    async with fake.open(*GPU, shared=True) as engine:
+        for free, share in (("39000", 0.8), ("20480", 0.45), ("[N/A]", 0.8)):
+            answer.write_text(f"40960, {free}\n")
+            await engine.resize(1)
+            await engine.activate(fake.policy(1))
+            start = fake.calls("start")[-1]
+            assert f"--memory-fraction={share}" in start["arguments"]
+            await engine.resize(0)
+            assert is_gone(start["pid"]) and is_gone(start["worker"])
+
+
+@pytest.mark.parametrize(("tuning", "keep"), [("lora", True), ("full", False)])
+@in_event_loop
+async def test_a_sleeping_server_keeps_only_weights_that_it_needs_again(fake, tuning, keep):
+    async with fake.open(*GPU, "--tuning", tuning, shared=True) as engine:
+        await engine.activate(fake.policy(1, is_adapter=keep))
+        await engine.sleep()
+    assert fake.calls("sleep")[0]["keep"] == keep
+    assert ("--enable-weights-cpu-backup" in plan(fake, *GPU, "--tuning", tuning)) == keep
+
+
+@in_event_loop
 async def test_each_server_gets_its_gpus_and_the_users_arguments(fake, monkeypatch):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "4,5,6,7,2")
     monkeypatch.setenv("RANK", "0")

@@ -5,6 +5,7 @@ import json
 import math
 import os
 import sys
+import threading
 import time
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
@@ -83,6 +84,7 @@ class Metrics:
     def __init__(self, folder: Path | None) -> None:
         """`folder` None: no file is written, as on all ranks but the first."""
         self._tape = TapeSink()
+        self._lock = threading.RLock()  # Releases are reported by their own thread.
         self.sinks: list[MetricSink] = [FileSink(folder), self._tape] if folder else [self._tape]
 
     def attach(self, boundary: Boundary) -> None:
@@ -96,8 +98,9 @@ class Metrics:
             if value is not None and not (isinstance(value, float) and not math.isfinite(value))
         }
         line = json.dumps(clean, ensure_ascii=False, separators=(",", ":"))
-        for sink in self.sinks:
-            sink.write(line)
+        with self._lock:
+            for sink in self.sinks:
+                sink.write(line)
 
     def close(self) -> None:
         for sink in self.sinks:

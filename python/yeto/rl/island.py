@@ -4,7 +4,7 @@
 import gc
 import os
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from pathlib import Path
 
 from yeto.errors import YetoError
@@ -27,7 +27,9 @@ from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Publisher
+from yeto.rl.releases.handover import Handover
 from yeto.rl.releases.manifest import release_keys, version_of
+from yeto.rl.shared_memory import memory_folder
 from yeto.rl.stores import trainer_store
 from yeto.rl.strict import StrictSync
 from yeto.rl.supply import Supply, buffer_settings
@@ -90,6 +92,8 @@ class TrainerIsland:
         rounds = options.rl_round_count(len(prompts))
         parts = Parts(trainer, self._updater, prompts, self._checkpointer, sync, rounds)
         self._loop = RoundLoop(options, parts, process)
+        self._colocated = options.rl_placement == "colocated"
+        self._cleanup = ExitStack()
 
     def run(self) -> None:
         loop, stop, sync = self._loop, self._process.stop, self._sync
@@ -111,6 +115,7 @@ class TrainerIsland:
             # After an error the other ranks may not be there to take part in a cut.
             together = self._ranks.size == 1 or (preempted and self._ranks.share(stop.requested))
             if together and getattr(error, "code", "") != "E_FENCED":
+                loop.take_devices()
                 loop.cut()
             self._checkpointer.finish()
             sync.boundary.leave("preempted" if preempted else "error")
@@ -118,6 +123,8 @@ class TrainerIsland:
             raise
         finally:
             self._close_worker()
+            with self._cleanup, suppress(YetoError):
+                loop.finish_release()
             sync.boundary.close()
 
     def _train(self) -> None:
@@ -129,7 +136,9 @@ class TrainerIsland:
         )
         with self._demand():
             reason = loop.run()
+        loop.take_devices(for_good=not (sync.several and self._prompts.heldout))
         loop.cut()
+        loop.finish_release()
         counts = loop.counts
         log.info(f"training finished after {counts.steps} rounds: {reason}")
         if sync.several:
@@ -146,6 +155,8 @@ class TrainerIsland:
         if sync.several:
             with self._demand():
                 loop.conclude(stopped)
+            loop.take_devices()
+            loop.finish_release()
             self._close_worker()
         elif (cut := self._checkpointer.newest()) is not None and cut.step == counts.steps:
             self._load(cut)  # The final merge may have rounded the policy's own bits.
@@ -207,7 +218,9 @@ class TrainerIsland:
         """The first that no earlier process has published."""
         with suppress(YetoError):
             keys = release_keys(self._store.child("releases").keys())
-            return max(map(version_of, keys), default=-1) + 1
+            # A colocated engine may have served one more than was stored.
+            unstored = self._colocated and bool(self._store.child("buffer").keys())
+            return max(map(version_of, keys), default=-1) + 1 + unstored
         return 0
 
     def _note_restart(self) -> None:
@@ -221,7 +234,10 @@ class TrainerIsland:
             log.info(f"{steps} rounds are in no cut, and their samples are trained again")
 
     def _open_store(self, state: bytes | None) -> None:
-        options, out, store = self._options, Path(self._options.out_dir), self._store
+        options, store = self._options, self._store
+        out = self._loop.export_root = self._open_export_root()
+        is_adapter = self._trainer.release_kind == "adapter"
+        handover = Handover(out, is_adapter) if self._colocated else None
         settings = buffer_settings(options, self._spec, self._loop.rounds)
 
         def new_publisher() -> Publisher:
@@ -239,14 +255,29 @@ class TrainerIsland:
         if self._description.exists():  # So are cuts.
             self._loop.cut_files[DESCRIPTION_IN_CUT] = self._description.read_bytes()
         buffer = BufferReader(store.child("buffer"), settings, state)
-        self._loop.supply = Supply(store, buffer, new_publisher, self._process.metrics.emit)
+        self._loop.supply = Supply(
+            store, buffer, new_publisher, self._process.metrics.emit, handover
+        )
         self._loop.supply.repeated_rounds = self._sync.repeated_rounds
         if options.rl_elastic:  # The supervisor runs the worker.
             ranks_min = fewest_ranks(options, self._trainer)
             self._loop.supervisor = SupervisorLink(ranks_min, self._process.metrics.emit)
         elif options.rl_placement != "decoupled":
             worker = RolloutWorker(options, self._trainer.base, self._prompts, store)
-            self._loop.worker = WorkerThread(worker, options.rl_placement == "colocated")
+            worker.handover = handover
+            self._loop.worker = WorkerThread(worker, self._colocated)
+
+    def _open_export_root(self) -> Path:
+        options, trainer = self._options, self._trainer
+        if not self._colocated or options.rollout_url:  # Another user's server may not see it.
+            return Path(options.out_dir)
+        size = trained = 4.0 * self._parameters.trainable
+        if trainer.release_kind != "adapter":
+            size = trainer.base.parameters or 0
+            size *= 2 if trainer.release_kind == "delta" else 4
+        # The last version and the new one, with its deltas or the shards gathered in float32.
+        size = 2 * size + max(size, trained if self._parameters.slices else 0)
+        return self._cleanup.enter_context(memory_folder(Path(options.out_dir), size))
 
     def _publish(self, global_step: int | None) -> None:
         options, provenance = self._options, self._provenance(global_step, final=True)

@@ -4,14 +4,15 @@ Rank 0 decides what happens next, and all ranks do it."""
 
 import shutil
 import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 from typing import Any, Literal
 
 from yeto.errors import YetoError
 from yeto.learner.checkpointer import Checkpointer
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.island import Process
 from yeto.learner.log import log
 from yeto.learner.metrics import clock_text, resident_bytes
@@ -33,7 +34,7 @@ BUFFER_FILE = "buffer.bin"  # What makes a snapshot a cut.
 _PROBE_TOKENS = 16
 _SHARE_SECONDS = 5.0  # How long the other ranks wait for a word from rank 0.
 _STOP_SECONDS = 10.0  # How long a stopped run waits for the final evaluation.
-_FINAL_SECONDS = 1800.0  # The same for the merged weights of a finished run.
+_FINAL_SECONDS = 1800.0  # How long a finished run waits for it while no rollout worker is working.
 
 Action = list[Group] | Literal["wait", "publish", "end", "signal"]
 
@@ -69,6 +70,7 @@ class RoundLoop:
         self.worker: WorkerThread | None = None
         self.supervisor: SupervisorLink | None = None
         self.cut_files: dict[str, bytes] = {}  # Further files of every cut.
+        self.export_root = Path(options.out_dir)
         self._options = options
         self._parts = parts
         self._process = process
@@ -78,6 +80,7 @@ class RoundLoop:
         self._between_rounds = True  # Only then do buffer and weights fit together in a cut.
         self._ending: str | None = None
         self._end_by = float("inf")
+        self._is_concluding = False
         self._started = self._waiting_since = time.monotonic()
         self._first_round = 0
         self._sync = parts.sync
@@ -110,12 +113,26 @@ class RoundLoop:
 
     def conclude(self, stopped: bool) -> None:
         """Publishes the merged weights of several islands, and has them evaluated."""
-        self._end_by = time.monotonic() + (_STOP_SECONDS if stopped else _FINAL_SECONDS)
         with self._turn():
             self._publish()
+        self._end_by = time.monotonic() + (_STOP_SECONDS if stopped else _FINAL_SECONDS)
+        self._is_concluding = not stopped
         if self._sync.leads:
             self._evaluate("after")
         self._work(lambda: False)
+
+    def take_devices(self, for_good: bool = True) -> None:
+        """All ranks call this before they use the trainer outside `run` and `conclude`. A colocated
+        engine is stopped, or else sleeps until `conclude`."""
+        if self.worker is not None and for_good:
+            self.worker.leave_devices()
+        elif self.worker is not None:
+            self.worker.pause(interrupt=True)
+        self._process.ranks.share(None)
+
+    def finish_release(self) -> None:
+        if self.supply is not None:
+            self.supply.finish_release()
 
     def report(self, waiting_for: str | None) -> None:
         if self.supply is not None:
@@ -152,6 +169,7 @@ class RoundLoop:
         """Returns only if the cut cannot be written, which the supervisor learns from the next
         report."""
         self.cut()
+        self.finish_release()
         newest, steps = self._parts.checkpointer.finish(), self.counts.steps
         saved = int(newest.name.removeprefix("step-")) if newest else self._first_round
         if self._process.ranks.share(saved == steps):
@@ -191,6 +209,9 @@ class RoundLoop:
                 self.worker.check()
             self.release_segments()
             status = supply.poll()
+            if self._is_concluding and not supply.is_starved(status):
+                self._end_by = time.monotonic() + _FINAL_SECONDS
+                report_progress()  # Engines, agents and rewards have their own time-outs.
             self._decide_end(status, is_stopped())
             if self._ending and (not supply.evaluating or time.monotonic() > self._end_by):
                 self.report(None)
@@ -237,16 +258,21 @@ class RoundLoop:
         if self.supply is not None and self._parts.prompts.heldout:
             self.supply.evaluate(when, self.counts.steps)
 
-    def _turn(self) -> AbstractContextManager[None]:
+    @contextmanager
+    def _turn(self, interrupt: bool = True) -> Iterator[None]:
+        """The trainer's turn on shared devices. It must end with `_publish`, which frees them."""
         worker, supply = self.worker, self.supply
-        return worker.paused(lambda: supply.release_key) if worker and supply else nullcontext()
+        paused = worker and supply and worker.paused(lambda: supply.release_key, interrupt)
+        with paused or nullcontext():
+            self._process.ranks.share(None)  # No rank may begin before the engine has left.
+            yield
 
     def _round(self, groups: list[Group]) -> None:
         options, counts, ranks = self._options, self.counts, self._process.ranks
         self._between_rounds = False
         begun, version = time.monotonic(), counts.steps
-        with self._turn(), self.supply.prefetching() if self.supply else nullcontext():
-            ranks.share(None)  # No rank may use a shared device before the engine has left it.
+        prefetching = self.supply.prefetching() if self.supply else nullcontext()
+        with self._turn(interrupt=False), prefetching:
             self._sync.set_phase("train")
             rate = self._advance_schedule()
             update = UpdateReport(has_variance=True)
@@ -268,7 +294,7 @@ class RoundLoop:
             self._parts.checkpointer.stepped(counts.steps, counts.tokens)
             every, due = options.rl_cut_every, self._parts.checkpointer.due
             if counts.steps % every == 0 if every else ranks.share(due()):
-                self.cut()  # Before the release, whose upload may take long.
+                self.cut()  # Before the release, which may have to wait for the last one.
             every = options.rl_eval_every if self._sync.leads else 0
             if every and counts.steps % every == 0 and counts.steps < self.rounds:
                 self._evaluate("during")
@@ -300,7 +326,8 @@ class RoundLoop:
         return rate
 
     def _publish(self) -> None:
-        folder = Path(self._options.out_dir) / "export"
+        folder = self.export_root / "export"
+        self.finish_release()
         if self.supply is not None:
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir(parents=True)
@@ -310,7 +337,7 @@ class RoundLoop:
             self._parts.trainer.free_memory()
             self._process.ranks.gather(None)  # The release wakes the engine on all devices.
         if self.supply is not None:
-            self.supply.publish(folder, self.counts.steps, probe)
+            self.supply.start_release(folder, self.counts.steps, probe)
 
     def _log(self, step: dict[str, Any], rl: dict[str, Any], tokens: int) -> None:
         counts, rounds, now = self.counts, self.rounds, time.monotonic()

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import signal
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +14,7 @@ from pathlib import Path
 # Only the parent can write to the shell's input, so `read` returns when the parent is gone, even
 # after SIGKILL. The watcher then kills the process group, which the command's children are in.
 _GUARD = 'exec 3<&0; (read _ <&3; kill -KILL 0) & exec "$@" </dev/null 3<&-'
+_EXIT_SECONDS = 60
 _TAIL_LINES = 15
 _EXCEPTION = re.compile(r"\w+(Error|Exception): ")
 
@@ -68,3 +70,19 @@ async def start_child(
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
+            # A server's children hold its GPU memory until they have ended too.
+            deadline = time.monotonic() + _EXIT_SECONDS
+            while _group_runs(process.pid) and time.monotonic() < deadline:
+                await asyncio.sleep(0.02)
+
+
+def _group_runs(group: int) -> bool:
+    """A zombie does not count once all its threads have ended: nobody may ever reap it."""
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError, IndexError):
+            if os.getpgid(int(path.name)) == group:
+                fields = (path / "stat").read_bytes().rpartition(b")")[2].split()
+                state, threads = fields[0], int(fields[17])
+                if state != b"Z" or threads > 1:
+                    return True
+    return False

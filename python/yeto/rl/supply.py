@@ -18,6 +18,7 @@ from yeto.rl.buffer import BufferReader, BufferSettings, BufferStatus
 from yeto.rl.evaluation import Evaluations, Request, Result
 from yeto.rl.ports import Probe, Store
 from yeto.rl.releases import Publisher
+from yeto.rl.releases.handover import Handover
 from yeto.rl.worker import DAMAGED_RELEASE
 
 _STATE_SECONDS = 2.0  # The shortest time between two rl_state events of one round.
@@ -47,7 +48,9 @@ class Supply:
         buffer: BufferReader,
         new_publisher: Callable[[], Publisher],
         emit: Callable[[dict[str, Any]], None],
+        handover: Handover | None = None,
     ) -> None:
+        """`handover` is that of a colocated engine, which does not read releases."""
         self.buffer = buffer
         self.poll_seconds = store.poll_seconds
         self.release_bytes: int | None = None
@@ -56,6 +59,9 @@ class Supply:
         self.repeated_rounds: int | None = None  # For the status.
         self._new_publisher = new_publisher
         self._publisher: Publisher | None = None
+        self._handover = handover
+        self._upload: threading.Thread | None = None
+        self._upload_error: Exception | None = None
         self._emit = emit
         self._evaluations = Evaluations(store)
         self.release_key: str | None = None  # None while one must be published.
@@ -69,16 +75,54 @@ class Supply:
 
     @property
     def needs_release(self) -> bool:
-        return self.release_key is None and time.monotonic() >= self._retry_at
+        return (
+            not self._uploading and self.release_key is None and time.monotonic() >= self._retry_at
+        )
 
     @property
     def evaluating(self) -> str | None:
         """The evaluation that is under way: "before", "during", "after" or None."""
         return self._due[0] if self._due else None
 
+    @property
+    def _uploading(self) -> bool:
+        return self._upload is not None and self._upload.is_alive()
+
     def publish(self, folder: Path, version: int, probe: Probe) -> None:
-        """After a store error `needs_release` becomes true again, and the caller repeats this."""
-        self.release_key = None
+        """As `start_release`, and waits for the store."""
+        self.start_release(folder, version, probe)
+        self.finish_release()
+
+    def start_release(self, folder: Path, version: int, probe: Probe) -> None:
+        """Stores `folder` in the background; leave it alone until `finish_release`. After a store
+        error `needs_release` becomes true again, and the caller repeats this."""
+        self.finish_release()
+        key = self._handover.offer(folder, version, probe) if self._handover else None
+        if key and not self._publish_error:  # The engine is at most one version ahead of the store.
+            self._announce(key, version)
+
+        def upload() -> None:
+            try:
+                self._store_release(folder, version, probe, key)
+            except Exception as error:
+                self._upload_error = error
+
+        self._upload = threading.Thread(target=upload, name="release")
+        self._upload.start()
+
+    def finish_release(self) -> None:
+        """Waits for the release that is under way. Raises what a retry would not cure."""
+        if self._upload is not None:
+            self._upload.join()
+        error, self._upload_error = self._upload_error, None
+        if error is not None:
+            raise error
+
+    def _announce(self, key: str, version: int) -> None:
+        self.buffer.announce(key, version)
+        self.release_key = key
+
+    def _store_release(self, folder: Path, version: int, probe: Probe, key: str | None) -> None:
         try:
             self._publisher = self._publisher or self._new_publisher()
             release = self._publisher.publish(folder, version, probe)
@@ -89,13 +133,13 @@ class Supply:
             self._retry_seconds = min(2 * self._retry_seconds, 60)
             if error.what != self._publish_error:
                 log.warning(f"policy version {version} was not published\n{error.text()}")
-            self._publisher, self._publish_error = None, error.what
+            self.release_key, self._publisher, self._publish_error = None, None, error.what
             return
-        self.release_key, self.release_bytes, self._publish_error = release.key, release.bytes, ""
+        self.release_bytes, self._publish_error = release.bytes, ""
         self._published_at, self._retry_seconds = time.monotonic(), 1.0
-        weights = self._publisher.weights_digest()
-        self._emit({"event": "rl_release", "version": version, "weights": weights})
-        self.buffer.announce(release.key, version)
+        stored = {"weights": self._publisher.weights_digest(), "bytes": release.bytes}
+        self._emit({"event": "rl_release", "version": version, **stored})
+        self._announce(key or release.key, version)
         self.buffer.poll()
         # A worker without a version may be downloading any recent one.
         in_use = [one.version or 0 for one in self.buffer.status().workers if one.alive]
@@ -114,6 +158,9 @@ class Supply:
             self.buffer.poll()
         status = self.buffer.status()
         self._poll_evaluation(status)
+        if self._uploading:
+            return status
+        self.finish_release()
         refused = any(one.note == f"{DAMAGED_RELEASE}{self.release_key}" for one in status.workers)
         if refused and time.monotonic() - self._published_at > _REPUBLISH_SECONDS:
             log.warning(f"a rollout worker refused release {self.release_key}; publishing it again")
@@ -184,7 +231,8 @@ class Supply:
             return
         alive = [one for one in status.workers if one.alive]
         able = [one.name for one in alive if not one.note] or [one.name for one in alive]
-        key = self.release_key if when == "after" else None
+        is_newest = self._handover is not None or not self._uploading
+        key = self.release_key if when == "after" and is_newest else None
         if when == "after" and key is None:
             return
         asked = self._request

@@ -20,10 +20,12 @@ from yeto.learner.options import Options
 from yeto.rl import agents, engines, rewards
 from yeto.rl.buffer import BufferWriter
 from yeto.rl.elastic.planner import engine_load
+from yeto.rl.engines.pool import first_of
 from yeto.rl.evaluation import Evaluations, Request, summarize
 from yeto.rl.ports import Agent, Policy, Reward, Sampling, Store
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Fetcher
+from yeto.rl.releases.handover import Handover
 from yeto.rl.samples import Episode, Group, Prompt
 
 # The start of the note by which a worker asks the trainer to publish a release again.
@@ -49,6 +51,9 @@ class RolloutWorker:
     ) -> None:
         """`store` is that of the trainer. `heartbeat` is called at every poll of the buffer."""
         self.name = f"island-{options.seat or 0}"
+        # A colocated trainer sets this. The engine then never loads a stored release, such as that
+        # of an earlier process, so it starts only after the trainer has left the devices.
+        self.handover: Handover | None = None
         self._options = options
         self._base = base
         self._prompts = prompts
@@ -75,6 +80,7 @@ class RolloutWorker:
         self._polled = asyncio.Event()
         # Held to activate and to evaluate, and by a trainer while it uses shared devices.
         self._turn = asyncio.Lock()
+        self._interrupted = asyncio.Event()
 
     async def run(self) -> None:
         """Works until it is cancelled, or raises the first error of any part."""
@@ -85,9 +91,13 @@ class RolloutWorker:
         except ExceptionGroup as errors:
             raise _first(errors) from None
 
-    async def pause(self) -> None:
-        """Leaves shared devices to the trainer, until `resume` and the next release."""
+    async def pause(self, interrupt: bool = False) -> None:
+        """Leaves shared devices to the trainer, until `resume` and the next release. It waits for
+        an evaluation, unless it may `interrupt` it; that one starts again later."""
+        if interrupt:
+            self._interrupted.set()
         await self._turn.acquire()
+        self._interrupted.clear()
         if self._ports is not None:
             await self._ports.engine.sleep()
 
@@ -97,6 +107,12 @@ class RolloutWorker:
             await self._ports.engine.activate(self._policy)
         self._turn.release()
         self._changed.set()
+
+    async def stop_engines(self) -> None:
+        """Frees their devices for good, whatever the engines are doing."""
+        if self._ports is not None:
+            engine = self._ports.engine
+            await (engine.sleep() if self._options.rollout_url else engine.resize(0))
 
     async def resize(self, count: int) -> None:
         """Changes the number of engines, as `Pool.resize` does."""
@@ -167,9 +183,11 @@ class RolloutWorker:
     async def _follow(self, ports: _Ports) -> None:
         """Activates the release that the trainer names, and evaluates it if asked to."""
         key, policy = self._wanted, None
-        if key is None:
+        if key is None or self._is_replaced(key):
             return
-        if key != self._serving:
+        if key != self._serving and self.handover is not None:
+            policy = self.handover.policy
+        elif key != self._serving:
             try:
                 policy = await asyncio.to_thread(self._fetcher.fetch, key)
             except YetoError as error:
@@ -182,6 +200,8 @@ class RolloutWorker:
         if policy is None and due is None:
             return
         async with self._turn:
+            if self._is_replaced(key):
+                return
             if policy is not None:
                 begun = time.monotonic()
                 await ports.engine.activate(policy)
@@ -192,10 +212,15 @@ class RolloutWorker:
             if due is not None:
                 self.busy_seconds()
                 self._evaluating = True
-                await self._evaluate(ports, due, current.version)
+                await first_of(
+                    self._evaluate(ports, due, current.version), self._interrupted.wait()
+                )
                 self.busy_seconds()
                 self._evaluating = False
         self._changed.set()
+
+    def _is_replaced(self, key: str) -> bool:
+        return self.handover is not None and key != self.handover.key
 
     async def _report(self, key: str, error: YetoError) -> None:
         damaged = error.code in ("E_DAMAGED", "E_NOT_FOUND")
@@ -278,6 +303,7 @@ class WorkerThread:
     def __init__(self, worker: RolloutWorker, shares_devices: bool) -> None:
         self._worker = worker
         self._shares_devices = shares_devices
+        self._is_paused = self._is_cancelled = False
         self._error: Exception | None = None
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._loop = self._runner.get_loop()
@@ -290,20 +316,42 @@ class WorkerThread:
         if self._error is not None:
             raise self._error
 
+    def pause(self, interrupt: bool) -> None:
+        """Begins the trainer's turn. It lasts until the end of the next `paused`."""
+        if self._shares_devices and not self._is_paused:
+            self._call(self._worker.pause(interrupt))
+            self._is_paused = True
+
     @contextmanager
-    def paused(self, newest_release: Callable[[], str | None]) -> Iterator[None]:
+    def paused(
+        self, newest_release: Callable[[], str | None], interrupt: bool = False
+    ) -> Iterator[None]:
         """The trainer's turn on the devices, if the engine shares them."""
-        if self._shares_devices:
-            self._call(self._worker.pause())
+        self.pause(interrupt)
         yield
-        if self._shares_devices:
+        if self._is_paused:
+            self._is_paused = False
             self._call(self._worker.resume(newest_release()))
+
+    def leave_devices(self) -> None:
+        """Stops a worker that shares the trainer's devices, and waits only for its engines."""
+        if self._shares_devices and self._thread.is_alive():
+            with suppress(Exception):  # A worker that has failed has stopped them already.
+                self._call(self._worker.stop_engines())
+            self._cancel()
+        self._shares_devices = self._is_paused = False
 
     def close(self) -> None:
         """Stops the worker with its engines and reward processes."""
-        with suppress(RuntimeError):  # The loop has ended already.
-            self._loop.call_soon_threadsafe(self._task.cancel)
+        self._cancel()
         self._thread.join()
+
+    def _cancel(self) -> None:
+        """A second cancellation would interrupt the cleaning up."""
+        if not self._is_cancelled:
+            self._is_cancelled = True
+            with suppress(RuntimeError):  # The loop has ended already.
+                self._loop.call_soon_threadsafe(self._task.cancel)
 
     def _call(self, call: Coroutine[Any, Any, None]) -> None:
         self.check()

@@ -103,7 +103,8 @@ class IslandHistory:
         elif event == "sample":
             self._take_sample(line, ts)
         elif event == "rl_release":
-            self.releases.append(Release(ts, required(line["version"]), text(line.get("weights"))))
+            weights, size = text(line.get("weights")), number(line.get("bytes"))
+            self.releases.append(Release(ts, required(line["version"]), weights, size))
         elif event == "rl_state":
             self._take_workers(line, ts)
         self.ts = ts
@@ -161,7 +162,7 @@ class IslandHistory:
             self.evaluations = [one for one in self.evaluations if one.step < step]
             trained = (one for one in self.evaluations if one.when != "before")
             self.best = max(trained, key=lambda one: one.value, default=None)
-        if self.releases and self.releases[-1].version == step:
+        if self.releases and self.releases[-1].version == step and not self.releases[-1].bytes:
             self.releases[-1].bytes = values.get("release_bytes")
         gap = math.inf if rl.get("mismatch_non_finite") else values.get("mismatch")
         limit = number(rl.get("mismatch_limit"))

@@ -25,6 +25,7 @@ from yeto.rl.engines.settings import (
 )
 from yeto.rl.engines.sglang import Sglang
 from yeto.rl.engines.vllm import Vllm
+from yeto.rl.shared_memory import memory_folder
 
 __all__ = ["Pool", "check_engine", "device_of", "engine_name", "open_engines"]
 
@@ -53,13 +54,17 @@ async def open_engines(
     ]
     _allow_open_files(2 * settings.concurrency_of(len(places)) + 1024)  # A connection per response.
     count = options.rl_rollout_gpus // len(places[0][0]) if options.rl_elastic else len(places)
-    pool = Pool(launchers, count, scratch, LIMITS)
-    running = asyncio.create_task(pool.run())
-    try:
-        yield pool
-    finally:
-        running.cancel()
-        await asyncio.wait([running])
+    pool = Pool(launchers, count, scratch, LIMITS.scaled(settings))
+    with contextlib.ExitStack() as stack:
+        merges = settings.gets_adapters and not kind.serves_adapters(settings)
+        if merges and shares_devices and not options.rollout_url:
+            pool.merge_root = stack.enter_context(memory_folder(scratch, settings.weights_bytes))
+        running = asyncio.create_task(pool.run())
+        try:
+            yield pool
+        finally:
+            running.cancel()
+            await asyncio.wait([running])
 
 
 def check_engine(options: Options, base: BaseFolder) -> list[str]:

@@ -90,13 +90,16 @@ class Model:
             layer = self._module.get_submodule(name.removeprefix("base_model.model."))
             self._hooks.append(layer.register_forward_hook(partial(_add_lora, a, b)))
 
-    def sleep(self) -> None:
+    def sleep(self, keep: bool = True) -> None:
+        """Without `keep` the weights are dropped, and `load` must follow."""
         self.set_adapter(None)
-        self._module.to("cpu")
+        self._module = self._module.to("cpu") if keep else None
+        gc.collect()
         torch.cuda.empty_cache()
 
     def wake(self) -> None:
-        self._module.to(self.device)
+        if self._module is not None:
+            self._module.to(self.device)
 
     def new_cache(self) -> Any:
         """With padding, sliding windows keep all their keys too, and the model's mask applies the

@@ -149,9 +149,10 @@ class Service:
         await self._compute(self._model.set_adapter, body["adapter"] and Path(body["adapter"]))
         return web.Response()
 
-    async def _sleep(self, _: web.Request) -> web.Response:
+    async def _sleep(self, http: web.Request) -> web.Response:
+        body = await http.json() if http.can_read_body else {}
         await self._drop_requests()
-        await self._compute(self._model.sleep)
+        await self._compute(self._model.sleep, body.get("keep", True))
         return web.Response()
 
     async def _wake(self, _: web.Request) -> web.Response:

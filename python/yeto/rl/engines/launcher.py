@@ -1,17 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 """Starts one server process on a free loopback port, and explains why one has failed."""
 
+import asyncio
 import contextlib
 import os
 import re
 import secrets
 import socket
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from yeto.learner.log import log
+from yeto.rl.engines import memory
 from yeto.rl.engines.server import KEY_VARIABLE, Server
-from yeto.rl.engines.settings import Settings, engine_environment
+from yeto.rl.engines.settings import Settings, engine_environment, engine_name
+from yeto.rl.environments import PACKAGES, toolkit
 from yeto.rl.environments.interpreter import base_variables
 from yeto.rl.process import Child, start_child
 
@@ -29,6 +33,10 @@ _HINTS = {
     "no module named|importerror": "the engine's environment is incomplete; run `{repair}`",
     "unrecognized arguments|error: argument": (
         "check --rollout-engine-arg, and that the engine has the version that Yeto supports"
+    ),
+    "nvcc|cuda_home|libcudart|ninja: build stopped": (
+        "the engine compiles kernels: install g++ and the CUDA toolkit of its PyTorch, and set "
+        "CUDA_HOME with --env"
     ),
     "driver|no cuda gpus": "check nvidia-smi; the engine needs a driver for its version of CUDA",
     "not supported|unsupported|does not support": "try another --rollout-engine for this model",
@@ -80,12 +88,26 @@ class Launcher:
         if self.url:
             yield Address(self.url, os.environ.get(KEY_VARIABLE, ""))
             return
+        key = secrets.token_hex(24)
+        settings, variables = self.settings, await asyncio.to_thread(self._variables, python, key)
+        if not settings.on_cpu:
+            settings = await asyncio.to_thread(self._measured, variables["CUDA_VISIBLE_DEVICES"])
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = str(free.getsockname()[1])
-        key = secrets.token_hex(24)
-        command = [python, *arguments_of(self.kind, self.settings, model, port)]
-        async with start_child(command, self._variables(python, key), self.log) as child:
+        command = [python, *arguments_of(self.kind, settings, model, port)]
+        async with start_child(command, variables, self.log) as child:
             yield Address(f"http://127.0.0.1:{port}", key, child)
+
+    def _measured(self, gpus: str) -> Settings:
+        if (gpu := memory.measure(gpus)) is None:
+            log.warning(f"the free memory of GPU {gpus} is unknown; assuming that all is free")
+            return self.settings
+        settings = replace(self.settings, gpu=gpu)
+        log.info(
+            f"the engine on GPU {gpus} gets {settings.memory_fraction * gpu.total / 1e9:.1f} GB; "
+            f"{gpu.free / 1e9:.1f} of {gpu.total / 1e9:.1f} GB are free"
+        )
+        return settings
 
     def _variables(self, python: str, key: str) -> dict[str, str]:
         variables = {
@@ -106,4 +128,6 @@ class Launcher:
             visible = variables.get("CUDA_VISIBLE_DEVICES")
             gpus = [visible.split(",")[i] if visible else str(i) for i in self.devices]
             variables["CUDA_VISIBLE_DEVICES"] = ",".join(gpus)
+            if engine_name(self.settings.options) in PACKAGES:
+                variables = toolkit.find(python).added_to(variables)
         return variables | self.kind.variables(self.settings, key)

@@ -29,6 +29,8 @@ from yeto.rl.ports import Generation, Policy, Sampling
 from yeto.rl.samples import VersionSpan
 
 _PROBE_CHANGE = 1e-3  # A change of the trainer's log-probs that every engine must show too.
+_SLOW_CPU_FLOPS, _SLOW_GPU_FLOPS = 5e9, 1e13
+_COMPILE_SECONDS = 300  # Engines compile a kernel whenever a batch first needs it.
 
 
 @dataclass(frozen=True)
@@ -39,6 +41,19 @@ class Limits:
     restarts: int = 3  # Per server, within `restart_seconds`.
     restart_seconds: float = 1800
     retry_seconds: float = 0.2
+    prefill_seconds: float = 0  # A server that still answers may send no token for so much longer.
+
+    def scaled(self, settings: Settings) -> "Limits":
+        """With time for the size of this model and its longest sequence."""
+        devices = settings.options.rollout_num_gpus_per_engine
+        flops = _SLOW_CPU_FLOPS if settings.on_cpu else _SLOW_GPU_FLOPS * devices
+        prefill = 2 * settings.model.parameters * settings.context / flops
+        return replace(
+            self,
+            start_seconds=self.start_seconds + settings.read_seconds,
+            load_seconds=self.load_seconds + settings.read_seconds,
+            prefill_seconds=prefill + (0 if settings.on_cpu else _COMPILE_SECONDS),
+        )
 
 
 class _WrongWeights(ServerError):
@@ -102,7 +117,7 @@ class _Response:
             self.versions.append(VersionSpan(begin, len(self.ids), version))
 
 
-async def _first_of(*jobs: Coroutine[Any, Any, None]) -> None:
+async def first_of(*jobs: Coroutine[Any, Any, object]) -> None:
     """Runs the jobs until one of them returns or raises, and cancels the others."""
     tasks = [asyncio.create_task(job) for job in jobs]
     try:
@@ -146,6 +161,7 @@ class Pool:
         for slot in self._slots[count:]:
             slot.state, slot.wanted = "off", False
         self._scratch = scratch
+        self.merge_root = scratch  # Where adapters are merged into the model.
         self._limits = limits
         self._model = self._settings.base  # What servers are started with.
         self._weights: Weights | None = None
@@ -252,7 +268,7 @@ class Pool:
                 connector=connector, timeout=unlimited, read_bufsize=1 << 24
             ) as session:
                 python = "" if options.rollout_url else engine_environment(options).python()
-                await _first_of(*(self._own(slot, session, python) for slot in self._slots))
+                await first_of(*(self._own(slot, session, python) for slot in self._slots))
         except YetoError as error:
             self._error = error
         except Exception as error:  # Callers must not wait for ever.
@@ -314,7 +330,7 @@ class Pool:
     # Weights
 
     def _merged(self, merge: int) -> Path:
-        return self._scratch / f"merged-{merge}"
+        return self.merge_root / f"merged-{merge}"
 
     async def _prepare(self, policy: Policy) -> Weights:
         """The slow part of an activation, during which the servers keep generating."""
@@ -324,6 +340,8 @@ class Pool:
         if policy.is_adapter:
             merged = self._merged(self._merges + 1)
             await asyncio.to_thread(shutil.rmtree, merged, True)
+            if self._asleep:  # No server will load the last one again.
+                await asyncio.to_thread(shutil.rmtree, self._merged(self._merges), True)
             await merge_adapter(self._settings, folder, merged)
             folder, self._merges = merged, self._merges + 1
         new, old = ModelFacts.read(folder), ModelFacts.read(self._model)
@@ -360,11 +378,12 @@ class Pool:
     async def _own(self, slot: _Slot, session: aiohttp.ClientSession, python: str) -> None:
         """Keeps the slot's server running whenever it is wanted."""
         while True:
-            await self._until(lambda: slot.wanted)
-            unwanted = self._until(lambda: not slot.wanted)
-            await _first_of(self._keep(slot, session, python), unwanted)
+            if slot.wanted:
+                unwanted = self._until(lambda: not slot.wanted)
+                await first_of(self._keep(slot, session, python), unwanted)
             slot.state, slot.error = "off", None
             self._notify()
+            await self._until(lambda: slot.wanted)
 
     async def _keep(self, slot: _Slot, session: aiohttp.ClientSession, python: str) -> None:
         """Starts the slot's server, and restarts it. Raises YetoError if the pool is beyond use."""
@@ -379,7 +398,7 @@ class Pool:
             async with slot.launcher.start(python, model) as address:
                 slot.server = self._kind(self._settings, session, address.url, address.key)
                 try:
-                    await _first_of(self._exit_of(address), self._serve(slot, address, model))
+                    await first_of(self._exit_of(address), self._serve(slot, address, model))
                 except _ModelChanged:
                     slot.state = "starting"
                     continue
@@ -448,7 +467,7 @@ class Pool:
         await _within(seconds, "answer", answer())
         slot.state = "up"
         log.info(f"{slot.name} is ready at {address.url}")
-        await _first_of(self._follow(slot, server, address, model), self._watch(slot, server))
+        await first_of(self._follow(slot, server, address, model), self._watch(slot, server))
 
     async def _follow(self, slot: _Slot, server: Server, address: Address, model: Path) -> None:
         """Brings the server to the state that the pool wants, whenever that changes."""
@@ -489,7 +508,8 @@ class Pool:
             silent = silent + 1 if waiting and slot.events == events else 0
             if unanswered >= 9:
                 raise ServerError(f"has not answered for {limits.silence_seconds:g} s")
-            if silent >= (9 if events else limits.load_seconds / interval):
+            allowed = limits.silence_seconds if events else limits.load_seconds
+            if silent >= round((allowed + limits.prefill_seconds) / interval):
                 raise ServerError(f"has generated nothing for {silent * interval:g} s")
 
 

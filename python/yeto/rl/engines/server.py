@@ -16,6 +16,8 @@ from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
 
 KEY_VARIABLE = "YETO_ENGINE_KEY"
+# For the engines' own time-outs, which a large model exceeds. The pool watches the servers.
+NO_TIMEOUT_SECONDS = 86400
 Tokens = list[tuple[int, float]]  # Ids with their log-probs.
 # vLLM and SGLang adapt the linear layers of these models under the names that PEFT uses.
 _LORA_MODELS = ("llama", "mistral", "qwen2", "qwen3", "gemma2")
@@ -81,7 +83,9 @@ class Server(ABC):
         """Drops all requests, cached prefixes and the old adapter, and loads what is given."""
 
     @abstractmethod
-    async def sleep(self) -> None: ...
+    async def sleep(self) -> None:
+        """Frees the GPUs. Only a server of adapters keeps its weights, in host memory: any other
+        loads a whole model after `wake`."""
 
     @abstractmethod
     async def wake(self) -> None: ...

@@ -5,14 +5,17 @@ import subprocess
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 from yeto import ascend
 from yeto.errors import YetoError
 from yeto.learner.base import read_json
 from yeto.learner.options import Options
+from yeto.rl.engines.memory import OWN_FRACTION, RUNTIME_BYTES, SHARED_FRACTION, GpuMemory
 from yeto.rl.environments import Environment
 
 _DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
+_SLOW_DISK_BYTES_PER_S = 50e6
 _EXPERTS = ("num_experts", "num_local_experts", "n_routed_experts", "moe_num_experts")
 
 
@@ -62,18 +65,47 @@ class ModelFacts:
     vocabulary: int | None
     tied: bool | None
     has_experts: bool
+    parameters: float = 0  # By the size of the weight files; 0 before they are downloaded.
+    kv_values: int = 0  # In the KV cache, per token. 0 if unknown.
+    state_bytes: int = 0  # Of the linear-attention layers, per sequence.
+    attention_interval: int = 0  # Among such layers, every n-th has full attention. Else 0.
 
     @staticmethod
     def read(folder: Path) -> "ModelFacts":
         whole = read_json(folder / "config.json")
         config = whole | (whole.get("text_config") or {})
+        stored = sum(file.stat().st_size for file in folder.glob("*.safetensors"))
+        is_float32 = "float32" in (config.get("dtype"), config.get("torch_dtype"))
+        kv_values, state_bytes = _cache_sizes(config)
         return ModelFacts(
             kind=whole.get("model_type", ""),
             positions=config.get("max_position_embeddings") or config.get("n_positions"),
             vocabulary=config.get("vocab_size"),
             tied=config.get("tie_word_embeddings"),
             has_experts=any(config.get(name) for name in _EXPERTS),
+            parameters=stored / (4 if is_float32 else 2),
+            kv_values=kv_values,
+            state_bytes=state_bytes,
+            attention_interval=_attention_interval(config.get("layer_types") or []),
         )
+
+
+def _attention_interval(layers: list[str]) -> int:
+    interval = [*layers, "full_attention"].index("full_attention") + 1
+    pattern = ["linear_attention"] * (interval - 1) + ["full_attention"]
+    return interval if interval > 1 and layers == (pattern * len(layers))[: len(layers)] else 0
+
+
+def _cache_sizes(config: dict[str, Any]) -> tuple[int, int]:
+    def size(name: str) -> int:
+        return value if isinstance(value := config.get(name), int) else 0
+
+    linear = (config.get("layer_types") or []).count("linear_attention")
+    heads = size("num_attention_heads")
+    head = size("head_dim") or size("hidden_size") // max(1, heads)
+    kv = 2 * (size("num_hidden_layers") - linear) * (size("num_key_value_heads") or heads) * head
+    state = size("linear_num_value_heads") * size("linear_value_head_dim")
+    return kv, 4 * linear * state * size("linear_key_head_dim")
 
 
 @dataclass(frozen=True)
@@ -83,6 +115,7 @@ class Settings:
     model: ModelFacts
     servers: int = 1
     shares_devices: bool = False
+    gpu: GpuMemory | None = None  # Measured at each start of a server.
 
     @property
     def on_cpu(self) -> bool:
@@ -124,7 +157,29 @@ class Settings:
 
     @property
     def memory_fraction(self) -> float:
-        return float(self.options.rollout_memory_fraction or (0.4 if self.sleeps else 0.85))
+        """The server's share of a whole GPU."""
+        usual = SHARED_FRACTION if self.sleeps else OWN_FRACTION
+        wanted = float(self.options.rollout_memory_fraction or usual)
+        return round(self.gpu.budget(wanted) / self.gpu.total, 4) if self.gpu else wanted
+
+    @property
+    def static_bytes(self) -> float:
+        """For weights and caches, on each GPU. It needs a measured `gpu`."""
+        assert self.gpu is not None
+        return max(0.0, self.memory_fraction * self.gpu.total - RUNTIME_BYTES)
+
+    @property
+    def value_bytes(self) -> int:
+        return 4 if self.dtype == "float32" else 2
+
+    @property
+    def weights_bytes(self) -> float:
+        return self.value_bytes * self.model.parameters
+
+    @property
+    def read_seconds(self) -> float:
+        """How long a slow disk takes for the weights."""
+        return self.weights_bytes / _SLOW_DISK_BYTES_PER_S
 
     @property
     def gets_adapters(self) -> bool:

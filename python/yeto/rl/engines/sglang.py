@@ -1,14 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 """SGLang's server, which plugins/yeto_sglang.py starts."""
 
+import json
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
-from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
+from yeto.rl.engines.memory import CONTEXT_BYTES
+from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Refusal, Server, ServerError, Tokens
 from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
 
 _CONTEXT_MARGIN = 8  # SGLang keeps the last few positions of its context for itself.
+
+
+def _static_fraction(settings: Settings) -> float:
+    """SGLang's share is of the free memory at its start, and only for weights and caches."""
+    if settings.gpu is None:
+        return settings.memory_fraction
+    return round(settings.static_bytes / max(1, settings.gpu.free - CONTEXT_BYTES), 4)
 
 
 class Sglang(Server):
@@ -29,6 +38,7 @@ class Sglang(Server):
         words += [f"--context-length={context}", f"--max-running-requests={settings.batch_size}"]
         words += ["--sampling-defaults=openai", "--grammar-backend=none", "--sleep-on-idle"]
         words += ["--incremental-streaming-output", "--skip-server-warmup", "--log-level=warning"]
+        words += [f"--watchdog-timeout={NO_TIMEOUT_SECONDS}"]
         if options.rollout_top_p < 1 or options.rollout_top_k:
             # Tokens that tie with the last of the top k are kept too.
             kept = 2 * options.rollout_top_k + 256 if options.rollout_top_k else None
@@ -39,11 +49,18 @@ class Sglang(Server):
             words += [f"--max-total-tokens={max(16384, 2 * context)}"]
         else:
             words += [f"--tp-size={options.rollout_num_gpus_per_engine}"]
-            words += [f"--mem-fraction-static={settings.memory_fraction}"]
+            words += [f"--mem-fraction-static={_static_fraction(settings)}"]
             # Without this, version 0.5.23 ignores seeds.
             words += ["--enable-deterministic-inference"] if options.deterministic else []
+        if settings.model.attention_interval and settings.model.kind.startswith("qwen3_"):
+            # SGLang needs this key, which Transformers drops when it saves a model.
+            key = {"full_attention_interval": settings.model.attention_interval}
+            nested = settings.model.kind in ("qwen3_5", "qwen3_5_moe")
+            override = json.dumps({"text_config": key} if nested else key)
+            words += [f"--json-model-override-args={override}"]
         if settings.sleeps:
-            words += ["--enable-memory-saver", "--enable-weights-cpu-backup"]
+            words += ["--enable-memory-saver"]
+            words += ["--enable-weights-cpu-backup"] if cls.serves_adapters(settings) else []
         if cls.serves_adapters(settings):
             words += ["--enable-lora", f"--max-lora-rank={options.lora_r}", "--lora-strict-loading"]
             words += ["--max-loras-per-batch=2", "--lora-target-modules", "qkv_proj", "o_proj"]
@@ -101,7 +118,7 @@ class Sglang(Server):
 
     async def load(self, model: Path | None, adapter: Path | None) -> None:
         await self._post("/pause_generation", {"mode": "abort"})
-        await self._post("/flush_cache?timeout=30")
+        await self._post("/flush_cache?timeout=600")
         if self.adapter:
             await self._post("/unload_lora_adapter", {"lora_name": self.adapter})
             self.adapter = None
@@ -114,7 +131,7 @@ class Sglang(Server):
 
     async def sleep(self) -> None:
         await self._post("/pause_generation", {"mode": "abort"})
-        await self._post("/flush_cache?timeout=30")
+        await self._post("/flush_cache?timeout=600")
         await self._post("/release_memory_occupation")
 
     async def wake(self) -> None:

@@ -5,12 +5,21 @@ import random
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
-from yeto.rl.engines.server import Server, Tokens
+from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens
 from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
 
 _GENERATE = "/inference/v1/generate"
 _LORA_RANKS = (8, 16, 32, 64, 128, 256, 320, 512)
+
+
+def _sequences(settings: Settings) -> int:
+    """vLLM refuses to start with more sequences than its cache has linear-attention states."""
+    if settings.gpu is None or not settings.model.state_bytes:
+        return settings.batch_size
+    gpus = settings.options.rollout_num_gpus_per_engine
+    cache = gpus * settings.static_bytes - settings.weights_bytes
+    return max(1, min(settings.batch_size, int(cache / settings.model.state_bytes)))
 
 
 class Vllm(Server):
@@ -28,12 +37,13 @@ class Vllm(Server):
         options = settings.options
         words = ["-m", "vllm.entrypoints.openai.api_server", f"--model={model}"]
         words += [f"--tokenizer={settings.base}", f"--dtype={settings.dtype}"]
-        words += [f"--max-model-len={settings.context}", f"--max-num-seqs={settings.batch_size}"]
+        words += [f"--max-model-len={settings.context}", f"--max-num-seqs={_sequences(settings)}"]
         words += ["--enable-scale-out", "--worker-extension-cls=yeto_vllm.WeightLoader"]
         words += ["--logprobs-mode=processed_logprobs", "--generation-config=vllm"]
         words += ["--disable-uvicorn-access-log", "--disable-log-stats"]
         if settings.on_cpu:
-            words += ["--enforce-eager", "--kv-cache-memory-bytes=1G"]
+            longest = settings.context * settings.model.kv_values * settings.value_bytes
+            words += ["--enforce-eager", f"--kv-cache-memory-bytes={max(1 << 30, 2 * longest)}"]
             # On CPU, vLLM crashes when it prefills a request with a seed in several chunks.
             tokens = max(512, settings.batch_size, settings.context)
             words += ["--no-enable-chunked-prefill", f"--max-num-batched-tokens={tokens}"]
@@ -56,6 +66,8 @@ class Vllm(Server):
             "VLLM_ALLOW_RUNTIME_LORA_UPDATING": "1",
             "VLLM_HOST_IP": "127.0.0.1",
             "VLLM_NO_USAGE_STATS": "1",
+            "VLLM_ENGINE_READY_TIMEOUT_S": str(NO_TIMEOUT_SECONDS),
+            "VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS": str(NO_TIMEOUT_SECONDS),
         }
         if settings.on_cpu:
             variables["VLLM_CPU_OMP_THREADS_BIND"] = "nobind"
@@ -103,7 +115,8 @@ class Vllm(Server):
         await self._post("/resume")
 
     async def sleep(self) -> None:
-        await self._post("/sleep?level=1&mode=abort")  # Level 1 keeps the weights in host memory.
+        level = 1 if self.serves_adapters(self.settings) else 2
+        await self._post(f"/sleep?level={level}&mode=abort")
 
     async def wake(self) -> None:
         await self._post("/wake_up")

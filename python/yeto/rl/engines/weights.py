@@ -32,7 +32,7 @@ async def merge_adapter(settings: Settings, adapter: Path, out: Path) -> None:
     log = out.parent / "merge.log"
     log.unlink(missing_ok=True)
     async with start_child(command, os.environ, log) as child:
-        ended = await child.ended(_MERGE_SECONDS)
+        ended = await child.ended(_MERGE_SECONDS + 2 * settings.read_seconds)
         if child.process.returncode != 0:
             raise YetoError(
                 "E_MODEL",

@@ -3,7 +3,6 @@
 copy that an engine serves never changes."""
 
 import functools
-import os
 import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +14,7 @@ from yeto.learner.log import log
 from yeto.rl.ports import Policy, Store
 from yeto.rl.releases.delta import apply_deltas
 from yeto.rl.releases.digests import THREADS, Content, hash_file
+from yeto.rl.releases.handover import link_or_copy
 from yeto.rl.releases.manifest import File, Manifest, object_name, read_manifest, release_keys
 
 _DAMAGE = ("E_DAMAGED", "E_NOT_FOUND", "E_DATA")  # Any other error is about the store itself.
@@ -128,10 +128,7 @@ class Fetcher:
             elif not source.is_file():
                 raise YetoError("E_DAMAGED", f"the local copy of {source.name} is missing")
             else:
-                try:
-                    os.link(source, start)
-                except OSError:  # Some file systems have no hard links.
-                    shutil.copyfile(source, start)
+                link_or_copy(source, start)
             if deltas:
                 apply_deltas(start, paths, target)
 

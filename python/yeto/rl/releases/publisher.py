@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.heartbeat import report_progress
 from yeto.rl.ports import Probe, Store
 from yeto.rl.releases.delta import write_delta
 from yeto.rl.releases.digests import THREADS, Content, hash_file, hash_tree
@@ -159,6 +160,7 @@ class Publisher:
                 delta = self._upload_delta(folder, name, content)
             if stored := full or delta is None:
                 self._store.put(object_name(content), folder / name)
+            report_progress()  # The last release of a large model may outlast a deadline.
             size = (content.bytes if stored else 0) + (delta.bytes if delta else 0)
             return File(content, stored, delta), size
 

@@ -120,4 +120,5 @@ class PolicyTrainer(TrainerBase):
 
     @abstractmethod
     def free_memory(self) -> None:
-        """Gives back what it can of the devices' memory, for an engine that shares them."""
+        """Moves everything off the devices, for an engine that shares them. Any later use of the
+        trainer or its `parameters` may bring it back, so the engine must be asleep by then."""
