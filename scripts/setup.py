@@ -25,7 +25,7 @@ import sys
 import tempfile
 import time
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -36,7 +36,8 @@ PIP = [str(PYTHON), "-m", "pip", "--disable-pip-version-check"]
 INSTALL = ["install", "--no-compile"]
 PROGRESS_SECONDS = 15
 STAMPS = VENV / "yeto-stamps"
-CMAKE_MIN = (3, 24)
+# Yeto builds with 3.24, but older unity builds name the clone's folder and miss the compiler cache.
+CMAKE_MIN = (4, 0)
 
 # Debian's names. `a|b` is the first of these that the distribution has. A package whose program is
 # already on PATH (third column) is not asked for again.
@@ -340,7 +341,10 @@ def build_wheel_anywhere(say: Reporter) -> Path:
     return build_wheel(warnings_are_errors=False)
 
 
-def install_yeto(warnings_are_errors: bool, say: Reporter) -> None:
+def install_yeto(
+    warnings_are_errors: bool, say: Reporter, packages: Future[None] | None = None
+) -> None:
+    """`packages` is an installation into .venv that runs while the wheel compiles."""
     digest = digest_of_files(WHEEL_INPUTS)
     if stamp_fits("yeto", digest):
         say.ready("yeto")
@@ -348,10 +352,24 @@ def install_yeto(warnings_are_errors: bool, say: Reporter) -> None:
     say.doing("building yeto (a few minutes the first time) and installing it into .venv")
     begin = time.monotonic()
     wheel = build_wheel(True) if warnings_are_errors else build_wheel_anywhere(say)
+    if packages:
+        packages.result()
     run([*PIP, "install", "--no-deps", "--force-reinstall", str(wheel)],
         "installing the wheel")  # fmt: skip
     write_stamp("yeto", digest)
     say.doing(f"yeto installed ({time.monotonic() - begin:.0f} s)")
+
+
+def all_packages(for_tests: bool, say: Reporter) -> None:
+    with ThreadPoolExecutor(max_workers=1) as pool:  # pip uses one core
+        launcher = pool.submit(launcher_packages, say) if for_tests else None
+        names = ["train", "plot", "data", "rl-rollout", "media", "diffusion"]
+        python_packages("train", [TORCH, *extras(names)], say)
+        if launcher:
+            names = ["object-store", "modal", "wandb", "mlx", "test", "dev"]
+            python_packages("test", extras(names), say)
+            launcher.result()
+            engine_packages()
 
 
 def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
@@ -361,24 +379,14 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
     if profile == "lint":
         python_packages("lint", extras(["dev"]), say)
         return
-    build = PIP_BUILD + ([] if cmake_on_path() else ["cmake>=3.24"])
+    build = PIP_BUILD + ([] if cmake_on_path() else ["cmake>=4"])
     build += [] if shutil.which("ninja") else ["ninja"]
-    with ThreadPoolExecutor(max_workers=1) as pool:  # pip uses one core
-        launcher = pool.submit(launcher_packages, say) if profile == "test" else None
-        python_packages(
-            "train",
-            [*build, TORCH] + extras(["train", "plot", "data", "rl-rollout", "media", "diffusion"]),
-            say,
-        )
-        if launcher:
-            names = ["object-store", "modal", "wandb", "mlx", "test", "dev"]
-            python_packages("test", extras(names), say)
-            launcher.result()
-        engines = pool.submit(engine_packages) if profile == "test" else None
+    python_packages("build", build, say)
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        packages = pool.submit(all_packages, profile == "test", say)
         if build_yeto:
-            install_yeto(profile == "test", say)
-        if engines:
-            engines.result()
+            install_yeto(profile == "test", say, packages)
+        packages.result()
 
 
 def main() -> int:

@@ -3,13 +3,13 @@
 
     scripts/test [--stages lint,cpp,…] [--check-all]
 
-Stages of `make test`: wheel, release, python, lint, cpp-build, cpp, tidy.
+Stages of `make test`: wheel, release, python, cpp-build, lint, cpp, tidy.
 Stages of `make check-all`: wheel, python-slow, cloud-lab, release-all, sim-asan, tsan, fuzz,
 includes, aarch64.
 Stage of `make fuzz`: fuzz-inputs.
 A stage that fails does not stop the later ones, except those that need what it builds. A stage that
-runs no test has failed. The names of failed and skipped tests stand below the table of times, and
-the last line is `N passed, N failed`. Logs are in build/test-logs/.
+runs no test has failed. Below the table of times are the skipped tests, and the failed ones with
+their assertions. The last line is `N passed, N failed`. Logs are in build/test-logs/.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ PYTEST_WORKERS = "4"
 LAB = "tests/cloud_lab"
 PROGRESS_SECONDS = 60
 TAIL_LINES = 80
+REASON_LINES = 40  # of each failed test
 FUZZ_SECONDS = 30  # a turn of one target; `make check-all` gives each one turn
 FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
 # Their results must have the same bits with the wheel's compiler and optimisation.
@@ -58,6 +59,18 @@ def name_of(case: ElementTree.Element) -> str:
     return name if file in ("", name) else f"{file}.{name}"
 
 
+def reason_of(case: ElementTree.Element) -> str:
+    """A failed test's output from its assertion on. Of a long one, the beginning and the end."""
+    text = case.findtext("failure") or case.findtext("error") or case.findtext("system-out", "")
+    first = re.search(r"^(>|E  |.*: Failure$|.*ERROR: \w+Sanitizer)", text, re.MULTILINE)
+    lines = text[first.start() if first else 0 :].strip().splitlines()
+    errors = [line for line in lines if line.startswith((">", "E  "))]
+    lines = errors + lines[-1:] if errors else lines
+    if len(lines) > REASON_LINES:
+        lines[REASON_LINES // 2 : -REASON_LINES // 2] = ["..."]
+    return "\n".join(f"  | {line[:500]}" for line in lines)
+
+
 @dataclass
 class Count:
     passed: int = 0
@@ -65,6 +78,7 @@ class Count:
     skipped: int = 0
     failures: list[str] = field(default_factory=list)  # names, as far as their runner tells them
     skips: list[str] = field(default_factory=list)  # names with reasons
+    reasons: dict[str, str] = field(default_factory=dict, compare=False)  # of the failures
 
     def add(self, other: Count) -> None:
         self.passed += other.passed
@@ -72,10 +86,12 @@ class Count:
         self.skipped += other.skipped
         self.failures += other.failures
         self.skips += other.skips
+        self.reasons |= other.reasons
 
     def fail(self, case: ElementTree.Element) -> None:
         self.failed += 1
         self.failures.append(name_of(case))
+        self.reasons[name_of(case)] = reason_of(case)
 
     def skip(self, case: ElementTree.Element, reason: str) -> None:
         self.skipped += 1
@@ -93,7 +109,7 @@ class Stage:
     name: str
     run: Callable[[], Count]
     needs: tuple[str, ...] = ()
-    background: bool = False  # runs beside the stage before it, on the CPU time that one leaves
+    background: bool = False  # runs beside the stage before it, at a lower priority
     count: Count = field(default_factory=Count)
     seconds: float = 0.0
     note: str = ""
@@ -209,6 +225,7 @@ def pytest(name: str, markers: str, *selection: str) -> Count:
     report = LOGS / f"{name}.xml"
     report.unlink(missing_ok=True)
     command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=25", "-m", markers]
+    command += ["--disable-warnings"]  # Their summary would push failures out of the log's end.
     # A file stays with one worker, because its tests share servers and models.
     command += ["-n", PYTEST_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"]
     code = logged(name, [*command, *selection, f"--junitxml={report}"], must=False)
@@ -350,8 +367,8 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
         wheel,
         Stage("release", stage_release),
         Stage("python", lambda: pytest("python", "not slow"), ("wheel",)),
-        Stage("lint", lambda: linter("lint", "lint.py"), background=True),
         Stage("cpp-build", lambda: build("dev", ["all"]), background=True),
+        Stage("lint", lambda: linter("lint", "lint.py"), background=True),
         Stage("cpp", lambda: ctest("dev", [], ["all"], "-LE", "/sim$"), ("cpp-build",)),
         Stage("tidy", lambda: linter("tidy", "clang_tidy.py"), background=True),
     ]
@@ -404,7 +421,7 @@ def run_stages(stages: list[Stage]) -> None:
     unbuilt: set[str] = set()
 
     def in_background(stage: Stage) -> None:
-        LANE.prefix = ("nice", "-n", "19")
+        LANE.prefix = ("nice", "-n", "5")  # At 19 a build gets no CPU time beside the tests.
         run_stage(stage, unbuilt)
 
     waiting = list(stages)
@@ -445,6 +462,8 @@ def main() -> int:
     for stage in stages:
         for name in stage.count.failures:
             print(f"failed: {stage.name}: {name}")
+            if reason := stage.count.reasons.get(name):
+                print(reason)
     print(total, flush=True)
     return 0 if all(stage.good for stage in stages) else 1
 

@@ -47,6 +47,18 @@ def test_pytest_counts_errors_as_failed(tmp_path: Path) -> None:
     assert count.skips == ["d (needs vllm)"]
 
 
+def test_the_assertion_of_a_failed_test_is_at_the_end_of_the_output(tmp_path, monkeypatch, capsys):
+    source = "import warnings\ndef test_a():\n    for i in range(200):\n"
+    source += "        warnings.warn(str(i)); print(i)\n    assert i == 7\n"
+    (tmp_path / "test_a.py").write_text(source)
+    stage = stages.Stage("python", lambda: stages.pytest("python", "", "-n0", str(tmp_path)))
+    monkeypatch.setattr(stages, "LOGS", tmp_path / "logs")
+    monkeypatch.setattr(stages, "stages_of", lambda _: [stage])
+    monkeypatch.setattr(sys, "argv", ["test"])
+    assert stages.main() == 1
+    assert "assert 199 == 7" in "".join(capsys.readouterr().out.splitlines()[-5:])
+
+
 def test_skipped_cpp_test_is_named_with_its_reason(tmp_path):
     output = "[ RUN      ] A.B\na.cc:3: Skipped\nneeds IPv6\n[  SKIPPED ] A.B (0 ms)\n"
     case = f'<testcase name="A.B" status="notrun"><system-out>{output}</system-out></testcase>'
