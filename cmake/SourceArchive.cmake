@@ -12,6 +12,7 @@ foreach(header IN LISTS HEADERS)
   file(REAL_PATH "${header}" header)  # Homebrew's are links.
   file(COPY "${header}" DESTINATION "${stage}/third_party")
 endforeach()
+file(COPY_FILE "${BINARY}/apps/yeto/commit.cc.id" "${stage}/build-id")
 file(GLOB names RELATIVE "${stage}" "${stage}/*")
 execute_process(COMMAND "${CMAKE_COMMAND}" -E tar czf ../sources.tar.gz --format=gnutar ${names}
   WORKING_DIRECTORY "${stage}" COMMAND_ERROR_IS_FATAL ANY)

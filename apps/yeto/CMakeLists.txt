@@ -13,10 +13,10 @@ target_link_libraries(yeto PRIVATE yeto_options yeto_fleet_ops yeto_fleet_shape 
   yeto_fleet_providers yeto_fleet_run yeto_fleet_plan yeto_fleet_spec
   yeto_adapter yeto_artifact yeto_export yeto_lineage yeto_data_build yeto_data_plan yeto_data_traces yeto_sync_server yeto_sync_jobs yeto_sync_sim yeto_sync_link yeto_net yeto_store yeto_wire yeto_base yeto::dep::json)
 yeto_compile_fast(yeto cold)
-# `yeto sim` names the commit that a seed belongs to. Only commit.cc is compiled again when it changes.
+# Only commit.cc is compiled again when the commit or the build id changes.
 add_custom_target(yeto_commit
   COMMAND "${CMAKE_COMMAND}" -DOUT=${CMAKE_CURRENT_BINARY_DIR}/commit.cc -DSOURCE=${PROJECT_SOURCE_DIR}
-    -P "${PROJECT_SOURCE_DIR}/cmake/Commit.cmake"
+    -DVERSION=${PROJECT_VERSION} -P "${PROJECT_SOURCE_DIR}/cmake/Commit.cmake"
   BYPRODUCTS "${CMAKE_CURRENT_BINARY_DIR}/commit.cc" VERBATIM)
 add_dependencies(yeto yeto_commit)
 target_sources(yeto PRIVATE "${CMAKE_CURRENT_BINARY_DIR}/commit.cc")

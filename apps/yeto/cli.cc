@@ -189,7 +189,7 @@ int run_subcommand(std::string_view parent, int argc, char** argv,
 
 ops::Context terminal() {
   return {.program = own_program(),
-          .version = YETO_VERSION,
+          .version = kBuildId,
           .say = [](const std::string& text) { print_err(text); },
           .confirm = confirm,
           .interrupted = interrupted};

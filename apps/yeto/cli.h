@@ -15,6 +15,9 @@
 
 namespace yeto::apps {
 
+// VERSION+DIGEST, by cmake/Commit.cmake. All machines of a run must have the same.
+extern const char* const kBuildId;
+
 namespace ops = fleet::ops;
 using fleet::RunLook;
 using fleet::Table;

@@ -82,7 +82,7 @@ int run_join(int argc, char** argv) {
 int run_node(int argc, char**) {
   catch_interrupt({SIGINT, SIGTERM});
   return exit_code(read_ticket("@ticket").and_then([&](const fleet::Ticket& ticket) {
-    return fleet::run_node({ticket, YETO_VERSION, std::nullopt, argc > 1, interrupted});
+    return fleet::run_node({ticket, kBuildId, std::nullopt, argc > 1, interrupted});
   }),
                    false);
 }

@@ -7,6 +7,7 @@
 #include <string>
 #include <string_view>
 
+#include "cli.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
 #include "yeto/base/process.h"
@@ -122,6 +123,10 @@ int dispatch(int argc, char** argv) {
   const std::string_view word = argc < 2 ? "--help" : argv[1];
   if (word == "--help" || word == "-h" || (word == "help" && argc == 2)) {
     std::fputs(config::overview_text().c_str(), stdout);
+    return 0;
+  }
+  if (word == "--build-id") {
+    std::puts(yeto::apps::kBuildId);
     return 0;
   }
   if (word == "--version") {

@@ -22,7 +22,7 @@ namespace fs = std::filesystem;
 
 constexpr long kTicketS = 1800;
 
-// A machine that has this version keeps it. Else it gets an environment named after the wheels,
+// A machine that has this build keeps it. Else it gets an environment named after the wheels,
 // which later runs find again. If none of the wheels runs there, it builds one from the sources in
 // them. Only a rented machine installs system packages for that; cmake/Packages.cmake names them.
 constexpr const char* kInstall = R"sh(
@@ -83,7 +83,7 @@ build_wheel() {
 # A command sent by ssh has no login shell, which is what adds Homebrew and python.org's Python.
 [ "$(uname -s)" != Darwin ] || PATH=$PATH:/opt/homebrew/bin:/usr/local/bin
 install=
-if [ "$(yeto --version 2>/dev/null)" != "yeto $version" ]; then
+if [ "$(yeto --build-id 2>/dev/null)" != "$version" ]; then
   install=--install
   venv=${YETO_HOME:-$HOME/.yeto}/envs/$digest
   [ -e "$venv/ready" ] || install_any_wheel || build_wheel
@@ -111,7 +111,7 @@ yeto _python -m yeto.rl.startup "$@"
 // Islands get the wheel that the head has built.
 // A controller that is killed is started again, and takes the run over from its journal.
 constexpr const char* kHead = R"sh(
-[ -z "$install" ] || python -m pip install --progress-bar=off "yeto[$extras]==$version"
+[ -z "$install" ] || python -m pip install --progress-bar=off "yeto[$extras]==${version%+*}"
 [ -z "$install" ] || [ -z "$sdks" ] || python -m yeto.bridge.sky_environment $sdks
 [ -z "$install" ] || [ ! -d "$venv/built" ] || cp "$venv"/built/*.whl run/wheels
 . ./secrets
