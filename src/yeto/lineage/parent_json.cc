@@ -25,7 +25,7 @@ constexpr std::string_view kPickled[] = {"adapter_model.bin", "adapter_model.pt"
 constexpr std::string_view kSnapshotManifest = "MANIFEST.json";
 constexpr std::size_t kCommitDigits = 40;
 constexpr std::uint64_t kMaxFileBytes = std::uint64_t{64} << 30;
-constexpr Nanos kHubTimeout = 3600 * kSecond;
+constexpr Nanos kHubTimeout = 24 * (3600 * kSecond);  // for a large model on a slow line
 
 // --- where it is
 

@@ -271,6 +271,11 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   if (flags.has("resume-from")) {
     flags.set("resume-from", {there.parent().string(), "", "rule"});
   }
+  // A node has no run.json by which to recognise a run of the first release. The learners of
+  // version 0.1.0 need no telling, and some lack the flag.
+  if (!flags.has("recipe-version") && record.version != "0.1.0") {
+    flags.set("recipe-version", {"1", "", "rule"});
+  }
   flags.set("cache-dir", {"./cache", "", "rule"});  // no rows stay on a host
   const IslandSpec island = record.spec(seat);
   NodeSpec out{.seat = seat,

@@ -140,7 +140,7 @@ class Node {
       return fail(
           ErrorCode::kNodeUnfit,
           strf("the run uses yeto {}, but this machine has {}", spec_.version, options_.version),
-          "", "install the run's version");
+          "", "install Yeto from the same wheel or commit as the run; see yeto --build-id");
     }
     slot_ = parsed.fleet.slots.front();
     YETO_TRY(take_secrets(spec_.secrets));
@@ -290,7 +290,9 @@ class Node {
       out.insert(out.end(),
                  {"-m", "torch.distributed.run", strf("--nnodes={}", slot_.nodes),
                   strf("--node-rank={}", spec_.rank), strf("--nproc-per-node={}", spec_.ranks),
-                  "--master-addr=" + master.host, strf("--master-port={}", master.port)});
+                  // Nodes may finish their downloads hours apart. --setup-timeout is the limit.
+                  "--rdzv-conf=timeout=86400", "--master-addr=" + master.host,
+                  strf("--master-port={}", master.port)});
       // Else gloo takes what the host's name resolves to, which is often loopback. --env comes
       // first.
       spec_.env.push_back("GLOO_SOCKET_IFNAME=" + interface_of(own_host_));

@@ -103,7 +103,12 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
   append(out, config::forward_argv(flags, config::kToSyncer));
   // A fixed roster waits for a lost island as long as the controller tries to bring it back.
   if (record.flags.text("roster") == "fixed") {
-    out.push_back("--recover-timeout=" + record.flags.text("recover-timeout"));
+    // A new machine also loads the model. That much longer wait needs a controller that ends the
+    // run by itself when it gives an island up.
+    const CoreConfig core = core_config(record);
+    const bool loads = !record.offers.empty() && core.islands_min >= record.trainer_seats();
+    const double wait_s = seconds(core.recover_timeout + (loads ? core.setup_timeout : 0));
+    out.push_back(strf("--recover-timeout={}", std::min(wait_s, 1e6)));
   }
   if (leases_rows(record.flags)) {
     out.emplace_back("--data-leases");

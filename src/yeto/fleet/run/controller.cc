@@ -344,7 +344,7 @@ void Controller::watch_processes() {
     const SpawnReport report = spawner_.observe(live.handle);
     if (report.state == SpawnState::kGone) {
       process_gone(who, report);
-    } else if (record_.spec(who).heartbeat == HeartbeatSource::kFile) {
+    } else if (who != kSyncerSeat) {
       feed(event::HeartbeatSeen{who, live.attempt, heartbeat_stamp(paths_.heartbeat(who))});
     }
   }

@@ -8,6 +8,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/result.h"
+#include "yeto/base/transfer_time.h"
 
 namespace yeto::fleet {
 namespace {
@@ -360,6 +361,7 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
     finish_deadline_ = std::max(finish_deadline_, now + config_.stall_timeout);
   }
   syncer_phase_ = e.phase;
+  weights_time_ = std::max(weights_time_, transfer_time(e.weight_bytes));
   global_step_ = std::max(global_step_, e.global_step);
   const bool training = e.phase == "training";
   training_seen_ = training_seen_ || training || e.phase == "sweeping" || e.phase == "final" ||
@@ -367,7 +369,7 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
   if (now - last_report_ > kReportGap) {
     // The syncer was away: nobody could see progress, so nobody is blamed for it.
     for (Island& island : islands_) {
-      island.last_progress = island.own_heartbeat ? island.last_progress : now;
+      island.last_progress = island.own_heartbeat || !island.joined ? island.last_progress : now;
     }
   }
   last_report_ = now;
@@ -402,7 +404,7 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   island.incarnation = report.incarnation;
   island.left = report.left;
   const bool stepped = report.local_step != island.local_step;
-  if (stepped || report.at_limit || report.phase != "train" || !training) {
+  if (stepped || !island.joined || report.at_limit || report.phase != "train" || !training) {
     island.last_progress = now;
   }
   island.local_step = report.local_step;
@@ -420,17 +422,39 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
 
 void FleetCore::handle(const event::HeartbeatSeen& e, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(e.who)];
-  if (!island.own_heartbeat || e.attempt != island.attempt || !island.up || island.ending ||
-      lacks_machine(island.state) || e.stamp == 0 || e.stamp == island.heartbeat_stamp) {
+  if (e.attempt != island.attempt || !island.up || island.ending || lacks_machine(island.state) ||
+      e.stamp == 0 || e.stamp == island.heartbeat_stamp) {
     return;
   }
   island.heartbeat_stamp = e.stamp;
+  if (!island.own_heartbeat) {
+    return note_progress(island, now);
+  }
   island.last_progress = now;
   island.joined = island.ever_joined = true;
   if (island.state != IslandState::kNoticed) {
     island.state = IslandState::kRunning;
   }
   island_healthy(island, now);
+}
+
+// A trainer that still computes is neither restarted nor cut off at the end of the run.
+void FleetCore::note_progress(Island& island, Nanos now) {
+  for (Island& other : islands_) {
+    if (&other == &island || (config_.lockstep && !other.own_heartbeat && other.joined)) {
+      other.last_progress = now;  // In lockstep the others wait for it.
+    }
+  }
+  if (stop_ == StopMode::kFinish && finish_accepted_ && limit_.empty()) {
+    finish_deadline_ = std::max(finish_deadline_, now + config_.stall_timeout);
+  }
+  if (stage_ == Stage::kSaving && stop_ != StopMode::kNow && limit_.empty()) {
+    save_deadline_ = std::max(save_deadline_, now + config_.save_timeout);
+  }
+}
+
+Nanos FleetCore::extra_time_to_end() const {
+  return stop_ == StopMode::kNow || !limit_.empty() ? 0 : weights_time_;
 }
 
 void FleetCore::island_healthy(Island& island, Nanos now) {
@@ -534,7 +558,7 @@ void FleetCore::advance(Nanos now) {
   if (stage_ == Stage::kSaving) {
     release_rollouts(now);
   }
-  if (stage_ == Stage::kSaving && now >= save_deadline_ && anything_up()) {
+  if (stage_ == Stage::kSaving && now >= save_deadline_ + extra_time_to_end() && anything_up()) {
     stop_all(now, "islands did not save their results in time");
   }
   if ((stage_ == Stage::kSaving || stage_ == Stage::kStopping) && !anything_up()) {
@@ -597,14 +621,16 @@ void FleetCore::advance_island(int seat, Nanos now) {
   if (!island.up || island.ending || lacks_machine(island.state)) {
     return;
   }
-  if (!island.joined && now - island.up_since > config_.setup_timeout) {
+  const Nanos idle = now - std::max(island.up_since, island.last_progress);
+  if (!island.joined && idle > config_.setup_timeout + weights_time_) {
     island.state = IslandState::kRecovering;
     terminate(seat, now, "it did not join in time (--setup-timeout)");
   }
   const bool heard = now - last_report_ <= kReportGap;
   const bool watched =
       island.own_heartbeat || (heard && syncer_phase_ == "training" && island.phase == "train");
-  if (island.joined && watched && now - island.last_progress >= config_.stall_timeout) {
+  const Nanos patience = config_.stall_timeout + (config_.lockstep ? weights_time_ : 0);
+  if (island.joined && watched && now - island.last_progress >= patience) {
     island.state = IslandState::kRecovering;
     terminate(seat, now,
               strf("no {} for {} s (--stall-timeout)",
@@ -614,7 +640,7 @@ void FleetCore::advance_island(int seat, Nanos now) {
 }
 
 void FleetCore::advance_finish(Nanos now) {
-  if (now >= finish_deadline_) {
+  if (now >= finish_deadline_ + extra_time_to_end()) {
     stop_all(now,
              *stop_ == StopMode::kNow ? "stop-run --mode now" : "the final sync makes no progress");
     return;
@@ -660,7 +686,8 @@ void FleetCore::check_settled(Nanos now) {
     return;
   }
   settled_since_ = settled_since_.value_or(now);
-  const bool waited = now - *settled_since_ >= config_.final_timeout + kSettledSlack;
+  const bool waited =
+      now - *settled_since_ >= config_.final_timeout + kSettledSlack + extra_time_to_end();
   if (waited || (!syncer_.up && !syncer_.starting)) {
     stop_all(now, "all islands are done");
   }

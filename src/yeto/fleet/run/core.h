@@ -42,7 +42,7 @@ struct CoreConfig {
   int max_recoveries = 10;  // of one island in an hour
   Nanos recover_timeout =
       1200 * kSecond;                    // an island may spend on being restarted; 0: never restart
-  Nanos stall_timeout = 900 * kSecond;   // without a step or heartbeat
+  Nanos stall_timeout = 900 * kSecond;   // without progress
   Nanos final_timeout = 300 * kSecond;   // of the syncer, for the last acknowledgement
   Nanos setup_timeout = 7200 * kSecond;  // from process start to joining
   Nanos save_timeout = 900 * kSecond;    // from the syncer's end to the island's
@@ -54,6 +54,7 @@ struct CoreConfig {
   bool scores_at_end = false;
   // By trainer, its rollout islands, if no others can stand in for them.
   std::vector<std::vector<int>> rollout_groups = {};
+  bool lockstep = false;
 };
 
 // What the syncer says about a seat, as far as decisions need it.
@@ -110,9 +111,10 @@ struct Report {
   std::int64_t global_step = 0;
   std::vector<SeatReport> seats = {};
   bool durable = true;  // the checkpoint is at that global step
+  std::uint64_t weight_bytes = 0;
 };
-// The heartbeat_stamp() of an island with HeartbeatSource::kFile. Only a changed one is a
-// heartbeat.
+// The heartbeat_stamp() of an island. A changed one is a heartbeat with HeartbeatSource::kFile, and
+// otherwise says that a micro-batch has ended.
 struct HeartbeatSeen {
   int who = 0;
   int attempt = 0;
@@ -284,6 +286,8 @@ class FleetCore {
   void island_exited(int seat, const event::Exited& e, Nanos now);
   void syncer_exited(const event::Exited& e, Nanos now);
   void seat_report(const SeatReport& report, bool training, Nanos now);
+  void note_progress(Island& island, Nanos now);
+  Nanos extra_time_to_end() const;
   void island_healthy(Island& island, Nanos now);
   void stop_all(Nanos now, const std::string& why);
   void syncer_ended(Nanos now);
@@ -319,6 +323,7 @@ class FleetCore {
   Nanos finish_next_ = 0;
   Nanos finish_deadline_ = 0;
   Nanos save_deadline_ = 0;
+  Nanos weights_time_ = 0;  // to send or save the trained weights
   std::optional<Nanos> settled_since_;
   bool down_ = false;
   std::optional<int> failure_;  // exit code of a failure found on the way

@@ -553,6 +553,61 @@ TEST(FleetCore, ASyncerThatRefusesIsNotRestarted) {
   EXPECT_EQ(h.starts[kSyncerSeat], 1);
 }
 
+// Island 0 finishes a micro-batch every ten seconds, and no island finishes a step.
+void compute(Harness& h, int seconds, const std::string& phase = "training") {
+  for (int passed = 0; passed < seconds; passed += 10) {
+    h.tick(10);
+    h.report(phase, h.global);
+    h.feed(event::HeartbeatSeen{0, 0, h.now});
+  }
+}
+
+TEST(FleetCore, MicroBatchesCountAsProgressOfTheirIslandAndInLockstepOfAll) {
+  for (const bool lockstep : {false, true}) {
+    Harness h(2, {.lockstep = lockstep});
+    h.feed(event::Restored{});
+    h.train();
+    compute(h, 3600);
+    EXPECT_EQ(h.terms[0], 0);
+    EXPECT_EQ(h.terms[1], lockstep ? 0 : 1);
+    for (const Nanos last = h.now; h.now < last + 900 * kSecond;) {
+      h.tick(10);
+      h.report("training", h.global);
+      h.feed(event::HeartbeatSeen{0, 0, last});
+    }
+    EXPECT_EQ(h.terms[0], 1);
+  }
+}
+
+TEST(FleetCore, AnIslandThatComputesOutlastsTheLimitsOfSetUpStopAndSaving) {
+  Harness h(1);
+  h.feed(event::Restored{});
+  h.joined[0] = false;
+  compute(h, 9000, "waiting");
+  h.joined[0] = true;
+  h.train();
+  h.feed(event::Stop{});
+  h.feed(event::FinishSent{true});
+  compute(h, 3600, "sweeping");
+  h.exit(kSyncerSeat, 0);
+  compute(h, 3600, "ended");
+  EXPECT_EQ(h.terms[0], 0);
+  h.tick(900);
+  EXPECT_EQ(h.terms[0], 1);
+}
+
+TEST(FleetCore, TheTimeToSaveGrowsWithTheTrainedWeights) {
+  Harness h(1);
+  h.feed(event::Restored{});
+  h.train();
+  h.feed(event::Report{.phase = "final", .weight_bytes = 280'000'000'000});
+  h.exit(kSyncerSeat, 0);
+  h.tick(28'000);
+  EXPECT_EQ(h.terms[0], 0);
+  h.tick(900);
+  EXPECT_EQ(h.terms[0], 1);
+}
+
 TEST(FleetCore, IslandsGetTimeToSaveAndNobodyIsRecovered) {
   CoreConfig config;
   config.save_timeout = 50 * kSecond;

@@ -30,7 +30,8 @@ struct SyncerStatus {
   std::string phase = {};  // waiting, initialising, training, sweeping, final, ended
   std::optional<std::int64_t> global_step, durable_step, total_steps, run_tokens;
   std::int64_t pid = 0;
-  double updated_at = 0;  // wall seconds
+  std::uint64_t weight_bytes = 0;  // of all fragments in float32
+  double updated_at = 0;           // wall seconds
   std::vector<SeatStatus> seats = {};
   std::optional<int> exit = {};
   std::string error = {}, copy_error = {};  // newest trouble; that of --checkpoint-copy

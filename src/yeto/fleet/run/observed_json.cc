@@ -95,6 +95,9 @@ Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
   SyncerStatus out;
   out.phase = text_in(json, "phase");
   out.global_step = whole_number<std::int64_t>(member(json, "global_step"));
+  for (const Json& fragment : member(json, "fragments")) {
+    out.weight_bytes += 4 * whole_number<std::uint64_t>(member(fragment, "values")).value_or(0);
+  }
   out.durable_step = whole_number<std::int64_t>(member(json, "durable_step"));
   out.total_steps = whole_number<std::int64_t>(member(json, "total_steps"));
   out.run_tokens = whole_number<std::int64_t>(member(json, "run_tokens"));
@@ -115,6 +118,7 @@ Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
 event::Report report_of(const SyncerStatus& status) {
   event::Report out;
   out.phase = status.phase;
+  out.weight_bytes = status.weight_bytes;
   out.global_step = status.global_step.value_or(0);
   out.durable = status.durable_step == status.global_step;
   for (const SeatStatus& seat : status.seats) {

@@ -681,7 +681,7 @@ Status Boundary::Impl::metric(std::string_view text) {
   YETO_TRY(client::check_metric(text));
   {
     MutexLock lock(mutex_);
-    if (closed_) {
+    if (closed_ || (text == "{}" && !metrics_.empty())) {  // Progress must not displace metrics.
       return Unit{};
     }
     metrics_.emplace_back(text);

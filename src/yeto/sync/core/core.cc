@@ -274,9 +274,25 @@ void Core::on_message(Member& member, const wire::Message& message) {
   } else if (const auto* data = std::get_if<wire::Data>(&message)) {
     data_message(member, *data);
   } else if (const auto* metric = std::get_if<wire::Metric>(&message)) {
-    tape(TapeMetric{member.seat, metric->json});
+    if (metric->json == "{}") {
+      note_progress(member);
+    } else {
+      tape(TapeMetric{member.seat, metric->json});
+    }
   } else {
     emit(Close{*member.conn, "a learner may not send that message"});
+  }
+}
+
+// The island works on a long step, so the end of the run waits for it too.
+void Core::note_progress(Member& member) {
+  roster_.progressed(member, now_);
+  if (member.done) {
+    return;
+  }
+  final_began_ = now_;
+  for (OpenRound& round : rounds_) {
+    round.attempt.asked = round.attempt.sweep ? now_ : round.attempt.asked;
   }
 }
 
@@ -378,6 +394,7 @@ void Core::handle(const TransferSent& event) {
     if (reader.ticket == event.ticket) {
       reader.ticket = 0;
       reader.next += event.ok ? 1 : 0;
+      final_began_ = event.ok ? now_ : final_began_;
     }
   }
 }

@@ -126,6 +126,7 @@ class Core {
   void handle(const FinalsMade& event);
   void handle(const FinishRequested& event);
   void handle(const Tick&) {}
+  void note_progress(Member& member);
   void on_message(Member& member, const wire::Message& message);
   void send_heartbeats();
   void note_broadcast(const Sending& sending);
@@ -371,7 +372,8 @@ class Core {
   std::vector<wire::Digest32> final_digests_;
   std::map<Seat, FinalReader> final_readers_;
   std::set<Seat> acknowledged_;
-  Nanos final_began_ = 0;
+  bool finals_announced_ = false;
+  Nanos final_began_ = 0;  // or when the final exchange last made progress
   bool ended_ = false;
 
   Nanos next_heartbeat_ = 0;

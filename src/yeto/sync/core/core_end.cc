@@ -2,8 +2,10 @@
 // The end of a run: one last sweep over all fragments, the final f32 values to everybody,
 // acknowledgements.
 #include <algorithm>
+#include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/transfer_time.h"
 #include "yeto/sync/core/core.h"
 
 namespace yeto::sync {
@@ -138,6 +140,9 @@ void Core::send_finals() {
     if (!member.conn || !member.present() || member.done) {
       continue;
     }
+    if (!std::exchange(finals_announced_, true)) {
+      final_began_ = now_;  // The time of the last checkpoint does not count against the islands.
+    }
     FinalReader& reader = final_readers_[seat];
     if (!reader.announced) {
       reader.announced = true;
@@ -182,12 +187,18 @@ void Core::end_if_acknowledged() {
     return;
   }
   std::vector<Seat> missing;
+  std::uint64_t bytes_under_way = 0;
   for (const auto& [seat, member] : roster_.members()) {
     if (member.present() && !member.done) {
       missing.push_back(seat);
+      const auto reader = final_readers_.find(seat);
+      if (reader != final_readers_.end() && reader->second.ticket != 0) {
+        bytes_under_way += finals_[reader->second.next].bytes;
+      }
     }
   }
-  const bool timeout = now_ >= final_began_ + options_.final_timeout;
+  const bool timeout =
+      now_ >= final_began_ + options_.final_timeout + transfer_time(bytes_under_way);
   const bool complete = missing.empty() && !acknowledged_.empty();
   if (!complete && !timeout) {
     return;

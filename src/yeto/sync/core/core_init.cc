@@ -4,6 +4,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/result.h"
+#include "yeto/base/transfer_time.h"
 #include "yeto/sync/core/core.h"
 
 namespace yeto::sync {
@@ -109,6 +110,7 @@ void Core::set_layout(Layout layout) {
   versions_.assign(fragments, 0);
   norms_.assign(fragments, {});
   const std::uint64_t values = layout_->values();
+  round_options_.round_timeout = options_.round_timeout + transfer_time(4 * values / fragments);
   if (!codec_known_) {
     set_codecs(values);
   }

@@ -836,6 +836,55 @@ TEST(CoreTest, MissingAcknowledgementIsNamedAndEndsWithFour) {
   EXPECT_NE(world.ended->reason.find("seats 1"), std::string::npos);
 }
 
+TEST(CoreTest, TheEndWaitsForAMemberThatReportsProgressWithinItsStep) {
+  World world(options_for(2));
+  auto learners = world.start(2);
+  run_rounds(world, learners, 2);
+  const auto compute = [&] {
+    for (int passed = 0; passed < 1800; passed += 30) {
+      world.give(MessageArrived{learners[1]->conn, wire::Metric{"{}"}});
+      world.pass(30 * kSecond, kSecond);
+    }
+  };
+  world.give(FinishRequested{wire::FinishMode::kFinish, "enough"});
+  while (world.core.status(world.now).phase == RunPhase::kTraining) {
+    sweep(world, {learners[0]});
+  }
+  sweep(world, {learners[0]});
+  const std::size_t commits = world.commits().size();
+  compute();
+  EXPECT_EQ(state_of(world, 1), "live");
+  EXPECT_EQ(world.commits().size(), commits);
+  EXPECT_TRUE(world.records<TapeMetric>().empty());
+  world.step(*learners[0]);
+  sweep(world, learners);
+  world.acknowledge(*learners[0]);
+  compute();
+  EXPECT_FALSE(world.ended);
+  world.pass(300 * kSecond, kSecond);
+  EXPECT_TRUE(world.ended);
+}
+
+TEST(CoreTest, ASlowLastCheckpointDoesNotUseUpTheFinalTimeout) {
+  World world(options_for(1));
+  auto learners = world.start(1);
+  run_rounds(world, learners, 2);
+  world.hold_checkpoints = true;
+  world.give(FinishRequested{wire::FinishMode::kNow, "enough"});
+  world.pass(1000 * kSecond, kSecond);
+  world.hold_checkpoints = false;
+  world.hold_sends = true;
+  world.release_held();
+  for (int fragment = 0; fragment < 4; ++fragment) {
+    world.pass(200 * kSecond, kSecond);
+    ASSERT_FALSE(world.ended);
+    world.release_held();
+  }
+  world.acknowledge(*learners[0]);
+  ASSERT_TRUE(world.ended);
+  EXPECT_EQ(world.ended->exit_code, 0);
+}
+
 TEST(CoreTest, MemberLostBeforeFinalIsOnlyAWarning) {
   World world(options_for(2));
   auto learners = world.start(2);

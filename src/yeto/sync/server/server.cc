@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <deque>
 #include <map>
+#include <numeric>
 #include <optional>
 #include <type_traits>
 #include <utility>
@@ -14,6 +15,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
+#include "yeto/base/transfer_time.h"
 #include "yeto/codec/codec.h"
 #include "yeto/net/loop.h"
 #include "yeto/sync/core/core.h"
@@ -376,7 +378,9 @@ int Server::Impl::run() {
   feed(Tick{});
   loop_.run();
   // What the run ended with should also be where the copies are; an interrupted syncer has no time.
-  if (!jobs_->finish_copy(leaving_ == Leaving::kEnded ? kLastCopyLimit : Nanos{0})) {
+  const std::uint64_t values = std::reduce(fragment_values_.begin(), fragment_values_.end());
+  const Nanos limit = kLastCopyLimit + transfer_time(4 * values);
+  if (!jobs_->finish_copy(leaving_ == Leaving::kEnded ? limit : Nanos{0})) {
     log(LogLevel::kWarn, "syncer", "the newest checkpoint was not copied to {}",
         jobs_->copy_status()->place);
   }
