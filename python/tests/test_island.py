@@ -30,14 +30,15 @@ from yeto.learner import island
 from yeto.learner.base import open_base
 from yeto.learner.cli import main
 from yeto.learner.dataset import open_dataset
-from yeto.learner.exchange import METRIC_BYTES_MAX
-from yeto.learner.loop import Loop
+from yeto.learner.exchange import METRIC_BYTES_MAX, Alone
+from yeto.learner.loop import Loop, Tools
 from yeto.learner.manifest import Provenance
 from yeto.learner.metrics import Metrics, Progress, log_interval, read_metrics
 from yeto.learner.options import Options, parse
 from yeto.learner.ranks import Ranks
 from yeto.learner.recipe import contract
-from yeto.learner.signals import SIGNALS
+from yeto.learner.schedule import Budget, Schedule
+from yeto.learner.signals import SIGNALS, StopRequest
 from yeto.legacy.training import publish
 from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import load_adapted
@@ -898,3 +899,30 @@ def test_load_parts_gives_the_model_and_the_heldout_batches(lab: Lab, judged):
     assert not parts.packing and parts.lengths["samples"] == parts.survey["bins"]
     assert parts.collate(parts.fullest[:1]).tokens == parts.lengths["longest"]
     assert parts.tokenizer.is_fast
+
+
+def test_an_island_and_a_loop_train_with_the_arguments_of_the_first_release(lab: Lab, judged):
+    options = parse(flags(lab.model, lab.rows, lab.out, *judged, "--local-steps=3"))
+    loaded = island.load_parts(options, None, Ranks())
+    parts = replace(loaded, data=open_dataset(options, lab.model))
+    assert loaded.data.digests(None) == parts.data.digests(None) and loaded.data.heldout_rows
+    before, process = parts.score().loss, island.Process(Ranks(), StopRequest(), Metrics(None))
+    whole = island.Island(options, parts=parts, process=process)
+    whole.score_before()
+    whole.train()
+    trained = parts.score().loss
+    assert trained != before and (lab.out / "adapter").is_dir()
+
+    names = "adapted optimizer passes schedule keeper ranks judge memory".split()
+    given = {name: getattr(whole._loop._tools, name) for name in names}
+    given |= {"judge": None, "schedule": Schedule(options, Budget(local_steps=3))}
+    tools = Tools(*given.values())
+    assert all(getattr(Tools(**given), name) is given[name] for name in names)
+    loop, feed = Loop(options, tools, process.stop), loaded.data.feed((0, 1), None)
+    assert loop.run(feed, Alone(0), process.metrics, Progress(3)).steps == 3
+    feed.close()
+    assert parts.score().loss != trained
+    state, tools.passes.size = loop.state(), 99
+    loop.restore(state)
+    assert (tools.passes.size, loop.step_bins) == (state["micro_batch"], feed.size)
+    assert state["loss_scale"] == tools.optimizer.scale.state()

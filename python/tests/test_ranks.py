@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from chat_fixtures import FakeBoundary
+from chat_fixtures import FakeBoundary, talk, write_rows
 from safetensors.torch import load_file
 from test_island import ROOT, flags, metrics_of
 from test_snapshot import island
 
 from yeto.backends.torch import distributed
+from yeto.backends.torch.trainer import TorchTrainer
 from yeto.learner import exchange
 from yeto.learner.loop import Loop
 from yeto.learner.ranks import Ranks
@@ -91,6 +92,52 @@ def test_the_update_does_not_depend_on_the_number_of_ranks(
         for a, b in zip(first, metrics_of(tmp_path / name), strict=True):
             assert (a["tokens"], a["targets"]) == (b["tokens"], b["targets"])
             assert a["loss"] == pytest.approx(b["loss"], rel=1e-6)
+
+
+@pytest.mark.parametrize("shard", ["ddp", "fsdp"])
+def test_all_ranks_share_the_evaluation(llama_folder, rows_file, tmp_path, monkeypatch, shard):
+    """The session's values are zeros, so all ranks must score those and then get their own back."""
+
+    def session(options, adapted, *rest, **more):
+        return FakeBoundary(adapted.host_views()[0], drain_after=4)
+
+    def evaluate(self, batches):
+        batches = list(batches)
+        with open(tmp_path / f"passes-{self._ranks.rank}-of-{self._ranks.size}", "a") as file:
+            file.write("." * len(batches))
+        return honest(self, batches)
+
+    honest, losses = TorchTrainer.evaluate, {}
+    monkeypatch.setattr(TorchTrainer, "evaluate", evaluate)
+    monkeypatch.setattr(exchange, "_session", session)
+    rows = [talk(f"tell {i}", "here " * (1 + i)) for i in range(10)]  # Three batches.
+    more = [f"--val-data={write_rows(tmp_path / 'held.jsonl', rows)}", "--eval-every=50"]
+    more += ["--local-steps=4", "--syncer=h:1", "--packing=off"]
+    for ranks in (1, 2):
+        own = [
+            f"--ranks={ranks}",
+            f"--micro-batch-size={2 // ranks}",
+            *[f"--shard={shard}"] * (ranks - 1),
+        ]
+        out = tmp_path / str(ranks)
+        assert together(flags(llama_folder, rows_file, out, *more, *own), ranks) == [0] * ranks
+        losses[ranks] = {row.get("when") or row["step"]: row["loss"] for row in metrics_of(out)}
+    assert losses[2] == pytest.approx(losses[1], rel=1e-6)
+    assert losses[2]["during"] == losses[2]["before"] != losses[2]["after"]
+    passes = [path.stat().st_size for path in sorted(tmp_path.glob("passes-*"))]
+    assert passes == [9, 6, 6 if shard == "fsdp" else 3]
+
+
+def test_a_signal_during_the_evaluation_ends_all(llama_folder, rows_file, tmp_path, monkeypatch):
+    def evaluate(self, batches):
+        os.kill(os.getpid(), signal.SIGTERM)  # Only rank 0 heeds it.
+        return 1.0
+
+    monkeypatch.setattr(TorchTrainer, "evaluate", evaluate)
+    held = write_rows(tmp_path / "held.jsonl", [talk(f"tell {i}", "here") for i in range(20)])
+    more = [f"--val-data={held}", "--ranks=2", "--packing=off"]
+    assert together(flags(llama_folder, rows_file, tmp_path, *more), 2) == [81, 81]
+    assert not metrics_of(tmp_path)
 
 
 def test_a_signal_to_the_first_rank_ends_all(

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The public functions, classes and constants of release cdee151 are importable by their old paths,
-and the functions take their old parameters. The files cdee151_python_*.txt list them for good."""
+"""The public Python names of each release still exist, and take their old arguments.
+public_names.py wrote the lists, which never change."""
 
 import argparse
 import ast
@@ -11,46 +11,121 @@ from importlib import import_module
 from pathlib import Path
 
 import pytest
+from public_names import members, modules, public_names
 
 import yeto
 
-NAMES: dict[str, list[str]] = {}
-for _line in Path(__file__).with_name("cdee151_python_names.txt").read_text().splitlines():
-    NAMES.setdefault(_line.partition(" ")[0], []).append(_line.partition(" ")[2])
+SOURCES = modules(Path(yeto.__file__).parent.parent)
 CONSTANTS = Path(__file__).with_name("cdee151_python_constants.txt").read_text().splitlines()
 # These need a cloud's SDK, which sets up its state when it is imported, so their source is read.
 READ_ONLY = ("yeto.bridge.sky", "yeto.bridge.modal")
 
 
-def statements(module: str) -> list[ast.stmt]:
-    path = Path(yeto.__file__).parent.parent.joinpath(*module.split("."))
-    source = (path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text()
-    return ast.parse(source).body
+def released(path):
+    """The content of a list, as `public_names` gives it, by module."""
+    found = {}
+    for line in path.read_text().splitlines():
+        if line.endswith(":"):
+            names = found[line[:-1]] = {}
+        else:
+            name, is_called, call = line.removesuffix(")").partition("(")
+            names[name] = call.split() if is_called else None
+    return found
 
 
-def parameters(module: str, name: str) -> list[str]:
-    if not module.startswith(READ_ONLY):
-        found = getattr(import_module(module), name)
-        return [] if inspect.isclass(found) else list(inspect.signature(found).parameters)
-    (node,) = [node for node in statements(module) if getattr(node, "name", "") == name]
-    if isinstance(node, ast.ClassDef):
-        return []
-    return [argument.arg for argument in (*node.args.args, *node.args.kwonlyargs)]
+def expect_old_calls(function, call, *first):
+    """All arguments by position, and the required ones by name, must reach the same parameters."""
+    signature = inspect.signature(function)
+    ordered = [one.strip("=") for one in call if one[0] != "*"]
+    keywords = {one.strip("*="): one.strip("*=") for one in call if one[0] == "*"}
+    bound = signature.bind(*first, *ordered, **keywords).arguments
+    assert all(bound.get(name, name) == name for name in ordered), "the order has changed"
+    signature.bind(*first, **{one.strip("*="): None for one in call})
+    signature.bind(*first, **{one.strip("*"): None for one in call if one[-1] != "="})
 
 
-@pytest.mark.parametrize("module", NAMES)
-def test_old_names_are_importable_with_their_parameters(module):
-    for entry in NAMES[module]:
-        name, _, listed = entry.removesuffix(")").partition("(")
-        old = listed.split(", ") if listed else []
-        assert parameters(module, name)[: len(old)] == old, entry
+def expect_at_run_time(module, name, call):
+    """For a name that has moved, is inherited now, or has another signature."""
+    owner, _, member = name.partition(".")
+    found, first = getattr(import_module(module), owner), []
+    if member and not hasattr(found, member):
+        bases = [base for base in found.__mro__ if base.__module__.startswith("yeto")]
+        own = (members(ast.parse(inspect.getsource(base)).body[0]) for base in bases)
+        is_field = member in getattr(found, "__dataclass_fields__", ())
+        assert is_field or any(member in names for names in own), "it is gone"
+    elif call is not None:
+        if member and member != "__init__":
+            first = [None] * inspect.isfunction(inspect.getattr_static(found, member))
+            found = getattr(found, member)
+        expect_old_calls(found, call, *first)
+
+
+def only_gained_defaults(old, new):
+    if old is None or new is None:
+        return old is None
+    kept = all(now in (then, f"{then}=") for then, now in zip(old, new, strict=False))
+    return kept and len(new) >= len(old) and all(one[-1] == "=" for one in new[len(old) :])
+
+
+@pytest.mark.parametrize(
+    "path", sorted(Path(__file__).parent.glob("*_python_names.txt")), ids=lambda path: path.name[:7]
+)
+def test_functions_constructors_methods_and_attributes_still_work(path):
+    """The source is read first, because many modules need a framework that is not installed."""
+    broken = []
+    for module, old in released(path).items():
+        now = public_names(SOURCES[module]) if module in SOURCES else {}
+        abstract = [name for name in now.keys() - old.keys() if "!" in name]
+        broken += [
+            f"{module}.{one}: newly abstract" for one in abstract if one.split(".")[0] in old
+        ]
+        for name, call in old.items():
+            if "!" not in name and not (name in now and only_gained_defaults(call, now[name])):
+                try:
+                    assert not module.startswith(READ_ONLY), "it has changed"
+                    expect_at_run_time(module, name, call)
+                except (AssertionError, AttributeError, ImportError, TypeError) as error:
+                    broken.append(f"{module}.{name}: {str(error).splitlines()[0]}")
+    assert not broken, "\n".join(broken)
+
+
+def test_options_take_the_arguments_of_both_releases():
+    from yeto.learner.options import Options, parse
+    from yeto.legacy.option_order import option_order
+
+    wanted = parse(["--model=m", "--data=d", "--out-dir=o", "--lora-r=4", "--seed=7"])
+    first = released(Path(__file__).with_name("cdee151_python_names.txt"))["yeto.learner.options"]
+    for names in (first["Options.__init__"], option_order(0)):
+        values = {name: getattr(wanted, name) for name in names}
+        assert Options(**values) == Options(*values.values()) == wanted
+    assert Options(model="m", tuning="full").inner_lr == 1e-5
+    with pytest.raises(TypeError, match="lora_rr"):
+        Options(model="m", lora_rr=4)
+
+
+def test_only_a_stored_run_of_the_first_release_gets_its_recipe(tmp_path):
+    from yeto.learner.checkpointer import saved_recipe_version
+    from yeto.learner.options import parse
+
+    def version(*flags):
+        return saved_recipe_version(parse(["--model=m", "--data=d", *flags]))
+
+    assert version(f"--run-dir={tmp_path}") == 2
+    for pattern, wanted in (("cdee151/runs/*", 1), ("f520d8c/runs/sft.*", 2)):
+        (run,) = Path(__file__).parent.glob(pattern)
+        assert version(f"--run-dir={run}", f"--out-dir={tmp_path}") == wanted
+        assert version(f"--run-dir={tmp_path}", f"--out-dir={run}/islands/0") == wanted
 
 
 @pytest.mark.parametrize("line", CONSTANTS, ids=lambda line: line.split()[0])
 def test_old_constants_are_importable(line):
     module, *names = line.split()
     if module.startswith(READ_ONLY):
-        assignments = [node for node in statements(module) if isinstance(node, ast.Assign)]
+        assignments = [
+            node
+            for node in ast.parse(SOURCES[module].read_text()).body
+            if isinstance(node, ast.Assign)
+        ]
         targets = [target for node in assignments for target in node.targets]
         found = {node.id for one in targets for node in ast.walk(one) if isinstance(node, ast.Name)}
     else:

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Old import paths. A moved name is imported only when it is used, so this loads no framework."""
+"""Old import paths, arguments and attributes. What they need is imported only when it is used, so
+this loads no framework."""
 
 import sys
+from collections.abc import Callable
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from operator import attrgetter
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
+_Class = TypeVar("_Class")
 _TORCH, _LM = "yeto.backends.torch", "yeto.tasks.causal_lm"
 _LEGACY, _FLAGS = "yeto.legacy.training", "yeto.legacy.flags"
 
@@ -79,6 +83,35 @@ class _Finder:
         spec = PathFinder.find_spec(name, path) or ModuleSpec(name, None)
         spec.loader = _Loader(name, spec.origin or "")
         return spec
+
+
+class OldToolNames:
+    """The attributes that `Tools` had in the first release."""
+
+    adapted = property(attrgetter("trainer._model"))
+    optimizer = property(attrgetter("trainer._optimizer"))
+    passes = property(attrgetter("trainer._passes"))
+    memory = property(attrgetter("trainer._memory"))
+    keeper = property(attrgetter("checkpointer"))
+    judge = property(attrgetter("evaluator"))
+
+
+def takes_old_arguments(count: int, convert: str) -> Callable[[_Class], _Class]:
+    """Lets a constructor also take the `count` arguments of the first release. `convert` names the
+    function of yeto.legacy.training that turns them into today's."""
+
+    def decorate(kind: Any) -> Any:
+        construct = kind.__init__
+
+        def __init__(self: Any, *ordered: Any, **named: Any) -> None:
+            if len(ordered) + len(named) == count:
+                ordered, named = getattr(import_module(_LEGACY), convert)(*ordered, **named), {}
+            construct(self, *ordered, **named)
+
+        kind.__init__ = __init__
+        return kind
+
+    return decorate
 
 
 def install() -> None:

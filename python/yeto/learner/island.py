@@ -4,6 +4,7 @@
 import gc
 import math
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,8 @@ from yeto.learner.checkpointer import (
 )
 from yeto.learner.evaluator import Evaluator
 from yeto.learner.exchange import Alone, Boundary, Exchange, connect
+from yeto.learner.heartbeat import watch_progress
+from yeto.learner.joint_evaluation import JointEvaluation
 from yeto.learner.log import log
 from yeto.learner.loop import End, Loop, Tools
 from yeto.learner.manifest import Provenance
@@ -54,7 +57,6 @@ def run_island(options: Options, arguments: Sequence[str] = ()) -> int:
         options = replace(options, epochs="auto")  # alone nobody else would end the run
 
     def train(options: Options, process: Process) -> None:
-        options = options.with_recipe_version(process.ranks.share(saved_recipe_version(options)))
         log.info(f"loading model {options.model} and the data")
         island = Island(options, backend(options, process.ranks), process)
         gc.freeze()  # libraries and model stay: looking through them would hold up a step
@@ -72,12 +74,17 @@ def run_process(
     stop = StopRequest(options.preempt_grace)
     stop.install(ignore=follows())
     metrics = _open_metrics(None if follows() else Path(options.out_dir))
-    ranks, failed = Ranks(), True
+    ranks, failed, watcher = Ranks(), True, ExitStack()
     try:
+        if options.syncer is not None and not follows():  # Before Ray copies the environment.
+            watcher.enter_context(watch_progress(Path(options.out_dir), metrics.report_progress))
         ranks = start_ranks()
         options = replace(options, ranks=ranks.size)  # torchrun may have said so
         if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
             log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")
+        options = options.with_recipe_version(ranks.share(saved_recipe_version(options)))
+        if options.recipe_version == 1:
+            log.info("using the first release's rules for tokens and batches (--recipe-version 1)")
         train(options, Process(ranks, stop, metrics))
         failed = False
         return 0
@@ -85,6 +92,7 @@ def run_process(
         log.info("stopped by a signal")
         return PREEMPTED
     finally:
+        watcher.close()
         gc.unfreeze()
         ranks.close(failed)
         metrics.close()
@@ -94,13 +102,27 @@ def run_process(
 class Island:
     """One island's run once everything is loaded. Each method is called once, in this order."""
 
-    def __init__(self, options: Options, trainer: Trainer, process: Process) -> None:
+    def __init__(
+        self,
+        options: Options,
+        trainer: Trainer | None = None,
+        process: Process | None = None,
+        *,
+        parts: Trainer | None = None,
+    ) -> None:
+        """`parts` is the first release's name for `trainer`."""
+        trainer = trainer or parts
+        if trainer is None or process is None:
+            raise TypeError("Island() needs a trainer and a process")
+        if assemble := getattr(trainer, "_assemble_parts", None):  # See yeto.legacy.training.
+            assemble(options, process.ranks)
         self._options = options = replace(options, epochs=trainer.data.training.options.epochs)
         self._trainer = trainer
         self._parameters = parameters = trainer.parameters()
         self._ranks = ranks = process.ranks
         self._stop = process.stop
         self._metrics = process.metrics
+        self._evaluation = JointEvaluation(trainer, ranks, process.stop)
         self._log_plan()
         trainer.prepare(self._metrics.emit)
         self._digests = {
@@ -116,9 +138,17 @@ class Island:
         self._grids = None
         if options.is_diffusion and options.sample_prompt:
             emit = self._metrics.emit
-            self._grids = SampleGrids(options, trainer.sample_grid, self._check_stop, emit)
+            self._grids = SampleGrids(
+                options, trainer.sample_grid, self._evaluation.check_stop, emit
+            )
         tools = Tools(
-            trainer, self._schedule, self._checkpointer, ranks, self._evaluator, self._grids
+            trainer,
+            self._schedule,
+            self._checkpointer,
+            ranks,
+            self._evaluator,
+            self._grids,
+            self._evaluation,
         )
         self._loop = Loop(options, tools, process.stop)
         self._cursor: str | None = None
@@ -130,7 +160,7 @@ class Island:
             trainer.load_state_dict(trainer_state_in(state, parameters.names, ranks.rank))
             if state.facts:
                 self._loop.restore(state.facts)
-                if sequences := state.facts.get("bins_per_step"):
+                if sequences := self._loop.step_bins:
                     size = StepSize(sequences, state.facts.get("sequence_tokens", 0))
                     trainer.data.keep_step_size(size)
                 self._cursor = state.facts["cursor"]
@@ -164,7 +194,7 @@ class Island:
             return
         earlier = read_metrics(Path(self._options.out_dir) / NAME)
         done = self._ranks.share({e.get("event") for e in earlier if e.get("when") == "before"})
-        self._parameters.once(self._ranks, lambda: self._score("before", done))
+        self._evaluation.once(lambda: self._score("before", done))
 
     def train(self) -> None:
         """Joins, trains until an end, and publishes the adapter."""
@@ -183,7 +213,7 @@ class Island:
             end = self._steps(boundary, ready)
             with self._stop.during(leave):
                 final = boundary.finalize(end.reason)
-            self._parameters.once(self._ranks, lambda: self._finish(end, final))
+            self._evaluation.once(lambda: self._finish(end, final))
             self._checkpointer.finish()
         except Preempted:
             self._keep_last()
@@ -273,7 +303,7 @@ class Island:
             except Preempted:
                 pass  # on another rank: the first has just said why
 
-        return Evaluator(self._options, self._parameters, self._heldout, keep_best)
+        return Evaluator(self._options, self._parameters, self._evaluation.score, keep_best)
 
     def _budget(self) -> Budget:
         """What ends the run, for the schedule: epochs are the tokens that they have."""
@@ -341,22 +371,12 @@ class Island:
             trained=counts.rate_was_positive,
         )
 
-    def _heldout(self) -> Score:
-        return self._trainer.score(self._check_stop)
-
-    def _check_stop(self) -> None:
-        """Between passes. Ranks that share a model end together."""
-        if not self._parameters.sharded:
-            self._stop.check()
-        elif self._ranks.share(self._stop.requested):
-            raise Preempted
-
     def _score(self, when: str, done: set[Any]) -> Score | None:
         """Held-out loss and the sampled answer, but what `done` names."""
         options = self._options
         score = None
         if self._trainer.data.heldout and "eval" not in done:
-            score = self._heldout()
+            score = self._evaluation.score()
             self._metrics.emit({"event": "eval", "when": when, **score.facts()})
             result = f"{score.loss:.4f} over {score.targets} target tokens"
             log.info(f"held-out loss {when} training: {result}")

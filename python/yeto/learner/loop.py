@@ -2,14 +2,17 @@
 """The training loop of an island: steps, the boundary after each, limits, and how steps end."""
 
 import time
+from collections.abc import Callable
 from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
+from yeto.learner._moved import OldToolNames, takes_old_arguments
 from yeto.learner.batches import Feed, Step
 from yeto.learner.checkpointer import Checkpointer
 from yeto.learner.evaluator import Evaluator, ask_to_finish
 from yeto.learner.exchange import Boundary, exchange_of
+from yeto.learner.joint_evaluation import JointEvaluation
 from yeto.learner.log import log
 from yeto.learner.metrics import Metrics, Progress, Window, resident_bytes
 from yeto.learner.non_finite import NonFiniteGuard
@@ -45,8 +48,9 @@ class Counts:
     rate_was_positive: bool = False
 
 
+@takes_old_arguments(8, "tools_arguments")
 @dataclass(frozen=True)
-class Tools:
+class Tools(OldToolNames):
     """What the loop works with."""
 
     trainer: Trainer
@@ -55,6 +59,7 @@ class Tools:
     ranks: Ranks
     evaluator: Evaluator | None  # None: nothing is held out
     grids: SampleGrids | None = None
+    evaluation: JointEvaluation | None = None  # Needed if the evaluator scores with it.
 
 
 class Loop:
@@ -75,11 +80,13 @@ class Loop:
         self._feed: Feed | None = None
         self._boundary: Boundary | None = None
         self._kept = Counts()  # of the newest snapshot
+        self.step_bins: int | None = None  # sequences per step in the restored snapshot
 
     def state(self) -> dict[str, Any]:
         """What a snapshot keeps of the loop; plain values."""
         return {
             **asdict(self.counts),
+            **self._tools.trainer.step_settings(),
             "guard": self._guard.state(),
             "schedule": self._tools.schedule.state(),
             "window": self._window.state(),
@@ -97,6 +104,8 @@ class Loop:
         self._tools.schedule.restore(state["schedule"])
         self._window = Window.restored(state["window"])
         self._loss = float(state["loss"])
+        self._tools.trainer.restore_step_settings(state)
+        self.step_bins = state.get("bins_per_step")
         if self._tools.evaluator and state["judge"]:
             self._tools.evaluator.restore(state["judge"])
 
@@ -166,15 +175,18 @@ class Loop:
             self.keep()
         elif wish == "evaluate":
             boundary.set_phase("eval")
-            tools = self._tools
-            self._enough = tools.trainer.parameters().once(
-                tools.ranks, lambda: self._evaluate(boundary, metrics)
-            )
+            self._enough = self._once(lambda: self._evaluate(boundary, metrics))
         elif wish == "sample" and (grids := self._tools.grids):
             boundary.set_phase("eval")
             self._tools.ranks.first(lambda: grids.take("during", self.counts.steps))
         if wish:
             boundary.set_phase("train")
+
+    def _once(self, evaluate: Callable[[], bool]) -> bool:
+        tools = self._tools
+        if tools.evaluation is None:
+            return tools.trainer.parameters().once(tools.ranks, evaluate)
+        return bool(tools.evaluation.once(evaluate))
 
     def _wish(self) -> str:
         tools = self._tools
@@ -214,7 +226,7 @@ class Loop:
             return
         boundary.set_phase("eval")
         if ranks.share(evaluator.await_worker(lambda: self._stop.requested)):
-            ranks.first(lambda: self._evaluate(boundary, metrics, ended=True))
+            self._once(lambda: self._evaluate(boundary, metrics, ended=True))
 
     def _next(self, feed: Feed) -> Step | None:
         begun = time.monotonic()

@@ -74,6 +74,11 @@ class TapeSink:
             except RuntimeError as error:  # the session may be over; the file has the object
                 log.warning(f"a metric did not reach the tape: {error}")
 
+    def report_progress(self) -> None:
+        if (boundary := self._boundary) is not None:
+            with suppress(RuntimeError):  # The session may be over.
+                boundary.metric("{}")
+
     def close(self) -> None:
         self._boundary = None
 
@@ -89,6 +94,10 @@ class Metrics:
 
     def attach(self, boundary: Boundary) -> None:
         self._tape.attach(boundary)
+
+    def report_progress(self) -> None:
+        """Tells the syncer that the island works on its step. Any thread may call it."""
+        self._tape.report_progress()
 
     def emit(self, values: dict[str, Any]) -> None:
         """Writes one object; None and non-finite numbers are left out, as absent values are."""

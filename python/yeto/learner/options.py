@@ -10,10 +10,13 @@ import re
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, make_dataclass, replace
+from importlib import import_module
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from yeto._core.flags import learner_flags, parse_learner
 from yeto.errors import YetoError
+from yeto.json_text import parse_json
 
 
 class Flag(NamedTuple):
@@ -54,6 +57,19 @@ class Options(_Values):
     """
 
     recipe: dict[str, Any]  # The given flags of the token cache, for `yeto._core.data.build`.
+
+    def __init__(self, *ordered: Any, **named: Any) -> None:
+        """A flag that is left out has its default, so a new flag breaks no caller."""
+        if ordered:
+            count = len(ordered) + len(named)
+            names = import_module("yeto.legacy.option_order").option_order(count)[: len(ordered)]
+            named = dict(**dict(zip(names, ordered, strict=True)), **named)
+        if "model" in named and self.__dataclass_fields__.keys() - named.keys():
+            defaults = parse_learner([b"--model=model", b"--data=data"])["values"]
+            _derive(defaults)
+            named = defaults | {"recipe": {"model": named["model"]}} | named
+            _resolve_auto(named)
+        super().__init__(**named)
 
     @property
     def recipe_version(self) -> int:
@@ -287,11 +303,22 @@ def _check_seat(values: dict[str, Any]) -> None:
         )
 
 
+def _recorded_recipe_version(run_dir: Path) -> str | None:
+    """That of a launched run. Only the first release did not record it."""
+    try:
+        flags = parse_json((run_dir / "run.json").read_text(encoding="utf-8"))["flags"]
+        return str(flags["recipe-version"]["text"]) if "recipe-version" in flags else "1"
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+
+
 def _derive(values: dict[str, Any]) -> None:
     """Sets the values that the type of a row cannot express."""
     cache = {flag.name: values.pop(flag.name) for flag in FLAGS if flag.builds_token_cache}
     if values["run_dir"] and cache["recipe_version"] is None:
-        cache["recipe_version"] = "1"  # Only the runs of release 0.1.0 do not record it.
+        cache["recipe_version"] = _recorded_recipe_version(Path(values["run_dir"]))
+    if values["rl_episode_timeout"] is None:  # A large model may generate only 10 tokens a second.
+        values["rl_episode_timeout"] = 1800 + values["rollout_max_response_len"] / 10
     modules = values["train_modules"]
     values.update(
         recipe={name: value for name, value in cache.items() if value not in (None, False)},

@@ -2,19 +2,17 @@
 """The sample grids of a diffusion run. A grid that fails is logged, and training continues."""
 
 import hashlib
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from yeto.errors import first_line
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.signals import Preempted
 
 FOLDER = "samples"
-# After 900 s the controller restarts an island that makes no step, or ends one that has not saved.
-_GRID_MAX_S = 600
 
 
 class SampleGrids:
@@ -41,12 +39,10 @@ class SampleGrids:
 
     def take(self, when: str, step: int) -> None:
         """`when` is before, during or after."""
-        begin = time.monotonic()
 
         def between() -> None:
             self._check_stop()
-            if when != "before" and time.monotonic() - begin > _GRID_MAX_S:
-                raise TimeoutError(f"it took over {_GRID_MAX_S} s; lower --sample-steps")
+            report_progress()
 
         out_dir = Path(self._options.out_dir)
         try:

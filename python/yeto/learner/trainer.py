@@ -62,6 +62,17 @@ class Score:
     sources: dict[str, tuple[float, int]] = field(default_factory=dict)
     run_tokens: int | None = None  # trained into the values that it is of
 
+    @staticmethod
+    def of_sources(heldout: Mapping[str, list[Step]], losses: Mapping[str, float]) -> "Score":
+        """From the batches and the mean loss of each source."""
+        sources: dict[str, tuple[float, int]] = {}
+        total = weight = 0.0
+        for name, batches in heldout.items():
+            work = Step([one for batch in batches for one in batch.bins]).work
+            total, weight = total + work.weight * losses[name], weight + work.weight
+            sources[name] = losses[name], work.targets
+        return Score(total / weight, sum(targets for _, targets in sources.values()), sources)
+
     def facts(self) -> dict[str, Any]:
         """For an event. Sources are named where there are several, those with most targets."""
         named = sorted(self.sources.items(), key=lambda item: -item[1][1])[:SOURCES_NAMED]
@@ -148,6 +159,13 @@ class TrainerBase(ABC):
         """Additional keys for a step's line in metrics.jsonl."""
         return {}
 
+    def step_settings(self) -> dict[str, Any]:
+        """What the trainer adjusts as it goes, such as the micro-batch size, as JSON values."""
+        return {}
+
+    def restore_step_settings(self, values: Mapping[str, Any]) -> None:  # noqa: B027
+        """`values` may have other keys too."""
+
     def describe_memory_peak(self) -> str | None:
         return None
 
@@ -178,11 +196,14 @@ class Trainer(TrainerBase):
 
     The subclass's `__init__(options, ranks)` calls `open`, loads the model and sets `data`. Every
     rank calls the same methods in the same order, except that only rank 0 evaluates and samples
-    if the model is not sharded. Errors that a user can fix are raised as YetoError.
+    if the model is not sharded (but see `splits_evaluation`). Errors that a user can fix are raised
+    as YetoError.
     """
 
     # Options that the backend limits, with the values that it supports.
     supports: ClassVar[Mapping[str, Sequence[Any]]] = {"ranks": [1], "sample_prompt": [None]}
+    # Whether all ranks may `evaluate` at once, each its own batches.
+    splits_evaluation: ClassVar[bool] = False
 
     data: Data
 
@@ -192,7 +213,8 @@ class Trainer(TrainerBase):
     @abstractmethod
     def step(self, batch: Step, lr: float) -> StepResult:
         """One optimizer step on the loss summed over `batch` and divided by `batch.work.weight`.
-        If the loss or the gradient is not finite, it changes nothing."""
+        If the loss or the gradient is not finite, it changes nothing. A step that may take minutes
+        calls `report_progress` for each micro-batch."""
 
     @abstractmethod
     def evaluate(self, batches: Iterable[Step]) -> float:
@@ -221,11 +243,6 @@ class Trainer(TrainerBase):
                 yield batch
                 report_progress()
 
-        sources: dict[str, tuple[float, int]] = {}
-        total = weight = 0.0
-        for name, batches in self.data.heldout.items():
-            loss = self.evaluate(checked(batches))
-            work = Step([one for batch in batches for one in batch.bins]).work
-            total, weight = total + work.weight * loss, weight + work.weight
-            sources[name] = loss, work.targets
-        return Score(total / weight, sum(targets for _, targets in sources.values()), sources)
+        heldout = self.data.heldout
+        losses = {name: self.evaluate(checked(batches)) for name, batches in heldout.items()}
+        return Score.of_sources(heldout, losses)

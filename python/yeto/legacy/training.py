@@ -1,9 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """The old names and signatures of the PyTorch learner."""
 
-from collections.abc import Mapping
+from collections import namedtuple
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from yeto.backends.serving import ServingFiles
@@ -11,7 +15,8 @@ from yeto.backends.torch import state as torch_state
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.optimizer import Optimizer
-from yeto.backends.torch.trainer import TorchTrainer
+from yeto.backends.torch.trainer import TorchTrainer, heldout_loss
+from yeto.learner.base import BaseFolder
 from yeto.learner.checkpointer import Checkpointer, trainer_state_in
 from yeto.learner.evaluator import Evaluator
 from yeto.learner.manifest import Provenance
@@ -20,23 +25,106 @@ from yeto.learner.options import Options
 from yeto.learner.publish import publish_artifact, publish_description
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import State
+from yeto.learner.step_size import StepSize
+from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.targets import PRESETS, resolve
+from yeto.learner.token_data import TokenData
+from yeto.learner.trainer import Score
 from yeto.tasks.causal_lm.artifact import Saver
+from yeto.tasks.causal_lm.batch import Batch, pack, pad
+from yeto.tasks.causal_lm.task import CausalLM
 
 Adapted = TrainableModel
+_OldTools = namedtuple("_OldTools", "adapted optimizer passes schedule keeper ranks judge memory")
 
 
-class Parts(TorchTrainer):
-    def __init__(self, options: Options, ranks: Ranks) -> None:
-        super().__init__(options, ranks)
+class _Data(TokenData):
+    """`Parts.data`, which was the `Dataset` itself in the first release."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "_dataset"), name)
+
+    def digests(self, epoch_rows: int | None = None) -> dict[str, str]:
+        return self._dataset.digests(epoch_rows or self._options.epoch_rows)
+
+
+class _LoadedTask(CausalLM):
+    def __init__(self, options: Options, parts: "Parts") -> None:
+        self._options, self._base, self.tokenizer = options, parts.base, parts.tokenizer
+        self.model, self.loss, self.packing = parts.adapted, parts.loss, parts.packing
+        self.longest = parts.fullest
+        dataset = getattr(parts.data, "_dataset", parts.data)
+        self.data = _Data(options, dataset, parts.packing)
+        stops = trained_stop_ids(options, parts.base, dataset)
+        serving = ServingFiles(parts.base, parts.tokenizer, stops, uses_chat_template(dataset))
+        self._saver = Saver(parts.adapted, options, parts.base, serving)
+
+
+@dataclass(eq=False)
+class _PartValues:
+    base: BaseFolder
+    tokenizer: Any
+    data: Any
+    lengths: dict[str, Any]
+    survey: dict[str, Any]
+    fullest: list[Any]
+    heldout: dict[str, list[Batch]]
+    adapted: TrainableModel
+    packing: bool
+    loss: Any
+    base_digest: "Future[str]"
+
+
+class Parts(_PartValues, TorchTrainer):
+    """`Parts(options, ranks)` loads them. The first release gave the loaded values instead."""
+
+    splits_evaluation = False
+
+    def __init__(self, *ordered: Any, **named: Any) -> None:
+        if len(ordered) + len(named) != 2:
+            _PartValues.__init__(self, *ordered, **named)
+            return
+        TorchTrainer.__init__(self, *ordered, **named)
         task: Any = self._task
+        self.data.__class__ = _Data
         self.adapted, self.tokenizer, self.loss = task.model, task.tokenizer, task.loss
-        self.packing, self.collate, self.fullest = task.packing, task.collate, task.longest
+        self.packing, self.fullest = task.packing, task.longest
         self.lengths, self.survey = task.data.lengths, task.data.training.survey
         self.heldout = {
             name: [task.collate(batch.bins) for batch in batches]
             for name, batches in self.data.heldout.items()
         }
+
+    def collate(self, bins: Sequence[Any] = (), *, sequences: Sequence[Any] = ()) -> Batch:
+        return (pack if self.packing else pad)(bins or sequences)
+
+    def score(self, between: Callable[[], None] = lambda: None) -> Score:
+        sources: dict[str, tuple[float, int]] = {}
+        total = weight = 0.0
+        for name, batches in self.heldout.items():
+            sources[name] = heldout_loss(self.adapted, self.loss, batches, between)
+            own = sum(batch.weight_sum for batch in batches)
+            total, weight = total + own * sources[name][0], weight + own
+        return Score(total / weight, sum(targets for _, targets in sources.values()), sources)
+
+    def _assemble_parts(self, options: Options, ranks: Ranks) -> None:
+        """Makes a trainer of given values. Only `Island` has the options for that."""
+        if not hasattr(self, "_task"):
+            digest = self.base_digest
+            self._load(options, ranks, lambda _: self.base, lambda *_: _LoadedTask(options, self))
+            self.data, self.base_digest = self._task.data, digest
+            self.data.heldout = self.heldout  # `score` reads the batches; others only ask for any.
+
+
+def tools_arguments(*ordered: Any, **named: Any) -> tuple[Any, ...]:
+    """Today's arguments of `Tools`, with a trainer around those of the first release."""
+    old = _OldTools(*ordered, **named)
+    trainer: Any = object.__new__(TorchTrainer)
+    trainer._model, trainer._optimizer, trainer._passes = old.adapted, old.optimizer, old.passes
+    trainer._ranks, trainer._memory = old.ranks, old.memory
+    trainer._kind = device_kind(old.adapted.device.type)
+    trainer.data = SimpleNamespace(training=SimpleNamespace(size=StepSize(0)))
+    return trainer, old.schedule, old.keeper, old.ranks, old.judge
 
 
 class Judge(Evaluator):

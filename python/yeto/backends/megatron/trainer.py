@@ -102,6 +102,7 @@ class MegatronTrainerBase(TorchTrainerBase[Any]):
 
 class MegatronTrainer(MegatronTrainerBase, TorchTrainer):
     supports = dict(SUPPORTS)
+    splits_evaluation = False  # `evaluate` splits the batches over the data-parallel ranks.
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:

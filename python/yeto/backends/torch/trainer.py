@@ -2,7 +2,7 @@
 """The PyTorch `Trainer`: optimizer, micro-batches, ranks and devices around a `Task`."""
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -119,14 +119,19 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
 
     def state_dict(self) -> TrainerState:
         saved = state.capture(self._model, self._optimizer)
-        more = {"micro_batch": self._passes.size, "loss_scale": self._optimizer.scale.state()}
-        return replace(saved, values={**saved.values, **more})
+        return replace(saved, values={**saved.values, **self.step_settings()})
 
     def load_state_dict(self, saved: TrainerState) -> None:
         state.load(saved, self._model, self._optimizer)
-        if "micro_batch" in saved.values:  # Not in a cut of another RL backend.
-            self._passes.size = min(self._passes.size, int(saved.values["micro_batch"]))
-            self._optimizer.scale.restore(saved.values["loss_scale"])
+        self.restore_step_settings(saved.values)
+
+    def step_settings(self) -> dict[str, Any]:
+        return {"micro_batch": self._passes.size, "loss_scale": self._optimizer.scale.state()}
+
+    def restore_step_settings(self, values: Mapping[str, Any]) -> None:
+        if "micro_batch" in values:  # Not in a cut of another RL backend.
+            self._passes.size = min(self._passes.size, int(values["micro_batch"]))
+            self._optimizer.scale.restore(values["loss_scale"])
 
     def contents(self) -> Contents:
         return self._task.contents()
@@ -163,6 +168,7 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
 
 class TorchTrainer(TorchTrainerBase[Task], Trainer):
     supports = {}
+    splits_evaluation = True
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:
