@@ -6,12 +6,21 @@ narrow product with A are kept for the backward pass. Results are PEFT's up to t
 additions; names, files and merging are PEFT's own. Imported only once a model is loaded.
 """
 
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 import torch
 from peft.tuners.lora.layer import Linear
 from peft.utils.integrations import dequantize_module_weight
 from transformers.pytorch_utils import Conv1D
+
+
+class Recomputed(NamedTuple):
+    """A layer's input as a cheap function of tensors that the backward pass keeps anyway. The
+    layer then computes it again instead of keeping it too."""
+
+    function: Callable[..., torch.Tensor]
+    tensors: tuple[torch.Tensor, ...]
 
 
 def dense_weight(base: Any) -> torch.Tensor:
@@ -21,7 +30,13 @@ def dense_weight(base: Any) -> torch.Tensor:
 
 
 def _adapted_linear(
-    x: torch.Tensor, a: torch.Tensor, b: torch.Tensor, base: Any, scale: float, with_bias: bool
+    x: torch.Tensor,
+    a: torch.Tensor,
+    b: torch.Tensor,
+    base: Any,
+    scale: float,
+    with_bias: bool,
+    source: Recomputed | None = None,
 ) -> torch.Tensor:
     """x·Wᵀ + scale·(x·Aᵀ)·Bᵀ, and the bias if wanted, with gradients to x, A and B."""
     device = x.device.type
@@ -31,7 +46,8 @@ def _adapted_linear(
     narrow = rows @ a.detach().to(dtype).t()
     # Activation checkpointing stops repeating a block once its last input is saved. Saving before
     # computing thus skips the product of a block's last layer, about 8 % of a step.
-    out = _AdaptedLinear.apply(x, a, b, (rows, narrow), base, scale)
+    source = source or Recomputed(torch.Tensor.detach, (rows,))
+    out = _AdaptedLinear.apply(x, a, b, (source, narrow), base, scale)
     with torch.no_grad():
         flat, weight = out.data.view(len(rows), out.shape[-1]), dense_weight(base).to(dtype).t()
         if with_bias and base.bias is not None:
@@ -51,24 +67,25 @@ class _AdaptedLinear(torch.autograd.Function):
         x: torch.Tensor,
         a: torch.Tensor,
         b: torch.Tensor,
-        kept: tuple[torch.Tensor, torch.Tensor],
+        kept: tuple[Recomputed, torch.Tensor],
         base: Any,
         scale: float,
     ) -> torch.Tensor:
-        ctx.save_for_backward(*kept, a, b)
+        (ctx.function, tensors), narrow = kept
+        ctx.save_for_backward(*map(torch.Tensor.detach, tensors), narrow, a, b)
         ctx.base, ctx.scale, ctx.shape = base, scale, x.shape
-        return kept[0].new_empty(*x.shape[:-1], b.shape[0])
+        return narrow.new_empty(*x.shape[:-1], b.shape[0])
 
     @staticmethod
     def backward(ctx: Any, *grads: Any) -> Any:
-        rows, narrow, a, b = ctx.saved_tensors
+        *tensors, narrow, a, b = ctx.saved_tensors
         grad = grads[0].flatten(0, -2)
         inner = grad @ (b * ctx.scale).to(grad.dtype)
+        grad_a = (inner.t() @ ctx.function(*tensors).flatten(0, -2).to(inner.dtype)).to(a.dtype)
         grad_x = None
         if ctx.needs_input_grad[0]:
             grad_x = grad @ dense_weight(ctx.base)
             grad_x = grad_x.addmm_(inner, a.to(grad.dtype)).view(ctx.shape)
-        grad_a = (inner.t() @ rows).to(a.dtype)
         grad_b = (grad.t() @ narrow).to(b.dtype).mul_(ctx.scale)
         return grad_x, grad_a, grad_b, None, None, None
 
@@ -91,7 +108,9 @@ def _has_own_forward(base: Any) -> bool:
 class LoraLinear(Linear):
     """One active adapter on a frozen linear layer; whatever else goes PEFT's way."""
 
-    def forward(self, x: torch.Tensor, *args: Any, **kwargs: Any) -> torch.Tensor:
+    def forward(
+        self, x: torch.Tensor, *args: Any, source: Recomputed | None = None, **kwargs: Any
+    ) -> torch.Tensor:
         name = self.active_adapters[0] if len(self.active_adapters) == 1 else None
         simple = (
             name in self.lora_A
@@ -104,7 +123,7 @@ class LoraLinear(Linear):
         base = self.get_base_layer()
         a, b, scale = self.lora_A[name].weight, self.lora_B[name].weight, self.scaling[name]
         if name not in self.lora_variant:
-            return _adapted_linear(x, a, b, base, scale, True)
-        out = _adapted_linear(x, a, b, base, scale, False)
+            return _adapted_linear(x, a, b, base, scale, True, source)
+        out = _adapted_linear(x, a, b, base, scale, False, source)
         out = out * _dora_scale(a, b, base, scale, self.lora_magnitude_vector[name].weight)
         return (out if base.bias is None else out + base.bias).to(x.dtype)

@@ -9,6 +9,7 @@ from typing import Any
 import torch
 from torch import distributed
 
+from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.torch import fsdp_compat
 from yeto.backends.torch.devices import kind_of
 from yeto.backends.torch.model import base_of
@@ -39,6 +40,7 @@ class FsdpPolicy(torch.nn.Module):
         """It computes in `dtype`. Only weights that are trained are kept in float32."""
         super().__init__()
         self._options, self._dtype = options, dtype
+        self._tokenizer = load_tokenizer(base)
         full = options.tuning == "full" and not reference
         place = torch.device("meta" if distributed.get_rank() else "cpu")
         with Placement(place, sharded=False).loading():
@@ -80,7 +82,8 @@ class FsdpPolicy(torch.nn.Module):
         probe = Batch(ids[None], ids, ids + 1, _CHECK_TOKENS, ())
         if not self._loss.agrees(probe):
             log.info("chunked log-probs do not match this model's head; using full logits")
-        liger.enable(base, self._loss, self._dtype, options.kernel_backend, _World(), probe)
+        text = liger.text_probe(self._tokenizer, device)
+        liger.enable(base, self._loss, self._dtype, options.kernel_backend, _World(), text)
         disable_dropout(self)
 
     def logprobs(self, batch: Batch, temperature: float) -> torch.Tensor:

@@ -105,7 +105,9 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
     def export(self, folder: Path, ids: Sequence[int]) -> Probe:
         restore()
         model = self._model
-        gathered = gather_rows(model.rows, self._ranks, folder.parent, torch.float32)
+        uniform = model.rows and len(self._servable.whole.dtypes()) == 1
+        dtype = self._servable.dtype if uniform else torch.float32
+        gathered = gather_rows(model.rows, self._ranks, folder.parent, dtype)
         tensors = gathered or dict(zip(model.names, model.tensors, strict=True))
         self._ranks.first(lambda: self._servable.write(folder, tensors))
         sample = probe_sample(ids)

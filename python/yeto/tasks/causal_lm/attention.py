@@ -10,6 +10,7 @@ import inspect
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
+from importlib.util import find_spec
 from itertools import pairwise
 from typing import Any
 
@@ -257,7 +258,10 @@ def report(model: Any, device: torch.device) -> None:
     log.info(f"attention: {name}" + (f" ({', '.join(kernels)})" if kernels else ""))
     if any(linear_attention.REFERENCE in kernel for kernel in kernels):
         slow = "recurrent and convolutional layers are much slower without flash-linear-attention"
-        if device.type == "cuda":
+        if device.type == "cuda" and find_spec("fla"):
+            needs = "on an H100 it needs driver 580 or newer, or tilelang and a CUDA 12 toolkit"
+            log.warning(f"{slow}, which is installed but has failed its check; {needs}")
+        elif device.type == "cuda":
             log.warning(f"{slow}; to install it: {install_hint('linear-attention')}")
         else:
             log.info(f"{slow}, which needs CUDA")

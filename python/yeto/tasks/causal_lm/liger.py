@@ -6,6 +6,7 @@ import logging
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import MethodType
 from typing import Any
 
 import torch
@@ -20,7 +21,11 @@ from yeto.tasks.causal_lm.packing_check import evaluating, watched_embeddings
 _WAY_OUT = "use --kernel-backend native"
 # Relative, of loss and gradient. The gradient has been rounded in every layer.
 _EXACT, _HALF = (1e-5, 1e-4), (1e-2, 1e-1)
-_PROBE_TOKENS = 64
+_PROBE_TEXT = (
+    "The train left the station early in the morning, and by noon it had reached the coast. Most "
+    "of the passengers were on their way to the market, where they hoped to buy fresh fish. If a "
+    "ticket costs 12 dollars, then three tickets cost 36 dollars."
+)
 
 _Results = tuple[torch.Tensor, torch.Tensor]  # The loss, and the gradients as one vector.
 
@@ -30,8 +35,8 @@ def enable(
     loss: TargetLoss,
     dtype: torch.dtype,
     flag: str,
-    ranks: Ranks | None = None,
-    probe: Batch | None = None,
+    ranks: Ranks,
+    probe: Batch,
 ) -> bool:
     """Gives a Transformers model Liger's kernels if --kernel-backend `flag` allows it and they
     leave loss and gradients as they were. Otherwise the model is unchanged. All ranks call this.
@@ -39,17 +44,16 @@ def enable(
     With the flag "liger" it raises YetoError instead of returning False: E_CONFLICT without CUDA,
     E_SETUP if the package does not work, E_MODEL if it cannot compute this model.
     """
-    # FSDP may keep the weights in host memory.
-    device = (probe.ids if probe else model.get_input_embeddings().weight).device
+    device = probe.ids.device
     if flag == "native" or (flag == "auto" and device.type != "cuda"):
         return False
     _check_device(device)
     try:
         # A rank that failed inside a sharded pass would leave the others waiting.
-        if problem := next(filter(None, (ranks or Ranks()).gather(_setup_problem(device))), None):
+        if problem := next(filter(None, ranks.gather(_setup_problem(device))), None):
             what = "Liger needs the package liger-kernel and a C compiler"
             raise YetoError("E_SETUP", what, problem, install_hint("a100-liger"))
-        _patch_and_compare(model, loss, dtype, (probe or _any_probe()).to(device))
+        _patch_and_compare(model, loss, dtype, probe)
     except YetoError as error:
         if flag == "liger":
             raise
@@ -59,9 +63,17 @@ def enable(
     return True
 
 
+def text_probe(tokenizer: Any, device: torch.device) -> Batch:
+    """A probe for `enable`. It must be ordinary text: on arbitrary tokens, rounding in bf16 alone
+    changes a pretrained model's gradient by more than the check allows."""
+    ids = torch.tensor(tokenizer(_PROBE_TEXT).input_ids, device=device)
+    count = len(ids) - 1
+    return Batch(ids[None, :-1], torch.arange(count, device=device), ids[1:], count, ())
+
+
 def switch(adapted: TrainableModel, loss: TargetLoss, probe: Batch) -> None:
     """As `enable` with the flag "liger"."""
-    enable(adapted.base, loss, adapted.dtype, "liger", probe=probe)
+    enable(adapted.base, loss, adapted.dtype, "liger", Ranks(), probe)
 
 
 def _check_device(device: torch.device) -> None:
@@ -79,11 +91,6 @@ def _setup_problem(device: torch.device) -> str | None:
     except Exception as error:  # Compilers raise all kinds.
         return f"{type(error).__name__}: {first_line(error)}"
     return None
-
-
-def _any_probe() -> Batch:
-    ids = torch.arange(_PROBE_TOKENS)
-    return Batch(ids[None], ids, ids + 1, _PROBE_TOKENS, ())
 
 
 def _patch_and_compare(model: Any, loss: TargetLoss, dtype: torch.dtype, probe: Batch) -> None:
@@ -107,6 +114,25 @@ def _patch(model: Any) -> None:
     monkey_patch._apply_liger_kernel_to_instance(
         model, cross_entropy=False, fused_linear_cross_entropy=False, layer_norm=False
     )
+    _recompute_gated_products(model)
+
+
+def _recompute_gated_products(model: Any) -> None:
+    """The input of an adapted down projection is a sixth of what a layer would keep."""
+    from liger_kernel.ops import LigerSiLUMulFunction
+    from liger_kernel.transformers.swiglu import LigerQwen3MoeSwiGLUMLP, LigerSwiGLUMLP
+
+    from yeto.backends.torch.lora import LoraLinear, Recomputed
+
+    def forward(mlp: Any, x: torch.Tensor) -> torch.Tensor:
+        source = Recomputed(LigerSiLUMulFunction.apply, (mlp.gate_proj(x), mlp.up_proj(x)))
+        return mlp.down_proj(source.function(*source.tensors), source=source)
+
+    plain = LigerSwiGLUMLP.forward, LigerQwen3MoeSwiGLUMLP.forward
+    for layer in model.modules():
+        is_plain = getattr(layer.forward, "__func__", None) in plain
+        if is_plain and isinstance(layer.down_proj, LoraLinear):
+            layer.forward = MethodType(forward, layer)
 
 
 @contextmanager

@@ -25,7 +25,7 @@ from yeto.tasks.causal_lm import artifact, attention, liger
 from yeto.tasks.causal_lm.batch import Batch, pack, pad
 from yeto.tasks.causal_lm.check import check, quiet_libraries
 from yeto.tasks.causal_lm.decoder import decoder_of
-from yeto.tasks.causal_lm.loss import TargetLoss, probe_of
+from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import describe, load_adapted
 from yeto.tasks.causal_lm.sample import Speaker
 
@@ -84,7 +84,8 @@ class CausalModel(TaskBase):
         probe, flag, ranks = probe.to(model.device), self._options.kernel_backend, self._ranks
         if not loss.agrees(probe):
             log.info("chunked cross-entropy does not match this model's head; using full logits")
-        fused = liger.enable(model.base, loss, model.dtype, flag, ranks, probe_of(probe))
+        text = liger.text_probe(self.tokenizer, model.device)
+        fused = liger.enable(model.base, loss, model.dtype, flag, ranks, text)
         shares = self.packing and loss.share_prefixes(model.dtype)
         # The ranks must agree, because each of them plans the passes of all.
         self.fused_kernels, self.shares_prefixes = map(
