@@ -104,7 +104,7 @@ def _write_pipeline(name, folder):
     import torch
     from diffusion_fixtures import make_pipeline
 
-    make_pipeline(name, folder)  # Its tokenizers and scheduler stay.
+    make_pipeline("wan21" if name == "wan" else name, folder)  # Its tokenizers and scheduler stay.
     with torch.device("meta"):
         parts = _pipeline_parts(name)
     for part, model in parts.items():

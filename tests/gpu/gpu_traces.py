@@ -24,7 +24,6 @@ import engine_envs  # noqa: E402
 from gpu_models import model_folder  # noqa: E402
 
 RANKS = 8
-CONTEXT_BYTES = 1.3e9  # What CUDA and NCCL take of a GPU, outside of tensors.
 VARIABLES = {
     "TORCHDYNAMO_DISABLE": "1", "HF_DEACTIVATE_ASYNC_LOAD": "1", "HF_HUB_OFFLINE": "1",
     "OMP_NUM_THREADS": "1", "TRITON_INTERPRET": "0",
@@ -58,7 +57,7 @@ def write_rows(path):
 
 
 def flag_value(flags, name):
-    words = [word for flag in flags for word in flag.split("=", 1)]
+    words = [word for flag in flags for word in str(flag).split("=", 1)]
     return dict(zip(words, words[1:], strict=False)).get(name)
 
 
@@ -73,7 +72,9 @@ def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS):
         folder = Path(name)
         data = [] if "--data" in flags else ["--data", write_rows(folder / "rows.jsonl")]
         flags = ["--model", model, *data, "--out-dir=out", "--device=cuda", *flags]
-        request = {"bytes": int(gb * 2**30 - CONTEXT_BYTES), "ranks": ranks, "groups": groups}
+        if data and flag_value(flags, "--training-mode") != "rl":
+            flags += ["--grad-accum=4"]  # What a large data set gets.
+        request = {"bytes": gb * 1e9, "ranks": ranks, "groups": groups}
         request |= {"flags": [*map(str, flags), f"--ranks={ranks}"], "out": "trace.json"}
         arguments = [HERE / "gpu_trainer.py", json.dumps(request)]
         log = run_with_gpu(arguments, folder, python, [engine_envs.install("megatron")] * megatron)

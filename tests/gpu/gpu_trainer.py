@@ -23,12 +23,15 @@ def phase(name):
 
 def skip_value_checks():
     """Without values, the start-up checks cannot compare anything."""
+    from yeto.backends.megatron import checkpoint
     from yeto.backends.torch import autoscale
     from yeto.learner import base, lora_init
     from yeto.tasks.causal_lm import kernel_check, liger, loss, packing_check, prefixes
+    from yeto.tasks.diffusion import pipeline_folder
 
-    base.tree_digest = lambda *_: "0" * 64
+    base.tree_digest = pipeline_folder.PipelineFolder.digest_of = lambda *_: "0" * 64
     lora_init.initial_values = lambda _seed, _name, shape: np.zeros(shape, np.float32)
+    checkpoint.Checkpoint.read_into = lambda *_: None
     autoscale._TRIES = 1
     kernel_check._problem = liger._difference = lambda *_: None
     packing_check.PackingCheck.__init__ = packing_check.PackingCheck.packed_problem = Mock(
@@ -62,6 +65,7 @@ def start_ranks(options, kind):
 
 def trace_supervised(options, _request):
     from yeto.learner.backend import load_backend
+    from yeto.learner.batches import Step
 
     kind = load_backend(options)
     kind.import_libraries(options)
@@ -70,10 +74,13 @@ def trace_supervised(options, _request):
     with phase("prepare"):
         trainer.prepare(lambda _: None)
     gc.freeze()
-    step = trainer.data.feed((0, 1), None).next()
-    for name in ("first step", "step"):  # The first makes the optimizer's state.
+    # The first step makes the optimizer's state. With FSDP, gradients exist only in a second pass.
+    for name, passes in (("first step", 1), ("step", 2 if trainer.parameters().slices else 1)):
+        own = trainer._task.longest[: trainer._passes.size] * passes
         with phase(name):
+            step = Step([sequence for sequence in own for _ in range(options.ranks)])
             assert trainer.step(step, 1e-4).applied
+        phases[name]["targets"] = Step(own).work.targets
     return trainer
 
 

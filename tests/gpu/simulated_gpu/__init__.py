@@ -25,7 +25,7 @@ def install(total_bytes, ranks=8, values=False):
     """This process becomes rank 0 of `ranks`. With `values`, large tensors are computed too."""
     if torch.__version__ != TORCH:
         raise RuntimeError(f"the simulated GPU needs PyTorch {TORCH}, not {torch.__version__}")
-    gpu.total = total_bytes
+    gpu.total = int(total_bytes) - cuda_module.CONTEXT_BYTES
     with warnings.catch_warnings(action="ignore"):  # These replace kernels of PyTorch.
         cuda_module.install()
         operators.install()

@@ -14,6 +14,7 @@ from torch.utils._device import _device_constructors
 from simulated_gpu.counters import count_sync, gpu
 
 NAME, CAPABILITY, PROCESSORS = "Simulated A100", (8, 0), 108
+CONTEXT_BYTES = 1_300_000_000  # An assumption of what CUDA and NCCL take outside of tensors.
 _CUDA, _PRIVATE_USE = 1, 20  # Values of c10::DeviceType.
 _VTABLE_HEADER, _VTABLE_SIZE = 2, 90
 _kept = []  # C++ points to these.
@@ -62,7 +63,8 @@ def _returning(value):
 
 def _properties(*_args, **_kwargs):
     major, minor = CAPABILITY
-    sizes = {"total_memory": gpu.total, "multi_processor_count": PROCESSORS}
+    sizes = {"total_memory": gpu.total + CONTEXT_BYTES, "multi_processor_count": PROCESSORS}
+    sizes |= {"memory_clock_rate": 1215000, "memory_bus_width": 5120}
     return SimpleNamespace(name=NAME, major=major, minor=minor, **sizes)
 
 
@@ -95,7 +97,7 @@ def install():
         **dict.fromkeys(["memory_allocated", "memory_reserved"], lambda *_: gpu.used),
         **dict.fromkeys(["max_memory_allocated", "max_memory_reserved"], lambda *_: gpu.peak),
         reset_peak_memory_stats=lambda *_: setattr(gpu, "peak", gpu.used),
-        mem_get_info=lambda *_: (gpu.total - gpu.used, gpu.total),
+        mem_get_info=lambda *_: (gpu.total - gpu.used, gpu.total + CONTEXT_BYTES),
         get_device_properties=_properties,
         synchronize=count_sync,
         default_generators=(generator,) * 8,
@@ -103,6 +105,7 @@ def install():
         Event=Event,
         stream=_Scope,
         device=_Scope,
+        device_of=_Scope,
     )
     torch.cuda.random.get_rng_state = torch.cuda.get_rng_state
     torch.cuda.nvtx.range_push = torch.cuda.nvtx.range_pop = torch._C._host_emptyCache = nothing

@@ -5,21 +5,26 @@ from functools import cache, partial
 
 import torch
 from host_device import aten, each, on_host, tensors_in
+from torch._decomp import decompositions
 
 from simulated_gpu import hollow
 from simulated_gpu.counters import count_call, count_sync, counts, gpu
 
 # CUDA has one kernel for each of these, where the generic version has many or none.
 _NOT_GENERIC = """convolution convolution_backward _chunk_cat.out split_with_sizes_copy.out
-    _fused_adamw_ embedding_dense_backward silu_backward.grad_input native_group_norm
-    native_layer_norm _grouped_mm _foreach_mul_.Scalar _foreach_norm.Scalar""".split()
+    _fused_adamw_ embedding_dense_backward silu_backward native_group_norm
+    native_layer_norm _grouped_mm _foreach_mul_.Scalar _foreach_norm.Scalar _fused_rms_norm
+    _fused_rms_norm_backward""".split()
 _SYNCING = """_local_scalar_dense nonzero _unique2 unique_consecutive bincount equal masked_select
     repeat_interleave""".split()
 _INFINITE_AT_ZERO = ("log", "div", "rsqrt", "reciprocal")  # Skipped operators give zeros.
 # These touch only a part of their first operand.
 _SPARSE = ("index", "_index", "gather", "scatter")
 # Functions of CPU tensors for the operators that only CUDA has, by name.
-cpu_kernels = {}
+cpu_kernels = {
+    "_fused_rms_norm": decompositions._fused_rms_norm,
+    "_fused_rms_norm_backward": decompositions._fused_rms_norm_backward,
+}
 
 
 def _allocate(meta):

@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Counts on the simulated GPU. None of them is a speed, and none was measured on a real GPU.
+
+    python -m bench.gpu_trace [--only planner|sft|backends|group]
+
+planner   planned over traced tensor memory, over the matrix of tests/gpu/gpu_matrix.py.
+sft       a LoRA step of Qwen3-8B on 2,048 tokens in bf16, over TRL's SFTTrainer with Liger. Both
+          run without activation checkpointing, as Yeto plans it for 40 GB, and then with it.
+backends  one LoRA pass of Qwen3-8B on 9,216 tokens: the worse of Miles and verl over native.
+group     computed over distinct tokens, for eight responses of 100 tokens to a prompt of 1,000.
+"""
+
+import argparse
+import json
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from bench.figures import Figure, print_figure
+from bench.rivals import BUILD, python_with
+from bench.sft.trainers import TRL
+
+sys.path.append(str(BUILD.parent / "tests/gpu"))
+
+import gpu_matrix  # noqa: E402
+import gpu_traces  # noqa: E402
+from gpu_models import model_folder  # noqa: E402
+
+
+def report(name: str, value: float, of: str, **bound: float) -> None:
+    print_figure(Figure(f"gpu_trace/{name}", f"x {of}, simulated count", **bound), [value])
+
+
+def total(counts: dict[str, Any], key: str) -> int:
+    return int(sum(counts[key].values()))
+
+
+def planner(folder: Path) -> None:
+    ratios = []
+    for case in gpu_matrix.CASES:
+        gpu_matrix.prepare(case, folder)
+    with ThreadPoolExecutor(2) as pool:
+        for result in pool.map(lambda case: gpu_matrix.run(case, folder), gpu_matrix.CASES):
+            print(result, flush=True)
+            ratios += [result.ratio] if result.trace else []
+    report("planner_low", min(ratios), "traced memory", goal=gpu_matrix.RATIO_MIN)
+    report("planner_high", max(ratios), "traced memory", limit=gpu_matrix.RATIO_MAX)
+
+
+def sft(folder: Path) -> None:
+    model, python = model_folder("qwen3-8b", folder), python_with("trl", [TRL])
+    for mode in ("off", "on"):
+        flags = ["--micro-batch-size=1", f"--gradient-checkpointing={mode}"]
+        ours = gpu_traces.trace(model, 80, flags, ranks=1)["phases"]["step"]
+        line = [
+            Path(__file__).with_name("trl_arm.py"),
+            model,
+            ours["tokens"],
+            ours["targets"],
+            mode,
+        ]
+        theirs = json.loads(gpu_traces.run_with_gpu(line, folder, python).splitlines()[-1])
+        for name, one in (("Yeto", ours), ("TRL", theirs)):
+            sizes = f"peak {one['peak'] / 1e9:.1f} GB, moved {total(one, 'moved') / 1e9:.0f} GB"
+            print(f"{name}, checkpointing {mode}: {sizes}, {total(one, 'calls')} calls")
+        memory, moved = ours["peak"] / theirs["peak"], total(ours, "moved") / total(theirs, "moved")
+        suffix = "_checkpointing" * (mode == "on")
+        report(f"sft_memory{suffix}", memory, "TRL with Liger", limit=0.9)
+        report(f"sft_traffic{suffix}", moved, "TRL with Liger", limit=1.0)
+
+
+def backends(folder: Path) -> None:
+    calls, peaks = [], []
+    for name in ("native", "miles", "verl"):
+        case = gpu_matrix.Case("qwen3-8b", 40, f"{gpu_matrix.LONG_RL} --rl-backend={name}")
+        step = gpu_matrix.run(case, folder).trace["phases"]["step"]
+        calls.append(total(step, "calls"))
+        peaks.append(step["peak"])
+        print(f"{name}: {peaks[-1] / 1e9:.1f} GB, {calls[-1]} calls, {total(step, 'syncs')} syncs")
+    report("backend_calls", max(calls[1:]) / calls[0], "native", limit=1.3)
+    report("backend_memory", max(peaks[1:]) / peaks[0], "native", limit=1.2)
+
+
+def group(folder: Path) -> None:
+    flags = ["--training-mode=rl", "--rl-backend=native"]
+    groups = gpu_traces.RANKS, 8, 1000, 100  # One for each rank.
+    step = gpu_traces.trace(model_folder("qwen3-8b", folder), 40, flags, groups)["phases"]["step"]
+    # The last token of a response is only a target.
+    report("group_tokens", step["tokens"] / (1000 + 8 * 99), "distinct tokens", limit=1.2)
+
+
+def main() -> None:
+    parts = {part.__name__: part for part in (planner, sft, backends, group)}
+    parser = argparse.ArgumentParser(prog="bench.gpu_trace", description=__doc__)
+    parser.add_argument("--only", choices=parts)
+    only = parser.parse_args().only
+    with tempfile.TemporaryDirectory() as folder:
+        for name in [only] if only else parts:
+            parts[name](Path(folder))
+
+
+if __name__ == "__main__":
+    main()

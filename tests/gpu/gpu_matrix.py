@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Jobs of real size: what `yeto shape` plans for each, beside its trace on the simulated GPU."""
+
+import json
+import os
+import subprocess
+from dataclasses import dataclass
+from functools import cache
+
+from gpu_models import LANGUAGE_MODELS, model_folder
+from gpu_traces import RANKS, engine_envs, flag_value, trace
+
+RATIO_MIN, RATIO_MAX = 1.0, 1.2  # Planned over traced tensor memory.
+GPUS = {24: "a10g", 40: "a100", 80: "a100-80gb"}
+LONG_RL = "--training-mode=rl --rollout-max-response-len=8192"
+FULL, NF4, DIFFUSION = "--tuning=full", "--base-quantization=nf4", "--model-kind=diffusion"
+
+
+@dataclass(frozen=True)
+class Case:
+    model: str
+    gb: int
+    flags: str = ""
+
+    def __str__(self):
+        return f"{self.model} on {self.gb} GB {self.flags.replace(LONG_RL, 'RL')}".strip()
+
+
+def _cases():
+    for model in ("qwen3-8b", "qwen3.5-9b"):
+        for flags in ("", FULL, LONG_RL, f"{LONG_RL} {FULL}"):
+            yield from (Case(model, gb, flags) for gb in GPUS)
+        yield Case(model, 80, "--seq-len=32768")
+        for backend in ("native", "miles", "verl"):
+            yield Case(model, 40, f"{LONG_RL} --rl-backend={backend}")
+            yield Case(model, 80, f"{LONG_RL} {FULL} --rl-backend={backend} --rl-kl-coef=0.01")
+    yield Case("qwen3-8b", 80, f"{LONG_RL} --tensor-parallel=4")
+    yield Case("qwen3-8b", 40, "--kernel-backend=native")
+    for gb in GPUS:
+        yield from (Case("llama-70b", gb, NF4), Case("qwen3-30b-a3b", gb))
+        for model in ("flux", "wan"):
+            yield Case(model, gb, f"{DIFFUSION} {NF4}" if gb == 24 else DIFFUSION)
+
+
+CASES = list(_cases())
+
+
+@dataclass(frozen=True)
+class Result:
+    case: Case
+    plan: dict
+    trace: dict | None  # None if the planner says that the job does not fit.
+
+    @property
+    def planned(self):
+        """Bytes of tensors, without the runtime and the safety margin."""
+        terms = self.plan["islands"][0]["memory"]["terms"]
+        return 1e9 * (sum(terms.values()) - terms["runtime"])
+
+    @property
+    def traced(self):
+        return max(phase["peak"] for phase in self.trace["phases"].values())
+
+    @property
+    def ratio(self):
+        return self.planned / self.traced
+
+    def __str__(self):
+        found = f"traced {self.traced / 1e9:.1f}: {self.ratio:.3f}" if self.trace else "refused"
+        return f"{self.case}: planned {self.planned / 1e9:.1f} GB, {found}"
+
+
+def yeto(folder, *words):
+    """The JSON answer of a command that runs without a network."""
+    line = [*engine_envs.LOOPBACK_ONLY, os.environ["YETO_BIN"], *words, "--offline", "-o", "json"]
+    env = {**os.environ, "YETO_HOME": str(folder / "home")}
+    done = subprocess.run(line, cwd=folder, env=env, capture_output=True, text=True)
+    assert done.stdout, done.stderr
+    return json.loads(done.stdout)
+
+
+def prepare(case, folder):
+    """The model's folder, and flags for the data of a diffusion model."""
+    model, data = model_folder(case.model, folder), folder / f"{case.model}-data"
+    if case.model in LANGUAGE_MODELS:
+        return model, []
+    from diffusion_fixtures import write_clips, write_pictures
+
+    if case.model == "flux" and not data.exists():
+        write_pictures(data, 1, (1024, 1024))
+    elif not data.exists():
+        write_clips(data, 1, (512, 512), frames=33, fps=16)
+    return model, ["--data", str(data)]
+
+
+def layout_flags(plan):
+    """What launch adds to the flags of an RL trainer."""
+    chosen = {"rl-backend": plan["rl"]["backend"], **plan["rl"]["layout_flags"]}
+    return [f"--{flag}={value}" for flag, value in chosen.items()]
+
+
+@cache
+def run(case, folder):
+    (model, data), flags = prepare(case, folder), case.flags.split()
+    plan = yeto(folder, "shape", f"--gpu=aws:{RANKS}x{GPUS[case.gb]}", f"--model={model}", *flags)
+    if not plan["islands"][0]["memory"]["fits"]:
+        return Result(case, plan, None)
+    flags += layout_flags(plan) if LONG_RL in case.flags else []
+    # A sample for each rank. With FSDP a second pass needs more, since the gradients exist by then.
+    samples = RANKS // int(flag_value(flags, "--tensor-parallel") or 1) * (1 + (FULL in flags))
+    groups = max(1, samples // 2), 2, 1024, 8192
+    return Result(case, plan, trace(model, case.gb, [*flags, *data], groups))

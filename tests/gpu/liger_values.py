@@ -1,0 +1,53 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Liger's real kernels in Triton's interpreter, on tiny models of the families that are named."""
+
+import os
+import sys
+from pathlib import Path
+
+os.environ["TRITON_INTERPRET"] = "1"
+
+import numpy as np  # noqa: E402
+from family_fixtures import make_published  # noqa: E402
+from model_fixtures import load, make_bin, stir  # noqa: E402
+from triton import language  # noqa: E402
+from triton.language.extra import libdevice  # noqa: E402
+from triton.runtime import interpreter  # noqa: E402
+
+from yeto.tasks.causal_lm import liger  # noqa: E402
+from yeto.tasks.causal_lm.batch import pack  # noqa: E402
+from yeto.tasks.causal_lm.loss import TargetLoss  # noqa: E402
+
+
+def convert(value, others=interpreter._implicit_cvt):
+    """The compiler makes tensors of arguments that are floats; the interpreter does not."""
+    if not isinstance(value, float):
+        return others(value)
+    handle = interpreter.TensorHandle(np.array([value], np.float32), language.float32)
+    return language.tensor(handle, language.float32)
+
+
+def gradients(adapted, loss, batch):
+    adapted.model.zero_grad()
+    loss(batch).backward()
+    return np.concatenate([one.grad.flatten() for one in adapted.tensors])
+
+
+interpreter._implicit_cvt = convert
+# The interpreter lacks CUDA's math library.
+libdevice.rsqrt = lambda x: 1 / language.sqrt(x)
+libdevice.tanh = lambda x: 1 - 2 / (language.exp(2 * x) + 1)
+liger._check_device = lambda _: None
+for family in sys.argv[1:]:
+    adapted = load(make_published(Path(family), family), "--gradient-checkpointing=on")
+    stir(adapted)
+    rows = make_bin((4, 4))
+    rows.ids[4:6] = rows.ids[:2]
+    loss, batch = TargetLoss(adapted.model), pack([rows])
+    expected = gradients(adapted, loss, batch)
+    liger.switch(adapted, loss, pack([make_bin((3,))]))
+    assert "LigerRMSNorm" in repr(adapted.base) and loss.share_prefixes()
+    # Liger overwrites its inputs. Unlike the start-up check, this pass recomputes activations.
+    apart = np.linalg.norm(gradients(adapted, loss, batch) - expected)
+    assert apart <= 1e-4 * np.linalg.norm(expected), (family, apart)
+    print(f"passed: {family}")
