@@ -8,6 +8,7 @@
 #include "yeto/base/process.h"
 #include "yeto/config/config.h"
 #include "yeto/fleet/ops/launch.h"
+#include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::apps {
@@ -33,7 +34,8 @@ std::vector<FlagError> refusals(const FlagValues& flags) {
              "--apply launches the fleet instead of describing it", "remove one of them");
     }
   }
-  std::ranges::move(fleet::rl_conflicts(flags), std::back_inserter(out));
+  std::ranges::move(fleet::launch_conflicts(fleet::without_unused_rental_flags(flags), 0),
+                    std::back_inserter(out));
   if (flags.has("gpu")) {
     const fleet::FleetParse parse = fleet::parse_islands(flags);
     out.insert(out.end(), parse.errors.begin(), parse.errors.end());
@@ -86,7 +88,7 @@ ops::Outcome<int> run_shape(const VerbLine& line) {
   if (flags.on("apply")) {
     return errors.empty() ? launch_with(answer.launch) : report(errors, line.json);
   }
-  ops::count_data(answer, terminal());
+  ops::check_as_launch(answer, terminal());
   const std::string text = line.json              ? shape_json(answer)
                            : flags.has("explain") ? explanation(flags, answer)
                                                   : shape_text(answer);

@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // The flag table as yeto._core.flags: the rows of `yeto learner`, and its typed values.
 #include <nanobind/nanobind.h>
+#include <nanobind/stl/map.h>
 #include <nanobind/stl/optional.h>
 #include <nanobind/stl/string.h>
+#include <nanobind/stl/string_view.h>
 #include <nanobind/stl/vector.h>
 
 #include <algorithm>
@@ -13,6 +15,7 @@
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
+#include "yeto/config/trainer_choice.h"
 
 namespace nb = nanobind;
 
@@ -103,6 +106,46 @@ nb::object typed_value(const FlagSpec& flag, const config::FlagValues& values) {
   return whole ? nb::cast(values.integer(flag.name)) : nb::cast(values.number(flag.name));
 }
 
+nb::object error_tuple(const config::FlagError& error) {
+  return nb::make_tuple(std::string(error_name(error.code)), decoded(error.what),
+                        error.hints.empty() ? error.why : error.hints.front());
+}
+
+// A value counts as given if it is not the default.
+config::FlagValues launch_values(const config::Facts& texts) {
+  config::FlagValues out;
+  for (const FlagSpec& flag : config::flag_table()) {
+    if (const auto found = texts.find(flag.field()); (flag.verbs & config::kLaunch) != 0 &&
+                                                     found != texts.end() &&
+                                                     found->second != flag.preset) {
+      out.set(flag.name, {found->second, found->second, "argv"});
+    }
+  }
+  return out;
+}
+
+nb::object broken_rule(std::string_view groups, const config::Facts& flags,
+                       const config::Facts& facts) {
+  const auto errors = config::broken_rules(groups, launch_values(flags), facts);
+  return errors.empty() ? nb::none() : error_tuple(errors.front());
+}
+
+nb::tuple chosen_trainer(const config::Facts& flags, const config::Facts& facts) {
+  const config::FlagValues values = launch_values(flags);
+  const config::TrainerChoice choice = config::choose_trainer(values, facts);
+  const std::optional<config::FlagError> refusal = config::explain_refusal(values, facts);
+  return nb::make_tuple(choice.framework, choice.backend, choice.reason,
+                        refusal ? error_tuple(*refusal) : nb::none());
+}
+
+nb::list rule_rows() {
+  nb::list out;
+  for (const config::Rule& rule : config::rule_table()) {
+    out.append(nb::make_tuple(rule.of, rule.when, rule.needs, rule.what, rule.hint));
+  }
+  return out;
+}
+
 nb::dict parse_learner(const std::vector<nb::bytes>& words) {
   std::vector<std::string> argv;
   argv.reserve(words.size());
@@ -119,9 +162,9 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
   for (const auto rule : {config::tls_conflicts, config::model_kind_conflicts}) {
     found = found.empty() ? rule(line.values) : found;
   }
+  found = found.empty() ? config::broken_rules("flags", line.values) : found;
   for (const config::FlagError& error : found) {
-    errors.append(nb::make_tuple(std::string(error_name(error.code)), decoded(error.what),
-                                 error.hints.empty() ? error.why : error.hints.front()));
+    errors.append(error_tuple(error));
   }
   for (const FlagSpec& flag : config::flag_table()) {
     if (line.errors.empty() && is_learner_flag(flag)) {
@@ -143,6 +186,11 @@ void bind_flags(nb::module_& module) {
   flags.def("learner_flags", &learner_flags);
   flags.def("typed_launch_flags", &typed_launch_flags);
   flags.def("parse_learner", &parse_learner, nb::arg("argv"));
+  flags.def("model_facts", &config::model_facts, nb::arg("config_json"));
+  flags.def("broken_rule", &broken_rule, nb::arg("groups"), nb::arg("flags"), nb::arg("facts"));
+  flags.def("choose_trainer", &chosen_trainer, nb::arg("flags"), nb::arg("facts"));
+  flags.def("rollout_engine", &config::rollout_engine, nb::arg("flag"), nb::arg("device"));
+  flags.def("rules", &rule_rows);
 }
 
 }  // namespace yeto::python

@@ -194,6 +194,14 @@ def test_a_signal_drops_the_copy_before_the_snapshot(
     assert not place.exists() or "step-000000003.MANIFEST.json" not in names(place)
 
 
+def test_a_folder_is_a_store(llama_folder, rows_file, tmp_path):
+    place = tmp_path / "my copies #1"
+    more = ["--local-steps", "9", "--snapshot-store", str(place)]
+    assert island(flags(llama_folder, rows_file, tmp_path / "out", *more), end=3, keep=100) == 81
+    assert "step-000000003.MANIFEST.json" in names(place)
+    assert Copies(str(place), 1).fetch(tmp_path / "other", -1).name == "step-000000003"
+
+
 def _slow(honest: Any) -> Any:
     """The last copy took long."""
 

@@ -3,7 +3,6 @@
 hosts. The layouts themselves are tested in src/yeto/fleet/plan."""
 
 import json
-import re
 import shlex
 from contextlib import nullcontext
 from pathlib import Path
@@ -136,7 +135,7 @@ def test_native_rl_with_megatron_gets_a_layout_with_uneven_stages(moe):
     trainer = answer(*line, "--pipeline-parallel=8")["rl"]["islands"][0]["trainer"]
     assert trainer["runtime"] == "megatron" and trainer["fits"]
     assert trainer["terms"]["weights"] == pytest.approx(470 * 12 / 94, rel=0.03)
-    assert re.search("it fits with .*--expert-parallel", shape(*line).stdout)
+    assert "expert-parallel" in answer(*line)["rl"]["layout_flags"]
 
 
 def test_a_launch_that_plans_its_fleet_uses_the_layout(moe, dry_run):
@@ -177,4 +176,4 @@ def test_macs_and_ascend_hosts_are_judged_by_what_is_known_of_them(model):
     assert any("name the variant" in note for note in found["warnings"])
     assert mac["backend"] == "mlx" and mac["memory"]["fits"] is None
     refused = shape("--model", model, "--gpu=ssh:1xm2-max@c", "--tuning=full")
-    assert refused.returncode == 1 and "MLX trains only LoRA" in refused.stdout
+    assert refused.returncode == 1 and "does not support --tuning full" in refused.stdout

@@ -110,14 +110,38 @@ def test_without_a_fleet_it_names_the_budget_that_has_one(model):
 
 def test_a_model_that_needs_parallelism_gets_its_flags(model):
     change(model, **LARGE)
-    done = shape(RL, "--model", model, "--gpu=aws:8xh100")
-    assert done.returncode == 1 and "does not fit" in done.stdout
-    flags = done.stdout.partition("it fits with ")[2].splitlines()[0].split()
-    assert {"--tensor-parallel", "--rollout-num-gpus-per-engine"} <= set(flags)
-    (island,) = plan(model, "--gpu=aws:8xh100", *flags)["rl"]["islands"]
+    found = plan(model, "--gpu=aws:8xh100")["rl"]
+    assert {"tensor-parallel", "rollout-num-gpus-per-engine"} == set(found["layout_flags"])
+    plan(model, "--gpu=aws:8xh100", "--rollout-num-gpus-per-engine=1", code=1)
+    (island,) = found["islands"]
     assert island["peak_gb_per_device"] < 80 and island["trainer"]["runtime"] == "megatron"
     words = plan(model, "--budget=60", "--gpus=h100")["launch_argv"]  # A B200 holds it whole.
     assert any(word.startswith("--tensor-parallel=") for word in words)
+
+
+def test_auto_takes_the_native_backend_where_miles_does_not_fit(model):
+    change(model, **LARGE)
+    found = plan(model, "--gpu=aws:8xh100", "--tensor-parallel=1")["rl"]
+    assert found["backend"] == "native" and "does not fit" in found["backend_reason"]
+    assert found["layout_flags"]["shard"] == "fsdp"
+    plan(model, "--gpu=aws:8xh100", "--tensor-parallel=1", "--rl-backend=miles", code=1)
+
+
+def test_an_engine_with_a_tiny_cache_gets_more_gpus(model):
+    line = ("--gpu=aws:8xa10g", "--rl-backend=verl")
+    (cramped,) = plan(model, *line, "--rollout-num-gpus-per-engine=1")["rl"]["islands"]
+    (chosen,) = plan(model, *line)["rl"]["islands"]
+    assert cramped["engines"]["responses_at_once"] < 16 and chosen["engines"]["gpus_each"] == 2
+
+
+def test_a_colocated_trainer_moves_to_the_host(model):
+    found = plan(model, "--gpu=aws:8xa100")["rl"]
+    trainer, engines = (found["islands"][0][part] for part in ("trainer", "engines"))
+    assert engines["reserved_gb"] == 32 and 16 < trainer["offloaded_gb"] < 19
+    assert trainer["host_need_gb"] > 8 * 2 * 16  # Per GPU, the trainer's and the engine's weights.
+    assert found["seconds_per_round"]["release"] > 4 * 16 / 10  # Each goes both ways at 10 GB/s.
+    greedy = plan(model, "--gpu=aws:8xa100", "--rollout-memory-fraction=0.99")["rl"]
+    assert 32 < greedy["islands"][0]["engines"]["reserved_gb"] < 38
 
 
 def test_a_model_that_megatron_cannot_train_is_planned_for_the_native_backend(model):

@@ -125,6 +125,30 @@ def test_the_parser_accepts_every_command(page: Path, tmp_path: Path) -> None:
         assert not errors, f"{shlex.join(words)}: {errors}"
 
 
+def test_every_example_with_a_known_model_has_a_plan(tmp_path: Path) -> None:
+    """With --offline and an empty home, the planner has only its table of models and prices."""
+    table = (ROOT / "src/yeto/fleet/catalogue/models.csv").read_text()
+    known = {name for row in re.findall(r"^(.*?),(.*?),causal-lm", table, re.M) for name in row}
+    planned = 0
+    for words in (words for page in PAGES for words in yeto_commands(page)):
+        values = dict(pairwise(words))
+        if words[1:2] not in (["launch"], ["shape"]) or values.get("--model") not in known:
+            continue
+        if "…" in words or re.search("local|ssh", values.get("--gpu", "")):
+            continue
+        line = [word for word in words[2:] if word not in ("--offline", "--apply")]
+        done = subprocess.run(
+            ["unshare", "-rn", reference.program(), "shape", "--offline", *line],
+            cwd=tmp_path,
+            env=os.environ | {"YETO_HOME": str(tmp_path), "HF_HOME": str(tmp_path)},
+            capture_output=True,
+            text=True,
+        )
+        assert done.returncode == 0, f"{shlex.join(words)}\n{done.stdout}{done.stderr}"
+        planned += 1
+    assert planned >= 12
+
+
 def test_the_converted_axolotl_file_is_accepted(tmp_path: Path) -> None:
     page = (ROOT / "docs/guide/from_trl.md").read_text()
     (tmp_path / "run.yaml").write_text(page.split("```yaml\n")[1].split("```")[0])

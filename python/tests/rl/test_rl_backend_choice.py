@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Which backend trains, and what is refused before launch. No framework is needed for this."""
 
+import json
+import shutil
 import subprocess
 import sys
 from dataclasses import replace
@@ -38,7 +40,7 @@ def base_of(config):
 
 def plan(flags, config=DENSE):
     options = options_of(flags)
-    return "\n".join(choose_backend(options).describe(options, base_of(config)))
+    return "\n".join(choose_backend(options, base_of(config)).describe(options, base_of(config)))
 
 
 @pytest.mark.parametrize(
@@ -63,11 +65,11 @@ def test_the_backend_follows_from_device_and_flags(flags, line):
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        ("--device cpu --tensor-parallel 2", "native does not support --tensor-parallel 2"),
+        ("--device cpu --tensor-parallel 2", "native backend does not support --tensor-parallel 2"),
         ("--rl-backend native --island-backend fsdp", "does not support --island-backend fsdp"),
         ("--rl-backend native --rl-backend-arg a=1", "does not support --rl-backend-arg"),
         ("--device cpu --island-backend megatron --rl-algorithm ppo", "a value head"),
-        ("--device cpu --island-backend megatron --dora", "--dora with --island-backend megatron"),
+        ("--device cpu --island-backend megatron --dora", "with megatron does not support --dora"),
         ("--device cpu --island-backend megatron --expert-parallel 2", "a mixture-of-experts"),
         ("--dora --tensor-parallel 2", "miles with megatron does not support --dora"),
         (f"{VERL} --island-backend other", "does not support --island-backend other"),
@@ -75,8 +77,8 @@ def test_the_backend_follows_from_device_and_flags(flags, line):
         (f"{VERL} --rl-algorithm ppo", "does not support a value head"),
         (f"{VERL} --optimizer sgd", "does not support --optimizer sgd"),
         (f"{VERL} --rollout-top-p 0.9", "does not support --rollout-top-p 0.9"),
-        (f"{VERL} --lora-targets q_proj,lm_head", "cannot put an adapter on lm_head"),
-        (f"{VERL} --dtype fp16", "does not support --dtype fp16"),
+        (f"{VERL} --lora-targets q_proj,lm_head", "cannot give lm_head an adapter"),
+        (f"{VERL} --dtype fp16", "does not support fp16"),
         (f"{VERL} --island-backend megatron", "needs Transformer Engine"),
         (f"{VERL} {MEGATRON} --dtype fp32", "megatron does not support --dtype fp32"),
         (f"{VERL} {MEGATRON} --device cpu", "computes in bf16"),
@@ -87,6 +89,15 @@ def test_what_a_backend_cannot_do_is_refused(flags, message):
     with pytest.raises(YetoError, match=message) as caught:
         plan(flags)
     assert caught.value.hint
+
+
+def test_a_learner_by_itself_chooses_by_the_model(llama_folder, tmp_path):
+    folder = shutil.copytree(llama_folder, tmp_path / "model")
+    options = replace(options_of(""), model=str(folder))
+    assert choose_backend(options).name == "miles"
+    (folder / "config.json").write_text(json.dumps(DENSE | {"model_type": "phi3"}))
+    backend = choose_backend(options)
+    assert backend.name == "native" and "model_type phi3" in backend.reason
 
 
 @pytest.mark.parametrize("backend", ["miles", "verl"])
@@ -100,7 +111,7 @@ def test_what_a_backend_cannot_do_is_refused(flags, message):
         ("--ranks 6 --tensor-parallel 2 --pipeline-parallel 2", DENSE, r"devices \(6\)"),
         ("--ranks 4 --expert-parallel 3", MOE, r"devices \(4\)"),
         ("", DENSE | {"model_type": "gpt2"}, "model_type gpt2"),
-        ("", DENSE | {"use_sliding_window": True}, "use_sliding_window True"),
+        ("", DENSE | {"use_sliding_window": True}, "use_sliding_window true"),
     ],
 )
 def test_a_layout_that_megatron_cannot_build_is_refused(backend, flags, config, message):

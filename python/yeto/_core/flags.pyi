@@ -20,3 +20,19 @@ def parse_learner(argv: Sequence[bytes]) -> _Line:
     """Checks a command line and fills in the defaults. A value has the type of its row; a
     percentage becomes a fraction; None stands for no value, or for `auto` in place of a number.
     Flags of the token cache stay text and get no default."""
+
+# The table of what can be trained; see src/yeto/config/rules.h. `flags` has the values as text, by
+# their names with underscores. An error is its code, message and hint.
+
+def model_facts(config_json: str) -> dict[str, str]: ...
+def broken_rule(
+    groups: str, flags: dict[str, str], facts: dict[str, str]
+) -> tuple[str, str, str] | None: ...
+def choose_trainer(
+    flags: dict[str, str], facts: dict[str, str]
+) -> tuple[str, str, str, tuple[str, str, str] | None]:
+    """The fields of `TrainerChoice` in trainer_choice.h."""
+
+def rollout_engine(flag: str, device: str) -> str: ...
+def rules() -> list[tuple[str, str, str, str, str]]:
+    """`of`, `when`, `needs`, `what` and `hint` of each row."""

@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.capabilities import trainer_of
 from yeto.learner.options import Options
 from yeto.learner.trainer import Trainer
 
@@ -50,13 +51,15 @@ def load_backend(options: Options) -> type[Trainer]:
     """The backend of these options. Raises YetoError (E_CONFLICT) for one that it cannot honour."""
     trainer = find_backend(options.island_backend)
     refuse_unsupported(options, trainer.supports)
+    trainer_of(options, {})
     return trainer
 
 
 def refuse_unsupported(options: Options, supports: Mapping[str, Sequence[Any]]) -> None:
     """Raises YetoError (E_CONFLICT) for the first option whose value is not among `supports`."""
     for name, values in supports.items():
-        if (value := getattr(options, name)) not in values:
+        value = getattr(options, name)
+        if value not in values and (name, value) != ("kernel_backend", "auto"):
             flag = "--" + name.replace("_", "-")
             choices = " or ".join(f"{flag} {choice}" for choice in values if choice)
             raise YetoError(

@@ -157,17 +157,6 @@ def _check_targets(text: str) -> None:
         )
 
 
-def _modules(text: str) -> tuple[str, ...]:
-    names = tuple(sorted(set(text.split(","))))
-    if not set(names) <= {"embed_tokens", "lm_head"}:
-        raise YetoError(
-            "E_TYPE",
-            f"--train-modules takes embed_tokens, lm_head or both, not {text!r}",
-            hint="for example --train-modules embed_tokens,lm_head",
-        )
-    return names
-
-
 def _check_syncer(text: str) -> None:
     host, _, port = text.rpartition(":")
     if not re.match("@.", text) and not (host and port.isdigit() and 0 < int(port) < 65536):
@@ -175,74 +164,6 @@ def _check_syncer(text: str) -> None:
             "E_TYPE",
             f"--syncer takes HOST:PORT or @FILE, not {text!r}",
             hint="@FILE names the endpoint.json that the syncer writes",
-        )
-
-
-def _check_tuning(values: dict[str, Any]) -> None:
-    """What cannot be trained together."""
-    full = values["tuning"] == "full"
-    adapter = [f"--{n.replace('_', '-')}" for n in ("dora", "rslora", "train_modules") if values[n]]
-    if full and values["base_quantization"] != "none":
-        raise YetoError(
-            "E_CONFLICT",
-            "--base-quantization nf4 and --tuning full exclude each other",
-            hint="4-bit weights cannot be trained; remove one of the two flags",
-        )
-    if values["shard"] == "fsdp" and values["base_quantization"] != "none":
-        raise YetoError(
-            "E_NOT_IN_BUILD",
-            "--shard fsdp with --base-quantization nf4 is not in this build",
-            hint="use --shard ddp; 4-bit weights are small enough for every rank to hold them",
-        )
-    if full and adapter:
-        raise YetoError(
-            "E_CONFLICT",
-            f"{adapter[0]} and --tuning full exclude each other",
-            hint="full tuning has no adapter, and trains head and embedding already",
-        )
-    if full and values.get("rl_release_format") == "adapter":
-        raise YetoError(
-            "E_CONFLICT",
-            "--rl-release-format adapter and --tuning full exclude each other",
-            hint="full fine-tuning has no adapter; use --rl-release-format delta or full",
-        )
-    plain = not full and values["base_quantization"] == "none" and values["shard"] != "fsdp"
-    if values["kernel_backend"] == "liger" and not plain:
-        raise YetoError(
-            "E_CONFLICT",
-            "--kernel-backend liger excludes --tuning full, nf4 and --shard fsdp",
-            hint="use --kernel-backend native",
-        )
-
-
-def _check_layout(values: dict[str, Any]) -> None:
-    """In RL the trainer's framework decides which layouts it has."""
-    backend = values["island_backend"]
-    if backend not in ("torch", "mlx") or values["training_mode"] == "rl":
-        return
-    for kind in ("tensor", "pipeline", "expert"):
-        if values[f"{kind}_parallel"] > 1:
-            raise YetoError(
-                "E_CONFLICT",
-                f"--island-backend {backend} does not support --{kind}-parallel",
-                hint="remove the flag, or use --island-backend megatron",
-            )
-
-
-def _check_evaluation(values: dict[str, Any]) -> None:
-    held_out = values["recipe"].keys() & {"val_data", "val_rows", "val_fraction"}
-    for name in ("early_stop", "eval_worker"):
-        if values[name] and not (values["eval_every"] and held_out):
-            raise YetoError(
-                "E_CONFLICT",
-                f"--{name.replace('_', '-')} needs held-out rows and --eval-every",
-                hint="add --val-data FILE or --val-rows N",
-            )
-    if values["eval_worker"] and values["shard"] == "fsdp":
-        raise YetoError(
-            "E_CONFLICT",
-            "--eval-worker and --shard fsdp exclude each other",
-            hint="the worker needs the whole model; remove --eval-worker to evaluate on all ranks",
         )
 
 
@@ -270,14 +191,8 @@ def _resolve_auto(values: dict[str, Any]) -> None:
         values["inner_lr"] = 1e-5 if full else 1e-4 if is_diffusion else 3e-4
     if values["weight_decay"] is None:
         values["weight_decay"] = 0.01 if full else 0.0
-    if values["eval_worker"] or values["kernel_backend"] == "liger":
+    if values["eval_worker"]:
         values["shard"] = "ddp"
-    if values["schedule"] == "wsd" and values["warmup"] + values["decay_share"] > 1:
-        raise YetoError(
-            "E_CONFLICT",
-            "--warmup and --decay-share add up to more than 100%",
-            hint="lower one of them",
-        )
 
 
 def _check_seat(values: dict[str, Any]) -> None:
@@ -325,7 +240,7 @@ def _derive(values: dict[str, Any]) -> None:
         model=cache["model"],
         nf4_double=values["nf4_double"] == "on",
         keep_best=bool(values["keep_best"]),
-        train_modules=() if modules is None else _modules(modules),
+        train_modules=tuple(sorted(set(modules.split(",")))) if modules else (),
         early_stop=_early_stop(values["early_stop"]),
         loss_chunk=1 if values["loss_chunk"] == 0 else values["loss_chunk"],
         run_id=values["run_id"] or "",
@@ -349,9 +264,6 @@ def parse(argv: Sequence[str] | None = None) -> Options:
     if values["syncer"] is not None:
         _check_syncer(values["syncer"])
     _check_seat(values)
-    _check_tuning(values)
-    _check_layout(values)
-    _check_evaluation(values)
     _resolve_auto(values)
     if values["out_dir"] is None and values["run_dir"]:
         values["out_dir"] = f"{values['run_dir']}/islands/{values['seat'] or 0}"

@@ -26,12 +26,13 @@ _DAMAGE = ("E_DAMAGED", "E_DATA", "E_NOT_FOUND")
 
 
 class Copies:
-    """The copies of one island below `url`; the newest `keep` stay. Raises YetoError where the
-    package for object stores is missing or the URL names none."""
+    """The copies of one island below a URL or folder; the newest `keep` stay. Raises YetoError
+    where the package for object stores is missing or the URL names none."""
 
     def __init__(self, url: str, keep: int) -> None:
         from yeto.bridge import store
 
+        url = url if "://" in url else Path(url).resolve().as_uri()
         self._store = store.module_for(url)
         self._store.check(url)
         self._url = url

@@ -17,6 +17,7 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.base import open_model
+from yeto.learner.capabilities import require
 from yeto.learner.log import log
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
@@ -76,9 +77,9 @@ def _findings(options: Options) -> dict[str, Any]:
     spec = load_spec(options)
     check_flags(options, spec)
     trainers = _trainer_options(options)
-    backends = {place: choose_backend(own) for place, own in trainers.items()}
-    backend = next(iter(backends.values()))
     base = open_model(options, fetch_weights=False)
+    backends = {place: choose_backend(own, base) for place, own in trainers.items()}
+    backend = next(iter(backends.values()))
     trainer = []
     for place, own in trainers.items():
         chosen = backends[place]
@@ -132,7 +133,7 @@ def _findings(options: Options) -> dict[str, Any]:
     }
     if options.resume_from is not None:  # Launch compares this with the parent's manifest.
         findings["recipe"] = {
-            **trained_by(options),
+            **trained_by(replace(options, rl_backend=backend.name)),
             **(library_versions() if backend.name == "native" else {}),  # Others have their own.
             **digests,
             "algorithm": spec.sha256,
@@ -187,42 +188,7 @@ def _check_model(options: Options) -> dict[str, Any]:
 
 def check_flags(options: Options, spec: AlgorithmSpec) -> None:
     """Refuses combinations of flags that cannot work with any model or prompts."""
-    samples = options.n_samples_per_prompt
-    batch = options.rollout_batch_size * samples
-    length = options.rollout_max_prompt_len + options.rollout_max_response_len
-    rules = [
-        (
-            options.overlong not in ("error", "drop"),
-            f"--overlong {options.overlong} does not apply to RL, which never cuts a prompt",
-            "use --overlong drop to skip long prompts, or raise --rollout-max-prompt-len",
-        ),
-        (
-            samples < spec.min_rewarded_episodes,
-            f"--rl-algorithm {options.rl_algorithm} compares the responses to a prompt, but "
-            f"--n-samples-per-prompt is {samples}",
-            f"use at least {spec.min_rewarded_episodes}, or --rl-algorithm reinforce_pp or ppo",
-        ),
-        (
-            options.rl_mini_batches > batch,
-            f"--rl-mini-batches {options.rl_mini_batches} is more than the {batch} samples of "
-            "a round",
-            "lower it, or raise --rollout-batch-size or --n-samples-per-prompt",
-        ),
-        (
-            options.seq_len < length,
-            f"--seq-len {options.seq_len} is less than the {length} tokens of the longest prompt "
-            "and response",
-            "remove --seq-len, or lower --rollout-max-prompt-len or --rollout-max-response-len",
-        ),
-        (
-            bool(options.rl_rollout_gpus and options.rl_rollout_fleet),
-            "--rl-rollout-gpus and --rl-rollout-fleet exclude each other",
-            "remove one of them",
-        ),
-    ]
-    for broken, what, hint in rules:
-        if broken:
-            raise YetoError("E_CONFLICT", what, hint=hint)
+    require("rl", options, {"@compares-responses": str(int(spec.min_rewarded_episodes > 1))})
 
 
 def _check_stores(options: Options) -> list[str]:

@@ -19,6 +19,7 @@ from yeto._core import data
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner.base import BaseFolder
+from yeto.learner.capabilities import require
 from yeto.learner.dataset import Dataset
 from yeto.learner.options import Options
 from yeto.rl.chat import ChatTokenizer, message_text, refuse_media
@@ -145,9 +146,7 @@ class Prompts:
         if self.context and self.context - response < self._limit:
             self._limit, fix = self.context - response, "lower --rollout-max-response-len"
             self._limit_name = f"the model's context of {self.context} minus {response} to respond"
-        if self._limit < 1:
-            what = f"a response of {response} tokens leaves no space for the prompt"
-            raise YetoError("E_RANGE", what, f"the model's context is {self.context} tokens", fix)
+            require("context", self._options, {"model.max_position_embeddings": str(self.context)})
         self._length_hint = f"{fix}, or pass --overlong drop to skip long prompts"
 
     def _read_mappings(self) -> None:

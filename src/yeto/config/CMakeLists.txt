@@ -2,7 +2,7 @@
 yeto_room(config
   SOURCES aliases.cc commands.cc conditions.cc config.cc config_json.cc config_yaml.cc flag_error.cc
     flag_error_json.cc flag_help.cc flag_values.cc flags.cc hints.cc nearest.cc
-    odd_characters.cc secrets.cc shared_rules.cc
+    odd_characters.cc rules.cc rules_json.cc secrets.cc shared_rules.cc trainer_choice.cc
   PRIVATE_LIBS yeto::dep::json yeto::dep::yaml
   TESTS aliases_test.cc conditions_test.cc config_test.cc flags_test.cc hints_test.cc
   FUZZ config_fuzz.cc)

@@ -85,7 +85,7 @@ std::vector<FlagError> model_kind_conflicts(const FlagValues& values) {
       {"packing pack-lookahead train-on reasoning train-reasoning train-tool-calls chat-template "
        "template-arg allow-special-tokens assistant-mask-mode recipe-version dedup lossy "
        "keep-empty "
-       "max-row-bytes stream-workers cache-store attention-backend kernel-backend loss-chunk "
+       "max-row-bytes stream-workers cache-store attention-backend kernel-backend=liger loss-chunk "
        "trust-remote-code model-store weights-gb",
        "remove it"}};
   std::vector<FlagError> out;

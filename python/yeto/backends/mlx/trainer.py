@@ -15,6 +15,7 @@ from yeto.backends.serving import ServingFiles, stop_token_notes
 from yeto.errors import YetoError, install_hint
 from yeto.learner.base import open_model
 from yeto.learner.batches import Step
+from yeto.learner.capabilities import limits_of
 from yeto.learner.check import check_inputs
 from yeto.learner.dataset import open_dataset
 from yeto.learner.log import log
@@ -38,22 +39,7 @@ def _check_file_limit() -> None:
 
 
 class MlxTrainer(Trainer):
-    supports = {
-        "model_kind": ["causal-lm"],
-        "tuning": ["lora"],
-        "dora": [False],
-        "train_modules": [()],
-        "untie": [False],
-        "optimizer": ["adamw", "sgd"],
-        "device": ["auto", "cpu"],
-        "dtype": ["auto", "fp32", "bf16"],
-        "attention_backend": ["auto", "sdpa"],
-        "kernel_backend": ["native"],
-        "deterministic": [False],
-        "ranks": [1],
-        "shard": ["auto", "ddp"],
-    }
-    data: TokenData
+    supports = limits_of("mlx") | {"ranks": [1]}
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from yeto.errors import YetoError
+from yeto.learner.capabilities import require
 from yeto.learner.options import Options
 from yeto.rl import user_code
 from yeto.rl.agents import environments
@@ -31,12 +32,7 @@ _BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN = 1 << 20, 32
 def describe(options: Options, chat: ChatTokenizer | None) -> str:
     """Says what plays the episodes. Raises YetoError if it cannot work."""
     function, environment = options.custom_agent_function_path, options.rl_env
-    if function and environment:
-        raise YetoError(
-            "E_CONFLICT",
-            "--custom-agent-function-path and --rl-env exclude each other",
-            hint="remove one of them; an agent can call an environment itself",
-        )
+    require("agent", options)
     if chat is not None and not chat.has_template:
         raise YetoError(
             "E_MODEL",

@@ -12,6 +12,7 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any
 
 from yeto.errors import YetoError, first_line
+from yeto.learner.capabilities import require
 from yeto.learner.options import Options
 from yeto.rl import user_code
 
@@ -142,10 +143,8 @@ def load_spec(options: Options) -> AlgorithmSpec:
 
 
 def _check_flags(spec: AlgorithmSpec, options: Options) -> None:
-    if options.n_samples_per_prompt * options.rollout_batch_size == 1:
-        what = f"{spec.name} compares the rewards of several responses, but a round has only one"
-        hint = "raise --n-samples-per-prompt"
-    elif spec.overlong_buffer > spec.max_response_len:
+    require("round", options)
+    if spec.overlong_buffer > spec.max_response_len:
         what = f"overlong_buffer is longer than a response of {spec.max_response_len} tokens"
         hint = "lower it, or raise --rollout-max-response-len"
     elif options.rl_mismatch == "correct" and spec.importance_sampling == "off":

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
+from yeto.learner.capabilities import require
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl.engines.settings import device_of
@@ -42,26 +43,11 @@ def check_elastic(options: Options) -> list[str]:
     """Refuses what cannot move, and returns lines for the plan."""
     if not options.rl_elastic:
         return []
-
-    def refuse(what: str, hint: str) -> YetoError:
-        return YetoError("E_CONFLICT", f"--rl-elastic {what}", hint=hint)
-
-    if options.rl_placement != "partitioned":
-        hint = "add --rl-rollout-gpus N, the engines' devices at the start"
-        raise refuse("needs an island whose devices are split between trainer and engines", hint)
-    if options.rollout_url:
-        raise refuse("cannot start and stop the engines of --rollout-url", "remove one of them")
-    on_cpu = device_of(options) == "cpu"
-    may_shard = options.shard == "fsdp" or (options.shard == "auto" and not on_cpu)
-    if options.optimizer == "adamw-8bit" and may_shard:
-        hint = "use --shard ddp or --optimizer adamw"
-        raise refuse("cannot divide the state of adamw-8bit among another number of ranks", hint)
+    require("elastic", options, {"@device": device_of(options), "@ranks": str(options.ranks)})
     if options.threads not in (None, options.ranks):
-        raise refuse("runs one rank on each of the trainer's cores", "remove --threads")
-    if len(splits := allowed_splits(options)) < 2:
-        hint = "use a larger island or a smaller --rollout-num-gpus-per-engine, or remove the flag"
-        raise refuse("finds no other way to split this island's devices", hint)
-    choices = ", ".join(map(str, splits))
+        what = "--rl-elastic runs one rank on each of the trainer's cores"
+        raise YetoError("E_CONFLICT", what, hint="remove --threads")
+    choices = ", ".join(map(str, allowed_splits(options)))
     return [f"elastic: the trainer may have {choices} ranks, as far as its memory allows"]
 
 

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.learner.capabilities import facts_of, require
 from yeto.learner.options import Options
 from yeto.rl.engines.hf import Hf
 from yeto.rl.engines.launcher import Launcher, arguments_of
@@ -69,17 +70,11 @@ async def open_engines(
 
 def check_engine(options: Options, base: BaseFolder) -> list[str]:
     """Refuses what cannot work, and returns lines for the plan."""
-    _check_flags(options)
+    _check_flags(options, base)
     name = engine_name(options)
     kind = ENGINES[name]
     shared = options.rl_placement == "colocated"
     settings = Settings(options, base.path, ModelFacts.read(base.path), 1, shared)
-    if name == "vllm" and settings.on_cpu and settings.model.has_experts:
-        raise YetoError(
-            "E_MODEL",
-            "on CPU, vllm computes wrong log-probs for mixture-of-experts models with new weights",
-            hint="use --rollout-engine hf",
-        )
     if options.rollout_url:
         place = f"already running at {', '.join(options.rollout_url)}"
     else:
@@ -92,26 +87,9 @@ def check_engine(options: Options, base: BaseFolder) -> list[str]:
     return lines
 
 
-def _check_flags(options: Options) -> None:
-    name, on_cpu = engine_name(options), device_of(options) == "cpu"
-    if options.rollout_num_gpus_per_engine > 1 and (on_cpu or name == "hf"):
-        raise YetoError(
-            "E_CONFLICT",
-            "--rollout-num-gpus-per-engine needs GPUs and --rollout-engine sglang or vllm",
-            hint="remove the flag",
-        )
-    if options.rollout_memory_fraction and on_cpu:
-        raise YetoError(
-            "E_CONFLICT",
-            "--rollout-memory-fraction is a share of GPU memory, but the engine runs on CPUs",
-            hint="remove the flag; --rollout-concurrency limits the memory of responses",
-        )
-    if name == "sglang" and options.rollout_top_k and options.rollout_top_p < 1:
-        raise YetoError(
-            "E_CONFLICT",
-            "sglang combines --rollout-top-k and --rollout-top-p differently from the trainer",
-            hint="give only one of the two flags, or use --rollout-engine vllm",
-        )
+def _check_flags(options: Options, base: BaseFolder | None = None) -> None:
+    name = engine_name(options)
+    require("engine", options, facts_of(options, device_of(options), base.config if base else None))
     for word in options.rollout_engine_arg or ():
         flag = word.partition("=")[0].replace("_", "-")
         if flag in ("--host", "--port", "--api-key", "--admin-api-key", *ENGINES[name].reserved):
@@ -120,12 +98,6 @@ def _check_flags(options: Options) -> None:
                 f"--rollout-engine-arg cannot set {flag}, because Yeto sets it",
                 hint="remove that argument",
             )
-    if options.rollout_url and (options.rollout_python or options.rollout_engine_arg):
-        raise YetoError(
-            "E_CONFLICT",
-            "--rollout-url cannot be combined with --rollout-python or --rollout-engine-arg",
-            hint="those flags are for an engine that Yeto starts; remove them",
-        )
     if not all(map(_is_plain_url, options.rollout_url or ())):
         raise YetoError(
             "E_TYPE",

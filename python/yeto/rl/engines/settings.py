@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto import ascend
+from yeto._core.flags import rollout_engine
 from yeto.errors import YetoError
 from yeto.learner.base import read_json
 from yeto.learner.options import Options
@@ -47,9 +48,7 @@ def device_of(options: Options) -> str:
 
 
 def engine_name(options: Options) -> str:
-    if options.rollout_engine != "auto":
-        return str(options.rollout_engine)
-    return "hf" if device_of(options) == "cpu" else "sglang"
+    return rollout_engine(options.rollout_engine, device_of(options))
 
 
 def engine_environment(options: Options) -> Environment:

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What each backend can do, and the choice among them. This imports no framework, so launch can
-plan on a machine that has none."""
+"""The backend of an RL trainer. This imports no framework, so launch can plan
+on a machine that has none."""
 
+import os
+import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -9,50 +11,25 @@ from importlib import import_module
 from typing import Any
 
 from yeto.backends.megatron import layout
-from yeto.errors import YetoError
-from yeto.learner.base import BaseFolder
+from yeto.learner.base import BaseFolder, open_model
+from yeto.learner.capabilities import facts_of, limits_of, trainer_of
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines.settings import device_of
 from yeto.rl.environments import Environment
+from yeto.text.tokenizer import optional_json
 
 # Options that a backend limits, with the values that it supports.
 Limits = Mapping[str, Sequence[Any]]
 
-DATA_PARALLEL_ONLY: Limits = {
-    "tensor_parallel": [1],
-    "pipeline_parallel": [1],
-    "expert_parallel": [1],
-}
-_ANY_NATIVE: Limits = {"rl_backend_arg": [None], "rl_trainer_python": [None]}
-_NATIVE: Limits = {**DATA_PARALLEL_ONLY, "island_backend": ["torch"], **_ANY_NATIVE}
-_NATIVE_MEGATRON: Limits = {
-    **{name: values for name, values in layout.SUPPORTS.items() if name != "recipe_version"},
-    "rl_elastic": [False],
-    **_ANY_NATIVE,
-}
-_VALUE_HEAD = "a value head (--rl-algorithm ppo)"
-# The features of Yeto's own PyTorch backend.
-_ANY_FRAMEWORK: Limits = {
-    "base_quantization": ["none"],
-    "dora": [False],
-    "rslora": [False],
-    "train_modules": [()],
-    "untie": [False],
-    "kernel_backend": ["native"],
-    "shard": ["auto", "fsdp"],
-    "optimizer": ["adamw"],
-    "dtype": ["auto", "bf16", "fp32"],
-    "rollout_top_k": [0],
-    "rollout_top_p": [1.0],
-}
+DATA_PARALLEL_ONLY: Limits = limits_of("unsplit")
 
 
 @dataclass(frozen=True)
 class Framework:
     """The `FRAMEWORK` of a package beside this file, whose trainer.py has the `TRAINER`."""
 
-    # By --island-backend, the preferred one first.
+    # By --island-backend, for information: the table of capabilities decides.
     limits: Mapping[str, Limits]
     # The framework's own options for a run with this --island-backend, with those of
     # --rl-backend-arg. Raises YetoError if these contradict Yeto's, or the model cannot be trained.
@@ -83,56 +60,20 @@ class Backend:
         ]
 
 
-def choose_backend(options: Options) -> Backend:
-    """Raises YetoError if the backend cannot do what the flags ask for."""
-    name = options.rl_backend
-    automatic = name == "auto"
-    if automatic:
-        name = "native" if device_of(options) == "cpu" else "miles"
-    native = "megatron" if options.island_backend == "megatron" else "torch"
-    if name == "native":
-        if flag := _refused_by_native(options):
-            hint = "remove it, or use --rl-backend miles or verl"
-            if "-parallel " in flag:
-                hint = "add --island-backend megatron"
-            raise YetoError("E_CONFLICT", f"--rl-backend native does not support {flag}", hint=hint)
-        return Backend("native", native)
-    limits = _framework(name).limits
-    if options.island_backend not in ("torch", *limits):
-        what = f"--rl-backend {name} does not support --island-backend {options.island_backend}"
-        raise YetoError("E_CONFLICT", what, hint=f"use {' or '.join(limits)}")
-    refusals = []
-    for kind in limits if options.island_backend == "torch" else [options.island_backend]:
-        fixed_ranks: Limits = {"rl_elastic": [False]} if kind == "megatron" else {}
-        flag = _unsupported(options, {**_ANY_FRAMEWORK, **fixed_ranks, **limits[kind]})
-        if load_spec(options).has_values:
-            flag = _VALUE_HEAD
-        if flag is None:
-            return Backend(name, kind)
-        refusals.append(f"{name} with {kind} does not support {flag}")
-    if automatic and not _refused_by_native(options):
-        return Backend("native", native, refusals[-1])
-    hint = "remove the flag, or choose another --rl-backend or --island-backend"
-    raise YetoError("E_CONFLICT", "; ".join(refusals), hint=hint)
-
-
-def _refused_by_native(options: Options) -> str | None:
-    if options.island_backend != "megatron":
-        return _unsupported(options, _NATIVE)
-    flag = _VALUE_HEAD if load_spec(options).has_values else _unsupported(options, _NATIVE_MEGATRON)
-    return flag and f"{flag} with --island-backend megatron"
+def choose_backend(options: Options, base: BaseFolder | None = None) -> Backend:
+    """Raises YetoError if the backend cannot do what the flags ask for, or cannot train `base`.
+    Without `base`, the model's configuration is read only if the choice depends on it."""
+    facts = facts_of(options, device_of(options), base.config if base else None)
+    facts["@value-head"] = str(int(load_spec(options).has_values))
+    if base and "auto_map" in optional_json(base.path / "tokenizer_config.json"):
+        facts["model.auto_map"] = "set"
+    backend = Backend(*trainer_of(options, facts))
+    is_open = base is None and (options.rl_backend, backend.name) == ("auto", "miles")
+    if is_open and (os.path.isdir(options.model) or re.fullmatch(r"\w[^/]*/[^/]+", options.model)):
+        return choose_backend(options, open_model(options, fetch_weights=False))
+    return backend
 
 
 def _framework(name: str) -> Framework:
     framework: Framework = import_module(f"yeto.rl.trainers.{name}").FRAMEWORK
     return framework
-
-
-def _unsupported(options: Options, limits: Limits) -> str | None:
-    """The first flag whose value is outside `limits`, as a user would write it."""
-    for name, allowed in limits.items():
-        value = getattr(options, name)
-        if value not in allowed and (value or None) not in allowed:
-            shown = f" {value}" if type(value) in (str, int, float) else ""
-            return f"--{name.replace('_', '-')}{shown}"
-    return None

@@ -241,9 +241,10 @@ std::string extras_for(const FlagValues& flags, const Slot& slot, const IslandSp
       (engine == "auto" ? on_cuda : engine != "hf")) {
     return "object-store,rl-rollout";
   }
-  std::string out =
-      strf("train,data,object-store{}{}{}", device.extras.empty() ? "" : ",", device.extras,
-           flags.text("kernel-backend") == "liger" ? ",a100-liger" : "");
+  const bool may_use_liger = on_cuda && backend != "megatron" && !config::is_diffusion(flags) &&
+                             flags.text("kernel-backend") != "native";
+  std::string out = strf("train,data,object-store{}{}{}", device.extras.empty() ? "" : ",",
+                         device.extras, may_use_liger ? ",a100-liger" : "");
   out += config::is_rl(flags) ? ",rl" : "";
   out += config::is_diffusion(flags) ? ",diffusion" : "";
   // Miles and verl have Megatron-Core in their own environments.

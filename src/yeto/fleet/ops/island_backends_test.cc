@@ -113,19 +113,20 @@ TEST_F(IslandBackendsTest, WhatDoesNotFitIsRefusedBeforeTheCheck) {
   const std::string rl = " --training-mode rl --reward-function rewards:score";
   const std::pair<std::string, const char*> rows[] = {
       {"local:1xcpu --tensor-parallel 2", "needs an island with the megatron backend"},
-      {"local:2xcpu[ranks=2,ep=2]", "ep= needs the megatron backend"},
-      {"local:2xcpu[backend=megatron,tp=2]", "does not divide the island's 1 rank"},
+      {"local:2xcpu[ranks=2,ep=2]", "the torch backend does not support ep=2"},
+      {"local:2xcpu[backend=megatron,tp=2]",
+       "tp=2 does not divide the number of trainer devices (1)"},
       {"local:6xh100[pp=2] --island-backend megatron --expert-parallel 2",
-       "--expert-parallel 2 times --pipeline-parallel 2 does not divide the island's 6 ranks"},
-      {"local:1xcpu|local:2xh100[backend=megatron,tp=4]", "a multiple of 4 GPUs"},
+       "--expert-parallel 2 times pp=2 does not divide the number of trainer devices (6)"},
+      {"local:1xcpu|local:2xh100[backend=megatron,tp=4]", "a divisor of 2"},
       {"local:2xcpu[backend=mlx] --ranks 2", "an MLX island has one process"},
       {"2*local:2x910b", "shows 3 NPUs, but the island needs 4"},
       {"local:1xm4", "is Apple M2 with 16 GiB (m2), not m4"},
-      {"local:1xm2[backend=torch]", "only the mlx backend trains on m2"},
+      {"local:1xm2[backend=torch]", "only the mlx backend trains on Apple GPUs"},
       {"local:1xh100 --island-backend mlx", "the mlx backend does not train on cuda"},
       {"local:1x910b3[backend=megatron]", "the megatron backend does not train on npu"},
       {"local:1xh100 --device npu", "--device npu does not fit"},
-      {"local:1x910b3 --optimizer adamw-8bit", "does not run on 910b3"},
+      {"local:1x910b3 --optimizer adamw-8bit", "does not run on npu"},
       {"local:1xm2 --model-kind diffusion", "does not support diffusion"},
       {"local:1xm2" + rl, "does not support RL"},
       {"local:1x910b3" + rl, "RL does not run on Ascend"},
@@ -135,6 +136,33 @@ TEST_F(IslandBackendsTest, WhatDoesNotFitIsRefusedBeforeTheCheck) {
     EXPECT_TRUE(has(refusal("--gpu " + words), message)) << words;
   }
   EXPECT_FALSE(std::filesystem::exists(home_ / "checks"));
+}
+
+TEST_F(IslandBackendsTest, AnRlRunStoresItsBackendAndLayoutUntilItsMachinesChange) {
+  put("model/config.json", R"({"model_type": "llama", "num_hidden_layers": 80, "hidden_size": 8192,
+      "num_attention_heads": 64, "num_key_value_heads": 8, "intermediate_size": 28672,
+      "vocab_size": 128256})");
+  put("check.sh", R"sh(
+for word; do case $word in --out-dir=*) mkdir "${word#*=}/code";; esac; done
+case "$*" in *--device=cpu*) name=native;; *) name=miles;; esac
+echo "{\"rl\": {\"backend\": \"$name\"}}")sh");
+  const auto choices = [&](const std::string& more) {
+    const FlagValues stored = prepared("--resume-run demo" + more).record.flags;
+    return strf("{} {}", stored.text("rl-backend"), stored.text("rollout-num-gpus-per-engine"));
+  };
+  Launch first = written("--gpu ssh:8xh100@box1 --training-mode rl --reward-function math");
+  EXPECT_EQ(read_run_record(first.paths).value().flags.text("rl-backend"), "miles");
+  leave(first, {.state = RunState::kStopped});
+  EXPECT_EQ(choices(""), "miles 4");
+  EXPECT_EQ(choices(" --gpu ssh:8xh200@box1"), "miles 2");
+  EXPECT_EQ(choices(" --gpu local:2xcpu"), "native 1");
+
+  // An earlier release stored `auto`, and took another backend than this one would.
+  first.record.flags.set("rl-backend", {"auto", "", "default"});
+  first.record.flags.set("tensor-parallel", {"1", "", "default"});
+  first.record.check_json = R"({"rl": {"backend": "native"}})";
+  ASSERT_TRUE(write_run_record(first.paths, first.record));
+  EXPECT_EQ(choices(""), "native 4");
 }
 
 TEST_F(IslandBackendsTest, AResumedRunMayChangeItsLayoutAndBuiltInBackend) {

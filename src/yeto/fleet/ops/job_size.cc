@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// Tells a plan how much data its job has, so that it can say what the whole job costs.
+// Tells a plan whether a launch would accept it, and how much data its job has.
 #include <algorithm>
 
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/shape/shape.h"
 
@@ -20,15 +21,9 @@ DataSize data_size_of(const Launch& launch) {
   return out;
 }
 
-Outcome<DataSize> checked_size(const ShapeAnswer& answer, const Context& context) {
-  Launch launch;
-  RunRecord& record = launch.record;
-  FlagValues& flags = record.flags = answer.launch;
-  record.islands = answer.chosen.slots;
-  for (int seat = 0; const Island& island : answer.plan.islands) {
-    record.offers[seat] = {{island.slot}};
-    record.specs[seat++].role = island.rl.trains() ? IslandRole::kTrainer : IslandRole::kRollout;
-  }
+// Fails if the learner's check cannot run here yet, which says nothing against the plan.
+Checked prepare_check(RunRecord& record) {
+  FlagValues& flags = record.flags;
   YETO_TRY(fail_if_any({check_inputs(flags)}));
   for (const char* flag : {"model", "data", "val-data"}) {
     const auto is_here = [](const std::string& place) { return place.starts_with('/'); };
@@ -40,8 +35,39 @@ Outcome<DataSize> checked_size(const ShapeAnswer& answer, const Context& context
     set_by_rule(flags, "epochs", "auto");
   }
   YETO_ASSIGN(record.programs, own_programs());
-  YETO_TRY(run_learner_check(launch, context));
-  return data_size_of(launch);
+  if (config::is_rl(flags) && !flags.has("reward-function") && !flags.has("rl-env") &&
+      !flags.has("custom-agent-function-path")) {
+    return fail(
+        Error{ErrorCode::kUsage, "the check of the prompts needs --reward-function", "", ""});
+  }
+  return Unit{};
+}
+
+Checked try_launch(ShapeAnswer& answer, const Context& context) {
+  Launch launch;
+  FlagValues& flags = launch.record.flags = answer.launch;
+  YETO_TRY(fail_if_any({machine_conflicts(flags)}));
+  YETO_TRY(arrange_islands(launch, answer.chosen));
+  // With another limit and no --epochs, the length of the job does not depend on the data.
+  FlagValues limited = flags;
+  if (!flags.has("data") || !answer.plan.figures.egress_usd_h ||
+      (!flags.has("epochs") && !config::apply_limit_rule(limited))) {
+    return Unit{};
+  }
+  const Checked prepared = prepare_check(launch.record);
+  Checked checked = prepared ? run_learner_check(launch, context) : prepared;
+  if (checked) {
+    answer.data = data_size_of(launch);
+    return Unit{};
+  }
+  // The other errors are about files and packages, which may be there by the time of the launch.
+  const FlagError& error = checked.error().errors.front();
+  if (prepared && (error.code == ErrorCode::kConflict || error.code == ErrorCode::kType ||
+                   error.code == ErrorCode::kRange)) {
+    return checked;
+  }
+  answer.chosen.notes.push_back("the size of the data is unknown: " + error.what);
+  return Unit{};
 }
 
 }  // namespace
@@ -54,19 +80,13 @@ void size_estimate(Launch& launch) {
   }
 }
 
-void count_data(ShapeAnswer& answer, const Context& context) {
-  const FlagValues& flags = answer.asked;
-  // With another limit and no --epochs, the length of the job does not depend on the data.
-  FlagValues limited = flags;
-  if (!flags.has("data") || !answer.chosen.errors.empty() || !answer.plan.figures.egress_usd_h ||
-      (!flags.has("epochs") && !config::apply_limit_rule(limited))) {
+void check_as_launch(ShapeAnswer& answer, const Context& context) {
+  if (!answer.chosen.errors.empty()) {
     return;
   }
-  if (const Outcome<DataSize> size = checked_size(answer, context)) {
-    answer.data = *size;
-  } else {
-    answer.chosen.notes.push_back("the size of the data is unknown: " +
-                                  size.error().errors.front().what);
+  if (const Checked checked = try_launch(answer, context); !checked) {
+    answer.chosen.errors = checked.error().errors;
+    answer.launch = {};
   }
 }
 

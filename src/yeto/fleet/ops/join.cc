@@ -7,6 +7,7 @@
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/node/node.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/spec/island_rules.h"
 #include "yeto/fleet/view/run_look.h"
 
 namespace yeto::fleet::ops {
@@ -57,7 +58,10 @@ Result<Joined> join_checked(const NodeOptions& options, bool only_looks) {
   if (spec) {
     RunRecord asked;
     asked.flags = config::parse_line(config::kLearner, spec->flags).values;
-    YETO_TRY(check_island_backend(asked, *options.offered));
+    YETO_TRY(check_island_options(asked.flags, *options.offered));
+    if (const auto refusal = IslandRules(asked.flags).refusal(*options.offered)) {
+      return fail(refusal->code, refusal->what, options.offered->text(), refusal->hints.front());
+    }
   }
   // Only enrolling tells why a ticket is refused.
   if (only_looks || (!spec && spec.error().code != ErrorCode::kRefused)) {

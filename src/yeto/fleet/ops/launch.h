@@ -11,8 +11,9 @@
 #include "yeto/lineage/parent.h"
 
 namespace yeto::fleet {
+struct ChosenFleet;
 struct ShapeAnswer;
-}
+}  // namespace yeto::fleet
 
 namespace yeto::fleet::ops {
 
@@ -32,9 +33,10 @@ struct LearnerCheck {
   std::vector<std::string> source_revisions;
   std::string recipe_json = "null";  // The input of lineage::recipe_from_json.
   Notes mixture, warnings;
-  Notes metadata_fields{};  // A line for each unused field that cannot change what is trained.
-  Notes rl_plan{};          // Lines about placement, algorithm, rewards, engine and store.
-  Notes media{};            // Lines about the images and clips of a diffusion run.
+  Notes metadata_fields{};   // A line for each unused field that cannot change what is trained.
+  Notes rl_plan{};           // Lines about placement, algorithm, rewards, engine and store.
+  Notes media{};             // Lines about the images and clips of a diffusion run.
+  std::string rl_backend{};  // Of the first trainer.
 };
 LearnerCheck parse_learner_check(const std::string& text);
 
@@ -74,9 +76,9 @@ Status write_run(Launch& launch, const Context& context);
 // start, a new or resumed run is torn down and ends as FAILED.
 Status start_run(const Launch& launch, const Context& context);
 
-// For `yeto shape --data`: counts the data with the learner's check, as a launch of the plan would.
-// Adds a note if that fails.
-void count_data(ShapeAnswer& answer, const Context& context);
+// For `yeto shape`: gives the plan the errors of a launch of it, as far as they need no network.
+// With --data it counts the data by the learner's check, or adds a note if that cannot run.
+void check_as_launch(ShapeAnswer& answer, const Context& context);
 
 // The output of --dry-run, of -o json, and for people.
 std::string plan_json(const Launch& launch, const Context& context);

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "yeto/base/capture.h"
+#include "yeto/config/rules.h"
 #include "yeto/fleet/ops/launch.h"
 #include "yeto/fleet/view/run_look.h"
 #include "yeto/sync/jobs/checkpoint.h"
@@ -45,8 +46,14 @@ Checked check_before_renting(Launch& launch, const Context& context);
 Checked run_learner_check(Launch& launch, const Context& context);
 
 // island_backends.cc
-// Refuses a trainer on machines like `slot` whose backend, device, ranks and layout do not fit.
-Status check_island_backend(const RunRecord& record, const Slot& slot);
+// Refuses flags that contradict what `slot` says about a trainer.
+Status check_island_options(const FlagValues& flags, const Slot& slot);
+// Refuses an island that breaks a rule of config/capabilities.def on one of its machines.
+Checked check_capabilities(const RunRecord& record, const config::Facts& model);
+// Replaces --rl-backend auto by what the check has chosen, unless the trainers may differ in it.
+void store_rl_backend(RunRecord& record, const LearnerCheck& check);
+// Lets the planner choose again what it chose for the machines that a resumed run had before.
+void reopen_rl_choices(const FlagValues& given, FlagValues& flags);
 // Refuses layout flags that no trainer would use, and options of a trainer on a rollout island.
 Status check_unused_settings(const RunRecord& record);
 
@@ -57,6 +64,8 @@ std::vector<Slot> machines_for(const RunRecord& record, int seat);
 std::vector<FlagError> machine_conflicts(FlagValues& flags);
 // Chooses the islands' offers and the controller's place, and checks access to clouds and hosts.
 Checked place_islands(Launch& launch, const Context& context);
+// The part of place_islands that needs neither files nor the network.
+Checked arrange_islands(Launch& launch, const ChosenFleet& chosen);
 // The last part of place_islands, for a run that keeps its offers.
 Checked check_providers(Launch& launch, const Context& context);
 bool costs_money(const RunRecord& record);

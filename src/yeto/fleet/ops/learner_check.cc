@@ -249,7 +249,8 @@ LearnerCheck parse_learner_check(const std::string& text) {
                    .mixture = texts_of(member(json, "mixture")),
                    .warnings = texts_of(member(json, "warnings")),
                    .rl_plan = texts_of(member(member(json, "rl"), "plan")),
-                   .media = texts_of(member(json, "media"))};
+                   .media = texts_of(member(json, "media")),
+                   .rl_backend = text_of(member(member(json, "rl"), "backend"))};
   if (const std::int64_t without = count("rows_without_target").value_or(0); without > 0) {
     std::string places;
     for (const std::string& place : texts_of(member(json, "rows_without_target_listed"))) {
@@ -283,6 +284,7 @@ Checked run_learner_check(Launch& launch, const Context& context) {
     }
   }
   launch.check.warnings = std::move(warnings);
+  store_rl_backend(record, launch.check);
   if (record.flags.text("epochs") == "auto") {
     set_by_rule(record.flags, "epochs", launch.check.epochs.empty() ? "1" : launch.check.epochs);
   }

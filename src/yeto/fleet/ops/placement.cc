@@ -175,7 +175,15 @@ Status fit_flags(RunRecord& record, Notes& notes) {
       return fail(ErrorCode::kConflict, strf("{} always runs one process per GPU", slot.text()), "",
                   "remove --ranks and --device; ranks= in --gpu sets the ranks of one CPU island");
     }
-    YETO_TRY(check_island_backend(record, slot));
+    YETO_TRY(check_island_options(flags, slot));
+    if (slot.is_rented() && flags.text("snapshot-store", "://").find("://") == std::string::npos) {
+      return fail(
+          ErrorCode::kConflict,
+          strf("a folder as --{} would be lost with its rented machine",
+               flags.typed_name("snapshot-store")),
+          slot.text(),
+          "use a bucket, such as s3://bucket/snapshots, or file:///PATH for a mounted volume");
+    }
     if (slot.nodes > 1 && flags.has("snapshot-store")) {
       return fail(ErrorCode::kConflict,
                   strf("the nodes of {} share no disk, so they cannot resume from --snapshot-store",
@@ -451,14 +459,10 @@ Checked check_providers(Launch& launch, const Context& context) {
   return fail_if_any({check_access(launch.record, launch.notes, context)});
 }
 
-Checked place_islands(Launch& launch, const Context& context) {
+Checked arrange_islands(Launch& launch, const ChosenFleet& chosen) {
   RunRecord& record = launch.record;
   FlagValues& flags = record.flags;
   Notes& notes = launch.notes;
-  for (const char* flag : kFleetFlags) {
-    YETO_TRY(spell_out_hosts(flags, flag));
-  }
-  const ChosenFleet chosen = choose_fleet(flags);
   YETO_TRY(fail_if_any({chosen.errors}));
   record.store_usd_h = chosen.store_usd_h;
   notes.insert(notes.end(), chosen.notes.begin(), chosen.notes.end());
@@ -481,9 +485,21 @@ Checked place_islands(Launch& launch, const Context& context) {
   }
   YETO_TRY(place_controller(record, notes));
   YETO_TRY(fit_flags(record, notes));
+  YETO_TRY(check_capabilities(record, chosen.model));
   YETO_TRY(check_node_flags(record));
   YETO_TRY(check_image_keys(record));
   apply_images(record, notes);
+  // A fleet that the planner chose has not been checked yet.
+  return fail_if_any({island_refusals(flags), launch_conflicts(flags, trainers)});
+}
+
+Checked place_islands(Launch& launch, const Context& context) {
+  RunRecord& record = launch.record;
+  FlagValues& flags = record.flags;
+  for (const char* flag : kFleetFlags) {
+    YETO_TRY(spell_out_hosts(flags, flag));
+  }
+  YETO_TRY(arrange_islands(launch, choose_fleet(flags)));
   if (record.has_nodes()) {
     // This refuses files that may not be sent, before anything is created.
     YETO_ASSIGN(const auto files, input_files(flags));
@@ -492,9 +508,7 @@ Checked place_islands(Launch& launch, const Context& context) {
   if (flags.has("control-store")) {
     YETO_TRY(check_name(flags.text("control-store"), flags.text("cluster-prefix")));
   }
-  add_warnings(record, notes);
-  // A fleet that the planner chose has not been checked yet.
-  YETO_TRY(fail_if_any({island_refusals(flags), launch_conflicts(flags, trainers)}));
+  add_warnings(record, launch.notes);
   return check_providers(launch, context);
 }
 

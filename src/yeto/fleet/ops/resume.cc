@@ -404,6 +404,7 @@ Checked check_take_over(const RunLook& run, const FlagValues& given) {
 Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launch,
                       const Context& context) {
   RunRecord& record = launch.record;
+  store_rl_backend(record, launch.check);  // Earlier releases stored it only in the check.
   take_places(given, run.paths, record);
   copy_checkpoints_to_store(record);
   YETO_TRY(check_store(run, record));

@@ -99,6 +99,7 @@ Checked change_fleet(const FlagValues& given, Launch& launch, const Context& con
       take(spec.name, given);
     }
   }
+  reopen_rl_choices(given, record.flags);
   YETO_TRY(fail_if_any({island_refusals(record.flags), machine_conflicts(record.flags)}));
   launch.fleet_changed = true;
   record.offers.clear();

@@ -5,32 +5,6 @@
 
 namespace yeto::fleet {
 
-const char* broken_megatron_rule(const ModelShape& m, const Layout& layout, int ranks) {
-  const int tensor = layout.tensor_parallel;
-  const int stages = layout.pipeline_parallel;
-  const int experts = layout.expert_parallel;
-  if (!divides(tensor * stages, ranks) || !divides(experts * stages, ranks)) {
-    return "tensor and expert parallel size, each times the pipeline parallel size, must divide "
-           "the number of GPUs";
-  }
-  if (!divides(tensor, m.heads) || !divides(tensor, m.kv_heads)) {
-    return "the tensor parallel size must divide the attention heads and the key-value heads";
-  }
-  for (const double width :
-       {m.vocabulary, m.ff, m.dense_ff, m.shared_ff, m.query_rank, m.kv_rank + m.rope_dim}) {
-    if (!divides(tensor, width)) {
-      return "the tensor parallel size must divide the vocabulary and the layers' widths";
-    }
-  }
-  if (m.is_known() && stages > m.layers) {
-    return "the pipeline parallel size must not exceed the number of layers";
-  }
-  if (!divides(experts, m.experts) || (m.is_known() && m.experts == 0 && experts > 1)) {
-    return "the expert parallel size must divide the number of experts";
-  }
-  return nullptr;
-}
-
 std::vector<Layout> megatron_layouts(const ModelShape& model, const Layout& base, int ranks) {
   std::vector<Layout> out;
   for (int stages = 1; stages <= ranks; ++stages) {

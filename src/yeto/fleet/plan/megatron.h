@@ -13,9 +13,6 @@ namespace yeto::fleet {
 // An unknown size is 0, which everything divides.
 inline bool divides(int part, double whole) { return std::fmod(whole, part) == 0; }
 
-// Null if the layout suits the model and so many ranks; otherwise the rule that it breaks.
-const char* broken_megatron_rule(const ModelShape& model, const Layout& layout, int ranks);
-
 // `base` with all parallel sizes that divide the ranks, the fewest stages first. Tensor and expert
 // parallel sizes are powers of two.
 std::vector<Layout> megatron_layouts(const ModelShape& model, const Layout& base, int ranks);

@@ -52,8 +52,6 @@ struct ModelShape {
   double sample_tokens = 0;  // of an image or clip, with those of its caption
   double block_linear = 0;   // parameters of the linear layers in all blocks
   double adapter_width = 0;  // trained values per unit of rank
-  // The key of config.json whose value Yeto's Megatron-Core backend cannot build, if there is one.
-  std::string_view beyond_megatron = {};
 
   bool is_diffusion() const { return sample_tokens > 0; }
   bool is_known() const { return layers > 0; }

@@ -95,40 +95,6 @@ ModelShape sizes_of(const Json& json, const Family& family) {
   return out;
 }
 
-// As check_model() in python/yeto/backends/megatron/layout.py.
-std::string_view key_beyond_megatron(const Json& json) {
-  const auto is_in = [](const Json& object, const char* key, std::initializer_list<Json> allowed) {
-    const Json value = object.is_object() ? object.value(key, Json()) : Json();
-    return value.is_null() || std::ranges::count(allowed, value) > 0;
-  };
-  const bool deepseek = json.value("model_type", Json()) == "deepseek_v3";
-  const Json parameters = json.value("rope_parameters", Json());
-  const Json rope = parameters.empty() ? json.value("rope_scaling", Json()) : parameters;
-  const char* const type = rope.contains("rope_type") ? "rope_type" : "type";
-  const double groups = number(json, {"topk_group"}, 1);
-  const double each = number(json, {"num_experts_per_tok"}, 8) / groups;
-  for (const auto& [key, is_fine] : {
-           std::pair("model_type",
-                     deepseek || is_in(json, "model_type",
-                                       {"llama", "mistral", "qwen2", "qwen3", "qwen3_moe"})),
-           {"hidden_act", is_in(json, "hidden_act", {"silu"})},
-           {"attention_bias", is_in(json, "attention_bias", {false})},
-           {"mlp_bias", is_in(json, "mlp_bias", {false})},
-           {"use_sliding_window", is_in(json, "use_sliding_window", {false})},
-           {"rope_type", is_in(rope, type, {"default", "yarn"}) ||
-                             (!deepseek && is_in(rope, type, {"linear", "llama3"}))},
-           {"rope_interleave", !deepseek || is_in(json, "rope_interleave", {true})},
-           {"norm_topk_prob", !deepseek || is_in(json, "norm_topk_prob", {true})},
-           {"topk_group",
-            !deepseek || groups >= number(json, {"n_group"}, 1) || std::floor(each) == 2},
-       }) {
-    if (!is_fine) {
-      return key;
-    }
-  }
-  return {};
-}
-
 void count_parameters(ModelShape& shape) {
   const double norms = (2 * shape.layers + 1) * shape.hidden;
   const double embeddings = shape.vocabulary * shape.hidden * (shape.tied ? 1 : 2);
@@ -189,7 +155,6 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
     return fail(ErrorCode::kModel, "the model's weights are already quantized", "",
                 "use the 16-bit or 32-bit version of the model");
   }
-  const std::string_view beyond_megatron = key_beyond_megatron(json);
   // A model that also sees or hears has the sizes of its language part here.
   if (const auto text = json.find("text_config"); text != json.end() && text->is_object()) {
     json = Json(*text);
@@ -212,7 +177,6 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
     }
   }
   count_parameters(out);
-  out.beyond_megatron = beyond_megatron;
   return out;
 }
 

@@ -19,47 +19,44 @@ constexpr double kSpeedStep = 1.02;
 constexpr std::size_t kAttemptsMax = 300;     // Designs that the solver is asked about.
 constexpr std::size_t kOfferNodesMax = 1200;  // The solver's nodes for one design.
 
-// The rules of the engines and of Megatron, to which Miles and verl add some.
-bool allows(const Job& job, RlRole role, const Layout& layout, const Slot& slot) {
-  const ModelShape& m = job.model;
+// The engines use all of their GPUs, and the planner splits no layer over the network.
+bool divides_devices(const Job& job, RlRole role, const Layout& layout, const Slot& slot) {
   const int devices = slot.count - layout.rollout_gpus;
   const int serving = layout.rollout_gpus > 0 ? layout.rollout_gpus : slot.count;
-  const bool serves = divides(layout.engine_gpus, serving) &&
-                      divides(layout.engine_gpus, m.heads) &&
-                      (layout.engine_gpus == 1 || slot.gpu != "cpu");
-  const int stages = layout.pipeline_parallel;
-  const int tensor = layout.tensor_parallel;
-  const bool suits_framework =
-      job.rl->on_gpu == TrainerKind::kNativeMegatron ||
-      ((job.train.full || divides(tensor, job.train.lora_r)) && divides(stages, m.layers));
-  const bool trains = devices > 0 &&
-                      (devices * slot.nodes > 1 || !(layout.fsdp || job.train.sharded)) &&
-                      divides(tensor, devices) && suits_framework &&
-                      broken_megatron_rule(m, layout, devices * slot.nodes) == nullptr;
-  return (role == RlRole::kTrainer || serves) && (role == RlRole::kRollout || trains);
+  const bool trains =
+      devices > 0 && (!job.rl->free_parallel || divides(layout.tensor_parallel, devices));
+  return (role == RlRole::kTrainer || divides(layout.engine_gpus, serving)) &&
+         (role == RlRole::kRollout || trains);
 }
 
-// The ways to spread the model over a trainer's devices, those with least communication first.
-std::vector<Layout> model_splits(const Job& job, RlRole role, const Layout& base, int devices) {
-  std::vector<Layout> out = {base};
+// The ways to spread the model over a trainer's devices: those of the default backend first, and
+// among them those with least communication.
+std::vector<Layout> model_splits(const Job& job, RlRole role, Layout base, int devices) {
   if (role == RlRole::kRollout) {
-    return out;
+    return {base};
   }
-  if (job.rl->on_gpu == TrainerKind::kNative && job.freedom.shard) {
+  std::vector<Layout> out =
+      job.rl->free_parallel ? megatron_layouts(job.model, base, devices) : std::vector{base};
+  base.native = job.rl->free_backend;
+  out.push_back(base);
+  if (job.freedom.shard) {
     out.emplace_back(base).fsdp = true;
   }
-  const bool splits = uses_megatron(job.rl->on_gpu) && job.rl->free_parallel;
-  return splits ? megatron_layouts(job.model, base, devices) : out;
+  return out;
 }
 
 // Sizes the islands for the layout, as far as they fit.
 bool all_fit(const Job& job, RlRole role, const Layout& layout, std::span<Island> islands) {
   return std::ranges::all_of(islands, [&](Island& island) {
-    if (!allows(job, role, layout, island.slot)) {
+    if (!divides_devices(job, role, layout, island.slot)) {
       return false;
     }
     size_for_rl(job, role, layout, island);
-    return island.fitted.fits && island.fits_host();
+    // The learner's --shard auto knows nothing of the engine, so a plan that shards must say so.
+    const bool unsaid = island.rl.trains() && island.rl.kind == TrainerKind::kNative &&
+                        island.fitted.train.sharded && !layout.fsdp && !job.train.sharded;
+    const bool unknown = !island.memory_gb && island.refusal.empty();
+    return (island.fitted.fits || unknown) && island.fits_host() && !unsaid;
   });
 }
 
@@ -83,6 +80,20 @@ std::vector<Layout> fitting_layouts(const Job& job, RlRole role, std::span<Islan
     }
     if (!free_partition) {
       break;
+    }
+  }
+  return out;
+}
+
+// The first of these in the given placement, unless a later one frees the engines of a tiny batch.
+std::optional<Layout> simplest_layout(const Job& job, RlRole role, std::span<Island> islands) {
+  std::optional<Layout> out;
+  for (const Layout& layout : fitting_layouts(job, role, islands)) {
+    if (layout.rollout_gpus == job.rl->layout.rollout_gpus && all_fit(job, role, layout, islands)) {
+      if (std::ranges::none_of(islands, [](const Island& one) { return one.rl.engines.cramped; })) {
+        return layout;
+      }
+      out = out.value_or(layout);
     }
   }
   return out;
@@ -387,6 +398,14 @@ std::optional<RlFigures> best_layout(const PlanRequest& request, std::vector<Isl
       const RlFigures figures = rl_figures(job, layout, pointers_to(islands));
       out = !out || figures.rounds_h > kSpeedStep * out->rounds_h ? figures : out;
     }
+  }
+  return out;
+}
+
+Layout automatic_layout(const Job& job, std::span<Island> trainers, std::span<Island> rollouts) {
+  Layout out = simplest_layout(job, job.rl->role, trainers).value_or(job.rl->layout);
+  if (!rollouts.empty()) {
+    out.engine_gpus = simplest_layout(job, RlRole::kRollout, rollouts).value_or(out).engine_gpus;
   }
   return out;
 }

@@ -16,6 +16,10 @@ Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Is
 // The fastest layout in which the same islands fit, if there is one. Given flags stay as they are.
 std::optional<RlFigures> best_layout(const PlanRequest& request, std::vector<Island> islands);
 
+// The layout that named machines get: the least change of the job's with which all of them fit, or
+// else the job's own. It keeps the placement, which decides how old the trained samples are.
+Layout automatic_layout(const Job& job, std::span<Island> trainers, std::span<Island> rollouts);
+
 // It has `islands_min` trainers of one machine type, each with as many rollout islands of one type.
 // Of fleets whose speeds differ by less than 2 %, it prefers the cheapest.
 Plan plan_rl_fleet(const PlanRequest& request);

@@ -5,12 +5,13 @@
 #include <cmath>
 
 #include "yeto/fleet/plan/megatron.h"
+#include "yeto/fleet/spec/backends.h"
 
 namespace yeto::fleet {
 namespace {
 
-// The first four are the defaults of python/yeto/rl/engines/settings.py.
-constexpr double kSharedFraction = 0.4;
+// Tests compare the first five with python/yeto/rl/engines.
+constexpr double kSharedFraction = 0.8;
 constexpr double kOwnFraction = 0.85;
 constexpr double kGpuConcurrency = 256;
 constexpr double kCpuConcurrency = 64;
@@ -19,6 +20,7 @@ constexpr double kServerBytes = 0.9 * kGb;         // A process on a host, or as
 constexpr double kSegmentTokenBytes = 9;           // Id, loss mask and log-prob.
 constexpr double kSegmentSampleBytes = 168;        // Its reward, finish reason and versions.
 constexpr double kSegmentGroupBytes = 370;         // The header of a prompt's samples.
+constexpr double kResponsesMin = 16;  // An engine with a smaller batch wastes most of its GPUs.
 
 double mean_prompt(const Job& job) { return job.priors.rl_prompt_fill * job.rl->prompt_tokens; }
 double mean_response(const Job& job) {
@@ -47,13 +49,30 @@ Fitted fit_trainer(const Job& job, const Layout& layout, TrainerKind kind, Train
   return out;
 }
 
-// What stays on the device while the engine generates.
-double resident_bytes(MemoryEstimate memory) {
+TrainerKind kind_of(const config::TrainerChoice& trainer) {
+  const bool megatron = trainer.backend == "megatron";
+  if (trainer.framework == "miles" || trainer.framework == "verl") {
+    return megatron ? TrainerKind::kMegatron : TrainerKind::kFsdp;
+  }
+  return megatron ? TrainerKind::kNativeMegatron : TrainerKind::kNative;
+}
+
+Layout with_options_of(const Slot& slot, Layout layout) {
+  int* const sizes[] = {&layout.tensor_parallel, &layout.pipeline_parallel,
+                        &layout.expert_parallel};
+  for (std::size_t i = 0; i < std::size(sizes); ++i) {
+    *sizes[i] = std::stoi(slot.option(kLayoutOptions[i].option, std::to_string(*sizes[i])));
+  }
+  return layout;
+}
+
+// What a trainer keeps between rounds.
+double state_bytes(MemoryEstimate memory) {
   std::erase_if(memory.terms, [](const MemoryTerm& term) {
     return term.name != "weights" && term.name != "working copy" && term.name != "adapter" &&
            term.name != "reference";
   });
-  return memory.total_bytes();
+  return memory.total_bytes() - memory.runtime_bytes;
 }
 
 double train_seconds(const Job& job, const Island& island, const Card& card) {
@@ -98,6 +117,7 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
                       {"KV cache", std::clamp(cache, longest, out.kv_needed_bytes)}};
   const double mean = out.kv_token_bytes * (mean_prompt(job) + mean_response(job));
   out.responses_at_once = std::clamp(std::floor(cache / mean), 1.0, wanted);
+  out.cramped = !cpu && out.responses_at_once < std::min(wanted, kResponsesMin);
   return out;
 }
 
@@ -152,21 +172,26 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
   if (!known) {
     return {};
   }
-  const double files_s = bytes.weights / p.rl_release_bytes_s;
+  // Colocated engines get the weights through memory, and the release is written in the background.
+  const double written_s = bytes.weights / p.rl_release_bytes_s;
+  const double files_s = takes_turns ? bytes.weights / p.rl_handover_bytes_s : written_s;
   const double responses = std::ceil(at_once * job.rl->samples() / engines);
   RoundTimes out{.train_s = trainer.rl.train_s + p.rl_round_s};
   double load_s = 0;
   for (const Island* server : servers) {
     const Engines& own = server->rl.engines;
-    const double swap_s = takes_turns ? 2 * own.memory.terms.front().bytes / p.rl_swap_bytes_s : 0;
+    const double swapped = trainer.rl.offloaded_bytes + own.memory.terms.front().bytes;
+    const double swap_s = takes_turns ? 2 * swapped / p.rl_swap_bytes_s : 0;
     out.generate_s = std::max(out.generate_s, generate_seconds(job, own, responses) / at_once);
-    load_s = std::max(load_s, files_s + swap_s +
-                                  transfer(bytes.release_down, server->store.link.down_bit_s) +
-                                  transfer(bytes.samples, server->store.link.up_bit_s));
+    load_s = std::max(
+        load_s, files_s + swap_s +
+                    transfer(takes_turns ? 0 : bytes.release_down, server->store.link.down_bit_s) +
+                    transfer(bytes.samples, server->store.link.up_bit_s));
   }
-  const double publish_s = files_s + transfer(bytes.release_up, trainer.store.link.up_bit_s) +
+  const double upload_s = transfer(bytes.release_up, trainer.store.link.up_bit_s);
+  const double publish_s = files_s + (takes_turns ? 0 : upload_s) +
                            transfer(bytes.samples, trainer.store.link.down_bit_s);
-  out.release_s = publish_s + load_s;
+  out.release_s = std::max(publish_s + load_s, written_s + upload_s - out.generate_s - out.train_s);
   out.round_s = age == 0
                     ? out.generate_s + out.train_s + out.release_s
                     : std::max({out.train_s + publish_s, out.generate_s + load_s / age, load_s});
@@ -198,13 +223,16 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
   const bool cpu = slot.gpu == "cpu";
   const bool shared = role == RlRole::kBoth && layout.rollout_gpus == 0;
   const double usable = island.memory_gb ? usable_bytes(island) : HUGE_VAL;
-  RlUse& use = island.rl = {.role = role, .kind = cpu ? job.rl->on_cpu : job.rl->on_gpu};
+  const config::TrainerChoice& trainer =
+      job.rules.check(slot, layout_flags({}, layout), role != RlRole::kRollout);
+  island.refusal = trainer.refusal ? trainer.refusal->what : "";
+  RlUse& use = island.rl = {.role = role, .kind = kind_of(trainer), .backend = trainer.framework};
   double trainer_bytes = 0;
   double host = 0;
   if (use.trains()) {
     TrainShape train = island.fitted.train;
     train.cards = cpu ? slot.nodes : slot.nodes * std::max(1, slot.count - layout.rollout_gpus);
-    island.fitted = fit_trainer(job, layout, use.kind, train, usable);
+    island.fitted = fit_trainer(job, with_options_of(slot, layout), use.kind, train, usable);
     use.train_s = train_seconds(job, island, card);
     // A framework's first rank has a float32 copy of all trained values, and the moments in a cut.
     const bool native =
@@ -220,23 +248,32 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
     const int gpus = cpu ? 1 : layout.engine_gpus;
     const double fraction =
         job.rl->memory_fraction.value_or(shared ? kSharedFraction : kOwnFraction);
+    // Of a trainer that has left the GPU, only its device context stays.
+    const double left = shared ? island.fitted.memory.runtime_bytes : 0;
     const double reserved =
-        cpu ? usable - trainer_bytes : fraction * kGb * island.memory_gb.value_or(0);
+        cpu ? usable - trainer_bytes
+            : std::min(fraction * kGb * island.memory_gb.value_or(0), usable - left);
     const Engines asked{cpu ? 1 : std::max(1, devices / gpus), gpus, reserved};
     use.engines = size_engines(job, island, asked, shared ? 1 : 1 + job.rl->policy_age);
     add_engine_speed(job, card, use.engines);
     const double engine_bytes = use.engines.memory.total_bytes();
     const double claimed = std::max(reserved, engine_bytes);
     use.peak_bytes = cpu      ? trainer_bytes + engine_bytes
-                     : shared ? std::max(trainer_bytes + kServerBytes,
-                                         resident_bytes(island.fitted.memory) + claimed)
+                     : shared ? std::max(trainer_bytes + kServerBytes, left + claimed)
                               : std::max(trainer_bytes, claimed);
-    // A sleeping engine keeps its weights in host memory.
-    host += shared && !cpu ? devices * use.engines.memory.terms.front().bytes : 0;
+    if (shared && !cpu) {
+      use.offloaded_bytes = state_bytes(island.fitted.memory);
+      // An engine with adapters sleeps in host memory. Two versions of a whole model pass through
+      // it.
+      const RoundBytes release = round_bytes(job, island);
+      host += devices * use.offloaded_bytes +
+              (release.release == "adapter" ? devices * use.engines.memory.terms.front().bytes
+                                            : 2 * release.weights);
+    }
     island.fitted.memory = use.trains() ? island.fitted.memory : use.engines.memory;
   }
-  island.fitted.fits = (role == RlRole::kTrainer || use.engines.fits) &&
-                       (cpu || shared ? use.peak_bytes : trainer_bytes) <= usable;
+  island.fitted.fits = island.refusal.empty() && (role == RlRole::kTrainer || use.engines.fits) &&
+                       (cpu || shared ? use.peak_bytes : trainer_bytes) < usable + 1;
   island.host_need_gb = (host + (cpu ? 1 : slot.count) * (shared ? 2 : 1) * kServerBytes) / kGb;
 }
 

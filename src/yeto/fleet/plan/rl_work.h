@@ -6,6 +6,7 @@
 #include <string>
 
 #include "yeto/fleet/plan/memory.h"
+#include "yeto/fleet/spec/island_rules.h"
 
 namespace yeto::fleet {
 
@@ -27,8 +28,10 @@ struct Layout {
   int pipeline_parallel = 1;
   int expert_parallel = 1;
   bool fsdp = false;    // --shard fsdp, for the native backend.
-  bool native = false;  // --rl-backend native, for a model that the default cannot train.
+  bool native = false;  // --rl-backend native, where Miles cannot train the job or does not fit.
 };
+// The flags that change `from` into `to`.
+FlagTexts layout_flags(const Layout& from, const Layout& to);
 
 // Where an object store is. The cloud is empty for a folder, and the region if it is not known.
 struct Bucket {
@@ -46,8 +49,6 @@ struct RlWork {
   bool reference = false;  // A KL penalty scores the samples with the base model too.
   double policy_age = 2;   // Where the engines have devices of their own.
   std::optional<double> rounds, concurrency, memory_fraction;
-  TrainerKind on_gpu = TrainerKind::kNative;
-  TrainerKind on_cpu = TrainerKind::kNative;
   std::string release = "auto";  // auto, adapter, delta or full
   double full_release_every = 16;
   Bucket store;
@@ -55,7 +56,8 @@ struct RlWork {
   RlRole role = RlRole::kBoth;  // That of the islands which make_island() sizes.
   Layout layout;
   bool free_engine = true;    // The planner may choose layout.engine_gpus,
-  bool free_parallel = true;  // and Megatron's parallel sizes.
+  bool free_parallel = true;  // Megatron's parallel sizes,
+  bool free_backend = true;   // and layout.native.
   // Limits of a search: the trainer's GPUs per node and its nodes, and its engines' GPUs. 0: any.
   int actor_gpus = 0;
   int actor_nodes = 0;
@@ -73,6 +75,7 @@ struct Engines {
   double kv_token_bytes = 0;     // KV cache of one token.
   double kv_needed_bytes = 0;    // For all concurrent responses at their longest.
   double responses_at_once = 0;  // Per engine, as far as the KV cache holds them.
+  bool cramped = false;          // The KV cache limits that to a few responses.
   bool fits = false;             // The weights and one response of the greatest length do.
   double step_s = 0;             // A decoding step without its tokens; 0: unknown.
   double response_s = 0;         // What each response adds: its prompt, and its part of the steps.
@@ -82,6 +85,8 @@ struct Engines {
 struct RlUse {
   RlRole role = RlRole::kUndecided;
   TrainerKind kind = TrainerKind::kNative;
+  std::string backend = {};    // native, miles or verl
+  double offloaded_bytes = 0;  // Per GPU: what the trainer moves to the host while the engine runs.
   Engines engines = {};
   double peak_bytes = 0;  // Of the fullest device, with trainer and engine.
   double train_s = 0;     // Per round; 0: unknown.

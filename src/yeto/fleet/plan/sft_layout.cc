@@ -128,8 +128,17 @@ struct MegatronFit {
   Layout layout;
   Fitted fitted;
   double token_s = HUGE_VAL;
-  const char* broken_rule = nullptr;  // if there is no layout with the given sizes
+  std::string broken_rule = {};  // if there is no layout with the given sizes
 };
+
+// Empty if the island can train the job this way.
+std::string backend_refusal(const Job& job, const Island& island, const std::string& backend,
+                            const Layout& layout = {}) {
+  FlagTexts changes = layout_flags({}, layout);
+  changes.emplace_back("island-backend", backend);
+  const std::optional<FlagError>& refusal = job.rules.check(island.slot, changes).refusal;
+  return refusal ? refusal->what : "";
+}
 
 // The fastest layout that fits, or else the one that needs least memory.
 MegatronFit best_megatron_fit(const Job& job, const Island& island, const StepTimes& times,
@@ -144,8 +153,8 @@ MegatronFit best_megatron_fit(const Job& job, const Island& island, const StepTi
       layout.*kParallelSizes[i] = given[i] > 0 ? given[i] : layout.*kParallelSizes[i];
     }
     const bool is_first = out.token_s == HUGE_VAL;
-    if (const char* rule = broken_megatron_rule(job.model, layout, ranks)) {
-      out.broken_rule = is_first && out.broken_rule == nullptr ? rule : out.broken_rule;
+    if (const std::string rule = backend_refusal(job, island, "megatron", layout); !rule.empty()) {
+      out.broken_rule = is_first && out.broken_rule.empty() ? rule : out.broken_rule;
       continue;
     }
     const double token_s = times.megatron_s(whole.train, layout, mfu);
@@ -171,26 +180,9 @@ void take_megatron(const Job& job, MegatronFit found, Island& island) {
   if (std::exchange(island.backend, "megatron") != "megatron") {
     island.slot.options["backend"].value = "megatron";
   }
-  island.layout = found.broken_rule == nullptr ? std::optional(found.layout) : std::nullopt;
+  island.layout = found.broken_rule.empty() ? std::optional(found.layout) : std::nullopt;
   island.fitted = std::move(found.fitted);
-  island.refusal = found.broken_rule == nullptr ? "" : found.broken_rule;
-}
-
-std::string backend_refusal(const Job& job, const Card& card, const std::string& backend) {
-  if (backend != "mlx" && card.device == "mlx") {
-    return "only the mlx backend trains on Apple GPUs";
-  }
-  if (backend == "mlx") {
-    return card.device == "cuda" || card.device == "npu" ? "MLX trains only on Apple GPUs and CPUs"
-           : job.train.full || job.model.is_diffusion()
-               ? "MLX trains only LoRA adapters of language models"
-               : "";
-  }
-  if (backend != "megatron") {
-    return "";
-  }
-  return card.device == "npu" ? "Megatron-Core does not run on Ascend NPUs"
-                              : job.backend.against_megatron;
+  island.refusal = found.broken_rule;
 }
 
 }  // namespace
@@ -204,7 +196,7 @@ double choose_layout(const Job& job, const Card& card, double assumed_mfu, Islan
   const BackendWish& wish = job.backend;
   const std::string_view only = slot_device(island.slot).backend;
   island.backend = island.slot.option("backend", only.empty() ? wish.name : std::string(only));
-  island.refusal = backend_refusal(job, card, island.backend);
+  island.refusal = backend_refusal(job, island, island.backend);
   const StepTimes times(job, card, island.slot);
   const TrainShape& train = island.fitted.train;
   const double compute_s = times.compute_s(train, island.mfu.value);
@@ -213,8 +205,9 @@ double choose_layout(const Job& job, const Card& card, double assumed_mfu, Islan
       island.mfu.records > 0 ? compute_s : times.torch_s(train, island.mfu.value);
   const bool is_asked = island.backend == "megatron";
   const bool may_switch = wish.may_switch && !wish.as_written && !island.slot.has("backend") &&
-                          wish.against_megatron.empty() && job.model.is_known() && card.bf16 &&
-                          island.memory_gb && (train.sharded || job.model.experts > 0);
+                          job.model.is_known() && card.bf16 && island.memory_gb &&
+                          (train.sharded || job.model.experts > 0) &&
+                          backend_refusal(job, island, "megatron").empty();
   if (card.device == "cuda" && island.refusal.empty() && (is_asked || may_switch)) {
     MegatronFit found = best_megatron_fit(job, island, times, assumed_mfu);
     const bool is_better = !island.fitted.fits || kMegatronGainMin * found.token_s < torch_s;

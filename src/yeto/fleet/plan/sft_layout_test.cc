@@ -25,12 +25,13 @@ constexpr const char* kQwen235b = R"({"model_type": "qwen3_moe", "num_hidden_lay
 constexpr const char* kDeepSeekV3 = R"({"model_type": "deepseek_v3", "num_hidden_layers": 61,
     "hidden_size": 7168, "num_attention_heads": 128, "intermediate_size": 18432,
     "moe_intermediate_size": 2048, "n_routed_experts": 256, "num_experts_per_tok": 8,
-    "vocab_size": 129280})";
+    "kv_lora_rank": 512, "qk_rope_head_dim": 64, "vocab_size": 129280})";
 
 // As the default flags make it.
 Job sft_job(const char* config, const char* backend = "") {
   Job job;
   job.model = read_model_shape(config).value();
+  job.rules = IslandRules({}, config::model_facts(config));
   job.train.attention_only = job.model.experts > 0;
   job.freedom = {.shard = true, .checkpointing = true, .rows = 4};
   job.exchange.values = trained_values(job.model, job.train);
@@ -54,18 +55,18 @@ TEST(ModelShape, DeepSeekV3HasItsPublishedSize) {
 }
 
 TEST(Megatron, ALayoutMustDivideTheModelAndTheRanks) {
-  const ModelShape moe = read_model_shape(kQwen235b).value();
-  const auto rule = [](const ModelShape& model, const Layout& layout, int ranks) {
-    const char* const broken = broken_megatron_rule(model, layout, ranks);
-    return std::string(broken == nullptr ? "" : broken);
+  const auto rule = [](const char* model, const std::string& machines) {
+    return island_on(sft_job(model, "megatron"), "aws:" + machines).refusal;
   };
-  EXPECT_EQ(rule(moe, parallel(4, 3, 8), 24), "") << "stages may be uneven";
-  EXPECT_TRUE(rule(moe, parallel(8, 1, 1), 8).ends_with("key-value heads"));
-  EXPECT_TRUE(rule(moe, parallel(1, 2, 8), 8).ends_with("GPUs"));
-  EXPECT_TRUE(rule(moe, parallel(1, 1, 3), 6).ends_with("experts"));
-  EXPECT_TRUE(rule(moe, parallel(1, 96, 1), 96).ends_with("layers"));
-  EXPECT_TRUE(rule(sft_job(kDense8b).model, parallel(1, 1, 2), 2).ends_with("experts"));
-  EXPECT_TRUE(rule(sft_job(kDeepSeekV3).model, parallel(128, 1, 1), 128).ends_with("widths"));
+  EXPECT_EQ(rule(kQwen235b, "3x8xh100[tp=4,pp=3,ep=8]"), "") << "stages may be uneven";
+  EXPECT_TRUE(rule(kQwen235b, "8xh100[tp=8]").ends_with("key-value heads (4)"));
+  EXPECT_TRUE(rule(kQwen235b, "8xh100[pp=2,ep=8]").ends_with("devices (8)"));
+  EXPECT_TRUE(rule(kQwen235b, "3x8xh100[ep=3]").ends_with("experts (128)"));
+  EXPECT_TRUE(rule(kQwen235b, "12x8xh100[pp=96]").ends_with("94 layers"));
+  EXPECT_TRUE(rule(kDense8b, "8xh100[ep=2]").ends_with("mixture-of-experts model"));
+  Job wide = sft_job(kDeepSeekV3, "megatron");
+  wide.backend.sizes = {128, 1, 1};
+  EXPECT_TRUE(island_on(wide, "aws:16x8xh100").refusal.ends_with("qk_rope_head_dim (576)"));
 }
 
 TEST(Megatron, ARankHoldsItsShareOfTheLongestStage) {
@@ -113,7 +114,7 @@ TEST(SftLayout, EveryChosenLayoutIsValidAndIsWhatItsSlotSays) {
       SCOPED_TRACE(island.slot.text());
       const int ranks = island.slot.nodes * island.slot.count;
       ASSERT_TRUE(island.layout);
-      EXPECT_EQ(broken_megatron_rule(job.model, *island.layout, ranks), nullptr);
+      EXPECT_FALSE(job.rules.check(island.slot, {{"island-backend", "megatron"}}).refusal);
       for (const Job& again : {job, as_written}) {
         const Island same = make_island(again, island.slot, nullptr);
         EXPECT_EQ(same.slot, island.slot);
@@ -143,7 +144,8 @@ TEST(SftLayout, GivenSizesStayAndTheSlotsComeFirst) {
   EXPECT_EQ(island.slot.option("ep"), std::to_string(island.layout->expert_parallel));
   EXPECT_EQ(island_on(job, "aws:8xh200[tp=4]").layout.value_or(Layout{}).tensor_parallel, 4);
   const Island wrong = island_on(job, "aws:8xh200[tp=8]");
-  EXPECT_TRUE(wrong.refusal.ends_with("key-value heads") && !wrong.fitted.fits && !wrong.layout);
+  EXPECT_TRUE(wrong.refusal.ends_with("key-value heads (4)") && !wrong.fitted.fits &&
+              !wrong.layout);
 }
 
 TEST(SftLayout, MemoryIsWhatARankOfTheBackendHolds) {
@@ -165,9 +167,10 @@ TEST(SftLayout, MemoryIsWhatARankOfTheBackendHolds) {
 
 TEST(SftLayout, TorchStaysWhereMegatronMayNotOrCannotRun) {
   Job unsupported = sft_job(kQwen235b);
-  unsupported.backend.against_megatron = "no";
+  unsupported.rules = unsupported.rules.with({{"dora", "true"}});
   EXPECT_EQ(island_on(unsupported, "aws:2x8xh100").backend, "torch");
-  EXPECT_EQ(island_on(unsupported, "aws:8xh200[backend=megatron]").refusal, "no");
+  EXPECT_EQ(island_on(unsupported, "aws:8xh200[backend=megatron]").refusal,
+            "the megatron backend does not support --dora");
   EXPECT_EQ(island_on(sft_job(kQwen235b, "torch"), "aws:2x8xh100").backend, "torch");
   const Island ascend = island_on(sft_job(kQwen235b), "ssh:2x8x910b2@a+b");
   EXPECT_TRUE(ascend.backend == "torch" && ascend.fitted.fits && ascend.fitted.train.sharded);
@@ -184,8 +187,9 @@ TEST(SftLayout, AMacTrainsAdaptersWithMlxInThreeQuartersOfItsMemory) {
   job.train.nf4 = true;
   EXPECT_TRUE(island_on(job, "local:1xm2-max").fitted.fits);
   job.train = {.full = true};
+  job.rules = job.rules.with({{"tuning", "full"}});
   job.host_gb = 512;
-  EXPECT_TRUE(island_on(job, "local:1xm2-max").refusal.starts_with("MLX trains only LoRA"));
+  EXPECT_TRUE(island_on(job, "local:1xm2-max").refusal.ends_with("does not support --tuning full"));
 }
 
 TEST(SftLayout, AFleetThatIsFoundCarriesItsLayouts) {

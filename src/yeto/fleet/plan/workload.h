@@ -10,6 +10,7 @@
 #include "yeto/fleet/plan/memory.h"
 #include "yeto/fleet/plan/rl_work.h"
 #include "yeto/fleet/plan/speed.h"
+#include "yeto/fleet/spec/island_rules.h"
 
 namespace yeto::fleet {
 
@@ -28,9 +29,8 @@ struct Copies {
 // What the flags say about the backend of an SFT island. The options of its slot come first.
 struct BackendWish {
   std::string name = "torch";
-  std::array<int, 3> sizes = {};      // In the order of kLayoutOptions; 0: not given.
-  std::string against_megatron = {};  // Why Megatron-Core cannot do this job; empty if it can.
-  bool may_switch = false;            // The planner may replace torch by Megatron-Core.
+  std::array<int, 3> sizes = {};  // In the order of kLayoutOptions; 0: not given.
+  bool may_switch = false;        // The planner may replace torch by Megatron-Core.
   bool as_written = false;  // It chooses neither backend nor sizes: one that is not given is 1.
 };
 
@@ -44,6 +44,7 @@ struct Workload {
   std::optional<double> step_tokens;  // Tokens per island and step; overrides `rows`.
   std::string kernels = "native";
   BackendWish backend;
+  IslandRules rules = IslandRules();
   Exchange exchange;
   Copies copies;
   std::optional<RlWork> rl;  // Nothing for supervised training.

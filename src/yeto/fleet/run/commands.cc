@@ -32,12 +32,6 @@ std::vector<std::string> proof_of(const RunRecord& record, const RunPaths& paths
           "--tls-ca=" + paths.certificate("ca").string()};
 }
 
-// On a CPU island, the cores of --rl-rollout-gpus belong to the engine.
-std::int64_t threads_of(const FlagValues& flags, const Slot& slot) {
-  const std::int64_t all = std::stoll(slot.option("threads", std::to_string(slot.count)));
-  return std::max<std::int64_t>(1, all - flags.integer("rl-rollout-gpus"));
-}
-
 // Islands on this machine take its accelerators in their order. If the user has chosen the visible
 // ones, they count within that choice.
 std::vector<std::string> local_accelerator_env(const RunRecord& record, int seat) {
@@ -141,16 +135,8 @@ std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& pa
 }
 
 int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& spec) {
-  if (spec.device_on(slot).accelerator) {
-    return slot.count - static_cast<int>(flags.integer("rl-rollout-gpus"));
-  }
-  if (flags.on("rl-elastic")) {
-    return static_cast<int>(threads_of(flags, slot));
-  }
-  if (slot.has("ranks")) {
-    return std::stoi(slot.option("ranks"));
-  }
-  return spec.trains() && flags.given("ranks") ? static_cast<int>(flags.integer("ranks")) : 1;
+  const DeviceKind& device = spec.device_on(slot);
+  return spec.trains() || device.accelerator ? trainer_ranks(flags, slot, device) : 1;
 }
 
 std::vector<std::string> learner_flags(const FlagValues& flags) {

@@ -61,14 +61,6 @@ std::vector<FlagError> conflicts(const FlagValues& flags) {
                            "each allows only one kind of instance",
                            "remove both to consider both kinds"));
   }
-  if (flags.text("tuning") == "full" && flags.text("base-quantization") == "nf4") {
-    out.push_back(conflict("--tuning full and --base-quantization nf4 exclude each other",
-                           "4-bit weights cannot be trained", "remove one of them"));
-  }
-  if (flags.text("shard") == "fsdp" && flags.text("base-quantization") == "nf4") {
-    out.push_back(conflict("--shard fsdp and --base-quantization nf4 exclude each other",
-                           "FSDP cannot shard 4-bit weights", "remove one of them"));
-  }
   return out;
 }
 

@@ -4,6 +4,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/json_output.h"
 #include "yeto/config/config.h"
+#include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet {
@@ -193,6 +194,8 @@ OrderedJson rl_island_json(const Island& island) {
     trainer = memory_json(island);
     trainer.erase("shard");
     trainer["devices"] = island.fitted.train.cards;
+    trainer["backend"] = use.backend;
+    trainer["offloaded_gb"] = use.offloaded_bytes / kGb;
     trainer["runtime"] = use.kind == TrainerKind::kNative ? "native"
                          : use.kind == TrainerKind::kFsdp ? "fsdp"
                                                           : "megatron";
@@ -218,6 +221,8 @@ OrderedJson rl_json(const PlanRequest& request, const Plan& plan) {
     flags[flag] = value;
   }
   return {{"placement", rl.placement},
+          {"backend", plan.islands.front().rl.backend},
+          {"backend_reason", or_null(rl_backend_reason(request.job, plan))},
           {"layout_flags", flags},
           {"rounds_per_h", timed(rl.rounds_h)},
           {"seconds_per_round",

@@ -5,38 +5,25 @@
 #include <utility>
 
 #include "yeto/base/format.h"
-#include "yeto/config/conditions.h"
+#include "yeto/fleet/plan/rl_planner.h"
 #include "yeto/fleet/plan/sft_layout.h"
 #include "yeto/fleet/spec/backends.h"
 
 namespace yeto::fleet {
 namespace {
 
-// As SUPPORTS in python/yeto/backends/megatron/layout.py.
-std::string against_megatron(const FlagValues& flags, const ModelShape& model) {
-  if (config::is_diffusion(flags)) {
-    return "the megatron backend trains only language models";
-  }
-  if (!model.beyond_megatron.empty()) {
-    return strf("the megatron backend does not support the model's {}", model.beyond_megatron);
-  }
-  for (const auto& [flag, value] : {std::pair("base-quantization", "nf4"),
-                                    {"kernel-backend", "liger"},
-                                    {"attention-backend", "flex"},
-                                    {"shard", "fsdp"},
-                                    {"optimizer", "adamw-8bit"},
-                                    {"optimizer", "muon"},
-                                    {"recipe-version", "1"}}) {
-    if (flags.text(flag) == value) {
-      return strf("the megatron backend does not support --{} {}", flag, value);
+// One island for each kind of machine that the slots may get, on the largest of its hosts.
+std::vector<Island> possible_islands(Job job, std::span<const Slot> slots) {
+  job.rl->role = RlRole::kUndecided;
+  std::vector<Island> out;
+  for (const Slot& slot : slots) {
+    for (const Slot& choice : choices_of(slot)) {
+      const std::vector<Island> ways = ways_to_rent(job, choice, SIZE_MAX);
+      out.push_back(ways.empty() ? make_island(job, choice, nullptr)
+                                 : *std::ranges::max_element(ways, {}, &Island::host_gb));
     }
   }
-  for (const char* flag : {"dora", "train-modules", "eval-worker"}) {
-    if (flags.text(flag, "false") != "false") {
-      return strf("the megatron backend does not support --{}", flag);
-    }
-  }
-  return "";
+  return out;
 }
 
 // How the island compares with torch on the same machines.
@@ -59,15 +46,14 @@ std::string against_torch(const Job& job, const Island& island) {
 
 }  // namespace
 
-BackendWish backend_wish(const FlagValues& flags, const ModelShape& model) {
+BackendWish backend_wish(const FlagValues& flags) {
   BackendWish out;
   out.name = flags.text("island-backend", "torch");
   for (std::size_t i = 0; i < out.sizes.size(); ++i) {
     const char* const flag = kLayoutOptions[i].flag;
     out.sizes[i] = flags.given(flag) ? static_cast<int>(flags.integer(flag)) : 0;
   }
-  out.against_megatron = against_megatron(flags, model);
-  // The backend runs no code of a model's own, and gives the head no adapter.
+  // The rules cannot tell what a pattern matches, nor what a model's own code does.
   out.may_switch = !flags.given("island-backend") && flags.text("shard") == "auto" &&
                    !flags.on("trust-remote-code") &&
                    flags.text("lora-targets").find("lm_head") == std::string::npos;
@@ -98,7 +84,68 @@ std::optional<Island> proposal_for(const Job& job, const Island& island) {
   return std::nullopt;
 }
 
+FlagTexts settle_rl_layout(const FlagValues& flags, ShapeAnswer& answer) {
+  Job& job = answer.request.job;
+  Layout& layout = job.rl->layout;
+  if (!flags.has("gpu")) {
+    layout.native = !job.rules.check({}).reason.empty();
+    return {};
+  }
+  const Layout asked = layout;
+  const std::span<const Slot> slots = answer.chosen.slots;
+  const std::size_t count = parse_fleet(flags.text("gpu")).fleet.slots.size();
+  std::vector<Island> trainers = possible_islands(job, slots.first(count));
+  std::vector<Island> rollouts = possible_islands(job, slots.subspan(count));
+  bool any_needs_native = false;
+  bool all_take_native = true;
+  for (const Island& trainer : trainers) {
+    const config::TrainerChoice& choice = job.rules.check(trainer.slot);
+    if (choice.refusal) {
+      return {};
+    }
+    any_needs_native |= !choice.reason.empty();
+    all_take_native &= !job.rules.check(trainer.slot, {{"rl-backend", "native"}}).refusal;
+  }
+  layout.native = any_needs_native && all_take_native;
+  layout = automatic_layout(job, trainers, rollouts);
+  return layout_flags(asked, layout);
+}
+
+std::string rl_backend_reason(const Job& job, const Plan& plan) {
+  if (!plan.figures.rl || !plan.figures.rl->layout.native) {
+    return "";
+  }
+  for (const Island& island : plan.islands) {
+    if (std::string reason = job.rules.check(island.slot, {}, island.rl.trains()).reason;
+        !reason.empty()) {
+      return reason;
+    }
+  }
+  return "with Miles, the job does not fit in memory";
+}
+
+std::vector<std::string> rl_choice_notes(const ShapeAnswer& answer) {
+  std::vector<std::string> out;
+  if (const std::string why = rl_backend_reason(answer.request.job, answer.plan); !why.empty()) {
+    out.push_back("--rl-backend auto -> native: " + why);
+  }
+  for (const auto& [flag, value] : answer.layout_picks) {
+    if (flag != "rl-backend") {
+      out.push_back(strf("--{} {} was chosen so that the {} enough memory", flag, value,
+                         flag.starts_with("rollout") ? "engines have" : "trainer has"));
+    }
+  }
+  return out;
+}
+
 std::string layout_lines(const ShapeAnswer& answer) {
+  if (answer.plan.figures.rl) {
+    const Island& first = answer.plan.islands.front();
+    return strf("backend    {}{}\n", first.rl.backend,
+                uses_megatron(first.rl.kind) ? " with Megatron-Core"
+                : first.fitted.train.sharded ? " with FSDP"
+                                             : "");
+  }
   std::string out;
   std::string before;
   for (std::size_t seat = 0; seat < answer.plan.islands.size(); ++seat) {

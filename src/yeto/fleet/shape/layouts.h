@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The backends and parallel layouts of SFT islands: what the flags allow, and what a plan says.
+// The backends and parallel layouts of islands: what the flags allow, and what a plan says.
 #pragma once
 
 #include <optional>
@@ -10,7 +10,7 @@
 
 namespace yeto::fleet {
 
-BackendWish backend_wish(const FlagValues& flags, const ModelShape& model);
+BackendWish backend_wish(const FlagValues& flags);
 
 // Gives the slots and their alternatives the options that the planner chooses for them. Returns
 // whether there were any.
@@ -20,7 +20,15 @@ bool add_layout_options(const Job& job, std::vector<Slot>& slots);
 // model fits only that way or trains much faster.
 std::optional<Island> proposal_for(const Job& job, const Island& island);
 
-// The summary's lines about islands with Megatron-Core; empty if there are none.
+// Gives an RL job the native backend if Miles cannot train it, and named islands a layout that
+// fits. Returns the flags for those islands.
+FlagTexts settle_rl_layout(const FlagValues& flags, ShapeAnswer& answer);
+// Why --rl-backend auto has become native on GPUs; empty if it has not.
+std::string rl_backend_reason(const Job& job, const Plan& plan);
+// What the planner has chosen for RL, and why.
+std::vector<std::string> rl_choice_notes(const ShapeAnswer& answer);
+
+// The summary's lines about the RL backend or islands with Megatron-Core; empty if there are none.
 std::string layout_lines(const ShapeAnswer& answer);
 
 }  // namespace yeto::fleet

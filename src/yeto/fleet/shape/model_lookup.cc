@@ -27,9 +27,9 @@ constexpr Nanos kHubTimeout = 60 * kSecond;
 constexpr std::size_t kConfigBytesMax = std::size_t{16} << 20;
 
 // The path of config.json in the Hub's cache.
-Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags) {
+Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags, bool offline) {
   const std::string revision = flags.text("model-revision", "main");
-  if (flags.on("offline")) {
+  if (offline) {
     const fs::path folder = lineage::hub_folder(id);
     const std::string commit = read_text_file(folder / "refs" / revision).value_or(revision);
     fs::path config = folder / "snapshots" / commit / "config.json";
@@ -49,6 +49,10 @@ Result<fs::path> fetch_config(const std::string& id, const FlagValues& flags) {
                 id);
   }
   return fs::path(path);
+}
+
+config::Facts read_facts(const Result<fs::path>& file) {
+  return config::model_facts(file ? read_json_text(*file, kConfigBytesMax).value_or("") : "");
 }
 
 // Only a number of parameters, where the architecture's sizes are not known.
@@ -129,9 +133,7 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
                     text_in(json, "source")};
 }
 
-}  // namespace
-
-Result<SizedModel> size_model(const FlagValues& flags) {
+Result<SizedModel> model_sizes(const FlagValues& flags) {
   if (config::is_diffusion(flags)) {
     return size_pipeline(flags);
   }
@@ -156,7 +158,7 @@ Result<SizedModel> size_model(const FlagValues& flags) {
     return fail(ErrorCode::kModel, strf("there is no model {}", model), "--model",
                 "pass a folder, a Hugging Face id (OWNER/NAME), or an alias such as llama31-8b");
   }
-  const Result<fs::path> config = fetch_config(id, flags);
+  const Result<fs::path> config = fetch_config(id, flags, flags.on("offline"));
   Result<SizedModel> out = config.and_then([](const fs::path& path) { return read_sizes(path); });
   if (!out && known != nullptr && known->parameters) {
     out = SizedModel{
@@ -166,7 +168,34 @@ Result<SizedModel> size_model(const FlagValues& flags) {
   }
   if (out) {
     out->name = id;
+    out->facts = read_facts(config);
     out->revision = config ? config->parent_path().filename().string() : "";
+  }
+  return out;
+}
+
+}  // namespace
+
+config::Facts local_model_facts(const FlagValues& flags) {
+  const std::string model = flags.text("model");
+  if (config::is_diffusion(flags)) {
+    return {};
+  }
+  if (std::error_code problem; fs::is_directory(model, problem)) {
+    return read_facts(fs::path(model) / "config.json");
+  }
+  config::Facts out = read_facts(fetch_config(model_id(flags, model).value_or(model), flags, true));
+  if (const KnownModel* const known = catalogue().model(model);
+      known != nullptr && known->family != "unproven") {
+    out.emplace("model.model_type", known->family);
+  }
+  return out;
+}
+
+Result<SizedModel> size_model(const FlagValues& flags) {
+  YETO_ASSIGN(SizedModel out, model_sizes(flags));
+  if (out.facts.empty()) {
+    out.facts = local_model_facts(flags);
   }
   return out;
 }

@@ -9,6 +9,7 @@
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/backends.h"
 
 namespace yeto::fleet {
 namespace {
@@ -148,28 +149,6 @@ Goal goal_of(const FlagValues& flags) {
                                : Goal::kCheapest;
 }
 
-// As choose_backend() in python/yeto/rl/trainers/choice.py decides, or would if it did not refuse.
-TrainerKind trainer_kind(const FlagValues& flags, const Layout& layout, bool on_cpu) {
-  const auto is = [&](const char* flag, const char* value) { return flags.text(flag) == value; };
-  const bool lora = is("tuning", "lora");
-  const bool only_native =
-      !is("base-quantization", "none") || flags.on("dora") || flags.on("rslora") ||
-      flags.on("untie") || flags.given("train-modules") || !is("loss-chunk", "auto") ||
-      !is("kernel-backend", "native") || !is("optimizer", "adamw") || is("dtype", "fp16") ||
-      is("shard", "ddp") || (lora && (is("shard", "fsdp") || flags.on("rl-elastic"))) ||
-      is("rl-algorithm", "ppo") || flags.number("rollout-top-k") > 0 ||
-      flags.number("rollout-top-p") < 1;
-  if (is("rl-backend", "native") || (is("rl-backend", "auto") && (on_cpu || only_native))) {
-    return is("island-backend", "megatron") && !on_cpu ? TrainerKind::kNativeMegatron
-                                                       : TrainerKind::kNative;
-  }
-  const bool splits =
-      layout.tensor_parallel * layout.pipeline_parallel * layout.expert_parallel > 1;
-  return splits || is("island-backend", "megatron") || (lora && !is("rl-backend", "verl"))
-             ? TrainerKind::kMegatron
-             : TrainerKind::kFsdp;
-}
-
 std::string store_cloud(const std::string& url) {
   const std::size_t end = url.find("://");
   const std::string scheme = end == url.npos || url.starts_with("file:") ? "" : url.substr(0, end);
@@ -213,12 +192,15 @@ RlWork rl_work(const FlagValues& flags) {
                                              : RlRole::kBoth;
   out.layout = {count("rl-rollout-gpus"), count("rollout-num-gpus-per-engine"),
                 count("tensor-parallel"), count("pipeline-parallel"), count("expert-parallel")};
-  out.on_gpu = trainer_kind(flags, out.layout, false);
-  out.on_cpu = trainer_kind(flags, out.layout, true);
-  out.free_engine =
-      !flags.given("rollout-num-gpus-per-engine") && flags.text("rollout-engine") != "hf";
-  out.free_parallel = !flags.given("tensor-parallel") && !flags.given("pipeline-parallel") &&
-                      !flags.given("expert-parallel");
+  // A server that is running has its size.
+  out.free_engine = !flags.given("rollout-num-gpus-per-engine") && !flags.has("rollout-url");
+  out.free_backend = flags.text("rl-backend") == "auto";
+  // The algorithm's file may ask for a value head, which no Megatron has.
+  out.free_parallel = !(out.free_backend && flags.has("rl-algorithm-spec") &&
+                        flags.text("island-backend") != "megatron") &&
+                      std::ranges::none_of(kLayoutOptions, [&](const LayoutOption& size) {
+                        return flags.given(size.flag) || count(size.flag) > 1;
+                      });
   out.actor_gpus = count("actor-gpus");
   out.actor_nodes = count("actor-nodes");
   out.rollout_gpus = count("rollout-num-gpus");
@@ -265,7 +247,7 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   job.train = train_shape(flags);
   const bool any_batch = flags.text("micro-batch-size") == "auto";
   job.freedom.shard = flags.text("shard") == "auto" && !job.train.nf4 && !flags.on("eval-worker") &&
-                      !config::is_diffusion(flags) && flags.text("kernel-backend") != "liger";
+                      !config::is_diffusion(flags);
   job.freedom.checkpointing = flags.text("gradient-checkpointing") == "auto";
   // `auto` is planned at its largest, which a large data set gets.
   const double most_passes = config::is_diffusion(flags) ? 1 : 4;
@@ -321,23 +303,13 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   return out;
 }
 
-void add_model(const FlagValues& flags, const ModelShape& model, Workload& job) {
+void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) {
+  const ModelShape& model = sized.shape;
   const std::string targets = flags.text("lora-targets");
   job.model = model;
-  job.backend = backend_wish(flags, model);
+  job.backend = backend_wish(flags);
+  job.rules = IslandRules(flags, sized.facts);
   job.train.seq_len = model.is_diffusion() ? model.sample_tokens : job.train.seq_len;
-  // The families of python/yeto/rl/trainers/megatron_layout.py, and that of an unknown model.
-  constexpr std::string_view kOfMegatron[] = {"llama", "mistral",   "qwen2",
-                                              "qwen3", "qwen3_moe", ""};
-  if (job.rl && job.rl->on_gpu == TrainerKind::kMegatron && !flags.has("gpu") &&
-      flags.text("rl-backend") == "auto" && flags.text("island-backend") == "torch" &&
-      job.rl->free_parallel && std::ranges::count(kOfMegatron, model.family) == 0) {
-    job.rl->on_gpu = TrainerKind::kNative;
-    job.rl->layout.native = true;
-  } else if (job.rl && flags.text("rl-backend") == "auto" &&
-             flags.text("island-backend") == "megatron" && model.family == "deepseek_v3") {
-    job.rl->on_gpu = TrainerKind::kNativeMegatron;  // Neither Miles nor verl takes it.
-  }
   job.train.attention_only = targets == "attention" || (targets == "auto" && model.experts > 0);
   const double values = trained_values(model, job.train);
   job.exchange.values = values;
@@ -350,7 +322,7 @@ Result<Workload> workload_of(const FlagValues& flags) {
   YETO_ASSIGN(const SizedModel model, size_model(flags));
   std::vector<FlagError> reported_elsewhere;
   Job job = plan_request(flags, reported_elsewhere).job;
-  add_model(flags, model.shape, job);
+  add_model(flags, model, job);
   return static_cast<const Workload&>(job);
 }
 

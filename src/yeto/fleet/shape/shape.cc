@@ -4,6 +4,7 @@
 #include <array>
 #include <cmath>
 #include <set>
+#include <utility>
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
@@ -12,6 +13,7 @@
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/market_data.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::fleet {
@@ -238,8 +240,13 @@ void put_hosts_first(const Slot& assigned, std::vector<PricedSlot>& offers) {
 }
 
 void search_fleet(const TrafficFreedom& freedom, MarketData& clouds, ShapeAnswer& answer) {
-  const Plan& plan = answer.plan = verified_plan(answer.request, freedom, clouds);
   ChosenFleet& out = answer.chosen;
+  if (std::optional<FlagError> refusal = answer.request.job.rules.refusal({})) {
+    refusal->why = std::exchange(refusal->what, "no rented GPU can train this job");
+    out.errors.push_back(*refusal);
+    return;
+  }
+  const Plan& plan = answer.plan = verified_plan(answer.request, freedom, clouds);
   if (plan.islands.empty()) {
     out.errors.push_back(
         plan_error(ErrorCode::kNoPlan, "no fleet meets the requirements",
@@ -266,10 +273,8 @@ FlagError refuse_rl_memory(const ShapeAnswer& answer, const Island& island) {
   const bool engine = engines.count > 0 && !engines.fits && island.slot.gpu != "cpu";
   const std::string why =
       engine
-          ? strf(
-                "an engine needs {:.1f} GB per GPU, and --rollout-memory-fraction gives it {:.1f} "
-                "GB",
-                engines.memory.total_bytes() / kGb, engines.reserved_bytes / kGb)
+          ? strf("an engine needs {:.1f} GB per GPU, and its share of the GPU is {:.1f} GB",
+                 engines.memory.total_bytes() / kGb, engines.reserved_bytes / kGb)
           : strf("it needs {:.1f} GB per device, and {:.1f} of the device's {:.0f} GB can be used",
                  island.rl.peak_bytes / kGb, usable_bytes(island) / kGb,
                  island.memory_gb.value_or(0));
@@ -310,19 +315,23 @@ std::optional<FlagError> refuse_slot(const ShapeAnswer& answer, const Island& fi
   }
   for (const Island& way : ways) {
     if (!way.refusal.empty()) {
-      return plan_error(ErrorCode::kConflict, strf("{} cannot train this job", way.slot.text()),
-                        way.refusal, "change that, or use another backend or island");
+      const std::optional<FlagError> rule = request.job.rules.refusal(way.slot, way.rl.trains());
+      return plan_error(rule && request.job.rl ? rule->code : ErrorCode::kConflict,
+                        strf("{} cannot train this job", way.slot.text()),
+                        rule ? rule->what : way.refusal,
+                        rule ? rule->hints.front() : "leave the parallel sizes to Yeto");
     }
     if (way.memory_gb && !way.fitted.fits) {
       return request.job.rl ? refuse_rl_memory(answer, way) : refuse_sft_memory(request.job, way);
     }
     if (!way.fits_host()) {
-      return plan_error(ErrorCode::kNoPlan,
-                        strf("the host of {} has too little memory", way.slot.text()),
-                        strf("{} needs {:.1f} GB of RAM, and the host has {:.0f} GB",
-                             request.job.rl ? "the island" : "synchronization", way.host_need_gb,
-                             way.host_gb.value_or(0)),
-                        "use larger machines, more --fragments, or --tuning lora");
+      return plan_error(
+          ErrorCode::kNoPlan, strf("the host of {} has too little memory", way.slot.text()),
+          strf("{} needs {:.1f} GB of RAM, and the host has {:.0f} GB",
+               request.job.rl ? "the island" : "synchronization", way.host_need_gb,
+               way.host_gb.value_or(0)),
+          request.job.train.full ? "use larger machines, more --fragments, or --tuning lora"
+                                 : "use larger machines");
     }
   }
   if (request.needs_score && !first.capacity.score) {
@@ -500,6 +509,7 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
     note_faster_layout(answer.request.job, island, notes);
   }
   note_clouds(answer, notes);
+  std::ranges::move(rl_choice_notes(answer), std::back_inserter(notes));
   const Figures& figures = answer.plan.figures;
   if (const double usd_h = total_usd_h(answer.request, figures);
       figures.usd_h && figures.traffic_usd_h() > kTrafficShareMax * usd_h) {
@@ -586,7 +596,8 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts) {
                 "--strict-capacity-check",
                 "remove --strict-capacity-check to plan with a rough memory estimate");
   }
-  add_model(flags, out.model.shape, out.request.job);
+  add_model(flags, out.model, out.request.job);
+  out.chosen.model = out.model.facts;
   YETO_TRY(add_experience(flags, out));
   settle_layouts(choose_layouts, flags, out);
   out.chosen.slots = named_slots(flags);
@@ -598,13 +609,16 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts) {
   if (!of_fleet.empty()) {
     locate_buckets(flags, clouds, out.request.job);
   }
+  if (out.request.job.rl) {
+    out.picks = out.layout_picks = settle_rl_layout(flags, out);
+  }
   const Job asked = out.request.job;
   if (flags.has("gpu")) {
     price_fleet(flags, freedom, clouds, out);
   } else {
     search_fleet(freedom, clouds, out);
   }
-  out.picks = picks_of(flags, asked, out.request.job);
+  std::ranges::move(picks_of(flags, asked, out.request.job), std::back_inserter(out.picks));
   for (const auto& [flag, value] : out.picks) {
     flags.set(flag, {value, "", "rule"});
   }
@@ -616,7 +630,7 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts) {
     if (!flags.has("gpu")) {
       set_found_fleet(out, flags);
     }
-    out.launch = launch_flags(flags, out);
+    out.launch = without_unused_rental_flags(launch_flags(flags, out));
   }
   return out;
 }
@@ -624,18 +638,25 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts) {
 bool shows_estimate(const FlagValues& flags) { return config::is_rl(flags) && flags.on("dry-run"); }
 
 // Machines of one's own are tried whatever the estimate says: a wrong one would cost the run, and a
-// try costs nothing.
-void add_doubts_of_own_cards(FlagValues flags, ChosenFleet& out) {
+// try costs nothing. Of the plan, the flags take only the backend and layout of RL.
+void plan_own_machines(FlagValues& flags, ChosenFleet& out) {
+  out.model = local_model_facts(flags);
   if (!shows_estimate(flags) &&
       std::ranges::count(out.slots, "cpu", &Slot::gpu) == std::ssize(out.slots)) {
     return;
   }
-  const Result<ShapeAnswer> answer = plan_from(flags, false);
+  FlagValues planned = flags;
+  const Result<ShapeAnswer> answer = plan_from(planned, false);
   if (!answer) {
     out.notes.push_back("cannot check whether the model fits in GPU memory: " +
                         answer.error().what);
     return;
   }
+  out.model = answer->chosen.model;
+  for (const auto& [flag, value] : answer->layout_picks) {
+    flags.set(flag, {value, "", "rule"});
+  }
+  std::ranges::move(rl_choice_notes(*answer), std::back_inserter(out.notes));
   for (const FlagError& error : answer->chosen.errors) {
     out.notes.push_back(strf("{}: {}; {}", error.what, error.why, joined(error.hints)));
   }
@@ -709,7 +730,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
     }
     check_budget_of_hosts(flags, out);
     resolve_rl_dtype(flags, out.notes);
-    add_doubts_of_own_cards(flags, out);
+    plan_own_machines(flags, out);
     return out;
   }
   const Result<ShapeAnswer> answer = plan_from(flags, false);

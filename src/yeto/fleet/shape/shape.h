@@ -22,6 +22,7 @@ struct ChosenFleet {
   double store_usd_h = 0;                       // See RunRecord.
   std::vector<std::string> notes;
   std::vector<FlagError> errors;
+  config::Facts model;                          // As far as the plan has read it.
   std::shared_ptr<const ShapeAnswer> estimate;  // Of a rented fleet, or of an RL dry run.
 };
 
@@ -45,17 +46,20 @@ struct SizedModel {
   ModelShape shape;
   std::string source;         // "config.json", "weights", "table" or "--weights-gb"
   std::string revision = {};  // the commit of a config.json from the Hub
+  config::Facts facts = {};
 };
 
 // By an alias, a folder or a Hub id. Of the Hub only config.json is fetched; where it cannot be
 // had, or --offline forbids it, the table of models may still know how large the model is. kModel
 // for one that cannot be trained as it is stored.
 Result<SizedModel> size_model(const FlagValues& flags);
+// What is known of the model without the network.
+config::Facts local_model_facts(const FlagValues& flags);
 
 // What the flags ask for, without the model. Refusals name flag and value.
 PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors);
 // Adds the model, and what depends on its size.
-void add_model(const FlagValues& flags, const ModelShape& model, Workload& job);
+void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job);
 // What the job that the flags describe needs. Fails as size_model does.
 Result<Workload> workload_of(const FlagValues& flags);
 
@@ -67,8 +71,6 @@ std::string checkpoint_store(const FlagValues& flags);
 
 // The hosts in hosts.yaml, or none if there is no such file.
 Result<std::vector<KnownHost>> known_hosts();
-
-using FlagTexts = std::vector<std::pair<std::string, std::string>>;  // Names without dashes.
 
 // What the learner's check has counted.
 struct DataSize {
@@ -85,8 +87,9 @@ struct ShapeAnswer {
   std::optional<RlFigures> better;  // For named RL islands: a faster layout, or one that fits.
   std::string calibration;          // the lines that the job's was made of
   bool reaches_tokens = true;       // within --max-hours and --max-cost
-  FlagValues launch;  // the flags that start this very fleet; none if there are errors
-  FlagTexts picks;    // The flags about traffic that the planner has set.
+  FlagValues launch;       // the flags that start this very fleet; none if there are errors
+  FlagTexts picks;         // The flags that the planner has set, except those of a search.
+  FlagTexts layout_picks;  // Those of them that are the backend and layout of RL.
   DataSize data;
 };
 // The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
@@ -127,8 +130,7 @@ std::string count_text(double count);
 
 // The one that needs most of its card, of at least one.
 const Island& fullest_of(const std::vector<Island>& islands);
-// The flags that change `from` into `to`, without dashes, and as a user would type them.
-FlagTexts layout_flags(const Layout& from, const Layout& to);
+// The flags that change `from` into `to`, as a user would type them.
 std::string layout_text(const Layout& from, const Layout& to);
 // Of a plan with islands: what a user needs to agree to it, and what --explain adds.
 std::string plan_summary(const ShapeAnswer& answer);

@@ -6,6 +6,7 @@
 #include "yeto/base/format.h"
 #include "yeto/config/config.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/conflicts.h"
 
 namespace yeto::fleet {
 namespace {
@@ -266,7 +267,7 @@ std::string rl_traffic_text(const RlFigures& rl) {
 std::string launch_line(const ShapeAnswer& answer) {
   constexpr std::string_view kPlain =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-+=.,:/@%";
-  FlagValues flags = answer.asked;
+  FlagValues flags = without_unused_rental_flags(answer.asked);
   for (const char* flag : kSearchFlags) {
     flags.forget(flag);
   }
@@ -319,26 +320,6 @@ const Island& fullest_of(const std::vector<Island>& islands) {
   });
 }
 
-FlagTexts layout_flags(const Layout& from, const Layout& to) {
-  FlagTexts out;
-  for (const auto& [flag, size] : {std::pair("rl-rollout-gpus", &Layout::rollout_gpus),
-                                   {"rollout-num-gpus-per-engine", &Layout::engine_gpus},
-                                   {"tensor-parallel", &Layout::tensor_parallel},
-                                   {"pipeline-parallel", &Layout::pipeline_parallel},
-                                   {"expert-parallel", &Layout::expert_parallel}}) {
-    if (to.*size != from.*size) {
-      out.emplace_back(flag, std::to_string(to.*size));
-    }
-  }
-  if (to.native && !from.native) {
-    out.emplace_back("rl-backend", "native");
-  }
-  if (to.fsdp && !from.fsdp) {
-    out.emplace_back("shard", "fsdp");
-  }
-  return out;
-}
-
 std::string layout_text(const Layout& from, const Layout& to) {
   std::string out;
   for (const auto& [flag, value] : layout_flags(from, to)) {
@@ -365,7 +346,7 @@ std::string shape_text(const ShapeAnswer& answer) {
     out += (out.empty() || out.ends_with("\n\n") || text.empty() ? "" : "\n") + text;
   };
   for (const FlagError& error : answer.chosen.errors) {
-    add_paragraph(strf("{}: {}\n", error.what, error.why));
+    add_paragraph(strf("{}{}{}\n", error.what, error.why.empty() ? "" : ": ", error.why));
     for (const std::string& hint : error.hints) {
       out += strf("  {}\n", hint);
     }

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/spec/backends.h"
 
+#include <algorithm>
+
 #include "yeto/config/conditions.h"
 
 namespace yeto::fleet {
@@ -23,6 +25,24 @@ bool takes_layout(const FlagValues& flags, const Slot& slot) {
     return config::is_rl(flags) && flags.text("island-backend") != "megatron";
   }
   return backend != "mlx";
+}
+
+std::int64_t threads_of(const FlagValues& flags, const Slot& slot) {
+  const std::int64_t all = std::stoll(slot.option("threads", std::to_string(slot.count)));
+  return std::max<std::int64_t>(1, all - flags.integer("rl-rollout-gpus"));
+}
+
+int trainer_ranks(const FlagValues& flags, const Slot& slot, const DeviceKind& device) {
+  if (device.accelerator) {
+    return slot.count - static_cast<int>(flags.integer("rl-rollout-gpus"));
+  }
+  if (flags.on("rl-elastic")) {
+    return static_cast<int>(threads_of(flags, slot));
+  }
+  if (slot.has("ranks")) {
+    return std::stoi(slot.option("ranks"));
+  }
+  return flags.given("ranks") ? static_cast<int>(flags.integer("ranks")) : 1;
 }
 
 void apply_backend(FlagValues& flags, const Slot& slot) {

@@ -26,6 +26,12 @@ std::string backend_of(const FlagValues& flags, const Slot& slot);
 // Whether the island may split the model. In RL, a layout also makes Miles or verl use Megatron.
 bool takes_layout(const FlagValues& flags, const Slot& slot);
 
+// The trainer's threads on a node of a CPU island, where --rl-rollout-gpus counts the engine's
+// cores.
+std::int64_t threads_of(const FlagValues& flags, const Slot& slot);
+// The trainer's processes on each node.
+int trainer_ranks(const FlagValues& flags, const Slot& slot, const DeviceKind& device);
+
 // Replaces --island-backend and the layout flags by the values that hold for this island.
 void apply_backend(FlagValues& flags, const Slot& slot);
 

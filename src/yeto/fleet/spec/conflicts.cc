@@ -9,6 +9,7 @@
 #include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/spec/island_rules.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
 namespace yeto::fleet {
@@ -21,17 +22,6 @@ bool any_choice(const FleetSpec& fleet, Holds holds) {
   return std::ranges::any_of(fleet.slots, [&](const Slot& slot) {
     return holds(slot) || std::ranges::any_of(slot.others, holds);
   });
-}
-
-// Of the islands that --gpu names.
-bool has_single_process(const FlagValues& values) {
-  return values.integer("ranks", 1) == 1 &&
-         any_choice(parse_fleet(values.text("gpu")).fleet, [&](const Slot& slot) {
-           const std::int64_t devices = slot.count - values.integer("rl-rollout-gpus");
-           const bool one_for_all =
-               slot.gpu == "cpu" && !values.on("rl-elastic") && slot.option("ranks", "1") == "1";
-           return slot.nodes == 1 && (one_for_all || (!slot.gpu.empty() && devices == 1));
-         });
 }
 
 // Whether an island may run on such a slot. A fleet that is yet to be chosen, or invalid, may.
@@ -77,16 +67,16 @@ std::vector<FlagError> rental_flags_without_rentals(const FlagValues& values,
 std::vector<FlagError> unfit_for_fleet(const FlagValues& values) {
   const FleetParse parse = parse_fleet(values.text("gpu"));
   std::vector<FlagError> out = rental_flags_without_rentals(values, parse_islands(values));
-  const bool on_cpu = parse.errors.empty() && values.text("device") != "cuda" &&
-                      any_choice(parse.fleet, [](const Slot& slot) { return slot.gpu == "cpu"; });
-  for (const auto& [flag, value] :
-       {std::pair("kernel-backend", "liger"), {"attention-backend", "flash-attn-2"}}) {
-    if (on_cpu && values.text(flag) == value) {
-      out.push_back(config::error_at(ErrorCode::kConflict, values, flag,
-                                     strf("--{} {} cannot be used on a CPU island", flag, value)));
-      out.back().why = "these kernels need CUDA";
-      out.back().hints = {strf("remove --{}", flag)};
+  const auto add = [&](const Slot& slot) {
+    for (FlagError& error : device_conflicts(values, slot)) {
+      if (std::ranges::count(out, error.what, &FlagError::what) == 0) {
+        out.push_back(std::move(error));
+      }
     }
+  };
+  for (const Slot& slot : parse.errors.empty() ? parse.fleet.slots : std::vector<Slot>()) {
+    add(slot);
+    std::ranges::for_each(slot.others, add);
   }
   return out;
 }
@@ -116,11 +106,6 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
            "--recover-timeout asks for restarts, which --no-island-relaunch turns off",
            "remove one of them");
   }
-  if (values.text("shard") == "fsdp" && has_single_process(values)) {
-    refuse("shard", "--shard fsdp needs --ranks",
-           "FSDP shards the model over the processes of an island, and an island has only one",
-           "add --ranks 2 or more, or remove --shard");
-  }
   std::string held_out = values.has("val-data") ? "val-data" : "";
   for (const char* flag : {"val-rows", "val-fraction"}) {
     if (values.number(flag) > 0 && !held_out.empty()) {
@@ -144,10 +129,18 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
              "add --resume-from SOURCE, or remove it");
     }
   }
+  std::ranges::move(config::broken_rules("flags", values), std::back_inserter(out));
   std::ranges::move(rl_conflicts(values), std::back_inserter(out));
   std::ranges::move(config::model_kind_conflicts(values), std::back_inserter(out));
   std::ranges::move(config::merge_conflicts(values), std::back_inserter(out));
   return out;
+}
+
+FlagValues without_unused_rental_flags(FlagValues values) {
+  for (const FlagError& error : rental_flags_without_rentals(values, parse_islands(values))) {
+    values.forget(error.flag.substr(error.flag.starts_with("--no-") ? 5 : 2));
+  }
+  return values;
 }
 
 Result<std::string> model_id(const FlagValues& values, std::string_view name) {

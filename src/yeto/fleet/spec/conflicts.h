@@ -21,6 +21,9 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
 //   @planned  the planner runs; a launch on the user's own CPUs skips it
 std::vector<std::string> fleet_warnings(config::Verb verb, const FlagValues& values);
 
+// `yeto shape` only warns of flags for machines that are not rented, but a launch refuses them.
+FlagValues without_unused_rental_flags(FlagValues values);
+
 // As trainable_id, for the --model-kind of these flags.
 Result<std::string> model_id(const FlagValues& values, std::string_view name);
 

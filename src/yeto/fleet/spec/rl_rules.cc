@@ -6,6 +6,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
+#include "yeto/config/rules.h"
 #include "yeto/config/secrets.h"
 
 namespace yeto::fleet {
@@ -74,6 +75,7 @@ class RlRules {
 
   std::vector<FlagError> check() {
     if (config::is_rl(values_)) {
+      out_ = config::broken_rules("rl", values_);
       check_flags();
       check_sync();
       check_trainers();
@@ -184,20 +186,11 @@ class RlRules {
 
   void check_devices() {
     const std::int64_t taken = values_.integer("rl-rollout-gpus");
-    if (values_.on("rl-elastic") && taken == 0) {
-      refuse("rl-elastic", "--rl-elastic needs --rl-rollout-gpus",
-             "it moves devices between the trainer and the engines of one island",
-             "add --rl-rollout-gpus N, the engines' devices at the start");
-    } else if (values_.on("rl-elastic") && values_.given("ranks")) {
+    if (values_.on("rl-elastic") && values_.given("ranks")) {
       refuse("ranks", "--ranks and --rl-elastic exclude each other",
              "the trainer has one rank for each of its devices or cores", "remove --ranks");
     }
     if (values_.has("rl-rollout-fleet")) {
-      if (taken > 0) {
-        refuse("rl-rollout-gpus", "--rl-rollout-gpus and --rl-rollout-fleet exclude each other",
-               "the engines run either on the trainer's island or on their own islands",
-               "remove one of them");
-      }
       for (const Slot& slot : known_machines(values_, "rl-rollout-fleet")) {
         if (slot.nodes > 1) {
           refuse("rl-rollout-fleet", strf("the rollout island {} has several nodes", slot.text()),

@@ -2,15 +2,16 @@
 """--rl-backend miles: what it can do, and Miles' command line. This imports neither PyTorch nor
 Miles."""
 
-from yeto.errors import YetoError
+from dataclasses import replace
+
 from yeto.learner.base import BaseFolder
+from yeto.learner.capabilities import limits_of
 from yeto.learner.options import Options
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines.settings import device_of
-from yeto.rl.trainers.choice import DATA_PARALLEL_ONLY, Framework
+from yeto.rl.trainers.choice import Framework, choose_backend
 from yeto.rl.trainers.miles.megatron_options import megatron_options
 from yeto.rl.trainers.miles.passthrough import Values, words_with_extras
-from yeto.text.tokenizer import optional_json
 
 _ATTENTION = {"flash-attn-2": "flash_attention_2", "flex": "flex_attention"}
 _PASS_TOKENS_MIN = 2048
@@ -18,7 +19,7 @@ _PASS_TOKENS_MIN = 2048
 
 def _command_line(options: Options, base: BaseFolder, island_backend: str) -> list[str]:
     """`options.ranks` counts the trainer's devices on all nodes."""
-    _check(options, base)
+    choose_backend(replace(options, rl_backend="miles", island_backend=island_backend), base)
     on_cpu = device_of(options) == "cpu"
     checkpointing = options.gradient_checkpointing
     recompute = not on_cpu if checkpointing == "auto" else checkpointing == "on"
@@ -67,21 +68,7 @@ def _command_line(options: Options, base: BaseFolder, island_backend: str) -> li
     return words_with_extras(ours, defaults, options.rl_backend_arg or ())
 
 
-def _check(options: Options, base: BaseFolder) -> None:
-    if options.packing == "off" and (options.micro_batch_size or 1) > 1:
-        what = "Miles packs the samples of a micro-batch, but --packing is off"
-        raise YetoError("E_CONFLICT", what, hint="remove --packing or --micro-batch-size")
-    configs = (base.config, optional_json(base.path / "tokenizer_config.json"))
-    if not base.code and any("auto_map" in config for config in configs):
-        what = "this model has Python files of its own, and Miles always runs them"
-        hint = "add --trust-remote-code, or use --rl-backend native"
-        raise YetoError("E_MODEL", what, options.model, hint)
-
-
 FRAMEWORK = Framework(
-    limits={
-        "fsdp": {**DATA_PARALLEL_ONLY, "tuning": ["full"]},
-        "megatron": {"attention_backend": ["auto", "sdpa", "flash-attn-2"], "shard": ["auto"]},
-    },
+    limits={kind: limits_of(f"miles-{kind}") for kind in ("fsdp", "megatron")},
     command_line=_command_line,
 )

@@ -7,20 +7,12 @@ from yeto.learner.options import Options
 from yeto.rl.trainers.megatron_layout import check_layout
 from yeto.rl.trainers.miles.passthrough import Values
 
-_ROPE_TYPES = (None, "default", "linear", "llama3")
-_PRESETS = ("auto", "all-linear", "attention")
-_LORA_TARGETS = ("q_proj", "k_proj", "v_proj", "o_proj", "gate_proj", "up_proj", "down_proj")
 _OTHER_MODELS = "use --rl-backend native, or --tuning full with --island-backend fsdp"
 
 
 def megatron_options(options: Options, base: BaseFolder, recompute: bool, on_cpu: bool) -> Values:
     check_layout(options, base)
     lora = options.tuning == "lora"
-    names = [] if options.lora_targets.startswith("re:") else options.lora_targets.split(",")
-    if other := [one for one in names if one.rpartition(".")[2] not in _PRESETS + _LORA_TARGETS]:
-        what = f"Miles cannot give {other[0]} an adapter"
-        hint = f"choose --lora-targets among {', '.join(_LORA_TARGETS)}, or use --rl-backend native"
-        raise YetoError("E_CONFLICT", what, hint=hint)
     return _model(options, base) | {
         "custom-model-provider-path": f"{__package__}.megatron_model.provide",
         "tensor-model-parallel-size": options.tensor_parallel,
@@ -54,9 +46,6 @@ def _model(options: Options, base: BaseFolder) -> Values:
     config = base.config
     rope = config.get("rope_parameters") or config.get("rope_scaling") or {}
     config, kind = config | rope, config["model_type"]
-    if (rope_type := rope.get("rope_type", rope.get("type"))) not in _ROPE_TYPES:
-        what = f"Miles with Megatron cannot train a model with rope_type {rope_type}"
-        raise YetoError("E_MODEL", what, options.model, _OTHER_MODELS)
     try:
         heads, moe = config["num_attention_heads"], kind == "qwen3_moe"
         width = 128 if kind == "qwen3" else config["hidden_size"] // heads

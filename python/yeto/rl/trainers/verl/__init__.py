@@ -3,14 +3,15 @@
 imports neither PyTorch nor verl."""
 
 import re
+from dataclasses import replace
 from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.learner.capabilities import limits_of
 from yeto.learner.options import Options
 from yeto.rl.engines.settings import device_of
-from yeto.rl.trainers.choice import DATA_PARALLEL_ONLY, Framework
-from yeto.rl.trainers.megatron_layout import check_layout
+from yeto.rl.trainers.choice import Framework, choose_backend
 
 _TOKEN_BUDGET = "data.max_token_len_per_gpu"
 _BRIDGE = "engine.vanilla_mbridge"
@@ -46,6 +47,7 @@ def hydra_value(value: Any) -> str:
 
 def command_line(options: Options, base: BaseFolder, island_backend: str) -> list[str]:
     """A key that verl's files lack starts with +. The user's arguments come last."""
+    choose_backend(replace(options, rl_backend="verl", island_backend=island_backend), base)
     on_cpu = device_of(options) == "cpu"
     bf16 = options.dtype == "bf16" or (options.dtype == "auto" and not on_cpu)
     # Neither engine can repeat a step that ran out of memory, so `auto` saves it from the start.
@@ -70,14 +72,6 @@ def command_line(options: Options, base: BaseFolder, island_backend: str) -> lis
     if island_backend == "fsdp":
         fixed |= _fsdp(options, bf16)
     else:
-        check_layout(options, base)
-        if not options.rl_trainer_python:
-            what = "verl's Megatron engine needs Transformer Engine, which Yeto cannot install"
-            hint = "name an interpreter that has verl[megatron] with --rl-trainer-python"
-            raise YetoError("E_CONFLICT", what, hint=hint)
-        if not bf16:
-            what = "verl's Megatron engine computes in bf16, and CPUs default to float32"
-            raise YetoError("E_CONFLICT", what, hint="add --dtype bf16")
         fixed |= _megatron(options, base, checkpointing)
         # Expert parallelism then needs no more devices than tensor parallelism.
         defaults |= {"engine.expert_tensor_parallel_size": 1, _BRIDGE: True}
@@ -91,9 +85,6 @@ def command_line(options: Options, base: BaseFolder, island_backend: str) -> lis
 
 
 def _fsdp(options: Options, bf16: bool) -> dict[str, Any]:
-    if options.tuning == "lora" and "lm_head" in options.lora_targets:
-        what = "verl with fsdp cannot put an adapter on lm_head"
-        raise YetoError("E_CONFLICT", what, hint="remove it from --lora-targets")
     attention = _ATTENTION.get(options.attention_backend, "sdpa")
     return {
         "engine.strategy": "fsdp2",
@@ -190,13 +181,6 @@ def _same(value: str, ours: str) -> bool:
 
 
 FRAMEWORK = Framework(
-    limits={
-        "fsdp": DATA_PARALLEL_ONLY,
-        "megatron": {
-            "dtype": ["auto", "bf16"],
-            "attention_backend": ["auto", "flash-attn-2"],
-            "shard": ["auto"],
-        },
-    },
+    limits={kind: limits_of(f"verl-{kind}") for kind in ("fsdp", "megatron")},
     command_line=command_line,
 )

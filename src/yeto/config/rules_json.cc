@@ -1,0 +1,56 @@
+// SPDX-License-Identifier: Apache-2.0
+// A model's config.json as facts for the rules.
+#include <algorithm>
+#include <cmath>
+
+#include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/base/words.h"
+#include "yeto/config/rules.h"
+
+namespace yeto::config {
+namespace {
+
+// Facts that are there already stay. Null and an empty list count as missing.
+void add_model_keys(const nlohmann::json& object, Facts& out) {
+  for (auto one = object.begin(); object.is_object() && one != object.end(); ++one) {
+    if (!one->empty()) {
+      out.emplace("model." + one.key(), one->is_string()      ? one->get<std::string>()
+                                        : one->is_primitive() ? one->dump()
+                                                              : "set");
+    }
+  }
+}
+
+}  // namespace
+
+Facts model_facts(std::string_view config_json) {
+  auto json = try_parse_json<nlohmann::json>(config_json);
+  Facts out;
+  if (!json.is_object()) {
+    return out;
+  }
+  add_model_keys(json, out);
+  add_model_keys(json["text_config"], out);
+  const auto& rope = json[json["rope_parameters"].empty() ? "rope_scaling" : "rope_parameters"];
+  for (const char* key : {"type", "rope_type"}) {
+    if (rope.contains(key) && rope[key].is_string()) {
+      out["model.rope_type"] = rope[key].get<std::string>();
+    }
+  }
+  const auto number = [&](const char* key, double fallback) {
+    const auto found = out.find(strf("model.{}", key));
+    return found == out.end() ? fallback : number_of(found->second).value_or(fallback);
+  };
+  out["model.experts"] =
+      strf("{:.0f}", std::max({number("num_experts", 0), number("num_local_experts", 0),
+                               number("n_routed_experts", 0), number("moe_num_experts", 0)}));
+  if (const double chosen = std::max(1.0, number("topk_group", 1)); chosen < number("n_group", 1)) {
+    out["model.experts_per_group"] =
+        strf("{:.0f}", std::floor(number("num_experts_per_tok", 8) / chosen));
+  }
+  out["model.own_code"] = json["auto_map"].contains("AutoModelForCausalLM") ? "true" : "false";
+  return out;
+}
+
+}  // namespace yeto::config
