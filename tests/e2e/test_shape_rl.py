@@ -128,7 +128,7 @@ def test_auto_takes_the_native_backend_where_miles_does_not_fit(model):
 
 
 def test_an_engine_with_a_tiny_cache_gets_more_gpus(model):
-    line = ("--gpu=aws:8xa10g", "--rl-backend=verl")
+    line = ("--gpu=ssh:8xl4@box", "--rl-backend=verl", "--rollout-max-response-len=4096")
     (cramped,) = plan(model, *line, "--rollout-num-gpus-per-engine=1")["rl"]["islands"]
     (chosen,) = plan(model, *line)["rl"]["islands"]
     assert cramped["engines"]["responses_at_once"] < 16 and chosen["engines"]["gpus_each"] == 2

@@ -84,10 +84,10 @@ def test_any_text_is_refused_or_leaves_our_options_alone(text):
 @pytest.mark.parametrize(
     ("flags", "changes", "message"),
     [
-        ("--island-backend fsdp", {}, "fsdp does not support --tuning lora"),
+        ("--island-backend fsdp", {}, "fsdp does not support LoRA"),
         ("--attention-backend flex", {}, "does not support --attention-backend flex"),
         ("--packing off --micro-batch-size 2", {}, "--packing is off"),
-        ("--lora-targets q_proj,lm_head", {}, "cannot give lm_head an adapter"),
+        ("--lora-targets q_proj,lm_head", {}, "not --lora-targets q_proj,lm_head"),
         ("", {"rope_scaling": {"type": "yarn"}}, "rope_type yarn"),
         ("", {"model_type": "qwen3_moe"}, "lacks 'num_local_experts'"),
         ("--tuning full", {"auto_map": {}}, "Miles always runs them"),

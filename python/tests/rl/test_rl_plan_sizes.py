@@ -12,6 +12,7 @@ from rl_trainer_fixtures import native, rl_options
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from yeto._core.rl_buffer import encode_group
+from yeto.rl.engines.memory import RUNTIME_BYTES
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.releases import Publisher
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
@@ -127,4 +128,5 @@ def test_the_plan_has_the_defaults_that_engines_start_with(planned, llama_folder
     settings = Settings(options, llama_folder, ModelFacts.read(llama_folder), 1, not flags)
     engines = planned(llama_folder, "--rollout-batch-size=999", *flags)["islands"][0]["engines"]
     assert engines["reserved_gb"] == pytest.approx(80 * settings.memory_fraction)
+    assert engines["terms"]["runtime"] == pytest.approx(RUNTIME_BYTES / 1e9)
     assert engines["responses_at_once"] == settings.batch_size

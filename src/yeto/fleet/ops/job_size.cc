@@ -48,6 +48,12 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
   FlagValues& flags = launch.record.flags = answer.launch;
   YETO_TRY(fail_if_any({machine_conflicts(flags)}));
   YETO_TRY(arrange_islands(launch, answer.chosen));
+  // These machines can train the job, so the plan stands, but the user must say how they connect.
+  if (const Status arranged = arrange_nodes(launch); !arranged) {
+    answer.launch = {};
+    answer.chosen.notes.push_back(strf("a launch needs other flags, because {}; {}",
+                                       arranged.error().what, arranged.error().hint));
+  }
   // With another limit and no --epochs, the length of the job does not depend on the data.
   FlagValues limited = flags;
   if (!flags.has("data") || !answer.plan.figures.egress_usd_h ||

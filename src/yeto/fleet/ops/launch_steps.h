@@ -64,8 +64,9 @@ std::vector<Slot> machines_for(const RunRecord& record, int seat);
 std::vector<FlagError> machine_conflicts(FlagValues& flags);
 // Chooses the islands' offers and the controller's place, and checks access to clouds and hosts.
 Checked place_islands(Launch& launch, const Context& context);
-// The part of place_islands that needs neither files nor the network.
+// The parts of place_islands that need neither files nor the network.
 Checked arrange_islands(Launch& launch, const ChosenFleet& chosen);
+Status arrange_nodes(Launch& launch);
 // The last part of place_islands, for a run that keeps its offers.
 Checked check_providers(Launch& launch, const Context& context);
 bool costs_money(const RunRecord& record);

@@ -483,14 +483,18 @@ Checked arrange_islands(Launch& launch, const ChosenFleet& chosen) {
       record.offers[static_cast<int>(seat)] = chosen.offers[seat];
     }
   }
-  YETO_TRY(place_controller(record, notes));
   YETO_TRY(fit_flags(record, notes));
   YETO_TRY(check_capabilities(record, chosen.model));
-  YETO_TRY(check_node_flags(record));
-  YETO_TRY(check_image_keys(record));
-  apply_images(record, notes);
   // A fleet that the planner chose has not been checked yet.
   return fail_if_any({island_refusals(flags), launch_conflicts(flags, trainers)});
+}
+
+Status arrange_nodes(Launch& launch) {
+  YETO_TRY(place_controller(launch.record, launch.notes));
+  YETO_TRY(check_node_flags(launch.record));
+  YETO_TRY(check_image_keys(launch.record));
+  apply_images(launch.record, launch.notes);
+  return Unit{};
 }
 
 Checked place_islands(Launch& launch, const Context& context) {
@@ -500,6 +504,7 @@ Checked place_islands(Launch& launch, const Context& context) {
     YETO_TRY(spell_out_hosts(flags, flag));
   }
   YETO_TRY(arrange_islands(launch, choose_fleet(flags)));
+  YETO_TRY(arrange_nodes(launch));
   if (record.has_nodes()) {
     // This refuses files that may not be sent, before anything is created.
     YETO_ASSIGN(const auto files, input_files(flags));

@@ -88,7 +88,7 @@ FlagTexts settle_rl_layout(const FlagValues& flags, ShapeAnswer& answer) {
   Job& job = answer.request.job;
   Layout& layout = job.rl->layout;
   if (!flags.has("gpu")) {
-    layout.native = !job.rules.check({}).reason.empty();
+    layout.native = !job.rules.check({.gpu = ""}).reason.empty();
     return {};
   }
   const Layout asked = layout;

@@ -241,7 +241,7 @@ void put_hosts_first(const Slot& assigned, std::vector<PricedSlot>& offers) {
 
 void search_fleet(const TrafficFreedom& freedom, MarketData& clouds, ShapeAnswer& answer) {
   ChosenFleet& out = answer.chosen;
-  if (std::optional<FlagError> refusal = answer.request.job.rules.refusal({})) {
+  if (std::optional<FlagError> refusal = answer.request.job.rules.refusal({.gpu = ""})) {
     refusal->why = std::exchange(refusal->what, "no rented GPU can train this job");
     out.errors.push_back(*refusal);
     return;

@@ -351,7 +351,7 @@ std::string shape_text(const ShapeAnswer& answer) {
       out += strf("  {}\n", hint);
     }
   }
-  if (answer.chosen.errors.empty()) {
+  if (answer.launch.has("gpu")) {
     add_paragraph(strf("to launch  {}\n", launch_line(answer)));
     out += answer.asked.has("gpu") ? ""
                                    : "           Or repeat this command with --data and --apply, "
