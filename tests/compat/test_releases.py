@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import warm_start
 
 RELEASES = sorted(script.parent for script in Path(__file__).parent.glob("*/check.sh"))
 
@@ -16,7 +17,7 @@ def test_files_and_flags_of_a_release_still_work(release):
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     done = subprocess.run(
         ["sh", release / "check.sh"],
-        env=dict(os.environ, PATH=path),
+        env=dict(os.environ, PATH=path, PYTHONPATH=warm_start.python_path()),
         capture_output=True,
         text=True,
         check=False,

@@ -12,7 +12,8 @@ torch.set_num_threads(1)
 
 
 @pytest.fixture(autouse=True)
-def longer_waits_in_slow_tests(request, monkeypatch):
+def settings_of_slow_tests(request, monkeypatch):
     """One wait may span the start of vLLM and a whole run. The limit only bounds a failure."""
     if request.node.get_closest_marker("slow"):
         monkeypatch.setattr("test_islands.LIMIT_S", 900.0)
+        monkeypatch.setattr("warm_start.python_path", lambda: "")  # Processes start as for users.

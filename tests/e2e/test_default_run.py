@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import torch
+import warm_start
 from peft import LoraConfig, PeftModel, get_peft_model
 from test_islands import Islands, RunOf
 from transformers import AutoModelForCausalLM, AutoTokenizer
@@ -95,7 +96,7 @@ def slow(islands: int):
 
 @pytest.mark.parametrize("islands", [slow(1), 2, slow(4)])
 def test_default_flags_learn_as_much_as_a_plain_loop(contest, islands, monkeypatch):
-    monkeypatch.delitem(contest.islands.env, "PYTHONPATH")  # It hides PyTorch.
+    monkeypatch.setitem(contest.islands.env, "PYTHONPATH", warm_start.python_path())
     # This model's steps are shorter than a merge, so without lockstep the machine's load would
     # decide how much work a broadcast overwrites.
     run, said = contest.launch(f"plain{islands}", islands, "--lockstep")

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import warm_start
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 sys.path.insert(0, str(Path(__file__).resolve().parent))
@@ -51,7 +52,7 @@ class Islands:
 
     def use_torch(self) -> None:
         """For tests that are about PyTorch or need a feature that only its backend has."""
-        del self.env["PYTHONPATH"]
+        self.env["PYTHONPATH"] = warm_start.python_path()
         self.backend = ()
 
     def __call__(self, *args: str) -> subprocess.CompletedProcess[str]:

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import torch
+import warm_start
 from safetensors.torch import load_file, save_file
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -41,7 +42,7 @@ def yeto(*args: str | Path, code: int = 0) -> dict[str, Any]:
     """The answer in JSON, or with `code` the first refusal."""
     done = subprocess.run(
         [os.environ["YETO_BIN"], "merge", *map(str, args), "-o", "json"],
-        env=dict(os.environ, HF_HUB_OFFLINE="1", PYTHONPATH=str(ROOT / "python")),
+        env=dict(os.environ, HF_HUB_OFFLINE="1", PYTHONPATH=warm_start.python_path()),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

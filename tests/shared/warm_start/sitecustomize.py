@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Hands this process's command to the server of this package, and stands in for the forked copy."""
+
+import os
+import sys
+
+MODULES = {
+    "yeto.learner", "yeto.learner.compare", "yeto.learner.eval_worker", "yeto.preflight",
+    "yeto.rl.engines.hf_server", "yeto.rl.rollout", "yeto.tasks.diffusion",
+}  # fmt: skip
+
+
+def stand_in():
+    """Returns if the server declines, and the command then runs as usual."""
+    import json
+    import signal
+    import socket
+
+    files = [int(fd) for fd in os.listdir("/proc/self/fd") if os.path.exists(f"/proc/self/fd/{fd}")]
+    request = dict(
+        pid=os.getpid(), argv=sys.orig_argv, env=dict(os.environ), cwd=os.getcwd(), path=sys.path,
+        prefix=sys.prefix, files=files,
+    )  # fmt: skip
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
+        if server.connect_ex(os.path.join(os.path.dirname(__file__), "socket")):
+            return
+        socket.send_fds(server, [json.dumps(request).encode()], files)
+        if not server.recv(16):
+            return
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGUSR1):
+            signal.signal(number, lambda number, _: server.send(bytes([number])))
+        code = int(server.recv(16) or 1)
+    if code < 0:
+        if -code != signal.SIGKILL:
+            signal.signal(-code, signal.SIG_DFL)
+        os.kill(os.getpid(), -code)
+    os._exit(code)
+
+
+if sys.orig_argv[1:2] == ["-m"] and sys.orig_argv[2] in MODULES:
+    stand_in()
