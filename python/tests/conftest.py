@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shared fixtures. The package is taken from the source tree, offline, on few threads."""
 
+import gc
 import os
 import sys
 import tempfile
@@ -10,6 +11,9 @@ os.environ["HF_HUB_OFFLINE"] = "1"
 os.environ["YETO_HOME"] = tempfile.mkdtemp(prefix="yeto-tests-")  # token caches
 os.environ["TOKENIZERS_PARALLELISM"] = "false"
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # else every process that imports NumPy starts a pool
+os.environ["OMP_NUM_THREADS"] = (
+    "1"  # on a busy machine, threads spin while they wait for each other
+)
 os.environ["TRITON_INTERPRET"] = "1"  # read at its import, where it is installed
 _HERE = Path(__file__).resolve().parent
 for _folder in (_HERE, _HERE.parent):
@@ -17,11 +21,28 @@ for _folder in (_HERE, _HERE.parent):
         sys.path.insert(0, str(_folder))
 
 import pytest  # noqa: E402
+import warm_start  # noqa: E402
 from chat_fixtures import make_model, talk, write_rows  # noqa: E402
 from hypothesis import settings  # noqa: E402
 
 settings.register_profile("yeto", max_examples=60, deadline=None, print_blob=True)
 settings.load_profile("yeto")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Collecting imports all frameworks. The garbage collector need not search their objects."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
+@pytest.fixture
+def warm_children(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", warm_start.python_path(), prepend=os.pathsep)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -3,12 +3,15 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 import torch
 
 # Some tests fork learners from this process. A pool of threads that began here would be missing in
 # them, and they would wait for it forever; with one thread there is none.
 torch.set_num_threads(1)
+os.environ["OMP_NUM_THREADS"] = "1"  # On a busy machine, a child's threads spin for each other.
 
 
 @pytest.fixture(autouse=True)

@@ -2,8 +2,12 @@
 """A backend and an engine learn the sums task on a tiny model with tied embeddings. Each placement
 has a function. Transformers and PEFT judge the result."""
 
+import fcntl
+import hashlib
 import json
+import os
 import runpy
+import shutil
 import statistics
 
 import torch
@@ -63,6 +67,19 @@ def teach_sums(folder):
     tokenizer.save_pretrained(folder)
 
 
+def teach_sums_once(model, tmp_path):
+    """The workers of a pytest session share the result."""
+    session = tmp_path.parents[int("PYTEST_XDIST_WORKER" in os.environ)]
+    files = b"".join(path.read_bytes() for path in sorted(model.iterdir()))
+    taught = session / f"taught-{hashlib.sha256(files).hexdigest()[:16]}"
+    with open(f"{taught}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not taught.exists():
+            teach_sums(model)
+            shutil.copytree(model, taught)
+    shutil.copytree(taught, model, dirs_exist_ok=True)
+
+
 @torch.no_grad()
 def response_logprob(model, sample):
     ids = torch.tensor([sample["ids"]])
@@ -73,7 +90,7 @@ def response_logprob(model, sample):
 def train(rl, name, backend, engine, *flags, deltas=False, kill=False):
     """`deltas` trains the whole model and releases it in bf16. `kill` kills the trainer once."""
     folder = rl.lab.folder
-    teach_sums(rl.lab.model)
+    teach_sums_once(rl.lab.model, rl.lab.folder)
     (folder / "gated.py").write_text(REWARD)
     for file, rows in (
         ("sums", [row | {"gate": str(folder)} for row in read_rows("sums.jsonl")]),

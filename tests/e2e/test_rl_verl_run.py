@@ -6,6 +6,11 @@ from rl_pairs import colocated, decoupled
 from rl_runs import lab, rl  # noqa: F401
 
 
+def test_verl_takes_turns_with_vllm(rl):  # noqa: F811
+    colocated(rl, "verl", "vllm")
+
+
+@pytest.mark.slow(reason="the same with a kill, which the run of Miles has too")
 def test_verl_takes_turns_with_vllm_and_survives_a_kill(rl):  # noqa: F811
     colocated(rl, "verl", "vllm", kill=True)
 

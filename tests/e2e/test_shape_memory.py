@@ -64,6 +64,7 @@ FAMILIES: dict[str, dict[str, Any]] = {
     | {"kv_lora_rank": 32, "qk_nope_head_dim": 64, "qk_rope_head_dim": 32, "v_head_dim": 96},
     "gpt_oss": SIZES | {"head_dim": 64, "num_local_experts": 4, "num_experts_per_tok": 2},
 }
+QUICK, SLOW = ("llama", "qwen3_moe"), pytest.mark.slow(reason="another family")
 
 
 def predicted(model: Path, *flags: str) -> float:
@@ -103,7 +104,10 @@ def saved_bytes(model: Path, *flags: str) -> int:
 
 @pytest.mark.parametrize(
     ("family", "targets"),
-    [*((family, "all-linear") for family in FAMILIES), ("llama", "attention")],
+    [
+        *(pytest.param(one, "all-linear", marks=() if one in QUICK else SLOW) for one in FAMILIES),
+        ("llama", "attention"),
+    ],
 )
 def test_kept_activations(tmp_path: Path, family: str, targets: str) -> None:
     # M-6

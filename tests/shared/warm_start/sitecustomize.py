@@ -6,7 +6,7 @@ import sys
 
 MODULES = {
     "yeto.learner", "yeto.learner.compare", "yeto.learner.eval_worker", "yeto.preflight",
-    "yeto.rl.engines.hf_server", "yeto.rl.rollout", "yeto.tasks.diffusion",
+    "yeto.rl.commands", "yeto.rl.engines.hf_server", "yeto.rl.rollout", "yeto.tasks.diffusion",
 }  # fmt: skip
 
 
