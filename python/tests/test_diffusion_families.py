@@ -28,6 +28,8 @@ from yeto.tasks.diffusion.sampling import write_samples
 WIDTH, HEIGHT, FRAMES, FPS = 96, 64, 9, 8
 # Each case names a pipeline, and after a plus what else it is trained with.
 CASES = [*PIPELINES, "flux2+control", "ltx+first-frame", "wan22-ti2v+first-frame"]
+VARIANTS = "sd15 flux2 flux2-klein wan21 wan22-ti2v ltx cogvideox cogvideox15".split()
+VARIANT = pytest.mark.slow(reason="another case has this family")
 DISTILLED = ("flux", "flux-kontext", "flux2", "hunyuan-video")
 
 
@@ -76,7 +78,10 @@ class Case:
         return made[0][0] if self.is_video else made[0]
 
 
-@pytest.fixture(scope="module", params=CASES)
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(one, marks=VARIANT if one in VARIANTS else ()) for one in CASES],
+)
 def case(request, tmp_path_factory, pipelines):
     return Case(request.param, tmp_path_factory.mktemp("case"), pipelines)
 

@@ -169,7 +169,16 @@ def test_an_update_depends_on_neither_micro_batches_nor_caches_nor_checkpointing
         )
 
 
-@pytest.mark.parametrize("model", ["sdxl", "flux", "wan21", "z-image"])
+@pytest.mark.parametrize(
+    "model",
+    [
+        "flux",
+        *(
+            pytest.param(one, marks=pytest.mark.slow(reason="another family"))
+            for one in ("sdxl", "wan21", "z-image")
+        ),
+    ],
+)
 @pytest.mark.parametrize("flag", ["--dtype=bf16", "--dtype=fp16", "--base-quantization=nf4"])
 def test_lower_precision_gives_nearly_the_same_step(options, model, flag):
     expected, plain = first_step(options(model=model))

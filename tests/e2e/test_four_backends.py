@@ -21,8 +21,8 @@ FLEET = (
 )
 SEATS = range(4)
 FLAGS = (
-    "--dtype fp32 --batch-tokens 200 --inner-lr 0.01 --eval-every 0 --lease-ms 600000 "
-    "--controller-poll 1"
+    "--dtype fp32 --batch-tokens 200 --inner-lr 0.003 --eval-every 0 --lease-ms 600000 "
+    "--controller-poll 1 --outer direct"
 ).split()
 
 
@@ -57,7 +57,7 @@ def loss_after(run, state="SUCCEEDED"):
 
 def test_four_backends_end_equal_and_learn_what_torch_learns(islands):
     """In lockstep, so that the islands' speeds have no say in the result."""
-    flags = "--lockstep", "--local-steps=16"
+    flags = "--lockstep", "--local-steps=64"
     expected = loss_after(islands.launch("torch", len(SEATS), *FLAGS, *flags))
     mixed = launch_mixed(islands, *flags)
     found = loss_after(mixed)
@@ -71,7 +71,7 @@ def test_each_backend_resumes_after_a_kill_and_all_end_equal(islands):
     eager = on_start(islands.folder / "eager", FREQUENT_SNAPSHOTS)
     flags = "--roster=fixed", "--epochs=100000", "--snapshot-every=1", "--warmup-steps=1"
     run = launch_mixed(islands, *flags, paths=[eager])
-    run.wait_for_step(4)
+    run.wait_for_step(64)
     for seat in SEATS:
         saved = f"islands/{seat}/snapshots/step-{'?' * 9}"
         run.until(lambda saved=saved: any(run.folder.glob(saved)), "a snapshot")

@@ -136,6 +136,7 @@ def test_sources_inside_another_repository_do_not_take_its_commit(tmp_path: Path
     commit, out = run(*git, "rev-parse", "HEAD").stdout[:12], tmp_path / "commit.cc"
     (tmp_path / "unpacked").mkdir()
     for source, stamp in ((tmp_path, commit), (tmp_path / "unpacked", "unknown")):
+        (source / "pyproject.toml").touch()
         run("cmake", f"-DOUT={out}", f"-DSOURCE={source}", "-P", ROOT / "cmake/Commit.cmake")
         assert f'"{stamp}"' in out.read_text()
 

@@ -26,7 +26,7 @@ from yeto.rl.samples import VersionSpan
 slow = pytest.mark.slow(reason="a wide matrix, or a server that takes long to start")
 
 
-def test_hf_serves_every_kind_of_release(tmp_path):
+def test_hf_serves_every_kind_of_release(tmp_path, warm_children):
     asyncio.run(fixtures.check_everything(tmp_path))
 
 
