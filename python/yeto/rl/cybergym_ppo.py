@@ -285,7 +285,7 @@ class _Training:
             base=trainer.base,
             tokenizer=None,
             base_sha256=trainer.base_digest.result(),
-            template_sha256=digests["template_sha256"],
+            template_sha256=digests["template_sha256"] or None,
             cache_sha256=digests["data"],
             data=self._prompts.sources(),
             global_step=None,

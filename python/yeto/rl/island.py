@@ -301,7 +301,7 @@ class TrainerIsland:
             base=self._trainer.base,
             tokenizer=None,
             base_sha256=self._digests["base"],
-            template_sha256=self._digests["template_sha256"],
+            template_sha256=self._digests["template_sha256"] or None,
             cache_sha256=self._digests["data"],
             data=self._prompts.sources(),
             global_step=global_step,
