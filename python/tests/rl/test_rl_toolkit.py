@@ -4,6 +4,7 @@
 import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -65,5 +66,8 @@ def test_the_locked_wheels_compile_a_kernel_and_load_the_memory_saver(packages):
     assert found.driver and found.problem() is None
     (saver,) = packages.glob("*preload_cu13*.so")
     plain = {"LD_PRELOAD": str(saver), "LD_LIBRARY_PATH": str(packages.parent)}
-    assert subprocess.call(["/bin/true"], env=plain) == 127
-    assert subprocess.call(["/bin/true"], env=found.added_to(plain)) == 0
+    variables = found.added_to(plain | {"LD_TRACE_LOADED_OBJECTS": "1"})
+    loaded = subprocess.check_output(["/bin/true"], env=variables, text=True)
+    assert f"libcudart.so.13 => {packages}" in loaded and "not found" not in loaded
+    for name in ("bin/nvcc", "lib64/libcudart.so"):  # Not those of this machine.
+        assert Path(variables["CUDA_HOME"], name).resolve().is_relative_to(packages)
