@@ -155,6 +155,17 @@ def rl_round(flags, base, folder):
     cases.same_update(flags, base, folder)
 
 
+def rl_truncates(flags, base):
+    cases = import_module("rl_framework_cases")
+    sampling = ["--rollout-top-k=40", "--rollout-top-p=0.8"]
+    samples = cases.samples_of(cases.make_round())
+    whole = cases.native(base, *cases.RECIPE, *sampling, stirred=False).trainer.forward(samples)
+    with cases.framework(base, [*flags, *sampling]) as (trainer, _):
+        for found, expected in zip(trainer.forward(samples), whole, strict=True):
+            assert (found.truncated > found.logprobs).all()
+            np.testing.assert_allclose(found.truncated, expected.truncated, atol=5e-5)
+
+
 def rl_unusual_steps(flags, base):
     """A step that is not finite, and what islands in strict mode do with gradients."""
     cases = import_module("rl_framework_cases")

@@ -271,6 +271,11 @@ def test_an_rl_round_equals_the_native_torch_trainer(run, model, tmp_path, name,
     run("rl_round", rl_line(*flags), model(name), tmp_path)
 
 
+@rows(row("llama", LORA, TP, "--loss-chunk=20000"))
+def test_top_k_and_top_p_rank_the_whole_vocabulary(run, model, name, flags):
+    run("rl_truncates", rl_line(*flags), model(name))
+
+
 @rows(row("llama", FULL, TP), row("llama", LORA, PP))
 def test_rl_gradients_can_be_replaced_and_a_step_that_is_not_finite_changes_nothing(
     run, model, name, flags

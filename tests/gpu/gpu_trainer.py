@@ -157,13 +157,17 @@ def trace_rl(options, request):
     return trainer
 
 
-def main(request):
-    # The frameworks get the GPU in place of their stand-ins for the CPU.
+def without_cpu_stand_ins():
+    """The frameworks get the GPU instead."""
     sys.modules["miles_cpu"] = Mock()
     for name in ("VERL_PLATFORM", "VERL_USE_EXTERNAL_MODULES"):
         os.environ.pop(name, None)
     for unused in ("utils.dataset.rl_dataset", "utils.dataset.rm_dataset", "workers.rollout.utils"):
         sys.modules[f"verl.{unused}"] = Mock(__spec__=None)
+
+
+def main(request):
+    without_cpu_stand_ins()
     gc.disable()
     simulated_gpu.install(request["bytes"], request["ranks"])
     skip_value_checks()

@@ -28,7 +28,7 @@ RECIPE = [
     *("--rl-update-epochs", 2, "--rollout-temperature", 0.7, "--rl-max-policy-age", 1),
     *("--rl-kl-coef", KL, "--betas", "0.7,0.9", "--weight-decay", DECAY, "--clip", CLIP),
 ]
-SHARED_FLAGS = ("--tuning", "--lora-targets")
+SHARED_FLAGS = ("--tuning", "--lora-targets", "--lora-r")
 
 
 def import_framework(name):

@@ -7,6 +7,8 @@ import os
 import socket
 from importlib import import_module
 from multiprocessing.connection import wait
+from pathlib import Path
+from unittest.mock import patch
 
 from rl_trainer_fixtures import rl_options
 
@@ -71,6 +73,24 @@ class _Forks(Actors):
 def miles_on_ray(*arguments):
     trainer.start_actors = start_actors
     import_module("rl_framework_cases").same_update(*arguments)
+
+
+def miles_releases_without_float32(flags, base, folder):
+    """The release is the one that the float32 weights give, which the syncer gets when it reads."""
+    cases, folder = import_module("rl_framework_cases"), Path(folder)
+    with cases.framework(base, [*flags, "--dtype", "bf16"]) as (miles, updater):
+        views, mirrors = miles.parameters().host_views()
+        with patch.object(miles, "read", wraps=miles.read) as read:
+            assert updater.run(cases.make_round(), 1, cases.LR).steps == 2
+            miles.export(folder / "direct", cases.IDS)
+        read.assert_called_once_with("release")
+        assert sum(t.nbytes for _, t in miles.read("release")) < 0.51 * sum(v.nbytes for v in views)
+        mirrors.stage([0])
+        for view, (_, weight) in zip(views, miles.read("weights"), strict=True):
+            assert (view == weight.numpy()).all()
+        miles.export(folder / "host", cases.IDS)
+    direct, host = ((folder / one / "model.safetensors").read_bytes() for one in ("direct", "host"))
+    assert direct == host
 
 
 def _command_line(flags, base):

@@ -21,6 +21,9 @@ LLAMA3_ROPE = {
     "rope_type": "llama3", "rope_theta": 500.0, "factor": 8.0, "low_freq_factor": 1.0,
     "high_freq_factor": 4.0, "original_max_position_embeddings": 32,
 }  # fmt: skip
+YARN_ROPE = {
+    "rope_type": "yarn", "rope_theta": 500.0, "factor": 4.0, "original_max_position_embeddings": 32,
+}  # fmt: skip
 MODELS = {
     "tied": ("llama", {"tie_word_embeddings": True, "attention_dropout": 0.5}),
     "llama": ("llama", {}),
@@ -29,6 +32,7 @@ MODELS = {
     "moe": ("qwen3_moe", {"norm_topk_prob": True}),
     "windowed": ("mistral", {"sliding_window": 3}),
     "scaled": ("llama", {"rope_parameters": LLAMA3_ROPE}),
+    "yarn": ("qwen3", {"rope_parameters": YARN_ROPE}),
     "unnormed": ("qwen3_moe", {"norm_topk_prob": False}),
     "recurrent": ("mamba", {}),
     "stray_window": ("llama", {"sliding_window": 3}),
@@ -86,6 +90,7 @@ def run(tmp_path_factory):
     row("miles", "moe", 2, *FULL, "--micro-batch-size", 4, "--deterministic", "--threads", 2),
     row("miles", "scaled", 2, *MEGATRON, *FULL, "--packing", "off"),
     row("miles", "qwen2", 2, *LORA, *TP, *RECOMPUTE, *CHUNKS, slow=False),
+    row("miles", "yarn", 2, *LORA, *TP, "--lora-r", 3),
     row("miles", "windowed", 2, *LORA, *TP, "--lora-targets", "v_proj,up_proj"),
     row("miles", "tied", 2, *MEGATRON, *FULL, *PP, "--micro-batch-size", 3),
     row("miles", "moe", 2, *MEGATRON, *FULL, *TP),
@@ -168,6 +173,12 @@ def test_a_tied_head_may_be_stored_too(run, tmp_path, name, model, ranks, flags)
     tensors["lm_head.weight"] = tensors["model.embed_tokens.weight"].clone()
     save_file(tensors, file, {"format": "pt"})
     run(name, "family_trains", file.parent, ranks, flags, tmp_path / "release")
+
+
+@rows(row("miles", "qwen3_5", 1, *FULL, slow=False), row("miles", "qwen3_moe", 2, *MEGATRON, *FULL))
+def test_a_release_leaves_miles_in_bf16(run, tmp_path, name, model, ranks, flags):
+    base = make_published(tmp_path / "base", model)
+    run(name, "miles_releases_without_float32", base, ranks, flags, tmp_path)
 
 
 def test_llama_ignores_a_sliding_window_in_its_configuration(run):

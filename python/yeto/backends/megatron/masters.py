@@ -68,6 +68,7 @@ class MasterWeights:
             for name, own in zip(shapes, self.slices, strict=True)
         ]
         self._sums: dict[torch.Tensor, torch.Tensor] = {}  # A parameter's gradient on this rank.
+        self._sums_are_spent = True
         for piece in pieces:
             if piece.name in self.stored_names and piece.parameter not in self._sums:
                 self._sums[piece.parameter] = torch.empty_like(piece.parameter, dtype=torch.float32)
@@ -83,6 +84,7 @@ class MasterWeights:
 
     def clear(self) -> None:
         self.release()
+        self._sums_are_spent = False
         self._loss.zero_()
         for total in self._sums.values():
             total.zero_()
@@ -98,6 +100,7 @@ class MasterWeights:
                 self._exchange(held, owned, torch.float32, torch.Tensor.add_)
             for tensor, gradient in zip(self.tensors, gradients, strict=True):
                 tensor.grad = gradient
+            self._sums_are_spent = True
         return [tensor.grad for tensor in self.tensors]
 
     def reduce(self) -> tuple[float, float]:
@@ -114,8 +117,8 @@ class MasterWeights:
 
     def drop_gradients(self) -> None:
         """Before offloading, which would copy each rank's float32 sums to the host."""
-        self.release()
-        discard(self._sums.values())
+        if self._sums_are_spent:
+            discard(self._sums.values())
 
     def _deal(self, name: str, shape: tuple[int, ...], rounds: dict[int, _Round]) -> None:
         stored = [part.name for part in stored_parts(name, Slice(shape, 0, shape[0]))]

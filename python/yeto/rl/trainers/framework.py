@@ -53,6 +53,11 @@ NamedTensors = Iterable[tuple[str, torch.Tensor]]
 class _HostCopy(TrainableModel):
     """The other ranks never touch their tensors, which so take no memory."""
 
+    mirrors: Any = None
+
+    def host_views(self) -> tuple[list[np.ndarray], Any]:
+        return super().host_views()[0], self.mirrors
+
     def broadcast(self, indices: Sequence[int], ranks: Ranks) -> None:
         pass
 
@@ -128,7 +133,7 @@ class FrameworkTrainer(PolicyTrainer):
             log.info(line)
         self.start()
         if self._host_is_old:
-            self.finish_round()
+            self._update_host()
         else:  # All backends start from the same adapter.
             self.weights_changed()
 
@@ -163,6 +168,9 @@ class FrameworkTrainer(PolicyTrainer):
         self.write("gradients", ((name, value * factor) for name, value in tensors))
 
     def finish_round(self) -> None:
+        self._update_host()
+
+    def _update_host(self) -> None:
         if not self._host_is_old:
             return
         missing = set(self._tensors)
@@ -185,7 +193,7 @@ class FrameworkTrainer(PolicyTrainer):
         return self.host
 
     def state_dict(self) -> TrainerState:
-        self.finish_round()
+        self._update_host()
         return TrainerState(self._tensors, self.optimizer_state())
 
     def load_state_dict(self, state: TrainerState) -> None:
@@ -209,8 +217,8 @@ class FrameworkTrainer(PolicyTrainer):
         self._saver = replace(self._saver, serving=serving)
 
     def export(self, folder: Path, ids: Sequence[int]) -> Probe:
-        self.finish_round()
-        self.ranks.first(lambda: self._servable.write(folder, self._tensors))
+        weights = self._released_weights()
+        self.ranks.first(lambda: self._servable.write(folder, weights))
         sample = probe_sample(ids)
         (scores,) = self._score([sample], 1.0, reference=False)
         merged = self.options.tuning != "full" and self.release_kind != "adapter"
@@ -220,6 +228,10 @@ class FrameworkTrainer(PolicyTrainer):
 
     def free_memory(self) -> None:
         device_kind(self.device.type).empty_cache()
+
+    def _released_weights(self) -> Mapping[str, torch.Tensor]:
+        self._update_host()
+        return self._tensors
 
     def _score(
         self, samples: Sequence[Sample], temperature: float, reference: bool

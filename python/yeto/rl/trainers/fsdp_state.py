@@ -52,7 +52,7 @@ class FsdpState:
                 parameter.grad.mul_(factor)
 
     def drop_gradients(self) -> None:
-        """Before offloading, which follows a round's last step."""
+        """After a step, so that offloading does not copy them."""
         self._optimizer.zero_grad(set_to_none=True)
 
     def optimizer_state(self, keep: bool) -> dict[str, torch.Tensor]:

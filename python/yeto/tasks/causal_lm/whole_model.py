@@ -105,6 +105,18 @@ class WholeModel:
         """The types in which the trained tensors are stored."""
         return {self._read(name).dtype for name in (*self._whole, *self._parts.values())}
 
+    def rounded(self) -> set[str]:
+        """Trained tensors of which `write_for_engine` keeps no part in a higher precision."""
+        precise, names = self._precise(), set(self._adapted.names)
+        if not precise.isdisjoint(self._parts.values()):
+            names &= set(self._whole.values())
+        return names - precise - {self._whole[name] for name in precise & self._whole.keys()}
+
+    def _precise(self) -> set[str]:
+        """The stored tensors that have a higher precision than the others."""
+        usual = min(one.itemsize for one in self.dtypes())
+        return {name for name in self._files if self._read(name).itemsize > usual}
+
     def is_stored_as_trained(self) -> bool:
         """Whether the trained tensors alone, under their own names and in the config's precision,
         are the whole model. Only then can `yeto export` make it from a syncer's checkpoint."""
@@ -180,10 +192,9 @@ class WholeModel:
 
         self.write_config(folder, dtype)
         files = _WeightFiles(folder, convert_file_size_to_int(SHARD_BYTES), verify=False)
-        usual = min(one.itemsize for one in self.dtypes())
+        precise = self._precise()
         for name, value in self._stored_values(values):
-            precise = name in self._files and self._read(name).itemsize > usual
-            value = value.detach().to("cpu", torch.float32 if precise else dtype, copy=True)
+            value = value.detach().to("cpu", torch.float32 if name in precise else dtype, copy=True)
             files.add(name, value.contiguous())
         for name in self._untrained:
             files.add(name, self._read(name))

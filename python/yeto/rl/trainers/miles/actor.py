@@ -82,7 +82,7 @@ class YetoActor:
 
     def attach(self, job: Job) -> None:
         """Follows Miles' `init`."""
-        self.job = job
+        self.job, self._awaits_step = job, False
         self._loss = BatchLoss(job.spec)
         self._moments: dict[str, torch.Tensor] = {}
 
@@ -91,6 +91,7 @@ class YetoActor:
     ) -> Outcome:
         """`mode` is "train", "score" or "reference"."""
         current = Pass(samples, self._loss if mode == "train" else None)
+        self._awaits_step |= mode == "train"
         group = get_parallel_state().intra_dp
         plan = self._micro_batches([one.sample for one in samples], group.size, packing)
         if mode == "reference":
@@ -107,6 +108,7 @@ class YetoActor:
         return float(np.abs(one[2].logprobs - other[2].logprobs).max())
 
     def step(self, loss: float, denominator: float, lr: float) -> StepResult:
+        self._awaits_step = False
         loss, norm = loss / denominator, self.gradient_norm() / denominator
         applied, clip = bool(np.isfinite([loss, norm]).all()), self.job.options.clip
         if applied:
@@ -115,10 +117,16 @@ class YetoActor:
         return StepResult(applied, loss, norm, applied and norm > clip, lr, 0, 0)
 
     def read(self, part: str) -> Iterator[Arrays]:
-        """`part` is "weights", "gradients" or "optimizer". Only rank 0 gets anything."""
+        """`part` is "weights", "release", "gradients" or "optimizer". Only rank 0 gets anything."""
         first = self.args.rank == 0
         if part == "optimizer":
             return in_chunks(self.state.optimizer_state(keep=first).items())
+        if part == "release":
+            return in_chunks(
+                (name, value.bfloat16() if name in self.job.rounded else value)
+                for name, value in self.state.read("weights")
+                if first
+            )
         return in_chunks(named for named in self.state.read(part) if first)
 
     def write(self, part: str, chunk: Arrays) -> None:
@@ -133,7 +141,8 @@ class YetoActor:
         self._moments = {}
 
     def free_memory(self) -> None:
-        self.state.drop_gradients()
+        if not self._awaits_step:
+            self.state.drop_gradients()
         offload(self.device, self)
 
     def _micro_batches(

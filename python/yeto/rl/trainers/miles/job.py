@@ -4,7 +4,6 @@
 import contextlib
 import io
 import logging
-import os
 import sys
 from argparse import Namespace
 from collections.abc import Iterable, Iterator
@@ -16,6 +15,7 @@ from unittest.mock import patch
 import numpy as np
 import torch
 
+from yeto.backends.megatron.trainer import configure_megatron
 from yeto.backends.torch.offload import restore
 from yeto.backends.torch.trainer import configure_torch
 from yeto.errors import YetoError
@@ -28,6 +28,7 @@ from yeto.rl.trainers.port import Scores
 
 Arrays = dict[str, np.ndarray]
 _CHUNK_BYTES = 256 << 20
+_BF16_BITS = torch.int16  # NumPy lacks bf16.
 
 
 @dataclass(frozen=True)
@@ -38,6 +39,7 @@ class Job:
     spec: AlgorithmSpec
     dtype: torch.dtype
     shapes: dict[str, tuple[int, ...]]  # Of the trained tensors.
+    rounded: frozenset[str] = frozenset()  # Those of them that a release has in bf16.
 
 
 @dataclass
@@ -53,7 +55,8 @@ def in_chunks(tensors: Iterable[tuple[str, torch.Tensor]]) -> Iterator[Arrays]:
     chunk: Arrays = {}
     size = 0
     for name, tensor in tensors:
-        chunk[name] = tensor.detach().cpu().numpy()
+        host = tensor.detach().cpu()
+        chunk[name] = (host.view(_BF16_BITS) if host.dtype == torch.bfloat16 else host).numpy()
         size += chunk[name].nbytes
         if size >= _CHUNK_BYTES:
             report_progress()
@@ -65,7 +68,9 @@ def in_chunks(tensors: Iterable[tuple[str, torch.Tensor]]) -> Iterator[Arrays]:
 
 def as_tensors(chunk: Arrays) -> Iterator[tuple[str, torch.Tensor]]:
     """Only the arrays in Ray's shared memory, which is read-only, are copied."""
-    return ((k, torch.from_numpy(np.require(v, requirements="W"))) for k, v in chunk.items())
+    for name, array in chunk.items():
+        tensor = torch.from_numpy(np.require(array, requirements="W"))
+        yield name, tensor.view(torch.bfloat16) if tensor.dtype == _BF16_BITS else tensor
 
 
 def parse(words: list[str]) -> Namespace:
@@ -95,8 +100,7 @@ class Rank:
     def start(self, job: Job, place: tuple[int, int, str, int], device: int) -> None:
         options = job.options
         configure_torch(options)
-        if options.tensor_parallel > 1:  # Megatron demands it.
-            os.environ.setdefault("CUDA_DEVICE_MAX_CONNECTIONS", "1")
+        configure_megatron(options)
         args = parse(job.words)
         backend = import_module(f"{__package__}.{args.train_backend}")
         # Miles would ask Ray, which does not run for a single rank.

@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """--rl-backend miles. This process is the driver of Miles' actors, and the island's only rank."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 
 import torch
 
+from yeto.backends.torch.model import TrainableModel
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult
@@ -17,6 +19,21 @@ from yeto.rl.trainers.miles.job import Job, as_tensors, in_chunks
 from yeto.rl.trainers.port import Scores, TrainingSample
 
 
+class _OnDemand:
+    """`HostMirrors` that update the host copy before the sync session reads it."""
+
+    def __init__(self, update: Callable[[], None]) -> None:
+        self._update = update
+
+    def refresh(self, indices: list[int]) -> None:
+        self._update()
+
+    def push(self, indices: list[int]) -> None:
+        """The island calls `weights_changed` instead."""
+
+    stage, read_staged = refresh, push
+
+
 class MilesTrainer(FrameworkTrainer):
     @classmethod
     def start_ranks(cls, options: Options, arguments: Sequence[str]) -> Ranks:
@@ -25,13 +42,19 @@ class MilesTrainer(FrameworkTrainer):
     def __init__(self, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> None:
         assert isinstance(ranks, Actors)
         super().__init__(replace(options, ranks=ranks.count), ranks, spec)
-        self._actors = ranks
+        self._actors, self._has_stepped = ranks, False
+        # The only trainer needs its float32 weights just for cuts and at the end.
+        whole = options.tuning == "full" and self._servable.dtype == torch.bfloat16
+        self._copies_on_demand = whole and options.seats == 1
+        if self._copies_on_demand:
+            self.host.mirrors = _OnDemand(self._update_host)
 
     def start(self) -> None:
         options, kind = self.options, self.backend.island_backend
         words = FRAMEWORK.command_line(options, self.base, kind)
         shapes = {name: tuple(tensor.shape) for name, tensor in self._tensors.items()}
-        self._actors.start(Job(words, options, self.base, self.spec, self.dtype, shapes))
+        rounded = frozenset(self._servable.whole.rounded() if self._copies_on_demand else ())
+        self._actors.start(Job(words, options, self.base, self.spec, self.dtype, shapes, rounded))
         if kind == "fsdp":
             self.check_packing(lambda: not all(self._actors.call("packs")))
 
@@ -45,6 +68,7 @@ class MilesTrainer(FrameworkTrainer):
         return scores
 
     def step(self, denominator: float, lr: float) -> StepResult:
+        self._has_stepped = True
         result: StepResult = self._actors.call("step", self._loss, denominator, lr)[0]
         return result
 
@@ -65,6 +89,24 @@ class MilesTrainer(FrameworkTrainer):
 
     def free_memory(self) -> None:
         self._actors.call("free_memory")
+
+    def finish_round(self) -> None:
+        if not self._copies_on_demand:
+            super().finish_round()
+
+    def parameters(self) -> TrainableModel:
+        if self._has_stepped:
+            self._update_host()
+        return self.host
+
+    def save(self, folder: Path, trained: bool) -> None:
+        self._update_host()
+        super().save(folder, trained)
+
+    def _released_weights(self) -> Mapping[str, torch.Tensor]:
+        if self._copies_on_demand and self._host_is_old:
+            return dict(self.read("release"))
+        return super()._released_weights()
 
     def _run(
         self, samples: Sequence[TrainingSample], temperature: float, mode: str

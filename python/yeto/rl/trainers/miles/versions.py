@@ -26,6 +26,11 @@ _UNUSED = {
         "quantize_params_mxfp8"
     ],
 }
+# With these Miles 0.1.0 changes a Transformers model. Yeto's has its own packing and precision.
+_MODEL_PATCHES = (
+    *("apply_class_patches", "apply_model_instance_patches", "apply_packing"),
+    *("apply_post_load_fixups", "apply_fp32_master"),
+)
 
 
 def _is_wheel() -> bool:
@@ -53,7 +58,11 @@ def miles_module(name: str) -> Any:
 
 def fsdp_actor() -> Any:
     package = "backends.experimental" if _is_wheel() else "backends"
-    return miles_module(f"{package}.fsdp_utils").FSDPTrainRayActor
+    module = miles_module(f"{package}.fsdp_utils.actor")
+    for name in _MODEL_PATCHES:
+        setattr(module, name, lambda first, *_: first)
+    module.load_processor = lambda *_, **__: None  # It serves images, and needs more packages.
+    return module.FSDPTrainRayActor
 
 
 def megatron_actor() -> Any:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """verl's FSDP engine around Yeto's model. verl shards it, makes the micro-batches and steps."""
 
+import re
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -10,10 +11,14 @@ from verl.utils.tensordict_utils import get_non_tensor_data
 from verl.workers.engine import EngineRegistry
 from verl.workers.engine.fsdp import FSDPEngineWithLMHead
 
+from yeto.learner.log import log
 from yeto.rl.trainers.framework import FrameworkTrainer
 from yeto.rl.trainers.fsdp_policy import FsdpPolicy
 from yeto.rl.trainers.verl.worker import OWN_ENGINE
 from yeto.tasks.causal_lm.batch import pack, pad
+
+# Options of the model code that this engine replaces.
+_REPLACED = re.compile(r"use_liger|fused_kernel|tiled_mlp|pad_to_length")
 
 
 @EngineRegistry.register(model_type=OWN_ENGINE, backend="fsdp2", device=["cuda", "npu"])
@@ -23,6 +28,8 @@ class FsdpEngine(FSDPEngineWithLMHead):
 
     def _build_module(self) -> FsdpPolicy:
         trainer, reference = self.trainer, self.engine_config.forward_only
+        for argument in filter(_REPLACED.search, trainer.options.rl_backend_arg or ()):
+            log.warning(f"--rl-backend-arg {argument} has no effect: Yeto supplies the kernels")
         policy = FsdpPolicy(trainer.options, trainer.base, trainer.dtype, reference)
         if self.model_config.enable_gradient_checkpointing:
             policy.gradient_checkpointing_enable()

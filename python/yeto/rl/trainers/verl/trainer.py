@@ -54,7 +54,7 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
 
             decay = options.weight_decay
             self._state = MegatronState(engine.module, engine.optimizer, self.host, decay)
-        self._batch_loss, self._loss_sum = BatchLoss(self.spec), 0.0
+        self._batch_loss, self._loss_sum, self._awaits_step = BatchLoss(self.spec), 0.0, False
         self.check_packing(self._packing_leaks)
 
     def score(
@@ -72,6 +72,7 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
 
     def accumulate(self, samples: Sequence[TrainingSample]) -> list[Scores]:
         restore()
+        self._awaits_step = True
         engine, temperature = self._engine, self.options.rollout_temperature
         with engine.train_mode(disable_auto_offload=True, zero_grad_on_exit=False):
             if self._fsdp:
@@ -81,6 +82,8 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
         return scores
 
     def step(self, denominator: float, lr: float) -> StepResult:
+        restore()
+        self._awaits_step = False
         engine, loss, norm = self._engine, self._loss_sum / denominator, math.nan
         self._state.scale_gradients(1 / denominator)
         if self._fsdp and math.isfinite(loss):
@@ -110,7 +113,8 @@ class VerlTrainer(FrameworkTrainer, TorchRanks):
         self._state.load_optimizer_state(state)
 
     def free_memory(self) -> None:
-        self._state.drop_gradients()
+        if not self._awaits_step:
+            self._state.drop_gradients()
         offload(self.device, self)
 
     def _passes(
