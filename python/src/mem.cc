@@ -57,11 +57,16 @@ void bind_mem(nb::module_& parent) {
       .def_rw("micro_batch", &TrainShape::micro_batch)
       .def_rw("checkpointing", &TrainShape::checkpointing)
       .def_rw("sharded", &TrainShape::sharded)
+      .def_rw("liger", &TrainShape::liger)
       .def_rw("cards", &TrainShape::cards)
       .def_rw("value_bytes", &TrainShape::value_bytes)
       .def_rw("moment_bytes", &TrainShape::moment_bytes)
       .def_rw("loss_chunk_bytes", &TrainShape::loss_chunk_bytes);
   module.def("model_shape", &model_shape, nb::arg("config_json"));
+  module.def(
+      "coarse_shape",
+      [](double parameters) { return ModelShape{.parameters = parameters, .active = parameters}; },
+      nb::arg("parameters"));
   module.def("estimate", &estimate, nb::arg("model"), nb::arg("train"), nb::arg("card"),
              nb::arg("kernels"), nb::arg("calibration"));
 }

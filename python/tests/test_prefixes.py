@@ -10,6 +10,9 @@ from test_packing import CHANGES
 from torch.nn import functional
 
 from yeto.learner.cli import main
+from yeto.rl.samples import Sample
+from yeto.rl.trainers.native_batch import collate, distribute
+from yeto.rl.trainers.port import TrainingSample
 from yeto.tasks.causal_lm import attention, prefixes
 from yeto.tasks.causal_lm.batch import pack, pad
 from yeto.tasks.causal_lm.loss import TargetLoss
@@ -137,3 +140,15 @@ def test_the_learner_shares_prefixes_by_default(llama_folder, rows_file, tmp_pat
     line = ["--model", llama_folder, "--data", rows_file, "--out-dir", tmp_path, "--device", "cpu"]
     assert main([*map(str, line), "--seq-len", "256", "--local-steps", "1"]) == 0
     assert "begin with the same tokens compute them once" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("prompt", "response"), [(1000, 100), (30, 3), (500, 100)])
+def test_an_rl_group_computes_its_prompt_once(prompt, response):
+    def sample(group, number):
+        ids = np.repeat([group, 10 + number], [prompt, response])
+        return TrainingSample(Sample(ids, ids >= 10, np.zeros(len(ids)), ()), np.ones(response))
+
+    samples = [sample(group, number) for group in range(6) for number in range(8)]
+    for bins in distribute(samples, 2, 2048, True, repeat_cost=1 / 32):
+        computed = [len(prefixes.find(collate([one], True).inputs).kept) for one in bins]
+        assert sum(computed) == 3 * (prompt + 8 * (response - 1)) and max(computed) <= 2048

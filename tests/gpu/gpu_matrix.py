@@ -11,7 +11,7 @@ from gpu_models import LANGUAGE_MODELS, model_folder
 from gpu_traces import RANKS, engine_envs, flag_value, trace
 
 RATIO_MIN, RATIO_MAX = 1.0, 1.2  # Planned over traced tensor memory.
-GPUS = {24: "a10g", 40: "a100", 80: "a100-80gb"}
+GPUS = {24: "l4", 40: "a100", 80: "a100-80gb"}
 LONG_RL = "--training-mode=rl --rollout-max-response-len=8192"
 FULL, NF4, DIFFUSION = "--tuning=full", "--base-quantization=nf4", "--model-kind=diffusion"
 
@@ -32,7 +32,8 @@ def _cases():
             yield from (Case(model, gb, flags) for gb in GPUS)
         yield Case(model, 80, "--seq-len=32768")
         for backend in ("native", "miles", "verl"):
-            yield Case(model, 40, f"{LONG_RL} --rl-backend={backend}")
+            if backend != "miles":  # It is the default where it can train LoRA.
+                yield Case(model, 40, f"{LONG_RL} --rl-backend={backend}")
             yield Case(model, 80, f"{LONG_RL} {FULL} --rl-backend={backend} --rl-kl-coef=0.01")
     yield Case("qwen3-8b", 80, f"{LONG_RL} --tensor-parallel=4")
     yield Case("qwen3-8b", 40, "--kernel-backend=native")
@@ -40,9 +41,18 @@ def _cases():
         yield from (Case("llama-70b", gb, NF4), Case("qwen3-30b-a3b", gb))
         for model in ("flux", "wan"):
             yield Case(model, gb, f"{DIFFUSION} {NF4}" if gb == 24 else DIFFUSION)
+    split = f"{FULL} --island-backend=megatron --tensor-parallel=2"
+    for backend in ("native", "miles"):
+        yield Case("qwen3-8b", 80, f"{LONG_RL} {split} --rl-backend={backend}")
 
 
 CASES = list(_cases())
+# The planner refuses these. Each is traced on a larger GPU.
+TOO_LARGE = {
+    *(case for case in CASES if FULL in case.flags and case.gb == 24),
+    *(Case("llama-70b", gb, NF4) for gb in (24, 40)),
+    Case("wan", 40, DIFFUSION),
+}
 
 
 @dataclass(frozen=True)
@@ -94,18 +104,22 @@ def prepare(case, folder):
 
 
 def layout_flags(plan):
-    """What launch adds to the flags of an RL trainer."""
-    chosen = {"rl-backend": plan["rl"]["backend"], **plan["rl"]["layout_flags"]}
-    return [f"--{flag}={value}" for flag, value in chosen.items()]
+    """What the plan adds to a trainer's flags."""
+    chosen = {}
+    if "rl" in plan:
+        chosen = {"rl-backend": plan["rl"]["backend"], **plan["rl"]["layout_flags"]}
+    elif layout := plan["islands"][0]["layout"]:
+        chosen = {"island-backend": "megatron", **layout}
+    return [f"--{flag.replace('_', '-')}={value}" for flag, value in chosen.items()]
 
 
 @cache
 def run(case, folder):
     (model, data), flags = prepare(case, folder), case.flags.split()
-    plan = yeto(folder, "shape", f"--gpu=aws:{RANKS}x{GPUS[case.gb]}", f"--model={model}", *flags)
-    if not plan["islands"][0]["memory"]["fits"]:
+    plan = yeto(folder, "shape", f"--gpu=ssh:{RANKS}x{GPUS[case.gb]}", f"--model={model}", *flags)
+    if not plan["launch_argv"]:
         return Result(case, plan, None)
-    flags += layout_flags(plan) if LONG_RL in case.flags else []
+    flags += layout_flags(plan)
     # A sample for each rank. With FSDP a second pass needs more, since the gradients exist by then.
     samples = RANKS // int(flag_value(flags, "--tensor-parallel") or 1) * (1 + (FULL in flags))
     groups = max(1, samples // 2), 2, 1024, 8192

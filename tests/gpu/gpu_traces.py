@@ -14,7 +14,10 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
+from importlib.metadata import version
 from pathlib import Path
+
+import pytest
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -24,6 +27,10 @@ import engine_envs  # noqa: E402
 from gpu_models import model_folder  # noqa: E402
 
 RANKS = 8
+TORCH = "2.13.0+cpu"
+needs_gpu = pytest.mark.skipif(
+    version("torch") != TORCH, reason=f"the simulated GPU needs PyTorch {TORCH}"
+)
 VARIABLES = {
     "TORCHDYNAMO_DISABLE": "1", "HF_DEACTIVATE_ASYNC_LOAD": "1", "HF_HUB_OFFLINE": "1",
     "OMP_NUM_THREADS": "1", "TRITON_INTERPRET": "0",
@@ -33,6 +40,7 @@ VARIABLES = {
 
 def run_with_gpu(arguments, folder, python=sys.executable, more_paths=()):
     """Runs Python where it can import `simulated_gpu`, without a network. Returns its output."""
+    assert version("torch") == TORCH, f"the simulated GPU needs PyTorch {TORCH}"
     paths = [HERE, ROOT / "tests/shared", ROOT / "python", ROOT / "python/tests", *more_paths]
     path = os.pathsep.join(map(str, [*paths, engine_envs.install("kernels")]))
     done = subprocess.run(
@@ -61,7 +69,7 @@ def flag_value(flags, name):
     return dict(zip(words, words[1:], strict=False)).get(name)
 
 
-def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS):
+def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS, second_step=True):
     """{"phases": `Counts` by name, "chosen": the trainer's choices, "log": its output}. An RL round
     has `groups`: prompts, responses to each, and the tokens of a prompt and of a response."""
     backend = flag_value(flags, "--rl-backend")
@@ -70,12 +78,13 @@ def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS):
     megatron = flag_value(flags, "--island-backend") == "megatron" and backend != "miles"
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        data = [] if "--data" in flags else ["--data", write_rows(folder / "rows.jsonl")]
+        data = [] if flag_value(flags, "--data") else ["--data", write_rows(folder / "rows.jsonl")]
         flags = ["--model", model, *data, "--out-dir=out", "--device=cuda", *flags]
         if data and flag_value(flags, "--training-mode") != "rl":
             flags += ["--grad-accum=4"]  # What a large data set gets.
         request = {"bytes": gb * 1e9, "ranks": ranks, "groups": groups}
         request |= {"flags": [*map(str, flags), f"--ranks={ranks}"], "out": "trace.json"}
+        request["second_step"] = second_step
         arguments = [HERE / "gpu_trainer.py", json.dumps(request)]
         log = run_with_gpu(arguments, folder, python, [engine_envs.install("megatron")] * megatron)
         return json.loads((folder / "trace.json").read_text()) | {"log": log}

@@ -145,13 +145,14 @@ def trace_rl(options, request):
         updater = Updater(options, spec, trainer, ranks)
         updater.first_monitored = 1
         assert updater.run(groups, 0, 1e-5).steps > 0
-    ones = np.ones(request["groups"][-1])
-    samples = [one.samples[0] for group in groups for one in group.episodes]
-    with phase("step"):  # Beside the optimizer's state, which the round has made.
-        trainer.forward_backward([TrainingSample(one, ones, reference=ones) for one in samples])
-    with phase("update"):
-        trainer.optimizer_step(1, 1e-5)
-        trainer.finish_round()
+    if request["second_step"]:
+        ones = np.ones(request["groups"][-1])
+        samples = [one.samples[0] for group in groups for one in group.episodes]
+        with phase("step"):  # Beside the optimizer's state, which the round has made.
+            trainer.forward_backward([TrainingSample(one, ones, reference=ones) for one in samples])
+        with phase("update"):
+            trainer.optimizer_step(1, 1e-5)
+            trainer.finish_round()
     with phase("offload"):
         trainer.free_memory()
     return trainer
@@ -180,7 +181,8 @@ def main(request):
         train = trainer._memory.train
         chosen |= {"checkpointing": train.checkpointing, "sharded": train.sharded}
         chosen |= {"micro_batch": trainer._passes.size}
-    Path(request["out"]).write_text(json.dumps({"phases": phases, "chosen": chosen}))
+    free = simulated_gpu.gpu.total - simulated_gpu.gpu.used
+    Path(request["out"]).write_text(json.dumps({"phases": phases, "chosen": chosen, "free": free}))
 
 
 if __name__ == "__main__":

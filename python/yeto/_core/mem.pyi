@@ -19,6 +19,7 @@ class TrainShape:
     micro_batch: float
     checkpointing: bool
     sharded: bool
+    liger: bool
     cards: float
     value_bytes: float
     moment_bytes: float
@@ -26,6 +27,9 @@ class TrainShape:
 
 def model_shape(config_json: str) -> ModelShape | None:
     """None for an architecture whose sizes are not known."""
+
+def coarse_shape(parameters: float) -> ModelShape:
+    """Of such an architecture."""
 
 def estimate(
     model: ModelShape, train: TrainShape, card: str, kernels: str, calibration: str

@@ -11,20 +11,16 @@ import sys
 import traceback
 import warnings
 
-import torch
-import torch._dynamo  # It must find no GPU when it is imported.
+import torch._dynamo  # noqa: F401  It must find no GPU when it is imported.
 
 from simulated_gpu import attention, cuda_module, hollow, libraries, nccl, operators
 from simulated_gpu.counters import counted, gpu
 
 __all__ = ["counted", "gpu", "install", "run_and_exit"]
-TORCH = "2.13.0+cpu"
 
 
 def install(total_bytes, ranks=8, values=False):
     """This process becomes rank 0 of `ranks`. With `values`, large tensors are computed too."""
-    if torch.__version__ != TORCH:
-        raise RuntimeError(f"the simulated GPU needs PyTorch {TORCH}, not {torch.__version__}")
     gpu.total = int(total_bytes) - cuda_module.CONTEXT_BYTES
     with warnings.catch_warnings(action="ignore"):  # These replace kernels of PyTorch.
         cuda_module.install()

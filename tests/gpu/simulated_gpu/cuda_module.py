@@ -114,4 +114,5 @@ def install():
     _device_constructors()  # `with torch.device` must remember the original functions.
     for name in ("empty", "empty_like", "zeros", "tensor"):
         setattr(torch, name, _without_pinning(getattr(torch, name)))
+    torch.Tensor.record_stream = nothing
     torch.Tensor.pin_memory = lambda tensor, *_: tensor

@@ -42,6 +42,12 @@ def _outputs(operator):
     return schema.is_mutable, [one.name for one in schema.arguments if one.is_out], schema.returns
 
 
+def _is_skipped(name, tensors):
+    if not hollow.enabled or name == "masked_select":  # The size of its result needs the values.
+        return False
+    return name == "topk" or "attention" in name or any(map(hollow.is_hollow, tensors))
+
+
 def _skip(operator, args, kwargs):
     writes, names, results = _outputs(operator)
     if not writes:
@@ -49,6 +55,9 @@ def _skip(operator, args, kwargs):
             return args[0].data_ptr() == args[1].data_ptr()
         return each(_allocate, hollow.meta_result(operator, args, kwargs))
     written = [kwargs[name] for name in names] or [args[0]]
+    if operator._opname == "topk":  # A router spreads its tokens evenly.
+        chosen = on_host(written[1])
+        chosen.copy_(torch.arange(chosen.numel()).view_as(chosen) % args[0].shape[-1])
     return None if not results else written[0] if len(results) == 1 else tuple(written)
 
 
@@ -74,14 +83,12 @@ def _on_cpu(operator, *args, **kwargs):
 
 def run(operator, *args, **kwargs):
     name = operator._opname
-    if name == "record_stream":
-        return None
     operands = tensors_in(args)
     tensors = operands + tensors_in(kwargs.values())
     gpu.check(operator, tensors)
     if name in _SYNCING:
         count_sync()
-    if any(map(hollow.is_hollow, tensors)) or (hollow.enabled and "attention" in name):
+    if _is_skipped(name, tensors):
         result = _skip(operator, args, kwargs)
     else:
         result = gpu.compute(partial(_on_cpu, operator), args, kwargs)

@@ -20,10 +20,6 @@ from yeto.learner.options import Options
 # What the optimizer keeps of each trained value. Muon keeps only 4 bytes for hidden matrices.
 MOMENT_BYTES = {"adamw": 8, "adamw-8bit": 2, "sgd": 4, "muon": 8}
 _EXPECTED = 0.85, 1.15  # of measured / estimated
-# Of a parameter that is trained: itself, its gradient and two moments, all in float32.
-_TRAINED_BYTES = 16
-# Share of a card that may go to what does not depend on the rows, where nothing else is known.
-_FIXED_SHARE = 0.8
 
 
 class Memory:
@@ -50,6 +46,7 @@ class Memory:
         train.attention_only = targets == "attention" or (targets == "auto" and experts)
         train.f32_adapter = options.lora_dropout > 0
         train.checkpointing = options.gradient_checkpointing == "on"
+        train.liger = device.type == "cuda" and options.kernel_backend != "native"
         train.cards = options.ranks
         train.value_bytes = dtype.itemsize
         train.moment_bytes = MOMENT_BYTES[options.optimizer]
@@ -75,9 +72,7 @@ class Memory:
     def fits_whole(self, parameters: int) -> bool:
         """Whether one card can train the model at all; else the planner shares it out too."""
         assert self._card is not None
-        if self._model is None:
-            each = _TRAINED_BYTES if self.train.full else self.train.value_bytes
-            return bool(each * parameters <= _FIXED_SHARE * self._card.total_memory)
+        self._model = self._model or mem.coarse_shape(parameters)
         self.train.checkpointing = self._options.gradient_checkpointing != "off"
         return self.fits(self._options.micro_batch_size or 1)
 

@@ -93,6 +93,7 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
         self._optimizer = Optimizer(model, self._task.loss, options, self._ranks)
         self._memory = Memory(options, self.base.config, model.device, model.dtype)
         self._memory.train.sharded = model.sharded
+        self._memory.train.liger = self._task.fused_kernels
         if model.sharded and not self._kind.is_host:
             self._enable_activation_checkpointing()  # FSDP cannot retry a step after an OOM
         self._passes = MicroBatches(

@@ -139,6 +139,8 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         """By the estimate, since the samples are not known yet. Running out of memory halves it."""
         if self._kind.is_host or self._model.sharded:
             return 1
+        if not self._memory.fits(1):
+            self._enable_activation_checkpointing()
         return int(min(self._ranks.gather(max(filter(self._memory.fits, (2, 4, 8)), default=1))))
 
     def _bins(self, samples: Sequence[TrainingSample]) -> tuple[list[Bin], list[Bin]]:

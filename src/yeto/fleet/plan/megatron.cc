@@ -47,20 +47,21 @@ void split_for_megatron(const ModelShape& model, const Layout& layout, TrainerKi
   const TrainShape& train = fitted.train;
   const bool native = kind == TrainerKind::kNativeMegatron;
   const double held = held_share(model, layout);
-  // The ranks of a stage share its f32 weights and moments. Yeto's backend also has an f32 gradient
-  // there, and one beside each weight that a rank computes with.
+  // Each weight that a rank computes with has an f32 gradient. The ranks of a stage share its f32
+  // weights and moments, and with Yeto's backend another gradient.
   const int stages = layout.pipeline_parallel;
   const double shared = held_share(model, {.pipeline_parallel = stages}) * stages / train.cards;
-  const double full_bytes =
-      native ? (train.value_bytes + 4) * held + 16 * shared : 4 * held + 12 * shared;
+  const double full_bytes = (train.value_bytes + 4) * held + (native ? 16 : 12) * shared;
+  // Miles and verl gather each tensor in float32 to read it, and the head is the largest.
+  const double gathered = train.full && !native ? 8 * model.vocabulary * model.hidden : 0;
   for (MemoryTerm& term : fitted.memory.terms) {
     if (term.name == "weights" && train.full) {
       term.bytes = model.parameters * full_bytes;
-    } else if (term.name == "working copy" && native) {
-      term.bytes = 0;
-    } else if (term.name == "weights" || term.name == "working copy" || term.name == "reference") {
+    } else if (term.name == "working copy") {
+      term.bytes = gathered;
+    } else if (term.name == "weights" || term.name == "reference") {
       term.bytes *= held;
-    } else if (!native || (term.name != "adapter" && term.name != "logits")) {
+    } else if (term.name != "adapter" && term.name != "logits") {
       term.bytes /= layout.tensor_parallel;
     }
   }

@@ -2,45 +2,64 @@
 #include "yeto/fleet/plan/memory.h"
 
 #include <algorithm>
+#include <cmath>
 
 namespace yeto::fleet {
 namespace {
 
 constexpr double kContextBytes = 0.9 * kGb;
 constexpr double kNetworkBytes = 0.4 * kGb;
-constexpr double kNf4Bytes = 0.5159;      // a value's code, and its part of the scales
-constexpr double kValueAndGradient = 8;   // of a trained value, in f32
-constexpr double kLogitBytes = 12;        // logits, their exponentials and gradients
-constexpr double kBlockScores = 1 << 26;  // The most scores in a block of queries.
-constexpr double kScoreBytes = 20;        // A score, its softmax, and their gradients.
-constexpr double kCoarseNf4 = 0.3;        // share of the bf16 weights, embeddings included
-constexpr double kCoarseTrained = 0.005;  // share of the parameters in an adapter of rank 16
+constexpr double kNf4Bytes = 0.5159;       // a value's code, and its part of the scales
+constexpr double kValueAndGradient = 8;    // of a trained value, in f32
+constexpr double kLogitBytes = 12;         // logits, their exponentials and gradients
+constexpr double kBlockScores = 1 << 26;   // The most scores in a block of queries.
+constexpr double kScoreBytes = 20;         // A score, its softmax, and their gradients.
+constexpr double kCoarseNf4 = 0.3;         // share of the bf16 weights, embeddings included
+constexpr double kCoarseTrained = 0.005;   // share of the parameters in an adapter of rank 16
+constexpr double kCoarseTokenBytes = 6e6;  // activations of a token with 8 billion parameters
+constexpr double kCoarseCheckpointedBytes = 0.6e6;
+
+// What the average layer keeps of a token in attention or in its place, with the heads' norms.
+double mixer_bytes(const ModelShape& m, const TrainShape& t, double norm) {
+  const double heads = (m.heads + m.kv_heads) * m.head_dim;
+  const double gate = m.linear_layers > 0 ? 2 * m.heads * m.head_dim : 0;
+  const double attention = t.value_bytes * ((m.joined_values ? 3 : 2) * heads + gate) +
+                           (m.head_norms ? norm * heads : 0) + 4 * m.heads;
+  // The inputs of the convolution and the delta rule, and three float32 steps of its gated norm.
+  const double linear =
+      t.value_bytes * (2 * m.linear_keys + (t.full ? 7.5 : 6.5) * m.linear_values) +
+      12 * m.linear_values;
+  return std::lerp(attention, linear, m.linear_layers / m.layers);
+}
 
 // Bytes that one layer keeps of a token for the backward pass.
 double layer_bytes(const ModelShape& m, const TrainShape& t) {
   const bool mlp = t.full || (!t.attention_only && m.ff > 0);
   const double width = m.active_ff();
   // A norm of several kernels keeps its input in f32, and what it gives if it is trained itself.
-  const double norm = m.fused_norms ? t.value_bytes : 4 + (t.full ? t.value_bytes : 0);
-  const double normed = m.norms * m.hidden + m.query_rank + m.kv_rank +
-                        (m.head_norms ? (m.heads + m.kv_heads) * m.head_dim : 0);
+  const bool liger = t.liger && m.has_liger;
+  const double norm = m.fused_norms || liger ? t.value_bytes : 4 + (t.full ? t.value_bytes : 0);
+  const double normed = m.norms * m.hidden + m.query_rank + m.kv_rank;
   // The inputs of layers that are trained or have an adapter are kept, those of frozen ones not.
   const double inputs = (1 + (mlp ? 1 : 0)) * m.hidden;
-  const double attention = (m.joined_values ? 3 : 2) * (m.heads + m.kv_heads) * m.head_dim;
-  const double feed_forward = ((m.gated ? 3 : 1) + m.activation_steps + (mlp ? 1 : 0)) * width;
-  const double routed = 4 * m.experts + 4 * m.experts_used * m.hidden;
+  // Liger keeps only the two inputs of a gate, and with SiLU an adapter recomputes its output.
+  const bool recomputed = liger && !t.full && !m.family.starts_with("gemma");
+  const double gated = liger ? 2 : 3;
+  const double feed_forward =
+      ((m.gated ? gated : 1) + m.activation_steps + (mlp && !recomputed ? 1 : 0)) * width;
+  const double routed = 4 * m.experts + (liger ? 2 : 4 * m.experts_used) * m.hidden;
   double copies = 0;
   for (const Linear& linear : t.f32_adapter && !t.full ? m.linears() : std::vector<Linear>{}) {
-    copies += linear.attention || !t.attention_only ? 4 * linear.in : 0;
+    copies += linear.attention || !t.attention_only ? 4 * linear.share * linear.in : 0;
   }
-  return copies + norm * normed + t.value_bytes * (inputs + attention + feed_forward) +
-         4 * m.heads + (m.experts > 0 ? routed : 0);
+  return copies + norm * normed + t.value_bytes * (inputs + feed_forward) +
+         mixer_bytes(m, t, norm) + (m.experts > 0 ? routed : 0);
 }
 
 double weight_bytes(const ModelShape& m, const TrainShape& t) {
   const double parts = t.sharded ? t.cards : 1;
   if (t.full) {
-    return (kValueAndGradient + t.moment_bytes) * m.parameters / parts;
+    return ((kValueAndGradient + t.moment_bytes) * trained_values(m, t) + 4 * m.tower) / parts;
   }
   if (t.nf4) {
     const double coded = m.linear_parameters();
@@ -51,21 +70,32 @@ double weight_bytes(const ModelShape& m, const TrainShape& t) {
 }
 
 // What exists beside the weights while they are used: gathered blocks, or a copy to compute with.
-double working_copy_bytes(const ModelShape& m, const TrainShape& t) {
-  if (t.sharded) {
-    return 2 * t.value_bytes * std::max(m.block_parameters(), m.vocabulary * m.hidden);
+// `pass` is the memory of the activations, which do not exist yet or any more when FSDP gathers
+// embedding and head, or reduces their gradients in float32.
+double working_copy_bytes(const ModelShape& m, const TrainShape& t, double pass) {
+  if (!t.sharded) {
+    return t.full && t.value_bytes < 4 ? t.value_bytes * m.parameters : 0;
   }
-  return t.full && t.value_bytes < 4 ? t.value_bytes * m.parameters : 0;
+  const double head = m.vocabulary * m.hidden;
+  const double ends = (m.tied ? 1 : 2) * head;
+  const double block = m.block_parameters();
+  const double gradients = t.full ? t.value_bytes * head + 6 * block : 0;
+  const double during = t.value_bytes * (ends + 3 * block) + gradients;
+  const double around =
+      t.full ? (t.value_bytes + 4) * (ends + block) : t.value_bytes * (2 * ends + 3 * block);
+  return std::max(during, around - pass);
 }
 
-// weights / cards + 2 GB + 6 GB for each 2048 tokens, of which 92 % of a card may be used: as much
-// as 95 % of it for what is larger by as much.
+// The weights, 2 GB, and activations like those of Llama 3 from 8 to 70 billion parameters. Of a
+// GPU 92 % may be used: as much as 95 % of it for what is larger by as much.
 MemoryEstimate coarse_estimate(const ModelShape& m, const TrainShape& t) {
   const double factor = t.full ? 8 : t.nf4 ? kCoarseNf4 : 1;
+  const double size = std::pow(m.active / 8e9, 2.0 / 3);
+  const double token = size * (t.checkpointing ? kCoarseCheckpointedBytes : kCoarseTokenBytes);
   MemoryEstimate out;
   out.margin = 0.95 / 0.92;
-  out.terms = {{"weights", 2 * m.parameters * factor / t.cards},
-               {"rows", 6 * kGb * t.micro_batch * t.seq_len / 2048}};
+  out.terms = {{"weights", 2 * m.parameters * factor / (t.sharded ? t.cards : 1)},
+               {"rows", token * t.micro_batch * t.seq_len}};
   out.runtime_bytes = out.margin * 2 * kGb;
   return out;
 }
@@ -82,7 +112,7 @@ double MemoryEstimate::total_bytes() const {
 
 double trained_values(const ModelShape& model, const TrainShape& train) {
   if (train.full) {
-    return model.parameters;
+    return model.parameters - model.tower;
   }
   if (model.is_diffusion()) {
     return model.adapter_width * train.lora_r;
@@ -92,7 +122,7 @@ double trained_values(const ModelShape& model, const TrainShape& train) {
   }
   double out = 0;
   for (const Linear& linear : model.linears()) {
-    out += linear.attention || !train.attention_only ? linear.in + linear.out : 0;
+    out += linear.attention || !train.attention_only ? linear.share * (linear.in + linear.out) : 0;
   }
   return out * train.lora_r * model.layers;
 }
@@ -106,15 +136,21 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   const double width = m.active_ff();
   const double chunk = t.loss_chunk_bytes > 0 ? t.loss_chunk_bytes / (4 * m.vocabulary) : tokens;
   const double scores = m.scores ? std::min(kBlockScores, m.heads * t.seq_len * t.seq_len) : 0;
+  const double activations =
+      tokens * (t.checkpointing ? t.value_bytes * m.hidden * m.layers + layer : m.layers * layer);
+  // Liger's kernel for experts makes the gradients of their weights even if they are frozen.
+  const double experts = t.liger && m.has_liger ? m.expert_parameters() / m.layers : 0;
+  const double backward =
+      t.value_bytes * (tokens * (2 * width + m.hidden) + experts) + kScoreBytes * scores;
+  const double logits = kLogitBytes * std::min(tokens, chunk) * m.vocabulary;
   MemoryEstimate out;
   out.terms = {
       {"weights", weight_bytes(m, t)},
-      {"working copy", working_copy_bytes(m, t)},
+      {"working copy", working_copy_bytes(m, t, activations + backward + logits)},
       {"adapter", t.full ? 0 : (kValueAndGradient + t.moment_bytes) * trained_values(m, t)},
-      {"activations",
-       tokens * (t.checkpointing ? t.value_bytes * m.hidden * m.layers + layer : m.layers * layer)},
-      {"backward pass", t.value_bytes * tokens * (2 * width + m.hidden) + kScoreBytes * scores},
-      {"logits", kLogitBytes * std::min(tokens, chunk) * m.vocabulary},
+      {"activations", activations},
+      {"backward pass", backward},
+      {"logits", logits},
   };
   out.kappa = t.kappa[t.checkpointing ? 1 : 0];
   out.runtime_bytes = kContextBytes + (t.cards > 1 ? kNetworkBytes : 0);
@@ -130,17 +166,15 @@ Fitted fit(const ModelShape& model, const TrainShape& asked, const Freedom& free
   TrainShape train = asked;
   train.micro_batch = freedom.rows > 0 ? 1 : asked.micro_batch;
   Fitted out = with(train);
-  for (int choice = 1; choice < 4 && !out.fits; ++choice) {
-    const bool again = (choice & 1) != 0;
-    const bool shared = (choice & 2) != 0;
-    if ((again && !freedom.checkpointing) || (shared && (!freedom.shard || asked.cards < 2))) {
-      continue;
-    }
-    train.checkpointing = asked.checkpointing || again;
-    train.sharded = asked.sharded || shared;
+  if (freedom.checkpointing && (!out.fits || asked.sharded)) {
+    train.checkpointing = true;
     out = with(train);
   }
-  for (int rows = freedom.rows; rows > 1 && out.fits; --rows) {
+  if (!out.fits && freedom.shard && asked.cards >= 2) {
+    train.sharded = true;
+    out = with(train);
+  }
+  for (int rows = freedom.rows; rows > 1 && out.fits && !out.train.sharded; --rows) {
     train = out.train;
     train.micro_batch = rows;
     if (const Fitted more = with(train); freedom.rows % rows == 0 && more.fits) {

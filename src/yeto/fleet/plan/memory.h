@@ -30,6 +30,7 @@ struct TrainShape {
   double moment_bytes = 8;               // of the optimizer, for each trained value
   double loss_chunk_bytes = 0;           // f32 logits that exist at once; 0: all of them
   std::array<double, 2> kappa = {1, 1};  // measured / estimated, without and with checkpointing
+  bool liger = false;                    // It is used where the model has it.
 };
 
 struct MemoryTerm {
@@ -65,8 +66,9 @@ struct Fitted {
 };
 
 // The first that fits into `usable_bytes` of a card of: everything on each card; blocks computed
-// again in the backward pass; the model shared out; both. Then the micro-batch. Without `fits` it
-// is what needs least.
+// again in the backward pass; the model sharded too. Then the micro-batch, unless it is sharded:
+// FSDP cannot retry a step, so the learner takes what needs least. That is also the result without
+// `fits`.
 Fitted fit(const ModelShape& model, const TrainShape& asked, const Freedom& freedom,
            double usable_bytes);
 

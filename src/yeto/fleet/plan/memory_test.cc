@@ -51,6 +51,19 @@ TEST(ModelShape, OfAMixtureOfExpertsFewAreActive) {
   EXPECT_NEAR(moe.active / 1e9, 3.35, 0.05);
 }
 
+// The counts are those of Transformers and PEFT.
+TEST(ModelShape, LinearAttentionAndAVisionTowerAreCounted) {
+  const ModelShape qwen = read_model_shape(R"({"model_type": "qwen3_5", "text_config": {
+      "model_type": "qwen3_5_text", "num_hidden_layers": 32, "hidden_size": 4096,
+      "num_attention_heads": 16, "num_key_value_heads": 4, "intermediate_size": 12288,
+      "vocab_size": 248320}, "vision_config": {"depth": 27, "hidden_size": 1152,
+      "intermediate_size": 4304, "out_hidden_size": 4096}})")
+                              .value();
+  EXPECT_EQ(qwen.linear_layers, 24);
+  EXPECT_NEAR(qwen.parameters / 1e9, 9.41, 0.01);
+  EXPECT_NEAR(trained_values(qwen, {}) / 1e6, 43.3, 0.05);
+}
+
 TEST(ModelShape, WhatCannotBeReadSaysWhy) {
   EXPECT_EQ(read_model_shape("[]").error().code, ErrorCode::kModel);
   EXPECT_EQ(read_model_shape(R"({"model_type": "llama"})").error().code, ErrorCode::kModel);
@@ -88,8 +101,11 @@ TEST(Memory, OfAnAdapterAndOfFullTuning) {
 TEST(Memory, OnlyAParameterCountGivesACoarseRule) {
   ModelShape model;
   model.parameters = model.active = 8e9;
-  // 16 GB of weights, 2 and 6 more: 24 GB are 92 % of what 95 % must hold.
-  EXPECT_NEAR(gb(model, {}), 24 * 0.95 / 0.92, 0.01);
+  // 16 GB of weights, 2 more and the activations are 92 % of what 95 % must hold.
+  EXPECT_NEAR(gb(model, {.cards = 8}), (18 + 12.29) * 0.95 / 0.92, 0.01);
+  const TrainShape lean{.checkpointing = true, .sharded = true, .cards = 8};
+  EXPECT_NEAR(gb(model, lean), (4 + 1.23) * 0.95 / 0.92, 0.01);
+  EXPECT_TRUE(fit(model, {.seq_len = 32768}, {.checkpointing = true}, kCard).fits);
 }
 
 // M-1, M-3

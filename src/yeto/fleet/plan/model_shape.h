@@ -15,6 +15,7 @@ struct Linear {
   double in = 0;
   double out = 0;
   bool attention = false;
+  double share = 1;  // of the blocks that have it
 };
 
 struct ModelShape {
@@ -46,8 +47,16 @@ struct ModelShape {
   double kv_rank = 0;
   double rope_dim = 0;  // the part of head_dim that does not come from the latent vector
   double value_dim = 0;
-  double parameters = 0;  // all of them, a tied head once
-  double active = 0;      // those that one token passes
+  // Only of Qwen3.5 and Qwen3-Next: blocks with a gated delta rule in place of attention.
+  double linear_layers = 0;
+  double linear_keys = 0;  // widths, over all heads
+  double linear_values = 0;
+  double linear_heads = 0;  // of the values
+  double linear_state = 0;  // values that one such block keeps of a sequence
+  double tower = 0;         // parameters of a vision tower, which is loaded but not trained
+  bool has_liger = true;    // Liger has kernels for this family.
+  double parameters = 0;    // all of them, a tied head once
+  double active = 0;        // those that one token passes
   // Only of a diffusion model, whose blocks differ from each other.
   double sample_tokens = 0;  // of an image or clip, with those of its caption
   double block_linear = 0;   // parameters of the linear layers in all blocks

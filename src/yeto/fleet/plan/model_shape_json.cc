@@ -22,8 +22,9 @@ struct Family {
 
 // Null if there is none of that name.
 const Family* find_family(std::string_view type) {
-  const ModelShape plain{.gated = false, .fused_norms = true};
+  const ModelShape plain{.gated = false, .fused_norms = true, .has_liger = false};
   const ModelShape head_norms{.head_norms = true};
+  const ModelShape hybrid{.head_norms = true, .linear_layers = 1};
   static const Family families[] = {
       {"llama"},
       {"mistral"},
@@ -33,10 +34,17 @@ const Family* find_family(std::string_view type) {
       {"gemma3_text", true, {.norms = 4, .head_norms = true}},
       {"mixtral"},
       {"qwen3_moe", false, head_norms},
+      {"qwen3_5_text", false, hybrid},
+      {"qwen3_5_moe_text", false, hybrid},
+      {"qwen3_next", false, hybrid},
       {"deepseek_v3"},
-      {"gpt_oss", false, {.scores = true, .activation_steps = 3}},  // Its gate is clamped.
+      {"gpt_oss",
+       false,
+       {.scores = true, .activation_steps = 3, .has_liger = false}},  // Its gate is clamped.
       {"phi", false, plain},
-      {"gpt_neox", false, {.gated = false, .fused_norms = true, .joined_values = true}},
+      {"gpt_neox",
+       false,
+       {.gated = false, .fused_norms = true, .joined_values = true, .has_liger = false}},
       {"gpt2", true, plain},
   };
   const auto* const found = std::find_if(std::begin(families), std::end(families),
@@ -67,6 +75,31 @@ void add_deepseek_sizes(const Json& json, ModelShape& out) {
   out.value_dim = number(json, {"v_head_dim"}, 128);
 }
 
+void add_linear_attention_sizes(const Json& json, ModelShape& out) {
+  const Json kinds = json.value("layer_types", Json());
+  const double interval = std::max(1.0, number(json, {"full_attention_interval"}, 4));
+  out.linear_layers =
+      kinds.is_array()
+          ? static_cast<double>(std::count(kinds.begin(), kinds.end(), Json("linear_attention")))
+          : out.layers - std::floor(out.layers / interval);
+  const double key_dim = number(json, {"linear_key_head_dim"}, 128);
+  out.linear_keys = number(json, {"linear_num_key_heads"}, 16) * key_dim;
+  out.linear_heads = number(json, {"linear_num_value_heads"}, 32);
+  out.linear_values = out.linear_heads * number(json, {"linear_value_head_dim"}, 128);
+  out.linear_state = out.linear_values * key_dim;
+  out.head_dim = number(json, {"head_dim"}, 256);
+  out.shared_ff = out.experts > 0 ? number(json, {"shared_expert_intermediate_size"}, 512) : 0;
+}
+
+// The blocks of a vision transformer, and the layers that merge four patches into a token.
+double tower_parameters(const Json& vision) {
+  const double hidden = number(vision, {"hidden_size"});
+  const double block = hidden * (4 * hidden + 2 * number(vision, {"intermediate_size"}));
+  const double merged = number(vision, {"out_hidden_size"});
+  return number(vision, {"depth", "num_hidden_layers"}) * block +
+         (merged > 0 ? 4 * hidden * (4 * hidden + merged) : 0);
+}
+
 ModelShape sizes_of(const Json& json, const Family& family) {
   ModelShape out = family.like;
   out.family = family.type;
@@ -90,6 +123,9 @@ ModelShape sizes_of(const Json& json, const Family& family) {
   if (family.type == "deepseek_v3") {
     add_deepseek_sizes(json, out);
   }
+  if (out.linear_layers > 0) {
+    add_linear_attention_sizes(json, out);
+  }
   const auto tied = json.find("tie_word_embeddings");
   out.tied = tied != json.end() && tied->is_boolean() ? tied->get<bool>() : family.tied;
   return out;
@@ -105,6 +141,7 @@ void count_parameters(ModelShape& shape) {
   shape.parameters =
       norms + embeddings + shape.layers * shape.block_parameters() + shape.dense_layers * dense;
   shape.active = shape.parameters - (shape.layers - shape.dense_layers) * unused;
+  shape.parameters += shape.tower;
 }
 
 }  // namespace
@@ -123,6 +160,18 @@ std::vector<Linear> ModelShape::linears() const {
   if (query_rank > 0) {
     out.push_back({hidden, query_rank, true});
   }
+  if (linear_layers > 0) {
+    out.front().out *= 2;  // Each query has a gate.
+    const double share = linear_layers / layers;
+    for (Linear& linear : out) {
+      linear.share = 1 - share;
+    }
+    for (const double width :
+         {2 * linear_keys + linear_values, linear_values, linear_heads, linear_heads}) {
+      out.push_back({hidden, width, true, share});
+    }
+    out.push_back({linear_values, hidden, true, share});
+  }
   if (const double width = ff + shared_ff; width > 0) {
     out.insert(out.end(), gated ? 2 : 1, {hidden, width, false});
     out.push_back({width, hidden, false});
@@ -136,7 +185,7 @@ double ModelShape::linear_parameters() const {
   }
   double out = 0;
   for (const Linear& linear : linears()) {
-    out += layers * linear.in * linear.out;
+    out += layers * linear.share * linear.in * linear.out;
   }
   return out;
 }
@@ -155,6 +204,7 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
     return fail(ErrorCode::kModel, "the model's weights are already quantized", "",
                 "use the 16-bit or 32-bit version of the model");
   }
+  const double tower = tower_parameters(json.value("vision_config", Json()));
   // A model that also sees or hears has the sizes of its language part here.
   if (const auto text = json.find("text_config"); text != json.end() && text->is_object()) {
     json = Json(*text);
@@ -176,6 +226,7 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
                   "compare config.json with the one on the Hub");
     }
   }
+  out.tower = tower;
   count_parameters(out);
   return out;
 }

@@ -17,9 +17,10 @@ constexpr double kGpuConcurrency = 256;
 constexpr double kCpuConcurrency = 64;
 constexpr double kEngineRuntimeBytes = 1.9 * kGb;  // Device context, activations and graphs.
 constexpr double kServerBytes = 0.9 * kGb;         // A process on a host, or asleep on a GPU.
-constexpr double kSegmentTokenBytes = 9;           // Id, loss mask and log-prob.
-constexpr double kSegmentSampleBytes = 168;        // Its reward, finish reason and versions.
-constexpr double kSegmentGroupBytes = 370;         // The header of a prompt's samples.
+constexpr double kStatesPerResponse = 5;     // SGLang keeps earlier ones for its prefix cache.
+constexpr double kSegmentTokenBytes = 9;     // Id, loss mask and log-prob.
+constexpr double kSegmentSampleBytes = 168;  // Its reward, finish reason and versions.
+constexpr double kSegmentGroupBytes = 370;   // The header of a prompt's samples.
 constexpr double kResponsesMin = 16;  // An engine with a smaller batch wastes most of its GPUs.
 
 double mean_prompt(const Job& job) { return job.priors.rl_prompt_fill * job.rl->prompt_tokens; }
@@ -35,11 +36,11 @@ Fitted fit_trainer(const Job& job, const Layout& layout, TrainerKind kind, Train
   train.sharded =
       cards > 1 && (native ? job.train.sharded || layout.fsdp : kind == TrainerKind::kFsdp);
   train.checkpointing = job.train.checkpointing || (!native && job.freedom.checkpointing);
-  train.loss_chunk_bytes =
-      native || kind == TrainerKind::kNativeMegatron ? train.loss_chunk_bytes : 0;
+  train.liger = train.liger && !uses_megatron(kind);
   train.cards = uses_megatron(kind) ? 1 : cards;
-  // With LoRA the base model is the reference.
-  const double reference = job.rl->reference && train.full ? 4 * job.model.parameters : 0;
+  // With LoRA the base model is the reference. Miles and verl with FSDP keep theirs on the host.
+  const double copy = native ? 4 : kind == TrainerKind::kFsdp ? 0 : train.value_bytes;
+  const double reference = job.rl->reference && train.full ? copy * job.model.parameters : 0;
   Fitted out = fit(job.model, train, native ? job.freedom : Freedom{}, usable - reference / cards);
   out.train.cards = cards;
   out.memory.terms.push_back({"reference", reference / (out.train.sharded ? cards : 1)});
@@ -97,9 +98,9 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
   const double gpus = out.gpus;
   const double weights = value_bytes * (m.parameters + adapter) / gpus;
   // The second rule is close to Llama 3 from 8 to 70 billion parameters.
-  out.kv_token_bytes =
-      value_bytes * (m.is_known() ? 2 * m.layers * m.head_dim * std::max(1.0, m.kv_heads / gpus)
-                                  : 0.75 * std::sqrt(m.parameters) / gpus);
+  out.kv_token_bytes = value_bytes * (m.is_known() ? 2 * (m.layers - m.linear_layers) * m.head_dim *
+                                                         std::max(1.0, m.kv_heads / gpus)
+                                                   : 0.75 * std::sqrt(m.parameters) / gpus);
   if (m.kv_rank > 0) {  // Each GPU caches the whole latent vector.
     out.kv_token_bytes = value_bytes * m.layers * (m.kv_rank + m.rope_dim);
   }
@@ -107,7 +108,8 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
   const double wanted = std::ceil(
       std::min(open, rl.concurrency.value_or(count * (cpu ? kCpuConcurrency : kGpuConcurrency))) /
       count);
-  const double longest = out.kv_token_bytes * (rl.prompt_tokens + rl.response_tokens);
+  const double state = kStatesPerResponse * 4 * m.linear_layers * m.linear_state / gpus;
+  const double longest = state + out.kv_token_bytes * (rl.prompt_tokens + rl.response_tokens);
   out.memory.margin = 1;
   out.memory.runtime_bytes = cpu ? kServerBytes : kEngineRuntimeBytes;
   const double cache = out.reserved_bytes - weights - out.memory.runtime_bytes;
@@ -115,7 +117,7 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
   out.kv_needed_bytes = wanted * longest;
   out.memory.terms = {{"weights", weights},
                       {"KV cache", std::clamp(cache, longest, out.kv_needed_bytes)}};
-  const double mean = out.kv_token_bytes * (mean_prompt(job) + mean_response(job));
+  const double mean = state + out.kv_token_bytes * (mean_prompt(job) + mean_response(job));
   out.responses_at_once = std::clamp(std::floor(cache / mean), 1.0, wanted);
   out.cramped = !cpu && out.responses_at_once < std::min(wanted, kResponsesMin);
   return out;

@@ -115,6 +115,8 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
   }
   const auto number = [&](const char* key) { return json.value(key, 0.0); };
   const double hidden = number("hidden");
+  // Wan's blocks also have cross-attention, and modulate in float32.
+  const double norms = text_in(json, "family").starts_with("Wan") ? 6 : 4;
   return SizedModel{id,
                     {.family = text_in(json, "family"),
                      .layers = number("layers"),
@@ -124,7 +126,8 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
                      .head_dim = hidden,
                      .ff = 4 * hidden,
                      .gated = false,
-                     .norms = 4,
+                     .norms = norms,
+                     .has_liger = false,
                      .parameters = number("parameters"),
                      .active = number("active"),
                      .sample_tokens = number("tokens"),

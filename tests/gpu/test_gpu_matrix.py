@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The quick starts and the matrix at real size: each plan runs, on the fast paths, in the memory
+that was planned."""
+
+import json
+
+import pytest
+from engine_sizing import Case as EngineCase
+from engine_sizing import size_engines
+from gpu_matrix import CASES, RATIO_MAX, RATIO_MIN, TOO_LARGE, Case, run, yeto
+from gpu_models import LANGUAGE_MODELS, model_folder
+from gpu_traces import needs_gpu, trace
+
+pytestmark = needs_gpu
+WIDE = pytest.mark.slow(reason="the quick starts stand for the matrix")
+SFT_QUICK_START = Case("qwen3.5-9b", 40)
+RL_QUICK_START = """launch --training-mode rl --gpu aws:8xa100@us-east-1,aws:8xa100@us-west-2
+    --data prompts.jsonl --reward-function project.rewards:score --rollout-batch-size 16
+    --n-samples-per-prompt 4 --total-steps 8""".split()
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    return tmp_path_factory.mktemp("gpu")
+
+
+def expect_fast_paths(found, passes=2, experts=False):
+    step = found["phases"]["step"]
+    assert step["largest_mask"] == 0 and step["calls"]["_flash_attention_backward"] > 0
+    assert step["moved"].get("bmm", 0) < 1e9  # Over an expanded weight it moves terabytes.
+    assert "is not used" not in found["log"] and "are not used" not in found["log"]
+    if not experts:  # Routing makes calls for each expert, and waits in each layer.
+        assert sum(step["calls"].values()) < 12_000 * passes
+        assert sum(step["syncs"].values()) < 25 * passes, step["syncs"]
+    for name in {"offload before", "offload"} & found["phases"].keys():
+        assert found["phases"][name]["resident"] < 0.05e9
+
+
+@pytest.mark.parametrize(
+    "case",
+    [case if case == SFT_QUICK_START else pytest.param(case, marks=WIDE) for case in CASES],
+    ids=str,
+)
+def test_a_job_runs_as_planned(case, folder):
+    result = run(case, folder)
+    print(result)
+    assert (result.trace is None) == (case in TOO_LARGE)
+    if result.trace is None:
+        return
+    assert RATIO_MIN <= result.ratio <= RATIO_MAX
+    if case.model in LANGUAGE_MODELS:
+        expect_fast_paths(result.trace, experts="num_experts" in LANGUAGE_MODELS[case.model])
+    chosen, planned = result.trace["chosen"], result.plan["islands"][0]["memory"]
+    if chosen["trainer"] == "TorchTrainer":
+        assert chosen["checkpointing"] == planned["gradient_checkpointing"]
+        assert chosen["sharded"] == (planned["shard"] == "fsdp")
+        assert chosen["micro_batch"] == planned["micro_batch_size"]
+        fused = case.model in LANGUAGE_MODELS and "--kernel-backend" not in case.flags
+        assert ("fused kernels: Liger" in result.trace["log"]) == fused
+
+
+def test_the_rl_quick_start_trains_a_round_and_leaves_the_gpu_to_sglang(folder):
+    (folder / "project").mkdir()
+    (folder / "project/rewards.py").write_text("def score(completions):\n    return [0.0]\n")
+    rows = (json.dumps({"prompt": f"What is {n} + {n}?"}) for n in range(64))
+    (folder / "prompts.jsonl").write_text("\n".join(rows))
+    engines, planned = [], []
+    for name, trainer in (("qwen3-8b", "MilesTrainer"), ("qwen3.5-9b", "NativeTrainer")):
+        model = model_folder(name, folder)
+        plan = yeto(folder, *RL_QUICK_START, f"--model={model}", "--dry-run")
+        own = ("--model=", "--device=", "--ranks=")
+        flags = [flag for flag in plan["islands"][0]["flags"] if not flag.startswith(own)]
+        found = trace(model, 40, flags, groups=(16, 4, 128, 512), second_step=False)
+        assert found["chosen"]["trainer"] == trainer
+        found["phases"]["step"] = found["phases"]["round"]
+        expect_fast_paths(found, passes=4)
+        if trainer == "NativeTrainer":  # Its two groups, each prompt at most twice.
+            assert found["phases"]["round"]["tokens"] <= 2 * (2 * 128 + 4 * 511)
+        engines.append(EngineCase(model, 40e9, found["free"]))
+        planned.append(plan["rl"]["estimate"]["islands"][0]["engines"]["terms"]["KV cache"])
+    for sized, cache_gb in zip(size_engines("sglang", *engines), planned, strict=True):
+        assert sized.error is None and sized.responses >= 8
+        assert sized.kv_bytes + sized.state_bytes >= cache_gb * 1e9
