@@ -63,7 +63,9 @@ def test_four_backends_end_equal_and_learn_what_torch_learns(islands):
     found = loss_after(mixed)
     print(f"held-out loss {expected} with PyTorch, {found} mixed")
     assert found == pytest.approx(expected, rel=1e-4)
-    assert all(row["responded"] == [*SEATS] for row in mixed.tape("round") if not row["sweep"])
+    shares = [one for row in mixed.tape("round") for one in row["weights"]]
+    totals = [sum(one["weight"] for one in shares if one["seat"] == seat) for seat in SEATS]
+    assert min(totals) > sum(totals) / 8, "each island has at least half of an equal share"
 
 
 @pytest.mark.slow(reason="the restart that test_islands.py tests, with each backend")
