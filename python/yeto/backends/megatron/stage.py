@@ -65,6 +65,7 @@ def join_groups(options: Options, ranks: Ranks) -> None:
         expert_model_parallel_size=options.expert_parallel,
         expert_tensor_parallel_size=1,
         create_gloo_process_groups=False,
+        distributed_timeout_minutes=1440,  # Loading may take long. --stall-timeout finds a hang.
     )
     tensor_parallel.model_parallel_cuda_manual_seed(0)
 
