@@ -95,7 +95,8 @@ def check_trainers(launch, model):
     )
     reports = []
     for island in json.loads(launch.stdout)["islands"]:
-        words = [word for word in island["flags"] if not word.startswith(places)]
+        own = island.get("flags") or island["argv"][3:]
+        words = [word for word in own if not word.startswith(places)]
         words += ["--check", f"--model={model}"]
         words += (
             ["--data=prompts.jsonl", "--trainer-remote", "--rollout-remote"]
@@ -104,7 +105,7 @@ def check_trainers(launch, model):
         )
         if any(word.startswith("--rl-rollout-fleet") for word in words):
             words.append("--rollout-device=cuda")
-        if any(word.startswith("--syncer=") for word in island["flags"]):
+        if any(word.startswith("--syncer=") for word in own):
             reports.append(json.loads(run_check(parse(words))))
     return reports
 

@@ -127,6 +127,14 @@ def test_auto_takes_the_native_backend_where_miles_does_not_fit(model):
     plan(model, "--gpu=aws:8xh100", "--tensor-parallel=1", "--rl-backend=miles", code=1)
 
 
+def test_where_nothing_fits_the_refusal_names_the_real_limit(model):
+    assert "GB of RAM" in shape(RL, "--model", model, "--gpu=aws:1xl4").stdout
+    change(model, **LARGE)
+    assert (
+        "GB per device" in shape(RL, "--model", model, "--gpu=aws:8xa100", "--tuning=full").stdout
+    )
+
+
 def test_an_engine_with_a_tiny_cache_gets_more_gpus(model):
     line = ("--gpu=ssh:8xl4@box", "--rl-backend=verl", "--rollout-max-response-len=4096")
     (cramped,) = plan(model, *line, "--rollout-num-gpus-per-engine=1")["rl"]["islands"]

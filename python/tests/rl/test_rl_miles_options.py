@@ -88,9 +88,9 @@ def test_any_text_is_refused_or_leaves_our_options_alone(text):
         ("--attention-backend flex", {}, "does not support --attention-backend flex"),
         ("--packing off --micro-batch-size 2", {}, "--packing is off"),
         ("--lora-targets q_proj,lm_head", {}, "not --lora-targets q_proj,lm_head"),
-        ("", {"rope_scaling": {"type": "yarn"}}, "rope_type yarn"),
+        ("", {"rope_scaling": {"type": "dynamic"}}, "rope_type dynamic"),
         ("", {"model_type": "qwen3_moe"}, "lacks 'num_local_experts'"),
-        ("--tuning full", {"auto_map": {}}, "Miles always runs them"),
+        ("--tuning full", {"auto_map": {"AutoConfig": "a.B"}}, "Miles always runs them"),
     ],
 )
 def test_what_miles_cannot_do_is_refused(flags, changes, message):
@@ -99,4 +99,4 @@ def test_what_miles_cannot_do_is_refused(flags, changes, message):
 
 
 def test_the_code_of_a_model_may_run_if_it_is_trusted():
-    assert "--train-backend=fsdp" in command_line("--tuning full", code=True, auto_map={})
+    assert "--train-backend=fsdp" in command_line("--tuning full", code=True, auto_map={"AutoConfig": "a.B"})

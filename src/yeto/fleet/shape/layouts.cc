@@ -26,6 +26,24 @@ std::vector<Island> possible_islands(Job job, std::span<const Slot> slots) {
   return out;
 }
 
+// If nothing fits, the layout that comes closest, so that the refusal names the real limit: one
+// that fits except for the hosts, or else one in which the engines fit.
+Layout closest_layout(const Job& job, std::vector<Island> trainers, std::vector<Island> rollouts) {
+  for (int attempt = 0; attempt < 2; ++attempt) {
+    const Layout layout = automatic_layout(job, trainers, rollouts);
+    bool fits = true;
+    for (Island& island : trainers) {
+      size_for_rl(job, job.rl->role, layout, island);
+      fits = fits && (island.fitted.fits || !island.memory_gb);
+      island.host_gb.reset();
+    }
+    if (fits) {
+      return layout;
+    }
+  }
+  return automatic_layout(job, trainers, rollouts.empty() ? trainers : rollouts);
+}
+
 // How the island compares with torch on the same machines.
 std::string against_torch(const Job& job, const Island& island) {
   Slot slot = island.slot;
@@ -107,7 +125,7 @@ FlagTexts settle_rl_layout(const FlagValues& flags, ShapeAnswer& answer) {
     all_take_native &= !job.rules.check(trainer.slot, {{"rl-backend", "native"}}).refusal;
   }
   layout.native = any_needs_native && all_take_native;
-  layout = automatic_layout(job, trainers, rollouts);
+  layout = closest_layout(job, std::move(trainers), std::move(rollouts));
   return layout_flags(asked, layout);
 }
 

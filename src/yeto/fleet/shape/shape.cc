@@ -280,22 +280,28 @@ FlagError refuse_rl_memory(const ShapeAnswer& answer, const Island& island) {
                  island.memory_gb.value_or(0));
   const std::string flags =
       answer.better ? layout_text(answer.request.job.rl->layout, answer.better->layout) : "";
-  return plan_error(ErrorCode::kNoPlan, strf("the model does not fit {}", island.slot.text()), why,
-                    flags.empty() ? "use more or larger GPUs, or lower --rollout-max-prompt-len or "
-                                    "--rollout-max-response-len"
-                                  : "it fits with " + flags);
+  const char* const other = engine && answer.request.job.rl->memory_fraction
+                                ? "raise --rollout-memory-fraction"
+                                : "lower --rollout-max-prompt-len or --rollout-max-response-len";
+  return plan_error(
+      ErrorCode::kNoPlan, strf("the model does not fit {}", island.slot.text()), why,
+      flags.empty() ? strf("use more or larger GPUs, or {}", other) : "it fits with " + flags);
 }
 
 FlagError refuse_sft_memory(const Job& job, const Island& island) {
   const std::optional<Island> proposal = proposal_for(job, island);
-  return plan_error(
-      ErrorCode::kNoPlan, strf("the model does not fit {}", island.slot.text()),
-      strf("it needs {:.1f} GB per GPU, and the GPU has {:.0f} GB",
-           island.fitted.memory.total_bytes() / 1e9, island.memory_gb.value_or(0)),
-      proposal ? strf("it fits with Megatron-Core as '{}'", proposal->slot.text())
-      : job.model.is_diffusion()
-          ? "use a larger GPU, a lower --resolution or --num-frames, or --base-quantization nf4"
-          : "use more or larger GPUs, a lower --seq-len, or --base-quantization nf4");
+  const bool may_quantize = !job.train.nf4 && !job.train.sharded &&
+                            !job.rules.check(island.slot, {{"base-quantization", "nf4"}}).refusal;
+  const std::string less = job.train.full ? ", or --tuning lora"
+                           : may_quantize ? ", or --base-quantization nf4"
+                                          : "";
+  return plan_error(ErrorCode::kNoPlan, strf("the model does not fit {}", island.slot.text()),
+                    strf("it needs {:.1f} GB per GPU, and the GPU has {:.0f} GB",
+                         island.fitted.memory.total_bytes() / 1e9, island.memory_gb.value_or(0)),
+                    proposal ? strf("it fits with Megatron-Core as '{}'", proposal->slot.text())
+                    : job.model.is_diffusion()
+                        ? "use a larger GPU or a lower --resolution or --num-frames" + less
+                        : "use more or larger GPUs or a lower --seq-len" + less);
 }
 
 // Why a named slot, which becomes `first` or another of `ways`, cannot be launched.
