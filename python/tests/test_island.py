@@ -147,7 +147,7 @@ def test_an_island_alone_trains_scores_and_publishes(
     assert [row["step"] for row in steps] == list(range(1, 27))
     assert steps[-1]["epoch"] == 3 and steps[-1]["loss"] < steps[0]["loss"]
     evals = {row["when"]: row for row in rows if row.get("event") == "eval"}
-    assert steps[0]["work"].endswith("/lora/none/native") and steps[0]["tflops"] > 0, "FLEET 5.2"
+    assert steps[0]["work"].endswith("/lora/none/auto") and steps[0]["tflops"] > 0, "FLEET 5.2"
     assert evals["after"]["loss"] < evals["before"]["loss"]
     assert evals["after"]["targets"] == evals["before"]["targets"] > 0
     samples = {row["when"]: row for row in rows if row.get("event") == "sample"}

@@ -382,7 +382,7 @@ def test_a_checkpoint_that_does_not_fit_is_refused_on_all_ranks(
         ("llama", {}, f"{TP} {PP}", r"number of trainer devices \(2\)"),
         ("llama", {}, "--ranks=3 --pipeline-parallel=3", "exceeds the 2 layers"),
         ("llama", {"model_type": "gemma2"}, DP, "model_type gemma2"),
-        ("llama", {"attention_bias": True}, DP, "attention_bias True"),
+        ("llama", {"attention_bias": True}, DP, "attention_bias true"),
         ("llama", {"rope_parameters": {"rope_type": "dynamic"}}, DP, "rope_type dynamic"),
         ("deepseek", {}, "--ranks=5 --expert-parallel=5", r"number of experts \(12\)"),
         ("deepseek", {"topk_group": 1}, DP, "two experts per chosen group"),

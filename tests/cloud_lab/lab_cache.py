@@ -64,7 +64,15 @@ def prepare():
     """Does only what a changed list of requirements makes necessary."""
     build = [*PROJECT["build-system"]["requires"], "cmake", "ninja", "setuptools", "wheel"]
     extras = _needs(
-        "launcher", "train", "data", "plot", "object-store", "rl", "qlora", "linear-attention"
+        "launcher",
+        "train",
+        "data",
+        "plot",
+        "object-store",
+        "rl",
+        "qlora",
+        "linear-attention",
+        "a100-liger",
     )
     # The release that the tests run with: a newer one may bring several GB of CUDA.
     torch = "torch==" + metadata.version("torch").partition("+")[0]

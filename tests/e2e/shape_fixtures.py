@@ -19,7 +19,7 @@ CONFIG = {
     "vocab_size": 128256,
     "tie_word_embeddings": False,
 }
-WORK = "p33/s11/lora/none/native"  # as a learner calls the training of that model
+WORK = "p33/s11/lora/none/auto"  # as a learner calls the training of that model
 
 
 @pytest.fixture

@@ -95,9 +95,9 @@ def test_a_machine_that_joins_gets_the_backend_of_its_device_or_its_choice(lab: 
         done = join(tools, *flags)
         assert set(expected.split()) <= set(done.stdout.split()), done.stdout + done.stderr
     refused = join(mac, "--backend=megatron")
-    assert refused.returncode == 64 and "only the mlx backend trains on m2-max" in refused.stderr
+    assert refused.returncode == 64 and "megatron backend does not train on mlx" in refused.stderr
     refused = join(ascend, "--gpu=2xcpu[tp=2]", "--backend=torch")
-    assert refused.returncode == 64 and "tp= needs the megatron backend" in refused.stderr
+    assert refused.returncode == 64 and "does not support tp=" in refused.stderr
     assert lab("down", "open", "--force").returncode == 0
 
 

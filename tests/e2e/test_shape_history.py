@@ -93,7 +93,7 @@ def test_links_and_memory_are_those_measured(model: str, run: Path) -> None:
     route = {"seat": 0, "from": "verda/FIN-02", "to": "aws/us-west-2"}
     for up in (10, 30, 900, None):
         append(run / "links.jsonl", route | {"up_mbit": up, "down_mbit": 70, "rtt_ms": 150})
-    peak = {"key": "llama/h100/native/lora/none/plain", "estimate": 10, "measured": 12}
+    peak = {"key": "llama/h100/auto/lora/none/plain", "estimate": 10, "measured": 12}
     append(run / "islands/0/metrics.jsonl", {"ts": BEGIN + 200, "event": "memory"} | peak)
     assert island(model)["bound_by"] == "steps", "the planner picks q4 for that link"
     found = island(model, "--wire-dtype=f32", "--sync-interval-steps=24")

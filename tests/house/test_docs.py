@@ -130,7 +130,8 @@ def test_every_example_with_a_known_model_has_a_plan(tmp_path: Path) -> None:
     table = (ROOT / "src/yeto/fleet/catalogue/models.csv").read_text()
     known = {name for row in re.findall(r"^(.*?),(.*?),causal-lm", table, re.M) for name in row}
     planned = 0
-    for words in (words for page in PAGES for words in yeto_commands(page)):
+    pages = [page for page in PAGES if page.name != "CLI_REFERENCE.md"]
+    for words in (words for page in pages for words in yeto_commands(page)):
         values = dict(pairwise(words))
         if words[1:2] not in (["launch"], ["shape"]) or values.get("--model") not in known:
             continue

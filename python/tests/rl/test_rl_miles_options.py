@@ -99,4 +99,6 @@ def test_what_miles_cannot_do_is_refused(flags, changes, message):
 
 
 def test_the_code_of_a_model_may_run_if_it_is_trusted():
-    assert "--train-backend=fsdp" in command_line("--tuning full", code=True, auto_map={"AutoConfig": "a.B"})
+    assert "--train-backend=fsdp" in command_line(
+        "--tuning full", code=True, auto_map={"AutoConfig": "a.B"}
+    )

@@ -27,7 +27,10 @@ SIZES |= dict(num_attention_heads=4, num_key_value_heads=2)
 def planned(tmp_path):
     def plan(model, *flags, gpu="ssh:2xh100@box"):
         line = [os.environ["YETO_BIN"], "shape", "--training-mode=rl", "--offline", "--json"]
-        line += [f"--model={model}", f"--gpu={gpu}", *flags]
+        config = json.loads((model / "config.json").read_text())
+        (longer := tmp_path / "longer").mkdir(exist_ok=True)  # For the default response length.
+        (longer / "config.json").write_text(json.dumps(config | {"max_position_embeddings": 2048}))
+        line += [f"--model={longer}", f"--gpu={gpu}", *flags]
         env = os.environ | {"YETO_HOME": str(tmp_path / "home")}
         done = subprocess.run(line, capture_output=True, text=True, env=env)
         assert done.returncode == 0, done.stdout + done.stderr
@@ -112,13 +115,15 @@ def test_the_release_traffic_is_that_of_real_releases(planned, llama_folder, tmp
         "--rl-algorithm=ppo",
         "--rollout-top-p=0.9",
         "--rl-backend=verl",
-        "--rl-backend=verl --pipeline-parallel=2",
+        "--rl-backend=verl --pipeline-parallel=2 --rl-trainer-python=python",
         "--rl-backend=native",
     ],
 )
 def test_the_plan_is_for_the_backend_that_the_island_chooses(planned, llama_folder, flags):
-    backend = choose_backend(rl_options(llama_folder, "--device=cuda", *flags.split()))
-    runtime = planned(llama_folder, *flags.split())["islands"][0]["trainer"]["runtime"]
+    backend = choose_backend(rl_options(llama_folder, "--device=cuda", "--ranks=2", *flags.split()))
+    runtime = planned(llama_folder, *flags.split(), gpu="ssh:4xh100@box")["islands"][0]["trainer"][
+        "runtime"
+    ]
     assert runtime == ("native" if backend.name == "native" else backend.island_backend)
 
 

@@ -58,7 +58,7 @@ def limits_of(trainer: str, prefix: str = "") -> dict[str, list[Any]]:
 
 def _texts(options: Options) -> dict[str, str]:
     texts = {}
-    for name, value in (vars(options) | options.recipe).items():
+    for name, value in (vars(options) | getattr(options, "recipe", {})).items():
         if isinstance(value, list | tuple):
             value = ",".join(map(str, value)) or None
         if value is not None and value is not False:

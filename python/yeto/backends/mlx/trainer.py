@@ -40,6 +40,7 @@ def _check_file_limit() -> None:
 
 class MlxTrainer(Trainer):
     supports = limits_of("mlx") | {"ranks": [1]}
+    data: TokenData
 
     @classmethod
     def import_libraries(cls, options: Options) -> None:

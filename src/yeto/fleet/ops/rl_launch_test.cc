@@ -160,7 +160,7 @@ TEST_F(RlLaunchTest, WhatCannotWorkIsRefusedBeforeTheLearnerIsAsked) {
            {"--gpu local:1xcpu --rl-rollout-fleet aws:2x8xh100", "has several nodes"},
            {"--gpu local:1xcpu --rl-rollout-fleet awz:1xcpu", "--rl-rollout-fleet awz:1xcpu"},
            {"--gpu local:1xcpu --rl-rollout-fleet ssh:1xm4@box1 --rl-store s3://b/r",
-            "no rollout engine runs on m4"},
+            "no rollout engine runs on mlx"},
            {"--gpu local:1xcpu --rl-rollout-fleet modal:2x8xh100",
             "--rl-rollout-fleet: a multi-node"},
            {"--gpu local:1xcpu --rl-rollout-fleet ssh:1xcpu@box1", "need --rl-store"},
