@@ -120,6 +120,7 @@ def test_what_one_stage_accepts_the_next_accepts(lab, dry_run, models, cases):  
         model, is_rl = rng.choice(list(MODELS)), case % 3 > 0
         line = [f"--model=./{model}", rng.choice(FLEETS), *(RL if is_rl else [])]
         line += some_flags(rng, ANY_FLAGS + (RL_FLAGS * 2 if is_rl else SFT_FLAGS))
+        line += ["--clouds=aws"] * ("--budget=30" in line)  # Only that one has credentials.
         plan = lab("shape", "--offline", *line)
         assert plan.returncode in (0, 1, 64, 65), (line, plan.stderr)
         printed = "to launch" in plan.stdout

@@ -128,7 +128,7 @@ def test_auto_takes_the_native_backend_where_miles_does_not_fit(model):
 
 
 def test_where_nothing_fits_the_refusal_names_the_real_limit(model):
-    assert "GB of RAM" in shape(RL, "--model", model, "--gpu=aws:1xl40s[type=g6e.xlarge]").stdout
+    assert "GB of RAM" in shape(RL, "--model", model, "--gpu=aws:1xl4").stdout
     change(model, **LARGE)
     assert (
         "GB per device" in shape(RL, "--model", model, "--gpu=aws:8xa100", "--tuning=full").stdout

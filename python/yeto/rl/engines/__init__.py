@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from yeto.errors import YetoError
-from yeto.learner.base import BaseFolder
+from yeto.learner.base import BaseFolder, read_json
 from yeto.learner.capabilities import facts_of, require
 from yeto.learner.options import Options
 from yeto.rl.engines.hf import Hf
@@ -89,7 +89,8 @@ def check_engine(options: Options, base: BaseFolder) -> list[str]:
 
 def _check_flags(options: Options, base: BaseFolder | None = None) -> None:
     name = engine_name(options)
-    require("engine", options, facts_of(options, device_of(options), base.config if base else None))
+    config = read_json(base.path / "config.json") if base else None
+    require("engine", options, facts_of(options, device_of(options), config))
     for word in options.rollout_engine_arg or ():
         flag = word.partition("=")[0].replace("_", "-")
         if flag in ("--host", "--port", "--api-key", "--admin-api-key", *ENGINES[name].reserved):
