@@ -69,7 +69,7 @@ def flag_value(flags, name):
     return dict(zip(words, words[1:], strict=False)).get(name)
 
 
-def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS, second_step=True):
+def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS):
     """{"phases": `Counts` by name, "chosen": the trainer's choices, "log": its output}. An RL round
     has `groups`: prompts, responses to each, and the tokens of a prompt and of a response."""
     backend = flag_value(flags, "--rl-backend")
@@ -84,7 +84,6 @@ def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS, second_step=
             flags += ["--grad-accum=4"]  # What a large data set gets.
         request = {"bytes": gb * 1e9, "ranks": ranks, "groups": groups}
         request |= {"flags": [*map(str, flags), f"--ranks={ranks}"], "out": "trace.json"}
-        request["second_step"] = second_step
         arguments = [HERE / "gpu_trainer.py", json.dumps(request)]
         log = run_with_gpu(arguments, folder, python, [engine_envs.install("megatron")] * megatron)
         return json.loads((folder / "trace.json").read_text()) | {"log": log}

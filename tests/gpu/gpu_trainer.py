@@ -145,14 +145,13 @@ def trace_rl(options, request):
         updater = Updater(options, spec, trainer, ranks)
         updater.first_monitored = 1
         assert updater.run(groups, 0, 1e-5).steps > 0
-    if request["second_step"]:
-        ones = np.ones(request["groups"][-1])
-        samples = [one.samples[0] for group in groups for one in group.episodes]
-        with phase("step"):  # Beside the optimizer's state, which the round has made.
-            trainer.forward_backward([TrainingSample(one, ones, reference=ones) for one in samples])
-        with phase("update"):
-            trainer.optimizer_step(1, 1e-5)
-            trainer.finish_round()
+    ones = np.ones(request["groups"][-1])
+    samples = [one.samples[0] for group in groups for one in group.episodes]
+    with phase("step"):  # Beside the optimizer's state, which the round has made.
+        trainer.forward_backward([TrainingSample(one, ones, reference=ones) for one in samples])
+    with phase("update"):
+        trainer.optimizer_step(1, 1e-5)
+        trainer.finish_round()
     with phase("offload"):
         trainer.free_memory()
     return trainer

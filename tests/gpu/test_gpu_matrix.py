@@ -70,9 +70,8 @@ def test_the_rl_quick_start_trains_a_round_and_leaves_the_gpu_to_sglang(folder):
         plan = yeto(folder, *RL_QUICK_START, f"--model={model}", "--dry-run")
         own = ("--model=", "--device=", "--ranks=")
         flags = [flag for flag in plan["islands"][0]["flags"] if not flag.startswith(own)]
-        found = trace(model, 40, flags, groups=(16, 4, 128, 512), second_step=False)
+        found = trace(model, 40, flags, groups=(16, 4, 128, 512))
         assert found["chosen"]["trainer"] == trainer
-        found["phases"]["step"] = found["phases"]["round"]
         expect_fast_paths(found, passes=4)
         if trainer == "NativeTrainer":  # Its two groups, each prompt at most twice.
             assert found["phases"]["round"]["tokens"] <= 2 * (2 * 128 + 4 * 511)
