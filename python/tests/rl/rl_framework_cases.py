@@ -256,9 +256,9 @@ def family_trains(flags, base, folder):
         assert after > before and result.grad_norm == pytest.approx(norm, rel=1e-4)
 
 
-def scores_match(flags, base):
+def scores_match(flags, base, tolerance=5e-5):
     with framework(base, flags) as (trainer, _):
-        expect_scores(trainer, open_plain(base), samples_of(make_round()))
+        expect_scores(trainer, open_plain(base), samples_of(make_round()), False, float(tolerance))
 
 
 def refuses(flags, base, message):

@@ -141,7 +141,7 @@ def verl_words(argument, engine="fsdp"):
     "argument",
     [
         "model.use_fused_kernels=true",
-        "engine.ulysses_sequence_parallel_size=2",
+        "engine.forward_prefetch=true",
         "+optim.override_optimizer_config.eps=1e-6",
         "data.max_token_len_per_gpu=16384",
         "model.enable_gradient_checkpointing=True",  # This is what Yeto sets.
@@ -166,6 +166,7 @@ def test_an_option_of_verl_is_passed_through(argument):
         ("optim.lr_scheduler_type=cosine", "Yeto controls"),
         ("+optim.override_optimizer_config.betas=[0,0]", "Yeto controls"),
         ("model.target_modules=[q_proj]", "Yeto controls"),
+        ("engine.ulysses_sequence_parallel_size=2", "needs FlashAttention"),
         ("engine.param_offload=true", "Yeto controls"),
         ("actor_rollout_ref.model.use_liger=true", "would have no effect"),
         ("engine@engine=megatron", "not of the form key=value"),

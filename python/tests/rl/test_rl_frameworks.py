@@ -181,13 +181,23 @@ def test_a_release_leaves_miles_in_bf16(run, tmp_path, name, model, ranks, flags
     run(name, "miles_releases_without_float32", base, ranks, flags, tmp_path)
 
 
+@rows(
+    row("miles", "llama", 2, *FULL, "--rl-backend-arg=--fsdp-cpu-offload"),
+    row("verl", "llama", 2, *LORA, "--rl-backend-arg=model.use_fused_kernels=true"),
+    row("verl", "llama", 2, *LORA, "--rl-backend-arg=engine.fsdp_size=1"),
+)
+def test_a_frameworks_option_leaves_the_update_right(run, tmp_path, name, model, ranks, flags):
+    run(name, "family_trains", model, ranks, flags, tmp_path)
+
+
 def test_llama_ignores_a_sliding_window_in_its_configuration(run):
     run("miles", "scores_match", "stray_window", 1, LORA)
 
 
 @rows(row("verl", "recurrent", 1, *FULL), row("miles", "recurrent", 1, *FULL))
 def test_a_recurrent_model_is_not_packed(run, name, model, ranks, flags):
-    run(name, "scores_match", model, ranks, flags)
+    # verl pads. In Transformers itself, a padded batch of this model is 1.2e-4 from single samples.
+    run(name, "scores_match", model, ranks, flags, 5e-4 if name == "verl" else 5e-5)
     run(name, "refuses", model, ranks, (*flags, "--packing", "on"), "packed")
 
 

@@ -172,6 +172,11 @@ def _check_argument(argument: str, fixed: dict[str, Any]) -> None:
         what = f"{flag} would have no effect, since Yeto uses only verl's training worker"
         hint = f"use keys under model., engine. or optim., or {_TOKEN_BUDGET}"
         raise YetoError("E_CONFLICT", what, hint=hint)
+    flash = fixed.get("model.override_config.attn_implementation") == "flash_attention_2"
+    if key == "engine.ulysses_sequence_parallel_size" and value not in ("1", None) and not flash:
+        what = f"{flag} needs FlashAttention; without it, each rank attends only to its own tokens"
+        hint = "add --attention-backend flash-attn-2, and a --rl-trainer-python that has flash-attn"
+        raise YetoError("E_CONFLICT", what, hint=hint)
     if _RESERVED.fullmatch(key):
         raise YetoError("E_CONFLICT", f"{flag} changes something that Yeto controls", hint=remove)
 
