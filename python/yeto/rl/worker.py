@@ -312,8 +312,8 @@ class WorkerThread:
         self._thread.start()
 
     def check(self) -> None:
-        """Raises the error that ended the worker."""
-        if self._error is not None:
+        """Raises the error that ended the worker. Requests that fail as it is stopped are none."""
+        if self._error is not None and not self._is_cancelled:
             raise self._error
 
     def pause(self, interrupt: bool) -> None:
