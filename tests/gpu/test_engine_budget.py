@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """The engines' own sizing code accepts Yeto's memory budget, for models of published sizes."""
 
+import json
+import subprocess
+import sys
+
 import engine_envs
 import pytest
 from engine_sizing import GIB, Case, size_engines
 from gpu_models import model_folder
 
 from yeto.learner.options import parse
-from yeto.rl.engines.memory import GpuMemory
+from yeto.rl.engines.memory import OWN_FRACTION, RUNTIME_BYTES, SHARED_FRACTION, GpuMemory
 from yeto.rl.engines.pool import Limits
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.engines.vllm import Vllm
@@ -64,6 +68,18 @@ def test_sglang_gets_the_cache_that_the_planner_counts_on(cases, locked, monkeyp
 def test_vllm_finds_its_share_free(cases):
     for (*_, budget), sized in zip(ROWS, size_engines("vllm", *cases), strict=True):
         assert sized.error is None and sized.budget_bytes == pytest.approx(budget, rel=1e-3)
+
+
+@pytest.mark.parametrize(
+    ("flags", "share"), [((), SHARED_FRACTION), (("--rl-rollout-gpus=1",), OWN_FRACTION)]
+)
+def test_the_planner_has_the_same_budget(models, flags, share):
+    command = [sys.executable, "-m", "yeto", "shape", "--offline", "--training-mode=rl", *flags]
+    command += ["--gpu=local:2xh100", f"--model={model_folder('qwen3-8b', models)}", "-o", "json"]
+    plan = json.loads(subprocess.check_output([*engine_envs.LOOPBACK_ONLY, *command]))
+    (island,) = plan["rl"]["islands"]
+    assert island["engines"]["reserved_gb"] == pytest.approx(share * island["trainer"]["card_gb"])
+    assert island["engines"]["terms"]["runtime"] == pytest.approx(RUNTIME_BYTES / 1e9)
 
 
 def settings_of(model, *flags, gpu=None):
