@@ -5,9 +5,11 @@ Method: the real executable and the real self-test, on the CPU and with the Hub 
 """
 
 import json
+import re
 import subprocess
 import sys
 
+import engine_envs
 import pytest
 from cli_fakes import write_program
 from test_cli import ROOT, yeto
@@ -29,12 +31,12 @@ os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 """
 
 
-def self_test(yeto, python):
+def self_test(yeto, python, backend="torch"):
     scratch = yeto.folder / "scratch"
     scratch.mkdir()
     yeto.env |= {"YETO_PYTHON": str(python), "PYTHONPATH": str(ROOT / "python")}
     yeto.env |= {"HF_HUB_OFFLINE": "1", "CUDA_VISIBLE_DEVICES": "", "TMPDIR": str(scratch)}
-    command = [yeto.program, "doctor", "--self-test", "--backend", "torch", "-o", "json"]
+    command = [yeto.program, "doctor", "--self-test", "--backend", backend, "-o", "json"]
     done = subprocess.run(command, env=yeto.env, cwd=yeto.folder, stdout=subprocess.PIPE)
     report = json.loads(done.stdout)
     assert not list(scratch.glob("yeto-*")) and not (yeto.home / "cache").exists()
@@ -56,3 +58,38 @@ def test_a_wrong_kernel_fails_its_path_and_the_command(yeto):
     code, rows = self_test(yeto, write_program(yeto.folder / "broken", BROKEN))
     assert (code, rows["fp32"]["verdict"], rows["bf16"]["verdict"]) == (1, "ok", "FAILED"), rows
     assert "(limit " in rows["bf16"]["found"]
+
+
+@pytest.mark.slow(reason="starts a learner and an engine")
+def test_rl_rounds_are_measured_beside_the_plan(yeto):
+    code, rows = self_test(yeto, sys.executable, "rl")
+    assert (code, rows["RL rounds"]["verdict"]) == (0, "ok"), rows
+    assert re.fullmatch(
+        r"measured [\d.]+ GB, planned [\d.]+ GB", rows["RL trainer memory"]["found"]
+    )
+    assert "tokens/s" in rows["RL generation"]["found"]
+
+
+@pytest.mark.slow(reason="starts a learner and an engine")
+@pytest.mark.parametrize(
+    ("engine", "flag", "verdict"),
+    [
+        ("sglang", "--tuning=lora", "ok"),  # Its adapters are merged in shared memory.
+        ("sglang", "--tuning=full", "ok"),
+        ("vllm", "--tuning=full", "ok"),
+        ("hf", "--rollout-engine-arg=--unknown", "bad"),
+    ],
+)
+def test_the_rl_self_test_judges_the_engine_that_is_named(engine, flag, verdict):
+    python = sys.executable if engine == "hf" else engine_envs.engine_python(engine)
+    command = [
+        *engine_envs.LOOPBACK_ONLY,
+        sys.executable,
+        "-m",
+        "yeto.self_test.rl",
+        "--device=cpu",
+    ]
+    command += [f"--rollout-engine={engine}", f"--rollout-python={python}", flag]
+    command += ["--rl-release-format=delta"] if flag == "--tuning=full" else []  # In bf16.
+    first = json.loads(subprocess.check_output(command).splitlines()[0])
+    assert first["verdict"] == verdict and f"with {engine}" in first["found"], first

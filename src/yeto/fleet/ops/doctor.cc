@@ -6,6 +6,7 @@
 #include "yeto/base/rng.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/shape/shape.h"
@@ -56,6 +57,7 @@ constexpr BackendSetup kBackendSetups[] = {
     {"mlx", "mlx", "mlx mlx_lm transformers", "mlx mlx-lm", "yeto.self_test.mlx"},
     {"megatron", "megatron", "megatron torch transformers", "megatron-core transformer-engine",
      "yeto.self_test.megatron"},
+    {"rl", "rl", "torch transformers peft aiohttp jsonschema", "transformers", "yeto.self_test.rl"},
 };
 
 // The installed version of each package.
@@ -73,9 +75,11 @@ Finding package_versions(const std::string& packages) {
 // Runs a Python module that prints one finding a line. If it crashes, or prints none although it
 // must, the findings so far are kept and a failed one is added.
 std::vector<Diagnosis> findings_of(const std::string& check, const std::string& module,
-                                   bool must_print) {
-  const Result<Captured> ran = find_python().and_then(
-      [&](const std::string& python) { return run_captured({python, "-m", module}); });
+                                   bool must_print, std::vector<std::string> argv = {}) {
+  const Result<Captured> ran = find_python().and_then([&](const std::string& python) {
+    argv.insert(argv.begin(), {python, "-m", module});
+    return run_captured(argv);
+  });
   if (!ran) {
     return {{check, "bad", ran.error().what, kPythonHint}};
   }
@@ -95,6 +99,18 @@ std::vector<Diagnosis> findings_of(const std::string& check, const std::string& 
          "python -m " + module});
   }
   return out;
+}
+
+// The RL self-test asks the planner about this machine's GPU, if the catalogue knows it.
+std::vector<std::string> self_test_arguments(std::string_view backend) {
+  if (backend != "rl") {
+    return {};
+  }
+  const Result<Slot> slot =
+      run_captured({"sh", "-c", probe_script()})
+          .and_then([](const Captured& ran) { return parse_hardware(ran.out); })
+          .and_then([](const Hardware& hardware) { return slot_of(hardware); });
+  return slot ? std::vector{"--gpu=local:1x" + slot->gpu} : std::vector<std::string>{};
 }
 
 // The machines on one cloud whose quotas SkyPilot is to check.
@@ -227,7 +243,8 @@ class Doctor {
       }
       context_.say(strf("self-test: training tiny models with {}, which takes about a minute\n",
                         backend.name));
-      add_all(check, findings_of(check, backend.self_test, true), true);
+      add_all(check, findings_of(check, backend.self_test, true, self_test_arguments(backend.name)),
+              true);
     }
   }
 
