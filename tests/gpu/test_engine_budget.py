@@ -75,7 +75,7 @@ def test_vllm_finds_its_share_free(cases):
 )
 def test_the_planner_has_the_same_budget(models, flags, share):
     command = [sys.executable, "-m", "yeto", "shape", "--offline", "--training-mode=rl", *flags]
-    command += ["--gpu=local:2xh100", f"--model={model_folder('qwen3-8b', models)}", "-o", "json"]
+    command += ["--gpu=aws:8xh100", f"--model={model_folder('qwen3-8b', models)}", "-o", "json"]
     plan = json.loads(subprocess.check_output([*engine_envs.LOOPBACK_ONLY, *command]))
     (island,) = plan["rl"]["islands"]
     assert island["engines"]["reserved_gb"] == pytest.approx(share * island["trainer"]["card_gb"])
