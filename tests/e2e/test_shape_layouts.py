@@ -87,6 +87,10 @@ def test_text_json_and_launch_command_have_the_proposed_layout(moe, machines):
     assert [one["layout"] for one in again] == [one["layout"] for one in islands]
 
 
+def test_a_layout_is_compared_with_fsdp_on_the_same_machines(moe):
+    assert "times the speed of FSDP" in shape("--model", moe, "--gpu=aws:2x8xh100").stdout
+
+
 def test_the_backend_accepts_the_planned_layouts(moe):
     fleet = "ssh:8xh100@a,ssh:6xb200@b,ssh:3x8xa100@c+d+e,ssh:2x8xl40s@f+g"
     for island in answer("--model", moe, "--gpu", fleet, "--island-backend=megatron")["islands"]:

@@ -153,14 +153,19 @@ class RlSearch {
     std::ranges::stable_sort(designs_, {}, [&](const Design& design) {
       return std::pair(cheapest ? 0 : design.slowness, design.usd_h);
     });
+    const auto price = [&](const Plan& plan) { return request_.budgeted(plan.figures); };
     std::vector<Plan> found;
     std::size_t attempts = 0;
     for (const Design& design : designs_) {
-      if (std::ssize(found) == request_.top || ++attempts > kAttemptsMax) {
+      // A design may cost more than its estimate, if the cheapest offers have too small a host.
+      const bool done = cheapest ? !found.empty() && design.usd_h >= price(found.front())
+                                 : std::ssize(found) == request_.top;
+      if (done || ++attempts > kAttemptsMax) {
         break;
       }
       if (Plan plan = rent(design); !plan.islands.empty()) {
-        found.push_back(std::move(plan));
+        const bool leads = cheapest && !found.empty() && price(plan) < price(found.front());
+        found.insert(leads ? found.begin() : found.end(), std::move(plan));
       }
     }
     Plan out = found.empty() ? Plan{} : found.front();

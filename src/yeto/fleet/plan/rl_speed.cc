@@ -233,6 +233,7 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
   double host = 0;
   if (use.trains()) {
     TrainShape train = island.fitted.train;
+    train.liger = !cpu && job.kernels != "native";  // An earlier layout may have turned it off.
     train.cards = cpu ? slot.nodes : slot.nodes * std::max(1, slot.count - layout.rollout_gpus);
     island.fitted = fit_trainer(job, with_options_of(slot, layout), use.kind, train, usable);
     use.train_s = train_seconds(job, island, card);
@@ -243,6 +244,9 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
     const int hosts = native && spread ? slot.nodes : 1;
     host = island.fitted.memory.margin * (host_bytes(job.exchange, hosts, !cpu || !native) +
                                           (native ? 0 : 8 * job.exchange.values));
+    const bool host_reference =
+        use.kind == TrainerKind::kFsdp && job.rl->reference && job.train.full;
+    host += host_reference ? 4 * job.model.parameters / slot.nodes : 0;
     trainer_bytes = use.peak_bytes = island.fitted.memory.total_bytes() + (cpu ? host : 0);
   }
   if (role != RlRole::kTrainer) {

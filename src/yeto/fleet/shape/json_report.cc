@@ -173,7 +173,8 @@ OrderedJson rejection_json(const Rejection& one) {
 }
 
 OrderedJson refusal_json(const FlagError& one) {
-  return {{"code", error_name(one.code)}, {"what", one.what}};
+  return {
+      {"code", error_name(one.code)}, {"what", one.what}, {"why", one.why}, {"hint", one.hints}};
 }
 
 OrderedJson engines_json(const Engines& engines) {

@@ -48,6 +48,9 @@ Layout closest_layout(const Job& job, std::vector<Island> trainers, std::vector<
 std::string against_torch(const Job& job, const Island& island) {
   Slot slot = island.slot;
   slot.options["backend"].value = "torch";
+  for (const LayoutOption& size : kLayoutOptions) {
+    slot.options.erase(size.option);
+  }
   const Island torch = make_island(job, slot, island.offer);
   const char* const name = torch.fitted.train.sharded ? "FSDP" : "the torch backend";
   if (!island.fitted.fits) {
