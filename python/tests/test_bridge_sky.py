@@ -520,6 +520,17 @@ def test_start_sends_one_task_without_the_ticket(
         assert subprocess.check_output(command, cwd=folder, env=environment | node) == expected
 
 
+def test_a_machine_does_not_end_itself_while_a_large_model_is_uploaded(environment, tmp_path):
+    folder = tmp_path / "folder"
+    folder.mkdir()
+    (folder / "boot.sh").touch()
+    with open(folder / "weights", "wb") as sparse:
+        sparse.truncate(140 * 10**9)
+    minutes = "result = [call.args[1] for call in methods.sdk.autostop.call_args_list]\n"
+    during, after, _ = with_sdk(environment | {"FOLDER": str(folder)}, START + minutes)
+    assert during == 30 + 233 and after <= 30
+
+
 DISKS = """
 from yeto.bridge.sky.tasks import Offer, rent
 result = []

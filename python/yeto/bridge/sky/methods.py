@@ -27,6 +27,7 @@ from yeto.bridge.sky import STATE, doctor, keys, market, nodes, tasks, vendors
 from yeto.errors import YetoError
 
 IDLE_MINUTES = 5  # from the end of boot.sh to the end of the machine
+_SLOW_BYTES_PER_MINUTE = 600_000_000
 PACKAGES = {"gcp": "googleapiclient", "azure": "azure.mgmt", "nebius": "nebius", "runpod": "runpod"}
 BAD_REQUEST = ValueError | exceptions.NotSupportedError | exceptions.ResourcesUnavailableError
 
@@ -251,6 +252,12 @@ def start(cloud: str, name: str, id: str, folder: str) -> dict[str, Any]:
             )
         if _boot_status(handle) is None:
             cards = handle.launched_resources.accelerators
+            # The machine counts as idle during the upload, which may hold a whole model.
+            size = sum(file.stat().st_size for file in path.rglob("*") if file.is_file())
+            minutes = size // _SLOW_BYTES_PER_MINUTE
+            if minutes and tasks.supports(cloud, tasks.Feature.AUTODOWN):
+                minutes += provider.START_WAIT_S // 60
+                sdk.get(sdk.autostop(name, minutes, AutostopWaitFor.JOBS, down=True))
             sdk.get(sdk.exec(tasks.boot(name, path, handle.launched_nodes, cards), name))
         if tasks.supports(cloud, tasks.Feature.AUTODOWN):
             sdk.get(sdk.autostop(name, IDLE_MINUTES, AutostopWaitFor.JOBS, down=True))

@@ -409,6 +409,9 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   }
   island.local_step = report.local_step;
   island.phase = report.phase;
+  if (!island.ever_joined && !island.rented) {
+    island.load_time = now - island.up_since;
+  }
   island.joined = true;
   island.ever_joined = true;
   island.setup_failures = 0;
@@ -607,7 +610,9 @@ void FleetCore::advance_island(int seat, Nanos now) {
     const Nanos passed = now - std::exchange(island.recovering_since, now);
     island.recovery_spent += sets_up(island.state) && island.up ? 0 : passed;
   }
-  if (island.recovering && recovery_time(island, now) > config_.recover_timeout) {
+  // A local island loads the model again, and then its snapshot.
+  const Nanos loading = island.rented ? 0 : island.load_time + weights_time_;
+  if (island.recovering && recovery_time(island, now) > config_.recover_timeout + loading) {
     terminate(seat, now, "--recover-timeout expired");
     give_up(
         seat, IslandState::kAbandoned,

@@ -231,6 +231,7 @@ class FleetCore {
     bool trains = true;
     bool own_heartbeat = false;  // its first heartbeat counts as joining
     std::int64_t heartbeat_stamp = 0;
+    Nanos load_time = 0;  // from the first start to joining, on this machine
     bool joined = false;  // in this attempt
     bool ever_joined = false;
     bool left = false;

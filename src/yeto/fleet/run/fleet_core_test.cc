@@ -355,6 +355,19 @@ TEST(FleetCore, RecoveriesOlderThanAnHourDoNotCount) {
   }
 }
 
+TEST(FleetCore, ARestartedLocalIslandGetsTheTimeOfItsFirstLoadBesideTheBudget) {
+  Harness h;
+  h.feed(event::Restored{});
+  h.tick(3000);
+  h.train();
+  h.exit(1, std::nullopt, 9);
+  h.tick(2);
+  h.tick(4100);
+  EXPECT_EQ(h.state(1), IslandState::kSetup);
+  h.tick(200);
+  EXPECT_EQ(h.state(1), IslandState::kAbandoned);
+}
+
 TEST(FleetCore, RecoveryBudgetInSeconds) {
   CoreConfig config;
   config.recover_timeout = 100 * kSecond;
