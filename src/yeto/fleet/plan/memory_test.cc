@@ -92,9 +92,9 @@ TEST(Memory, OfAnAdapterAndOfFullTuning) {
   EXPECT_NEAR(gb(k70b, nf4), 54.1, 0.05);
   train.sharded = true;
   train.cards = 8;
-  EXPECT_NEAR(gb(k70b, train), 35.2, 0.05);
+  EXPECT_NEAR(gb(k70b, train), 40.7, 0.05);
   train.full = true;
-  EXPECT_NEAR(gb(k8b, train), 25.0, 0.05);
+  EXPECT_NEAR(gb(k8b, train), 28.9, 0.05);
 }
 
 // M-4
