@@ -120,3 +120,9 @@ def test_what_cannot_work_is_refused_with_what_to_do(checked, flags, reason):
 def test_a_run_without_a_reward_is_refused(checked):
     with pytest.raises(YetoError, match="RL needs a reward"):
         checked()
+
+
+def test_the_report_warns_of_a_rounded_adapter(checked):
+    found = checked("--reward-function=math", "--dora", "--dtype=bf16")
+    assert "merged into 16-bit weights" in "".join(found["warnings"])
+    assert "importance_sampling=on" in "".join(found["rl"]["plan"])

@@ -37,7 +37,19 @@ def test_an_engine_serves_every_kind_of_release_and_survives_a_kill(name, tmp_pa
         monkeypatch.setenv("YETO_TEST_SGLANG_PATH", str(engine_envs.install(name)))
         name = "sglang"
     python = sys.executable if name == "hf" else engine_envs.engine_python(name)
-    command = [sys.executable, fixtures.__file__, name, python, tmp_path]
+    run_isolated(fixtures.__file__, name, python, tmp_path)
+
+
+@slow
+def test_vllm_applies_every_module_of_a_qwen3_5_adapter(tmp_path, monkeypatch):
+    vision = f"{engine_envs.LISTS / 'vision_shims'}:{engine_envs.install('vision')}"
+    monkeypatch.setenv("YETO_TEST_VLLM_PATH", vision)
+    script = os.path.join(os.path.dirname(__file__), "rl_qwen_adapters.py")
+    run_isolated(script, engine_envs.engine_python("vllm"), tmp_path)
+
+
+def run_isolated(*arguments):
+    command = [sys.executable, *arguments]
     tests = os.path.dirname(os.path.dirname(__file__))
     paths = os.pathsep.join(filter(None, [tests, os.environ.get("PYTHONPATH")]))
     variables = os.environ | {"PYTHONPATH": paths}

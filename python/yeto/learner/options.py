@@ -102,6 +102,12 @@ class Options(_Values):
         return (self.is_rl or not flag.is_rl) and (self.is_diffusion or not flag.is_diffusion)
 
     @property
+    def rl_fleet_devices(self) -> list[str]:
+        """The kinds of device in --rl-rollout-fleet."""
+        islands = filter(None, (self.rl_rollout_fleet or "").split(","))
+        return sorted({"cpu" if "cpu" in island else "cuda" for island in islands})
+
+    @property
     def rl_placement(self) -> str:
         """Where the engines run: "colocated", "partitioned" or "decoupled"."""
         if self.rl_rollout_fleet:

@@ -22,6 +22,7 @@ from yeto.learner.log import log
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
 from yeto.rl import user_code
+from yeto.rl.adapter_rounding import correct_for_rounding
 from yeto.rl.agents import check_agent
 from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
@@ -90,6 +91,7 @@ def _findings(options: Options) -> dict[str, Any]:
             trainer.append(f"trainer environment: {chosen.name}, {environment}")
     rollout = replace(options, device=options.rollout_device or options.device)
     engine = check_engine(rollout, base)
+    spec = correct_for_rounding(spec, options, base)
     prompts = Prompts(options, base)
     plan = [
         f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",

@@ -19,6 +19,7 @@ from yeto.learner.recipe import contract, recipe
 from yeto.learner.signals import Preempted
 from yeto.learner.snapshot import State
 from yeto.rl import user_code
+from yeto.rl.adapter_rounding import correct_for_rounding
 from yeto.rl.algorithms import load_spec
 from yeto.rl.attachment import demanding_samples
 from yeto.rl.buffer import BufferReader
@@ -63,7 +64,7 @@ class TrainerIsland:
         self._ranks = ranks = process.ranks
         self._folder = Path(options.run_dir or options.out_dir)
         self._description = self._folder / DESCRIPTION
-        self._spec = spec = load_spec(options)
+        self._spec = spec = correct_for_rounding(load_spec(options), options)
         self._trainer = trainer = find_trainer(options)(options, ranks, spec)
         self._prompts = prompts = Prompts(options, trainer.base)
         self._store = trainer_store(

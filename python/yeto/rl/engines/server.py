@@ -19,8 +19,6 @@ KEY_VARIABLE = "YETO_ENGINE_KEY"
 # For the engines' own time-outs, which a large model exceeds. The pool watches the servers.
 NO_TIMEOUT_SECONDS = 86400
 Tokens = list[tuple[int, float]]  # Ids with their log-probs.
-# vLLM and SGLang adapt the linear layers of these models under the names that PEFT uses.
-_LORA_MODELS = ("llama", "mistral", "qwen2", "qwen3", "gemma2")
 
 
 class ServerError(Exception):
@@ -37,6 +35,8 @@ class Server(ABC):
 
     health_path: ClassVar[str] = "/health"
     reserved: ClassVar[tuple[str, ...]] = ()  # Arguments that users may not override.
+    # It adapts all linear layers of these models, under the names that PEFT uses.
+    lora_models: ClassVar[tuple[str, ...]] = ("llama", "mistral", "qwen2", "qwen3", "gemma2")
 
     def __init__(self, settings: Settings, session: aiohttp.ClientSession, url: str, key: str):
         self.settings = settings
@@ -61,7 +61,7 @@ class Server(ABC):
         """Whether it serves this run's adapter, if that is plain LoRA."""
         options = settings.options
         usual = options.lora_targets in ("auto", "all-linear", "attention")
-        return usual and settings.model.kind in _LORA_MODELS and options.lora_r <= 512
+        return usual and settings.model.kind in cls.lora_models and options.lora_r <= 512
 
     @classmethod
     def serves_adapters(cls, settings: Settings) -> bool:

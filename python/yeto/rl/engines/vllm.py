@@ -23,6 +23,7 @@ def _sequences(settings: Settings) -> int:
 
 
 class Vllm(Server):
+    lora_models = (*Server.lora_models, "qwen3_5")  # SGLang cannot adapt its in_proj_a and _b.
     reserved = (
         "--model",
         "--tensor-parallel-size",
@@ -47,10 +48,14 @@ class Vllm(Server):
             # On CPU, vLLM crashes when it prefills a request with a seed in several chunks.
             tokens = max(512, settings.batch_size, settings.context)
             words += ["--no-enable-chunked-prefill", f"--max-num-batched-tokens={tokens}"]
+            if settings.model.state_bytes:  # Caching these states needs chunks.
+                words += ["--no-enable-prefix-caching"]
             words += ["--gpu-memory-utilization=0.1"]  # On CPU, a share of the host's memory.
         else:
             words += [f"--tensor-parallel-size={options.rollout_num_gpus_per_engine}"]
             words += [f"--gpu-memory-utilization={settings.memory_fraction}"]
+        if settings.model.kind == "qwen3_5":
+            words += ["--language-model-only"]  # Prompts are text, so the vision tower is unused.
         if settings.sleeps:
             words += ["--enable-sleep-mode"]
         if cls.serves_adapters(settings):
@@ -73,6 +78,12 @@ class Vllm(Server):
             variables["VLLM_CPU_OMP_THREADS_BIND"] = "nobind"
             variables["VLLM_ENABLE_V1_MULTIPROCESSING"] = "0"
         return variables
+
+    @classmethod
+    def supports_lora(cls, settings: Settings) -> bool:
+        # Recipe 1 names the layers as the text-only class does, and vLLM would skip them all.
+        text_names = settings.model.kind == "qwen3_5" and settings.options.recipe_version == 1
+        return super().supports_lora(settings) and not text_names
 
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
         # A continued request with its old seed would repeat the noise of its first tokens.

@@ -37,7 +37,7 @@ def tolerance_for(options: Options, float32: bool) -> Tolerance:
     """`float32` says that the trainer computes in it, and that releases are not rounded."""
     if options.base_quantization != "none":  # The engine has the unquantized base.
         return Tolerance("NF4", 1.0, ROUGH_PROBE)
-    on_gpus = any("cpu" not in one for one in (options.rl_rollout_fleet or "cpu").split(","))
+    on_gpus = "cuda" in options.rl_fleet_devices
     if float32 and not (on_gpus and options.dtype == "auto"):
         return Tolerance("float32", 0.005, 0.005)
     return Tolerance("16-bit", 0.1, 1.0)

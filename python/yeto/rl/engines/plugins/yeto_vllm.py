@@ -15,6 +15,8 @@ from vllm.model_executor.model_loader import get_model_loader
 
 def _keep_plain_weight(layer: Any, remove_weight: bool) -> None:
     layer.cpu_linear = torch.nn.functional.linear
+    if layer.weight.ndim == 3:  # A convolution, whose AVX-512 kernel would read it as repacked.
+        vars(torch.cpu)["_is_avx512_bf16_supported"] = lambda: False
 
 
 # The CPU backend would repack each weight into a copy that no later load reaches.

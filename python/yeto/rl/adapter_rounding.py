@@ -1,0 +1,47 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Merging an adapter into 16-bit weights drops most of a small update. The engine then samples
+from another policy than the trained one, which importance sampling corrects for."""
+
+from dataclasses import replace
+
+from yeto.learner.base import BaseFolder, open_model
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.rl.algorithms import AlgorithmSpec
+from yeto.rl.engines import ENGINES, engine_name
+from yeto.rl.engines.settings import ModelFacts, Settings
+
+
+def correct_for_rounding(
+    spec: AlgorithmSpec, options: Options, base: BaseFolder | None = None
+) -> AlgorithmSpec:
+    """Warns and marks the spec as off-policy if the adapter is rounded. Its digest stays."""
+    if options.tuning != "lora":
+        return spec
+    folder = (base or open_model(options, fetch_weights=True)).path  # The trainer needs them next.
+    trainer = Settings(options, folder, ModelFacts.read(folder))
+    for device in options.rl_fleet_devices or [options.rollout_device or options.device]:
+        engine = replace(trainer, options=replace(options, device=device))
+        if cause := _cause(trainer, engine):
+            spec = replace(spec, off_policy=True)
+            effect = "importance sampling corrects for it"
+            if not spec.uses_importance_weights:
+                effect = 'with importance_sampling = "off", nothing corrects for it'
+            log.warning(
+                "every version of the adapter is merged into 16-bit weights, which is slow and "
+                f"rounds away small updates; {effect}. The cause: {cause}"
+            )
+            break
+    return spec
+
+
+def _cause(trainer: Settings, engine: Settings) -> str | None:
+    if not engine.gets_adapters:
+        release = engine.options.rl_release_format
+        exact = release != "delta" and trainer.dtype == engine.dtype == "float32"
+        return None if exact else f"--rl-release-format {release}"
+    name = engine_name(engine.options)
+    if engine.dtype == "float32" or ENGINES[name].serves_adapters(engine):
+        return None
+    other = ", but --rollout-engine vllm can" if ENGINES["vllm"].serves_adapters(engine) else ""
+    return f"{name} cannot serve this adapter{other}"
