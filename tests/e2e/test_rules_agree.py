@@ -18,6 +18,7 @@ from test_clouds import cloud  # noqa: F401
 from test_islands import ROOT
 from test_shape_layouts import dry_run, printed_launch  # noqa: F401
 
+from yeto._core import flags as table
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.cli import run_check
@@ -64,6 +65,23 @@ rollout-engine=vllm rollout-num-gpus-per-engine=2 rollout-num-gpus-per-engine=3 
 rollout-memory-fraction=0.5 rollout-max-response-len=8192 n-samples-per-prompt=1 rl-kl-coef=0.1
 rl-mini-batches=999 rl-release-format=adapter rl-rollout-fleet=local:2xh100""".split()
 
+# Flags with free text: a value that a launch accepts, one that it refuses, and the flags they need.
+FREE_TEXT = [
+    ("early-stop", "patience=3", "3", ["--val-rows=4"]),
+    ("rl-backend-arg", "engine.forward_prefetch=true", "prefetch", [*RL, "--rl-backend=verl"]),
+    ("template-arg", "enable_thinking=false", "thinking", []),
+    ("betas", "0.9,0.95", "0.9", []),
+    ("lora-targets", "re:.*q_proj", "re:(", []),
+    ("rollout-engine-arg", "--log-level=info", "--port=1", RL),
+    ("rl-algorithm-spec", "good.toml", "bad.toml", RL),
+    ("reward-weights", "2", "1,2", RL),
+    ("reward-function", "regex:2", "regex:(", RL),
+    ("reward-function", "regex:3", "score", RL),
+    ("rl-env", "http://127.0.0.1:1", "ftp://127.0.0.1:1", RL),
+    ("rl-store", "releases", "ftp://127.0.0.1/releases", RL),
+]
+SLOW = pytest.mark.slow(reason="more flags of the same kind")
+
 
 def some_flags(rng, choices):
     chosen = rng.sample(choices, rng.randint(1, 4))
@@ -76,6 +94,8 @@ def models(lab, monkeypatch):  # noqa: F811
     monkeypatch.setenv("YETO_HOME", str(lab.home))
     prompts = (json.dumps({"prompt": f"What is {n} + 1?"}) + "\n" for n in range(48))
     (lab.folder / "prompts.jsonl").write_text("".join(prompts))
+    (lab.folder / "good.toml").write_text("clip_high = 0.28")
+    (lab.folder / "bad.toml").write_text("clip_hihg = 0.28")
     for name, config in MODELS.items():
         folder = shutil.copytree(lab.model, lab.folder / name)
         (folder / "config.json").write_text(json.dumps(config))
@@ -121,19 +141,78 @@ def test_what_one_stage_accepts_the_next_accepts(lab, dry_run, models, cases):  
         line = [f"--model=./{model}", rng.choice(FLEETS), *(RL if is_rl else [])]
         line += some_flags(rng, ANY_FLAGS + (RL_FLAGS * 2 if is_rl else SFT_FLAGS))
         line += ["--clouds=aws"] * ("--budget=30" in line)  # Only that one has credentials.
+        if has_text := case % 4 == 0:
+            flag, good, bad, _ = rng.choice(
+                [row for row in FREE_TEXT if (RL[0] in row[3]) == is_rl]
+            )
+            line.append(f"--{flag}={rng.choice([good, bad])}")
         plan = lab("shape", "--offline", *line)
         assert plan.returncode in (0, 1, 64, 65), (line, plan.stderr)
         printed = "to launch" in plan.stdout
         launch = dry_run("launch", *(printed_launch(plan.stdout)[:-2] if printed else line))
         seen[printed] += 1
         try:
-            if printed or launch.returncode == 0:
+            # A launch leaves free text to the learner's check, which `dry_run` skips.
+            if printed or (launch.returncode == 0 and not has_text):
                 check_trainers(launch, model)
         except (AssertionError, YetoError) as error:
             if "no interpreter for CPUs" not in str(error):  # That depends on what is installed.
                 wrong.append(f"{shlex.join(line)}: {str(error)[:400]}")
     assert not wrong, "\n".join(wrong)
     assert min(seen[True], seen[False]) > cases / 5
+
+
+@pytest.mark.parametrize(
+    "flag, good, bad, needed",
+    [*FREE_TEXT[:3], *(pytest.param(*row, marks=SLOW) for row in FREE_TEXT[3:])],
+)
+def test_shape_and_launch_agree_on_free_text(lab, dry_run, models, flag, good, bad, needed):  # noqa: F811
+    line = ["--model=./qwen3", "--gpu=aws:8xh100", *needed]
+    plan = lab("shape", "--offline", *line, f"--{flag}={good}")
+    assert "not checked" not in plan.stdout
+    check_trainers(dry_run("launch", *printed_launch(plan.stdout)[:-2]), "qwen3")
+    plan = lab("shape", "--offline", *line, f"--{flag}={bad}")
+    assert plan.returncode in (1, 64) and "to launch" not in plan.stdout
+    with pytest.raises((AssertionError, YetoError)) as refusal:
+        check_trainers(dry_run("launch", *line, f"--{flag}={bad}"), "qwen3")
+    assert getattr(refusal.value, "what", flag) in plan.stdout + plan.stderr
+
+
+def test_shape_refuses_a_model_that_mlx_would_refuse(lab):  # noqa: F811
+    lab.env.pop("PYTHONPATH")  # It hides Transformers.
+    line = ["shape", "--model=.", "--gpu=local:1xcpu[backend=mlx]"]
+    (lab.folder / "config.json").write_text(json.dumps(SMALL))
+    plan = lab(*line).stdout
+    assert "to launch" in plan and "not checked" not in plan
+    (lab.folder / "config.json").write_text(json.dumps(SMALL | {"hidden_act": "gelu"}))
+    plan = lab(*line).stdout
+    assert "to launch" not in plan and "hidden_act = gelu" in plan
+
+
+def test_shape_notes_what_it_cannot_check(lab, models):  # noqa: F811
+    def plan(*flags):
+        ran = lab("shape", "--offline", "--model=./qwen3", "--gpu=aws:8xh100", *flags)
+        assert ran.returncode == 0 and "to launch" in ran.stdout, ran.stdout + ran.stderr
+        return ran.stdout
+
+    assert "not checked: the algorithm spec" in plan(*RL, "--rl-algorithm-spec=later.toml")
+    lab.env["YETO_PYTHON"] = str(lab.folder / "no-python")
+    assert "not checked" in plan("--val-rows=4", "--early-stop=3")
+    assert "not checked" not in plan("--val-rows=4", "--island-backend=megatron")
+
+
+def test_odd_config_values_do_not_crash_the_rules():
+    rules = table.rules()
+    keys = {*re.findall(r"model\.(\w+)", str(rules)), "text_config", "rope_scaling", "n_group"}
+    odd = [None, True, 0, -1, 0.5, 1e308, 10**400, "", ",", "{x}", "a|b*c", "\0", "\ud800"]
+    odd += [[], [[1]], {}, {"type": 1}]
+    rng = random.Random(0)
+    for _ in range(100):
+        config = QWEN3 | {key: rng.choice(odd) for key in rng.sample(sorted(keys), 4)}
+        facts = table.model_facts(json.dumps(config))
+        for groups in {rule[0] for rule in rules}:
+            error = table.broken_rule(groups, {"tensor_parallel": "2"}, facts)
+            assert error is None or error[1]
 
 
 def test_a_backends_refusal_blames_given_flags_and_its_hints_work():

@@ -7,7 +7,7 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import replace
 from importlib.util import find_spec
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
-from yeto.learner.base import open_model
+from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.capabilities import require
 from yeto.learner.log import log
 from yeto.learner.manifest import library_versions, trained_by
@@ -26,10 +26,10 @@ from yeto.rl.adapter_rounding import correct_for_rounding
 from yeto.rl.agents import check_agent
 from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
-from yeto.rl.engines import check_engine, engine_name
+from yeto.rl.engines import check_engine, check_engine_flags, engine_name
 from yeto.rl.prompts import Prompts
-from yeto.rl.rewards import check_rewards
-from yeto.rl.stores import check_store
+from yeto.rl.rewards import check_reward_flags, check_rewards
+from yeto.rl.stores import check_store, parse_store
 from yeto.rl.trainers import choose_backend
 
 _PLACEMENTS = {
@@ -52,6 +52,24 @@ def check(options: Options) -> dict[str, Any]:
         log.removeHandler(notes)
     findings["warnings"] += dict.fromkeys(record.getMessage() for record in notes.buffer)
     return findings
+
+
+def check_without_data(options: Options, base: BaseFolder | None) -> None:
+    """The refusals of `check` that need only the flags and, if there is a `base`, config.json."""
+    check_engine_flags(_rollout_options(options), base)
+    check_flags(options, load_spec(options))
+    if base is not None:
+        for own in _trainer_options(options).values():
+            choose_backend(own, base).describe(own, base)
+    check_reward_flags(options)
+    for name in filter(None, [options.custom_agent_function_path, options.rl_loss_function]):
+        user_code.split_name(name)
+    if options.rl_env:
+        from yeto.rl.agents.players import is_url
+
+        if not is_url(options.rl_env):
+            user_code.split_name(options.rl_env)
+    _check_stores(options, parse_store)
 
 
 @contextmanager
@@ -89,7 +107,7 @@ def _findings(options: Options) -> dict[str, Any]:
         if chosen.name != "native":
             environment = chosen.environment(own).describe(options.trainer_remote)
             trainer.append(f"trainer environment: {chosen.name}, {environment}")
-    rollout = replace(options, device=options.rollout_device or options.device)
+    rollout = _rollout_options(options)
     engine = check_engine(rollout, base)
     spec = correct_for_rounding(spec, options, base)
     prompts = Prompts(options, base)
@@ -103,7 +121,7 @@ def _findings(options: Options) -> dict[str, Any]:
         *trainer,
         *engine,
         *check_elastic(options),
-        *_check_stores(options),
+        *_check_stores(options, check_store),
     ]
     model = _check_model(options)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
@@ -156,6 +174,10 @@ def _describe_sync(options: Options) -> list[str]:
     return [line] if options.seats > 1 else []
 
 
+def _rollout_options(options: Options) -> Options:
+    return replace(options, device=options.rollout_device or options.device)
+
+
 def _trainer_options(options: Options) -> dict[str, Options]:
     """The options that each kind of trainer island will have, by a description of that kind."""
     found = {}
@@ -193,15 +215,15 @@ def check_flags(options: Options, spec: AlgorithmSpec) -> None:
     require("rl", options, {"@compares-responses": str(int(spec.min_rewarded_episodes > 1))})
 
 
-def _check_stores(options: Options) -> list[str]:
-    """Tries each store from this machine, and returns lines for the plan."""
+def _check_stores(options: Options, check_url: Callable[[str], object]) -> list[str]:
+    """Checks each store, and returns lines for the plan."""
     lines = []
     stores = {"--rl-store": options.rl_store, "--rl-checkpoint-store": options.snapshot_store}
     for flag, url in stores.items():
         if url is None:
             continue
         try:
-            check_store(url)
+            check_url(url)
         except YetoError as error:
             hint = error.hint or "check the URL, your credentials and the network"
             what = f"{flag} cannot be used: {error.what}"

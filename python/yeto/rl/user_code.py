@@ -56,7 +56,7 @@ def locate(path: str) -> Path:
 
 def load(name: str) -> Any:
     """The object that `name` stands for. Raises YetoError (E_CONFIG)."""
-    place, attribute = _split(name)
+    place, attribute = split_name(name)
     _prefer(code_folder())
     try:
         module = _import_file(place) if place.endswith(".py") else importlib.import_module(place)
@@ -102,7 +102,7 @@ def pack(options: Options, folder: Path) -> str:
         if name.startswith("json-schema:"):
             files.append(name.partition(":")[2])
         elif not BUILT_IN.match(name):
-            copy.add_named(_split(name)[0])
+            copy.add_named(split_name(name)[0])
     for path in files:
         copy.add_named_file(path)
     return digest(copy.folder)
@@ -113,7 +113,7 @@ def digest(folder: Path) -> str:
     return tree_digest(folder, [str(path.relative_to(folder)) for path in _files_in(folder)])
 
 
-def _split(name: str) -> tuple[str, str]:
+def split_name(name: str) -> tuple[str, str]:
     place, _, attribute = name.rpartition(":" if ":" in name else ".")
     if not place or not attribute or name.endswith(".py") or place[0] == "." and "/" not in place:
         hint = "write it like rewards:score or path/rewards.py:score"

@@ -42,7 +42,7 @@ def describe(options: Options, chat: ChatTokenizer | None) -> str:
     if function:
         _load_function(function)
         return f"agent: {function}"
-    if _is_url(environment):
+    if is_url(environment):
         return f"environment: OpenEnv server at {environment}"
     kind = _load_class(environment)
     if environments.takes_steps(kind):
@@ -73,7 +73,7 @@ async def _player(options: Options, stack: AsyncExitStack) -> Player:
         body_bytes = max(_BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN * tokens)
         await stack.enter_async_context(server.listen(body_bytes))
         return function_player(_load_function(name), server)
-    if _is_url(options.rl_env):
+    if is_url(options.rl_env):
         http = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
         await stack.enter_async_context(http)
         return environments.environment_player(lambda _: OpenEnv(options.rl_env, http))
@@ -83,7 +83,7 @@ async def _player(options: Options, stack: AsyncExitStack) -> Player:
     return environments.environment_player(partial(environments.ToolEnvironment, kind))
 
 
-def _is_url(name: str) -> bool:
+def is_url(name: str) -> bool:
     if "://" not in name:
         return False
     try:

@@ -28,7 +28,7 @@ from yeto.rl.engines.sglang import Sglang
 from yeto.rl.engines.vllm import Vllm
 from yeto.rl.shared_memory import memory_folder
 
-__all__ = ["Pool", "check_engine", "device_of", "engine_name", "open_engines"]
+__all__ = ["Pool", "check_engine", "check_engine_flags", "device_of", "engine_name", "open_engines"]
 
 ENGINES: dict[str, type[Server]] = {"hf": Hf, "sglang": Sglang, "vllm": Vllm}
 LIMITS = Limits()
@@ -41,7 +41,7 @@ async def open_engines(
     """Starts the servers in the background; the first `activate` waits for them. `devices` are GPU
     indices, or on CPU one entry per core. The servers' logs go to `scratch`. With --rl-elastic
     `devices` are all of the island's, and servers start on the last --rl-rollout-gpus of them."""
-    _check_flags(options)
+    check_engine_flags(options)
     base, scratch = base_folder.absolute(), scratch.absolute()
     scratch.mkdir(parents=True, exist_ok=True)
     places: list[tuple[Sequence[int], str | None]] = [((), u) for u in options.rollout_url or ()]
@@ -70,7 +70,7 @@ async def open_engines(
 
 def check_engine(options: Options, base: BaseFolder) -> list[str]:
     """Refuses what cannot work, and returns lines for the plan."""
-    _check_flags(options, base)
+    check_engine_flags(options, base)
     name = engine_name(options)
     kind = ENGINES[name]
     shared = options.rl_placement == "colocated"
@@ -87,7 +87,7 @@ def check_engine(options: Options, base: BaseFolder) -> list[str]:
     return lines
 
 
-def _check_flags(options: Options, base: BaseFolder | None = None) -> None:
+def check_engine_flags(options: Options, base: BaseFolder | None = None) -> None:
     name = engine_name(options)
     config = read_json(base.path / "config.json") if base else None
     require("engine", options, facts_of(options, device_of(options), config))

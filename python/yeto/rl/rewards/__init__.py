@@ -15,6 +15,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from yeto.errors import YetoError
+from yeto.rl import user_code
+from yeto.rl.rewards.built_in import load as load_built_in
 from yeto.rl.rewards.built_in import shown_name
 from yeto.rl.rewards.conventions import ANSWER, Sample, Score, answer_of
 from yeto.rl.rewards.pool import CallFailed, Pool
@@ -113,6 +115,18 @@ async def open_rewards(
         yield Rewards(pool, weights, chat)
     finally:
         pool.close()
+
+
+def check_reward_flags(options: Options) -> None:
+    """Refuses malformed names and weights, without importing the user's code."""
+    for name in options.reward_function or ():
+        if not user_code.BUILT_IN.match(name):
+            user_code.split_name(name)
+        # math has nothing to parse and is slow to import. A URL's variables may be set later.
+        elif name.partition(":")[0] != "math" and "${" not in name:
+            load_built_in(name)
+    if options.reward_function:
+        _weights(options)
 
 
 def check_rewards(options: Options, prompts: Prompts) -> list[str]:

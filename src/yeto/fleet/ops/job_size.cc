@@ -4,6 +4,7 @@
 
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/ops/learner_check.h"
 #include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet::ops {
@@ -43,10 +44,19 @@ Checked prepare_check(RunRecord& record) {
   return Unit{};
 }
 
+// What is wrong with the flags on how to read the data, which itself need not exist yet.
+std::vector<FlagError> data_flag_errors(FlagValues flags) {
+  flags.forget("data");
+  flags.forget("val-data");
+  std::vector<FlagError> errors;
+  check_sources(flags, errors);
+  return errors;
+}
+
 Checked try_launch(ShapeAnswer& answer, const Context& context) {
   Launch launch;
   FlagValues& flags = launch.record.flags = answer.launch;
-  YETO_TRY(fail_if_any({machine_conflicts(flags)}));
+  YETO_TRY(fail_if_any({machine_conflicts(flags), data_flag_errors(flags)}));
   YETO_TRY(arrange_islands(launch, answer.chosen));
   // These machines can train the job, so the plan stands, but the user must say how they connect.
   if (const Status arranged = arrange_nodes(launch); !arranged) {
@@ -54,6 +64,7 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
     answer.chosen.notes.push_back(strf("a launch needs other flags, because {}; {}",
                                        arranged.error().what, arranged.error().hint));
   }
+  YETO_TRY(check_learner_flags(launch.record, answer.chosen.notes));
   // With another limit and no --epochs, the length of the job does not depend on the data.
   FlagValues limited = flags;
   if (!flags.has("data") || !answer.plan.figures.egress_usd_h ||

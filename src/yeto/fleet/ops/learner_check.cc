@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Runs the learner's check of the model and the data, and parses its report.
+#include "yeto/fleet/ops/learner_check.h"
+
 #include "yeto/base/capture.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/process.h"
@@ -8,6 +10,7 @@
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/spec/conflicts.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -117,9 +120,14 @@ void add_trainer_shapes(const CheckedIslands& group, std::vector<std::string>& a
   }
 }
 
-// The check of a new RL run packs the user's code. That of a resumed one loads the packed copy.
-Status add_rl_flags(Launch& launch, const CheckedIslands& group, std::vector<std::string>& argv) {
-  const RunRecord& record = launch.record;
+// The group's flags, and what a check must know of the machines.
+void add_group_flags(const RunRecord& record, const CheckedIslands& group,
+                     std::vector<std::string>& argv) {
+  std::ranges::move(learner_flags(group.flags), std::back_inserter(argv));
+  argv.push_back(strf("--seats={}", record.trainer_seats()));
+  if (!config::is_rl(record.flags)) {
+    return;
+  }
   if (record.flags.text("device") == "auto") {
     argv.push_back(strf("--device={}", slot_device(group.slots.front()).name));
   }
@@ -134,6 +142,10 @@ Status add_rl_flags(Launch& launch, const CheckedIslands& group, std::vector<std
   if (record.offers.contains(0)) {
     argv.emplace_back("--trainer-remote");
   }
+}
+
+// The check of a new RL run packs the user's code. That of a resumed one loads the packed copy.
+Status add_code_folder(Launch& launch, std::vector<std::string>& argv) {
   if (launch.kind != Launch::Kind::kNew) {
     argv.push_back("--run-dir=" + launch.paths.root.string());
     return Unit{};
@@ -174,9 +186,8 @@ Outcome<std::string> check_group(Launch& launch, const CheckedIslands& group,
   const RunRecord& record = launch.record;
   std::vector<std::string> argv = record.programs.learner;
   argv.emplace_back("--check");
-  std::ranges::move(learner_flags(group.flags), std::back_inserter(argv));
-  argv.push_back(strf("--seats={}", record.trainer_seats()));
-  YETO_TRY(config::is_rl(record.flags) ? add_rl_flags(launch, group, argv) : Unit{});
+  add_group_flags(record, group, argv);
+  YETO_TRY(config::is_rl(record.flags) ? add_code_folder(launch, argv) : Unit{});
   if (!record.flags.has("recipe-version")) {
     // By this the learner recognises a run of release 0.1.0, whose own learner lacks that flag.
     argv.push_back("--run-dir=" + launch.paths.root.string());
@@ -201,7 +212,57 @@ Outcome<std::string> check_group(Launch& launch, const CheckedIslands& group,
   return ran->out;
 }
 
+// Whether the learner has rules for these flags beyond the table of capabilities. The flags of
+// `yeto data build` are parsed in C++.
+bool needs_learner(const FlagValues& flags) {
+  const std::string backend = flags.text("island-backend");
+  return (backend != "torch" && backend != "megatron" && backend != "fsdp") ||
+         std::ranges::any_of(config::flag_table(), [&](const config::FlagSpec& flag) {
+           return flag.type == config::FlagType::kText && (flag.to & config::kToLearner) != 0 &&
+                  flags.given(flag.name) && flag.name != "island-backend" &&
+                  config::find_flag(config::kDataBuild, flag.name) == nullptr;
+         });
+}
+
+Outcome<Notes> check_group_flags(const RunRecord& record, CheckedIslands group) {
+  FlagValues& flags = group.flags;
+  const std::string model = flags.text("model");
+  if (std::error_code problem; !std::filesystem::is_directory(model, problem)) {
+    set_by_rule(flags, "model", model_id(flags, model).value_or(model));
+  }
+  set_by_rule(flags, "data", flags.text("data", "DATA"));
+  config::apply_limit_rule(flags);
+  YETO_ASSIGN(const Programs programs, own_programs());
+  std::vector<std::string> argv = {programs.learner.front(), "-m", "yeto.learner.flag_check"};
+  add_group_flags(record, group, argv);
+  const Result<Captured> ran = run_captured(argv);
+  if (!ran) {
+    return fail(ErrorCode::kSetup, ran.error().what);
+  }
+  if (ran->exit != 0 || !ran->out.starts_with('{')) {
+    return fail(python_failure(*ran, argv.front()));
+  }
+  return parse_learner_check(ran->out).warnings;
+}
+
 }  // namespace
+
+Checked check_learner_flags(const RunRecord& record, Notes& notes) {
+  for (const CheckedIslands& group : group_trainers(record)) {
+    Outcome<Notes> found = needs_learner(group.flags) ? check_group_flags(record, group) : Notes{};
+    if (!found) {
+      const FlagError error = found.error().errors.front();
+      if (error.code != ErrorCode::kSetup && error.code != ErrorCode::kNotFound) {
+        return fail(found.error());
+      }
+      found = Notes{"some flags were not checked: " + error.what.substr(0, error.what.find('\n'))};
+    }
+    std::ranges::copy_if(*found, std::back_inserter(notes), [&](const std::string& one) {
+      return std::ranges::count(notes, one) == 0;
+    });
+  }
+  return Unit{};
+}
 
 Failure python_failure(const Captured& ran, const std::string& python) {
   const std::string err = ran.err.substr(0, ran.err.find_last_not_of('\n') + 1);
