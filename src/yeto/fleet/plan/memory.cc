@@ -89,7 +89,8 @@ double working_copy_bytes(const ModelShape& m, const TrainShape& t, double pass)
 // The weights, 2 GB, and activations like those of Llama 3 from 8 to 70 billion parameters. Of a
 // GPU 92 % may be used: as much as 95 % of it for what is larger by as much.
 MemoryEstimate coarse_estimate(const ModelShape& m, const TrainShape& t) {
-  const double factor = t.full ? 8 : t.nf4 ? kCoarseNf4 : 1;
+  // Experts are not quantized, and they are nearly all of a mixture of experts.
+  const double factor = t.full ? 8 : t.nf4 && m.active >= m.parameters ? kCoarseNf4 : 1;
   const double size = std::pow(m.active / 8e9, 2.0 / 3);
   const double token = size * (t.checkpointing ? kCoarseCheckpointedBytes : kCoarseTokenBytes);
   MemoryEstimate out;

@@ -64,6 +64,15 @@ TEST(ModelShape, LinearAttentionAndAVisionTowerAreCounted) {
   EXPECT_NEAR(trained_values(qwen, {}) / 1e6, 43.3, 0.05);
 }
 
+TEST(ModelShape, Gemma3MayLeaveOutItsDefaults) {
+  const ModelShape gemma = read_model_shape(R"({"model_type": "gemma3", "text_config": {
+      "model_type": "gemma3_text", "num_hidden_layers": 34, "hidden_size": 2560,
+      "intermediate_size": 10240}, "vision_config": {"num_hidden_layers": 27, "hidden_size": 1152,
+      "intermediate_size": 4304}})")
+                               .value();
+  EXPECT_NEAR(gemma.parameters / 1e9, 4.30, 0.01);
+}
+
 TEST(ModelShape, WhatCannotBeReadSaysWhy) {
   EXPECT_EQ(read_model_shape("[]").error().code, ErrorCode::kModel);
   EXPECT_EQ(read_model_shape(R"({"model_type": "llama"})").error().code, ErrorCode::kModel);
@@ -106,6 +115,8 @@ TEST(Memory, OnlyAParameterCountGivesACoarseRule) {
   const TrainShape lean{.checkpointing = true, .sharded = true, .cards = 8};
   EXPECT_NEAR(gb(model, lean), (4 + 1.23) * 0.95 / 0.92, 0.01);
   EXPECT_TRUE(fit(model, {.seq_len = 32768}, {.checkpointing = true}, kCard).fits);
+  model.parameters = 35e9;
+  EXPECT_EQ(gb(model, {.nf4 = true}), gb(model, {})) << "experts stay in 16 bits";
 }
 
 // M-1, M-3

@@ -217,13 +217,20 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
                 strf("the planner does not know the architecture \"{}\"", name), "",
                 "only its parameter count can be used");
   }
+  if (name == "gemma3_text") {  // The published files leave out Transformers' defaults.
+    json.emplace("vocab_size", 262208);
+    json.emplace("num_attention_heads", 8);
+    json.emplace("num_key_value_heads", 4);
+    json.emplace("head_dim", 256);
+  }
   ModelShape out = sizes_of(json, *family);
   for (const double size : {out.layers, out.hidden, out.heads, out.kv_heads, out.head_dim,
                             out.ff + out.expert_ff, out.vocabulary}) {
     if (!(size >= 1 && size <= 1e9)) {
       return fail(ErrorCode::kModel,
                   strf("config.json of the {} model has a missing or invalid dimension", name), "",
-                  "compare config.json with the one on the Hub");
+                  "compare config.json with the one on the Hub, or pass the model's size with "
+                  "--weights-gb");
     }
   }
   out.tower = tower;

@@ -2,6 +2,7 @@
 // From flags to a fleet and its offers, for `yeto shape` and `yeto launch` alike.
 #include <algorithm>
 #include <array>
+#include <bit>
 #include <cmath>
 #include <set>
 #include <utility>
@@ -282,6 +283,9 @@ FlagError refuse_rl_memory(const ShapeAnswer& answer, const Island& island) {
       answer.better ? layout_text(answer.request.job.rl->layout, answer.better->layout) : "";
   const char* const other = engine && answer.request.job.rl->memory_fraction
                                 ? "raise --rollout-memory-fraction"
+                            : !engine && answer.request.job.train.full ? "--tuning lora"
+                            : !std::has_single_bit(static_cast<unsigned>(island.slot.count))
+                                ? "a number of GPUs that is a power of two"
                                 : "lower --rollout-max-prompt-len or --rollout-max-response-len";
   return plan_error(
       ErrorCode::kNoPlan, strf("the model does not fit {}", island.slot.text()), why,
