@@ -23,3 +23,12 @@ def test_what_the_store_lacks_is_fetched(tmp_path: Path, monkeypatch: pytest.Mon
     assert (place(COMMIT), place("b" * 40)) == (stored, fetched)
     (stored / "model.safetensors").unlink()
     assert place(COMMIT) == fetched
+
+
+def test_an_interrupted_download_still_gives_the_config(tmp_path, monkeypatch):
+    folder = make_model(tmp_path / COMMIT)
+    index = '{"weight_map": {"a": "model.safetensors", "b": "missing.safetensors"}}'
+    (folder / "model.safetensors.index.json").write_text(index)
+    monkeypatch.setattr(base, "_fetch", lambda *_: folder)
+    found = base.open_base("org/name", fetch_weights=False)
+    assert found.config["model_type"] == "llama" and not found.weight_files

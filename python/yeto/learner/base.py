@@ -105,7 +105,7 @@ def open_base(
             )
         path = stored_commit(model, revision) or _fetch(model, revision, fetch_weights, code)
         source, revision = "hub", path.name
-        weights_fetched = fetch_weights or any(path.glob("*.safetensors"))
+        weights_fetched = fetch_weights or _has_all_weights(path)
     config = read_json(path / "config.json")
     files: tuple[str, ...] = ()
     tensors: dict[str, tuple[int, ...]] = {}
@@ -130,11 +130,17 @@ def stored_commit(model: str, revision: str | None) -> Path | None:
 
     config = try_to_load_from_cache(model, "config.json", store, revision)
     if isinstance(config, str) and any(Path(config).parent.glob("tokenizer*")):
-        with contextlib.suppress(YetoError):
-            _weights(Path(config).parent)
+        if _has_all_weights(Path(config).parent):
             return Path(config).parent
     log.warning(f"{model} at revision {revision} is not in {store}; downloading it")
     return None
+
+
+def _has_all_weights(folder: Path) -> bool:
+    """An interrupted download leaves only some of the files."""
+    with contextlib.suppress(YetoError):
+        return bool(_weights(folder))
+    return False
 
 
 def _fetch(model: str, revision: str | None, weights: bool, code: bool) -> Path:

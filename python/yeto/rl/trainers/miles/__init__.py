@@ -19,7 +19,8 @@ _PASS_TOKENS_MIN = 2048
 
 def _command_line(options: Options, base: BaseFolder, island_backend: str) -> list[str]:
     """`options.ranks` counts the trainer's devices on all nodes."""
-    choose_backend(replace(options, rl_backend="miles", island_backend=island_backend), base)
+    trusted = replace(options, trust_remote_code=base.code)
+    choose_backend(replace(trusted, rl_backend="miles", island_backend=island_backend), base)
     on_cpu = device_of(options) == "cpu"
     checkpointing = options.gradient_checkpointing
     recompute = not on_cpu if checkpointing == "auto" else checkpointing == "on"
