@@ -31,6 +31,7 @@ def test_a_missing_or_unsupported_package_starts_nothing(rl, flag, packages, cau
     done = rl.lab(
         "launch", "--training-mode=rl", "--gpu=local:1xcpu", f"--model={rl.lab.model}",
         "--data=prompts.jsonl", "--reward-function=rewards:low_ids", flag, named, python,
+        "--rollout-max-response-len=8",
     )  # fmt: skip
     assert done.returncode != 0 and f"error[E_SETUP]: {cause}" in done.stderr, done.stderr
     assert f"run `{python} -m pip install {pin}" in done.stderr
