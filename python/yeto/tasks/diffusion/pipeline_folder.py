@@ -2,6 +2,7 @@
 """A Diffusers pipeline as files: found, checked and digested without loading a weight."""
 
 import hashlib
+import math
 import os
 import threading
 from collections.abc import Sequence
@@ -49,6 +50,12 @@ class PipelineFolder(BaseFolder):
         """The components whose names begin with one of these."""
         found = {name.partition("/")[0] for name in self.files if "/" in name}
         return sorted(part for part in found if part.startswith(prefixes))
+
+    def text_parameters(self) -> int:
+        """Those of the text encoders, or 0 if the weights have not been fetched."""
+        parts = self.parts("text_encoder") if self.tensors else []
+        shapes = (_shapes(self.path, part, self.files).values() for part in parts)
+        return sum(math.prod(shape) for some in shapes for shape in some)
 
     def weights_of(self, part: str) -> list[str]:
         return [name for name in self.weight_files if name.startswith(f"{part}/")]

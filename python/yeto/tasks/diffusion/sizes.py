@@ -39,6 +39,7 @@ class Sizes:
     hidden: int
     block_linear: float  # The parameters that --base-quantization nf4 packs.
     adapter_width: float  # Trained values per unit of rank.
+    text_parameters: float = 0  # Of the text encoders, if known.
 
 
 def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
@@ -70,6 +71,7 @@ def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
         Counter(inputs for _, inputs in layers.values()).most_common(1)[0][0],
         count * sum(map(math.prod, layers.values())),
         count * sum(sum(shape) for name, shape in layers.items() if may_have_adapter(name)),
+        base.text_parameters(),
     )
 
 

@@ -14,6 +14,7 @@ constexpr double kValueAndGradient = 8;    // of a trained value, in f32
 constexpr double kLogitBytes = 12;         // logits, their exponentials and gradients
 constexpr double kBlockScores = 1 << 26;   // The most scores in a block of queries.
 constexpr double kScoreBytes = 20;         // A score, its softmax, and their gradients.
+constexpr double kEncoderFactor = 1.05;    // A text encoder's weights with its activations.
 constexpr double kCoarseNf4 = 0.3;         // share of the bf16 weights, embeddings included
 constexpr double kCoarseTrained = 0.005;   // share of the parameters in an adapter of rank 16
 constexpr double kCoarseTokenBytes = 6e6;  // activations of a token with 8 billion parameters
@@ -101,6 +102,22 @@ MemoryEstimate coarse_estimate(const ModelShape& m, const TrainShape& t) {
   return out;
 }
 
+// Text encoders run before training and may need more than it. If they do not fit, the CPU runs
+// them.
+MemoryEstimate with_text_encoders(MemoryEstimate training, double weights, double usable_bytes) {
+  double more = kEncoderFactor * weights;
+  for (const MemoryTerm& term : training.terms) {
+    more -= term.bytes;
+  }
+  if (more > 0) {
+    training.terms.push_back({"text encoders", more});
+    if (training.total_bytes() > usable_bytes) {
+      training.terms.pop_back();
+    }
+  }
+  return training;
+}
+
 }  // namespace
 
 double MemoryEstimate::total_bytes() const {
@@ -161,7 +178,8 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
 Fitted fit(const ModelShape& model, const TrainShape& asked, const Freedom& freedom,
            double usable_bytes) {
   const auto with = [&](const TrainShape& train) {
-    const MemoryEstimate memory = estimate_memory(model, train);
+    const MemoryEstimate memory = with_text_encoders(
+        estimate_memory(model, train), train.value_bytes * model.text_parameters, usable_bytes);
     return Fitted{train, memory, memory.total_bytes() <= usable_bytes};
   };
   TrainShape train = asked;

@@ -58,9 +58,10 @@ struct ModelShape {
   double parameters = 0;    // all of them, a tied head once
   double active = 0;        // those that one token passes
   // Only of a diffusion model, whose blocks differ from each other.
-  double sample_tokens = 0;  // of an image or clip, with those of its caption
-  double block_linear = 0;   // parameters of the linear layers in all blocks
-  double adapter_width = 0;  // trained values per unit of rank
+  double sample_tokens = 0;    // of an image or clip, with those of its caption
+  double block_linear = 0;     // parameters of the linear layers in all blocks
+  double adapter_width = 0;    // trained values per unit of rank
+  double text_parameters = 0;  // of the text encoders; 0 if unknown
 
   bool is_diffusion() const { return sample_tokens > 0; }
   bool is_known() const { return layers > 0; }

@@ -132,7 +132,8 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
                      .active = number("active"),
                      .sample_tokens = number("tokens"),
                      .block_linear = number("block_linear"),
-                     .adapter_width = number("adapter_width")},
+                     .adapter_width = number("adapter_width"),
+                     .text_parameters = number("text_parameters")},
                     text_in(json, "source")};
 }
 
