@@ -71,6 +71,8 @@ struct Heartbeat {
   std::optional<int> exit = {};  // of its learner
   std::string unfit = {};        // what preflight has found
   bool noticed = false;          // its machine is about to be taken away
+  // Of trained state that is still only on this node.
+  std::uint64_t unsaved_bytes = 0;
 };
 // To be done in this order. No create may be made unless the lines before it are durable.
 using RentOutput = std::variant<JournalEntry, Call, Event>;

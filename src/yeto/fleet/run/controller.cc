@@ -591,6 +591,7 @@ void Controller::save_state() {
     return found == live_.end() ? std::optional<Handle>() : found->second.handle;
   };
   state.disk_shortage = disk_shortage_;
+  state.stall = view.stall;
   std::string digest =
       strf("{} {} {} {} {} {}", run_state_name(state.state), state.exit.value_or(-1), state.error,
            state.artifact, disk_shortage_, view.syncer_failure);
@@ -605,7 +606,7 @@ void Controller::save_state() {
   state.syncer = {handle_of(kSyncerSeat), view.syncer_restarts, view.syncer_failure};
   digest += strf(" {} {}", state.syncer.handle.value_or(Handle{}).pid, state.syncer.restarts);
   machines_.describe(state);
-  digest += strf(" {} {} {:.2f}", state.phase, state.usd_h, state.spent_usd);
+  digest += strf(" {} {} {} {:.2f}", state.stall, state.phase, state.usd_h, state.spent_usd);
   if (digest == saved_) {
     return;
   }

@@ -809,7 +809,7 @@ void FleetCore::deliver(Nanos now) {
     }
   }
   const bool exports = config_.exports || (config_.exports_on_stop && stop_);
-  const bool anything = !seats.empty() || (exports && global_step_ > 0);
+  const bool anything = !seats.empty() || has_cut_ || (exports && global_step_ > 0);
   if (down_ || !anything || delivery_tries_ >= config_.delivery_tries) {
     if (!delivery_in_flight_) {
       end_run();

@@ -120,6 +120,12 @@ struct HeartbeatSeen {
   int attempt = 0;
   std::int64_t stamp = 0;
 };
+// A complete cut of an RL trainer is on this machine or in a store, so that a result can be made
+// without the trainer.
+struct CutSaved {
+  int who = 0;
+  std::int64_t rounds = 0;
+};
 struct Stop {
   StopMode mode = StopMode::kFinish;
   std::string limit = {};  // the one that is reached; empty: somebody has asked
@@ -154,7 +160,7 @@ struct Restored {
 using Event = std::variant<event::ProcessUp, event::SpawnFailed, event::Exited, event::Report,
                            event::Stop, event::FinishSent, event::Delivered, event::Down,
                            event::Tick, event::Restored, event::Renting, event::NoMachine,
-                           event::Drop, event::Noticed, event::HeartbeatSeen>;
+                           event::Drop, event::Noticed, event::HeartbeatSeen, event::CutSaved>;
 
 namespace action {
 struct Start {
@@ -197,6 +203,7 @@ struct CoreView {
   int syncer_restarts = 0;
   std::string syncer_failure = {};  // as of an island
   std::string artifact = {};
+  std::string stall = {};  // Set from the restart for a stall until progress rises again.
 };
 
 class FleetCore {
@@ -258,6 +265,7 @@ class FleetCore {
   void handle(const event::Exited& e, Nanos now);
   void handle(const event::Report& e, Nanos now);
   void handle(const event::HeartbeatSeen& e, Nanos now);
+  void handle(const event::CutSaved& e, Nanos) { has_cut_ = has_cut_ || e.rounds > 0; }
   void handle(const event::Stop& e, Nanos now);
   void handle(const event::FinishSent& e, Nanos now);
   void handle(const event::Delivered& e, Nanos now);
@@ -327,6 +335,7 @@ class FleetCore {
   Nanos weights_time_ = 0;  // to send or save the trained weights
   std::optional<Nanos> settled_since_;
   bool down_ = false;
+  bool has_cut_ = false;
   std::optional<int> failure_;  // exit code of a failure found on the way
   std::string error_;
   int delivery_tries_ = 0;

@@ -125,6 +125,7 @@ struct StoredState {
   double updated_at = 0;
   std::uint64_t seq = 0;
   std::string disk_shortage = {};  // on the controller's machine, in words
+  std::string stall = {};          // As in CoreView.
 };
 
 // Keys of the file that this version does not know stay. kConflict if it is of a newer schema.

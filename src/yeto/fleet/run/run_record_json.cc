@@ -347,7 +347,8 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
                   {"spent_usd", state.spent_usd},
                   {"updated_at", state.updated_at},
                   {"seq", state.seq},
-                  {"disk_shortage", or_null(state.disk_shortage)}});
+                  {"disk_shortage", or_null(state.disk_shortage)},
+                  {"stall", or_null(state.stall)}});
   return write_file_atomic(paths.state_json(), json_document(all));
 }
 
@@ -371,6 +372,7 @@ Result<StoredState> read_state(const RunPaths& paths) {
     out.syncer.handle = handle_from(json.at("syncer"));
     out.syncer.restarts = json.at("syncer").value("restarts", 0);
     out.syncer.failure = text_of(json.at("syncer"), "failure");
+    out.stall = text_of(json, "stall");
     out.disk_shortage = text_of(json, "disk_shortage");
     out.usd_h = json.value("usd_per_h", 0.0);
     out.spent_usd = json.value("spent_usd", 0.0);
