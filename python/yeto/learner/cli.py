@@ -109,11 +109,13 @@ def exit_code_of(run: Callable[[], int]) -> int:
 def run_check(options: Options) -> str:
     """What --check prints: the backend's report as one JSON object."""
     from yeto.learner.backend import load_backend
+    from yeto.learner.capabilities import trainer_of
 
     missing = _missing_framework(options)
     if options.is_rl:
         report = import_module("yeto.rl.check").check(options)
     elif options.island_backend == "torch" and (missing or options.is_diffusion):
+        trainer_of(options, {})
         report = import_module(f"yeto.tasks.{options.task}.check").check(options)
     elif options.island_backend == "megatron" and missing:  # Its trainer imports PyTorch.
         report = import_module("yeto.backends.megatron.check").check(options)
