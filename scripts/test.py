@@ -226,6 +226,8 @@ def pytest(name: str, markers: str, *selection: str) -> Count:
     report.unlink(missing_ok=True)
     command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=25", "-m", markers]
     command += ["--disable-warnings"]  # Their summary would push failures out of the log's end.
+    # A test that hangs fails with its stack, and the others still run.
+    command += ["--timeout", "3600" if markers == "slow" else "900"]
     # A file stays with one worker, because its tests share servers and models.
     command += ["-n", PYTEST_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"]
     code = logged(name, [*command, *selection, f"--junitxml={report}"], must=False)

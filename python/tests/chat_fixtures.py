@@ -308,7 +308,8 @@ class FakeBoundary:
         self.calls.append(("phase", phase))
 
     def metric(self, text: str) -> None:
-        self.metrics.append(json.loads(text))
+        if values := json.loads(text):  # As at the syncer, an empty one only reports progress.
+            self.metrics.append(values)
 
     def finalize(self, reason: str = "drain", timeout_s: float = 0.0) -> dict[str, Any]:
         self.calls.append(("finalize", reason))

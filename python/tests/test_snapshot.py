@@ -44,6 +44,8 @@ def forked(work: Callable[[], int]) -> int:
     pid = os.fork()
     if pid == 0:
         code = 1
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+        signal.alarm(300)  # A child that hangs must not outlive the test.
         try:
             code = work()
         finally:

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from s3_server import S3, s3
 from test_island import flags, metrics_of
-from test_snapshot import KILLED, island, last_digests, losses, state, write
+from test_snapshot import KILLED, forked, island, last_digests, losses, state, write
 
 from yeto.bridge import store
 from yeto.errors import YetoError
@@ -199,7 +199,8 @@ def test_a_folder_is_a_store(llama_folder, rows_file, tmp_path):
     more = ["--local-steps", "9", "--snapshot-store", str(place)]
     assert island(flags(llama_folder, rows_file, tmp_path / "out", *more), end=3, keep=100) == 81
     assert "step-000000003.MANIFEST.json" in names(place)
-    assert Copies(str(place), 1).fetch(tmp_path / "other", -1).name == "step-000000003"
+    assert forked(lambda: not Copies(str(place), 1).fetch(tmp_path / "other", -1)) == 0
+    assert names(tmp_path / "other") == ["step-000000003"]
 
 
 def _slow(honest: Any) -> Any:
