@@ -9,6 +9,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from backend import NUMPY_RL
 from lab import lab, processes_with  # noqa: F401
 from test_islands import ROOT, RunOf, make_model
 
@@ -142,3 +143,11 @@ class RlLab:
 @pytest.fixture
 def rl(lab):  # noqa: F811
     return RlLab(lab)
+
+
+@pytest.fixture
+def numpy_rl(lab):  # noqa: F811
+    """As `rl`, but no process imports PyTorch, also on the hosts that are added later."""
+    made = RlLab(lab)
+    lab.env["PYTHONPATH"] = NUMPY_RL
+    return made

@@ -152,7 +152,8 @@ def _from_cut(flags: argparse.Namespace, folder: Path, scratch: Path) -> _Source
         what = "the run has no description of its model, which an export of a cut needs"
         raise YetoError("E_NOT_FOUND", what, str(path), "use --source release")
     params = {name: one for name, one in cut["files"].items() if name.startswith("params-")}
-    state = snapshot.Found(path, cut | {"files": params}, []).load()
+    framework = "np" if (folder / _ADAPTER_CONFIG).exists() else "pt"
+    state = snapshot.Found(path, cut | {"files": params}, []).load(framework=framework)
     _write_weights(state.tensors["params-0.safetensors"], folder)
     sha256 = file_digest(path / snapshot.MANIFEST)[1]
     return _Source(manifest, path.name, sha256, state.step, state.tokens)
@@ -247,15 +248,16 @@ def _unpack(description: Path | None, folder: Path) -> dict[str, Any]:
 
 def _write_weights(tensors: dict[str, Any], folder: Path) -> None:
     """An adapter is saved in float32, and a model in the precision that its config names."""
-    import torch
-    from huggingface_hub import save_torch_state_dict
-    from safetensors.torch import save_file
-
     config = folder / _ADAPTER_CONFIG
     if config.exists():
-        floats = {name: one.float() for name, one in tensors.items()}
+        from safetensors.numpy import save_file
+
+        floats = {name: one.astype("float32") for name, one in tensors.items()}
         save_file(floats, folder / _ADAPTER_WEIGHTS, {"format": "pt"})
     else:
+        import torch
+        from huggingface_hub import save_torch_state_dict
+
         settings = _read_json(config := folder / "config.json")
         dtype = getattr(torch, settings.get("dtype") or settings.get("torch_dtype") or "float32")
         save_torch_state_dict({name: one.to(dtype) for name, one in tensors.items()}, folder)

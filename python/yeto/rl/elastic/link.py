@@ -63,11 +63,11 @@ class SupervisorLink:
 
 def fewest_ranks(options: Options, trainer: PolicyTrainer) -> int | None:
     """How many ranks the trainer's memory needs by the estimate; None if that is unknown."""
+    if choose_backend(options).name == "native" and not trainer.parameters().sharded:
+        return 1
     from yeto.backends.torch.devices import choose_device
     from yeto.backends.torch.memory import Memory
 
-    if choose_backend(options).name == "native" and not trainer.parameters().sharded:
-        return 1
     memory = Memory(options, trainer.base.config, *choose_device(options))
     memory.train.checkpointing = options.gradient_checkpointing != "off"
     for ranks in range(1, _RANKS_MAX + 1) if memory.estimate(1) else ():

@@ -26,6 +26,9 @@ def _add_lora(a: torch.Tensor, b: torch.Tensor, _layer: Any, inputs: Any, out: A
     return torch.addmm(out.flatten(0, -2), inputs[0].flatten(0, -2) @ a, b).view(out.shape)
 
 
+without_gradients = torch.no_grad()  # A decorator.
+
+
 class Model:
     """One thread makes all calls. Any thread may read `progress`."""
 

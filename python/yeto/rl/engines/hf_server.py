@@ -17,12 +17,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, TypeVar
 
-import torch
 from aiohttp import web
 
 from yeto.errors import YetoError
 from yeto.rl.engines.hf_decoder import Decoder, Request, Token
-from yeto.rl.engines.hf_model import Model
+from yeto.rl.engines.hf_model import Model, without_gradients
 from yeto.rl.engines.server import KEY_VARIABLE
 from yeto.rl.ports import Sampling
 
@@ -71,7 +70,7 @@ class Service:
 
     async def _compute(self, function: Callable[..., _T], *arguments: Any) -> _T:
         loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(self._worker, torch.no_grad()(function), *arguments)
+        return await loop.run_in_executor(self._worker, without_gradients(function), *arguments)
 
     @web.middleware
     async def _authorize(self, request: web.Request, handler: Any) -> Any:
@@ -175,6 +174,8 @@ def main() -> int:
     if not (key := os.environ.get(KEY_VARIABLE)):
         parser.error(f"set {KEY_VARIABLE} to the key that clients must send")
     if arguments.memory_fraction:
+        import torch
+
         torch.cuda.set_per_process_memory_fraction(arguments.memory_fraction)
     gc.freeze()  # Collections need not visit the libraries' objects again.
     try:
