@@ -44,6 +44,9 @@ std::optional<std::string> why_unmet(Verb verb, const std::string& condition,
     if (spec == nullptr || alternative_holds(term, *spec, values)) {
       return std::nullopt;
     }
+    if (spec->name == "training-mode" && !absent.empty()) {
+      continue;  // Another kind of training is no remedy for a missing flag.
+    }
     if (!values.has(spec->name)) {
       absent.push_back(strf("--{}", spec->name));
     } else if (const std::string setting = setting_text(*spec, values);

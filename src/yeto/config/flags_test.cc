@@ -127,7 +127,8 @@ TEST(Flags, LaterNamesAreNoFlagsOfThisBuild) {
 // C-1
 TEST(Flags, EveryLaunchFlagHasAReceiverOrActsAtOnce) {
   const std::set<std::string_view> at_once = {
-      "config", "print-config", "schema", "dry-run", "yes", "o", "help", "resume-run", "explain"};
+      "config", "print-config", "schema",     "dry-run", "yes",
+      "o",      "help",         "resume-run", "explain", "wait"};
   for (const FlagSpec& spec : flag_table()) {
     if ((spec.verbs & kLaunch) != 0) {
       EXPECT_EQ(spec.to == 0, at_once.contains(spec.name)) << spec.name;

@@ -23,11 +23,14 @@ struct RunPaths {
   std::filesystem::path controller_json() const { return root / "controller.json"; }
   std::filesystem::path location() const { return root / "location"; }
   std::filesystem::path stop() const { return root / "STOP"; }
+  std::filesystem::path down() const { return root / "DOWN"; }
+  std::filesystem::path controller_heartbeat() const { return root / "heartbeat"; }
   // Written by yeto-rl-ssh: the run waits to be started; the roles that it has killed or restarted.
   std::filesystem::path prepared() const { return root / "prepared"; }
   std::filesystem::path faults() const { return root / "faults.jsonl"; }
   std::filesystem::path security() const { return root / "security"; }
   std::filesystem::path run_token() const { return security() / "run.token"; }
+  std::filesystem::path notify_target() const { return security() / "notify"; }
   std::filesystem::path seat_key(int seat) const { return security() / strf("seat-{}.key", seat); }
   // PEM files of "ca", "syncer", "controller" or "seat-<n>".
   std::filesystem::path certificate(const std::string& who) const {

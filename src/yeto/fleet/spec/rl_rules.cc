@@ -26,7 +26,7 @@ constexpr SftOnly kSftOnly[] = {
     {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",
      "remove it: RL trains on all generated tokens"},
     {"sample-prompt", "remove it; yeto rl samples shows responses"},
-    {"early-stop eval-worker keep-best log-every loader-threads pack-lookahead epoch-rows "
+    {"early-stop eval-worker log-every loader-threads pack-lookahead epoch-rows "
      "recipe-version stream-workers cache-store cache-max",
      "remove it"},
 };
