@@ -8,6 +8,7 @@
 #include "yeto/base/format.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/export/deliver.h"
+#include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/run/delivery.h"
 
 namespace yeto::apps {
@@ -63,6 +64,13 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
         fleet::add_origin(paths, manifest);
       };
     }
+  }
+  const fleet::RunPaths paths{options.checkpoint};
+  if (const auto record = fleet::read_run_record(paths);
+      record && fleet::seats_with_cuts(*record) > 0 && options.version == "last") {
+    YETO_ASSIGN(fleet::NewestWeights newest, fleet::newest_weights(paths, *record));
+    options.checkpoint = std::move(newest.checkpoint);
+    options.cuts = std::move(newest.cuts);
   }
   return Unit{};
 }

@@ -11,6 +11,7 @@
 #include "yeto/base/words.h"
 #include "yeto/config/commands.h"
 #include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/run/commands.h"
 
 namespace yeto::apps {
@@ -100,7 +101,17 @@ ops::Outcome<int> run_rl_export(const VerbLine& line) {
     return fail(ErrorCode::kUsage, "yeto rl export needs either the name of a run or --from", "",
                 "yeto rl export NAME --out DIR; yeto status lists the runs");
   }
-  return run_rl_python(line, {"yeto.rl.export"});
+  std::vector<std::string> words = {"yeto.rl.export"};
+  if (!line.name.empty()) {
+    YETO_ASSIGN(const auto record,
+                open_registry().find(line.name).and_then(fleet::read_run_record));
+    words.push_back("--control-cuts=" +
+                    fleet::cuts_url(record, static_cast<int>(line.values.integer("island"))));
+    if (!line.values.given("source")) {
+      words.emplace_back("--or-cut");
+    }
+  }
+  return run_rl_python(line, std::move(words));
 }
 
 int run_rl(int argc, char** argv) {

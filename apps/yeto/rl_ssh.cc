@@ -41,11 +41,12 @@ ops::Outcome<int> ssh_verify(const VerbLine& line) {
                           "yeto.rl-ssh-verify/1");
 }
 
-// Without a store the releases stay on the hosts, and only the syncer's checkpoint is here.
+// Without a store the releases stay on the hosts, and the merged weights of several trainers
+// are only in the syncer's checkpoint.
 ops::Outcome<int> ssh_export(const VerbLine& line) {
   YETO_ASSIGN(const fleet::RunRecord record, find_run(line).and_then(ops::read_ssh_run));
   VerbLine chosen = line;
-  if (!record.flags.has("rl-store") && !line.values.given("source")) {
+  if (!record.flags.has("rl-store") && !line.values.given("source") && record.trainer_seats() > 1) {
     chosen.values.set("source", {"checkpoint", "", "rule"});
   }
   return run_rl_export(chosen);

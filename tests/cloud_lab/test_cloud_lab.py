@@ -244,3 +244,46 @@ def test_an_rl_run_ends_without_the_laptop_and_autodown_ends_its_head(lab):
     lab.ends("rl", "SUCCEEDED")
     lab.expect_adapter("rl")
     assert sorted(lab.machines("rl")) == ["head-a0", "l0-a0", "l1-a0"]
+
+
+def test_an_rl_run_continues_from_its_cut_when_its_only_trainer_is_destroyed(lab):
+    prompts = "".join(json.dumps({"prompt": f"Question {n}?"}) + "\n" for n in range(64))
+    lab.cloud.publish("org/questions", {"train.jsonl": prompts.encode()})
+    lab.type(
+        "echo 'import time\ndef slow(sample):\n time.sleep(1)\n"
+        " return sum(sample.response.encode()) % 5 / 4' > judge.py"
+    )
+    shown = lab.type(
+        "yeto launch --training-mode rl --gpu aws:1xl4 --name spot --total-steps 100000 "
+        "--model org/tiny --data org/questions --reward-function judge:slow --snapshot-every 30 "
+        "--rl-backend native --rollout-engine hf --rollout-batch-size 4 --n-samples-per-prompt 4 "
+        "--rollout-max-prompt-len 32 --rollout-max-response-len 6 --lr 0.001 "
+        "--output s3://my-bucket/spot --yes"
+    )
+    assert "losing a trainer costs at most 30 s" in shown
+
+    def await_uploads(attempt):
+        def find(_):
+            line = f"env/bin/yeto logs spot --island 0 --attempt {attempt} --tail 100000"
+            log = lab.cloud.run(lab.laptop, line)[1]
+            return list(
+                map(int, re.findall(r"the controller has the snapshot of round (\d+)", log))
+            )
+
+        # A new node first confirms the cut that it was given.
+        lab.wait("spot", lambda status: len(find(status)) > attempt, "an uploaded cut")
+        return find(None)
+
+    saved = await_uploads(0)[-1]
+    lab.cloud.terminate(lab.machines("spot")["l0-a0"].address)
+    given, *_, later = await_uploads(1)
+    shown = lab.type("yeto logs spot --island 0 --attempt 1 --tail 100000")
+    assert int(re.search(r"round (\d+)/100000", shown)[1]) == given + 1 > saved
+
+    lab.type("yeto stop-run spot")
+    lab.ends("spot", "STOPPED")
+    lab.expect_adapter("spot")
+    rounds = json.loads((lab.folder / "spot/yeto_manifest.json").read_text())["rl"]["rounds"]
+    stored = f"cuts/seat-0/step-{rounds:09d}.MANIFEST.json"
+    assert rounds >= later and any(key.endswith(stored) for key in lab.cloud.objects("yeto-runs/"))
+    assert sorted(lab.machines("spot")) == ["head-a0", "l0-a0", "l0-a1"]

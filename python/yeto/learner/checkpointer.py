@@ -5,6 +5,8 @@ import json
 import os
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,7 @@ from yeto.learner.options import Options
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import Found, State, Writer
+from yeto.learner.snapshot_nodes import on_every_node
 from yeto.learner.snapshot_store import Copies
 from yeto.learner.trainer import TrainerState
 
@@ -55,6 +58,10 @@ class Checkpointer:
         self._writer.flags = trained_by(options)
         self._copies: Copies | None = None
         self._last = time.monotonic()
+        # A launched island's nodes are replaced together. Unless a snapshot leaves them, nothing
+        # can resume from it, and collecting its shards on one node would only cost time.
+        on_nodes = options.run_dir and int(os.environ.get("GROUP_WORLD_SIZE", "1")) > 1
+        self._skips = bool(slices and on_nodes and not (options.is_rl or options.snapshot_store))
         self._trail = _Trail(self._root / "last-step")
         # Steps and tokens after the snapshot that find() has found; None: unknown.
         self.lost: tuple[int, int] | None = 0, 0
@@ -74,7 +81,7 @@ class Checkpointer:
         if found is None:
             return None
         _compare(found.manifest["recipe"], self._common, found.path)
-        state = found.load(self._slices, self._ranks, self._framework)
+        state = self._load(found)
         lost = "the number of later steps is unknown"
         self.lost = self.steps_after(state.step, state.tokens)
         if self.lost is not None:
@@ -87,7 +94,11 @@ class Checkpointer:
     def newest(self) -> State | None:
         """The newest complete snapshot on this disk."""
         found, _ = self._ranks.first(lambda: snapshot.newest(self._root))
-        return found.load(self._slices, self._ranks, self._framework) if found else None
+        return self._load(found) if found else None
+
+    def _load(self, found: Found) -> State:
+        with on_every_node(found.path, found.manifest["files"], self._root, self._ranks) as path:
+            return replace(found, path=path).load(self._slices, self._ranks, self._framework)
 
     def steps_after(self, step: int, tokens: int) -> tuple[int, int] | None:
         """The steps and tokens that an earlier process trained after these; None: unknown."""
@@ -173,9 +184,9 @@ class Checkpointer:
         """Copies the state to the host. It is written in the background, during training, with
         `files` beside it."""
         generators, own = self._ranks.gather(trainer.generators), self._ranks.rank
-        if own != 0 and not self._slices:
-            return
         self._last = time.monotonic()
+        if self._skips or (own != 0 and not self._slices):
+            return
         tensors = {
             f"params-{own}.safetensors": dict(trainer.parameters),
             f"optimizer-{own}.safetensors": dict(trainer.optimizer or {}),
@@ -195,6 +206,13 @@ class Checkpointer:
         """Of this process's newest snapshot that is on disk, and in the store if there is one."""
         path = self._copies.saved if self._copies else self._writer.newest
         return None if path is None else int(path.name.removeprefix("step-"))
+
+    def safe_step(self) -> int | None:
+        """As `durable_step`, but on a node only what the controller or a store has counts."""
+        if self._copies is None:
+            with suppress(OSError, ValueError):
+                return int((self._root / "uploaded-step").read_text(encoding="ascii"))
+        return self.durable_step()
 
     def fits(self, seconds: float) -> bool:
         """Whether a snapshot can be written in so much time, by how long the last one took."""

@@ -16,8 +16,9 @@ import struct
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -29,6 +30,7 @@ from yeto.learner.base import weight_shapes
 from yeto.learner.log import log
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
+from yeto.learner.snapshot_nodes import receive_file, send_file
 from yeto.text.tokenizer import file_digest
 
 SCHEMA = "yeto.snapshot/1"
@@ -315,13 +317,30 @@ class Writer:
         files: dict[str, Any] = {}
         try:
             self._on_all(begin)
-            for written in self._on_all(lambda: _write_files(folder, state, first)):
+            for written in self._on_all(lambda: self._write_or_send(folder, state)):
                 files |= written
             self._on_all(end)
         finally:
             if first:
                 shutil.rmtree(folder, ignore_errors=True)
         return final
+
+    def _write_or_send(self, folder: Path, state: State) -> dict[str, Any]:
+        """Ranks on other nodes do not see the folder, so the first rank writes their files."""
+        ranks = self._writers
+        remote = ranks.gather(list(state.tensors) if ranks.rank and not folder.is_dir() else [])
+        if remote[ranks.rank]:
+            for tensors in state.tensors.values():
+                send_file(ranks, 0, _safetensors(tensors))
+            return {}
+        senders = enumerate(remote if ranks.rank == 0 else ())
+        arriving = {name: receive_file(ranks, rank) for rank, names in senders for name in names}
+        try:
+            files = {name: _write_file(folder / name, parts) for name, parts in arriving.items()}
+        finally:
+            for _ in chain(*arriving.values()):  # A full disk must not leave the senders waiting.
+                pass
+        return _write_files(folder, state, ranks.rank == 0) | files
 
     def _on_all(self, work: Callable[[], Any]) -> list[Any]:
         """What `work` gives on each rank. Where one cannot write, none has."""
@@ -346,6 +365,8 @@ class Writer:
             "flags": self.flags,
             "files": files,
         }
+        if "joined_at" in state.facts:
+            manifest["joined_at"] = state.facts["joined_at"]
         sync_folder(folder)
         _write_file(folder / MANIFEST, [json.dumps(manifest, indent=1).encode()])
         sync_folder(folder)
@@ -409,7 +430,7 @@ def _safetensors(tensors: Mapping[str, Any]) -> list[Any]:
     return [struct.pack("<Q", len(text)) + text, *parts]
 
 
-def _write_file(path: Path, parts: list[Any]) -> dict[str, Any]:
+def _write_file(path: Path, parts: Iterable[Any]) -> dict[str, Any]:
     """Writes and syncs a file; its size and digest. Both work without the interpreter's lock."""
     digest, size = hashlib.sha256(), 0
     with open(path, "wb", buffering=0) as handle:

@@ -52,6 +52,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--from", dest="place")
     parser.add_argument("--island", type=int, default=0)
     parser.add_argument("--merge", nargs="?", const="true")
+    parser.add_argument("--control-cuts")
+    parser.add_argument("--or-cut", action="store_true")
     for name in ("o", "base", "model", "run-dir", "run-id", "store", "snapshot-store", "trainers"):
         parser.add_argument(f"--{name}")
     flags = parser.parse_args(argv)
@@ -80,6 +82,8 @@ def _export(flags: argparse.Namespace) -> dict[str, Any]:
     if out.exists() and (not out.is_dir() or any(out.iterdir())):
         what = "the output is not an empty folder"
         raise YetoError("E_CONFLICT", what, str(out), "choose a new or empty folder")
+    if flags.or_cut and _prefers_cut(flags):
+        flags.source = "cut"
     out.parent.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(prefix=f".{out.name}.", dir=out.parent) as temporary:
         scratch, folder = Path(temporary), Path(temporary, "export")
@@ -106,6 +110,25 @@ def _export(flags: argparse.Namespace) -> dict[str, Any]:
         folder.rename(out)
     snapshot.sync_folder(out.parent)
     return _read_json(out / _MANIFEST)
+
+
+def _prefers_cut(flags: argparse.Namespace) -> bool:
+    """Whether only a cut has the wanted version. Releases may have stayed on a remote trainer."""
+    store = trainer_store(flags.store, Path(flags.run_dir), flags.run_id, flags.island)
+    releases = set(map(version_of, release_keys(store.child("releases").keys())))
+    if flags.version in releases:
+        return False
+    cuts = dict(snapshot.folders(Path(flags.run_dir, f"islands/{flags.island}/snapshots")))
+    if flags.version in cuts or (cuts and not releases):
+        return True
+    newest = max([-1, *cuts, *(Copies(url, 1).newest() for url in _cut_urls(flags))])
+    return newest > max(releases, default=-1)
+
+
+def _cut_urls(flags: argparse.Namespace) -> list[str]:
+    store = flags.snapshot_store
+    own = store and f"{store.rstrip('/')}/{flags.run_id}/seat-{flags.island}"
+    return [url for url in (flags.control_cuts, own) if url]
 
 
 def _from_release(flags: argparse.Namespace, folder: Path, scratch: Path) -> _Source:
@@ -147,6 +170,12 @@ def _from_release(flags: argparse.Namespace, folder: Path, scratch: Path) -> _So
 def _from_cut(flags: argparse.Namespace, folder: Path, scratch: Path) -> _Source:
     path = _find_cut(flags, scratch)
     cut = snapshot.check(path)
+    sha256 = file_digest(path / snapshot.MANIFEST)[1]
+    if DESCRIPTION_IN_CUT in cut["files"]:  # This needs neither PyTorch nor the model in memory.
+        _run_yeto("export", f"--checkpoint={path}", f"--out={folder}")
+        return _Source(
+            _read_json(folder / _MANIFEST), path.name, sha256, cut["step"], cut["tokens"]
+        )
     description = _description(path / DESCRIPTION_IN_CUT, _nearby(flags))
     if not (manifest := _unpack(description, folder)):
         what = "the run has no description of its model, which an export of a cut needs"
@@ -155,7 +184,6 @@ def _from_cut(flags: argparse.Namespace, folder: Path, scratch: Path) -> _Source
     framework = "np" if (folder / _ADAPTER_CONFIG).exists() else "pt"
     state = snapshot.Found(path, cut | {"files": params}, []).load(framework=framework)
     _write_weights(state.tensors["params-0.safetensors"], folder)
-    sha256 = file_digest(path / snapshot.MANIFEST)[1]
     return _Source(manifest, path.name, sha256, state.step, state.tokens)
 
 
@@ -163,7 +191,10 @@ def _from_checkpoint(flags: argparse.Namespace, folder: Path, scratch: Path) -> 
     hint = "use --source release or --source cut"
     if flags.version is not None:
         raise YetoError("E_CONFLICT", "a syncer's checkpoint has no policy versions", hint=hint)
-    _run_yeto("export", f"--checkpoint={flags.place or flags.run_dir}", f"--out={folder}")
+    place = flags.place or flags.run_dir
+    if Path(place, "syncer").is_dir():  # Given the run's folder, it would prefer a newer cut.
+        place = Path(place, "syncer")
+    _run_yeto("export", f"--checkpoint={place}", f"--out={folder}")
     manifest = _read_json(folder / _MANIFEST)
     checkpoint, tokens = manifest["checkpoint"], manifest["run"]["tokens"]
     if not all(checkpoint["versions"]):
@@ -196,8 +227,7 @@ def _find_cut(flags: argparse.Namespace, scratch: Path) -> Path:
     if "://" in place:
         urls = [place, f"{place}/seat-{flags.island}"]
     else:
-        store = flags.snapshot_store
-        urls = [f"{store.rstrip('/')}/{flags.run_id}/seat-{flags.island}"] if store else []
+        urls = _cut_urls(flags)
         for below in (".", "snapshots", f"islands/{flags.island}/snapshots"):
             cuts |= snapshot.folders(Path(place, below))
         if not cuts and Path(place, snapshot.MANIFEST).exists():

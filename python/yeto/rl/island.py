@@ -111,22 +111,30 @@ class TrainerIsland:
         except Moved:
             sync.boundary.leave("done")
             self._checkpointer.copied(min(stop.left, self._options.preempt_grace) - 1)
-        except (Preempted, YetoError) as error:
-            preempted = isinstance(error, Preempted)
-            # After an error the other ranks may not be there to take part in a cut.
-            together = self._ranks.size == 1 or (preempted and self._ranks.share(stop.requested))
-            if together and getattr(error, "code", "") != "E_FENCED":
-                loop.take_devices()
-                loop.cut()
-            self._checkpointer.finish()
-            sync.boundary.leave("preempted" if preempted else "error")
-            self._checkpointer.copied(min(stop.left, self._options.preempt_grace) - 1)
+        except (Preempted, YetoError, OSError) as error:
+            self._leave(error)
             raise
         finally:
             self._close_worker()
             with self._cleanup, suppress(YetoError):
                 loop.finish_release()
             sync.boundary.close()
+
+    def _leave(self, error: Exception) -> None:
+        """Saves a cut of the newest round, if all ranks are there to take part in it."""
+        loop, stop, ranks = self._loop, self._process.stop, self._ranks
+        preempted = isinstance(error, Preempted)
+        together = ranks.size == 1
+        if not together and (preempted or loop.failed_while_waiting):
+            together = ranks.share(stop.requested or loop.failed_while_waiting)
+        if together and ranks.share(getattr(error, "code", "") != "E_FENCED"):
+            loop.take_devices()
+            loop.cut()
+        self._checkpointer.finish()
+        self._sync.boundary.leave("preempted" if preempted else "error")
+        self._checkpointer.copied(min(stop.left, self._options.preempt_grace) - 1)
+        if together:
+            ranks.share(None)  # torchrun ends all ranks as soon as one has exited.
 
     def _train(self) -> None:
         loop, stop, sync = self._loop, self._process.stop, self._sync
@@ -166,7 +174,7 @@ class TrainerIsland:
         )
         while not (stop.requested or self._checkpointer.copied(0.5)):
             pass
-        loop.release_segments()
+        loop.release_segments(finished=True)
         if loop.supply is not None:
             loop.supply.buffer.close()
 
@@ -200,9 +208,10 @@ class TrainerIsland:
         terms = contract(options, self._digests) | {"loss": self._spec.sha256}
         sync.connect(terms, saved, facts.get("steps", 0))
         ready = sync.wait_ready()
+        loop.joined_at = ready["global_step"]
         if cut is None and ready["global_step"] > 0 and not sync.several:
             what = "the run has been trained, but this island has no cut to continue from"
-            hint = "set --rl-checkpoint-store next time; now, start a run with --branch-from"
+            hint = "start a new run from its result with --branch-from"
             raise YetoError("E_CONFIG", what, options.out_dir, hint)
         self._process.metrics.attach(sync.boundary)
         if cut is not None and not sync.several:

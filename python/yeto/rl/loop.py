@@ -70,6 +70,8 @@ class RoundLoop:
         self.worker: WorkerThread | None = None
         self.supervisor: SupervisorLink | None = None
         self.cut_files: dict[str, bytes] = {}  # Further files of every cut.
+        self.joined_at = 0  # The syncer's global step then. A later merge is newer than any cut.
+        self.failed_while_waiting = False  # On rank 0. The other ranks can still save a cut then.
         self.export_root = Path(options.out_dir)
         self._options = options
         self._parts = parts
@@ -146,11 +148,13 @@ class RoundLoop:
         if self.supply is not None:
             files[BUFFER_FILE] = self._cuts[self._last_cut] = self.supply.buffer.state()
         state = self._parts.trainer.state_dict()
-        self._parts.checkpointer.save(state, asdict(self.counts), self._sync.saved(), files)
+        facts = asdict(self.counts) | {"joined_at": self.joined_at}
+        self._parts.checkpointer.save(state, facts, self._sync.saved(), files)
 
-    def release_segments(self) -> None:
+    def release_segments(self, finished: bool = False) -> None:
         """Lets the buffer delete what the newest durable cut covers."""
-        durable = self._parts.checkpointer.durable_step()
+        checkpointer = self._parts.checkpointer
+        durable = checkpointer.durable_step() if finished else checkpointer.safe_step()
         if self.supply is not None and durable is not None and durable in self._cuts:
             self.supply.buffer.cut_is_durable(self._cuts[durable])
             self._cuts = {step: state for step, state in self._cuts.items() if step > durable}
@@ -188,7 +192,15 @@ class RoundLoop:
 
     def _work(self, is_stopped: Callable[[], bool]) -> None:
         ranks = self._process.ranks
-        while (action := ranks.first(lambda: self._next_action(is_stopped))) != "end":
+
+        def decide() -> Action:
+            try:
+                return self._next_action(is_stopped)
+            except (YetoError, OSError):
+                self.failed_while_waiting = True
+                raise
+
+        while (action := ranks.first(decide)) != "end":
             if action == "signal":
                 raise Preempted
             if action == "publish":
@@ -288,7 +300,13 @@ class RoundLoop:
             if counts.best_reward is None or statistics.reward > counts.best_reward:
                 counts.best_reward = statistics.reward
             trained = time.monotonic()
-            self._sync.after_round(counts.steps, update.tokens)
+            try:
+                self._sync.after_round(counts.steps, update.tokens)
+            except (
+                Preempted
+            ):  # It was waiting for the syncer, which the only trainer does not need.
+                self._between_rounds = not self._sync.several
+                raise
             self._sync.idle()
             self._between_rounds = True
             self._parts.checkpointer.stepped(counts.steps, counts.tokens)

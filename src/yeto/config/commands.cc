@@ -193,7 +193,7 @@ R"(  yeto rl samples yeto --failed
 {kRlExport, "rl export", "export an adapter or model from an RL run, during or after the run",
 "yeto rl export NAME --out DIR [flags] | yeto rl export --from DIR|URL --out DIR [flags]",
 R"(The result is a PEFT adapter or a Transformers model, with a manifest for yeto verify. Also
-installed as yeto-rl-export.
+installed as yeto-rl-export. Without --source, a run's snapshot is used if no release is as new.
 )",
 R"(  yeto rl export yeto --out ./adapter
   yeto rl export yeto --version 8 --out ./round-8
@@ -266,8 +266,8 @@ command only waits.
 
 {kSshExport, "rl-ssh export", "export an adapter or model from a run on SSH hosts",
 "yeto rl-ssh export NAME --out DIR [flags]",
-R"(The same as yeto rl export. For a run without --rl-store, the default source is the checkpoint,
-which has the policy once the run has ended.
+R"(The same as yeto rl export. For several trainers without --rl-store, the default source is the
+checkpoint, which has their merged policy.
 )",
 "  yeto rl-ssh export rl --out ./adapter\n"},
 

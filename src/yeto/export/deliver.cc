@@ -71,6 +71,12 @@ Result<Delivery> deliver(const DeliveryRequest& request) {
   if (!request.remote.empty()) {
     YETO_ASSIGN(delivery.sent, artifact::send(out, request.remote, {request.hub_public}));
   }
+  if (const auto rl = delivery.manifest.others.find("rl");
+      rl != delivery.manifest.others.end() && !request.options.cuts.empty()) {
+    delivery.notes.push_back(
+        strf("the weights are from the trainer's snapshot of round {}",
+             try_parse_json<nlohmann::ordered_json>(rl->second.text)["rounds"].dump()));
+  }
   return delivery;
 }
 

@@ -14,6 +14,9 @@
 #include "yeto/artifact/pipeline.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/base/log.h"
+#include "yeto/export/cut.h"
 #include "yeto/export/source.h"
 #include "yeto/store/remote_store.h"
 #include "yeto/tensor/values.h"
@@ -84,7 +87,8 @@ std::vector<Slice> slices_of(const std::vector<weights::TensorInfo>& tensors) {
   return out;
 }
 
-Status write_shard(const Tensors& tensors, const weights::Shard& shard, const fs::path& folder,
+template <class Values>
+Status write_shard(const Values& tensors, const weights::Shard& shard, const fs::path& folder,
                    const ExportOptions& options) {
   std::vector<std::pair<std::vector<float>, Bytes>> buffers(options.workers);  // of each worker
   const std::vector<Slice> slices = slices_of(shard.head.tensors);
@@ -114,19 +118,16 @@ Status write_shard(const Tensors& tensors, const weights::Shard& shard, const fs
 }
 
 // The files of the weights as PEFT or Transformers name them.
-Result<std::vector<weights::Shard>> plan_files(const Source& source, bool is_adapter,
-                                               std::uint64_t shard_bytes_max,
+Result<std::vector<weights::Shard>> plan_files(std::vector<weights::TensorInfo> tensors,
+                                               bool is_adapter, std::uint64_t shard_bytes_max,
                                                const fs::path& folder) {
   DType dtype = DType::kF32;
   if (!is_adapter) {
     YETO_ASSIGN(const adapter::ModelConfig config, adapter::read_model_config(folder));
     dtype = config.dtype.value_or(dtype);
   }
-  std::vector<weights::TensorInfo> tensors;
-  for (const TensorSpec& tensor : source.layout.tensors) {
-    if (!tensor.name.starts_with("yeto.rl/")) {  // What strict RL islands exchange beside weights.
-      tensors.push_back({tensor.name, dtype, tensor.shape});
-    }
+  for (weights::TensorInfo& tensor : tensors) {
+    tensor = {tensor.name, dtype, tensor.shape};
   }
   if (!is_adapter) {
     return weights::plan_shards(std::move(tensors), shard_bytes_max);
@@ -179,6 +180,59 @@ Status check_kind(const artifact::Manifest& manifest, const ExportOptions& optio
   return Unit{};
 }
 
+template <class Values>
+Status write_weights(const Values& values, const std::vector<weights::TensorInfo>& tensors,
+                     const artifact::Manifest& manifest, const fs::path& folder,
+                     const ExportOptions& options) {
+  YETO_ASSIGN(
+      const std::vector<weights::Shard> shards,
+      plan_files(tensors, manifest.kind.ends_with("adapter"), options.shard_bytes_max, folder));
+  for (const weights::Shard& shard : shards) {
+    YETO_TRY(write_shard(values, shard, folder, options));
+  }
+  return weights::write_index(folder, shards);
+}
+
+// A store that is away is no reason to export an older round.
+Result<Cut> open_first_intact(std::span<const std::string> places) {
+  Result<Cut> cut = open_cut(places.front());
+  constexpr ErrorCode kDamage[] = {ErrorCode::kDamaged, ErrorCode::kData, ErrorCode::kNotFound};
+  if (cut || places.size() == 1 || std::ranges::count(kDamage, cut.error().code) == 0) {
+    return cut;
+  }
+  log(LogLevel::kWarn, "export", "skipping {}: {}", places.front(), cut.error().what);
+  return open_first_intact(places.subspan(1));
+}
+
+Result<artifact::Manifest> export_cut(std::span<const std::string> places,
+                                      const ExportOptions& options, const fs::path& out) {
+  YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(out));
+  YETO_ASSIGN(const Cut cut, open_first_intact(places));
+  const std::string name = store::snapshot_name(cut.snapshot.step);
+  YETO_ASSIGN(artifact::Manifest manifest,
+              artifact::unpack_description(as_bytes_view(cut.description), name, draft.folder()));
+  YETO_TRY(check_kind(manifest, options));
+  YETO_TRY(write_weights(cut, cut.tensors, manifest, draft.folder(), options));
+  auto rl = try_parse_json<nlohmann::ordered_json>(manifest.others["rl"].text);
+  if (!rl.is_object()) {
+    rl = nlohmann::ordered_json::object();
+  }
+  rl["rounds"] = cut.snapshot.step;
+  rl["source"] = {{"kind", "cut"},
+                  {"name", name},
+                  {"sha256", hex(sha256(as_bytes_view(cut.snapshot.manifest)))}};
+  manifest.others["rl"].text = rl.dump();
+  manifest.run.tokens = cut.snapshot.tokens;
+  manifest.run.targets.reset();
+  if (options.add_origin) {
+    options.add_origin(manifest);
+  }
+  artifact::SealOptions seal;
+  seal.key = options.key;
+  seal.rules.trained = false;  // Rounds without reward variance take no step.
+  return draft.publish(std::move(manifest), seal);
+}
+
 Result<artifact::Manifest> export_last(const ExportOptions& options, const fs::path& out) {
   YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(out));
   YETO_ASSIGN(const Source source, open_source(options.checkpoint));
@@ -186,14 +240,13 @@ Result<artifact::Manifest> export_last(const ExportOptions& options, const fs::p
   YETO_ASSIGN(artifact::Manifest manifest,
               artifact::unpack_description(source.description, source.place, draft.folder()));
   YETO_TRY(check_kind(manifest, options));
-  const bool is_adapter = manifest.kind.ends_with("adapter");
-  YETO_ASSIGN(const std::vector<weights::Shard> shards,
-              plan_files(source, is_adapter, options.shard_bytes_max, draft.folder()));
-  const Tensors tensors(source);
-  for (const weights::Shard& shard : shards) {
-    YETO_TRY(write_shard(tensors, shard, draft.folder(), options));
+  std::vector<weights::TensorInfo> tensors;
+  for (const TensorSpec& tensor : source.layout.tensors) {
+    if (!tensor.name.starts_with("yeto.rl/")) {  // What strict RL islands exchange beside weights.
+      tensors.push_back({tensor.name, DType::kF32, tensor.shape});
+    }
   }
-  YETO_TRY(weights::write_index(draft.folder(), shards));
+  YETO_TRY(write_weights(Tensors(source), tensors, manifest, draft.folder(), options));
   complete(manifest, source);
   if (options.add_origin) {
     options.add_origin(manifest);
@@ -256,6 +309,12 @@ Result<artifact::Manifest> export_best(const ExportOptions& options, const fs::p
 }  // namespace
 
 Result<artifact::Manifest> export_checkpoint(const ExportOptions& options, const fs::path& out) {
+  if (!options.cuts.empty()) {
+    return export_cut(options.cuts, options, out);
+  }
+  if (options.version == "last" && store::read_snapshot(options.checkpoint)) {
+    return export_cut({&options.checkpoint, 1}, options, out);
+  }
   return options.version == "best" ? export_best(options, out) : export_last(options, out);
 }
 

@@ -16,7 +16,7 @@
 namespace yeto::exporting {
 
 struct ExportOptions {
-  // A checkpoint folder, the folder of its run, or the URL of a copy.
+  // A checkpoint folder, the folder of its run, the URL of a copy, or the folder of a cut.
   std::string checkpoint;
   // "last"; "best": the version with the lowest held-out loss, which the run folder keeps; or a
   // global step.
@@ -28,6 +28,9 @@ struct ExportOptions {
   // Adds what only the run's folder knows, before the manifest is written.
   std::function<void(artifact::Manifest&)> add_origin = {};
   std::function<bool()> go_on = {};  // called by any worker; false ends the export with kClosed
+  // Cuts of an RL trainer, as FOLDER/step-N or URL/step-N. If there are any, the first intact one
+  // is exported instead of the checkpoint.
+  std::vector<std::string> cuts = {};
 };
 
 // Makes `out`, a new or empty folder; it is there whole or not at all. An adapter is written as

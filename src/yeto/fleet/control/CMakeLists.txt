@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/control
   SOURCES boot.cc control_store.cc follower.cc handover_json.cc inputs.cc run_machines.cc
-    settings.cc signpost_json.cc stored_checkpoint.cc wandb_json.cc
+    settings.cc signpost_json.cc stored_checkpoint.cc stored_cuts.cc wandb_json.cc
   DEPS artifact config bridge data/rows fleet/catalogue fleet/providers fleet/relay fleet/rent
     fleet/run fleet/spec store sync/jobs
   PRIVATE_LIBS yeto::dep::json

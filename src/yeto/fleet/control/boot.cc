@@ -10,6 +10,7 @@
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/providers/hosts.h"
 #include "yeto/fleet/relay/credentials.h"
@@ -235,6 +236,12 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   places.push_back(paths.resumed_json());
   if (is_only_local(paths, record)) {  // Else the syncer downloads it from the store.
     places.push_back(paths.checkpoint());
+  }
+  for (int seat = 0; seat < seats_with_cuts(record); ++seat) {
+    const std::int64_t step = store::newest_snapshot_step(cuts_folder(paths, seat));
+    if (step > 0 && step > stored_cut(record, seat)) {
+      places.push_back(cuts_folder(paths, seat) / store::snapshot_name(step));
+    }
   }
   for (const char* who : {"ca", "syncer", "controller"}) {
     places.insert(places.end(), {paths.certificate(who), paths.private_key(who)});

@@ -8,6 +8,7 @@
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/delivery.h"
@@ -221,7 +222,10 @@ Status Follower::save_end(StoredState& state, bool last) {
         strf("yeto status {0} retries; yeto down {0} --discard-artifact discards the result",
              record_.name));
   }
-  if (const Status fetched = last ? fetch_checkpoint() : Unit{}; !fetched) {
+  const auto fetch_cuts = [this](Unit) {
+    return fetch_cuts_from_head(paths_, record_, [this](const Request& one) { return call(one); });
+  };
+  if (const Status fetched = last ? fetch_checkpoint().and_then(fetch_cuts) : Unit{}; !fetched) {
     return fail(
         ErrorCode::kDelivery,
         strf("the head node stays up, because its checkpoint cannot be downloaded: {}{}",

@@ -12,6 +12,7 @@
 #include "yeto/config/secrets.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
+#include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
@@ -294,6 +295,7 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   if (const std::string store = flags.text("model-store"); !store.empty()) {
     out.env.push_back("YETO_MODEL_STORE=" + (store.starts_with('/') ? store : kModelStoreMount));
   }
+  out.cuts = seat < seats_with_cuts(record);
   out.stays = record.offers.contains(seat) && (flags.on("keep") || flags.on("keep-abandoned"));
   out.secrets = secrets_for(Holder::kNode, record.flags);
   out.orphan_s = flags.number("orphan-timeout", out.orphan_s);

@@ -50,6 +50,15 @@ Status RunMachines::take_run() {
     store_ = std::move(store);
     store_thread_ = JoiningThread([this] { keep_store(); });
   }
+  for (int seat = 0; seat < seats_with_cuts(record_); ++seat) {
+    const auto [at, added] =
+        cuts_.try_emplace(seat, paths_, record_, seat, [this] { return fenced(); });
+    CutMirror& mirror = at->second;
+    YETO_TRY(added ? mirror.start() : Unit{});
+    // A node waits for its cut at the relay, but a local trainer reads the folder at once.
+    YETO_TRY(mirror.is_downloading() && !record_.offers.contains(seat) ? mirror.synchronize()
+                                                                       : Unit{});
+  }
   return Unit{};
 }
 
@@ -103,7 +112,7 @@ void RunMachines::step(const Feed& feed) {
     note_link(node, beat.link);
     renter_->rentals().hear({node.seat, node.attempt, node.rank,
                              beat.exit < 0 ? std::nullopt : std::optional(beat.exit), beat.unfit,
-                             beat.noticed});
+                             beat.noticed, beat.unsaved_bytes});
     if (beat.heartbeat != 0 && node.rank == 0 && record_.offers.contains(node.seat)) {
       feed(event::HeartbeatSeen{node.seat, node.attempt, beat.heartbeat});
     }
@@ -137,7 +146,8 @@ void RunMachines::post_board() {
   const MutexLock lock(mutex_);
   Board board{{}, store_ ? store_->epoch() : 0, closing_since_.has_value(), signpost_};
   for (const auto& [seat, holder] : renter_->rentals().holders()) {
-    board.seats[seat] = {holder.attempt, holder.slot, holder.drain};
+    board.seats[seat] = {holder.attempt, holder.slot, holder.drain,
+                         cuts_.contains(seat) && cuts_.at(seat).is_downloading()};
   }
   desk_.post(std::move(board));
 }
@@ -150,23 +160,33 @@ void RunMachines::count_traffic() {
   const SyncerStatus status = read_syncer_status(paths_.status_json()).value_or(SyncerStatus{});
   // Nobody reports the bytes that go to buckets, so they count as planned.
   double usd = status.phase == "training" ? usd_of(record_.store_usd_h, next_traffic_ - due) : 0;
+  auto cut_bytes = desk_.take_cut_traffic();
   for (const SeatStatus& seat : status.seats) {
     const Slot there = slot_of(seat.seat);
     const Reach reach = there.cloud != here.cloud     ? Reach::kInternet
                         : there.region != here.region ? Reach::kCloud
                                                       : Reach::kRegion;
-    const auto add = [&](const Slot& sender, double& counted, std::optional<std::int64_t> total) {
+    const auto add = [&](const Slot& sender, double& counted, std::optional<std::int64_t> total,
+                         double of_cuts) {
       const double before = std::exchange(counted, static_cast<double>(total.value_or(0)));
       const double bytes =
           counted >= before ? counted - before : counted;  // a new syncer counts anew
-      usd += bytes / 1e9 * catalogue().egress_usd_gb(sender.cloud, reach).value_or(0);
+      usd += (bytes + of_cuts) / 1e9 * catalogue().egress_usd_gb(sender.cloud, reach).value_or(0);
     };
-    add(there, counted_[seat.seat].first, seat.bytes_pushed);
-    add(here, counted_[seat.seat].second, seat.bytes_received);
+    add(there, counted_[seat.seat].first, seat.bytes_pushed, cut_bytes[seat.seat].first);
+    add(here, counted_[seat.seat].second, seat.bytes_received, cut_bytes[seat.seat].second);
   }
   if (usd > 0 && !first) {  // the controller before has counted what is there at first
     renter_->rentals().add_traffic(usd);
   }
+}
+
+std::map<int, SavedCut> RunMachines::cuts() const {
+  std::map<int, SavedCut> out;
+  for (const auto& [seat, mirror] : cuts_) {
+    out[seat] = {mirror.newest(), mirror.problem()};
+  }
+  return out;
 }
 
 void RunMachines::describe(StoredState& state) const {
@@ -199,9 +219,13 @@ bool RunMachines::close(bool down) {
   return closed;
 }
 
-// Uploads the last checkpoint of a head, if its syncer has ended before the copy was complete.
-bool RunMachines::checkpoint_is_safe() const {
-  return !record_.has_head() || store_checkpoint(paths_, record_).has_value();
+// Uploads the last cuts, and a head's last checkpoint if its syncer has ended before the copy did.
+bool RunMachines::checkpoint_is_safe() {
+  bool safe = !record_.has_head() || store_checkpoint(paths_, record_).has_value();
+  for (auto& [seat, mirror] : cuts_) {
+    safe = (mirror.is_downloading() || mirror.synchronize()) && safe;
+  }
+  return safe;
 }
 
 // A head whose result has nowhere else to go parks it.

@@ -5,6 +5,7 @@
 
 #include <set>
 #include "yeto/fleet/control/control_store.h"
+#include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/relay.h"
 #include "yeto/fleet/rent/renter.h"
@@ -23,6 +24,7 @@ class RunMachines : public Machines {
   void stop(int seat) override { renter_->rentals().stop(seat); }
   void let_go(int seat) override { renter_->rentals().let_go(seat); }
   void step(const Feed& feed) override;
+  std::map<int, SavedCut> cuts() const override;
   void describe(StoredState& state) const override;
   bool fenced() const override { return store_ && store_->fenced(); }
   bool close(bool down) override;
@@ -39,7 +41,7 @@ class RunMachines : public Machines {
   // Returns the time until the next renewal, or 0 if none is needed.
   Nanos renew_secrets();
   void keep_secrets(Nanos wait);
-  bool checkpoint_is_safe() const;
+  bool checkpoint_is_safe();
   Status keep_signpost();
   void note_link(NodePlace node, LinkRates link);
   Slot slot_of(int seat) const;
@@ -53,6 +55,7 @@ class RunMachines : public Machines {
   Mutex secrets_mutex_;  // The relay's threads take it, so it outlives them.
   std::vector<std::string> node_secrets_ YETO_GUARDED_BY(secrets_mutex_);
   std::unique_ptr<ControlStore> store_;
+  std::map<int, CutMirror> cuts_;
   Providers providers_;
   Provider& provider_;
   Desk desk_;

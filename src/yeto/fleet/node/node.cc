@@ -11,13 +11,16 @@
 #include "yeto/base/files.h"
 #include "yeto/base/process.h"
 #include "yeto/base/terminal.h"
+#include "yeto/base/transfer_time.h"
 #include "yeto/base/words.h"
 #include "yeto/config/secrets.h"
+#include "yeto/fleet/node/cut_uploader.h"
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/neighbours.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/relay.h"
+#include "yeto/fleet/run/registry.h"
 #include "yeto/net/authority.h"
 
 namespace yeto::fleet {
@@ -31,6 +34,7 @@ constexpr Nanos kSignpostPoll = 15 * kSecond;
 constexpr Nanos kRenewal = kNodeCertificateS * kSecond / 24;  // so that it outlasts a long outage
 constexpr Nanos kDrain = 100 * kSecond;                       // within the controller's own limit
 constexpr Nanos kJoinPatience = 15 * kSecond;
+constexpr Nanos kLastCut = 60 * kSecond;  // besides the time for its bytes
 constexpr int kPreempted = 81;
 constexpr std::ptrdiff_t kMaskedMax = 1024;  // The oldest have long expired, or are added again.
 
@@ -59,7 +63,11 @@ class Node {
       say(exit.error().text());
       beat_.unfit = exit.error().code == ErrorCode::kNodeUnfit ? exit.error().what : "";
     }
-    report_end(exit ? *exit : leaving_ ? kPreempted : error_exit_code(exit.error().code));
+    const int code = exit ? *exit : leaving_ ? kPreempted : error_exit_code(exit.error().code);
+    if (uploader_) {
+      save_last_cut();
+    }
+    report_end(code);
     return leaving_ ? 0 : exit;
   }
 
@@ -83,6 +91,10 @@ class Node {
     }
     for (const FileEntry& input : spec_.inputs) {
       YETO_TRY(fetch(input));
+    }
+    if (spec_.cuts && spec_.rank == 0) {
+      YETO_TRY(restore_cut());
+      start_uploader();
     }
     YETO_ASSIGN(std::vector<std::string> argv, program_argv(python));
     std::error_code problem;
@@ -271,6 +283,75 @@ class Node {
     return Unit{};
   }
 
+  // --- the cuts of an RL trainer
+
+  // Outside the node's folder, which is deleted when the machine is released.
+  fs::path rescued_cuts() const {
+    return yeto_home() / "cuts" / options_.ticket.run_id / strf("seat-{}", spec_.seat);
+  }
+
+  Status restore_cut() {
+    const fs::path root = cuts_folder(paths_, spec_.seat);
+    const RelayCall patiently = [this](const Request& request) -> Result<Reply> {
+      while (pulse()) {
+        Result<Reply> reply = call(request);
+        if (reply || reply.error().code == ErrorCode::kDamaged || !is_patient(reply.error())) {
+          return reply;
+        }
+      }
+      return fail(ErrorCode::kClosed, "the download was interrupted");
+    };
+    YETO_TRY(fetch_cut(patiently, spec_.seat, root, store::newest_snapshot_step(rescued_cuts())));
+    YETO_TRY(move_newest_cut(rescued_cuts(), root));
+    std::error_code problem;
+    fs::remove_all(rescued_cuts(), problem);
+    return Unit{};
+  }
+
+  void start_uploader() {
+    const auto client = std::make_shared<std::optional<RelayClient>>();
+    const auto on_own_connection = [this, client](const Request& request) -> Result<Reply> {
+      YETO_ASSIGN(const net::Address address, relay_address());
+      if (!*client || (*client)->address() != address) {
+        YETO_ASSIGN(auto tls, load_tls(paths_, "node"));
+        client->emplace(address, std::move(tls), options_.ticket.run_id);
+      }
+      Result<Reply> reply = (*client)->call(request);
+      if (!reply) {
+        client->reset();  // The certificate may have been renewed.
+      }
+      return reply;
+    };
+    uploader_.emplace(cuts_folder(paths_, spec_.seat), on_own_connection,
+                      [this](const std::string& text) { say(text); });
+  }
+
+  // While the relay is away only --orphan-timeout applies, since a new controller may come.
+  void save_last_cut() {
+    uploader_->finish(!beat_.noticed);
+    Nanos spent = 0;
+    for (Nanos limit = kLastCut; !uploader_->finished() && spent < limit;) {
+      const Nanos begun = monotonic_now();
+      nap();
+      if (const Status heard = beat(); heard) {
+        static_cast<void>(ship(false));
+        spent += monotonic_now() - begun;
+      } else if (!is_patient(heard.error())) {
+        break;
+      }
+      limit = std::max(limit, kLastCut + transfer_time(beat_.unsaved_bytes));
+    }
+    const fs::path root = cuts_folder(paths_, spec_.seat);
+    beat_.unsaved_bytes = uploader_->unsaved_bytes();
+    if (!uploader_->finished() && store::newest_snapshot_step(root) > 0) {
+      const fs::path kept = move_newest_cut(root, rescued_cuts()) ? rescued_cuts() : root;
+      say(strf(
+          "the controller has not confirmed the newest snapshot; it stays on this machine in {}",
+          kept.string()));
+    }
+    uploader_.reset();
+  }
+
   // --- the island's program
 
   Result<std::vector<std::string>> program_argv(const std::string& python) {
@@ -360,6 +441,7 @@ class Node {
 
   Status beat() {
     beat_.heartbeat = heartbeat_stamp(paths_.heartbeat(spec_.seat));
+    beat_.unsaved_bytes = uploader_ ? uploader_->unsaved_bytes() : beat_.unsaved_bytes;
     beat_.finish = size_of(paths_.stop()) > 0;
     const Result<Reply> reply = call({.method = "beat", .beat = beat_});
     if (!reply) {
@@ -457,7 +539,7 @@ class Node {
     for (Status shipped = ship(true); !shipped && is_patient(shipped.error());
          shipped = ship(true)) {
     }
-    beat_ = {.exit = exit, .unfit = unfit};
+    beat_ = {.exit = exit, .unfit = unfit, .unsaved_bytes = beat_.unsaved_bytes};
     if (insist({.method = "beat", .beat = beat_}) && spec_.stays) {
       stay();
     }
@@ -483,14 +565,17 @@ class Node {
     next_signpost_ = monotonic_now() + kSignpostPoll;
   }
 
+  Result<net::Address> relay_address() const {
+    return net::parse_address(
+        read_text_file(paths_.relay_address()).value_or(options_.ticket.relay));
+  }
+
   // A controller that has moved leaves its new address in the folder, or in the control store.
   Result<Reply> call(const Request& request) {
     if (!signpost_.empty() && monotonic_now() >= next_signpost_) {
       follow_signpost();
     }
-    const std::string named =
-        read_text_file(paths_.relay_address()).value_or(options_.ticket.relay);
-    YETO_ASSIGN(const net::Address address, net::parse_address(named));
+    YETO_ASSIGN(const net::Address address, relay_address());
     if (!client_ || client_->address() != address) {
       client_.emplace(address, tls_, options_.ticket.run_id);
     }
@@ -552,6 +637,7 @@ class Node {
   std::optional<Nanos> next_secrets_;
   std::vector<std::string> masked_;  // The secrets, also those that were replaced.
   bool reached_ = false, leaving_ = false;
+  std::optional<CutUploader> uploader_;
 };
 
 }  // namespace

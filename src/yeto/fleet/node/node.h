@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The node daemon: all that happens on one machine of an island, from its ticket to the learner's
-// end. One thread. It works in the current folder, of which it makes a part of the run's.
+// end. It works in the current folder, of which it makes a part of the run's. Only the upload of
+// cuts has a thread of its own.
 #pragma once
 
 #include <functional>

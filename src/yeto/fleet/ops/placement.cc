@@ -8,12 +8,14 @@
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
+#include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/hosts.h"
 #include "yeto/fleet/spec/rl_rules.h"
@@ -184,12 +186,6 @@ Status fit_flags(RunRecord& record, Notes& notes) {
           slot.text(),
           "use a bucket, such as s3://bucket/snapshots, or file:///PATH for a mounted volume");
     }
-    if (slot.nodes > 1 && flags.has("snapshot-store")) {
-      return fail(ErrorCode::kConflict,
-                  strf("the nodes of {} share no disk, so they cannot resume from --snapshot-store",
-                       slot.text()),
-                  "", "remove --snapshot-store");
-    }
   }
   YETO_TRY(check_unused_settings(record));
   std::set<int> cards_here;
@@ -265,17 +261,12 @@ void add_warnings(const RunRecord& record, Notes& notes) {
                       " has no automatic shutdown: if the controller is lost, run yeto down");
     }
   }
+  if (!record.offers.empty()) {
+    notes.push_back(work_at_risk(record.flags, record.trainer_seats()));
+  }
   if (record.has_head() && !record.flags.has("control-store")) {
     notes.emplace_back(
-        "without --control-store, losing the head node ends the run, and the head stays up until "
-        "this machine has downloaded the result");
-  }
-  if (config::is_rl(record.flags) && !record.offers.empty() &&
-      record.offers.begin()->first < record.trainer_seats() &&
-      !record.flags.has("snapshot-store")) {
-    notes.emplace_back(
-        "without --rl-checkpoint-store, a restarted or resumed trainer on another machine has no "
-        "snapshot and starts again at round 0");
+        "without --control-store, the head stays up until this machine has downloaded the result");
   }
   if (record.flags.text("rl-store").starts_with('/') && record.flags.has("rl-rollout-fleet") &&
       !record.offers.empty()) {
@@ -374,6 +365,16 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
   for (const auto& file : files) {
     disk += static_cast<double>(size_of(file));
   }
+  // A cut has weights and two moments, and with several trainers the state of the exchange too.
+  // Besides those that are kept, one is being written and one uploaded. The head has all trainers'.
+  const int trainers = seats_with_cuts(record);
+  const double cuts = trainers == 0 ? 0
+                                    : (flags.number("snapshot-keep") + 2) *
+                                          (trainers > 1 ? 20 : 12) * workload.exchange.values;
+  const std::string island_gb = flags.text("disk-size") == "auto"
+                                    ? strf("{:.0f}", std::ceil(std::max(150e9, disk + cuts) / 1e9))
+                                    : flags.text("disk-size");
+  disk += trainers * cuts;
   for (const auto& [flag, bytes] : {std::pair("disk-size", std::max(150e9, disk)),
                                     {"syncer-memory", workload.syncer_bytes()}}) {
     if (flags.text(flag) == "auto") {
@@ -385,7 +386,7 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
       if (slot.cloud == "modal" && flags.on("modal-gpu-exact")) {
         slot.options["exact"];
       } else if (slot.is_rented() && slot.cloud != "modal") {
-        slot.options.insert({"disk", {flags.text("disk-size"), {}}});
+        slot.options.insert({"disk", {island_gb, {}}});
       }
       if (slot.is_rented() && flags.has("learner-cpus")) {  // also of a fleet that was found
         slot.options.insert({"cpus", {flags.text("learner-cpus"), {}}});

@@ -10,6 +10,7 @@
 #include "yeto/artifact/send.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
+#include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/relay/files.h"
@@ -74,19 +75,6 @@ struct Reached {
   std::vector<std::optional<std::int64_t>> steps;  // of each island's newest snapshot
 };
 
-std::optional<std::int64_t> newest_snapshot(const fs::path& island) {
-  constexpr std::string_view kPrefix = "step-";
-  std::optional<std::int64_t> out;
-  std::error_code problem;
-  for (const fs::directory_entry& entry : fs::directory_iterator(island / "snapshots", problem)) {
-    const std::string name = entry.path().filename().string();
-    if (name.starts_with(kPrefix) && name.find('.') == name.npos) {
-      out = std::max(out, std::optional<std::int64_t>(std::atoll(name.c_str() + kPrefix.size())));
-    }
-  }
-  return out;
-}
-
 // The newer of the checkpoints in the folder and in the store.
 Result<CheckpointManifest> find_checkpoint(const RunLook& run, const RunRecord& record) {
   YETO_ASSIGN(CheckpointManifest here, local_checkpoint(run.paths));
@@ -119,10 +107,12 @@ Result<Reached> find_reached(const RunLook& run, const RunRecord& now) {
   }
   const RunRecord& record = *run.record;
   for (int seat = 0; seat < std::ssize(record.islands) && record.spec(seat).trains(); ++seat) {
-    out.steps.push_back(newest_snapshot(run.paths.island(seat)));
+    const std::int64_t step =
+        std::max(store::newest_snapshot_step(cuts_folder(run.paths, seat)), stored_cut(now, seat));
+    out.steps.push_back(step > 0 ? std::optional(step) : std::nullopt);
   }
   if (config::is_rl(record.flags)) {
-    // The snapshots of a remote trainer are not here, but its metrics are.
+    // The last cut of a remote trainer may be only in its --rl-checkpoint-store.
     const bool finished = run.state->state == RunState::kSucceeded;
     out.rounds.reset();
     for (int seat = 0; const auto& step : out.steps) {

@@ -8,7 +8,6 @@
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/providers/providers.h"
-#include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/rent/ledger.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
@@ -35,7 +34,7 @@ bool is_replaced(const config::FlagSpec& spec, const FlagValues& given, const Fl
 }
 
 // Data is shared out by island, and each has its own snapshots and its place in the checkpoint.
-Checked check_same_islands(const RunRecord& before, const RunRecord& now, const RunPaths& paths) {
+Checked check_same_islands(const RunRecord& before, const RunRecord& now) {
   if (now.seats() != before.seats() || now.trainer_seats() != before.trainer_seats()) {
     const auto text = [](const RunRecord& record) {
       const int rollout = record.seats() - record.trainer_seats();
@@ -55,16 +54,6 @@ Checked check_same_islands(const RunRecord& before, const RunRecord& now, const 
         ErrorCode::kConflict, "--island-backend",
         strf("the backend of a resumed run cannot change from {} to {}", was, is),
         "only torch, mlx and megatron read each other's snapshots", {"remove --island-backend"}));
-  }
-  const bool needs_snapshots = config::is_rl(now.flags) && !before.flags.has("snapshot-store");
-  for (int seat = 0; needs_snapshots && seat < now.trainer_seats(); ++seat) {
-    if (now.offers.contains(seat) && !before.offers.contains(seat) &&
-        !files_in(paths.root, paths.island(seat) / "snapshots").empty()) {
-      return fail(flag_error(
-          ErrorCode::kConflict, "--gpu", strf("trainer {} would lose its snapshot", seat),
-          "the run had no --rl-checkpoint-store, so the snapshot is only in the run's folder",
-          {"copy the folder to that machine, and resume it there with local: islands"}));
-    }
   }
   return Unit{};
 }
@@ -115,7 +104,7 @@ Checked change_fleet(const FlagValues& given, Launch& launch, const Context& con
       take(spec.name, before.flags);
     }
   }
-  return check_same_islands(before, record, launch.paths);
+  return check_same_islands(before, record);
 }
 
 std::vector<Machine> machines_of_run(const RunRecord& before, const RunRecord& now,

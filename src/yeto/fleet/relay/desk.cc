@@ -36,7 +36,12 @@ Desk::Desk(RunPaths paths, const RunRecord& record, SpecOf spec_of)
       run_id_(record.run_id),
       slots_(static_cast<int>(record.islands.size())),
       seats_(record.seats()),
-      spec_of_(std::move(spec_of)) {}
+      spec_of_(std::move(spec_of)) {
+  const auto keep = static_cast<std::size_t>(record.flags.integer("snapshot-keep", 2));
+  for (int seat = 0; seat < std::min(slots_, record.trainer_seats()); ++seat) {
+    cuts_.try_emplace(seat, cuts_folder(paths_, seat), keep);
+  }
+}
 
 Result<Reply> Desk::answer(std::span<const std::string> uris, const Request& request) {
   if (std::ranges::count(uris, wire::identity_of(run_id_, wire::Role::kController, wire::kNoSeat)) >
@@ -68,6 +73,10 @@ Result<Reply> Desk::answer_owner(const Request& request) {
   if (request.method == "get" && open) {
     return get(request);
   }
+  if (request.method == "cut-find" || request.method == "cut-get") {
+    const MutexLock lock(mutex_);
+    return cut(std::atoi(request.name.c_str()), request);
+  }
   if (request.method == "stop") {
     YETO_TRY(write_file_atomic(paths_.stop(), request.bytes));
   } else if (request.method == "down") {
@@ -98,6 +107,15 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
   }
   if (request.method == "put") {
     return put(node, request);
+  }
+  if (request.method.starts_with("cut-") && node.seat < slots_ && node.rank == 0) {
+    if (request.method == "cut-find" && board_.seats.at(node.seat).awaits_cut) {
+      return fail(ErrorCode::kIo, "the newest snapshot is still coming from the control store");
+    }
+    YETO_ASSIGN(Reply reply, cut(node.seat, request));
+    cut_traffic_[node.seat].first += static_cast<double>(request.bytes.size());
+    cut_traffic_[node.seat].second += static_cast<double>(reply.bytes.size());
+    return reply;
   }
   const std::string& name = request.name;
   const bool input = name.starts_with("inputs/") || name.starts_with("parent/") ||
@@ -235,6 +253,15 @@ Result<Reply> Desk::put(NodePlace node, const Request& request) const {
 Result<Reply> Desk::get(const Request& request) const {
   YETO_ASSIGN(std::string bytes, read_chunk(paths_.root / request.name, request.offset));
   return Reply{.bytes = std::move(bytes)};
+}
+
+Result<Reply> Desk::cut(int seat, const Request& request) {
+  return cuts_.contains(seat) ? cuts_.at(seat).answer(request) : not_allowed(request);
+}
+
+std::map<int, std::pair<double, double>> Desk::take_cut_traffic() {
+  const MutexLock lock(mutex_);
+  return std::exchange(cut_traffic_, {});
 }
 
 void Desk::post(Board board) {

@@ -9,6 +9,7 @@
 
 #include "yeto/base/thread.h"
 #include "yeto/fleet/relay/credentials.h"
+#include "yeto/fleet/relay/cut_transfer.h"
 
 namespace yeto::fleet {
 
@@ -17,6 +18,7 @@ struct Board {
     int attempt = 0;
     Slot slot = {};
     bool drain = false;
+    bool awaits_cut = false;  // Its newest cut is still on its way from the control store.
   };
   std::map<int, Seat> seats;
   std::uint64_t epoch = 0;
@@ -35,6 +37,8 @@ class Desk {
   void post(Board board);
   // The newest of each node since the last call.
   std::map<NodePlace, Beat> take_beats();
+  // By seat, the bytes of cuts that it has sent and received since the last call.
+  std::map<int, std::pair<double, double>> take_cut_traffic();
   // Seats of `yeto join` whose nodes are there.
   std::vector<int> joined() const;
   bool down_requested() const { return down_; }
@@ -49,6 +53,7 @@ class Desk {
   Result<Reply> spec(NodePlace node, const std::string& offered) const YETO_REQUIRES(mutex_);
   Result<Reply> beat(NodePlace node, const Beat& beat) YETO_REQUIRES(mutex_);
   Result<Reply> put(NodePlace node, const Request& request) const;
+  Result<Reply> cut(int seat, const Request& request) YETO_REQUIRES(mutex_);
   Result<Reply> get(const Request& request) const;
   int newest_attempt(int seat) const;
 
@@ -61,6 +66,8 @@ class Desk {
   Board board_ YETO_GUARDED_BY(mutex_);
   std::map<NodePlace, Beat> beats_ YETO_GUARDED_BY(mutex_);
   std::map<NodePlace, std::string> masters_ YETO_GUARDED_BY(mutex_);
+  std::map<int, CutInbox> cuts_ YETO_GUARDED_BY(mutex_);
+  std::map<int, std::pair<double, double>> cut_traffic_ YETO_GUARDED_BY(mutex_);
   std::map<int, Nanos> taken_until_ YETO_GUARDED_BY(mutex_);  // seats of `yeto join`
 };
 

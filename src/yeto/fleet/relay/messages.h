@@ -33,6 +33,7 @@ struct Beat {
   LinkRates link = {};
   bool noticed = false;        // its machine is about to be taken away
   std::int64_t heartbeat = 0;  // the heartbeat_stamp() of an island with HeartbeatSource::kFile
+  std::uint64_t unsaved_bytes = 0;  // of cuts that the relay does not have yet
 };
 
 struct Orders {
@@ -58,6 +59,7 @@ struct NodeSpec {
   double orphan_s = 3600;
   bool stays = false;  // after its learner, for as long as it has its seat
   IslandSpec island = {};
+  bool cuts = false;  // Node 0 fetches the island's newest cut, and uploads later ones.
 };
 
 struct Request {

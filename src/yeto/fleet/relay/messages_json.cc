@@ -9,10 +9,10 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(FileEntry, name, bytes, sha256)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(LinkRates, up_kbit, down_kbit, rtt_us)
 // Nodes outlive an upgrade of their controller, and lack its newer keys.
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Beat, exit, unfit, master, finish, link, noticed,
-                                                heartbeat)
+                                                heartbeat, unsaved_bytes)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Orders, drain, epoch, time, syncer_port, master, signpost)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(NodeSpec, seat, rank, ranks, slot, version, extras, flags, env,
-                                   secrets, inputs, orphan_s, stays, island)
+                                   secrets, inputs, orphan_s, stays, island, cuts)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Request, method, name, offset, last, beat)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Reply, spec, orders, files, size)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE(Ticket, relay, run_id, ca, certificate, private_key)
@@ -29,8 +29,8 @@ std::string line_of(const Json& json) {
 }
 
 ErrorCode code_of(const std::string& name) {
-  for (const ErrorCode code :
-       {ErrorCode::kTicket, ErrorCode::kRefused, ErrorCode::kNotFound, ErrorCode::kIo}) {
+  for (const ErrorCode code : {ErrorCode::kTicket, ErrorCode::kRefused, ErrorCode::kNotFound,
+                               ErrorCode::kIo, ErrorCode::kDamaged}) {
     if (name == error_name(code)) {
       return code;
     }
@@ -49,6 +49,7 @@ Result<Message> decode(std::string_view message) {
     }
     if (json.contains("spec")) {  // A spec without this key means a trainer.
       json["spec"].emplace("island", IslandSpec());
+      json["spec"].emplace("cuts", false);
     }
     auto out = json.get<Message>();
     out.bytes = message.substr(std::min(end + 1, message.size()));

@@ -3,6 +3,7 @@
 // written.
 #include "yeto/base/fuzz_testing.h"
 #include "yeto/fleet/relay/messages.h"
+#include "yeto/store/snapshots.h"
 
 namespace {
 
@@ -12,8 +13,11 @@ using namespace yeto::fleet;
 Bytes example(Rng& rng) {
   const std::string examples[] = {
       encode(Request{.method = "put", .name = "log", .bytes = "a\nb"}),
-      encode(Reply{.files = {{"inputs/a", 3, "00"}}}), encode(fail(ErrorCode::kTicket, "used")),
-      encode(Ticket{"a:1", "r", "c", "c", "k"}), endpoint_json("r", "h", 1)};
+      encode(Reply{.files = {{"inputs/a", 3, "00"}}}),
+      encode(fail(ErrorCode::kTicket, "used")),
+      encode(Ticket{"a:1", "r", "c", "c", "k"}),
+      endpoint_json("r", "h", 1),
+      R"({"schema":"yeto.snapshot/1","step":1,"tokens":1,"files":{"a":{"bytes":1,"sha256":""}}})"};
   return fuzz::bytes_of(examples[rng.below(std::size(examples))]);
 }
 
@@ -31,6 +35,10 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   }
   if (const auto ticket = decode_ticket(text)) {
     YETO_CHECK(decode_ticket(encode(*ticket)).value().ca == ticket->ca, "another CA");
+  }
+  const store::Snapshot cut = store::parse_snapshot(std::string(text)).value_or(store::Snapshot{});
+  for (const store::Snapshot::File& file : cut.files) {
+    YETO_CHECK(file.name.find('/') == file.name.npos && file.bytes <= cut.bytes, "a file outside");
   }
   endpoint_port(text);
   return 0;

@@ -9,6 +9,8 @@
 #include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/base/log.h"
+#include "yeto/base/transfer_time.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/run/commands.h"
 #include "yeto/fleet/run/delivery.h"
 
@@ -17,6 +19,7 @@ namespace {
 
 constexpr Nanos kPoll = 100 * kMillisecond;
 constexpr Nanos kHelperTimeout = 120 * kSecond;
+constexpr Nanos kDeliveryTimeout = 600 * kSecond;  // besides the time for the bytes
 constexpr Nanos kStartRetry = 5 * kSecond;
 constexpr Nanos kDiskCheck = 5 * kSecond;
 constexpr std::size_t kReserveBytes = 64 << 10;
@@ -161,6 +164,7 @@ Status Controller::begin_or_restore() {
   }
   restored.global_step = hooks_.checkpoint_step();
   feed(restored);
+  watch_cuts();
   adopt(newest);
   for (const JournalEntry& entry : parts.now) {
     if (entry.kind == "stop") {
@@ -203,6 +207,7 @@ void Controller::step() {
   while (!pending_starts_.empty() && monotonic_now() >= pending_starts_.begin()->first) {
     apply_start(pending_starts_.extract(pending_starts_.begin()).mapped());
   }
+  watch_cuts();
   watch_processes();
   watch_helpers();
   watch_status();
@@ -218,6 +223,9 @@ void Controller::step() {
 
 // Actions can lead to events at once; they wait until the actions before them are done.
 void Controller::feed(const Event& event) {
+  if (std::holds_alternative<event::Exited>(event)) {
+    watch_cuts();  // The run may end with this event, and a trainer saves a cut as it exits.
+  }
   queue_.push_back(event);
   if (queue_.size() > 1) {
     return;
@@ -405,8 +413,17 @@ std::optional<SpawnReport> Controller::helper_ended(std::optional<Handle>& helpe
 }
 
 void Controller::watch_helpers() {
-  if (helper_ended(export_, false)) {
-    stage({paths_.exported()});
+  const bool overdue = monotonic_now() >= delivery_deadline_;
+  const auto report_failure = [&](const std::string& what) {
+    feed(event::Delivered{false, strf("{} {}, see yeto logs {} --stream controller", what,
+                                      overdue ? "timed out" : "failed", record_.name)});
+  };
+  if (const auto report = helper_ended(export_, overdue || hooks_.down_requested())) {
+    if (report->exit != 0) {
+      report_failure("the export");
+    } else if (const Status staged = stage({paths_.exported()}); !staged) {
+      feed(event::Delivered{false, staged.error().what});
+    }
     std::error_code problem;
     std::filesystem::remove_all(paths_.exported(), problem);
   }
@@ -419,13 +436,11 @@ void Controller::watch_helpers() {
     }
     finish_delivery();
   }
-  if (const auto report = helper_ended(send_, hooks_.down_requested());
+  if (const auto report = helper_ended(send_, overdue || hooks_.down_requested());
       report && report->exit == 0) {
     end_delivery(record_.output);
   } else if (report) {
-    feed(event::Delivered{
-        false, strf("the upload to {} failed, see yeto logs {} --stream controller", record_.output,
-                    record_.name)});
+    report_failure("the upload to " + record_.output);
   }
 }
 
@@ -435,6 +450,30 @@ void Controller::watch_status() {
     status_seen_ = status->updated_at;
     feed(report_of(*status));
   }
+}
+
+void Controller::watch_cuts() {
+  for (const auto& [seat, cut] : machines_.cuts()) {
+    const SavedCut before = std::exchange(cuts_[seat], cut);
+    const auto record = [this, who = seat](const char* what, const std::string& reason) {
+      say(LogLevel::kInfo, "{}: {}: {}", who_text(who), what, reason);
+      note({.kind = "decision", .who = who, .what = what, .reason = reason});
+    };
+    if (cut.store_problem.empty() != before.store_problem.empty()) {
+      cut.store_problem.empty() ? record("cut_stored", "the control store works again")
+                                : record("cut_not_stored", cut.store_problem);
+    }
+    if (cut.rounds > before.rounds) {
+      if (before.rounds == 0) {
+        record("cut_saved", strf("round {}", cut.rounds));
+      }
+      feed(event::CutSaved{seat, cut.rounds});
+    }
+  }
+}
+
+bool Controller::has_cut() const {
+  return std::ranges::any_of(cuts_, [](const auto& one) { return one.second.rounds > 0; });
 }
 
 void Controller::watch_stop() {
@@ -473,19 +512,39 @@ void Controller::apply_deliver(const std::vector<int>& seats) {
       results.push_back(paths_.result(seat));
     }
   }
-  // A checkpoint without a merge has the initial weights, whatever an island has trained.
-  if (results.empty() &&
-      read_syncer_status(paths_.status_json()).value_or(SyncerStatus{}).global_step != 0) {
-    std::error_code problem;
-    std::filesystem::remove_all(paths_.exported(), problem);
-    export_ = spawn_helper("export", export_argv(record_, paths_));
+  if (std::error_code problem; std::filesystem::exists(paths_.artifacts(), problem)) {
+    results.push_back(paths_.artifacts());  // An earlier try has got this far.
   }
-  if (!export_) {
-    stage(results);
+  if (const Status staged = stage(results); !staged && !start_export()) {
+    feed(event::Delivered{false, staged.error().what});
   }
 }
 
-void Controller::stage(const std::vector<std::filesystem::path>& results) {
+// `yeto export` takes the newer of cut and checkpoint. A checkpoint without a merge has the initial
+// weights, whatever an island has trained.
+bool Controller::start_export() {
+  const bool merged =
+      read_syncer_status(paths_.status_json()).value_or(SyncerStatus{}).global_step != 0;
+  if ((merged || has_cut()) && !record_.programs.exporter.empty()) {
+    std::error_code problem;
+    std::filesystem::remove_all(paths_.exported(), problem);
+    export_ = spawn_helper("export", export_argv(record_, paths_));
+    delivery_deadline_ = delivery_deadline();
+  }
+  return export_.has_value();
+}
+
+// An export may have to download a checkpoint, which is up to three times the weights. A resumed
+// run whose syncer never started does not know their size, and allows for a large model.
+Nanos Controller::delivery_deadline() const {
+  const std::uint64_t bytes =
+      read_syncer_status(paths_.status_json()).value_or(SyncerStatus{}).weight_bytes;
+  return monotonic_now() + kDeliveryTimeout +
+         (bytes > 0 ? transfer_time(3 * bytes) : 3600 * kSecond);
+}
+
+// Continues the delivery with the first of `results` that is intact.
+Status Controller::stage(const std::vector<std::filesystem::path>& results) {
   std::string problem = "no island saved a result";
   staged_.clear();
   for (const std::filesystem::path& result : results) {
@@ -500,8 +559,7 @@ void Controller::stage(const std::vector<std::filesystem::path>& results) {
     say(LogLevel::kWarn, "{}", problem);
   }
   if (staged_.empty()) {
-    feed(event::Delivered{false, problem});
-    return;
+    return fail(ErrorCode::kDelivery, problem);
   }
   // What an earlier controller has published is complete: plots and summary are in its manifest.
   if (!record_.programs.plot.empty() && staged_ != paths_.artifacts()) {
@@ -511,6 +569,7 @@ void Controller::stage(const std::vector<std::filesystem::path>& results) {
   if (!plot_) {
     finish_delivery();
   }
+  return Unit{};
 }
 
 void Controller::finish_delivery() {
@@ -542,6 +601,7 @@ void Controller::finish_delivery() {
     end_delivery(place->string());
   } else {
     send_ = spawn_helper("send", send_argv(record_, paths_));
+    delivery_deadline_ = delivery_deadline();
     if (!send_) {
       feed(event::Delivered{false, "cannot start the upload process"});
     }
@@ -630,11 +690,15 @@ void Controller::log_result(const CoreView& view) const {
     say(LogLevel::kError, "the result was not delivered, but it is safe in {}; {}",
         record_.has_head() ? "the run's folder" : paths_.artifacts().string(),
         redelivery_hint(record_.name));
+  } else if (has_cut()) {
+    say(LogLevel::kWarn, "the trained policy is in a snapshot: yeto export {} --out DIR",
+        record_.name);
   } else if (hooks_.checkpoint_step() > 0) {
     say(LogLevel::kWarn, "the merged weights are in the checkpoint: yeto export {} --out DIR",
         record_.name);
   } else {
-    say(LogLevel::kInfo, "nothing was merged, so there is no result");
+    say(LogLevel::kInfo, "{}, so there is no result",
+        config::is_rl(record_.flags) ? "no round was saved" : "nothing was merged");
   }
 }
 

@@ -65,13 +65,17 @@ class Controller {
   void apply_terminate(const action::Terminate& order);
   void apply_finish(StopMode mode);
   void apply_deliver(const std::vector<int>& seats);
-  void stage(const std::vector<std::filesystem::path>& results);
+  bool start_export();
+  Nanos delivery_deadline() const;
+  Status stage(const std::vector<std::filesystem::path>& results);
   void finish_delivery();
   void end_delivery(const std::string& place);
   void watch_processes();
   void process_gone(int who, const SpawnReport& report);
   void watch_helpers();
   void watch_status();
+  void watch_cuts();
+  bool has_cut() const;
   void watch_stop();
   void obey(const JournalEntry& stop);
   void watch_disk();
@@ -101,6 +105,8 @@ class Controller {
   Nanos plot_deadline_ = 0;
   std::optional<Handle> export_;
   std::optional<Handle> send_;
+  Nanos delivery_deadline_ = 0;  // of either
+  std::map<int, SavedCut> cuts_;
   bool closed_ = false;           // nothing of the run is left
   std::filesystem::path staged_;  // delivery under way
   double status_seen_ = 0;

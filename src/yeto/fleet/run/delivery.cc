@@ -56,6 +56,14 @@ void add_rl_result(const RunPaths& paths, artifact::Manifest& manifest) {
   rl->second.text = facts.dump();
 }
 
+// The syncer has also counted the tokens of rounds after the cut.
+bool is_from_cut(const artifact::Manifest& manifest) {
+  const auto rl = manifest.others.find("rl");
+  return rl != manifest.others.end() &&
+         text_in(member(try_parse_json<nlohmann::ordered_json>(rl->second.text), "source"),
+                 "kind") == "cut";
+}
+
 // Plots and summary have come to what the island made: the manifest is written again with them.
 Status seal_artifacts(const RunPaths& paths, const artifact::SigningKey* key) {
   YETO_ASSIGN(artifact::Draft draft,
@@ -64,7 +72,8 @@ Status seal_artifacts(const RunPaths& paths, const artifact::SigningKey* key) {
   add_origin(paths, manifest);
   add_rl_result(paths, manifest);
   if (const Result<SyncerStatus> status = read_syncer_status(paths.status_json());
-      status && status->run_tokens) {  // of all islands, not of the one that made it
+      status && status->run_tokens &&
+      !is_from_cut(manifest)) {  // of all islands, not of the one that made it
     manifest.run.tokens = static_cast<std::uint64_t>(*status->run_tokens);
   }
   artifact::SealOptions options;

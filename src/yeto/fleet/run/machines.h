@@ -17,6 +17,11 @@ namespace yeto::fleet {
 
 using Feed = std::function<void(const Event&)>;
 
+struct SavedCut {
+  std::int64_t rounds = 0;         // Of the newest on this machine or in a store; 0: none.
+  std::string store_problem = {};  // Why it cannot be copied to or from the control store.
+};
+
 class Machines {
  public:
   virtual ~Machines() = default;
@@ -30,6 +35,8 @@ class Machines {
   virtual void let_go(int seat) = 0;
   // Does what is due. `feed` may call start and stop.
   virtual void step(const Feed& feed) = 0;
+  // By seat, for the trainers of an RL run.
+  virtual std::map<int, SavedCut> cuts() const = 0;
   // Adds offers and dollars.
   virtual void describe(StoredState& state) const = 0;
   virtual bool fenced() const = 0;

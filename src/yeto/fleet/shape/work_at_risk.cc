@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/shape/work_at_risk.h"
+
+#include <algorithm>
+
+#include "yeto/base/format.h"
+#include "yeto/config/conditions.h"
+#include "yeto/fleet/shape/shape.h"
+
+namespace yeto::fleet {
+
+std::string work_at_risk(const config::FlagValues& flags, int trainers) {
+  const bool rl = config::is_rl(flags);
+  const std::string interval = flags.has("rl-cut-every")
+                                   ? strf("{} rounds (--rl-cut-every)", flags.text("rl-cut-every"))
+                                   : strf("{:g} s (--snapshot-every) and one round",
+                                          std::max(30.0, flags.number("snapshot-every", 300)));
+  std::string island =
+      rl ? strf("losing a trainer costs at most {}, plus the time that a snapshot takes to upload",
+                interval)
+         : strf(
+               "losing an island costs its steps since the last merge, about {} at most "
+               "(--sync-interval-steps)",
+               std::max<std::int64_t>(1, flags.integer("sync-interval-steps", 24)));
+  const std::string head = flags.text("syncer-region", "auto");
+  if (head == "auto" || head == "local") {
+    return island;
+  }
+  if (!flags.has("control-store") &&
+      (head.starts_with("ssh:") || store_beside(flags.text("output")).empty())) {
+    return island + (flags.has(rl ? "snapshot-store" : "checkpoint-copy")
+                         ? "; without --control-store, losing the head node ends the run"
+                         : "; without --control-store, losing the head node can lose all training");
+  }
+  return strf("{}; losing the head node costs {}, and yeto launch --resume-run replaces it", island,
+              rl && trainers == 1
+                  ? "no more than that"
+                  : strf("at most {:g} s of merges (--checkpoint-every) and an upload",
+                         flags.number("checkpoint-every", 30)));
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,14 @@
+// SPDX-License-Identifier: Apache-2.0
+// How much training the loss of a machine can cost, in words for a plan or a launch. Pure.
+#pragma once
+
+#include <string>
+
+#include "yeto/config/flags.h"
+
+namespace yeto::fleet {
+
+// `flags` are those of a launch, with the planner's choices.
+std::string work_at_risk(const config::FlagValues& flags, int trainers);
+
+}  // namespace yeto::fleet
