@@ -20,6 +20,7 @@
 #include "yeto/config/config.h"
 #include "yeto/config/nearest.h"
 #include "yeto/fleet/ops/follow.h"
+#include "yeto/fleet/ops/notify.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/merge/merge.h"
 
@@ -60,6 +61,22 @@ Result<bool> confirm() {
   const std::string word =
       plain_name(std::fgets(answer.data(), answer.size(), stdin) != nullptr ? answer.data() : "");
   return word == "y\n" || word == "yes\n";
+}
+
+std::string notify_target;
+
+// `shape --apply` parses a second line, which no longer has the target.
+void hide_notify_target(config::ParsedLine& line, std::span<char*> words) {
+  const std::string target = ops::take_notify_target(line);
+  if (target.empty()) {
+    return;
+  }
+  notify_target = target;
+  for (char* word : words) {  // The process list shows these for as long as a launch waits.
+    if (word == target || word == "--notify=" + target) {
+      std::fill_n(word + std::strlen(word) - target.size(), target.size(), '*');
+    }
+  }
 }
 
 }  // namespace
@@ -112,6 +129,9 @@ config::ParsedLine parse_arguments(config::Verb verb, int argc, char** argv) {
   config::ParsedLine line = config::parse_line(
       verb, args, [](const std::string& file) { return read_text_file(file, kConfigBytesMax); },
       [](const std::string& name) { return fleet::variable(name); });
+  if (config::find_flag(verb, "notify") != nullptr) {
+    hide_notify_target(line, {argv, static_cast<std::size_t>(argc)});
+  }
   apply_outer_preset(line.values);
   if (verb == config::kLaunch || verb == config::kShape) {
     std::ranges::move(fleet::fleet_warnings(verb, line.values), std::back_inserter(line.warnings));
@@ -190,6 +210,7 @@ int run_subcommand(std::string_view parent, int argc, char** argv,
 ops::Context terminal() {
   return {.program = own_program(),
           .version = kBuildId,
+          .notify = notify_target,
           .say = [](const std::string& text) { print_err(text); },
           .confirm = confirm,
           .interrupted = interrupted};

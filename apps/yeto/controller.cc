@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // `yeto _controller RUN_DIR`: the controller of one run. Started by launch; started by hand it
-// takes over a run whose controller is gone. TERM means `yeto down`, except on a head.
+// takes over a run whose controller is gone. TERM means `yeto down`, except on a head. With
+// --signal-stops, which `launch --wait` adds, it means `yeto stop-run`.
 // `yeto _follow RUN_DIR` follows the controller of a head node from the machine that launched it.
 #include <signal.h>
 
@@ -22,7 +23,7 @@ void on_signal(int number) {
   }
 }
 
-Result<int> control(const fleet::RunPaths& paths) {
+Result<int> control(const fleet::RunPaths& paths, bool signal_stops) {
   YETO_ASSIGN(const fleet::RunRecord record, ops::controller_record(paths));
   struct sigaction action{};
   action.sa_handler = on_signal;
@@ -38,13 +39,14 @@ Result<int> control(const fleet::RunPaths& paths) {
   }
   ops::Context context = terminal();
   context.interrupted = [] { return down_seen != 0; };
-  return ops::control_run(paths, record, context);
+  return ops::control_run(paths, record, context, signal_stops);
 }
 
 }  // namespace
 
 int run_controller(int argc, char** argv) {
-  if (argc != 2) {
+  const bool signal_stops = argc == 3 && std::string_view(argv[2]) == "--signal-stops";
+  if (argc != 2 && !signal_stops) {
     std::fputs("usage: yeto _controller RUN_DIR\n", stderr);
     return 64;
   }
@@ -53,7 +55,8 @@ int run_controller(int argc, char** argv) {
   const std::filesystem::path folder = std::filesystem::is_symlink(argv[1], problem)
                                            ? std::filesystem::absolute(argv[1], problem)
                                            : std::filesystem::canonical(argv[1], problem);
-  return exit_code(control({problem ? std::filesystem::path(argv[1]) : folder}), false);
+  return exit_code(control({problem ? std::filesystem::path(argv[1]) : folder}, signal_stops),
+                   false);
 }
 
 int run_follow(int argc, char** argv) {

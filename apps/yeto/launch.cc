@@ -1,16 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
-// `yeto launch`: checks everything, writes the run folder, starts a controller, and returns.
+// `yeto launch`: checks everything, writes the run folder, starts a controller, and returns
+// or waits.
 #include "yeto/fleet/ops/launch.h"
 
 #include <unistd.h>
 
 #include "verbs.h"
 #include "yeto/data/build/report.h"
+#include "yeto/fleet/ops/wait.h"
 
 namespace yeto::apps {
 namespace {
 
+ops::Outcome<int> stay_with(const ops::Launch& launch, double since, ops::Context context) {
+  std::fflush(stdout);
+  context.interrupted = [] {
+    if (interrupted()) {
+      ::signal(SIGINT, SIG_DFL);
+    }
+    return interrupted();
+  };
+  YETO_ASSIGN(const int exit, ops::wait_for_run(launch, since, context));
+  return exit;
+}
+
 ops::Outcome<int> launch_run(const config::ParsedLine& line) {
+  if (line.values.on("wait")) {
+    // The first process of a container ignores a signal that it has no handler for.
+    ::signal(SIGTERM, [](int number) { ::_exit(128 + number); });
+    ::signal(SIGPIPE, SIG_IGN);  // The reader of its output may get a signal too.
+  }
   ops::Context context = terminal();
   data::ProgressPrinter progress(stderr, ::isatty(STDERR_FILENO) != 0);
   context.tokenizing = [&](const data::BuildProgress& now) { progress.show(now, monotonic_now()); };
@@ -24,6 +43,10 @@ ops::Outcome<int> launch_run(const config::ParsedLine& line) {
   if (!agreed) {
     return 0;
   }
+  if (launch.waits) {
+    catch_interrupt({SIGINT, SIGTERM});
+  }
+  const double since = wall_now();
   YETO_TRY(ops::write_run(launch, context));
   if (launch.record.has_head()) {
     catch_interrupt();
@@ -34,7 +57,7 @@ ops::Outcome<int> launch_run(const config::ParsedLine& line) {
                : report(started.error(), line.values.wants_json());
   }
   print_answer(line.values.wants_json() ? ops::launched_json(launch) : ops::launched_text(launch));
-  return 0;
+  return launch.waits ? stay_with(launch, since, context) : 0;
 }
 
 }  // namespace

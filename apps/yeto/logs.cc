@@ -72,19 +72,6 @@ Result<fleet::LogFilter> read_filter(const VerbLine& line, const fleet::RunPaths
   return out;
 }
 
-// Prints each problem once while it lasts. `known` holds those of the previous call.
-void print_new_problems(const fleet::RunStatus& run, std::set<std::string>& known) {
-  std::set<std::string> now;
-  for (const fleet::RunProblem& problem : run.problems) {
-    const std::string key = strf("{} {}", problem.code, problem.island.value_or(-1));
-    now.insert(key);
-    if (!known.contains(key)) {
-      print_err(problem_text(problem, "problem"));
-    }
-  }
-  known = std::move(now);
-}
-
 // Calls `read` until the run is over or dead. Returns which of them, or nothing after Ctrl-C.
 std::optional<std::string> follow_logs(const fleet::RunPaths& paths,
                                        const std::function<void()>& read) {
@@ -98,7 +85,7 @@ std::optional<std::string> follow_logs(const fleet::RunPaths& paths,
     std::fflush(stdout);
     if (look.far || !look.controller_alive || turn % 10 == 9) {
       const fleet::RunStatus run = read_status(paths);
-      print_new_problems(run, known);
+      print_err(new_problems_text(run, known));
       if (run.dead) {
         return "the run is dead: none of its processes is left";
       }

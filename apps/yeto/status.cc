@@ -12,7 +12,6 @@
 #include "yeto/base/format.h"
 #include "yeto/base/terminal.h"
 #include "yeto/fleet/ops/follow.h"
-#include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/view/run_view.h"
 
 namespace yeto::apps {
@@ -79,21 +78,7 @@ std::string details(const RunStatus& run) {
   }
   std::string out = table_text(rows, "  ") + (run.rl ? rl_status_text(*run.rl) : "");
   out += strf("  run {}  folder {}\n", run.run_id, run.paths.root.string());
-  if (run.exit) {
-    out += strf("  exit {}\n", *run.exit);
-  }
-  if (!run.error.empty()) {
-    out += strf("  error: {}\n", run.error);
-  }
-  if (!run.artifact.empty()) {
-    out += strf("  artifact: {}\n", run.artifact);
-    if (const auto better = fleet::read_better_version(run.paths.artifacts() / "summary.json")) {
-      out += strf(
-          "  an earlier version has a lower validation loss ({:.4f}, not {:.4f}); to save it:\n"
-          "  yeto export {} --version best --out DIR\n",
-          better->best, better->delivered, run.name);
-    }
-  }
+  out += result_text(run);
   for (const IslandStatus& line : run.islands) {
     // A trainer starts its engine after it has joined, so E_SETUP can come late.
     const bool is_cause = line.state == "SETUP_FAILED" ||
@@ -121,7 +106,8 @@ std::string listed_problems(const std::vector<RunStatus>& runs) {
   std::string out;
   for (const RunStatus& run : runs) {
     for (const fleet::RunProblem& problem : run.problems) {
-      if (!run.over || run.exit == error_exit_code(ErrorCode::kDelivery)) {
+      if (!run.over || run.state == "SUCCEEDED" || problem.code == "worse_than_base" ||
+          run.exit == error_exit_code(ErrorCode::kDelivery)) {
         out += problem_text(problem, "run " + run.name);
       }
     }

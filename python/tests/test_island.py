@@ -241,6 +241,7 @@ def test_metrics_have_the_agreed_names(lab: Lab) -> None:
         "tflops",
         "work",
         "step_s",
+        "interval_s",
         "data_wait_s",
         "boundary_ms",
         "mem_bytes",

@@ -28,11 +28,13 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 STATUS_KEYS = [
     "schema", "name", "run_id", "state", "phase", "exit", "global_step", "total_steps", "loss",
     "tokens_per_s", "usd_per_h", "spent_usd", "checked_at", "age_s", "islands", "warnings",
-    "progress", "eta_s", "error", "artifact", "problems",
+    "progress", "eta_s", "error", "artifact", "problems", "last_step_age_s",
+    "heldout_loss_before", "heldout_loss_latest",
 ]  # fmt: skip
 ISLAND_KEYS = [
     "id", "state", "name", "attempt", "offer",
     "pid", "version_lag", "participation", "tokens", "heartbeat_age_s", "restarts", "failure",
+    "tokens_per_s",
 ]  # fmt: skip
 
 

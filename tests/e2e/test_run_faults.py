@@ -187,7 +187,7 @@ def test_stop_run_delivers_in_every_state(islands):
     frozen_attempt(run, 0)
     assert islands("stop-run", "states").returncode == 0
     run.expect_end("STOPPED")
-    assert codes(run.status()) == ["nothing_merged"] and not run.output.exists()
+    assert codes(run.status()) == ["nothing_merged", "no_step"] and not run.output.exists()
     for command in ("status", "logs"):
         assert "nothing was merged, so there is no result" in islands(command, "states").stdout
 

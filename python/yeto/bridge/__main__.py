@@ -16,6 +16,7 @@ PARTS = {
     "credentials": "yeto.bridge.credentials.methods",
     "hub": "yeto.bridge.hub",
     "modal": "yeto.bridge.modal",
+    "notify": "yeto.bridge.notify",
     "sky": "yeto.bridge.sky.methods",
     "store": "yeto.bridge.store",
     "wandb": "yeto.bridge.wandb.methods",

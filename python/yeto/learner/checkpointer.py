@@ -214,6 +214,11 @@ class Checkpointer:
                 return int((self._root / "uploaded-step").read_text(encoding="ascii"))
         return self.durable_step()
 
+    @property
+    def store_error(self) -> str | None:
+        """Why the last copy of a snapshot has failed, if it has."""
+        return self._copies.error if self._copies else None
+
     def fits(self, seconds: float) -> bool:
         """Whether a snapshot can be written in so much time, by how long the last one took."""
         return 2 * self._writer.seconds < seconds

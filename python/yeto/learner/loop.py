@@ -302,6 +302,8 @@ class Loop:
             "tok_s": window.tokens / wall,
             "target_tok_s": window.targets / wall,
             "step_s": window.seconds / window.steps,
+            "interval_s": wall,
+            "store_error": self._tools.checkpointer.store_error,
             "data_wait_s": window.data_seconds,
             "boundary_ms": window.boundary_ms,
             "mem_bytes": resident_bytes(),

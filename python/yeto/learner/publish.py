@@ -36,14 +36,7 @@ def publish_artifact(
         folder.mkdir(parents=True)
         save(folder, provenance.trained)
         seal(folder, options, provenance, contents)
-        if final.exists():
-            old = out_dir / f"{name}.tmp-{os.getpid()}-old"
-            final.rename(old)
-            folder.rename(final)
-            shutil.rmtree(old)
-        else:
-            folder.rename(final)
-        sync_folder(out_dir)
+        replace_folder(folder, final)
     except OSError as error:
         raise YetoError(
             "E_IO",
@@ -55,6 +48,16 @@ def publish_artifact(
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     return final
+
+
+def replace_folder(folder: Path, final: Path) -> None:
+    """Renames `folder` to `final`, which may exist. Raises OSError."""
+    old = final.with_name(f"{final.name}.tmp-{os.getpid()}-old")
+    if final.exists():
+        final.rename(old)
+    folder.rename(final)
+    shutil.rmtree(old, ignore_errors=True)
+    sync_folder(final.parent)
 
 
 def publish_trained(

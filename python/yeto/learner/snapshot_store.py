@@ -41,6 +41,7 @@ class Copies:
         self._next: Path | None = None
         self.current: Path | None = None  # is being copied: its files must stay
         self.saved: Path | None = None  # the newest that the store has acknowledged
+        self.error: str | None = None  # of the last attempt
         self.seconds = 0.0  # how long the last copy took
 
     def offer(self, path: Path) -> None:
@@ -86,8 +87,10 @@ class Copies:
                 self._copy(path)
             except Exception as error:  # whatever an SDK does, training goes on
                 what = error.what if isinstance(error, YetoError) else repr(error)
+                self.error = what
                 log.warning(f"{path.name} was not copied to {self._url}: {what}")
                 continue
+            self.error = None
             self.saved, self.seconds = path, time.monotonic() - begun
             log.info(f"snapshot {path.name} saved in {self._url}")
 

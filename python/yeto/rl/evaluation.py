@@ -3,9 +3,10 @@
 worker scores the newest policy. Each of the two objects has one writer."""
 
 import json
+import math
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from statistics import fmean
+from statistics import fmean, variance
 from typing import TypeVar
 
 from yeto.errors import YetoError
@@ -42,6 +43,7 @@ class Result:
     k: int
     prompts: int
     failed: int  # Responses without a reward. They count in neither figure.
+    standard_error: float | None = None  # Of `reward`, if the same prompts were sampled again.
 
 
 def summarize(request: Request, version: int, groups: Sequence[Sequence[Episode]]) -> Result:
@@ -55,7 +57,15 @@ def summarize(request: Request, version: int, groups: Sequence[Sequence[Episode]
         k=len(groups[0]),
         prompts=len(scored),
         failed=sum(map(len, groups)) - sum(map(len, scored)),
+        standard_error=_standard_error(scored),
     )
+
+
+def _standard_error(groups: Sequence[Sequence[float]]) -> float | None:
+    """With one response per prompt, the spread between prompts is an upper bound."""
+    if spreads := [variance(group) / len(group) for group in groups if len(group) > 1]:
+        return math.sqrt(fmean(spreads) / len(groups))
+    return math.sqrt(variance(map(fmean, groups)) / len(groups)) if len(groups) > 1 else None
 
 
 class Evaluations:

@@ -22,6 +22,7 @@ from yeto.rl import user_code
 from yeto.rl.adapter_rounding import correct_for_rounding
 from yeto.rl.algorithms import load_spec
 from yeto.rl.attachment import demanding_samples
+from yeto.rl.best import BestPolicy
 from yeto.rl.buffer import BufferReader
 from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
@@ -93,6 +94,8 @@ class TrainerIsland:
         rounds = options.rl_round_count(len(prompts))
         parts = Parts(trainer, self._updater, prompts, self._checkpointer, sync, rounds)
         self._loop = RoundLoop(options, parts, process)
+        if options.keep_best:
+            self._loop.best = BestPolicy(options, ranks, bool(prompts.heldout), self._save_version)
         self._colocated = options.rl_placement == "colocated"
         self._cleanup = ExitStack()
 
@@ -269,6 +272,8 @@ class TrainerIsland:
             store, buffer, new_publisher, self._process.metrics.emit, handover
         )
         self._loop.supply.repeated_rounds = self._sync.repeated_rounds
+        if self._loop.best is not None:
+            self._loop.supply.on_score = self._loop.best.evaluated
         if options.rl_elastic:  # The supervisor runs the worker.
             ranks_min = fewest_ranks(options, self._trainer)
             self._loop.supervisor = SupervisorLink(ranks_min, self._process.metrics.emit)
@@ -294,6 +299,20 @@ class TrainerIsland:
         out = Path(options.out_dir)
         folder = publish_trained(out, options, provenance, self._trainer, self._ranks)
         log.info(f"{folder.name} saved in {folder}")
+        loop = self._loop
+        if loop.best is not None and loop.supply is not None:
+            loop.best.finish(folder, loop.supply.final_result, loop.counts.rewards)
+
+    def _save_version(self, out: Path) -> None:
+        def save() -> None:
+            provenance = self._provenance(None, final=True)
+            try:
+                with suppress(Preempted):  # On another rank: the first says why.
+                    publish_trained(out, self._options, provenance, self._trainer, self._ranks)
+            except YetoError as error:
+                log.warning(f"a candidate for the best version was not saved: {error.what}")
+
+        self._parameters.once(self._ranks, save)
 
     def _provenance(self, global_step: int | None, final: bool) -> Provenance:
         options, counts, supply = self._options, self._loop.counts, self._loop.supply

@@ -4,7 +4,7 @@ Rank 0 decides what happens next, and all ranks do it."""
 
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass, fields
 from pathlib import Path
@@ -19,10 +19,11 @@ from yeto.learner.metrics import clock_text, resident_bytes
 from yeto.learner.options import Options
 from yeto.learner.schedule import Budget, Schedule
 from yeto.learner.signals import Preempted
+from yeto.rl.best import BestPolicy
 from yeto.rl.buffer import BufferStatus
 from yeto.rl.elastic.link import Moved, SupervisorLink
 from yeto.rl.prompts import Prompts
-from yeto.rl.round_statistics import explain_no_variance, round_statistics
+from yeto.rl.round_statistics import explain_no_variance, reward_trend, round_statistics, with_round
 from yeto.rl.samples import Group
 from yeto.rl.supply import Supply
 from yeto.rl.sync import Sync
@@ -51,6 +52,8 @@ class Counts:
     reward: float | None = None  # The mean of the last round.
     best_reward: float | None = None
     missed_rounds: int = 0  # Those that the run had made when this island joined it.
+    rewards: Sequence[float] = ()  # The means of the first and the last rounds.
+    began_at: float | None = None  # When the only trainer began round 0, in wall seconds.
 
 
 @dataclass(frozen=True)
@@ -69,6 +72,7 @@ class RoundLoop:
         self.supply: Supply | None = None  # The island sets these three on rank 0.
         self.worker: WorkerThread | None = None
         self.supervisor: SupervisorLink | None = None
+        self.best: BestPolicy | None = None
         self.cut_files: dict[str, bytes] = {}  # Further files of every cut.
         self.joined_at = 0  # The syncer's global step then. A later merge is newer than any cut.
         self.failed_while_waiting = False  # On rank 0. The other ranks can still save a cut then.
@@ -81,6 +85,7 @@ class RoundLoop:
         self._last_cut = 0
         self._between_rounds = True  # Only then do buffer and weights fit together in a cut.
         self._ending: str | None = None
+        self._early_end: str | None = None
         self._end_by = float("inf")
         self._is_concluding = False
         self._started = self._waiting_since = time.monotonic()
@@ -105,6 +110,8 @@ class RoundLoop:
         counts, ranks = self.counts, self._process.ranks
         self._sync.idle()
         counts.steps = self._first_round = ranks.first(self._pass_merged_rounds)
+        if counts.steps == 0 and not self._sync.several:
+            counts.began_at = time.time()
         # The number of rounds may have been raised since the cut.
         for _ in range(counts.steps + counts.missed_rounds):
             self._advance_schedule()
@@ -138,6 +145,12 @@ class RoundLoop:
 
     def report(self, waiting_for: str | None) -> None:
         if self.supply is not None:
+            self.supply.course = {
+                "optimizer_steps": self.counts.optimizer_steps,
+                "began_at": self.counts.began_at,
+                "early_end": self._early_end,
+                **reward_trend(self.counts.rewards),
+            }
             self.supply.report(self.counts.steps, self.rounds, waiting_for)
 
     def cut(self) -> None:
@@ -263,6 +276,7 @@ class RoundLoop:
             reward = status.filtered_reward if filtered else counts.reward
             learned = counts.optimizer_steps > 0
             self._ending = explain_no_variance(flat, reward or 0, counts.best_reward, learned)
+            self._early_end = f"after round {counts.steps} of {self.rounds}, {self._ending}"
         if self._ending and not self._sync.several:
             self._evaluate("after")
 
@@ -286,11 +300,14 @@ class RoundLoop:
         prefetching = self.supply.prefetching() if self.supply else nullcontext()
         with self._turn(interrupt=False), prefetching:
             self._sync.set_phase("train")
+            statistics = round_statistics(groups, version)
+            counts.rewards = with_round(counts.rewards, statistics.reward)
+            if self.best is not None:
+                self.best.before_update(version, counts.rewards, self._sync.leads)
             rate = self._advance_schedule()
             update = UpdateReport(has_variance=True)
             if version >= self._sync.merged_rounds:
                 update = self._parts.updater.run(groups, version, rate)
-            statistics = round_statistics(groups, version)
             counts.steps += 1
             counts.optimizer_steps += update.steps
             counts.tokens += update.tokens
@@ -316,6 +333,9 @@ class RoundLoop:
             every = options.rl_eval_every if self._sync.leads else 0
             if every and counts.steps % every == 0 and counts.steps < self.rounds:
                 self._evaluate("during")
+            if self.best is not None:
+                asked = self.supply.unstarted_evaluation if self.supply else None
+                self.best.after_update(counts.steps, asked)
             self._publish()
         published = time.monotonic()
         if self.supervisor is not None:
@@ -376,6 +396,7 @@ class RoundLoop:
                 "progress": counts.steps / rounds,
                 "eta_s": left,
                 "mem_bytes": resident_bytes(),
+                "store_error": self._parts.checkpointer.store_error,
                 "rl": rl,
             }
         )

@@ -4,10 +4,12 @@
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from statistics import fmean, pstdev
+from statistics import fmean, pstdev, stdev
 
 from yeto.errors import YetoError
 from yeto.rl.samples import Group
+
+_TREND_ROUNDS_MIN, _TREND_ROUNDS_MAX = 5, 10
 
 
 @dataclass(frozen=True)
@@ -53,6 +55,24 @@ def round_statistics(groups: Sequence[Group], version: int) -> RoundStatistics:
         policy_lag_max=max(lags),
         failed_episodes=sum(len(group.episodes) for group in groups) - len(episodes),
     )
+
+
+def with_round(rewards: Sequence[float], reward: float) -> list[float]:
+    """Adds a round's mean reward, and keeps only those of the first and the last rounds."""
+    every = [*rewards, reward]
+    del every[_TREND_ROUNDS_MAX:-_TREND_ROUNDS_MAX]
+    return every
+
+
+def reward_trend(rewards: Sequence[float]) -> dict[str, dict[str, float]]:
+    """For the status: the first and the last rounds, once there are enough to know their noise."""
+    count = len(rewards) // 2
+    if count < _TREND_ROUNDS_MIN:
+        return {}
+    return {
+        name: {"reward": fmean(part), "standard_error": stdev(part) / count**0.5}
+        for name, part in (("first_rounds", rewards[:count]), ("last_rounds", rewards[-count:]))
+    }
 
 
 def explain_no_variance(rounds: int, reward: float, best: float | None, learned: bool) -> str:

@@ -57,6 +57,8 @@ class Supply:
         self.final_result: Result | None = None
         self.split: Mapping[str, Any] | None = None  # Of the devices, with --rl-elastic.
         self.repeated_rounds: int | None = None  # For the status.
+        self.course: Mapping[str, Any] = {}  # What the status judges the run by.
+        self.on_score: Callable[[Result], None] = lambda result: None  # Of those during the run.
         self._new_publisher = new_publisher
         self._publisher: Publisher | None = None
         self._handover = handover
@@ -83,6 +85,16 @@ class Supply:
     def evaluating(self) -> str | None:
         """The evaluation that is under way: "before", "during", "after" or None."""
         return self._due[0] if self._due else None
+
+    @property
+    def unstarted_evaluation(self) -> int | None:
+        """The version of an evaluation during the run, until its worker is known to serve it or a
+        later one. The worker scores the first such version."""
+        if self._due is None or self._due[0] != "during":
+            return None
+        asked = self._request and self._request.worker
+        served = [one.version or 0 for one in self.buffer.status().workers if one.name == asked]
+        return self._due[1] if max(served, default=0) < self._due[1] else None
 
     @property
     def _uploading(self) -> bool:
@@ -211,9 +223,10 @@ class Supply:
             "ledger": dict(status.ledger),
             "workers": [asdict(worker) for worker in status.workers],
             "split": self.split,
+            **self.course,
         }
         urgent = any(
-            state[key] != self._state.get(key) for key in ("round", "waiting_for", "split")
+            state.get(key) != self._state.get(key) for key in ("round", "waiting_for", "split", "early_end")
         )
         if urgent or (state != self._state and time.monotonic() - self._state_at > _STATE_SECONDS):
             self._state, self._state_at = state, time.monotonic()
@@ -228,6 +241,8 @@ class Supply:
             self._due, self.final_result = None, result if when == "after" else None
             self._emit({"event": "rl_eval", "when": when, **asdict(result), "id": None})
             log.info(f"held-out prompts at version {result.version}: {_describe(result)}")
+            if when == "during":
+                self.on_score(result)
             return
         alive = [one for one in status.workers if one.alive]
         able = [one.name for one in alive if not one.note] or [one.name for one in alive]

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "yeto/adapter/model_config.h"
+#include "yeto/artifact/best.h"
 #include "yeto/artifact/description.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
@@ -259,30 +260,15 @@ Result<artifact::Manifest> export_last(const ExportOptions& options, const fs::p
   return draft.publish(std::move(manifest), seal);
 }
 
-// Of the folders islands/N/best that a run keeps.
 Result<fs::path> find_best(const fs::path& place) {
-  std::optional<double> lowest;
-  fs::path best;
-  std::error_code problem;
   for (const fs::path& run : {place, fs::absolute(place).lexically_normal().parent_path()}) {
-    for (const fs::directory_entry& island : fs::directory_iterator(run / "islands", problem)) {
-      for (const char* kind : {"adapter", "model"}) {
-        const fs::path folder = island.path() / "best" / kind;
-        const Result<artifact::Manifest> manifest = artifact::read_manifest(folder);
-        if (manifest && manifest->score.eval_loss &&
-            (!lowest || *manifest->score.eval_loss < *lowest)) {
-          lowest = manifest->score.eval_loss;
-          best = folder;
-        }
-      }
+    if (const auto best = artifact::find_best(run)) {
+      return best->folder;
     }
   }
-  if (!lowest) {
-    return fail(ErrorCode::kNotFound, "the run has not saved a best version", place.string(),
-                "a run saves one after an evaluation, which needs a validation set and "
-                "--eval-every; if it has both, wait for the first evaluation");
-  }
-  return best;
+  return fail(ErrorCode::kNotFound, "the run has not saved a best version", place.string(),
+              "a run saves one after an evaluation, which needs a validation set and "
+              "--eval-every; an RL run saves one after its first rounds");
 }
 
 Result<artifact::Manifest> export_best(const ExportOptions& options, const fs::path& out) {

@@ -94,13 +94,12 @@ def _islands(overview: Json, history: History, end: float) -> list[Json]:
             changes.append(Change(own.ts, "waits"))
         if series.points and status.get("state") in _SILENT_STATES:
             changes.append(Change(series.points[-1].ts, "silent"))
-        trains = own and status.get("state") == "RUNNING" and not own.finished_at
         out.append(
             {
                 "id": seat,
                 "series": series.columns(),
                 "lane": lane(changes, end),
-                "tokens_per_s": own.tokens_per_s if own and trains else None,
+                "tokens_per_s": None if own and own.finished_at else status.get("tokens_per_s"),
                 "asked": part.asked,
                 "merged": part.merged,
                 "share": part.weight / all_weight if tape.commits and all_weight > 0 else None,
@@ -114,7 +113,8 @@ def _islands(overview: Json, history: History, end: float) -> list[Json]:
 
 def remove_private_parts(document: Json) -> None:
     """Paths, hosts and error texts: a delivered result may be published."""
-    own = ("non_finite", "gradient_spike", "logprob_mismatch", "damaged_lines", "budget")
+    own = ["non_finite", "gradient_spike", "logprob_mismatch", "damaged_lines", "budget"]
+    own += ("worse_than_base", "ended_early", "no_step", "started_over", "syncer_restarts")
     document["alerts"] = [alert for alert in document["alerts"] if alert["code"] in own]
     for island in document["islands"]:
         island["lane"] = [span._replace(reason="") for span in island["lane"]]

@@ -13,7 +13,8 @@ _NAMED_MAX = 4
 # After these, the syncer's last status says nothing about the present.
 _NO_NEWS = ("head_silent", "syncer_silent", "syncer_restarting", "run_dead")
 # The run copes with these by itself.
-_WARNINGS = ("island_restarting", "island_silent", "island_stalled", "result_on_head")
+_WARNINGS = ("island_restarting", "island_silent", "island_stalled", "result_on_head", "syncer_restarts")
+_EXIT_LIMIT = 8  # The problem ended_early names the limit.
 
 
 @dataclass(frozen=True)
@@ -57,7 +58,7 @@ def alerts(overview: Json | None, history: History, damaged: int) -> list[Alert]
 
 def _of_status(overview: Json) -> Iterator[Alert]:
     status = overview["status"]
-    if status["error"]:
+    if status["error"] and status["exit"] != _EXIT_LIMIT:
         advice = [f"To see the logs: yeto logs {status['name']} --tail 50"]
         level = "error" if status["state"] == "FAILED" else "warning"
         yield Alert("run_error", level, _sentence(status["error"]), advice)

@@ -233,7 +233,7 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   std::vector<fs::path> places = {paths.run_json(),    paths.lineage_json(), paths.parent(),
                                   paths.inputs(),      paths.input_list(),   paths.wheels(),
                                   paths.known_hosts(), paths.code()};
-  places.push_back(paths.resumed_json());
+  places.insert(places.end(), {paths.resumed_json(), paths.notify_target()});
   if (is_only_local(paths, record)) {  // Else the syncer downloads it from the store.
     places.push_back(paths.checkpoint());
   }

@@ -24,6 +24,7 @@ struct Context {
   Registry registry{Registry::default_dir()};
   std::string program;  // The `yeto` executable, which starts controllers.
   std::string version;
+  std::string notify = {};  // The target of --notify, which is in no flags (notify.h).
   // Shows progress or a warning. The text ends with a newline.
   std::function<void(const std::string&)> say = [](const std::string&) {};
   std::function<void(const data::BuildProgress&)> tokenizing = [](const data::BuildProgress&) {};

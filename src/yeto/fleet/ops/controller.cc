@@ -4,6 +4,8 @@
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/wandb.h"
+#include "yeto/fleet/ops/notify.h"
+#include "yeto/fleet/ops/wait.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/controller.h"
@@ -13,6 +15,27 @@
 
 namespace yeto::fleet::ops {
 namespace {
+
+// Touches the heartbeat on a thread, since the controller may spend minutes on copying a result.
+class ControllerHeartbeat {
+ public:
+  explicit ControllerHeartbeat(const RunPaths& paths)
+      : thread_([this, paths] {
+          for (std::uint64_t turn = 0; !done_; ++turn) {
+            if (turn % 20 == 0) {
+              touch_heartbeat(paths);
+            }
+            sleep_seconds(0.05);
+          }
+          std::error_code problem;
+          std::filesystem::remove(paths.controller_heartbeat(), problem);
+        }) {}
+  ~ControllerHeartbeat() { done_ = true; }
+
+ private:
+  std::atomic<bool> done_ = false;
+  JoiningThread thread_;
+};
 
 // The submitter terminates a head when it has fetched the result. A rented head leaves by itself,
 // unless something would be lost with it, if only the record of how the run ended.
@@ -54,17 +77,38 @@ Result<RunRecord> controller_record(const RunPaths& paths) {
   return record;
 }
 
-Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Context& context) {
+Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Context& context,
+                        bool interrupt_stops) {
   LocalSpawner spawner;
   RunMachines machines(paths, record, context.provider);
-  const auto must_end = [&] { return context.interrupted() || machines.down_requested(); };
-  const auto wait = [&](Nanos limit) { context.sleep(seconds(limit)); };
+  bool stopping = false;
+  const auto must_end = [&] {
+    std::error_code problem;
+    return (context.interrupted() && !interrupt_stops) || machines.down_requested() ||
+           std::filesystem::exists(paths.down(), problem);
+  };
+  const auto wait = [&](Nanos limit) {
+    context.sleep(seconds(limit));
+    stopping = stopping || (context.interrupted() && !must_end() && stop_for_signal(paths));
+  };
   const auto step = [&] { return checkpoint_step(paths).value_or(0); };
   WandbUploader wandb(paths, record);
-  const auto report = [&](std::optional<RunState> end) { return wandb.poll(end, must_end()); };
-  Controller controller(paths, record, spawner, machines,
-                        {own_handle(), must_end, wait, step, report});
-  YETO_ASSIGN(const int exit, controller.run());
+  std::optional<Controller> controller;
+  std::optional<ControllerHeartbeat> heartbeat;
+  std::optional<Notifier> notifier;
+  const auto report = [&](std::optional<RunState> end) {
+    if (!notifier) {  // Only now is it certain that no other controller has the run.
+      heartbeat.emplace(paths);
+      notifier.emplace(paths);
+    }
+    const bool notified = end && controller && notifier->report_end(controller->view());
+    // A head is terminated as soon as it has stored the end.
+    return wandb.poll(end, must_end()) && (notified || !record.has_head());
+  };
+  controller.emplace(paths, record, spawner, machines,
+                     ControllerHooks{own_handle(), must_end, wait, step, report});
+  YETO_ASSIGN(const int exit, controller->run());
+  notify_of_leftovers(paths);
   if (record.has_head()) {
     wait_for_submitter(paths, record, machines, context);
   } else {

@@ -10,7 +10,8 @@ namespace yeto::fleet::ops {
 // controller belongs on another machine.
 Result<RunRecord> controller_record(const RunPaths& paths);
 // Returns the run's exit code when the run is over and, on a head node, its result is fetched.
-// An interruption means `yeto down`.
-Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Context& context);
+// An interruption means `yeto down`, or with `interrupt_stops` what `yeto stop-run` asks for.
+Result<int> control_run(const RunPaths& paths, const RunRecord& record, const Context& context,
+                        bool interrupt_stops = false);
 
 }  // namespace yeto::fleet::ops

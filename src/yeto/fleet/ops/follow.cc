@@ -3,7 +3,9 @@
 #include "yeto/fleet/view/run_look.h"
 
 #include "yeto/fleet/control/follower.h"
+#include "yeto/fleet/ops/notify.h"
 #include "yeto/fleet/relay/files.h"
+#include "yeto/fleet/run/location.h"
 #include "yeto/store/remote_store.h"
 
 namespace yeto::fleet::ops {
@@ -64,11 +66,35 @@ void refresh_run(const RunPaths& paths, const Context& context, bool with_logs) 
   }
 }
 
+Status await_liveness(const RunPaths& paths, const Context& context) {
+  const double beat = last_heartbeat(paths);
+  RunLook run = glance_at(paths);
+  const std::optional<double> sign = run.sign_of_life();
+  for (int turn = 0; run.sign_of_life() && last_heartbeat(paths) == beat; ++turn) {
+    // A time in the future never lapses.
+    if ((!run.controller_alive && run.sign_of_life() > sign) || turn > 20 * kHeartbeatLapseS) {
+      return fail(ErrorCode::kConflict,
+                  strf("run {} has lost its controller, but is still active on another machine or "
+                       "in another container",
+                       run.name),
+                  paths.root.string(), "run the command there, or end that job first");
+    }
+    if (turn == 30) {
+      context.say("the run's processes cannot be seen from here; waiting for their heartbeat\n");
+    }
+    context.sleep(0.1);
+    run = glance_at(paths);
+  }
+  return Unit{};
+}
+
 Status follow_head(const RunPaths& paths, const Context& context) {
   YETO_ASSIGN(RunRecord record, read_run_record(paths));
   // The process that followed the previous head may be about to exit.
   YETO_ASSIGN(const FileHandle alone, lock_run(paths.far(), 5 * kSecond));
   std::optional<Follower> follower(std::in_place, paths, record);
+  // These are the problems that the head cannot report.
+  const Notifier notifier(paths, {"head_silent", "teardown_incomplete"});
   while (is_far(paths)) {
     // Under the lock: who has it may be about to start the next head, or fail to end this one.
     if (const Result<FileHandle> lock = lock_run(paths, 0)) {

@@ -15,6 +15,9 @@ Result<RunPaths> find_run(const std::string& name, const FlagValues& flags,
 Status refuse_mirror(const RunPaths& paths);
 // Updates the folder of a run with a remote controller, or says a warning.
 void refresh_run(const RunPaths& paths, const Context& context, bool with_logs = false);
+// For commands that change a run whose processes cannot be seen from here: waits until it has given
+// a new sign of life, or its last one has lapsed. kConflict if it still runs without a controller.
+Status await_liveness(const RunPaths& paths, const Context& context);
 // `yeto _follow`: keeps refreshing the run until its head node is gone.
 Status follow_head(const RunPaths& paths, const Context& context);
 

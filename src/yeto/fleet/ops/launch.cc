@@ -13,6 +13,7 @@
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/ops/notify.h"
 #include "yeto/fleet/ops/stop.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
@@ -248,12 +249,15 @@ Status start_local_controller(const Launch& launch, const Context& context) {
   const RunPaths& paths = launch.paths;
   const auto writes = [&] { return read_state(paths).value_or(StoredState{}).seq; };
   const std::uint64_t before = writes();
-  YETO_ASSIGN(const Handle controller,
-              spawn_detached({context.program, "_controller", paths.root.string()},
-                             paths.controller_log()));
+  std::vector<std::string> argv = {context.program, "_controller", paths.root.string()};
+  if (launch.waits) {
+    argv.emplace_back("--signal-stops");
+  }
+  YETO_ASSIGN(const Handle controller, spawn_detached(argv, paths.controller_log()));
   const bool is_slow = launch.record.flags.has("control-store") || !launch.record.offers.empty();
   const Nanos end = monotonic_now() + from_seconds(is_slow ? kStoreTimeoutS : kControllerTimeoutS);
   while (monotonic_now() < end && is_alive(controller) && writes() <= before) {
+    touch_heartbeat(paths);  // Until the controller does.
     context.sleep(0.02);
   }
   if (writes() > before) {
@@ -270,9 +274,7 @@ std::string head_text(const RunRecord& record) {
   return strf("{}, counted as {:.2f} $/h", head.slot.text(), head.usd_h);
 }
 
-}  // namespace
-
-Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) {
+Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   if (line.values.has("resume-run")) {
     YETO_ASSIGN(Launch resumed, prepare_resume(line, context));
     YETO_TRY(resumed.kind == Launch::Kind::kResume ? check_installation(resumed) : Unit{});
@@ -322,6 +324,20 @@ Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) 
   return launch;
 }
 
+}  // namespace
+
+Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) {
+  const bool waits = line.values.on("wait");
+  line.values.forget("wait");
+  YETO_ASSIGN(Launch launch, prepare_run(std::move(line), context));
+  launch.waits = waits;
+  YETO_TRY(check_notify_target(context.notify, launch.record.has_head()));
+  if (launch.record.has_head() && !context.notify.empty() && context.notify != "off") {
+    launch.notes.emplace_back("--notify: the head node calls the webhook or runs the command");
+  }
+  return launch;
+}
+
 Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const Context& context) {
   const RunRecord& record = launch.record;
   if (launch.kind == Launch::Kind::kTakeOver || launch.kind == Launch::Kind::kDeliver ||
@@ -346,7 +362,7 @@ Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const C
 
 Status write_run(Launch& launch, const Context& context) {
   if (launch.kind == Launch::Kind::kTakeOver) {
-    return Unit{};
+    return store_notify_target(launch.paths, context.notify);
   }
   if (launch.kind == Launch::Kind::kDeliver) {
     return deliver_again(launch);
@@ -371,6 +387,7 @@ Status write_run(Launch& launch, const Context& context) {
                                     : launch.paths.root.filename().string();
   YETO_TRY(registry.claim(record.name, {record.run_id, folder, own_handle(), wall_now()}));
   Status written = is_new ? create_run(launch, registry) : reopen_run(launch, context);
+  written = written ? store_notify_target(launch.paths, context.notify) : written;
   YETO_TRY(written ? Unit{} : registry.release(record.name, record.run_id));
   return written;
 }
@@ -390,11 +407,12 @@ Status start_run(const Launch& launch, const Context& context) {
     return started;
   }
   // After Ctrl-C the user decides. If nobody can answer, nothing is terminated.
-  if (context.interrupted() && !context
-                                    .ask({}, strf("\nthe head node ({}) may be running; terminate "
-                                                  "it now, or later with yeto down {}\n",
-                                                  head_text(record), record.name))
-                                    .value_or(false)) {
+  if (context.interrupted() && !launch.waits &&
+      !context
+           .ask({}, strf("\nthe head node ({}) may be running; terminate "
+                         "it now, or later with yeto down {}\n",
+                         head_text(record), record.name))
+           .value_or(false)) {
     return started;
   }
   if (const Status ended = tear_down(launch.paths, {}, context); !ended) {

@@ -62,6 +62,7 @@ struct Launch {
   std::shared_ptr<const ShapeAnswer> estimate;       // The plan of a rented fleet or an RL dry run.
   std::shared_ptr<exporting::TemporaryFolder> code;  // The check of an RL run packs code/ into it.
   bool fleet_changed = false;                        // A resumed run was placed again.
+  bool waits = false;  // --wait, which belongs to this command and not to the run.
   bool moved = false;  // The folder of a resumed run is not the one that it was in before.
   std::vector<Machine> old_heads;  // Of a resumed run: they wait for a submitter that is away.
 };

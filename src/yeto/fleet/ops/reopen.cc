@@ -60,8 +60,9 @@ Status renew_node_files(const RunPaths& paths, const RunRecord& record) {
 
 // A controller clears the previous end away on its own machine only.
 Status forget_controller(const RunPaths& paths, const RunRecord& record) {
-  YETO_TRY(remove_places({paths.controller_json(), paths.relay_address(), paths.incoming(),
-                          paths.heard(), paths.fetched(), paths.far().state_json()}));
+  YETO_TRY(
+      remove_places({paths.controller_json(), paths.down(), paths.relay_address(), paths.incoming(),
+                     paths.heard(), paths.fetched(), paths.far().state_json()}));
   if (record.has_head()) {
     YETO_TRY(set_end_aside(paths, static_cast<int>(record.islands.size()), record.resumed));
     YETO_TRY(put_file(paths.heard(), "0"));

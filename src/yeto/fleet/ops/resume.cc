@@ -450,6 +450,7 @@ Outcome<Launch> prepare_resume(const config::ParsedLine& line, const Context& co
   }
   YETO_ASSIGN(launch.paths, std::move(found));
   YETO_TRY(refuse_mirror(launch.paths));
+  YETO_TRY(await_liveness(launch.paths, context));
   refresh_run(launch.paths, context, true);
   YETO_ASSIGN(launch.record, read_run_record(launch.paths));
   launch.check = parse_learner_check(launch.record.check_json);

@@ -81,6 +81,7 @@ Status ask_controller(const RunPaths& paths, StopRequest request, double timeout
 
 Outcome<Stopped> stop_run(const RunPaths& paths, const FlagValues& flags, const Context& context) {
   YETO_TRY(refuse_mirror(paths));
+  YETO_TRY(await_liveness(paths, context));
   refresh_run(paths, context);
   const RunLook run = look_at(paths);
   if (run.is_over() || run.phase_text() == run_phase_name(RunPhase::kKept)) {

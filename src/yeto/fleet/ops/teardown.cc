@@ -34,6 +34,7 @@ class Teardown {
 
   // What still lives at the end of the time.
   Result<std::vector<std::string>> run() {
+    YETO_TRY(ask_by_file());
     end_controller();
     YETO_ASSIGN(const FileHandle lock, lock_run(look_.paths, time_left()));
     if (const Status asked = ask_head();
@@ -138,10 +139,29 @@ class Teardown {
     return Unit{};
   }
 
+  // A signal does not reach a controller in another PID namespace, and one of `launch --wait` takes
+  // it for a stop.
+  Status ask_by_file() const {
+    if (look_.far || !look_.controller_alive) {
+      return Unit{};
+    }
+    const Status asked = write_file_atomic(look_.paths.down(), "");
+    while (look_.unseen() && glance_at(look_.paths).controller_alive) {
+      YETO_TRY(asked);
+      if (monotonic_now() >= end_) {
+        return fail(ErrorCode::kNoAck,
+                    "the request is stored, but the controller has not ended yet",
+                    look_.paths.down().string(), "run it again: yeto down " + look_.name);
+      }
+      context_.sleep(0.1);
+    }
+    return Unit{};
+  }
+
   // TERM lets it end the others in order; what does not end is killed, its children are found
   // below.
   void end_controller() {
-    if (!look_.controller || !look_.controller_alive) {
+    if (!look_.controller || !look_.controller_alive || look_.foreign) {
       return;
     }
     // One that only keeps machines is given time: it alone knows how the run has ended.
@@ -288,6 +308,7 @@ Status end_island(const RunPaths& paths, int seat, double timeout_s, const Conte
 
 Status tear_down(const RunPaths& paths, const DownOptions& options, const Context& context) {
   YETO_TRY(refuse_mirror(paths));
+  YETO_TRY(options.force ? Unit{} : await_liveness(paths, context));
   const RunLook look = look_at(paths);
   YETO_TRY(options.force ? Unit{} : check_not_shared(look));
   YETO_ASSIGN(const std::vector<std::string> left, Teardown(look, options, context).run());

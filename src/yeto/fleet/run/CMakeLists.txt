@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/run
   SPEED warm
-  SOURCES commands.cc controller.cc core.cc delivery.cc island_spec.cc
-    journal_json.cc location.cc observed_json.cc outline_json.cc
+  SOURCES assessment.cc commands.cc controller.cc core.cc delivery.cc island_spec.cc
+    journal_json.cc location.cc observed_json.cc observed_metrics_json.cc outline_json.cc
     registry_json.cc run_record_json.cc states.cc summary_json.cc ulid.cc
   DEPS config artifact fleet/catalogue fleet/spec net
   PRIVATE_LIBS yeto::dep::json
-  TESTS fleet_core_test.cc fleet_files_test.cc
+  TESTS assessment_test.cc fleet_core_test.cc fleet_files_test.cc
   FUZZ run_files_fuzz.cc)

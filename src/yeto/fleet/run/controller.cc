@@ -208,10 +208,10 @@ void Controller::step() {
     apply_start(pending_starts_.extract(pending_starts_.begin()).mapped());
   }
   watch_cuts();
+  watch_stop();  // First, because the signal behind a stop may have ended processes too.
   watch_processes();
   watch_helpers();
   watch_status();
-  watch_stop();
   watch_disk();
   if (hooks_.down_requested()) {
     feed(event::Down{});
@@ -574,8 +574,10 @@ Status Controller::stage(const std::vector<std::filesystem::path>& results) {
 
 void Controller::finish_delivery() {
   if (staged_ != paths_.artifacts()) {
+    FleetCore ended = core_;  // The summary says how the run ends once it has delivered.
+    ended.on(event::Delivered{true, staged_.string()}, monotonic_now());
     const Status summary =
-        write_file_atomic(staged_ / "summary.json", summary_json(paths_, record_, core_.view()));
+        write_file_atomic(staged_ / "summary.json", summary_json(paths_, record_, ended.view()));
     if (!summary) {
       say(LogLevel::kWarn, "summary.json: {}", summary.error().what);
     }

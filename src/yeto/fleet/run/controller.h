@@ -43,6 +43,7 @@ class Controller {
   // Runs until the run is over; the run's exit code, or the error that kept the controller from
   // starting.
   Result<int> run();
+  CoreView view() const { return core_.view(); }
 
  private:
   struct Live {

@@ -26,4 +26,17 @@ std::optional<double> number_in(const Json& json, const char* key) {
   return value.is_number() ? std::optional(value.template get<double>()) : std::nullopt;
 }
 
+// The list "problems" of a status and of a summary.
+template <class Json, class Problems>
+Json problems_json(const Problems& problems) {
+  Json out = Json::array();
+  for (const auto& problem : problems) {
+    out.push_back({{"code", problem.code},
+                   {"island", problem.island ? Json(*problem.island) : Json()},
+                   {"message", problem.message},
+                   {"next", problem.next}});
+  }
+  return out;
+}
+
 }  // namespace yeto::fleet

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/run/location.h"
 
+#include <fcntl.h>
 #include <sys/stat.h>
 
 #include "yeto/base/digest.h"
@@ -57,6 +58,20 @@ Status write_location(const RunPaths& paths) {
 
 std::string read_location(const RunPaths& paths) {
   return split(read_text_file(paths.location()).value_or(""), '\n').front();
+}
+
+void touch_heartbeat(const RunPaths& paths) {
+  if (const FileHandle file{
+          ::open(paths.controller_heartbeat().c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0644)}) {
+    ::futimens(file.get(), nullptr);
+  }
+}
+
+// Opening the file makes an NFS client ask for its current time.
+double last_heartbeat(const RunPaths& paths) {
+  const FileHandle file(::open(paths.controller_heartbeat().c_str(), O_RDONLY | O_CLOEXEC));
+  struct stat facts{};
+  return file && ::fstat(file.get(), &facts) == 0 ? static_cast<double>(facts.st_mtime) : 0;
 }
 
 // A reboot may change the device, and some file systems do not keep inode numbers.

@@ -23,4 +23,10 @@ bool is_other_folder(const RunPaths& paths, const std::string& location);
 // With an empty location it must still exist, and must not write its log into another folder.
 bool owns_process(const RunPaths& paths, const std::string& location, const Handle& handle);
 
+// The controller's heartbeat, for readers that cannot see its process. It needs no disk space.
+inline constexpr double kHeartbeatLapseS = 30;
+void touch_heartbeat(const RunPaths& paths);
+// In wall seconds; 0 if there is none.
+double last_heartbeat(const RunPaths& paths);
+
 }  // namespace yeto::fleet

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/fleet/run/assessment.h"
 #include "yeto/fleet/run/core.h"
 #include "yeto/fleet/run/run_paths.h"
 
@@ -50,8 +51,13 @@ std::string disk_shortage(const RunPaths& paths);
 struct IslandMetrics {
   std::optional<double> loss, tokens_per_s, progress, eta_s;
   std::optional<std::int64_t> step, targets;
+  // When it was logged, in wall seconds, and the longest time between the last few step lines.
+  std::optional<double> logged_at, interval_s;
 };
 IslandMetrics read_last_metrics(const std::filesystem::path& path);
+
+// Reads the journal, and both ends of the metrics of the first `islands` islands.
+RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& syncer);
 
 // The validation losses of a saved version and of the delivered one.
 struct BetterVersion {

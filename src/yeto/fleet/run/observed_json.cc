@@ -1,7 +1,4 @@
 // SPDX-License-Identifier: Apache-2.0
-#include <fcntl.h>
-#include <unistd.h>
-
 #include <algorithm>
 
 #include "yeto/base/files.h"
@@ -34,20 +31,6 @@ SeatStatus seat_of(const Json& json) {
   out.bytes_received = whole_number<std::int64_t>(member(json, "bytes_received"));
   out.participation = number_in(json, "participation");
   out.heartbeat_age_s = number_in(json, "heartbeat_age_s");
-  return out;
-}
-
-// The last `most` bytes of a file; empty if it cannot be read.
-std::string tail_of(const std::filesystem::path& path, std::size_t most) {
-  FileHandle file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
-  const off_t size = file ? ::lseek(file.get(), 0, SEEK_END) : 0;
-  if (size <= 0) {
-    return "";
-  }
-  const auto want = std::min(static_cast<std::size_t>(size), most);
-  std::string out(want, '\0');
-  const ssize_t count = ::pread(file.get(), out.data(), want, size - static_cast<off_t>(want));
-  out.resize(count > 0 ? static_cast<std::size_t>(count) : 0);
   return out;
 }
 
@@ -137,37 +120,13 @@ event::Report report_of(const SyncerStatus& status) {
 }
 
 std::optional<BetterVersion> read_better_version(const std::filesystem::path& summary) {
-  const Json json = try_parse_json<Json>(tail_of(summary, 1 << 20));
+  const Json json = try_parse_json<Json>(read_text_file(summary).value_or(""));
   const std::optional<double> best = number_in(json, "heldout_loss_best");
   const std::optional<double> delivered = number_in(json, "heldout_loss_after");
   if (!best || !delivered || *best > 0.99 * *delivered) {
     return std::nullopt;
   }
   return BetterVersion{*best, *delivered};
-}
-
-IslandMetrics read_last_metrics(const std::filesystem::path& path) {
-  IslandMetrics out;
-  const std::string body = tail_of(path, 1 << 16);
-  bool restarted = false;
-  // From the end to the first line that is a step; the newest line may be torn.
-  for (std::size_t end = body.size(); end > 0;) {
-    const std::size_t newline = body.rfind('\n', end - 1);
-    const std::size_t begin = newline == std::string::npos ? 0 : newline + 1;
-    const Json json = try_parse_json<Json>(std::string_view(body).substr(begin, end - begin));
-    if (json.is_object() && !json.contains("event") && json.contains("step")) {
-      out.loss = number_in(json, "loss");
-      out.tokens_per_s = restarted ? std::nullopt : number_in(json, "tok_s");
-      out.progress = number_in(json, "progress");
-      out.eta_s = restarted ? std::nullopt : number_in(json, "eta_s");
-      out.step = whole_number<std::int64_t>(member(json, "step"));
-      out.targets = whole_number<std::int64_t>(member(json, "targets"));
-      return out;
-    }
-    restarted = restarted || text_in(json, "event") == "resume";
-    end = newline == std::string::npos ? 0 : newline;
-  }
-  return out;
 }
 
 }  // namespace yeto::fleet

@@ -175,6 +175,14 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
     out["heldout_reward_best"] = or_null(figures.reward_best);
     out["heldout_reward_best_round"] = figures.best_round;
   }
+  const StoredState state{.name = record.name,
+                          .state = view.state,
+                          .exit = view.exit,
+                          .error = view.error,
+                          .syncer = {.restarts = view.syncer_restarts},
+                          .stall = view.stall};
+  out["problems"] =
+      problems_json<Json>(assess_run(state, read_facts(paths, record.seats(), status)));
   return json_document(out);
 }
 

@@ -138,6 +138,12 @@ void add_result(const std::optional<SyncerStatus>& syncer, const RunStatus& run,
         {"not_delivered",
          "the result was not delivered, but it is safe in " + run.paths.artifacts().string(),
          {redelivery_hint(run.name)}});
+  } else if (undelivered && !merged && run.rl && run.rl->round > 0) {
+    out.push_back(
+        {"no_result",
+         strf("the run ended after round {} without a result", run.rl->round.value_or(0)),
+         {strf("to save the newest policy that is stored: yeto rl export {} --out DIR", run.name),
+          resume_hint(run)}});
   } else if (undelivered && merged) {
     out.push_back({"no_result",
                    "the run ended without a result, but its checkpoint is kept",
@@ -211,6 +217,17 @@ std::vector<RunProblem> find_problems(const RunLook& look,
     add_syncer(look, syncer, run, out);
     add_islands(run, out);
   }
+  return out;
+}
+
+std::string new_problems_text(const RunStatus& run, std::set<std::string>& known) {
+  std::string out;
+  std::set<std::string> now;
+  for (const RunProblem& problem : run.problems) {
+    now.insert(problem.key());
+    out += known.contains(problem.key()) ? "" : problem_text(problem, "problem");
+  }
+  known = std::move(now);
   return out;
 }
 

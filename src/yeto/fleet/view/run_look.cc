@@ -7,6 +7,7 @@
 #include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/location.h"
+#include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/registry.h"
 
 namespace yeto::fleet {
@@ -34,7 +35,8 @@ void disown_if_moved(RunLook& look) {
     look.foreign = !owns_process(look.paths, location, {});
   }
   if (look.foreign && !look.far) {
-    look.controller_alive = false;
+    look.controller_alive =
+        !look.moved && wall_now() - last_heartbeat(look.paths) < kHeartbeatLapseS;
   }
   if (!look.state) {
     return;
@@ -88,7 +90,9 @@ RunLook glance_once(const RunPaths& paths) {
     out.controller_alive = is_alive(*controller);
   }
   disown_if_moved(out);
-  if (!out.controller_alive && !out.moved) {
+  // With --wait the launch outlives the handover to its controller.
+  const bool handed_over = out.far ? last_heard(paths) > 0 : out.controller.has_value();
+  if (!out.controller_alive && !out.moved && !handed_over) {
     const std::optional<Claim> claim = Registry(paths.root.parent_path()).read_claim(out.name);
     out.launching = claim && claim->run_id == out.run_id && is_alive(claim->by);
   }
@@ -101,6 +105,16 @@ RunLook glance_at(const RunPaths& paths) {
   // A controller may write its last state, or a launch hand over, while the files are read.
   RunLook out = glance_once(paths);
   return out.phase_text() == "CONTROL_LOST" ? glance_once(paths) : out;
+}
+
+std::optional<double> RunLook::sign_of_life() const {
+  if (!unseen() || is_over()) {
+    return std::nullopt;
+  }
+  const SyncerStatus syncer = read_syncer_status(paths.status_json()).value_or(SyncerStatus{});
+  const double newest =
+      std::max(last_heartbeat(paths), syncer.phase == "ended" ? 0 : syncer.updated_at);
+  return wall_now() - newest < kHeartbeatLapseS ? std::optional(newest) : std::nullopt;
 }
 
 std::string RunLook::state_text() const {

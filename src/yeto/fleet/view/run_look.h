@@ -18,10 +18,14 @@ struct RunLook {
   std::optional<Handle> controller;
   bool far = false;               // The controller is on another machine.
   bool moved = false;             // The folder is a copy, or was moved to another disk.
-  bool foreign = false;           // Its pids are of another folder, machine or boot: none is alive.
-  bool controller_alive = false;  // For a remote controller: its lease has not expired.
+  bool foreign = false;           // Its pids are of another folder, machine, boot or namespace.
+  bool controller_alive = false;  // If it cannot be seen: by its lease or heartbeat.
   bool launching = false;         // The launch that created the folder is still running.
 
+  // The run uses this very folder, but from another machine, boot or PID namespace.
+  bool unseen() const { return foreign && !moved && !far; }
+  // When the controller or the syncer of such a run last wrote to the folder, if that is recent.
+  std::optional<double> sign_of_life() const;
   bool is_over() const { return state && is_terminal(state->state); }
   std::string state_text() const;
   // The stored phase, or CONTROL_LOST if the run is not over and its controller is gone. A run

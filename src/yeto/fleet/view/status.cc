@@ -4,11 +4,14 @@
 #include <algorithm>
 #include <fstream>
 
+#include "yeto/artifact/best.h"
 #include "yeto/base/clock.h"
 #include "yeto/base/json_output.h"
 #include "yeto/base/words.h"
+#include "yeto/fleet/control/follower.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/rent/ledger.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/outline.h"
 #include "yeto/fleet/view/problems.h"
@@ -22,7 +25,7 @@ bool is_present(const std::string& state) {
 
 // Of a process that the controller has started on this machine.
 bool has_exited(const RunLook& look, const std::optional<Handle>& process) {
-  return process && !look.far && !is_alive(*process);
+  return process && !look.far && !is_alive(*process) && !look.sign_of_life();
 }
 
 void fill_from_state(const RunLook& look, RunStatus& out) {
@@ -155,14 +158,27 @@ void forget_old_news(const RunLook& look, const std::optional<SyncerStatus>& syn
   }
 }
 
+// The metrics of a head node are as old as the last news from it, and a control store lags more.
+bool has_stale_speed(const RunLook& look, const IslandMetrics& metrics, double now) {
+  const double known_at = look.far ? last_heard(look.paths) - kLeaseLapseS : now;
+  return (look.state && !look.state->stall.empty()) ||
+         (metrics.logged_at && metrics.interval_s &&
+          is_stale(known_at - *metrics.logged_at, *metrics.interval_s));
+}
+
 // Loss: mean over the islands' newest steps, weighted by their targets. Rate: sum of the islands
 // that train. Progress and time left: of the running island that is furthest behind.
 void fill_from_metrics(const RunLook& look, RunStatus& out) {
   double weighted = 0;
   double weight = 0;
   std::optional<double> furthest;
-  for (const IslandStatus& line : out.islands) {
+  for (IslandStatus& line : out.islands) {
     const IslandMetrics metrics = read_last_metrics(look.paths.metrics(line.id));
+    line.trains = line.trains && !has_stale_speed(look, metrics, out.checked_at);
+    if (metrics.logged_at && !out.over) {
+      const double age = std::max(0.0, out.checked_at - *metrics.logged_at);
+      out.last_step_age_s = std::min(age, out.last_step_age_s.value_or(age));
+    }
     if (metrics.loss) {
       const double targets = metrics.targets ? static_cast<double>(*metrics.targets) : 1.0;
       weighted += *metrics.loss * targets;
@@ -174,13 +190,14 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
       out.eta_s = std::max(out.eta_s, line.trains ? metrics.eta_s : std::nullopt);
     }
     if (metrics.tokens_per_s && line.trains) {
+      line.tokens_per_s = metrics.tokens_per_s;
       out.tokens_per_s = out.tokens_per_s.value_or(0) + *metrics.tokens_per_s;
     }
   }
   if (weight > 0) {
     out.loss = weighted / weight;
   }
-  if (out.state == "SUCCEEDED") {
+  if (out.state == "SUCCEEDED" && out.facts.early_end.empty()) {
     out.progress = 1;
   } else if (!out.progress) {
     out.progress = furthest;
@@ -239,6 +256,28 @@ OrderedJson rl_json(const RlStatus& rl) {
           {"trainers", trainers}};
 }
 
+OrderedJson value_json(const std::optional<Measurement>& score) {
+  return score ? OrderedJson(score->value) : OrderedJson();
+}
+
+std::string best_version_text(const RunStatus& run) {
+  std::string found;
+  if (run.rl) {
+    const std::optional<artifact::BestVersion> best = artifact::find_best(run.paths.root);
+    if (best && (best->round != run.rl->round || run.artifact.empty())) {
+      const bool heldout = best->measure == artifact::BestVersion::Measure::kHeldoutReward;
+      found = strf("the version after round {} has the highest {} reward ({:.3f})",
+                   best->round.value_or(0), heldout ? "held-out" : "training", best->score);
+    }
+  } else if (const auto better = read_better_version(run.paths.artifacts() / "summary.json")) {
+    found = strf("an earlier version has a lower validation loss ({:.4f}, not {:.4f})",
+                 better->best, better->delivered);
+  }
+  return found.empty() ? ""
+                       : strf("  {}; to save it:\n  yeto export {} --version best --out DIR\n",
+                              found, run.name);
+}
+
 OrderedJson run_json(const RunStatus& run) {
   OrderedJson islands = OrderedJson::array();
   for (const IslandStatus& island : run.islands) {
@@ -253,18 +292,14 @@ OrderedJson run_json(const RunStatus& run) {
                        {"tokens", or_null(island.tokens)},
                        {"heartbeat_age_s", or_null(island.heartbeat_age_s)},
                        {"restarts", island.restarts},
-                       {"failure", or_null(island.failure)}});
+                       {"failure", or_null(island.failure)},
+                       {"tokens_per_s", or_null(island.tokens_per_s)}});
     if (run.rl) {
       islands.back()["role"] = island.role;
     }
   }
-  OrderedJson problems = OrderedJson::array();
   std::vector<std::string> warnings = run.warnings;
   for (const RunProblem& problem : run.problems) {
-    problems.push_back({{"code", problem.code},
-                        {"island", or_null(problem.island)},
-                        {"message", problem.message},
-                        {"next", problem.next}});
     if (!run.over && run.state != "unknown") {  // For programs that know only "warnings".
       warnings.push_back(problem.message);
     }
@@ -289,7 +324,10 @@ OrderedJson run_json(const RunStatus& run) {
                      {"eta_s", or_null(run.eta_s)},
                      {"error", or_null(run.error)},
                      {"artifact", or_null(run.artifact)},
-                     {"problems", problems}};
+                     {"problems", problems_json<OrderedJson>(run.problems)},
+                     {"last_step_age_s", or_null(run.last_step_age_s)},
+                     {"heldout_loss_before", value_json(run.facts.heldout_loss.before)},
+                     {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
   if (run.rl) {
     out["rl"] = rl_json(*run.rl);
   }
@@ -298,8 +336,10 @@ OrderedJson run_json(const RunStatus& run) {
 
 }  // namespace
 
-RunStatus read_status(const RunPaths& paths) {
-  const RunLook look = glance_at(paths);
+RunStatus read_status(const RunPaths& paths) { return status_of(glance_at(paths)); }
+
+RunStatus status_of(const RunLook& look) {
+  const RunPaths& paths = look.paths;
   RunStatus out;
   out.checked_at = wall_now();
   out.name = look.name;
@@ -316,11 +356,16 @@ RunStatus read_status(const RunPaths& paths) {
   }
   fill_from_syncer(syncer, out);
   forget_old_news(look, syncer, out);
+  out.facts =
+      read_facts(paths, static_cast<int>(out.islands.size()), syncer.value_or(SyncerStatus{}));
   fill_from_metrics(look, out);
   out.problems = find_problems(look, syncer, out);
+  if (look.state) {
+    std::ranges::move(assess_run(*look.state, out.facts), std::back_inserter(out.problems));
+  }
   if (end_on_head(look) && out.phase != "CONTROL_LOST") {
     out.phase = run_phase_name(RunPhase::kDelivering);
-  } else if (out.phase == "TRAINING" && !out.problems.empty()) {
+  } else if (out.phase == "TRAINING" && std::ranges::any_of(out.problems, &RunProblem::degrades)) {
     out.phase = run_phase_name(RunPhase::kDegraded);
   }
   if (out.rl) {
@@ -328,6 +373,26 @@ RunStatus read_status(const RunPaths& paths) {
     out.total_steps = out.rl->rounds;
   }
   return out;
+}
+
+std::string result_text(const RunStatus& run) {
+  std::string out;
+  if (run.last_step_age_s) {
+    out += strf("  last step logged {} ago\n", human_seconds(*run.last_step_age_s));
+  }
+  const ScoreChange& loss = run.facts.heldout_loss;
+  std::string scores = loss.before ? strf(", {:.4f} before training", loss.before->value) : "";
+  if (loss.latest) {
+    scores += strf(", {:.4f} {}", loss.latest->value,
+                   loss.is_final ? "after training" : "at the last evaluation");
+  }
+  out += scores.empty() ? "" : strf("  held-out loss{}\n", scores.substr(1));
+  out += run.exit ? strf("  exit {}\n", *run.exit) : "";
+  if (!run.error.empty() && run.exit != kExitLimit) {  // The problem ended_early names the limit.
+    out += strf("  error: {}\n", run.error);
+  }
+  out += run.artifact.empty() ? "" : strf("  artifact: {}\n", run.artifact);
+  return out + best_version_text(run);
 }
 
 std::string status_json(const RunStatus& run) { return json_document(run_json(run)); }

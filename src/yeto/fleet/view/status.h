@@ -4,13 +4,17 @@
 
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <string>
 #include <vector>
 
+#include "yeto/fleet/run/assessment.h"
 #include "yeto/fleet/run/run_paths.h"
 #include "yeto/fleet/view/rl_status.h"
 
 namespace yeto::fleet {
+
+struct RunLook;
 
 struct IslandStatus {
   int id = 0;
@@ -23,15 +27,7 @@ struct IslandStatus {
   std::string failure;           // Why it last ended; empty once it runs steadily again.
   int restarts = 0;
   std::optional<std::int64_t> attempt, pid, version_lag, tokens;
-  std::optional<double> participation, heartbeat_age_s;
-};
-
-// Something that is wrong with a run.
-struct RunProblem {
-  std::string code;  // Listed in docs/formats/run_folder.md.
-  std::string message;
-  std::vector<std::string> next;  // What to do, each with its command.
-  std::optional<int> island = {};
+  std::optional<double> participation, heartbeat_age_s, tokens_per_s;
 };
 
 struct RunStatus {
@@ -43,6 +39,8 @@ struct RunStatus {
   std::optional<std::int64_t> global_step, total_steps;
   std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
   std::optional<double> progress, eta_s;  // From 0 to 1, and the seconds of training left.
+  std::optional<double> last_step_age_s;  // Of the newest logged step, until the run is over.
+  RunFacts facts;
   std::vector<IslandStatus> islands;
   std::optional<RlStatus> rl;  // Only of an RL run, whose steps above are its rounds.
   double checked_at = 0;
@@ -54,9 +52,15 @@ struct RunStatus {
 // Its cost does not grow with the length of the run. It skips most of run.json, so that a list of
 // a thousand runs stays fast.
 RunStatus read_status(const RunPaths& paths);
+RunStatus status_of(const RunLook& look);
+
+// Lines on the last step, the held-out loss, the run's end, its result and its best version.
+std::string result_text(const RunStatus& run);
 
 // A few lines; the first begins with `label`.
 std::string problem_text(const RunProblem& problem, const std::string& label);
+// Has each problem once while it lasts. `known` holds those of the previous call.
+std::string new_problems_text(const RunStatus& run, std::set<std::string>& known);
 
 // The schema "yeto.status/1": one object, or an array of them.
 std::string status_json(const RunStatus& run);

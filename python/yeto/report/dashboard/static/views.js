@@ -41,6 +41,7 @@ function progressTile({ status, active, kind, start, end }) {
     meter(status.progress),
     h("p", "Round ", step, status.tokens_per_s != null && kind !== "rl" &&
       [" · ", field("tokens_per_s", whole(status.tokens_per_s)), " tokens/s"]),
+    status.last_step_age_s != null && h("p", `Last step ${duration(status.last_step_age_s)} ago`),
   );
 }
 
@@ -57,8 +58,7 @@ function learningTile(run) {
       h(`b.trend.${improved ? "good" : "error"}`, `${last.value > first.value ? "↑" : "↓"} ${change}`);
     lines.push(h("p", "Held-out ", h("b", `${fixed(first.value, 3)} → ${fixed(last.value, 3)}`), " ", trend));
     if (run.best && Math.abs(run.best.value - last.value) > 0.01 * Math.abs(last.value)) {
-      const how = isRl ? "yeto rl export --version N" : "yeto export --version best";
-      lines.push(h("p", { title: how }, `Best ${fixed(run.best.value, 3)}, at ${isRl ? "round" : "step"} ${whole(run.best.step)}`));
+      lines.push(h("p", { title: "yeto export NAME --version best" }, `Best ${fixed(run.best.value, 3)}, at ${isRl ? "round" : "step"} ${whole(run.best.step)}`));
     }
   } else {
     lines.push(h("p", last ? ["Held-out ", h("b", fixed(last.value, 3)), last.when === "before" && " before training"] : "No held-out score"));

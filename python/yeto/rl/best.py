@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: Apache-2.0
+"""--keep-best for RL: the island's best/ holds the version with the highest held-out reward, or
+without regular evaluations the one with the highest mean reward of the last few rounds.
+
+A held-out score arrives when the trainer has moved on, so each version that the worker may be
+scoring waits as a candidate. The score is in the manifest, where a restarted trainer finds it."""
+
+import json
+import math
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from statistics import fmean
+
+from yeto.errors import YetoError
+from yeto.json_text import parse_json
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.learner.publish import replace_folder
+from yeto.learner.ranks import Ranks
+from yeto.rl.evaluation import Result
+from yeto.rl.releases.handover import link_or_copy
+from yeto.rl.stores.folder import FolderStore
+
+_MANIFEST = "yeto_manifest.json"
+_SMOOTHED_ROUNDS = 5
+_CANDIDATES_MAX = {"adapter": 16, "model": 2}  # A score of a later version is passed over.
+
+
+class BestPolicy:
+    """Rank 0 decides. A failure to save never ends the run."""
+
+    def __init__(
+        self, options: Options, ranks: Ranks, has_heldout: bool, save: Callable[[Path], None]
+    ) -> None:
+        """All ranks call `save`, which publishes the trainer's weights below a folder."""
+        self._ranks, self._save = ranks, save
+        self._by_heldout = has_heldout and options.rl_eval_every > 0
+        self._key = "heldout_reward" if self._by_heldout else "training_reward"
+        self._kind = "model" if options.tuning == "full" else "adapter"
+        self._folder = Path(options.out_dir, "best", self._kind)
+        self._candidates = Path(options.out_dir, "candidates")
+        self._score = -math.inf
+        with suppress(OSError, ValueError, KeyError, TypeError):
+            self._score = float(parse_json((self._folder / _MANIFEST).read_bytes())["rl"][self._key])
+        self._drop_candidates()
+
+    def before_update(self, version: int, rewards: Sequence[float], leads: bool) -> None:
+        """All ranks call it. `rewards` are the rounds' means, up to the one about to be trained."""
+        if self._by_heldout or version == 0 or version % _SMOOTHED_ROUNDS:
+            return
+        score = fmean(rewards[-_SMOOTHED_ROUNDS:])
+        # The mean still looks good in the first round of a collapse.
+        if self._ranks.share(leads and min(score, rewards[-1]) > self._score):
+            self._save(self._candidates / str(version))
+            self._settle(version, score)
+
+    def after_update(self, version: int, asked: int | None) -> None:
+        """All ranks call it. `asked` is the version of an evaluation that no worker has begun."""
+        if asked == version:
+            self._drop_candidates()
+        may_be_scored = asked is not None and version - asked < _CANDIDATES_MAX[self._kind]
+        if self._by_heldout and self._ranks.share(may_be_scored):
+            self._save(self._candidates / str(version))
+
+    def evaluated(self, result: Result) -> None:
+        self._settle(result.version, result.reward)
+
+    def finish(self, folder: Path, result: Result | None, rewards: Sequence[float]) -> None:
+        """Considers the final weights, which are published in `folder`."""
+        if self._by_heldout:
+            self._keep(folder, result.reward if result else None)
+        elif rewards and rewards[-1] >= self._score:
+            self._keep(folder, fmean(rewards[-_SMOOTHED_ROUNDS:]))
+        self._drop_candidates()
+
+    def _settle(self, version: int, score: float | None) -> None:
+        self._keep(self._candidates / str(version) / self._kind, score)
+        self._drop_candidates()
+
+    def _keep(self, folder: Path, score: float | None) -> None:
+        if self._ranks.rank != 0 or score is None or score < self._score:
+            return
+        fresh = self._candidates / "scored"
+        try:
+            manifest = parse_json((folder / _MANIFEST).read_bytes())
+            manifest["rl"] |= {"heldout_reward": None, self._key: score}
+            shutil.copytree(folder, fresh, copy_function=link_or_copy)
+            FolderStore(fresh).put(_MANIFEST, json.dumps(manifest, indent=2).encode())
+            self._folder.parent.mkdir(exist_ok=True)
+            replace_folder(fresh, self._folder)
+        except (OSError, YetoError) as error:
+            log.warning(f"the best version was not saved: {error}")
+            return
+        self._score = score
+        log.info(f"version {manifest['rl']['rounds']} is kept as the best, reward {score:.3f}")
+
+    def _drop_candidates(self) -> None:
+        if self._ranks.rank == 0:
+            shutil.rmtree(self._candidates, ignore_errors=True)

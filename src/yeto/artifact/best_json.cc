@@ -1,0 +1,54 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/artifact/best.h"
+#include "yeto/artifact/manifest.h"
+#include "yeto/base/json_impl.h"
+
+namespace yeto::artifact {
+
+bool BestVersion::beats(const BestVersion& other) const {
+  if (measure != other.measure) {
+    return measure > other.measure;
+  }
+  if (score == other.score) {
+    return round > other.round;
+  }
+  return (score < other.score) == (measure == Measure::kHeldoutLoss);
+}
+
+std::optional<BestVersion> read_scored(const std::filesystem::path& folder) {
+  using Measure = BestVersion::Measure;
+  const Result<Manifest> manifest = read_manifest(folder);
+  if (!manifest) {
+    return std::nullopt;
+  }
+  if (const std::optional<double> loss = manifest->score.eval_loss) {
+    return BestVersion{folder, Measure::kHeldoutLoss, *loss};
+  }
+  const auto found = manifest->others.find("rl");
+  auto rl =
+      try_parse_json<nlohmann::json>(found == manifest->others.end() ? "" : found->second.text);
+  for (const auto& [key, measure] : {std::pair("heldout_reward", Measure::kHeldoutReward),
+                                     {"training_reward", Measure::kTrainingReward}}) {
+    if (rl.is_object() && rl[key].is_number()) {
+      return BestVersion{folder, measure, rl[key].get<double>(),
+                         whole_number<std::int64_t>(rl["rounds"])};
+    }
+  }
+  return std::nullopt;
+}
+
+std::optional<BestVersion> find_best(const std::filesystem::path& run) {
+  std::optional<BestVersion> out;
+  std::error_code problem;
+  for (const auto& island : std::filesystem::directory_iterator(run / "islands", problem)) {
+    for (const char* kind : {"adapter", "model"}) {
+      if (auto one = read_scored(island.path() / "best" / kind);
+          one && (!out || one->beats(*out))) {
+        out = std::move(one);
+      }
+    }
+  }
+  return out;
+}
+
+}  // namespace yeto::artifact

@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/ops/wait.h"
+
+#include "yeto/fleet/ops/follow.h"
+#include "yeto/fleet/run/ulid.h"
+#include "yeto/fleet/view/log_reader.h"
+#include "yeto/fleet/view/run_look.h"
+#include "yeto/fleet/view/status.h"
+
+namespace yeto::fleet::ops {
+namespace {
+
+constexpr int kControllersReplacedMax = 3;
+
+// A local controller may still be sending a notification, and would die with the job.
+bool is_settled(const RunLook& look) {
+  if (look.is_over() || look.state_text() == "TEARDOWN_INCOMPLETE") {
+    return look.far || !look.controller_alive;
+  }
+  return look.phase_text() == "KEPT";
+}
+
+// A run has no exit code after `yeto down`, and while it keeps its machines.
+int exit_code_of_run(const RunStatus& run) {
+  return run.exit.value_or(run.artifact.empty() ? error_exit_code(ErrorCode::kDelivery)
+                           : run.error.empty()  ? 0
+                                                : 1);
+}
+
+}  // namespace
+
+Status stop_for_signal(const RunPaths& paths) {
+  if (const Result<StopRequest> asked = read_stop(paths);
+      asked && asked->mode != StopMode::kNoRelaunch) {
+    return Unit{};
+  }
+  return write_stop(paths, {make_ulid(), StopMode::kFinish, "a signal", "yeto launch --wait"});
+}
+
+Result<int> wait_for_run(Launch launch, double since, const Context& context) {
+  const RunPaths& paths = launch.paths;
+  const Nanos patience = from_seconds(launch.record.flags.number("stall-timeout"));
+  LogReader logs(paths, {.since = utc_text(since)});
+  std::set<std::string> problems;
+  bool stopping = false;
+  int replaced = 0;
+  launch.kind = Launch::Kind::kTakeOver;
+  for (Nanos well_at = monotonic_now();;) {
+    if (context.interrupted() && !stopping && stop_for_signal(paths)) {
+      stopping = true;
+      context.say(
+          "stopping the run and delivering its result; Ctrl-C leaves that to the background\n");
+    }
+    refresh_run(paths, context, true);
+    const RunLook look = glance_at(paths);
+    logs.read([&](const LogSource& source, std::string_view line) {
+      context.say(strf("{} | {}\n", source.label, line));
+    });
+    const RunStatus run = status_of(look);
+    if (is_settled(look)) {
+      problems.clear();
+      context.say(strf("run {} has ended: {}\n{}{}", run.name,
+                       run.phase == "KEPT" ? "its machines are kept" : run.state, result_text(run),
+                       new_problems_text(run, problems)));
+      return exit_code_of_run(run);
+    }
+    context.say(run.over ? "" : new_problems_text(run, problems));
+    const bool lost = run.phase == "CONTROL_LOST";
+    well_at = lost ? well_at : monotonic_now();
+    std::error_code problem;
+    if (lost && !look.far && !std::filesystem::exists(paths.down(), problem) &&
+        replaced++ < kControllersReplacedMax) {
+      context.say("the controller has exited; starting a new one\n");
+      const Status started = start_run(launch, context);
+      context.say(started ? "" : started.error().text());
+    } else if (replaced > kControllersReplacedMax || monotonic_now() - well_at > patience) {
+      return fail(ErrorCode::kUnreachable, "the run's controller is lost, so its result is unknown",
+                  paths.root.string(), "the run may still be active: yeto status " + run.name);
+    }
+    context.sleep(look.far ? 2 : 0.5);
+  }
+}
+
+}  // namespace yeto::fleet::ops

@@ -1,0 +1,101 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/run/assessment.h"
+
+#include <algorithm>
+#include <cmath>
+
+#include "yeto/fleet/run/run_record.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr double kStaleAfterSMin = 15;
+constexpr double kStaleAfterIntervals = 3;
+constexpr int kSyncerRestartsReported = 3;
+
+// Empty unless the score has fallen by more than its noise; `sign` is -1 for a loss. A score during
+// the run is looked at many times and may recover, so it must fall further than the final one.
+std::string decline_text(const char* name, const ScoreChange& score, double sign) {
+  if (!score.before || !score.latest) {
+    return "";
+  }
+  const auto [before, latest] = std::pair(*score.before, *score.latest);
+  const double noise = std::hypot(before.standard_error, latest.standard_error);
+  const double margin = score.is_final ? std::max(2 * noise, 0.01 * std::abs(before.value))
+                                       : std::max(3 * noise, 0.05 * std::abs(before.value));
+  return sign * (before.value - latest.value) > margin
+             ? strf("the {} went from {:.4g} to {:.4g}", name, before.value, latest.value)
+             : "";
+}
+
+std::string decline_text(const RunFacts& facts) {
+  const std::string heldout = decline_text("held-out loss", facts.heldout_loss, -1) +
+                              decline_text("held-out reward", facts.heldout_reward, 1);
+  const bool decided = facts.heldout_reward.before && facts.heldout_reward.is_final;
+  return decided || !heldout.empty() ? heldout
+                                     : decline_text("training reward", facts.training_reward, 1);
+}
+
+// The error of a failed run is left out: it may name hosts, and summary.json may be published.
+std::string early_end_text(const StoredState& state, const RunFacts& facts) {
+  if (state.exit == kExitLimit) {
+    return state.error.empty() ? "it reached a limit" : state.error;
+  }
+  if (state.state == RunState::kFailed && state.exit != error_exit_code(ErrorCode::kDelivery)) {
+    return strf("it failed with exit code {}", state.exit.value_or(1));
+  }
+  return facts.early_end;
+}
+
+}  // namespace
+
+bool is_stale(double age_s, double interval_s) {
+  return age_s > std::max(kStaleAfterSMin, kStaleAfterIntervals * interval_s);
+}
+
+std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& facts) {
+  const bool over = is_terminal(state.state);
+  const bool stalled = state.exit == error_exit_code(ErrorCode::kStalled);
+  const std::string logs = strf("to see the logs: yeto logs {} --tail 50", state.name);
+  std::vector<RunProblem> out;
+  const auto note = [&](const char* code, std::string message) -> RunProblem& {
+    return out.emplace_back(RunProblem{code, std::move(message), {logs}, std::nullopt, false});
+  };
+  if (stalled || (!over && !state.stall.empty())) {
+    const std::string cause = state.stall.empty() ? "no progress for --stall-timeout" : state.stall;
+    out.push_back({"stalled", "the run has stalled: " + cause, {logs}});
+  }
+  if (!over && !facts.store_error.empty()) {
+    out.push_back({"store_error",
+                   "a store cannot be used: " + facts.store_error,
+                   {"check the store and its credentials; " + logs}});
+  }
+  if (const std::string decline = decline_text(facts); !decline.empty()) {
+    note("worse_than_base", "the model is worse than before training: " + decline).next = {
+        facts.has_best
+            ? strf("to save its best version: yeto export {} --version best --out DIR", state.name)
+            : logs,
+        "check the data, and try a lower --learning-rate"};
+  }
+  if (over && state.state != RunState::kDown && facts.stepped == false) {
+    note("no_step", "the run took no optimizer step, so nothing was trained");
+  }
+  if (const std::string why = early_end_text(state, facts); !why.empty()) {
+    RunProblem& problem = note("ended_early", "the run ended early: " + why);
+    if (over && state.state != RunState::kSucceeded) {
+      problem.next.push_back("to resume the run: yeto launch --resume-run " + state.name);
+    }
+  }
+  for (const auto& [island, reason] : facts.unsaved) {
+    note("unsaved", strf("island {} has lost trained work: {}", island, reason)).island = island;
+  }
+  if (facts.started_over) {
+    note("started_over", "the trainer found no saved state after a restart, and began at round 0");
+  }
+  if (state.syncer.restarts >= kSyncerRestartsReported) {
+    note("syncer_restarts", strf("the syncer was restarted {} times", state.syncer.restarts));
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+// The rules that say whether a speed is stale, and what is wrong with a run's course and result.
+// Status, summary.json, dashboard and notifications all use them. Pure functions.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <vector>
+
+namespace yeto::fleet {
+
+struct StoredState;
+
+// Something that is wrong with a run.
+struct RunProblem {
+  std::string code;  // Listed in docs/formats/run_folder.md.
+  std::string message;
+  std::vector<std::string> next;  // What to do, each with its command.
+  std::optional<int> island = {};
+  bool degrades = true;  // It hinders training now, and is not only about the past or the result.
+
+  // The same for as long as the problem lasts, while its message may change.
+  std::string key() const { return code + " " + std::to_string(island.value_or(-1)); }
+};
+
+struct Measurement {
+  double value = 0;  // Infinite for a loss that was not finite.
+  double standard_error = 0;
+};
+
+// A score at the start of the run, and the newest one after it.
+struct ScoreChange {
+  std::optional<Measurement> before = {}, latest = {};
+  bool is_final = false;  // `latest` is of the weights that training has ended with.
+};
+
+// What metrics and journal add to a run's state. An empty value is unknown, or did not happen.
+struct RunFacts {
+  std::optional<bool> stepped = {};  // Whether any optimizer step was taken.
+  ScoreChange heldout_loss = {}, heldout_reward = {}, training_reward = {};
+  bool has_best = false;         // --keep-best has saved a version.
+  bool started_over = false;     // The only RL trainer began again at round 0.
+  std::string early_end = {};    // Why a trainer ended the run before its limit.
+  std::string store_error = {};  // Of a store that a trainer cannot use now.
+  std::vector<std::pair<int, std::string>> unsaved = {};  // Island and reason of such decisions.
+};
+
+// Whether the speed of a step that was logged `age_s` ago is out of date, if steps have lately been
+// logged up to `interval_s` apart. While StoredState::stall is set, every speed is.
+bool is_stale(double age_s, double interval_s);
+
+// The most important problem comes first. A stop that the user asked for is none.
+std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& facts);
+
+}  // namespace yeto::fleet

@@ -1,0 +1,210 @@
+// SPDX-License-Identifier: Apache-2.0
+#include <algorithm>
+#include <fstream>
+#include <limits>
+#include <map>
+
+#include "yeto/base/json_impl.h"
+#include "yeto/fleet/run/journal.h"
+#include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/run/observed.h"
+
+namespace yeto::fleet {
+namespace {
+
+using Json = nlohmann::ordered_json;
+
+constexpr std::int64_t kMetricsPieceBytes = 16 << 10;
+constexpr std::int64_t kMetricsNearBytes = 64 << 10;
+constexpr std::int64_t kMetricsFarBytes = 8 << 20;  // The most that is read from either end.
+constexpr int kIntervalLines = 5;
+
+bool mentions(std::string_view line, std::string_view mark) { return line.find(mark) != line.npos; }
+
+bool is_step_line(const Json& json) { return !json.contains("event") && json.contains("step"); }
+
+// Passes on the lines of the last `bytes`, newest first, while `take` returns true.
+template <class Take>
+void each_line_from_end(const std::filesystem::path& path, std::int64_t bytes, Take take) {
+  std::ifstream in(path, std::ios::ate | std::ios::binary);
+  const std::int64_t size = in.tellg();
+  std::string text;
+  for (std::int64_t at = size; in && at > 0 && size - at < bytes;) {
+    const std::int64_t count = std::min(at, kMetricsPieceBytes);
+    at -= count;
+    text.insert(0, static_cast<std::size_t>(count), '\0');
+    in.seekg(at).read(text.data(), count);
+    for (std::size_t end = text.rfind('\n'); end != text.npos; end = text.rfind('\n')) {
+      if (!take(std::string_view(text).substr(end + 1))) {
+        return;
+      }
+      text.resize(end);
+    }
+  }
+  take(text);
+}
+
+std::optional<Measurement> reward_in(const Json& json) {
+  const std::optional<double> reward = number_in(json, "reward");
+  return reward ? std::optional(Measurement{*reward, number_in(json, "standard_error").value_or(0)})
+                : std::nullopt;
+}
+
+// A loss that is not finite is left out of its line.
+Measurement loss_in(const Json& json) {
+  return {number_in(json, "loss").value_or(std::numeric_limits<double>::infinity())};
+}
+
+// Takes the scores before training, and returns the time of the first step line.
+std::optional<double> read_metrics_start(const std::filesystem::path& path, RunFacts& out) {
+  std::ifstream in(path);
+  std::int64_t bytes = 0;
+  for (std::string line; bytes < kMetricsFarBytes && std::getline(in, line);) {
+    bytes += std::ssize(line) + 1;
+    const Json json = mentions(line, "\"rl_state\"") ? Json() : try_parse_json<Json>(line);
+    const std::string event = text_in(json, "when") == "before" ? text_in(json, "event") : "";
+    if (event == "eval") {
+      out.heldout_loss.before = loss_in(json);
+    } else if (event == "rl_eval") {
+      out.heldout_reward.before = reward_in(json);
+    } else if (is_step_line(json)) {
+      return number_in(json, "ts").value_or(0);
+    }
+  }
+  return std::nullopt;
+}
+
+// The newest line of each kind, or null.
+struct MetricsEnd {
+  Json step = nullptr, state = nullptr, evaluation = nullptr;
+};
+
+MetricsEnd read_metrics_end(const std::filesystem::path& path, std::int64_t bytes) {
+  MetricsEnd out;
+  each_line_from_end(path, bytes, [&](std::string_view line) {
+    const bool wanted = (out.evaluation.is_null() && mentions(line, "eval\"")) ||
+                        (out.state.is_null() && mentions(line, "\"rl_state\"")) ||
+                        (out.step.is_null() && mentions(line, "\"step\""));
+    Json json = wanted ? try_parse_json<Json>(line) : Json();
+    if (const std::string event = text_in(json, "event"); event == "eval" || event == "rl_eval") {
+      out.evaluation = out.evaluation.is_null() ? std::move(json) : out.evaluation;
+    } else if (event == "rl_state" && out.state.is_null()) {
+      out.state = std::move(json);
+    } else if (is_step_line(json) && out.step.is_null()) {
+      out.step = std::move(json);
+    }
+    return out.evaluation.is_null() || out.step.is_null() ||
+           (out.step.contains("rl") && out.state.is_null());
+  });
+  return out;
+}
+
+// Takes the "unsaved" decisions, and returns when the run was last resumed, or 0.
+double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
+  double resumed_at = 0;
+  std::map<int, std::string> unsaved;
+  std::ifstream in(journal);
+  for (std::string line; std::getline(in, line);) {
+    const bool wanted = mentions(line, "\"unsaved\"") || mentions(line, "\"resumed\"");
+    const std::optional<JournalEntry> entry = wanted ? parse_journal_line(line) : std::nullopt;
+    if (entry && entry->kind == "resumed") {
+      resumed_at = entry->ts;
+      unsaved.clear();
+    } else if (entry && entry->what == "unsaved") {
+      unsaved[entry->who] = entry->reason;
+    }
+  }
+  out.unsaved.assign(unsaved.begin(), unsaved.end());
+  return resumed_at;
+}
+
+// What a trainer reported before the run was resumed holds no longer.
+void take_troubles(const MetricsEnd& end, double resumed_at, RunFacts& out) {
+  constexpr std::string_view kStore = "the store: ";
+  if (number_in(end.step, "ts") >= resumed_at && out.store_error.empty()) {
+    out.store_error = text_in(end.step, "store_error");
+  }
+  if (number_in(end.state, "ts") < resumed_at) {
+    return;
+  }
+  if (const std::string waits = text_in(end.state, "waiting_for"); waits.starts_with(kStore)) {
+    out.store_error = waits.substr(kStore.size());
+  }
+  out.early_end = out.early_end.empty() ? text_in(end.state, "early_end") : out.early_end;
+}
+
+}  // namespace
+
+IslandMetrics read_last_metrics(const std::filesystem::path& path) {
+  IslandMetrics out;
+  bool restarted = false;
+  int steps = 0;
+  std::optional<double> later;
+  each_line_from_end(path, kMetricsFarBytes, [&](std::string_view line) {
+    const Json json = mentions(line, "\"rl_state\"") ? Json() : try_parse_json<Json>(line);
+    if (!is_step_line(json)) {
+      restarted = restarted || text_in(json, "event") == "resume";
+      return !restarted || steps == 0;
+    }
+    const std::optional<double> ts = number_in(json, "ts");
+    if (steps == 0) {
+      out.loss = number_in(json, "loss");
+      out.tokens_per_s = restarted ? std::nullopt : number_in(json, "tok_s");
+      out.progress = number_in(json, "progress");
+      out.eta_s = restarted ? std::nullopt : number_in(json, "eta_s");
+      out.step = whole_number<std::int64_t>(member(json, "step"));
+      out.targets = whole_number<std::int64_t>(member(json, "targets"));
+      out.logged_at = ts;
+    }
+    // The line of an RL round has one step. Earlier releases wrote no interval.
+    std::optional<double> interval = number_in(json, json.contains("rl") ? "step_s" : "interval_s");
+    if (!interval && later && ts) {
+      interval = *later - *ts;
+    }
+    out.interval_s = std::max(out.interval_s, interval);
+    later = ts;
+    return ++steps < kIntervalLines;
+  });
+  return out;
+}
+
+RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& syncer) {
+  RunFacts out;
+  const double resumed_at = read_decisions(paths.journal(), out);
+  // A short run may have merged steps that it never logged.
+  bool stepped = syncer.run_tokens ? syncer.run_tokens > 0 : syncer.global_step > 0;
+  std::optional<double> rl_steps;
+  MetricsEnd newest;
+  for (int seat = 0; seat < islands; ++seat) {
+    const std::optional<double> first_step = read_metrics_start(paths.metrics(seat), out);
+    const bool evaluates = seat == 0 && (out.heldout_loss.before || out.heldout_reward.before);
+    const MetricsEnd end =
+        read_metrics_end(paths.metrics(seat), evaluates ? kMetricsFarBytes : kMetricsNearBytes);
+    stepped = stepped || first_step;
+    rl_steps = std::max(rl_steps, number_in(end.state, "optimizer_steps"));
+    out.started_over =
+        out.started_over || (first_step && number_in(end.state, "began_at") > first_step);
+    take_troubles(end, resumed_at, out);
+    for (const auto kind : {&MetricsEnd::state, &MetricsEnd::evaluation}) {
+      if (number_in(end.*kind, "ts") > number_in(newest.*kind, "ts")) {
+        newest.*kind = end.*kind;
+      }
+    }
+    std::error_code problem;
+    out.has_best = out.has_best || std::filesystem::exists(paths.island(seat) / "best", problem);
+  }
+  out.stepped = rl_steps ? *rl_steps > 0 : stepped;
+  out.training_reward = {reward_in(member(newest.state, "first_rounds")),
+                         reward_in(member(newest.state, "last_rounds"))};
+  if (const std::string when = text_in(newest.evaluation, "when");
+      !when.empty() && when != "before") {
+    const bool is_rl = text_in(newest.evaluation, "event") == "rl_eval";
+    ScoreChange& score = is_rl ? out.heldout_reward : out.heldout_loss;
+    score.latest = is_rl ? reward_in(newest.evaluation) : loss_in(newest.evaluation);
+    score.is_final =
+        score.latest && when == "after" && number_in(newest.evaluation, "ts") >= resumed_at;
+  }
+  return out;
+}
+
+}  // namespace yeto::fleet
