@@ -177,8 +177,10 @@ class RolloutWorker:
                     self._running += 1
                     tasks.create_task(self._generate_group(self._ports, position))
             self._polled.set()
+            # In Python 3.11 wait_for drops a cancellation that comes together with the event.
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._changed.wait(), self._poll_seconds)
+                async with asyncio.timeout(self._poll_seconds):
+                    await self._changed.wait()
 
     async def _follow(self, ports: _Ports) -> None:
         """Activates the release that the trainer names, and evaluates it if asked to."""
