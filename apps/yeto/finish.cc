@@ -3,6 +3,8 @@
 #include "yeto/sync/server/finish.h"
 
 #include "verbs.h"
+#include "yeto/base/log.h"
+#include "yeto/fleet/providers/local.h"
 
 namespace yeto::apps {
 
@@ -24,6 +26,11 @@ int run_finish(int argc, char** argv) {
                           ? sync::request_finish(request)
                           : fail(ErrorCode::kUsage,
                                  "give either --token-file, or --tls-cert, --tls-key and --tls-ca");
+  // The controller asks again. A syncer that is starting or ending is no error of a stop.
+  if (!done && !fleet::variable(std::string(fleet::kTokenVariable)).empty()) {
+    log(LogLevel::kInfo, "finish", "the syncer has not taken the request: {}", done.error().what);
+    return error_exit_code(done.error().code);
+  }
   return done ? 0 : report(done.error(), false);
 }
 

@@ -43,7 +43,9 @@ class BestPolicy:
         self._candidates = Path(options.out_dir, "candidates")
         self._score = -math.inf
         with suppress(OSError, ValueError, KeyError, TypeError):
-            self._score = float(parse_json((self._folder / _MANIFEST).read_bytes())["rl"][self._key])
+            self._score = float(
+                parse_json((self._folder / _MANIFEST).read_bytes())["rl"][self._key]
+            )
         self._drop_candidates()
 
     def before_update(self, version: int, rewards: Sequence[float], leads: bool) -> None:

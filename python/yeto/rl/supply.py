@@ -226,7 +226,8 @@ class Supply:
             **self.course,
         }
         urgent = any(
-            state.get(key) != self._state.get(key) for key in ("round", "waiting_for", "split", "early_end")
+            state.get(key) != self._state.get(key)
+            for key in ("round", "waiting_for", "split", "early_end")
         )
         if urgent or (state != self._state and time.monotonic() - self._state_at > _STATE_SECONDS):
             self._state, self._state_at = state, time.monotonic()

@@ -13,7 +13,13 @@ _NAMED_MAX = 4
 # After these, the syncer's last status says nothing about the present.
 _NO_NEWS = ("head_silent", "syncer_silent", "syncer_restarting", "run_dead")
 # The run copes with these by itself.
-_WARNINGS = ("island_restarting", "island_silent", "island_stalled", "result_on_head", "syncer_restarts")
+_WARNINGS = (
+    "island_restarting",
+    "island_silent",
+    "island_stalled",
+    "result_on_head",
+    "syncer_restarts",
+)
 _EXIT_LIMIT = 8  # The problem ended_early names the limit.
 
 

@@ -18,6 +18,7 @@
 #include "yeto/fleet/node/hardware.h"
 #include "yeto/fleet/node/neighbours.h"
 #include "yeto/fleet/providers/local.h"
+#include "yeto/fleet/relay/best_transfer.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/relay.h"
 #include "yeto/fleet/run/registry.h"
@@ -479,14 +480,27 @@ class Node {
     YETO_TRY(send_folder(paths_.samples(spec_.seat)));
     YETO_TRY(send_lines("metrics", paths_.metrics(spec_.seat), false));
     YETO_TRY(send_lines("log", log_, last));
-    return last ? ship_results() : Unit{};
+    return last ? ship_results() : send_best(false);
   }
 
   // A whole model is made of the syncer's checkpoint instead, where that can describe it.
   Status ship_results() {
     const bool described = size_of(paths_.description()) > 0;
     YETO_TRY(send_folder(described ? paths_.adapter(spec_.seat) : paths_.result(spec_.seat)));
-    return send_folder(paths_.island(spec_.seat) / "best");
+    return send_best(true);
+  }
+
+  // During the run it gets one beat's time at once.
+  Status send_best(bool last) {
+    const RelayCall relay = [this](const Request& request) { return call(request); };
+    for (const Nanos end = monotonic_now() + kBeat; last || monotonic_now() < end;) {
+      YETO_ASSIGN(const bool sent, best_.step(relay, paths_.island(spec_.seat), last));
+      if (!sent) {
+        break;
+      }
+      YETO_TRY(beat());
+    }
+    return Unit{};
   }
 
   Status send_folder(const fs::path& folder) {
@@ -637,6 +651,7 @@ class Node {
   std::optional<Nanos> next_secrets_;
   std::vector<std::string> masked_;  // The secrets, also those that were replaced.
   bool reached_ = false, leaving_ = false;
+  BestSender best_;
   std::optional<CutUploader> uploader_;
 };
 

@@ -7,6 +7,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/files.h"
 #include "yeto/base/log.h"
+#include "yeto/fleet/relay/best_transfer.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/wire/identity.h"
 
@@ -225,6 +226,9 @@ Result<Reply> Desk::put(NodePlace node, const Request& request) const {
                       is_plain_name(name);
   if (name != "log" && name != "metrics" && name != "description" && !result) {
     return not_allowed(request);
+  }
+  if (name.starts_with("best/") && node.seat < slots_) {
+    return receive_best(request, paths_.incoming() / node.text(), paths_.island(node.seat));
   }
   const fs::path file = name == "log" ? paths_.node_log(node.seat, node.attempt, node.rank)
                                       : paths_.incoming() / node.text() / name;

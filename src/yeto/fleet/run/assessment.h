@@ -38,6 +38,7 @@ struct ScoreChange {
 struct RunFacts {
   std::optional<bool> stepped = {};  // Whether any optimizer step was taken.
   ScoreChange heldout_loss = {}, heldout_reward = {}, training_reward = {};
+  bool has_cut = false;          // A result can be made from an RL trainer's snapshot.
   bool has_best = false;         // --keep-best has saved a version.
   bool started_over = false;     // The only RL trainer began again at round 0.
   std::string early_end = {};    // Why a trainer ended the run before its limit.

@@ -99,17 +99,23 @@ MetricsEnd read_metrics_end(const std::filesystem::path& path, std::int64_t byte
   return out;
 }
 
-// Takes the "unsaved" decisions, and returns when the run was last resumed, or 0.
+// Takes the decisions on saving work, and returns when the run was last resumed, or 0.
 double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
   double resumed_at = 0;
   std::map<int, std::string> unsaved;
   std::ifstream in(journal);
   for (std::string line; std::getline(in, line);) {
-    const bool wanted = mentions(line, "\"unsaved\"") || mentions(line, "\"resumed\"");
+    const bool wanted =
+        mentions(line, "\"unsaved\"") || mentions(line, "\"resumed\"") || mentions(line, "\"cut_");
     const std::optional<JournalEntry> entry = wanted ? parse_journal_line(line) : std::nullopt;
     if (entry && entry->kind == "resumed") {
       resumed_at = entry->ts;
       unsaved.clear();
+      out.store_error.clear();
+    } else if (entry && entry->what == "cut_saved") {
+      out.has_cut = true;
+    } else if (entry && (entry->what == "cut_not_stored" || entry->what == "cut_stored")) {
+      out.store_error = entry->what == "cut_stored" ? "" : entry->reason;
     } else if (entry && entry->what == "unsaved") {
       unsaved[entry->who] = entry->reason;
     }

@@ -138,19 +138,19 @@ void add_result(const std::optional<SyncerStatus>& syncer, const RunStatus& run,
         {"not_delivered",
          "the result was not delivered, but it is safe in " + run.paths.artifacts().string(),
          {redelivery_hint(run.name)}});
-  } else if (undelivered && !merged && run.rl && run.rl->round > 0) {
-    out.push_back(
-        {"no_result",
-         strf("the run ended after round {} without a result", run.rl->round.value_or(0)),
-         {strf("to save the newest policy that is stored: yeto rl export {} --out DIR", run.name),
-          resume_hint(run)}});
+  } else if (undelivered && run.facts.has_cut) {
+    out.push_back({"no_result",
+                   "the run ended without a result, but its policy is in a snapshot",
+                   {strf("to save it: yeto export {} --out DIR", run.name), resume_hint(run)}});
   } else if (undelivered && merged) {
     out.push_back({"no_result",
                    "the run ended without a result, but its checkpoint is kept",
                    {export_hint(run), resume_hint(run)}});
   } else if (undelivered && run.state != "SUCCEEDED") {
     out.push_back(
-        {"nothing_merged", "nothing was merged, so there is no result", {resume_hint(run)}});
+        {"nothing_merged",
+         strf("{}, so there is no result", run.rl ? "no round was saved" : "nothing was merged"),
+         {resume_hint(run)}});
   } else if (syncer && !merged && !run.rl) {
     out.push_back({"nothing_merged",
                    "nothing was merged, so the result has the initial weights",
