@@ -21,8 +21,8 @@ import os, time
 def steered(prompts, completion_ids, log, **_):
     while os.path.exists(log[0] + ".hang"):
         time.sleep(0.1)
-    factor = 0 if os.path.exists(log[0] + ".zero") else 0.1 if os.path.exists(log[0] + ".low") else 1
-    return [factor * reward for reward in low_ids(prompts, completion_ids, log)]
+    part = 0 if os.path.exists(log[0] + ".zero") else 0.1 if os.path.exists(log[0] + ".low") else 1
+    return [part * reward for reward in low_ids(prompts, completion_ids, log)]
 """
 HELD_OUT = ("--val-data", "held_out.jsonl", "--rl-eval-every", "4")
 

@@ -28,7 +28,8 @@ class Child:
     async def ended(self, seconds: float | None = None) -> str:
         """Waits for the end of the process, and says how it ended."""
         try:
-            code = await asyncio.wait_for(self.process.wait(), seconds)
+            async with asyncio.timeout(seconds):
+                code = await self.process.wait()
         except TimeoutError:
             return f"did not finish within {seconds:g} s"
         return f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"

@@ -56,7 +56,8 @@ def environment_player(make: Callable[[UserThread], Environment]) -> Player:
             last, metadata = await environment.finish()
         finally:
             with suppress(UserError, TimeoutError):
-                await asyncio.wait_for(environment.close(), _CLOSE_SECONDS)
+                async with asyncio.timeout(_CLOSE_SECONDS):
+                    await environment.close()
         known = [reward for reward in [*rewards, last] if reward is not None]
         return Outcome(sum(known) if known else None, metadata)
 

@@ -168,7 +168,8 @@ class Supervisor:
         reader, writer = await asyncio.open_connection(sock=connection)
         try:
             limit = _START_SECONDS + 5 * self._planner.cost_s if self._move else None
-            line = await asyncio.wait_for(reader.readline(), limit)
+            async with asyncio.timeout(limit):
+                line = await reader.readline()
             self._planner.cost_s = self._planner.cost_s or time.monotonic() - begun
             self._planner.cool_down()
             while True:
