@@ -4,7 +4,7 @@ path of that folder in place of FOLDER. Files there make one side slow, or hold 
 The loss of a second island is never slow.
 
 The trainer also logs a digest of its weights and optimizer state before and after each step,
-through PyTorch's own hooks.
+with PyTorch through its own hooks.
 """
 
 import hashlib
@@ -47,6 +47,11 @@ def loss(tokens):
     return -(tokens.logprobs - tokens.old_logprobs).exp() * tokens.advantages
 
 
+def numpy_loss(tokens):
+    time.sleep(3e-5 * tokens.logprobs.size * _slow("slow-loss"))
+    return sys.modules["numpy_trainer"].clipped_loss(tokens)
+
+
 def _ranks():
     distributed = sys.modules["torch"].distributed
     return distributed.get_world_size() if distributed.is_initialized() else 1
@@ -73,6 +78,24 @@ def _log_state(when, optimizer):
         _log(f"states-{seat}.jsonl", [when, _ranks(), digest.hexdigest()])
 
 
+def _logged(step):
+    def log_state(when, trainer):
+        state = sorted((trainer.lora | trainer.moments).items())
+        digest = hashlib.sha256(b"".join(value.tobytes() for _, value in state))
+        if trainer.ranks.rank == 0:
+            _log("states-0.jsonl", [when, trainer.ranks.size, digest.hexdigest()])
+
+    def logged(trainer, *arguments):
+        log_state("before", trainer)
+        result = step(trainer, *arguments)
+        log_state("after", trainer)
+        return result
+
+    return logged
+
+
+if _numpy := sys.modules.get("numpy_trainer"):
+    _numpy.TRAINER.optimizer_step = _logged(_numpy.TRAINER.optimizer_step)
 if "torch" in sys.modules:  # Reward processes need none.
     from torch.optim.optimizer import (
         register_optimizer_step_post_hook,

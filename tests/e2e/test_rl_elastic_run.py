@@ -13,7 +13,7 @@ import psutil
 import pytest
 from cli_fakes import write_program
 from engine_envs import engine_python
-from rl_runs import lab, rl  # noqa: F401
+from rl_runs import lab, numpy_rl, rl  # noqa: F401
 
 ENGINE = "--host=127.0.0.1"
 slow = pytest.mark.slow(reason="it starts the trainer and its engines several times")
@@ -22,7 +22,7 @@ slow = pytest.mark.slow(reason="it starts the trainer and its engines several ti
 class Elastic:
     """A run on islands of `cores` cores, `engines` of which start as engines."""
 
-    def __init__(self, rl, engines, *flags, cores=3, islands=1):  # noqa: F811
+    def __init__(self, rl, engines, *flags, cores=3, islands=1, loss="loss"):  # noqa: F811
         self.rl, self.folder = rl, rl.lab.folder
         source = Path(__file__).with_name("rl_imbalance.py").read_text()
         (self.folder / "rewards.py").write_text(source.replace('"FOLDER"', repr(str(self.folder))))
@@ -31,7 +31,7 @@ class Elastic:
         self.set("slow-loss" if 2 * engines > cores or cores > 3 else "slow-reward")
         self.run = rl.tiny(
             "moves", 4000, "--gpu", f"{islands}*local:{cores}xcpu", "--rl-rollout-gpus", engines,
-            "--rl-elastic", "--rl-loss-function", "rewards:loss", "--lr", "1e-4", *flags,
+            "--rl-elastic", "--rl-loss-function", f"rewards:{loss}", "--lr", "1e-4", *flags,
             reward="reward",
         )  # fmt: skip
 
@@ -98,9 +98,8 @@ class Elastic:
         assert not run.tape("lost") or (self.folder / "break-two-ranks").exists()
 
 
-@slow
-def test_a_move_in_each_direction_loses_no_sample_and_changes_no_weight(rl):  # noqa: F811
-    elastic = Elastic(rl, 2)
+def test_a_move_in_each_direction_loses_no_sample_and_changes_no_weight(numpy_rl):  # noqa: F811
+    elastic = Elastic(numpy_rl, 2, loss="numpy_loss")
     elastic.run.await_round(1)
     elastic.expect_split(1, 2)
     first_engines = elastic.engines()

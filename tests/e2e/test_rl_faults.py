@@ -10,10 +10,11 @@ from contextlib import suppress
 
 import pytest
 import torch
-from rl_runs import DECOUPLED, RlRun, lab, rl  # noqa: F401
+from rl_runs import DECOUPLED, RlRun, lab  # noqa: F401
+from rl_runs import numpy_rl as rl  # noqa: F401
 from safetensors.torch import load_file
 
-pytestmark = pytest.mark.slow(reason="each starts a trainer and an engine several times")
+WITH_TORCH = pytest.mark.slow(reason="it imports PyTorch in every process, for its state in a cut")
 ENDLESS = 100_000
 TRAINER, ROLLOUT, ENGINE = "yeto.learner", "yeto.rl.rollout", "--host=127.0.0.1"
 
@@ -35,7 +36,7 @@ def stop(run):
 
 
 def test_stop_run_while_the_trainer_restarts_delivers_what_it_had_trained(rl):  # noqa: F811
-    run = rl.tiny("restarting", ENDLESS, "--rl-cut-every", "1")
+    run = rl.tiny("restarting", ENDLESS, "--lr", "1e-4", "--rl-cut-every", "1")
     run.await_round(4)
     run.kill(TRAINER)
     run.until(lambda: run.island(0)["restarts"] == 1, "the restart")
@@ -80,7 +81,10 @@ def test_a_run_outlives_the_death_of_each_of_its_processes(rl):  # noqa: F811
     run.until(lambda: not run.processes(), "the end of all processes")
 
 
-def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl):  # noqa: F811
+@pytest.mark.parametrize("pytorch", [False, pytest.param(True, marks=WITH_TORCH)])
+def test_a_stopped_run_resumes_with_the_same_weights_as_a_whole_one(rl, pytorch):  # noqa: F811
+    if pytorch:
+        rl.lab.use_torch()
     run = rl.tiny("parts", ENDLESS, "--lr", "1e-3")
     advance(run)
     total = stop(run) + 3
@@ -195,8 +199,17 @@ def test_rewards_that_teach_nothing_end_the_run_with_the_reason(rl, reward, flag
     assert all("grad_norm" not in line for line in run.rounds())
 
 
-@pytest.mark.parametrize("flags", [("--shard", "ddp"), ("--shard", "fsdp", "--tuning", "full")])
+@pytest.mark.parametrize(
+    "flags",
+    [
+        (),
+        pytest.param(("--shard", "ddp"), marks=WITH_TORCH),
+        pytest.param(("--shard", "fsdp", "--tuning", "full"), marks=WITH_TORCH),
+    ],
+)
 def test_two_ranks_train_and_resume_after_a_kill(rl, flags):  # noqa: F811
+    if flags:
+        rl.lab.use_torch()
     run = rl.tiny("ranks", ENDLESS, "--ranks", "2", *flags, "--rl-cut-every", "2", "--lr", "1e-4")
     advance(run, 5)
     os.kill(run.island(0)["pid"], signal.SIGKILL)

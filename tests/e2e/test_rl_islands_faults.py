@@ -5,12 +5,11 @@ import json
 import os
 import signal
 
-import pytest
 import torch
-from rl_runs import lab, rl  # noqa: F401
+from rl_runs import lab  # noqa: F401
+from rl_runs import numpy_rl as rl  # noqa: F401
 from safetensors.torch import load_file
 
-pytestmark = pytest.mark.slow(reason="each starts several trainers and engines")
 ENDLESS = 100_000
 TWO = ("--gpu", "2*local:1xcpu")
 STRICT = ("--rl-sync-mode", "strict", "--rl-keep-releases", "1000")
@@ -68,7 +67,7 @@ def test_strict_islands_keep_one_policy_through_kills_a_stop_and_a_resume(rl):  
 
 
 def test_stop_run_delivers_when_a_strict_island_has_just_died(rl):  # noqa: F811
-    run = rl.tiny("short", ENDLESS, *TWO, *STRICT)
+    run = rl.tiny("short", ENDLESS, *TWO, *STRICT, "--lr", "1e-4")
     advance(run, 1)
     os.kill(run.island(1)["pid"], signal.SIGKILL)
     stop(run)
