@@ -93,8 +93,7 @@ Result<int> serve(sync::SyncerRequest& request) {
   SignalWatch signals;
   YETO_ASSIGN(request.options.checkpoint, store::open_checkpoint_store(request.checkpoint));
   if (!request.checkpoint_copy.empty()) {
-    YETO_ASSIGN(request.options.checkpoint_copy,
-                store::open_checkpoint_store(request.checkpoint_copy));
+    YETO_ASSIGN(request.options.checkpoint_copy, store::open_store(request.checkpoint_copy));
   }
   YETO_ASSIGN(owner, sync::Server::open(request.options));
   say_hello(*owner, request);

@@ -8,6 +8,7 @@ program starts it.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import socket
 import subprocess
@@ -23,6 +24,7 @@ from yeto.errors import YetoError
 
 __all__ = ["hub"]  # a fixture
 
+MANIFEST = "yeto_manifest.json"
 SOURCES = Path(__file__).resolve().parent.parent
 
 
@@ -183,6 +185,12 @@ def test_patterns_of_cards() -> None:
 
 
 def upload(environment: dict[str, str], folder: Path, branch: str = "") -> dict[str, Any]:
+    (folder / MANIFEST).unlink(missing_ok=True)
+    listed = {
+        str(path.relative_to(folder)): {"sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
+        for path in filter(Path.is_file, folder.rglob("*"))
+    }
+    (folder / MANIFEST).write_text(json.dumps({"files": listed}))
     params = {"id": "org/made", "branch": branch, "folder": str(folder), "public": False}
     return ask(environment, "upload", **params)
 
@@ -195,6 +203,7 @@ def test_a_folder_becomes_one_commit(hub: Hub, tmp_path: Path) -> None:
     for name, content in files.items():
         (folder / name).write_bytes(content)
     made = upload(env, folder)
+    files[MANIFEST] = (folder / MANIFEST).read_bytes()
     assert hub.files["org/made"] == files
     sizes = {name: len(content) for name, content in files.items()}
     assert made == {"commit": hub.commit("org/made"), "sizes": sizes}
@@ -202,7 +211,7 @@ def test_a_folder_becomes_one_commit(hub: Hub, tmp_path: Path) -> None:
     hub.files["org/made"]["README.md"] = b"by hand"
     upload(env, folder)
     assert sorted(hub.files["org/made"]) == [
-        "README.md", "config.json", "model.safetensors", "more/a.txt",
+        "README.md", "config.json", "model.safetensors", "more/a.txt", MANIFEST,
     ]  # fmt: skip
     (folder / "config.json").write_bytes(b"{ }")
     made = upload(env, folder, "new")
@@ -255,3 +264,67 @@ def test_a_download_needs_the_token_and_safetensors(hub: Hub, tmp_path: Path) ->
     commit = hub.add("org/old", {"pytorch_model.bin": b"weights"})
     with pytest.raises(YetoError, match="no safetensors weights"):
         ask(env, "check_download", id="org/old", commit=commit, kind="model")
+
+
+def test_an_upload_replaces_and_removes_only_what_yeto_wrote(hub, tmp_path):
+    env = hub.environment(tmp_path / "home") | {"HF_TOKEN": "hf_x"}
+    theirs = {"README.md": b"card", "checkpoint-9/adapter_model.safetensors": b"old"}
+    hub.add("org/made", there := dict(theirs))
+    ask(env, "check_upload", id="org/made@")
+    (folder := tmp_path / "adapter").mkdir()
+    (folder / "adapter_model.safetensors").write_bytes(b"ours")
+    upload(env, folder)
+    ask(env, "check_upload", id="org/made@new")
+    there["model.safetensors"] = theirs["model.safetensors"] = b"added during the run"
+    upload(env, folder)
+    assert theirs.items() <= there.items()
+    with pytest.raises(YetoError, match=r"will not replace: model\.safetensors$"):
+        ask(env, "check_upload", id="org/made")
+    there["adapter_model.safetensors"] = b"mine"  # The manifest lists this name and size.
+    with pytest.raises(YetoError, match="will not replace: adapter_model") as refused:
+        upload(env, folder)
+    assert refused.value.code == "E_CONFLICT" and there["adapter_model.safetensors"] == b"mine"
+    hub.is_away = True
+    with pytest.raises(YetoError) as away:
+        upload(env, folder)
+    assert away.value.exit_code == 69
+
+
+def test_a_fine_grained_token_passes_only_where_it_may_write(hub, tmp_path):
+    env = hub.environment(tmp_path) | {"HF_TOKEN": "hf_x"}
+    hub.token_role = "fineGrained"
+    hub.scopes = {"Lab": ["repo.write"], "a/b": ["repo.write"], "org": ["repo.content.read"]}
+    for name in ("lab/made", "a/b"):
+        ask(env, "check_upload", id=name)
+    for name in ("org/made", "a/c"):
+        with pytest.raises(YetoError, match="may not write"):
+            ask(env, "check_upload", id=name)
+
+
+INDEX = {"model.safetensors.index.json": b'{"weight_map": {"a": "model-1.safetensors"}}'}
+MODEL = "download_model('org/m', None, ['*.json'], True)"
+
+
+@pytest.mark.parametrize(
+    ("call", "small", "used"),
+    [
+        (MODEL, {"config.json": b"{}"}, "model.safetensors"),
+        (MODEL, INDEX, "model-1.safetensors"),
+        (
+            "pipeline('org/m', None, True, False)",
+            {"model_index.json": b'{"vae": []}', "vae/config.json": b"{}"},
+            "vae/model.safetensors",
+        ),
+    ],
+)
+def test_unused_copies_of_weights_are_not_downloaded_or_counted(hub, tmp_path, call, small, used):
+    copies = ("original/a/model", "consolidated", "vae/model.fp16", "vae/model.fp8")
+    hub.add("org/m", {**small, used: b"123", **{f"{name}.safetensors": b"x" for name in copies}})
+    program = (
+        "from yeto.bridge import hub; from yeto.preflight import hub_weights\n"
+        f"assert hub_weights('org/m', None).to_fetch == 3; hub.{call}"
+    )
+    env = hub.environment(tmp_path)
+    subprocess.run([sys.executable, "-c", program], env=env, cwd=SOURCES, check=True)
+    (folder,) = tmp_path.glob("hub/*/snapshots/*")
+    assert list(folder.rglob("*.safetensors")) == [folder / used]

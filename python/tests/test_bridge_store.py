@@ -114,7 +114,7 @@ def test_what_is_missing_or_too_large_is_said(place: tuple[Bridge, str], tmp_pat
         with pytest.raises(YetoError) as missing:
             bridge.call(method, url=url, key="nothing", **params)
         assert missing.value.code == "E_NOT_FOUND"
-        assert missing.value.where == f"{url}/nothing"
+        assert missing.value.where == f"{url}/nothing".removeprefix("file://")
     bridge.call("put", url=url, key="ten", path=write(tmp_path / "a", b"0123456789"), create=True)
     with pytest.raises(YetoError) as large:
         bridge.call("get", url=url, key="ten", path=str(target), max_bytes=9)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Copies of snapshots in an object store: whole or not there, never in the way of training, and an
 island that goes on from them when its disk is gone. Method: files in place of the store, so that it
-can be slow or fail; for whole islands a real S3 server on loopback and obstore's own folders.
+can be slow or fail; for whole islands a real S3 server on loopback too.
 
 The SDK has threads, which a forked process would not have: this process must never call it.
 """
@@ -19,7 +19,7 @@ from s3_server import S3, s3
 from test_island import flags, metrics_of
 from test_snapshot import KILLED, forked, island, last_digests, losses, state, write
 
-from yeto.bridge import store
+from yeto.bridge import folder as store
 from yeto.errors import YetoError
 from yeto.learner.cli import main
 from yeto.learner.snapshot import Writer, newest
@@ -29,30 +29,8 @@ assert s3  # a fixture
 
 
 @pytest.fixture
-def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A folder that answers for the store."""
-    folder = tmp_path / "store"
-    folder.mkdir()
-
-    def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
-        shutil.copy(path, folder / key)
-        return {"created": True}
-
-    def get(url: str, key: str, path: str, max_bytes: int) -> dict[str, Any]:
-        if not (folder / key).exists():
-            raise YetoError("E_NOT_FOUND", "there is no such object", key)
-        return {"bytes": Path(shutil.copy(folder / key, path)).stat().st_size}
-
-    def delete(url: str, key: str) -> dict[str, Any]:
-        (folder / key).unlink(missing_ok=True)
-        return {}
-
-    monkeypatch.setattr(store, "check", lambda url: {})
-    monkeypatch.setattr(store, "put", put)
-    monkeypatch.setattr(store, "get", get)
-    monkeypatch.setattr(store, "delete", delete)
-    monkeypatch.setattr(store, "list_keys", lambda url: {"keys": names(folder)})
-    return folder
+def place(tmp_path: Path) -> Path:
+    return tmp_path / "store"
 
 
 def names(place: Path) -> list[str]:
@@ -61,7 +39,7 @@ def names(place: Path) -> list[str]:
 
 def copying_writer(tmp_path: Path, keep: int = 2) -> tuple[Writer, Copies]:
     writer = Writer(tmp_path / "disk", keep, {})
-    writer.copies = Copies("s3://runs/x", keep)
+    writer.copies = Copies(str(tmp_path / "store"), keep)
     return writer, writer.copies
 
 
@@ -69,32 +47,32 @@ def test_saved_is_said_after_the_last_object_and_the_manifest_is_it(
     place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     writer, copies = copying_writer(tmp_path)
-    honest, acknowledged = store.put, []
+    honest, acknowledged = store.write, []
 
-    def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
+    def put(url: str, key: str, path: Path) -> bool:
         assert "saved" not in capsys.readouterr().out
         acknowledged.append(key)
-        return honest(url, key, path, create)
+        return honest(url, key, path)
 
-    monkeypatch.setattr(store, "put", put)
+    monkeypatch.setattr(store, "write", put)
     write(writer, 1)
     assert copies.wait(60)
     assert len(acknowledged) == 4 and acknowledged[-1] == "step-000000001.MANIFEST.json"
-    assert "snapshot step-000000001 saved in s3://runs/x" in capsys.readouterr().out
+    assert f"snapshot step-000000001 saved in {place}" in capsys.readouterr().out
 
 
 def test_a_store_that_fails_stops_nothing_and_the_next_copy_is_whole(
     place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     writer, copies = copying_writer(tmp_path)
-    honest = store.put
+    honest = store.write
 
-    def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
+    def put(url: str, key: str, path: Path) -> bool:
         if key == "step-000000001.state.json":
             raise YetoError("E_UNREACHABLE", "the store does not answer", url)
-        return honest(url, key, path, create)
+        return honest(url, key, path)
 
-    monkeypatch.setattr(store, "put", put)
+    monkeypatch.setattr(store, "write", put)
     write(writer, 1)
     assert copies.wait(60)
     assert "step-000000001 was not copied" in capsys.readouterr().err
@@ -108,14 +86,14 @@ def test_of_those_that_wait_the_newest_is_copied_and_its_files_stay(
     place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     writer, copies = copying_writer(tmp_path, keep=1)
-    honest, begun, go_on = store.put, threading.Event(), threading.Event()
+    honest, begun, go_on = store.write, threading.Event(), threading.Event()
 
-    def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
+    def put(url: str, key: str, path: Path) -> bool:
         begun.set()
         assert go_on.wait(60)
-        return honest(url, key, path, create)
+        return honest(url, key, path)
 
-    monkeypatch.setattr(store, "put", put)
+    monkeypatch.setattr(store, "write", put)
     write(writer, 1)
     assert begun.wait(60)
     write(writer, 2, 3)  # not held up
@@ -140,10 +118,28 @@ def test_the_newest_complete_copy_is_fetched(
     root = tmp_path / "new disk"
     fetched = copies.fetch(root, -1)
     assert fetched == root / "step-000000002" and [p.name for p in root.iterdir()] == [fetched.name]
-    assert "step-000000003 in s3://" in capsys.readouterr().out
+    assert f"step-000000003 in {place}" in capsys.readouterr().out
     found, skipped = newest(root)
     assert found and not skipped and found.load().facts == state(2).facts
     assert copies.newest() == 3 and copies.fetch(root, 3) is None, "what is here is as new"
+
+
+def test_a_failed_copy_is_repeated_and_files_of_others_are_not_pruned(place, tmp_path, monkeypatch):
+    monkeypatch.setenv("YETO_RECOVER_TIMEOUT", "600")
+    writer, copies = copying_writer(tmp_path, keep=1)
+    honest, theirs = store.write, [place / "step-1.pt", tmp_path / "disk" / "step-1" / "model.pt"]
+    for path in theirs:
+        path.parent.mkdir(parents=True)
+        path.touch()
+
+    def fail_once(*_):
+        monkeypatch.setattr(store, "write", honest)
+        raise YetoError("E_UNREACHABLE", "the store does not answer")
+
+    monkeypatch.setattr(store, "write", fail_once)
+    write(writer, 2)
+    assert copies.wait(60) and (copies.newest(), copies.error) == (2, None)
+    assert all(path.exists() for path in theirs)
 
 
 # ---- islands
@@ -186,7 +182,7 @@ def test_a_signal_drops_the_copy_before_the_snapshot(
 ) -> None:
     place = tmp_path / "store"
     more = ["--local-steps", "9", "--snapshot-store", f"file://{place}", "--preempt-grace", "30"]
-    monkeypatch.setattr(store, "put", lambda *_: threading.Event().wait())
+    monkeypatch.setattr(store, "write", lambda *_: threading.Event().wait())
     monkeypatch.setattr(Copies, "__init__", _slow(Copies.__init__))
     assert island(flags(llama_folder, rows_file, tmp_path, *more), end=3, keep=100) == 81
     out = capfd.readouterr().out
@@ -216,15 +212,15 @@ def _slow(honest: Any) -> Any:
 def test_a_second_signal_ends_the_copy_and_leaves_the_older_one(
     llama_folder: Path, rows_file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place, honest = tmp_path / "store", store.put
+    place, honest = tmp_path / "store", store.write
 
-    def put(url: str, key: str, path: str, create: bool) -> dict[str, Any]:
+    def put(url: str, key: str, path: Path) -> bool:
         if key == "step-000000003.state.json":
             os.kill(os.getpid(), signal.SIGTERM)
             threading.Event().wait()
-        return honest(url, key, path, create)
+        return honest(url, key, path)
 
-    monkeypatch.setattr(store, "put", put)
+    monkeypatch.setattr(store, "write", put)
     more = ["--local-steps", "9", "--snapshot-store", f"file://{place}", "--preempt-grace", "600"]
     assert island(flags(llama_folder, rows_file, tmp_path, *more), end=3, keep=2) == 81
     complete = [name for name in names(place) if name.endswith("MANIFEST.json")]

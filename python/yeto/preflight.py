@@ -6,6 +6,7 @@ tried. Only what is certain to fail counts: a size that cannot be found out is s
 """
 
 import argparse
+import re
 import shutil
 import sys
 from dataclasses import dataclass
@@ -51,12 +52,14 @@ def hub_weights(model: str, revision: str | None) -> Weights | None:
     from huggingface_hub import snapshot_download
 
     try:
-        files = snapshot_download(
-            model, revision=revision, allow_patterns="*.safetensors", dry_run=True
-        )
+        patterns = ["*.safetensors", "model_index.json"]
+        files = snapshot_download(model, revision=revision, allow_patterns=patterns, dry_run=True)
     except Exception as error:  # the hub client raises many kinds
         print(f"the size of {model} is unknown: {type(error).__name__}")
         return None
+    is_pipeline = any(file.filename == "model_index.json" for file in files)
+    used = r"[^/]+/[^/.]+\.safetensors" if is_pipeline else r"model[^/]*\.safetensors"
+    files = [file for file in files if re.fullmatch(used, file.filename)]  # Not their copies.
     return Weights(
         sum(file.file_size or 0 for file in files),
         sum(file.file_size or 0 for file in files if file.will_download),

@@ -42,7 +42,7 @@ def test_a_dry_run_prints_the_plan_unless_the_store_is_unreachable(rl):  # noqa:
     assert {"placement", "algorithm", "reward", "engine", "engine command"} <= topics
     use_s3(rl.lab)
     done = launch(rl, *flags, "--rl-store=s3://runs/rl")
-    assert "error[E_UNREACHABLE]: --rl-store cannot be used" in done.stderr, done.stderr
+    assert "error[E_UNREACHABLE]: --rl-store: cannot write there" in done.stderr, done.stderr
 
 
 @pytest.mark.slow(reason="starts a trainer, and a rollout island several times")

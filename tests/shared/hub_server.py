@@ -30,6 +30,8 @@ class Hub:
         self.files: dict[str, dict[str, bytes]] = {}
         self.large: dict[str, bytes] = {}  # uploaded and not yet part of a commit, by SHA-256
         self.token_role = "write"
+        self.scopes: dict[str, list[str]] = {}  # of a fine-grained token, by owner or repository
+        self.is_away = False
         self.required_token: str | None = None  # if set, all repositories are private
         self.gated: dict[str, str] = {}  # the token that a repository's files need
         self.cards: dict[str, dict[str, Any]] = {}
@@ -77,6 +79,9 @@ class Answers(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.hub.requests.append(f"{self.command} {self.path}")
         path = unquote(self.path.partition("?")[0])
+        if self.hub.is_away:
+            self.answer(503, b"", {})
+            return
         if path == "/api/whoami-v2":
             self.tell_who()
             return
@@ -97,7 +102,7 @@ class Answers(BaseHTTPRequestHandler):
         elif name in self.hub.gated and self.token() != self.hub.gated[name]:
             self.answer(403, b"", {"X-Error-Code": "GatedRepo"})
         elif file:
-            self.give(name, file[3])
+            self.give(self.hub.branch(name, file[2]), file[3])
 
     def do_POST(self) -> None:
         """What an upload asks for: a repository or branch, how each file is sent, the commit."""
@@ -109,7 +114,8 @@ class Answers(BaseHTTPRequestHandler):
             self.hub.add(name, self.hub.files.get(name, {}))
             self.tell({"url": f"{self.hub.url}/{name}"})
         elif made := re.fullmatch(r"/api/models/([^/]+/[^/]+)/branch/(.+)", self.path):
-            self.hub.add(f"{made[1]}@{made[2]}", dict(self.hub.files[made[1]]))
+            name = f"{made[1]}@{made[2]}"
+            self.hub.add(name, dict(self.hub.files.get(name, self.hub.files[made[1]])))
             self.tell({})
         elif self.path.endswith(".git/info/lfs/objects/batch"):
             self.take_large(json.loads(text)["objects"])
@@ -132,7 +138,8 @@ class Answers(BaseHTTPRequestHandler):
 
     def tell_who(self) -> None:
         if "Authorization" in self.headers:
-            auth = {"accessToken": {"role": self.hub.token_role}}
+            scoped = [{"entity": {"name": k}, "permissions": v} for k, v in self.hub.scopes.items()]
+            auth = {"accessToken": {"role": self.hub.token_role, "fineGrained": {"scoped": scoped}}}
             self.tell({"name": "org", "orgs": [{"name": "Team"}], "auth": auth})
         else:
             self.answer(401, b"", {})
@@ -160,11 +167,15 @@ class Answers(BaseHTTPRequestHandler):
 
     def describe(self, name: str, revision: str | None) -> None:
         commit = self.hub.commit(name)
-        if revision not in (None, "main", commit):
+        if revision not in (None, name.partition("@")[2] or "main", commit):
             self.answer(404, b"", {"X-Error-Code": "RevisionNotFound"})
             return
         files = self.hub.files[name].items()
         siblings = [{"rfilename": path, "size": len(content)} for path, content in files]
+        for one, (path, content) in zip(siblings, files, strict=True):
+            if path.endswith(".safetensors"):
+                digest = hashlib.sha256(content).hexdigest()
+                one["lfs"] = {"size": len(content), "sha256": digest, "pointerSize": 130}
         card = self.hub.cards[name]
         self.tell({"id": name, "sha": commit, "siblings": siblings, "cardData": card})
 

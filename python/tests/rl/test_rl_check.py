@@ -105,7 +105,7 @@ def test_a_resumed_run_is_checked_with_its_packed_code(checked, tmp_path, capsys
         ("--overlong=right", "never cuts a prompt"),
         ("--tuning=full --rl-release-format=adapter", "exclude each other"),
         ("--rollout-max-prompt-len=1", "10 of 10 prompts cannot be used"),
-        ("--rl-store=p.jsonl/store", "--rl-store cannot be used"),
+        ("--rl-store=s3://", "--rl-store cannot be used"),
         ("--rl-checkpoint-store=ftp://a/b", "--rl-checkpoint-store cannot be used"),
         ("--rl-loss-function=absent:loss", "absent cannot be imported"),
         ("--rollout-python=/absent/python", "/absent/python"),

@@ -18,7 +18,7 @@ PARTS = {
     "modal": "yeto.bridge.modal",
     "notify": "yeto.bridge.notify",
     "sky": "yeto.bridge.sky.methods",
-    "store": "yeto.bridge.store",
+    "store": "yeto.bridge.stores",
     "wandb": "yeto.bridge.wandb.methods",
 }
 # An environment with SkyPilot that is used if it has the SDKs; see sky_environment.py.

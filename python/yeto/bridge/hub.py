@@ -5,21 +5,27 @@ Endpoint, token and cache come from the environment and the usual files, as with
 tools. Only data files are read; scripts of a data set are never run.
 """
 
+import errno
+import glob
+import hashlib
 import os
 import re
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from yeto.errors import YetoError, install_hint
+from yeto.json_text import parse_json
 
 try:
     from huggingface_hub import (
         CommitOperationAdd,
         CommitOperationDelete,
         HfApi,
+        constants,
         errors,
         get_hf_file_metadata,
         get_session,
@@ -73,6 +79,11 @@ MODEL_FILES = ["*.safetensors", "*.json", "*.jinja", "*.txt", "*.model", "*.py",
 SILENCE_S = 300  # without a byte either way; a head is paid for while it delivers
 
 WEIGHTS_NAME = re.compile(r"\.safetensors(\.index\.json)?$")
+_MANIFEST, _SIGNATURE = "yeto_manifest.json", "yeto_manifest.sig"
+# What a result may have at the top of a repository. Its exact files are known only at the end.
+_RESULT_NAME = re.compile(
+    r"[^/]+\.(safetensors|json|jinja|model)|(merges|vocab)\.txt|(loss|reward)\.\w+"
+)
 
 
 def matches(pattern: str, name: str) -> bool:
@@ -228,6 +239,7 @@ def pipeline(id: str, revision: str | None, weights: bool, offline: bool) -> Pat
         return Path(found)
 
     variants = ["*.fp16*", "*.bf16*", "*.non_ema*", "*.ema*"]
+    variants += ["*.*.safetensors", "*.safetensors.index.*.json"]
     small = ["model_index.json", "*/*.json", "*/*.txt", "*/*.model", "*/*.jinja"]
     folder = download(small, variants)
     revision = folder.name
@@ -270,11 +282,42 @@ def fetch(id: str, commit: str, name: str) -> dict[str, Any]:
     return {"path": path, "bytes": os.path.getsize(path)}
 
 
+def is_offline() -> bool:
+    return bool(constants.HF_HUB_OFFLINE)
+
+
+def download_model(id: str, revision: str | None, patterns: list[str], weights: bool) -> Path:
+    """The folder in the Hub's cache with the files that match, and if `weights` is set with those
+    that Transformers loads. Many repositories also hold copies of them in other layouts."""
+
+    def download(wanted: list[str], unwanted: list[str]) -> Path:
+        return Path(
+            snapshot_download(
+                id, revision=revision, allow_patterns=wanted, ignore_patterns=unwanted
+            )
+        )
+
+    with _guarded(f"{id}@{revision}" if revision else id, "model"):
+        folder = download(patterns, ["*.safetensors", "original/*", "onnx/*"])
+        revision, names = folder.name, ["model.safetensors"]
+        if weights:
+            with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
+                index = parse_json((folder / "model.safetensors.index.json").read_bytes())
+                names = sorted(set(map(str, index["weight_map"].values())))
+            download(list(map(glob.escape, names)), [])
+            if not any((folder / name).exists() for name in names):
+                download(["*.safetensors"], ["*/*"])
+                names = [path.name for path in folder.glob("*.safetensors")] or names
+            if not all((folder / name).exists() for name in names):
+                # While the Hub is away, its client may return a partly cached folder.
+                HfApi().model_info(id, revision=revision)
+    return folder
+
+
 def model(id: str, revision: str) -> dict[str, Any]:
     """The folder in the Hub's cache with a model's files of one commit, downloaded if missing."""
-    with _guarded(f"{id}@{revision}" if revision else id, "model"):
-        path = snapshot_download(id, revision=revision or None, allow_patterns=MODEL_FILES)
-    return {"path": path, "commit": Path(path).name}
+    path = download_model(id, revision or None, MODEL_FILES, weights=True)
+    return {"path": str(path), "commit": path.name}
 
 
 def model_config(id: str, revision: str) -> dict[str, Any]:
@@ -308,24 +351,81 @@ def check_download(id: str, commit: str, kind: str) -> dict[str, Any]:
 
 
 def check_upload(id: str) -> dict[str, Any]:
-    """Somebody is logged in who may write. Whether to this repository, only the upload tells."""
+    """The token may write to org/name or org/name@branch, and a result would replace nothing
+    there that Yeto did not upload."""
+    id, _, branch = id.partition("@")
     with _guarded(id, "repository"):
-        who = HfApi().whoami()
-    role = who.get("auth", {}).get("accessToken", {}).get("role")
+        _check_token(HfApi().whoami(), id)
+        with suppress(errors.RepositoryNotFoundError):
+            there = _Repository(id, branch)
+            there.refuse_foreign(list(filter(_RESULT_NAME.fullmatch, there.files)))
+    return {}
+
+
+def _check_token(who: dict[str, Any], id: str) -> None:
+    token, owner = who.get("auth", {}).get("accessToken", {}), id.split("/")[0]
     owners = [str(one.get("name")) for one in (who, *who.get("orgs", ()))]
-    # A fine-grained token may write where it cannot see the membership.
-    if role == "write" and "orgs" in who and id.split("/")[0].lower() not in map(str.lower, owners):
-        hint = f"use a repository of {' or '.join(owners)}"
-        raise YetoError("E_CREDENTIALS", "you are not a member of this organization", id, hint)
-    if role == "read":
+    if token.get("role") == "read":
         hint = "create a token with write access, then log in with it or set HF_TOKEN"
         raise YetoError("E_CREDENTIALS", "the Hugging Face token is read-only", id, hint)
-    return {}
+    if token.get("role") == "fineGrained":  # It may write where it cannot see the membership.
+        writable = {
+            str(scope.get("entity", {}).get("name")).lower()
+            for scope in token.get("fineGrained", {}).get("scoped", ())
+            if any(
+                re.fullmatch(r"repo\.(\w+\.)?write", one) for one in scope.get("permissions", ())
+            )
+        }
+        if not writable & {id.lower(), owner.lower()}:
+            what = "the fine-grained Hugging Face token may not write to this repository"
+            hint = f"in the token's settings, allow writing to {id} or to repositories of {owner}"
+            raise YetoError("E_CREDENTIALS", what, id, hint)
+    elif token.get("role") == "write" and "orgs" in who:
+        if owner.lower() not in map(str.lower, owners):
+            hint = f"use a repository of {' or '.join(owners)}"
+            raise YetoError("E_CREDENTIALS", "you are not a member of this organization", id, hint)
+
+
+class _Repository:
+    """A branch of a model repository as it is now; a new branch starts from the main one."""
+
+    def __init__(self, id: str, branch: str) -> None:
+        try:
+            info = HfApi().model_info(id, revision=branch or None, files_metadata=True)
+        except errors.RevisionNotFoundError:
+            info = HfApi().model_info(id, files_metadata=True)
+        self.id, self.commit = id, info.sha
+        self.files = {one.rfilename: one for one in info.siblings or []}
+        self._uploaded: dict[str, str] = {}
+        if _MANIFEST in self.files:
+            text = self._read(_MANIFEST)
+            with suppress(ValueError, LookupError, TypeError, AttributeError):
+                self._uploaded = {k: one["sha256"] for k, one in parse_json(text)["files"].items()}
+
+    def _read(self, name: str) -> bytes:
+        with TemporaryDirectory() as cache:
+            path = hf_hub_download(self.id, name, revision=self.commit, cache_dir=cache)
+            return Path(path).read_bytes()
+
+    def is_own(self, name: str) -> bool:
+        """Whether Yeto uploaded this file, and nobody has changed it since."""
+        if name not in self._uploaded:
+            return name in (_MANIFEST, _SIGNATURE)
+        large = self.files[name].lfs
+        digest = large.sha256 if large else hashlib.sha256(self._read(name)).hexdigest()
+        return bool(digest == self._uploaded[name])
+
+    def refuse_foreign(self, names: list[str]) -> None:
+        if foreign := sorted(name for name in names if not self.is_own(name)):
+            shown = ", ".join(foreign[:5]) + ", ..." * (len(foreign) > 5)
+            what = f"the repository has files that Yeto did not write and will not replace: {shown}"
+            hint = "choose a new repository, or move these files into a folder of this one"
+            raise YetoError("E_CONFLICT", what, self.id, hint)
 
 
 def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
     """The files of the folder become one commit of a model repository, which is made if there is
-    none, private unless `public`. Weights that the commit before had and this one has not go."""
+    none, private unless `public`. Only files of Yeto's earlier upload are replaced or removed."""
     api = HfApi()
     files = {
         path.relative_to(folder).as_posix(): path
@@ -334,10 +434,11 @@ def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
     }
     with _guarded(id, "repository"):
         api.create_repo(id, private=not public, exist_ok=True)
+        there = _Repository(id, branch)
+        there.refuse_foreign([name for name in there.files if name in files])
+        stale = [name for name in there.files if name not in files and there.is_own(name)]
         if branch:
             api.create_branch(id, branch=branch, exist_ok=True)
-        there = api.list_repo_files(id, revision=branch or None)
-        stale = [name for name in there if WEIGHTS_NAME.search(name) and name not in files]
         made = api.create_commit(
             id,
             [
@@ -345,6 +446,7 @@ def upload(id: str, branch: str, folder: str, public: bool) -> dict[str, Any]:
                 *(CommitOperationDelete(name) for name in stale),
             ],
             commit_message="Upload by yeto",
+            parent_commit=there.commit,
             revision=branch or None,
         )
         info = api.model_info(id, revision=made.oid, files_metadata=True)
@@ -372,6 +474,8 @@ _limit_all_clients()
 def _guarded(where: str, kind: str = "dataset") -> Iterator[None]:
     try:
         yield
+    except YetoError:
+        raise
     except errors.LocalTokenNotFoundError as error:
         hint = "log in with `hf auth login`, or set HF_TOKEN"
         raise YetoError(
@@ -398,8 +502,13 @@ def _guarded(where: str, kind: str = "dataset") -> Iterator[None]:
     except errors.HfHubHTTPError as error:
         status = getattr(error.response, "status_code", 0)
         code = "E_CREDENTIALS" if status in (401, 403) else "E_IO"
+        if status >= 500 or status in (408, 412, 429):  # 412: somebody else has just committed.
+            code = "E_UNREACHABLE"
         raise YetoError(code, f"the Hub returned HTTP {status}", where) from error
     except Exception as error:  # connection errors of whichever HTTP client the package uses
+        if getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES):
+            hint = "free disk space, or set HF_HOME to another folder"
+            raise YetoError("E_IO", f"a file cannot be written: {error}", where, hint) from error
         text = f"the Hub cannot be reached: {type(error).__name__}: {str(error)[:200]}"
         raise YetoError("E_UNREACHABLE", text, where) from error
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """JSON-RPC 2.0 with one object per line. Calls are answered in the order they came."""
 
+import inspect
 import json
 import os
 import sys
@@ -47,7 +48,7 @@ def call(methods: Mapping[str, Method], request: Any) -> dict[str, Any]:
     if method is None:
         raise RpcError(METHOD_NOT_FOUND, f"there is no method {request.get('method')!r}")
     params = request.get("params", {})
-    names = method.__code__.co_varnames[: method.__code__.co_argcount]
+    names = list(inspect.signature(method).parameters)
     if not isinstance(params, dict) or set(params) != set(names):
         raise RpcError(INVALID_PARAMS, f"{request['method']} takes exactly: {', '.join(names)}")
     return method(**params)

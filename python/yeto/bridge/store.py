@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import unquote, urlsplit
 
+from yeto.bridge import stores
 from yeto.bridge.credentials import aws, azure, gcp, login
 from yeto.bridge.rpc import progress
 from yeto.errors import YetoError, install_hint
@@ -33,7 +34,7 @@ except ImportError as error:
         install_hint("object-store"),
     ) from error
 
-SCHEMES = ("s3", "s3a", "gs", "az", "abfs", "abfss", "r2", "oss", "https", "file", "memory")
+SCHEMES = (*(name for name in stores.CLOUD_OF_SCHEME if name != "modal"), "https", "file", "memory")
 # Stores that speak S3 at an address of their own, which somebody must name.
 S3_ELSEWHERE = ("r2", "oss")
 # Short enough that a caller hears of a dead network soon; it tries again by itself.
@@ -214,7 +215,10 @@ def _translated(error: Exception, where: str) -> YetoError:
         return YetoError("E_CONFIG", "the bucket is in another region", where, hint)
     if re.search("error sending request|[Cc]onnect|dns|timed out|TimedOut|[Rr]ead timeout", text):
         return YetoError("E_UNREACHABLE", f"the store cannot be reached: {line}", where)
-    return YetoError("E_IO", f"the store reports: {line}", where)
+    is_busy = re.search(
+        r"status( code)?:? (429|50[0234])\b|SlowDown|ServiceUnavailable|InternalError", text
+    )
+    return YetoError("E_UNREACHABLE" if is_busy else "E_IO", f"the store reports: {line}", where)
 
 
 @contextmanager
@@ -474,16 +478,4 @@ def delete(url: str, key: str) -> dict[str, Any]:
     return {}
 
 
-METHODS = {
-    "check": check,
-    "probe": probe,
-    "region": region_of,
-    "put": put,
-    "get": get,
-    "head": head,
-    "sign": sign,
-    "get_part": get_part,
-    "list": list_keys,
-    "list_below": list_below,
-    "delete": delete,
-}
+METHODS = stores.METHODS

@@ -13,6 +13,7 @@ from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 from yeto.learner.log import log
 from yeto.learner.options import Options
+from yeto.learner.outage import TRANSIENT, retrying_hub
 from yeto.text.tokenizer import CONFIGS, optional_json, tree_digest
 from yeto.text.tokenizer import FILES as TOKENIZER_FILES
 
@@ -144,12 +145,15 @@ def _has_all_weights(folder: Path) -> bool:
 
 
 def _fetch(model: str, revision: str | None, weights: bool, code: bool) -> Path:
-    from huggingface_hub import snapshot_download
+    from yeto.bridge import hub
 
-    patterns = _SMALL_PATTERNS + ["*.safetensors"] * weights + ["*.py"] * code
+    patterns = _SMALL_PATTERNS + ["*.py"] * code
     try:
-        return Path(snapshot_download(model, revision=revision, allow_patterns=patterns))
-    except Exception as error:  # the hub client raises many kinds, all meaning: not to be had
+        return retrying_hub(lambda: hub.download_model(model, revision, patterns, weights))
+    except YetoError as error:
+        if error.code in (*TRANSIENT, "E_IO") and not hub.is_offline():
+            what = f"the model {model} cannot be downloaded: {error.what}"
+            raise YetoError(error.code, what, error.where, error.hint) from error
         raise YetoError(
             "E_MODEL",
             f"the model {model} is not in the local cache and cannot be downloaded",

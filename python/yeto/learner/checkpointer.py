@@ -17,6 +17,7 @@ from yeto.learner.exchange import Exchange
 from yeto.learner.log import log
 from yeto.learner.manifest import trained_by
 from yeto.learner.options import Options
+from yeto.learner.outage import retrying_store
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot import Found, State, Writer
@@ -75,7 +76,7 @@ class Checkpointer:
             state = self._named(Path(source))
             self._ranks.first(lambda: self._leave_newer(state.step))
             return state
-        found, skipped = self._ranks.first(self._newest)
+        found, skipped = self._ranks.first(lambda: retrying_store(self._newest))
         for text in skipped:
             log.info(f"skipping a damaged snapshot: {text}")
         if found is None:
@@ -126,12 +127,14 @@ class Checkpointer:
     def _has_own(self) -> bool:
         """An island of a run that is started again has snapshots of its own by then."""
         copies = self._copies
-        return bool(snapshot.folders(self._root)) or (copies is not None and copies.newest() >= 0)
+        return bool(snapshot.folders(self._root)) or (
+            copies is not None and retrying_store(copies.newest) >= 0
+        )
 
     def _leave_newer(self, step: int) -> None:
         """Going back in a run: what came after `step` must not be taken for the newest again."""
         copies = self._copies
-        if copies is not None and copies.newest() > step:
+        if copies is not None and retrying_store(copies.newest) > step:
             raise YetoError(
                 "E_CONFLICT",
                 f"the snapshot store has snapshots of this island that are newer than step {step}",

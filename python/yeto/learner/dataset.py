@@ -12,6 +12,7 @@ from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
+from yeto.learner.outage import retrying
 
 _LISTED = 3
 FULL_GRAD_ACCUM = 4  # What --grad-accum auto is for a large data set.
@@ -123,7 +124,7 @@ def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:
 
     os.environ.setdefault("YETO_PYTHON", sys.executable)  # for the processes that tokenise
     recipe = options.recipe | {"model": str(model_folder or options.model)}
-    summary = json.loads(data.summary(recipe, publish=not options.check))
+    summary = json.loads(retrying(lambda: data.summary(recipe, publish=not options.check)))
     cache = data.TokenCache(summary["cache"])
     return Dataset(cache, summary, json.loads(cache.meta))
 

@@ -5,12 +5,15 @@ renamed. An adapter is `adapter/` and a whole model `model/`; see docs/formats/m
 import os
 import shutil
 import tempfile
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
 
 from yeto.errors import YetoError
+from yeto.json_text import parse_json
+from yeto.learner.log import log
 from yeto.learner.manifest import Contents, Provenance, seal
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -29,13 +32,16 @@ def publish_artifact(
     Raises YetoError (E_DAMAGED, E_IO)."""
     name = "model" if options.tuning == "full" else "adapter"
     final = out_dir / name
-    for stale in out_dir.glob(f"{name}.tmp-*"):
+    for stale in out_dir.glob(f"{name}.tmp-[0-9]*"):
         shutil.rmtree(stale, ignore_errors=True)
     folder = out_dir / f"{name}.tmp-{os.getpid()}"
     try:
         folder.mkdir(parents=True)
         save(folder, provenance.trained)
         seal(folder, options, provenance, contents)
+        if final.exists() and not _holds_only_an_artifact(final):
+            kept = final.rename(out_dir / f"{name}.kept-{time.time_ns()}")
+            log.warning(f"{final} had files that Yeto did not write; it is now {kept.name}")
         replace_folder(folder, final)
     except OSError as error:
         raise YetoError(
@@ -58,6 +64,15 @@ def replace_folder(folder: Path, final: Path) -> None:
     folder.rename(final)
     shutil.rmtree(old, ignore_errors=True)
     sync_folder(final.parent)
+
+
+def _holds_only_an_artifact(folder: Path) -> bool:
+    try:
+        listed = parse_json((folder / "yeto_manifest.json").read_bytes())["files"]
+    except (OSError, ValueError, KeyError, TypeError):
+        listed = {}
+    names = (one.relative_to(folder).as_posix() for one in folder.rglob("*") if not one.is_dir())
+    return folder.is_dir() and all(n in listed or n.startswith("yeto_manifest.") for n in names)
 
 
 def publish_trained(

@@ -376,8 +376,8 @@ class Writer:
 
     def _prune(self) -> None:
         copied = self.copies.current if self.copies is not None else None
-        for _, path in folders(self._root)[self._keep :]:
-            if path != copied:
+        for step, path in folders(self._root)[self._keep :]:
+            if path != copied and path.name == f"step-{step:09d}":  # Not another program's.
                 shutil.rmtree(path, ignore_errors=True)
         for path in self._root.glob("step-*.tmp-*"):
             shutil.rmtree(path, ignore_errors=True)

@@ -14,12 +14,14 @@ import time
 from pathlib import Path
 from typing import Any
 
+from yeto.bridge.stores import open_store
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner.log import log
+from yeto.learner.outage import Backoff
 from yeto.learner.snapshot import MANIFEST, check
 
-_KEY = re.compile(r"(step-\d+)\.([\w.-]+)")
+_KEY = re.compile(r"(step-\d{9,})\.([\w.-]+)")
 _MANIFEST_BYTES_MAX = 64 << 20
 # Of one snapshot; anything else is wrong with the store itself.
 _DAMAGE = ("E_DAMAGED", "E_DATA", "E_NOT_FOUND")
@@ -30,11 +32,7 @@ class Copies:
     where the package for object stores is missing or the URL names none."""
 
     def __init__(self, url: str, keep: int) -> None:
-        from yeto.bridge import store
-
-        url = url if "://" in url else Path(url).resolve().as_uri()
-        self._store = store.module_for(url)
-        self._store.check(url)
+        self._store = open_store(url)
         self._url = url
         self._keep = keep
         self._changed = threading.Condition()
@@ -43,12 +41,14 @@ class Copies:
         self.saved: Path | None = None  # the newest that the store has acknowledged
         self.error: str | None = None  # of the last attempt
         self.seconds = 0.0  # how long the last copy took
+        self._backoff = Backoff()
 
     def offer(self, path: Path) -> None:
         """Has a complete snapshot copied, in place of one that still waits. From any thread."""
         with self._changed:
             idle = self.current is None and self._next is None
             self._next = path
+            self._changed.notify_all()
         if idle:
             threading.Thread(target=self._run, name="snapshot copy", daemon=True).start()
 
@@ -86,11 +86,13 @@ class Copies:
             try:
                 self._copy(path)
             except Exception as error:  # whatever an SDK does, training goes on
-                what = error.what if isinstance(error, YetoError) else repr(error)
-                self.error = what
+                self.error = what = error.what if isinstance(error, YetoError) else repr(error)
                 log.warning(f"{path.name} was not copied to {self._url}: {what}")
+                if isinstance(error, YetoError) and (pause := self._backoff.next_pause()):
+                    with self._changed:  # A newer snapshot takes its place.
+                        self._next = self._changed.wait_for(lambda: self._next, pause) or path
                 continue
-            self.error = None
+            self.error, self._backoff = None, Backoff()
             self.saved, self.seconds = path, time.monotonic() - begun
             log.info(f"snapshot {path.name} saved in {self._url}")
 
@@ -103,9 +105,9 @@ class Copies:
     def _copy(self, path: Path) -> None:
         files = json.loads((path / MANIFEST).read_text(encoding="utf-8"))["files"]
         # An earlier process may have copied the same step: nobody may find half of each.
-        self._store.delete(self._url, f"{path.name}.{MANIFEST}")
+        self._store.delete(f"{path.name}.{MANIFEST}")
         for name in (*files, MANIFEST):
-            self._store.put(self._url, f"{path.name}.{name}", str(path / name), False)
+            self._store.put(f"{path.name}.{name}", path / name)
         self._prune()
 
     def _prune(self) -> None:
@@ -114,11 +116,11 @@ class Copies:
         kept = sorted(self._complete(keys), key=_step, reverse=True)[: self._keep]
         old = [key for key, (name, _) in keys.items() if name not in kept]
         for key in sorted(old, key=lambda key: not key.endswith(MANIFEST)):
-            self._store.delete(self._url, key)
+            self._store.delete(key)
 
     def _keys(self) -> dict[str, tuple[str, str]]:
         """Snapshot and file of each object that belongs to one."""
-        found = {key: _KEY.fullmatch(key) for key in self._store.list_keys(self._url)["keys"]}
+        found = {key: _KEY.fullmatch(key) for key in self._store.keys()}
         return {key: (match[1], match[2]) for key, match in found.items() if match}
 
     @staticmethod
@@ -142,7 +144,7 @@ class Copies:
         return final
 
     def _get(self, name: str, file: str, folder: Path, size: int) -> None:
-        self._store.get(self._url, f"{name}.{file}", str(folder / file), size)
+        self._store.download(f"{name}.{file}", folder / file, size)
 
 
 def _step(name: str) -> int:
@@ -156,6 +158,6 @@ def _sizes(manifest: Path) -> dict[str, int]:
         sizes = {str(name): int(entry["bytes"]) for name, entry in files.items()}
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise YetoError("E_DAMAGED", f"its manifest cannot be read: {error}") from error
-    if not all(_KEY.fullmatch(f"step-0.{name}") for name in sizes):
+    if not all(_KEY.fullmatch(f"step-{0:09}.{name}") for name in sizes):
         raise YetoError("E_DAMAGED", "its manifest lists files outside the snapshot")
     return sizes

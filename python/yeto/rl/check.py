@@ -7,7 +7,7 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 from dataclasses import replace
 from importlib.util import find_spec
@@ -29,7 +29,7 @@ from yeto.rl.elastic.splits import check_elastic
 from yeto.rl.engines import check_engine, check_engine_flags, engine_name
 from yeto.rl.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
-from yeto.rl.stores import check_store, parse_store
+from yeto.rl.stores import parse_store
 from yeto.rl.trainers import choose_backend
 
 _PLACEMENTS = {
@@ -69,7 +69,7 @@ def check_without_data(options: Options, base: BaseFolder | None) -> None:
 
         if not is_url(options.rl_env):
             user_code.split_name(options.rl_env)
-    _check_stores(options, parse_store)
+    _check_stores(options)
 
 
 @contextmanager
@@ -121,7 +121,7 @@ def _findings(options: Options) -> dict[str, Any]:
         *trainer,
         *engine,
         *check_elastic(options),
-        *_check_stores(options, check_store),
+        *_check_stores(options),
     ]
     model = _check_model(options)
     digests, rounds = prompts.digests(), options.rl_round_count(len(prompts))
@@ -215,18 +215,17 @@ def check_flags(options: Options, spec: AlgorithmSpec) -> None:
     require("rl", options, {"@compares-responses": str(int(spec.min_rewarded_episodes > 1))})
 
 
-def _check_stores(options: Options, check_url: Callable[[str], object]) -> list[str]:
-    """Checks each store, and returns lines for the plan."""
+def _check_stores(options: Options) -> list[str]:
+    """Refuses malformed URLs, and returns lines for the plan. Launch itself tries the stores."""
     lines = []
     stores = {"--rl-store": options.rl_store, "--rl-checkpoint-store": options.snapshot_store}
     for flag, url in stores.items():
         if url is None:
             continue
         try:
-            check_url(url)
+            parse_store(url)
         except YetoError as error:
-            hint = error.hint or "check the URL, your credentials and the network"
             what = f"{flag} cannot be used: {error.what}"
-            raise YetoError(error.code, what, error.where, hint) from error
+            raise YetoError(error.code, what, error.where, error.hint) from error
         lines.append(f"{flag}: {url}")
     return lines

@@ -364,7 +364,7 @@ class RoundLoop:
         return rate
 
     def _publish(self) -> None:
-        folder = self.export_root / "export"
+        folder = self.export_root / "yeto-export"
         self.finish_release()
         if self.supply is not None:
             shutil.rmtree(folder, ignore_errors=True)

@@ -22,6 +22,7 @@ from yeto.rl.buffer import BufferWriter
 from yeto.rl.elastic.planner import engine_load
 from yeto.rl.engines.pool import first_of
 from yeto.rl.evaluation import Evaluations, Request, summarize
+from yeto.rl.outage import OutageGuard
 from yeto.rl.ports import Agent, Policy, Reward, Sampling, Store
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Fetcher
@@ -75,6 +76,7 @@ class RolloutWorker:
         self._busy_seconds = self._counted_at = 0.0
         self._note: Callable[[], str] = lambda: "starting the engine"
         self._trouble = ""
+        self._agent_guard = OutageGuard("the agent or environment", self._play, costly=True)
         self._has_finished_group = False
         self._changed = asyncio.Event()
         self._polled = asyncio.Event()
@@ -152,7 +154,7 @@ class RolloutWorker:
             agents.open_agent(options, engine, chat) as agent,
         ):
             self._ports = ports = _Ports(engine, agent, reward)
-            self._note = lambda: engine.note
+            self._note = lambda: engine.note or reward.trouble or self._agent_guard.trouble
             while True:
                 self._polled.clear()
                 await self._follow(ports)
@@ -279,9 +281,15 @@ class RolloutWorker:
                 seed=int.from_bytes(digest[:4]) >> 1,
             )
 
+        has_trained = self._policy is not None and self._policy.version > 0
+        starts = [(prompt, sampling(index)) for index in range(count)]
+        return await ports.reward.score(prompt, await self._agent_guard.run(starts, has_trained))
+
+    async def _play(self, starts: list[tuple[Prompt, Sampling]]) -> list[Episode]:
+        assert self._ports is not None
         async with asyncio.TaskGroup() as tasks:
-            runs = [tasks.create_task(ports.agent.run(prompt, sampling(i))) for i in range(count)]
-        return await ports.reward.score(prompt, [run.result() for run in runs])
+            runs = [tasks.create_task(self._ports.agent.run(*start)) for start in starts]
+        return [run.result() for run in runs]
 
 
 def engine_devices(options: Options) -> Sequence[int]:

@@ -162,14 +162,14 @@ def _fetch(model: str) -> Path:
             "--model",
             "pass a local folder, or a Hub id of the form org/name",
         )
-    try:
-        from huggingface_hub import snapshot_download
+    from yeto.bridge import hub
 
+    try:
         patterns = [*FILES, *CONFIGS, f"{TEMPLATE_FOLDER}/*.jinja"]
-        return Path(snapshot_download(model, allow_patterns=patterns))
-    except Exception as error:  # the hub client raises many kinds, all meaning: not to be had
+        return hub.download_model(model, None, patterns, weights=False)
+    except YetoError as error:
         raise YetoError(
-            "E_MODEL",
+            error.code if error.code == "E_UNREACHABLE" and not hub.is_offline() else "E_MODEL",
             f"the tokenizer of {model} is not in the local cache and cannot be fetched",
             first_line(error),
             "check the id and the network, or give a local folder; HF_HUB_OFFLINE=1 uses "

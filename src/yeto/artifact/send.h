@@ -17,8 +17,8 @@ bool is_remote(std::string_view place);
 bool is_on_hub(std::string_view place);
 
 // Refuses a place that cannot take an artifact: one that is none (kConfig), one that these
-// credentials do not open (kPermission), a URL with objects below it (kConflict). Makes nothing.
-// kUnreachable, kSetup.
+// credentials do not open (kPermission), a URL with objects below it or a repository with a model
+// that Yeto did not upload (kConflict). Makes nothing. kUnreachable, kSetup.
 Status check_remote(const std::string& place);
 
 struct SendOptions {

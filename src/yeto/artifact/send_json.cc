@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include <algorithm>
 #include <map>
+#include <set>
 #include <vector>
 
 #include "yeto/artifact/manifest.h"
@@ -133,23 +134,42 @@ class Prefix {
   bridge::Bridge bridge_;
 };
 
-// An upload that broke off may be done again.
-Status check_free(const Json& found, const std::string& url) {
-  if (found.empty() || found.contains(kUnfinishedName)) {
-    return Unit{};
+// What Yeto has uploaded below a URL before. It replaces and removes nothing else.
+struct Earlier {
+  std::string manifest;  // of an upload that broke off, or else of the finished one
+  bool is_finished = true;
+  std::set<std::string, std::less<>> files;
+};
+
+Result<Earlier> earlier_upload(const Json& found, const std::string& url) {
+  Earlier out;
+  for (const std::string_view key : {kManifestName, kUnfinishedName}) {
+    if (!found.contains(key)) {
+      continue;
+    }
+    YETO_ASSIGN(const auto store, store::open_store(url));
+    YETO_ASSIGN(const Bytes bytes, store->get(key, kMaxManifestBytes));
+    out.manifest.assign(bytes.begin(), bytes.end());
+    out.is_finished = key == kManifestName;
+    out.files.emplace(key);
+    out.files.emplace(kSignatureName);
+    const Manifest manifest = manifest_from_json(out.manifest, "").value_or(Manifest{});
+    for (const auto& [name, file] : manifest.files) {
+      out.files.insert(name);
+    }
   }
-  return fail(ErrorCode::kConflict, "the destination URL already contains objects", url,
-              "choose an empty prefix");
+  return out;
 }
 
-// The manifest of a finished upload; empty if there is none.
-Result<std::string> manifest_below(const Json& found, const std::string& url) {
-  if (!found.contains(kManifestName) || found.contains(kUnfinishedName)) {
-    return std::string();
+// An upload that broke off may be done again.
+Status check_free(const Json& found, const Earlier& earlier, const std::string& url) {
+  for (const auto& [name, bytes] : found.items()) {
+    if (earlier.is_finished || !earlier.files.contains(name)) {
+      return fail(ErrorCode::kConflict, "the destination URL already contains objects", url,
+                  "choose an empty prefix");
+    }
   }
-  YETO_ASSIGN(const auto store, store::RemoteStore::open(url));
-  YETO_ASSIGN(const Bytes bytes, store->get(kManifestName, kMaxManifestBytes));
-  return std::string(bytes.begin(), bytes.end());
+  return Unit{};
 }
 
 // A run that was resumed delivers once more, to the same place.
@@ -162,15 +182,22 @@ bool are_of_one_run(std::string_view a, std::string_view b) {
 Result<std::string> send_to_store(const fs::path& folder, const std::string& place) {
   Prefix prefix(place);
   YETO_ASSIGN(const Json before, prefix.list());
-  YETO_ASSIGN(const std::string there, manifest_below(before, prefix.url()));
+  YETO_ASSIGN(const Earlier earlier, earlier_upload(before, prefix.url()));
   YETO_ASSIGN(const std::string here, read_text_file(folder / kManifestName));
-  if (there == here) {
+  if (earlier.is_finished && earlier.manifest == here) {
     return prefix.url();
   }
-  if (!are_of_one_run(there, here)) {
-    YETO_TRY(check_free(before, prefix.url()));
+  if (!are_of_one_run(earlier.manifest, here)) {
+    YETO_TRY(check_free(before, earlier, prefix.url()));
   }
   YETO_ASSIGN(const Sizes sent, sizes_of(folder));
+  for (const auto& [name, bytes] : sent) {
+    if (before.contains(name) && !earlier.files.contains(name)) {
+      return fail(ErrorCode::kConflict,
+                  strf("the upload would replace {}, which Yeto did not write", name), prefix.url(),
+                  "move that object, or choose an empty prefix");
+    }
+  }
   YETO_TRY(prefix.put(kUnfinishedName, folder / kManifestName));
   for (const auto& [name, bytes] : sent) {
     if (name != kManifestName) {
@@ -178,7 +205,7 @@ Result<std::string> send_to_store(const fs::path& folder, const std::string& pla
     }
   }
   for (const auto& [name, bytes] : before.items()) {
-    if (!sent.contains(name) && name != kUnfinishedName) {
+    if (earlier.files.contains(name) && !sent.contains(name) && name != kUnfinishedName) {
       YETO_TRY(prefix.remove(name));
     }
   }
@@ -191,15 +218,16 @@ Result<std::string> send_to_store(const fs::path& folder, const std::string& pla
 }
 
 Status check_prefix(const std::string& place) {
-  YETO_TRY(store::RemoteStore::open(place));  // knows which URLs are none
+  YETO_TRY(store::open_store(place));  // knows which URLs are none
   Prefix prefix(place);
   YETO_ASSIGN(const Json found, prefix.list());
-  return check_free(found, prefix.url());
+  YETO_ASSIGN(const Earlier earlier, earlier_upload(found, prefix.url()));
+  return check_free(found, earlier, prefix.url());
 }
 
 Status check_login(const Repository& repository) {
   bridge::Bridge hub({"hub", {}});
-  YETO_TRY(ask(hub, "check_upload", {{"id", repository.id}}));
+  YETO_TRY(ask(hub, "check_upload", {{"id", repository.id + "@" + repository.branch}}));
   return Unit{};
 }
 

@@ -94,7 +94,7 @@ Result<Cut> open_cut(const std::string& place) {
   if (!store::is_store_url(place)) {
     return open_cut_folder(place);
   }
-  YETO_ASSIGN(const auto objects, store::open_checkpoint_store(place.substr(0, place.rfind('/'))));
+  YETO_ASSIGN(const auto objects, store::open_store(place.substr(0, place.rfind('/'))));
   YETO_ASSIGN(store::Snapshot cut,
               store::read_snapshot(*objects, std::atoll(place.c_str() + (place.rfind('-') + 1))));
   std::erase_if(cut.files, [](const store::Snapshot::File& file) {

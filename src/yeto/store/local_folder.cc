@@ -25,7 +25,11 @@ namespace fs = std::filesystem;
 constexpr std::string_view kTemporaryEnd = ".tmp";
 
 bool is_temporary(std::string_view name) {
-  return name.starts_with('.') && name.ends_with(kTemporaryEnd);
+  // ".KEY.RANDOM.tmp"; other files are not ours.
+  const std::string_view stem = name.substr(0, name.rfind('.'));
+  const std::string_view random = stem.substr(stem.rfind('.') + 1);
+  return name.starts_with('.') && name.ends_with(kTemporaryEnd) && random.size() == 16 &&
+         random.find_first_not_of("0123456789abcdef") == std::string_view::npos;
 }
 
 // Names of the regular files of a folder.

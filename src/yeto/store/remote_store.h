@@ -58,7 +58,8 @@ class RemoteStore final : public ObjectStore {
   mutable bridge::Bridge bridge_;
 };
 
-// The file replaces the blob, or the blob the file, whole or not at all. A remote store streams it.
+// The file replaces the blob, or the blob the file, whole or not at all. Those of open_store stream
+// it.
 Status upload_file(ObjectStore& store, std::string_view key, const std::filesystem::path& path,
                    std::uint64_t max_bytes);
 Status download_file(const ObjectStore& store, std::string_view key,
@@ -66,8 +67,10 @@ Status download_file(const ObjectStore& store, std::string_view key,
 
 // "s3://…" and the like, not a path.
 bool is_store_url(std::string_view text);
-// What --checkpoint and --checkpoint-copy name: a folder, made if missing, or a URL. Errors of
-// LocalFolder::open and RemoteStore::open.
+// What a store flag names: a folder, made if missing, or a URL. Every call has a deadline. Errors
+// of SharedFolder::open and RemoteStore::open.
+Result<std::shared_ptr<ObjectStore>> open_store(std::string_view place);
+// The syncer's own --checkpoint. A folder can be locked and is written without copies or deadlines.
 Result<std::shared_ptr<ObjectStore>> open_checkpoint_store(std::string_view text);
 
 }  // namespace yeto::store

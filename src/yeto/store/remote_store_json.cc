@@ -14,6 +14,7 @@
 #include "yeto/base/rng.h"
 #include "yeto/store/key.h"
 #include "yeto/store/remote_store.h"
+#include "yeto/store/shared_folder.h"
 
 namespace yeto::store {
 namespace {
@@ -195,6 +196,9 @@ Status upload_file(ObjectStore& store, std::string_view key, const fs::path& pat
     YETO_TRY(remote->put_file(key, path, PutMode::kReplace));
     return Unit{};
   }
+  if (const auto* shared = dynamic_cast<const SharedFolder*>(&store)) {
+    return shared->put_file(key, path);
+  }
   YETO_ASSIGN(const std::string bytes, read_text_file(path, max_bytes));
   YETO_TRY(store.put(key, bytes, PutMode::kReplace));
   return Unit{};
@@ -205,6 +209,9 @@ Status download_file(const ObjectStore& store, std::string_view key, const fs::p
   const fs::path folder = fs::absolute(path).parent_path();
   std::error_code ignored;  // The write reports it.
   fs::create_directories(folder, ignored);
+  if (const auto* shared = dynamic_cast<const SharedFolder*>(&store)) {
+    return shared->get_file(key, path, max_bytes);
+  }
   const auto* remote = dynamic_cast<const RemoteStore*>(&store);
   if (remote == nullptr) {
     YETO_ASSIGN(const Bytes bytes, store.get(key, max_bytes));
@@ -226,9 +233,16 @@ bool is_store_url(std::string_view text) {
                      [](char c) { return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9'); });
 }
 
+Result<std::shared_ptr<ObjectStore>> open_store(std::string_view place) {
+  if (is_store_url(place)) {
+    return RemoteStore::open(std::string(place));
+  }
+  return SharedFolder::open(fs::path(place));
+}
+
 Result<std::shared_ptr<ObjectStore>> open_checkpoint_store(std::string_view text) {
   if (is_store_url(text)) {
-    return RemoteStore::open(std::string(text));
+    return open_store(text);
   }
   return LocalFolder::open(fs::path(text));
 }

@@ -174,12 +174,12 @@ TEST(LocalFolder, ListShowsOnlyBlobs) {
   TemporaryFolder folder;
   auto store = *LocalFolder::open(folder.path());
   fs::create_directories(folder.path() / "sub");
-  std::ofstream(folder.path() / ".a.0000.tmp") << "half";
+  std::ofstream(folder.path() / ".a.0123456789abcdef.tmp") << "half";
   std::ofstream(folder.path() / "strange name") << "x";
   ASSERT_TRUE(store->put("a", "x", PutMode::kReplace));
   EXPECT_EQ(*store->list(), std::vector<std::string>{"a"});
   EXPECT_TRUE(store->remove_unfinished());
-  EXPECT_FALSE(fs::exists(folder.path() / ".a.0000.tmp"));
+  EXPECT_FALSE(fs::exists(folder.path() / ".a.0123456789abcdef.tmp"));
   EXPECT_TRUE(fs::exists(folder.path() / "strange name"));
 }
 

@@ -21,14 +21,9 @@ from urllib.parse import urlsplit
 
 from yeto.bridge.credentials import aws, azure, gcp, login, machines, sky_config, vendors
 from yeto.bridge.credentials.login import NEVER, Login, Store
+from yeto.bridge.stores import CLOUD_OF_SCHEME
 from yeto.errors import YetoError
 
-_CLOUD_OF_SCHEME = {
-    **dict.fromkeys(("s3", "s3a", "r2", "oss"), "aws"),
-    **dict.fromkeys(("az", "abfs", "abfss"), "azure"),
-    "gs": "gcp",
-    "modal": "modal",
-}
 _END = "YETO_CREDENTIALS_END"  # For the head: a copy of a file does not show the original's age.
 _MARGIN_S = 1800  # For the question, the teardown, and a machine's own timer.
 _RENEW_S_MAX = 300
@@ -75,7 +70,7 @@ class Use:
 
 
 def _cloud_of(store: Store) -> str | None:
-    return _CLOUD_OF_SCHEME.get(store.url.partition("://")[0])
+    return CLOUD_OF_SCHEME.get(store.url.partition("://")[0])
 
 
 def _store_login(cloud: str, stores: list[Store], head: str | None) -> Login:

@@ -15,6 +15,7 @@ from pathlib import Path
 import yeto
 from yeto.errors import YetoError
 from yeto.learner.log import log
+from yeto.learner.outage import is_network_error, retrying
 from yeto.rl.process import start_child
 
 LOCKS = Path(__file__).parent / "locks"
@@ -69,7 +70,7 @@ class Lock:
                 size = f"{self.download_bytes / 1e9:.1f} GB"
                 log.info(f"installing {self.name} ({size}, once per machine); see {folder}.log")
                 (folder / "complete").unlink(missing_ok=True)
-                self._run_installers(folder)
+                retrying(lambda: self._run_installers(folder))
                 (folder / "complete").touch()
         return str(folder / "bin" / "python")
 
@@ -97,7 +98,8 @@ class Lock:
                 hint = "the lock file is for Linux on x86-64"
             hint += f"; or install {self.name} yourself and name its interpreter with {self.flag}"
             what = f"cannot install {self.name}: {command[2]} {failure}"
-            raise YetoError("E_SETUP", what, f"{folder}.log", hint)
+            code = "E_UNREACHABLE" if is_network_error(failure) else "E_SETUP"
+            raise YetoError(code, what, f"{folder}.log", hint)
 
 
 def own_root() -> Path:

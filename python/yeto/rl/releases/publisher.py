@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The trainer's side of releases: it is their only writer, and deletes those that nobody needs."""
 
+import re
 import shutil
 import threading
 from collections.abc import Collection, Iterator, Mapping
@@ -109,7 +110,7 @@ class Publisher:
                     self._store.delete(f"{key}.json")
             needed = {name for one in self._timeline.values() for name in one.objects}
             for name in names:
-                if name.endswith(DATA_SUFFIX) and name not in needed:
+                if re.fullmatch(f"[0-9a-f]{{64}}{DATA_SUFFIX}", name) and name not in needed:
                     self._store.delete(name)
 
     @contextmanager

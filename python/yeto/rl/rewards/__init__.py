@@ -12,10 +12,12 @@ import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from yeto.errors import YetoError
 from yeto.rl import user_code
+from yeto.rl.outage import OutageGuard
 from yeto.rl.rewards.built_in import load as load_built_in
 from yeto.rl.rewards.built_in import shown_name
 from yeto.rl.rewards.conventions import ANSWER, Sample, Score, answer_of
@@ -42,13 +44,23 @@ class Rewards:
             f"{name}#{index + 1}" if [ENVIRONMENT, *names].count(name) > 1 else name
             for index, name in enumerate(names)
         ]
+        self._guards = [
+            OutageGuard(f"the reward {name}", partial(self._scores, index), together=one.takes_list)
+            for index, (name, one) in enumerate(zip(self.names, self.functions, strict=True))
+        ]
+
+    @property
+    def trouble(self) -> str:
+        """Empty unless groups wait for a function whose service is away."""
+        return next(filter(None, (guard.trouble for guard in self._guards)), "")
 
     async def score(self, prompt: Prompt, episodes: Sequence[Episode]) -> list[Episode]:
         text = prompt.content
         if not isinstance(text, str):
             text = self._chat.decode(prompt.ids, special=True)
         samples = [_sample(prompt, text, episode) for episode in episodes if not episode.error]
-        calls = [self._scores(index, samples) for index in range(len(self.functions))]
+        has_trained = any(sample.policy_version for sample in samples)
+        calls = [guard.run(samples, has_trained) for guard in self._guards]
         by_function = [iter(scores) for scores in await asyncio.gather(*calls)]
         return [
             replace(episode, reward=None)

@@ -13,6 +13,8 @@ import subprocess
 from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
+from yeto.learner.log import log
+from yeto.learner.outage import Backoff, is_network_error
 from yeto.rl import user_code
 from yeto.rl.environments.interpreter import base_python, base_variables
 from yeto.rl.rewards.conventions import Function, Sample, Score
@@ -115,8 +117,18 @@ class Pool:
         self._workers: set[_Worker] = set()
 
     async def start(self) -> None:
-        if self._options.reward_function:
-            self._idle.put_nowait(await self._start_worker())
+        """A module may connect to its judge, or download it, while it is imported."""
+        backoff = Backoff()
+        while self._options.reward_function and self._idle.empty():
+            try:
+                self._idle.put_nowait(await self._start_worker())
+            except YetoError as error:
+                if not is_network_error(error.what):
+                    raise
+                if (pause := backoff.next_pause()) is None:
+                    raise YetoError("E_UNREACHABLE", error.what, error.where) from error
+                log.warning(f"{error.what}; trying again in {pause:.0f} s")
+                await asyncio.sleep(pause)
 
     async def call(self, index: int, samples: list[Sample]) -> list[Score]:
         """Raises CallFailed if the function raises for all samples, hangs, or ends its process."""

@@ -14,6 +14,7 @@ from yeto._core import data
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, weight_shapes
 from yeto.learner.options import Options
+from yeto.learner.outage import retrying_hub
 from yeto.tasks.diffusion.families import find_family
 from yeto.tasks.diffusion.family import Family
 from yeto.text.tokenizer import file_digest, optional_json
@@ -119,7 +120,7 @@ def _locate(choice: Choice, weights: bool, offline: bool) -> tuple[Path, str]:
         raise YetoError("E_MODEL", f"the model folder {model} does not exist", hint=hint)
     from yeto.bridge import hub
 
-    return hub.pipeline(model, choice.revision, weights, offline), "hub"
+    return retrying_hub(lambda: hub.pipeline(model, choice.revision, weights, offline)), "hub"
 
 
 def _check_configs(family: Family, model: str) -> None:

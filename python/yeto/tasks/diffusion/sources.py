@@ -17,6 +17,7 @@ from yeto import version
 from yeto._core import data
 from yeto.errors import YetoError
 from yeto.learner.options import Options
+from yeto.learner.outage import retrying_hub
 from yeto.tasks.diffusion import tables
 from yeto.tasks.diffusion.cache import CacheFolder
 from yeto.tasks.diffusion.media import CAPTION_SUFFIXES, TABLE_SUFFIXES, MediaError
@@ -135,9 +136,13 @@ class Source:
 
         self.name, _, revision = place.partition("@")
         revision = self._options.recipe.get("data_revision", revision)
-        commit, names, others = hub.resolve_media(self.name, revision, config or "", split or "")
+        commit, names, others = retrying_hub(
+            lambda: hub.resolve_media(self.name, revision, config or "", split or "")
+        )
         with ThreadPoolExecutor(8) as pool:
-            fetched = list(pool.map(lambda name: hub.fetch(self.name, commit, name), names))
+            fetched = retrying_hub(
+                lambda: list(pool.map(lambda name: hub.fetch(self.name, commit, name), names))
+            )
         self._folder = Path(fetched[0]["path"]).parents[names[0].count("/")]
         self.revision, self._other_splits = commit, set(others)
         return names

@@ -192,6 +192,9 @@ Result<BuildSettings> settings_of(const FlagTexts& texts) {
                  "the URL must not contain credentials; use the cloud's environment variables or "
                  "credential files");
   }
+  if (!out.store.empty() && out.store.find("://") == std::string::npos) {
+    out.store = std::filesystem::absolute(out.store).string();
+  }
   out.strict = flags.on("strict");
   out.dropped_max = flags.number("max-dropped", out.dropped_max * 100, 100) / 100;
   YETO_TRY(flags.status());

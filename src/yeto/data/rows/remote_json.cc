@@ -24,8 +24,6 @@ namespace {
 namespace fs = std::filesystem;
 using Json = nlohmann::json;
 
-constexpr std::string_view kSchemes[] = {"s3",    "s3a", "gs",  "az",    "abfs",
-                                         "abfss", "r2",  "oss", "https", "modal-volume"};
 constexpr std::uint64_t kPartBytes = std::uint64_t{64} << 20;
 constexpr int kTries = 3;
 constexpr int kChangesMax = 3;
@@ -92,9 +90,8 @@ bool take_hub_files(const Json& listing, Source& source) {
 }  // namespace
 
 bool is_object_url(std::string_view place) {
-  const std::size_t at = place.find("://");
-  return at != std::string_view::npos && std::find(std::begin(kSchemes), std::end(kSchemes),
-                                                   place.substr(0, at)) != std::end(kSchemes);
+  // The bridge knows the schemes. Local files are named by path, so that nodes get a copy.
+  return place.find("://") != std::string_view::npos && !place.starts_with("file://");
 }
 
 bool is_hub_id(std::string_view place) {

@@ -94,8 +94,8 @@ Result<bool> find_here(Source& source) {
     return false;
   }
   if (place.find("://") != std::string::npos) {
-    return fail(ErrorCode::kConfig, "the URL scheme is not supported", source.word.text,
-                "supported: s3:// gs:// az:// r2:// oss:// https://");
+    return fail(ErrorCode::kConfig, "local data is named by its path", source.word.text,
+                "remove file://");
   }
   if (!place.starts_with("hub:")) {
     YETO_ASSIGN(const bool local, find_local(source));

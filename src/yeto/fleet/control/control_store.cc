@@ -24,7 +24,7 @@ std::string folder_of(const RunRecord& record) {
 }
 
 Result<std::shared_ptr<ObjectStore>> open(const std::string& place, const std::string& folder) {
-  return store::open_checkpoint_store((std::filesystem::path(place) / folder).string());
+  return store::open_store((std::filesystem::path(place) / folder).string());
 }
 
 Result<std::string> text_of(const ObjectStore& store, const std::string& key) {

@@ -20,7 +20,7 @@ Result<CheckpointManifest> stored_checkpoint(const RunRecord& record) {
   if (!record.flags.has("checkpoint-copy")) {
     return CheckpointManifest();
   }
-  YETO_ASSIGN(const auto copy, store::open_checkpoint_store(record.flags.text("checkpoint-copy")));
+  YETO_ASSIGN(const auto copy, store::open_store(record.flags.text("checkpoint-copy")));
   YETO_ASSIGN(const sync::checkpoint::CopyFound found, sync::checkpoint::look_at_copy(*copy));
   if (found.newest_manifest.empty()) {
     return CheckpointManifest();
@@ -50,7 +50,7 @@ Status store_checkpoint(const RunPaths& paths, const RunRecord& record) {
     return Unit{};
   }
   YETO_ASSIGN(auto source, store::LocalFolder::open(paths.checkpoint()));
-  YETO_ASSIGN(auto target, store::open_checkpoint_store(record.flags.text("checkpoint-copy")));
+  YETO_ASSIGN(auto target, store::open_store(record.flags.text("checkpoint-copy")));
   return sync::CheckpointCopy({.source = std::move(source),
                                .target = std::move(target),
                                .run_id = record.run_id,

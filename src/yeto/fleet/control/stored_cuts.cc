@@ -35,7 +35,7 @@ Result<std::int64_t> newest_step_in(const std::shared_ptr<store::ObjectStore>& o
 }
 
 std::int64_t newest_step_at(const std::string& url) {
-  return url.empty() ? 0 : store::open_checkpoint_store(url).and_then(newest_step_in).value_or(0);
+  return url.empty() ? 0 : store::open_store(url).and_then(newest_step_in).value_or(0);
 }
 
 struct FoundCut {
@@ -45,7 +45,7 @@ struct FoundCut {
 using FoundCuts = std::multimap<std::int64_t, FoundCut, std::greater<>>;  // By round.
 
 Status add_stored_cuts(const std::string& url, FoundCuts& out) {
-  YETO_ASSIGN(const auto objects, store::open_checkpoint_store(url));
+  YETO_ASSIGN(const auto objects, store::open_store(url));
   YETO_ASSIGN(const std::vector<std::int64_t> steps, store::snapshot_steps(*objects));
   for (const std::int64_t step : steps) {
     YETO_ASSIGN(const store::Snapshot cut, store::read_snapshot(*objects, step));
@@ -156,7 +156,7 @@ CutMirror::CutMirror(const RunPaths& paths, const RunRecord& record, int seat,
 
 Status CutMirror::start() {
   if (!url_.empty()) {
-    YETO_ASSIGN(store_, store::open_checkpoint_store(url_));
+    YETO_ASSIGN(store_, store::open_store(url_));
     YETO_ASSIGN(stored_, newest_step_in(store_));
   }
   if (store_ || !trainers_url_.empty()) {

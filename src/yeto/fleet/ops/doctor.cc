@@ -371,7 +371,7 @@ Result<std::string> check_ports(const FlagValues& flags) {
 }
 
 Result<std::string> check_store(const std::string& place, bool conditional) {
-  YETO_ASSIGN(const auto objects, store::open_checkpoint_store(place));
+  YETO_ASSIGN(const auto objects, store::open_store(place));
   const std::string key = strf("yeto-doctor-{:016x}", random_u64());
   YETO_TRY(
       objects->put(key, "1", conditional ? store::PutMode::kCreate : store::PutMode::kReplace));

@@ -17,16 +17,23 @@
 namespace yeto::fleet::ops {
 namespace {
 
+// The path, or its lowest parent that exists. A check creates no folder.
+std::filesystem::path nearest_folder(const std::filesystem::path& path) {
+  std::error_code problem;
+  std::filesystem::path folder = std::filesystem::absolute(path, problem);
+  while (!std::filesystem::exists(folder, problem) && folder.has_relative_path()) {
+    folder = folder.parent_path();
+  }
+  return folder;
+}
+
 class EarlyChecks {
  public:
   explicit EarlyChecks(Launch& launch) : launch_(launch), flags_(launch.record.flags) {}
 
   void check_runs_folder(const Registry& registry) {
     std::error_code problem;
-    std::filesystem::path folder = std::filesystem::absolute(registry.dir(), problem);
-    while (!std::filesystem::exists(folder, problem) && folder.has_relative_path()) {
-      folder = folder.parent_path();
-    }
+    const std::filesystem::path folder = nearest_folder(registry.dir());
     if (!std::filesystem::is_directory(folder, problem) || ::access(folder.c_str(), W_OK) != 0) {
       errors.push_back(config::flag_error_of({ErrorCode::kIo, "cannot create the run's folder",
                                               folder, "set YETO_HOME to a writable folder"}));
@@ -68,21 +75,26 @@ class EarlyChecks {
     }
   }
 
-  void check_buckets() {
+  // The learner's check has read --data and --cache-store, which need not be writable.
+  void check_stores() {
     for (const std::string_view flag :
-         {"output", "control-store", "checkpoint-copy", "snapshot-store"}) {
+         {"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store"}) {
       const std::string place = flags_.text(flag);
-      const bool is_bucket = store::is_store_url(place) && !place.starts_with("file:") &&
-                             !place.starts_with("hf:") && !place.starts_with("modal:");
-      if (!is_bucket || (flag == "snapshot-store" && config::is_rl(flags_))) {
-        continue;  // The check of RL has tried its stores.
+      const bool is_url = store::is_store_url(place);
+      if (place.empty() || (flag == "output" && (!is_url || place.starts_with("hf:")))) {
+        continue;  // artifact::check_target and check_remote know these.
       }
-      if (const auto written = check_store(place, flag == "control-store"); !written) {
+      const bool conditional = flag == "control-store" || flag == "checkpoint-copy";
+      if (const auto written =
+              check_store(is_url ? place : nearest_folder(place).string(), conditional);
+          !written) {
         Error error = written.error();
+        if (flag == "checkpoint-copy" && error.what.starts_with("has no conditional")) {
+          continue;  // The store must accept the condition, but may ignore it.
+        }
         error.what = "cannot write there: " + error.what;
-        // Only other machines write the copies, and they may have a role that this one lacks.
-        const bool is_copy = flag == "checkpoint-copy" || flag == "snapshot-store";
-        add(flag, place, error, !is_copy || error.code == ErrorCode::kConfig);
+        // Other machines may have a role or a mount that this one lacks.
+        add(flag, place, error, error.code == ErrorCode::kConfig || must_work_here(flag, error));
       }
     }
   }
@@ -111,6 +123,22 @@ class EarlyChecks {
   std::vector<FlagError> errors;
 
  private:
+  bool must_work_here(std::string_view flag, const Error& error) const {
+    if (flag == "output" || flag == "control-store") {
+      return true;
+    }
+    if (error.code == ErrorCode::kClosed || error.code == ErrorCode::kProtocol) {
+      return false;  // The helper process failed, not the store.
+    }
+    const RunRecord& record = launch_.record;
+    if (flag == "checkpoint-copy") {
+      return !record.has_head();
+    }
+    return config::is_rl(flags_) ||  // `yeto rl` reads these stores.
+           std::ranges::any_of(record.islands,
+                               [](const Slot& one) { return one.cloud == "local"; });
+  }
+
   void add(std::string_view flag, const std::string& value, const Error& error, bool is_certain) {
     const std::string note = strf("--{} {}: {}", flag, value, error.what);
     if (is_certain) {
@@ -168,14 +196,14 @@ class EarlyChecks {
 
 Checked check_before_renting(Launch& launch, const Context& context) {
   const RunRecord& record = launch.record;
-  if (!costs_money(record)) {
-    return Unit{};
-  }
   EarlyChecks checks(launch);
+  checks.check_stores();
+  if (!costs_money(record)) {
+    return fail_if_any({checks.errors});
+  }
   checks.check_runs_folder(context.registry);
   checks.check_variable_names();
   checks.check_hub_access();
-  checks.check_buckets();
   if (context.provider == nullptr) {
     checks.check_local_ports();
     if (!record.flags.on("offline") && !record.flags.on("skip-capacity-check")) {

@@ -165,7 +165,8 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
     make_absolute(path);
     return Unit{};
   });
-  for (const char* flag : {"rl-store", "snapshot-store", "rollout-python"}) {
+  for (const char* flag :
+       {"rl-store", "snapshot-store", "checkpoint-copy", "cache-store", "rollout-python"}) {
     check(flag, [&](std::string& place) {
       // Each island looks a program up in its own PATH or home.
       const bool is_name = flag == std::string_view("rollout-python") &&

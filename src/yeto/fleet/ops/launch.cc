@@ -278,8 +278,8 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   if (line.values.has("resume-run")) {
     YETO_ASSIGN(Launch resumed, prepare_resume(line, context));
     YETO_TRY(resumed.kind == Launch::Kind::kResume ? check_installation(resumed) : Unit{});
-    if (resumed.kind == Launch::Kind::kResume && costs_money(resumed.record)) {
-      YETO_TRY(check_providers(resumed, context));
+    if (resumed.kind == Launch::Kind::kResume) {
+      YETO_TRY(costs_money(resumed.record) ? check_providers(resumed, context) : Unit{});
       YETO_TRY(check_before_renting(resumed, context));
     }
     if (resumed.kind == Launch::Kind::kResume || resumed.kind == Launch::Kind::kTakeOver) {

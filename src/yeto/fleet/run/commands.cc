@@ -213,6 +213,7 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
     out.push_back(strf("OMP_NUM_THREADS={}", threads_of(record.flags, slot)));
   }
   append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false", "YETO_LOG_TIMES=1"});
+  out.push_back(strf("YETO_RECOVER_TIMEOUT={}", seconds(core_config(record).recover_timeout)));
   return out;
 }
 
