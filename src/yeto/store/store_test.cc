@@ -35,7 +35,7 @@ class TemporaryFolder {
 
 enum class Kind { kMemory, kFolder };
 
-class AnyStore : public testing::TestWithParam<Kind> {
+class AnyStore : public ::testing::TestWithParam<Kind> {
  protected:
   void SetUp() override {
     if (GetParam() == Kind::kMemory) {
@@ -90,7 +90,7 @@ TEST_P(AnyStore, KeysArePlainNames) {
   EXPECT_TRUE(store_->list()->empty());
 }
 
-INSTANTIATE_TEST_SUITE_P(Kinds, AnyStore, testing::Values(Kind::kMemory, Kind::kFolder),
+INSTANTIATE_TEST_SUITE_P(Kinds, AnyStore, ::testing::Values(Kind::kMemory, Kind::kFolder),
                          [](const auto& kind) {
                            return kind.param == Kind::kMemory ? "Memory" : "Folder";
                          });
