@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from cli_fakes import Run, is_alive, until
-from lab import ENDLESS, ROOT_USER, lab, processes_with
+from lab import ENDLESS, ROOT_USER, kill_all, lab, processes_with
 from test_cli import yeto
 from test_islands import LIMIT_S, RunOf, islands
 from test_run_faults import codes, kill
@@ -187,6 +187,21 @@ def test_a_head_notifies_and_its_result_is_waited_for(lab):
     assert (lab.folder / "box1/told").read_text().count("has ended: STOPPED") == 1
     assert lab.is_clean("box1", "box2")
     assert files_with_secret(lab.folder) == [run.folder / "security/notify"]
+
+
+@pytest.mark.slow(reason="starts a head node")
+def test_the_best_version_outlives_a_head_that_ended_while_its_submitter_was_away(lab):
+    lab.add_host("box1")
+    lab.add_host("box2")
+    head = ("--syncer-region", "ssh:box1", "--control-store", str(lab.folder / "store"))
+    run = lab.launch("job", "ssh:1xcpu@box2", "--local-steps", "40", *head)
+    kill(processes_of(lab))
+    leases = (lab.folder / "store" / run.folder.name).glob
+    run.until(lambda: any("SUCCEEDED" in one.read_text() for one in leases("e*.lease")), "the end")
+    kill_all(f"YETO_NODE={lab.nodes('box1')}")
+    run.expect_end("SUCCEEDED")
+    done = lab("export", "job", "--version", "best", "--out", "best")
+    assert done.returncode == 0, done.stderr
 
 
 def from_elsewhere(tool, words):

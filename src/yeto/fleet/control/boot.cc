@@ -4,6 +4,7 @@
 #include <cstdlib>
 #include <set>
 
+#include "yeto/artifact/best.h"
 #include "yeto/base/digest.h"
 #include "yeto/base/process.h"
 #include "yeto/fleet/control/handover.h"
@@ -234,6 +235,9 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
                                   paths.inputs(),      paths.input_list(),   paths.wheels(),
                                   paths.known_hosts(), paths.code()};
   places.insert(places.end(), {paths.resumed_json(), paths.notify_target()});
+  if (const auto best = artifact::find_best(paths.root)) {  // Only a better one may replace it.
+    places.push_back(best->folder);
+  }
   if (is_only_local(paths, record)) {  // Else the syncer downloads it from the store.
     places.push_back(paths.checkpoint());
   }

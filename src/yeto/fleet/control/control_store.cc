@@ -3,6 +3,7 @@
 
 #include <cstdlib>
 
+#include "yeto/artifact/best.h"
 #include "yeto/base/digest.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/relay/files.h"
@@ -44,6 +45,10 @@ std::string numbered(std::string_view word, std::uint64_t number) {
   return strf("{}{:08}", word, number);
 }
 
+std::string key_of(std::uint64_t epoch, const std::string& name) {
+  return numbered("e", epoch) + "." + replaced(name, "/", "__");
+}
+
 struct Listing {
   std::uint64_t epoch = 0;
   std::map<std::string, std::string> keys;  // by file
@@ -63,7 +68,8 @@ Result<Listing> list(const ObjectStore& store) {
 }
 
 ControlStore::Depth depth_of(const std::string& name) {
-  return name.starts_with("artifacts") ? ControlStore::Depth::kResult
+  return name.starts_with("artifacts") || name.find("/best/") != name.npos
+             ? ControlStore::Depth::kResult
          : name.find('/') != name.npos ? ControlStore::Depth::kLogs
                                        : ControlStore::Depth::kState;
 }
@@ -184,11 +190,8 @@ Status ControlStore::pull_start_files() const {
 
 Status ControlStore::push(Depth depth, bool last) {
   const MutexLock lock(mutex_);
-  const auto key_of = [&](const std::string& name) {
-    return numbered("e", epoch_) + "." + replaced(name, "/", "__");
-  };
   const auto put = [&](const std::string& name, const std::string& text) {
-    return store_->put(key_of(name), text, PutMode::kReplace);
+    return store_->put(key_of(epoch_, name), text, PutMode::kReplace);
   };
   // Read first and written last: who finds a state finds all that it speaks of.
   const RunState now = read_state(paths_).value_or(StoredState{}).state;
@@ -208,7 +211,8 @@ Status ControlStore::push(Depth depth, bool last) {
       const bool is_result = depth_of(file.name) == Depth::kResult;
       const std::string name =
           is_result ? result_ + file.name.substr(file.name.find('/') + 1) : file.name;
-      YETO_TRY(store::upload_file(*store_, key_of(name), paths_.root / file.name, kFileBytesMax));
+      YETO_TRY(store::upload_file(*store_, key_of(epoch_, name), paths_.root / file.name,
+                                  kFileBytesMax));
       pushed_[file.name] = file.bytes;
     }
   }
@@ -223,6 +227,20 @@ Status ControlStore::push(Depth depth, bool last) {
                  : Status(Unit{});
 }
 
+Status ControlStore::push_best() {
+  const MutexLock lock(mutex_);
+  const auto best = artifact::find_best(paths_.root);
+  for (const FileEntry& file :
+       best ? files_in(paths_.root, best->folder) : std::vector<FileEntry>()) {
+    if (!pushed_.contains(file.name)) {
+      YETO_TRY(store::upload_file(*store_, key_of(epoch_, file.name), paths_.root / file.name,
+                                  kFileBytesMax));
+      pushed_[file.name] = file.bytes;
+    }
+  }
+  return Unit{};
+}
+
 Result<double> ControlStore::pull(Depth depth, const std::filesystem::path& state_to) const {
   YETO_ASSIGN(const Listing listing, list(*store_));
   double renewed = 0;
@@ -230,7 +248,7 @@ Result<double> ControlStore::pull(Depth depth, const std::filesystem::path& stat
     const bool is_result = name.starts_with(result_);
     const std::filesystem::path file =
         is_result ? paths_.artifacts() / name.substr(result_.size()) : paths_.root / name;
-    if (depth_of(name) == Depth::kResult &&
+    if (name.starts_with("artifacts") &&
         (!is_result || !is_plain_name(name.substr(result_.size())))) {
       continue;
     }

@@ -220,8 +220,10 @@ bool RunMachines::close(bool down) {
 }
 
 // Uploads the last cuts, and a head's last checkpoint if its syncer has ended before the copy did.
+// A head also uploads the best version.
 bool RunMachines::checkpoint_is_safe() {
   bool safe = !record_.has_head() || store_checkpoint(paths_, record_).has_value();
+  safe = (!record_.has_head() || !store_ || store_->push_best()) && safe;
   for (auto& [seat, mirror] : cuts_) {
     safe = (mirror.is_downloading() || mirror.synchronize()) && safe;
   }

@@ -4,8 +4,7 @@
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/fleet/view/log_reader.h"
-#include "yeto/fleet/view/run_look.h"
-#include "yeto/fleet/view/status.h"
+#include "yeto/fleet/view/problems.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -42,6 +41,9 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context) {
   const Nanos patience = from_seconds(launch.record.flags.number("stall-timeout"));
   LogReader logs(paths, {.since = utc_text(since)});
   std::set<std::string> problems;
+  std::string warning;
+  Context quiet = context;
+  quiet.say = [&](const std::string& text) { warning = text; };
   bool stopping = false;
   int replaced = 0;
   launch.kind = Launch::Kind::kTakeOver;
@@ -51,7 +53,9 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context) {
       context.say(
           "stopping the run and delivering its result; Ctrl-C leaves that to the background\n");
     }
-    refresh_run(paths, context, true);
+    const std::string warned = std::exchange(warning, "");
+    refresh_run(paths, quiet, true);
+    context.say(warning == warned ? "" : warning);
     const RunLook look = glance_at(paths);
     logs.read([&](const LogSource& source, std::string_view line) {
       context.say(strf("{} | {}\n", source.label, line));
@@ -65,7 +69,8 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context) {
       return exit_code_of_run(run);
     }
     context.say(run.over ? "" : new_problems_text(run, problems));
-    const bool lost = run.phase == "CONTROL_LOST";
+    // A head is not heard of while another process downloads its result.
+    const bool lost = end_on_head(look) ? !warning.empty() : run.phase == "CONTROL_LOST";
     well_at = lost ? well_at : monotonic_now();
     std::error_code problem;
     if (lost && !look.far && !std::filesystem::exists(paths.down(), problem) &&
@@ -74,7 +79,7 @@ Result<int> wait_for_run(Launch launch, double since, const Context& context) {
       const Status started = start_run(launch, context);
       context.say(started ? "" : started.error().text());
     } else if (replaced > kControllersReplacedMax || monotonic_now() - well_at > patience) {
-      return fail(ErrorCode::kUnreachable, "the run's controller is lost, so its result is unknown",
+      return fail(ErrorCode::kUnreachable, "the result cannot be had from the run's controller",
                   paths.root.string(), "the run may still be active: yeto status " + run.name);
     }
     context.sleep(look.far ? 2 : 0.5);
