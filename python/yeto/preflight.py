@@ -59,7 +59,8 @@ def hub_weights(model: str, revision: str | None) -> Weights | None:
         return None
     is_pipeline = any(file.filename == "model_index.json" for file in files)
     used = r"[^/]+/[^/.]+\.safetensors" if is_pipeline else r"model[^/]*\.safetensors"
-    files = [file for file in files if re.fullmatch(used, file.filename)]  # Not their copies.
+    # Other files are copies, unless no weights have the usual names.
+    files = [file for file in files if re.fullmatch(used, file.filename)] or files
     return Weights(
         sum(file.file_size or 0 for file in files),
         sum(file.file_size or 0 for file in files if file.will_download),

@@ -7,6 +7,7 @@ import os
 import shutil
 import signal
 
+import pytest
 from hub_server import hub  # noqa: F401
 from rl_runs import lab, numpy_rl  # noqa: F401
 from test_islands import islands  # noqa: F401
@@ -111,3 +112,16 @@ def test_a_learner_keeps_a_folder_of_the_user_that_has_the_name_of_its_result(is
         done = islands("learner", *flags, f"--out-dir={tmp_path}", f"--local-steps={steps}")
         assert done.returncode == 0, done.stderr
     assert [path.read_text() for path in tmp_path.glob("adapter.kept-*/*")] == ["mine"]
+
+
+@pytest.mark.parametrize("flag", ["--val-data=org/rows", "--snapshot-store=s3://runs/a"])
+def test_a_service_that_stays_away_ends_a_learner_with_a_transient_error(islands, hub, flag):
+    hub.is_away = True  # It answers 503 as a bucket too.
+    islands.env = hub.environment(islands.folder / "hf") | {
+        **{name: islands.env[name] for name in ("YETO_HOME", "PYTHONPATH")},
+        "YETO_RECOVER_TIMEOUT": "0.5", "AWS_ENDPOINT_URL_S3": hub.url, "AWS_REGION": "us-east-1",
+        "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b",
+    }  # fmt: skip
+    flags = (f"--model={islands.model}", f"--data={islands.rows}", *islands.backend)
+    done = islands("learner", *flags, "--out-dir=out", "--local-steps=1", flag)
+    assert done.returncode == 69 and "trying again in" in done.stderr, done.stderr

@@ -41,7 +41,7 @@ def answer(method, p):
     return {"bytes": size}
 )";
 
-class RemoteStoreTest : public testing::Test {
+class RemoteStoreTest : public ::testing::Test {
  protected:
   RemoteStoreTest() : folder_(fs::temp_directory_path() / strf("yeto-remote-{:x}", random_u64())) {
     fs::create_directories(folder_ / "objects");

@@ -6,9 +6,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from yeto.bridge.stores import open_store, parse_store
+from yeto.bridge.stores import ObjectStore, open_store, parse_store
 from yeto.errors import YetoError
-from yeto.rl.ports import Store
 
 __all__ = ["check_store", "open_store", "parse_store", "trainer_store"]
 
@@ -28,7 +27,7 @@ def check_store(place: str | Path) -> None:
     store.delete(key)
 
 
-def trainer_store(url: str | None, folder: Path, run_id: str | None, seat: int) -> Store:
+def trainer_store(url: str | None, folder: Path, run_id: str | None, seat: int) -> ObjectStore:
     """The store of one trainer island: below `url` (--rl-store), or else in the run's `folder`."""
     root = open_store(url or folder / "rl")
     return (root.child(run_id) if url and run_id else root).child(f"trainer-{seat}")
