@@ -67,7 +67,8 @@ Status choose_checkpoint(const VerbLine& line, exporting::ExportOptions& options
   }
   const fleet::RunPaths paths{options.checkpoint};
   if (const auto record = fleet::read_run_record(paths);
-      record && fleet::seats_with_cuts(*record) > 0 && options.version == "last") {
+      record && (fleet::seats_with_cuts(*record) > 0 || record->has_head()) &&
+      options.version == "last") {
     YETO_ASSIGN(fleet::NewestWeights newest, fleet::newest_weights(paths, *record));
     options.checkpoint = std::move(newest.checkpoint);
     options.cuts = std::move(newest.cuts);

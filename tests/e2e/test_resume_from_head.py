@@ -89,6 +89,7 @@ def test_another_machine_resumes_a_finished_run_from_the_store(lab: Lab) -> None
     first.until(lambda: status()["state"] == "SUCCEEDED", "the end")
     assert not lab.is_clean("box1"), "the head waits for its submitter"
     ended_at = status()["global_step"]
+    assert f"global step {ended_at}" in succeed(lab, "export", "far", "--out", "from-the-store")
     shutil.rmtree(lab.home / "runs")
     (lab.home / "ssh_config").write_text(config)
     model, rows, heldout = move_inputs(lab, "model", "rows.jsonl", "heldout.jsonl")

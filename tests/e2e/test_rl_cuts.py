@@ -117,15 +117,34 @@ def test_a_run_that_loses_its_last_rollout_island_delivers_its_last_round(numpy_
     assert "no result" not in run.logs() + lab("status", "cuts").stdout
 
 
-def test_a_trainer_whose_host_is_wiped_continues_from_its_cut(numpy_rl, lab):
+def test_a_killed_trainer_continues_from_its_cut_in_a_new_folder(numpy_rl, lab):
     run = start(numpy_rl, *ON_HOST, *OFTEN)
     saved = run.until(lambda: newest(run.folder), "a cut")
-    destroy(lab, "box1")
+    run.kill("yeto.learner")
     assert resumed_from(run) >= saved
     succeed(lab, "stop-run", "cuts")
     run.expect_end("STOPPED")
     expect_policy(run, run.output, run.rounds()[-1]["step"])
     assert len(list((run.folder / "islands/0/snapshots").iterdir())) == 2
+
+
+@slow
+@pytest.mark.parametrize("mode", ["async", "strict"])
+def test_one_of_two_trainers_gets_its_cut_back_and_their_merge_is_delivered(numpy_rl, lab, mode):
+    fleet = ("--gpu", "ssh:1xcpu@box1,ssh:1xcpu@box2", "--rl-sync-mode", mode)
+    run = start(numpy_rl, *fleet, *OFTEN)
+    run.until(lambda: newest(run.folder, "islands/1/snapshots/step-*") >= 4, "the other's cut")
+    saved = run.until(lambda: newest(run.folder), "a cut")
+    destroy(lab, "box1")
+    before = newest(run.folder)
+    run.until(lambda: newest(run.folder) > before + 4, "cuts of the new trainer")
+    assert run.events("resume")[0]["from_step"] >= saved
+    succeed(lab, "stop-run", "cuts", "--mode", "no-relaunch")
+    for pid in run.processes("yeto.learner"):
+        os.kill(pid, signal.SIGKILL)
+    assert run.wait_for_end()["state"] == "FAILED"
+    manifest = json.loads((run.output / "yeto_manifest.json").read_text())
+    assert manifest["checkpoint"]["global_step"] == run.step()
 
 
 @slow

@@ -7,7 +7,8 @@ import json
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -114,15 +115,27 @@ def _export(flags: argparse.Namespace) -> dict[str, Any]:
 
 def _prefers_cut(flags: argparse.Namespace) -> bool:
     """Whether only a cut has the wanted version. Releases may have stayed on a remote trainer."""
-    store = trainer_store(flags.store, Path(flags.run_dir), flags.run_id, flags.island)
-    releases = set(map(version_of, release_keys(store.child("releases").keys())))
+    releases: set[int] = set()
+    with _warning_if_unreadable():
+        store = trainer_store(flags.store, Path(flags.run_dir), flags.run_id, flags.island)
+        releases.update(map(version_of, release_keys(store.child("releases").keys())))
     if flags.version in releases:
         return False
-    cuts = dict(snapshot.folders(Path(flags.run_dir, f"islands/{flags.island}/snapshots")))
-    if flags.version in cuts or (cuts and not releases):
-        return True
-    newest = max([-1, *cuts, *(Copies(url, 1).newest() for url in _cut_urls(flags))])
-    return newest > max(releases, default=-1)
+    cuts = set(dict(snapshot.folders(Path(flags.run_dir, f"islands/{flags.island}/snapshots"))))
+    for url in _cut_urls(flags):
+        with _warning_if_unreadable():
+            cuts.add(Copies(url, 1).newest())
+    return flags.version in cuts or max(cuts, default=-1) > max(releases, default=-1)
+
+
+@contextmanager
+def _warning_if_unreadable() -> Iterator[None]:
+    try:
+        yield
+    except YetoError as error:
+        sys.stderr.write(
+            show_controls(f"warning: a store may have a newer version: {error.what}\n")
+        )
 
 
 def _cut_urls(flags: argparse.Namespace) -> list[str]:
@@ -234,8 +247,9 @@ def _find_cut(flags: argparse.Namespace, scratch: Path) -> Path:
             cuts = {snapshot.check(Path(place))["step"]: Path(place)}
     for url in urls:
         above = max(cuts, default=-1) if flags.version is None else -1
-        if flags.version not in cuts and Copies(url, 1).fetch(scratch, above, flags.version):
-            cuts |= snapshot.folders(scratch)
+        with _warning_if_unreadable() if cuts else nullcontext():
+            if flags.version not in cuts and Copies(url, 1).fetch(scratch, above, flags.version):
+                cuts |= snapshot.folders(scratch)
     return cuts[_choose(cuts, flags, place, "--snapshot-keep")]
 
 

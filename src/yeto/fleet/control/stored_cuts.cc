@@ -16,6 +16,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr Nanos kCutRetry = 15 * kSecond;
+constexpr Nanos kStoreSearch = 120 * kSecond;
 constexpr Nanos kTrainerStorePoll = 60 * kSecond;
 
 // Where the trainer itself copies its cuts to. Empty for a folder that this machine does not have.
@@ -112,6 +113,9 @@ Status fetch_cuts_from_head(const RunPaths& paths, const RunRecord& record, cons
 
 Result<NewestWeights> newest_weights(const RunPaths& paths, const RunRecord& record) {
   NewestWeights out{paths.root};
+  // A store that hangs must not keep the weights in the folder from being delivered.
+  const bridge::CancelScope scope(
+      [end = monotonic_now() + kStoreSearch] { return monotonic_now() > end; });
   const Result<CheckpointManifest> local = local_checkpoint(paths);
   const Result<CheckpointManifest> stored = stored_checkpoint(record);
   CheckpointManifest checkpoint = local.value_or(std::nullopt);
@@ -123,7 +127,8 @@ Result<NewestWeights> newest_weights(const RunPaths& paths, const RunRecord& rec
     return checkpoint && std::ranges::count(checkpoint->state.versions, 0U) == 0 &&
            checkpoint->state.global_step >= step + checkpoint->state.versions.size();
   };
-  if (record.trainer_seats() > 1 && all_merged_since(0)) {  // It has the work of all trainers.
+  // Only the checkpoint has the work of several trainers.
+  if (seats_with_cuts(record) == 0 || (record.trainer_seats() > 1 && all_merged_since(0))) {
     return out;
   }
   FoundCuts found;

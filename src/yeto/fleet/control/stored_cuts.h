@@ -24,7 +24,7 @@ struct NewestWeights {
   // Those that are newer than the checkpoint, newest first, each as FOLDER/step-N or URL/step-N.
   std::vector<std::string> cuts = {};
 };
-// Of an RL run. kNotFound if nothing trained is saved, or the error of a store that may have it.
+// kNotFound for an RL run that has saved no round, or the error of a store that may have one.
 Result<NewestWeights> newest_weights(const RunPaths& paths, const RunRecord& record);
 
 // Keeps the newest cut of one trainer in both the run's folder and the control store.

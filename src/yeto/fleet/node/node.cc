@@ -550,10 +550,18 @@ class Node {
   // The exit comes last: the machine is given back as soon as it is heard.
   void report_end(int exit) {
     const std::string unfit = std::exchange(beat_.unfit, "");
-    for (Status shipped = ship(true); !shipped && is_patient(shipped.error());
-         shipped = ship(true)) {
+    const std::uint64_t of_cuts = beat_.unsaved_bytes;
+    for (const fs::path& folder : {paths_.result(spec_.seat), paths_.island(spec_.seat) / "best"}) {
+      for (const FileEntry& file : files_in(folder, folder)) {
+        beat_.unsaved_bytes += file.bytes;  // The machine is kept for as long as they may take.
+      }
     }
-    beat_ = {.exit = exit, .unfit = unfit, .unsaved_bytes = beat_.unsaved_bytes};
+    Status shipped = ship(true);
+    while (!shipped && is_patient(shipped.error())) {
+      shipped = ship(true);
+    }
+    beat_ = {
+        .exit = exit, .unfit = unfit, .unsaved_bytes = shipped ? of_cuts : beat_.unsaved_bytes};
     if (insist({.method = "beat", .beat = beat_}) && spec_.stays) {
       stay();
     }
