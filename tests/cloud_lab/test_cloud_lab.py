@@ -283,6 +283,7 @@ def test_an_rl_run_continues_from_its_cut_when_its_only_trainer_is_destroyed(lab
     lab.type("yeto stop-run spot")
     lab.ends("spot", "STOPPED")
     lab.expect_adapter("spot")
+    assert "delivery_failed" not in lab.type("yeto logs spot --stream controller")
     rounds = json.loads((lab.folder / "spot/yeto_manifest.json").read_text())["rl"]["rounds"]
     stored = f"cuts/seat-0/step-{rounds:09d}.MANIFEST.json"
     assert rounds >= later and any(key.endswith(stored) for key in lab.cloud.objects("yeto-runs/"))

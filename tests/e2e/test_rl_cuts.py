@@ -8,10 +8,12 @@ import json
 import os
 import shutil
 import signal
+from contextlib import suppress
+from pathlib import Path
 
 import numpy as np
 import pytest
-from lab import kill_all, lab
+from lab import kill_all, lab, processes_with
 from rl_runs import DECOUPLED, numpy_rl, rl
 from safetensors.numpy import load_file
 from test_moved_runs import succeed
@@ -39,7 +41,7 @@ def start(rl, *flags):
     for host in ("box1", "box2"):
         if any(host in str(flag) for flag in flags):
             rl.lab.add_host(host)
-    run = rl.tiny("cuts", ENDLESS, "--lr", "0.0005", *flags, reward="judge")
+    run = rl.tiny("cuts", ENDLESS, "--lr", "1e-5", *flags, reward="judge")
     run.until(lambda: run.status() and len(run.rounds()) >= 3, "three rounds")
     return run
 
@@ -51,6 +53,16 @@ def newest(folder, pattern="islands/0/snapshots/step-?????????"):
 def destroy(lab, host):
     kill_all(f"YETO_NODE={lab.nodes(host)}")
     shutil.rmtree(lab.nodes(host), ignore_errors=True)
+
+
+def kill_trainers(lab):
+    found = []
+    for pid in processes_with(f"YETO_NODE={lab.folder}"):
+        with suppress(OSError):
+            if b"yeto.learner" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                os.kill(pid, signal.SIGKILL)
+                found.append(pid)
+    assert found
 
 
 def resumed_from(run, times=1):
@@ -120,7 +132,7 @@ def test_a_run_that_loses_its_last_rollout_island_delivers_its_last_round(numpy_
 def test_a_killed_trainer_continues_from_its_cut_in_a_new_folder(numpy_rl, lab):
     run = start(numpy_rl, *ON_HOST, *OFTEN)
     saved = run.until(lambda: newest(run.folder), "a cut")
-    run.kill("yeto.learner")
+    kill_trainers(lab)
     assert resumed_from(run) >= saved
     succeed(lab, "stop-run", "cuts")
     run.expect_end("STOPPED")
@@ -140,8 +152,7 @@ def test_one_of_two_trainers_gets_its_cut_back_and_their_merge_is_delivered(nump
     run.until(lambda: newest(run.folder) > before + 4, "cuts of the new trainer")
     assert run.events("resume")[0]["from_step"] >= saved
     succeed(lab, "stop-run", "cuts", "--mode", "no-relaunch")
-    for pid in run.processes("yeto.learner"):
-        os.kill(pid, signal.SIGKILL)
+    kill_trainers(lab)
     assert run.wait_for_end()["state"] == "FAILED"
     manifest = json.loads((run.output / "yeto_manifest.json").read_text())
     assert manifest["checkpoint"]["global_step"] == run.step()
@@ -155,8 +166,9 @@ def test_a_cost_limit_that_is_reached_while_the_trainer_restarts_delivers_its_cu
     run.until(lambda: newest(run.folder), "a cut")
     (model := lab.model / "config.json").rename(model.with_suffix(".away"))
     model.mkdir()  # The next node keeps asking for this input.
-    run.kill("yeto.learner")
+    kill_trainers(lab)
     end = run.wait_for_end()
+    assert run.island(0)["attempt"] > 0
     assert (
         end["state"] == "STOPPED" and "--max-cost" in json.dumps(end) and not run.events("resume")
     )
@@ -225,4 +237,4 @@ def test_a_sharded_trainer_of_two_nodes_resumes_and_delivers_all_shards(rl, lab)
     expect_policy(run, run.output, last)
     base, trained = (load_file(one / "model.safetensors") for one in (lab.model, run.output))
     for name, values in base.items():  # The rows are in their order.
-        np.testing.assert_allclose(trained[name], values, atol=0.001 * last)
+        np.testing.assert_allclose(trained[name], values, atol=1e-4 * last)

@@ -19,7 +19,7 @@ _PIECE = 16 << 20
 
 def send_file(ranks: Ranks, to: int, parts: Iterable[Any]) -> None:
     """`parts` are buffers of bytes."""
-    for part in map(memoryview, parts):
+    for part in (memoryview(one) for one in parts):
         for begin in range(0, len(part), _PIECE):
             piece = np.array(part[begin : begin + _PIECE], np.uint8)
             ranks.send(np.array([len(piece)], np.int64), to)

@@ -413,12 +413,12 @@ std::optional<SpawnReport> Controller::helper_ended(std::optional<Handle>& helpe
 }
 
 void Controller::watch_helpers() {
-  const bool overdue = monotonic_now() >= delivery_deadline_;
+  const auto overdue = [this] { return monotonic_now() >= delivery_deadline_; };
   const auto report_failure = [&](const std::string& what) {
     feed(event::Delivered{false, strf("{} {}, see yeto logs {} --stream controller", what,
-                                      overdue ? "timed out" : "failed", record_.name)});
+                                      overdue() ? "timed out" : "failed", record_.name)});
   };
-  if (const auto report = helper_ended(export_, overdue || hooks_.down_requested())) {
+  if (const auto report = helper_ended(export_, overdue() || hooks_.down_requested())) {
     if (report->exit != 0) {
       report_failure("the export");
     } else if (const Status staged = stage({paths_.exported()}); !staged) {
@@ -436,7 +436,7 @@ void Controller::watch_helpers() {
     }
     finish_delivery();
   }
-  if (const auto report = helper_ended(send_, overdue || hooks_.down_requested());
+  if (const auto report = helper_ended(send_, overdue() || hooks_.down_requested());
       report && report->exit == 0) {
     end_delivery(record_.output);
   } else if (report) {
