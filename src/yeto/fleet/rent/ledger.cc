@@ -4,11 +4,23 @@
 #include <algorithm>
 
 namespace yeto::fleet {
+namespace {
 
-double Rental::usd(Nanos now) const { return usd_of(usd_h, gone.value_or(now) - asked); }
+double usd_between(const Rental& rental, Nanos from, Nanos to) {
+  double out = 0;
+  for (const auto& [until, usd_h] : rental.earlier_prices) {
+    out += usd_of(usd_h, std::min(until, to) - from);
+    from = std::max(from, until);
+  }
+  return out + usd_of(rental.usd_h, to - from);
+}
+
+}  // namespace
+
+double Rental::usd(Nanos now) const { return usd_between(*this, asked, gone.value_or(now)); }
 
 double Rental::working_usd(Nanos now) const {
-  return enrolled ? usd_of(usd_h, kept.value_or(ending.value_or(now)) - *enrolled) : 0;
+  return enrolled ? usd_between(*this, *enrolled, kept.value_or(ending.value_or(now))) : 0;
 }
 
 Ledger::Ledger(std::span<const JournalEntry> entries) {
@@ -37,6 +49,8 @@ void Ledger::add(const JournalEntry& entry) {
     rental->id = entry.what;
     rental->address = entry.reason;
     rental->usd_h = entry.usd;
+  } else if (entry.kind == "priced") {
+    rental->earlier_prices.emplace_back(at, std::exchange(rental->usd_h, entry.usd));
   } else if (entry.kind == "refused") {
     rental->ending = rental->gone = rental->asked;
   } else if (entry.kind == "enrolled") {

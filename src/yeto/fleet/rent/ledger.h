@@ -7,6 +7,7 @@
 #include <optional>
 #include <span>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "yeto/fleet/run/journal.h"
@@ -26,6 +27,8 @@ struct Rental {
   std::optional<Nanos> ending = {};
   std::optional<Nanos> gone = {};
   std::optional<Nanos> kept = {};  // its island has ended, and it was to stay
+  // Until when each price before `usd_h` was billed, oldest first.
+  std::vector<std::pair<Nanos, double>> earlier_prices = {};
 
   std::string name() const { return token.substr(0, token.find('#')); }
   // From the request to the verdict: no provider bills more.
@@ -37,8 +40,8 @@ struct Rental {
 class Ledger {
  public:
   explicit Ledger(std::span<const JournalEntry> entries = {});
-  // Takes rent, stray, rented, refused, enrolled, kept, ending, gone and traffic; passes over the
-  // rest.
+  // Takes rent, stray, rented, priced, refused, enrolled, kept, ending, gone and traffic; passes
+  // over the rest.
   void add(const JournalEntry& entry);
 
   const std::vector<Rental>& rentals() const { return rentals_; }  // oldest first

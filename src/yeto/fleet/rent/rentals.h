@@ -198,6 +198,7 @@ class Rentals {
   void add_audit(const Slot& slot);
   void advance_audits();
   void audited(Audit& audit, const Answer& answer);
+  void reprice(const Machine& machine);
   bool is_stray(const Audit& audit, const Machine& machine, const Answer& answer) const;
   static bool is_clean(const Audit& audit);
 

@@ -160,6 +160,7 @@ void Rentals::audited(Audit& audit, const Answer& answer) {
     }
     empty = false;
     if (!is_stray(audit, machine, answer)) {
+      reprice(machine);
       continue;
     }
     const auto namesake = std::ranges::find(ledger_.rentals(), machine.name, &Rental::token);
@@ -179,6 +180,18 @@ void Rentals::audited(Audit& audit, const Answer& answer) {
            entry.second.slot.hosts == audit.slot.hosts;
   });
   audit.clean = empty && closing_since_ && !in_use ? audit.clean + 1 : 0;
+}
+
+// A spot price may move while the machine runs.
+void Rentals::reprice(const Machine& machine) {
+  for (auto& [index, held] : held_) {
+    const Rental& one = rental(held);
+    if (one.token == machine.name && one.id && !one.ending && machine.usd_h &&
+        std::abs(*machine.usd_h - one.usd_h) > 1e-6) {
+      standings_[one.offer].billed = machine.usd_h;
+      record(held, {.kind = "priced", .usd = *machine.usd_h});
+    }
+  }
 }
 
 bool Rentals::is_stray(const Audit& audit, const Machine& machine, const Answer& answer) const {

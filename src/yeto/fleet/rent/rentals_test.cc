@@ -317,6 +317,24 @@ TEST(Rentals, K8LimitsEndARunWithItsResultBeforeTheyAreReached) {
   }
 }
 
+TEST(Rentals, MaxCostHoldsWhenTheSpotPriceMoves) {
+  for (const double factor : {2.0, 0.5}) {
+    FleetWorld w(2);
+    w.steps_wanted = kEndless;
+    w.config.usd_max = 40;
+    w.pass(3000 * kSecond);
+    // The fake bills a machine's whole life at its last price.
+    const double correction = (1 - factor) * w.cloud.billed_usd(w.now);
+    for (FakeMachine& one : w.cloud.machines) {
+      one.machine.usd_h = factor * one.machine.usd_h.value_or(0);
+    }
+    w.pass(600 * kSecond);
+    w.kill_controller();
+    EXPECT_EQ(w.finish(), kExitLimit);
+    EXPECT_NEAR(w.cloud.billed_usd(w.now) + correction, 37, 3);
+  }
+}
+
 TEST(Rentals, K10AfterNoRelaunchIslandsGoOnAndNoneIsReplaced) {
   FleetWorld w(2);
   ASSERT_TRUE(w.reach(0, kRunning) && w.reach(1, kRunning));
