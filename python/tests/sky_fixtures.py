@@ -147,6 +147,9 @@ class Clouds:
         self.refusals: dict[str, str] = {}  # by action
         self.quota = 64
         self.verda: list[dict[str, str]] = []
+        self.verda_volumes: dict[str, dict[str, Any]] = {}  # by id
+        self.verda_keys: list[dict[str, str]] = []
+        self.verda_orders: list[dict[str, Any]] = []  # All are refused.
         self.verda_images: list[str] = []
         self.verda_market: dict[str, Any] = {}  # by what follows /instance-; all else fails
 
@@ -155,8 +158,23 @@ class Clouds:
         if request.path == "/verda/oauth2/token":
             token = dict.fromkeys(["access_token", "refresh_token", "scope", "token_type"], "t")
             return Response(json.dumps(token | {"expires_in": 3600}))
+        if request.path == "/verda/ssh-keys":
+            if request.method == "POST":
+                self.verda_keys.append(json.loads(body) | {"id": "key"})
+            return Response(json.dumps(self.verda_keys))
+        if request.path.startswith("/verda/volumes"):
+            if request.method == "DELETE" and json.loads(body)["is_permanent"]:
+                del self.verda_volumes[request.path.rpartition("/")[2]]
+            return Response(json.dumps(list(self.verda_volumes.values())))
         if request.path == "/verda/instances":
+            if request.method == "POST":
+                self.verda_orders.append(json.loads(body))
+                refusal = {"code": "service_unavailable", "message": "No capacity available"}
+                return Response(json.dumps(refusal), 503)
             if request.method == "PUT":
+                for volume in self.verda_volumes.values():
+                    if volume["instance_id"] in json.loads(body)["id"]:
+                        volume.update(status="detached", instance_id=None)
                 self.verda = [one for one in self.verda if one["id"] not in json.loads(body)["id"]]
             return Response(json.dumps(self.verda))
         if request.path == "/verda/images":

@@ -314,6 +314,35 @@ def test_a_silent_cloud_is_not_an_empty_one(bridge: Bridge) -> None:
     assert refused(bridge, "find", cloud="lambda", prefix="").code == "E_UNREACHABLE"
 
 
+def test_a_spot_order_on_verda_leaves_no_disk_and_a_refusal_has_its_reason(bridge):
+    order = request("verda", "spot-abc123-l0-a0", spot=True) | {"dry_run": False}
+    error = refused(bridge, "create", **order)
+    assert CLOUDS.verda_orders[-1]["os_volume"]["on_spot_discontinue"] == "delete_permanently"
+    assert error.code == "E_NO_CAPACITY" and error.what.endswith("No capacity available")
+
+
+def test_disks_on_verda_are_found_and_deleted_only_if_they_are_ours(elsewhere, monkeypatch):
+    def volume(id, name, on=None, boots=True):
+        status = "attached" if on else "detached"
+        return id, dict(id=id, name=name, status=status, instance_id=on, is_os_volume=boots)
+
+    lost, live, reused = (f"y-abc123-l0-a{attempt}-0a1b2c3d-head" for attempt in range(3))
+    ours = [volume("lost", lost), volume("live", live, on="i")]
+    others = [
+        volume("mine", "mine-0a1b2c3d-head"),
+        volume("copy", f"{lost}-copy"),
+        volume("data", lost, boots=False),
+        volume("reused", reused, on="the user's machine"),
+    ]
+    monkeypatch.setattr(CLOUDS, "verda", [{"id": "i", "hostname": live, "status": "running"}])
+    monkeypatch.setattr(CLOUDS, "verda_volumes", dict(ours + others))
+    found = elsewhere.call("find", cloud="verda", prefix="")["machines"]
+    assert [one["name"] for one in found] == ["y-abc123-l0-a0", "y-abc123-l0-a1"]
+    for one in found:
+        elsewhere.call("terminate", cloud="verda", name=one["name"], id=one["id"])
+    assert CLOUDS.verda_volumes == dict(others) and not CLOUDS.verda
+
+
 def test_check_and_credentials_give_names_and_the_next_step(elsewhere: Bridge) -> None:
     """S-2, FB-19."""
     assert elsewhere.call("check", cloud="verda") == {}
@@ -476,9 +505,10 @@ def test_h3_verda_tells_prices_and_stock(
 
 def test_h3_runpod_and_nebius_tell_prices_and_stock(environment: dict[str, str]) -> None:
     found = with_sdk(environment, Path(__file__).with_name("vendor_doubles.py").read_text())
-    assert found["runpod prices"] == [[2.4, 1, "RunPod's API"], [2.4, None, "RunPod's API"]]
+    assert found["runpod prices"] == [[2.4, 1, "RunPod's API"]]
     assert [one["score"] for one in found["runpod stock"]] == [9, 6, 3, 0, None]
     assert found["runpod stock"][1]["zones"] == [{"zone": "US-CA-1", "score": 6}]
+    assert found["nebius billed"] == [2 * 1.25, 2 * 2.5, None], "two nodes; then no answer"
     assert found["nebius prices"] == [[1.8, 1, "Nebius's calculator"]], "one region has no project"
     assert [one["score"] for one in found["nebius stock"]] == [9, 6, 3, 0, 9, 6, None, 0, 3, None]
 

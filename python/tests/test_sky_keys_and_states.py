@@ -50,6 +50,7 @@ nodes.lambda_utils.LambdaCloudClient = verda.VerdaClient = azure.get_client = la
 nodes.nebius_utils.delete_cluster = gcp_nodes._wait_for_operations = MagicMock()
 sky.provision.nebius.instance._cleanup_security_group = MagicMock()
 nodes.runpod_utils.get_registry_auth_resources = lambda _: (None, None)
+nodes.verda_disks.detached = dict
 for cloud, states in {STATES}.items():
     for state in states.split():
         row = dict(id="one", name=HOST, status=state)
@@ -67,6 +68,11 @@ for cloud, states in {STATES}.items():
         seen = len(nodes.states(cloud, place))
         nodes.end(cloud, place)
         result["ended"].setdefault(cloud, {{}})[state] = [seen, delete.call_count]
+client.virtual_machines.list.return_value = []
+for shared in (False, True):
+    delete.reset_mock()
+    nodes.end("azure", nodes.Place(CLUSTER, WHERE | dict(use_external_resource_group=shared)))
+    result.setdefault("groups deleted", []).append(delete.call_count)
 """
 
 
@@ -106,3 +112,7 @@ def test_a_node_gets_only_what_it_needs_to_end_itself(result):
         "verda": {},
         "azure": {"~/.azure/msal_token_cache.json": "tokens"},
     }
+
+
+def test_an_azure_group_without_a_machine_is_deleted_unless_it_is_the_users(result):
+    assert result["groups deleted"] == [1, 0]

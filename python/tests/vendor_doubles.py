@@ -1,21 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """For `with_sdk`: the bridge's calls, with stand-ins for the packages of runpod and nebius.
 
-Their fields are those of runpod's GraphQL and of nebius.capacity.v1 in nebius 0.6.
+Their fields are those of runpod's REST API v2 and of nebius 0.6.
 """
 
 import importlib
-import re
 import sys
 from types import SimpleNamespace as Is
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 from yeto.bridge.sky import market, methods, vendors
 
 result: dict[str, Any] = {}
 modules: Any = sys.modules
-spot_usd_h = [0.8, 1.2]
-STOCK = {"1": "High", "2": "Medium", "4": "Low", "8": None}  # by the cards of a machine
+STOCK = {"1": "HIGH", "2": "MEDIUM", "4": "LOW", "8": None}  # by the cards of a machine
 
 
 def prices(cloud: str) -> list[Any]:
@@ -27,18 +26,18 @@ def ask(region: str, kind: str, spot: bool = False, nodes: int = 1) -> dict[str,
     return {"region": region, "instance_type": kind, "spot": spot, "nodes": nodes}
 
 
-def graphql(query: str) -> Any:
-    card: dict[str, Any] = {"id": "NVIDIA L4"}
-    if "securePrice secureSpotPrice" in query:
-        card |= {"securePrice": 2.4, "secureSpotPrice": spot_usd_h.pop(0)}
-    where = r'{gpuCount: (\d), secureCloud: true, dataCenterId: "US-CA-1"}'
-    for name, count in re.findall(rf"(\w+): lowestPrice\(input: {where}\) {{ stockStatus", query):
-        card[name] = {"stockStatus": STOCK[count]}
-    return {"data": {"gpuTypes": [card]}}
+def rest(url: str, params: dict[str, str], **_: Any) -> Any:
+    assert url == "https://api.runpod.io/v2/catalog/gpus"
+    card: dict[str, Any] = {"id": "NVIDIA L4", "price": {"secure": 2.4, "community": 1.9}}
+    if params:
+        level = STOCK[params.pop("count")]
+        assert params == {"include": "AVAILABILITY", "product": "POD", "cloud": "SECURE"}
+        card |= {"dataCenters": [{"id": "US-CA-1", "availability": level}]} if level else {}
+    return Is(raise_for_status=lambda: None, json=lambda: {"gpus": [card]})
 
 
-modules["runpod.api.graphql"] = Is(run_graphql_query=graphql)
-result["runpod prices"] = prices("runpod") + prices("runpod")
+vendors.runpod.runpod, vendors.runpod.requests = Is(api_key="key"), Is(get=rest)
+result["runpod prices"] = prices("runpod")
 asks = [*(ask("US", f"{count}x_L4_SECURE") for count in STOCK), ask("US", "1x_A40_SECURE")]
 result["runpod stock"] = methods.capacity("runpod", asks)["answers"]
 
@@ -81,3 +80,22 @@ result["nebius prices"] = prices("nebius")
 asks = [ask("eu-north1", f"gpu_{at}") for at in range(len(ADVICE))]
 asks += [asks[0] | change for change in ({"nodes": 5}, {"spot": True}, {"region": "me-west1"})]
 result["nebius stock"] = methods.capacity("nebius", asks)["answers"]
+
+# A spot island of two nodes that another head has rented, while its price moves.
+sdk = MagicMock()
+vendors.nebius.compute = vendors.nebius.billing = vendors.nebius.nebius_common = lambda: sdk
+modules["nebius.api.nebius.billing.v1"] = sdk
+importlib.import_module("sky.catalog.data_fetchers.fetch_nebius")._pack_any = lambda one: one
+costs = [
+    Is(total_costs=[Is(aggregation_unit=Is(unit="hour"), general=Is(total=Is(cost=usd)))])
+    for usd in ("1.25", "1.25", "2.5", "2.5")
+]
+sdk.InstanceServiceClient().get = AsyncMock(return_value=MagicMock())
+sdk.CalculatorServiceClient().estimate_batch = AsyncMock(side_effect=[*costs, TimeoutError()])
+vendors.nebius_utils.list_instances = lambda project: {
+    role: {"name": f"moves-abc123-l0-a0-0a1b2c3d-12ab-{role}", "status": "RUNNING"}
+    for role in ("head", "worker")
+}
+result["nebius billed"] = [
+    methods.find("nebius", "moves")["machines"][0]["usd_h"] for _ in range(3)
+]

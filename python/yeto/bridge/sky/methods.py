@@ -31,6 +31,8 @@ _SLOW_BYTES_PER_MINUTE = 600_000_000
 PACKAGES = {"gcp": "googleapiclient", "azure": "azure.mgmt", "nebius": "nebius", "runpod": "runpod"}
 BAD_REQUEST = ValueError | exceptions.NotSupportedError | exceptions.ResourcesUnavailableError
 
+# How SkyPilot logs a refusal of Verda, which has two lines, and of RunPod, Lambda or Nebius.
+PROVISIONER_ERROR = r"(?:during instance launch|run_instances error): (.+)(?:\n.*( message: .*))?"
 SETUP_FAILED = "Failed to (run setup commands|start (ray|skylet))"
 # What SkyPilot adds to a job's output: a prefix for each line, and its own first and last lines.
 JOB_NOISE = (
@@ -112,6 +114,18 @@ def _usd_h(resources: Any, count: int) -> float | None:
     return None
 
 
+def _nebius_prices(places: list[nodes.Place]) -> dict[str, float | None]:
+    """By cluster, as of now. One that is missing keeps its last price, and not the catalog's."""
+    prices: dict[str, float | None] = {}
+    try:
+        for place in places:
+            ids = nodes.states("nebius", place)
+            prices[place.cluster] = sum(map(vendors.nebius_usd_h, ids)) or None
+    except Exception as error:  # A missing price must not hide a machine.
+        print(f"cannot get the current prices of nebius: {error}", file=sys.stderr)
+    return prices
+
+
 def _log_path(name: str) -> Path:
     return STATE / f"{name}.log"
 
@@ -125,6 +139,8 @@ def _launched(cloud: str, name: str, request: str) -> Any:
         causes = "\n".join(f"{type(one).__name__}: {one}" for one in error.failover_history)
         text = f"{causes or error}\n{_log_path(name).read_text()}"
         text = "\n".join([*re.findall(r"handler error: (.*)", text)[-1:], text])
+        if reason := re.search(PROVISIONER_ERROR, provider.plain(text)):
+            text = "".join(reason.groups(""))
         raise _refused(cloud, name, text, "E_NO_CAPACITY") from error
     except RuntimeError as error:
         if not re.search(SETUP_FAILED, str(error)):
@@ -277,6 +293,9 @@ def find(cloud: str, prefix: str) -> dict[str, Any]:
                 place, tags = _place(cloud, handle), nodes.our_tags(rented.labels or {})
                 found[cluster] = nodes.Node(record["name"], place, record["launched_at"], tags)
                 prices[cluster] = _usd_h(rented, handle.launched_nodes)
+        found = {key: node for key, node in found.items() if provider.is_ours(node.name, prefix)}
+        if cloud == "nebius":
+            prices = _nebius_prices([node.place for node in found.values()])
     machines = [
         {
             "name": node.name,
@@ -286,7 +305,6 @@ def find(cloud: str, prefix: str) -> dict[str, Any]:
             "usd_h": prices.get(cluster),
         }
         for cluster, node in sorted(found.items())
-        if provider.is_ours(node.name, prefix)
     ]
     return {"machines": machines}
 

@@ -19,7 +19,7 @@ from sky.provision.nebius import utils as nebius_utils
 from sky.provision.runpod import utils as runpod_utils
 
 from yeto.bridge.provider import NAME, NAME_TAG
-from yeto.bridge.sky import market, vendors
+from yeto.bridge.sky import market, vendors, verda_disks
 from yeto.errors import YetoError
 
 # Our name, SkyPilot's hash of the user, on nebius a random part, and the node's role.
@@ -136,7 +136,10 @@ def _nebius(region: str) -> Iterator[Node]:
 
 
 def _hosts(cloud: str) -> list[tuple[str, str, str]]:
-    """Id, host name and state of all nodes, on the clouds that have one list for an account."""
+    """Id, host name and state of all nodes, on the clouds that have one list for an account.
+
+    A disk that Verda has kept counts as a node, so a machine is not gone until its disk is.
+    """
     if cloud == "lambda":
         found = lambda_utils.LambdaCloudClient().list_instances()
         rows = [(one["id"], one.get("name"), one["status"]) for one in found]
@@ -146,6 +149,7 @@ def _hosts(cloud: str) -> list[tuple[str, str, str]]:
     else:
         found = verda.VerdaClient().instances_get()
         rows = [(one.instance_id, one.hostname, one.status) for one in found]
+        rows += [(key, name, verda_disks.STATE) for key, name in verda_disks.detached().items()]
     rows = [(key, host or "", (state or "unclear").lower()) for key, host, state in rows]
     return [row for row in rows if row[2] not in ENDED]
 
@@ -197,7 +201,13 @@ def states(cloud: str, place: Place) -> dict[str, str]:
 def end(cloud: str, place: Place) -> None:
     left = states(cloud, place)
     if cloud == "verda":  # SkyPilot leaves those that are switched off
-        for key in (key for key, state in left.items() if state != "deleting"):
+        for key in (
+            key for key, state in left.items() if state not in ("deleting", verda_disks.STATE)
+        ):
             verda.VerdaClient().instance_action(instance_id=key, action="delete")
-    elif left:
+        for key, state in states(cloud, place).items():
+            if state == verda_disks.STATE:
+                verda_disks.delete(key)
+    # The resource group that SkyPilot made on Azure may hold an address though it has no machine.
+    elif left or place.where.get("use_external_resource_group") is False:
         provision.terminate_instances(cloud, place.cluster, place.where)

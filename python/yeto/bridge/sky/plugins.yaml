@@ -1,3 +1,4 @@
 # SPDX-License-Identifier: Apache-2.0
 plugins:
   - class: yeto.bridge.sky.keys.KeepKeys
+  - class: yeto.bridge.sky.verda_disks.DeleteOnPreemption

@@ -6,9 +6,10 @@ import json
 import os
 import re
 from collections.abc import Iterator
+from functools import cache
 from typing import Any
 
-from sky.adaptors import nebius, verda
+from sky.adaptors import nebius, runpod, verda
 from sky.catalog import nebius_catalog
 from sky.provision.nebius import utils as nebius_utils
 from sky.provision.runpod.utils import GPU_NAME_MAP
@@ -17,6 +18,7 @@ from yeto.bridge.sky import market
 
 Row = dict[str, Any]
 TIMEOUT_S = 30
+RUNPOD_GPUS = "https://api.runpod.io/v2/catalog/gpus"  # SkyPilot 0.14.1 has a client for v1 only.
 LEVELS = {"high": 9, "medium": 6, "low": 3}
 PLENTY = 4  # machines, where nebius names no level
 
@@ -67,52 +69,42 @@ def verda_image(instance_type: str) -> str:
     return max(versions)[2] if versions else ""
 
 
-def _runpod(fields: str) -> dict[str, Row]:
-    """Of each card, by SkyPilot's name."""
-    graphql = importlib.import_module("runpod.api.graphql")
-    answer = graphql.run_graphql_query(f"query {{ gpuTypes {{ id {fields} }} }}")
-    cards = {one["id"]: one for one in answer["data"]["gpuTypes"]}
+def _runpod(**params: str) -> dict[str, Row]:
+    """Each GPU type of the REST API's catalog, by SkyPilot's name."""
+    headers = {"Authorization": f"Bearer {runpod._get_api_key()}"}
+    answer = runpod.requests.get(RUNPOD_GPUS, params=params, headers=headers, timeout=TIMEOUT_S)
+    answer.raise_for_status()
+    cards = {one["id"]: one for one in answer.json()["gpus"]}
     return {name: cards[id] for name, id in GPU_NAME_MAP.items() if id in cards}
 
 
 def _runpod_prices(rows: list[Row]) -> Iterator[Row]:
-    cards = _runpod("securePrice secureSpotPrice")
+    """The API has no spot prices. SkyPilot bids its catalog's, so a spot pod costs just that."""
+    cards = _runpod()
     for row in rows:
         _, name, tier = row["instance_type"].split("_")
-        if tier != "SECURE" or name not in cards:
+        if name in cards and row["on_demand_usd_h"]:
+            usd_h = _usd(cards[name]["price"][tier.lower()], row["count"])
+            yield row | {"on_demand_usd_h": usd_h, "source": "RunPod's API"}
+        else:
             yield row
-            continue
-        usd_h = _usd(cards[name]["securePrice"], row["count"])
-        # SkyPilot bids its catalogue's price: that is what is paid, or it wins nothing.
-        bid, least = row["spot_usd_h"], _usd(cards[name]["secureSpotPrice"], row["count"])
-        yield row | {
-            "on_demand_usd_h": row["on_demand_usd_h"] and usd_h,
-            "spot_usd_h": bid if bid and least and bid >= round(least, 2) else None,
-            "source": "RunPod's API",
-        }
 
 
 def _runpod_stock(asks: list[Row]) -> Iterator[Row]:
-    """One question for each size of machine, with a field for each data centre."""
-    regions = {ask["region"] for ask in asks}
-    rows = [row for row in market.offers("runpod") if row["region"] in regions]
-    places = dict(enumerate(sorted({(row["region"], row["zone"]) for row in rows})))
-    told: dict[str, dict[str, Row]] = {}
+    """One request for each size of machine. The API omits data centers that do not offer it."""
+    places = sorted({(row["region"], row["zone"]) for row in market.offers("runpod")})
+    catalog, scores = cache(_runpod), LEVELS | {"none": 0}
     for ask in asks:
         count, name, tier = ask["instance_type"].split("_")
-        size = f"gpuCount: {int(count[:-1])}, secureCloud: {json.dumps(tier == 'SECURE')}"
-        if size not in told:
-            fields = [
-                f"z{n}: lowestPrice(input: {{{size}, dataCenterId: {json.dumps(zone)}}})"
-                for n, (_, zone) in places.items()
-            ]
-            told[size] = _runpod(" ".join(f"{one} {{ stockStatus }}" for one in fields))
-        zones: list[Row] = []
-        for n, (region, zone) in places.items():
-            if region == ask["region"] and name in told[size]:
-                level = (told[size][name][f"z{n}"] or {}).get("stockStatus")
-                if (score := LEVELS.get(level.lower()) if level else 0) is not None:
-                    zones.append({"zone": zone, "score": score})
+        cards = catalog(include="AVAILABILITY", product="POD", count=count[:-1], cloud=tier)
+        centers = cards.get(name, {}).get("dataCenters", [])
+        levels = {one["id"]: one["availability"].lower() for one in centers}
+        zones: list[Row] = [
+            {"zone": zone, "score": scores[level]}
+            for region, zone in places
+            if region == ask["region"] and name in cards
+            if (level := levels.get(zone, "none")) in scores
+        ]
         yield {"score": max((one["score"] for one in zones), default=None), "zones": zones}
 
 
@@ -133,6 +125,26 @@ def _nebius_prices(rows: list[Row]) -> Iterator[Row]:
     for row in own:
         if row["region"] in regions:
             yield row if row in rows else row | {"source": "Nebius's calculator"}
+
+
+def nebius_usd_h(instance_id: str) -> float:
+    """What a node costs now. Its spot price moves, and SkyPilot keeps prices for seven hours."""
+    prices = importlib.import_module("sky.catalog.data_fetchers.fetch_nebius")
+    compute, billing = nebius.compute(), nebius.billing()
+    instances = compute.InstanceServiceClient(nebius.sdk())
+    node = nebius.sync_call(
+        instances.get(compute.GetInstanceRequest(id=instance_id), timeout=prices.TIMEOUT)
+    )
+    request = prices._make_estimate_batch_request(
+        node.metadata.parent_id,
+        node.spec.resources.platform,
+        node.spec.resources.preset,
+        node.spec.check_presence("preemptible"),
+        [billing.OfferType.OFFER_TYPE_CONTRACT_PRICE],
+    )
+    calculator = billing.CalculatorServiceClient(nebius.sdk())
+    answer = nebius.sync_call(calculator.estimate_batch(request, timeout=prices.TIMEOUT))
+    return float(prices._get_hourly_total_cost(answer))
 
 
 def _nebius_advice() -> Iterator[Any]:
