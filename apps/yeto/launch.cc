@@ -7,6 +7,7 @@
 
 #include "verbs.h"
 #include "yeto/data/build/report.h"
+#include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/ops/wait.h"
 
 namespace yeto::apps {
@@ -33,6 +34,9 @@ ops::Outcome<int> launch_run(const config::ParsedLine& line) {
   ops::Context context = terminal();
   data::ProgressPrinter progress(stderr, ::isatty(STDERR_FILENO) != 0);
   context.tokenizing = [&](const data::BuildProgress& now) { progress.show(now, monotonic_now()); };
+  if (ops::contacts_nothing(line.values)) {
+    ops::keep_children_offline();
+  }
   YETO_ASSIGN(ops::Launch launch, ops::prepare_launch(line, context));
   progress.clear();
   if (line.values.on("dry-run")) {

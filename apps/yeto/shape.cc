@@ -8,6 +8,8 @@
 #include "yeto/base/process.h"
 #include "yeto/config/config.h"
 #include "yeto/fleet/ops/launch.h"
+#include "yeto/fleet/ops/offline.h"
+#include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/rl_rules.h"
 
@@ -78,17 +80,26 @@ std::string explanation(const FlagValues& flags, const fleet::ShapeAnswer& answe
 ops::Outcome<int> run_shape(const VerbLine& line) {
   FlagValues flags = line.values;
   YETO_TRY(ops::fail_if_any({refusals(flags)}));
+  if (flags.on("apply") ? ops::contacts_nothing(flags) : flags.on("offline")) {
+    ops::keep_children_offline();
+  }
   // A launch makes the same plan, except for slow links between own machines.
   if (flags.on("apply") && flags.has("gpu") && !flags.has("uplink") && !flags.has("downlink")) {
     return launch_with(fleet::with_planned_layouts(flags));
   }
-  YETO_ASSIGN(fleet::ShapeAnswer answer, fleet::make_plan(flags));
+  YETO_ASSIGN(fleet::ShapeAnswer answer,
+              fleet::make_plan(flags, ops::measure_data(flags, terminal())));
   std::ranges::copy(line.warnings, std::back_inserter(answer.chosen.notes));
   const std::vector<FlagError>& errors = answer.chosen.errors;
   if (flags.on("apply")) {
+    terminal().say(errors.empty() && !line.json ? alternatives_text(answer) : "");
     return errors.empty() ? launch_with(answer.launch) : report(errors, line.json);
   }
   ops::check_as_launch(answer, terminal());
+  if (answer.launch.has("gpu")) {
+    const auto trainers = fleet::parse_fleet(answer.launch.text("gpu")).fleet.slots.size();
+    answer.chosen.notes.push_back(fleet::work_at_risk(answer.launch, static_cast<int>(trainers)));
+  }
   const std::string text = line.json              ? shape_json(answer)
                            : flags.has("explain") ? explanation(flags, answer)
                                                   : shape_text(answer);

@@ -12,7 +12,12 @@ from bench.figures import Figure, print_figure
 
 RUNS = 1000
 TIMES = 7
-TARGETS = {"budget": "--budget=50", "flops": "--flops=5000", "tokens": "--tokens=1B"}
+TARGETS = {
+    "budget": "--budget=50",
+    "flops": "--flops=5000",
+    "tokens": "--tokens=1B",
+    "small_job": "--budget=50 --tokens=10M",
+}
 
 
 def yeto(home: Path, *words: str) -> str:
@@ -56,8 +61,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         home = Path(folder)
         for name, target in TARGETS.items():
-            figure = Figure(f"planner/shape_{name}", "ms", limit=200)
-            measure(figure, home, "shape", "--offline", "--model=llama31-8b", target)
+            figure = Figure(
+                f"planner/shape_{name}", "ms", limit=400 if name == "small_job" else 200
+            )
+            measure(figure, home, "shape", "--offline", "--model=llama31-8b", *target.split())
         write_runs(home)
         line = ["status", "--all", "-o", "json"]
         if [run["state"] for run in json.loads(yeto(home, *line))] != ["SUCCEEDED"] * RUNS:

@@ -61,6 +61,6 @@ def test_the_token_reaches_head_and_node(lab: Lab, cloud: Path, source: str) -> 
     saved.unlink(missing_ok=True)
     lab.env.pop("HF_TOKEN", None)
     line = ["org/rows" if word == "rows.jsonl" else word for word in LAUNCH]
-    refused = lab(*line, "--gpu=aws:1xl4@us-west-2", "--dry-run")
+    refused = lab(*line, "--gpu=aws:1xl4@us-west-2")
     assert refused.returncode == 77, refused.stderr
     assert "the islands could not download it: the dataset is gated" in refused.stderr

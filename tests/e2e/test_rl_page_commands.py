@@ -14,7 +14,7 @@ def command_lines(page, start):
 def test_the_rl_plans_have_a_speed_and_a_launch_command(tmp_path):
     page = DocPage("rl/planning.md", tmp_path / "empty")
     search, named = (page.run(f"{line} --offline") for line in command_lines(page, "yeto shape"))
-    assert "RL rounds per hour" in search and "yeto launch --gpu" in search
+    assert "RL rounds per hour" in search and "yeto launch --budget" in search
     assert "RL rounds per hour" in named and "8 x H100" in named
 
 

@@ -6,6 +6,7 @@ golden files again.
 
 import json
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -88,7 +89,7 @@ def test_worth_is_shown_and_does_not_cut_speed_time_or_cost(model: str) -> None:
 
 
 def test_a_budget_buys_most_worth_unless_another_objective_is_named(model: str) -> None:
-    line = ["--model", model, "--budget=50"]
+    line = ["--model", model, "--budget=70"]
     plan, fastest = answer(*line, "--top=3"), answer(*line, "--objective=tflops")
     assert plan["islands"] == answer(*line, "--top=3", "--objective=worth")["islands"]
     assert len(plan["islands"]) < len(fastest["islands"])
@@ -106,9 +107,9 @@ def test_a_longer_interval_is_not_picked_if_the_fleet_would_learn_less(model: st
 
 
 def test_a_long_interval_may_pay_for_one_larger_island(model: str) -> None:
-    line = ["--model=llama31-8b", "--budget=5"]
+    line = ["--model=llama31-8b", "--budget=8"]
     plan, usual = answer(*line), answer(*line, "--sync-interval-steps=24")
-    assert len(plan["islands"]) == 1 and plan["cost"]["budgeted_usd_h"] <= 5
+    assert len(plan["islands"]) == 1 and plan["cost"]["budgeted_usd_h"] <= 8
     assert plan["worth"]["tokens_per_s"] > 1.2 * usual["worth"]["tokens_per_s"]
 
 
@@ -229,6 +230,7 @@ def test_models_that_cannot_be_trained(name: str, code: str, expected: str) -> N
 )
 def test_golden_answers(model: str, name: str, words: list[str]) -> None:
     text = shape("--model", model, *words).stdout.replace(model, "MODEL")
+    text = re.sub(r'\d+(?= days old)|(?<="age_days": )\d+', "0", text)
     if name.endswith("json"):  # last digits differ between maths libraries
         rounded = json.loads(text, parse_float=lambda number: float(f"{float(number):.9g}"))
         rounded["inputs_sha256"] = "DIGEST"  # the model's path is part of it
@@ -249,7 +251,7 @@ def test_p1_the_launch_of_a_plan_is_that_plan(model: str, tmp_path: Path) -> Non
     assert by_file.stdout == yeto("launch", *words, "--print-config").stdout
     again = json.loads(yeto("shape", *words, "--json").stdout)
     assert again["refusals"] == [] and again["tokens_per_s"] == plan["tokens_per_s"]
-    clouds = {island["cloud"] for island in plan["islands"]}
+    clouds = {"gcp", "lambda", "modal"}
     for found, named in zip(plan["islands"], again["islands"], strict=True):
         prices = [offer["usd_h"] for offer in found["offers"]]
         assert prices == [offer["usd_h"] for offer in named["offers"]]

@@ -164,8 +164,9 @@ def test_traffic_with_a_bucket_is_free_only_in_its_region(sky: Sky) -> None:
     assert cost(*line, region=None)["copies_usd_h"] > 0
     assert cost("--gpu=verda:1xh100", line[1], region="eu-north-1")["syncer"] == "aws/eu-north-1"
     rl = ("--training-mode=rl", line[0], "--rl-store=s3://bucket/rl")
-    assert cost(*rl, region="us-east-1")["traffic_usd_h"] == 0
-    assert cost(*rl, region="us-west-2")["traffic_usd_h"] > 0
+    for region in ("us-east-1", "us-west-2"):
+        traffic = sky.plan(*rl, "--no-cache", bucket_region=region)["rl"]["traffic"]
+        assert (traffic["releases_usd_h"] == 0) == (region == "us-east-1")
 
 
 def test_the_store_bridge_tells_the_region_of_a_bucket_only_on_aws(monkeypatch: Any) -> None:

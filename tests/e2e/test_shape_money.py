@@ -50,12 +50,14 @@ def test_the_printed_command_and_apply_carry_the_picks():
     plan = answer(*QUICK_START, BUCKET)
     (line,) = re.findall("^to launch  yeto launch (.*)", shape(*QUICK_START, BUCKET).stdout, re.M)
     assert picks(plan)["wire-dtype"] == "q4"
-    for words in (shlex.split(line)[:-2], plan["launch_argv"][2:]):
-        assert {f"--{flag}={value}" for flag, value in picks(plan).items()} < set(words)
-        assert f"--syncer-region={plan['cost']['syncer']}" in words
-        again = answer(*[word for word in words if word != "--offline"])
-        assert not picks(again)
-        assert again["cost"]["total_usd_h"] == pytest.approx(plan["cost"]["total_usd_h"])
+    words = plan["launch_argv"][2:]
+    assert {f"--{flag}={value}" for flag, value in picks(plan).items()} < set(words)
+    assert f"--syncer-region={plan['cost']['syncer']}" in words
+    again = answer(*[word for word in words if word != "--offline"])
+    assert not picks(again)
+    assert again["cost"]["total_usd_h"] == pytest.approx(plan["cost"]["total_usd_h"])
+    printed = answer(*[word for word in shlex.split(line)[:-2] if word != "--offline"])
+    assert printed["launch_argv"] == plan["launch_argv"]
 
 
 @pytest.mark.parametrize(

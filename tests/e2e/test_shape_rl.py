@@ -69,11 +69,11 @@ def test_the_search_finds_the_best_split_of_a_machine(model):
 
 
 def test_a_found_fleet_gives_the_same_plan_when_it_is_named(model):
-    found = plan(model, "--budget=80", STORE, *LONG, "--min-islands=2", "--top=2")
+    found = plan(model, "--budget=110", STORE, *LONG, "--min-islands=2", "--top=2")
     assert found["rl"]["placement"] == "decoupled" and len(found["next_best"]) == 1
     roles = [island["role"] for island in found["rl"]["islands"]]
     assert roles.count("trainer") == 2 and roles.count("rollout") % 2 == 0
-    text = shape(RL, "--model", model, "--budget=80", STORE, *LONG, "--min-islands=2").stdout
+    text = shape(RL, "--model", model, "--budget=110", STORE, *LONG, "--min-islands=2").stdout
     assert answer(*[w for w in launch_line(text)[1:-4] if w != "--offline"])["rl"] == found["rl"]
     capped = answer(*[word for word in found["launch_argv"][2:] if word != "--offline"])
     assert capped["rl"]["rounds_per_h"] == found["rl"]["rounds_per_h"]
@@ -91,7 +91,8 @@ def test_the_last_rollout_island_is_worth_renting(model):
 def test_the_checkpoint_of_several_trainers_is_traffic_too(model):
     line = ("--gpu=2*gcp:8xh100", "--output=s3://bucket/result", "--checkpoint-every=3600")
     found = plan(model, *line)
-    assert found["cost"]["copies_usd_h"] == pytest.approx(8 * found["trained_values"] / 1e9 * 0.12)
+    gb = (8 + 2 * 12 * 12) * found["trained_values"] / 1e9  # With twelve cuts of each trainer.
+    assert found["cost"]["copies_usd_h"] == pytest.approx(gb * 0.12)
     assert found["rl"]["budgeted_usd_h"] == found["cost"]["budgeted_usd_h"]
 
 

@@ -35,6 +35,7 @@ def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
         "heldout_rows": len({one.entry for one in examples.heldout}),
         "left_out": [vars(problem) for problem in examples.problems[:listed]],
         "tokens": training.survey["tokens"],
+        "samples": training.survey["samples"],
         "steps": training.steps,
         "epochs": training.options.epochs,
         "training": training.describe(),

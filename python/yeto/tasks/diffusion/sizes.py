@@ -40,6 +40,7 @@ class Sizes:
     block_linear: float  # The parameters that --base-quantization nf4 packs.
     adapter_width: float  # Trained values per unit of rank.
     text_parameters: float = 0  # Of the text encoders, if known.
+    video: bool = False
 
 
 def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
@@ -72,6 +73,7 @@ def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
         count * sum(map(math.prod, layers.values())),
         count * sum(sum(shape) for name, shape in layers.items() if may_have_adapter(name)),
         base.text_parameters(),
+        family.frames > 1,
     )
 
 
@@ -86,4 +88,4 @@ def _estimated(family: Family, tokens: int, known: Known) -> Sizes:
     layers = round(hidden / _WIDTH_PER_LAYER)
     adapters = 18 * hidden * layers * known.parameters / known.active
     counts = known.parameters, known.active, layers, hidden, _BLOCK_SHARE * known.parameters
-    return Sizes(family.pipeline, "table", tokens, *counts, adapters)
+    return Sizes(family.pipeline, "table", tokens, *counts, adapters, video=family.frames > 1)

@@ -47,7 +47,8 @@ struct Cloud {
   double region_factor = 1;  // a named region costs this times the price for anywhere, at most
   bool head = false;      // controller and syncer can be there: a machine stays and can be reached
   bool dead_man = false;  // what nobody looks after any more is ended there
-  std::optional<double> notice_s;  // before a machine is taken back; nothing where not checked
+  bool keeps_preempted_disk = false;  // but a preempted machine only stops, and cannot end itself
+  std::optional<double> notice_s;     // before a machine is taken back; nothing where not checked
 
   bool is_rented() const { return fleet::is_rented(name); }
   // Cards are rented by the piece, else whole machines.

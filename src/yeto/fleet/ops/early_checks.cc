@@ -12,6 +12,7 @@
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/ops/doctor.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/ops/offline.h"
 #include "yeto/store/remote_store.h"
 
 namespace yeto::fleet::ops {
@@ -197,12 +198,17 @@ class EarlyChecks {
 Checked check_before_renting(Launch& launch, const Context& context) {
   const RunRecord& record = launch.record;
   EarlyChecks checks(launch);
-  checks.check_stores();
+  if (!contacts_nothing(record.flags)) {
+    checks.check_stores();
+  }
   if (!costs_money(record)) {
     return fail_if_any({checks.errors});
   }
   checks.check_runs_folder(context.registry);
   checks.check_variable_names();
+  if (contacts_nothing(record.flags)) {
+    return fail_if_any({checks.errors});
+  }
   checks.check_hub_access();
   if (context.provider == nullptr) {
     checks.check_local_ports();

@@ -29,7 +29,7 @@ done
     }
     return out;
   }
-  const std::string rented_ = std::string(kRented) + " --dry-run";
+  const std::string rented_ = kRented;
 };
 
 TEST_F(EarlyChecksTest, AnOutputThatCanOnlyBeListedIsRefused) {

@@ -12,6 +12,7 @@
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/spec/conflicts.h"
@@ -87,7 +88,7 @@ Status check_model(const FlagValues& values, std::string& text) {
 
 Status check_output(std::string& place) {
   if (artifact::is_remote(place)) {
-    return artifact::check_remote(place);
+    return is_kept_offline() ? Status() : artifact::check_remote(place);
   }
   make_absolute(place);
   YETO_TRY(artifact::check_target(place));

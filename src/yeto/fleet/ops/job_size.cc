@@ -2,15 +2,21 @@
 // Tells a plan whether a launch would accept it, and how much data its job has.
 #include <algorithm>
 
+#include "yeto/base/json_impl.h"
+#include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/data/rows/sources.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/learner_check.h"
+#include "yeto/fleet/ops/offline.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/lineage/lineage.h"
 
 namespace yeto::fleet::ops {
 namespace {
 
-DataSize data_size_of(const Launch& launch) {
+DataSize data_size_of(const Launch& launch, const ModelShape& model) {
   const LearnerCheck& check = launch.check;
   DataSize out;
   if (check.tokens && launch.record.flags.has("epochs")) {
@@ -19,19 +25,60 @@ DataSize data_size_of(const Launch& launch) {
   if (check.steps) {
     out.steps = static_cast<double>(*check.steps);
   }
+  if (check.trainable_rows && config::is_diffusion(launch.record.flags)) {
+    out.examples = static_cast<double>(*check.trainable_rows);
+    // The plan's speed is that of samples of the largest size, with their captions.
+    const auto samples =
+        number_in(try_parse_json<nlohmann::json>(launch.record.check_json), "samples");
+    if (out.tokens && samples) {
+      out.tokens = *samples * launch.record.flags.number("epochs") * model.sample_tokens;
+    }
+  }
   return out;
+}
+
+// The images and clips in local folders. This needs neither the model nor Python.
+std::optional<double> count_images(const FlagValues& flags) {
+  double out = 0;
+  for (const std::string& text : flags.list("data")) {
+    data::Source source;
+    source.word = data::parse_source(text).value_or(data::SourceWord{});
+    if (source.word.place.empty() || !data::find_media(source).value_or(false)) {
+      return std::nullopt;
+    }
+    for (const data::SourceFile& file : source.files) {
+      const std::string kind = plain_name(std::filesystem::path(file.name).extension().string());
+      if (kind == ".parquet" || kind == ".arrow") {  // These may hold any number of images.
+        return std::nullopt;
+      }
+      out += kind == ".txt" || kind == ".caption" || kind == ".jsonl" || kind == ".csv" ? 0 : 1;
+    }
+  }
+  return out > 0 ? std::optional(out) : std::nullopt;
+}
+
+// Whether the learner's check needs no network. The paths are absolute by now.
+Status check_inputs_are_here(const FlagValues& flags) {
+  const auto is_here = [](const std::string& place) {
+    return place.starts_with('/') || place.starts_with("file:");
+  };
+  for (const char* flag : {"model", "data", "val-data", "cache-store"}) {
+    for (const std::string& place : flags.list(flag)) {
+      std::error_code problem;
+      if (!is_here(place) && !(flag == std::string_view("model") &&
+                               std::filesystem::exists(lineage::hub_folder(place), problem))) {
+        return fail(ErrorCode::kUnreachable, "with --offline, only local files are read");
+      }
+    }
+  }
+  return Unit{};
 }
 
 // Fails if the learner's check cannot run here yet, which says nothing against the plan.
 Checked prepare_check(RunRecord& record) {
   FlagValues& flags = record.flags;
   YETO_TRY(fail_if_any({check_inputs(flags)}));
-  for (const char* flag : {"model", "data", "val-data"}) {
-    const auto is_here = [](const std::string& place) { return place.starts_with('/'); };
-    if (flags.on("offline") && !std::ranges::all_of(flags.list(flag), is_here)) {
-      return fail(Error{ErrorCode::kConflict, "with --offline, only local files are read", "", ""});
-    }
-  }
+  YETO_TRY(is_kept_offline() ? check_inputs_are_here(flags) : Unit{});
   if (config::apply_limit_rule(flags)) {
     set_by_rule(flags, "epochs", "auto");
   }
@@ -53,6 +100,11 @@ std::vector<FlagError> data_flag_errors(FlagValues flags) {
   return errors;
 }
 
+// With another limit and no --epochs, the length of the job does not depend on the data.
+bool data_sets_length(FlagValues flags) {
+  return flags.has("data") && (flags.has("epochs") || config::apply_limit_rule(flags));
+}
+
 Checked try_launch(ShapeAnswer& answer, const Context& context) {
   Launch launch;
   FlagValues& flags = launch.record.flags = answer.launch;
@@ -65,16 +117,13 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
                                        arranged.error().what, arranged.error().hint));
   }
   YETO_TRY(check_learner_flags(launch.record, answer.chosen.notes));
-  // With another limit and no --epochs, the length of the job does not depend on the data.
-  FlagValues limited = flags;
-  if (!flags.has("data") || !answer.plan.figures.egress_usd_h ||
-      (!flags.has("epochs") && !config::apply_limit_rule(limited))) {
+  if (!data_sets_length(flags) || !answer.plan.figures.egress_usd_h) {
     return Unit{};
   }
   const Checked prepared = prepare_check(launch.record);
   Checked checked = prepared ? run_learner_check(launch, context) : prepared;
   if (checked) {
-    answer.data = data_size_of(launch);
+    answer.data = data_size_of(launch, answer.model.shape);
     return Unit{};
   }
   // The other errors are about files and packages, which may be there by the time of the launch.
@@ -89,10 +138,61 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
 
 }  // namespace
 
+DataSize measure_data(FlagValues flags, const Context& context) {
+  DataSize out;
+  if (!sizes_fleet_to_job(flags)) {
+    return out;
+  }
+  out.examples = config::is_diffusion(flags) ? count_images(flags) : std::nullopt;
+  if (!data_sets_length(flags)) {
+    return out;
+  }
+  // The learner's check needs a fleet, and any data is enough for that of the smallest job.
+  flags.forget("strict-capacity-check");
+  set_by_rule(flags, "skip-capacity-check", "true");
+  Result<ShapeAnswer> smallest = make_plan(flags, {.tokens = 1, .steps = 1, .examples = 1});
+  if (!smallest || !smallest->chosen.errors.empty()) {
+    return out;
+  }
+  smallest->data = out;
+  // Only the size is wanted, and the parent has not been fetched yet.
+  smallest->launch.forget("resume-from");
+  smallest->launch.forget("branch-from");
+  Context quiet = context;
+  quiet.say = [](const std::string&) {};
+  return try_launch(*smallest, quiet) ? smallest->data : out;
+}
+
+Checked check_reachable_inputs(Launch& launch, const Context& context) {
+  FlagValues& flags = launch.record.flags;
+  if (!contacts_nothing(flags)) {
+    return run_learner_check(launch, context);
+  }
+  launch.notes.emplace_back("--offline: credentials, hosts, stores and the Hub were not checked");
+  const Status here = check_inputs_are_here(flags);
+  Checked checked = here ? run_learner_check(launch, context) : Checked(fail(here.error()));
+  // The Hub's cache may have only a part of the model, such as the config.json of an earlier plan.
+  const auto is_out_of_reach = [&](ErrorCode code) {
+    return code == ErrorCode::kUnreachable ||
+           (code == ErrorCode::kModel && !flags.text("model").starts_with('/'));
+  };
+  if (checked || !is_out_of_reach(checked.error().errors.front().code)) {
+    return checked;
+  }
+  launch.notes.push_back("model and data were not checked: " + checked.error().errors.front().what);
+  if (flags.text("epochs") == "auto") {
+    set_by_rule(flags, "epochs", "1");
+  }
+  return Unit{};
+}
+
 void size_estimate(Launch& launch) {
   if (launch.estimate) {
     ShapeAnswer sized = *launch.estimate;
-    sized.data = data_size_of(launch);
+    sized.data = data_size_of(launch, sized.model.shape);
+    for (const auto& [seat, offers] : launch.record.offers) {  // Some may have been left out.
+      sized.chosen.offers.at(static_cast<std::size_t>(seat)) = offers;
+    }
     launch.estimate = std::make_shared<ShapeAnswer>(std::move(sized));
   }
 }

@@ -14,6 +14,7 @@
 #include "yeto/fleet/control/wandb.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/notify.h"
+#include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/ops/stop.h"
 #include "yeto/fleet/providers/local.h"
 #include "yeto/fleet/providers/process.h"
@@ -154,8 +155,9 @@ Status check_installation(Launch& launch) {
 // A run that is taken over has machines already, and its controller is what ends them.
 Status check_credentials(Launch& launch, const Context& context) {
   const FlagValues& flags = launch.record.flags;
-  const Result<HandoverCheck> found =
-      context.provider == nullptr ? check_handover(launch.record) : HandoverCheck{};
+  const Result<HandoverCheck> found = context.provider == nullptr && !contacts_nothing(flags)
+                                          ? check_handover(launch.record)
+                                          : HandoverCheck{};
   if (found) {
     std::ranges::copy(found->notes, std::back_inserter(launch.notes));
     std::ranges::copy(found->names, std::back_inserter(launch.secret_names));
@@ -301,7 +303,7 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   YETO_TRY(check_wandb(launch));
   YETO_TRY(find_parent(launch, context.registry));
   const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
-  YETO_TRY(run_learner_check(launch, context));
+  YETO_TRY(check_reachable_inputs(launch, context));
   YETO_TRY(check_output_space(launch));
   if (has_no_limit) {
     launch.notes.push_back("no limit was given: --epochs " + record.flags.text("epochs"));
@@ -314,7 +316,7 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
     share_few_rows(launch);
     warn_of_few_rounds(launch);
   }
-  if (launch.start) {
+  if (launch.start && !record.check_json.empty()) {
     YETO_TRY(compare_with_parent(*launch.start, record, launch.check, launch.notes));
   }
   YETO_TRY(check_before_renting(launch, context));

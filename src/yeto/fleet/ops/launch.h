@@ -12,6 +12,7 @@
 
 namespace yeto::fleet {
 struct ChosenFleet;
+struct DataSize;
 struct ShapeAnswer;
 }  // namespace yeto::fleet
 
@@ -77,6 +78,8 @@ Status write_run(Launch& launch, const Context& context);
 // start, a new or resumed run is torn down and ends as FAILED.
 Status start_run(const Launch& launch, const Context& context);
 
+// Counts the data if the choice of the fleet depends on it. What cannot be counted stays unknown.
+DataSize measure_data(FlagValues flags, const Context& context);
 // For `yeto shape`: gives the plan the errors of a launch of it, as far as they need no network.
 // With --data it counts the data by the learner's check, or adds a note if that cannot run.
 void check_as_launch(ShapeAnswer& answer, const Context& context);

@@ -11,6 +11,7 @@
 #include "yeto/base/files.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/ops/offline.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -146,6 +147,11 @@ Status find_parent(Launch& launch, const Registry& registry) {
                                !fs::exists(place, problem) && registry.find(place)) {
     return fail(ErrorCode::kNotFound, strf("--resume-from takes a folder, and {} is a run", place),
                 "", "yeto launch --resume-run " + place);
+  }
+  if (std::error_code problem;
+      contacts_nothing(flags) && !fs::exists(place, problem) && !place.starts_with("file:")) {
+    return fail(ErrorCode::kNotFound, "with --offline, the run can start only from a local folder",
+                place, "download it first, or remove --offline");
   }
   StartingPoint& out = launch.start.emplace();
   out.mode = branch ? "branch" : "resume";

@@ -11,6 +11,7 @@
 #include "yeto/fleet/control/stored_cuts.h"
 #include "yeto/fleet/ops/follow.h"
 #include "yeto/fleet/ops/launch_steps.h"
+#include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
@@ -63,6 +64,13 @@ Result<std::vector<Slot>> spelled_out(Slot choice, bool is_needed, int npus_take
                   "pool: lab}");
     }
     return out;
+  }
+  if (choice.cloud == "ssh" && is_kept_offline()) {
+    if (choice.gpu.empty()) {
+      return fail(ErrorCode::kConflict, "with --offline, a host is not asked for its GPUs",
+                  choice.text(), "use ssh:COUNTxGPU@HOST, or remove --offline");
+    }
+    return std::vector{choice};
   }
   if (choice.gpu.empty()) {
     YETO_ASSIGN(const Slot found, probe_host(choice, 0).and_then(slot_of));
@@ -255,12 +263,6 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
 }
 
 void add_warnings(const RunRecord& record, Notes& notes) {
-  for (const std::string& cloud : clouds_of(record)) {
-    if (!catalogue().cloud(cloud)->dead_man) {
-      notes.push_back(cloud +
-                      " has no automatic shutdown: if the controller is lost, run yeto down");
-    }
-  }
   if (!record.offers.empty()) {
     notes.push_back(work_at_risk(record.flags, record.trainer_seats()));
   }
@@ -504,17 +506,21 @@ Checked place_islands(Launch& launch, const Context& context) {
   for (const char* flag : kFleetFlags) {
     YETO_TRY(spell_out_hosts(flags, flag));
   }
-  YETO_TRY(arrange_islands(launch, choose_fleet(flags)));
+  YETO_TRY(arrange_islands(launch, choose_fleet(flags, measure_data(flags, context))));
   YETO_TRY(arrange_nodes(launch));
   if (record.has_nodes()) {
     // This refuses files that may not be sent, before anything is created.
     YETO_ASSIGN(const auto files, input_files(flags));
     YETO_TRY(costs_money(record) ? size_machines(record, files) : Unit{});
   }
-  if (flags.has("control-store")) {
+  if (flags.has("control-store") && !contacts_nothing(flags)) {
     YETO_TRY(check_name(flags.text("control-store"), flags.text("cluster-prefix")));
   }
   add_warnings(record, launch.notes);
+  if (contacts_nothing(flags)) {
+    return Unit{};
+  }
+  drop_unusable_substitutes(launch, context);
   return check_providers(launch, context);
 }
 

@@ -87,14 +87,14 @@ double upload_usd_gb(const Job& job, const Bucket& bucket, const std::string& cl
 
 // Both ends pay for what they send.
 void add_egress(const Job& job, Reach reach, Island& out) {
-  constexpr double kSnapshotBytes = 12;  // Per value: itself and two moments.
   const auto up = egress_price(job, out.slot.cloud, reach);
   const auto down = egress_price(job, job.syncer_cloud, reach);
   const Exchange& e = job.exchange;
   out.egress_known = up && down;
   out.egress_usd = e.values * (e.bytes_up * up.value_or(0) + e.bytes_down * down.value_or(0)) / kGb;
   const std::string& region = out.offer == nullptr ? out.slot.region : out.offer->region;
-  out.snapshots_usd_h = kSnapshotBytes * e.values / kGb * kHour / job.copies.snapshot_every_s *
+  out.cut_usd = job.snapshot_bytes() / kGb * up.value_or(0);
+  out.snapshots_usd_h = job.snapshot_bytes() / kGb * kHour / job.copies.snapshot_every_s *
                         upload_usd_gb(job, job.copies.snapshot, out.slot.cloud, region);
 }
 
@@ -237,8 +237,11 @@ double checkpoint_bytes_h(const Job& job, double interval_s) {
 }
 
 double checkpoint_usd_h(const Job& job, double interval_s) {
-  return checkpoint_bytes_h(job, interval_s) / kGb *
-         upload_usd_gb(job, job.copies.checkpoint, job.syncer_cloud, job.syncer_region);
+  return checkpoint_bytes_h(job, interval_s) / kGb * head_upload_usd_gb(job);
+}
+
+double head_upload_usd_gb(const Job& job) {
+  return upload_usd_gb(job, job.copies.checkpoint, job.syncer_cloud, job.syncer_region);
 }
 
 double usable_bytes(const Island& island) {

@@ -62,6 +62,7 @@ struct Island {
   double egress_usd = 0;       // for one merge of all fragments, of the ends whose price is known
   bool egress_known = true;    // both are
   double snapshots_usd_h = 0;  // For their copies to a bucket.
+  double cut_usd = 0;          // For sending one cut of an RL trainer to the head.
   double host_need_gb = 0;     // of a node, beside its cards
   std::optional<double> host_gb;  // that it has
   Learned mfu;
@@ -80,6 +81,8 @@ struct Island {
 // The price is 0 where it is not known.
 double checkpoint_bytes_h(const Job& job, double interval_s);
 double checkpoint_usd_h(const Job& job, double interval_s);
+// What the head pays for a GB that it copies to that bucket.
+double head_upload_usd_gb(const Job& job);
 
 // What training may take of a device's memory.
 double usable_bytes(const Island& island);

@@ -705,6 +705,8 @@ std::vector<Ask> asks_of(const std::vector<Island>& islands) {
   return out;
 }
 
+Plan best_fleet(const PlanRequest& request) { return best_plan(request); }
+
 Plan plan_fleet(const PlanRequest& request) {
   Plan out = best_plan(request);
   out.binding = binding_of(request, out.islands);

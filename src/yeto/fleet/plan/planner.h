@@ -112,5 +112,7 @@ std::vector<Ask> asks_of(const std::vector<Island>& islands);
 // The best fleet for the request's traffic settings. If an island of it has less than share_min(),
 // offers that small are rejected and the search is repeated, unless that leaves no fleet.
 Plan plan_fleet(const PlanRequest& request);
+// The same without `binding` and `ways_out`.
+Plan best_fleet(const PlanRequest& request);
 
 }  // namespace yeto::fleet

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cmath>
 #include <map>
+#include <set>
 #include <tuple>
 #include <utility>
 
@@ -174,8 +175,26 @@ class RlSearch {
     out.rejected = sifted_.rejected;
     std::ranges::sort(out.rejected, std::less{});
     out.proved = !found.empty() || attempts <= kAttemptsMax;
-    for (const Island& island : out.islands) {
-      add_fallbacks(island, out);
+    return out;
+  }
+
+  std::vector<Plan> frontier() {
+    std::ranges::stable_sort(designs_, {},
+                             [](const Design& one) { return std::pair(one.usd_h, one.slowness); });
+    std::vector<Plan> out;
+    double of_all = HUGE_VAL;  // The least slowness so far.
+    double of_singles = HUGE_VAL;
+    std::size_t attempts = 0;
+    for (const Design& design : designs_) {
+      double& to_beat = design.rollouts == 0 ? of_singles : of_all;
+      if (design.slowness >= to_beat || ++attempts > kAttemptsMax) {
+        continue;
+      }
+      if (Plan plan = rent(design); !plan.islands.empty()) {
+        out.push_back(std::move(plan));
+        to_beat = design.slowness;
+        of_all = std::min(of_all, of_singles);
+      }
     }
     return out;
   }
@@ -334,21 +353,6 @@ class RlSearch {
     return solution.chosen.empty() ? Plan{} : plan_with(solution.chosen);
   }
 
-  // Other machines would need another layout, so only those of the same type can stand in.
-  void add_fallbacks(const Island& island, Plan& out) const {
-    const auto is_like = [&](const Island& other) {
-      return other.rl.role == island.rl.role && key_of(other.slot) == key_of(island.slot);
-    };
-    if (std::ranges::any_of(out.candidates, is_like)) {
-      return;
-    }
-    for (Island other : types_.at(key_of(island.slot)).offers) {
-      if (all_fit(job_, island.rl.role, out.figures.rl->layout, {&other, 1})) {
-        out.candidates.push_back(std::move(other));
-      }
-    }
-  }
-
   const PlanRequest& request_;
   const Job& job_;
   const std::size_t trainers_;
@@ -415,8 +419,31 @@ Layout automatic_layout(const Job& job, std::span<Island> trainers, std::span<Is
   return out;
 }
 
+std::vector<Plan> rl_frontier(const PlanRequest& request) { return RlSearch(request).frontier(); }
+
+std::vector<Island> rl_candidates(const PlanRequest& request, const Plan& plan) {
+  std::vector<Island> out;
+  std::set<RlRole> roles;
+  for (const Island& island : plan.islands) {
+    if (!plan.figures.rl || !roles.insert(island.rl.role).second) {
+      continue;
+    }
+    PlanRequest alike = request;
+    alike.nodes_min = alike.nodes_max = island.slot.nodes;
+    for (Island& other : candidates_for(alike).candidates) {
+      if (other.slot.nodes == island.slot.nodes && other.slot.count == island.slot.count &&
+          all_fit(request.job, island.rl.role, plan.figures.rl->layout, {&other, 1}) &&
+          other.rl.backend == island.rl.backend && other.rl.kind == island.rl.kind) {
+        out.push_back(std::move(other));
+      }
+    }
+  }
+  return out;
+}
+
 Plan plan_rl_fleet(const PlanRequest& request) {
   Plan out = RlSearch(request).run(false);
+  out.candidates = rl_candidates(request, out);
   for (Island& island : out.islands) {
     island.usd_h_on_demand = on_demand_usd_h(request.job, island.slot);
   }

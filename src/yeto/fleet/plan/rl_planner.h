@@ -23,5 +23,9 @@ Layout automatic_layout(const Job& job, std::span<Island> trainers, std::span<Is
 // It has `islands_min` trainers of one machine type, each with as many rollout islands of one type.
 // Of fleets whose speeds differ by less than 2 %, it prefers the cheapest.
 Plan plan_rl_fleet(const PlanRequest& request);
+// The fleets that are faster than all cheaper ones, and likewise the single machines.
+std::vector<Plan> rl_frontier(const PlanRequest& request);
+// The machines that can take a role of the plan with its layout and backend.
+std::vector<Island> rl_candidates(const PlanRequest& request, const Plan& plan);
 
 }  // namespace yeto::fleet

@@ -216,6 +216,24 @@ void add_store_traffic(const Island& trainer, std::span<const Island* const> ser
   }
 }
 
+// A trainer on another machine sends its cuts to the head, which copies them to its store.
+void add_cut_traffic(const Job& job, const Island& trainer, double round_s, RlFigures& out) {
+  constexpr double kBytesPerRoundTrip = 4 << 20;
+  if (trainer.slot.cloud == "local") {
+    return;
+  }
+  const Link& link = trainer.pace.link;
+  const double bytes = job.snapshot_bytes();
+  const double upload_s = bytes * (8 / link.up_bit_s + link.round_trip_s / kBytesPerRoundTrip);
+  const std::optional<double> rounds = job.rl->cut_every_rounds;
+  const double every_s = rounds ? *rounds * round_s : job.copies.snapshot_every_s;
+  const double cuts_h = kHour / std::max({every_s, round_s, upload_s});
+  out.cuts_h += cuts_h;
+  out.sync_usd_h += cuts_h * trainer.cut_usd;
+  out.checkpoint_usd_h += cuts_h * bytes / kGb * head_upload_usd_gb(job);
+  out.prices_known = out.prices_known && trainer.egress_known;
+}
+
 }  // namespace
 
 void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& island) {
@@ -347,6 +365,7 @@ RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Islan
     const Island& trainer = *islands[seat];
     add_store_traffic(trainer, servers[seat],
                       lockstep ? out.rounds_h : kHour / (steps * paces[seat].step_s), out);
+    add_cut_traffic(job, trainer, round_s, out);
     if (trainers > 1) {
       out.sync_bytes_h += together.shares[seat].merges_h * job.exchange.bytes_both();
       out.sync_usd_h += together.shares[seat].merges_h * trainer.egress_usd;

@@ -40,7 +40,8 @@ struct RlFigures {
   double sync_bytes_h = 0;
   double releases_usd_h = 0;
   double samples_usd_h = 0;
-  double sync_usd_h = 0;
+  double cuts_h = 0;      // That the trainers send to the head.
+  double sync_usd_h = 0;  // These two include the cuts.
   double checkpoint_usd_h = 0;
   bool prices_known = true;
 

@@ -51,6 +51,7 @@ struct RlWork {
   std::optional<double> rounds, concurrency, memory_fraction;
   std::string release = "auto";  // auto, adapter, delta or full
   double full_release_every = 16;
+  std::optional<double> cut_every_rounds;  // Else by Copies::snapshot_every_s.
   Bucket store;
 
   RlRole role = RlRole::kBoth;  // That of the islands which make_island() sizes.

@@ -112,6 +112,11 @@ bool is_worth_it(const PlanRequest& request, const Plan& now, const Plan& then) 
   if (request.budgeted(now.figures) > budget) {
     return saved > kSavingMin * usd_h || request.budgeted(then.figures) <= budget;
   }
+  // A lost island loses an interval, which only the budget may stretch beyond that of snapshots.
+  if (then.figures.together->interval_s >
+      std::max(now.figures.together->interval_s, request.job.copies.snapshot_every_s)) {
+    return false;
+  }
   const double total = total_usd_h(request, now.figures);
   const double worth = now.figures.together->worth_tokens_per_s;
   const double gained = then.figures.together->worth_tokens_per_s - worth;
@@ -230,20 +235,29 @@ Plan plan_with_traffic(PlanRequest& request, const TrafficFreedom& freedom) {
   return out;
 }
 
-double merges_usd_h(const Job& job, const Plan& plan, std::size_t seat, const Island& island) {
+double seat_traffic_usd_h(const Job& job, const Plan& plan, std::size_t seat,
+                          const Island& island) {
   if (const std::optional<RlFigures>& rl = plan.figures.rl) {
     const double merges_h = rl->sync_bytes_h / job.exchange.bytes_both() / rl->trainers;
-    return island.rl.trains() ? island.egress_usd * merges_h : 0;
+    std::vector<const Island*> islands = pointers_to(plan.islands);
+    islands[seat] = &island;
+    const RlFigures then = rl_figures(job, rl->layout, islands);
+    return (island.rl.trains()
+                ? island.egress_usd * merges_h + island.cut_usd * then.cuts_h / rl->trainers
+                : 0) +
+           std::max(0.0, (then.releases_usd_h - rl->releases_usd_h) +
+                             (then.samples_usd_h - rl->samples_usd_h));
   }
   const std::optional<Together>& together = plan.figures.together;
-  return together ? island.egress_usd * together->shares[seat].merges_h : 0;
+  return (together ? island.egress_usd * together->shares[seat].merges_h : 0) +
+         std::max(0.0, island.snapshots_usd_h - plan.islands[seat].snapshots_usd_h);
 }
 
 std::vector<const Island*> substitutes_for(const PlanRequest& request, const Plan& plan,
                                            std::size_t seat) {
   const Island& island = plan.islands[seat];
   const auto usd_h = [&](const Island& one) {
-    return one.usd_h.value_or(0) + merges_usd_h(request.job, plan, seat, one);
+    return one.usd_h.value_or(0) + seat_traffic_usd_h(request.job, plan, seat, one);
   };
   const auto is_same = [&](const Island& one) {
     return one.slot.gpu == island.slot.gpu && one.slot.count == island.slot.count &&
@@ -257,11 +271,12 @@ std::vector<const Island*> substitutes_for(const PlanRequest& request, const Pla
     const auto is_on_its_cloud = [&](const Island& one) {
       return one.slot.cloud == other.slot.cloud;
     };
-    const bool alike = plan.figures.rl ? is_same(other) && is_on_its_cloud(island) &&
-                                             other.rl.role == island.rl.role
-                                       : other.tflops >= kSubstituteSpeedMin * island.tflops;
+    const bool alike = other.rl.role == island.rl.role &&
+                       other.tflops >= kSubstituteSpeedMin * island.tflops &&
+                       island.tflops >= kSubstituteSpeedMin * other.tflops;
     if (alike && other.slot != island.slot && other.fits_host() && usd_h(other) <= usd_h_max &&
-        std::ranges::any_of(plan.islands, is_on_its_cloud)) {
+        (catalogue().cloud(other.slot.cloud)->dead_man ||
+         std::ranges::any_of(plan.islands, is_on_its_cloud))) {
       out.push_back(&other);
     }
   }
@@ -271,6 +286,27 @@ std::vector<const Island*> substitutes_for(const PlanRequest& request, const Pla
                       usd_h(*one));
   });
   return out;
+}
+
+std::vector<const Island*> spread_out(const Island& island, std::vector<const Island*> substitutes,
+                                      std::size_t most) {
+  std::vector<const Island*> kept;
+  const auto keep_one_of_each = [&](auto kind_of) {
+    for (const Island* one : substitutes) {
+      if (kept.size() < most && kind_of(one) != kind_of(&island) &&
+          std::ranges::count(kept, kind_of(one), kind_of) == 0) {
+        kept.push_back(one);
+      }
+    }
+  };
+  keep_one_of_each([](const Island* one) {
+    return one->offer->spot || catalogue().cloud(one->slot.cloud)->spot == "always";
+  });
+  keep_one_of_each([](const Island* one) { return one->slot.cloud; });
+  keep_one_of_each([](const Island* one) { return one->slot.place(); });
+  keep_one_of_each([](const Island* one) { return one; });
+  std::erase_if(substitutes, [&](const Island* one) { return std::ranges::count(kept, one) == 0; });
+  return substitutes;
 }
 
 }  // namespace yeto::fleet

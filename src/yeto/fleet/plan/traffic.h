@@ -33,12 +33,18 @@ Plan tune_traffic(PlanRequest& request, const TrafficFreedom& freedom, const Pla
 // Searches for a fleet, SFT or RL, and for its settings in turn. Leaves them in `request.job`.
 Plan plan_with_traffic(PlanRequest& request, const TrafficFreedom& freedom);
 
-// What the merges of `island` cost per hour if it has that seat of the plan.
-double merges_usd_h(const Job& job, const Plan& plan, std::size_t seat, const Island& island);
+// What the traffic of `island` costs per hour if it has that seat of the plan: its merges, and what
+// it pays more for buckets than the planned island.
+double seat_traffic_usd_h(const Job& job, const Plan& plan, std::size_t seat, const Island& island);
 
-// The candidates on the plan's clouds that can replace an island within the budget: first the same
-// GPUs elsewhere, then those closest in speed, down to a third of it. RL takes only the same GPUs.
+// The candidates that can replace an island within the budget: first the same GPUs elsewhere, then
+// those closest in speed, within a factor of three. They add no cloud without automatic shutdown.
 std::vector<const Island*> substitutes_for(const PlanRequest& request, const Plan& plan,
                                            std::size_t seat);
+
+// At most `most` of them, in their order. So that one shortage does not take all, it first keeps
+// one on demand, then one of each other cloud, then one of each other region.
+std::vector<const Island*> spread_out(const Island& island, std::vector<const Island*> substitutes,
+                                      std::size_t most);
 
 }  // namespace yeto::fleet

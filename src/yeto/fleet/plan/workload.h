@@ -53,6 +53,8 @@ struct Workload {
   double checkpoint_bytes() const {
     return exchange.values * (4 + std::max(2.0, exchange.bytes_down) + (copies.momentum ? 4 : 0));
   }
+  // An island's values and their two moments.
+  double snapshot_bytes() const { return 12 * exchange.values; }
   // Memory of the syncer's machine.
   double syncer_bytes() const { return std::max(kUsualHeadGb * kGb, 12 * exchange.values + 8e9); }
   // Disk of a node without the dataset: the weights and their download, two snapshots, and a third

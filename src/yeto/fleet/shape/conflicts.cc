@@ -38,8 +38,13 @@ std::vector<FlagError> conflicts(const FlagValues& flags) {
   const std::string objective = flags.text("objective");
   const bool spends_budget = objective == "worth" || objective == "tflops";
   const std::string needed = spends_budget ? "budget" : "tokens";
-  if (!flags.has("gpu") && !flags.has(needed) &&
-      (spends_budget || objective == "time" || (objective == "cost" && !flags.has("flops")))) {
+  if (config::is_rl(flags) && objective != "auto" && objective != "worth") {
+    out.push_back(conflict(strf("--objective {} does not apply to RL", objective),
+                           "RL fleets are compared by their rounds per hour",
+                           "remove it, or use --objective worth for the fastest fleet"));
+  } else if (!flags.has("gpu") && !flags.has(needed) &&
+             (spends_budget || objective == "time" ||
+              (objective == "cost" && !flags.has("flops")))) {
     out.push_back(conflict(strf("--objective {} needs --{}", objective, needed),
                            "the objective has no optimum without it",
                            "add it, or remove --objective"));

@@ -2,7 +2,9 @@
 // What a plan costs as a whole: in hours, in dollars, and in loss.
 #include <algorithm>
 #include <cmath>
+#include <ctime>
 
+#include "yeto/base/clock.h"
 #include "yeto/base/format.h"
 #include "yeto/fleet/shape/shape.h"
 
@@ -14,38 +16,9 @@ namespace {
 constexpr std::array<double, 2> kQ4LossPercent = {0.08, -0.04};
 constexpr std::array<double, 2> kLongestIntervalLossPercent = {1.86, 0.04};
 
-using Length = std::pair<double, std::string>;  // Hours of training, and the work in words.
-
-// One for each limit whose size is known.
-std::vector<Length> lengths_of(const ShapeAnswer& answer) {
-  const Job& job = answer.request.job;
-  const Figures& figures = answer.plan.figures;
-  std::vector<Length> out;
-  const auto add = [&](std::optional<double> count, double per_h, const char* unit) {
-    if (count && per_h > 0) {
-      out.emplace_back(*count / per_h, strf("{} {}", count_text(*count), unit));
-    }
-  };
-  if (figures.rl) {
-    const std::optional<double> steps = answer.data.steps;
-    add(steps ? *steps / (job.rl->mini_batches * job.rl->update_epochs) : job.rl->rounds,
-        figures.rl->rounds_h, "rounds");
-  } else if (figures.together) {
-    const auto limit = [&](const char* flag) {
-      return answer.asked.has(flag) ? std::optional(answer.asked.number(flag)) : std::nullopt;
-    };
-    double steps_h = HUGE_VAL;
-    for (const Island& island : answer.plan.islands) {
-      steps_h = std::min(steps_h, island.live * kHour / island.pace.step_s);
-    }
-    add(answer.request.tokens, figures.together->tokens_per_s * kHour, "tokens");
-    add(answer.data.tokens, figures.together->tokens_per_s * kHour, "tokens");
-    add(limit("local-steps"), steps_h, "steps per island");
-    add(limit("total-steps"), job.exchange.fragments * kHour / figures.together->interval_s,
-        "rounds");
-  }
-  return out;
-}
+// Each GPU adds an example to a step. With fewer examples than this for each, more GPUs only make
+// fewer steps over the same few images.
+constexpr double kExamplesPerGpuMin = 16;
 
 }  // namespace
 
@@ -61,21 +34,57 @@ std::string syncer_place(const Job& job) {
                                      : job.syncer_cloud;
 }
 
-std::optional<JobTotal> job_total(const ShapeAnswer& answer) {
-  const std::vector<Length> lengths = lengths_of(answer);
-  if (lengths.empty()) {
-    return std::nullopt;
+JobSize job_size(const ShapeAnswer& answer) {
+  const DataSize& data = answer.data;
+  if (const std::optional<RlWork>& rl = answer.request.job.rl) {
+    return {.rounds =
+                data.steps ? *data.steps / (rl->mini_batches * rl->update_epochs) : rl->rounds};
   }
-  const Plan& plan = answer.plan;
-  const auto& [training_h, work] = *std::ranges::min_element(lengths);
-  const double start_h =
-      std::ranges::max_element(plan.islands, {}, &Island::start_s)->start_s() / kHour;
-  JobTotal out{work, start_h + training_h, start_h, std::nullopt};
-  if (plan.figures.usd_h) {
-    out.usd = out.hours * (*plan.figures.usd_h + answer.request.head_usd_h) +
-              training_h * plan.figures.traffic_usd_h();
+  const auto limit = [&](const char* flag) {
+    return answer.asked.has(flag) ? std::optional(answer.asked.number(flag)) : std::nullopt;
+  };
+  JobSize out{answer.request.tokens, limit("local-steps"), limit("total-steps")};
+  if (data.tokens) {
+    out.tokens = std::min(*data.tokens, out.tokens.value_or(HUGE_VAL));
+  }
+  if (data.examples) {
+    out.gpus_max = static_cast<int>(std::clamp(*data.examples / kExamplesPerGpuMin, 1.0, 1e6));
   }
   return out;
+}
+
+const char* work_unit(const SizedModel& model) {
+  return !model.shape.is_diffusion() ? "tokens" : model.makes_video ? "clips" : "images";
+}
+
+double in_work_units(const SizedModel& model, double tokens) {
+  return model.shape.is_diffusion() ? tokens / model.shape.sample_tokens : tokens;
+}
+
+std::string work_text(const SizedModel& model, const JobTotal& total) {
+  return total.unit == "tokens"
+             ? strf("{} {}", count_text(in_work_units(model, total.count)), work_unit(model))
+             : strf("{} {}", count_text(total.count), total.unit);
+}
+
+std::optional<double> work_at_risk_s(const Plan& plan) {
+  const Figures& figures = plan.figures;
+  if (figures.together) {
+    return kHour / std::ranges::min(figures.together->shares, {}, &Share::merges_h).merges_h;
+  }
+  if (figures.rl && figures.rl->cuts_h > 0) {
+    return kHour * figures.rl->trainers / figures.rl->cuts_h;
+  }
+  return std::nullopt;
+}
+
+std::optional<int> age_days(const Offer& offer) {
+  std::tm day = {};
+  if (::strptime(offer.as_of.c_str(), "%Y-%m-%d", &day) == nullptr) {
+    return std::nullopt;
+  }
+  const double age_s = wall_now() - static_cast<double>(::timegm(&day));
+  return static_cast<int>(std::max(0.0, age_s) / (24 * kHour));
 }
 
 std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer) {
@@ -89,10 +98,11 @@ std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer) {
   }
   if (const double steps = job.exchange.interval_steps, usual = Exchange{}.interval_steps;
       steps > usual) {
-    out.push_back(
-        {"sync-interval-steps", strf("{:.0f}", steps),
-         strf("updates are merged every {:.0f} steps instead of {:.0f}", steps, usual),
-         steps == kIntervalStepsMax ? std::optional(kLongestIntervalLossPercent) : std::nullopt});
+    out.push_back({"sync-interval-steps", strf("{:.0f}", steps),
+                   strf("updates are merged every {:.0f} steps instead of {:.0f}", steps, usual),
+                   steps == kIntervalStepsMax && answer.plan.islands.size() > 1
+                       ? std::optional(kLongestIntervalLossPercent)
+                       : std::nullopt});
   }
   if (const double every_s = job.copies.checkpoint_every_s;
       every_s >= 60 && !job.copies.checkpoint.cloud.empty()) {

@@ -46,6 +46,7 @@ OrderedJson price_json(const Island& island) {
           {"source", or_null(offer.source)},
           {"as_of", or_null(offer.as_of)},
           {"age_s", or_null(offer.age_s)},
+          {"age_days", or_null(age_days(offer))},
           {"stale", island.offer == nullptr ? OrderedJson(nullptr) : OrderedJson(offer.stale)},
           {"doubt", or_null(offer.doubt)}};
 }
@@ -259,6 +260,39 @@ OrderedJson setting_json(const ShapeAnswer& answer, const TrafficSetting& settin
           {"loss_source", loss ? OrderedJson(kLossSource) : OrderedJson()}};
 }
 
+OrderedJson job_json(const ShapeAnswer& answer, const PlanRequest& request, const Plan& plan) {
+  const std::optional<JobTotal> total = job_total(request, plan, job_size(answer));
+  if (!total) {
+    return nullptr;
+  }
+  return {{"work", work_text(answer.model, *total)},
+          {"hours", total->hours},
+          {"start_hours", total->start_hours},
+          {"usd", or_null(total->usd)}};
+}
+
+// Sets rounds_per_h, tokens_per_s, images_per_s or clips_per_s, if the speed is known.
+void add_speed_json(const SizedModel& model, const Figures& figures, OrderedJson& out) {
+  if (figures.together) {
+    out[strf("{}_per_s", work_unit(model))] = in_work_units(model, figures.together->tokens_per_s);
+  } else if (figures.rl && figures.rl->rounds_h > 0) {
+    out["rounds_per_h"] = figures.rl->rounds_h;
+  }
+}
+
+OrderedJson purchase_json(const ShapeAnswer& answer, const std::optional<Purchase>& purchase) {
+  if (!purchase) {
+    return nullptr;
+  }
+  const auto& [request, plan] = *purchase;
+  OrderedJson out = {
+      {"slots", list_of(plan.islands, [](const Island& one) { return one.slot.text(); })},
+      {"total_usd_h", total_usd_h(request, plan.figures)},
+      {"job", job_json(answer, request, plan)}};
+  add_speed_json(answer.model, plan.figures, out);
+  return out;
+}
+
 // Null without a fleet. Prices leave out the traffic whose price is unknown.
 OrderedJson cost_json(const ShapeAnswer& answer) {
   const Job& job = answer.request.job;
@@ -272,13 +306,6 @@ OrderedJson cost_json(const ShapeAnswer& answer) {
   const bool priced = figures.usd_h.has_value();
   const bool timed = figures.egress_usd_h.has_value();
   const auto setting = [&](const TrafficSetting& one) { return setting_json(answer, one); };
-  OrderedJson whole;
-  if (const std::optional<JobTotal> total = job_total(answer)) {
-    whole = {{"work", total->work},
-             {"hours", total->hours},
-             {"start_hours", total->start_hours},
-             {"usd", or_null(total->usd)}};
-  }
   return {{"islands_usd_h", or_null(figures.usd_h)},
           {"head_usd_h", answer.request.head_usd_h},
           {"traffic_usd_h", only_if(timed, figures.traffic_usd_h())},
@@ -291,7 +318,9 @@ OrderedJson cost_json(const ShapeAnswer& answer) {
           {"broadcast_bytes", job.exchange.values * job.exchange.bytes_down},
           {"checkpoint_bytes", job.checkpoint_bytes()},
           {"settings", list_of(traffic_settings(answer), setting)},
-          {"job", whole}};
+          {"job", job_json(answer, answer.request, answer.plan)},
+          {"single_machine", purchase_json(answer, answer.single)},
+          {"quickest", purchase_json(answer, answer.quickest)}};
 }
 
 // Null in RL, and where a speed is unknown.
@@ -390,6 +419,7 @@ std::string shape_json(const ShapeAnswer& answer) {
       {"total_eff_tflops", or_null(figures.tflops)},
       {"tokens_per_s", together(&Together::tokens_per_s)},
       {"worth", worth_json(figures)},
+      {"work_at_risk_s", or_null(work_at_risk_s(plan))},
       {"merge_interval_s", together(&Together::interval_s)},
       {"hours", or_null(figures.hours)},
       {"est_cost_per_hour", or_null(figures.usd_h)},
@@ -416,6 +446,9 @@ std::string shape_json(const ShapeAnswer& answer) {
       {"launch_argv", argv_json(answer.launch)},
       {"launch_config", config_json(answer.launch)},
       {"constants", priors_json(request.job)}};
+  if (answer.model.shape.is_diffusion()) {
+    add_speed_json(answer.model, figures, out);
+  }
   if (request.job.rl) {
     out["rl"] = rl_json(request, plan);
     for (std::size_t i = 0; i < plan.next_best.size(); ++i) {

@@ -134,7 +134,10 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
                      .block_linear = number("block_linear"),
                      .adapter_width = number("adapter_width"),
                      .text_parameters = number("text_parameters")},
-                    text_in(json, "source")};
+                    text_in(json, "source"),
+                    "",
+                    {},
+                    json.value("video", false)};
 }
 
 Result<SizedModel> model_sizes(const FlagValues& flags) {

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cctype>
 #include <cmath>
+#include <set>
 #include <tuple>
 
 #include "yeto/base/format.h"
@@ -15,6 +16,9 @@ namespace {
 
 // Three significant digits, such as "149,000".
 std::string rounded_text(double value) {
+  if (value < 100) {
+    return strf("{:.3g}", value);
+  }
   const double unit = std::pow(10, std::max(0.0, std::floor(std::log10(value)) - 2));
   std::string out = strf("{:.0f}", std::round(value / unit) * unit);
   for (std::size_t at = out.size(); at > 3; at -= 3) {
@@ -33,15 +37,17 @@ bool can_train(const Plan& plan) {
   });
 }
 
+std::string fleet_speed_text(const SizedModel& model, const Figures& figures) {
+  if (const std::optional<RlFigures>& rl = figures.rl; rl && rl->rounds_h > 0) {
+    return strf("about {:.{}f} RL rounds per hour", rl->rounds_h, rl->rounds_h < 10 ? 1 : 0);
+  }
+  return figures.together ? "about " + speed_text(model, figures.together->tokens_per_s)
+                          : "an unknown speed";
+}
+
 std::string headline(const ShapeAnswer& answer) {
   const Plan& plan = answer.plan;
-  const std::optional<RlFigures>& rl = plan.figures.rl;
-  std::string speed = "an unknown speed";
-  if (rl && rl->rounds_h > 0) {
-    speed = strf("about {:.{}f} RL rounds per hour", rl->rounds_h, rl->rounds_h < 10 ? 1 : 0);
-  } else if (plan.figures.together) {
-    speed = strf("about {} tokens per second", rounded_text(plan.figures.together->tokens_per_s));
-  }
+  const std::string speed = fleet_speed_text(answer.model, plan.figures);
   const bool one = plan.islands.size() == 1;
   const bool fits = can_train(plan);
   return strf("plan       {} island{} {} {} ({}){}\n", plan.islands.size(), one ? "" : "s",
@@ -70,20 +76,23 @@ std::string price_line(const PlanRequest& request, const Figures& figures) {
 
 std::string total_line(const ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
-  const std::optional<JobTotal> total = job_total(answer);
+  const std::optional<JobTotal> total = job_total(request, answer.plan, job_size(answer));
   if (!total) {
     return answer.asked.has("data") || !answer.chosen.errors.empty() ||
                    !answer.plan.figures.egress_usd_h
                ? ""
                : strf(
                      "total      add --data or --{} to see what the whole job costs and how long "
-                     "it takes\n",
-                     request.job.rl ? "total-steps" : "tokens");
+                     "it takes{}\n",
+                     request.job.rl                     ? "total-steps"
+                     : request.job.model.is_diffusion() ? "local-steps"
+                                                        : "tokens",
+                     sizes_fleet_to_job(answer.asked) ? "; a small job gets fewer GPUs" : "");
   }
   std::string out =
       strf("total      about {}{} for {}, including {} of start-up\n",
            total->usd ? strf("{:.2f} $ and ", *total->usd) : "", duration_text(total->hours),
-           total->work, duration_text(total->start_hours));
+           work_text(answer.model, *total), duration_text(total->start_hours));
   for (const auto& [flag, value, limit] :
        {std::tuple("max-cost", total->usd.value_or(0), request.usd_max),
         {"max-hours", total->hours, request.hours_max}}) {
@@ -103,15 +112,15 @@ std::string budget_line(const PlanRequest& request, const Figures& figures) {
                    request.budgeted(figures), *request.usd_h_max, 100 * request.margin);
 }
 
-std::string worth_line(const Plan& plan) {
+std::string worth_line(const SizedModel& model, const Plan& plan) {
   const std::optional<Together>& together = plan.figures.together;
   if (!together || !can_train(plan)) {
     return "";
   }
   const std::string meaning = plan.islands.size() == 1
                                   ? "several islands would learn less per token"
-                                  : strf("they learn as much as one island at {} tokens per second",
-                                         rounded_text(together->worth_tokens_per_s));
+                                  : "they learn as much as one island at " +
+                                        speed_text(model, together->worth_tokens_per_s);
   return strf("worth      {:.0f} %: {} (measured on a tiny model far from its optimum)\n",
               100 * together->worth_tokens_per_s / together->tokens_per_s, meaning);
 }
@@ -128,9 +137,12 @@ std::string where_text(const Island& island) {
 }
 
 // The role of an RL island, or the speed of another.
-std::string work_text(const Island& island, const std::optional<RlFigures>& rl) {
+std::string role_text(const SizedModel& model, const Island& island,
+                      const std::optional<RlFigures>& rl) {
   if (!rl) {
-    return island.pace.tokens_per_s > 0 ? rounded_text(island.pace.tokens_per_s) : "-";
+    return island.pace.tokens_per_s > 0
+               ? rounded_text(in_work_units(model, island.pace.tokens_per_s))
+               : "-";
   }
   if (island.rl.role != RlRole::kBoth) {
     return island.rl.trains() ? "trains" : "generates";
@@ -140,34 +152,88 @@ std::string work_text(const Island& island, const std::optional<RlFigures>& rl) 
                       : strf("{} generate, {} train", serving, island.slot.count - serving);
 }
 
-TableRow island_row(const ShapeAnswer& answer, std::size_t seat) {
-  const Island& island = answer.plan.islands[seat];
-  const std::optional<RlFigures>& rl = answer.plan.figures.rl;
-  const Slot& slot = island.slot;
+std::string gpus_text(const Slot& slot) {
   std::string gpus = strf("{} x {}", slot.count, slot.gpu);
   std::transform(gpus.end() - std::ssize(slot.gpu), gpus.end(), gpus.end() - std::ssize(slot.gpu),
                  [](unsigned char c) { return static_cast<char>(std::toupper(c)); });
+  return slot.nodes > 1 ? strf("{} nodes of {}", slot.nodes, gpus) : gpus;
+}
+
+std::string substitutes_text(const std::vector<PricedSlot>& offers) {
+  std::set<std::string> clouds;
+  double usd_h = 0;
+  bool all_spot = true;
+  for (std::size_t i = 1; i < offers.size(); ++i) {
+    clouds.insert(offers[i].slot.cloud);
+    usd_h = std::max(usd_h, offers[i].usd_h);
+    all_spot = all_spot && offers[i].slot.has("spot");
+  }
+  return clouds.empty() ? "none"
+                        : strf("{}{}{}, up to {:.2f} $/h", offers.size() - 1,
+                               clouds.size() > 1 ? strf(" on {} clouds", clouds.size()) : "",
+                               all_spot ? ", all spot" : "", usd_h);
+}
+
+std::string purchase_text(const ShapeAnswer& answer, const Purchase& purchase) {
+  const auto& [request, plan] = purchase;
+  const Island& first = plan.islands.front();
+  const std::optional<JobTotal> total = job_total(request, plan, job_size(answer));
+  return strf(
+      "{} at {:.2f} $/h: {}",
+      plan.islands.size() == 1 ? strf("{} ({})", gpus_text(first.slot), where_text(first))
+                               : strf("{} islands", plan.islands.size()),
+      total_usd_h(request, plan.figures),
+      total ? strf("about {:.2f} $ and {}", total->usd.value_or(0), duration_text(total->hours))
+            : fleet_speed_text(answer.model, plan.figures));
+}
+
+std::string risk_line(const Plan& plan) {
+  const std::optional<double> lost_s = work_at_risk_s(plan);
+  return lost_s && can_train(plan)
+             ? strf("at risk    a lost island loses about {} of its training\n",
+                    human_seconds(*lost_s))
+             : "";
+}
+
+std::string price_age_line(const Plan& plan) {
+  std::set<std::string> ages;
+  for (const Island& island : plan.islands) {
+    if (const Offer* const offer = island.offer) {
+      const std::optional<int> days = age_days(*offer);
+      ages.insert(strf("{} ({})", offer->cloud,
+                       offer->age_s ? strf("fetched {} ago", human_seconds(*offer->age_s))
+                       : days       ? strf("built in, from {}, {} days old", offer->as_of, *days)
+                                    : "built in, of unknown age"));
+    }
+  }
+  std::string out;
+  for (const std::string& age : ages) {
+    out += strf("{:<11}{}\n", out.empty() ? "prices" : "", age);
+  }
+  return out;
+}
+
+TableRow island_row(const ShapeAnswer& answer, std::size_t seat) {
+  const Island& island = answer.plan.islands[seat];
+  const std::optional<RlFigures>& rl = answer.plan.figures.rl;
   const double need_gb = (rl ? island.rl.peak_bytes : island.fitted.memory.total_bytes()) / kGb;
   const std::vector<PricedSlot>& offers = answer.chosen.offers[seat];
   return {std::to_string(seat),
-          slot.nodes > 1 ? strf("{} nodes of {}", slot.nodes, gpus) : gpus,
+          gpus_text(island.slot),
           where_text(island),
           island.usd_h ? strf("{:.2f}", *island.usd_h) : "-",
-          work_text(island, rl),
+          role_text(answer.model, island, rl),
           island.memory_gb
               ? strf("{:.0f} of {:.0f} GB{}", std::ceil(need_gb), *island.memory_gb,
                      island.fitted.fits || !island.refusal.empty() ? "" : " (does not fit)")
               : strf("{:.1f} GB", need_gb),
-          offers.size() < 2 ? "none"
-                            : strf("{}, up to {:.2f} $/h", offers.size() - 1,
-                                   std::ranges::max_element(offers.begin() + 1, offers.end(), {},
-                                                            &PricedSlot::usd_h)
-                                       ->usd_h)};
+          substitutes_text(offers)};
 }
 
 std::string machines_table(const ShapeAnswer& answer) {
   const Job& job = answer.request.job;
-  Table rows = {{"island", "GPUs", "where", "$/h", job.rl ? "role" : "tokens/s", "memory per GPU",
+  Table rows = {{"island", "GPUs", "where", "$/h",
+                 job.rl ? "role" : strf("{}/s", work_unit(answer.model)), "memory per GPU",
                  "substitutes"}};
   for (std::size_t seat = 0; seat < answer.plan.islands.size(); ++seat) {
     rows.push_back(island_row(answer, seat));
@@ -208,11 +274,34 @@ std::string settings_text(const ShapeAnswer& answer) {
 
 }  // namespace
 
+std::string speed_text(const SizedModel& model, double tokens_per_s) {
+  return strf("{} {} per second", rounded_text(in_work_units(model, tokens_per_s)),
+              work_unit(model));
+}
+
+std::string alternatives_text(const ShapeAnswer& answer) {
+  if (answer.asked.has("gpu")) {
+    return "";
+  }
+  const std::vector<Island>& islands = answer.plan.islands;
+  std::string out =
+      strf("single     {}\n",
+           !answer.single ? "no single machine fits the model and your limits"
+           : islands.size() == 1 && islands.front().slot.nodes == 1
+               ? "this plan is the best single machine"
+               : "the best single machine is " + purchase_text(answer, *answer.single));
+  if (answer.quickest) {
+    out += strf("quickest   --objective worth rents {}\n", purchase_text(answer, *answer.quickest));
+  }
+  return out;
+}
+
 std::string plan_summary(const ShapeAnswer& answer) {
   const Figures& figures = answer.plan.figures;
   std::string out = headline(answer) + price_line(answer.request, figures) + total_line(answer) +
-                    budget_line(answer.request, figures) + worth_line(answer.plan) +
-                    layout_lines(answer);
+                    budget_line(answer.request, figures) + worth_line(answer.model, answer.plan) +
+                    alternatives_text(answer) + risk_line(answer.plan) +
+                    price_age_line(answer.plan) + layout_lines(answer);
   if (const auto& better = answer.better; better && figures.rl && answer.chosen.errors.empty() &&
                                           better->rounds_h > 1.1 * figures.rl->rounds_h) {
     out += strf("faster     about {:.0f} rounds per hour on the same machines with {}\n",

@@ -186,6 +186,7 @@ RlWork rl_work(const FlagValues& flags) {
   out.memory_fraction = unless_auto("rollout-memory-fraction");
   out.release = flags.text("rl-release-format");
   out.full_release_every = flags.number("rl-full-release-every");
+  out.cut_every_rounds = number(flags, "rl-cut-every");
   out.store.cloud = store_cloud(flags.text("rl-store"));
   out.role = !flags.has("gpu")               ? RlRole::kUndecided
              : flags.has("rl-rollout-fleet") ? RlRole::kTrainer

@@ -214,23 +214,37 @@ FlagTexts picks_of(const FlagValues& flags, const Job& asked, const Job& planned
 
 // A score for one island says little of several: what a fleet counts on is asked, and it is looked
 // for again.
-Plan verified_plan(PlanRequest& request, const TrafficFreedom& freedom, MarketData& clouds) {
-  const PlanRequest asked = request;
+Purchases verified_purchases(const ShapeAnswer& answer, const TrafficFreedom& freedom,
+                             MarketData& clouds) {
+  PlanRequest request = answer.request;
   clouds.ask(asks_before(request), kAsksFirst);
-  for (int round = 0; round < kRoundsMax; ++round) {
-    Plan plan = plan_with_traffic(request, freedom);
-    if (!clouds.ask(asks_of(plan.islands), kAsksMax)) {
-      return plan;
+  for (int round = 0;; ++round) {
+    request.asked_only = round == kRoundsMax;
+    Purchases found =
+        best_buy(request, freedom, job_size(answer), sizes_fleet_to_job(answer.asked));
+    if (request.asked_only || !clouds.ask(asks_of(found.chosen.plan.islands), kAsksMax)) {
+      return found;
     }
-    request = asked;
   }
-  request.asked_only = true;
-  return plan_with_traffic(request, freedom);
+}
+
+std::vector<const Island*> seat_substitutes(const ShapeAnswer& answer, std::size_t seat) {
+  const Island& island = answer.plan.islands[seat];
+  const std::optional<int> gpus_max = job_size(answer).gpus_max;
+  std::vector<const Island*> all = substitutes_for(answer.request, answer.plan, seat);
+  // A disk image exists on one cloud only.
+  const bool stays = !answer.asked.text("learner-image", "docker:").starts_with("docker:");
+  std::erase_if(all, [&](const Island* one) {
+    return (stays && one->slot.cloud != island.slot.cloud) ||
+           (gpus_max && one->slot.count > std::max(*gpus_max, island.slot.count));
+  });
+  return spread_out(island, std::move(all), kOffersMax - 1);
 }
 
 PricedSlot priced(const ShapeAnswer& answer, std::size_t seat, const Island& island) {
   return {island.offer == nullptr ? island.slot : pinned_to(*island.offer, island.slot),
-          island.usd_h.value_or(0), merges_usd_h(answer.request.job, answer.plan, seat, island)};
+          island.usd_h.value_or(0),
+          seat_traffic_usd_h(answer.request.job, answer.plan, seat, island)};
 }
 
 // So that islands of one pool begin on the hosts that the plan has priced.
@@ -247,7 +261,11 @@ void search_fleet(const TrafficFreedom& freedom, MarketData& clouds, ShapeAnswer
     out.errors.push_back(*refusal);
     return;
   }
-  const Plan& plan = answer.plan = verified_plan(answer.request, freedom, clouds);
+  Purchases found = verified_purchases(answer, freedom, clouds);
+  answer.request = std::move(found.chosen.request);
+  answer.single = std::move(found.single);
+  answer.quickest = std::move(found.quickest);
+  const Plan& plan = answer.plan = std::move(found.chosen.plan);
   if (plan.islands.empty()) {
     out.errors.push_back(
         plan_error(ErrorCode::kNoPlan, "no fleet meets the requirements",
@@ -260,10 +278,8 @@ void search_fleet(const TrafficFreedom& freedom, MarketData& clouds, ShapeAnswer
   for (std::size_t seat = 0; seat < plan.islands.size(); ++seat) {
     out.slots.push_back(plan.islands[seat].slot);
     auto& offers = out.offers.emplace_back(1, priced(answer, seat, plan.islands[seat]));
-    for (const Island* other : substitutes_for(answer.request, plan, seat)) {
-      if (offers.size() < kOffersMax) {
-        offers.push_back(priced(answer, seat, *other));
-      }
+    for (const Island* other : seat_substitutes(answer, seat)) {
+      offers.push_back(priced(answer, seat, *other));
     }
   }
 }
@@ -488,6 +504,23 @@ void note_clouds(const ShapeAnswer& answer, Names& notes) {
   add("the price of traffic from", unpriced, "is unknown and not counted");
 }
 
+void note_orphans(const ChosenFleet& fleet, Names& notes) {
+  for (const std::vector<PricedSlot>& offers : fleet.offers) {
+    for (const PricedSlot& offer : offers) {
+      const Cloud& cloud = *catalogue().cloud(offer.slot.cloud);
+      if (!cloud.dead_man) {
+        notes.push_back(cloud.name +
+                        " has no automatic shutdown: if the controller is lost, its machines are "
+                        "billed until you run yeto down");
+      } else if (cloud.keeps_preempted_disk && offer.slot.has("spot")) {
+        notes.push_back(cloud.name +
+                        " only stops a preempted machine: if the controller is lost too, its disk "
+                        "is billed until you run yeto down");
+      }
+    }
+  }
+}
+
 void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
   Names& notes = answer.chosen.notes;
   if (!answer.model.shape.is_known()) {
@@ -519,6 +552,7 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
     note_faster_layout(answer.request.job, island, notes);
   }
   note_clouds(answer, notes);
+  note_orphans(answer.chosen, notes);
   std::ranges::move(rl_choice_notes(answer), std::back_inserter(notes));
   const Figures& figures = answer.plan.figures;
   if (const double usd_h = total_usd_h(answer.request, figures);
@@ -595,8 +629,9 @@ void settle_layouts(bool chooses, FlagValues& flags, ShapeAnswer& answer) {
 }
 
 // A launch takes the islands of --gpu as they are written: it does not `choose_layouts`.
-Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts) {
+Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const DataSize& data = {}) {
   ShapeAnswer out;
+  out.data = data;
   out.asked = flags;
   resolve_rl_dtype(flags, out.chosen.notes);
   out.request = plan_request(flags, out.chosen.errors);
@@ -705,7 +740,14 @@ Result<std::vector<KnownHost>> known_hosts() {
   return parse_hosts(text.value_or(""), file.string());
 }
 
-Result<ShapeAnswer> make_plan(FlagValues& flags) { return plan_from(flags, true); }
+Result<ShapeAnswer> make_plan(FlagValues& flags, const DataSize& data) {
+  return plan_from(flags, true, data);
+}
+
+bool sizes_fleet_to_job(const FlagValues& flags) {
+  return flags.has("budget") && !flags.has("gpu") && !flags.has("flops") &&
+         flags.text("objective") == "auto";
+}
 
 FlagValues with_planned_layouts(const FlagValues& flags) {
   const auto has_several_gpus = [](const Slot& slot) {
@@ -721,7 +763,7 @@ FlagValues with_planned_layouts(const FlagValues& flags) {
   return answer ? answer->asked : flags;
 }
 
-ChosenFleet choose_fleet(FlagValues& flags) {
+ChosenFleet choose_fleet(FlagValues& flags, const DataSize& data) {
   ChosenFleet out;
   out.slots = named_slots(flags);
   if (flags.has("gpu") && rented_clouds(out.slots).empty()) {
@@ -743,7 +785,7 @@ ChosenFleet choose_fleet(FlagValues& flags) {
     plan_own_machines(flags, out);
     return out;
   }
-  const Result<ShapeAnswer> answer = plan_from(flags, false);
+  const Result<ShapeAnswer> answer = plan_from(flags, false, data);
   if (!answer) {
     out.errors = {config::flag_error_of(answer.error())};
     return out;

@@ -9,12 +9,19 @@
 
 #include "yeto/base/result.h"
 #include "yeto/config/flags.h"
-#include "yeto/fleet/plan/traffic.h"
+#include "yeto/fleet/plan/best_buy.h"
 #include "yeto/fleet/run/run_record.h"
 
 namespace yeto::fleet {
 
 struct ShapeAnswer;
+
+// What has been counted of the data.
+struct DataSize {
+  std::optional<double> tokens = {};    // Of all epochs.
+  std::optional<double> steps = {};     // Optimizer steps per island.
+  std::optional<double> examples = {};  // The images or clips of a diffusion job.
+};
 
 struct ChosenFleet {
   std::vector<Slot> slots;
@@ -31,7 +38,9 @@ std::vector<FlagError> plan_conflicts(const FlagValues& flags);
 
 // The plan of flags without conflicts, which gain --gpu and the settings that the planner picks.
 // Asks no cloud where nothing is rented.
-ChosenFleet choose_fleet(FlagValues& flags);
+ChosenFleet choose_fleet(FlagValues& flags, const DataSize& data = {});
+// Whether the choice of the fleet depends on the size of the job.
+bool sizes_fleet_to_job(const FlagValues& flags);
 
 // They say what fleet to look for, and so do not go with --gpu.
 inline constexpr const char* kSearchFlags[] = {
@@ -47,6 +56,7 @@ struct SizedModel {
   std::string source;         // "config.json", "weights", "table" or "--weights-gb"
   std::string revision = {};  // the commit of a config.json from the Hub
   config::Facts facts = {};
+  bool makes_video = false;
 };
 
 // By an alias, a folder or a Hub id. Of the Hub only config.json is fetched; where it cannot be
@@ -72,12 +82,6 @@ std::string checkpoint_store(const FlagValues& flags);
 // The hosts in hosts.yaml, or none if there is no such file.
 Result<std::vector<KnownHost>> known_hosts();
 
-// What the learner's check has counted.
-struct DataSize {
-  std::optional<double> tokens;  // Of all epochs.
-  std::optional<double> steps;   // Optimizer steps per island.
-};
-
 struct ShapeAnswer {
   FlagValues asked;
   SizedModel model;
@@ -91,9 +95,10 @@ struct ShapeAnswer {
   FlagTexts picks;         // The flags that the planner has set, except those of a search.
   FlagTexts layout_picks;  // Those of them that are the backend and layout of RL.
   DataSize data;
+  std::optional<Purchase> single, quickest;  // Of a search; see Purchases.
 };
 // The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
-Result<ShapeAnswer> make_plan(FlagValues& flags);
+Result<ShapeAnswer> make_plan(FlagValues& flags, const DataSize& data = {});
 // The flags with the backends and layouts that make_plan() writes into --gpu.
 FlagValues with_planned_layouts(const FlagValues& flags);
 
@@ -103,15 +108,16 @@ Status read_priors(Priors& priors);
 // cannot be read of a run is passed over. Errors of read_priors.
 Status add_experience(const FlagValues& flags, ShapeAnswer& answer);
 
-// The whole job at today's prices, up to the first of its limits.
-struct JobTotal {
-  std::string work;  // Such as "1.2 B tokens".
-  double hours = 0;  // With the start-up.
-  double start_hours = 0;
-  std::optional<double> usd;
-};
-// Nothing if its length or the fleet's speed is unknown.
-std::optional<JobTotal> job_total(const ShapeAnswer& answer);
+JobSize job_size(const ShapeAnswer& answer);
+// "tokens", or in diffusion "images" or "clips" of the largest size; and so many tokens in it.
+const char* work_unit(const SizedModel& model);
+double in_work_units(const SizedModel& model, double tokens);
+// Such as "1.2 B tokens".
+std::string work_text(const SizedModel& model, const JobTotal& total);
+// Seconds of training between two merges of the slowest island, or two cuts of an RL trainer.
+std::optional<double> work_at_risk_s(const Plan& plan);
+// Whole days since a built-in price was read; nothing if it has no date.
+std::optional<int> age_days(const Offer& offer);
 
 // A setting of the plan that lowers its traffic, whoever chose it.
 struct TrafficSetting {
@@ -135,6 +141,10 @@ std::string layout_text(const Layout& from, const Layout& to);
 // Of a plan with islands: what a user needs to agree to it, and what --explain adds.
 std::string plan_summary(const ShapeAnswer& answer);
 std::string plan_details(const ShapeAnswer& answer);
+// The lines of the summary about the plans that a search did not choose.
+std::string alternatives_text(const ShapeAnswer& answer);
+// Such as "149,000 tokens per second".
+std::string speed_text(const SizedModel& model, double tokens_per_s);
 std::string shape_text(const ShapeAnswer& answer);
 std::string shape_json(const ShapeAnswer& answer);
 // The `cost` and `rl` objects of shape_json(), as documents.

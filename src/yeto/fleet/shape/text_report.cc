@@ -256,32 +256,25 @@ std::string rl_traffic_text(const RlFigures& rl) {
               human_bytes(rl.bytes.release_down), price(rl.releases_usd_h)) +
          strf("samples    {} per round and trainer{}\n", human_bytes(rl.bytes.samples),
               price(rl.samples_usd_h)) +
-         strf("syncer     {}{}\n",
-              rl.trainers == 1  ? "no traffic until the end, since there is one trainer"
+         strf("syncer     {}{}{}\n",
+              rl.trainers == 1  ? "no merge until the end, since there is one trainer"
               : rl.rounds_h > 0 ? human_bytes(rl.sync_bytes_h) + " per hour"
                                 : "unknown traffic",
+              rl.cuts_h > 0 ? strf("; the head gets {:.1f} cuts per hour", rl.cuts_h) : "",
               price(rl.sync_usd_h + rl.checkpoint_usd_h));
 }
 
-// The command that starts the planned machines. Unlike --apply it has no substitutes.
+// The command that starts the plan. After a search it searches again, so that the run gets the
+// substitutes, and a fleet that suits the data that the user adds.
 std::string launch_line(const ShapeAnswer& answer) {
   constexpr std::string_view kPlain =
       "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-+=.,:/@%";
   FlagValues flags = without_unused_rental_flags(answer.asked);
-  for (const char* flag : kSearchFlags) {
-    flags.forget(flag);
-  }
-  for (const auto& [flag, value] : answer.picks) {
+  for (const auto& [flag, value] : flags.has("gpu") ? answer.picks : FlagTexts()) {
     flags.set(flag, {value, "", "rule"});
   }
   const std::optional<RlFigures>& rl = answer.plan.figures.rl;
   std::string out = "yeto launch";
-  if (!flags.has("gpu")) {
-    for (const auto& [flag, value] : layout_flags({}, rl ? rl->layout : Layout{})) {
-      flags.forget(flag);
-    }
-    out += " " + gpu_text(answer.plan);
-  }
   for (const std::string& word : config::launch_arguments(flags)) {
     std::string quoted = "'";
     for (const char c : word) {
@@ -304,9 +297,10 @@ std::string next_best_text(const ShapeAnswer& answer) {
     const Figures& figures = next.figures;
     const Together together = figures.together.value_or(Together{});
     out += strf("next best  {} for {:.2f} $/h: {}\n",
-                figures.rl ? strf("{:.1f} rounds per hour", figures.rl->rounds_h)
-                           : strf("{:.0f} tokens per second (worth {:.0f})", together.tokens_per_s,
-                                  together.worth_tokens_per_s),
+                figures.rl
+                    ? strf("{:.1f} rounds per hour", figures.rl->rounds_h)
+                    : strf("{} (worth {:.0f} %)", speed_text(answer.model, together.tokens_per_s),
+                           100 * together.worth_tokens_per_s / together.tokens_per_s),
                 total_usd_h(answer.request, figures), gpu_text(next));
   }
   return out;
@@ -353,9 +347,6 @@ std::string shape_text(const ShapeAnswer& answer) {
   }
   if (answer.launch.has("gpu")) {
     add_paragraph(strf("to launch  {}\n", launch_line(answer)));
-    out += answer.asked.has("gpu") ? ""
-                                   : "           Or repeat this command with --data and --apply, "
-                                     "which rents a substitute if a machine is unavailable.\n";
   }
   add_paragraph(next_best_text(answer));
   std::string notes;

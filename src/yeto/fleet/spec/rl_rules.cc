@@ -20,7 +20,7 @@ constexpr SftOnly kSftOnly[] = {
     {"tokens local-steps", "use --total-steps, which counts training rounds, or --epochs"},
     {"grad-accum batch-tokens",
      "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
-    {"flops objective", "use --budget, which chooses the fleet with most rounds per hour"},
+    {"flops", "use --budget, which compares fleets by their rounds per hour"},
     {"eval-every", "use --rl-eval-every ROUNDS"},
     {"data-format", "name the column of the prompts with --data-columns prompt=COLUMN"},
     {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",

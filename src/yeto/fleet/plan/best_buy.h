@@ -1,0 +1,55 @@
+// SPDX-License-Identifier: Apache-2.0
+// What a whole job takes on a fleet, and which fleet within a budget suits a job of that size. Pure
+// functions.
+#pragma once
+
+#include <optional>
+#include <string_view>
+
+#include "yeto/fleet/plan/traffic.h"
+
+namespace yeto::fleet {
+
+// A plan is nearly as quick as another if it takes longer by at most this share, or these hours.
+inline constexpr double kSlowerShareMax = 0.25;
+inline constexpr double kSlowerHoursMax = 0.5;
+
+// The limits of a job, as far as they are known. It ends at the first.
+struct JobSize {
+  std::optional<double> tokens = {};
+  std::optional<double> steps = {};   // Optimizer steps per island.
+  std::optional<double> rounds = {};  // Of RL, or else merges of a fragment.
+  std::optional<int> gpus_max = {};   // That the data can keep busy.
+};
+
+// The whole job at today's prices, up to the first of its limits.
+struct JobTotal {
+  double count = 0;
+  std::string_view unit;  // "tokens", "steps per island" or "rounds"
+  double hours = 0;       // With the start-up.
+  double start_hours = 0;
+  std::optional<double> usd;
+};
+// Nothing if its length or the fleet's speed is unknown.
+std::optional<JobTotal> job_total(const PlanRequest& request, const Plan& plan,
+                                  const JobSize& size);
+
+// A fleet with the traffic settings that suit it.
+struct Purchase {
+  PlanRequest request;
+  Plan plan;
+};
+
+struct Purchases {
+  Purchase chosen;
+  std::optional<Purchase> single;    // The best single machine, if any keeps the limits.
+  std::optional<Purchase> quickest;  // Only if a cheaper plan was chosen instead.
+};
+
+// plan_with_traffic(), and the best single machine. With `economize` and a known size it chooses
+// the cheapest plan that is nearly as quick as the quickest. Both are compared for learning as much
+// as one island would: the start-up, plus the training divided by the fleet's share of worth.
+Purchases best_buy(const PlanRequest& asked, const TrafficFreedom& freedom, const JobSize& size,
+                   bool economize);
+
+}  // namespace yeto::fleet
