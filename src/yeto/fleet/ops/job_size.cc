@@ -5,6 +5,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/learner_check.h"
