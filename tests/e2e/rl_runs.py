@@ -19,12 +19,21 @@ EXAMPLE = ROOT / "examples" / "rl"
 DECOUPLED = ("--rl-rollout-fleet", "local:1xcpu")
 # The log shows which groups were ever finished.
 REWARDS = """
-import json
+import json, os, time
 
 def low_ids(prompts, completion_ids, log, **_):
     with open(log[0], "a") as file:
         file.write(json.dumps(prompts[0]) + "\\n")
     return [sum(token < 160 for token in ids) / len(ids) for ids in completion_ids]
+
+def held(prompts, completion_ids, log, **_):
+    while os.path.exists(log[0] + ".hold") and len(open(log[0]).readlines()) >= 40:
+        time.sleep(0.05)
+    return low_ids(prompts, completion_ids, log)
+
+def unhurried(prompts, completion_ids, log, **_):
+    time.sleep(0.2)
+    return low_ids(prompts, completion_ids, log)
 
 def never(sample):
     return 0.0

@@ -100,16 +100,18 @@ class Elastic:
 
 def test_a_move_in_each_direction_loses_no_sample_and_changes_no_weight(numpy_rl):  # noqa: F811
     elastic = Elastic(numpy_rl, 2, loss="numpy_loss")
+    elastic.set("slow-reward")  # Each split is the best one for as long as it is inspected.
     elastic.run.await_round(1)
     elastic.expect_split(1, 2)
     first_engines = elastic.engines()
+    elastic.set("slow-loss")
     move = elastic.await_decision("move")
     assert (move["ranks_before"], move["ranks"]) == (1, 2)
     assert move["engines_wait"] > move["trainer_waits"] and move["gain_s"] > move["cost_s"] > 0
-    elastic.set("slow-reward")
     elastic.await_decision("moved")
     elastic.expect_split(2, 1)
     assert "trainer ranks 2, engines 1" in elastic.run.islands("status", "moves").stdout
+    elastic.set("slow-reward")
     assert elastic.await_decision("move", 2)["ranks"] == 1
     elastic.await_decision("moved", 2)
     elastic.expect_split(1, 2)

@@ -50,18 +50,21 @@ def test_stop_run_while_the_trainer_restarts_delivers_what_it_had_trained(rl):  
 
 def test_a_killed_trainer_trains_every_finished_group_once(rl):  # noqa: F811
     flags = (*DECOUPLED, "--rl-max-policy-age", "0", "--rl-cut-every", "7")
-    killed = rl.tiny("killed", 40, *flags)
+    rl.scored.touch()
+    (hold := rl.scored.with_suffix(".jsonl.hold")).touch()  # The run waits after ten rounds.
+    killed = rl.tiny("killed", 14, *flags, reward="held")
     killed.await_round(3)
     killed.kill("syncer --")
     killed.await_round(10)
     killed.kill(TRAINER)
+    hold.unlink()
     killed.expect_end("SUCCEEDED")
     (resume,) = killed.events("resume")
     assert resume["from_step"] % 7 == 0 and resume["lost_steps"] is not None
-    assert killed.ledger()["trained"] == killed.ledger()["received"] == 160
+    assert killed.ledger()["trained"] == killed.ledger()["received"] == 56
     # No group was generated again, and the weights are those of a run without a kill.
     assert set(Counter(rl.scored_prompts()).values()) == {1}
-    whole = rl.tiny("whole", 40, *flags)
+    whole = rl.tiny("whole", 14, *flags)
     whole.expect_end("SUCCEEDED")
     torch.testing.assert_close(weights(killed), weights(whole), atol=1e-3, rtol=0)
 

@@ -77,7 +77,8 @@ def test_stop_run_delivers_when_a_strict_island_has_just_died(rl):  # noqa: F811
 
 def test_rollout_islands_move_to_the_trainer_that_is_left(rl):  # noqa: F811
     flags = (*TWO, "--rl-rollout-fleet", "2*local:1xcpu", "--val-data", "held_out.jsonl")
-    run = rl.tiny("move", ENDLESS, *flags, "--lr", "1e-5", "--no-island-relaunch")
+    flags += ("--lr", "1e-5", "--no-island-relaunch", "--reward-workers", "1")
+    run = rl.tiny("move", ENDLESS, *flags, reward="unhurried")
     advance(run, 0)
     advance(run, 1)
     os.kill(run.island(0)["pid"], signal.SIGKILL)
