@@ -6,13 +6,13 @@ import shutil
 
 import pytest
 from lab import kill_all
-from rl_runs import lab, numpy_rl
+from rl_runs import lab, numpy_rl, rl
 from safetensors.numpy import load_file
 from test_islands import LIMIT_S
 from test_run_faults import WEIGHTS, codes, kill
 from test_unattended import expect_clean_stop, terminate_all, waiting
 
-assert lab and numpy_rl  # fixtures
+assert lab and numpy_rl and rl  # fixtures
 
 # A file beside the log makes the reward lower or zero, or lets it hang.
 STEERED = """
@@ -65,6 +65,16 @@ def test_a_collapse_is_reported_and_the_best_version_is_kept(numpy_rl, flags):
     assert all((kept[name] == served[name]).all() for name in served)
 
 
+@pytest.mark.slow(reason="two ranks of PyTorch")
+def test_a_sharded_model_saves_its_best_version_while_it_trains(rl):
+    run = start(rl, "--tuning", "full", "--ranks", "2", "--shard", "fsdp", *HELD_OUT)
+    run.await_round(6)
+    steer(rl, "zero")
+    run.expect_end("SUCCEEDED")
+    assert export_best(run)["rounds"] < len(run.rounds())
+    assert run.islands("verify", "best", "--deep").returncode == 0
+
+
 def test_a_stop_is_clean_and_a_resume_counts_tokens_once(numpy_rl):
     run = start(numpy_rl)
     run.await_round(3)
@@ -76,6 +86,7 @@ def test_a_stop_is_clean_and_a_resume_counts_tokens_once(numpy_rl):
         run.await_round(done + 3)
         terminate_all(run.islands)
         expect_clean_stop(process, run)
+    assert run.json("artifacts/yeto_manifest.json")["rl"]["rounds"] >= done + 3
     done = len(run.rounds())
     with waiting(run.islands, "--resume-run", "job", f"--total-steps={done + 3}") as (process, _):
         assert process.wait(LIMIT_S) == 0
