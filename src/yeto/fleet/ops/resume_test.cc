@@ -6,6 +6,7 @@
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/run/ulid.h"
+#include "yeto/store/snapshots.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -60,7 +61,9 @@ TEST_F(ResumeTest, LimitsAndTheOutputCanChangeButNotTheTraining) {
 
 TEST_F(ResumeTest, AFinishedRunNeedsALimitAboveWhatItReached) {
   const Launch first = run_in(RunState::kSucceeded);
-  std::filesystem::create_directories(first.paths.island(0) / "snapshots/step-30");
+  const auto snapshot = first.paths.island(0) / "snapshots" / store::snapshot_name(30);
+  std::filesystem::create_directories(snapshot);
+  ASSERT_TRUE(write_file_atomic(snapshot / store::kSnapshotManifest, "{}"));
   EXPECT_TRUE(has(refusal("--resume-run demo"), "has already finished"));
   EXPECT_TRUE(has(refusal("--resume-run demo --epochs 2"), "already reached 2"));
   EXPECT_TRUE(has(refusal("--resume-run demo --local-steps 30"), "already reached 30"));
