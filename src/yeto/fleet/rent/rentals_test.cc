@@ -323,15 +323,18 @@ TEST(Rentals, MaxCostHoldsWhenTheSpotPriceMoves) {
     w.steps_wanted = kEndless;
     w.config.usd_max = 40;
     w.pass(3000 * kSecond);
-    // The fake bills a machine's whole life at its last price.
-    const double correction = (1 - factor) * w.cloud.billed_usd(w.now);
+    // The fake bills a whole life at one price, so its start moves to keep the bill so far. A rise
+    // counts from the next audit.
+    const Nanos change = w.now + (factor > 1 ? 5 * w.config.poll : 0);
     for (FakeMachine& one : w.cloud.machines) {
       one.machine.usd_h = factor * one.machine.usd_h.value_or(0);
+      one.made = change - from_seconds(seconds(change - one.made) / factor);
     }
     w.pass(600 * kSecond);
     w.kill_controller();
     EXPECT_EQ(w.finish(), kExitLimit);
-    EXPECT_NEAR(w.cloud.billed_usd(w.now) + correction, 37, 3);
+    // The last ten minutes are held in reserve.
+    EXPECT_NEAR(w.cloud.billed_usd(w.now), 40 - factor * 20 / 6, 1.5);
   }
 }
 
