@@ -26,3 +26,7 @@ target_link_libraries(bench_data PRIVATE yeto_data_plan yeto_data_traces yeto_op
 add_executable(bench_export bench_export.cc)
 target_include_directories(bench_export PRIVATE "${PROJECT_SOURCE_DIR}")
 target_link_libraries(bench_export PRIVATE yeto_export yeto_options)
+
+add_executable(bench_overnight bench_overnight.cc)
+target_include_directories(bench_overnight PRIVATE "${PROJECT_SOURCE_DIR}")
+target_link_libraries(bench_overnight PRIVATE yeto_fleet_sim yeto_options)

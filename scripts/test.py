@@ -49,7 +49,7 @@ FUZZ_INPUTS = 10_000_000  # all targets together, by `make fuzz`
 # Their results must have the same bits with the wheel's compiler and optimisation.
 NUMERIC_MODULES = ["tensor", "codec", "merge"]
 # Their tests simulate hours of a run, which takes minutes without optimisation.
-SIMULATORS = ["sync/sim", "rl/sim"]
+SIMULATORS = ["sync/sim", "rl/sim", "fleet/sim"]
 # Those whose tests have threads.
 TSAN_MODULES = "base net sync/server sync/link sync/boundary fleet/relay fleet/control".split()
 

@@ -196,6 +196,11 @@ void bind_reader(nb::module_& module) {
              value_of(self.cut_is_durable(view_of(state)));
            })
       .def("segments_to_remove", &Reader::segments_to_remove)
+      .def("has_busy_worker",
+           [](const rl::Reader& self) {
+             return std::ranges::any_of(self.workers(),
+                                        [](const auto& one) { return one.alive && one.busy; });
+           })
       .def("status", &status_of);
 }
 
@@ -219,6 +224,7 @@ void bind_writer(nb::module_& module) {
             self.report(std::move(key), text_of(note));
           },
           nb::arg().none(), nb::arg())
+      .def("set_busy", &Writer::set_busy)
       .def("claim", &Writer::claim)
       .def("spool_key", &Writer::spool_key)
       .def("spooled", &Writer::spooled)

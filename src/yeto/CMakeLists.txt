@@ -6,7 +6,8 @@ foreach(room base config tensor bridge wire net store codec rl/delta merge weigh
     sync/boundary sync/sim
     rl/buffer rl/sim
     adapter export fleet/catalogue fleet/spec fleet/plan fleet/run
-    fleet/rent fleet/relay fleet/providers fleet/node fleet/control fleet/view fleet/shape fleet/ops)
+    fleet/rent fleet/relay fleet/providers fleet/node fleet/control fleet/view fleet/shape fleet/ops
+    fleet/sim)
   add_subdirectory(${room})
 endforeach()
 yeto_write_arrows()

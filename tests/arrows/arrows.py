@@ -59,6 +59,7 @@ FLOORS: dict[str, int] = {
     "fleet/rent": 7,
     "fleet/relay": 7,
     "fleet/providers": 8,
+    "fleet/sim": 8,
     "fleet/node": 9,
     "fleet/control": 10,
     "fleet/view": 11,

@@ -12,14 +12,22 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 _VARIABLE = "YETO_PROGRESS_FILE"
+_MUTED = ".muted"
 _POLL_SECONDS = 1.0
 
 
 def report_progress() -> None:
     """Call it for each micro-batch, in any process of an island. It does not wait for a device."""
-    if path := os.environ.get(_VARIABLE):
+    if (path := os.environ.get(_VARIABLE)) and not os.path.exists(path + _MUTED):
         with suppress(OSError):  # Snapshots and metrics report a broken disk.
             Path(path).touch()
+
+
+def mute_progress(muted: bool) -> None:
+    """While an island only retries something, none of its processes reports progress."""
+    if path := os.environ.get(_VARIABLE):
+        with suppress(OSError):
+            (Path.touch if muted else Path.unlink)(Path(path + _MUTED))
 
 
 @contextmanager
@@ -36,6 +44,7 @@ def watch_progress(out_dir: Path, on_progress: Callable[[], None]) -> Iterator[N
                     on_progress()
 
     os.environ[_VARIABLE] = str(path)
+    mute_progress(False)
     threading.Thread(target=watch, name="progress", daemon=True).start()
     try:
         yield

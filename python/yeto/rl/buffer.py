@@ -115,6 +115,9 @@ class BufferReader:
             if self._core.segments_to_remove() in (0, before):
                 return
 
+    def has_busy_worker(self) -> bool:
+        return self._core.has_busy_worker()
+
     def status(self) -> BufferStatus:
         fields = self._core.status()
         workers = [WorkerStatus(*worker) for worker in fields[7]]
@@ -137,9 +140,10 @@ class BufferWriter:
         folders = {"": store, "segments": store.child("segments"), "spool": self._spool}
         self._driver = _Driver(self._core, folders, clock)
 
-    def poll(self, serving_key: str | None, note: str = "") -> Orders:
+    def poll(self, serving_key: str | None, note: str = "", busy: bool = False) -> Orders:
         """Uploads spooled groups, reads the trainer's orders and writes the heartbeat."""
         self._core.report(serving_key, note)
+        self._core.set_busy(busy)
         self._driver.poll()
         return Orders(self._core.release_key(), self._core.fenced(), self._core.waiting_for())
 

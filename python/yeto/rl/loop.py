@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from yeto.errors import YetoError
 from yeto.learner.checkpointer import Checkpointer
-from yeto.learner.heartbeat import report_progress
+from yeto.learner.heartbeat import mute_progress, report_progress
 from yeto.learner.island import Process
 from yeto.learner.log import log
 from yeto.learner.metrics import clock_text, resident_bytes
@@ -234,12 +234,15 @@ class RoundLoop:
                 self.worker.check()
             self.release_segments()
             status = supply.poll()
-            if self._is_concluding and not supply.is_starved(status):
-                self._end_by = time.monotonic() + _FINAL_SECONDS
-                report_progress()  # Engines, agents and rewards have their own time-outs.
+            if supply.is_busy(status):
+                mute_progress(False)
+                report_progress()
+                if self._is_concluding:
+                    self._end_by = time.monotonic() + _FINAL_SECONDS
             self._decide_end(status, is_stopped())
             if self._ending and (not supply.evaluating or time.monotonic() > self._end_by):
                 self.report(None)
+                mute_progress(False)
                 return "end"
             idle = self._ending or supply.release_key is None or supply.evaluating == "before"
             groups = None if idle else supply.buffer.take()
@@ -247,9 +250,11 @@ class RoundLoop:
             self._sync.idle(not groups and supply.is_starved(status))
             if groups:
                 self._between_rounds = False
+                mute_progress(False)
                 return groups
             time.sleep(supply.poll_seconds)
             if supply.needs_release:
+                mute_progress(True)  # This may be the same release again and again.
                 return "publish"
         return "wait"
 

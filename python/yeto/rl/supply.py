@@ -200,6 +200,10 @@ class Supply:
         working = any(one.alive and not one.note for one in status.workers)
         return bool(self._publish_error or status.store_error or not working)
 
+    def is_busy(self, status: BufferStatus) -> bool:
+        """Whether a worker is on its way to samples or an evaluation that could arrive."""
+        return not (self._publish_error or status.store_error) and self.buffer.has_busy_worker()
+
     def waiting_for(self, status: BufferStatus) -> str:
         if trouble := self._publish_error or status.store_error:
             return f"the store: {trouble}"

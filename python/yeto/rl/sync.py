@@ -53,7 +53,6 @@ class Sync:
         return Exchange()
 
     def set_phase(self, phase: str) -> None:
-        """Only in the phase "train" does --stall-timeout apply."""
         if phase != self._phase:
             self._phase = phase
             self.boundary.set_phase(phase)

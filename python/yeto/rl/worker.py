@@ -8,16 +8,18 @@ import os
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl import agents, engines, rewards
+from yeto.rl.activity import Activity
 from yeto.rl.buffer import BufferWriter
 from yeto.rl.elastic.planner import engine_load
 from yeto.rl.engines.pool import first_of
@@ -32,6 +34,7 @@ from yeto.rl.samples import Episode, Group, Prompt
 # The start of the note by which a worker asks the trainer to publish a release again.
 DAMAGED_RELEASE = "refused the damaged release "
 _RETRY_SECONDS = 2.0
+_LOAD_SECONDS = 7200.0  # Installing an engine or loading a policy, as the default --setup-timeout.
 
 
 @dataclass(frozen=True)
@@ -75,9 +78,12 @@ class RolloutWorker:
         self._evaluating = False
         self._busy_seconds = self._counted_at = 0.0
         self._note: Callable[[], str] = lambda: "starting the engine"
+        self._outage: Callable[[], str] = lambda: ""
         self._trouble = ""
         self._agent_guard = OutageGuard("the agent or environment", self._play, costly=True)
         self._has_finished_group = False
+        self._activity = Activity()
+        self._asleep = False  # Responses under way then wait for the trainer.
         self._changed = asyncio.Event()
         self._polled = asyncio.Event()
         # Held to activate and to evaluate, and by a trainer while it uses shared devices.
@@ -100,13 +106,14 @@ class RolloutWorker:
             self._interrupted.set()
         await self._turn.acquire()
         self._interrupted.clear()
+        self._asleep = True
         if self._ports is not None:
             await self._ports.engine.sleep()
 
     async def resume(self, key: str | None) -> None:
         """`key` names the newest release. Activating it wakes the engine, even if it is old."""
         if self._ports is not None and self._policy is not None and key == self._serving:
-            await self._ports.engine.activate(self._policy)
+            await self._activate(self._ports, self._policy)
         self._turn.release()
         self._changed.set()
 
@@ -146,6 +153,8 @@ class RolloutWorker:
     async def _serve(self) -> None:
         options, chat = self._options, self._prompts.chat
         shared = options.rl_placement == "colocated"
+        starting = ExitStack()
+        starting.enter_context(self._activity.job(_LOAD_SECONDS))
         async with (
             rewards.open_rewards(options, chat, len(self._prompts)) as reward,
             engines.open_engines(
@@ -153,8 +162,10 @@ class RolloutWorker:
             ) as engine,
             agents.open_agent(options, engine, chat) as agent,
         ):
+            starting.close()
             self._ports = ports = _Ports(engine, agent, reward)
-            self._note = lambda: engine.note or reward.trouble or self._agent_guard.trouble
+            self._outage = lambda: reward.trouble or self._agent_guard.trouble
+            self._note = lambda: engine.note or self._outage()
             while True:
                 self._polled.clear()
                 await self._follow(ports)
@@ -165,7 +176,11 @@ class RolloutWorker:
         while True:
             self._changed.clear()
             note = self._trouble or self._note()
-            orders = await asyncio.to_thread(self._writer.poll, self._serving, note)
+            waits = self._ports is not None and (self._asleep or self._outage())
+            busy = self._activity.poll() and not waits
+            if busy and self._turn.locked() and not self._asleep:
+                report_progress()  # A colocated trainer waits for its turn, and cannot report it.
+            orders = await asyncio.to_thread(self._writer.poll, self._serving, note, busy)
             if orders.fenced:
                 raise YetoError("E_CONFLICT", f"a newer process has replaced {self.name}")
             self._heartbeat()
@@ -208,7 +223,7 @@ class RolloutWorker:
                 return
             if policy is not None:
                 begun = time.monotonic()
-                await ports.engine.activate(policy)
+                await self._activate(ports, policy)
                 seconds = time.monotonic() - begun
                 log.info(f"serving policy version {policy.version} (loaded in {seconds:.2f} s)")
                 self._serving, self._policy, self._trouble = key, policy, ""
@@ -222,6 +237,11 @@ class RolloutWorker:
                 self.busy_seconds()
                 self._evaluating = False
         self._changed.set()
+
+    async def _activate(self, ports: _Ports, policy: Policy) -> None:
+        self._asleep = False
+        with self._activity.job(_LOAD_SECONDS):
+            await ports.engine.activate(policy)
 
     def _is_replaced(self, key: str) -> bool:
         return self.handover is not None and key != self.handover.key
@@ -283,7 +303,12 @@ class RolloutWorker:
 
         has_trained = self._policy is not None and self._policy.version > 0
         starts = [(prompt, sampling(index)) for index in range(count)]
-        return await ports.reward.score(prompt, await self._agent_guard.run(starts, has_trained))
+        with self._activity.job(options.rl_episode_timeout):
+            episodes = await self._agent_guard.run(starts, has_trained)
+        with self._activity.job(options.reward_timeout * count):
+            episodes = await ports.reward.score(prompt, episodes)
+        self._activity.group_ended(any(one.reward is not None for one in episodes))
+        return episodes
 
     async def _play(self, starts: list[tuple[Prompt, Sampling]]) -> list[Episode]:
         assert self._ports is not None

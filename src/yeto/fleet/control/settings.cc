@@ -29,6 +29,7 @@ RentConfig common_config(const RunRecord& record) {
 RentConfig rent_config(const RunRecord& record) {
   RentConfig out = common_config(record);
   out.offers = record.offers;
+  out.waits_for_stock = core_config(record).waits_for_stock;
   // Nodes send a heartbeat every second, so a timeout below three seconds is ignored.
   if (const double dead_s = number_of(variable("YETO_NODE_TIMEOUT_S")).value_or(0); dead_s >= 3) {
     out.dead = from_seconds(std::min(dead_s, 86400.0));

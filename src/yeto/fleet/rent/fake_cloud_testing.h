@@ -33,6 +33,7 @@ struct FakeMachine {
   std::optional<Nanos> booted = {}, ended = {};
   std::set<int> dead_nodes = {};
   std::optional<int> exit = {};
+  bool boot_fails = false;
   bool is_up(Nanos now) const { return !ended && booted && now >= *booted; }
 };
 
@@ -120,6 +121,9 @@ class FakeCloud {
       if (call.kind == Call::Kind::kObserve && !one.boots && faults.failed_boot) {
         one.ended = is_gone(*faults.failed_boot) ? std::optional(now) : std::nullopt;
         return {{}, {}, *faults.failed_boot, "pip: not found"};
+      }
+      if (call.kind == Call::Kind::kObserve && one.boot_fails) {
+        return {{}, {}, Presence::kIdle, "Killed"};
       }
       if (call.kind == Call::Kind::kStart && one.boots && !one.booted) {
         one.booted = now + static_cast<Nanos>(30 + rng_.below(90)) * kSecond;

@@ -8,6 +8,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
+#include "yeto/base/transfer_time.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 
 namespace yeto::fleet {
@@ -148,6 +149,11 @@ void Rentals::hear(const Heartbeat& beat) {
     return;
   }
   held.heard[static_cast<std::size_t>(beat.rank)] = now_;
+  if (std::exchange(held.unsaved_bytes[beat.rank], beat.unsaved_bytes) > beat.unsaved_bytes) {
+    out_.emplace_back(event::Uploading{beat.seat});
+  }
+  held.most_unsaved = std::max(held.drain_until ? held.most_unsaved : 0, held.unsaved());
+  largest_state_ = std::max(largest_state_, held.most_unsaved);
   if (!beat.unfit.empty()) {
     try_next(held, fault(ErrorCode::kNodeUnfit, beat.unfit));
   } else if (beat.exit && beat.rank > 0 && held.phase == Phase::kUp) {
@@ -171,6 +177,14 @@ void Rentals::hear(const Heartbeat& beat) {
   } else if (held.phase == Phase::kUp && beat.noticed && !held.noticed) {
     notice(held, "notice", strf("node {} received a preemption notice", beat.rank));
   }
+}
+
+std::uint64_t Rentals::Held::unsaved() const {
+  std::uint64_t sum = 0;
+  for (const auto& [rank, bytes] : unsaved_bytes) {
+    sum += bytes;
+  }
+  return sum;
 }
 
 void Rentals::notice(Held& held, std::string what, std::string reason) {
@@ -211,7 +225,8 @@ void Rentals::advance_seat(int number, Seat& seat) {
   const bool hopeless = std::ranges::all_of(offers, [&](const PricedSlot& offer) {
     return standings_[offer.slot.text()].hopeless || is_out_of_retries(number, offer.slot.cloud);
   });
-  const bool tired = config_.patience && now_ - seat.since > *config_.patience;
+  const bool tired =
+      config_.patience && now_ - seat.since > *config_.patience && !expects_stock(number);
   const PricedSlot* offer = choose(number);
   if (hopeless || (tired && (offer == nullptr || seat.tries >= std::ssize(offers)))) {
     give_up(number);
@@ -221,6 +236,19 @@ void Rentals::advance_seat(int number, Seat& seat) {
       rent(number, *offer);
     }
   }
+}
+
+// Stock comes back and outages end, but a quota or an unfit kind of machine stays.
+bool Rentals::expects_stock(int number) {
+  return config_.waits_for_stock.contains(number) &&
+         now_ - last_machine_ < config_.stock_patience &&
+         std::ranges::any_of(
+             config_.offers.at(number),
+             [&](const PricedSlot& offer) {
+               const std::optional<Error>& error = standings_[offer.slot.text()].error;
+               return !error || error->code == ErrorCode::kNoCapacity ||
+                      error->code == ErrorCode::kUnreachable;
+             });
 }
 
 double Rentals::price(const PricedSlot& offer) {
@@ -321,6 +349,7 @@ void Rentals::give_up(int number) {
 
 void Rentals::advance_held(Held& held) {
   if (held.phase == Phase::kUp) {
+    last_machine_ = now_;
     watch(held);
   } else if (held.phase == Phase::kKept &&
              (closing_since_ || limit_ || let_go_.contains(rental(held).seat) ||
@@ -358,9 +387,15 @@ void Rentals::watch(Held& held) {
     held.due = now_;
   }
   const std::optional<Nanos> life = hand_over_after(held.slot.cloud);
-  if (held.drain_until ? held.suspect : silence >= config_.dead && !held.readdress) {
+  // A limit ends the upload when the time that was kept back for it is over.
+  const bool over_limit =
+      limit_ == StopMode::kNow && now_ >= limit_since_ + config_.drain + time_to_save();
+  const Nanos upload =
+      over_limit || let_go_.contains(rental(held).seat) ? 0 : transfer_time(held.most_unsaved);
+  if (held.drain_until && held.unsaved() == 0 ? held.suspect
+                                              : silence >= config_.dead && !held.readdress) {
     lose(held, std::nullopt, silent());
-  } else if (held.drain_until && now_ >= *held.drain_until) {
+  } else if (held.drain_until && now_ >= *held.drain_until + upload) {
     lose(held, std::nullopt, "it did not shut down in time");
   } else if (!held.drain_until && life && now_ - rental(held).asked >= *life) {
     notice(held, "hand_over", "it is about to reach its cloud's maximum lifetime");
@@ -551,6 +586,11 @@ bool Rentals::keeps_any() const {
 }
 
 void Rentals::end(Held& held, const std::string& why) {
+  if (held.unsaved() > 0 && !held.suspect && !let_go_.contains(rental(held).seat)) {
+    decide(rental(held).seat, "unsaved",
+           strf("{} of its newest state had not left its machine: {}",
+                human_bytes(static_cast<double>(held.unsaved())), why));
+  }
   record(held, {.kind = "ending", .reason = why});
   if (held.phase != Phase::kKept) {  // else its seat may have another by now
     seats_.at(rental(held).seat).held.reset();

@@ -40,6 +40,9 @@ struct RentConfig {
   bool keep_done = false, keep_failed = false;
   std::optional<Nanos> credentials_end;            // of the clouds, where it is known
   std::optional<Nanos> patience = 1200 * kSecond;  // of a seat without a machine; none: no end
+  // These seats wait for stock as long as another has a machine, and then for stock_patience.
+  std::set<int> waits_for_stock;
+  Nanos stock_patience = 12 * 3600 * kSecond;
   Nanos poll = 30 * kSecond;
   Nanos suspect = 20 * kSecond;  // silence of any node
   Nanos dead = 60 * kSecond;
@@ -130,7 +133,10 @@ class Rentals {
     std::optional<Nanos> drain_until = {};
     std::optional<int> exit = {};  // of the first node that has failed
     std::string trouble = {};
-    double traffic_usd_h = 0;  // As planned for its offer.
+    double traffic_usd_h = 0;                         // As planned for its offer.
+    std::map<int, std::uint64_t> unsaved_bytes = {};  // By rank.
+    std::uint64_t most_unsaved = 0;                   // Of their sum, since the drain began.
+    std::uint64_t unsaved() const;
   };
   struct Seat {
     bool wanted = false;
@@ -167,6 +173,7 @@ class Rentals {
   void give_up(int number);
   void advance_held(Held& held);
   void watch(Held& held);
+  bool expects_stock(int number);
   void notice(Held& held, std::string what, std::string reason);
   void created(Held& held, const Answer& answer);
   void adopt(Held& held, const Machine& machine);
@@ -193,6 +200,7 @@ class Rentals {
   bool is_over_budget(const PricedSlot& offer);
   void check_budget();
   void check_credentials();
+  Nanos time_to_save() const;
   void check_limits(double more_usd_h);
   void reach_limit(StopMode mode, const std::string& which);
   void add_audit(const Slot& slot);
@@ -213,7 +221,10 @@ class Rentals {
   std::map<std::string, Nanos> quiet_until_;  // by cloud: it has asked for a pause
   std::vector<Audit> audits_;
   std::pair<Nanos, double> traffic_rate_;  // When traffic was last counted, and its $/h by then.
+  Nanos last_machine_ = now_;              // When any seat last had a working machine.
+  std::uint64_t largest_state_ = 0;        // The most that one machine has had to save.
   std::optional<StopMode> limit_;
+  Nanos limit_since_ = 0;
   bool warned_of_credentials_ = false;
   std::optional<Nanos> closing_since_;
   std::deque<RentOutput> out_;

@@ -5,6 +5,7 @@
 #include <cmath>
 
 #include "yeto/base/format.h"
+#include "yeto/base/transfer_time.h"
 #include "yeto/fleet/rent/rentals.h"
 
 namespace yeto::fleet {
@@ -66,7 +67,7 @@ void Rentals::check_budget() {
   int islands = 0;
   Held* dearest = nullptr;
   for (const auto& [number, seat] : seats_) {
-    if (seat.held) {
+    if (seat.held && !held_.at(*seat.held).drain_until) {
       Held& held = held_.at(*seat.held);
       kept += rental(held).usd_h;
       islands += 1;
@@ -79,7 +80,8 @@ void Rentals::check_budget() {
   const std::string why =
       strf("billed at {:.2f} $/h, but --budget is {:.2f}", kept, *config_.usd_h_max);
   if (islands > config_.islands_min) {
-    lose(*dearest, std::nullopt, why);
+    decide(rental(*dearest).seat, "over_budget", why);
+    stop(rental(*dearest).seat);
   } else {
     reach_limit(StopMode::kFinish, why);
   }
@@ -95,16 +97,21 @@ void Rentals::check_credentials() {
   }
 }
 
+// Kept back of a limit for the last upload. It assumes 100 MB/s, as between clouds.
+Nanos Rentals::time_to_save() const { return transfer_time(largest_state_) / 10; }
+
 void Rentals::check_limits(double more_usd_h) {
   for (const StopMode mode : {StopMode::kFinish, StopMode::kNow}) {
     const int part = mode == StopMode::kNow ? 2 : 1;
     if (config_.usd_max &&
-        spent_usd() + usd_of(usd_h() + more_usd_h, config_.reserve / part) >= *config_.usd_max) {
+        spent_usd() + usd_of(usd_h() + more_usd_h, config_.reserve / part + time_to_save()) >=
+            *config_.usd_max) {
       reach_limit(mode, strf("--max-cost {:g} is reached", *config_.usd_max));
     }
-    if (config_.time_max &&
-        now_ - config_.began + std::min(config_.reserve, *config_.time_max / 4) / part >=
-            *config_.time_max) {
+    if (config_.time_max && now_ - config_.began +
+                                    std::min(config_.reserve, *config_.time_max / 4) / part +
+                                    time_to_save() >=
+                                *config_.time_max) {
       reach_limit(mode, strf("--max-hours {:g} is reached", seconds(*config_.time_max) / 3600));
     }
   }
@@ -115,6 +122,7 @@ void Rentals::reach_limit(StopMode mode, const std::string& which) {
     return;
   }
   limit_ = mode;
+  limit_since_ = now_;
   out_.emplace_back(event::Stop{mode, which});
   for (const auto& [number, seat] : seats_) {
     if (mode == StopMode::kNow) {  // also where the run is ending already, but slowly

@@ -215,6 +215,9 @@ void Controller::step() {
   watch_disk();
   if (hooks_.down_requested()) {
     feed(event::Down{});
+    for (const auto& [seat, offers] : record_.offers) {
+      machines_.let_go(seat);
+    }
   }
   feed(event::Tick{});
   machines_.step([this](const Event& event) { feed(event); });
@@ -414,9 +417,11 @@ std::optional<SpawnReport> Controller::helper_ended(std::optional<Handle>& helpe
 
 void Controller::watch_helpers() {
   const auto overdue = [this] { return monotonic_now() >= delivery_deadline_; };
-  const auto report_failure = [&](const std::string& what) {
-    feed(event::Delivered{false, strf("{} {}, see yeto logs {} --stream controller", what,
-                                      overdue() ? "timed out" : "failed", record_.name)});
+  const auto report_failure = [&](const std::string& what, bool transient = false) {
+    feed(event::Delivered{false,
+                          strf("{} {}, see yeto logs {} --stream controller", what,
+                               overdue() ? "timed out" : "failed", record_.name),
+                          transient});
   };
   if (const auto report = helper_ended(export_, overdue() || hooks_.down_requested())) {
     if (report->exit != 0) {
@@ -440,7 +445,8 @@ void Controller::watch_helpers() {
       report && report->exit == 0) {
     end_delivery(record_.output);
   } else if (report) {
-    report_failure("the upload to " + record_.output);
+    report_failure("the upload to " + record_.output,
+                   report->exit == error_exit_code(ErrorCode::kUnreachable));
   }
 }
 
@@ -449,6 +455,11 @@ void Controller::watch_status() {
   if (status && status->updated_at > status_seen_) {
     status_seen_ = status->updated_at;
     feed(report_of(*status));
+    const int rl_trainers = config::is_rl(record_.flags) ? record_.trainer_seats() : 0;
+    for (int seat = 0; seat < std::min(rl_trainers, static_cast<int>(record_.islands.size()));
+         ++seat) {
+      feed(event::RoundTrained{seat, read_last_metrics(paths_.metrics(seat)).step.value_or(0)});
+    }
   }
 }
 

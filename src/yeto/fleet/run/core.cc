@@ -43,8 +43,9 @@ bool lacks_machine(IslandState state) {
          state == IslandState::kBooting;
 }
 
-bool sets_up(IslandState state) {
-  return state == IslandState::kSetup || state == IslandState::kJoining;
+// In the other phases an island may be waiting for the syncer, for samples or for another island.
+bool computes(std::string_view phase) {
+  return phase == "train" || phase == "eval" || phase == "snapshot";
 }
 
 std::string ended_text(const event::Exited& e) {
@@ -71,8 +72,11 @@ FleetCore::FleetCore(CoreConfig config) : config_(std::move(config)) {
 
 std::vector<Action> FleetCore::on(const Event& event, Nanos now) {
   actions_.clear();
-  if (now - std::exchange(last_event_, now) > kReportGap) {
+  if (const Nanos gap = now - std::exchange(last_event_, now); gap > kReportGap) {
     // This process was suspended and could see no heartbeat, which is no island's fault.
+    last_work_ += gap;
+    last_rise_ += gap;
+    syncer_seen_ += gap;
     for (Island& island : islands_) {
       island.last_progress = island.own_heartbeat ? now : island.last_progress;
     }
@@ -103,7 +107,7 @@ void FleetCore::start(int who) {
   if (who != kSyncerSeat) {
     Island& island = islands_[static_cast<std::size_t>(who)];
     island.state = IslandState::kSetup;
-    island.joined = island.adopted = false;
+    island.joined = island.adopted = island.at_limit = false;
     island.phase.clear();
     island.local_step = -1;
     island.heartbeat_stamp = 0;
@@ -119,7 +123,9 @@ void FleetCore::terminate(int who, Nanos now, std::string why) {
   }
   p.ending = true;
   p.ending_why = std::move(why);
-  p.kill_at = now + config_.kill_grace;
+  const bool saves = !down_ && stop_ != StopMode::kNow && who != kSyncerSeat &&
+                     islands_[static_cast<std::size_t>(who)].trains;
+  p.kill_at = now + std::max(config_.kill_grace, saves ? config_.snapshot_grace : 0);
   decide(who, "terminate", p.ending_why);
   actions_.emplace_back(action::Terminate{who, false});
 }
@@ -135,7 +141,7 @@ void FleetCore::escalate(int who, Process& p, Nanos now) {
 // --- events
 
 void FleetCore::handle(const event::Restored& e, Nanos now) {
-  last_report_ = now;
+  last_report_ = last_work_ = last_rise_ = syncer_seen_ = now;
   restored_ = !e.processes.empty();
   global_step_ = e.global_step;
   for (const auto& restored : e.processes) {
@@ -176,12 +182,15 @@ void FleetCore::handle(const event::Renting& e, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(e.who)];
   island.rented = true;
   island.attempt = e.attempt;
+  const bool had_machine = island.up && !island.ending && !island.waits_for_machine();
   if (!island.ending) {
     island.state = e.state;
   }
   handle(event::ProcessUp{e.who, e.attempt}, now);
   if (stop_ || no_relaunch_) {
     start_no_more(now, "the run is ending");
+  } else if (had_machine && island.waits_for_machine()) {
+    is_looping(e.who, Setback::kLostMachine, now, "its machines do not come up");
   }
 }
 
@@ -308,7 +317,24 @@ void FleetCore::island_exited(int seat, const event::Exited& e, Nanos now) {
                 : strf("{} set-ups failed in a row; {}", island.setup_failures, e.boot_failure));
     return;
   }
-  recover(seat, now, ended_text(e));
+  if (config_.lockstep && !config_.scores_at_end && global_step_ > 0) {
+    island.stalled = true;
+    give_up(seat, IslandState::kAbandoned, ended_text(e) + "; a --lockstep run cannot be rejoined");
+    return;
+  }
+  const bool hung = island.state == IslandState::kRecovering && !island.parked;
+  const bool crashed =
+      failed || e.signal != 0 ||
+      (e.exit == error_exit_code(ErrorCode::kUnreachable) && now - syncer_seen_ <= kReportGap);
+  const Setback setback = hung ? Setback::kHang : crashed ? Setback::kCrash : Setback::kLostMachine;
+  if (is_looping(seat, setback, now, hung ? island.ending_why : ended_text(e))) {
+    return;
+  }
+  if (island.parked) {
+    island.state = IslandState::kWaiting;
+  } else {
+    recover(seat, now, ended_text(e));
+  }
 }
 
 Nanos FleetCore::recovery_time(const Island& island, Nanos now) const {
@@ -362,17 +388,19 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
   }
   syncer_phase_ = e.phase;
   weights_time_ = std::max(weights_time_, transfer_time(e.weight_bytes));
+  const bool merged = e.global_step > global_step_;
   global_step_ = std::max(global_step_, e.global_step);
   const bool training = e.phase == "training";
   training_seen_ = training_seen_ || training || e.phase == "sweeping" || e.phase == "final" ||
                    e.phase == "ended";
-  if (now - last_report_ > kReportGap) {
+  if (now - last_report_ > report_gap()) {
     // The syncer was away: nobody could see progress, so nobody is blamed for it.
     for (Island& island : islands_) {
       island.last_progress = island.own_heartbeat || !island.joined ? island.last_progress : now;
     }
   }
   last_report_ = now;
+  syncer_seen_ = merged || !syncer_crashes_often() ? now : syncer_seen_;
   const auto connected = [](const SeatReport& seat) {
     return (seat.live && !seat.left) || seat.joining;
   };
@@ -381,6 +409,9 @@ void FleetCore::handle(const event::Report& e, Nanos now) {
     if (report.seat >= 0 && report.seat < config_.islands) {
       seat_report(report, training, now);
     }
+  }
+  if (merged) {
+    progress_rose(now);
   }
 }
 
@@ -404,9 +435,12 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   island.incarnation = report.incarnation;
   island.left = report.left;
   const bool stepped = report.local_step != island.local_step;
-  if (stepped || !island.joined || report.at_limit || report.phase != "train" || !training) {
+  if (stepped || !island.joined || report.at_limit || !computes(report.phase) || !training ||
+      report.phase != island.phase) {
     island.last_progress = now;
   }
+  last_work_ = stepped && island.joined ? now : last_work_;
+  island.at_limit = report.at_limit;
   island.local_step = report.local_step;
   island.phase = report.phase;
   if (!island.ever_joined && !island.rented) {
@@ -443,6 +477,7 @@ void FleetCore::handle(const event::HeartbeatSeen& e, Nanos now) {
 
 // A trainer that still computes is neither restarted nor cut off at the end of the run.
 void FleetCore::note_progress(Island& island, Nanos now) {
+  last_work_ = now;
   for (Island& other : islands_) {
     if (&other == &island || (config_.lockstep && !other.own_heartbeat && other.joined)) {
       other.last_progress = now;  // In lockstep the others wait for it.
@@ -454,6 +489,10 @@ void FleetCore::note_progress(Island& island, Nanos now) {
   if (stage_ == Stage::kSaving && stop_ != StopMode::kNow && limit_.empty()) {
     save_deadline_ = std::max(save_deadline_, now + config_.save_timeout);
   }
+}
+
+Nanos FleetCore::report_gap() const {
+  return std::clamp(config_.stall_timeout / 2, 2 * kSecond, kReportGap);
 }
 
 Nanos FleetCore::extra_time_to_end() const {
@@ -499,10 +538,11 @@ void FleetCore::handle(const event::Stop& e, Nanos now) {
   start_no_more(now, "the run is ending");
 }
 
-// A final sync without the trainer would drop all that it has trained.
+// A final sync needs the trainer. One without a machine is not waited for: its cut is delivered.
 bool FleetCore::awaits_trainer() const {
   const Island& trainer = islands_.front();
   return config_.merges_only_at_end && (trainer.ever_joined || restored_) && !settled(trainer) &&
+         !trainer.parked && !trainer.waits_for_machine() &&
          !(trainer.up && trainer.joined && !trainer.left &&
            trainer.state != IslandState::kRecovering);
 }
@@ -531,6 +571,8 @@ void FleetCore::handle(const event::Delivered& e, Nanos now) {
     return;
   }
   delivery_error_ = e.text;
+  delivery_failing_since_ = delivery_failing_since_.value_or(now);
+  delivery_may_recover_ = e.transient && now - *delivery_failing_since_ < config_.recover_timeout;
   delivery_next_ = now + pause(2 * (delivery_tries_ - 1), kDeliveryRetry);
   decide(kWholeRun, "delivery_failed", e.text);
 }
@@ -578,6 +620,8 @@ void FleetCore::advance_running(Nanos now) {
   }
   if (stop_) {
     advance_finish(now);
+  } else if (!settled_since_) {
+    check_progress(now);
   }
   for (int seat = 0; seat < config_.islands && stage_ == Stage::kRunning; ++seat) {
     advance_island(seat, now);
@@ -608,7 +652,9 @@ void FleetCore::advance_island(int seat, Nanos now) {
   if (island.recovering && island.rented) {
     // Set-up has a limit of its own, which is longer than the budget: weights may take an hour.
     const Nanos passed = now - std::exchange(island.recovering_since, now);
-    island.recovery_spent += sets_up(island.state) && island.up ? 0 : passed;
+    const bool is_free =
+        config_.waits_for_stock.contains(seat) || (island.up && !lacks_machine(island.state));
+    island.recovery_spent += is_free ? 0 : passed;
   }
   // A local island loads the model again, and then its snapshot.
   const Nanos loading = island.rented ? 0 : island.load_time + weights_time_;
@@ -628,19 +674,18 @@ void FleetCore::advance_island(int seat, Nanos now) {
   }
   const Nanos idle = now - std::max(island.up_since, island.last_progress);
   if (!island.joined && idle > config_.setup_timeout + weights_time_) {
-    island.state = IslandState::kRecovering;
-    terminate(seat, now, "it did not join in time (--setup-timeout)");
+    restart_hung(seat, now, "it did not join in time (--setup-timeout)");
   }
-  const bool heard = now - last_report_ <= kReportGap;
+  const bool heard = now - last_report_ <= report_gap();
   const bool watched =
-      island.own_heartbeat || (heard && syncer_phase_ == "training" && island.phase == "train");
-  const Nanos patience = config_.stall_timeout + (config_.lockstep ? weights_time_ : 0);
+      island.own_heartbeat || (heard && syncer_phase_ == "training" && computes(island.phase));
+  const bool moves_weights = config_.lockstep || (island.trains && island.phase != "train");
+  const Nanos patience = config_.stall_timeout + (moves_weights ? weights_time_ : 0);
   if (island.joined && watched && now - island.last_progress >= patience) {
-    island.state = IslandState::kRecovering;
-    terminate(seat, now,
-              strf("no {} for {} s (--stall-timeout)",
-                   island.own_heartbeat ? "heartbeat" : "training step",
-                   config_.stall_timeout / kSecond));
+    restart_hung(seat, now,
+                 strf("no {} for {} s (--stall-timeout)",
+                      island.own_heartbeat ? "heartbeat" : "training step",
+                      config_.stall_timeout / kSecond));
   }
 }
 
@@ -648,6 +693,10 @@ void FleetCore::advance_finish(Nanos now) {
   if (now >= finish_deadline_ + extra_time_to_end()) {
     stop_all(now,
              *stop_ == StopMode::kNow ? "stop-run --mode now" : "the final sync makes no progress");
+    return;
+  }
+  if (config_.merges_only_at_end && has_cut_ && !limit_.empty() && !islands_.front().joined) {
+    stop_all(now, "the trainer is still loading, and its last cut has the result");
     return;
   }
   // The checkpoint has the result, so nothing is gained by waiting for islands that still load.
@@ -766,7 +815,7 @@ void FleetCore::syncer_ended(Nanos now) {
   }
   for (int seat = 0; seat < config_.islands; ++seat) {
     Island& island = islands_[static_cast<std::size_t>(seat)];
-    if (island.waiting) {
+    if (island.waiting || (island.parked && !island.up)) {
       give_up(seat, IslandState::kAbandoned, "not replaced: the run has ended");
     } else if (island.trains && island.up && !island.joined) {
       terminate(seat, now, "the run ended before it joined");
@@ -808,9 +857,10 @@ void FleetCore::deliver(Nanos now) {
       seats.push_back(seat);
     }
   }
-  const bool exports = config_.exports || (config_.exports_on_stop && stop_);
+  const bool exports = config_.exports || config_.exports_on_stop;
   const bool anything = !seats.empty() || has_cut_ || (exports && global_step_ > 0);
-  if (down_ || !anything || delivery_tries_ >= config_.delivery_tries) {
+  const bool tried_enough = delivery_tries_ >= config_.delivery_tries && !delivery_may_recover_;
+  if (down_ || !anything || tried_enough) {
     if (!delivery_in_flight_) {
       end_run();
     }
@@ -839,6 +889,13 @@ void FleetCore::conclude() {
   } else if (failure_ || (syncer_exit_ == 4 && !stop_)) {
     final_exit_ = failure_.value_or(4);
     error_ = !error_.empty() ? error_ : failure_ ? "no island is left" : "quorum lost";
+    if (final_exit_ == 4 && has_stalled()) {
+      final_exit_ = error_exit_code(ErrorCode::kStalled);
+    }
+    if (final_exit_ == error_exit_code(ErrorCode::kStalled)) {
+      error_ = strf("{}: {}", error_name(ErrorCode::kStalled), error_);
+    }
+    error_ += delivery_error_.empty() ? "" : "; the result was not delivered: " + delivery_error_;
   } else if (stop_) {
     final_state_ = RunState::kStopped;
     const bool trained =
@@ -863,15 +920,19 @@ bool FleetCore::restarts_often(const Island& island) const {
                                [&](Nanos at) { return last_event_ - at < kHealthy; }) >= 2;
 }
 
+bool FleetCore::syncer_crashes_often() const {
+  return syncer_.failures >= 2 && last_event_ - syncer_.up_since <= 60 * kSecond;
+}
+
 CoreView FleetCore::view() const {
   CoreView out;
   out.syncer_restarts = syncer_.restarts;
-  if (!syncer_.up || (syncer_.failures >= 2 && last_event_ - syncer_.up_since <= 60 * kSecond)) {
+  if (!syncer_.up || syncer_crashes_often()) {
     out.syncer_failure = syncer_exit_ ? "" : syncer_.failure;
   }
   out.artifact = artifact_;
   out.error = error_;
-  bool all_well = true;
+  bool all_well = stall_.empty();
   for (const Island& island : islands_) {
     const bool steady = island.state == IslandState::kDone ||
                         (island.up && island.joined && !island.ending && !restarts_often(island));
@@ -887,6 +948,7 @@ CoreView FleetCore::view() const {
     out.exit = final_exit_;
     return out;
   }
+  out.stall = stall_;
   const bool ending = stop_ || stop_deferred_ || stage_ == Stage::kSaving ||
                       syncer_phase_ == "sweeping" || syncer_phase_ == "final";
   out.state = training_seen_ || ending || stage_ != Stage::kRunning ? RunState::kRunning

@@ -12,6 +12,7 @@
 #include <deque>
 #include <map>
 #include <optional>
+#include <set>
 #include <string>
 #include <variant>
 #include <vector>
@@ -34,7 +35,7 @@ struct CoreConfig {
   int islands_min = 1;   // with fewer trainers left the run fails
   int start_quorum = 1;  // the same before training has begun
   bool exports = false;  // the result can be made of the syncer's checkpoint, without any island
-  bool exports_on_stop = false;  // the same, but only for a run that was asked to stop
+  bool exports_on_stop = false;  // the same, and a stop need not wait for loading islands
   bool fixed_roster = false;     // the final sync needs every trainer
   bool merges_only_at_end =
       false;  // until the final sync, only the one trainer has what it trained
@@ -55,6 +56,9 @@ struct CoreConfig {
   // By trainer, its rollout islands, if no others can stand in for them.
   std::vector<std::vector<int>> rollout_groups = {};
   bool lockstep = false;
+  // Islands whose wait for a machine does not count against recover_timeout.
+  std::set<int> waits_for_stock = {};
+  Nanos snapshot_grace = 0;  // What a trainer may need after TERM for its last snapshot.
 };
 
 // What the syncer says about a seat, as far as decisions need it.
@@ -126,6 +130,15 @@ struct CutSaved {
   int who = 0;
   std::int64_t rounds = 0;
 };
+// The newest round in the metrics of an RL trainer. It falls when the trainer resumes from a cut.
+struct RoundTrained {
+  int who = 0;
+  std::int64_t rounds = 0;
+};
+// More of an island's trained state has left its machine.
+struct Uploading {
+  int who = 0;
+};
 struct Stop {
   StopMode mode = StopMode::kFinish;
   std::string limit = {};  // the one that is reached; empty: somebody has asked
@@ -135,7 +148,8 @@ struct FinishSent {
 };
 struct Delivered {
   bool ok = false;
-  std::string text = {};  // the place, or what went wrong
+  std::string text = {};   // the place, or what went wrong
+  bool transient = false;  // The destination was unreachable.
 };
 // One island is to end and not to be replaced.
 struct Drop {
@@ -157,10 +171,11 @@ struct Restored {
   std::int64_t global_step = 0;  // of the checkpoint
 };
 }  // namespace event
-using Event = std::variant<event::ProcessUp, event::SpawnFailed, event::Exited, event::Report,
-                           event::Stop, event::FinishSent, event::Delivered, event::Down,
-                           event::Tick, event::Restored, event::Renting, event::NoMachine,
-                           event::Drop, event::Noticed, event::HeartbeatSeen, event::CutSaved>;
+using Event =
+    std::variant<event::ProcessUp, event::SpawnFailed, event::Exited, event::Report, event::Stop,
+                 event::FinishSent, event::Delivered, event::Down, event::Tick, event::Restored,
+                 event::Renting, event::NoMachine, event::Drop, event::Noticed,
+                 event::HeartbeatSeen, event::CutSaved, event::RoundTrained, event::Uploading>;
 
 namespace action {
 struct Start {
@@ -216,6 +231,7 @@ class FleetCore {
 
  private:
   enum class Stage { kRunning, kSaving, kStopping, kDelivering, kOver };
+  enum class Setback { kLostMachine, kCrash, kHang };  // How an attempt of an island has ended.
 
   struct Process {
     int attempt = -1;
@@ -255,6 +271,18 @@ class FleetCore {
     Nanos recovery_spent = 0;
     Nanos healthy_since = 0;
     std::deque<Nanos> recoveries;
+    bool at_limit = false;
+    bool parked = false;   // Its machine is released while the run waits for another.
+    bool stalled = false;  // It was given up because it made no progress.
+    std::int64_t best_round = 0;
+    std::vector<Setback> setbacks;  // Since it last took part in progress.
+    Nanos first_setback = 0;
+
+    bool works() const { return up && joined && !ending; }
+    bool waits_for_others() const { return at_limit || phase == "wait"; }
+    bool waits_for_machine() const {
+      return up && (state == IslandState::kWaiting || state == IslandState::kRequesting);
+    }
   };
 
   void handle(const event::ProcessUp& e, Nanos now);
@@ -266,6 +294,8 @@ class FleetCore {
   void handle(const event::Report& e, Nanos now);
   void handle(const event::HeartbeatSeen& e, Nanos now);
   void handle(const event::CutSaved& e, Nanos) { has_cut_ = has_cut_ || e.rounds > 0; }
+  void handle(const event::RoundTrained& e, Nanos now);
+  void handle(const event::Uploading& e, Nanos now);
   void handle(const event::Stop& e, Nanos now);
   void handle(const event::FinishSent& e, Nanos now);
   void handle(const event::Delivered& e, Nanos now);
@@ -280,6 +310,7 @@ class FleetCore {
   void advance_finish(Nanos now);
   bool awaits_trainer() const;
   bool restarts_often(const Island& island) const;
+  bool syncer_crashes_often() const;
   void check_settled(Nanos now);
   void check_enough(Nanos now);
   void check_rollouts(Nanos now);
@@ -296,6 +327,7 @@ class FleetCore {
   void syncer_exited(const event::Exited& e, Nanos now);
   void seat_report(const SeatReport& report, bool training, Nanos now);
   void note_progress(Island& island, Nanos now);
+  Nanos report_gap() const;
   Nanos extra_time_to_end() const;
   void island_healthy(Island& island, Nanos now);
   void stop_all(Nanos now, const std::string& why);
@@ -310,6 +342,17 @@ class FleetCore {
   bool anything_up() const;
   int failure_exit(bool of_trainers = true) const;
 
+  // core_stall.cc
+  void progress_rose(Nanos now);
+  bool is_looping(int seat, Setback setback, Nanos now, const std::string& why);
+  void restart_hung(int seat, Nanos now, std::string why);
+  bool is_awaited(const Island& island) const;
+  void check_progress(Nanos now);
+  void restart_stuck(Nanos now, bool syncer_is_silent, const std::string& why);
+  void park(Nanos now);
+  void unpark(Nanos now);
+  bool has_stalled() const;
+
   const CoreConfig config_;
   Stage stage_ = Stage::kRunning;
   std::vector<Action> actions_;
@@ -319,6 +362,8 @@ class FleetCore {
   std::int64_t global_step_ = 0;
   Nanos last_report_ = 0;
   Nanos last_event_ = 0;
+  Nanos last_work_ = 0, last_rise_ = 0, syncer_seen_ = 0;
+  std::string stall_;
   std::optional<int> syncer_exit_;  // 0 or 4: the syncer reported the end
   std::optional<StopMode> stop_;
   bool stop_deferred_ = false;     // see awaits_trainer
@@ -341,6 +386,8 @@ class FleetCore {
   int delivery_tries_ = 0;
   bool delivery_in_flight_ = false;
   Nanos delivery_next_ = 0;
+  std::optional<Nanos> delivery_failing_since_;
+  bool delivery_may_recover_ = false;
   std::string artifact_;
   std::string delivery_error_;
   RunState final_state_ = RunState::kFailed;

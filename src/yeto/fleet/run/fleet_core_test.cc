@@ -522,25 +522,62 @@ TEST(FleetCore, AnIslandAtItsLimitWaitsForTheOthersAsLongAsTheyTrain) {
   EXPECT_EQ(h.terms[1], 1);
 }
 
-TEST(FleetCore, EvaluationAndASilentSyncerAreNoStall) {
-  CoreConfig config;
-  config.stall_timeout = 60 * kSecond;
-  Harness h(2, config);
+TEST(FleetCore, AnEvaluationThatComputesIsNoStallAndASilentSyncerIsRestartedAlone) {
+  Harness h(1, {.stall_timeout = 60 * kSecond});
   h.feed(event::Restored{});
-  h.train(2);
-  for (int i = 0; i < 100; ++i) {
-    h.now += kSecond;
-    h.report("training", h.global, "eval");
-  }
-  EXPECT_EQ(h.terms[0] + h.terms[1], 0);
   h.train();
-  h.tick(500);  // no reports at all
-  h.report("training", h.global);
-  EXPECT_EQ(h.terms[0] + h.terms[1], 0);
+  for (int stamp = 1; stamp <= 20; ++stamp) {
+    h.tick(10);
+    h.report("training", h.global, "eval");
+    h.feed(event::HeartbeatSeen{0, 0, stamp});
+  }
+  EXPECT_EQ(h.core.view().stall, "");
+  for (int i = 0; i < 6; ++i) {
+    h.tick(10);
+  }
+  EXPECT_EQ(h.terms, (std::map<int, int>{{kSyncerSeat, 1}}));
+  EXPECT_EQ(h.phase(), "DEGRADED");
 }
 
-// K-7.
-TEST(FleetCore, ADeadSyncerIsRestartedWithoutLimit) {
+TEST(FleetCore, ASuspendedControllerSeesNoStall) {
+  Harness h;
+  h.feed(event::Restored{});
+  h.train();
+  h.tick(8 * 3600);
+  h.report("training", h.global);
+  EXPECT_TRUE(h.terms.empty());
+}
+
+TEST(FleetCore, StepsThatAreNeverMergedAreAStallInTheEnd) {
+  Harness h(1);
+  h.feed(event::Restored{});
+  h.train();
+  const Nanos merged = h.now;
+  while (h.terms.empty() && h.now - merged < 24 * 3600 * kSecond) {
+    h.now += 20 * kSecond;
+    h.step[0] += 1;
+    h.report("training", h.global);
+  }
+  EXPECT_EQ((h.now - merged) / kSecond, 6 * 3600 + 900);
+}
+
+TEST(FleetCore, AnUnreachableDestinationIsTriedUntilTheRecoverTimeout) {
+  Harness h;
+  h.feed(event::Restored{});
+  h.train();
+  h.finish_well();
+  const Nanos ended = h.now;
+  for (; !h.core.over() && h.now - ended < 3600 * kSecond; h.tick(10)) {
+    if (!h.deliveries.empty()) {
+      h.deliveries.clear();
+      h.feed(event::Delivered{false, "503", true});
+    }
+  }
+  EXPECT_NEAR(seconds(h.now - ended), 1220, 20);
+  EXPECT_EQ(h.core.view().exit, 2);
+}
+
+TEST(FleetCore, ADeadSyncerIsRestartedAgainAndAgain) {
   Harness h;
   h.feed(event::Restored{});
   h.train();

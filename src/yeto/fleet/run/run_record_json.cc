@@ -284,6 +284,13 @@ CoreConfig core_config(const RunRecord& record) {
     return from_seconds(bounded(flags.number(name, seconds(usual))));
   };
   out.recover_timeout = timeout("recover-timeout", out.recover_timeout);
+  for (const auto& [seat, offers] : record.offers) {
+    const auto is_paid = [](const PricedSlot& offer) { return offer.slot.is_rented(); };
+    if (!flags.given("recover-timeout") && std::ranges::any_of(offers, is_paid)) {
+      out.waits_for_stock.insert(seat);
+    }
+  }
+  out.snapshot_grace = timeout("preempt-grace", 0);
   out.stall_timeout = timeout("stall-timeout", out.stall_timeout);
   out.setup_timeout = timeout("setup-timeout", out.setup_timeout);
   out.final_timeout = timeout("final-timeout", out.final_timeout);

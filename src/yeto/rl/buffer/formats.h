@@ -76,6 +76,7 @@ struct Heartbeat {
   std::map<std::uint64_t, Job> jobs;     // By position.
   std::string waiting_for;
   std::string note;
+  bool busy = false;  // With work that may lead to samples.
   bool operator==(const Heartbeat&) const = default;
 };
 

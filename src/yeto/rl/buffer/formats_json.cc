@@ -278,6 +278,9 @@ Bytes encode(const Heartbeat& heartbeat) {
   json["capacity"] = heartbeat.capacity;
   json["waiting_for"] = heartbeat.waiting_for;
   json["note"] = heartbeat.note;
+  if (heartbeat.busy) {
+    json["busy"] = true;
+  }
   Json& jobs = json["jobs"] = Json::array();
   for (const auto& [position, job] : heartbeat.jobs) {
     jobs.emplace_back(job)["position"] = position;
@@ -306,6 +309,7 @@ Result<Heartbeat> decode_heartbeat(ByteView bytes, std::string_view where) {
     json.at("capacity").get_to(heartbeat.capacity);
     json.at("waiting_for").get_to(heartbeat.waiting_for);
     json.at("note").get_to(heartbeat.note);
+    heartbeat.busy = json.value("busy", false);
     for (const Json& job : json.at("jobs").get_ref<const Json::array_t&>()) {
       job.get_to(heartbeat.jobs[job.at("position").get<std::uint64_t>()]);
     }

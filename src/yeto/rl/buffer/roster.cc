@@ -126,7 +126,8 @@ std::vector<WorkerStatus> Roster::status() const {
   std::vector<WorkerStatus> all;
   for (const auto& [name, worker] : workers_) {
     const Heartbeat& last = worker.heartbeat;
-    all.push_back({name, worker.silent < timeout_, last.version, last.waiting_for, last.note});
+    all.push_back(
+        {name, worker.silent < timeout_, last.version, last.waiting_for, last.note, last.busy});
   }
   return all;
 }

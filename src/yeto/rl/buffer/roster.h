@@ -22,6 +22,7 @@ struct WorkerStatus {
   std::optional<std::uint32_t> version;
   std::string waiting_for;
   std::string note;
+  bool busy = false;
 };
 
 class Roster {

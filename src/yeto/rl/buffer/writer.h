@@ -30,6 +30,7 @@ class Writer final : public Poller {
 
   // The key of the release that the engine serves, and a note for the trainer's status.
   void report(std::optional<std::string> serving_key, std::string_view note);
+  void set_busy(bool busy) { heartbeat_.busy = busy; }
   // At most `most` positions to start now. Each must reach the spool, or the process must end.
   std::vector<std::uint64_t> claim(std::size_t most);
   // A new key in the spool, for a segment with the one group of this position.

@@ -1,0 +1,75 @@
+// SPDX-License-Identifier: Apache-2.0
+// Simulated nights of a spot fleet (src/yeto/fleet/sim). Every figure is a count or a share.
+//   bench_overnight [FIRST_SEED LAST_SEED]    With one seed it prints the journal.
+#include <cstdlib>
+#include <map>
+
+#include "bench/figure.h"
+#include "yeto/fleet/sim/night.h"
+
+namespace {
+
+using namespace yeto;
+using namespace yeto::fleet::sim;
+
+constexpr int kExamples = 5;  // Shown of each violation.
+
+struct Goodput {
+  double useful = 0, paid = 0;
+  void add(const Outcome& outcome) {
+    useful += seconds(outcome.useful_node_time);
+    paid += seconds(outcome.paid_node_time);
+  }
+  double share() const { return paid > 0 ? useful / paid : 0; }
+};
+
+void print(const bench::Figure& figure, double value) { bench::print_figure(figure, {&value, 1}); }
+
+}  // namespace
+
+int main(int argc, char** argv) {
+  const std::uint64_t first = argc == 3 ? std::strtoull(argv[1], nullptr, 10) : 1;
+  const std::uint64_t last = argc == 3 ? std::strtoull(argv[2], nullptr, 10) : 10'000;
+  if ((argc != 1 && argc != 3) || first == 0 || last < first) {
+    std::fputs("usage: bench_overnight [FIRST_SEED LAST_SEED]\n", stderr);
+    return 64;
+  }
+  std::array<int, kViolationNames.size()> violations = {};
+  std::map<std::string_view, Goodput> by_job;
+  std::map<std::string, int> ends;
+  Goodput calm, all;
+  int billed = 0, lost = 0;
+  for (std::uint64_t seed = first; seed <= last; ++seed) {
+    const Scenario scenario = scenario_of(seed);
+    const Outcome outcome = simulate(scenario, {.keep_journal = first == last});
+    std::fputs(outcome.journal.c_str(), stdout);
+    for (std::size_t kind = 0; kind < violations.size(); ++kind) {
+      if (!outcome.violations[kind].empty() && ++violations[kind] <= kExamples) {
+        std::puts(strf("{}\n  {}", scenario.text(), outcome.violations[kind]).c_str());
+      }
+    }
+    lost += outcome.lost_with_head ? 1 : 0;
+    billed += outcome.billed_after_lost_head ? 1 : 0;
+    ends[outcome.exit ? strf("exit {:2}", *outcome.exit) : "no exit code"] += 1;
+    all.add(outcome);
+    if (scenario.faults.empty()) {
+      calm.add(outcome);
+      by_job[kJobNames.at(static_cast<std::size_t>(scenario.job))].add(outcome);
+    }
+  }
+  for (const auto& [end, nights] : ends) {
+    std::puts(strf("{}: {} nights", end, nights).c_str());
+  }
+  for (const auto& [job, goodput] : by_job) {
+    std::puts(strf("goodput of {}: {:.3f}", job, goodput.share()).c_str());
+  }
+  const std::string unit = strf("of {} nights", last - first + 1);
+  for (std::size_t kind = 0; kind < violations.size(); ++kind) {
+    print(bench::less_is_better(strf("overnight/{}", kViolationNames[kind]), unit, 0, 0),
+          violations[kind]);
+  }
+  print({"overnight/billed_after_lost_head", unit}, billed);
+  print({"overnight/lost_with_head", unit}, lost);
+  print({"overnight/goodput", "of paid GPU time", 0.93, 0.95}, calm.share());
+  print({"overnight/goodput_with_faults", "of paid GPU time", {}, 0.93}, all.share());
+}

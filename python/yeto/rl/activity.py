@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whether a rollout worker does useful work, so that long responses are not taken for a stall."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+_FAILED_GROUPS_MAX = 3
+
+
+class Activity:
+    """A job counts while it runs, up to its time limit. After several groups in a row without a
+    reward, new jobs do not count until a group gets one. For one thread."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._deadlines: list[float] = []
+        self._failed_groups = 0
+        self._scored = False
+
+    @contextmanager
+    def job(self, limit_seconds: float) -> Iterator[None]:
+        deadline = self._clock() + limit_seconds * (self._failed_groups < _FAILED_GROUPS_MAX)
+        self._deadlines.append(deadline)
+        try:
+            yield
+        finally:
+            self._deadlines.remove(deadline)
+
+    def group_ended(self, rewarded: bool) -> None:
+        self._failed_groups = 0 if rewarded else self._failed_groups + 1
+        self._scored |= rewarded
+
+    def poll(self) -> bool:
+        """Whether a job counts now, or a group has got a reward since the last call."""
+        scored, self._scored = self._scored, False
+        return scored or max(self._deadlines, default=0) > self._clock()

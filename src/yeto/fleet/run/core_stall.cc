@@ -1,0 +1,186 @@
+// SPDX-License-Identifier: Apache-2.0
+// The part of FleetCore that stops paying for a run or an island that gets nowhere.
+//
+// *Progress* is a merge or an RL round beyond the best so far. *Work* is what leads to it: a step,
+// a micro-batch, or a set-up that the run waits for. Work keeps the stall timeout from expiring,
+// but only progress forgives a restart, so a restart loop cannot pass for work.
+#include <algorithm>
+#include <utility>
+
+#include "yeto/base/format.h"
+#include "yeto/base/result.h"
+#include "yeto/fleet/run/core.h"
+
+namespace yeto::fleet {
+namespace {
+
+constexpr int kHangsMax = 2, kFailuresMax = 3, kLostMachinesMax = 6;
+constexpr Nanos kWorkWithoutProgress = 6 * 3600 * kSecond;
+constexpr Nanos kSyncerSilence = 60 * kSecond;
+constexpr Nanos kRolloutProven = 600 * kSecond;  // Its heartbeats begin before its engine runs.
+
+}  // namespace
+
+void FleetCore::handle(const event::RoundTrained& e, Nanos now) {
+  Island& island = islands_[static_cast<std::size_t>(e.who)];
+  if (e.rounds > island.best_round) {
+    island.best_round = e.rounds;
+    island.setbacks.clear();
+    progress_rose(now);
+  }
+}
+
+// Once the learner has ended, the upload is the island's work. The node limits how long it takes.
+void FleetCore::handle(const event::Uploading& e, Nanos now) {
+  Island& island = islands_[static_cast<std::size_t>(e.who)];
+  if (island.left || island.state == IslandState::kSuspect || stage_ == Stage::kSaving) {
+    note_progress(island, now);
+  }
+}
+
+void FleetCore::progress_rose(Nanos now) {
+  last_work_ = last_rise_ = now;
+  if (stage_ == Stage::kRunning && !std::exchange(stall_, "").empty()) {
+    decide(kWholeRun, "progress", "the run makes progress again");
+  }
+  for (Island& island : islands_) {
+    const bool took_part = island.trains
+                               ? island.local_step > 0
+                               : island.last_progress - island.healthy_since >= kRolloutProven;
+    if (island.works() && took_part) {
+      island.setbacks.clear();
+    }
+  }
+}
+
+// Counts an attempt that has ended. True if the island is given up for it.
+bool FleetCore::is_looping(int seat, Setback setback, Nanos now, const std::string& why) {
+  Island& island = islands_[static_cast<std::size_t>(seat)];
+  island.first_setback = island.setbacks.empty() ? now : island.first_setback;
+  island.setbacks.push_back(setback);
+  const auto lost = std::ranges::count(island.setbacks, Setback::kLostMachine);
+  const bool too_many = std::ranges::count(island.setbacks, Setback::kHang) >= kHangsMax ||
+                        std::ssize(island.setbacks) - lost >= kFailuresMax ||
+                        lost >= kLostMachinesMax;
+  if (!too_many || now - island.first_setback < config_.stall_timeout) {
+    return false;
+  }
+  island.stalled = true;
+  terminate(seat, now, why);
+  give_up(seat, IslandState::kAbandoned,
+          strf("{}; its restarts brought no progress for {} s (--stall-timeout)", why,
+               (now - island.first_setback) / kSecond));
+  return true;
+}
+
+void FleetCore::restart_hung(int seat, Nanos now, std::string why) {
+  islands_[static_cast<std::size_t>(seat)].state = IslandState::kRecovering;
+  terminate(seat, now, std::move(why));
+}
+
+// Whether the run cannot advance until this island has joined.
+bool FleetCore::is_awaited(const Island& island) const {
+  if (island.works() || island.parked || settled(island)) {
+    return false;
+  }
+  const bool needs_all = island.trains ? config_.lockstep || config_.fixed_roster || !training_seen_
+                                       : !config_.rollout_groups.empty();
+  return needs_all || std::ranges::none_of(islands_, [&](const Island& other) {
+           return other.trains == island.trains && other.works() && !other.waits_for_others();
+         });
+}
+
+void FleetCore::check_progress(Nanos now) {
+  bool starved = false, starting = false;
+  for (const Island& island : islands_) {
+    if (is_awaited(island)) {
+      (island.waits_for_machine() ? starved : starting) = true;
+    }
+  }
+  if (starting) {  // Booting and set-up have their own limits.
+    last_work_ = now;
+  }
+  if (starting || starved) {
+    last_rise_ = now;
+  }
+  if (!starved) {
+    unpark(now);
+  }
+  const Nanos patience = config_.stall_timeout + weights_time_;
+  const bool syncer_is_silent = now - syncer_seen_ >= patience;
+  if (starved && !syncer_is_silent) {
+    if (now - last_work_ >= config_.stall_timeout) {
+      park(now);
+    }
+    return;
+  }
+  const bool idle = now - last_work_ >= patience;
+  if (!syncer_is_silent && !idle && now - last_rise_ < kWorkWithoutProgress + patience) {
+    return;
+  }
+  const Nanos since = syncer_is_silent ? syncer_seen_ : idle ? last_work_ : last_rise_;
+  const std::string why =
+      strf("{} for {} s (--stall-timeout)",
+           syncer_is_silent ? "no answer from the syncer" : "no progress", (now - since) / kSecond);
+  if (stall_.empty()) {
+    // Islands may have stopped a moment before the syncer was last heard.
+    restart_stuck(now, now - syncer_seen_ >= std::min(patience / 2, kSyncerSilence), why);
+  } else {
+    failure_ = error_exit_code(ErrorCode::kStalled);
+    error_ = why + ", also after a restart";
+    stop_all(now, error_);
+  }
+}
+
+void FleetCore::restart_stuck(Nanos now, bool syncer_is_silent, const std::string& why) {
+  stall_ = why;
+  last_work_ = last_rise_ = syncer_seen_ = now + config_.kill_grace;
+  decide(kWholeRun, "stall", why);
+  const bool all_wait = std::ranges::none_of(islands_, [](const Island& island) {
+    return island.trains && island.works() && !island.waits_for_others();
+  });
+  if (syncer_is_silent || all_wait) {
+    terminate(kSyncerSeat, now, why);
+  }
+  // Rollout islands are suspects only if a trainer waits for samples.
+  const bool lacks_samples = std::ranges::any_of(islands_, [](const Island& island) {
+    return island.works() && (island.phase == "paused" || island.phase == "wait");
+  });
+  for (int seat = 0; seat < config_.islands && !syncer_is_silent; ++seat) {
+    Island& island = islands_[static_cast<std::size_t>(seat)];
+    if (island.works() &&
+        (island.trains ? all_wait || !island.waits_for_others() : lacks_samples)) {
+      island.setbacks.clear();  // It may not be the cause, and the run's own limit holds now.
+      restart_hung(seat, now, why);
+    }
+  }
+}
+
+// Releases the machines that can do nothing until another island has found one.
+void FleetCore::park(Nanos now) {
+  last_work_ = now;
+  for (int seat = 0; seat < config_.islands; ++seat) {
+    Island& island = islands_[static_cast<std::size_t>(seat)];
+    if (island.rented && island.works()) {
+      island.parked = true;
+      island.state = IslandState::kRecovering;
+      terminate(seat, now, "released until the islands that it needs have machines");
+    }
+  }
+}
+
+void FleetCore::unpark(Nanos now) {
+  for (Island& island : islands_) {
+    if (island.parked && !island.up && !settled(island)) {
+      island.parked = false;
+      island.waiting = true;
+      island.next_start = now;
+    }
+  }
+}
+
+bool FleetCore::has_stalled() const {
+  return !stall_.empty() || std::ranges::any_of(islands_, &Island::stalled);
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/sim/checks.h"
+
+#include <utility>
+
+#include "yeto/base/transfer_time.h"
+#include "yeto/fleet/catalogue/catalogue.h"
+#include "yeto/fleet/run/assessment.h"
+
+namespace yeto::fleet::sim {
+namespace {
+
+// The documented defaults. They are repeated so that changing the controller's cannot move a bound.
+constexpr Nanos kStallTimeout = 15 * kMinute;
+constexpr Nanos kSetupTimeout = 2 * kHour;
+constexpr Nanos kBootAndRelease = 10 * kMinute;
+
+// Whether status, summary and notifications would list this problem.
+bool lists(const CoreView& view, bool stepped, std::string_view code) {
+  const StoredState state{
+      .state = view.state, .exit = view.exit, .error = view.error, .stall = view.stall};
+  return std::ranges::count(assess_run(state, {.stepped = stepped}), code, &RunProblem::code) > 0;
+}
+
+}  // namespace
+
+Checks::Checks(const Scenario& scenario, const World& world,
+               const std::vector<JournalEntry>& journal)
+    : scenario_(scenario), world_(world), journal_(journal), island_waste_(world.worked.size()) {}
+
+void Checks::require(bool holds, Violation violation, std::string_view what) {
+  if (std::string& first = outcome_.violations.at(violation); !holds && first.empty()) {
+    first = strf("minute {}: {}", (world_.now - kBegin) / kMinute, what);
+  }
+}
+
+bool Checks::has_decided(std::string_view what) const {
+  return std::ranges::find(journal_, what, &JournalEntry::what) != journal_.end();
+}
+
+// Without useful work, we may pay for three attempts and one more for each destroyed machine.
+void Checks::count(Waste& waste, bool useful, bool paid, std::string_view whose) {
+  if (useful) {
+    waste = {0, world_.machines_destroyed};
+    return;
+  }
+  waste.time += paid ? kTick : 0;
+  const bool hung_setup = !world_.begun.empty() && world_.begun.back().phase == "setup";
+  const Nanos attempt = kBootAndRelease + (hung_setup ? kSetupTimeout : scenario_.setup) +
+                        kStallTimeout + transfer_time(scenario_.weight_bytes) +
+                        scenario_.step * std::max(1, scenario_.rollouts);
+  const int attempts = 3 + std::min(world_.machines_destroyed - waste.destroyed_before, 4);
+  if (waste.time > attempts * attempt + transfer_time(3 * scenario_.weight_bytes)) {
+    require(false, kUnboundedBill,
+            strf("{} was billed for {} minutes without progress", whose, waste.time / kMinute));
+  }
+}
+
+void Checks::after_tick(const FleetCore* core) {
+  unsigned paid = 0;  // A bit for each island.
+  for (const FakeMachine& one : world_.cloud.machines) {
+    paid |= one.ended ? 0 : 1U << one.name.seat;
+    outcome_.paid_node_time += one.ended ? 0 : kTick * one.machine.slot.nodes;
+  }
+  if (core == nullptr) {
+    return;
+  }
+  count(run_waste_, std::exchange(best_step_, world_.best.step) < world_.best.step, paid != 0,
+        "the run");
+  for (std::size_t seat = 0; seat < island_waste_.size(); ++seat) {
+    count(island_waste_[seat], world_.worked[seat] == world_.now, (paid >> seat & 1) != 0,
+          "an island");
+  }
+  if (world_.now % (5 * kMinute) == 0) {
+    check_status(core->view());
+  }
+}
+
+void Checks::check_status(const CoreView& view) {
+  const Nanos idle = world_.now - world_.last_work;
+  const bool looks_well = view.phase == RunPhase::kTraining && !lists(view, true, "stalled");
+  require(!looks_well ||
+              idle <= kStallTimeout + transfer_time(scenario_.weight_bytes) + kBootAndRelease,
+          kUntrueStatus, "the run stands still, but is shown as TRAINING without a problem");
+}
+
+void Checks::before_release(const Machine& machine) {
+  for (std::size_t index = 0; index < world_.learners.size(); ++index) {
+    const FakeMachine& one = world_.cloud.machines[index];
+    if (!one.ended && one.machine.name == machine.name && world_.unsaved_bytes(index) > 0) {
+      require(has_decided("unsaved"), kResultLost, "the only copy of a cut was silently released");
+      require(world_.has(Cause::kHeadDiskFull) || world_.has(Cause::kCostLimit), kResultLost,
+              "a machine was released during a healthy upload");
+    }
+  }
+}
+
+void Checks::check_lost_head() {
+  outcome_.lost_with_head = !scenario_.has_control_store && world_.best.step > 0;
+  require(outcome_.lost_with_head || world_.best.trained - world_.in_store.trained <=
+                                         kSnapshotInterval + scenario_.step + 4 * scenario_.upload,
+          kResultLost, "the store lacks more than one snapshot interval");
+  outcome_.useful_node_time = world_.in_store.node_time;
+  for (const FakeMachine& one : world_.cloud.machines) {
+    const bool warned = !catalogue().cloud(one.machine.slot.cloud)->dead_man;
+    outcome_.billed_after_lost_head |= !one.ended && warned;
+    require(one.ended || warned, kUnboundedBill, "a machine outlives its head");
+  }
+}
+
+void Checks::check_result(const CoreView& view, const std::optional<Weights>& delivered) {
+  if (delivered) {
+    require(delivered->step == world_.on_head.step, kResultLost, "an older version was delivered");
+  } else if (world_.on_head.step > 0) {
+    const bool impossible = world_.has(Cause::kHeadDiskFull) ||
+                            (world_.has(Cause::kHubAway) && world_.begun.back().permanent);
+    require(impossible && has_decided("delivery_failed"), kResultLost,
+            "trained weights exist, but nothing was delivered");
+  }
+  require(delivered.has_value() != view.artifact.empty(), kUntrueStatus,
+          "the status is wrong about the result");
+  outcome_.useful_node_time = delivered.value_or(Weights{}).node_time;
+}
+
+void Checks::check_end(const CoreView& view, bool limited) {
+  const bool permanent = std::ranges::any_of(world_.begun, &Fault::permanent);
+  const bool could_stall = std::ranges::any_of(world_.begun, [](const Fault& fault) {
+    return fault.cause == Cause::kHang || fault.cause == Cause::kSyncerHang ||
+           (fault.permanent && fault.cause != Cause::kNoStock && fault.cause < Cause::kCostLimit);
+  });
+  const bool restarted = std::ranges::any_of(journal_, [](const JournalEntry& entry) {
+    return entry.reason.find("--stall-timeout") != std::string::npos;
+  });
+  require(could_stall || !restarted, kFalseStall, "healthy work was taken for a stall");
+  require(view.exit != error_exit_code(ErrorCode::kStalled) || (permanent && could_stall),
+          kFalseStall, "the run ended as stalled, but could have continued");
+  const bool succeeded = view.state == RunState::kSucceeded;
+  require(permanent || limited || succeeded, kOutageNotSurvived, "the run failed: " + view.error);
+  const bool abandoned = std::ranges::any_of(journal_, [](const JournalEntry& entry) {
+    return entry.what == "give_up" && !entry.reason.starts_with("not replaced");
+  });
+  require(permanent || !abandoned, kOutageNotSurvived, "an island was given up");
+  require(!succeeded || world_.on_head.trained >= kJobLength, kUntrueStatus,
+          "an unfinished run has SUCCEEDED");
+  const bool stepped = world_.best.step > 0;
+  const bool warns = lists(view, stepped, "stalled") || lists(view, stepped, "ended_early") ||
+                     lists(view, stepped, "no_step");
+  require(view.exit == 0 ? !warns || !stepped
+                         : warns || view.exit == error_exit_code(ErrorCode::kDelivery),
+          kUntrueStatus, "the listed problems do not fit the end");
+  require((view.exit == 0) == view.error.empty(), kUntrueStatus, "exit code and error disagree");
+  require(!world_.has(Cause::kStopRun) || world_.on_head.step == 0 || view.exit == 0, kUntrueStatus,
+          "a clean stop is called an error");
+}
+
+Outcome Checks::at_end(const FleetCore* core, const std::optional<Weights>& delivered,
+                       std::optional<double> usd_max) {
+  const bool crashed = std::ranges::count(world_.begun, Cause::kControllerCrash, &Fault::cause) > 0;
+  require(world_.most_lost <= kSnapshotInterval + scenario_.step + 2 * scenario_.upload +
+                                  (crashed ? 10 * kMinute : 0),
+          kResultLost, "a lost machine cost more than one snapshot interval");
+  if (core == nullptr) {
+    check_lost_head();
+    return outcome_;
+  }
+  require(core->over() && world_.cloud.alive() == 0, kUnboundedBill, "the billing never ends");
+  require(!usd_max || world_.cloud.billed_usd(world_.now) <= *usd_max, kUnboundedBill,
+          "--max-cost was exceeded");
+  if (core->over()) {
+    const CoreView view = core->view();
+    outcome_.exit = view.exit;
+    check_result(view, delivered);
+    check_end(view, usd_max.has_value());
+  }
+  return outcome_;
+}
+
+}  // namespace yeto::fleet::sim

@@ -1,0 +1,40 @@
+// SPDX-License-Identifier: Apache-2.0
+// One simulated night: the real FleetCore and Rentals, with default settings, in a World.
+#pragma once
+
+#include <array>
+#include <optional>
+#include <string>
+
+#include "yeto/fleet/run/core.h"
+#include "yeto/fleet/sim/scenario.h"
+
+namespace yeto::fleet::sim {
+
+enum Violation { kResultLost, kUnboundedBill, kFalseStall, kOutageNotSurvived, kUntrueStatus };
+inline constexpr std::array<std::string_view, 5> kViolationNames = {
+    "results_lost", "unbounded_bills", "false_stalls", "outages_not_survived", "untrue_statuses"};
+
+struct Outcome {
+  std::array<std::string, kViolationNames.size()> violations;  // The first of each kind, in words.
+  // The head was lost, and a cloud cannot end its machines by itself. The plan warns of that.
+  bool billed_after_lost_head = false;
+  bool lost_with_head = false;  // The run had no control store. The plan warns of that too.
+  std::optional<int> exit;
+  Nanos paid_node_time = 0;
+  Nanos useful_node_time = 0;  // The part whose work is in the result.
+  std::string journal;         // Only with Options::keep_journal.
+};
+
+// Tests break the controller with these, to see that the checks notice.
+struct Options {
+  CoreConfig core = {};
+  bool reports_cuts = true;
+  bool reports_unsaved_bytes = true;
+  bool waits_for_stock = true;
+  bool keep_journal = false;
+};
+
+Outcome simulate(const Scenario& scenario, const Options& options = {});
+
+}  // namespace yeto::fleet::sim

@@ -1,0 +1,83 @@
+// SPDX-License-Identifier: Apache-2.0
+// What a seed chooses: a twelve-hour job, its fleet, and the faults of the night.
+#pragma once
+
+#include <array>
+#include <cstdint>
+#include <string>
+#include <string_view>
+#include <vector>
+
+#include "yeto/base/clock.h"
+
+namespace yeto::fleet::sim {
+
+inline constexpr Nanos kMinute = 60 * kSecond;
+inline constexpr Nanos kHour = 60 * kMinute;
+inline constexpr Nanos kTick = 15 * kSecond;
+inline constexpr Nanos kJobLength = 12 * kHour;
+inline constexpr Nanos kSnapshotInterval = 5 * kMinute;
+inline constexpr double kPreemptionsPerHour = 0.05;  // Of each machine.
+
+enum class Job { kSft, kDiffusion, kRlColocated, kRlDecoupled };
+inline constexpr std::array<std::string_view, 4> kJobNames = {"SFT", "diffusion", "colocated RL",
+                                                              "decoupled RL"};
+
+enum class Cause {
+  kHang,   // Of an island, in Fault::phase.
+  kCrash,  // Of an island, soon after it has joined. A node's full disk looks the same.
+  kSyncerHang,
+  kStoreAway,
+  kRewardAway,
+  kHubAway,
+  kNoStock,
+  kBootCrash,
+  // Always brief:
+  kCloudApiAway,
+  kControllerCrash,
+  // Always permanent:
+  kFatalError,
+  kSyncerCrash,
+  kHeadDiskFull,
+  kHeadLost,
+  kCostLimit,
+  kStopRun,
+};
+inline constexpr std::array<std::string_view, 16> kCauseNames = {
+    "hang",        "crash",        "hung syncer",    "store away",     "reward away",
+    "Hub away",    "no stock",     "boot crash",     "cloud API away", "controller crash",
+    "fatal error", "syncer crash", "full head disk", "lost head",      "--max-cost",
+    "stop-run"};
+
+struct Fault {
+  Cause cause = Cause::kHang;
+  Nanos at = 0;             // From the start of the run.
+  Nanos length = 0;         // Of a brief outage. A brief hang or crash happens once.
+  bool permanent = false;   // The run need not survive it.
+  bool everywhere = false;  // In all islands or clouds, and otherwise only in `seat` or the first.
+  int seat = 0;
+  std::string_view phase;  // setup, train, eval, snapshot, paused (publishing) or saving
+};
+
+struct Scenario {
+  std::uint64_t seed = 0;
+  Job job = Job::kSft;
+  int trainers = 1, rollouts = 0;
+  int nodes = 1;  // Of a trainer.
+  std::string first_cloud;
+  Nanos setup = 0;        // From a node's registration until its island joins.
+  Nanos micro_batch = 0;  // Between two signs of work.
+  Nanos step = 0;         // An optimizer step or an RL round.
+  Nanos upload = 0;       // Of a cut to the head, and again from there to the store.
+  std::uint64_t weight_bytes = 0;
+  bool has_control_store = true;
+  std::vector<Fault> faults;  // In order. Preemptions come on top.
+
+  bool is_rl() const { return job == Job::kRlColocated || job == Job::kRlDecoupled; }
+  int islands() const { return trainers + rollouts; }
+  std::string text() const;
+};
+
+Scenario scenario_of(std::uint64_t seed);
+
+}  // namespace yeto::fleet::sim

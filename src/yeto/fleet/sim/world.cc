@@ -1,0 +1,289 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/sim/world.h"
+
+#include <utility>
+
+#include "yeto/fleet/catalogue/catalogue.h"
+
+namespace yeto::fleet::sim {
+namespace {
+
+constexpr int kExitPreempted = 81;
+constexpr Nanos kHubPatience = 20 * kMinute;
+
+bool happens_once(const Fault& fault) {
+  return !fault.permanent &&
+         (fault.cause <= Cause::kSyncerHang || fault.cause == Cause::kBootCrash);
+}
+
+}  // namespace
+
+void Upload::advance(const Weights& from, Weights& to, Nanos duration) {
+  if (!sending && from.step > to.step) {
+    sending = from;
+    left = duration;
+  }
+  if (left -= kTick; sending && left <= 0) {
+    to = *std::exchange(sending, std::nullopt);
+  }
+}
+
+World::World(const Scenario& scenario)
+    : cloud(scenario.seed),
+      worked(static_cast<std::size_t>(scenario.islands())),
+      scenario_(scenario) {}
+
+bool World::has(Cause cause) const {
+  if (begun.empty() || begun.back().cause != cause) {
+    return false;
+  }
+  const Fault& fault = begun.back();
+  return fault.permanent || (happens_once(fault) ? !struck_ : now < fault.at + fault.length);
+}
+
+bool World::strikes(Cause cause, int seat, std::string_view phase) {
+  const bool hit = has(cause) && begun.back().phase == phase &&
+                   (begun.back().everywhere || begun.back().seat == seat || seat == kSyncerSeat);
+  struck_ = struck_ || hit;
+  return hit;
+}
+
+// A fault waits until the whole fleet has recovered from the last. Two outages in a row would be
+// one long outage, which is a real stall.
+void World::begin_fault() {
+  const bool recovered = std::ranges::all_of(worked, [&](Nanos at) { return now - at <= kTick; });
+  if (!begun.empty() && (has(begun.back().cause) || !recovered)) {
+    best_in_fault_ = best.step;
+  }
+  if (begun.size() == scenario_.faults.size() || best.step < best_in_fault_ + 2 ||
+      now < kBegin + scenario_.faults[begun.size()].at) {
+    return;
+  }
+  Fault& fault = begun.emplace_back(scenario_.faults[begun.size()]);
+  fault.at = now;
+  struck_ = false;
+  best_in_fault_ = best.step;
+  // These faults matter only to a new machine.
+  if (fault.phase == "setup" ||
+      (fault.cause >= Cause::kHubAway && fault.cause <= Cause::kCloudApiAway)) {
+    for (std::size_t machine = 0; machine < learners.size(); ++machine) {
+      if (!cloud.machines[machine].ended && cloud.machines[machine].name.seat == fault.seat) {
+        destroy(machine);
+      }
+    }
+  }
+}
+
+void World::destroy(std::size_t machine) {
+  cloud.machines[machine].ended = now;
+  machines_destroyed += 1;
+  if (!has(Cause::kHeadLost) && !has(Cause::kHeadDiskFull)) {
+    most_lost = std::max(most_lost, learners[machine].policy.trained - on_head.trained);
+  }
+}
+
+void World::tick() {
+  now += kTick;
+  while (learners.size() < cloud.machines.size()) {
+    FakeMachine& made = cloud.machines[learners.size()];
+    made.boot_fails = strikes(Cause::kBootCrash, made.name.seat);
+    made.boots = !made.boot_fails;
+    learners.emplace_back();
+  }
+  begin_fault();
+  cloud.faults.fails_before = has(Cause::kCloudApiAway) ? 1 : 0;
+  cloud.faults.empty.clear();
+  if (has(Cause::kNoStock)) {
+    cloud.faults.empty = {scenario_.first_cloud, begun.back().everywhere ? "gcp" : ""};
+  }
+  generating_ = 0;
+  for (std::size_t machine = 0; machine < learners.size(); ++machine) {
+    generating_ += !is_trainer(machine) && works(machine) ? 1 : 0;
+  }
+  for (std::size_t machine = 0; machine < learners.size(); ++machine) {
+    FakeMachine& one = cloud.machines[machine];
+    const Slot& slot = one.machine.slot;
+    if (one.ended) {
+      continue;
+    }
+    if (has(Cause::kHeadLost) && now - begun.back().at > kOrphanTimeout) {
+      one.ended = catalogue().cloud(slot.cloud)->dead_man ? std::optional(now) : std::nullopt;
+    } else if (cloud.chance(slot.nodes * kPreemptionsPerHour * seconds(kTick) / 3600)) {
+      destroy(machine);
+    } else if (one.is_up(now) && !has(Cause::kHeadLost)) {
+      run_island(machine);
+    }
+  }
+  if (!has(Cause::kHeadLost)) {
+    run_syncer();
+  }
+}
+
+bool World::is_trainer(std::size_t machine) const {
+  return cloud.machines[machine].name.seat < scenario_.trainers;
+}
+
+bool World::works(std::size_t machine) const {
+  const Learner& one = learners[machine];
+  return !cloud.machines[machine].ended && one.joined && !one.exit && one.hung_in.empty();
+}
+
+bool World::gets_samples() const {
+  return !has(Cause::kStoreAway) && !has(Cause::kRewardAway) &&
+         (scenario_.rollouts == 0 || generating_ > 0);
+}
+
+void World::run_island(std::size_t machine) {
+  Learner& one = learners[machine];
+  const int seat = cloud.machines[machine].name.seat;
+  if (!has(Cause::kHeadDiskFull) && !has(Cause::kControllerCrash)) {
+    one.upload.advance(one.cut, on_head, scenario_.upload);
+  }
+  if (one.drained && !one.exit && (one.hung_in.empty() || now - *one.drained > kMinute)) {
+    const bool fits_grace = scenario_.upload <= kTick;
+    one.cut = one.hung_in.empty() && fits_grace ? one.policy : one.cut;
+    one.exit = kExitPreempted;
+  }
+  if (one.exit || !one.hung_in.empty()) {
+    return;
+  }
+  const std::string_view planned = begun.empty() ? "" : begun.back().phase;
+  const std::string_view phase = !one.joined                                 ? "setup"
+                                 : finished                                  ? "saving"
+                                 : planned == "setup" || planned == "saving" ? ""
+                                                                             : planned;
+  if (strikes(Cause::kHang, seat, phase)) {
+    one.hung_in = phase;
+  } else if (!one.joined) {
+    set_up(one, seat);
+  } else if (strikes(Cause::kCrash, seat) || strikes(Cause::kFatalError, seat)) {
+    one.exit = has(Cause::kFatalError) ? 65 : 1;
+  } else if (!is_trainer(machine)) {
+    one.stamp += 1;
+    worked[static_cast<std::size_t>(seat)] = now;
+  } else if (finished) {
+    one.exit = 0;
+  } else if (scenario_.is_rl() ? gets_samples() : syncer_answers()) {
+    train(one, seat);
+  }
+}
+
+void World::set_up(Learner& learner, int seat) {
+  last_work = now;
+  if (has(Cause::kHubAway)) {
+    learner.in_step += kTick;
+    learner.exit = learner.in_step > kHubPatience ? std::optional(69) : std::nullopt;
+    return;
+  }
+  learner.loaded += kTick;
+  const bool trains = seat < scenario_.trainers;
+  if (learner.loaded >= scenario_.setup && (syncer_answers() || !trains)) {
+    learner.joined = now;
+    learner.in_step = 0;
+    learner.stamp = 1;
+    learner.policy = learner.cut = trains && scenario_.is_rl() ? on_head : Weights{};
+  }
+}
+
+// A trainer with half of its rollout islands waits for half of the time.
+void World::train(Learner& learner, int seat) {
+  if (learner.policy.trained >= kJobLength) {
+    return;
+  }
+  const Nanos busy = scenario_.rollouts > 0 ? kTick * generating_ / scenario_.rollouts : kTick;
+  unmerged_time_ += std::exchange(last_training_, now) < now ? kTick : 0;
+  last_work = worked[static_cast<std::size_t>(seat)] = now;
+  learner.in_step += busy;
+  learner.step_node_time += busy * scenario_.nodes + kTick * generating_;
+  if (learner.since_stamp += kTick; learner.since_stamp >= scenario_.micro_batch) {
+    learner.since_stamp = 0;
+    learner.stamp += 1;
+  }
+  if (learner.in_step < scenario_.step) {
+    return;
+  }
+  learner.steps += 1;
+  const Nanos took = std::exchange(learner.in_step, 0);
+  const Nanos node_time = std::exchange(learner.step_node_time, 0);
+  if (!scenario_.is_rl()) {
+    learner.unmerged_node_time += node_time;
+    return;
+  }
+  Weights& policy = learner.policy;
+  policy = {policy.step + 1, policy.trained + took, policy.node_time + node_time};
+  learner.cut = policy.trained - learner.cut.trained >= kSnapshotInterval ? policy : learner.cut;
+  best = policy.step > best.step ? policy : best;
+}
+
+void World::start_syncer() {
+  syncer_up = true;
+  syncer_hung = finish_asked = false;
+}
+
+void World::run_syncer() {
+  if (scenario_.has_control_store && !has(Cause::kStoreAway)) {
+    copy_.advance(on_head, in_store, scenario_.upload);
+  }
+  syncer_hung = syncer_hung || (syncer_up && strikes(Cause::kSyncerHang, kSyncerSeat));
+  syncer_up = syncer_up && !has(Cause::kSyncerCrash) && !finished;
+  if (!syncer_answers()) {
+    return;
+  }
+  Nanos pushed = 0;
+  bool attended = false;
+  for (std::size_t machine = 0; machine < learners.size(); ++machine) {
+    Learner& one = learners[machine];
+    if (!is_trainer(machine) || !works(machine)) {
+      continue;
+    }
+    attended = true;
+    if (finish_asked || unmerged_time_ >= kSnapshotInterval) {
+      pushed += std::exchange(one.unmerged_node_time, 0);
+    }
+    if (scenario_.is_rl() && (finish_asked || one.policy.trained >= kJobLength)) {
+      merged_ = on_head = one.policy;  // The only merge of such a run.
+      one.upload = {};
+    }
+  }
+  if (pushed > 0) {
+    merged_ = {merged_.step + 1, merged_.trained + std::exchange(unmerged_time_, 0),
+               merged_.node_time + pushed};
+    best = on_head = merged_;
+  }
+  finished = attended && (finish_asked || merged_.trained >= kJobLength);
+}
+
+event::Report World::report() const {
+  const bool started =
+      std::ranges::any_of(learners, [](const Learner& one) { return !!one.joined; });
+  event::Report out{finished ? "final" : started ? "training" : "waiting", merged_.step};
+  out.weight_bytes = started ? scenario_.weight_bytes : 0;
+  out.seats.reserve(worked.size());
+  for (std::size_t machine = 0; machine < learners.size(); ++machine) {
+    const Learner& one = learners[machine];
+    const FakeMachine& host = cloud.machines[machine];
+    if (!host.ended && one.joined && is_trainer(machine)) {
+      const std::string_view phase = !one.hung_in.empty()                   ? one.hung_in
+                                     : scenario_.is_rl() && !gets_samples() ? "paused"
+                                                                            : "train";
+      out.seats.push_back({host.name.seat, true, !one.exit, std::string(phase), host.machine.id,
+                           one.steps, one.policy.trained >= kJobLength});
+    }
+  }
+  return out;
+}
+
+// A cut has the weights and two moments of the optimizer.
+std::uint64_t World::unsaved_bytes(std::size_t machine) const {
+  const Learner& one = learners[machine];
+  const Nanos left = one.upload.sending ? one.upload.left : scenario_.upload;
+  const double bytes =
+      3 * static_cast<double>(scenario_.weight_bytes) * seconds(left) / seconds(scenario_.upload);
+  return one.cut.step > on_head.step ? static_cast<std::uint64_t>(bytes) : 0;
+}
+
+std::optional<int> World::reported_exit(std::size_t machine) const {
+  return unsaved_bytes(machine) > 0 ? std::nullopt : learners[machine].exit;
+}
+
+}  // namespace yeto::fleet::sim

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+// All that is around the controller: clouds, nodes, learners, the syncer and the store. These are
+// models. They keep the truth about work and machines, by which the controller is judged.
+#pragma once
+
+#include <optional>
+#include <vector>
+
+#include "yeto/fleet/rent/fake_cloud_testing.h"
+#include "yeto/fleet/sim/scenario.h"
+
+namespace yeto::fleet::sim {
+
+inline constexpr Nanos kBegin = kHour;  // Rentals takes the time 0 for "never".
+inline constexpr Nanos kOrphanTimeout = kHour;
+
+// A version of the trained weights.
+struct Weights {
+  std::int64_t step = 0;  // Merges, or RL rounds.
+  Nanos trained = 0;      // Of kJobLength.
+  Nanos node_time = 0;    // The paid time whose work it holds.
+};
+
+// One copy at a time; the next takes the newest version.
+struct Upload {
+  std::optional<Weights> sending;
+  Nanos left = 0;
+  void advance(const Weights& from, Weights& to, Nanos duration);
+};
+
+// What runs on one of the cloud's machines.
+struct Learner {
+  Nanos loaded = 0;
+  std::optional<Nanos> joined, drained;
+  std::string_view hung_in;
+  std::optional<int> exit;
+  std::int64_t steps = 0, stamp = 0;
+  Nanos in_step = 0, step_node_time = 0, unmerged_node_time = 0, since_stamp = 0;
+  Weights policy, cut;  // In RL.
+  Upload upload;
+};
+
+class World {
+ public:
+  explicit World(const Scenario& scenario);
+
+  void tick();
+  // Whether such a fault is going on.
+  bool has(Cause cause) const;
+  bool is_trainer(std::size_t machine) const;
+  bool syncer_answers() const { return syncer_up && !syncer_hung && !has(Cause::kHeadDiskFull); }
+  void start_syncer();
+  event::Report report() const;
+  std::uint64_t unsaved_bytes(std::size_t machine) const;
+  std::optional<int> reported_exit(std::size_t machine) const;
+
+  Nanos now = kBegin;
+  FakeCloud cloud;
+  std::vector<Learner> learners;  // As cloud.machines.
+  std::vector<Fault> begun;       // `at` is the time when each began.
+  Weights on_head, in_store;
+  Weights best;  // The newest that has ever existed.
+  bool syncer_up = false, syncer_hung = false;
+  bool finish_asked = false, finished = false;
+  Nanos last_work = kBegin;    // Of any trainer, or of a set-up.
+  std::vector<Nanos> worked;   // By island: when it last trained or generated.
+  int machines_destroyed = 0;  // By their cloud.
+  Nanos most_lost = 0;         // Training time, with one machine.
+
+ private:
+  void begin_fault();
+  bool strikes(Cause cause, int seat, std::string_view phase = {});
+  void destroy(std::size_t machine);
+  void run_island(std::size_t machine);
+  void set_up(Learner& learner, int seat);
+  void train(Learner& learner, int seat);
+  void run_syncer();
+  bool works(std::size_t machine) const;
+  bool gets_samples() const;
+
+  const Scenario& scenario_;
+  Weights merged_;
+  Upload copy_;
+  Nanos unmerged_time_ = 0;
+  Nanos last_training_ = 0;
+  int generating_ = 0;  // Rollout islands.
+  bool struck_ = false;
+  std::int64_t best_in_fault_ = -2;
+};
+
+}  // namespace yeto::fleet::sim
