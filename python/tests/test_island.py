@@ -704,10 +704,12 @@ def test_publishing_again_replaces_the_folder(
     options, base, adapted, rows = trained_adapter(llama_folder, rows_file, tmp_path)
     (tmp_path / "adapter.tmp-1").mkdir()
     first = publish(tmp_path, adapted, options, provenance(base))
+    assert publish(tmp_path, adapted, options, provenance(base)) == first
+    assert list(tmp_path.iterdir()) == [first]
     (first / "stray").write_text("x")
     second = publish(tmp_path, adapted, options, provenance(base))
     assert not (second / "stray").exists()
-    assert sorted(p.name for p in tmp_path.iterdir()) == ["adapter"]
+    assert [p.read_text() for p in tmp_path.glob("adapter.kept-*/stray")] == ["x"]
 
 
 def test_an_adapter_that_does_nothing_is_not_published(

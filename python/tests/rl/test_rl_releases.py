@@ -4,6 +4,7 @@ byte, or it is refused by name."""
 
 import hashlib
 import json
+import threading
 import tracemalloc
 from pathlib import Path
 
@@ -30,15 +31,18 @@ class CountingStore(FolderStore):
 
     uploaded = downloaded = changes = 0
     fails_at = None
+    counting = threading.Lock()  # Files are transferred by several threads.
 
     def _change(self):
-        self.changes += 1
-        if self.fails_at is not None and self.changes > self.fails_at:
-            raise YetoError("E_UNREACHABLE", "the store cannot be reached")
+        with self.counting:
+            self.changes += 1
+            if self.fails_at is not None and self.changes > self.fails_at:
+                raise YetoError("E_UNREACHABLE", "the store cannot be reached")
 
     def put(self, key, content):
         self._change()
-        self.uploaded += content.stat().st_size if isinstance(content, Path) else 0
+        with self.counting:
+            self.uploaded += content.stat().st_size if isinstance(content, Path) else 0
         super().put(key, content)
 
     def delete(self, key):
@@ -47,7 +51,8 @@ class CountingStore(FolderStore):
 
     def download(self, key, path, max_bytes):
         super().download(key, path, max_bytes)
-        self.downloaded += path.stat().st_size
+        with self.counting:
+            self.downloaded += path.stat().st_size
 
 
 def files_of(folder):
