@@ -34,6 +34,7 @@ struct NoMachines : Machines {
   void start(int, int) override { ADD_FAILURE(); }
   void stop(int) override { ADD_FAILURE(); }
   void step(const Feed&) override {}
+  std::map<int, SavedCut> cuts() const override { return {}; }
   void describe(StoredState&) const override {}
   bool fenced() const override { return false; }
   void let_go(int) override {}
