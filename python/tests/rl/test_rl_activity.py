@@ -38,3 +38,13 @@ def test_a_retry_reports_no_progress_and_a_restart_does(tmp_path):
     with watch_progress(tmp_path, lambda: None):
         report_progress()
     assert (tmp_path / "heartbeat").exists()
+
+
+def test_scoring_counts_for_one_limit_after_the_last_successful_call():
+    now, scored = [100.0], [0.0]
+    activity = Activity(lambda: now[0])
+    with activity.job(60, lambda: scored[0]):
+        scored[0], now[0] = 150, 209
+        assert activity.poll()
+        now[0] = 210
+        assert not activity.poll()

@@ -14,13 +14,20 @@ class Activity:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._deadlines: list[float] = []
+        self._deadlines: list[Callable[[], float]] = []
         self._failed_groups = 0
         self._scored = False
 
     @contextmanager
-    def job(self, limit_seconds: float) -> Iterator[None]:
-        deadline = self._clock() + limit_seconds * (self._failed_groups < _FAILED_GROUPS_MAX)
+    def job(
+        self, limit_seconds: float, renewed_at: Callable[[], float] = lambda: 0.0
+    ) -> Iterator[None]:
+        """The limit counts from the job's start, or from `renewed_at()` if that is later."""
+        start, counts = self._clock(), self._failed_groups < _FAILED_GROUPS_MAX
+
+        def deadline() -> float:
+            return max(start, renewed_at()) + limit_seconds if counts else start
+
         self._deadlines.append(deadline)
         try:
             yield
@@ -34,4 +41,4 @@ class Activity:
     def poll(self) -> bool:
         """Whether a job counts now, or a group has got a reward since the last call."""
         scored, self._scored = self._scored, False
-        return scored or max(self._deadlines, default=0) > self._clock()
+        return scored or any(deadline() > self._clock() for deadline in self._deadlines)

@@ -25,7 +25,7 @@ from yeto.rl.elastic.planner import engine_load
 from yeto.rl.engines.pool import first_of
 from yeto.rl.evaluation import Evaluations, Request, summarize
 from yeto.rl.outage import OutageGuard
-from yeto.rl.ports import Agent, Policy, Reward, Sampling, Store
+from yeto.rl.ports import Agent, Policy, Sampling, Store
 from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Fetcher
 from yeto.rl.releases.handover import Handover
@@ -41,7 +41,7 @@ _LOAD_SECONDS = 7200.0  # Installing an engine or loading a policy, as the defau
 class _Ports:
     engine: engines.Pool
     agent: Agent
-    reward: Reward
+    reward: rewards.Rewards
 
 
 class RolloutWorker:
@@ -305,7 +305,8 @@ class RolloutWorker:
         starts = [(prompt, sampling(index)) for index in range(count)]
         with self._activity.job(options.rl_episode_timeout):
             episodes = await self._agent_guard.run(starts, has_trained)
-        with self._activity.job(options.reward_timeout * count):
+        # Calls may wait for a worker, which is work as long as those before them succeed.
+        with self._activity.job(options.reward_timeout, ports.reward.scored_at):
             episodes = await ports.reward.score(prompt, episodes)
         self._activity.group_ended(any(one.reward is not None for one in episodes))
         return episodes

@@ -54,6 +54,10 @@ class Rewards:
         """Empty unless groups wait for a function whose service is away."""
         return next(filter(None, (guard.trouble for guard in self._guards)), "")
 
+    def scored_at(self) -> float:
+        """When a call last succeeded, by `time.monotonic`."""
+        return self._pool.scored_at
+
     async def score(self, prompt: Prompt, episodes: Sequence[Episode]) -> list[Episode]:
         text = prompt.content
         if not isinstance(text, str):

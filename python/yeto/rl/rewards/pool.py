@@ -10,6 +10,7 @@ import os
 import signal
 import socket
 import subprocess
+import time
 from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
@@ -111,6 +112,7 @@ class Pool:
         self._options = options
         self._rounds = rounds
         self.functions: list[Function] = []
+        self.scored_at = 0.0
         most = options.reward_workers or min(max(os.cpu_count() or 1, 4), 32)
         self._permits = asyncio.Semaphore(most)
         self._idle: asyncio.LifoQueue[_Worker] = asyncio.LifoQueue()
@@ -141,7 +143,10 @@ class Pool:
                 raise CallFailed(f"could not be called: {error}") from None
             reply = await self._ask(worker, request, self._options.reward_timeout)
             self._idle.put_nowait(worker)
-        return [Score(**score) for score in reply["scores"]]
+        scores = [Score(**score) for score in reply["scores"]]
+        if not all(score.error for score in scores):
+            self.scored_at = time.monotonic()
+        return scores
 
     def close(self) -> None:
         for worker in list(self._workers):
