@@ -96,6 +96,14 @@ def test_twenty_photos_get_one_gpu_even_if_the_model_cannot_be_read(model, tmp_p
     assert gpus(plan) == 1 and all(":1x1x" in slot for slot in slots(plan["islands"][0]))
     text = shape(*job).stdout
     assert f"{plan['images_per_s']:.3g} images per second" in text and "tokens" not in text
+    assert plan["cost"]["job"]["work"] == "1500 images"
+
+
+def test_local_rows_are_estimated_if_the_model_cannot_be_read(model, tmp_path):
+    (tmp_path / "rows.jsonl").write_text('{"text": "a dog!!"}\n' * 400)
+    plan = answer(*NINE_B, f"--data={tmp_path}/rows.jsonl", "--epochs=2")
+    assert gpus(plan) == 1 and plan["cost"]["job"]["work"] == "4000 tokens"
+    assert "a rough estimate from its files: --model is not on" in str(plan["warnings"])
 
 
 @pytest.mark.parametrize("job", [NINE_B, (*NINE_B, "--tokens=10M"), RL])

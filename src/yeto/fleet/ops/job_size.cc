@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Tells a plan whether a launch would accept it, and how much data its job has.
 #include <algorithm>
+#include <cmath>
 
 #include "yeto/base/json_impl.h"
 #include "yeto/base/words.h"
@@ -58,6 +59,42 @@ std::optional<double> count_images(const FlagValues& flags) {
   return out > 0 ? std::optional(out) : std::nullopt;
 }
 
+// The tokens of one epoch of local text, from the sizes of its files.
+std::optional<double> estimate_tokens(const FlagValues& flags) {
+  constexpr double kBytesPerToken = 4, kCompression = 3;
+  double bytes = 0;
+  for (const std::string& text : flags.list("data")) {
+    data::Source source;
+    source.word = data::parse_source(text).value_or(data::SourceWord{});
+    if (source.word.place.empty() || !data::find_here(source).value_or(false) ||
+        !data::add_digests(source, false)) {
+      return std::nullopt;
+    }
+    for (const data::SourceFile& file : source.files) {
+      const bool compressed =
+          file.packing != data::Packing::kPlain || file.name.ends_with(".parquet");
+      bytes +=
+          static_cast<double>(file.bytes * source.word.repeat) * (compressed ? kCompression : 1);
+    }
+  }
+  return bytes > 0 ? std::optional(bytes / kBytesPerToken) : std::nullopt;
+}
+
+// A rough size of local SFT or diffusion data, for when the learner cannot count it.
+DataSize estimate_data(const FlagValues& flags, const ModelShape& model) {
+  constexpr double kAutoSamples = 1500;  // Of --epochs auto, in tasks/diffusion/data.py.
+  const std::optional<double> epochs = number_of(flags.text("epochs"));
+  if (config::is_diffusion(flags)) {
+    if (const std::optional<double> images = count_images(flags)) {
+      const double samples = *images * epochs.value_or(std::ceil(kAutoSamples / *images));
+      return {.tokens = samples * model.sample_tokens, .examples = images};
+    }
+  } else if (const auto tokens = estimate_tokens(flags); tokens && !config::is_rl(flags)) {
+    return {.tokens = std::ceil(*tokens * epochs.value_or(1))};
+  }
+  return {};
+}
+
 // Whether the learner's check needs no network. The paths are absolute by now.
 Status check_inputs_are_here(const FlagValues& flags) {
   const auto is_here = [](const std::string& place) {
@@ -68,7 +105,8 @@ Status check_inputs_are_here(const FlagValues& flags) {
       std::error_code problem;
       if (!is_here(place) && !(flag == std::string_view("model") &&
                                std::filesystem::exists(lineage::hub_folder(place), problem))) {
-        return fail(ErrorCode::kUnreachable, "with --offline, only local files are read");
+        return fail(ErrorCode::kUnreachable,
+                    strf("--{} is not on this machine, and --offline downloads nothing", flag));
       }
     }
   }
@@ -133,7 +171,10 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
                    error.code == ErrorCode::kRange)) {
     return checked;
   }
-  answer.chosen.notes.push_back("the size of the data is unknown: " + error.what);
+  answer.data = estimate_data(flags, answer.model.shape);
+  answer.chosen.notes.push_back(
+      strf("the size of the data is {}: {}",
+           answer.data.tokens ? "a rough estimate from its files" : "unknown", error.what));
   return Unit{};
 }
 
@@ -190,7 +231,9 @@ Checked check_reachable_inputs(Launch& launch, const Context& context) {
 void size_estimate(Launch& launch) {
   if (launch.estimate) {
     ShapeAnswer sized = *launch.estimate;
-    sized.data = data_size_of(launch, sized.model.shape);
+    if (!launch.record.check_json.empty()) {
+      sized.data = data_size_of(launch, sized.model.shape);
+    }
     for (const auto& [seat, offers] : launch.record.offers) {  // Some may have been left out.
       sized.chosen.offers.at(static_cast<std::size_t>(seat)) = offers;
     }
