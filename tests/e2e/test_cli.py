@@ -356,7 +356,7 @@ def test_islands_get_every_source_as_a_place_of_its_own(yeto: Yeto) -> None:
         ("rows.xlsx", "E_CONFIG", "the file type (.xlsx) is not supported"),
         ("rows.jsonl#wieght=1", "E_USAGE", "unknown source option wieght"),
         ("rows.jsonl#weight=1", "E_CONFLICT", "some sources have a weight"),
-        ("ftp://a/b", "E_CONFIG", "supported: s3://"),
+        ("file://a/b", "E_CONFIG", "needs an absolute path"),
     ],
 )
 def test_a_source_that_cannot_be_is_marked(yeto: Yeto, word: str, code: str, shown: str) -> None:

@@ -80,10 +80,40 @@ def test_every_store_flag_refuses_the_same_places_at_launch(islands):
         for place, said in (
             ("ftp://127.0.0.1/x", "scheme ftp is not supported"),
             ("s3://runs/x", "obstore"),
+            ("s3:/runs/x", "two slashes"),
             ("rows.jsonl/x", "rows.jsonl"),
         ):
             done = islands(*line, *islands.backend, "--dry-run", flag, place)
             assert done.returncode and said in done.stderr, (flag, place, done.stderr)
+
+
+def test_a_bad_url_is_refused_also_offline_and_data_may_be_a_file_url(islands):
+    line = ("launch", "--gpu=local:1xcpu", "--model=model", f"--data={islands.rows.as_uri()}")
+    line += (*islands.backend, "--dry-run")
+    for flags, said in (
+        ("--data=ftp://127.0.0.1/x", "scheme ftp is not supported"),
+        ("--offline --data=ftp://127.0.0.1/x", "scheme ftp is not supported"),
+        ("--offline --output=ftp://127.0.0.1/x", "scheme ftp is not supported"),
+        ("--offline --snapshot-store=s3://", "names no bucket"),
+        ("--offline --no-offline", "given twice"),
+    ):
+        done = islands(*line, *flags.split())
+        assert done.returncode and said in done.stderr, (flags, done.stderr)
+    done = islands(*line, "--offline", "--offline", "--output=out", "--snapshot-store=out2")
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_store_inside_the_output_is_refused(islands):
+    (islands.folder / "link").symlink_to(".")
+    for flag in (
+        "--snapshot-store=out/snapshots",
+        "--control-store=./out/",
+        "--cache-dir=link/out/cache",
+        f"--checkpoint-copy=file://{islands.folder}/out/copy",
+    ):
+        line = "launch --gpu=local:1xcpu --model=model --data=rows.jsonl --output=out --dry-run"
+        done = islands(*line.split(), flag)
+        assert done.returncode and "is inside --output" in done.stderr, (flag, done.stderr)
 
 
 def test_folders_need_no_obstore_and_a_second_delivery_spares_other_files(islands, tmp_path):

@@ -118,7 +118,15 @@ def _method(name: str, parameters: str = "") -> Method:
     return call
 
 
+def _parse(url: str) -> dict[str, Any]:
+    """Checks only the form of a URL, which needs no package and no credentials."""
+    if not url.startswith(_NO_STORES):
+        parse_store(url)
+    return {}
+
+
 METHODS = {
+    "parse": _parse,
     "check": _method("check"),
     "probe": _method("probe", "writes"),
     "region": _method("region_of"),

@@ -225,6 +225,11 @@ class LineReader {
 
   void store(const Typed& flag, const std::string& text) {
     const FlagSpec& spec = *flag.spec;
+    if (spec.type == FlagType::kBool && out_.values.given(spec.name) && verb_ != kLearner &&
+        out_.values.typed_name(spec.name) == flag.name &&
+        out_.values.find(spec.name)->given == text) {
+      return;  // The same switch again, as when it is added to a printed launch line.
+    }
     // The learner takes the last value, so that a script can append overrides.
     if (out_.values.given(spec.name) && !spec.repeats && verb_ != kLearner) {
       const std::string first = out_.values.typed_name(spec.name);

@@ -94,7 +94,7 @@ Result<bool> find_here(Source& source) {
     return false;
   }
   if (place.find("://") != std::string::npos) {
-    return fail(ErrorCode::kConfig, "local data is named by its path", source.word.text,
+    return fail(ErrorCode::kConfig, "a file:// URL needs an absolute path", source.word.text,
                 "remove file://");
   }
   if (!place.starts_with("hub:")) {

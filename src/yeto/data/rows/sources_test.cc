@@ -113,7 +113,7 @@ TEST(Sources, WhatIsOnThisMachineIsFoundWithoutANetwork) {
   EXPECT_EQ(here("org/rows.jsonl"), "there is no such file or folder");
   EXPECT_EQ(here("org/rows.csv"), "away");
   EXPECT_EQ(here("rows.csv"), "there is no such file or folder");
-  EXPECT_EQ(here("file:///b.jsonl"), "local data is named by its path");
+  EXPECT_EQ(here("file://b.jsonl"), "a file:// URL needs an absolute path");
 }
 
 TEST(Sources, AFolderIsReadInByteOrderWithoutHiddenNames) {
@@ -179,7 +179,7 @@ TEST(Sources, AMissingPathNeverBecomesAHubDataSet) {
   const TestFolder folder;
   EXPECT_EQ(refusal(folder.write("a.jsonl", kRow) + "@main"),
             "a local path cannot have a revision");
-  EXPECT_EQ(refusal("file:///b.jsonl"), "local data is named by its path");
+  EXPECT_EQ(parse_source("file:///b.jsonl#rows=1").value().place, "/b.jsonl");
   EXPECT_EQ(refusal("modal-volume://a/b.jsonl"), "no download folder is configured");
 }
 

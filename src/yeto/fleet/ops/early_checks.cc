@@ -100,6 +100,24 @@ class EarlyChecks {
     }
   }
 
+  // What can be known about URLs without contacting anything.
+  void check_url_forms() {
+    bridge::Bridge stores({"store", {}});
+    for (const std::string_view flag :
+         {"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store", "cache-store",
+          "data", "val-data"}) {
+      for (const std::string& place : flags_.list(flag)) {
+        if (!store::is_store_url(place) || (flag == "output" && place.starts_with("hf:"))) {
+          continue;
+        }
+        const nlohmann::json params = {{"url", place}};
+        if (const auto parsed = stores.call("parse", params.dump(), 60 * kSecond); !parsed) {
+          add(flag, place, parsed.error(), parsed.error().code == ErrorCode::kConfig);
+        }
+      }
+    }
+  }
+
   void check_local_ports() {
     if (!launch_.record.has_head() && flags_.has("syncer-public-addr")) {
       if (const auto free = check_ports(flags_); !free) {
@@ -198,7 +216,9 @@ class EarlyChecks {
 Checked check_before_renting(Launch& launch, const Context& context) {
   const RunRecord& record = launch.record;
   EarlyChecks checks(launch);
-  if (!contacts_nothing(record.flags)) {
+  if (contacts_nothing(record.flags)) {
+    checks.check_url_forms();
+  } else {
     checks.check_stores();
   }
   if (!costs_money(record)) {

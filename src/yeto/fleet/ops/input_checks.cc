@@ -17,6 +17,7 @@
 #include "yeto/fleet/run/journal.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/view/run_look.h"
+#include "yeto/store/remote_store.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -95,6 +96,27 @@ Status check_output(std::string& place) {
   return artifact::check_room(place, 1 << 20);  // The size of the result is not known yet.
 }
 
+// The result can be delivered only to an empty folder.
+Status check_outside_output(const std::string& place, const FlagValues& values) {
+  const std::string output = values.text("output");
+  const std::string folder = place.substr(place.starts_with("file:///") ? 7 : 0);
+  if (output.empty() || artifact::is_remote(output) || store::is_store_url(folder)) {
+    return Unit{};
+  }
+  const auto resolved = [](std::string path) {
+    make_absolute(path);
+    std::error_code problem;
+    const fs::path real = fs::weakly_canonical(path, problem);
+    return (problem ? path : real.string()) + "/";
+  };
+  if (resolved(folder).starts_with(resolved(output))) {
+    return fail(ErrorCode::kConflict,
+                strf("{} is inside --output, which must stay empty until the run ends", place), "",
+                "choose folders that lie side by side");
+  }
+  return Unit{};
+}
+
 // The key is read again at the end. If it were missing then, the result would stay unsigned.
 Status check_signing_key(std::string& path) {
   make_absolute(path);
@@ -112,6 +134,16 @@ bool anything_alive(const RunPaths& paths) {
 }
 
 }  // namespace
+
+Status check_no_broken_url(const std::string& place) {
+  const std::size_t at = place.find(":/");
+  if (at == place.npos || store::is_store_url(place) ||
+      !store::is_store_url(place.substr(0, at) + "://")) {
+    return Unit{};
+  }
+  return fail(ErrorCode::kConfig, "a URL needs two slashes after its scheme", "",
+              strf("write {}://, or begin the name of a folder with ./", place.substr(0, at)));
+}
 
 FlagError value_error(std::string_view flag, const std::string& value, const Error& error) {
   const std::string name = strf("--{}", flag);
@@ -162,6 +194,13 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
   const auto check = [&](const char* flag, const FlagRule& rule) {
     check_flag(values, flag, rule, errors);
   };
+  check("output", check_no_broken_url);
+  check("output", [&](const std::string&) { return check_outside_output(registry.dir(), values); });
+  for (const char* flag : {"control-store", "rl-store", "snapshot-store", "checkpoint-copy",
+                           "cache-store", "cache-dir"}) {
+    check(flag, check_no_broken_url);
+    check(flag, [&](const std::string& place) { return check_outside_output(place, values); });
+  }
   check("cache-dir", [](std::string& path) {
     make_absolute(path);
     return Unit{};

@@ -439,7 +439,9 @@ std::vector<FlagError> machine_conflicts(FlagValues& flags) {
         "--external-learners excludes --lockstep, --roster fixed and --data-sharding static",
         "external islands can join and leave at any time", "remove one of the flags"));
   }
-  if (const std::string place = control_store_of(flags); !place.empty()) {
+  // A mistyped URL stays as it is, for check_places() to refuse.
+  if (const std::string place = control_store_of(flags);
+      !place.empty() && check_no_broken_url(flags.text("control-store"))) {
     flags.set("control-store", {place, place, flags.find("control-store")->origin});
   }
   return out;
