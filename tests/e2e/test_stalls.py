@@ -80,6 +80,16 @@ def test_a_hung_syncer_is_restarted_and_the_run_continues(sft):
     assert run.island(0)["restarts"] == 0
 
 
+def test_a_syncer_that_hangs_during_a_stop_is_restarted_for_the_final_sync(sft):
+    run = sft.launch("stop", 1, f"--local-steps={ENDLESS}", *QUICK)
+    run.wait_for_step(4)
+    os.kill(run.json("status.json")["pid"], signal.SIGSTOP)
+    assert sft("stop-run", "stop").returncode == 0
+    run.expect_end("STOPPED")
+    assert run.island(0)["state"] == "DONE"
+    assert "no_final_sync" not in str(run.status()["problems"])
+
+
 def test_a_syncer_that_cannot_start_again_ends_the_run(sft):
     run = sft.launch("broken", 1, f"--local-steps={ENDLESS}", *QUICK)
     run.wait_for_step(8)

@@ -139,6 +139,24 @@ def test_a_ruined_result_is_a_problem_everywhere(islands):
         assert "worse than before training" in page.read_text(), page
 
 
+def test_a_ruin_is_noticed_without_validation_rows(islands):
+    flags = "--gpu=local:1xcpu --name=job --model=model --data=rows.jsonl --seq-len=128"
+    flags += " --val-rows=0 --local-steps=100 --lr=8"
+    with waiting(islands, *flags.split(), *islands.backend) as (process, run):
+        assert process.wait(LIMIT_S) == 0
+    (problem,) = run.status()["problems"]
+    assert problem["code"] == "worse_than_base" and "training loss" in problem["message"]
+
+
+@pytest.mark.parametrize("on_head", [False, True])
+def test_an_address_is_not_taken_for_a_command(on_head):
+    for target in ("127.0.0.1:8738/hook/X", "me@example.invalid", "hooks.example/a?b=c"):
+        with pytest.raises(YetoError, match="looks like"):
+            notify.check(target, on_head)
+    for target in ("echo me@example.invalid", "TO=a@b:1 /bin/cat", "/bin/cat"):
+        notify.check(target, on_head)
+
+
 def test_the_target_is_never_printed(islands, hook):
     for flags in (["--print-config"], ["--explain"], ["--dry-run"], ["--notify", hook.url]):
         done = islands("launch", *line(islands, f"--notify={hook.url}", *flags))

@@ -18,6 +18,8 @@ from yeto.terminal import show_controls
 
 _WEBHOOK_SECONDS = 5.0
 _TEXT_MAX = 3500  # Slack splits longer messages.
+# USER@HOST, mailto:USER, HOST:PORT, [IPV6] or HOST.DOMAIN/PATH.
+_ADDRESS = re.compile(r"[\w.+-]+[@:]\w|\[[\da-f:]+\]|([\w-]+\.)+([a-z]{2,}|\d+)/|localhost/")
 _HINT = "give an https:// URL, or a shell command in quotes"
 
 
@@ -34,7 +36,10 @@ def check(target: str, on_head: bool) -> dict[str, Any]:
         raise YetoError("E_USAGE", what, hint=_HINT)
     if not target or _ask_shell(target, "-n") != 0:
         raise YetoError("E_USAGE", "--notify: the command is not valid in sh", hint=_HINT)
-    program = re.match(r"[\w./-]+(?=\s|$)", target)
+    if _ADDRESS.match(target):
+        what = "--notify: this looks like an email address, or a URL without https://"
+        raise YetoError("E_USAGE", what, hint=f"{_HINT}, such as 'mail -s yeto ADDRESS'")
+    program = re.match(r"[\w./@:+-]+(?=\s|$)", target)
     if program and not on_head and _ask_shell(f"command -v {program[0]}") != 0:
         raise YetoError("E_USAGE", "--notify: the command's program is not found", hint=_HINT)
     return {}

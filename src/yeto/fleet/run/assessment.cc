@@ -28,7 +28,26 @@ std::string decline_text(const char* name, const ScoreChange& score, double sign
              : "";
 }
 
+// Batches differ, in diffusion a hundredfold, so only a ruin counts: even the lowest recent loss is
+// far above the start. The first line alone is noisier, but may be the only one before the ruin.
+std::string ruin_text(std::vector<double> first, const std::vector<double>& last) {
+  if (first.size() < 3 || last.size() < 5) {
+    return "";
+  }
+  const double start = first.front(), lowest = std::ranges::min(last);
+  const auto far_above = [&](double before, double margin) {
+    return lowest - before > std::max(std::abs(before), margin);
+  };
+  std::ranges::sort(first);
+  return far_above(start, 4) || (lowest > start && far_above(first[1], 0.5))
+             ? strf("the training loss went from {:.4g} to {:.4g} or more", start, lowest)
+             : "";
+}
+
 std::string decline_text(const RunFacts& facts) {
+  if (!facts.first_losses.empty() && !(facts.heldout_loss.before && facts.heldout_loss.latest)) {
+    return ruin_text(facts.first_losses, facts.last_losses);
+  }
   const std::string heldout = decline_text("held-out loss", facts.heldout_loss, -1) +
                               decline_text("held-out reward", facts.heldout_reward, 1);
   const bool decided = facts.heldout_reward.before && facts.heldout_reward.is_final;
@@ -82,12 +101,18 @@ std::vector<RunProblem> assess_run(const StoredState& state, const RunFacts& fac
   }
   if (const std::string why = early_end_text(state, facts); !why.empty()) {
     RunProblem& problem = note("ended_early", "the run ended early: " + why);
-    if (over && state.state != RunState::kSucceeded) {
+    if (state.exit == error_exit_code(ErrorCode::kNonFinite)) {
+      problem.next.emplace_back("check the data, and launch again with a lower --learning-rate");
+    } else if (over && state.state != RunState::kSucceeded) {
       problem.next.push_back("to resume the run: yeto launch --resume-run " + state.name);
     }
   }
   for (const auto& [island, reason] : facts.unsaved) {
     note("unsaved", strf("island {} has lost trained work: {}", island, reason)).island = island;
+  }
+  if (!facts.no_final_sync.empty()) {
+    note("no_final_sync", "the result may lack the newest steps, because the final sync failed: " +
+                              facts.no_final_sync);
   }
   if (facts.started_over) {
     note("started_over", "the trainer found no saved state after a restart, and began at round 0");

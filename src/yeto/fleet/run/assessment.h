@@ -44,6 +44,9 @@ struct RunFacts {
   std::string early_end = {};    // Why a trainer ended the run before its limit.
   std::string store_error = {};  // Of a store that a trainer cannot use now.
   std::vector<std::pair<int, std::string>> unsaved = {};  // Island and reason of such decisions.
+  std::string no_final_sync = {};                         // Why a stop went without it.
+  // The training losses of an island's first three step lines, and of its last ten after those.
+  std::vector<double> first_losses = {}, last_losses = {};
 };
 
 // Whether the speed of a step that was logged `age_s` ago is out of date, if steps have lately been

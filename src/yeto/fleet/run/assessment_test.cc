@@ -53,6 +53,27 @@ TEST(Assessment, NoiseIsNotADecline) {
             "");
 }
 
+TEST(Assessment, WithoutValidationOnlyARuinedTrainingLossIsADecline) {
+  const testing::TemporaryFolder folder;
+  const RunPaths paths{folder / "run"};
+  std::filesystem::create_directories(paths.island(1));
+  const auto of = [&](const std::vector<double>& losses, const char* more = "") {
+    std::ofstream metrics(paths.metrics(1));
+    for (std::size_t i = 0; i < losses.size(); ++i) {
+      metrics << strf(R"({{"ts":{0},"step":{0},"loss":{1}{2}}})", i, losses[i], more) << '\n';
+    }
+    metrics.close();
+    return assessed({}, read_facts(paths, 2, {}));
+  };
+  EXPECT_EQ(of({1.5, 9, 8, 7, 7, 7, 7, 7}), "worse_than_base");
+  EXPECT_EQ(of({0.1, 0.2, 0.1, 1, 1, 1, 1, 1}), "worse_than_base");
+  EXPECT_EQ(of({0.1, 0.2, 0.1, 1, 1, 1, 1, 1}, R"(,"rl":{})"), "");
+  EXPECT_EQ(of({0.004, 0.01, 0.02, 0.3, 0.2, 0.6, 0.4, 0.3}), "") << "noise levels of diffusion";
+  EXPECT_EQ(of({0.1, 2, 3, 3, 3, 3, 3, 3}), "") << "an easy first batch";
+  EXPECT_EQ(of({2, 2, 2, 2, 2, 2, 30, 20, 9, 9}), "") << "a spike";
+  EXPECT_EQ(of({2, 2, 2, 9, 9}), "") << "too few lines";
+}
+
 TEST(Assessment, FactsAreFoundBehindALongWaitAndEndWithAResume) {
   const testing::TemporaryFolder folder;
   const RunPaths paths{folder / "run"};
@@ -68,8 +89,9 @@ TEST(Assessment, FactsAreFoundBehindALongWaitAndEndWithAResume) {
   EXPECT_EQ(read_last_metrics(paths.metrics(0)).interval_s, 900);
   Journal journal = Journal::open(paths.journal()).value();
   ASSERT_TRUE(journal.append({.kind = "decision", .who = 0, .what = "unsaved"}));
+  ASSERT_TRUE(journal.append({.kind = "decision", .what = "no_final_sync", .reason = "late"}));
   EXPECT_EQ(assessed({}, read_facts(paths, 2, {})),
-            "store_error worse_than_base unsaved started_over");
+            "store_error worse_than_base unsaved no_final_sync started_over");
   ASSERT_TRUE(journal.append({.kind = "resumed"}));
   EXPECT_EQ(assessed({}, read_facts(paths, 2, {})), "worse_than_base started_over");
 }

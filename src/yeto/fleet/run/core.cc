@@ -77,6 +77,7 @@ std::vector<Action> FleetCore::on(const Event& event, Nanos now) {
     last_work_ += gap;
     last_rise_ += gap;
     syncer_seen_ += gap;
+    setup_wait_since_ += gap;
     for (Island& island : islands_) {
       island.last_progress = island.own_heartbeat ? now : island.last_progress;
     }
@@ -446,8 +447,7 @@ void FleetCore::seat_report(const SeatReport& report, bool training, Nanos now) 
   if (!island.ever_joined && !island.rented) {
     island.load_time = now - island.up_since;
   }
-  island.joined = true;
-  island.ever_joined = true;
+  note_joined(island, now);
   island.setup_failures = 0;
   if (!island.ending && !(island.state == IslandState::kNoticed && report.live)) {
     island.state = report.live ? IslandState::kRunning : IslandState::kSuspect;
@@ -468,7 +468,7 @@ void FleetCore::handle(const event::HeartbeatSeen& e, Nanos now) {
     return note_progress(island, now);
   }
   island.last_progress = now;
-  island.joined = island.ever_joined = true;
+  note_joined(island, now);
   if (island.state != IslandState::kNoticed) {
     island.state = IslandState::kRunning;
   }
@@ -530,7 +530,7 @@ void FleetCore::handle(const event::Stop& e, Nanos now) {
   limit_ = e.limit;
   error_.clear();
   finish_accepted_ = false;
-  finish_next_ = now;
+  finish_next_ = syncer_seen_ = now;
   finish_deadline_ =
       now + (e.mode == StopMode::kNow ? config_.stop_now_timeout : config_.stall_timeout);
   decide(kWholeRun, e.mode == StopMode::kNow ? "stop_now" : "finish",
@@ -690,7 +690,11 @@ void FleetCore::advance_island(int seat, Nanos now) {
 }
 
 void FleetCore::advance_finish(Nanos now) {
+  const bool is_final = syncer_phase_ == "final";
   if (now >= finish_deadline_ + extra_time_to_end()) {
+    if (*stop_ == StopMode::kFinish && training_seen_ && !is_final && syncer_phase_ != "ended") {
+      decide(kWholeRun, "no_final_sync", "it did not finish within --stall-timeout");
+    }
     stop_all(now,
              *stop_ == StopMode::kNow ? "stop-run --mode now" : "the final sync makes no progress");
     return;
@@ -700,18 +704,24 @@ void FleetCore::advance_finish(Nanos now) {
     return;
   }
   // The checkpoint has the result, so nothing is gained by waiting for islands that still load.
-  const bool is_final = syncer_phase_ == "final";
   const bool incomplete =
       config_.fixed_roster && std::ranges::any_of(islands_, [&](const Island& i) {
         return i.trains && settled(i) && i.state != IslandState::kDone;
       });
   const bool has_result = config_.exports_on_stop && !config_.merges_only_at_end;
   if (has_result && (is_final ? final_for_nobody_ : incomplete)) {
+    if (finish_retried_ && std::ranges::any_of(islands_, [](const Island& i) {
+          return i.trains && i.works() && !i.left;
+        })) {
+      decide(kWholeRun, "no_final_sync", "the islands did not reach the restarted syncer");
+    }
     stop_all(now,
              is_final ? "no island is connected" : "the final sync needs an island that is gone");
     return;
   }
-  if (syncer_.up && !finish_accepted_ && !finish_in_flight_ && now >= finish_next_) {
+  restart_silent_syncer(now);
+  if (syncer_.up && !syncer_.ending && !finish_accepted_ && !finish_in_flight_ &&
+      now >= finish_next_) {
     finish_in_flight_ = true;
     actions_.emplace_back(action::SendFinish{*stop_});
   }

@@ -349,7 +349,10 @@ class FleetCore {
   bool is_awaited(const Island& island) const;
   void check_progress(Nanos now);
   void restart_stuck(Nanos now, bool syncer_is_silent, const std::string& why);
-  void park(Nanos now);
+  void restart_silent_syncer(Nanos now);
+  void note_joined(Island& island, Nanos now);
+  void limit_setup_wait(bool starting, Nanos now);
+  void park(Nanos now, const std::string& why);
   void unpark(Nanos now);
   bool has_stalled() const;
 
@@ -364,6 +367,10 @@ class FleetCore {
   Nanos last_event_ = 0;
   Nanos last_work_ = 0, last_rise_ = 0, syncer_seen_ = 0;
   std::string stall_;
+  Nanos longest_setup_ = 0;         // Of those that have succeeded.
+  Nanos setup_wait_since_ = 0;      // Since then, rented islands have waited for another's set-up.
+  bool setup_overdue_ = false;      // They were parked for it.
+  bool finish_retried_ = false;     // The syncer was restarted because it hung during the stop.
   std::optional<int> syncer_exit_;  // 0 or 4: the syncer reported the end
   std::optional<StopMode> stop_;
   bool stop_deferred_ = false;     // see awaits_trainer

@@ -17,6 +17,7 @@ namespace {
 constexpr int kHangsMax = 2, kFailuresMax = 3, kLostMachinesMax = 6;
 constexpr Nanos kWorkWithoutProgress = 6 * 3600 * kSecond;
 constexpr Nanos kSyncerSilence = 60 * kSecond;
+constexpr Nanos kSetupSlack = 1800 * kSecond;
 constexpr Nanos kRolloutProven = 600 * kSecond;  // Its heartbeats begin before its engine runs.
 
 }  // namespace
@@ -39,7 +40,7 @@ void FleetCore::handle(const event::Uploading& e, Nanos now) {
 }
 
 void FleetCore::progress_rose(Nanos now) {
-  last_work_ = last_rise_ = now;
+  last_work_ = last_rise_ = setup_wait_since_ = now;
   if (stage_ == Stage::kRunning && !std::exchange(stall_, "").empty()) {
     decide(kWholeRun, "progress", "the run makes progress again");
   }
@@ -103,14 +104,16 @@ void FleetCore::check_progress(Nanos now) {
   if (starting || starved) {
     last_rise_ = now;
   }
-  if (!starved) {
+  limit_setup_wait(starting, now);
+  setup_overdue_ = setup_overdue_ && (starting || starved);
+  if (!starved && !setup_overdue_) {
     unpark(now);
   }
   const Nanos patience = config_.stall_timeout + weights_time_;
   const bool syncer_is_silent = now - syncer_seen_ >= patience;
   if (starved && !syncer_is_silent) {
     if (now - last_work_ >= config_.stall_timeout) {
-      park(now);
+      park(now, "released until the islands that it needs have machines");
     }
     return;
   }
@@ -156,15 +159,50 @@ void FleetCore::restart_stuck(Nanos now, bool syncer_is_silent, const std::strin
   }
 }
 
-// Releases the machines that can do nothing until another island has found one.
-void FleetCore::park(Nanos now) {
+// During a stop, once. The islands still hold their newest steps, and push them to the new syncer.
+void FleetCore::restart_silent_syncer(Nanos now) {
+  const Nanos silence = now - std::max(syncer_seen_, syncer_.up_since);
+  if (stop_ != StopMode::kFinish || finish_retried_ || !syncer_.up || syncer_phase_ == "ended" ||
+      silence < std::min(config_.stall_timeout / 2, kSyncerSilence) + weights_time_) {
+    return;
+  }
+  finish_retried_ = true;
+  terminate(kSyncerSeat, now, strf("no answer for {} s during the stop", silence / kSecond));
+  if (limit_.empty()) {
+    finish_deadline_ = now + config_.kill_grace + kSyncerSilence + config_.stall_timeout;
+  }
+}
+
+void FleetCore::note_joined(Island& island, Nanos now) {
+  if (!island.joined) {
+    longest_setup_ = std::max(longest_setup_, now - island.up_since);
+    setup_wait_since_ = now;
+  }
+  island.joined = island.ever_joined = true;
+}
+
+// A set-up may hang for --setup-timeout, and the other islands are not paid that long. The limit
+// follows the longest set-up, so that slow islands cannot release each other in turn.
+void FleetCore::limit_setup_wait(bool starting, Nanos now) {
+  const auto is_paid = [](const Island& island) { return island.rented && island.works(); };
+  if (!starting || std::ranges::none_of(islands_, is_paid)) {
+    setup_wait_since_ = now;
+  } else if (now - setup_wait_since_ >=
+             longest_setup_ + std::max(kSetupSlack, config_.stall_timeout)) {
+    setup_overdue_ = true;
+    park(now, "released until the islands that it needs are set up");
+  }
+}
+
+// Releases the machines that can do nothing without another island.
+void FleetCore::park(Nanos now, const std::string& why) {
   last_work_ = now;
   for (int seat = 0; seat < config_.islands; ++seat) {
     Island& island = islands_[static_cast<std::size_t>(seat)];
     if (island.rented && island.works()) {
       island.parked = true;
       island.state = IslandState::kRecovering;
-      terminate(seat, now, "released until the islands that it needs have machines");
+      terminate(seat, now, why);
     }
   }
 }
@@ -174,7 +212,7 @@ void FleetCore::unpark(Nanos now) {
     if (island.parked && !island.up && !settled(island)) {
       island.parked = false;
       island.waiting = true;
-      island.next_start = now;
+      island.next_start = now + kSecond;  // The run may be about to end.
     }
   }
 }

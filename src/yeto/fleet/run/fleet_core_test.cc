@@ -41,6 +41,7 @@ class Harness {
           deliveries.push_back(deliver->seats);
         } else if (const auto* decision = std::get_if<action::Decide>(&action)) {
           EXPECT_FALSE(decision->reason.empty() && decision->what != "finish") << decision->what;
+          decisions.insert(decision->what);
         }
       }
     }
@@ -96,6 +97,7 @@ class Harness {
   std::map<int, int> starts, terms, kills, attempt;
   std::map<int, bool> joined, live;
   std::set<int> at_limit;
+  std::set<std::string> decisions;
   std::map<int, std::int64_t> step;
   std::vector<StopMode> finishes;
   std::vector<std::vector<int>> deliveries;
@@ -833,6 +835,26 @@ TEST(FleetCore, AFinishWithoutProgressIsCutOff) {
   h.exit(kSyncerSeat, 130);
   EXPECT_EQ(h.core.view().state, RunState::kStopped);
   EXPECT_EQ(h.core.view().exit, 0) << "nothing was trained, so nothing is missing";
+}
+
+TEST(FleetCore, ASyncerThatHangsDuringAStopIsRestartedOnceAndThenReported) {
+  Harness h;
+  h.feed(event::Restored{});
+  h.train();
+  h.feed(event::Stop{});
+  h.feed(event::FinishSent{false});
+  h.tick(30);
+  h.tick(30);
+  EXPECT_EQ(h.terms[kSyncerSeat], 1);
+  h.exit(kSyncerSeat, std::nullopt, 9);
+  for (int i = 0; i < 32; ++i) {
+    h.tick(30);
+  }
+  EXPECT_EQ(h.starts[kSyncerSeat], 2);
+  EXPECT_EQ(h.terms[kSyncerSeat] + h.terms[0], 1);
+  EXPECT_FALSE(h.decisions.contains("no_final_sync"));
+  h.tick(30);
+  EXPECT_TRUE(h.decisions.contains("no_final_sync"));
 }
 
 TEST(FleetCore, StoppedWithoutAnAdapterSaysSo) {

@@ -18,6 +18,7 @@ constexpr std::int64_t kMetricsPieceBytes = 16 << 10;
 constexpr std::int64_t kMetricsNearBytes = 64 << 10;
 constexpr std::int64_t kMetricsFarBytes = 8 << 20;  // The most that is read from either end.
 constexpr int kIntervalLines = 5;
+constexpr std::size_t kFirstLosses = 3, kLastLosses = 10;
 
 bool mentions(std::string_view line, std::string_view mark) { return line.find(mark) != line.npos; }
 
@@ -74,6 +75,25 @@ std::optional<double> read_metrics_start(const std::filesystem::path& path, RunF
   return std::nullopt;
 }
 
+void read_training_losses(const std::filesystem::path& path, RunFacts& out) {
+  const auto take = [](std::string_view line, std::vector<double>& losses) {
+    const Json json = try_parse_json<Json>(line);
+    if (const std::optional<double> loss = number_in(json, "loss"); loss && is_step_line(json)) {
+      losses.push_back(*loss);
+    }
+    return losses.size();
+  };
+  std::ifstream in(path);
+  std::string head_end;
+  for (std::int64_t bytes = 0; bytes < kMetricsNearBytes && std::getline(in, head_end) &&
+                               take(head_end, out.first_losses) < kFirstLosses;) {
+    bytes += std::ssize(head_end) + 1;
+  }
+  each_line_from_end(path, kMetricsNearBytes, [&](std::string_view line) {
+    return line != head_end && take(line, out.last_losses) < kLastLosses;
+  });
+}
+
 // The newest line of each kind, or null.
 struct MetricsEnd {
   Json step = nullptr, state = nullptr, evaluation = nullptr;
@@ -105,13 +125,16 @@ double read_decisions(const std::filesystem::path& journal, RunFacts& out) {
   std::map<int, std::string> unsaved;
   std::ifstream in(journal);
   for (std::string line; std::getline(in, line);) {
-    const bool wanted =
-        mentions(line, "\"unsaved\"") || mentions(line, "\"resumed\"") || mentions(line, "\"cut_");
+    const bool wanted = mentions(line, "\"unsaved\"") || mentions(line, "\"resumed\"") ||
+                        mentions(line, "\"cut_") || mentions(line, "\"no_final_sync\"");
     const std::optional<JournalEntry> entry = wanted ? parse_journal_line(line) : std::nullopt;
     if (entry && entry->kind == "resumed") {
       resumed_at = entry->ts;
       unsaved.clear();
       out.store_error.clear();
+      out.no_final_sync.clear();
+    } else if (entry && entry->what == "no_final_sync") {
+      out.no_final_sync = entry->reason;
     } else if (entry && entry->what == "cut_saved") {
       out.has_cut = true;
     } else if (entry && (entry->what == "cut_not_stored" || entry->what == "cut_stored")) {
@@ -181,6 +204,7 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   bool stepped = syncer.run_tokens ? syncer.run_tokens > 0 : syncer.global_step > 0;
   std::optional<double> rl_steps;
   MetricsEnd newest;
+  int newest_seat = 0;
   for (int seat = 0; seat < islands; ++seat) {
     const std::optional<double> first_step = read_metrics_start(paths.metrics(seat), out);
     const bool evaluates = seat == 0 && (out.heldout_loss.before || out.heldout_reward.before);
@@ -191,13 +215,17 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
     out.started_over =
         out.started_over || (first_step && number_in(end.state, "began_at") > first_step);
     take_troubles(end, resumed_at, out);
-    for (const auto kind : {&MetricsEnd::state, &MetricsEnd::evaluation}) {
+    newest_seat = number_in(end.step, "ts") > number_in(newest.step, "ts") ? seat : newest_seat;
+    for (const auto kind : {&MetricsEnd::step, &MetricsEnd::state, &MetricsEnd::evaluation}) {
       if (number_in(end.*kind, "ts") > number_in(newest.*kind, "ts")) {
         newest.*kind = end.*kind;
       }
     }
     std::error_code problem;
     out.has_best = out.has_best || std::filesystem::exists(paths.island(seat) / "best", problem);
+  }
+  if (!newest.step.is_null() && !newest.step.contains("rl")) {
+    read_training_losses(paths.metrics(newest_seat), out);
   }
   out.stepped = rl_steps ? *rl_steps > 0 : stepped;
   out.training_reward = {reward_in(member(newest.state, "first_rounds")),

@@ -39,20 +39,24 @@ bool Checks::has_decided(std::string_view what) const {
 }
 
 // Without useful work, we may pay for three attempts and one more for each destroyed machine.
-void Checks::count(Waste& waste, bool useful, bool paid, std::string_view whose) {
+// Only an island whose own set-up hangs may use up the set-up timeout.
+void Checks::count(Waste& waste, bool useful, bool paid, int seat) {
   if (useful) {
     waste = {0, world_.machines_destroyed};
     return;
   }
   waste.time += paid ? kTick : 0;
-  const bool hung_setup = !world_.begun.empty() && world_.begun.back().phase == "setup";
+  const bool hung_setup =
+      !world_.begun.empty() && world_.begun.back().phase == "setup" &&
+      (seat == kWholeRun || world_.begun.back().everywhere || world_.begun.back().seat == seat);
   const Nanos attempt = kBootAndRelease + (hung_setup ? kSetupTimeout : scenario_.setup) +
                         kStallTimeout + transfer_time(scenario_.weight_bytes) +
                         scenario_.step * std::max(1, scenario_.rollouts);
   const int attempts = 3 + std::min(world_.machines_destroyed - waste.destroyed_before, 4);
   if (waste.time > attempts * attempt + transfer_time(3 * scenario_.weight_bytes)) {
     require(false, kUnboundedBill,
-            strf("{} was billed for {} minutes without progress", whose, waste.time / kMinute));
+            strf("{} was billed for {} minutes without progress",
+                 seat == kWholeRun ? "the run" : "an island", waste.time / kMinute));
   }
 }
 
@@ -66,10 +70,12 @@ void Checks::after_tick(const FleetCore* core) {
     return;
   }
   count(run_waste_, std::exchange(best_step_, world_.best.step) < world_.best.step, paid != 0,
-        "the run");
+        kWholeRun);
   for (std::size_t seat = 0; seat < island_waste_.size(); ++seat) {
-    count(island_waste_[seat], world_.worked[seat] == world_.now, (paid >> seat & 1) != 0,
-          "an island");
+    // Samples are of no use without their trainer.
+    const bool useful =
+        world_.worked[seat] == world_.now && (!scenario_.is_rl() || world_.worked[0] == world_.now);
+    count(island_waste_[seat], useful, (paid >> seat & 1) != 0, static_cast<int>(seat));
   }
   if (world_.now % (5 * kMinute) == 0) {
     check_status(core->view());

@@ -24,7 +24,7 @@ class Checks {
     int destroyed_before = 0;
   };
 
-  void count(Waste& waste, bool useful, bool paid, std::string_view whose);
+  void count(Waste& waste, bool useful, bool paid, int seat);
   void check_status(const CoreView& view);
   void check_lost_head();
   void check_result(const CoreView& view, const std::optional<Weights>& delivered);

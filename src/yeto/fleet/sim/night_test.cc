@@ -59,5 +59,16 @@ TEST(Overnight, RolloutIslandsAreNotPaidWhileTheTrainerWaitsForStock) {
   EXPECT_LT(outcome.paid_node_time - outcome.useful_node_time, scenario.islands() * 3 * kHour);
 }
 
+TEST(Overnight, RolloutIslandsAreNotPaidWhileTheSetUpOfTheirTrainerHangs) {
+  for (const bool permanent : {false, true}) {
+    Scenario scenario = scenario_of(3);
+    scenario.faults = {{Cause::kHang, 2 * kHour, kMinute, permanent, false, 0, "setup"}};
+    const Outcome outcome = simulate(scenario, {.keep_journal = true});
+    EXPECT_EQ(outcome.exit, permanent ? 6 : 0);
+    EXPECT_NE(outcome.journal.find("are set up"), std::string::npos) << outcome.journal;
+    EXPECT_EQ(outcome.violations.at(kUnboundedBill), "");
+  }
+}
+
 }  // namespace
 }  // namespace yeto::fleet::sim

@@ -43,6 +43,19 @@ std::string last_error_in(const std::filesystem::path& log) {
   return out;
 }
 
+// The islands may have been restarted for the stall already.
+std::string stall_cause(const RunStatus& run) {
+  for (const IslandStatus& island : run.islands) {
+    const int attempt = static_cast<int>(island.attempt.value_or(0));
+    for (const int one : {attempt, std::max(0, attempt - 1)}) {
+      if (const auto error = last_error_in(run.paths.learner_log(island.id, one)); !error.empty()) {
+        return strf("; the last error of island {}{}", island.id, error);
+      }
+    }
+  }
+  return "";
+}
+
 void add_failure(const RunStatus& run, const IslandStatus& island, Problems& out) {
   const bool given_up = island.state == "ABANDONED" || island.state.ends_with("FAILED");
   const bool replaced = !given_up && island.state != "WAITING" && island.state != "RECOVERING";
@@ -218,6 +231,21 @@ std::vector<RunProblem> find_problems(const RunLook& look,
     add_islands(run, out);
   }
   return out;
+}
+
+void add_assessment(const StoredState& state, RunStatus& run) {
+  for (RunProblem& problem : assess_run(state, run.facts)) {
+    problem.message += problem.code == "stalled" && !run.over ? stall_cause(run) : "";
+    run.problems.push_back(std::move(problem));
+  }
+  const std::string resume = resume_hint(run);
+  bool omit = state.exit == error_exit_code(ErrorCode::kNonFinite);  // It would diverge again.
+  for (RunProblem& problem : run.problems) {
+    if (omit) {
+      std::erase(problem.next, resume);
+    }
+    omit = omit || std::ranges::count(problem.next, resume) > 0;
+  }
 }
 
 std::string new_problems_text(const RunStatus& run, std::set<std::string>& known) {

@@ -20,4 +20,7 @@ std::vector<RunProblem> find_problems(const RunLook& look,
                                       const std::optional<SyncerStatus>& syncer,
                                       const RunStatus& run);
 
+// Appends those of assess_run(), with what the logs say about a stall, and without repeated advice.
+void add_assessment(const StoredState& state, RunStatus& run);
+
 }  // namespace yeto::fleet

@@ -361,7 +361,7 @@ RunStatus status_of(const RunLook& look) {
   fill_from_metrics(look, out);
   out.problems = find_problems(look, syncer, out);
   if (look.state) {
-    std::ranges::move(assess_run(*look.state, out.facts), std::back_inserter(out.problems));
+    add_assessment(*look.state, out);
   }
   if (end_on_head(look) && out.phase != "CONTROL_LOST") {
     out.phase = run_phase_name(RunPhase::kDelivering);
