@@ -8,6 +8,7 @@
 #include "yeto/fleet/shape/shape.h"
 
 #include "yeto/fleet/rent/world_testing.h"
+#include "yeto/store/snapshots.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -240,7 +241,9 @@ TEST_F(RlLaunchTest, RentedRolloutIslandsAreReleasedWhenTheRunEndsOrReachesItsCo
 
 TEST_F(RlLaunchTest, AResumeComparesItsLimitWithTheRoundsAndKeepsThePackedCode) {
   const Launch first = written(rl("--gpu local:1xcpu --rl-rollout-fleet local:1xcpu"));
-  std::filesystem::create_directories(first.paths.island(0) / "snapshots/step-4");
+  const auto snapshot = first.paths.island(0) / "snapshots" / store::snapshot_name(4);
+  std::filesystem::create_directories(snapshot);
+  ASSERT_TRUE(write_file_atomic(snapshot / store::kSnapshotManifest, "{}"));
   EXPECT_TRUE(write_file_atomic(first.paths.metrics(0), "{\"step\": 4}\n"));
   leave(first, {.state = RunState::kSucceeded});
   EXPECT_TRUE(has(refusal("--resume-run demo --total-steps 4"), "already reached 4"));
