@@ -238,13 +238,15 @@ void add_assessment(const StoredState& state, RunStatus& run) {
     problem.message += problem.code == "stalled" && !run.over ? stall_cause(run) : "";
     run.problems.push_back(std::move(problem));
   }
-  const std::string resume = resume_hint(run);
+  const auto resumes = [](const std::string& hint) {
+    return hint.starts_with("to resume the run");
+  };
   bool omit = state.exit == error_exit_code(ErrorCode::kNonFinite);  // It would diverge again.
   for (RunProblem& problem : run.problems) {
-    if (omit) {
-      std::erase(problem.next, resume);
+    if (omit && std::erase_if(problem.next, resumes) > 0 && problem.next.empty()) {
+      problem.next.push_back(strf("to see the logs: yeto logs {} --tail 50", run.name));
     }
-    omit = omit || std::ranges::count(problem.next, resume) > 0;
+    omit = omit || std::ranges::any_of(problem.next, resumes);
   }
 }
 

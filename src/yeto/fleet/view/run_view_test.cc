@@ -272,6 +272,26 @@ TEST_F(ProblemTest, AnIslandThatResumedFromAnOlderSnapshotShowsItsOwnCount) {
   EXPECT_EQ(view_.status().islands.at(0).tokens, 400);
 }
 
+TEST_F(ProblemTest, AStallNamesTheLastError) {
+  state_.stall = "no progress";
+  ASSERT_TRUE(write_state(run_, state_));
+  fs::create_directories(run_.learner_log(0, 0).parent_path());
+  append(run_.learner_log(0, 0), "the judge raised HTTPError: 503\n");
+  EXPECT_TRUE(view_.status().problems.at(0).message.ends_with("island 0: HTTPError: 503"));
+}
+
+TEST_F(ProblemTest, ResumingIsAdvisedOnceAndNotAfterADivergence) {
+  for (const int exit : {4, 80}) {
+    ASSERT_TRUE(write_state(run_, {.state = RunState::kFailed, .exit = exit}));
+    int hints = 0;
+    for (const RunProblem& problem : view_.status().problems) {
+      ASSERT_FALSE(problem.next.empty()) << problem.code;
+      hints += problem.next.back().starts_with("to resume") ? 1 : 0;
+    }
+    EXPECT_EQ(hints, exit == 4 ? 1 : 0);
+  }
+}
+
 TEST_F(ProblemTest, ErrorsOfTheSyncerAreShown) {
   report(0, "live", R"("error":"checkpoint failed","checkpoint_copy":{"error":"denied"},)");
   EXPECT_EQ(shown(), "DEGRADED RUNNING 100 syncer_error checkpoint_copy_failed");
