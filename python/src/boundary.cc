@@ -26,9 +26,11 @@
 
 #include "arrays.h"
 #include "bindings.h"
+#include "recipe.h"
 #include "yeto/base/format.h"
 #include "yeto/sync/boundary/rank_slices.h"
 #include "yeto/sync/boundary/row_source.h"
+#include "yeto/sync/core/learning_rate.h"
 
 namespace nb = nanobind;
 
@@ -361,6 +363,20 @@ class PyBoundary {
     };
   }
 
+  std::function<Status(std::span<float>)> gradient_callback(nb::object function) {
+    if (function.is_none()) {
+      return {};
+    }
+    return [this, function = std::move(function)](std::span<float> out) -> Status {
+      using Floats = nb::ndarray<float, nb::numpy, nb::ndim<1>, nb::c_contig>;
+      return guarded([&] {
+        function(out.empty()
+                     ? nb::none()
+                     : nb::cast(Floats(out.data(), {out.size()}), nb::rv_policy::reference));
+      });
+    };
+  }
+
   // Runs a call of the trainer without the GIL.
   template <class Call>
   auto run(Call&& call) {
@@ -461,6 +477,10 @@ nb::dict step_dict(const sync::StepReport& report) {
   out["residual_norm"] = report.residual_norm;
   out["push_norm"] = report.push_norm;
   out["pulls_waiting"] = report.pulls_waiting;
+  out["samples_wanted"] = report.samples_wanted;
+  out["samples_summed"] = report.samples_summed;
+  out["lr"] = report.lr;
+  out["grad_norm"] = report.grad_norm;
   return out;
 }
 
@@ -494,8 +514,12 @@ void construct(PyBoundary* self, std::string syncer, std::string run_id,
                std::string device_text, std::optional<std::string> tls_cert,
                std::optional<std::string> tls_key, std::optional<std::string> tls_ca, bool insecure,
                const std::vector<std::vector<std::uint64_t>>& shapes, nb::object on_order,
-               const std::optional<nb::bytes>& state, nb::object stage, nb::object read_staged) {
+               const std::optional<nb::bytes>& state, nb::object stage, nb::object read_staged,
+               nb::handle recipe, nb::object take_gradient) {
   BoundaryOptions options;
+  if (!recipe.is_none()) {
+    options.recipe = recipe_of(recipe);
+  }
   options.syncer = std::move(syncer);
   options.run_id = std::move(run_id);
   options.seat = seat;
@@ -521,6 +545,7 @@ void construct(PyBoundary* self, std::string syncer, std::string run_id,
     options.after_write = self->callback(std::move(after_write));
     options.stage = self->callback(std::move(stage));
     options.read_staged = PyBoundary::worker_callback(std::move(read_staged));
+    options.take_gradient = self->gradient_callback(std::move(take_gradient));
     self->open(std::move(options));
   } catch (...) {
     self->~PyBoundary();
@@ -603,7 +628,8 @@ void bind_boundary(nb::module_& module) {
            nb::arg("tls_ca").none() = nb::none(), nb::arg("insecure") = false,
            nb::arg("shapes") = std::vector<std::vector<std::uint64_t>>(),
            nb::arg("on_order").none() = nb::none(), nb::arg("state").none() = nb::none(),
-           nb::arg("stage").none() = nb::none(), nb::arg("read_staged").none() = nb::none())
+           nb::arg("stage").none() = nb::none(), nb::arg("read_staged").none() = nb::none(),
+           nb::arg("recipe").none() = nb::none(), nb::arg("take_gradient").none() = nb::none())
       .def(
           "wait_ready",
           [](PyBoundary& self, double timeout_s) {
@@ -614,7 +640,8 @@ void bind_boundary(nb::module_& module) {
       .def(
           "step",
           [](PyBoundary& self, std::uint64_t tokens,
-             const std::optional<std::vector<RowTuple>>& rows) {
+             const std::optional<std::vector<RowTuple>>& rows, std::uint64_t samples,
+             double denominator) {
             std::vector<sync::RowRange> ranges;
             for (const auto& [epoch, first, count, stride] :
                  rows.value_or(std::vector<RowTuple>())) {
@@ -624,9 +651,15 @@ void bind_boundary(nb::module_& module) {
             if (rows) {
               named = ranges;
             }
-            return step_dict(self.run([&](Boundary& b) { return b.step(tokens, named); }));
+            return step_dict(self.run(
+                [&](Boundary& b) { return b.step(tokens, named, {samples, denominator}); }));
           },
-          nb::arg("tokens"), nb::arg("rows").none() = nb::none())
+          nb::arg("tokens"), nb::arg("rows").none() = nb::none(), nb::arg("samples") = 0,
+          nb::arg("denominator") = 0.0)
+      .def("await_quota",
+           [](PyBoundary& self) {
+             return step_dict(self.run([](Boundary& b) { return b.await_quota(); }));
+           })
       .def(
           "poll",
           [](PyBoundary& self, bool wait) {
@@ -681,6 +714,12 @@ void bind_boundary(nb::module_& module) {
         const nb::gil_scoped_release released;
         self.native().close();
       });
+  module.def(
+      "rate_share",
+      [](nb::handle curve, double progress) {
+        return sync::rate_share(schedule_of(curve), progress);
+      },
+      nb::arg("curve"), nb::arg("progress"));
   bind_rows(module);
   bind_slices(module);
 }

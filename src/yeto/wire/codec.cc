@@ -31,6 +31,12 @@ struct SizeWalker {
   void operator()(const char*, const T& value) {
     add(value);
   }
+  template <class T>
+  void operator()(const char*, const std::optional<T>&) {
+    SizeWalker inner;
+    inner.add(T{});
+    most += sizeof(kOptionalTag) + inner.most;
+  }
   void operator()(const char*, const std::string&, Max bound) {
     fixed(sizeof(std::uint16_t));
     most += bound.count;
@@ -72,6 +78,13 @@ class Encoder {
   template <class T>
   void operator()(const char*, const T& value) {
     put(value);
+  }
+  template <class T>
+  void operator()(const char*, const std::optional<T>& value) {
+    if (value) {
+      put(kOptionalTag);
+      put(*value);
+    }
   }
   void operator()(const char*, const std::string& text, Max bound) {
     const bool fits = text.size() <= bound.count && is_utf8(text);
@@ -123,6 +136,13 @@ class Decoder {
   void operator()(const char* name, T& value) {
     if (error_.empty()) {
       get(name, value);
+    }
+  }
+  template <class T>
+  void operator()(const char* name, std::optional<T>& value) {
+    std::uint32_t tag = 0;
+    if (error_.empty() && reader_.number(tag) && tag == kOptionalTag) {
+      get(name, value.emplace());
     }
   }
   void operator()(const char* name, std::string& text, Max bound) {
@@ -215,6 +235,12 @@ class Printer {
   void operator()(const char* name, const T& value) {
     begin(name);
     put(name, value);
+  }
+  template <class T>
+  void operator()(const char* name, const std::optional<T>& value) {
+    if (value) {
+      (*this)(name, *value);
+    }
   }
   void operator()(const char* name, const std::string& text, Max) {
     begin(name);
@@ -330,6 +356,7 @@ YETO_MESSAGE(Done)
 YETO_MESSAGE(Data)
 YETO_MESSAGE(Metric)
 YETO_MESSAGE(Chunk)
+YETO_MESSAGE(Recipe)
 #undef YETO_MESSAGE
 
 Bytes encode_message(const Message& message) {
@@ -411,6 +438,10 @@ EnumNames enum_names(FinishMode) {
 }
 EnumNames enum_names(DataAction) {
   static constexpr std::string_view kNames[] = {"request", "grant", "complete", "return"};
+  return {0, kNames};
+}
+EnumNames enum_names(ScheduleKind) {
+  static constexpr std::string_view kNames[] = {"cosine", "linear", "constant", "wsd"};
   return {0, kNames};
 }
 EnumNames enum_names(RefuseCode) {

@@ -31,6 +31,7 @@ EnumNames enum_names(LeaveReason);
 EnumNames enum_names(FinishMode);
 EnumNames enum_names(DataAction);
 EnumNames enum_names(RefuseCode);
+EnumNames enum_names(ScheduleKind);
 
 template <class T>
 inline constexpr bool kIsByteArray = false;
@@ -97,6 +98,8 @@ auto with_type(Type type, bool to_syncer, F&& f) {
       return f.template operator()<Data>();
     case Type::kMetric:
       return f.template operator()<Metric>();
+    case Type::kRecipe:
+      return f.template operator()<Recipe>();
     case Type::kChunk:
       break;
   }

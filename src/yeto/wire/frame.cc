@@ -35,7 +35,7 @@ TypeRow row(std::string_view name, Way way) {
           way == Way::kToSyncer ? 0 : limit_of<M>()};
 }
 
-using Table = std::array<TypeRow, 23>;
+using Table = std::array<TypeRow, 24>;
 
 Table make_table() {
   Table table{};
@@ -62,6 +62,7 @@ Table make_table() {
   set(Type::kData, row<Data>("DATA", Way::kBoth));
   set(Type::kMetric, row<Metric>("METRIC", Way::kToSyncer));
   set(Type::kChunk, row<Chunk>("CHUNK", Way::kBoth));
+  set(Type::kRecipe, row<Recipe>("RECIPE", Way::kToSyncer));
   return table;
 }
 

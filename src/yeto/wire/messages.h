@@ -6,6 +6,7 @@
 
 #include <array>
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <variant>
 #include <vector>
@@ -24,6 +25,11 @@ inline constexpr std::uint32_t kMaxChunkBytes = 4U << 20;
 inline constexpr std::uint32_t kDefaultChunkBytes = 1U << 20;
 // What a peer may send before it is admitted.
 inline constexpr std::uint32_t kMaxUnadmittedBytes = 16U << 10;
+// Precedes an optional last field, which is absent if anything else follows the others: "GRAD".
+inline constexpr std::uint32_t kOptionalTag = 0x44415247;
+// An island that pushes gradients has this name in its contract.
+inline constexpr const char* kGradientContract = "yeto.gradients";
+inline constexpr std::uint64_t kMaxBatch = 1U << 20;
 
 enum class Type : std::uint8_t {
   kChallenge = 1,
@@ -47,7 +53,8 @@ enum class Type : std::uint8_t {
   kDone = 19,
   kData = 20,
   kMetric = 21,
-  kChunk = 22
+  kChunk = 22,
+  kRecipe = 23
 };
 
 enum class Role : std::uint8_t { kLearner = 0, kController = 1, kObserver = 2 };
@@ -72,6 +79,7 @@ enum class Outcome : std::uint8_t { kMerged = 0, kCarried = 1, kDropped = 2 };
 enum class LeaveReason : std::uint8_t { kDone = 0, kPreempted = 1, kError = 2 };
 enum class FinishMode : std::uint8_t { kFinish = 0, kNow = 1 };
 enum class DataAction : std::uint8_t { kRequest = 0, kGrant = 1, kComplete = 2, kReturn = 3 };
+enum class ScheduleKind : std::uint8_t { kCosine = 0, kLinear = 1, kConstant = 2, kWsd = 3 };
 enum class RefuseCode : std::uint16_t {
   kProtocol = 1,
   kRun = 2,
@@ -283,6 +291,105 @@ struct Attached {
   bool operator==(const Attached&) const = default;
 };
 
+// `warmup` and `decay` are shares of the run, and `min_ratio` is a share of the peak rate.
+struct Schedule {
+  ScheduleKind kind = ScheduleKind::kCosine;
+  double warmup = 0.0;
+  double min_ratio = 0.0;
+  double decay = 0.0;
+  template <class S, class F>
+  static void fields(S& s, F&& f) {
+    f("kind", s.kind);
+    f("warmup", s.warmup);
+    f("min_ratio", s.min_ratio);
+    f("decay", s.decay);
+  }
+  bool operator==(const Schedule&) const = default;
+};
+
+// How the syncer's optimizer trains. A limit of 0 is none.
+struct Training {
+  static constexpr std::uint8_t kDecays = 1;
+  static constexpr std::uint8_t kMuon = 2;  // Otherwise AdamW.
+  std::uint64_t batch = 1;                  // Samples in one optimizer step of the whole run.
+  double lr = 0.0;
+  double beta1 = 0.9;
+  double beta2 = 0.999;
+  double weight_decay = 0.0;
+  double clip = 1.0;
+  Schedule schedule;
+  std::uint64_t warmup_steps = 0;  // Replaces schedule.warmup.
+  std::uint64_t max_steps = 0;
+  std::uint64_t max_tokens = 0;
+  std::uint64_t data_tokens = 0;      // In all epochs. It ends the schedule, but not the run.
+  std::vector<std::uint8_t> tensors;  // kDecays and kMuon for each tensor of the layout.
+  template <class S, class F>
+  static void fields(S& s, F&& f) {
+    f("batch", s.batch);
+    f("lr", s.lr);
+    f("beta1", s.beta1);
+    f("beta2", s.beta2);
+    f("weight_decay", s.weight_decay);
+    f("clip", s.clip);
+    f("schedule", s.schedule);
+    f("warmup_steps", s.warmup_steps);
+    f("max_steps", s.max_steps);
+    f("max_tokens", s.max_tokens);
+    f("data_tokens", s.data_tokens);
+    f("tensors", s.tensors, Max{1U << 20});
+  }
+  bool operator==(const Training&) const = default;
+};
+
+// L→S after each WELCOME, from an island that pushes gradients.
+struct Recipe {
+  static constexpr Type kType = Type::kRecipe;
+  std::uint64_t micro_batch = 1;  // Samples that this island trains at once, on all its ranks.
+  Training training;
+  template <class S, class F>
+  static void fields(S& s, F&& f) {
+    f("micro_batch", s.micro_batch);
+    f("training", s.training);
+  }
+  bool operator==(const Recipe&) const = default;
+};
+
+// An island's part of a gradient round.
+struct GradientPull {
+  std::uint64_t samples = 0;  // To push.
+  std::uint64_t ahead = 0;    // To train after that push, before the next weights have arrived.
+  double lr = 0.0;            // These two describe the last optimizer step, for the logs.
+  double grad_norm = 0.0;
+  template <class S, class F>
+  static void fields(S& s, F&& f) {
+    f("samples", s.samples);
+    f("ahead", s.ahead);
+    f("lr", s.lr);
+    f("grad_norm", s.grad_norm);
+  }
+  bool operator==(const GradientPull&) const = default;
+};
+
+// Describes a push whose values are the gradient of a summed loss.
+struct GradientPush {
+  std::uint64_t samples = 0;
+  double denominator = 0.0;          // The sum of the loss's weights.
+  std::uint64_t oldest_version = 0;  // Of the weights that the samples were trained on.
+  std::uint64_t stale = 0;           // Samples that were trained on a version before the base.
+  std::uint64_t lag_sum = 0;         // The versions that they lacked, summed over the samples.
+  std::uint32_t encode_us = 0;
+  template <class S, class F>
+  static void fields(S& s, F&& f) {
+    f("samples", s.samples);
+    f("denominator", s.denominator);
+    f("oldest_version", s.oldest_version);
+    f("stale", s.stale);
+    f("lag_sum", s.lag_sum);
+    f("encode_us", s.encode_us);
+  }
+  bool operator==(const GradientPush&) const = default;
+};
+
 // S→L: asks for a push. Round 0 asks for what a new run needs from one donor: the layout
 // (fragment kLayoutFragment) or the initial values of a fragment (transfer INIT).
 struct Pull {
@@ -294,6 +401,7 @@ struct Pull {
   std::uint64_t base_version = 0;
   std::uint64_t at_step = 0;  // 0: next boundary
   std::uint8_t sweep = 0;     // 1: last sweep; the learner stops stepping
+  std::optional<GradientPull> gradient = {};
   template <class S, class F>
   static void fields(S& s, F&& f) {
     f("term", s.term);
@@ -303,6 +411,7 @@ struct Pull {
     f("base_version", s.base_version);
     f("at_step", s.at_step);
     f("sweep", s.sweep);
+    f("gradient", s.gradient);
   }
   bool operator==(const Pull&) const = default;
 };
@@ -465,6 +574,7 @@ struct Offer {
   std::uint64_t c_steps = 0;  // steps and tokens since the last delta
   std::uint64_t c_tokens = 0;
   double norm = 0.0;
+  std::optional<GradientPush> gradient = {};
   template <class S, class F>
   static void fields(S& s, F&& f) {
     f("transfer", s.transfer);
@@ -484,6 +594,7 @@ struct Offer {
     f("c_steps", s.c_steps);
     f("c_tokens", s.c_tokens);
     f("norm", s.norm);
+    f("gradient", s.gradient);
   }
   bool operator==(const Offer&) const = default;
 };
@@ -569,6 +680,6 @@ struct Chunk {
 
 using Message = std::variant<Challenge, Hello, Welcome, Refused, Attach, Attached, Pull, Cancel,
                              Verdict, LearnerBeat, SyncerBeat, Leave, Finish, Limit, Final,
-                             FinalAck, Goodbye, Offer, Have, Done, Data, Metric, Chunk>;
+                             FinalAck, Goodbye, Offer, Have, Done, Data, Metric, Chunk, Recipe>;
 
 }  // namespace yeto::wire

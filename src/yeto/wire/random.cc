@@ -19,6 +19,12 @@ class Generator {
   void operator()(const char*, T& value) {
     draw(value);
   }
+  template <class T>
+  void operator()(const char*, std::optional<T>& value) {
+    if (rng_.below(2) == 0) {
+      draw(value.emplace());
+    }
+  }
   void operator()(const char*, std::string& text, Max bound) {
     static constexpr std::string_view kCharacters[] = {"a",  "Z", "0", " ", "\"",
                                                        "\n", "é", "→", "𝛉"};

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/boundary
   SPEED hot
-  SOURCES boundary.cc boundary_io.cc boundary_open.cc boundary_rows.cc boundary_slices.cc boundary_worker.cc
+  SOURCES boundary.cc boundary_gradients.cc boundary_io.cc boundary_open.cc boundary_rows.cc boundary_slices.cc boundary_worker.cc
     courier.cc dial.cc endpoint_json.cc flat_values.cc fragment_values.cc rank_slices.cc residuals.cc
     row_source.cc saved_state.cc tensors.cc
   DEPS sync/client sync/jobs sync/link net wire codec merge tensor

@@ -11,6 +11,7 @@
 #include "yeto/base/log.h"
 #include "yeto/base/rng.h"
 #include "yeto/sync/boundary/boundary_impl.h"
+#include "yeto/wire/recipe.h"
 
 namespace yeto::sync {
 
@@ -263,6 +264,9 @@ Status Boundary::Impl::do_what_is_due(StepReport* report) {
     (client::is_value_work(action) ? work : rest).push_back(std::move(action));
   }
   post(std::move(rest));
+  if (options_.recipe) {
+    YETO_TRY(do_gradient_work(work, report));
+  }
   if (options_.slices) {
     return do_sliced_work(work, report);
   }
@@ -398,7 +402,7 @@ Status Boundary::Impl::do_one(const client::TakeInit& work) {
 Status Boundary::Impl::do_one(const client::Apply& work, StepReport* report) {
   const Anchor anchor = take_anchor(work);
   values_.apply(work, anchor.values);
-  if (work.mode == client::ApplyMode::kOverwrite) {
+  if (work.mode == client::ApplyMode::kOverwrite && !work.keeps_residual) {
     residuals_.clear(work.fragment);
   }
   if (report != nullptr) {
@@ -590,15 +594,22 @@ Status Boundary::Impl::wait_at_boundary(StepReport* report) {
 // -------------------------------------------------------------------------
 
 Result<StepReport> Boundary::Impl::step(std::uint64_t tokens,
-                                        std::optional<std::span<const RowRange>> rows) {
+                                        std::optional<std::span<const RowRange>> rows,
+                                        MicroBatch batch) {
   const Nanos begin = monotonic_now();
   YETO_TRY(usable());
+  if (options_.recipe && !wire::is_valid({batch.samples, batch.denominator})) {
+    return fail(ErrorCode::kUsage, "a micro-batch needs samples and a loss denominator above 0");
+  }
   {
     MutexLock lock(mutex_);
     if (!client_.step(tokens, begin, rows)) {
       return fail(ErrorCode::kUsage,
                   "the step reports rows that were not requested or are already trained", "",
                   "report each row from request_rows() in exactly one step");
+    }
+    if (options_.recipe) {
+      client_.add_gradient(batch);
     }
   }
   StepReport report = std::exchange(waited_, {});
@@ -649,6 +660,10 @@ void Boundary::Impl::fill(StepReport& report) {
   report.residual_norm = residuals_.norm();
   report.push_norm = client_.push_norm();
   report.pulls_waiting = client_.pulls_waiting();
+  report.samples_wanted = client_.samples_wanted();
+  report.samples_summed = client_.samples_summed();
+  report.lr = client_.quota().lr;
+  report.grad_norm = client_.quota().grad_norm;
 }
 
 // The seats of the syncer's last heartbeat, and our own.
@@ -737,8 +752,8 @@ Boundary::~Boundary() = default;
 const Layout& Boundary::layout() const { return impl_->layout(); }
 Result<ReadyReport> Boundary::wait_ready(Nanos timeout) { return impl_->wait_ready(timeout); }
 Result<StepReport> Boundary::step(std::uint64_t tokens,
-                                  std::optional<std::span<const RowRange>> rows) {
-  return impl_->step(tokens, rows);
+                                  std::optional<std::span<const RowRange>> rows, MicroBatch batch) {
+  return impl_->step(tokens, rows, batch);
 }
 Result<StepReport> Boundary::poll(bool wait) { return impl_->poll(wait); }
 Result<std::vector<std::uint64_t>> Boundary::public_values(std::vector<TensorView> into) {

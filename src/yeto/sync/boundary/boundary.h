@@ -46,7 +46,7 @@
 #include "yeto/net/tls.h"
 #include "yeto/sync/boundary/rank_slices.h"
 #include "yeto/sync/boundary/tensors.h"
-#include "yeto/sync/client/rows.h"
+#include "yeto/sync/client/client.h"
 #include "yeto/tensor/layout.h"
 #include "yeto/wire/messages.h"
 
@@ -54,6 +54,8 @@ namespace yeto::sync {
 
 // Positions first, first + stride, … of the sample order of an epoch; `count` 0: nothing is left.
 using client::RowRange;
+
+using client::MicroBatch;
 
 // Gets the ascending indices of tensors. An error ends the call of the trainer that is in progress.
 using TensorCallback = std::function<Status(std::span<const std::uint32_t>)>;
@@ -89,6 +91,12 @@ struct BoundaryOptions {
   // Where the ranks of the island hold slices of the tensors: their value work. The tensors given
   // to open() then have names and shapes, and no memory.
   SliceCallback slices;
+  // Both or none. With them the island pushes gradients, in one fragment whatever `layout` says,
+  // and step() counts a micro-batch. The callback copies the gradient sum of all ranks into its
+  // argument, tensor after tensor, and sets the sum to zero. An empty argument only discards the
+  // sum.
+  std::optional<wire::Recipe> recipe;
+  std::function<Status(std::span<float>)> take_gradient;
   // False ends the wait in progress with kClosed.
   std::function<bool()> keep_waiting;
   // First and longest wait between two attempts to connect.
@@ -144,6 +152,11 @@ struct StepReport {
   double residual_norm = 0.0;          // q4: of the newest rounding errors of all fragments
   std::optional<double> push_norm;     // of the newest deltas of all fragments; none before one
   std::uint64_t pulls_waiting = 0;     // now
+  // Of an island that pushes gradients.
+  std::uint64_t samples_wanted = 0;  // In the next micro-batch. 0: call await_quota().
+  std::uint64_t samples_summed = 0;  // In the gradient sum.
+  double lr = 0.0;                   // These two are of the last optimizer step that it heard of.
+  double grad_norm = 0.0;
 };
 
 struct FinalReport {
@@ -177,7 +190,10 @@ class Boundary {
   // this learner until they are named or it leaves. Not given: all that were taken. kUsage, and the
   // step is not counted, for a row that was not taken or is trained already.
   Result<StepReport> step(std::uint64_t tokens,
-                          std::optional<std::span<const RowRange>> rows = std::nullopt);
+                          std::optional<std::span<const RowRange>> rows = std::nullopt,
+                          MicroBatch batch = {});
+  // Does what step() does until samples are wanted or the run ends, but for about 0.25 s at most.
+  Result<StepReport> await_quota();
   // Does what step() does, without counting a step; the tensors must be as after one. If `wait`
   // and nothing was applied, it then waits up to 0.1 s for news. It gives up with kUnreachable
   // after max_alone without a session.

@@ -44,7 +44,9 @@ class Boundary::Impl final : public client::CourierOwner {
 
   const Layout& layout() const { return layout_; }
   Result<ReadyReport> wait_ready(Nanos timeout);
-  Result<StepReport> step(std::uint64_t tokens, std::optional<std::span<const RowRange>> rows);
+  Result<StepReport> step(std::uint64_t tokens, std::optional<std::span<const RowRange>> rows,
+                          MicroBatch batch);
+  Result<StepReport> await_quota();
   Result<StepReport> poll(bool wait);
   Result<std::vector<std::uint64_t>> public_values(std::vector<TensorView> into);
   Bytes state();
@@ -87,6 +89,7 @@ class Boundary::Impl final : public client::CourierOwner {
   Status turn(StepReport* report);
   Status do_what_is_due(StepReport* report);
   Status do_value_work(const client::Actions& work, StepReport* report);
+  Status do_gradient_work(client::Actions& work, StepReport* report);
   Status stage_pushes(const client::Actions& work, const std::set<std::uint32_t>& reads);
   Status await_staged();
   Status do_one(const client::TakePush& work, bool staged, StepReport* report);

@@ -10,6 +10,7 @@
 #include "yeto/base/rng.h"
 #include "yeto/sync/boundary/boundary_impl.h"
 #include "yeto/wire/identity.h"
+#include "yeto/wire/recipe.h"
 
 namespace yeto::sync {
 namespace {
@@ -19,9 +20,10 @@ constexpr std::size_t kMaxContractName = 64;
 constexpr std::size_t kMaxRunId = 64;
 
 Result<std::vector<wire::ContractPair>> make_contract(const BoundaryOptions& options) {
-  if (options.contract.size() > kMaxContractPairs) {
+  const std::size_t most = kMaxContractPairs - (options.recipe ? 1 : 0);  // The client adds one.
+  if (options.contract.size() > most) {
     return fail(ErrorCode::kRange, strf("the contract has {} entries; at most {} are allowed",
-                                        options.contract.size(), kMaxContractPairs));
+                                        options.contract.size(), most));
   }
   std::vector<wire::ContractPair> pairs;
   std::set<std::string> names;
@@ -62,6 +64,20 @@ Status check_ranges(const BoundaryOptions& options) {
     return fail(ErrorCode::kUsage, "the callbacks stage and read_staged must be given together");
   }
   return Unit{};
+}
+
+Status check_recipe(const BoundaryOptions& options, std::size_t tensors) {
+  if (options.recipe.has_value() != static_cast<bool>(options.take_gradient)) {
+    return fail(ErrorCode::kUsage, "a recipe and take_gradient must be given together");
+  }
+  if (!options.recipe) {
+    return Unit{};
+  }
+  if (options.recipe->training.tensors.size() != tensors) {
+    return fail(ErrorCode::kUsage, "the recipe needs one entry for each tensor");
+  }
+  const std::string fault = wire::recipe_fault(*options.recipe);
+  return fault.empty() ? Status(Unit{}) : fail(ErrorCode::kRange, fault, "the recipe");
 }
 
 Status check_credentials(const BoundaryOptions& options) {
@@ -153,7 +169,12 @@ Result<std::unique_ptr<Boundary>> Boundary::open(BoundaryOptions options,
   YETO_TRY(check_ranges(options));
   YETO_TRY(check_credentials(options));
   YETO_TRY(check_tensors(tensors, !options.slices));
+  YETO_TRY(check_recipe(options, tensors.size()));
+  if (options.recipe) {
+    options.layout = {1, FragmentPattern::kMixed, MergeMode::kAvg};
+  }
   BoundaryParts parts;
+  parts.client.recipe = options.recipe;
   YETO_ASSIGN(parts.layout, make_layout(specs_of(tensors), options.layout));
   YETO_ASSIGN(parts.client.contract, make_contract(options));
   YETO_ASSIGN(parts.courier, make_courier_options(options));

@@ -152,7 +152,9 @@ Status Boundary::Impl::clear_residual(std::uint32_t fragment) {
 
 Status Boundary::Impl::do_sliced_work(const client::Actions& work, StepReport* report) {
   YETO_TRY(hand_out_images());
-  YETO_TRY(put_residuals_away());
+  if (!options_.recipe) {  // A gradient push needs its residual at every step.
+    YETO_TRY(put_residuals_away());
+  }
   for (const client::Action& action : work) {
     if (const auto* push = std::get_if<client::TakePush>(&action)) {
       YETO_TRY(do_sliced(*push, report));
@@ -194,7 +196,7 @@ Status Boundary::Impl::do_sliced(const client::Apply& work, StepReport* report) 
   order.how = work;
   YETO_TRY(tell_ranks(order));
   const bool overwritten = work.mode == client::ApplyMode::kOverwrite;
-  if (overwritten) {
+  if (overwritten && !work.keeps_residual) {
     YETO_TRY(clear_residual(work.fragment));
   }
   if (report != nullptr) {

@@ -121,6 +121,7 @@ void Boundary::Impl::order_push(const client::TakePush& order, client::DeltaSour
 
 void Boundary::Impl::encode_push(const client::TakePush& order, const client::DeltaSource& source,
                                  const client::FlatValues& residual) {
+  const Nanos begin = monotonic_now();
   const std::shared_ptr<Bytes> body = pool_.take(order.bytes);
   const bool encoded = order.codec == CodecId::kQ4 ? encode_q4(order, source, residual, *body)
                                                    : encode_plain(order, source, *body);
@@ -133,6 +134,7 @@ void Boundary::Impl::encode_push(const client::TakePush& order, const client::De
       keep_body(order.ticket, body);
     }
   }
+  result.encode_us = static_cast<std::uint32_t>((monotonic_now() - begin) / 1000);
   feed(result);
 }
 

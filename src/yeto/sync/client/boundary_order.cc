@@ -76,7 +76,8 @@ void Client::set_phase(wire::Phase phase, Nanos now) {
 }
 
 wire::LearnerBeat Client::beat() const {
-  return wire::LearnerBeat{local_step_, tokens_, phase_, step_time_s_};
+  const bool waits = phase_ == wire::Phase::kTrain && is_idle();
+  return wire::LearnerBeat{local_step_, tokens_, waits ? wire::Phase::kWait : phase_, step_time_s_};
 }
 
 // ---- state
@@ -120,6 +121,10 @@ Actions Client::boundary() {
   Actions out;
   for (std::uint32_t index = 0; index < fragment_count(); ++index) {
     answer_init(index, out);
+    if (options_.recipe) {
+      exchange_gradient(out);
+      continue;
+    }
     reset_values(index, out);
     if (lockstep()) {
       if (fragments_[index].overwrite) {

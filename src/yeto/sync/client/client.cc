@@ -25,12 +25,16 @@ Client::Client(ClientOptions options, const Layout& layout)
   for (const Fragment& fragment : layout.fragments) {
     values_.push_back(fragment.values);
   }
+  if (options_.recipe) {
+    options_.contract.push_back({wire::kGradientContract, {}});
+    std::ranges::sort(options_.contract, {}, &wire::ContractPair::name);
+  }
 }
 
 void Client::inherit(const std::vector<Legacy>& fragments, std::uint64_t tokens) {
   inherits_ = true;
   tokens_ = tokens;
-  for (std::uint32_t index = 0; index < fragment_count(); ++index) {
+  for (std::uint32_t index = 0; index < fragment_count() && !options_.recipe; ++index) {
     FragmentState& fragment = fragments_[index];
     fragment.anchor = fragments[index].anchor;
     fragment.work = fragments[index].work;
@@ -43,7 +47,7 @@ Legacy Client::legacy(std::uint32_t index) const {
   const FragmentState& fragment = fragments_[index];
   const wire::Held base =
       fragment.overwrite ? fragment.late.value_or(wire::Held{}) : fragment.anchor;
-  if (base.term == 0 || fragment.reset) {
+  if (base.term == 0 || fragment.reset || options_.recipe) {
     return {};
   }
   Work work = fragment.work;
@@ -133,6 +137,9 @@ void Client::handle(const Admitted& event, Actions& out) {
   run_.term = welcome.term;
   run_.global_step = welcome.global_step;
   run_.durable_step = welcome.durable_step;
+  if (options_.recipe) {
+    out.push_back(Send{*options_.recipe});
+  }
   resume_rows(resumed, out);
   // A syncer that has lost the sweep trains on. So does a trainer that has not stopped for it yet;
   // one that has makes no more steps.
@@ -168,6 +175,8 @@ void Client::first_admission(const wire::Welcome& welcome) {
 // Another session than before, perhaps of another term: each fragment keeps what it holds only if
 // that is the run's current version.
 void Client::rejoin(const wire::Welcome& welcome, Actions& out) {
+  is_sum_void_ = true;
+  permitted_ = 0;
   if (welcome.term != run_.term) {
     forget_pushes(out);
   }
@@ -296,6 +305,7 @@ void Client::receive(const wire::Pull& pull, Actions& out) {
   }
   draining_ = draining_ || pull.sweep != 0;
   fragment.newest = std::max(fragment.newest, pull.base_version);
+  take_quota(pull);
   fragment.pull = pull;  // control frames keep their order: the last one is the newest
 }
 

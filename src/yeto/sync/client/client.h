@@ -37,6 +37,13 @@ struct ClientOptions {
   std::vector<wire::ContractPair> contract;
   std::uint16_t streams = 4;
   std::string device;
+  std::optional<wire::Recipe> recipe = {};  // Given: the island pushes gradients.
+};
+
+// What was added to the gradient sum.
+struct MicroBatch {
+  std::uint64_t samples = 0;
+  double denominator = 0.0;  // The sum of the loss's weights.
 };
 
 // Steps and tokens of training, what a push is weighted by.
@@ -160,6 +167,15 @@ class Client {
   Actions finalize(bool limit);
   // ApplyFinal has been carried out; SHA-256 of the f32 values that are now in the tensors.
   Actions final_applied(std::vector<wire::Digest32> digests);
+
+  // ---- gradients (only with a recipe)
+
+  // The size of the next micro-batch. 0: the trainer waits, and calls boundary() after each event.
+  std::uint64_t samples_wanted() const;
+  // Follows the step() of a micro-batch, before boundary().
+  void add_gradient(const MicroBatch& batch);
+  std::uint64_t samples_summed() const { return summed_.samples; }
+  const wire::GradientPull& quota() const { return quota_; }
 
   // ---- data leases (only where settings().data_leases says so)
 
@@ -309,6 +325,15 @@ class Client {
   wire::Offer push_offer(std::uint32_t index, const wire::Pull& pull) const;
   void send_final_ack(Actions& out) const;
 
+  // gradients.cc
+  bool lags_too_far(std::uint64_t version) const;
+  bool is_idle() const;
+  void take_quota(const wire::Pull& pull);
+  bool is_gradient_due() const;
+  void exchange_gradient(Actions& out);
+  void push_gradient(wire::Offer offer, Actions& out);
+  void clear_sum();
+
   ClientOptions options_;
   std::vector<std::uint64_t> values_;  // per fragment
   std::uint64_t layout_bytes_ = 0;
@@ -344,6 +369,12 @@ class Client {
   bool lockstep_pushed_ = false;      // its push has been taken
   std::string lockstep_fault_;
   std::string lockstep_broken_;  // the session was lost and may be resumed
+
+  wire::GradientPull quota_;     // Of the newest pull.
+  std::uint64_t permitted_ = 0;  // The size that the sum may reach without that pull's weights.
+  MicroBatch summed_;
+  std::map<std::uint64_t, std::uint64_t> samples_by_version_;
+  bool is_sum_void_ = false;  // It is of an earlier session, whose rows were handed out again.
 
   bool draining_ = false;
   bool drain_lost_ = false;  // a sweep had begun, and the syncer came back without it

@@ -53,6 +53,7 @@ struct PushEncoded {
   Ticket ticket = 0;
   bool finite = false;
   double norm = 0.0;
+  std::uint32_t encode_us = 0;
 };
 // The body that TakeInit ordered is ready.
 struct InitEncoded {
@@ -129,6 +130,7 @@ struct DropBody {
 // Value work.
 
 // P ← local; a worker encodes reference − P under the ticket. Ends in PushEncoded.
+// An island that pushes gradients encodes its gradient sum instead, and sets that to zero.
 struct TakePush {
   Ticket ticket = 0;
   std::uint32_t fragment = 0;
@@ -155,7 +157,10 @@ struct Apply {
   ApplyMode mode = ApplyMode::kOverwrite;
   double alpha = 0.0;
   bool blended = false;
+  bool keeps_residual = false;  // Of kOverwrite: the rounding errors of gradients stay valid.
 };
+// The gradient sum can no longer be pushed, and is set to zero.
+struct DropGradient {};
 // The local values were not finite, or hold inherited work whose rows others train: local ← anchor,
 // which stays; P is forgotten, and with it the fragment's error feedback.
 struct ResetFragment {
@@ -169,13 +174,13 @@ struct ApplyFinal {
 
 using Action = std::variant<Send, EndSession, Accept, Refuse, FinishReceive, CheckImage, DropImage,
                             SendLayout, SendBody, DropBody, SettlePush, TakePush, TakeInit, Apply,
-                            ResetFragment, ApplyFinal>;
+                            ResetFragment, ApplyFinal, DropGradient>;
 using Actions = std::vector<Action>;
 
 inline bool is_value_work(const Action& action) {
   return std::holds_alternative<TakePush>(action) || std::holds_alternative<TakeInit>(action) ||
          std::holds_alternative<Apply>(action) || std::holds_alternative<ResetFragment>(action) ||
-         std::holds_alternative<ApplyFinal>(action);
+         std::holds_alternative<ApplyFinal>(action) || std::holds_alternative<DropGradient>(action);
 }
 
 }  // namespace yeto::sync::client

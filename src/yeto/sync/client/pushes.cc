@@ -35,6 +35,7 @@ void Client::send_empty_push(const wire::Offer& offer, Actions& out) {
   empty.c_steps = 0;
   empty.c_tokens = 0;
   empty.norm = 0.0;
+  empty.gradient.reset();
   const Ticket ticket = next_id_++;
   outgoing_.emplace(ticket, Outgoing{empty, true, false});
   out.push_back(SendBody{ticket, empty});
@@ -48,6 +49,9 @@ void Client::handle(const PushEncoded& event, Actions& out) {
   }
   if (event.finite && !found->second.cancelled) {
     found->second.offer.norm = event.norm;
+    if (std::optional<wire::GradientPush>& gradient = found->second.offer.gradient) {
+      gradient->encode_us = event.encode_us;
+    }
     fragments_[found->second.offer.fragment].push_norm = event.norm;
     found->second.sent = true;
     out.push_back(SendBody{event.ticket, found->second.offer});

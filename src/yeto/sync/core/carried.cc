@@ -34,8 +34,8 @@ CarriedPushes::Taken CarriedPushes::take(std::uint32_t fragment, std::uint64_t b
   auto at = pushes_.lower_bound({fragment, 0});
   while (at != pushes_.end() && at->first.first == fragment) {
     const Push push = take(at);
-    const bool fresh =
-        push.offer.base_version < base_version && base_version - push.offer.base_version <= max_lag;
+    const bool fresh = push.offer.base_version < base_version &&
+                       base_version - oldest_version(push.offer) <= max_lag;
     (fresh ? out.fresh : out.stale).push_back(push);
   }
   return out;
@@ -70,6 +70,14 @@ std::optional<Push> CarriedPushes::take_oldest() {
     return std::nullopt;
   }
   return take(oldest);
+}
+
+std::uint64_t CarriedPushes::samples() const {
+  std::uint64_t sum = 0;
+  for (const auto& [key, kept] : pushes_) {
+    sum += kept.push.offer.gradient ? kept.push.offer.gradient->samples : 0;
+  }
+  return sum;
 }
 
 bool CarriedPushes::waits(std::uint32_t fragment) const {

@@ -4,6 +4,7 @@
 // Not thread-safe; owned by Core. It holds buffer ids, never values.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <map>
 #include <optional>
@@ -22,6 +23,12 @@ struct Push {
   BufferId buffer = 0;
   double norm = 0.0;
 };
+
+// The oldest weights that went into a push.
+inline std::uint64_t oldest_version(const wire::Offer& offer) {
+  return offer.gradient ? std::min(offer.gradient->oldest_version, offer.base_version)
+                        : offer.base_version;
+}
 
 class CarriedPushes {
  public:
@@ -45,6 +52,7 @@ class CarriedPushes {
   bool waits(std::uint32_t fragment) const;
   std::uint64_t bytes() const { return bytes_; }
   std::uint64_t tokens() const { return tokens_; }  // c_tokens of all
+  std::uint64_t samples() const;                    // of gradient pushes
   std::size_t size() const { return pushes_.size(); }
 
  private:

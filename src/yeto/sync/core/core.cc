@@ -20,9 +20,9 @@ RoundOptions round_options_of(const CoreOptions& options) {
   RoundOptions out;
   out.learners = options.learners;
   out.quorum = options.quorum;
-  out.quorum_all = options.quorum_all || options.lockstep || fixed;
+  out.quorum_all = options.quorum_all || options.lockstep || options.equal_quotas || fixed;
   out.all_answer = fixed;
-  out.sync_interval_steps = options.sync_interval_steps;
+  out.sync_interval_steps = options.gradients ? 0 : options.sync_interval_steps;
   out.min_round = options.min_round;
   out.round_timeout = options.round_timeout;
   out.grace_cap = options.grace_cap;
@@ -273,6 +273,8 @@ void Core::on_message(Member& member, const wire::Message& message) {
     final_ack(member, *ack);
   } else if (const auto* data = std::get_if<wire::Data>(&message)) {
     data_message(member, *data);
+  } else if (const auto* recipe = std::get_if<wire::Recipe>(&message)) {
+    take_recipe(member, *recipe);
   } else if (const auto* metric = std::get_if<wire::Metric>(&message)) {
     if (metric->json == "{}") {
       note_progress(member);
@@ -401,6 +403,7 @@ void Core::handle(const TransferSent& event) {
 
 // ξ_sync: how long the last commit took, and its broadcast to whoever had it first.
 void Core::note_broadcast(const Sending& sending) {
+  planner_.broadcast_took(sending.seat, now_ - sending.began);
   const auto commit = published_.find(sending.fragment);
   if (commit != published_.end() && commit->second.version == sending.version) {
     sync_time_ = commit->second.merged_for + (now_ - sending.began);

@@ -9,7 +9,7 @@
 // core_init.cc the initial values and the start; core_round.cc launch and close; core_push.cc
 // pushes, in time and late; core_commit.cc merges, commits and checkpoints; core_buffer.cc the
 // budget of buffers; core_fixed.cc the fixed roster; core_data.cc data leases; core_end.cc the last
-// sweep and the final values; core_status.cc what is shown.
+// sweep and the final values; core_status.cc what is shown; core_gradients.cc gradient rounds.
 #pragma once
 
 #include <deque>
@@ -24,6 +24,7 @@
 #include "yeto/sync/core/buffer_budget.h"
 #include "yeto/sync/core/carried.h"
 #include "yeto/sync/core/events.h"
+#include "yeto/sync/round/batch_planner.h"
 #include "yeto/sync/round/round.h"
 #include "yeto/sync/session/data_leases.h"
 #include "yeto/sync/session/roster.h"
@@ -154,6 +155,7 @@ class Core {
   void forget_process(Seat seat);
   void resend_state(const Member& member);
   void lose(Seat seat);
+  void exclude(const Member& member, std::string objection, const char* reason);
 
   // ---- core_init.cc
   void initialise();
@@ -255,6 +257,20 @@ class Core {
   void return_data(Seat seat, const char* why, const std::vector<DataRange>& ranges);
   void resend_data(const Member& member);
 
+  // ---- core_gradients.cc
+  std::string exchange_objection(const wire::Hello& hello) const;
+  void take_recipe(Member& member, const wire::Recipe& recipe);
+  wire::Training limited_training() const;
+  bool has_trained_enough() const;
+  std::uint64_t late_samples() const;
+  std::optional<std::vector<Seat>> plan_batch();
+  void apply_plan(Attempt& attempt) const;
+  wire::GradientPull gradient_pull(Seat seat) const;
+  std::string gradient_objection(const wire::Offer& offer) const;
+  OptimizerStep optimizer_step(OpenRound& round);
+  void note_step(const OpenRound& round, const StepRecord& step);
+  GradientStatus gradient_status() const;
+
   // ---- core_status.cc
   EffectiveSettings effective_settings() const;
 
@@ -346,6 +362,15 @@ class Core {
   std::string pending_end_;              // not empty: exit 4 once the checkpoint is written
   std::string launch_obstacle_;
   std::string room_obstacle_;  // not empty: the next round waits for buffer room
+
+  std::shared_ptr<const wire::Training> training_;  // Null until the first RECIPE.
+  BatchPlanner planner_;
+  BatchPlan plan_;  // Of the newest gradient round; only one is open at a time.
+  StepRecord last_step_;
+  std::optional<double> mean_lag_;  // These four are moving averages.
+  std::optional<double> stale_share_;
+  std::optional<double> step_s_;
+  std::optional<double> slow_share_;
 
   JobId checkpoint_job_ = 0;           // outstanding; 0: none
   std::uint64_t checkpoint_step_ = 0;  // what it covers

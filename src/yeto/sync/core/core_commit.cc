@@ -59,6 +59,9 @@ void Core::start_merge(OpenRound& round, const std::string& reason) {
   std::sort(job.pushes.begin(), job.pushes.end(), [](const PushInput& a, const PushInput& b) {
     return std::pair(a.seat, a.base_version) < std::pair(b.seat, b.base_version);
   });
+  if (options_.gradients) {
+    job.step = optimizer_step(round);
+  }
   // Who did not answer gets no room any more; where everybody has to, a next attempt needs it.
   const bool everybody = fixed() || options_.lockstep;
   round.reserved = everybody ? round.reserved - turned_late : bytes;
@@ -71,6 +74,9 @@ PushInput Core::input_of(const Push& push, double factor) {
 }
 
 double Core::factor_of(const OpenRound& round, const Push& late) const {
+  if (options_.gradients) {
+    return 1.0;  // Every sample of a batch counts the same.
+  }
   return late_factor(round.attempt.base_version - late.offer.base_version, options_.merge_alpha,
                      options_.delta_blended);
 }
@@ -86,6 +92,9 @@ void Core::handle(const Merged& event) {
              "a q4 merge makes the whole image too, any other does not");
   commit_image_ = event.image;
   commit_full_ = event.full;
+  if (std::optional<StepRecord>& step = rounds_.front().tape.step) {
+    step->grad_norm = event.grad_norm;
+  }
   commit();
 }
 
@@ -156,6 +165,9 @@ void Core::publish() {
   }
   for (const Push& push : round.carried) {
     verdict(push, wire::Outcome::kMerged, {});
+  }
+  if (round.tape.step) {
+    note_step(round, *round.tape.step);
   }
   tape_commit(round);
 }

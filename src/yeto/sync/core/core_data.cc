@@ -34,16 +34,8 @@ void Core::data_message(Member& member, const wire::Data& data) {
 void Core::grant_data(Member& member, const wire::Data& data) {
   const Seat seat = member.seat;
   if (std::string objection = data_.objection(seat, data.count, data.rows); !objection.empty()) {
-    const ConnId conn = *member.conn;
     tape(TapeLeave{seat, "refused data: " + objection});
-    emit(Refuse{conn,
-                {.code = wire::RefuseCode::kContract,
-                 .retryable = 0,
-                 .text = std::move(objection),
-                 .tensors = {}}});
-    roster_.leave(seat, "asked for other data");
-    forget_process(seat);
-    return;
+    return exclude(member, std::move(objection), "asked for other data");
   }
   const DataRange range = data_.grant(seat, data.count, data.rows);
   member.rows_wanted = range.count == 0 ? data.count : 0;

@@ -29,7 +29,7 @@ std::string Core::reason_to_end() const {
   if (!finish_reason_.empty()) {
     return finish_reason_;
   }
-  if (options_.total_steps != 0 && global_step_ >= options_.total_steps) {
+  if ((options_.total_steps != 0 && global_step_ >= options_.total_steps) || has_trained_enough()) {
     return "the planned steps are done";
   }
   return all_reached_limit() ? "every learner reached its limit" : std::string{};
@@ -64,6 +64,10 @@ void Core::look_for_end() {
       return;
     }
     if (finish_now_) {
+      return begin_final();
+    }
+    if (has_trained_enough()) {  // A final sync would be one optimizer step too many.
+      tape(TapeFinish{reason});
       return begin_final();
     }
     begin_sweep(reason);

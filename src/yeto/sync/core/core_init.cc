@@ -49,6 +49,7 @@ void Core::initialise() {
     // Nobody is left of those that set the demands, and nothing was made from them.
     roster_.forget_demands();
     layout_.reset();
+    training_.reset();
     codec_known_ = false;
     phase_ = RunPhase::kWaiting;
   }
@@ -114,11 +115,16 @@ void Core::set_layout(Layout layout) {
   if (!codec_known_) {
     set_codecs(values);
   }
+  // A gradient round cannot wait for the disk: islands train on stale weights meanwhile.
   durability_ = options_.durability.value_or(
-      12 * values <= kCommitDurableBytes ? Durability::kCommit : Durability::kInterval);
+      12 * values <= kCommitDurableBytes && !options_.gradients ? Durability::kCommit
+                                                                : Durability::kInterval);
   buffer_sizes_ = buffer_sizes(*layout_, push_codec_, broadcast_codec_, options_.pipeline);
   unfit_ = buffer_objection(options_.max_buffer, buffer_sizes_,
                             std::max(options_.learners, present_members()));
+  if (options_.gradients && fragments != 1) {
+    unfit_ = strf("gradient exchange needs a layout of one fragment, not {}", fragments);
+  }
 }
 
 void Core::handle(const InitLoaded& event) {

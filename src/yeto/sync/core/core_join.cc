@@ -31,6 +31,10 @@ void Core::admit_learner(const HelloArrived& event) {
         {.code = wire::RefuseCode::kFull, .retryable = 1, .text = std::move(full), .tensors = {}}});
     return;
   }
+  if (std::string other = exchange_objection(event.hello); event.proof_ok && !other.empty()) {
+    emit(Refuse{event.conn, {wire::RefuseCode::kContract, 0, std::move(other), {}}});
+    return;
+  }
   AdmissionResult result =
       roster_.admit(event.hello, event.conn, event.proof_ok, event.fresh_session, now_);
   if (auto* no = std::get_if<wire::Refused>(&result)) {
@@ -227,6 +231,7 @@ void Core::forget_process(Seat seat) {
   erase_seat(owed_);
   erase_seat(last_verdicts_);
   erase_seat(late_rights_);
+  planner_.forget(seat);
   end_broadcast(seat);
   if (broadcasts_) {
     free_all(broadcasts_->leave(seat));
@@ -250,6 +255,12 @@ void Core::resend_state(const Member& member) {
     emit(Send{*member.conn, at->second});
   }
   resend_data(member);
+}
+
+void Core::exclude(const Member& member, std::string objection, const char* reason) {
+  emit(Refuse{*member.conn, {wire::RefuseCode::kContract, 0, std::move(objection), {}}});
+  roster_.leave(member.seat, reason);
+  forget_process(member.seat);
 }
 
 void Core::lose(Seat seat) {

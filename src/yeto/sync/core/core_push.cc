@@ -32,12 +32,16 @@ std::string Core::form_objection(const wire::Offer& offer) const {
     return strf("{} bytes where fragment {} takes {}", offer.bytes, offer.fragment,
                 push_bytes(offer.fragment));
   }
-  return {};
+  return gradient_objection(offer);
 }
 
 void Core::judge_push(const OfferArrived& event, Member& member) {
   const wire::Offer& offer = event.offer;
   ++member.pushes;
+  if (options_.gradients) {
+    const Nanos encoding = offer.gradient ? Nanos{offer.gradient->encode_us} * 1000 : 0;
+    planner_.offered(member.seat, offer.round, encoding, now_);
+  }
   if (const std::string fault = form_objection(offer); !fault.empty()) {
     return refuse_push(event, member, fault);
   }
@@ -65,7 +69,9 @@ void Core::judge_push(const OfferArrived& event, Member& member) {
     refuse_push(event, member, kNotFinite);
     return count_bad(member);
   }
-  round->attempt.duties.set(member.seat, Duty::kReceiving);
+  const bool trails =
+      options_.gradients && !fixed() && round->attempt.duties.is(member.seat, Duty::kGone);
+  round->attempt.duties.set(member.seat, trails ? Duty::kTrailing : Duty::kReceiving);
   accept_transfer(event, member, Fate::kWanted);
 }
 
@@ -243,6 +249,7 @@ void Core::handle(const PushInspected& event) {
   inspections_.erase(at);
   late_coming_ -= late_bytes(incoming);
   const Push push{incoming.seat, incoming.incarnation, incoming.offer, incoming.buffer, event.norm};
+  planner_.received(push.seat, now_);
   NormWatch& norms = norms_[push.offer.fragment];
   std::string fault;
   if (incoming.fate == Fate::kCancelled) {

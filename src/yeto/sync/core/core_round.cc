@@ -22,6 +22,9 @@ Core::OpenRound* Core::find_round(std::uint64_t round) {
 }
 
 std::optional<Nanos> Core::pace() const {
+  if (options_.gradients) {
+    return plan_.duration;
+  }
   if (options_.lockstep || pace_seen_ != roster_.news()) {
     pace_ = measure_pace();
     pace_seen_ = roster_.news();
@@ -121,6 +124,9 @@ void Core::pull(const OpenRound& round, const Member& member) {
   ask.base_version = round.attempt.base_version;
   ask.at_step = round.attempt.sweep ? 0 : at_step(round.attempt.round);
   ask.sweep = round.attempt.sweep ? 1 : 0;
+  if (options_.gradients && !round.attempt.sweep) {
+    ask.gradient = gradient_pull(member.seat);
+  }
   remember_owed(ask, member.seat);
   emit(Send{*member.conn, ask});
 }
@@ -145,6 +151,9 @@ bool Core::may_capture(const Member& member, std::uint32_t fragment) const {
 
 // Who is asked in a round of this fragment; nothing: the round cannot be launched yet.
 std::optional<std::vector<Seat>> Core::capture(std::uint32_t fragment) {
+  if (options_.gradients) {
+    return plan_batch();
+  }
   const CaptureView view{roster_.changes(), broadcasts_->completions(), next_round_, fragment,
                          now_ < started_at_ + kFirstRoundPatience};
   // In lockstep the rounds in flight say who is live.
@@ -245,7 +254,8 @@ void Core::drop_members_that_are_gone() {
         continue;
       }
       const Member& member = *roster_.find(seat);
-      const bool busy = !options_.lockstep && !round.attempt.sweep && !takes_part(member);
+      const bool busy = !options_.lockstep && !options_.equal_quotas && !round.attempt.sweep &&
+                        !takes_part(member);
       if (busy || !roster_.live(member, now_, true)) {
         round.attempt.duties.set(seat, Duty::kGone);
       }
@@ -320,6 +330,7 @@ void Core::abandon(OpenRound& round, const std::string& reason) {
   record.sweep = round.attempt.sweep;
   record.launched = round.attempt.launched - began_at_;
   record.reason = reason;
+  record.step.reset();
   record.ledger = ledger_;
   tape(std::move(record));
   if (round.attempt.sweep || finish_now_ || !reason_to_end().empty()) {
@@ -357,6 +368,9 @@ void Core::ask(OpenRound& round, const std::vector<Seat>& seats) {
     Member& member = *roster_.find(seat);
     ++member.expected;
     pull(round, member);
+  }
+  if (options_.gradients && !round.attempt.sweep) {
+    apply_plan(round.attempt);
   }
 }
 

@@ -45,7 +45,12 @@ CoreStatus Core::status(Nanos now) const {
   out.phase = phase_;
   out.term = options_.term;
   out.global_step = global_step_;
-  if (options_.total_steps != 0) {
+  if (options_.gradients) {
+    out.gradients = gradient_status();
+    if (const auto steps = training_ ? limited_training().max_steps : options_.total_steps) {
+      out.total_steps = steps;
+    }
+  } else if (options_.total_steps != 0) {
     const std::uint64_t sweep = versions_.empty() ? 0 : versions_.size();
     out.total_steps = options_.total_steps + sweep;
   }

@@ -9,6 +9,7 @@
 #pragma once
 
 #include <cstdint>
+#include <memory>
 #include <optional>
 #include <string>
 #include <variant>
@@ -103,6 +104,7 @@ struct Merged {
   bool ok = false;
   Image image;
   Image full;
+  double grad_norm = 0.0;  // Of an optimizer step, before clipping.
 };
 // Whole images of the current public values of all fragments, in the anchor dtype (start, resume).
 struct ImagesMade {
@@ -208,6 +210,15 @@ struct PushInput {
   std::uint64_t base_version = 0;
   double factor = 1.0;  // of its weight: less than 1 for late work
 };
+// Replaces the average and the outer step in a gradient round: the sum of the pushes is divided by
+// `denominator` and clipped, and the optimizer takes step number `Merge::version`.
+struct OptimizerStep {
+  std::shared_ptr<const wire::Training> training;
+  double denominator = 1.0;
+  double lr = 0.0;
+  // The published weights are master − look_ahead × lr × the update of the momentum alone.
+  double look_ahead = 0.0;
+};
 // Merge in ascending (seat, base version) order, outer step, encode; the new image gets buffer id
 // `image`. Under a q4 broadcast `full` becomes the whole public value; otherwise it is 0.
 struct Merge {
@@ -218,6 +229,7 @@ struct Merge {
   BufferId image = 0;
   BufferId full = 0;
   std::uint64_t round = 0;  // which one commits it, for the checkpoint's manifest
+  std::optional<OptimizerStep> step = {};
 };
 struct MakeImages {
   JobId job = 0;
@@ -293,6 +305,12 @@ struct SeatReason {
   Seat seat = 0;
   std::string reason;
 };
+struct StepRecord {
+  std::uint64_t samples = 0;
+  double stale_share = 0.0;
+  double lr = 0.0;
+  double grad_norm = 0.0;
+};
 struct TapeRound {
   std::uint64_t round = 0;
   std::uint32_t fragment = 0;
@@ -316,7 +334,8 @@ struct TapeRound {
   std::uint64_t bytes_in = 0;
   std::uint64_t bytes_out = 0;
   wire::Digest16 digest{};
-  Ledger ledger;  // after this round
+  Ledger ledger;                        // after this round
+  std::optional<StepRecord> step = {};  // Of a gradient round.
 };
 // Late work: its round had closed, or nobody asked for it (round 0).
 struct TapeLate {
@@ -411,6 +430,8 @@ struct CoreOptions {
   std::optional<Durability> durability;  // none: commit while the state is at most 256 MiB
   Nanos checkpoint_every = 30 * kSecond;
   std::uint32_t chunk_bytes = wire::kDefaultChunkBytes;
+  bool gradients = false;     // Islands push gradients, and each round is an optimizer step.
+  bool equal_quotas = false;  // What --lockstep means for gradients; `lockstep` stays false.
 };
 
 // Waits that have no option of their own.
@@ -481,7 +502,17 @@ struct OpenRoundStatus {
   std::vector<Seat> awaited;  // Members whose push it still waits for.
 };
 
+// Shares and times are moving averages over the last rounds.
+struct GradientStatus {
+  std::optional<std::uint64_t> batch;
+  std::optional<double> stale_share;
+  std::optional<double> step_s;
+  std::optional<double> round_trip_s;
+  std::string limited_by;  // Why islands wait: "batch", "round_trip", or empty.
+};
+
 struct CoreStatus {
+  std::optional<GradientStatus> gradients;
   std::optional<OpenRoundStatus> open_round;
   RunPhase phase = RunPhase::kWaiting;
   std::uint64_t term = 0;

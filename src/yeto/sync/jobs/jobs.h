@@ -49,6 +49,7 @@ struct JobsOptions {
   std::map<std::string, std::string> settings;     // the recipe, as text, for the manifest
   std::filesystem::path description;               // see CheckpointWriter; empty: none
   int threads = 1;                                 // of a merge
+  bool gradients = false;                          // Every Merge has an OptimizerStep.
 };
 
 struct PushReport {

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(sync/round
   SPEED warm
-  SOURCES round.cc
+  SOURCES batch_planner.cc round.cc
   TESTS round_test.cc)

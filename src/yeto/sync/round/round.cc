@@ -161,6 +161,9 @@ Decision judge(const RoundOptions& options, const Attempt& attempt, Windows& win
     return {Decision::Kind::kClose, now, "all live members answered"};
   }
   const std::uint32_t needed = needed_pushes(options, attempt);
+  if (accepted > 0 && attempt.overdue_at != 0 && now >= attempt.overdue_at) {
+    return {Decision::Kind::kClose, now, strf("overdue, {} missing", attempt.open()), true};
+  }
   if (accepted >= needed) {
     if (windows.quorum_at == 0) {
       windows.quorum_at = now;

@@ -36,7 +36,8 @@ enum class Duty : std::uint8_t {
   kAccepted,     // its push is here and good
   kEmpty,        // it said that it has nothing new
   kDropped,      // its push was bad; its duty in this round has ended
-  kGone          // it is no longer live
+  kGone,         // it is no longer live, or a gradient round does not wait for it
+  kTrailing      // its gradient is on the way, and the round does not wait for it
 };
 
 // The duties of an attempt's members by seat, in ascending order, and how many there are of each.
@@ -57,7 +58,7 @@ class Duties {
 
  private:
   Map by_seat_;
-  std::array<std::uint32_t, 6> counts_{};
+  std::array<std::uint32_t, 7> counts_{};
 };
 
 // When the quorum was reached and when grace ends; 0: not yet.
@@ -76,6 +77,7 @@ struct Attempt : Windows {
   Nanos launched = 0;
   Nanos asked = 0;  // launch, or the last time missing members were asked again
   Duties duties;
+  Nanos overdue_at = 0;  // From then on one push closes it; 0: never.
 
   std::uint32_t count(Duty duty) const { return duties.count(duty); }
   std::uint32_t open() const { return count(Duty::kOutstanding) + count(Duty::kReceiving); }

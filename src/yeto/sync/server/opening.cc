@@ -243,6 +243,7 @@ JobsOptions jobs_options(const ServerOptions& options, const Places& places) {
   jobs.run_id = options.core.run_id;
   jobs.push_codec = options.core.push_codec;
   jobs.broadcast_codec = options.core.broadcast_codec;
+  jobs.gradients = options.core.gradients;
   jobs.outer = options.outer;
   jobs.correction = options.correction;
   jobs.weights = options.weights;

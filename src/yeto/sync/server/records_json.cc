@@ -114,6 +114,12 @@ struct RecordWriter {
     out["bytes_out"] = r.bytes_out;
     out["digest"] = hex(r.digest);
     out["ledger"] = ledger_json(r.ledger);
+    if (r.step) {
+      out["step"] = Json{{"samples", r.step->samples},
+                         {"stale_share", r.step->stale_share},
+                         {"lr", r.step->lr},
+                         {"grad_norm", r.step->grad_norm}};
+    }
     return out;
   }
   Json operator()(const TapeLate& r) const {
@@ -298,6 +304,13 @@ std::string status_text(const StatusRecord& record) {
     out["checkpoint_copy"] = Json{{"place", copy.place},
                                   {"global_step", or_null(copy.global_step)},
                                   {"error", or_null(copy.error)}};
+  }
+  if (const std::optional<GradientStatus>& it = core.gradients) {
+    out["gradients"] = Json{{"batch", or_null(it->batch)},
+                            {"stale_share", or_null(it->stale_share)},
+                            {"step_s", or_null(it->step_s)},
+                            {"round_trip_s", or_null(it->round_trip_s)},
+                            {"limited_by", or_null(it->limited_by)}};
   }
   out["exit"] = or_null(record.exit);
   return json_line(out);

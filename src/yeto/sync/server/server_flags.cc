@@ -39,7 +39,8 @@ void read_rounds(const FlagValues& flags, CoreOptions& core) {
   core.grace_tau = flags.number("grace-tau");
   core.merge_alpha = flags.number("merge-alpha");
   core.delta_blended = flags.text("delta-reference") == "blended";
-  core.lockstep = flags.on("lockstep");
+  core.gradients = flags.text("exchange") == "gradients";
+  (core.gradients ? core.equal_quotas : core.lockstep) = flags.on("lockstep");
   core.max_lag = static_cast<std::uint32_t>(flags.integer("max-lag"));
   if (flags.text("max-buffer") != "auto") {
     core.max_buffer = static_cast<std::uint64_t>(flags.integer("max-buffer"));
@@ -144,6 +145,10 @@ void read_values(const FlagValues& flags, ServerOptions& options) {
   const std::string wire_dtype = flags.text("wire-dtype");
   core.push_codec = chosen_codec(flags.text("push-dtype", wire_dtype));
   core.broadcast_codec = chosen_codec(flags.text("bcast-dtype", wire_dtype));
+  if (core.gradients) {
+    core.push_codec = core.push_codec.value_or(CodecId::kQ4);
+    core.broadcast_codec = core.broadcast_codec.value_or(CodecId::kQ4);
+  }
   const std::string durability = flags.text("durability");
   if (durability == "commit" || durability == "interval") {
     core.durability = durability == "commit" ? Durability::kCommit : Durability::kInterval;

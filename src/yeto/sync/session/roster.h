@@ -56,6 +56,7 @@ struct Member {
   std::uint64_t rows_wanted = 0;             // data leases: asked for, and nothing was left
 
   // Of the process: another one of the seat starts without them.
+  std::uint64_t micro_batch = 0;  // From its RECIPE, if it pushes gradients.
   std::uint32_t bad_in_a_row = 0;
   std::uint64_t quarantined_until_round = 0;
   std::uint64_t expected = 0;  // rounds that captured it

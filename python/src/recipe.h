@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+// Reads the Python dataclasses that describe the syncer's optimizer.
+#pragma once
+
+#include <nanobind/nanobind.h>
+#include <nanobind/stl/string.h>
+#include <nanobind/stl/vector.h>
+
+#include <map>
+#include <string>
+#include <type_traits>
+
+#include "yeto/wire/messages.h"
+
+namespace yeto::python {
+
+// From a `yeto.learner.schedule.Curve`.
+inline wire::Schedule schedule_of(nanobind::handle curve) {
+  using enum wire::ScheduleKind;
+  const std::map<std::string, wire::ScheduleKind> kinds = {
+      {"cosine", kCosine}, {"linear", kLinear}, {"constant", kConstant}, {"wsd", kWsd}};
+  const auto number = [&](const char* name) { return nanobind::cast<double>(curve.attr(name)); };
+  return {kinds.at(nanobind::cast<std::string>(curve.attr("kind"))), number("warmup"),
+          number("least"), number("decay")};
+}
+
+// From an object with `micro_batch` and the fields of wire::Training as its attributes.
+inline wire::Recipe recipe_of(nanobind::handle object) {
+  wire::Recipe recipe;
+  const auto read = [&]<class T>(const char* name, T& value, auto... /*bound*/) {
+    if constexpr (std::is_same_v<T, wire::Schedule>) {
+      value = schedule_of(object.attr(name));
+    } else {
+      value = nanobind::cast<T>(object.attr(name));
+    }
+  };
+  read("micro_batch", recipe.micro_batch);
+  wire::Training::fields(recipe.training, read);
+  return recipe;
+}
+
+}  // namespace yeto::python

@@ -1,0 +1,198 @@
+// SPDX-License-Identifier: Apache-2.0
+// What gradient rounds add to the others: the recipe, the quotas, and the optimizer's step.
+#include <algorithm>
+#include <cmath>
+#include <utility>
+
+#include "yeto/base/format.h"
+#include "yeto/sync/core/core.h"
+#include "yeto/sync/core/learning_rate.h"
+#include "yeto/wire/recipe.h"
+
+namespace yeto::sync {
+namespace {
+
+// The weight of the newest round in the moving averages.
+constexpr double kNewestShare = 0.125;
+
+void add_to_average(std::optional<double>& average, double value) {
+  average = std::lerp(average.value_or(value), value, kNewestShare);
+}
+
+std::uint64_t samples_of(const wire::Offer& offer) {
+  return offer.gradient ? offer.gradient->samples : 0;
+}
+
+}  // namespace
+
+std::string Core::exchange_objection(const wire::Hello& hello) const {
+  const bool gradients = std::ranges::any_of(
+      hello.contract, [](const auto& pair) { return pair.name == wire::kGradientContract; });
+  if (gradients == options_.gradients) {
+    return {};
+  }
+  return strf("this run exchanges {0}; start the island with --exchange {0}",
+              options_.gradients ? "gradients" : "weights");
+}
+
+// The first recipe of a term stands, so a resumed run may be longer than it was.
+void Core::take_recipe(Member& member, const wire::Recipe& recipe) {
+  std::string fault = options_.gradients ? wire::recipe_fault(recipe) : "it exchanges weights";
+  if (fault.empty() && training_) {
+    fault = wire::training_difference(*training_, recipe.training);
+  }
+  if (!fault.empty()) {
+    tape(TapeLeave{member.seat, "refused training settings: " + fault});
+    return exclude(member, "this island's training settings do not fit the run: " + fault,
+                   "other training settings");
+  }
+  if (!training_) {
+    training_ = std::make_shared<const wire::Training>(recipe.training);
+  }
+  member.micro_batch = recipe.micro_batch;
+}
+
+// The run's recipe with --total-steps as a limit too.
+wire::Training Core::limited_training() const {
+  wire::Training out = *training_;
+  if (options_.total_steps != 0 && (out.max_steps == 0 || options_.total_steps < out.max_steps)) {
+    out.max_steps = options_.total_steps;
+  }
+  return out;
+}
+
+bool Core::has_trained_enough() const {
+  const auto reached = [](std::uint64_t done, std::uint64_t limit) {
+    return limit != 0 && done >= limit;
+  };
+  return training_ && (reached(global_step_, options_.total_steps) ||
+                       reached(global_step_, training_->max_steps) ||
+                       reached(ledger_.merged, training_->max_tokens));
+}
+
+std::uint64_t Core::late_samples() const {
+  std::uint64_t samples = carried_.samples();
+  for (const auto& [key, incoming] : incoming_) {
+    samples += incoming.fate == Fate::kLate ? samples_of(incoming.offer) : 0;
+  }
+  for (const auto& [job, incoming] : inspections_) {
+    samples += incoming.fate == Fate::kLate ? samples_of(incoming.offer) : 0;
+  }
+  return samples;
+}
+
+std::optional<std::vector<Seat>> Core::plan_batch() {
+  const bool awaits_all = options_.equal_quotas || fixed();
+  std::vector<Candidate> candidates;
+  bool anyone_has_rows = false;
+  for (const auto& [seat, member] : roster_.members()) {
+    if (!member.drained.empty()) {
+      continue;
+    }
+    if (member.micro_batch > 0 && may_capture(member, 0)) {
+      candidates.push_back({seat, member.micro_batch, member.mean_step_time, member.limit});
+      anyone_has_rows = anyone_has_rows || !member.limit;
+    } else if (awaits_all && live(member) && member.quarantined_until_round < next_round_) {
+      launch_obstacle_ = strf("the round waits for island {}", seat);
+      return std::nullopt;
+    }
+  }
+  if (!anyone_has_rows || !training_) {
+    launch_obstacle_ = "no island is ready to train";
+    return std::nullopt;
+  }
+  if (layout_ && training_->tensors.size() != layout_->tensors.size()) {
+    unfit_ = "the islands' RECIPE does not have one entry for each tensor";
+    return std::nullopt;
+  }
+  const BatchRequest request{global_step_ + 1, training_->batch, late_samples(),
+                             options_.max_lag > 0, awaits_all || options_.quorum_all};
+  plan_ = options_.equal_quotas ? plan_in_turn(request, candidates)
+                                : planner_.plan(request, candidates, now_);
+  std::vector<Seat> seats;
+  seats.reserve(plan_.quotas.size());
+  for (const auto& [seat, quota] : plan_.quotas) {
+    seats.push_back(seat);
+  }
+  return seats;
+}
+
+void Core::apply_plan(Attempt& attempt) const {
+  for (const auto& [seat, duty] : attempt.duties) {
+    if (!plan_.quotas.at(seat).is_awaited) {
+      attempt.duties.set(seat, Duty::kGone);
+    }
+  }
+  // The automatic quorum of a few islands is all of them, and one that hangs would stop the rest.
+  const bool may_close = plan_.duration && options_.quorum == 0 && !round_options_.quorum_all;
+  attempt.overdue_at = may_close ? now_ + 3 * plan_.duration.value_or(0) + options_.lease : 0;
+}
+
+wire::GradientPull Core::gradient_pull(Seat seat) const {
+  const Quota& quota = plan_.quotas.at(seat);
+  return {quota.samples, quota.ahead, last_step_.lr, last_step_.grad_norm};
+}
+
+std::string Core::gradient_objection(const wire::Offer& offer) const {
+  if (!options_.gradients || offer.bytes == 0) {
+    return {};
+  }
+  if (!training_ || !offer.gradient || offer.round == 0 || !wire::is_valid(*offer.gradient)) {
+    return "not a valid gradient push";
+  }
+  return oldest_version(offer) + options_.max_lag < next_base(0) ? "lag" : "";
+}
+
+OptimizerStep Core::optimizer_step(OpenRound& round) {
+  wire::GradientPush sum;
+  std::uint64_t tokens = 0;
+  const auto add = [&](const wire::Offer& offer) {
+    const wire::GradientPush part = offer.gradient.value_or(wire::GradientPush{});
+    const std::uint64_t late = round.attempt.base_version - offer.base_version;
+    sum.samples += part.samples;
+    sum.denominator += part.denominator;
+    sum.stale += late > 0 ? part.samples : part.stale;
+    sum.lag_sum += part.lag_sum + late * part.samples;
+    tokens += offer.c_tokens;
+  };
+  for (const auto& [seat, push] : round.pushes) {
+    add(push.offer);
+  }
+  for (const Push& push : round.carried) {
+    add(push.offer);
+  }
+  const auto samples = static_cast<double>(sum.samples);
+  add_to_average(mean_lag_, static_cast<double>(sum.lag_sum) / samples);
+  const double middle = static_cast<double>(ledger_.merged) + static_cast<double>(tokens) / 2;
+  const double lr = learning_rate(limited_training(), versions_[0] + 1, middle);
+  round.tape.step = StepRecord{sum.samples, static_cast<double>(sum.stale) / samples, lr, 0.0};
+  return {training_, sum.denominator, lr, std::min(mean_lag_.value_or(0.0), 1.0)};
+}
+
+void Core::note_step(const OpenRound& round, const StepRecord& step) {
+  planner_.published(merge_began_, now_);
+  last_step_ = step;
+  add_to_average(stale_share_, step.stale_share);
+  add_to_average(step_s_, seconds(now_ - round.attempt.launched));
+  add_to_average(slow_share_, plan_.is_round_trip_too_slow ? 1.0 : 0.0);
+}
+
+GradientStatus Core::gradient_status() const {
+  GradientStatus out;
+  if (training_) {
+    out.batch = training_->batch;
+  }
+  out.stale_share = stale_share_;
+  out.step_s = step_s_;
+  if (const std::optional<Nanos> time = planner_.round_trip()) {
+    out.round_trip_s = seconds(*time);
+  }
+  if (plan_.is_batch_too_small) {
+    out.limited_by = "batch";
+  } else if (slow_share_ > 0.5) {
+    out.limited_by = "round_trip";
+  }
+  return out;
+}
+
+}  // namespace yeto::sync

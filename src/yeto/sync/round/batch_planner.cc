@@ -1,0 +1,232 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/sync/round/batch_planner.h"
+
+#include <algorithm>
+#include <cmath>
+#include <functional>
+#include <queue>
+#include <utility>
+
+namespace yeto::sync {
+namespace {
+
+// A stale micro-batch teaches about this much less, so a shorter wait is the better choice.
+constexpr double kStaleCost = 0.25;
+
+void add_to_average(std::optional<Nanos>& average, Nanos value) {
+  average = average ? *average + (value - *average) / 4 : value;
+}
+
+}  // namespace
+
+// One island while a round is planned.
+struct BatchPlanner::Slot {
+  Candidate candidate;
+  Island* island = nullptr;
+  Nanos micro_batch_time = 0;
+  Nanos upload = 0;
+  Nanos download = 0;  // Includes the encoding, which delays an offer just as much.
+  Nanos now = 0;
+  Quota quota;
+
+  Nanos time_of(std::uint64_t samples) const {
+    const std::uint64_t passes = (samples + candidate.micro_batch - 1) / candidate.micro_batch;
+    return from_seconds(std::min(static_cast<double>(passes) * seconds(micro_batch_time), 1e7));
+  }
+  // Anything beyond what was permitted before needs the new weights.
+  Nanos offer_at(std::uint64_t samples) const {
+    const std::uint64_t more = samples - island->permitted;
+    return std::max(island->done_at, now + (more > 0 ? download : 0)) + time_of(more);
+  }
+  Nanos arrival(std::uint64_t more = 0) const { return offer_at(quota.samples + more) + upload; }
+  bool can_take_more() const { return quota.is_awaited && !candidate.is_out_of_rows; }
+};
+
+BatchPlan plan_in_turn(const BatchRequest& request, std::span<const Candidate> candidates) {
+  BatchPlan plan;
+  const std::uint64_t count = candidates.size();
+  for (std::uint64_t i = 0; i < std::min(count, request.batch); ++i) {
+    const Candidate& next = candidates[((request.round - 1) * request.batch + i) % count];
+    plan.quotas[next.seat].samples = (request.batch - i + count - 1) / count;
+  }
+  return plan;
+}
+
+std::vector<BatchPlanner::Slot> BatchPlanner::make_slots(std::span<const Candidate> candidates,
+                                                         Nanos now) {
+  // An island of unknown speed counts as the fastest, so that it is asked and gets measured.
+  std::optional<Nanos> fastest;
+  for (const Candidate& it : candidates) {
+    if (it.micro_batch_time && (!fastest || it.micro_batch_time < fastest)) {
+      fastest = it.micro_batch_time;
+    }
+  }
+  std::vector<Slot> slots;
+  for (const Candidate& it : candidates) {
+    Island& island = islands_[it.seat];
+    const Nanos time = it.micro_batch_time.value_or(fastest.value_or(kSecond));
+    slots.push_back({it, &island, std::max<Nanos>(time, 1), island.upload.value_or(0),
+                     island.download.value_or(0) + island.encoding.value_or(0), now, Quota{}});
+  }
+  return slots;
+}
+
+// Gives each micro-batch to the island that would deliver it first. Returns when the last of these
+// arrives, or 0 if the islands were permitted all the samples before.
+Nanos BatchPlanner::deal(std::vector<Slot>& slots, std::uint64_t samples) {
+  using Entry = std::pair<Nanos, Slot*>;
+  std::priority_queue<Entry, std::vector<Entry>, std::greater<>> next;
+  for (Slot& slot : slots) {
+    slot.quota.samples = slot.island->permitted;
+    samples -= slot.quota.is_awaited ? std::min(samples, slot.quota.samples) : 0;
+    if (slot.can_take_more()) {
+      next.emplace(slot.arrival(1), &slot);
+    }
+  }
+  Nanos end = 0;
+  while (samples > 0 && !next.empty()) {
+    const auto [arrival, slot] = next.top();
+    next.pop();
+    const std::uint64_t more = std::min(samples, slot->candidate.micro_batch);
+    slot->quota.samples += more;
+    samples -= more;
+    end = arrival;
+    next.emplace(slot->arrival(1), slot);
+  }
+  return end;
+}
+
+// The round does not wait for an island that has let one wait in vain, or that is far behind.
+void BatchPlanner::deal_around_late_islands(std::vector<Slot>& slots, std::uint64_t samples,
+                                            Nanos now) {
+  const bool has_punctual = std::ranges::any_of(
+      slots, [](const Slot& it) { return it.can_take_more() && !it.island->is_awaited; });
+  for (Slot& slot : slots) {
+    slot.quota.is_awaited = !has_punctual || !slot.island->is_awaited;
+  }
+  const Nanos end = deal(slots, samples);
+  if (end == 0) {
+    return;
+  }
+  for (Slot& slot : slots) {
+    slot.quota.is_awaited = slot.quota.is_awaited && slot.arrival() <= end + (end - now) / 8;
+  }
+  deal(slots, samples);
+}
+
+// Fills each island's wait for the new weights. False if that would make over half a batch stale.
+bool BatchPlanner::allow_ahead(std::vector<Slot>& slots, std::uint64_t batch) const {
+  const Nanos published = planned_end_ + publishing_.value_or(0);
+  std::uint64_t total = 0;
+  for (Slot& slot : slots) {
+    if (slot.candidate.is_out_of_rows) {
+      continue;
+    }
+    const Nanos wait = std::clamp<Nanos>(
+        published + slot.download - slot.offer_at(slot.quota.samples), 0, published - launched_);
+    const double passes = std::ceil(seconds(wait) / seconds(slot.micro_batch_time) - kStaleCost);
+    slot.quota.ahead =
+        std::min(static_cast<std::uint64_t>(passes), batch) * slot.candidate.micro_batch;
+    total += slot.quota.ahead;
+  }
+  if (2 * total <= batch) {
+    return true;
+  }
+  // What one island loses by rounding to whole micro-batches goes to the next.
+  double room = 0;
+  for (Slot& slot : slots) {
+    room += static_cast<double>(slot.quota.ahead * batch) / static_cast<double>(2 * total);
+    const auto samples = std::min(static_cast<std::uint64_t>(room + 1e-6), slot.quota.ahead);
+    slot.quota.ahead = samples - samples % slot.candidate.micro_batch;
+    room -= static_cast<double>(slot.quota.ahead);
+  }
+  return false;
+}
+
+BatchPlan BatchPlanner::plan(const BatchRequest& request, std::span<const Candidate> candidates,
+                             Nanos now) {
+  std::vector<Slot> slots = make_slots(candidates, now);
+  const std::uint64_t samples = request.batch - std::min(request.late, request.batch - 1);
+  if (request.awaits_all) {
+    deal(slots, samples);
+  } else {
+    deal_around_late_islands(slots, samples, now);
+  }
+  std::uint64_t one_pass = 0;
+  bool is_timed = false;
+  launched_ = planned_end_ = now;
+  for (const Slot& slot : slots) {
+    one_pass += slot.candidate.micro_batch;
+    is_timed = is_timed || slot.candidate.micro_batch_time;
+    if (slot.quota.is_awaited && slot.quota.samples > 0) {
+      planned_end_ = std::max(planned_end_, slot.arrival());
+    }
+  }
+  BatchPlan plan;
+  plan.duration = is_timed ? std::optional(planned_end_ - now) : std::nullopt;
+  plan.is_batch_too_small = request.batch < 2 * one_pass;
+  const bool overlaps = request.allows_stale && is_timed && !plan.is_batch_too_small;
+  for (Slot& slot : slots) {
+    const bool is_idle = slot.quota.samples == 0 && !slot.candidate.is_out_of_rows;
+    if (overlaps && is_idle && !request.awaits_all) {
+      slot.quota = {slot.candidate.micro_batch, 0, false};  // It joins a later round.
+    }
+  }
+  std::erase_if(slots, [](const Slot& it) { return it.quota.samples == 0; });
+  plan.is_round_trip_too_slow = overlaps && !allow_ahead(slots, request.batch);
+  for (const Slot& slot : slots) {
+    plan.quotas[slot.candidate.seat] = slot.quota;
+    Island& island = *slot.island;
+    island.done_at = slot.offer_at(slot.quota.samples);
+    island.permitted = slot.quota.samples;
+    island.open_round = request.round;
+    island.is_awaited = island.is_awaited || slot.quota.is_awaited;
+    island.ahead = slot.quota.ahead;
+    island.ahead_time = slot.time_of(slot.quota.ahead);
+  }
+  return plan;
+}
+
+void BatchPlanner::offered(std::uint32_t seat, std::uint64_t round, Nanos encoding, Nanos now) {
+  Island& island = islands_[seat];
+  add_to_average(island.encoding, encoding);
+  island.offered_at = now;
+  island.is_awaited = false;
+  if (round >= island.open_round) {  // Otherwise the push has crossed a newer pull.
+    island.open_round = 0;
+    island.permitted = std::exchange(island.ahead, 0);
+    island.done_at = now + std::exchange(island.ahead_time, 0);
+  }
+}
+
+void BatchPlanner::received(std::uint32_t seat, Nanos now) {
+  if (const auto it = islands_.find(seat); it != islands_.end() && it->second.offered_at != 0) {
+    add_to_average(it->second.upload, now - it->second.offered_at);
+  }
+}
+
+void BatchPlanner::published(Nanos closed, Nanos now) {
+  // Uneven micro-batches make most rounds a little late. One that lost an island says nothing.
+  const Nanos delay = std::clamp<Nanos>(closed - planned_end_, 0, (planned_end_ - launched_) / 4);
+  add_to_average(publishing_, delay + now - closed);
+}
+
+void BatchPlanner::broadcast_took(std::uint32_t seat, Nanos time) {
+  // An island is unknown during its first broadcast, which is larger than the others.
+  if (const auto it = islands_.find(seat); it != islands_.end()) {
+    add_to_average(it->second.download, time);
+  }
+}
+
+std::optional<Nanos> BatchPlanner::round_trip() const {
+  std::vector<Nanos> times;
+  for (const auto& [seat, it] : islands_) {
+    if (it.encoding && it.upload && it.download && publishing_) {
+      times.push_back(*it.encoding + *it.upload + *publishing_ + *it.download);
+    }
+  }
+  std::ranges::sort(times);
+  return times.empty() ? std::nullopt : std::optional(times[times.size() / 2]);
+}
+
+}  // namespace yeto::sync

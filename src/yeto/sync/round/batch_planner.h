@@ -1,0 +1,92 @@
+// SPDX-License-Identifier: Apache-2.0
+// BatchPlanner divides the global batch of a gradient round among the islands, so that their pushes
+// arrive together, and decides how much each may train while the new weights are on their way.
+// Amounts are samples: packed sequences, or images. Times are those of the syncer's clock.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <optional>
+#include <span>
+#include <vector>
+
+#include "yeto/base/clock.h"
+
+namespace yeto::sync {
+
+// An island that can be asked in a round.
+struct Candidate {
+  std::uint32_t seat = 0;
+  std::uint64_t micro_batch = 1;
+  std::optional<Nanos> micro_batch_time;
+  bool is_out_of_rows = false;
+};
+
+struct Quota {
+  std::uint64_t samples = 0;  // To push in this round.
+  std::uint64_t ahead = 0;    // To train after that push, before the new weights have arrived.
+  bool is_awaited = true;     // False: it will probably be late, and the batch is full without it.
+};
+
+struct BatchPlan {
+  std::map<std::uint32_t, Quota> quotas;  // By seat. An island without one is not asked.
+  std::optional<Nanos> duration;          // Until the last awaited push; unknown at first.
+  bool is_batch_too_small = false;        // Fewer than two micro-batches for each island.
+  bool is_round_trip_too_slow = false;    // Islands wait, because half a batch is stale already.
+};
+
+struct BatchRequest {
+  std::uint64_t round = 0;
+  std::uint64_t batch = 0;
+  std::uint64_t late = 0;  // Samples of late pushes that join this round.
+  bool allows_stale = true;
+  bool awaits_all = false;
+};
+
+// Deals the samples in turn, as static shards deal the rows. Nothing is trained ahead.
+BatchPlan plan_in_turn(const BatchRequest& request, std::span<const Candidate> candidates);
+
+class BatchPlanner {
+ public:
+  // Plans a round that is launched now.
+  BatchPlan plan(const BatchRequest& request, std::span<const Candidate> candidates, Nanos now);
+
+  // The island offers its push for `round`, which took `encoding` to copy and encode.
+  void offered(std::uint32_t seat, std::uint64_t round, Nanos encoding, Nanos now);
+  // That push has arrived and was checked.
+  void received(std::uint32_t seat, Nanos now);
+  // The new weights are ready; the optimizer began at `closed`.
+  void published(Nanos closed, Nanos now);
+  void broadcast_took(std::uint32_t seat, Nanos time);
+  void forget(std::uint32_t seat) { islands_.erase(seat); }
+
+  // The median island's time from a push to the new weights.
+  std::optional<Nanos> round_trip() const;
+
+ private:
+  struct Island {
+    std::optional<Nanos> encoding;  // These three are moving averages.
+    std::optional<Nanos> upload;
+    std::optional<Nanos> download;
+    Nanos offered_at = 0;
+    std::uint64_t open_round = 0;  // Whose pull it has not answered, or 0.
+    bool is_awaited = false;       // Some round has waited for that answer.
+    std::uint64_t permitted = 0;   // What it may have trained already; no quota is smaller.
+    Nanos done_at = 0;             // When it can offer that.
+    std::uint64_t ahead = 0;
+    Nanos ahead_time = 0;
+  };
+  struct Slot;
+
+  std::vector<Slot> make_slots(std::span<const Candidate> candidates, Nanos now);
+  static Nanos deal(std::vector<Slot>& slots, std::uint64_t samples);
+  static void deal_around_late_islands(std::vector<Slot>& slots, std::uint64_t samples, Nanos now);
+  bool allow_ahead(std::vector<Slot>& slots, std::uint64_t batch) const;
+
+  std::map<std::uint32_t, Island> islands_;
+  Nanos launched_ = 0;
+  Nanos planned_end_ = 0;
+  std::optional<Nanos> publishing_;  // From the planned end of a round to its new weights.
+};
+
+}  // namespace yeto::sync
