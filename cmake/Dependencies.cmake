@@ -2,7 +2,7 @@
 # The only file that finds third parties (Packages.cmake has their package names). A system package wins;
 # nothing is downloaded where it exists.
 # Each entry ends as one imported target that rooms link by name:
-#   yeto::dep::{asio, ssl, tls, json, fmt, expected, xxhash, zlib, zstd, pcre2, yaml, gtest, threads}
+#   yeto::dep::{asio, ssl, tls, json, fmt, expected, xxhash, eigen, zlib, zstd, pcre2, yaml, gtest, threads}
 include(FetchContent)
 
 option(YETO_ALLOW_FETCH "Download pinned sources where a system package is missing" OFF)
@@ -13,10 +13,10 @@ endif()
 set(yeto_missing "")
 set(YETO_HEADER_LIBRARIES "")  # Files and folders, for SourceArchive.cmake.
 
-# yeto_header_library(NAME HEADER PARTS … [PACKAGE … [VERSION …] TARGET … GIT … TAG …])
+# yeto_header_library(NAME HEADER PARTS … [SUFFIX …] [PACKAGE … [VERSION …] TARGET … GIT … TAG …])
 # third_party/ exists only in the source archive of a wheel.
 function(yeto_header_library name header)
-  cmake_parse_arguments(D "" "PACKAGE;TARGET;GIT;TAG;VERSION" "PARTS" ${ARGN})
+  cmake_parse_arguments(D "" "PACKAGE;TARGET;GIT;TAG;VERSION;SUFFIX" "PARTS" ${ARGN})
   add_library(yeto_dep_${name} INTERFACE)
   add_library(yeto::dep::${name} ALIAS yeto_dep_${name})
   set(bundled "${PROJECT_SOURCE_DIR}/third_party")
@@ -33,7 +33,7 @@ function(yeto_header_library name header)
     target_link_libraries(yeto_dep_${name} INTERFACE ${D_TARGET})
     find_path(${folder} ${header} HINTS "${${name}_SOURCE_DIR}/include")
   else()
-    find_path(${folder} ${header} PATHS "${bundled}" ${search})
+    find_path(${folder} ${header} PATHS "${bundled}" PATH_SUFFIXES ${D_SUFFIX} ${search})
     if(NOT ${folder})
       set(yeto_missing ${yeto_missing} ${name} PARENT_SCOPE)
     endif()
@@ -91,6 +91,10 @@ add_library(yeto::dep::tls ALIAS yeto_dep_tls)
 
 yeto_header_library(xxhash xxhash.h PARTS xxhash.h)
 target_compile_definitions(yeto_dep_xxhash INTERFACE XXH_INLINE_ALL)
+
+# Matrix products. Without CPUID their blocking, and so their rounding, does not follow the cache sizes.
+yeto_header_library(eigen Eigen/Core PARTS Eigen SUFFIX eigen3)
+target_compile_definitions(yeto_dep_eigen INTERFACE EIGEN_MPL2_ONLY EIGEN_NO_CPUID)
 
 # Packed rows, regular expressions, YAML. The executable of a wheel must not need the system's libraries, as with OpenSSL above.
 if(YETO_STATIC_RUNTIME)

@@ -12,6 +12,7 @@ set(yeto_package_json "nlohmann_json 3.11" nlohmann-json3-dev json-devel nlohman
 set(yeto_package_fmt fmt libfmt-dev fmt-devel fmt)
 set(yeto_package_asio Asio libasio-dev asio-devel asio)
 set(yeto_package_xxhash xxHash libxxhash-dev xxhash-devel xxhash)
+set(yeto_package_eigen Eigen libeigen3-dev eigen3-devel eigen)
 set(yeto_package_ssl "OpenSSL 3" libssl-dev openssl-devel openssl@3)
 set(yeto_package_zlib zlib zlib1g-dev zlib-devel zlib)
 set(yeto_package_zstd zstd libzstd-dev libzstd-devel zstd)
@@ -39,7 +40,7 @@ endfunction()
 
 if(NOT CMAKE_CXX_COMPILER AND NOT CMAKE_TOOLCHAIN_FILE AND NOT DEFINED ENV{CXX})
   # Libraries cannot be searched without a compiler, so all are named.
-  set(libraries python expected json fmt asio xxhash ssl zlib zstd pcre2 yaml)
+  set(libraries python expected json fmt asio xxhash eigen ssl zlib zstd pcre2 yaml)
   find_program(yeto_default_compiler NAMES c++ g++ clang++ NO_CACHE)
   if(NOT yeto_default_compiler)
     yeto_require_packages(compiler ${libraries})

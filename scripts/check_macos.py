@@ -20,7 +20,7 @@ import ziglang
 
 ROOT = Path(__file__).resolve().parent.parent
 ZIG = Path(ziglang.__file__).parent
-LIBRARIES = "asio* fmt nlohmann openssl pcre2.h tl xxhash.h yaml-cpp zconf.h zlib.h zstd*.h"
+LIBRARIES = "asio* eigen3 fmt nlohmann openssl pcre2.h tl xxhash.h yaml-cpp zconf.h zlib.h zstd*.h"
 NOT_BUILT = ("_test", "_fuzz", "_bench", "_linux", "_avx2")
 # zig's libc++ is configured by macros. With availability annotations it is as strict as Apple's.
 DEFINES = """

@@ -52,6 +52,7 @@ APT_BUILD = [
     ("libfmt-dev", "text", None),
     ("libexpected-dev", "results", None),
     ("libxxhash-dev", "checksums", None),
+    ("libeigen3-dev", "matrix products", None),
     ("zlib1g-dev", "packed rows", None),
     ("libzstd-dev", "packed rows", None),
     ("libpcre2-dev", "regular expressions", None),

@@ -264,7 +264,7 @@ TEST(ProtocolVectors, AQ4BroadcastLeadsToTheNewPublicValue) {
   for (const json& one : vectors().at("public")) {
     const Bytes old = bytes_at(one, "old");
     Bytes made(old.size());
-    ASSERT_TRUE(codec::apply_q4(bytes_at(one, "image"), old, made));
+    ASSERT_TRUE(codec::apply_change(CodecId::kQ4, bytes_at(one, "image"), old, made));
     EXPECT_EQ(made, bytes_at(one, "new"));
     const Xxh128 digest = codec::public_digest(made);
     EXPECT_EQ(Bytes(digest.begin(), digest.end()), bytes_at(one, "digest"));
@@ -286,7 +286,7 @@ TEST(ProtocolVectors, ErrorFeedbackOfAPush) {
     const Values delta = floats_at(one, "delta");
     Values residual = floats_at(one, "residual");
     Bytes image(codec::encoded_bytes(CodecId::kQ4, delta.size()));
-    ASSERT_TRUE(codec::encode_q4_feedback(delta, residual, image));
+    ASSERT_TRUE(codec::encode_with_feedback(CodecId::kQ4, delta, residual, image));
     EXPECT_EQ(image, bytes_at(one, "image"));
     Bytes rounded(2 * delta.size());
     ASSERT_TRUE(codec::encode(CodecId::kBf16, residual, rounded));

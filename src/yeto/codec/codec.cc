@@ -14,7 +14,7 @@ namespace yeto::codec {
 namespace {
 
 // Indexed by CodecId.
-constexpr std::array<std::string_view, 3> kNames{"f32", "bf16", "q4"};
+constexpr std::array<std::string_view, 4> kNames{"f32", "bf16", "q4", "q2"};
 
 // A buffer may begin anywhere, so bf16 values are moved through an aligned block of this many.
 constexpr std::size_t kBlock = 1024;
@@ -67,7 +67,7 @@ Result<CodecId> codec_from_name(std::string_view name) {
       return static_cast<CodecId>(i);
     }
   }
-  return fail(ErrorCode::kType, strf("unknown codec {}", name), "codec", "use f32, bf16 or q4");
+  return fail(ErrorCode::kType, strf("unknown codec {}", name), "codec", "use f32, bf16, q4 or q2");
 }
 
 Status check_codec(CodecId codec) {
@@ -76,7 +76,7 @@ Status check_codec(CodecId codec) {
     return Unit{};
   }
   return fail(ErrorCode::kType, strf("unknown codec number {}", number), "codec",
-              "use f32, bf16 or q4");
+              "use f32, bf16, q4 or q2");
 }
 
 std::uint64_t encoded_bytes(CodecId codec, std::uint64_t values) {
@@ -97,7 +97,8 @@ Status encode(CodecId codec, std::span<const float> values, MutableByteView imag
       encode_bf16(values, image.data());
       break;
     case CodecId::kQ4:
-      kernels().encode_q4(values.data(), image.data(), values.size());
+    case CodecId::kQ2:
+      block_kernels(codec).encode(values.data(), image.data(), values.size());
       break;
   }
   return Unit{};
@@ -116,37 +117,39 @@ Status decode(CodecId codec, ByteView image, std::span<float> values) {
       decode_bf16(image.data(), values);
       break;
     case CodecId::kQ4:
-      kernels().decode_q4(image.data(), values.data(), values.size());
+    case CodecId::kQ2:
+      block_kernels(codec).decode(image.data(), values.data(), values.size());
       break;
   }
   return Unit{};
 }
 
-Status encode_q4_feedback(std::span<const float> delta, std::span<float> residual,
-                          MutableByteView image) {
-  YETO_TRY(check_room(CodecId::kQ4, delta.size(), image.size()));
+Status encode_with_feedback(CodecId codec, std::span<const float> delta, std::span<float> residual,
+                            MutableByteView image) {
+  YETO_TRY(check_room(codec, delta.size(), image.size()));
   if (residual.size() != delta.size()) {
     return fail(ErrorCode::kInternal,
                 strf("a delta of {} values has a residual of {}", delta.size(), residual.size()),
                 "codec");
   }
   if (!delta.empty()) {
-    kernels().encode_q4_feedback(delta.data(), residual.data(), image.data(), delta.size());
+    block_kernels(codec).encode_feedback(delta.data(), residual.data(), image.data(), delta.size());
   }
   return Unit{};
 }
 
-Status apply_q4(ByteView image, ByteView old_public, MutableByteView new_public) {
+Status apply_change(CodecId codec, ByteView image, ByteView old_public,
+                    MutableByteView new_public) {
   if (old_public.size() != new_public.size() || old_public.size() % 2 != 0 ||
       !even(old_public.data()) || !even(new_public.data())) {
     return fail(ErrorCode::kInternal, "the public values of a change do not fit each other",
                 "codec");
   }
   const std::size_t count = old_public.size() / 2;
-  YETO_TRY(check_image(CodecId::kQ4, image, count));
-  if (count > 0 &&
-      !kernels().apply_q4(image.data(), reinterpret_cast<const std::uint16_t*>(old_public.data()),
-                          reinterpret_cast<std::uint16_t*>(new_public.data()), count)) {
+  YETO_TRY(check_image(codec, image, count));
+  if (count > 0 && !block_kernels(codec).apply(
+                       image.data(), reinterpret_cast<const std::uint16_t*>(old_public.data()),
+                       reinterpret_cast<std::uint16_t*>(new_public.data()), count)) {
     return fail(ErrorCode::kData, "applying the delta gives weights that are not finite", "codec");
   }
   return Unit{};

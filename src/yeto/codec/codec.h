@@ -8,6 +8,10 @@
 //         The level of |x|/scale (rounded to f32) changes at 2^(k+½), k = −7 … −1; level 0 carries
 //         no sign. The last block is filled up with zeros. For changes of values: pushes, and what
 //         leads from one public value to the next.
+//   q2    0.266 bytes a value: blocks of 256 values, a small and a large magnitude in bf16, then
+//   two
+//         bits each, lowest first: bit 0 picks the large magnitude, and bit 1 is the sign. All that
+//         is said of q4 below holds for q2 too.
 // The public value of a fragment is what every up-to-date learner holds as its anchor. Its dtype is
 // f32 under f32, and bf16 under bf16 and q4. Under f32 and bf16 its bytes are those of the
 // broadcast image; under q4 it is bf16(old + dec(image)). public_digest is the XXH3-128 of its
@@ -29,7 +33,7 @@ namespace yeto::codec {
 inline constexpr std::uint64_t kBf16FromValues = std::uint64_t{64} << 20;
 
 CodecId default_codec(std::uint64_t trainable_values);
-// "f32", "bf16", "q4".
+// "f32", "bf16", "q4", "q2".
 std::string_view codec_name(CodecId codec);
 // kType for an unknown name.
 Result<CodecId> codec_from_name(std::string_view name);
@@ -47,12 +51,12 @@ Status decode(CodecId codec, ByteView image, std::span<float> values);
 // Error feedback of pushes under q4: the image of delta + residual; `residual` becomes what the
 // image does not say, (delta + residual) − dec(image). Begin with zeros. kInternal if a size is
 // wrong.
-Status encode_q4_feedback(std::span<const float> delta, std::span<float> residual,
-                          MutableByteView image);
+Status encode_with_feedback(CodecId codec, std::span<const float> delta, std::span<float> residual,
+                            MutableByteView image);
 // The next public value, bf16(f32(old_public) + dec(image)) value by value; both in bf16, 2 bytes a
 // value, at even addresses; they may be the same memory. kData for what check_image refuses or if
 // the result is not finite (then new_public is to be thrown away), kInternal if a size is wrong.
-Status apply_q4(ByteView image, ByteView old_public, MutableByteView new_public);
+Status apply_change(CodecId codec, ByteView image, ByteView old_public, MutableByteView new_public);
 
 // DType of the anchor that learners keep: kF32 under f32, kBf16 under bf16 and q4.
 DType anchor_dtype(CodecId codec);

@@ -75,7 +75,8 @@ void apply_chain(fuzz::Input& in, std::size_t count) {
   for (std::size_t link = 0; link < kMostLinks && !in.empty(); ++link) {
     std::vector<std::uint16_t> aligned(count);
     const MutableByteView target(reinterpret_cast<std::uint8_t*>(aligned.data()), 2 * count);
-    if (!codec::apply_q4(in.take(codec::encoded_bytes(CodecId::kQ4, count)), bytes, target)) {
+    if (!codec::apply_change(CodecId::kQ4, in.take(codec::encoded_bytes(CodecId::kQ4, count)),
+                             bytes, target)) {
       continue;
     }
     shown = aligned;
@@ -94,7 +95,8 @@ void feed_back(ByteView bytes) {
   }
   std::vector<float> residual(delta.size());
   Bytes image(codec::encoded_bytes(CodecId::kQ4, delta.size()));
-  YETO_CHECK(codec::encode_q4_feedback(delta, residual, image), "an image that fits");
+  YETO_CHECK(codec::encode_with_feedback(CodecId::kQ4, delta, residual, image),
+             "an image that fits");
   std::vector<float> sent(delta.size());
   YETO_CHECK(codec::decode(CodecId::kQ4, image, sent), "an image of finite values");
   for (std::size_t i = 0; i < delta.size(); ++i) {

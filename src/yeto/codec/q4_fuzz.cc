@@ -30,7 +30,7 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
     }
     if (count > 0) {
       float part = 0.0F;
-      decode_q4_values(image, count / 2U, {&part, 1});
+      decode_range(CodecId::kQ4, image, count / 2U, {&part, 1});
       YETO_CHECK(
           std::bit_cast<std::uint32_t>(part) == std::bit_cast<std::uint32_t>(values[count / 2U]),
           "a value out of the middle that is another one");
@@ -38,6 +38,6 @@ extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size
   }
   std::vector<std::uint16_t> before(count, 0x3f80);
   const MutableByteView bytes(reinterpret_cast<std::uint8_t*>(before.data()), 2U * count);
-  static_cast<void>(codec::apply_q4(image, bytes, bytes));
+  static_cast<void>(codec::apply_change(CodecId::kQ4, image, bytes, bytes));
   return 0;
 }

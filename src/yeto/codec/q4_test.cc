@@ -92,15 +92,15 @@ TEST(Q4, EqualsAReferenceWrittenValueByValue) {
     const std::size_t count = 1 + Rng(seed).below(1200);
     const Values values = random_values(count, seed);
     const Bytes image = image_of(values);
-    for (std::size_t first = 0; first < count; first += kQ4BlockValues) {
-      const std::size_t end = std::min(count, first + kQ4BlockValues);
+    for (std::size_t first = 0; first < count; first += kCodecBlockValues) {
+      const std::size_t end = std::min(count, first + kCodecBlockValues);
       float scale = 0.0F;
       for (std::size_t i = first; i < end; ++i) {
         scale = std::max(scale, std::fabs(values[i]));
       }
-      const std::uint8_t* block = image.data() + first / kQ4BlockValues * kQ4BlockBytes;
+      const std::uint8_t* block = image.data() + first / kCodecBlockValues * kQ4BlockBytes;
       ASSERT_EQ(std::memcmp(block, &scale, 4), 0);
-      for (std::size_t i = first; i < first + kQ4BlockValues; ++i) {
+      for (std::size_t i = first; i < first + kCodecBlockValues; ++i) {
         const std::size_t in_block = i - first;
         const int nibble = (block[4 + in_block / 2] >> (in_block % 2 * 4)) & 15;
         const bool nothing = i >= end || scale == 0.0F;
@@ -116,8 +116,8 @@ TEST(Q4, WhatIsLostIsBounded) {
     const std::size_t count = 1 + Rng(seed).below(2000);
     const Values values = random_values(count, seed);
     const Values back = values_of(image_of(values), count);
-    for (std::size_t first = 0; first < count; first += kQ4BlockValues) {
-      const std::size_t end = std::min(count, first + kQ4BlockValues);
+    for (std::size_t first = 0; first < count; first += kCodecBlockValues) {
+      const std::size_t end = std::min(count, first + kCodecBlockValues);
       float scale = 0.0F;
       for (std::size_t i = first; i < end; ++i) {
         scale = std::max(scale, std::fabs(values[i]));
@@ -177,7 +177,7 @@ TEST(Q4, RangesOfAnImageAreItsValues) {
     const std::size_t first = rng.below(values.size());
     const std::size_t count = 1 + rng.below(values.size() - first);
     Values some(count);
-    decode_q4_values(image, first, some);
+    decode_range(CodecId::kQ4, image, first, some);
     ASSERT_EQ(some, Values(all.begin() + static_cast<long>(first),
                            all.begin() + static_cast<long>(first + count)))
         << first << " " << count;
@@ -197,12 +197,12 @@ TEST(Q4, BadImagesAreRefused) {
     ASSERT_FALSE(refused) << scale;
     EXPECT_EQ(refused.error().code, ErrorCode::kData);
     EXPECT_NE(refused.error().what.find("block 1"), std::string::npos) << refused.error().what;
-    EXPECT_EQ(q4_scales_finite(bad), std::isfinite(scale));
+    EXPECT_EQ(scales_finite(CodecId::kQ4, bad), std::isfinite(scale));
     Bytes before(600);
     Bytes after(600);
-    EXPECT_EQ(apply_q4(bad, before, after).error().code, ErrorCode::kData);
+    EXPECT_EQ(apply_change(CodecId::kQ4, bad, before, after).error().code, ErrorCode::kData);
   }
-  EXPECT_TRUE(q4_scales_finite(good));
+  EXPECT_TRUE(scales_finite(CodecId::kQ4, good));
   Bytes small(263);
   EXPECT_EQ(encode(CodecId::kQ4, out, small).error().code, ErrorCode::kInternal);
 }
@@ -212,7 +212,7 @@ TEST(Q4, AnImageOfWhatIsNotFiniteSaysSo) {
     Values values = random_values(600, 2);
     values[300] = bad;
     const Bytes image = image_of(values);
-    EXPECT_FALSE(q4_scales_finite(image));
+    EXPECT_FALSE(scales_finite(CodecId::kQ4, image));
     EXPECT_FALSE(check_image(CodecId::kQ4, image, 600));
   }
 }
@@ -228,7 +228,7 @@ TEST(Q4, FeedbackKeepsWhatWasNotSent) {
       const Values delta = random_values(count, 100 * seed + static_cast<std::uint64_t>(turn));
       const Values before = residual;
       Bytes image(encoded_bytes(CodecId::kQ4, count));
-      ASSERT_TRUE(encode_q4_feedback(delta, residual, image));
+      ASSERT_TRUE(encode_with_feedback(CodecId::kQ4, delta, residual, image));
       const Values out = values_of(image, count);
       for (std::size_t i = 0; i < count; ++i) {
         const float wanted = delta[i] + before[i];
@@ -244,7 +244,8 @@ TEST(Q4, FeedbackKeepsWhatWasNotSent) {
   }
   Values residual(3);
   Bytes image(132);
-  EXPECT_EQ(encode_q4_feedback(Values(4), residual, image).error().code, ErrorCode::kInternal);
+  EXPECT_EQ(encode_with_feedback(CodecId::kQ4, Values(4), residual, image).error().code,
+            ErrorCode::kInternal);
 }
 
 TEST(Q4, ApplyingAChangeRoundsEachValueOnce) {
@@ -260,11 +261,11 @@ TEST(Q4, ApplyingAChangeRoundsEachValueOnce) {
     const auto bytes = [&](std::vector<std::uint16_t>& v) {
       return MutableByteView(reinterpret_cast<std::uint8_t*>(v.data()), 2 * count);
     };
-    ASSERT_TRUE(apply_q4(image, bytes(before), bytes(after)));
+    ASSERT_TRUE(apply_change(CodecId::kQ4, image, bytes(before), bytes(after)));
     for (std::size_t i = 0; i < count; ++i) {
       ASSERT_EQ(after[i], bf16_from_f32(f32_from_bf16(before[i]) + change[i]));
     }
-    ASSERT_TRUE(apply_q4(image, bytes(before), bytes(before))) << "in place";
+    ASSERT_TRUE(apply_change(CodecId::kQ4, image, bytes(before), bytes(before))) << "in place";
     EXPECT_EQ(before, after);
   }
 }
@@ -273,9 +274,9 @@ TEST(Q4, AChangeThatLeavesBf16IsRefused) {
   const Bytes image = image_of({std::numeric_limits<float>::max()});
   std::vector<std::uint16_t> value{bf16_from_f32(3e38F)};
   const MutableByteView bytes(reinterpret_cast<std::uint8_t*>(value.data()), 2);
-  EXPECT_EQ(apply_q4(image, bytes, bytes).error().code, ErrorCode::kData);
+  EXPECT_EQ(apply_change(CodecId::kQ4, image, bytes, bytes).error().code, ErrorCode::kData);
   Bytes other(4);
-  EXPECT_EQ(apply_q4(image, bytes, other).error().code, ErrorCode::kInternal);
+  EXPECT_EQ(apply_change(CodecId::kQ4, image, bytes, other).error().code, ErrorCode::kInternal);
 }
 
 }  // namespace

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(merge
   SPEED kernels
-  SOURCES merge.cc pushes.cc rules.cc
+  SOURCES merge.cc muon.cc optimizer.cc pushes.cc rules.cc
   DEPS tensor
+  PRIVATE_LIBS yeto::dep::eigen
   TESTS merge_limits_test.cc merge_test.cc worked_values_test.cc
   TEST_DEPS codec)
 # The same bits on every machine: no fused multiply-add anywhere in this room.

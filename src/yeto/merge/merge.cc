@@ -14,10 +14,6 @@
 namespace yeto::merge {
 namespace {
 
-// Work is cut into parts of so many values where it can be, so that threads have something to
-// share. Whole q4 blocks.
-constexpr std::uint64_t kPartValues = std::uint64_t{1} << 18;
-static_assert(kPartValues % kTile == 0 && kPartValues % kQ4BlockValues == 0);
 // Results of fragments this large leave the cache before anyone reads them, so they are written
 // around it.
 constexpr std::uint64_t kStreamFrom = std::uint64_t{1} << 20;
@@ -61,19 +57,6 @@ double raw_weight(WeightRule rule, const Push& push) {
   YETO_CHECK(false, "a WeightRule is not one of its enumerators");
 }
 
-std::vector<SeatWeight> shares(WeightRule rule, const std::vector<Push>& pushes) {
-  std::vector<SeatWeight> weights;
-  double sum = 0.0;
-  for (const Push& push : pushes) {
-    weights.push_back({push.seat, push.factor * raw_weight(rule, push)});
-    sum += weights.back().weight;
-  }
-  for (SeatWeight& weight : weights) {
-    weight.weight = sum > 0.0 ? weight.weight / sum : 1.0 / static_cast<double>(weights.size());
-  }
-  return weights;
-}
-
 double cosine(double dot, double square_a, double square_b) {
   return square_a > 0.0 && square_b > 0.0 ? dot / (std::sqrt(square_a) * std::sqrt(square_b)) : 0.0;
 }
@@ -93,41 +76,6 @@ Status check_push(const Fragment& fragment, const Push& push) {
         ErrorCode::kData,
         strf("a push from island {} has the factor {}: must be 0 to 1", push.seat, push.factor),
         "merge");
-  }
-  return Unit{};
-}
-
-// `pushes` in their order of reduction.
-Status check_pushes(const Fragment& fragment, const std::vector<Push>& pushes) {
-  if (pushes.empty()) {
-    return fail(ErrorCode::kData, "a merge needs at least one push", "merge");
-  }
-  for (std::size_t i = 0; i < pushes.size(); ++i) {
-    const Push& push = pushes[i];
-    YETO_TRY(check_push(fragment, push));
-    if (i > 0 && pushes[i - 1].seat == push.seat &&
-        pushes[i - 1].base_version == push.base_version) {
-      return fail(ErrorCode::kData,
-                  strf("island {} has two pushes of base version {}", push.seat, push.base_version),
-                  "merge");
-    }
-  }
-  return Unit{};
-}
-
-Status check_buffers(const Inputs& in, const Outputs& out, std::uint64_t values) {
-  const std::uint64_t momentum = in.outer.keeps_momentum() ? values : 0;
-  const std::uint64_t public_bytes = out.codec == CodecId::kQ4 ? 2 * values : 0;
-  YETO_TRY(in.outer.check());
-  const bool sizes = in.values.size() == values && in.momentum.size() == momentum &&
-                     out.values.size() == values && out.momentum.size() == momentum &&
-                     out.image.size() == image_bytes(out.codec, values) &&
-                     out.old_public.size() == public_bytes && out.new_public.size() == public_bytes;
-  if (!sizes || !aligned(out.codec, out.image.data()) ||
-      !aligned(CodecId::kBf16, out.old_public.data()) ||
-      !aligned(CodecId::kBf16, out.new_public.data())) {
-    return fail(ErrorCode::kInternal, "a buffer of the merge has not the size of the fragment",
-                "merge");
   }
   return Unit{};
 }
@@ -236,10 +184,66 @@ float agreed_momentum(const PieceMean& mean) {
 
 }  // namespace
 
+std::vector<SeatWeight> shares(WeightRule rule, const std::vector<Push>& pushes) {
+  std::vector<SeatWeight> weights;
+  double sum = 0.0;
+  for (const Push& push : pushes) {
+    weights.push_back({push.seat, push.factor * raw_weight(rule, push)});
+    sum += weights.back().weight;
+  }
+  for (SeatWeight& weight : weights) {
+    weight.weight = sum > 0.0 ? weight.weight / sum : 1.0 / static_cast<double>(weights.size());
+  }
+  return weights;
+}
+
+Status check_pushes(const Fragment& fragment, const std::vector<Push>& pushes) {
+  if (pushes.empty()) {
+    return fail(ErrorCode::kData, "a merge needs at least one push", "merge");
+  }
+  for (std::size_t i = 0; i < pushes.size(); ++i) {
+    const Push& push = pushes[i];
+    YETO_TRY(check_push(fragment, push));
+    if (i > 0 && pushes[i - 1].seat == push.seat &&
+        pushes[i - 1].base_version == push.base_version) {
+      return fail(ErrorCode::kData,
+                  strf("island {} has two pushes of base version {}", push.seat, push.base_version),
+                  "merge");
+    }
+  }
+  return Unit{};
+}
+
+Status check_buffers(const Inputs& in, const Outputs& out, int moments) {
+  const std::uint64_t values = in.layout->fragments[in.fragment].values;
+  const std::uint64_t momentum = moments >= 1 ? values : 0;
+  const std::uint64_t variance = moments >= 2 ? values : 0;
+  const std::uint64_t public_bytes = is_quantized(out.codec) ? 2 * values : 0;
+  const bool sizes = in.values.size() == values && in.momentum.size() == momentum &&
+                     out.values.size() == values && out.momentum.size() == momentum &&
+                     in.variance.size() == variance && out.variance.size() == variance &&
+                     out.image.size() == image_bytes(out.codec, values) &&
+                     out.old_public.size() == public_bytes && out.new_public.size() == public_bytes;
+  if (!sizes || !aligned(out.codec, out.image.data()) ||
+      !aligned(CodecId::kBf16, out.old_public.data()) ||
+      !aligned(CodecId::kBf16, out.new_public.data())) {
+    return fail(ErrorCode::kInternal, "a buffer of the merge has not the size of the fragment",
+                "merge");
+  }
+  return Unit{};
+}
+
+bool encode_change(const Outputs& out, std::uint64_t first, std::span<const float> values) {
+  return block_kernels(out.codec).encode_change(
+      values.data(), reinterpret_cast<const std::uint16_t*>(out.old_public.data()) + first,
+      reinterpret_cast<std::uint16_t*>(out.new_public.data()) + first,
+      out.image.data() + image_bytes(out.codec, first), values.size());
+}
+
 Result<Measured> measure(const Fragment& fragment, CodecId codec, ByteView image) {
   Measured out;
-  if (codec == CodecId::kQ4 && image.size() == image_bytes(codec, fragment.values) &&
-      !q4_scales_finite(image)) {
+  if (is_quantized(codec) && image.size() == image_bytes(codec, fragment.values) &&
+      !scales_finite(codec, image)) {
     out.norm = std::numeric_limits<double>::infinity();
     out.square_norms.assign(fragment.pieces.size(), out.norm);
     return out;
@@ -277,7 +281,8 @@ Result<FragmentMerge> FragmentMerge::make(Inputs inputs, Outputs outputs) {
     return a.seat != b.seat ? a.seat < b.seat : a.base_version < b.base_version;
   });
   YETO_TRY(check_pushes(fragment, inputs.pushes));
-  YETO_TRY(check_buffers(inputs, outputs, fragment.values));
+  YETO_TRY(inputs.outer.check());
+  YETO_TRY(check_buffers(inputs, outputs, inputs.outer.keeps_momentum() ? 1 : 0));
   return FragmentMerge(std::move(inputs), outputs);
 }
 
@@ -297,7 +302,7 @@ void FragmentMerge::make_parts() {
       parts_.push_back({i, first, std::min(size, piece.count - first)});
     }
   }
-  if (out_.codec == CodecId::kQ4) {
+  if (is_quantized(out_.codec)) {
     encode_parts_ = (fragment.values + kPartValues - 1) / kPartValues;
   }
 }
@@ -312,11 +317,7 @@ bool FragmentMerge::run_encode_part(std::size_t part) const {
   YETO_CHECK(part < encode_parts_, "an encode part that does not exist");
   const std::uint64_t first = part * kPartValues;
   const std::uint64_t count = std::min(kPartValues, out_.values.size() - first);
-  return kernels().encode_q4_change(
-      out_.values.data() + first,
-      reinterpret_cast<const std::uint16_t*>(out_.old_public.data()) + first,
-      reinterpret_cast<std::uint16_t*>(out_.new_public.data()) + first,
-      out_.image.data() + image_bytes(CodecId::kQ4, first), count);
+  return encode_change(out_, first, out_.values.subspan(first, count));
 }
 
 // The outer step of values from `at` on.

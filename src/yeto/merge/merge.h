@@ -97,6 +97,7 @@ struct Inputs {
   std::span<const float> momentum;  // b; empty if the outer rule keeps none
   std::vector<Push> pushes;
   Correction correction = Correction::kNone;
+  std::span<const float> variance{};  // AdamW's second moment; only for optimizer_step
 };
 struct Outputs {
   std::span<float> values;
@@ -105,9 +106,10 @@ struct Outputs {
   // encoded_bytes(codec, values). f32 and bf16: the new public value. q4: what leads from the old
   // public value to the new one, q4(Θ − θ̂_old).
   MutableByteView image;
-  // Only under q4, else empty: the public value before and after, bf16, 2 bytes a value.
+  // Only under q4 and q2, else empty: the public value before and after, bf16, 2 bytes a value.
   ByteView old_public{};
   MutableByteView new_public{};
+  std::span<float> variance{};  // only for optimizer_step
 };
 
 struct SeatWeight {

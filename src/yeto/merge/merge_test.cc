@@ -39,7 +39,7 @@ TEST(Merge, EqualsTheReferenceInF64) {
       }
       ASSERT_TRUE(codec::encode(CodecId::kQ4, change, image));
       Bytes next(c.old_public.size());
-      ASSERT_TRUE(codec::apply_q4(got.image, c.old_public, next));
+      ASSERT_TRUE(codec::apply_change(CodecId::kQ4, got.image, c.old_public, next));
       EXPECT_EQ(next, got.new_public) << "what is broadcast is what is kept";
     } else {
       ASSERT_TRUE(codec::encode(c.codec, got.values, image));

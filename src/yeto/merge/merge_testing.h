@@ -103,7 +103,7 @@ inline Case random_case(std::uint64_t seed) {
     }
     made.pushes.push_back(push);
   }
-  if (made.codec == CodecId::kQ4) {
+  if (is_quantized(made.codec)) {
     made.old_public.resize(2 * values);
     EXPECT_TRUE(codec::encode(CodecId::kBf16, made.values, made.old_public));
     for (float& value : made.values) {  // the public value lags behind

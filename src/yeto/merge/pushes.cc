@@ -25,7 +25,7 @@ PiecePushes::PiecePushes(const std::vector<Push>& pushes, const Fragment& fragme
     : pushes_(pushes), piece_(fragment.pieces[piece]), piece_index_(piece) {}
 
 bool PiecePushes::is_raw(std::size_t m) const {
-  return pushes_[m].codec != CodecId::kQ4 && (turned_.empty() || !turned_[m]);
+  return !is_quantized(pushes_[m].codec) && (turned_.empty() || !turned_[m]);
 }
 
 const std::uint8_t* PiecePushes::raw(std::size_t m, std::uint64_t first) const {
@@ -43,7 +43,8 @@ const float* PiecePushes::plain(std::size_t m, std::uint64_t first, std::size_t 
       kernels().decode_bf16(reinterpret_cast<const std::uint16_t*>(raw(m, first)), tile, count);
       return tile;
     case CodecId::kQ4:
-      decode_q4_values(push.image, piece_.offset + first, {tile, count});
+    case CodecId::kQ2:
+      decode_range(push.codec, push.image, piece_.offset + first, {tile, count});
       return tile;
   }
   YETO_CHECK(false, "a CodecId is not one of its enumerators");

@@ -18,6 +18,19 @@ namespace yeto::merge {
 inline constexpr std::size_t kTile = 1024;
 static_assert(kTile % kLanes == 0);
 
+// Work is cut into parts of so many values where it can be, so that threads have something to
+// share. Whole codec blocks.
+inline constexpr std::uint64_t kPartValues = std::uint64_t{1} << 18;
+static_assert(kPartValues % kTile == 0 && kPartValues % kCodecBlockValues == 0);
+
+// kData for no push, or for one that cannot be merged. `pushes` are in their order of reduction.
+Status check_pushes(const Fragment& fragment, const std::vector<Push>& pushes);
+// kInternal if a buffer does not fit a rule that keeps so many moments: 0, 1 or 2.
+Status check_buffers(const Inputs& in, const Outputs& out, int moments);
+// Moves the quantized public value towards `values`, from the block that begins at `first`.
+bool encode_change(const Outputs& out, std::uint64_t first, std::span<const float> values);
+std::vector<SeatWeight> shares(WeightRule rule, const std::vector<Push>& pushes);
+
 // Calls `visit(first, count)` for each tile of [first, first + count).
 template <class Visit>
 void each_tile(std::uint64_t first, std::uint64_t count, Visit&& visit) {

@@ -15,13 +15,13 @@ yeto_room(tensor
 # Loops that must vectorise, with every step rounded on its own; code for one instruction set never
 # mixes with other files by link-time optimisation.
 set_source_files_properties(kernels_base.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-lto")
+  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto")
 set_source_files_properties(kernels_v3.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-lto;-march=x86-64-v3;-mno-fma;-mprefer-vector-width=256")
+  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-march=x86-64-v3;-mno-fma;-mprefer-vector-width=256")
 set_source_files_properties(kernels_v4.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-lto;-march=x86-64-v4;-mprefer-vector-width=512")
+  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-march=x86-64-v4;-mprefer-vector-width=512")
 set_source_files_properties(kernels_neon.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-lto;-DYETO_NEON_LOOPS")
+  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-DYETO_NEON_LOOPS")
 set_source_files_properties(kernels.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON COMPILE_OPTIONS "-fno-lto")
 
 if(YETO_TESTS)

@@ -21,8 +21,13 @@ enum class DType : std::uint8_t {
   kBool = 9
 };
 
-// How values travel: f32, bf16 or 4-bit blocks (codec room).
-enum class CodecId : std::uint8_t { kF32 = 0, kBf16 = 1, kQ4 = 2 };
+// How values travel: f32, bf16, or blocks of 4-bit or 2-bit codes (codec/codec.h).
+enum class CodecId : std::uint8_t { kF32 = 0, kBf16 = 1, kQ4 = 2, kQ2 = 3 };
+
+// Under such a codec a push uses error feedback, and a broadcast is the change of the public value.
+constexpr bool is_quantized(CodecId codec) {
+  return codec == CodecId::kQ4 || codec == CodecId::kQ2;
+}
 
 // Bytes of one element.
 std::uint64_t dtype_bytes(DType dtype);

@@ -26,8 +26,11 @@ double fold(const Lanes& lanes);
 
 // q4 (E3M0) block: an f32 scale = max|x|, then 256 nibbles, low nibble first. Nibble: sign in bit
 // 3, level L in bits 0 to 2: 0 → 0, else 2^(L−7)·scale. The sign of level 0 is written as 0.
-inline constexpr std::size_t kQ4BlockValues = 256;
-inline constexpr std::size_t kQ4BlockBytes = 4 + kQ4BlockValues / 2;
+inline constexpr std::size_t kCodecBlockValues = 256;
+inline constexpr std::size_t kQ4BlockBytes = 4 + kCodecBlockValues / 2;
+// q2 block: a small and a large magnitude in bf16, then 256 codes of two bits, lowest first. Bit 0
+// picks the large magnitude, and bit 1 is the sign.
+inline constexpr std::size_t kQ2BlockBytes = 4 + kCodecBlockValues / 4;
 
 // Up to this many deltas are summed in one pass, in registers.
 inline constexpr std::size_t kSources = 8;
@@ -58,6 +61,40 @@ struct Blend {
   float s = 1.0F;
 };
 
+// An AdamW step, in the order of operations of torch.optim.AdamW.
+struct AdamStep {
+  const float* values = nullptr;
+  const float* momentum = nullptr;
+  const float* variance = nullptr;
+  float* new_values = nullptr;  // Holds the gradient before the call.
+  float* new_momentum = nullptr;
+  float* new_variance = nullptr;
+  float gradient_scale = 1.0F;
+  float decay = 1.0F;  // 1 − lr·weight_decay
+  float one_minus_beta1 = 0.0F;
+  float beta2 = 0.0F;
+  float one_minus_beta2 = 0.0F;
+  float step_size = 0.0F;        // lr/(1 − β1^t)
+  float root_correction = 1.0F;  // 1/√(1 − β2^t)
+  float look_ahead = 0.0F;
+};
+
+// The loops of a quantized codec.
+struct BlockKernels {
+  // Whole blocks from the start of an image; the last one is filled up with zeros. A block with a
+  // value that is not finite gets a scale that is not finite and zero codes.
+  void (*encode)(const float* x, std::uint8_t* image, std::size_t count);
+  void (*decode)(const std::uint8_t* image, float* out, std::size_t count);
+  // y = x + residual; image of y; residual = y − dec(image).
+  void (*encode_feedback)(const float* x, float* residual, std::uint8_t* image, std::size_t count);
+  // image of x − before; after = bf16(before + dec(image)).
+  bool (*encode_change)(const float* x, const std::uint16_t* before, std::uint16_t* after,
+                        std::uint8_t* image, std::size_t count);
+  // after = bf16(before + dec(image)).
+  bool (*apply)(const std::uint8_t* image, const std::uint16_t* before, std::uint16_t* after,
+                std::size_t count);
+};
+
 // Pointers of one call do not overlap (but where said); `count` may be anything. What returns a
 // bool returns true if all it wrote is finite.
 struct Kernels {
@@ -79,19 +116,10 @@ struct Kernels {
   void (*dots_f32)(double* lanes, const float* x, const float* y, std::size_t count);
   bool (*encode_bf16)(const float* x, std::uint16_t* image, std::size_t count);
   void (*decode_bf16)(const std::uint16_t* image, float* out, std::size_t count);
-  // Whole blocks from the start of an image; the last one is filled up with zeros. A block with a
-  // value that is not finite gets a scale that is not finite and zero nibbles.
-  void (*encode_q4)(const float* x, std::uint8_t* image, std::size_t count);
-  void (*decode_q4)(const std::uint8_t* image, float* out, std::size_t count);
-  // y = x + residual; image of y; residual = y − dec(image).
-  void (*encode_q4_feedback)(const float* x, float* residual, std::uint8_t* image,
-                             std::size_t count);
-  // image of x − before; after = bf16(before + dec(image)).
-  bool (*encode_q4_change)(const float* x, const std::uint16_t* before, std::uint16_t* after,
-                           std::uint8_t* image, std::size_t count);
-  // after = bf16(before + dec(image)).
-  bool (*apply_q4)(const std::uint8_t* image, const std::uint16_t* before, std::uint16_t* after,
-                   std::size_t count);
+  BlockKernels q4;
+  BlockKernels q2;
+  // Also writes the look-ahead weights to `ahead`.
+  bool (*adamw)(const AdamStep& step, float* ahead, std::size_t count);
 };
 
 // Those in use.

@@ -7,7 +7,8 @@
 // copies of all other files, and machines without this instruction set would run it.
 #pragma once
 
-#include "yeto/tensor/kernels_loops_q4.h"
+#include "yeto/tensor/kernels_loops_adamw.h"
+#include "yeto/tensor/kernels_loops_blocks.h"
 #include "yeto/tensor/kernels_loops_step.h"
 
 namespace yeto {
@@ -42,11 +43,9 @@ constexpr Kernels table_of(const char* name) {
           dots,
           encode_bf16,
           decode_bf16,
-          encode_q4,
-          decode_q4,
-          encode_q4_feedback,
-          encode_q4_change,
-          apply_q4};
+          block_table<Q4>(),
+          block_table<Q2>(),
+          adamw};
 }
 
 }  // namespace

@@ -39,7 +39,7 @@ YETO_INLINE void expand_nibbles(const std::uint8_t* packed, float scale, float* 
     values[nibble] = float_of(nibble_bits(nibble)) * scale;
   }
   const __m512 table = _mm512_loadu_ps(values);
-  for (std::size_t i = 0; i < kQ4BlockValues; i += 16) {
+  for (std::size_t i = 0; i < kCodecBlockValues; i += 16) {
     // Each byte fills two indices, of which the lookup reads the lowest four bits.
     const __m512i bytes = _mm512_maskz_cvtepu8_epi64(0xff, _mm_loadu_si64(packed + i / 2));
     const __m512i indices = _mm512_or_si512(bytes, _mm512_maskz_slli_epi64(0xff, bytes, 28));

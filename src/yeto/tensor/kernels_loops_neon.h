@@ -52,7 +52,7 @@ YETO_INLINE void expand_nibbles(const std::uint8_t* packed, float scale, float* 
   }
   const uint8x16_t low_bytes = vld1q_u8(bytes[0]);
   const uint8x16_t high_bytes = vld1q_u8(bytes[1]);
-  for (std::size_t i = 0; i < kQ4BlockValues; i += 32) {
+  for (std::size_t i = 0; i < kCodecBlockValues; i += 32) {
     const uint8x16_t pairs = vld1q_u8(packed + i / 2);
     const uint8x16x2_t nibbles = vzipq_u8(vandq_u8(pairs, vdupq_n_u8(15)), vshrq_n_u8(pairs, 4));
     for (std::size_t half = 0; half < 2; ++half) {

@@ -27,12 +27,12 @@ YETO_INLINE void add_lane_products(double* lanes, const T* x, const T* y, std::s
 }
 
 YETO_INLINE void expand_nibbles(const std::uint8_t* packed, float scale, float* out) {
-  std::uint8_t nibbles[kQ4BlockValues];
-  for (std::size_t i = 0; i < kQ4BlockValues / 2; ++i) {
+  std::uint8_t nibbles[kCodecBlockValues];
+  for (std::size_t i = 0; i < kCodecBlockValues / 2; ++i) {
     nibbles[2 * i] = packed[i] & 15U;
     nibbles[2 * i + 1] = packed[i] >> 4U;
   }
-  for (std::size_t i = 0; i < kQ4BlockValues; ++i) {
+  for (std::size_t i = 0; i < kCodecBlockValues; ++i) {
     out[i] = float_of(nibble_bits(nibbles[i])) * scale;
   }
 }

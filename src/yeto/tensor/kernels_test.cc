@@ -158,26 +158,27 @@ void append_rest(std::vector<std::uint8_t>& out, const Kernels& k, const Materia
 void append_q4(std::vector<std::uint8_t>& out, const Kernels& k, const Material& of) {
   const std::size_t count = of.count;
   Values made(count);
-  std::vector<std::uint8_t> image((count + kQ4BlockValues - 1) / kQ4BlockValues * kQ4BlockBytes);
+  std::vector<std::uint8_t> image((count + kCodecBlockValues - 1) / kCodecBlockValues *
+                                  kQ4BlockBytes);
   for (const Values& x : {of.deltas[3], of.wild}) {
-    k.encode_q4(x.data(), image.data(), count);
+    k.q4.encode(x.data(), image.data(), count);
     append(out, image);
   }
-  k.encode_q4(of.deltas[3].data(), image.data(), count);
-  k.decode_q4(image.data(), made.data(), count);
+  k.q4.encode(of.deltas[3].data(), image.data(), count);
+  k.q4.decode(image.data(), made.data(), count);
   append(out, made);
   Values residual = of.residual;
-  k.encode_q4_feedback(of.deltas[4].data(), residual.data(), image.data(), count);
+  k.q4.encode_feedback(of.deltas[4].data(), residual.data(), image.data(), count);
   append(out, image);
   append(out, residual);
   const Halves before = halves_of(of.values);
   Halves after(count);
   out.push_back(
-      k.encode_q4_change(of.deltas[5].data(), before.data(), after.data(), image.data(), count));
+      k.q4.encode_change(of.deltas[5].data(), before.data(), after.data(), image.data(), count));
   append(out, image);
   append(out, after);
   Halves applied(count);
-  out.push_back(k.apply_q4(image.data(), before.data(), applied.data(), count));
+  out.push_back(k.q4.apply(image.data(), before.data(), applied.data(), count));
   EXPECT_EQ(applied, after) << "the learner's step is the syncer's";
 }
 
@@ -407,13 +408,13 @@ TEST(Kernels, EveryPairOfNibblesIsDecodedByItsDefinition) {
     for (const float scale : {0.0F, 1e-42F, 0.37F, 3e38F}) {
       std::vector<std::uint8_t> image;
       for (std::size_t byte = 0; byte < 256; ++byte) {
-        if (byte % (kQ4BlockValues / 2) == 0) {
+        if (byte % (kCodecBlockValues / 2) == 0) {
           append(image, Values{scale});
         }
         image.push_back(static_cast<std::uint8_t>(byte));
       }
       Values got(512);
-      k->decode_q4(image.data(), got.data(), got.size());
+      k->q4.decode(image.data(), got.data(), got.size());
       for (std::size_t i = 0; i < got.size(); ++i) {
         const auto nibble = static_cast<int>(i % 2 == 0 ? i / 2 % 16 : i / 2 / 16);
         const float share = std::ldexp(nibble < 8 ? 1.0F : -1.0F, nibble % 8 - 7);

@@ -417,7 +417,7 @@ EnumNames enum_names(Phase) {
   return {0, kNames};
 }
 EnumNames enum_names(CodecId) {
-  static constexpr std::string_view kNames[] = {"f32", "bf16", "q4"};
+  static constexpr std::string_view kNames[] = {"f32", "bf16", "q4", "q2"};
   return {0, kNames};
 }
 EnumNames enum_names(TransferKind) {

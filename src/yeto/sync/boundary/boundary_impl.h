@@ -163,8 +163,8 @@ class Boundary::Impl final : public client::CourierOwner {
                          std::span<float> delta);
   static bool encode_plain(const client::TakePush& order, const client::DeltaSource& source,
                            Bytes& body);
-  bool encode_q4(const client::TakePush& order, const client::DeltaSource& source,
-                 const client::FlatValues& residual, Bytes& body);
+  bool encode_quantized(const client::TakePush& order, const client::DeltaSource& source,
+                        const client::FlatValues& residual, Bytes& body);
   void order_init(client::Ticket ticket, client::FlatValues snapshot);
   void encode_init(client::Ticket ticket, const client::FlatValues& snapshot);
   void keep_body(client::Ticket ticket, std::shared_ptr<const Bytes> body);

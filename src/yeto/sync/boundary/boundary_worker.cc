@@ -21,9 +21,9 @@ void Boundary::Impl::feed(client::Event event) {
 // ---- images
 // --------------------------------------------------------------------------------------
 
-// What a q4 image changes: an image that was checked and waits, or the anchor.
+// What a quantized image changes: an image that was checked and waits, or the anchor.
 client::FlatValues Boundary::Impl::base_of(const client::CheckImage& order) {
-  if (order.codec != CodecId::kQ4) {
+  if (!is_quantized(order.codec)) {
     return {};
   }
   for (const auto& [id, image] : images_) {
@@ -40,7 +40,7 @@ void Boundary::Impl::check_image(const client::CheckImage& order) {
   client::FlatValues base;
   {
     MutexLock lock(mutex_);
-    if (options_.slices && order.codec == CodecId::kQ4) {
+    if (options_.slices && is_quantized(order.codec)) {
       unchecked_.push_back(order);
       changed();
       return;
@@ -56,11 +56,11 @@ void Boundary::Impl::check_image(const client::CheckImage& order) {
   }
 }
 
-// The image's bytes are the public value, unless it is q4.
+// The image's bytes are the public value, unless it is quantized.
 Result<client::FlatValues> Boundary::Impl::public_value(const client::CheckImage& order,
                                                         const std::shared_ptr<Bytes>& bytes,
                                                         const client::FlatValues& base) const {
-  if (order.codec != CodecId::kQ4) {
+  if (!is_quantized(order.codec)) {
     YETO_TRY(yeto::check_image(order.codec, *bytes, order.values));
     return client::FlatValues(bytes, codec::anchor_dtype(order.codec));
   }
@@ -68,7 +68,7 @@ Result<client::FlatValues> Boundary::Impl::public_value(const client::CheckImage
     return fail(ErrorCode::kData, "the base version for this delta broadcast is missing");
   }
   const std::shared_ptr<Bytes> next = pool_.take(base.bytes().size());
-  YETO_TRY(codec::apply_q4(*bytes, base.bytes(), *next));
+  YETO_TRY(codec::apply_change(order.codec, *bytes, base.bytes(), *next));
   return client::FlatValues(next, DType::kBf16);
 }
 
@@ -107,7 +107,7 @@ void Boundary::Impl::read_staged(const std::set<std::uint32_t>& tensors, const S
 
 void Boundary::Impl::order_push(const client::TakePush& order, client::DeltaSource source) {
   client::FlatValues residual;
-  if (order.codec == CodecId::kQ4) {
+  if (is_quantized(order.codec)) {
     residual = residuals_.lend(order.fragment, order.ticket);
   }
   const bool ordered =
@@ -123,8 +123,8 @@ void Boundary::Impl::encode_push(const client::TakePush& order, const client::De
                                  const client::FlatValues& residual) {
   const Nanos begin = monotonic_now();
   const std::shared_ptr<Bytes> body = pool_.take(order.bytes);
-  const bool encoded = order.codec == CodecId::kQ4 ? encode_q4(order, source, residual, *body)
-                                                   : encode_plain(order, source, *body);
+  const bool encoded = is_quantized(order.codec) ? encode_quantized(order, source, residual, *body)
+                                                 : encode_plain(order, source, *body);
   client::PushEncoded result{order.ticket, false, 0.0};
   if (encoded) {
     const auto measured = merge::measure(layout_.fragments[order.fragment], order.codec, *body);
@@ -167,9 +167,10 @@ bool Boundary::Impl::encode_plain(const client::TakePush& order, const client::D
   return ok;
 }
 
-// With error feedback. A tile is a whole number of q4 blocks.
-bool Boundary::Impl::encode_q4(const client::TakePush& order, const client::DeltaSource& source,
-                               const client::FlatValues& residual, Bytes& body) {
+// With error feedback. A tile is a whole number of blocks.
+bool Boundary::Impl::encode_quantized(const client::TakePush& order,
+                                      const client::DeltaSource& source,
+                                      const client::FlatValues& residual, Bytes& body) {
   const std::shared_ptr<Bytes> error = pool_.take(source.snapshot.size() * sizeof(std::uint16_t));
   const std::span<std::uint16_t> lost = client::as_bf16(*error);
   bool ok = true;
@@ -185,8 +186,8 @@ bool Boundary::Impl::encode_q4(const client::TakePush& order, const client::Delt
       f32_from_bf16(residual.bf16().data() + first, carried.data(), count);
     }
     const MutableByteView image = MutableByteView(body).subspan(
-        codec::encoded_bytes(CodecId::kQ4, first), codec::encoded_bytes(CodecId::kQ4, count));
-    ok = codec::encode_q4_feedback(part, carried, image).has_value() && ok;
+        codec::encoded_bytes(order.codec, first), codec::encoded_bytes(order.codec, count));
+    ok = codec::encode_with_feedback(order.codec, part, carried, image).has_value() && ok;
     bf16_from_f32(carried.data(), lost.data() + first, count);
     square_norm += client::square_sum(carried);
   });

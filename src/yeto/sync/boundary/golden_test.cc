@@ -289,7 +289,7 @@ class Reference {
     std::vector<std::uint16_t>& kept = states_[p].residuals[island.seat];
     Floats residual(delta.size());
     f32_from_bf16(kept.data(), residual.data(), residual.size());
-    EXPECT_TRUE(codec::encode_q4_feedback(delta, residual, image));
+    EXPECT_TRUE(codec::encode_with_feedback(CodecId::kQ4, delta, residual, image));
     bf16_from_f32(residual.data(), kept.data(), residual.size());
     return image;
   }

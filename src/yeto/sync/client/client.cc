@@ -399,11 +399,12 @@ std::string Client::offer_fault(const wire::Offer& offer) const {
   return {};
 }
 
-// A q4 image changes the newest value that is here; what stands alone comes in the anchor dtype.
+// A quantized image changes the newest value that is here; what stands alone comes in the anchor
+// dtype.
 std::string Client::broadcast_fault(const wire::Offer& offer) const {
-  const bool q4 = broadcast_codec_ == CodecId::kQ4;
-  if (!q4 || offer.codec != CodecId::kQ4) {
-    const CodecId whole = q4 ? CodecId::kBf16 : broadcast_codec_;
+  const bool quantized = is_quantized(broadcast_codec_);
+  if (!quantized || offer.codec != broadcast_codec_) {
+    const CodecId whole = quantized ? CodecId::kBf16 : broadcast_codec_;
     return offer.codec == whole ? "" : "the codec is not the one of WELCOME";
   }
   const FragmentState& fragment = fragments_[offer.fragment];

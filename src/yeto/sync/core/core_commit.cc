@@ -47,7 +47,7 @@ void Core::start_merge(OpenRound& round, const std::string& reason) {
   job.fragment = round.attempt.fragment;
   job.version = versions_[round.attempt.fragment] + 1;
   job.image = next_buffer_++;
-  job.full = broadcast_codec_ == CodecId::kQ4 ? next_buffer_++ : 0;
+  job.full = is_quantized(broadcast_codec_) ? next_buffer_++ : 0;
   std::uint64_t bytes = 0;
   for (const auto& [seat, push] : round.pushes) {
     job.pushes.push_back(input_of(push, 1.0));
@@ -88,8 +88,8 @@ void Core::handle(const Merged& event) {
   if (!event.ok) {
     return merge_failed(rounds_.front());
   }
-  YETO_CHECK((event.full.buffer != 0) == (broadcast_codec_ == CodecId::kQ4),
-             "a q4 merge makes the whole image too, any other does not");
+  YETO_CHECK((event.full.buffer != 0) == is_quantized(broadcast_codec_),
+             "a quantized merge makes the whole image too, any other does not");
   commit_image_ = event.image;
   commit_full_ = event.full;
   if (std::optional<StepRecord>& step = rounds_.front().tape.step) {

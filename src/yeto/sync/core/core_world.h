@@ -309,7 +309,7 @@ class World {
       if (must_be_saved) {
         EXPECT_LE(it.offer.version, saved[it.offer.fragment]) << "broadcast before it is durable";
       }
-      if (it.offer.codec == CodecId::kQ4) {
+      if (is_quantized(it.offer.codec)) {
         EXPECT_EQ(learner.held[it.offer.fragment].version, it.offer.base_version);
       }
       order.emplace_back("broadcast");

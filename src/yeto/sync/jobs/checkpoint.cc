@@ -79,8 +79,8 @@ struct Wanted {
   Bytes* target;
 };
 
-// Except under q4, where it also depends on all values before, the public value follows from the
-// master values; so it shows whether both belong together.
+// Except under q4 and q2, where it also depends on all values before, the public value follows from
+// the master values; so it shows whether both belong together.
 bool public_follows(CodecId codec, const FragmentValues& fragment) {
   switch (codec) {
     case CodecId::kF32:
@@ -92,6 +92,7 @@ bool public_follows(CodecId codec, const FragmentValues& fragment) {
       return codec::encode(codec, values, image).has_value() && image == fragment.shown;
     }
     case CodecId::kQ4:
+    case CodecId::kQ2:
       return true;
   }
   return false;
@@ -155,7 +156,10 @@ Result<FileEntry> write_fragment(store::ObjectStore& store, std::string_view run
   std::vector<weights::TensorOut> tensors{
       {"params", DType::kF32, shape, fragment.values},
       {"public", codec::anchor_dtype(fragment.codec), shape, fragment.shown}};
-  if (!fragment.momentum.empty()) {
+  if (!fragment.variance.empty()) {
+    tensors.push_back({"exp_avg", DType::kF32, shape, fragment.momentum});
+    tensors.push_back({"exp_avg_sq", DType::kF32, shape, fragment.variance});
+  } else if (!fragment.momentum.empty()) {
     tensors.push_back({"momentum", DType::kF32, shape, fragment.momentum});
   }
   YETO_ASSIGN(const weights::FileParts file,
@@ -236,14 +240,15 @@ Result<FragmentValues> read_fragment(const store::ObjectStore& store, const Mani
     return damaged(store, entry.name, file.error().what);
   }
   FragmentValues out;
-  const bool with_momentum = manifest.outer.keeps_momentum();
   const DType shown = codec::anchor_dtype(manifest.broadcast_codec);
-  for (const auto& [name, dtype, target] :
-       {Wanted{"params", DType::kF32, &out.values}, Wanted{"public", shown, &out.shown},
-        Wanted{"momentum", DType::kF32, &out.momentum}}) {
-    if (name == "momentum" && !with_momentum) {
-      continue;
-    }
+  std::vector<Wanted> wanted{{"params", DType::kF32, &out.values}, {"public", shown, &out.shown}};
+  if (manifest.gradients) {
+    wanted.push_back({"exp_avg", DType::kF32, &out.momentum});
+    wanted.push_back({"exp_avg_sq", DType::kF32, &out.variance});
+  } else if (manifest.outer.keeps_momentum()) {
+    wanted.push_back({"momentum", DType::kF32, &out.momentum});
+  }
+  for (const auto& [name, dtype, target] : wanted) {
     const weights::TensorInfo* info = file->find(name);
     if (info == nullptr || info->dtype != dtype ||
         file->bytes(*info).size() != values * dtype_bytes(dtype)) {
@@ -254,7 +259,7 @@ Result<FragmentValues> read_fragment(const store::ObjectStore& store, const Mani
     const ByteView bytes_of = file->bytes(*info);
     target->assign(bytes_of.begin(), bytes_of.end());
   }
-  if (!public_follows(manifest.broadcast_codec, out)) {
+  if (!manifest.gradients && !public_follows(manifest.broadcast_codec, out)) {
     return damaged(store, entry.name, "its broadcast weights do not match its params");
   }
   return out;

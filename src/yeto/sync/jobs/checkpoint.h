@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The checkpoint folder, which describes itself:
-//   fragment-<p>-v<version>.safetensors  params (f32), momentum (f32, if any), public (anchor
+//   fragment-<p>-v<version>.safetensors  params (f32), moments (f32, if any), public (anchor
 //                                        dtype); the metadata says which slices of which tensors
 //   layout.bin                           the run's layout in its canonical encoding
 //   description.safetensors              what makes an artifact of the values; as a learner gave it
@@ -80,6 +80,7 @@ struct Manifest {
   CoreState state;
   CodecId push_codec = CodecId::kF32;
   CodecId broadcast_codec = CodecId::kF32;  // decides the dtype of the public values
+  bool gradients = false;                   // the next three then do not apply
   merge::OuterRule outer;
   merge::Correction correction = merge::Correction::kNone;
   merge::WeightRule weights = merge::WeightRule::kTokens2;
@@ -118,12 +119,14 @@ struct FragmentView {
   ByteView values;    // f32
   ByteView momentum;  // f32; may be empty
   CodecId codec = CodecId::kF32;
-  ByteView shown;  // the public value in the anchor dtype of `codec`
+  ByteView shown;       // the public value in the anchor dtype of `codec`
+  ByteView variance{};  // f32; empty unless gradients are exchanged
 };
 struct FragmentValues {
   Bytes values;
   Bytes momentum;
   Bytes shown;
+  Bytes variance;
 };
 std::string fragment_name(std::uint32_t fragment, std::uint64_t version);
 Result<FileEntry> write_fragment(store::ObjectStore& store, std::string_view run_id,

@@ -33,11 +33,11 @@ Status CheckpointWriter::write_fragments(Snapshot& snapshot) {
   });
   for (const std::uint32_t i : changed) {
     FragmentShare share = std::exchange(shares[i], {});
-    YETO_ASSIGN(
-        manifest.fragments[i],
-        checkpoint::write_fragment(*store_, manifest.run_id,
-                                   {snapshot.layout.get(), i, share.version, *share.values,
-                                    *share.momentum, manifest.broadcast_codec, *share.shown}));
+    YETO_ASSIGN(manifest.fragments[i],
+                checkpoint::write_fragment(
+                    *store_, manifest.run_id,
+                    {snapshot.layout.get(), i, share.version, *share.values, *share.momentum,
+                     manifest.broadcast_codec, *share.shown, *share.variance}));
     if (share.commit) {
       manifest.commits.push_back(std::move(*share.commit));
     }

@@ -29,6 +29,7 @@ struct FragmentShare {
   std::shared_ptr<const Bytes> momentum;           // f32; empty if the outer rule keeps none
   std::shared_ptr<const Bytes> shown;              // the public value
   std::optional<checkpoint::CommitRecord> commit;  // that made this version; none after a restart
+  std::shared_ptr<const Bytes> variance;           // f32; empty unless gradients are exchanged
 };
 struct Snapshot {
   checkpoint::Manifest manifest;  // the writer fills layout, fragments and commits

@@ -11,6 +11,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
 #include "yeto/codec/codec.h"
+#include "yeto/merge/optimizer.h"
 #include "yeto/sync/jobs/parallel.h"
 
 namespace yeto::sync {
@@ -43,14 +44,48 @@ std::string in_words(const Error& error) {
   return error.where.empty() ? error.what : strf("{} ({})", error.what, error.where);
 }
 
+merge::OptimizerRule rule_of(const OptimizerStep& step, std::uint64_t version) {
+  const wire::Training& training = *step.training;
+  merge::OptimizerRule rule{.step = version,
+                            .denominator = step.denominator,
+                            .clip = training.clip,
+                            .lr = step.lr,
+                            .beta1 = training.beta1,
+                            .beta2 = training.beta2,
+                            .look_ahead = step.look_ahead,
+                            .tensors = {}};
+  for (const std::uint8_t bits : training.tensors) {
+    rule.tensors.push_back({(bits & wire::Training::kDecays) != 0 ? training.weight_decay : 0.0,
+                            (bits & wire::Training::kMuon) != 0});
+  }
+  return rule;
+}
+
+Result<merge::StepOutcome> outer_step(merge::Inputs in, const merge::Outputs& out,
+                                      const merge::RunParts& run) {
+  YETO_ASSIGN(const merge::FragmentMerge merge, merge::FragmentMerge::make(std::move(in), out));
+  std::atomic<bool> finite{true};
+  const auto note = [&finite](bool part_is_finite) {
+    if (!part_is_finite) {
+      finite = false;
+    }
+  };
+  run(merge.parts(), [&](std::size_t part) { note(merge.run_part(part)); });
+  if (finite) {
+    run(merge.encode_parts(), [&](std::size_t part) { note(merge.run_encode_part(part)); });
+  }
+  return merge::StepOutcome{finite, 0.0, merge.weights()};
+}
+
 }  // namespace
 
 // Memory that a merge writes to; it becomes the fragment's own if all of it is finite.
 struct Jobs::Fresh {
   std::shared_ptr<Bytes> values;
   std::shared_ptr<Bytes> momentum;
+  std::shared_ptr<Bytes> variance;
   std::shared_ptr<Bytes> image;
-  std::shared_ptr<Bytes> shown;  // only under q4; else it is the image
+  std::shared_ptr<Bytes> shown;  // only under a quantized codec; else it is the image
 };
 
 Result<std::unique_ptr<Jobs>> Jobs::make(JobsOptions options) {
@@ -206,8 +241,11 @@ Status Jobs::load_init(std::uint32_t fragment, BufferId id) {
   }
   State state;
   YETO_ASSIGN(state.shown, make_public(values));
-  state.momentum = pool_.take(options_.outer.keeps_momentum() ? values->size() : 0);
+  state.momentum =
+      pool_.take(options_.gradients || options_.outer.keeps_momentum() ? values->size() : 0);
   std::fill(state.momentum->begin(), state.momentum->end(), std::uint8_t{0});
+  state.variance = pool_.take(options_.gradients ? values->size() : 0);
+  std::fill(state.variance->begin(), state.variance->end(), std::uint8_t{0});
   state.values = std::move(values);
   state.loaded = true;
   states_[fragment] = std::move(state);
@@ -253,8 +291,8 @@ Result<std::vector<Jobs::Buffer>> Jobs::pushes_of(const Merge& job) const {
 Jobs::Fresh Jobs::take_fresh(const State& state) const {
   const std::uint64_t count = state.values->size() / sizeof(float);
   return {pool_.take(state.values->size()), pool_.take(state.momentum->size()),
-          pool_.take(codec::encoded_bytes(codec_, count)),
-          pool_.take(codec_ == CodecId::kQ4 ? state.shown->size() : 0)};
+          pool_.take(state.variance->size()), pool_.take(codec::encoded_bytes(codec_, count)),
+          pool_.take(is_quantized(codec_) ? state.shown->size() : 0)};
 }
 
 Result<MergeReport> Jobs::try_merge(const Merge& job) {
@@ -287,32 +325,29 @@ Status Jobs::run_merge(const Merge& job, const std::vector<Buffer>& buffers, con
   in.correction = options_.correction;
   in.values = as_floats(std::as_const(*state.values));
   in.momentum = as_floats(std::as_const(*state.momentum));
+  in.variance = as_floats(std::as_const(*state.variance));
   for (std::size_t i = 0; i < buffers.size(); ++i) {
     const PushInput& push = job.pushes[i];
     in.pushes.push_back({push.seat, push.c_steps, push.c_tokens, push_codec_, *buffers[i].bytes,
                          buffers[i].square_norms, push.base_version, push.factor});
   }
   merge::Outputs out{as_floats(*fresh.values), as_floats(*fresh.momentum), codec_, *fresh.image};
-  if (codec_ == CodecId::kQ4) {
+  out.variance = as_floats(*fresh.variance);
+  if (is_quantized(codec_)) {
     out.old_public = *state.shown;
     out.new_public = *fresh.shown;
   }
   const int threads = in.values.size() < kParallelFrom ? 1 : options_.threads;
-  YETO_ASSIGN(const merge::FragmentMerge merge, merge::FragmentMerge::make(std::move(in), out));
-  std::atomic<bool> finite{true};
-  const auto note = [&finite](bool part_is_finite) {
-    if (!part_is_finite) {
-      finite = false;
-    }
+  const auto run = [threads](std::size_t parts, const std::function<void(std::size_t)>& part) {
+    run_parallel(parts, threads, part);
   };
-  run_parallel(merge.parts(), threads, [&](std::size_t part) { note(merge.run_part(part)); });
-  if (finite) {
-    run_parallel(merge.encode_parts(), threads,
-                 [&](std::size_t part) { note(merge.run_encode_part(part)); });
-  }
-  report.weights = merge.weights();
-  report.ok = finite;
-  if (!finite) {
+  YETO_ASSIGN(merge::StepOutcome outcome,
+              job.step ? merge::optimizer_step(rule_of(*job.step, job.version), in, out, run)
+                       : outer_step(std::move(in), out, run));
+  report.weights = std::move(outcome.weights);
+  report.grad_norm = outcome.grad_norm;
+  report.ok = outcome.finite;
+  if (!report.ok) {
     report.reason = "the merged value is not finite";
   }
   return Unit{};
@@ -324,12 +359,15 @@ void Jobs::install(const Merge& job, const std::vector<Buffer>& buffers, Fresh f
   State& state = states_[job.fragment];
   state.values = std::move(fresh.values);
   state.momentum = std::move(fresh.momentum);
-  const bool q4 = codec_ == CodecId::kQ4;
-  state.shown = q4 ? std::move(fresh.shown) : codec_ == CodecId::kF32 ? state.values : fresh.image;
+  state.variance = std::move(fresh.variance);
+  const bool quantized = is_quantized(codec_);
+  state.shown = quantized                  ? std::move(fresh.shown)
+                : public_is_master(codec_) ? state.values
+                                           : fresh.image;
   state.version = job.version;
   const wire::Digest16 digest = codec::public_digest(*state.shown);
-  report.image = give_out(job.image, q4 ? std::move(fresh.image) : state.shown, digest);
-  if (q4 && job.full != 0) {
+  report.image = give_out(job.image, quantized ? std::move(fresh.image) : state.shown, digest);
+  if (quantized && job.full != 0) {
     report.full = give_out(job.full, state.shown, digest);
   }
   checkpoint::CommitRecord& record = state.commit.emplace();

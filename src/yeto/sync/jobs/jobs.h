@@ -5,7 +5,8 @@
 // Per fragment it holds the master values Θ (f32), the momentum (f32, if the outer rule keeps one)
 // and the public value θ̂ in the anchor dtype (under f32 that is Θ itself). They are shared and
 // never changed: images given out, finals and snapshots hold the very same memory, and a merge
-// writes to other memory and puts it in their place.
+// writes to other memory and puts it in their place. A gradient run holds AdamW's two moments, and
+// its θ̂ is the look-ahead weights in every codec.
 //
 // Threads: allocate, image, free, buffer_bytes and copy_status may be called from any thread; a
 // freed buffer lives until the last reader lets go of it. write() may run on a second thread beside
@@ -62,6 +63,7 @@ struct MergeReport {
   Image full;                              // buffer 0: the image is the whole
   std::string reason;                      // why not, in words
   std::vector<merge::SeatWeight> weights;  // shares by ascending seat
+  double grad_norm = 0.0;                  // of an optimizer step, before clipping
 };
 struct Finals {
   std::vector<Image> images;            // f32 values of Θ
@@ -139,7 +141,8 @@ class Jobs {
   struct State {
     std::shared_ptr<Bytes> values;    // f32
     std::shared_ptr<Bytes> momentum;  // f32; empty if the outer rule keeps none
-    std::shared_ptr<Bytes> shown;     // θ̂; under f32 the very same as `values`
+    std::shared_ptr<Bytes> variance;  // f32; empty unless gradients are exchanged
+    std::shared_ptr<Bytes> shown;     // θ̂; may be the very same as `values`
     std::uint64_t version = 0;
     bool loaded = false;
     std::optional<checkpoint::CommitRecord> commit;  // that made this version
@@ -149,6 +152,9 @@ class Jobs {
   explicit Jobs(JobsOptions options);
   Result<Buffer> buffer(BufferId id) const;
   Image give_out(BufferId id, std::shared_ptr<Bytes> bytes, const wire::Digest16& digest);
+  bool public_is_master(CodecId codec) const {
+    return codec == CodecId::kF32 && !options_.gradients;
+  }
   void use_layout(Layout layout);
   Status check_fragment(std::uint32_t fragment) const;
   Status check_all_loaded(std::size_t ids) const;

@@ -34,14 +34,15 @@ Result<Snapshot> Jobs::snapshot(const CoreState& state) const {
   out.manifest.state = state;
   out.manifest.push_codec = push_codec_;
   out.manifest.broadcast_codec = codec_;
+  out.manifest.gradients = options_.gradients;
   out.manifest.outer = options_.outer;
   out.manifest.correction = options_.correction;
   out.manifest.weights = options_.weights;
   out.manifest.fingerprint = layout_->fingerprint();
   out.manifest.settings = options_.settings;
   for (const State& fragment : states_) {
-    out.fragments.push_back(
-        {fragment.version, fragment.values, fragment.momentum, fragment.shown, fragment.commit});
+    out.fragments.push_back({fragment.version, fragment.values, fragment.momentum, fragment.shown,
+                             fragment.commit, fragment.variance});
   }
   return out;
 }
@@ -77,6 +78,11 @@ Status Jobs::check_restored(const checkpoint::Manifest& manifest) const {
         strf("the checkpoint belongs to run {}, not to {}", manifest.run_id, options_.run_id),
         "set --checkpoint to the folder of this run");
   }
+  if (manifest.gradients != options_.gradients) {
+    const std::string_view exchange = manifest.gradients ? "gradients" : "weights";
+    return refuse(strf("the checkpoint belongs to a run that exchanges {}", exchange),
+                  strf("resume it with --exchange {}", exchange));
+  }
   if (options_.broadcast_codec && *options_.broadcast_codec != manifest.broadcast_codec) {
     return refuse(strf("the checkpoint was made with the broadcast codec {}, not {}",
                        codec::codec_name(manifest.broadcast_codec),
@@ -89,7 +95,7 @@ Status Jobs::check_restored(const checkpoint::Manifest& manifest) const {
              codec::codec_name(manifest.push_codec), codec::codec_name(*options_.push_codec)),
         "use the original --wire-dtype and --push-dtype");
   }
-  if (manifest.outer.kind != options_.outer.kind) {
+  if (!options_.gradients && manifest.outer.kind != options_.outer.kind) {
     return refuse(strf("the checkpoint was made with the outer optimizer {}, not {}",
                        merge::outer_kind_name(manifest.outer.kind),
                        merge::outer_kind_name(options_.outer.kind)),
@@ -147,8 +153,9 @@ Result<std::optional<Restored>> Jobs::restore() {
     State& state = states.emplace_back();
     state.values = pool_.keep(std::move(read.values));
     state.momentum = pool_.keep(std::move(read.momentum));
-    state.shown = manifest->broadcast_codec == CodecId::kF32 ? state.values
-                                                             : pool_.keep(std::move(read.shown));
+    state.variance = pool_.keep(std::move(read.variance));
+    state.shown = public_is_master(manifest->broadcast_codec) ? state.values
+                                                              : pool_.keep(std::move(read.shown));
     state.version = manifest->state.versions[i];
     state.loaded = true;
   }

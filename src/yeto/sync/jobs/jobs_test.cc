@@ -137,7 +137,7 @@ TEST(Jobs, AQ4ImageLeadsALearnerFromTheOldPublicValueToTheNew) {
     EXPECT_EQ(image.size(), report.image.bytes);
     EXPECT_LT(image.size() * 3, held.size()) << "about half a byte a value, and one more block";
     Bytes next(held.size());
-    ASSERT_TRUE(codec::apply_q4(image, held, next));
+    ASSERT_TRUE(codec::apply_change(CodecId::kQ4, image, held, next));
     EXPECT_EQ(next, *run.jobs().image(job.full));
     EXPECT_EQ(report.image.digest, xxh3_128(next));
     EXPECT_NE(next, held);
@@ -168,7 +168,7 @@ TEST(Jobs, WhatIsBroadcastIsWhatIsKept) {
       Bytes next = *run.jobs().image(job.image);
       if (codec == CodecId::kQ4) {
         const Bytes change = std::exchange(next, Bytes(held.size()));
-        ASSERT_TRUE(codec::apply_q4(change, held, next));
+        ASSERT_TRUE(codec::apply_change(CodecId::kQ4, change, held, next));
       }
       held = std::move(next);
       EXPECT_EQ(report.image.digest, xxh3_128(held));

@@ -284,6 +284,11 @@ void read_recipe(const Json& json, Manifest& manifest) {
     manifest.broadcast_codec =
         named(codec::codec_from_name(text_of(codecs, "broadcast")), "broadcast");
   }
+  const std::string exchange = json.contains("exchange") ? text_of(json, "exchange") : "weights";
+  if (exchange != "weights" && exchange != "gradients") {
+    throw Bad{"the field exchange is neither weights nor gradients"};
+  }
+  manifest.gradients = exchange == "gradients";
   const Json& outer = need(json, "outer");
   manifest.outer.kind = named(merge::outer_kind_from_name(text_of(outer, "kind")), "kind");
   manifest.outer.lr = small_real_of(outer, "lr");
@@ -402,6 +407,9 @@ std::string manifest_to_json(const Manifest& manifest) {
   json.update(state_to_json(manifest.state));
   json["codecs"] = {{"push", codec::codec_name(manifest.push_codec)},
                     {"broadcast", codec::codec_name(manifest.broadcast_codec)}};
+  if (manifest.gradients) {
+    json["exchange"] = "gradients";
+  }
   json["outer"] = {{"kind", merge::outer_kind_name(manifest.outer.kind)},
                    {"lr", manifest.outer.lr},
                    {"momentum", manifest.outer.momentum}};

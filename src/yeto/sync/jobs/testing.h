@@ -107,7 +107,7 @@ class TestRun {
     job.fragment = fragment;
     job.version = state_.versions[fragment] + 1;
     job.image = next_id();
-    job.full = jobs_->codec() == CodecId::kQ4 ? next_id() : 0;
+    job.full = is_quantized(jobs_->codec().value_or(CodecId::kF32)) ? next_id() : 0;
     job.round = state_.global_step + 1;
     for (Seat seat = 0; seat < 2; ++seat) {
       const BufferId id = put(push_image(fragment, job.version, seat));

@@ -422,14 +422,14 @@ class ScriptedLearner final : public LinkHandler {
   }
   // What the bytes of a transfer stand for; null for a q4 image that cannot be applied.
   std::shared_ptr<Bytes> public_value(const wire::Offer& offer, std::shared_ptr<Bytes> bytes) {
-    if (offer.kind != wire::TransferKind::kBroadcast || offer.codec != CodecId::kQ4) {
+    if (offer.kind != wire::TransferKind::kBroadcast || !is_quantized(offer.codec)) {
       return bytes;
     }
     const Held& base = held_[offer.fragment];
     const std::shared_ptr<Bytes> values = memory_.take(
         codec::encoded_bytes(CodecId::kBf16, options_.layout.fragments[offer.fragment].values));
     const bool applied = base.here && base.version == offer.base_version &&
-                         codec::apply_q4(*bytes, *base.image, *values).has_value();
+                         codec::apply_change(offer.codec, *bytes, *base.image, *values).has_value();
     return applied ? values : nullptr;
   }
   // Made once per size: a benchmark of the syncer must not measure this.

@@ -58,7 +58,8 @@ JobResult run(Jobs& jobs, const InspectPush& order) {
 
 JobResult run(Jobs& jobs, const Merge& order) {
   MergeReport report = jobs.merge(order);
-  JobResult result = result_of(Merged{order.job, report.ok, report.image, report.full});
+  JobResult result =
+      result_of(Merged{order.job, report.ok, report.image, report.full, report.grad_norm});
   if (!report.ok) {
     result.trouble = strf("merge of fragment {} to version {}: {}", order.fragment, order.version,
                           report.reason);

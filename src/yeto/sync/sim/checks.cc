@@ -212,8 +212,8 @@ void Checks::buffers_used(const CoreStatus& status) {
 
 void Checks::broadcast_offered(Seat number, const wire::Offer& offer) {
   SeatView& view = seat(number);
-  view.whole_images += offer.codec != CodecId::kQ4 && offer.version > 0 ? 1 : 0;
-  view.q4_after_whole += offer.codec == CodecId::kQ4 && view.whole_images > 0 ? 1 : 0;
+  view.whole_images += !is_quantized(offer.codec) && offer.version > 0 ? 1 : 0;
+  view.q4_after_whole += is_quantized(offer.codec) && view.whole_images > 0 ? 1 : 0;
   if (commit_durable_ && !disk_refused_ && offer.version > durable_versions_[offer.fragment]) {
     violate(strf("fragment {} version {} was broadcast before it was durable", offer.fragment,
                  offer.version));

@@ -228,7 +228,7 @@ void Island::send_body(client::Ticket ticket, const wire::Offer& offer) {
 }
 
 void Island::check_image(const client::CheckImage& order) {
-  const bool refuses = world_.plan().breakage == Breakage::kRefuseQ4 && order.codec == CodecId::kQ4;
+  const bool refuses = world_.plan().breakage == Breakage::kRefuseQ4 && is_quantized(order.codec);
   bool ok = !refuses;
   if (values_ && ok) {
     ok = values_->check(order, world_.plan().breakage != Breakage::kDigestNotCompared);

@@ -79,7 +79,7 @@ bool IslandValues::decode(const client::CheckImage& order, Image& image) const {
   image.fragment = order.fragment;
   image.value.version = order.version;
   image.value.values.resize(order.values);
-  if (order.codec != CodecId::kQ4) {
+  if (!is_quantized(order.codec)) {
     image.value.bytes = bytes;
     return codec::decode(order.codec, bytes, image.value.values).has_value();
   }
@@ -88,7 +88,7 @@ bool IslandValues::decode(const client::CheckImage& order, Image& image) const {
     return false;
   }
   Bytes next(base->bytes.size());
-  if (!codec::apply_q4(bytes, base->bytes, next)) {
+  if (!codec::apply_change(order.codec, bytes, base->bytes, next)) {
     return false;
   }
   image.value.bytes = std::move(next);
@@ -187,14 +187,15 @@ std::optional<Body> IslandValues::take_body(client::Ticket ticket) {
 
 Bytes IslandValues::encode_push(const client::TakePush& order, const Values& delta) {
   Bytes body(codec::encoded_bytes(order.codec, delta.size()));
-  if (order.codec != CodecId::kQ4) {
+  if (!is_quantized(order.codec)) {
     YETO_CHECK(codec::encode(order.codec, delta, body).has_value(), "sizes fit");
     return body;
   }
   FragmentValues& state = fragments_[order.fragment];
   state.residual.resize(delta.size(), 0.0F);
   Lent lent{order.fragment, state.joins, state.residual, state.residual};
-  YETO_CHECK(codec::encode_q4_feedback(delta, lent.error, body).has_value(), "sizes fit");
+  YETO_CHECK(codec::encode_with_feedback(order.codec, delta, lent.error, body).has_value(),
+             "sizes fit");
   state.residual.assign(delta.size(), 0.0F);
   lent_[order.ticket] = std::move(lent);
   return body;

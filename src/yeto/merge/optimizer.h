@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+// The step of a gradient round: the pushes are summed, divided and clipped, AdamW or Muon moves the
+// master values, and the look-ahead weights are encoded. The rules are those of
+// python/yeto/backends/torch/optimizer.py. As in a merge, nothing is written in place, and the bits
+// do not depend on the threads.
+#pragma once
+
+#include <cstdint>
+#include <functional>
+#include <span>
+#include <vector>
+
+#include "yeto/merge/merge.h"
+
+namespace yeto::merge {
+
+struct TensorRule {
+  double weight_decay = 0.0;
+  bool muon = false;  // For each matrix of [..., rows, columns]. Otherwise AdamW.
+};
+
+struct OptimizerRule {
+  std::uint64_t step = 1;  // Counted from 1.
+  double denominator = 1.0;
+  double clip = 1.0;
+  double lr = 0.0;
+  double beta1 = 0.9;  // Also Muon's Nesterov momentum.
+  double beta2 = 0.999;
+  // The published weights are master − look_ahead × lr × the update of the momentum alone.
+  double look_ahead = 0.0;
+  std::vector<TensorRule> tensors;  // One for each tensor of the layout.
+};
+
+struct StepOutcome {
+  bool finite = false;              // If not, the outputs are to be thrown away.
+  double grad_norm = 0.0;           // Before clipping.
+  std::vector<SeatWeight> weights;  // Each push's share of the tokens.
+};
+
+// Calls the function for each part from 0 to `parts` − 1, on any threads, and waits for all.
+using RunParts = std::function<void(std::size_t parts, const std::function<void(std::size_t)>&)>;
+
+// Sums the pushes in the given order; the weight, correction and outer rules of `in` do not apply.
+// kData for a bad push, a layout of several fragments, or rules that do not fit the layout.
+Result<StepOutcome> optimizer_step(const OptimizerRule& rule, const Inputs& in, const Outputs& out,
+                                   const RunParts& run);
+
+}  // namespace yeto::merge
