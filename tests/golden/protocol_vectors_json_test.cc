@@ -80,6 +80,8 @@ struct FromJson {
     fill(object.at(name), field);
   }
   template <class T>
+  void operator()(const char* /*name*/, std::optional<T>& /*absent*/) {}
+  template <class T>
   void operator()(const char* name, T& field, wire::Max) {
     (*this)(name, field);
   }

@@ -225,6 +225,7 @@ ENUMERATIONS = {
     "Finish mode": ("FinishMode", "wire/messages.h"),
     "Refusal code": ("RefuseCode", "wire/messages.h"),
     "Data action": ("DataAction", "wire/messages.h"),
+    "Schedule kind": ("ScheduleKind", "wire/messages.h"),
     "dtype": ("DType", "tensor/dtype.h"),
     "Merge mode": ("MergeMode", "tensor/layout.h"),
 }
@@ -265,6 +266,12 @@ def test_protocol_page_has_the_settings() -> None:
     shown = re.findall(r"`(\w+)` (u\d+|f64)", line)
     assert shown == [(name, kinds[kind]) for kind, name in declared]
     assert [name for name, _ in shown] == fields_in_header("Settings")
+
+
+@pytest.mark.parametrize("struct", ["Training", "Schedule", "GradientPull", "GradientPush"])
+def test_protocol_page_has_the_fields_of_gradient_exchange(struct):
+    rows = [re.findall(r"`(\w+)`", row) for row in PROTOCOL.splitlines()]
+    assert fields_in_header(struct) in rows
 
 
 def test_protocol_page_has_the_bounds() -> None:

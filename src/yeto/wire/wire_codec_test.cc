@@ -12,6 +12,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/format.h"
 #include "yeto/wire/codec.h"
+#include "yeto/wire/recipe.h"
 #include "yeto/wire/transfer.h"
 
 namespace {
@@ -55,10 +56,10 @@ void expect_same(const Message& a, const Message& b) {
   EXPECT_TRUE(a == b) << to_text(a) << "\n" << to_text(b);
 }
 
-TEST(Codec, TwentyTwoTypesTravelTheWayTheTableSays) {
+TEST(Codec, AllTypesTravelTheWayTheTableSays) {
   int ways = 0;
   for_each_type([&](Type, Direction) { ++ways; });
-  EXPECT_EQ(ways, 22 + 6);  // HEARTBEAT, OFFER, HAVE, DONE, DATA, CHUNK travel both ways
+  EXPECT_EQ(ways, 23 + 6);  // HEARTBEAT, OFFER, HAVE, DONE, DATA, CHUNK travel both ways
   EXPECT_FALSE(type_allowed(Type::kPull, Direction::kToSyncer));
   EXPECT_FALSE(type_allowed(Type::kHello, Direction::kToLearner));
   EXPECT_FALSE(decode(Type::kHello, Direction::kToLearner, Bytes(1000)));
@@ -99,6 +100,11 @@ TEST(Codec, EveryTruncationIsRefusedAndNamesTheField) {
     const std::size_t step = payload.size() > 600 ? 7 : 1;
     for (std::size_t size = 0; size < payload.size(); size += step) {
       const auto got = decode(type, direction, ByteView(payload).first(size));
+      const std::size_t plain = type == Type::kPull ? min_bytes<Pull>() : min_bytes<Offer>();
+      if ((type == Type::kPull || type == Type::kOffer) && size - plain < sizeof(kOptionalTag)) {
+        EXPECT_TRUE(got) << "without its tag, the optional field is absent";
+        continue;
+      }
       ASSERT_FALSE(got) << type_name(type) << " cut to " << size << " of " << payload.size();
       EXPECT_EQ(got.error().code, ErrorCode::kProtocol);
       EXPECT_NE(got.error().what.find("the payload ends inside field "), std::string::npos);
@@ -186,6 +192,24 @@ TEST(Codec, OverlongTextIsCutAtACharacterAndBadBytesBecomeQuestionMarks) {
   const auto mended = decode(Type::kGoodbye, Direction::kToLearner, encode(Goodbye{"a\xff→\xe2"}));
   ASSERT_TRUE(mended);
   EXPECT_EQ(std::get<Goodbye>(*mended).reason, "a?→?");
+}
+
+TEST(Codec, GradientFieldsFollowTheirTag) {
+  Pull pull;
+  pull.gradient = {5, 2, 0.5, 1.0};
+  EXPECT_EQ(hex(encode(pull)),
+            hex(encode(Pull{})) + hex(as_bytes_view(std::string_view("GRAD"))) +
+                "05000000000000000200000000000000000000000000e03f000000000000f03f");
+}
+
+TEST(RecipeRules, NameWhatIsWrongOrDifferent) {
+  Recipe recipe;
+  EXPECT_EQ(recipe_fault(recipe), "");
+  recipe.training.batch = 8;
+  EXPECT_EQ(training_difference({}, recipe.training), "the run has batch 1, the island batch 8");
+  recipe.training.beta2 = std::numeric_limits<double>::quiet_NaN();
+  EXPECT_EQ(recipe_fault(recipe), "beta2 is out of range");
+  EXPECT_FALSE(is_valid({1, 0.0}));
 }
 
 TEST(Codec, BytesOfPullAndOfferAreAsDocumented) {

@@ -53,7 +53,9 @@ def plain(kind: str, value: Any) -> Any:
         return [plain(kind[1:], one) for one in value]
     if kind.startswith("("):
         kinds = kind[1:-1].split()
-        return [plain(k, v) for k, v in zip(kinds, value.values(), strict=True)]
+        parts = [one.values() if isinstance(one, dict) else [one] for one in value.values()]
+        flat = [one for part in parts for one in part]
+        return [plain(k, v) for k, v in zip(kinds, flat, strict=True)]
     return value
 
 
@@ -127,6 +129,12 @@ def frames() -> list[dict[str, Any]]:
         frame("DATA", "S", 15, action=1, epoch=0, first=128, count=64, rows=1000),
         frame("METRIC", "L", 6, json='{"loss": 2.5}'),
         frame("CHUNK", "L", 1, transfer=3, index=0, bytes=body.hex()),
+        frame("RECIPE", "L", 1, micro_batch=2, training={
+            "batch": 64, "lr": 0.001, "beta1": 0.9, "beta2": 0.999, "weight_decay": 0.01,
+            "clip": 1.0, "schedule": {"kind": 3, "warmup": 0.03, "min_ratio": 0.1, "decay": 0.2},
+            "warmup_steps": 5, "max_steps": 100, "max_tokens": 9000, "data_tokens": 8000,
+            "tensors": "000300",
+        }),
     ]  # fmt: skip
 
 

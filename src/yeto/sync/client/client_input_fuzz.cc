@@ -24,24 +24,21 @@ using wire::Direction;
 using wire::TransferKind;
 using wire::Type;
 
-constexpr std::uint32_t kFragments = 2;
 constexpr std::size_t kMostOpen = 64;  // transfers that a link lets a peer open
 constexpr int kMostSteps = 400;
 
-const Layout& layout() {
-  static const Layout made = [] {
-    LayoutOptions options;
-    options.fragments = kFragments;
-    return make_layout({{"a.weight", {4, 2}, DType::kF32, MergeMode::kRda},
-                        {"b.weight", {6}, DType::kF32, MergeMode::kRda}},
-                       options)
-        .value();
-  }();
-  return made;
+Layout layout_of(std::uint32_t fragments) {
+  return make_layout({{"a.weight", {4, 2}, DType::kF32, MergeMode::kRda},
+                      {"b.weight", {6}, DType::kF32, MergeMode::kRda}},
+                     {fragments})
+      .value();
 }
 
-ClientOptions client_options() {
+ClientOptions client_options(bool gradients) {
   ClientOptions options;
+  if (gradients) {
+    options.recipe = {2, {}};
+  }
   options.run_id = "run";
   options.seat = 1;
   options.incarnation = 77;
@@ -58,7 +55,8 @@ T drawn(fuzz::Input& in, const std::set<T>& from) {
 // Carries actions out as the boundary does, without values and sockets.
 class World {
  public:
-  explicit World(fuzz::Input& in) : in_(in), client_(client_options(), layout()) {}
+  World(fuzz::Input& in, bool gradients)
+      : in_(in), gradients_(gradients), client_(client_options(gradients), layout_) {}
 
   void step() {
     switch (in_.byte() % 18U) {
@@ -105,7 +103,7 @@ class World {
     static_cast<void>(client_.hello());
     static_cast<void>(client_.beat());
     static_cast<void>(client_.staleness_max());
-    YETO_CHECK(checked_.size() <= 2 * kFragments, "images that nobody will use are kept");
+    YETO_CHECK(checked_.size() <= 2 * fragments_, "images that nobody will use are kept");
   }
 
  private:
@@ -119,7 +117,7 @@ class World {
     welcome.resumed = bends & 1U;
     welcome.term = term_ = 3 + ((bends >> 1U) & 1U);
     if ((bends & 4U) == 0) {
-      const std::size_t count = in_.below(16) == 0 ? in_.below(600) : kFragments;
+      const std::size_t count = in_.below(16) == 0 ? in_.below(600) : fragments_;
       for (std::size_t i = 0; i < count; ++i) {
         welcome.versions.push_back(in_.below(4));
         welcome.valid.push_back(in_.below(4));
@@ -156,18 +154,21 @@ class World {
     }
   }
   void say_small() {
-    const auto fragment = static_cast<std::uint32_t>(in_.below(kFragments + 1));
+    const auto fragment = static_cast<std::uint32_t>(in_.below(fragments_ + 1));
     switch (in_.below(8)) {
       case 0:
       case 1: {
         wire::Pull pull;
         pull.term = term_ + (in_.below(16) == 0 ? 1 : 0);
-        pull.fragment = in_.below(16) == 0 ? wire::kLayoutFragment : fragment % kFragments;
+        pull.fragment = in_.below(16) == 0 ? wire::kLayoutFragment : fragment % fragments_;
         pull.round = in_.below(6);
         pull.attempt = static_cast<std::uint32_t>(in_.below(2));
         pull.base_version = in_.below(4);
         pull.at_step = in_.below(8) == 0 ? in_.number<std::uint64_t>() : in_.below(3);
         pull.sweep = in_.below(8) == 0 ? 1 : 0;
+        if (gradients_) {
+          pull.gradient = {in_.below(6), in_.below(3)};
+        }
         return say(pull);
       }
       case 2:
@@ -191,7 +192,7 @@ class World {
       case 5: {
         wire::Final final;
         final.global_step = in_.below(16);
-        final.versions.assign(in_.below(8) == 0 ? fragment : kFragments, 3);
+        final.versions.assign(in_.below(8) == 0 ? fragment : fragments_, 3);
         final.digests.resize(final.versions.size());
         return say(std::move(final));
       }
@@ -226,12 +227,12 @@ class World {
                  : (bends & 7U) == 1 ? TransferKind::kFinal
                                      : TransferKind::kBroadcast;
     offer.term = term_ + ((bends & 24U) == 24U ? 1 : 0);
-    offer.fragment = static_cast<std::uint32_t>(in_.below(kFragments + (bends == 255 ? 1 : 0)));
+    offer.fragment = static_cast<std::uint32_t>(in_.below(fragments_ + (bends == 255 ? 1 : 0)));
     offer.version = in_.below(6);
     offer.base_version = (bends & 32U) != 0 ? in_.below(6) : offer.version - 1;
     offer.codec = static_cast<CodecId>(in_.below(3));
-    offer.bytes = offer.fragment < kFragments
-                      ? image_bytes(offer.codec, layout().fragments[offer.fragment].values)
+    offer.bytes = offer.fragment < fragments_
+                      ? image_bytes(offer.codec, layout_.fragments[offer.fragment].values)
                       : 0;
     if ((bends & 192U) == 192U) {
       offer.bytes = in_.number<std::uint64_t>();
@@ -299,6 +300,10 @@ class World {
     if (client_.ready() && !client_.must_wait() && !client_.draining() && !client_.finishing()) {
       now_ += static_cast<Nanos>(in_.below(4)) * kSecond;
       client_.step(in_.below(64), now_);
+      if (gradients_) {
+        YETO_CHECK(client_.samples_wanted() <= 2, "more than a micro-batch is wanted");
+        client_.add_gradient({1 + in_.below(2), 1.0});
+      }
       carry(client_.boundary());
       client_.resume_training(now_);
     } else {
@@ -324,7 +329,7 @@ class World {
       case 2:
         if (final_ordered_) {
           final_ordered_ = false;
-          carry(client_.final_applied(std::vector<wire::Digest32>(kFragments)));
+          carry(client_.final_applied(std::vector<wire::Digest32>(fragments_)));
         }
         return;
       case 3:
@@ -371,7 +376,7 @@ class World {
   }
   void perform(const CheckImage& action) {
     YETO_CHECK(
-        action.fragment < kFragments && action.values == layout().fragments[action.fragment].values,
+        action.fragment < fragments_ && action.values == layout_.fragments[action.fragment].values,
         "an image of no fragment");
     checking_.insert(action.image);
   }
@@ -385,7 +390,7 @@ class World {
   void perform(const DropBody& action) { bodies_.erase(action.ticket); }
   void perform(const SettlePush&) {}
   void perform(const TakePush& action) {
-    YETO_CHECK(pushes_.insert(action.ticket).second && action.fragment < kFragments,
+    YETO_CHECK(pushes_.insert(action.ticket).second && action.fragment < fragments_,
                "a ticket that is used twice");
   }
   void perform(const TakeInit& action) {
@@ -395,8 +400,9 @@ class World {
     YETO_CHECK(checked_.erase(action.image) == 1, "an image that was not checked is applied");
   }
   void perform(const ResetFragment&) {}
+  void perform(const DropGradient&) {}
   void perform(const ApplyFinal& action) {
-    YETO_CHECK(action.images.size() == kFragments, "final values of all fragments");
+    YETO_CHECK(action.images.size() == fragments_, "final values of all fragments");
     for (const ImageId image : action.images) {
       YETO_CHECK(checked_.erase(image) == 1, "an image that was not checked is applied");
     }
@@ -404,6 +410,9 @@ class World {
   }
 
   fuzz::Input& in_;
+  const bool gradients_;
+  const std::uint32_t fragments_ = gradients_ ? 1 : 2;
+  const Layout layout_ = layout_of(fragments_);
   Client client_;
   Nanos now_ = 0;
   bool connected_ = false;
@@ -427,11 +436,13 @@ class World {
 YETO_FUZZ_EXAMPLES(fuzz::any_script)
 
 extern "C" int LLVMFuzzerTestOneInput(const std::uint8_t* data, std::size_t size) {
-  fuzz::Input in(data, size);
-  World world(in);
-  for (int i = 0; i < kMostSteps && !in.empty(); ++i) {
-    world.step();
+  for (const bool gradients : {false, true}) {
+    fuzz::Input in(data, size);
+    World world(in, gradients);
+    for (int i = 0; i < kMostSteps && !in.empty(); ++i) {
+      world.step();
+    }
+    world.end();
   }
-  world.end();
   return 0;
 }

@@ -34,6 +34,7 @@ class FuzzLearner {
         challenge = *hello;
       } else if (auto* in = std::get_if<wire::Welcome>(&message)) {
         welcome = std::move(*in);
+        send_recipe();
       } else if (const auto* ask = std::get_if<wire::Pull>(&message)) {
         pull = *ask;
         waiting_.push_back(std::move(message));
@@ -56,6 +57,9 @@ class FuzzLearner {
     hello.incarnation = 1 + of_seat;
     hello.layout = layout_.fingerprint();
     hello.values = layout_.values();
+    if (gradients) {
+      hello.contract = {{wire::kGradientContract, {}}};
+    }
     return hello;
   }
   // With a proof of the seat's key.
@@ -108,6 +112,9 @@ class FuzzLearner {
     offer.bytes = bytes_of(offer.codec, offer.fragment);
     offer.c_steps = 2;
     offer.c_tokens = 20;
+    if (gradients) {
+      offer.gradient = {2, 20.0, offer.base_version};
+    }
     return offer;
   }
   // The bytes of the fragment's image; of the first one's for a fragment that does not exist.
@@ -127,6 +134,7 @@ class FuzzLearner {
   }
 
   FramePeer peer;
+  bool gradients = false;
   std::uint32_t seat = 0;
   std::uint64_t transfers = 0;  // offered so far
   std::optional<wire::Challenge> challenge;
@@ -136,6 +144,18 @@ class FuzzLearner {
 
  private:
   static constexpr std::ptrdiff_t kMostWaiting = 256;
+
+  void send_recipe() {
+    if (gradients) {
+      wire::Recipe recipe;
+      recipe.training.batch = 4;
+      recipe.training.lr = 0.1;
+      recipe.training.tensors.assign(layout_.tensors.size(), wire::Training::kDecays);
+      recipe.training.tensors[0] |= wire::Training::kMuon;
+      peer.send(recipe);
+      peer.send(wire::LearnerBeat{0, 0, wire::Phase::kWait, 0.0});
+    }
+  }
 
   template <class M>
   void answer(const M&) {}

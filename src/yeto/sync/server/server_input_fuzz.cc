@@ -49,6 +49,11 @@ const Layout& layout() {
   return made;
 }
 
+const Layout& gradient_layout() {
+  static const Layout made = make_layout(layout().tensors, {1, FragmentPattern::kMixed}).value();
+  return made;
+}
+
 CoreOptions core_options(std::uint32_t what) {
   CoreOptions options;
   options.run_id = "run";
@@ -57,7 +62,8 @@ CoreOptions core_options(std::uint32_t what) {
   options.chunk_bytes = wire::kMinChunkBytes;
   options.data_leases = (what & 2U) != 0;
   options.epochs = options.data_leases ? 1 : 0;
-  options.lockstep = (what & 12U) == 4U;
+  options.gradients = (what & 2048U) != 0;
+  (options.gradients ? options.equal_quotas : options.lockstep) = (what & 12U) == 4U;
   if ((what & 12U) == 8U) {
     options.fixed_roster = {0, 1};
   }
@@ -128,6 +134,7 @@ class Syncer {
   static std::unique_ptr<Jobs> jobs_for(const CoreOptions& core) {
     JobsOptions options;
     options.run_id = core.run_id;
+    options.gradients = core.gradients;
     options.push_codec = core.push_codec;
     options.broadcast_codec = core.broadcast_codec;
     options.checkpoint = std::make_shared<store::MemoryStore>();
@@ -217,7 +224,10 @@ class Script {
     }
   }
   FuzzLearner& connect() {
-    peers_.push_back(std::make_unique<FuzzLearner>(syncer_.port(), layout(), Syncer::run_token()));
+    const bool gradients = core_options(what_).gradients;
+    peers_.push_back(std::make_unique<FuzzLearner>(
+        syncer_.port(), gradients ? gradient_layout() : layout(), Syncer::run_token()));
+    peers_.back()->gradients = gradients;
     turn();
     return *peers_.back();
   }
@@ -302,13 +312,13 @@ class Script {
   }
   void send_payload() {
     FuzzLearner& to = any();
-    const auto type = static_cast<Type>(1 + in_.below(22));
+    const auto type = static_cast<Type>(1 + in_.below(23));
     const ByteView payload = in_.take(in_.byte());
     send_bytes(to, type, Bytes(payload.begin(), payload.end()));
   }
   void send_random() {
     FuzzLearner& to = any();
-    const auto type = static_cast<Type>(1 + in_.below(22));
+    const auto type = static_cast<Type>(1 + in_.below(23));
     Rng rng(in_.number<std::uint16_t>());
     const Direction way = wire::type_allowed(type, Direction::kToSyncer) ? Direction::kToSyncer
                                                                          : Direction::kToLearner;
@@ -366,6 +376,10 @@ class Script {
     offer.c_tokens = (bends & 32U) != 0 ? in_.number<std::uint64_t>() : offer.c_tokens;
     offer.norm = (bends & 64U) != 0 ? in_.number<double>() : 0.0;
     offer.bytes = from.bytes_of(offer.codec, offer.fragment);
+    if (from.gradients && in_.coin()) {
+      offer.gradient = {in_.below(9), in_.number<double>(),        in_.below(8),
+                        in_.below(3), in_.number<std::uint64_t>(), in_.number<std::uint32_t>()};
+    }
     if ((bends & 128U) != 0) {
       offer.round = 0;
     }
