@@ -85,6 +85,10 @@ bool is_rl_flag(const FlagSpec& spec) {
   return spec.name == "training-mode" || spec.only_with.starts_with("training-mode=rl");
 }
 
+bool exchanges_gradients(const FlagValues& values) {
+  return values.text("exchange") == "gradients";
+}
+
 bool is_diffusion(const FlagValues& values) { return values.text("model-kind") == "diffusion"; }
 
 bool is_diffusion_flag(const FlagSpec& spec) {

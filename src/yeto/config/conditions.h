@@ -35,5 +35,7 @@ bool is_rl_flag(const FlagSpec& spec);
 // The same two for --model-kind diffusion.
 bool is_diffusion(const FlagValues& values);
 bool is_diffusion_flag(const FlagSpec& spec);
+// Whether --exchange is gradients. A launch has resolved auto by the time it records the run.
+bool exchanges_gradients(const FlagValues& values);
 
 }  // namespace yeto::config

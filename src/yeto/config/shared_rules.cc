@@ -35,6 +35,12 @@ std::vector<FlagError> merge_conflicts(const FlagValues& values) {
            "in lockstep every merge waits for every island",
            "remove --quorum, or use --quorum all");
   }
+  for (const char* flag : {"grad-accum", "batch-tokens"}) {
+    if (values.given("global-batch-size") && values.given(flag) && values.text(flag) != "auto") {
+      reject(flag, strf("--global-batch-size and --{} exclude each other", flag),
+             "both set the size of an optimizer step", "remove one of them");
+    }
+  }
   const std::string outer = values.text("outer");
   if (outer == "direct" && values.has("outer-lr")) {
     reject("outer-lr", "--outer direct and --outer-lr exclude each other",

@@ -127,6 +127,8 @@ class TapeHistory:
         self._count(commit, 1)
         values = {"participation": 100 * len(merged) / len(asked)} if asked else {}
         values |= {} if seconds is None else {"round_s": seconds}
+        if (stale := number((line.get("step") or {}).get("stale_share"))) is not None:
+            values["stale_share"] = 100 * stale
         self.series.add(Point(ts, ts, found.round, 0, values, self._restarted))
         self._restarted = False
 

@@ -12,6 +12,7 @@
 #include "yeto/fleet/ops/learner_check.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/run/json_fields.h"
+#include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/lineage/lineage.h"
 
@@ -23,6 +24,10 @@ DataSize data_size_of(const Launch& launch, const ModelShape& model) {
   DataSize out;
   if (check.tokens && launch.record.flags.has("epochs")) {
     out.tokens = static_cast<double>(*check.tokens) * launch.record.flags.number("epochs");
+  }
+  out.batch = check.gradient_batch;
+  if (out.batch && check.gradient_batch_tokens && !model.is_diffusion()) {
+    out.sample_tokens = *check.gradient_batch_tokens / *out.batch;
   }
   if (check.steps) {
     out.steps = static_cast<double>(*check.steps);
@@ -144,6 +149,12 @@ bool data_sets_length(FlagValues flags) {
   return flags.has("data") && (flags.has("epochs") || config::apply_limit_rule(flags));
 }
 
+// Whether the estimate considers gradients, whose speed and traffic depend on the global batch.
+bool needs_batch(const FlagValues& flags) {
+  return flags.has("data") && has_known_links(flags) &&
+         exchange_by_flags(flags).value_or(ExchangeChoice{true, ""}).gradients;
+}
+
 Checked try_launch(ShapeAnswer& answer, const Context& context) {
   Launch launch;
   FlagValues& flags = launch.record.flags = answer.launch;
@@ -156,7 +167,8 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
                                        arranged.error().what, arranged.error().hint));
   }
   YETO_TRY(check_learner_flags(launch.record, answer.chosen.notes));
-  if (!data_sets_length(flags) || !answer.plan.figures.egress_usd_h) {
+  if (!(data_sets_length(flags) || needs_batch(answer.asked)) ||
+      !answer.plan.figures.egress_usd_h) {
     return Unit{};
   }
   const Checked prepared = prepare_check(launch.record);
@@ -182,15 +194,18 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
 
 DataSize measure_data(FlagValues flags, const Context& context) {
   DataSize out;
-  if (!sizes_fleet_to_job(flags)) {
+  if (!sizes_fleet_to_job(flags) && !needs_batch(flags)) {
     return out;
   }
   out.examples = config::is_diffusion(flags) ? count_images(flags) : std::nullopt;
-  if (!data_sets_length(flags)) {
+  if (!data_sets_length(flags) && !needs_batch(flags)) {
     return out;
   }
   // The learner's check needs a fleet, and any data is enough for that of the smallest job.
   flags.forget("strict-capacity-check");
+  if (flags.has("gpu")) {
+    flags.forget("budget");  // The traffic is not known yet.
+  }
   set_by_rule(flags, "skip-capacity-check", "true");
   Result<ShapeAnswer> smallest = make_plan(flags, {.tokens = 1, .steps = 1, .examples = 1});
   if (!smallest || !smallest->chosen.errors.empty()) {

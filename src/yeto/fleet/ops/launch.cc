@@ -20,7 +20,9 @@
 #include "yeto/fleet/providers/process.h"
 #include "yeto/fleet/run/location.h"
 #include "yeto/fleet/run/ulid.h"
+#include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/shape.h"
+#include "yeto/fleet/spec/backends.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/rl_rules.h"
 #include "yeto/fleet/view/line_reader.h"
@@ -138,6 +140,20 @@ void warn_of_few_rounds(Launch& launch) {
         strf("the run may be too short to learn: --total-steps {} ends it after about {} optimizer "
              "steps per island; raise it, or use --epochs instead",
              flags.text("total-steps"), steps));
+  }
+}
+
+// An estimate has this warning already.
+void warn_of_small_batch(Launch& launch) {
+  const RunRecord& record = launch.record;
+  double batch_min = 0;
+  for (const Slot& slot : record.islands) {
+    batch_min +=
+        kSamplesPerGpuMin * slot.nodes * trainer_ranks(record.flags, slot, slot_device(slot));
+  }
+  if (const double batch = launch.check.gradient_batch.value_or(batch_min);
+      batch < batch_min && !launch.estimate) {
+    launch.notes.push_back(small_batch_note(batch, batch_min));
   }
 }
 
@@ -302,6 +318,9 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   YETO_TRY(check_installation(launch));
   YETO_TRY(check_wandb(launch));
   YETO_TRY(find_parent(launch, context.registry));
+  if (!config::exchanges_gradients(record.flags)) {
+    record.flags.forget("exchange");  // A record without it means weights, as in older releases.
+  }
   const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
   YETO_TRY(check_reachable_inputs(launch, context));
   YETO_TRY(check_output_space(launch));
@@ -311,7 +330,9 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   std::ranges::copy(launch.check.warnings, std::back_inserter(launch.notes));
   pin_sources(record.flags, launch.check);
   size_estimate(launch);
-  if (!config::is_rl(record.flags)) {
+  if (config::exchanges_gradients(record.flags)) {
+    warn_of_small_batch(launch);
+  } else if (!config::is_rl(record.flags)) {
     lower_sync_interval(launch);
     share_few_rows(launch);
     warn_of_few_rounds(launch);

@@ -182,6 +182,11 @@ Status find_parent(Launch& launch, const Registry& registry) {
     const bool is_first = told_by(out.parent, "recipe_version").value_or("\"1\"") == "\"1\"";
     set_by_rule(flags, "recipe-version", is_first ? "1" : "2");
   }
+  // A rented fleet has been priced for weights by now, so there the user has to name the exchange.
+  if (!branch && told_by(out.parent, "exchange") == "\"gradients\"" && !launch.estimate &&
+      flags.text("exchange", "auto") == "auto") {
+    set_by_rule(flags, "exchange", "gradients");
+  }
   flags.set("resume-from", {out.parent.folder.string(), place, "rule"});
   if (branch) {
     set_by_rule(flags, "allow-weights-only", "true");

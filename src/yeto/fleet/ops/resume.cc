@@ -142,7 +142,9 @@ std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reach
   refuse_low("total-steps", reached.rounds);
   refuse_low("tokens", reached.tokens);
   refuse_low("epochs", reached.epochs);
-  refuse_low("local-steps", *std::max_element(reached.steps.begin(), reached.steps.end()));
+  refuse_low("local-steps", config::exchanges_gradients(flags)
+                                ? reached.rounds
+                                : *std::max_element(reached.steps.begin(), reached.steps.end()));
   for (const config::FlagSpec& spec : config::flag_table()) {
     const bool replaced =
         (spec.verbs & config::kLaunch) != 0 && spec.section == "limits" && any_limit(given);
@@ -159,7 +161,8 @@ std::vector<FlagError> take_limits(const FlagValues& given, const Reached& reach
 
 std::vector<FlagError> refuse_ended(const RunLook& run, const FlagValues& given,
                                     const Reached& reached) {
-  if (run.record->flags.on("lockstep") && reached.rounds.value_or(0) > 0) {
+  if (run.record->flags.on("lockstep") && !config::exchanges_gradients(run.record->flags) &&
+      reached.rounds.value_or(0) > 0) {
     return {cannot_resume(
         strf("run {} trained in lockstep", run.name),
         "a --lockstep run cannot be resumed after its first merge",

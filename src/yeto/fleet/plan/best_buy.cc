@@ -7,6 +7,7 @@
 #include <tuple>
 #include <utility>
 
+#include "yeto/fleet/plan/gradients.h"
 #include "yeto/fleet/plan/rl_planner.h"
 
 namespace yeto::fleet {
@@ -87,8 +88,7 @@ struct Shortlist {
   std::vector<Rated> all = {};
 
   void add(const Plan& fleet) {
-    Purchase one{asked, {}};
-    one.plan = tune_traffic(one.request, freedom, fleet);
+    Purchase one = best_exchange(asked, freedom, size, fleet).chosen;
     PlanRequest limits = one.request;
     if (asked.job.rl) {  // In RL these only stop the run.
       limits.hours_max = limits.usd_max = std::nullopt;
@@ -98,6 +98,19 @@ struct Shortlist {
     };
     if (is_acceptable(limits, one.plan) && std::ranges::none_of(all, is_same)) {
       all.push_back(rated(std::move(one), size));
+    }
+  }
+
+  // Plans the only purchase again with gradients allowed, and adds fleets that may suit them.
+  void add_gradient_fleets(bool is_required) {
+    const Rated searched = all.front();
+    all.clear();
+    add(searched.purchase.plan);
+    if (!is_required && (all.empty() || !all.front().purchase.request.job.exchange.gradients)) {
+      all = {searched};
+    }
+    if (is_required || asked.goal == Goal::kMostWorth) {
+      std::ranges::for_each(gradient_fleets(asked), [&](const Plan& fleet) { add(fleet); });
     }
   }
 
@@ -129,6 +142,24 @@ struct Shortlist {
     }
   }
 };
+
+// The lower, the better it meets the goal of its request.
+double goal_cost(const Rated& one) {
+  const auto& [request, plan] = one.purchase;
+  switch (request.goal) {
+    case Goal::kFastest:
+      return -plan.figures.tflops.value_or(0);
+    case Goal::kCheapest:
+      return request.budgeted(plan.figures);
+    case Goal::kLeastCost:
+      return plan.figures.usd.value_or(0);
+    case Goal::kSoonest:
+      return plan.figures.hours.value_or(0);
+    case Goal::kMostWorth:
+      break;
+  }
+  return -plan.figures.together.value_or(Together{}).worth_tokens_per_s;
+}
 
 // Gives a purchase of the shortlist what a search tells besides islands and figures.
 void add_search_findings(const Plan& searched, Purchase& out) {
@@ -166,7 +197,8 @@ std::optional<JobTotal> job_total(const PlanRequest& request, const Plan& plan,
     for (const Island& island : plan.islands) {
       steps_h = std::min(steps_h, island.live * kHour / island.pace.step_s);
     }
-    add(size.steps, steps_h, "steps per island");
+    add(size.steps, request.job.exchange.gradients ? kHour / together->interval_s : steps_h,
+        "steps per island");
   }
   if (out.unit.empty()) {
     return std::nullopt;
@@ -180,6 +212,22 @@ std::optional<JobTotal> job_total(const PlanRequest& request, const Plan& plan,
   return out;
 }
 
+Purchases best_exchange(const PlanRequest& asked, const TrafficFreedom& freedom,
+                        const JobSize& size, const Plan& fleet) {
+  if (freedom.gradients && freedom.gradients->is_required) {
+    return {with_gradients(asked, freedom, fleet), {}, {}};
+  }
+  Purchases out{{asked, {}}, {}, {}};
+  out.chosen.plan = tune_traffic(out.chosen.request, freedom, fleet);
+  if (freedom.gradients && fleet.islands.size() > 1) {
+    Purchase& other = out.other_exchange.emplace(with_gradients(asked, freedom, fleet));
+    if (prefers_gradients(other, out.chosen, size)) {
+      std::swap(other, out.chosen);
+    }
+  }
+  return out;
+}
+
 Purchases best_buy(const PlanRequest& asked, const TrafficFreedom& freedom, const JobSize& size,
                    bool economize) {
   Purchases out{{asked, {}}, {}, {}};
@@ -189,12 +237,28 @@ Purchases best_buy(const PlanRequest& asked, const TrafficFreedom& freedom, cons
   }
   Rated found = rated(out.chosen, size);
   Shortlist list{asked, freedom, size, {found}};
+  const Rated searched = found;
+  const bool needs_gradients = freedom.gradients && freedom.gradients->is_required;
+  if (freedom.gradients) {
+    list.add_gradient_fleets(needs_gradients);
+  }
   if (asked.job.rl) {
     std::ranges::for_each(rl_frontier(out.chosen.request), [&](const Plan& a) { list.add(a); });
   } else {
     list.add_single_islands();
   }
   std::vector<Rated>& all = list.all;
+  if (all.empty()) {
+    out.chosen.plan = {};
+    add_search_findings(searched.purchase.plan, out.chosen);
+    out.chosen.plan.ways_out = {"--exchange weights"};
+    return out;
+  }
+  if (all.front().purchase.request.job.exchange.gradients) {
+    out.chosen = (needs_gradients ? std::ranges::min(all, {}, goal_cost) : all.front()).purchase;
+    add_search_findings(searched.purchase.plan, out.chosen);
+    found = rated(out.chosen, size);
+  }
   // The search chooses fleet and traffic settings in turn, and may miss a machine that needs its
   // own.
   const auto worth = [](const Rated& one) {
@@ -213,7 +277,7 @@ Purchases best_buy(const PlanRequest& asked, const TrafficFreedom& freedom, cons
   }
   if (economize && (found.has_length || found.surplus_gpus > 0)) {
     if (!asked.job.rl) {
-      list.add_smaller_fleets(found);
+      list.add_smaller_fleets(found.purchase.request.job.exchange.gradients ? searched : found);
     }
     rank_purchases(all);
     out.chosen = all.front().purchase;
@@ -226,6 +290,12 @@ Purchases best_buy(const PlanRequest& asked, const TrafficFreedom& freedom, cons
         !has_same_machines(found.purchase.plan, out.chosen.plan)) {
       out.quickest = found.purchase;
     }
+  }
+  if (freedom.gradients && !needs_gradients) {
+    const Purchases both = best_exchange(asked, freedom, size, out.chosen.plan);
+    const bool is_same =
+        both.chosen.request.job.exchange.gradients == out.chosen.request.job.exchange.gradients;
+    out.other_exchange = is_same ? both.other_exchange : both.chosen;
   }
   std::erase_if(all, [](const Rated& one) { return !is_single_machine(one.purchase.plan); });
   if (is_single_machine(out.chosen.plan)) {

@@ -42,9 +42,14 @@ struct Purchase {
 
 struct Purchases {
   Purchase chosen;
-  std::optional<Purchase> single;    // The best single machine, if any keeps the limits.
-  std::optional<Purchase> quickest;  // Only if a cheaper plan was chosen instead.
+  std::optional<Purchase> single;               // The best single machine, if any keeps the limits.
+  std::optional<Purchase> quickest;             // Only if a cheaper plan was chosen instead.
+  std::optional<Purchase> other_exchange = {};  // The same machines, if both were allowed.
 };
+
+// The exchange and the traffic settings for these machines.
+Purchases best_exchange(const PlanRequest& asked, const TrafficFreedom& freedom,
+                        const JobSize& size, const Plan& fleet);
 
 // plan_with_traffic(), and the best single machine. With `economize` and a known size it chooses
 // the cheapest plan that is nearly as quick as the quickest. Both are compared for learning as much

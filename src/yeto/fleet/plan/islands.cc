@@ -303,6 +303,8 @@ Island make_island(const Job& job, const Slot& slot, const Offer* offer) {
     const double tokens =
         job.step_tokens ? *job.step_tokens / train.cards : job.rows * train.seq_len;
     out.pace.step_s = tokens * token_flops / (card.tflops.value_or(0) * mfu * kTera);
+    out.pace.gpus = train.cards;
+    out.pace.step_tokens = tokens * train.cards;
     out.tflops = peak * goodput_of(job, out);
     out.pace.tokens_per_s = out.tflops * kTera / token_flops;
   }

@@ -5,6 +5,7 @@
 #include <cmath>
 #include <utility>
 
+#include "yeto/fleet/plan/gradients.h"
 #include "yeto/sync/round/round.h"
 
 namespace yeto::fleet {
@@ -97,12 +98,18 @@ Share share_of(const Pace& pace, int islands, const Interval& interval, const Ex
 double host_bytes(const Exchange& exchange, int hosts, bool mirrored) {
   const double residual = exchange.bytes_up < 1 ? 2 : 0;  // of 4-bit codes
   const double kept = 4 + residual + (mirrored ? 4 : 0);
+  if (exchange.gradients) {  // The first host has the whole sum, and two residuals and anchors.
+    return exchange.values * (kept + 8) + exchange.bytes_both();
+  }
   return exchange.values * kept / hosts +
          exchange.pipeline * exchange.bytes_both() / exchange.fragments;
 }
 
 Together train_together(std::span<const Pace> islands, const Exchange& exchange,
                         const Priors& priors) {
+  if (exchange.gradients) {
+    return step_together(islands, exchange, priors);
+  }
   std::vector<double> steps;
   std::vector<double> rounds;
   for (const Pace& pace : islands) {

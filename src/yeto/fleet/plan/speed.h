@@ -14,6 +14,9 @@ namespace yeto::fleet {
 
 inline constexpr double kHour = 3600;
 inline constexpr double kQ4Bytes = 0.516;  // Of a value in 4-bit codes, with its share of a scale.
+inline constexpr double kQ2Bytes = 0.266;
+// With a smaller global batch, islands do not train during the round trip of a gradient.
+inline constexpr double kSamplesPerGpuMin = 2;
 
 struct Priors {
 #define YETO_PRIOR(name, value, meaning) double name = value;
@@ -34,6 +37,9 @@ struct Exchange {
   bool everybody = false;  // in its place: all of them
   bool lockstep = false;   // all take the same steps, and wait for each round
   double streams = 4;      // connections of an island
+  bool gradients = false;
+  double batch = 0;  // Samples of a gradient step; 0: the islands' own steps together.
+  double sample_tokens = 1;
   double bytes_both() const { return values * (bytes_up + bytes_down); }
 };
 
@@ -49,6 +55,8 @@ struct Pace {
   double tokens_per_s = 0;  // what is left of it by goodput included
   double step_s = 0;        // an optimizer step
   Link link;
+  double gpus = 1;
+  double step_tokens = 0;
 };
 
 // The same among others.
@@ -65,6 +73,10 @@ struct Together {
   double worth_tokens_per_s = 0;
   double interval_s = 0;      // between merges of one fragment
   std::vector<Share> shares;  // in the order of the islands
+  double batch = 0;           // The rest is set only for gradients.
+  double batch_min = 0;       // That keeps all GPUs busy.
+  double round_trip_s = 0;
+  double stale_share = 0;
 };
 
 // Floating-point operations for one trained token.

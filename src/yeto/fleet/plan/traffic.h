@@ -15,12 +15,21 @@ inline constexpr double kTrafficShareMax = 0.1;
 // The longest interval whose effect on the loss was measured.
 inline constexpr double kIntervalStepsMax = 96;
 
+// What is different in a request if its job exchanges gradients.
+struct GradientSettings {
+  Exchange exchange;
+  double checkpoint_every_s = 0;
+  double head_usd_h = 0;
+  bool is_required = false;  // Otherwise the planner compares it with weights.
+};
+
 // What the user has left to the planner.
 struct TrafficFreedom {
   bool codec = false;
   bool interval = false;
   bool checkpoints = false;
   std::vector<std::string> syncer_clouds = {};  // It may move to an island or the bucket on these.
+  std::optional<GradientSettings> gradients = {};  // Nothing: it must exchange weights.
 };
 
 // Dollars an hour at today's prices: islands, syncer and traffic.

@@ -51,12 +51,16 @@ struct Workload {
 
   // The values in fp32, as the islands hold them, and their momentum.
   double checkpoint_bytes() const {
-    return exchange.values * (4 + std::max(2.0, exchange.bytes_down) + (copies.momentum ? 4 : 0));
+    const double moments = exchange.gradients ? 8 : copies.momentum ? 4 : 0;
+    return exchange.values * (4 + std::max(2.0, exchange.bytes_down) + moments);
   }
   // An island's values and their two moments.
-  double snapshot_bytes() const { return 12 * exchange.values; }
-  // Memory of the syncer's machine.
-  double syncer_bytes() const { return std::max(kUsualHeadGb * kGb, 12 * exchange.values + 8e9); }
+  double snapshot_bytes() const { return (exchange.gradients ? 4 : 12) * exchange.values; }
+  // Memory of the syncer's machine. An optimizer step writes all state anew, beside the previous
+  // one and one that is being checkpointed.
+  double syncer_bytes() const {
+    return std::max(kUsualHeadGb * kGb, (exchange.gradients ? 56 : 12) * exchange.values + 8e9);
+  }
   // Disk of a node without the dataset: the weights and their download, two snapshots, and a third
   // that is being written.
   double disk_bytes() const { return 3 * model.parameters + 36 * exchange.values + 100e9; }

@@ -27,6 +27,13 @@ struct SeatStatus {
   std::optional<double> participation, heartbeat_age_s;
 };
 
+// Recent averages of a run that exchanges gradients.
+struct GradientSteps {
+  std::optional<std::int64_t> batch;
+  std::optional<double> stale_share, step_s, round_trip_s;
+  std::string limited_by;  // Why islands wait: "batch", "round_trip", or empty.
+};
+
 struct SyncerStatus {
   std::string phase = {};  // waiting, initialising, training, sweeping, final, ended
   std::optional<std::int64_t> global_step, durable_step, total_steps, run_tokens;
@@ -36,6 +43,7 @@ struct SyncerStatus {
   std::vector<SeatStatus> seats = {};
   std::optional<int> exit = {};
   std::string error = {}, copy_error = {};  // newest trouble; that of --checkpoint-copy
+  std::optional<GradientSteps> gradients = {};
 };
 
 // kNotFound before the syncer has written one.

@@ -89,6 +89,11 @@ Result<SyncerStatus> read_syncer_status(const std::filesystem::path& path) {
   out.exit = whole_number<int>(member(json, "exit"));
   out.error = text_in(json, "error");
   out.copy_error = text_in(member(json, "checkpoint_copy"), "error");
+  if (const Json& it = member(json, "gradients"); it.is_object()) {
+    out.gradients = {whole_number<std::int64_t>(member(it, "batch")), number_in(it, "stale_share"),
+                     number_in(it, "step_s"), number_in(it, "round_trip_s"),
+                     text_in(it, "limited_by")};
+  }
   const Json& seats = member(json, "seats");
   for (const Json& seat : seats) {
     if (seats.is_array() && seat.is_object()) {

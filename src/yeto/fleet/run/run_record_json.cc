@@ -275,7 +275,8 @@ CoreConfig core_config(const RunRecord& record) {
   out.specs = record.specs;
   out.exports = record.has_nodes();
   out.exports_on_stop = !record.programs.exporter.empty();
-  out.lockstep = flags.on("lockstep");
+  out.lockstep = flags.on("lockstep") &&
+                 !config::exchanges_gradients(flags);  // Gradient runs can be rejoined.
   out.fixed_roster = flags.text("roster") == "fixed";
   out.merges_only_at_end = flags.text("training-mode") == "rl" && record.trainer_seats() == 1;
   out.relaunch = flags.text("island-relaunch", "true") == "true";

@@ -93,7 +93,10 @@ std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer) {
   if (job.rl) {  // Nothing is picked there, and the measurements are of supervised training.
     return out;
   }
-  if (job.exchange.bytes_up == kQ4Bytes && job.exchange.bytes_down == kQ4Bytes) {
+  if (job.exchange.bytes_up == kQ2Bytes) {
+    out.push_back({"wire-dtype", "q2", "updates are sent in 2 bits"});
+  } else if (!job.exchange.gradients && job.exchange.bytes_up == kQ4Bytes &&
+             job.exchange.bytes_down == kQ4Bytes) {
     out.push_back({"wire-dtype", "q4", "updates are sent in 4 bits", kQ4LossPercent});
   }
   if (const double steps = job.exchange.interval_steps, usual = Exchange{}.interval_steps;

@@ -7,6 +7,7 @@
 #include <tuple>
 
 #include "yeto/base/format.h"
+#include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/view/table.h"
@@ -300,7 +301,7 @@ std::string plan_summary(const ShapeAnswer& answer) {
   const Figures& figures = answer.plan.figures;
   std::string out = headline(answer) + price_line(answer.request, figures) + total_line(answer) +
                     budget_line(answer.request, figures) + worth_line(answer.model, answer.plan) +
-                    alternatives_text(answer) + risk_line(answer.plan) +
+                    exchange_lines(answer) + alternatives_text(answer) + risk_line(answer.plan) +
                     price_age_line(answer.plan) + layout_lines(answer);
   if (const auto& better = answer.better; better && figures.rl && answer.chosen.errors.empty() &&
                                           better->rounds_h > 1.1 * figures.rl->rounds_h) {

@@ -24,9 +24,10 @@ std::optional<double> number(const FlagValues& flags, std::string_view name, dou
 double bytes_on_wire(const FlagValues& flags, std::string_view name, double values) {
   const bool exact = config::is_rl(flags) && !flags.given("wire-dtype");
   const std::string codec = flags.text(name, exact ? "f32" : flags.text("wire-dtype"));
-  return codec == "q4"                                                    ? kQ4Bytes
-         : codec == "bf16" || (codec == "auto" && values >= kLargeValues) ? 2
-                                                                          : 4;
+  if (codec == "q2" || codec == "q4" || (codec == "auto" && config::exchanges_gradients(flags))) {
+    return codec == "q2" ? kQ2Bytes : kQ4Bytes;
+  }
+  return codec == "bf16" || (codec == "auto" && values >= kLargeValues) ? 2 : 4;
 }
 
 TrainShape train_shape(const FlagValues& flags) {
@@ -159,7 +160,8 @@ Copies copies_of(const FlagValues& flags, double values) {
   constexpr double kCommitBytesMax = 256 << 20;  // The rule of the syncer's --durability auto.
   const std::string durability = flags.text("durability");
   const bool each_merge =
-      durability == "commit" || (durability == "auto" && 12 * values <= kCommitBytesMax);
+      durability == "commit" || (durability == "auto" && 12 * values <= kCommitBytesMax &&
+                                 !config::exchanges_gradients(flags));
   const std::string outer = flags.text("outer");
   const bool rl = config::is_rl(flags);
   return {.checkpoint = {store_cloud(checkpoint_store(flags))},
@@ -314,9 +316,23 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   job.train.attention_only = targets == "attention" || (targets == "auto" && model.experts > 0);
   const double values = trained_values(model, job.train);
   job.exchange.values = values;
+  job.exchange.gradients = config::exchanges_gradients(flags);
+  if (!config::is_rl(flags)) {
+    job.exchange.fragments = job.exchange.gradients ? 1 : flags.number("fragments");
+    job.exchange.interval_steps = job.exchange.gradients ? 1 : flags.number("sync-interval-steps");
+  }
   job.exchange.bytes_up = bytes_on_wire(flags, "push-dtype", values);
   job.exchange.bytes_down = bytes_on_wire(flags, "bcast-dtype", values);
   job.copies = copies_of(flags, values);
+}
+
+double head_usd_h(const FlagValues& flags, const Workload& job, const std::string& cloud) {
+  if (flags.given("head-cost")) {
+    return flags.number("head-cost");
+  }
+  // Machines for general use cost about as much for each GB, whatever their size.
+  const double times = flags.number("syncer-memory", job.syncer_bytes() / 1e9) / kUsualHeadGb;
+  return is_rented(cloud) ? std::ceil(times) * PlanRequest{}.head_usd_h : 0;
 }
 
 Result<Workload> workload_of(const FlagValues& flags) {

@@ -11,6 +11,7 @@
 #include "yeto/base/words.h"
 #include "yeto/fleet/plan/rl_planner.h"
 #include "yeto/fleet/run/registry.h"
+#include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/market_data.h"
 #include "yeto/fleet/shape/shape.h"
@@ -154,15 +155,7 @@ Names place_syncer(FlagValues& flags, const Names& of_fleet, MarketData& clouds,
     setting.text = syncer_place(job);
     flags.set("syncer-region", std::move(setting));
   }
-  if (!flags.given("head-cost")) {
-    // Machines for general use cost about as much for each GB, whatever their size.
-    const double times = flags.number("syncer-memory", job.syncer_bytes() / 1e9) / kUsualHeadGb;
-    const double usual = PlanRequest{}.head_usd_h;
-    answer.request.head_usd_h = is_rented(job.syncer_cloud) ? std::ceil(times) * usual : 0;
-    if (is_rented(job.syncer_cloud) && times > 1) {
-      flags.set("head-cost", {strf("{:g}", answer.request.head_usd_h), "", "rule"});
-    }
-  }
+  answer.request.head_usd_h = head_usd_h(flags, job, job.syncer_cloud);
   return out;
 }
 
@@ -198,7 +191,7 @@ FlagTexts picks_of(const FlagValues& flags, const Job& asked, const Job& planned
     out.emplace_back("syncer-region", syncer_place(planned));
   }
   if (planned.exchange.bytes_up != asked.exchange.bytes_up) {
-    out.emplace_back("wire-dtype", "q4");
+    out.emplace_back("wire-dtype", planned.exchange.bytes_up == kQ2Bytes ? "q2" : "q4");
   }
   if (planned.exchange.interval_steps != asked.exchange.interval_steps) {
     out.emplace_back("sync-interval-steps", strf("{:g}", planned.exchange.interval_steps));
@@ -210,6 +203,26 @@ FlagTexts picks_of(const FlagValues& flags, const Job& asked, const Job& planned
     }
   }
   return out;
+}
+
+// Gives the flags what the planner has chosen. `asked` is the job that it began with.
+void set_picks(Job asked, const TrafficFreedom& freedom, FlagValues& flags, ShapeAnswer& answer) {
+  const PlanRequest& planned = answer.request;
+  const bool gradients = planned.job.exchange.gradients;
+  if (gradients && freedom.gradients) {
+    asked.exchange = freedom.gradients->exchange;
+    asked.copies.checkpoint_every_s = freedom.gradients->checkpoint_every_s;
+  }
+  if ((gradients || answer.other_exchange) && flags.text("exchange", "auto") == "auto") {
+    answer.picks.emplace_back("exchange", gradients ? "gradients" : "weights");
+  }
+  std::ranges::move(picks_of(flags, asked, planned.job), std::back_inserter(answer.picks));
+  for (const auto& [flag, value] : answer.picks) {
+    flags.set(flag, {value, "", "rule"});
+  }
+  if (!flags.given("head-cost") && planned.head_usd_h > PlanRequest{}.head_usd_h) {
+    flags.set("head-cost", {strf("{:g}", planned.head_usd_h), "", "rule"});
+  }
 }
 
 // A score for one island says little of several: what a fleet counts on is asked, and it is looked
@@ -263,6 +276,7 @@ void search_fleet(const TrafficFreedom& freedom, MarketData& clouds, ShapeAnswer
   }
   Purchases found = verified_purchases(answer, freedom, clouds);
   answer.request = std::move(found.chosen.request);
+  answer.other_exchange = std::move(found.other_exchange);
   answer.single = std::move(found.single);
   answer.quickest = std::move(found.quickest);
   const Plan& plan = answer.plan = std::move(found.chosen.plan);
@@ -421,7 +435,10 @@ void price_fleet(const FlagValues& flags, const TrafficFreedom& freedom, MarketD
   clouds.ask(asks_of(rent()), kAsksMax);
   const Plan untuned =
       job.rl ? rl_plan_of(answer.request, job.rl->layout, rent()) : plan_of(answer.request, rent());
-  answer.plan = tune_traffic(answer.request, freedom, untuned);
+  Purchases tuned = best_exchange(answer.request, freedom, job_size(answer), untuned);
+  answer.request = std::move(tuned.chosen.request);
+  answer.plan = std::move(tuned.chosen.plan);
+  answer.other_exchange = std::move(tuned.other_exchange);
   answer.better = job.rl ? best_layout(answer.request, answer.plan.islands) : std::nullopt;
   for (std::size_t seat = 0; seat < out.slots.size(); ++seat) {
     const std::vector<Island> ways = ways_to_rent(job_of(seat), out.slots[seat], kOffersMax);
@@ -561,6 +578,9 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
         strf("traffic is {:.0f} % of the price; it is cheapest with all islands{} in one region",
              100 * figures.traffic_usd_h() / usd_h, figures.rl ? " and the bucket" : ""));
   }
+  if (const std::optional<Together>& it = figures.together; it && it->batch < it->batch_min) {
+    notes.push_back(small_batch_note(it->batch, it->batch_min));
+  }
   if (!answer.plan.proved && !answer.plan.islands.empty()) {
     notes.push_back(strf("the search stopped early; the best fleet may be up to {:.1f} % better",
                          100 * answer.plan.gap));
@@ -649,7 +669,7 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const Data
   YETO_ASSIGN(out.request.job.hosts, hosts_for(out.chosen.slots));
   MarketData clouds(flags, out.chosen.notes);
   const Names of_fleet = open_market(flags, clouds, out);
-  const TrafficFreedom freedom =
+  TrafficFreedom freedom =
       traffic_freedom(flags, !of_fleet.empty(), place_syncer(flags, of_fleet, clouds, out));
   if (!of_fleet.empty()) {
     locate_buckets(flags, clouds, out.request.job);
@@ -657,16 +677,14 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const Data
   if (out.request.job.rl) {
     out.picks = out.layout_picks = settle_rl_layout(flags, out);
   }
+  allow_exchanges(flags, out, freedom);
   const Job asked = out.request.job;
   if (flags.has("gpu")) {
     price_fleet(flags, freedom, clouds, out);
   } else {
     search_fleet(freedom, clouds, out);
   }
-  std::ranges::move(picks_of(flags, asked, out.request.job), std::back_inserter(out.picks));
-  for (const auto& [flag, value] : out.picks) {
-    flags.set(flag, {value, "", "rule"});
-  }
+  set_picks(asked, freedom, flags, out);
   const Figures& figures = out.plan.figures;
   out.chosen.store_usd_h =
       figures.rl ? figures.traffic_usd_h() - figures.rl->sync_usd_h : figures.copies_usd_h;
@@ -782,6 +800,15 @@ ChosenFleet choose_fleet(FlagValues& flags, const DataSize& data) {
     }
     check_budget_of_hosts(flags, out);
     resolve_rl_dtype(flags, out.notes);
+    const ExchangeChoice choice =
+        exchange_by_flags(flags).value_or(exchange_on_own_machines(flags));
+    if (choice.gradients) {
+      flags.set("exchange", {"gradients", "", "rule"});
+    }
+    if (!choice.reason.empty()) {
+      out.notes.push_back(strf("--exchange auto -> {}: {}",
+                               choice.gradients ? "gradients" : "weights", choice.reason));
+    }
     plan_own_machines(flags, out);
     return out;
   }

@@ -18,9 +18,11 @@ struct ShapeAnswer;
 
 // What has been counted of the data.
 struct DataSize {
-  std::optional<double> tokens = {};    // Of all epochs.
-  std::optional<double> steps = {};     // Optimizer steps per island.
-  std::optional<double> examples = {};  // The images or clips of a diffusion job.
+  std::optional<double> tokens = {};         // Of all epochs.
+  std::optional<double> steps = {};          // Optimizer steps per island.
+  std::optional<double> examples = {};       // The images or clips of a diffusion job.
+  std::optional<double> batch = {};          // The global batch of gradient exchange, in samples.
+  std::optional<double> sample_tokens = {};  // Their mean length, for text.
 };
 
 struct ChosenFleet {
@@ -70,6 +72,8 @@ config::Facts local_model_facts(const FlagValues& flags);
 PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors);
 // Adds the model, and what depends on its size.
 void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job);
+// The hourly price of a head node on `cloud` with enough memory for the job.
+double head_usd_h(const FlagValues& flags, const Workload& job, const std::string& cloud);
 // What the job that the flags describe needs. Fails as size_model does.
 Result<Workload> workload_of(const FlagValues& flags);
 
@@ -96,6 +100,8 @@ struct ShapeAnswer {
   FlagTexts layout_picks;  // Those of them that are the backend and layout of RL.
   DataSize data;
   std::optional<Purchase> single, quickest;  // Of a search; see Purchases.
+  std::optional<Purchase> other_exchange;    // What --exchange auto did not choose,
+  std::string exchange_reason;               // or why it did not compare them.
 };
 // The one way from flags to a plan; they gain what they gain by choose_fleet. Errors of size_model.
 Result<ShapeAnswer> make_plan(FlagValues& flags, const DataSize& data = {});

@@ -22,6 +22,9 @@ std::string work_at_risk(const config::FlagValues& flags, int trainers) {
                "losing an island costs its steps since the last merge, about {} at most "
                "(--sync-interval-steps)",
                std::max<std::int64_t>(1, flags.integer("sync-interval-steps", 24)));
+  if (config::exchanges_gradients(flags)) {
+    island = "losing an island costs its part of one optimizer step";
+  }
   const std::string head = flags.text("syncer-region", "auto");
   if (head == "auto" || head == "local") {
     return island;

@@ -25,13 +25,14 @@ constexpr SftOnly kSftOnly[] = {
     {"data-format", "name the column of the prompts with --data-columns prompt=COLUMN"},
     {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",
      "remove it: RL trains on all generated tokens"},
+    {"global-batch-size", "set the batch with --rollout-batch-size and --rl-mini-batches"},
     {"sample-prompt", "remove it; yeto rl samples shows responses"},
     {"early-stop eval-worker log-every loader-threads pack-lookahead epoch-rows "
      "recipe-version stream-workers cache-store cache-max",
      "remove it"},
 };
 // The flags of the group "sync" that change no result, and those that no RL run has.
-constexpr std::string_view kSyncFlagsOfSft[] = {"lockstep", "roster", "data-sharding"};
+constexpr std::string_view kSyncFlagsOfSft[] = {"lockstep", "roster", "data-sharding", "exchange"};
 constexpr std::string_view kSyncFlagsOfRl[] = {"fragments", "streams",       "max-alone",
                                                "lease-ms",  "round-timeout", "max-buffer",
                                                "http",      "final-timeout"};

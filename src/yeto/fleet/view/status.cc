@@ -111,6 +111,7 @@ void fill_from_syncer(const std::optional<SyncerStatus>& status, RunStatus& out)
   }
   out.global_step = status->global_step;
   out.total_steps = status->total_steps;
+  out.gradients = status->gradients;
   const double stale_s = std::max(0.0, out.checked_at - status->updated_at);
   for (const SeatStatus& seat : status->seats) {
     for (IslandStatus& line : out.islands) {
@@ -199,7 +200,7 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
   }
   if (out.state == "SUCCEEDED" && out.facts.early_end.empty()) {
     out.progress = 1;
-  } else if (!out.progress) {
+  } else if (!out.progress || out.gradients) {  // There an island without a quota logs nothing.
     out.progress = furthest;
   }
   if (out.phase == "CONTROL_LOST") {
@@ -278,6 +279,21 @@ std::string best_version_text(const RunStatus& run) {
                               found, run.name);
 }
 
+std::string gradients_text(const GradientSteps& it) {
+  if (!it.batch || !it.stale_share || !it.step_s || !it.round_trip_s) {
+    return "";
+  }
+  std::string out = strf(
+      "  gradient exchange: global batch {}, {:.0f} % stale, step {:.2f} s, round trip {:.2f} s\n",
+      *it.batch, 100 * *it.stale_share, *it.step_s, *it.round_trip_s);
+  if (it.limited_by == "batch") {
+    out += "  islands wait, because the global batch is too small to keep them all busy\n";
+  } else if (it.limited_by == "round_trip") {
+    out += "  islands wait, because the round trip is slow and at most half a batch may be stale\n";
+  }
+  return out;
+}
+
 OrderedJson run_json(const RunStatus& run) {
   OrderedJson islands = OrderedJson::array();
   for (const IslandStatus& island : run.islands) {
@@ -328,6 +344,13 @@ OrderedJson run_json(const RunStatus& run) {
                      {"last_step_age_s", or_null(run.last_step_age_s)},
                      {"heldout_loss_before", value_json(run.facts.heldout_loss.before)},
                      {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
+  if (const std::optional<GradientSteps>& it = run.gradients) {
+    out["gradients"] = {{"batch", or_null(it->batch)},
+                        {"stale_share", or_null(it->stale_share)},
+                        {"step_s", or_null(it->step_s)},
+                        {"round_trip_s", or_null(it->round_trip_s)},
+                        {"limited_by", or_null(it->limited_by)}};
+  }
   if (run.rl) {
     out["rl"] = rl_json(*run.rl);
   }
@@ -380,6 +403,7 @@ std::string result_text(const RunStatus& run) {
   if (run.last_step_age_s) {
     out += strf("  last step logged {} ago\n", human_seconds(*run.last_step_age_s));
   }
+  out += run.gradients && !run.over ? gradients_text(*run.gradients) : "";
   const ScoreChange& loss = run.facts.heldout_loss;
   std::string scores = loss.before ? strf(", {:.4f} before training", loss.before->value) : "";
   if (loss.latest) {

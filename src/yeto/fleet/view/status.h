@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "yeto/fleet/run/assessment.h"
+#include "yeto/fleet/run/observed.h"
 #include "yeto/fleet/run/run_paths.h"
 #include "yeto/fleet/view/rl_status.h"
 
@@ -41,6 +42,7 @@ struct RunStatus {
   std::optional<double> progress, eta_s;  // From 0 to 1, and the seconds of training left.
   std::optional<double> last_step_age_s;  // Of the newest logged step, until the run is over.
   RunFacts facts;
+  std::optional<GradientSteps> gradients;
   std::vector<IslandStatus> islands;
   std::optional<RlStatus> rl;  // Only of an RL run, whose steps above are its rounds.
   double checked_at = 0;

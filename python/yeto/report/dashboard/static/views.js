@@ -186,6 +186,8 @@ function roundsTab({ run }) {
   }
   const axis = { name: "steps", title: "round", at: (_, ts, step) => step };
   const line = (label, key) => [{ label, color: color(0), points: curve(run, series, key, axis) }];
+  const percentages = { zero: true, top: 100, format: (value) => `${compact(value)}%` };
+  const stale = line("Stale", "stale_share");
   const all = reasons.reduce((sum, [, count]) => sum + count, 0);
   const members = (round) => {
     const mark = ({ id }) => {
@@ -208,7 +210,8 @@ function roundsTab({ run }) {
       card("Why rounds closed", null, h("div.reasons", reasons.map(([reason, count]) =>
         [h("span", words(reason || "other")), h("b", whole(count)), meter(count / all)])), mostMissed(run, 3)),
       chartCard("Seconds until a round closed", line("Seconds", "round_s"), axis, { zero: true }),
-      chartCard("Participation", line("Merged", "participation"), axis, { zero: true, top: 100, format: (value) => `${compact(value)}%` })),
+      chartCard("Participation", line("Merged", "participation"), axis, percentages),
+      stale[0].points.some(({ y }) => y != null) && chartCard("Share of the batch trained on stale weights", stale, axis, percentages)),
     card("Recent rounds", note(`${plural(commits, "round")} merged`), table([
       ["Round", (round) => whole(round.round), "number"],
       ["Closed", (round) => clock(round.ts)],

@@ -1,0 +1,171 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/plan/gradients.h"
+
+#include <algorithm>
+#include <cmath>
+#include <set>
+#include <string>
+#include <utility>
+
+namespace yeto::fleet {
+namespace {
+
+// Encoding at the island, the optimizer and decoding take about as long as summing so many pushes.
+constexpr double kOtherPasses = 4;
+constexpr double kSmallerFleet = 0.75;  // From one fleet's price to the budget of the next.
+constexpr int kFleetSizesMax = 6;
+constexpr std::size_t kRegionsMax = 3;
+
+// From an island's push to its new weights. All islands use the syncer's link at the same time.
+double round_trip_of(const Link& link, double islands, const Exchange& exchange,
+                     const Priors& priors) {
+  const auto transfer = [&](double bytes, double bit_s) {
+    return 8 * exchange.values * bytes /
+           std::min(priors.link_used * bit_s, priors.syncer_used * priors.syncer_bit_s / islands);
+  };
+  return 2 * link.round_trip_s + transfer(exchange.bytes_up, link.up_bit_s) +
+         transfer(exchange.bytes_down, link.down_bit_s) +
+         exchange.values * (islands + kOtherPasses) / priors.merge_values_s;
+}
+
+double worth_per_usd(const Purchase& one) {
+  const Figures& figures = one.plan.figures;
+  return figures.together.value_or(Together{}).worth_tokens_per_s /
+         std::max(total_usd_h(one.request, figures), 1e-6);
+}
+
+bool keeps_budget(const Purchase& one) {
+  return one.request.budgeted(one.plan.figures) <= one.request.usd_h_max.value_or(HUGE_VAL);
+}
+
+void add_fleet_sizes(PlanRequest request, std::vector<Plan>& out) {
+  for (int size = 0; size < kFleetSizesMax; ++size) {
+    Plan plan = best_fleet(request);
+    if (plan.islands.empty()) {
+      return;
+    }
+    request.usd_h_max = kSmallerFleet * request.budgeted(plan.figures);
+    out.push_back(std::move(plan));
+  }
+}
+
+}  // namespace
+
+Together step_together(std::span<const Pace> islands, const Exchange& exchange,
+                       const Priors& priors) {
+  const auto count = static_cast<double>(islands.size());
+  const double slowest = std::ranges::min(islands, {}, &Pace::tokens_per_s).tokens_per_s;
+  const auto rate_of = [&](const Pace& it) {
+    return exchange.lockstep ? slowest : it.tokens_per_s;
+  };
+  Together out;
+  double rate = 0;
+  double gpus = 0;
+  double own_tokens = 0;  // In the steps that the islands would take alone.
+  for (const Pace& pace : islands) {
+    rate += rate_of(pace);
+    gpus += pace.gpus;
+    own_tokens += pace.step_tokens;
+    out.round_trip_s += rate_of(pace) * round_trip_of(pace.link, count, exchange, priors);
+  }
+  out.round_trip_s /= rate;
+  out.batch = exchange.batch > 0 ? exchange.batch : std::round(own_tokens / exchange.sample_tokens);
+  out.batch_min = kSamplesPerGpuMin * gpus;
+  const double tokens = std::max(out.batch, 1.0) * exchange.sample_tokens;
+  const double computing_s = tokens / (rate * std::clamp(out.batch / gpus, 1 / gpus, 1.0));
+  if (out.batch >= out.batch_min && !exchange.lockstep && exchange.max_lag > 0) {
+    out.stale_share = std::min(out.round_trip_s / computing_s, 0.5);
+  }
+  out.interval_s = (1 - out.stale_share) * computing_s + out.round_trip_s;
+  out.tokens_per_s = tokens / out.interval_s;
+  const double kept = (1 - priors.stale_loss * std::pow(out.stale_share, 1.5)) *
+                      (exchange.bytes_up < kQ4Bytes ? 1 - priors.q2_loss : 1);
+  const bool waits = out.round_trip_s > 0.5 * computing_s;
+  for (const Pace& pace : islands) {
+    const double working = out.tokens_per_s / rate * rate_of(pace) / pace.tokens_per_s;
+    const bool lags =
+        round_trip_of(pace.link, count, exchange, priors) > (exchange.max_lag + 1) * out.interval_s;
+    out.shares.push_back({1, working, lags ? 0 : working * kept, kHour / out.interval_s,
+                          waits ? "rounds" : "steps"});
+    out.worth_tokens_per_s += pace.tokens_per_s * out.shares.back().worth;
+  }
+  return out;
+}
+
+Purchase with_gradients(const PlanRequest& asked, const TrafficFreedom& freedom,
+                        const Plan& fleet) {
+  const GradientSettings settings = freedom.gradients.value_or(GradientSettings{});
+  TrafficFreedom fixed = freedom;
+  fixed.codec = fixed.interval = false;
+  const auto purchase = [&](const Exchange& exchange) {
+    Purchase out{asked, {}};
+    out.request.job.exchange = exchange;
+    out.request.job.copies.checkpoint_every_s = settings.checkpoint_every_s;
+    out.request.head_usd_h = settings.head_usd_h;
+    out.plan = tune_traffic(out.request, fixed, fleet);
+    return out;
+  };
+  Purchase usual = purchase(settings.exchange);
+  const Figures& figures = usual.plan.figures;
+  // Two bits cost some quality, which only dear traffic justifies.
+  const bool is_dear =
+      figures.egress_usd_h > kTrafficShareMax * total_usd_h(usual.request, figures);
+  if (!freedom.codec || !is_dear) {
+    return usual;
+  }
+  Exchange coarse = settings.exchange;
+  coarse.bytes_up = coarse.bytes_down = kQ2Bytes;
+  Purchase other = purchase(coarse);
+  const auto rank = [](const Purchase& it) {
+    return std::pair(keeps_budget(it), worth_per_usd(it));
+  };
+  return rank(other) > rank(usual) ? other : usual;
+}
+
+std::vector<Plan> gradient_fleets(const PlanRequest& asked) {
+  PlanRequest ideal = asked;  // Its islands add up, and exchange nothing.
+  ideal.top = 1;
+  ideal.islands_min = std::max(2, ideal.islands_min);
+  ideal.job.priors.islands_loss = ideal.job.priors.interval_loss = 0;
+  ideal.job.exchange.values = 0;
+  std::vector<Plan> out;
+  add_fleet_sizes(ideal, out);
+  std::vector<Island> candidates = candidates_for(ideal).candidates;
+  std::ranges::stable_sort(candidates, {},
+                           [](const Island& it) { return it.usd_h.value_or(0) / it.tflops; });
+  std::set<std::string> regions;
+  for (const Island& island : candidates) {
+    const std::string region = island.offer->cloud + ":" + island.offer->region;
+    if (regions.size() < kRegionsMax && regions.insert(region).second) {
+      ideal.clouds = {island.offer->cloud};
+      ideal.regions = {region};
+      add_fleet_sizes(ideal, out);
+    }
+  }
+  return out;
+}
+
+bool prefers_gradients(const Purchase& gradients, const Purchase& weights, const JobSize& size) {
+  const std::optional<Together>& together = gradients.plan.figures.together;
+  if (!together || gradients.plan.islands.size() < 2 || !keeps_budget(gradients) ||
+      std::ranges::count(together->shares, 0.0, &Share::worth) > 0 ||
+      !std::ranges::all_of(gradients.plan.islands, &Island::fits_host)) {
+    return false;
+  }
+  const PlanRequest& limits = gradients.request;
+  const JobTotal ours = job_total(limits, gradients.plan, size).value_or(JobTotal{});
+  const JobTotal theirs = job_total(weights.request, weights.plan, size).value_or(JobTotal{});
+  const auto is_cut_short = [&](const JobTotal& total) {
+    return total.hours > limits.hours_max.value_or(HUGE_VAL) ||
+           total.usd > limits.usd_max.value_or(HUGE_VAL);
+  };
+  if (is_cut_short(ours) && !is_cut_short(theirs)) {
+    return false;
+  }
+  constexpr double kNearly = 1 + kSlowerShareMax;
+  return worth_per_usd(gradients) >= worth_per_usd(weights) ||
+         (ours.hours < kNearly * theirs.hours &&
+          ours.usd.value_or(0) <= kNearly * theirs.usd.value_or(0));
+}
+
+}  // namespace yeto::fleet

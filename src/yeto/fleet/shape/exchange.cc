@@ -1,0 +1,155 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/fleet/shape/exchange.h"
+
+#include <algorithm>
+
+#include "yeto/base/format.h"
+#include "yeto/config/conditions.h"
+#include "yeto/fleet/spec/backends.h"
+
+namespace yeto::fleet {
+namespace {
+
+// The machines that the islands of --gpu may get.
+std::vector<Slot> possible_slots(const FlagValues& flags) {
+  std::vector<Slot> out;
+  for (const Slot& slot : parse_fleet(flags.text("gpu")).fleet.slots) {
+    std::ranges::copy(choices_of(slot), std::back_inserter(out));
+  }
+  return out;
+}
+
+// Why this command must keep its meaning with weights, or an empty text.
+std::string need_for_weights(const FlagValues& flags) {
+  for (const config::FlagSpec& spec : config::flag_table()) {
+    if (flags.given(spec.name) && spec.only_with.ends_with("exchange!=gradients")) {
+      return strf("--{} applies only to weights", spec.name);
+    }
+  }
+  if (flags.has("total-steps") || flags.on("lockstep")) {
+    return strf("--{} would mean something else with gradients",
+                flags.on("lockstep") ? "lockstep" : "total-steps");
+  }
+  if (const std::string name = flags.text("optimizer"); name != "adamw" && name != "muon") {
+    return "the syncer has no --optimizer " + name;
+  }
+  if (flags.text("recipe-version") == "1") {
+    return "--recipe-version 1 trains as release 0.1.0 did";
+  }
+  if (flags.integer("external-learners") > 0) {
+    return "the links and programs of --external-learners are unknown";
+  }
+  for (const Slot& slot : flags.has("gpu") ? possible_slots(flags) : std::vector<Slot>(1)) {
+    const std::string name = backend_of(flags, slot);
+    if (name != "torch" && name != "fsdp" && name != "mlx" && name != "megatron") {
+      return strf("the backend {} may not support gradients", name);
+    }
+  }
+  return {};
+}
+
+Workload workload_with(FlagValues flags, const char* exchange, const ShapeAnswer& answer) {
+  flags.set("exchange", {exchange, "", "rule"});
+  Workload out = static_cast<const Workload&>(answer.request.job);
+  add_model(flags, answer.model, out);
+  return out;
+}
+
+std::string worth_and_price(const SizedModel& model, const PlanRequest& request, const Plan& plan) {
+  return strf("{} for {:.2f} $/h",
+              speed_text(model, plan.figures.together.value_or(Together{}).worth_tokens_per_s),
+              total_usd_h(request, plan.figures));
+}
+
+}  // namespace
+
+bool has_known_links(const FlagValues& flags) {
+  const auto rents = [](const Slot& slot) { return is_rented(slot.cloud); };
+  return !flags.has("gpu") || std::ranges::any_of(possible_slots(flags), rents) ||
+         flags.has("uplink") || flags.has("downlink");
+}
+
+std::optional<ExchangeChoice> exchange_by_flags(const FlagValues& flags) {
+  const std::string asked = flags.text("exchange", "auto");
+  const bool is_alone = flags.has("gpu") && parse_fleet(flags.text("gpu")).fleet.slots.size() < 2;
+  if (asked != "auto" || is_alone || config::is_rl(flags) || flags.has("resume-run") ||
+      flags.has("resume-from")) {
+    return ExchangeChoice{asked == "gradients", ""};
+  }
+  if (std::string need = need_for_weights(flags); !need.empty()) {
+    return ExchangeChoice{false, std::move(need)};
+  }
+  return has_known_links(flags) ? std::nullopt : std::optional(exchange_on_own_machines(flags));
+}
+
+ExchangeChoice exchange_on_own_machines(const FlagValues& flags) {
+  const std::vector<Slot> slots = possible_slots(flags);
+  if (std::ranges::count(slots, "local", &Slot::cloud) < std::ssize(slots) ||
+      flags.text("syncer-region").starts_with("ssh:")) {
+    return {false,
+            "the speed of your links is unknown; yeto shape with --uplink and --downlink compares "
+            "both exchanges"};
+  }
+  if (flags.text("tuning") == "full" &&
+      std::ranges::count(slots, "cpu", &Slot::gpu) < std::ssize(slots)) {
+    return {false, "the syncer's CPU cannot update a whole model as fast as GPUs train it"};
+  }
+  return {true, "all islands are on this machine, so they can share every step"};
+}
+
+void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedom& freedom) {
+  std::optional<ExchangeChoice> choice = exchange_by_flags(flags);
+  const DataSize& data = answer.data;
+  const bool is_per_island = flags.has("batch-tokens") || flags.text("grad-accum") != "auto";
+  const double batch =
+      is_per_island ? 0 : flags.number("global-batch-size", data.batch.value_or(0));
+  if (!choice && !is_per_island && batch == 0) {
+    choice = {false,
+              "gradients are considered only if the batch is known, from readable --data or "
+              "--global-batch-size"};
+  }
+  answer.exchange_reason = choice ? choice->reason : "";
+  if (choice && !choice->gradients) {
+    return;
+  }
+  Job& job = answer.request.job;
+  Workload gradients = workload_with(flags, "gradients", answer);
+  gradients.exchange.batch = batch;
+  gradients.exchange.sample_tokens = data.sample_tokens.value_or(job.train.seq_len);
+  freedom.gradients = {gradients.exchange, gradients.copies.checkpoint_every_s,
+                       head_usd_h(flags, gradients, job.syncer_cloud), choice.has_value()};
+  job.exchange = workload_with(flags, "weights", answer).exchange;
+}
+
+std::string exchange_lines(const ShapeAnswer& answer) {
+  const bool gradients = answer.request.job.exchange.gradients;
+  const std::optional<Together>& together = answer.plan.figures.together;
+  if (answer.request.job.rl || (answer.plan.islands.size() < 2 && !gradients)) {
+    return "";
+  }
+  std::string out = strf("exchange   {}{}{}\n", gradients ? "gradients" : "weights",
+                         answer.exchange_reason.empty() ? "" : ": ", answer.exchange_reason);
+  if (const std::optional<Purchase>& other = answer.other_exchange; other && together) {
+    out.pop_back();
+    out += strf(": worth {}; {} would be worth {}\n",
+                worth_and_price(answer.model, answer.request, answer.plan),
+                gradients ? "weights" : "gradients",
+                worth_and_price(answer.model, other->request, other->plan));
+  }
+  if (gradients && together) {
+    out += strf(
+        "           a global batch of {:.0f} takes {:.1f} s; the round trip takes {:.1f} s, and "
+        "{:.0f} % of a batch is stale\n",
+        together->batch, together->interval_s, together->round_trip_s, 100 * together->stale_share);
+  }
+  return out;
+}
+
+std::string small_batch_note(double batch, double batch_min) {
+  return strf(
+      "a global batch of {:.0f} is too small to keep this fleet busy; use fewer "
+      "devices, or --global-batch-size {:.0f} or more",
+      batch, batch_min);
+}
+
+}  // namespace yeto::fleet

@@ -1,0 +1,33 @@
+// SPDX-License-Identifier: Apache-2.0
+// Decides --exchange auto as far as that needs no estimate, and explains the decision.
+#pragma once
+
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "yeto/fleet/shape/shape.h"
+
+namespace yeto::fleet {
+
+struct ExchangeChoice {
+  bool gradients = false;
+  std::string reason;  // Empty if the user has chosen, or there is nothing to choose.
+};
+
+// Whether machines are rented, or the flags describe the links.
+bool has_known_links(const FlagValues& flags);
+// Nothing if the planner has to compare both.
+std::optional<ExchangeChoice> exchange_by_flags(const FlagValues& flags);
+// For a launch on the user's own machines, which makes no estimate.
+ExchangeChoice exchange_on_own_machines(const FlagValues& flags);
+
+// Says in `freedom` which exchanges the planner may choose, and gives the job that of weights.
+void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedom& freedom);
+
+// The summary's lines about the exchange.
+std::string exchange_lines(const ShapeAnswer& answer);
+// For a global batch below `batch_min` samples.
+std::string small_batch_note(double batch, double batch_min);
+
+}  // namespace yeto::fleet
