@@ -321,8 +321,8 @@ LearnerCheck parse_learner_check(const std::string& text) {
         out.warnings.begin(),
         strf("{} rows have no trained tokens and are skipped: {}", without, places));
   }
-  out.gradient_batch = number_of(word("global_batch"));
-  out.gradient_batch_tokens = number_of(word("global_batch_tokens"));
+  out.gradient_batch = number_of(word("gradient_batch_samples"));
+  out.gradient_batch_tokens = number_of(word("gradient_batch_tokens"));
   add_row_findings(json, out);
   return out;
 }
@@ -354,8 +354,9 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   // A batch that is given per device must not change with the machines that an island gets.
   const Json report = try_parse_json<Json>(record.check_json);
   if (config::exchanges_gradients(record.flags) && !record.flags.has("global-batch-size") &&
-      member(report, "global_batch_follows_fleet") == true) {
-    set_by_rule(record.flags, "global-batch-size", text_of(member(report, "global_batch")));
+      member(report, "gradient_batch_is_per_island") == true) {
+    set_by_rule(record.flags, "global-batch-size",
+                text_of(member(report, "gradient_batch_samples")));
     // The recipe that is compared with a parent's must have that flag too.
     return launch.start ? run_learner_check(launch, context) : Unit{};
   }
