@@ -69,15 +69,21 @@ ops::Outcome<int> search(const FlagValues& values, bool json) {
   YETO_ASSIGN(sim::SeedSearch range, parse_seeds(values.text("seeds")));
   YETO_ASSIGN(const sim::Trace trace, parse_trace(values.text("trace")));
   set_log_level(LogLevel::kError);
+  range.gradients = values.text("exchange") == "gradients";
+  const auto change = [&](sim::Plan& plan) {
+    return range.gradients ? draw_gradients(plan) : void();
+  };
   if (trace.out != nullptr && !json) {
     for (std::uint64_t seed = range.first; seed <= range.last; ++seed) {
       std::printf("seed %llu\n", static_cast<unsigned long long>(seed));
-      const sim::Outcome outcome = sim::World(sim::plan_of_seed(seed), trace).run();
+      sim::Plan plan = sim::plan_of_seed(seed);
+      change(plan);
+      const sim::Outcome outcome = sim::World(plan, trace).run();
       std::printf("%s\n", outcome.good() ? "all invariants held" : outcome.violation.c_str());
     }
   }
   const Nanos began = monotonic_now();
-  const sim::SeedReport found = sim::run_seeds(range.first, range.last);
+  const sim::SeedReport found = sim::run_seeds(range.first, range.last, change);
   range.took_s = seconds(monotonic_now() - began);
   print_answer(json ? search_json(range, found) : search_text(range, found));
   return found.good() ? 0 : 1;
@@ -123,9 +129,12 @@ Result<sim::PlanningOptions> read_plan(const FlagValues& values) {
   sim::PlanningOptions out;
   out.learners = static_cast<std::uint32_t>(values.integer("learners"));
   YETO_ASSIGN(out.params, parse_params(values.text("params")));
-  out.fragments = static_cast<std::uint32_t>(values.integer("fragments"));
-  YETO_ASSIGN(out.codec, codec::codec_from_name(values.text("codec")));
-  out.sync_interval_steps = static_cast<std::uint32_t>(values.integer("sync-interval-steps"));
+  out.gradients = values.text("exchange") == "gradients";
+  out.fragments = out.gradients ? 1 : static_cast<std::uint32_t>(values.integer("fragments"));
+  YETO_ASSIGN(out.codec,
+              codec::codec_from_name(values.text("codec", out.gradients ? "q4" : "bf16")));
+  out.sync_interval_steps =
+      out.gradients ? 1 : static_cast<std::uint32_t>(values.integer("sync-interval-steps"));
   out.pipeline = static_cast<std::uint32_t>(values.integer("pipeline"));
   out.quorum =
       values.text("quorum") == "auto" ? 0 : static_cast<std::uint32_t>(values.integer("quorum"));

@@ -52,6 +52,26 @@ class Cell:
         return " ".join(parts) or "centre"
 
 
+@dataclass(frozen=True)
+class Fleet:
+    """Islands that exchange gradients. Together they compute one global batch a second."""
+
+    name: str
+    speeds: tuple[float, ...] = (1,) * 8
+    round_trips_s: tuple[float, ...] = (0.25,) * 8  # A push and a broadcast.
+    jitter: float = 0.1  # Each micro-batch is longer or shorter by up to this share.
+    # An island, when its machine vanishes without notice, and for how many seconds.
+    preemptions: tuple[tuple[int, float, float], ...] = ()
+
+
+EVEN = Fleet("even")
+ROUGH = Fleet(
+    "rough",
+    speeds=(1, 1, 2, 2, 3, 3, 4, 4),
+    round_trips_s=(0.25, 0.25, 1.0, 0.25, 0.25, 0.25, 0.25, 0.25),
+    preemptions=((7, 50.0, 30.0), (4, 120.0, 30.0)),
+)
+
 CENTRE = Cell()
 EIGHT = replace(CENTRE, islands=8)
 MUON = replace(EIGHT, optimizer="muon")

@@ -9,7 +9,7 @@ times, so their steps are computed together (see islands.py).
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -33,12 +33,21 @@ WARMUP = 10
 EVALUATED_ROWS = 512
 
 
+Curve = list[tuple[float, float]]  # Virtual seconds and held-out loss.
+
+
 @dataclass(frozen=True)
 class Result:
     held_out_loss: float
-    late_share: float  # of the pushes that were merged: what was carried
-    bytes_pushed: int
-    bytes_broadcast: int
+    curve: Curve = field(default_factory=list)
+    bytes_pushed: int = 0
+    used_share: float = 1.0  # Of the compute that was up: what went into the model.
+    stale_share: float = 0.0
+
+
+def is_plotted(cell: Cell, seed: int, steps_done: int) -> bool:
+    """Whether the run is evaluated at this point, for its curve."""
+    return (cell.islands, cell.lora, seed) == (8, 0, 0) and steps_done in (12, 24, 48, 96, 144)
 
 
 class Task:
@@ -101,25 +110,28 @@ def muon_for(model: Islands) -> Muon:
     return Muon(groups, model.optimizer.defaults["betas"])
 
 
-def synchronous(task: Task, regime: Regime, cell: Cell, seed: int) -> float:
-    """Held-out loss of one model that sees the rows of all islands in each step."""
+def synchronous(task: Task, regime: Regime, cell: Cell, seed: int) -> Result:
+    """One model that sees the rows of all islands in each step, which takes a second."""
     model = task.model(regime, cell, 1)
     generator = torch.Generator().manual_seed(1000 + seed)
+    curve: Curve = []
     for step in range(STEPS):
         rows = task.rows(task.corpus.code, generator, cell.islands * ROWS)
         model.step(rows[None], cosine_with_warmup(step, STEPS, WARMUP))
-    return model.held_out_loss(task.held_out())
+        if step + 1 == STEPS or is_plotted(cell, seed, step + 1):
+            curve.append((step + 1, model.held_out_loss(task.held_out())))
+    return Result(curve[-1][1], curve)
 
 
 class Trainer:
     """The optimizer steps of all islands, as `simulate` asks for them."""
 
     def __init__(self, task: Task, regime: Regime, cell: Cell, seed: int):
-        self.task = task
+        self.task, self.cell, self.seed = task, cell, seed
         self.model = task.model(regime, cell, cell.islands)
         self.generator = torch.Generator().manual_seed(1000 + seed)
         self.steps_done = 0
-        self.trained: dict[str, torch.Tensor] = {}
+        self.curve: Curve = []
 
     def step(self, island: int, step: int, tensors: list[list[Any]]) -> None:
         """Step `step` (0, 1, …) of an island; `tensors[m]` are island m's flat f32 arrays."""
@@ -130,6 +142,10 @@ class Trainer:
                     for m in range(self.model.count):
                         value = self.model.values[name][m]
                         value.copy_(torch.from_numpy(tensors[m][index]).view_as(value))
+            if is_plotted(self.cell, self.seed, step):
+                mean = {name: value.detach().mean(0) for name, value in self.model.values.items()}
+                average = Islands(self.task.shape, mean, 1, 0.0, self.model.frozen)
+                self.curve.append((step, average.held_out_loss(self.task.held_out())))
             share = cosine_with_warmup(min(step, STEPS - 1), STEPS, WARMUP)
             rows = self.task.rows(self.task.corpus.code, self.generator, self.model.count * ROWS)
             self.model.step(rows.view(self.model.count, ROWS, -1), share)
@@ -171,10 +187,5 @@ def islands(task: Task, regime: Regime, cell: Cell, seed: int) -> Result:
         for (name, value), flat in zip(first.items(), report["values"], strict=True)
     }
     final = Islands(task.shape, values, 1, regime.lr, frozen=start.frozen)
-    merged = report["pushes_merged"]
-    return Result(
-        final.held_out_loss(task.held_out()),
-        report["pushes_carried"] / merged if merged else 0.0,
-        report["bytes_in"],
-        report["bytes_out"],
-    )
+    loss = final.held_out_loss(task.held_out())
+    return Result(loss, [*trainer.curve, (STEPS, loss)], report["bytes_in"])

@@ -1,21 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 // sync/sim as yeto._core.simulate: the real core, jobs and clients of one run in this process and
-// in virtual time, around optimizer steps that Python makes.
+// in virtual time, around optimizer steps or gradients that Python computes.
 #include <nanobind/nanobind.h>
 #include <nanobind/ndarray.h>
 #include <nanobind/stl/function.h>
 #include <nanobind/stl/pair.h>
 #include <nanobind/stl/string.h>
+#include <nanobind/stl/tuple.h>
 #include <nanobind/stl/vector.h>
 
 #include <algorithm>
 #include <functional>
+#include <optional>
 #include <string>
+#include <tuple>
 #include <utility>
 #include <vector>
 
 #include "arrays.h"
 #include "bindings.h"
+#include "recipe.h"
 #include "yeto/base/format.h"
 #include "yeto/codec/codec.h"
 #include "yeto/sync/sim/world.h"
@@ -34,6 +38,8 @@ using sync::sim::World;
 using Values = std::vector<float>;
 using FloatArray = nb::ndarray<nb::numpy, float, nb::ndim<1>, nb::c_contig>;
 using OnStep = std::function<void(std::uint32_t, std::uint64_t, nb::list)>;
+using OnGradient = std::function<std::vector<FloatArray>(std::uint64_t, std::uint64_t, nb::object)>;
+using Shapes = std::vector<std::pair<std::string, std::vector<std::uint64_t>>>;
 
 template <class T>
 T or_value_error(Result<T> result) {
@@ -78,11 +84,65 @@ Plan plan_of(const nb::dict& settings, std::vector<TensorSpec> tensors) {
   return plan;
 }
 
+Plan gradient_plan_of(const nb::dict& settings, std::vector<TensorSpec> tensors) {
+  Plan plan;
+  plan.seed = nb::cast<std::uint64_t>(settings["seed"]);
+  plan.layout = or_value_error(make_layout(std::move(tensors), {.fragments = 1}));
+  const wire::Recipe recipe = recipe_of(settings["recipe"]);
+  use_gradients(plan, recipe.training.batch);
+  plan.training = recipe.training;
+  plan.core.total_steps = recipe.training.max_steps;
+  const CodecId id =
+      or_value_error(codec::codec_from_name(nb::cast<std::string>(settings["codec"])));
+  plan.core.push_codec = plan.core.broadcast_codec = id;
+  const auto bytes = static_cast<double>(codec::encoded_bytes(id, plan.layout.values()));
+  using Times = std::vector<std::pair<double, double>>;
+  for (const auto& [micro_batch_s, round_trip_s] : nb::cast<Times>(settings["islands"])) {
+    if (!(micro_batch_s > 0 && round_trip_s > 0)) {
+      throw nb::value_error("the times of an island must be greater than 0");
+    }
+    IslandShape& island = plan.islands.emplace_back();
+    island.seat = static_cast<sync::Seat>(plan.islands.size() - 1);
+    island.micro_batch = recipe.micro_batch;
+    island.step = from_seconds(micro_batch_s);
+    island.step_jitter = nb::cast<double>(settings["jitter"]);
+    // Each of the two transfers crosses the link three times: OFFER, HAVE and the data.
+    island.link = {bytes / (0.44 * round_trip_s), from_seconds(0.02 * round_trip_s)};
+  }
+  plan.core.learners = static_cast<std::uint32_t>(plan.islands.size());
+  using Preemptions = std::vector<std::tuple<std::uint32_t, double, double>>;
+  for (const auto& [island, at_s, away_s] : nb::cast<Preemptions>(settings["preemptions"])) {
+    if (island >= plan.core.learners || !(at_s >= 0 && away_s > 0)) {
+      throw nb::value_error("a preemption needs an island of the run, a time and a duration");
+    }
+    plan.faults.push_back(
+        {sync::sim::FaultKind::kCrashIsland, island, from_seconds(at_s), from_seconds(away_s)});
+  }
+  return plan;
+}
+
+void check_arrays(const Layout& layout, const std::vector<FloatArray>& arrays, const char* what) {
+  if (arrays.size() != layout.tensors.size()) {
+    throw nb::value_error(strf("exactly one array of {} is needed for each tensor", what).c_str());
+  }
+  for (std::size_t i = 0; i < arrays.size(); ++i) {
+    if (arrays[i].size() != layout.tensors[i].values()) {
+      throw nb::value_error(strf("{} of {}: {} where the shape has {}", what,
+                                 layout.tensors[i].name, arrays[i].size(),
+                                 layout.tensors[i].values())
+                                .c_str());
+    }
+  }
+}
+
 // Tensors of the islands as Python sees them, and the way between them and the fragments.
 class Trainer final : public sync::sim::Observer {
  public:
-  Trainer(const Layout& layout, std::uint32_t islands, OnStep on_step)
-      : layout_(layout), on_step_(std::move(on_step)), tensors_(islands) {
+  Trainer(const Layout& layout, std::uint32_t islands, OnStep on_step, OnGradient on_gradient)
+      : layout_(layout),
+        on_step_(std::move(on_step)),
+        on_gradient_(std::move(on_gradient)),
+        tensors_(islands) {
     for (std::vector<Values>& island : tensors_) {
       for (const TensorSpec& tensor : layout_.tensors) {
         island.emplace_back(tensor.values());
@@ -109,6 +169,22 @@ class Trainer final : public sync::sim::Observer {
     on_step_(island, step, views_);
     scatter(tensors_[island], values.local());
   }
+  void on_gradient(std::uint64_t samples, std::uint64_t version, IslandValues& values) override {
+    gather(values.local(), tensors_[0]);
+    const std::vector<FloatArray> arrays = on_gradient_(samples, version, views_[0]);
+    check_arrays(layout_, arrays, "gradients");
+    const std::span<float> sum = values.gradient();
+    std::ranges::transform(sum, fragments_of(arrays).front(), sum.begin(), std::plus<>());
+  }
+  void on_tape(const sync::TapeRecord& record, Nanos /*now*/) override {
+    const auto* round = std::get_if<sync::TapeRound>(&record);
+    if (round != nullptr && round->step) {
+      first_launch_ = first_launch_.value_or(round->launched);
+      steps_.append(nb::make_tuple(seconds(round->committed_at - *first_launch_),
+                                   round->step->samples, round->step->stale_share));
+    }
+  }
+  const nb::list& steps() const { return steps_; }
   // Tensors of the island's values now.
   const std::vector<Values>& read(std::uint32_t island) {
     gather(world_->island(island).values()->local(), tensors_[island]);
@@ -148,36 +224,27 @@ class Trainer final : public sync::sim::Observer {
 
   const Layout layout_;
   const OnStep on_step_;
+  const OnGradient on_gradient_;
+  std::optional<Nanos> first_launch_;
+  nb::list steps_;
   World* world_ = nullptr;
   std::uint64_t next_step_ = 0;
   std::vector<std::vector<Values>> tensors_;
   nb::list views_;
 };
 
-void check_initial(const Layout& layout, const std::vector<FloatArray>& initial) {
-  if (initial.size() != layout.tensors.size()) {
-    throw nb::value_error("exactly one array of initial values is needed for each tensor");
-  }
-  for (std::size_t i = 0; i < initial.size(); ++i) {
-    if (initial[i].size() != layout.tensors[i].values()) {
-      throw nb::value_error(strf("initial values of {}: {} where the shape has {}",
-                                 layout.tensors[i].name, initial[i].size(),
-                                 layout.tensors[i].values())
-                                .c_str());
-    }
-  }
-}
-
-nb::dict simulate(const nb::dict& settings,
-                  const std::vector<std::pair<std::string, std::vector<std::uint64_t>>>& tensors,
-                  const std::vector<FloatArray>& initial, OnStep on_step) {
+std::vector<TensorSpec> specs_from(const Shapes& tensors) {
   std::vector<TensorSpec> specs;
   for (const auto& [name, shape] : tensors) {
     specs.push_back({name, shape});
   }
-  Plan plan = plan_of(settings, std::move(specs));
-  check_initial(plan.layout, initial);
-  Trainer trainer(plan.layout, plan.core.learners, std::move(on_step));
+  return specs;
+}
+
+nb::dict run_plan(Plan plan, const std::vector<FloatArray>& initial, OnStep on_step,
+                  OnGradient on_gradient) {
+  check_arrays(plan.layout, initial, "initial values");
+  Trainer trainer(plan.layout, plan.core.learners, std::move(on_step), std::move(on_gradient));
   plan.initial = trainer.fragments_of(initial);
   World world(plan, {}, &trainer);
   trainer.watch(world);
@@ -186,8 +253,12 @@ nb::dict simulate(const nb::dict& settings,
     throw nb::value_error(
         strf("the simulated run failed: {} {}", outcome.violation, outcome.end_reason).c_str());
   }
+  std::uint32_t survivor = 0;
+  while (survivor + 1 < world.island_count() && !world.island(survivor).acknowledged()) {
+    ++survivor;
+  }
   nb::list values;
-  for (const Values& tensor : trainer.read(0)) {
+  for (const Values& tensor : trainer.read(survivor)) {
     values.append(array_of(tensor));
   }
   const auto& totals = outcome.totals;
@@ -199,7 +270,19 @@ nb::dict simulate(const nb::dict& settings,
   report["pushes_dropped"] = totals.dropped;
   report["bytes_in"] = totals.bytes_in;
   report["bytes_out"] = totals.bytes_out;
+  report["steps"] = trainer.steps();
   return report;
+}
+
+nb::dict simulate(const nb::dict& settings, const Shapes& tensors,
+                  const std::vector<FloatArray>& initial, OnStep on_step) {
+  return run_plan(plan_of(settings, specs_from(tensors)), initial, std::move(on_step), {});
+}
+
+nb::dict simulate_gradients(const nb::dict& settings, const Shapes& tensors,
+                            const std::vector<FloatArray>& initial, OnGradient on_gradient) {
+  return run_plan(gradient_plan_of(settings, specs_from(tensors)), initial, {},
+                  std::move(on_gradient));
 }
 
 }  // namespace
@@ -207,6 +290,8 @@ nb::dict simulate(const nb::dict& settings,
 void bind_sim(nb::module_& module) {
   module.def("simulate", &simulate, nb::kw_only(), nb::arg("settings"), nb::arg("tensors"),
              nb::arg("initial"), nb::arg("on_step"));
+  module.def("simulate_gradients", &simulate_gradients, nb::kw_only(), nb::arg("settings"),
+             nb::arg("tensors"), nb::arg("initial"), nb::arg("on_gradient"));
 }
 
 }  // namespace yeto::python

@@ -232,6 +232,22 @@ def simulate(
     ValueError for settings that cannot be, and for a run that does not end well.
     """
 
+def simulate_gradients(
+    *,
+    settings: dict[str, object],
+    tensors: Sequence[tuple[str, Sequence[int]]],
+    initial: Sequence[Any],
+    on_gradient: Callable[[int, int, list[Any]], list[Any]],
+) -> dict[str, Any]:
+    """Like `simulate`, for islands that exchange gradients.
+
+    `settings`: "seed", "codec", "recipe" (as for Boundary), "islands" (for each, the seconds of a
+    micro-batch and of a round trip), "jitter" (a share of a micro-batch's time) and "preemptions"
+    (island, time and seconds away). `on_gradient(samples, version, weights)` returns the gradient
+    of the summed loss of so many new samples; both are one flat f32 array per tensor. The result's
+    "steps" has the end (seconds since the first began), samples and stale share of each step.
+    """
+
 def lora_a(seed: int, name: str, rows: int, columns: int) -> Any:
     """float32 [rows, columns]: the first values of the LoRA matrix A of that name."""
 

@@ -93,6 +93,8 @@ constexpr ConditionCase kConditionCases[] = {
     {kDoctor, "--on-demand", "", "without --gpu", "--gpu=aws:1xl4"},
     {kDoctor, "--backend=mlx", "", "without --self-test", "--self-test"},
     {kSim, "--trace=core", "--params=1M", "without --seeds", "--seeds=1..2"},
+    {kSim, "--fragments=2 --sync-interval-steps=2 --pipeline=1", "--params=1M --exchange=gradients",
+     "with --exchange gradients", "--params=1M"},
     {kSim, "--restart=1s", "--params=1M", "without --mtbf", "--params=1M --mtbf=1h"},
     {kSim,
      "--learners=2 --fragments=2 --codec=q4 --sync-interval-steps=2 --pipeline=1 --quorum=1 "

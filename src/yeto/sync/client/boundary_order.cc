@@ -42,9 +42,12 @@ bool Client::step(std::uint64_t tokens, Nanos now, std::optional<std::span<const
       rows_per_s_ =
           rows_per_s_ == 0.0 ? rate : kStepTimeShare * rate + (1.0 - kStepTimeShare) * rows_per_s_;
     }
-    step_time_s_ = step_time_s_ == 0.0
-                       ? seconds_taken
-                       : kStepTimeShare * seconds_taken + (1.0 - kStepTimeShare) * step_time_s_;
+    // Quotas follow this time. The first micro-batch includes the warm-up, and a stall says little.
+    const bool is_first = step_time_s_ == 0.0 || (options_.recipe && local_step_ == 1);
+    const double counted =
+        options_.recipe ? std::min(seconds_taken, 4 * step_time_s_) : seconds_taken;
+    step_time_s_ =
+        is_first ? seconds_taken : kStepTimeShare * counted + (1.0 - kStepTimeShare) * step_time_s_;
   }
   train_since_.reset();
   train_time_ = 0;

@@ -112,6 +112,10 @@ void Client::handle(const BodySent& event, Actions& out) {
   if (push == pushes_.end()) {
     return;  // no push, an empty one, or its verdict came first
   }
+  if (!event.ok && options_.recipe) {
+    // Perhaps only its DONE was lost. Rows that went back now would be trained twice.
+    return push->state == Push::State::kLive ? push_unsure(*push) : void();
+  }
   if (!event.ok) {
     push_failed(*push, out);
     settle_rows(out);

@@ -403,7 +403,9 @@ void Core::handle(const TransferSent& event) {
 
 // ξ_sync: how long the last commit took, and its broadcast to whoever had it first.
 void Core::note_broadcast(const Sending& sending) {
-  planner_.broadcast_took(sending.seat, now_ - sending.began);
+  if (options_.gradients) {  // The planned duration of a round includes the broadcast.
+    return planner_.broadcast_took(sending.seat, now_ - sending.began);
+  }
   const auto commit = published_.find(sending.fragment);
   if (commit != published_.end() && commit->second.version == sending.version) {
     sync_time_ = commit->second.merged_for + (now_ - sending.began);

@@ -265,6 +265,7 @@ class Core {
   std::uint64_t late_samples() const;
   std::optional<std::vector<Seat>> plan_batch();
   void apply_plan(Attempt& attempt) const;
+  void limit_wait(Attempt& attempt, Nanos duration) const;
   wire::GradientPull gradient_pull(Seat seat) const;
   std::string gradient_objection(const wire::Offer& offer) const;
   OptimizerStep optimizer_step(OpenRound& round);
@@ -346,8 +347,8 @@ class Core {
   Image commit_full_;  // buffer 0: the image is the whole
   bool commit_durable_ = false;
   Ledger ledger_;
-  std::map<SeatFragment, std::vector<Owed>> owed_;       // of the seat's present process
-  std::map<SeatFragment, wire::Verdict> last_verdicts_;  // likewise
+  std::map<SeatFragment, std::vector<Owed>> owed_;  // of the seat's present process
+  std::map<SeatFragment, std::vector<wire::Verdict>> last_verdicts_;  // likewise
   std::map<SeatFragment, wire::Held> late_rights_;       // likewise: what it may offer unasked
   std::map<SeatFragment, std::uint64_t> counted_bases_;  // 1 + newest base that was accepted
   std::map<SeatFragment, std::uint64_t> merged_bases_;   // 1 + newest base that was merged

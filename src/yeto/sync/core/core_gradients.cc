@@ -72,17 +72,21 @@ bool Core::has_trained_enough() const {
 
 std::uint64_t Core::late_samples() const {
   std::uint64_t samples = carried_.samples();
-  for (const auto& [key, incoming] : incoming_) {
-    samples += incoming.fate == Fate::kLate ? samples_of(incoming.offer) : 0;
-  }
-  for (const auto& [job, incoming] : inspections_) {
-    samples += incoming.fate == Fate::kLate ? samples_of(incoming.offer) : 0;
-  }
+  const auto add = [&](const auto& entry) {
+    const Incoming& it = entry.second;
+    if (it.fate == Fate::kLate && gradient_objection(it.offer).empty()) {
+      samples += samples_of(it.offer);
+    }
+  };
+  std::ranges::for_each(incoming_, add);
+  std::ranges::for_each(inspections_, add);
   return samples;
 }
 
 std::optional<std::vector<Seat>> Core::plan_batch() {
   const bool awaits_all = options_.equal_quotas || fixed();
+  // Otherwise the first island to be ready would train the first batch alone.
+  const bool is_starting = rounds_this_term_ == 0 && now_ < started_at_ + kFirstRoundPatience;
   std::vector<Candidate> candidates;
   bool anyone_has_rows = false;
   for (const auto& [seat, member] : roster_.members()) {
@@ -90,9 +94,13 @@ std::optional<std::vector<Seat>> Core::plan_batch() {
       continue;
     }
     if (member.micro_batch > 0 && may_capture(member, 0)) {
-      candidates.push_back({seat, member.micro_batch, member.mean_step_time, member.limit});
+      // The mean is slow to forget a warm-up or a stall.
+      const std::optional<Nanos> time =
+          std::min(member.mean_step_time, std::optional(member.step_time.value_or(0) * 3 / 2));
+      candidates.push_back({seat, member.micro_batch, time, member.limit});
       anyone_has_rows = anyone_has_rows || !member.limit;
-    } else if (awaits_all && live(member) && member.quarantined_until_round < next_round_) {
+    } else if ((awaits_all || (is_starting && member.conn)) && live(member) &&
+               member.quarantined_until_round < next_round_) {
       launch_obstacle_ = strf("the round waits for island {}", seat);
       return std::nullopt;
     }
@@ -123,9 +131,19 @@ void Core::apply_plan(Attempt& attempt) const {
       attempt.duties.set(seat, Duty::kGone);
     }
   }
-  // The automatic quorum of a few islands is all of them, and one that hangs would stop the rest.
-  const bool may_close = plan_.duration && options_.quorum == 0 && !round_options_.quorum_all;
-  attempt.overdue_at = may_close ? now_ + 3 * plan_.duration.value_or(0) + options_.lease : 0;
+  attempt.overdue_at = 0;
+  if (plan_.duration) {
+    limit_wait(attempt, *plan_.duration);
+  }
+}
+
+// The automatic quorum of a few islands is all of them, and one that hangs would stop the rest.
+// `duration` is the planned one or, while no speed is known, the time until the first push.
+void Core::limit_wait(Attempt& attempt, Nanos duration) const {
+  if (attempt.overdue_at == 0 && !attempt.sweep && options_.quorum == 0 &&
+      !round_options_.quorum_all) {
+    attempt.overdue_at = attempt.launched + 3 * duration + options_.lease;
+  }
 }
 
 wire::GradientPull Core::gradient_pull(Seat seat) const {
@@ -171,6 +189,11 @@ OptimizerStep Core::optimizer_step(OpenRound& round) {
 
 void Core::note_step(const OpenRound& round, const StepRecord& step) {
   planner_.published(merge_began_, now_);
+  for (const auto& [seat, quota] : plan_.quotas) {
+    if (quota.is_awaited && !round.attempt.sweep && !roster_.find(seat)->limit) {
+      planner_.delivered(seat, round.pushes.contains(seat));
+    }
+  }
   last_step_ = step;
   add_to_average(stale_share_, step.stale_share);
   add_to_average(step_s_, seconds(now_ - round.attempt.launched));

@@ -245,14 +245,17 @@ void Core::forget_process(Seat seat) {
 
 // A resumed session gets the state again, not the messages it may have missed.
 void Core::resend_state(const Member& member) {
+  for (auto at = last_verdicts_.lower_bound({member.seat, 0});
+       at != last_verdicts_.end() && at->first.first == member.seat; ++at) {
+    for (const wire::Verdict& verdict : at->second) {
+      emit(Send{*member.conn, verdict});
+    }
+  }
+  // After the verdicts: with its next push, an island gives up on those it has not heard of.
   for (const OpenRound& round : rounds_) {
     if (round.attempt.duties.is(member.seat, Duty::kOutstanding)) {
       pull(round, member);
     }
-  }
-  for (auto at = last_verdicts_.lower_bound({member.seat, 0});
-       at != last_verdicts_.end() && at->first.first == member.seat; ++at) {
-    emit(Send{*member.conn, at->second});
   }
   resend_data(member);
 }

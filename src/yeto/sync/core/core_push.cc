@@ -278,6 +278,9 @@ void Core::accept_push(OpenRound& round, const Push& push) {
   Member& member = *roster_.find(push.seat);
   round.attempt.duties.set(push.seat, Duty::kAccepted);
   round.pushes[push.seat] = push;
+  if (options_.gradients) {
+    limit_wait(round.attempt, now_ - round.attempt.launched);
+  }
   counted_bases_[{push.seat, push.offer.fragment}] = push.offer.base_version + 1;
   member.bad_in_a_row = 0;
   ++member.responded;
@@ -335,6 +338,7 @@ void Core::drop(const Push& push, const std::string& reason) {
 }
 
 void Core::drop_late(const Push& push, const std::string& reason) {
+  planner_.delivered(push.seat, false);
   tape(TapeLate{push.seat, push.offer.fragment, push.offer.round, push.offer.base_version,
                 push.offer.c_tokens, false, reason});
   drop(push, reason);
@@ -401,7 +405,12 @@ void Core::verdict(const Push& push, wire::Outcome outcome, const std::string& r
   out.attempt = push.offer.attempt;
   out.outcome = outcome;
   out.reason = reason.substr(0, 256);
-  last_verdicts_[{push.seat, push.offer.fragment}] = out;
+  // Several gradient pushes of an island can await their verdicts, and each may get two.
+  std::vector<wire::Verdict>& kept = last_verdicts_[{push.seat, push.offer.fragment}];
+  kept.push_back(out);
+  if (kept.size() > (options_.gradients ? 2 * (options_.max_lag + 1) : 1)) {
+    kept.erase(kept.begin());
+  }
   if (member.conn) {
     emit(Send{*member.conn, out});
   }

@@ -9,8 +9,11 @@
 namespace yeto::sync {
 namespace {
 
+// An island that pushes gradients has no optimizer state, so its snapshot is soon written.
 bool takes_part(const Member& member) {
-  return member.limit || member.phase == wire::Phase::kTrain || member.phase == wire::Phase::kWait;
+  using enum wire::Phase;
+  return member.limit || member.phase == kTrain || member.phase == kWait ||
+         (member.phase == kSnapshot && member.micro_batch > 0);
 }
 
 }  // namespace
@@ -23,7 +26,9 @@ Core::OpenRound* Core::find_round(std::uint64_t round) {
 
 std::optional<Nanos> Core::pace() const {
   if (options_.gradients) {
-    return plan_.duration;
+    // If the quorum is later than planned, the other islands probably are too.
+    const Nanos age = rounds_.empty() ? 0 : now_ - rounds_.front().attempt.launched;
+    return plan_.duration ? std::optional(std::max(*plan_.duration, age)) : std::nullopt;
   }
   if (options_.lockstep || pace_seen_ != roster_.news()) {
     pace_ = measure_pace();
@@ -256,7 +261,10 @@ void Core::drop_members_that_are_gone() {
       const Member& member = *roster_.find(seat);
       const bool busy = !options_.lockstep && !options_.equal_quotas && !round.attempt.sweep &&
                         !takes_part(member);
-      if (busy || !roster_.live(member, now_, true)) {
+      // All other islands would stand still while a gradient round waited for it to reconnect.
+      const bool is_cut_off =
+          options_.gradients && !member.conn && !round_options_.quorum_all && !round.attempt.sweep;
+      if (busy || is_cut_off || !roster_.live(member, now_, true)) {
         round.attempt.duties.set(seat, Duty::kGone);
       }
     }

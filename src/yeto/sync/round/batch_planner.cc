@@ -12,6 +12,9 @@ namespace {
 
 // A stale micro-batch teaches about this much less, so a shorter wait is the better choice.
 constexpr double kStaleCost = 0.25;
+// The speed of an island that was idle for so many of its micro-batches is measured again.
+constexpr Nanos kIdlePasses = 16;
+constexpr std::uint32_t kBackoffRoundsMax = 64;
 
 void add_to_average(std::optional<Nanos>& average, Nanos value) {
   average = average ? *average + (value - *average) / 4 : value;
@@ -64,7 +67,11 @@ std::vector<BatchPlanner::Slot> BatchPlanner::make_slots(std::span<const Candida
   std::vector<Slot> slots;
   for (const Candidate& it : candidates) {
     Island& island = islands_[it.seat];
-    const Nanos time = it.micro_batch_time.value_or(fastest.value_or(kSecond));
+    island.backoff_left -= island.backoff_left > 0 ? 1 : 0;
+    Nanos time = it.micro_batch_time.value_or(fastest.value_or(kSecond));
+    if (island.permitted == 0 && now - island.done_at > kIdlePasses * time) {
+      time = fastest.value_or(time);
+    }
     slots.push_back({it, &island, std::max<Nanos>(time, 1), island.upload.value_or(0),
                      island.download.value_or(0) + island.encoding.value_or(0), now, Quota{}});
   }
@@ -100,18 +107,32 @@ Nanos BatchPlanner::deal(std::vector<Slot>& slots, std::uint64_t samples) {
 void BatchPlanner::deal_around_late_islands(std::vector<Slot>& slots, std::uint64_t samples,
                                             Nanos now) {
   const bool has_punctual = std::ranges::any_of(
-      slots, [](const Slot& it) { return it.can_take_more() && !it.island->is_awaited; });
+      slots, [](const Slot& it) { return it.can_take_more() && it.island->is_reliable(); });
   for (Slot& slot : slots) {
-    slot.quota.is_awaited = !has_punctual || !slot.island->is_awaited;
+    slot.quota.is_awaited = !has_punctual || slot.island->is_reliable();
+    if (!slot.quota.is_awaited) {
+      // It pushes what it has. With its old quota, a slow island would never beat the lag limit.
+      slot.island->permitted = std::min(slot.island->permitted, slot.candidate.micro_batch);
+    }
   }
-  const Nanos end = deal(slots, samples);
-  if (end == 0) {
-    return;
+  // An island is far behind if the others could train its share too, and still be done first.
+  for (Nanos end = deal(slots, samples); end != 0;) {
+    Slot& last = *std::ranges::max_element(slots, {}, [](const Slot& it) {
+      return it.quota.is_awaited && it.quota.samples > 0 ? it.arrival() : 0;
+    });
+    const Nanos arrival = last.arrival();
+    const auto is_behind = [&] { return end != 0 && arrival > end + (end - now) / 8; };
+    if (!is_behind()) {
+      return;
+    }
+    last.quota.is_awaited = false;
+    end = deal(slots, samples);
+    if (!is_behind()) {
+      last.quota.is_awaited = true;
+      deal(slots, samples);
+      return;
+    }
   }
-  for (Slot& slot : slots) {
-    slot.quota.is_awaited = slot.quota.is_awaited && slot.arrival() <= end + (end - now) / 8;
-  }
-  deal(slots, samples);
 }
 
 // Fills each island's wait for the new weights. False if that would make over half a batch stale.
@@ -119,7 +140,7 @@ bool BatchPlanner::allow_ahead(std::vector<Slot>& slots, std::uint64_t batch) co
   const Nanos published = planned_end_ + publishing_.value_or(0);
   std::uint64_t total = 0;
   for (Slot& slot : slots) {
-    if (slot.candidate.is_out_of_rows) {
+    if (slot.candidate.is_out_of_rows || (!slot.quota.is_awaited && !slot.island->is_reliable())) {
       continue;
     }
     const Nanos wait = std::clamp<Nanos>(
@@ -202,6 +223,15 @@ void BatchPlanner::offered(std::uint32_t seat, std::uint64_t round, Nanos encodi
 void BatchPlanner::received(std::uint32_t seat, Nanos now) {
   if (const auto it = islands_.find(seat); it != islands_.end() && it->second.offered_at != 0) {
     add_to_average(it->second.upload, now - it->second.offered_at);
+  }
+}
+
+void BatchPlanner::delivered(std::uint32_t seat, bool is_merged) {
+  if (const auto it = islands_.find(seat); it != islands_.end()) {
+    Island& island = it->second;
+    island.backoff_left = is_merged ? 0 : island.backoff;
+    island.backoff =
+        is_merged ? island.backoff * 3 / 4 : std::min(2 * island.backoff + 4, kBackoffRoundsMax);
   }
 }
 

@@ -58,6 +58,9 @@ class BatchPlanner {
   // The new weights are ready; the optimizer began at `closed`.
   void published(Nanos closed, Nanos now);
   void broadcast_took(std::uint32_t seat, Nanos time);
+  // A push that was counted on went into its step, or did not. After repeated failures, ever more
+  // rounds fill their batch without the island.
+  void delivered(std::uint32_t seat, bool is_merged);
   void forget(std::uint32_t seat) { islands_.erase(seat); }
 
   // The median island's time from a push to the new weights.
@@ -75,6 +78,10 @@ class BatchPlanner {
     Nanos done_at = 0;             // When it can offer that.
     std::uint64_t ahead = 0;
     Nanos ahead_time = 0;
+    std::uint32_t backoff = 0;  // Rounds that will not count on it after its next failure.
+    std::uint32_t backoff_left = 0;
+
+    bool is_reliable() const { return !is_awaited && backoff_left == 0; }
   };
   struct Slot;
 

@@ -151,7 +151,7 @@ Decision judge(const RoundOptions& options, const Attempt& attempt, Windows& win
     return judge_for_all(options, attempt, windows, now);
   }
   const std::uint32_t accepted = attempt.count(Duty::kAccepted);
-  if (attempt.open() == 0) {
+  if (attempt.open() == 0 && (accepted > 0 || attempt.count(Duty::kTrailing) == 0)) {
     if (accepted == 0) {
       return {Decision::Kind::kAbandon, now, "nothing accepted and nobody outstanding"};
     }

@@ -14,9 +14,10 @@ namespace {
 constexpr std::uint64_t kCommitDurableBytes = std::uint64_t{256} << 20;
 
 bool is_commit_durable(const Plan& plan) {
-  const Durability automatic = 12 * plan.layout.values() <= kCommitDurableBytes
-                                   ? Durability::kCommit
-                                   : Durability::kInterval;
+  const Durability automatic =
+      12 * plan.layout.values() <= kCommitDurableBytes && !plan.core.gradients
+          ? Durability::kCommit
+          : Durability::kInterval;
   return plan.core.durability.value_or(automatic) == Durability::kCommit;
 }
 
@@ -87,6 +88,7 @@ void Checks::syncer_started(std::uint64_t term, const std::optional<Restored>& r
     counted_[fragment].clear();
   }
   versions_ = versions;
+  gradients_.syncer_restarted(versions.front());
   durable_versions_ = versions;
   durable_step_ = step;
   disk_refused_ = false;
@@ -141,7 +143,7 @@ void Checks::images_made(const ImagesMade& made) {
   for (std::uint32_t fragment = 0; fragment < made.images.size(); ++fragment) {
     const Value value{term_, fragment, versions_[fragment]};
     const auto [at, fresh] = digests_.try_emplace(value, made.images[fragment].digest);
-    if (!fresh && at->second != made.images[fragment].digest) {
+    if (!fresh && plan_.values == ValueKind::kReal && at->second != made.images[fragment].digest) {
       violate(strf("fragment {} version {} came back with another digest after a restart", fragment,
                    versions_[fragment]));
     }
@@ -174,6 +176,9 @@ void Checks::merged(const Merge& order, const Merged& result) {
         strf("a push that is not finite went into the merge of fragment {}", order.fragment));
   }
   count_tokens(order);
+  if (plan_.core.gradients) {
+    violate(gradients_.merged(order));
+  }
   if (plan_.values == ValueKind::kReal) {
     digests_[{term_, order.fragment, order.version}] = result.image.digest;
   }
@@ -245,6 +250,9 @@ void Checks::broadcast_ended(std::uint64_t ticket, bool ok, Nanos local) {
 
 void Checks::taped(const TapeRecord& record, Nanos now) {
   hash_record(record, now);
+  if (plan_.core.gradients) {
+    violate(gradients_.taped(record));
+  }
   if (const auto* round = std::get_if<TapeRound>(&record)) {
     committed(*round, now);
   } else if (std::holds_alternative<TapeLost>(record)) {
@@ -283,15 +291,17 @@ void Checks::check_quorum(const TapeRound& round, Nanos now) {
   if (accepted == 0 && (!round.sweep || round.carried.empty())) {
     violate(strf("round {} committed without an accepted push", round.round));
   }
-  if (round.sweep) {
+  // A gradient round leaves out slow islands by plan, unless it must wait for all.
+  const bool awaits_all = plan_.core.equal_quotas || !plan_.core.fixed_roster.empty();
+  if (round.sweep || (plan_.core.gradients && !awaits_all)) {
     return;
   }
   RoundOptions options;
   options.learners = plan_.core.learners;
   options.quorum = plan_.core.quorum;
   const std::size_t fixed = plan_.core.fixed_roster.size();
-  options.quorum_all = plan_.core.quorum_all || plan_.core.lockstep || fixed != 0;
-  if (fixed != 0 && round.expected.size() != fixed) {
+  options.quorum_all = plan_.core.quorum_all || plan_.core.lockstep || awaits_all;
+  if (fixed != 0 && !plan_.core.gradients && round.expected.size() != fixed) {
     violate(strf("round {} committed with {} of the {} seats of the fixed roster", round.round,
                  round.expected.size(), fixed));
   }
@@ -332,7 +342,7 @@ void Checks::check_grace(const TapeRound& round) {
       plan_.core.grace_tau * slowest_step_s_ - seconds(round.quorum - round.launched + sync);
   const double most = std::max(0.0, plan_.core.grace_gamma * room) + 1e-6;
   const bool over_cap = plan_.core.grace_cap && grace > seconds(*plan_.core.grace_cap) + 1e-6;
-  if (grace > most || over_cap) {
+  if ((grace > most && !plan_.core.gradients) || over_cap) {
     violate(strf("round {} had {:.3f} s of grace; the formula gives at most {:.3f} s", round.round,
                  grace, most));
   }

@@ -15,6 +15,7 @@
 
 #include "yeto/sync/client/rows.h"
 #include "yeto/sync/core/events.h"
+#include "yeto/sync/sim/gradient_checks.h"
 #include "yeto/sync/sim/plan.h"
 
 namespace yeto::sync::sim {
@@ -34,6 +35,9 @@ class Checks {
   void push_accepted(Seat seat, std::uint64_t incarnation);
   void beat_arrived(Seat seat, std::uint64_t incarnation, const wire::LearnerBeat& beat);
   void beat_sent(const wire::SyncerBeat& beat);
+  void gradient_received(BufferId buffer, const GradientSum& sum) {
+    gradients_.received(buffer, sum);
+  }
   void init_ordered();
   void images_made(const ImagesMade& made);
   void merge_ordered(const Merge& order, Nanos local);
@@ -110,6 +114,7 @@ class Checks {
 
   const Plan& plan_;
   const bool commit_durable_;
+  GradientChecks gradients_{plan_};
   std::string violation_;
   std::uint64_t hash_ = 0;
   Totals totals_;

@@ -44,9 +44,15 @@ void Island::start() {
   options.run_id = shape_.run_id.empty() ? world_.plan().core.run_id : shape_.run_id;
   options.seat = shape_.seat;
   options.incarnation = incarnation_;
+  if (world_.plan().core.gradients) {
+    options.recipe = wire::Recipe{shape_.micro_batch, world_.plan().training};
+  }
   client_ = std::make_unique<client::Client>(std::move(options), world_.plan().layout);
   if (world_.plan().values == ValueKind::kReal) {
     values_.emplace(world_.plan().layout, world_.plan().seed, shape_.seat + 64 * processes_);
+    if (world_.plan().core.gradients) {
+      values_->use_gradients();
+    }
     if (!world_.plan().initial.empty()) {
       values_->set_local(world_.plan().initial);
     }
@@ -63,6 +69,10 @@ void Island::start() {
   boundary_at_ = 0;
   rows_open_.clear();
   rows_now_.clear();
+  samples_now_ = uncomputed_ = 0;
+  sum_ = {};
+  pushed_sum_.reset();
+  hung_until_ = 0;
   world_.checks().touched(shape_.seat, world_.now());
   world_.trace("client", [&] { return strf("island {} starts, process {}", index_, processes_); });
   attempt();
@@ -100,6 +110,7 @@ void Island::say_leave() {
 }
 
 void Island::hang(Nanos until) {
+  hung_until_ = world_.plan().core.gradients ? until : 0;
   if (state_ == State::kTraining) {
     catch_up();
     const Nanos by = until - world_.now();
@@ -223,6 +234,7 @@ void Island::send_body(client::Ticket ticket, const wire::Offer& offer) {
     body = values_->take_body(ticket);
   }
   if (body) {
+    body->sum = offer.gradient ? pushed_sum_ : nullptr;
     world_.network().send_transfer(conn_, End::kIsland, ticket, offer, std::move(*body));
   }
 }
@@ -243,6 +255,9 @@ void Island::check_image(const client::CheckImage& order) {
 // ---- value work of the trainer
 
 void Island::do_value_work(const client::Action& action) {
+  if (world_.plan().core.gradients) {
+    do_gradient_work(action);
+  }
   if (const auto* push = std::get_if<client::TakePush>(&action)) {
     client::PushEncoded encoded{push->ticket, !spoiled_, 1.0};
     if (values_) {
@@ -253,6 +268,8 @@ void Island::do_value_work(const client::Action& action) {
       encoded.norm = 1.0;
     }
     spoiled_ = false;
+    encoded.encode_us =
+        static_cast<std::uint32_t>(1e6 * static_cast<double>(push->bytes) / kWorkerBytesPerS);
     encoded_[push->ticket] = encoded;
     worker_free_at_ = std::max(worker_free_at_, world_.now()) + kWorkerBase +
                       from_seconds(static_cast<double>(push->bytes) / kWorkerBytesPerS);

@@ -15,6 +15,7 @@
 #include <vector>
 
 #include "yeto/sync/client/client.h"
+#include "yeto/sync/sim/gradient_checks.h"
 #include "yeto/sync/sim/island_values.h"
 #include "yeto/sync/sim/network.h"
 #include "yeto/sync/sim/plan.h"
@@ -41,7 +42,7 @@ class Island final : public EndHandler {
     kDown,       // no process
     kJoining,    // wait_ready()
     kTraining,   // the trainer computes
-    kWaiting,    // it stands at a boundary: lockstep, or alone for too long
+    kWaiting,    // it stands at a boundary: lockstep, no quota, or alone for too long
     kFinishing,  // finalize()
     kOver        // the process has ended by itself
   };
@@ -118,10 +119,16 @@ class Island final : public EndHandler {
   void try_ready();
   void finish(bool limit);
   void look_for_end();
+  std::uint64_t rows_of_step() const;
   bool has_rows();
   void choose_rows();
   void end(std::string reason);
   bool alone_too_long() const;
+
+  // ---- island_gradients.cc
+  void add_micro_batch();
+  void compute_gradient();
+  void do_gradient_work(const client::Action& action);
 
   World& world_;
   EventQueue& queue_;
@@ -145,6 +152,7 @@ class Island final : public EndHandler {
   Nanos started_at_ = 0;
   Nanos worker_free_at_ = 0;
   Nanos step_ends_ = 0;
+  Nanos hung_until_ = 0;   // an island that waits for its quota hangs in its next micro-batch
   Nanos boundary_at_ = 0;  // planned; 0: none
   bool in_turn_ = false;
   bool turn_again_ = false;
@@ -166,6 +174,11 @@ class Island final : public EndHandler {
   bool spoiled_ = false;
   std::vector<client::RowRange> rows_open_;  // taken, of one position each; in no step yet
   std::vector<client::RowRange> rows_now_;   // of the step in progress
+  std::uint64_t samples_now_ = 0;  // of the micro-batch in progress, or waiting for its rows
+  std::uint64_t version_ = 0;      // of the weights
+  GradientSum sum_;
+  std::uint64_t uncomputed_ = 0;  // samples of sum_ that are not in the values yet
+  std::shared_ptr<const GradientSum> pushed_sum_;
 };
 
 }  // namespace yeto::sync::sim

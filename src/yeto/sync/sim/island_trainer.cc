@@ -16,13 +16,17 @@ constexpr Nanos kNoDeadline = Nanos{1} << 62;
 
 // ---- steps
 
+std::uint64_t Island::rows_of_step() const {
+  return shape_.rows * (world_.plan().core.gradients ? samples_now_ : 1);
+}
+
 // Data leases: rows for the next step, and those that a packing trainer has open beside them.
 // False: they have to come first.
 bool Island::has_rows() {
   if (shape_.rows == 0 || !rows_now_.empty()) {
     return true;
   }
-  const std::uint64_t wanted = shape_.rows + shape_.held;
+  const std::uint64_t wanted = rows_of_step() + shape_.held;
   while (rows_open_.size() < wanted) {
     const std::uint64_t missing = wanted - rows_open_.size();
     client::Actions actions = client_->want_rows(world_.plan().rows, missing);
@@ -44,7 +48,7 @@ bool Island::has_rows() {
 
 // Any of the open rows may be in the sequences that are full.
 void Island::choose_rows() {
-  while (rows_now_.size() < shape_.rows && !rows_open_.empty()) {
+  while (rows_now_.size() < rows_of_step() && !rows_open_.empty()) {
     std::swap(rows_open_[rng_.below(rows_open_.size())], rows_open_.back());
     rows_now_.push_back(rows_open_.back());
     rows_open_.pop_back();
@@ -52,6 +56,15 @@ void Island::choose_rows() {
 }
 
 void Island::begin_step(Nanos at) {
+  const bool gradients = world_.plan().core.gradients;
+  if (gradients && samples_now_ == 0) {
+    samples_now_ = client_->samples_wanted();
+    client_->resume_training(local_time(clock_, at));
+    if (samples_now_ == 0) {
+      state_ = State::kWaiting;
+      return;
+    }
+  }
   if (!has_rows()) {
     const bool nothing_left = client_->waits_for_rows();
     const bool gives_up = world_.plan().breakage == Breakage::kEmptyGrantEnds && nothing_left;
@@ -62,7 +75,7 @@ void Island::begin_step(Nanos at) {
       world_.checks().touched(shape_.seat, kNoDeadline);  // from now on it may have nothing to push
     }
     state_ = State::kWaiting;
-    return;
+    return gradients ? turn() : void();  // Without rows it pushes what it has.
   }
   state_ = State::kTraining;
   client_->resume_training(local_time(clock_, at));
@@ -70,8 +83,9 @@ void Island::begin_step(Nanos at) {
   if (shape_.step_jitter > 0.0) {
     factor += shape_.step_jitter * (2.0 * rng_.uniform() - 1.0);
   }
-  step_ends_ = at + std::max<Nanos>(1, from_seconds(seconds(shape_.step) * factor));
-  if (client_->lockstep() || world_.trainer() != nullptr) {
+  step_ends_ =
+      std::max(at, hung_until_) + std::max<Nanos>(1, from_seconds(seconds(shape_.step) * factor));
+  if (gradients || client_->lockstep() || world_.trainer() != nullptr) {
     plan_boundary();
   }
 }
@@ -82,10 +96,13 @@ void Island::take_step(Nanos at) {
   }
   const bool counted = client_->step(shape_.tokens, local_time(clock_, at), rows_now_);
   YETO_CHECK(counted, "an island trained rows that it did not take");
+  if (world_.plan().core.gradients) {
+    add_micro_batch();
+  }
   rows_now_.clear();
   ++steps_;
   world_.checks().trained(shape_.seat, shape_.tokens);
-  if (!values_) {
+  if (!values_ || world_.plan().core.gradients) {
     return;
   }
   if (Observer* trainer = world_.trainer()) {

@@ -49,7 +49,8 @@ void IslandValues::train() {
 
 void IslandValues::spoil() {
   for (FragmentValues& fragment : fragments_) {
-    fragment.local.front() = std::numeric_limits<float>::quiet_NaN();
+    (gradient_.empty() ? fragment.local : gradient_).front() =
+        std::numeric_limits<float>::quiet_NaN();
   }
 }
 
@@ -125,7 +126,9 @@ wire::Digest16 IslandValues::apply(const client::Apply& order, bool skip_overwri
   switch (order.mode) {
     case client::ApplyMode::kOverwrite:
       state.local = skip_overwrite ? state.local : theta;
-      clear_feedback(state);
+      if (!order.keeps_residual) {
+        clear_feedback(state);
+      }
       break;
     case client::ApplyMode::kAfterPush:
       if (order.blended && alpha != 0.0F) {
@@ -207,7 +210,11 @@ client::PushEncoded IslandValues::take_push(const client::TakePush& order) {
   if (!order.again) {
     state.pushed = state.local;
   }
-  client::outer_gradient(state.reference, state.pushed, delta);
+  if (gradient_.empty()) {
+    client::outer_gradient(state.reference, state.pushed, delta);
+  } else {
+    delta.swap(gradient_);
+  }
   client::PushEncoded out{order.ticket, client::all_finite(delta), 0.0};
   for (const float value : delta) {
     out.norm += static_cast<double>(value) * value;

@@ -26,6 +26,9 @@ class IslandValues {
   // The local values, one span per fragment.
   std::vector<std::span<float>> local();
   void set_local(const std::vector<std::vector<float>>& fragments);
+  // From now on a push takes the gradient sum of the only fragment, and sets it to zero.
+  void use_gradients() { gradient_.resize(fragments_.front().local.size()); }
+  std::span<float> gradient() { return gradient_; }
   // One optimizer step: the local values move by a small made-up amount.
   void train();
   // The next delta will hold a value that is not finite.
@@ -90,6 +93,7 @@ class IslandValues {
   std::map<client::ImageId, Image> images_;
   std::map<client::Ticket, Body> bodies_;
   std::map<client::Ticket, Lent> lent_;
+  Values gradient_;  // empty: the island pushes weights
   Rng rng_;
 };
 

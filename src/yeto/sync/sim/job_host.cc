@@ -29,6 +29,7 @@ class RealJobs final : public JobHost {
     options.run_id = plan_.core.run_id;
     options.push_codec = plan_.core.push_codec;
     options.broadcast_codec = plan_.core.broadcast_codec;
+    options.gradients = plan_.core.gradients;
     options.correction = plan_.correction;
     options.outer = plan_.outer;
     if (plan_.breakage == Breakage::kOtherOuter && life_ > 1) {
@@ -152,6 +153,8 @@ class PhantomJobs final : public JobHost {
     durable_.writing.reset();
     if (durable_.state) {
       out.restored = Restored{plan_.layout, *durable_.state};
+      out.restored->push_codec = push_codec_;
+      out.restored->broadcast_codec = codec_;
       versions_ = durable_.state->versions;
     }
     return out;

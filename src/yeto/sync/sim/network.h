@@ -29,9 +29,12 @@ enum class End : std::uint8_t { kSyncer = 0, kIsland = 1 };
 constexpr End other(End end) { return end == End::kSyncer ? End::kIsland : End::kSyncer; }
 
 // Bytes of a transfer. Phantom bodies have a size and stand for the digest they would decode to.
+struct GradientSum;
+
 struct Body {
   std::shared_ptr<const Bytes> bytes;  // null: phantom
   std::uint64_t size = 0;
+  std::shared_ptr<const GradientSum> sum = {};  // Of a gradient push, for the checks.
 };
 
 // What lives at one end of connections: the syncer's host, or one island.

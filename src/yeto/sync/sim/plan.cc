@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <string_view>
+#include <utility>
 
 #include "yeto/base/format.h"
 #include "yeto/base/rng.h"
@@ -111,7 +112,9 @@ Nanos longest_step(const Plan& plan) {
 Nanos round_span(const Plan& plan) {
   const auto fragments = static_cast<double>(plan.layout.fragments.size());
   const double steps =
-      std::max(1.0, static_cast<double>(plan.core.sync_interval_steps) / fragments) + 1.0;
+      plan.core.gradients
+          ? static_cast<double>(plan.training.batch)
+          : std::max(1.0, static_cast<double>(plan.core.sync_interval_steps) / fragments) + 1.0;
   Nanos slowest = 0;
   for (const IslandShape& island : plan.islands) {
     const double rate = island.link.bytes_per_s;
@@ -205,6 +208,40 @@ Plan plan_of_seed(std::uint64_t seed) {
   return plan;
 }
 
+void use_gradients(Plan& plan, std::uint64_t batch) {
+  plan.layout = *make_layout(plan.layout.tensors, {1, FragmentPattern::kMixed, MergeMode::kAvg});
+  plan.core.gradients = true;
+  plan.core.equal_quotas = std::exchange(plan.core.lockstep, false);
+  plan.training.batch = batch;
+  plan.training.lr = 0.01;
+  plan.training.tensors.assign(plan.layout.tensors.size(), wire::Training::kDecays);
+}
+
+void draw_gradients(Plan& plan) {
+  Rng rng(mix64(plan.seed ^ 0x67726164));
+  use_gradients(plan, 1 + rng.below(12 * plan.islands.size()));
+  CoreOptions& core = plan.core;
+  core.equal_quotas = core.equal_quotas || chance(rng, 0.06);
+  core.total_steps += 8;
+  core.round_timeout = 3600 * kSecond;  // Longer than `settle`: no run may depend on it.
+  plan.settle = 3000 * kSecond;
+  core.data_leases = chance(rng, 0.5);
+  core.epochs = static_cast<double>(1 + rng.below(2));
+  plan.rows = 1 + rng.below(plan.training.batch * core.total_steps);
+  const bool has_shards = !core.data_leases && chance(rng, 0.3);
+  for (IslandShape& island : plan.islands) {
+    island.step = chance(rng, 0.1) ? 2 * island.step : island.step / 4;
+    island.micro_batch = 1 + rng.below(3);
+    island.rows = core.data_leases ? 1 + rng.below(2) : 0;
+    island.limit_steps = has_shards ? 1 + rng.below(60) : 0;
+  }
+  core.push_codec = chance(rng, 0.2) ? CodecId::kQ2 : core.push_codec;
+  core.broadcast_codec = chance(rng, 0.2) ? CodecId::kQ2 : core.broadcast_codec;
+  if (chance(rng, 0.2)) {
+    plan.training.tensors.front() |= wire::Training::kMuon;
+  }
+}
+
 std::string describe(const Plan& plan) {
   std::string out = strf(
       "{} islands, {} fragments, H {}, {} rounds, codec {}, {}, lease {:.1f} s, pipeline {}\n",
@@ -212,6 +249,12 @@ std::string describe(const Plan& plan) {
       plan.core.total_steps, codec::codec_name(plan.core.broadcast_codec.value_or(CodecId::kF32)),
       plan.core.durability == Durability::kCommit ? "commit" : "interval", seconds(plan.core.lease),
       plan.core.pipeline);
+  if (plan.core.gradients) {
+    out += strf("  gradients: batch {}, max lag {}, quorum {}, {} leased rows{}{}\n",
+                plan.training.batch, plan.core.max_lag, plan.core.quorum,
+                plan.core.data_leases ? plan.rows : 0, plan.core.equal_quotas ? ", lockstep" : "",
+                plan.core.fixed_roster.empty() ? "" : ", fixed roster");
+  }
   for (const IslandShape& island : plan.islands) {
     out += strf("  seat {}: from {:.3f} s, step {:.3f} s, link {:.0f} B/s, {:.1f} ms one way\n",
                 island.seat, seconds(island.starts_at), seconds(island.step),

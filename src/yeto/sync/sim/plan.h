@@ -42,6 +42,8 @@ struct IslandShape {
   std::string run_id;      // empty: the run's
   std::uint64_t rows = 0;  // data leases: positions that a step takes; 0: none
   std::uint64_t held = 0;  // and positions that lie in open sequences, for any of the steps to come
+  // With gradients a step is a micro-batch of so many samples, and each of them takes `rows`.
+  std::uint64_t micro_batch = 1;
 };
 
 enum class FaultKind : std::uint8_t {
@@ -104,6 +106,7 @@ enum class Breakage : std::uint8_t {
   kSentAtOnce,            // a broadcast is told to have arrived when it has just begun
   kEmptyGrantEnds,        // a learner without rows stops, whatever others may still lose
   kResetSkipped,          // values that are not finite do not go back to the anchor
+  kGradientNotDropped,    // a gradient sum that is too old stays for the next push
 };
 
 enum class ValueKind : std::uint8_t { kReal, kPhantom };
@@ -111,8 +114,9 @@ enum class ValueKind : std::uint8_t { kReal, kPhantom };
 struct Plan {  // NOLINT(clang-analyzer-optin.performance.Padding): one a run, ordered by meaning
   std::uint64_t seed = 1;
   ValueKind values = ValueKind::kReal;
-  Layout layout;     // of small tensors (real), or as large as wanted (phantom)
-  CoreOptions core;  // run_id and term are filled by the world
+  Layout layout;            // of small tensors (real), or as large as wanted (phantom)
+  CoreOptions core;         // run_id and term are filled by the world
+  wire::Training training;  // of core.gradients
   merge::OuterRule outer;
   merge::WeightRule weights = merge::WeightRule::kTokens2;
   merge::Correction correction = merge::Correction::kNone;
@@ -151,6 +155,10 @@ Nanos settle_bound(const Plan& plan);
 
 // The plan of a seed: 2 to 8 learners, 1 to 6 fragments, tens of rounds, real small tensors.
 Plan plan_of_seed(std::uint64_t seed);
+// Makes the plan exchange gradients, in one fragment and with AdamW.
+void use_gradients(Plan& plan, std::uint64_t batch);
+// Turns the plan of a seed into one for gradients, with further draws from that seed.
+void draw_gradients(Plan& plan);
 // In words, one line per island and fault: what a failing seed is printed with.
 std::string describe(const Plan& plan);
 

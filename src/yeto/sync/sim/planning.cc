@@ -86,8 +86,12 @@ class Recorder final : public Observer {
   World* world_ = nullptr;
 };
 
+// Steps of a simulated trainer in one optimizer step. Each counts options.tokens.
+std::uint32_t passes_of(const PlanningOptions& options) { return options.gradients ? 8 : 1; }
+
 double ideal_tokens(const PlanningOptions& options, double span_s) {
-  return options.learners * span_s / seconds(options.step) * static_cast<double>(options.tokens);
+  return options.learners * passes_of(options) * span_s / seconds(options.step) *
+         static_cast<double>(options.tokens);
 }
 
 std::vector<TimelinePoint> timeline_of(const Recorder& recorder, const PlanningOptions& options,
@@ -214,12 +218,16 @@ Plan plan_of(const PlanningOptions& options) {
     const std::uint64_t by_cost = kCost / options.learners / options.learners;
     plan.stop_after_commits = std::max(kFewestCommits, std::min(bound / options.learners, by_cost));
   }
+  if (options.gradients) {
+    use_gradients(plan, std::uint64_t{options.learners} * passes_of(options));
+  }
   Rng rng(mix64(options.seed ^ 0x666c656574));
   for (Seat seat = 0; seat < options.learners; ++seat) {
     IslandShape island;
     island.seat = seat;
     island.starts_at = from_seconds(10.0 * rng.uniform());
-    island.step = from_seconds(seconds(options.step) * (0.98 + 0.04 * rng.uniform()));
+    island.step =
+        from_seconds(seconds(options.step) * (0.98 + 0.04 * rng.uniform())) / passes_of(options);
     island.step_jitter = options.step_jitter;
     island.tokens = options.tokens;
     island.link.bytes_per_s = options.bytes_per_s;
@@ -255,6 +263,7 @@ PlanningReport run_planning(const PlanningOptions& options) {
   report.commits = recorder.commits.size();
   report.faults = recorder.faults.size();
   report.staleness_mean = world.mean_staleness();
+  report.stale_share = outcome.status.gradients.value_or(GradientStatus{}).stale_share;
   report.ready_p50_s = percentile(recorder.ready, 0.5);
   report.buffer_bytes = static_cast<double>(world.syncer().buffer_bytes_most());
   if (recorder.commits.size() > 1) {

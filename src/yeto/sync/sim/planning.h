@@ -11,6 +11,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -40,6 +41,7 @@ struct PlanningOptions {
   std::uint64_t learner_rounds = 0;  // 0: a bound that takes well under a minute
   bool everything = false;           // no such bound
   std::uint64_t seed = 1;
+  bool gradients = false;  // needs one fragment; `step` is then made of eight micro-batches
 };
 
 // kRange for numbers that make no fleet.
@@ -67,7 +69,8 @@ struct PlanningReport {
   double trained = 0.0;        // tokens trained, of the same
   double participation = 0.0;  // answered / captured
   double answered_of_all = 0.0;
-  double staleness_mean = 0.0;  // versions behind, at heartbeats
+  double staleness_mean = 0.0;        // versions behind, at heartbeats
+  std::optional<double> stale_share;  // of the samples of the last gradient steps
   double round_p50_s = 0.0;
   double round_p99_s = 0.0;
   double steps_per_hour = 0.0;          // global steps

@@ -15,10 +15,13 @@ using Row = std::pair<std::string, std::string>;
 
 std::vector<Row> rows_of(const PlanningReport& report) {
   const PlanningOptions& o = report.options;
+  const std::string rounds =
+      o.gradients ? "gradients at every step" : strf("H {}", o.sync_interval_steps);
   std::vector<Row> rows = {
-      {"fleet", strf("{} learners, {:.4g} values in {} fragments, {} both ways, H {}", o.learners,
-                     static_cast<double>(o.params), o.fragments, codec::codec_name(o.codec),
-                     o.sync_interval_steps)},
+      {"fleet",
+       strf("{} learners, {:.4g} values{}, {} both ways, {}", o.learners,
+            static_cast<double>(o.params), o.gradients ? "" : strf(" in {} fragments", o.fragments),
+            codec::codec_name(o.codec), rounds)},
       {"link", strf("{}/s, {:.0f} ms round trip; syncer {}", human_bytes(o.bytes_per_s),
                     seconds(o.round_trip) * 1e3,
                     o.syncer_bytes_per_s > 0.0 ? human_bytes(o.syncer_bytes_per_s) + "/s"
@@ -42,7 +45,9 @@ std::vector<Row> rows_of(const PlanningReport& report) {
   rows.emplace_back("participation",
                     strf("{} of the members asked, {} of all learners",
                          percent(report.participation), percent(report.answered_of_all)));
-  rows.emplace_back("staleness", strf("{:.2f} versions on average", report.staleness_mean));
+  rows.emplace_back("staleness", report.stale_share
+                                     ? percent(*report.stale_share) + " of the samples"
+                                     : strf("{:.2f} versions on average", report.staleness_mean));
   rows.emplace_back("round", strf("p50 {:.2f} s, p99 {:.2f} s; {:.0f} global steps per hour",
                                   report.round_p50_s, report.round_p99_s, report.steps_per_hour));
   rows.emplace_back("bytes", strf("{} per learner and hour; the syncer moves {}/s",

@@ -10,6 +10,7 @@ std::string report_json(const PlanningReport& report) {
   OrderedJson out;
   out["schema"] = "yeto.sim/1";
   out["plan"] = {{"learners", o.learners},
+                 {"exchange", o.gradients ? "gradients" : "weights"},
                  {"params", o.params},
                  {"fragments", o.fragments},
                  {"codec", std::string(codec::codec_name(o.codec))},
@@ -34,6 +35,7 @@ std::string report_json(const PlanningReport& report) {
   out["participation"] = report.participation;
   out["answered_of_all"] = report.answered_of_all;
   out["staleness_mean_versions"] = report.staleness_mean;
+  out["stale_share"] = or_null(report.stale_share);
   out["round_p50_s"] = report.round_p50_s;
   out["round_p99_s"] = report.round_p99_s;
   out["global_steps_per_hour"] = report.steps_per_hour;

@@ -12,8 +12,9 @@ std::string search_text(const SeedSearch& search, const SeedReport& report) {
   for (const SeedFailure& failure : report.failures) {
     out += strf(
         "seed {0} at commit {1}: {2}\nsmallest failing plan:\n{3}"
-        "to reproduce: yeto sim --seeds {0} --trace round,world\n\n",
-        failure.seed, search.commit, failure.violation, describe(failure.smallest));
+        "to reproduce: yeto sim --seeds {0}{4} --trace round,world\n\n",
+        failure.seed, search.commit, failure.violation, describe(failure.smallest),
+        search.gradients ? " --exchange gradients" : "");
   }
   return out +
          strf("{} simulations, {} failed; {} events, {} commits, {} of simulated time in {}\n",
@@ -28,6 +29,7 @@ std::string search_json(const SeedSearch& search, const SeedReport& report) {
   }
   return json_line({{"schema", "yeto.sim-search/1"},
                     {"commit", search.commit},
+                    {"exchange", search.gradients ? "gradients" : "weights"},
                     {"first", search.first},
                     {"last", search.last},
                     {"worlds", report.worlds},

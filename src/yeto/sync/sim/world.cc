@@ -26,6 +26,9 @@ std::string to_words(const TapeRecord& record) {
     for (const SeatReason& dropped : round->dropped) {
       out += strf(", seat {} dropped: {}", dropped.seat, dropped.reason);
     }
+    if (round->step) {
+      out += strf(", {} samples, {:.2f} stale", round->step->samples, round->step->stale_share);
+    }
     return out + ")";
   }
   if (const auto* join = std::get_if<TapeJoin>(&record)) {

@@ -39,6 +39,8 @@ class Observer {
   // of its own, so that islands with equal step times take the same step one after the other.
   virtual bool trains() const { return false; }
   virtual void on_step(std::uint32_t /*island*/, std::uint64_t /*step*/, IslandValues&) {}
+  // In its place with gradients: adds those of so many samples, at the local values, to the sum.
+  virtual void on_gradient(std::uint64_t /*samples*/, std::uint64_t /*version*/, IslandValues&) {}
 };
 
 struct Trace {

@@ -1,0 +1,255 @@
+// SPDX-License-Identifier: Apache-2.0
+// Gradient rounds in virtual time: the size of their batches, and how busy they keep the islands.
+#include <algorithm>
+
+#include "yeto/base/log.h"
+#include "yeto/sync/sim/seeds.h"
+#include "yeto/sync/sim/testing.h"
+
+namespace yeto::sync::sim {
+namespace {
+
+using namespace testing;  // NOLINT(google-build-using-namespace)
+
+constexpr double kGradientBytes = 530e3;
+
+void set_round_trip(IslandShape& island, double time_s) {
+  island.link = {kGradientBytes / (time_s / 2 - 0.015), from_millis(5)};
+}
+
+// An optimizer step takes a second, or eight micro-batches, and a round trip a quarter of that.
+Plan gradient_fleet(std::uint32_t count) {
+  Plan plan = phantom(count, 1, 1'000'000);
+  use_gradients(plan, std::uint64_t{8} * count);
+  plan.core.total_steps = 60;
+  plan.core.push_codec = plan.core.broadcast_codec = CodecId::kQ4;
+  plan.core.durability.reset();
+  for (IslandShape& island : plan.islands) {
+    island.step = kSecond / 8;
+    island.step_jitter = 0.05;
+    set_round_trip(island, 0.25);
+  }
+  return plan;
+}
+
+Plan with_one_epoch(Plan plan, std::uint64_t steps) {
+  plan.core.data_leases = true;
+  plan.core.epochs = 1;
+  plan.rows = steps * plan.training.batch;
+  for (IslandShape& island : plan.islands) {
+    island.rows = 1;
+  }
+  return plan;
+}
+
+// Runs a plan. The means leave out the first steps, in which speeds and links are measured.
+struct GradientRun final : Observer {
+  static constexpr std::size_t kFirstSteps = 5;
+
+  explicit GradientRun(const Plan& plan) : world(plan, {}, this) {
+    outcome = world.run();
+    EXPECT_EQ(outcome.violation, "");
+    EXPECT_EQ(outcome.exit_code, 0);
+    double samples = 0;
+    for (std::size_t i = 0; i < steps.size(); ++i) {
+      smallest = std::min(smallest, steps[i].samples);
+      largest = std::max(largest, steps[i].samples);
+      inexact += steps[i].samples != plan.training.batch ? 1 : 0;
+      if (i > kFirstSteps) {
+        samples += static_cast<double>(steps[i].samples);
+        stale += steps[i].stale_share * static_cast<double>(steps[i].samples);
+        longest_s = std::max(longest_s, times[i] - times[i - 1]);
+      }
+    }
+    double per_second = 0;
+    for (const IslandShape& island : plan.islands) {
+      per_second += static_cast<double>(island.micro_batch) / seconds(island.step);
+    }
+    const double first_s = times.at(kFirstSteps);
+    busy = samples / per_second / (times.back() - first_s);
+    stale /= samples;
+  }
+
+  void on_tape(const TapeRecord& record, Nanos now) override {
+    if (const auto* round = std::get_if<TapeRound>(&record); round != nullptr && round->step) {
+      steps.push_back(*round->step);
+      times.push_back(seconds(now));
+    }
+  }
+  std::string limited_by() const {
+    return outcome.status.gradients.value_or(GradientStatus{}).limited_by;
+  }
+
+  World world;
+  Outcome outcome;
+  std::vector<StepRecord> steps;
+  std::vector<double> times;
+  double busy = 0;  // Merged samples, as a share of what the islands could train.
+  double stale = 0;
+  double longest_s = 0;
+  std::uint64_t smallest = wire::kMaxBatch;
+  std::uint64_t largest = 0;
+  int inexact = 0;  // Steps whose batch is not the global batch.
+};
+
+TEST(SimGradients, NoSeedViolatesAnInvariant) {
+  set_log_level(LogLevel::kError);
+  for (const SeedFailure& failure : run_seeds(1, 2500 / kShare, draw_gradients).failures) {
+    ADD_FAILURE() << "yeto sim --exchange gradients --seeds " << failure.seed << ": "
+                  << failure.violation;
+  }
+}
+
+TEST(SimGradients, IslandsTrainThroughTheRoundTrip) {
+  for (const std::uint32_t count : {1, 2, 8}) {
+    const GradientRun run(gradient_fleet(count));
+    EXPECT_GT(run.busy, 0.97);
+    EXPECT_LT(run.stale, 0.35);
+    EXPECT_EQ(run.inexact, 0);
+    EXPECT_EQ(run.steps.size(), 60U);
+    EXPECT_LT(run.times.front(), 4) << "the first step is shared too";
+  }
+}
+
+TEST(SimGradients, IslandsWaitOutAShortRoundTrip) {
+  Plan plan = gradient_fleet(4);
+  for (IslandShape& island : plan.islands) {
+    island.link = {};
+  }
+  const GradientRun run(plan);
+  EXPECT_GT(run.busy, 0.96);
+  EXPECT_LT(run.stale, 0.1);
+}
+
+TEST(SimGradients, UnevenIslandsStayBusy) {
+  Plan plan = gradient_fleet(6);
+  for (IslandShape& island : plan.islands) {
+    island.step = from_seconds(0.3 / (1 + 0.6 * island.seat));
+  }
+  const GradientRun run(plan);
+  EXPECT_GT(run.busy, 0.96);
+  EXPECT_EQ(run.inexact, 0);
+}
+
+TEST(SimGradients, NoisyMicroBatchesCostLittle) {
+  Plan plan = gradient_fleet(8);
+  for (IslandShape& island : plan.islands) {
+    island.step_jitter = 0.5;
+  }
+  const GradientRun run(plan);
+  EXPECT_GT(run.busy, 0.92);
+  EXPECT_EQ(run.inexact, 0);
+}
+
+TEST(SimGradients, ASlowLinkCostsAtMostAboutItsIslandsShare) {
+  for (const double round_trip_s : {0.6, 1.0, 1.5, 2.0, 2.5, 3.0, 4.0, 8.0}) {
+    Plan plan = gradient_fleet(4);
+    set_round_trip(plan.islands[0], round_trip_s);
+    EXPECT_GT(GradientRun(plan).busy, round_trip_s < 2 ? 0.97 : 0.65) << round_trip_s;
+  }
+}
+
+TEST(SimGradients, AnIslandSlowerThanAStepJoinsLaterSteps) {
+  for (const double micro_batch_s : {1.3, 2.0, 3.0}) {
+    Plan plan = gradient_fleet(4);
+    plan.islands[0].step = from_seconds(micro_batch_s);
+    const GradientRun run(plan);
+    EXPECT_GT(run.busy, 0.95);
+    EXPECT_GT(run.outcome.status.seats[0].merged, 15U);
+    EXPECT_LE(run.inexact, 4);
+    EXPECT_LT(run.times.front(), 12);
+  }
+}
+
+TEST(SimGradients, ARoundTripLongerThanAStepMakesHalfABatchStale) {
+  Plan plan = gradient_fleet(4);
+  for (IslandShape& island : plan.islands) {
+    set_round_trip(island, 1.5);
+  }
+  const GradientRun run(plan);
+  EXPECT_GT(run.busy, 0.47);  // The round trip and the fresh half take two seconds.
+  EXPECT_NEAR(run.stale, 0.48, 0.021);
+  EXPECT_EQ(run.inexact, 0);
+  EXPECT_EQ(run.limited_by(), "round_trip");
+}
+
+TEST(SimGradients, SmallBatchesAreExact) {
+  for (const std::uint64_t batch : {1, 4, 6, 8, 10, 16}) {
+    Plan plan = gradient_fleet(4);
+    plan.training.batch = batch;
+    for (IslandShape& island : plan.islands) {
+      island.step = 4 * kSecond / static_cast<Nanos>(batch);
+    }
+    const GradientRun run(plan);
+    EXPECT_EQ(run.inexact, 0);
+    EXPECT_EQ(run.limited_by() == "batch", batch < 8);
+  }
+}
+
+TEST(SimGradients, ASlowFirstMicroBatchDoesNotLeaveAnIslandIdle) {
+  for (const std::uint64_t batch : {4, 32}) {
+    Plan plan = gradient_fleet(4);
+    plan.training.batch = batch;
+    plan.core.total_steps = 1600 / batch;
+    plan.faults = {fault(FaultKind::kHangIsland, 0, 0.1, 6)};
+    EXPECT_GT(GradientRun(plan).world.island(0).steps(), 200U);
+  }
+}
+
+TEST(SimGradients, AHungOrLostIslandDelaysOneStep) {
+  using enum FaultKind;
+  for (const std::uint32_t count : {2, 8}) {
+    for (const FaultKind kind : {kHangIsland, kKillIsland, kCrashIsland, kPartition}) {
+      Plan plan = gradient_fleet(count);
+      plan.faults = {fault(kind, 0, 15.3, 30)};
+      const GradientRun run(plan);
+      EXPECT_LT(run.longest_s, count == 2 && kind != kKillIsland ? 9 : 2.5) << fault_name(kind);
+      EXPECT_LE(run.inexact, 3);
+      EXPECT_GE(run.smallest, plan.training.batch - 9);
+      EXPECT_LE(run.largest, plan.training.batch + 9);
+    }
+  }
+}
+
+TEST(SimGradients, IslandsPauseWhileTheSyncerIsAway) {
+  Plan plan = gradient_fleet(2);
+  plan.faults = {fault(FaultKind::kCrashSyncer, kSyncerItself, 40, 100)};
+  World world(plan);
+  world.run_until(40 * kSecond);
+  const std::uint64_t before = world.island(0).steps();
+  world.run_until(140 * kSecond);
+  EXPECT_LE(world.island(0).steps() - before, 12U);
+  EXPECT_EQ(world.run().exit_code, 0);
+}
+
+TEST(SimGradients, RowsOfDiscardedWorkAreTrainedAgain) {
+  for (const FaultKind kind : {FaultKind::kBadValues, FaultKind::kHangIsland}) {
+    Plan plan = with_one_epoch(gradient_fleet(4), 30);
+    plan.faults = {fault(kind, 0, 10.5, 8)};
+    GradientRun run(plan);
+    EXPECT_GT(run.world.island(0).counters().discarded_tokens, 0U);
+    EXPECT_EQ(std::ranges::max(run.world.checks().rows()), 2U);
+    EXPECT_EQ(run.outcome.status.ledger.merged, plan.rows * plan.islands[0].tokens);
+    if (kind == FaultKind::kHangIsland) {
+      expect_broken(plan, Breakage::kGradientNotDropped);
+    }
+  }
+}
+
+TEST(SimGradients, AnEpochEndsWithoutATimeout) {
+  const GradientRun run(with_one_epoch(gradient_fleet(8), 40));
+  EXPECT_LE(run.steps.size(), 42U);
+  EXPECT_LT(seconds(run.outcome.now) - run.times.back(), 3);
+}
+
+TEST(SimGradients, NoLostFrameRepeatsOrLosesARow) {
+  Plan plan = with_one_epoch(gradient_fleet(2), 6);
+  for (plan.cut_before_frame = 1; plan.cut_before_frame < 150; plan.cut_before_frame += kShare) {
+    const Outcome outcome = run(plan);
+    EXPECT_EQ(outcome.violation, "") << plan.cut_before_frame;
+    EXPECT_LT(seconds(outcome.now), 20) << plan.cut_before_frame;
+  }
+}
+
+}  // namespace
+}  // namespace yeto::sync::sim
