@@ -2,12 +2,14 @@
 """What are islands worth? Their held-out loss against that of synchronous training.
 
     make bench BENCH=convergence
-    scripts/bench convergence -- [--only WORDS | --only worth] [--seeds N] [--again] [--write]
+    scripts/bench convergence -- [--only WORDS | --only exchanges | --only worth]
+                                 [--seeds N] [--again] [--write]
 
 A Llama of a quarter million parameters learns Python's standard library. The benchmark first
-measures the worth of eight islands with tuned learning rates (worth.py). It then varies one factor
-at a time at a fixed rate (cells.py), where a gap is (loss of the islands' final values) / (loss of
-the synchronous run) − 1. Finished runs are kept in bench/out/convergence/, so it can be resumed.
+compares the two exchanges, and measures the worth of eight islands that exchange weights with tuned
+learning rates (worth.py). It then varies one factor at a time at a fixed rate (cells.py), where a
+gap is (loss of the islands' final values) / (loss of the synchronous run) − 1. Finished runs are
+kept in bench/out/convergence/, so it can be resumed.
 """
 
 from __future__ import annotations
@@ -18,27 +20,35 @@ import json
 import math
 import statistics
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import torch
 
-from bench.convergence import corpus, runs, worth
+from bench.convergence import corpus, gradients, runs, worth
 from bench.convergence.cells import (
     CELLS,
     EIGHT,
+    EVEN,
     FAR,
+    FREQUENT,
+    FULL,
+    LORA,
     MUON,
     MUON_FREQUENT,
     REGIMES,
+    ROUGH,
     SEEDS,
     STEPS,
     Cell,
+    Fleet,
     Regime,
 )
 from bench.convergence.islands import Shape
+from bench.convergence.plot import write_plot
 from bench.figures import Figure, print_figure
 
 FOLDER = Path(__file__).resolve().parent
@@ -46,6 +56,17 @@ ROOT = FOLDER.parent.parent
 OUT = ROOT / "bench" / "out" / "convergence"
 PAGE = ROOT / "docs" / "LM_BENCHMARK.md"
 MARKS = ("<!-- table: begin -->\n", "<!-- table: end -->")
+# The code that the result of each kind of run depends on, beside the model, the text and runs.py.
+SOURCES: dict[Callable[..., runs.Result], list[str]] = {
+    runs.synchronous: [],
+    runs.islands: ["src/yeto/merge/*.cc"],
+    gradients.run: [
+        "bench/convergence/gradients.py",
+        "src/yeto/merge/*.cc",
+        "src/yeto/sync/round/*.cc",
+        "src/yeto/sync/*/*gradients.cc",
+    ],
+}
 
 
 class Book:
@@ -53,21 +74,21 @@ class Book:
 
     def __init__(self, path: Path, sha256: str, again: bool):
         self.path, self.sha256 = path, sha256
-        self.done: dict[str, dict[str, float]] = {}
+        self.done: dict[str, dict[str, Any]] = {}
         if path.exists() and not again:
             for line in path.read_text().splitlines():
                 record = json.loads(line)
                 self.done[record["key"]] = record["result"]
 
-    def key(self, kind: str, regime: Regime, seed: int, what: dict[str, object]) -> str:
+    def key(self, run: Callable[..., runs.Result], arguments: Sequence[object]) -> str:
         sources = [FOLDER / name for name in ("islands.py", "corpus.py", "runs.py")]
         sources.append(ROOT / "python" / "yeto" / "backends" / "torch" / "muon.py")
-        sources += sorted((ROOT / "src" / "yeto" / "merge").glob("*.cc"))
+        sources += sorted(path for pattern in SOURCES[run] for path in ROOT.glob(pattern))
         code = "".join(path.read_text() for path in sources if not path.stem.endswith("_test"))
-        parts = [kind, asdict(regime), seed, STEPS, what, self.sha256, code]
+        parts = [run.__name__, repr(arguments), STEPS, self.sha256, code]
         return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:24]
 
-    def write(self, key: str, words: str, result: dict[str, float]) -> None:
+    def write(self, key: str, words: str, result: dict[str, Any]) -> None:
         self.done[key] = result
         self.path.parent.mkdir(parents=True, exist_ok=True)
         with self.path.open("a") as out:
@@ -79,22 +100,56 @@ class Bench:
     def __init__(self, task: runs.Task, book: Book, seeds: Sequence[int]):
         self.task, self.book, self.seeds = task, book, seeds
 
-    def synchronous(self, regime: Regime, cell: Cell, seed: int) -> float:
-        # Cells that differ only in how they exchange weights share this run.
-        cell = Cell(islands=cell.islands, lr=cell.lr, lora=cell.lora, optimizer=cell.optimizer)
-        key = self.book.key("synchronous", regime, seed, asdict(cell))
+    def result(
+        self, run: Callable[..., runs.Result], regime: Regime, cell: Cell, seed: int, *fleet: Fleet
+    ) -> runs.Result:
+        key = self.book.key(run, (regime, cell, seed, *fleet))
         if key not in self.book.done:
-            loss = runs.synchronous(self.task, regime, cell, seed)
-            words = f"synchronous {cell.name()} {regime.name} seed {seed}"
-            self.book.write(key, words, {"held_out_loss": loss})
-        return self.book.done[key]["held_out_loss"]
+            kind = f"gradients, {fleet[0].name}" if fleet else run.__name__
+            result = asdict(run(self.task, regime, cell, seed, *fleet))
+            self.book.write(key, f"{kind}: {cell.name()} {regime.name} seed {seed}", result)
+        return runs.Result(**self.book.done[key])
+
+    def synchronous(self, regime: Regime, cell: Cell, seed: int) -> float:
+        return self.result(runs.synchronous, regime, cell.without_exchange(), seed).held_out_loss
 
     def islands(self, regime: Regime, cell: Cell, seed: int) -> float:
-        key = self.book.key("islands", regime, seed, asdict(cell))
-        if key not in self.book.done:
-            result = runs.islands(self.task, regime, cell, seed)
-            self.book.write(key, f"{cell.name()} {regime.name} seed {seed}", asdict(result))
-        return self.book.done[key]["held_out_loss"]
+        return self.result(runs.islands, regime, cell, seed).held_out_loss
+
+    def worths(self, cell: Cell, *fleet: Fleet) -> list[float]:
+        """Of eight islands against AdamW, for each seed. With a fleet they exchange gradients."""
+        out = []
+        for seed in self.seeds:
+            result = self.result(gradients.run if fleet else runs.islands, FAR, cell, seed, *fleet)
+            four, eight = (
+                self.synchronous(FAR, replace(LORA if cell.lora else FULL, islands=count), seed)
+                for count in (4, 8)
+            )
+            per_step = worth.interpolate(result.held_out_loss, 4, four, eight)
+            out.append(per_step * result.used_share)
+            print(
+                f"{fleet[0].name if fleet else 'weights'}, {cell.name()}, seed {seed}: "
+                f"loss {result.held_out_loss:.4f} (synchronous: {four:.4f}, {eight:.4f}), "
+                f"worth {per_step:.2f} × {result.used_share:.3f} of the compute used, "
+                f"{result.stale_share:.2f} stale, {result.bytes_pushed / 1e6:.1f} MB pushed"
+            )
+        return out
+
+    def print_exchanges(self) -> None:
+        lower = min((self.worths(cell, EVEN) for cell in (FULL, LORA)), key=statistics.median)
+        print_figure(Figure("convergence/worth_gradients_m8", "islands", goal=7.5), lower)
+        shares = [value / 8 for value in self.worths(FULL, ROUGH)]
+        print_figure(Figure("convergence/worth_gradients_rough", "share", goal=0.85), shares)
+        print_figure(Figure("convergence/worth_weights_m8_tuned", "islands"), self.worths(FREQUENT))
+
+    def curves(self) -> dict[str, runs.Curve]:
+        """One machine takes eight seconds for the batch that eight islands train in one."""
+        alone = self.result(runs.synchronous, FAR, FULL.without_exchange(), 0).curve
+        return {
+            "one machine": [(8 * time, loss) for time, loss in alone],
+            "8 islands, weights (tuned)": self.result(runs.islands, FAR, FREQUENT, 0).curve,
+            "8 islands, gradients": self.result(gradients.run, FAR, FULL, 0, EVEN).curve,
+        }
 
     def gaps(self, cell: Cell, regime: Regime) -> list[float]:
         """In percent, one per seed."""
@@ -163,20 +218,28 @@ def print_figures(rows: dict[Cell, dict[str, list[float]]]) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="convergence", description="Loss of islands.")
-    parser.add_argument("--only", default="", help="worth, or cells whose name has these words")
+    parser.add_argument(
+        "--only", default="", help="exchanges, worth, or words in the names of cells"
+    )
     parser.add_argument("--seeds", type=int, choices=range(1, len(SEEDS) + 1), default=len(SEEDS))
     parser.add_argument("--again", action="store_true", help="make finished runs again")
     parser.add_argument("--threads", type=int, default=1)
-    parser.add_argument("--write", action="store_true", help=f"the table into {PAGE.name}")
+    parser.add_argument(
+        "--write", action="store_true", help=f"update the table and plot of {PAGE.name}"
+    )
     arguments = parser.parse_args()
     torch.set_num_threads(arguments.threads)
     text = corpus.load_cached(OUT)
     task = runs.Task(text, OUT, Shape(corpus.VOCABULARY))
     book = Book(OUT / "runs.jsonl", text.sha256, arguments.again)
     bench = Bench(task, book, SEEDS[: arguments.seeds])
+    if arguments.only in ("", "exchanges"):
+        bench.print_exchanges()
+        if arguments.write:
+            write_plot(PAGE.with_name("convergence.svg"), bench.curves())
     if arguments.only in ("", "worth"):
         bench.print_worth()
-    if arguments.only == "worth":
+    if arguments.only in ("exchanges", "worth"):
         return 0
     rows: dict[Cell, dict[str, list[float]]] = {}
     for cell in CELLS:

@@ -41,6 +41,10 @@ class Cell:
     lora: int = 0  # rank; 0: all values are trained
     optimizer: str = "adamw"  # or "muon"
 
+    def without_exchange(self) -> Cell:
+        """Cells that differ only in their exchange share a synchronous run."""
+        return Cell(islands=self.islands, lr=self.lr, lora=self.lora, optimizer=self.optimizer)
+
     def name(self) -> str:
         """What differs from the centre: `centre`, `islands=8 outer=sgd` …"""
         plain = Cell()
@@ -77,6 +81,10 @@ EIGHT = replace(CENTRE, islands=8)
 MUON = replace(EIGHT, optimizer="muon")
 # Four times as many merges, each with about a quarter of the bytes.
 MUON_FREQUENT = replace(MUON, outer="direct", interval=6, codec="q4")
+# Gradients take the rate of the synchronous run.
+FULL = replace(EIGHT, lr=4.0, codec="q4")
+LORA = replace(FULL, lr=8.0, lora=8)
+FREQUENT = replace(FULL, outer="direct", interval=6)
 CELLS = [
     CENTRE,
     *(replace(CENTRE, outer=outer) for outer in ("nesterov", "sgd", "direct")),

@@ -42,7 +42,7 @@ def load(model: Islands, arrays: list[Any]) -> None:
         value.copy_(torch.from_numpy(array).view_as(value))
 
 
-def run(task: Task, regime: Regime, cell: Cell, fleet: Fleet, seed: int) -> Result:
+def run(task: Task, regime: Regime, cell: Cell, seed: int, fleet: Fleet) -> Result:
     """The islands take their rows from the same sequence as the synchronous run."""
     model = task.model(regime, cell, 1)
     generator = torch.Generator().manual_seed(1000 + seed)

@@ -51,5 +51,9 @@ def synchronous_islands(
             raise ValueError(f"{fewer} synchronous islands do not reach a loss of {target:.4f}")
     if best_loss(fewer) < target:
         fewer = 1
-    above, below = best_loss(fewer), best_loss(2 * fewer)
+    return interpolate(target, fewer, best_loss(fewer), best_loss(2 * fewer))
+
+
+def interpolate(target: float, fewer: int, above: float, below: float) -> float:
+    """The worth of a loss, if `fewer` islands reach `above` and twice as many `below`."""
     return float(fewer * 2 ** ((above - target) / (above - below)))

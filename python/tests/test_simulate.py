@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -78,3 +79,36 @@ def test_late_pushes_are_carried() -> None:
 def test_unknown_settings_are_refused_by_name(changes: dict[str, object], words: str) -> None:
     with pytest.raises(ValueError, match=words):
         run(**changes)
+
+
+def run_gradients(on_gradient, **changes):
+    schedule = SimpleNamespace(kind="constant", warmup=0, least=0, decay=0)
+    recipe = SimpleNamespace(
+        micro_batch=2, batch=25, lr=0.1, beta1=0.9, beta2=0.95, weight_decay=0.0, clip=1e9,
+        schedule=schedule, warmup_steps=0, max_steps=30, max_tokens=0, data_tokens=0,
+        tensors=[0, 0],
+    )  # fmt: skip
+    settings = {"seed": 1, "codec": "f32", "recipe": recipe, "jitter": 0.1, "preemptions": []}
+    return _core.simulate_gradients(
+        settings=settings | {"islands": [(0.1, 0.2), (0.3, 0.2), (0.2, 0.4)]} | changes,
+        tensors=SHAPES,
+        initial=[np.zeros(np.prod(shape), dtype=np.float32) for _, shape in SHAPES],
+        on_gradient=on_gradient,
+    )
+
+
+def test_the_mean_gradient_does_not_depend_on_how_a_batch_is_split():
+    """AdamW moves by exactly its rate in each step only while the mean gradient stays the same."""
+
+    def gradient(samples, version, weights):
+        return [np.full_like(weights[0], samples), np.full_like(weights[1], -3 * samples)]
+
+    report = run_gradients(gradient, preemptions=[(0, 5.0, 1000.0)])
+    assert len({samples for _, samples, _ in report["steps"]}) > 1
+    assert report["values"][0] == pytest.approx(-3, rel=1e-5)
+    assert report["values"][1] == pytest.approx(3, rel=1e-5)
+
+
+def test_gradients_of_another_size_are_refused():
+    with pytest.raises(ValueError, match=r"gradients of layers\.0\.w"):
+        run_gradients(lambda samples, version, weights: weights[::-1])
