@@ -14,6 +14,9 @@ default_gain
           the drop in held-out loss on 200 short rows: `yeto launch` with only --gpu (--islands of
           one core), --model and --data, over TRL with its default 3 epochs of batches of 8 and
           linear decay. TRL gets the same peak rate, LoRA settings and loss on answers only.
+fleet_gain
+          the drop in held-out loss after one epoch of those rows, on eight islands that exchange
+          gradients over that on one island; only by name.
 optimizers
           the held-out loss of eight real islands with AdamW and with Muon, each at several
           learning rates; only by name.
@@ -41,7 +44,15 @@ STEPS, UNPACKED_STEPS, PARITY_STEPS = 20, 5, 40
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench.sft", description="Fine-tuning beside TRL.")
-    parts = ["trainers", "costs", "first_step", "default_gain", "optimizers", "parity"]
+    parts = [
+        "trainers",
+        "costs",
+        "first_step",
+        "default_gain",
+        "fleet_gain",
+        "optimizers",
+        "parity",
+    ]
     parser.add_argument("--only", choices=parts)
     parser.add_argument("--steps", type=int, help=f"of each arm ({STEPS}; parity {PARITY_STEPS})")
     parser.add_argument("--runs", type=int, default=3, help="of each arm, alternating")
@@ -68,6 +79,8 @@ def main() -> None:
             costs.first_step(base, rows, options.runs, folder)
         if options.only in (None, "default_gain"):
             defaults.default_gain(base, rows, options.islands, folder / "defaults")
+        if options.only == "fleet_gain":
+            defaults.fleet_gain(base, rows, folder / "fleet")
         if options.only == "optimizers":
             optimizers.compare(base, rows, folder)
         if options.only == "parity":

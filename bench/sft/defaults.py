@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What 200 rows teach with default flags: `yeto launch` beside TRL's SFTTrainer."""
+"""What 200 rows teach with default flags: `yeto launch` beside TRL's SFTTrainer, and on a fleet."""
 
 from __future__ import annotations
 
@@ -46,13 +46,18 @@ def launch(base: Path, data: Path, islands: int, folder: Path, *flags: object) -
     return folder / "runs" / "yeto" / "artifacts"
 
 
-def default_gain(base: Path, rows: list[Row], islands: int, folder: Path) -> None:
+def write_short_rows(rows: list[Row], folder: Path) -> tuple[Path, list[Row]]:
+    """The file of the training rows, and the held-out rows."""
     chosen = short_rows(rows)
     held_out, data = chosen[:HELD_OUT_ROWS], chosen[HELD_OUT_ROWS:][:ROWS]
     if len(data) < ROWS:
         raise SystemExit(f"sft: this Python's library gives only {len(chosen)} short rows")
     folder.mkdir()
-    file = write(folder / "rows.jsonl", data)
+    return write(folder / "rows.jsonl", data), held_out
+
+
+def default_gain(base: Path, rows: list[Row], islands: int, folder: Path) -> None:
+    file, held_out = write_short_rows(rows, folder)
     run(
         python_with("trl", [TRL]), "-m", "bench.sft.arms", "trl-default", base, file, folder / "trl"
     )
@@ -63,3 +68,16 @@ def default_gain(base: Path, rows: list[Row], islands: int, folder: Path) -> Non
     print(f"held-out loss: untrained {before:.4f}, yeto {yeto:.4f}, trl {trl:.4f}")
     figure = Figure("sft/default_gain", "x TRL's drop in held-out loss", goal=1.0)
     print_figure(figure, [(before - yeto) / (before - trl)])
+
+
+def fleet_gain(base: Path, rows: list[Row], folder: Path) -> None:
+    """The one island exchanges weights, so it has PyTorch's optimizer and no compression."""
+    file, held_out = write_short_rows(rows, folder)
+    one, eight = (
+        launch(base, file, islands, folder / exchange, "--epochs", 1, "--exchange", exchange)
+        for islands, exchange in ((1, "weights"), (8, "gradients"))
+    )
+    before, alone, fleet = (held_out_loss(base, it, held_out) for it in (None, one, eight))
+    print(f"held-out loss: untrained {before:.4f}, one island {alone:.4f}, eight {fleet:.4f}")
+    figure = Figure("sft/fleet_gain", "x one island's drop in held-out loss", goal=0.99)
+    print_figure(figure, [(before - fleet) / (before - alone)])

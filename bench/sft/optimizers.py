@@ -28,7 +28,7 @@ def compare(base: Path, rows: list[Row], folder: Path) -> None:
         adapter = launch(
             base, file, ISLANDS, folder / f"{optimizer}-{rate}", "--optimizer", optimizer,
             "--inner-lr", rate, "--epochs", 1, "--seq-len", SEQ_LEN, "--grad-accum", 1,
-            "--data-sharding", "static",
+            "--data-sharding", "static", "--exchange", "weights",
         )  # fmt: skip
         loss = held_out_loss(base, adapter, held_out)
         print(f"held-out loss: {optimizer} at {rate:g} {loss:.4f}", flush=True)

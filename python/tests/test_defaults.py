@@ -19,7 +19,7 @@ from yeto.learner.dataset import open_dataset
 from yeto.learner.metrics import Progress, read_metrics
 from yeto.learner.options import parse
 from yeto.learner.signals import SIGNALS
-from yeto.learner.step_size import StepSize, _size_for
+from yeto.learner.step_size import ONE_EXAMPLE, StepSize, _global_size_for, _size_for
 from yeto.learner.token_data import TokenData
 
 
@@ -179,3 +179,64 @@ def test_short_steps_resume_exactly_and_with_other_ranks(inputs, tmp_path):
     assert before.training.size != after.training.size
     after.keep_step_size(before.training.size)
     after.feed((0, 1), None).go_on(before.feed((0, 1), None).cursor(), positions=True)
+
+
+@pytest.mark.parametrize(
+    ("rows", "length", "size"),
+    [
+        (6, 40, StepSize(1, ONE_EXAMPLE)),
+        (200, 100, StepSize(4, ONE_EXAMPLE)),
+        (10_000, 100, StepSize(10, 250)),
+        (10_000, 1900, StepSize(20, ONE_EXAMPLE)),
+        (110_000, 100, StepSize(20, 1150)),
+        (10_000_000, 100, StepSize(128, 2048)),
+    ],
+)
+def test_the_global_batch_grows_with_the_data(rows, length, size):
+    options = parse(["--model", "m", "--data", "d", "--check"])
+    plan = SimpleNamespace(rows=rows, lengths={"samples": rows, "sample_tokens": rows * length})
+    assert _global_size_for(options, plan, packing=True) == size
+
+
+@pytest.mark.parametrize("fleet", ["", "--seats 8 --ranks 2", "--seats 3 --micro-batch-size 8"])
+@pytest.mark.parametrize("exchange", ["weights", "gradients"])
+def test_the_global_batch_and_epochs_do_not_depend_on_the_fleet(inputs, fleet, exchange):
+    flags = f"--epochs auto --seq-len 128 --exchange {exchange} {fleet}"
+    found = check(inputs, flags)
+    assert found["gradient_batch_samples"] == 4
+    if exchange == "gradients":
+        assert (found["epochs"], found["steps"]) == (2, 100)
+    assert check(inputs, f"{flags} --global-batch-size 7")["gradient_batch_samples"] == 7
+
+
+def test_batch_flags_count_one_island_or_all(inputs):
+    found = check(inputs, "--seq-len 128 --seats 3 --ranks 2 --grad-accum 2")
+    assert found["gradient_batch_samples"] == 12 and found["gradient_batch_is_per_island"]
+    for seats, size in (1, 6), (3, 2):
+        flags = f"--epochs 1 --seq-len 128 --global-batch-size 6 --seats {seats}"
+        assert len(steps_of(inputs, flags, share=(0, seats))[0].bins) == size
+
+
+def test_without_a_syncer_the_exchange_is_neither_used_nor_recorded(inputs, tmp_path, capsys):
+    assert len(train(inputs, tmp_path, "--max-steps 2 --exchange gradients")) == 2
+    (file,) = tmp_path.glob("snapshots/step-*/MANIFEST.json")
+    manifest = json.loads(file.read_text())
+    assert not {"exchange", "global_batch_size"} & {*manifest["flags"], *manifest["recipe"]}
+    for flags, message in (
+        ("--global-batch-size 2", "settings differ from the snapshot's"),
+        ("--exchange gradients --syncer @none --run-id r --token-file none", "exchanges weights"),
+    ):
+        assert main([*inputs, f"--out-dir={tmp_path}", *flags.split()]) == 64
+        assert message in capsys.readouterr().err
+
+
+def test_a_backend_with_only_its_own_step_cannot_exchange_gradients(inputs, monkeypatch, capsys):
+    from yeto.backends.torch import trainer
+
+    class OwnStep(trainer.TorchTrainer):
+        def step(self, batch, lr):
+            return super().step(batch, 2 * lr)
+
+    monkeypatch.setattr(trainer, "TRAINER", OwnStep)
+    assert main([*inputs, "--check", "--exchange=gradients"]) == 64
+    assert "does not support --exchange gradients" in capsys.readouterr().err

@@ -50,6 +50,8 @@ class Boundary:
         state: bytes | None = None,
         stage: Callable[[list[int]], object] | None = None,
         read_staged: Callable[[list[int]], object] | None = None,
+        recipe: object | None = None,
+        take_gradient: Callable[[Any], object] | None = None,
     ) -> None:
         """Checks everything and starts to connect.
 
@@ -73,6 +75,10 @@ class Boundary:
         and `on_order(order, given, wanted)` has every rank carry the order out on its `RankSlices`.
         `given` and `wanted`, flat uint8 arrays that live as long as the call, have the values of
         the order's fragment, or none.
+
+        With `recipe`, a `yeto.learner.gradients.OptimizerRecipe`, the island pushes gradients.
+        Any call that waits may then call `take_gradient(out)`, which moves the gradient sum of all
+        tensors into a flat float32 array that lives as long as the call, or discards it for None.
         """
 
     def wait_ready(self, timeout_s: float = 0.0) -> dict[str, Any]:
@@ -85,8 +91,16 @@ class Boundary:
     def poll(self, wait: bool = False) -> dict[str, Any]:
         """As `step`, without counting one. With `wait` it waits up to 0.1 s for news."""
 
+    def await_quota(self) -> dict[str, Any]:
+        """With a recipe: polls until "samples_wanted" is above 0 or the run is "draining", for
+        about 0.25 s at most. The time of the next micro-batch is measured from here."""
+
     def step(
-        self, tokens: int, rows: list[tuple[int, int, int, int]] | None = None
+        self,
+        tokens: int,
+        rows: list[tuple[int, int, int, int]] | None = None,
+        samples: int = 0,
+        denominator: float = 0.0,
     ) -> dict[str, Any]:
         """After each optimizer step that changed the tensors: answers pulls, applies broadcasts.
 
@@ -99,6 +113,10 @@ class Boundary:
         process {"bytes_pushed", "bytes_received", "merged", "carried", "dropped",
         "nonfinite_pushes", "late_offers", "discarded_tokens", "residual_norm"}. Once "draining" is
         true, call `finalize`.
+
+        With a recipe, a step is a micro-batch of `samples` whose loss weights add up to
+        `denominator`. The report also has "samples_wanted" for the next one, "samples_summed", and
+        the "lr" and "grad_norm" of the last optimizer step that the island has heard of.
         """
 
     def public_values(self, into: list[Any]) -> list[int]:
@@ -247,6 +265,9 @@ def simulate_gradients(
     of the summed loss of so many new samples; both are one flat f32 array per tensor. The result's
     "steps" has the end (seconds since the first began), samples and stale share of each step.
     """
+
+def rate_share(curve: object, progress: float) -> float:
+    """The share of the peak rate on a `yeto.learner.schedule.Curve`, at a progress from 0 to 1."""
 
 def lora_a(seed: int, name: str, rows: int, columns: int) -> Any:
     """float32 [rows, columns]: the first values of the LoRA matrix A of that name."""

@@ -50,7 +50,12 @@ def find_backend(name: str) -> type[Trainer]:
 def load_backend(options: Options) -> type[Trainer]:
     """The backend of these options. Raises YetoError (E_CONFLICT) for one that it cannot honour."""
     trainer = find_backend(options.island_backend)
-    refuse_unsupported(options, trainer.supports)
+    supports = dict(trainer.supports)
+    if options.exchanges_gradients:
+        supports.pop("optimizer", None)  # It is the syncer's.
+        if not trainer.supports_gradients():
+            supports["exchange"] = ["weights"]
+    refuse_unsupported(options, supports)
     trainer_of(options, {})
     return trainer
 

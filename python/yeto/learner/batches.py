@@ -70,14 +70,26 @@ class Feed:
     def next(self) -> Step | None:
         """The next step; only the last one may have fewer bins than the others."""
         while len(self._ahead) < (2 if self._pool else 1):
-            bins = self._plan.next(self.size)
+            bins = self._read(self.size)
             if not bins:
                 break  # with leased rows perhaps only for now: asked again when all are trained
-            if self._pool is not None:
-                for one in bins:
-                    self._pool.submit(self._prepare, one)
             self._ahead.append(bins)
         return Step(self._ahead.popleft()) if self._ahead else None
+
+    def take(self, count: int) -> Step | None:
+        """Like `next`, for a caller that wants another number of bins each time."""
+        bins = [one for some in self._ahead for one in some]
+        if (missing := count * (2 if self._pool else 1) - len(bins)) > 0:
+            bins += self._read(missing)
+        self._ahead = deque([bins[count:]] if len(bins) > count else [])
+        return Step(bins[:count]) if bins else None
+
+    def _read(self, count: int) -> list[Any]:
+        bins: list[Any] = self._plan.next(count)
+        if self._pool is not None:
+            for one in bins:
+                self._pool.submit(self._prepare, one)
+        return bins
 
     def done(self, step: Step, *, skipped: bool) -> list[tuple[int, int, int, int]] | None:
         """Counts a step that was trained, or left out. Of one that was trained: its positions, if

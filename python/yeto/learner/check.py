@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`--check`: model and data are validated from config, tokenizer and rows alone."""
 
+from dataclasses import replace
 from typing import Any
 
 from yeto.learner.base import BaseFolder
@@ -22,6 +23,11 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
     lengths = trained.lengths
     check_share(options, lengths["samples"])
     training = plan_training(options, data, trained, packing)
+    with_gradients = training
+    if not options.exchanges_gradients:
+        with_gradients = plan_training(
+            replace(options, exchange="gradients"), data, trained, packing
+        )
     options, survey = training.options, training.survey
     without, listed = _without_target(data.summary, lengths)
     text_config = base.config.get("text_config") or base.config
@@ -42,6 +48,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "steps": training.steps,
         "epochs": options.epochs,
         "training": training.describe(),
+        **with_gradients.gradient_facts(),
         "mask_method": data.summary["mask_method"],
         "stop_ids": trained_stop_ids(options, base, data),
         "seq_len": options.seq_len,

@@ -279,7 +279,8 @@ def _compare(before: dict[str, Any], now: dict[str, Any], path: Path) -> None:
     """Refuses to go on with another recipe, and names each difference with its reason."""
     from yeto._core import recipe_changes
 
-    changed = recipe_changes(json.dumps(before), json.dumps(now))
+    unset = {"global_batch_size": None}  # It is recorded only when it is given.
+    changed = recipe_changes(json.dumps(unset | before), json.dumps(unset | now))
     if changed:
         raise YetoError(
             "E_CONFLICT",

@@ -174,6 +174,8 @@ def step_bins(options: Options, survey: dict[str, Any]) -> int:
     )
     if options.batch_tokens is not None:
         wanted = -(-options.batch_tokens * survey["bins"] // survey["tokens"])
+    if options.global_batch_size is not None:
+        wanted = -(-options.global_batch_size // options.seats)
     return int(max(1, min(wanted, survey["bins"] // options.seats)))
 
 

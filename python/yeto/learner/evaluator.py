@@ -143,7 +143,8 @@ class Evaluator:
             history.best, history.worse_in_a_row = score.loss, 0
         else:
             history.worse_in_a_row += 1
-        if versions and history.last is not None and history.last_training is not None:
+        has_outer_step = versions and not self._options.exchanges_gradients
+        if has_outer_step and history.last is not None and history.last_training is not None:
             rises = score.loss > history.last + self._min_delta
             if rises and training_loss < history.last_training:
                 event["hint"] = HINT

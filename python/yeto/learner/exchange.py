@@ -7,7 +7,7 @@ the native boundary orders, and each rank keeps the anchors of its own rows.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Protocol
 
 import numpy as np
@@ -44,6 +44,23 @@ class Boundary(Protocol):
     def close(self) -> None: ...
 
 
+class GradientBoundary(Boundary, Protocol):
+    """The boundary of an island that pushes gradients. A step is a micro-batch."""
+
+    def await_quota(self) -> dict[str, Any]: ...
+    def step(
+        self, tokens: int, rows: list[Rows] | None = None, samples: int = 0, denominator: float = 0
+    ) -> dict[str, Any]: ...
+
+
+@dataclass(frozen=True)
+class GradientSource:
+    """An `OptimizerRecipe`, and the trainer's `take_gradient`."""
+
+    recipe: Any
+    take: Callable[[np.ndarray | None], None]
+
+
 @dataclass(frozen=True)
 class Exchange:
     """What a snapshot keeps of the exchange. `session`: bytes of rank 0's boundary. `rows`: where
@@ -56,7 +73,7 @@ class Exchange:
 
 def exchange_of(boundary: Boundary | None) -> Exchange:
     """Between two steps, on all ranks."""
-    rows = boundary.rows() if isinstance(boundary, Sliced) else {}
+    rows = boundary.rows() if isinstance(boundary, Sliced) and not boundary.gradients else {}
     return Exchange(boundary.state() if boundary is not None else None, rows)
 
 
@@ -147,8 +164,11 @@ class Shared:
     def wait_ready(self, timeout_s: float = 0.0) -> dict[str, Any]:
         return dict(self._on_all(lambda inner: inner.wait_ready(timeout_s)))
 
-    def step(self, tokens: int, rows: list[Rows] | None = None) -> dict[str, Any]:
-        return dict(self._on_all(lambda inner: inner.step(tokens, rows)))
+    def step(self, tokens: int, rows: list[Rows] | None = None, *batch: float) -> dict[str, Any]:
+        return dict(self._on_all(lambda inner: inner.step(tokens, rows, *batch)))
+
+    def await_quota(self) -> dict[str, Any]:
+        return dict(self._on_all(lambda inner: inner.await_quota()))
 
     def poll(self, wait: bool = False) -> dict[str, Any]:
         return dict(self._on_all(lambda inner: inner.poll(wait)))
@@ -199,7 +219,7 @@ class Shared:
             self._inner.close()
             self._inner = None  # its callbacks refer to this object, unseen by the collector
 
-    def _on_all(self, call: Callable[[Boundary], Any]) -> Any:
+    def _on_all(self, call: Callable[[Any], Any]) -> Any:
         def on_first() -> tuple[Any, list[int]]:
             assert self._inner is not None
             report, written = call(self._inner), sorted(self.written)
@@ -224,15 +244,14 @@ class Sliced(Shared):
 
         super().__init__(ranks, adapted)
         self._names = adapted.names
+        self.gradients: GradientSource | None = None
         views, self._mirrors = adapted.host_views()
         self._slices = RankSlices(
             names=adapted.names,
             shapes=[piece.shape for piece in adapted.slices],
             tensors=views,
             first=[piece.first * piece.width for piece in adapted.slices],
-            fragments=options.fragments,
-            pattern=options.fragment_pattern,
-            matrix_merge=options.matrix_merge,
+            **_layout(options),
         )
         self._own = self._slices.places()
         self._places = ranks.gather(self._own)
@@ -288,6 +307,19 @@ class Sliced(Shared):
         self._ranks.share((order, way))
         self._carry(order, way, given if given.size else wanted)
 
+    def take_gradient(self, out: np.ndarray | None) -> None:
+        """Called back by rank 0's session: collects the rows of all ranks, or discards them."""
+        way = "" if out is None else "in"
+        self._ranks.share((None, way))
+        self._give_gradient(way, _NOTHING if out is None else out.view(np.uint8))
+
+    def _give_gradient(self, way: str, whole: np.ndarray) -> None:
+        assert self.gradients is not None
+        part = np.empty(sum(count for _, count in self._own[0]), np.float32) if way else None
+        self.gradients.take(part)
+        if part is not None:
+            self._collect(part.view(np.uint8), whole, 0, part.itemsize)
+
     def _on_all(self, call: Callable[[Boundary], Any]) -> Any:
         if self._inner is not None:
             outcome = None
@@ -300,7 +332,10 @@ class Sliced(Shared):
             if len(told) == 1:
                 return told[0]
             order, way = told
-            self._carry(order, way, _NOTHING)
+            if order is None:
+                self._give_gradient(way, _NOTHING)
+            else:
+                self._carry(order, way, _NOTHING)
         raise Preempted  # rank 0 says why
 
     def _carry(self, order: Order, way: str, whole: np.ndarray) -> None:
@@ -355,22 +390,35 @@ def connect(
     contract: dict[str, str],
     ranks: Ranks,
     before: Exchange,
+    gradients: GradientSource | None = None,
 ) -> Boundary:
     """The session with the syncer; it begins to join at once. `before`: of the snapshot that the
     tensors come from."""
     state = before.session
     if ranks.size == 1:
-        return _session(options, adapted, contract, None, state=state)
+        return _session(options, adapted, contract, None, state=state, gradients=gradients)
     if adapted.slices:
         sliced = Sliced(ranks, adapted, options, before.rows)
+        if gradients is not None:
+            sliced.gradients, gradients = gradients, replace(gradients, take=sliced.take_gradient)
         if ranks.rank == 0:
             state = state if sliced.goes_on else None
-            sliced.attach(_session(options, adapted, contract, None, sliced.order, state))
+            sliced.attach(
+                _session(options, adapted, contract, None, sliced.order, state, gradients)
+            )
         return sliced
     shared = Shared(ranks, adapted)
     if ranks.rank == 0:
-        shared.attach(_session(options, adapted, contract, shared.written.update, state=state))
+        on_write = shared.written.update
+        shared.attach(_session(options, adapted, contract, on_write, None, state, gradients))
     return shared
+
+
+def _layout(options: Options) -> dict[str, Any]:
+    if options.exchanges_gradients:
+        return {"fragments": 1, "pattern": "mixed", "matrix_merge": "avg"}
+    pattern, merge = options.fragment_pattern, options.matrix_merge
+    return {"fragments": options.fragments, "pattern": pattern, "matrix_merge": merge}
 
 
 def _session(
@@ -380,6 +428,7 @@ def _session(
     on_write: Callable[[list[int]], None] | None,
     on_order: Callable[[Order, np.ndarray, np.ndarray], None] | None = None,
     state: bytes | None = None,
+    gradients: GradientSource | None = None,
 ) -> Boundary:
     """The native boundary; `on_write` hears which tensors it has changed, `on_order` what it would
     have done to tensors of which this process has slices."""
@@ -407,9 +456,9 @@ def _session(
         insecure=options.insecure,
         names=adapted.names,
         tensors=views,
-        fragments=options.fragments,
-        pattern=options.fragment_pattern,
-        matrix_merge=options.matrix_merge,
+        **_layout(options),
+        recipe=gradients.recipe if gradients else None,
+        take_gradient=gradients.take if gradients else None,
         contract=contract,
         before_read=mirrors.refresh if mirrors else None,
         stage=mirrors.stage if mirrors else None,

@@ -2,7 +2,6 @@
 """An island from its flags to its published adapter, in the order in which it happens."""
 
 import gc
-import math
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -20,7 +19,9 @@ from yeto.learner.checkpointer import (
     trainer_state_in,
 )
 from yeto.learner.evaluator import Evaluator
-from yeto.learner.exchange import Alone, Boundary, Exchange, connect
+from yeto.learner.exchange import Alone, Boundary, Exchange, GradientSource, connect
+from yeto.learner.gradient_loop import GradientLoop
+from yeto.learner.gradients import optimizer_recipe
 from yeto.learner.heartbeat import watch_progress
 from yeto.learner.joint_evaluation import JointEvaluation
 from yeto.learner.log import log
@@ -150,11 +151,14 @@ class Island:
             self._grids,
             self._evaluation,
         )
-        self._loop = Loop(options, tools, process.stop)
+        self._loop = (GradientLoop if options.exchanges_gradients else Loop)(
+            options, tools, process.stop
+        )
         self._cursor: str | None = None
         self._exchange = Exchange()
         state = self._checkpointer.find()
         if state is not None:
+            _check_exchange(options, state)
             if not state.facts:  # weights alone, which may come from another release or trainer
                 state.tensors[PARAMS] = parameters.adopt(state.tensors[PARAMS])
             trainer.load_state_dict(trainer_state_in(state, parameters.names, ranks.rank))
@@ -174,7 +178,7 @@ class Island:
         targets = self._trainer.contents().targets
         lora = f", LoRA target modules: {', '.join(targets)}" if targets else ""
         log.info(f"learning rate {options.inner_lr:g}, weight decay {options.weight_decay:g}{lora}")
-        steps, size = data.training.steps, data.training.size.sequences
+        steps, size = data.training.steps, data.training.batch
         log.info(
             f"optimizer steps: {'unknown' if steps is None else f'{steps:,}'}, batch size "
             f"{size}, a snapshot every {max(APART_S, options.snapshot_every):g} s"
@@ -209,7 +213,10 @@ class Island:
             with self._stop.during(leave):
                 ready = boundary.wait_ready()
             self._metrics.attach(boundary)
-            self._schedule.join(ready["run_tokens"], ready["global_step"], ready["total_steps"])
+            rounds = ready["total_steps"]
+            if self._options.exchanges_gradients:  # A round is an optimizer step.
+                rounds = min(filter(None, (rounds, self._options.local_steps)), default=0)
+            self._schedule.join(ready["run_tokens"], ready["global_step"], rounds)
             end = self._steps(boundary, ready)
             with self._stop.during(leave):
                 final = boundary.finalize(end.reason)
@@ -231,8 +238,11 @@ class Island:
         if self._options.syncer is None:
             return Alone(self._options.seat or 0, self._loop.counts.tokens)
         self._describe()
-        terms = contract(self._options, self._digests)
-        return connect(self._options, self._parameters, terms, self._ranks, self._exchange)
+        options, trainer, source = self._options, self._trainer, None
+        if options.exchanges_gradients:
+            source = GradientSource(optimizer_recipe(options, trainer), trainer.take_gradient)
+        terms = contract(options, self._digests)
+        return connect(options, self._parameters, terms, self._ranks, self._exchange, source)
 
     def _describe(self) -> None:
         """Tells the syncer's checkpoint what its values are; the first island does."""
@@ -260,13 +270,14 @@ class Island:
         feed = data.feed(share, leases)
         if self._cursor is not None:
             feed.go_on(self._cursor, positions=not leased)
-        steps, size = data.training.steps, feed.size
+        steps, size = data.training.steps, f"batch size {feed.size}"
+        if options.exchanges_gradients:
+            size = f"global batch size {data.training.batch}, up to {feed.size} at a time here"
         every = log_interval(options.log_every, steps)
         progress = Progress(steps, done=self._loop.counts.steps, every=every)
         try:
             progress.say(
-                f"island {seat} starts training at global step {ready['global_step']}, "
-                f"batch size {size}"
+                f"island {seat} starts training at global step {ready['global_step']}, {size}"
             )
             if leased and options.epochs and options.run_dir is None:  # else launch tells both
                 progress.say(
@@ -307,12 +318,10 @@ class Island:
 
     def _budget(self) -> Budget:
         """What ends the run, for the schedule: epochs are the tokens that they have."""
-        options, limits = self._options, []
-        if options.tokens is not None:
-            limits.append(options.tokens)
-        if options.epochs is not None:
-            limits.append(math.ceil(options.epochs * self._trainer.data.training.survey["tokens"]))
-        return Budget(min(limits, default=None), options.local_steps)
+        options = self._options
+        limits = filter(None, (options.tokens, self._trainer.data.training.data_tokens))
+        own_steps = None if options.exchanges_gradients else options.local_steps
+        return Budget(min(limits, default=None), own_steps)
 
     def _keep_last(self) -> None:
         """A signal has come: one more snapshot if the grace is long enough for it."""
@@ -389,6 +398,18 @@ class Island:
             self._metrics.emit(event)
             log.info(f"sample {when} training: {text}")
         return score
+
+
+def _check_exchange(options: Options, state: State) -> None:
+    """The optimizer state is in the snapshot or at the syncer, and cannot move to the other."""
+    saved = state.facts.get("exchange", "weights")
+    if state.facts and (saved == "gradients") != options.exchanges_gradients:
+        raise YetoError(
+            "E_CONFLICT",
+            f"cannot resume: the snapshot is from a run that exchanges {saved}",
+            options.resume_from or options.out_dir,
+            f"use --exchange {saved} with that run's syncer, or start in another --out-dir",
+        )
 
 
 def _open_metrics(folder: Path | None) -> Metrics:

@@ -69,7 +69,8 @@ class Loop:
         self._options = options
         self._tools = tools
         self._stop = stop
-        self._guard = NonFiniteGuard(options.nan_policy)
+        unit = "micro-batch" if options.exchanges_gradients else "step"
+        self._guard = NonFiniteGuard(options.nan_policy, unit)
         self._window = Window()
         self._live: list[int] = []
         self._run_tokens = 0
@@ -112,14 +113,26 @@ class Loop:
     def run(self, feed: Feed, boundary: Boundary, metrics: Metrics, progress: Progress) -> End:
         """Trains. After a signal the running step is finished, and Preempted is raised."""
         self._feed, self._boundary, begun = feed, boundary, time.monotonic()
-        reason, self._run_tokens = "limit", self.counts.tokens
+        self._run_tokens = self.counts.tokens
         boundary.set_phase("train")
         progress.begin(self._tools.schedule.progress)
+        reason = self._run_steps(feed, boundary, metrics, progress)
+        if self._complete:
+            progress.complete(self.counts.steps)
+        self._await_score(boundary, metrics)
+        if self._tools.ranks.share(self._stop.requested):
+            raise Preempted
+        return self._end(reason, time.monotonic() - begun)
+
+    def _run_steps(
+        self, feed: Feed, boundary: Boundary, metrics: Metrics, progress: Progress
+    ) -> str:
+        """Returns `End.reason`."""
 
         def leave() -> None:
             boundary.leave("preempted")
 
-        unlogged = None
+        reason, unlogged = "limit", None
         while not self._limit_reached():
             with self._stop.during(leave):  # the syncer may have no rows for now
                 step = self._next(feed)
@@ -139,7 +152,7 @@ class Loop:
                 report = boundary.step(result.tokens, rows)
             self._tools.schedule.heard(report["run_tokens"], report["global_step"])
             self._account(report, trained - begin, time.monotonic() - trained)
-            unlogged = result, report
+            unlogged = result.lr, result.grad_norm, report
             if self.counts.steps % progress.every == 0:
                 self._log(*unlogged, metrics, progress)
                 unlogged = None
@@ -150,12 +163,7 @@ class Loop:
         self._complete = reason == "limit" and not self._enough
         if unlogged is not None:
             self._log(*unlogged, metrics, progress)
-        if self._complete:
-            progress.complete(self.counts.steps)
-        self._await_score(boundary, metrics)
-        if self._tools.ranks.share(self._stop.requested):
-            raise Preempted
-        return self._end(reason, time.monotonic() - begun)
+        return reason
 
     def keep(self) -> None:
         """Takes a snapshot now, unless there is one of this step. All ranks call it."""
@@ -165,9 +173,9 @@ class Loop:
         tools, exchange = self._tools, exchange_of(self._boundary)
         tools.checkpointer.save(tools.trainer.state_dict(), self.state(), exchange)
 
-    def _heed(self, boundary: Boundary, metrics: Metrics) -> None:
+    def _heed(self, boundary: Boundary, metrics: Metrics, may_pause: bool = True) -> None:
         """Between steps: what rank 0 decides for all, a signal, a snapshot or a score."""
-        wish = self._tools.ranks.share(self._wish())
+        wish = self._tools.ranks.share(self._wish() if may_pause or self._stop.requested else "")
         if wish == "stop":
             raise Preempted
         if wish == "keep":
@@ -228,9 +236,9 @@ class Loop:
         if ranks.share(evaluator.await_worker(lambda: self._stop.requested)):
             self._once(lambda: self._evaluate(boundary, metrics, ended=True))
 
-    def _next(self, feed: Feed) -> Step | None:
+    def _next(self, feed: Feed, count: int | None = None) -> Step | None:
         begun = time.monotonic()
-        step = feed.next()
+        step = feed.next() if count is None else feed.take(count)
         self._window.data_seconds += time.monotonic() - begun
         return step
 
@@ -242,15 +250,19 @@ class Loop:
         if not result.applied:
             counts.skipped += 1
             return result
-        counts.steps += 1
+        self._count(result, steps=1)
+        counts.rate_was_positive = counts.rate_was_positive or result.lr > 0
+        tools.checkpointer.stepped(counts.steps, counts.tokens)
+        return result
+
+    def _count(self, result: StepResult, steps: int) -> None:
+        counts = self.counts
+        self._loss = 0.9 * self._loss + 0.1 * result.loss if counts.tokens else result.loss
+        counts.steps += steps
         counts.tokens += result.tokens
         counts.targets += result.targets
-        counts.rate_was_positive = counts.rate_was_positive or result.lr > 0
-        tools.schedule.trained(result.tokens)
-        tools.checkpointer.stepped(counts.steps, counts.tokens)
-        self._window.add(result, result.computed or (result.tokens, result.tokens))
-        self._loss = result.loss if counts.steps == 1 else 0.9 * self._loss + 0.1 * result.loss
-        return result
+        self._tools.schedule.trained(result.tokens)
+        self._window.add(result, result.computed or (result.tokens, result.tokens), steps)
 
     def _limit_reached(self) -> bool:
         options = self._options
@@ -282,7 +294,8 @@ class Loop:
 
     def _log(
         self,
-        result: StepResult,
+        lr: float | None,
+        grad_norm: float | None,
         report: dict[str, Any],
         metrics: Metrics,
         progress: Progress,
@@ -296,12 +309,12 @@ class Loop:
             "targets": self.counts.targets,
             "tokens_global": report["run_tokens"],
             "loss": window.loss_sum / window.targets,
-            "lr": result.lr,
-            "grad_norm": result.grad_norm,
-            "clip_share": window.clipped / window.steps,
+            "lr": lr,
+            "grad_norm": grad_norm,
+            "clip_share": window.clipped / max(1, window.steps),
             "tok_s": window.tokens / wall,
             "target_tok_s": window.targets / wall,
-            "step_s": window.seconds / window.steps,
+            "step_s": window.seconds / max(1, window.steps),
             "interval_s": wall,
             "store_error": self._tools.checkpointer.store_error,
             "data_wait_s": window.data_seconds,

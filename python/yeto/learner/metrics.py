@@ -147,9 +147,9 @@ class Window:
     applied: int = 0
     started: float = field(default_factory=time.monotonic)
 
-    def add(self, result: StepResult, computed: tuple[int, int]) -> None:
+    def add(self, result: StepResult, computed: tuple[int, int], steps: int = 1) -> None:
         """Counts a step that was applied; `computed`: tokens and positions of this rank."""
-        self.steps += 1
+        self.steps += steps
         self.loss_sum += result.loss * result.targets
         self.targets += result.targets
         self.tokens += result.tokens
@@ -240,7 +240,7 @@ class Progress:
         step = line["step"]
         parts = [
             f"loss {line['loss']:.4f}",
-            f"lr {line['lr']:.2e}",
+            "lr unknown" if line["lr"] is None else f"lr {line['lr']:.2e}",
             f"targets/s {line['target_tok_s']:.1f}",
             f"tokens {line['tokens']:,}",
         ]

@@ -16,7 +16,8 @@ SKIP_WINDOW = 1000
 class NonFiniteGuard:
     """Counts steps left out and says when there are too many. Holds the places of their rows."""
 
-    def __init__(self, policy: str) -> None:
+    def __init__(self, policy: str, unit: str = "step") -> None:
+        self._unit = unit
         self._policy = policy
         self._in_a_row: list[tuple[str, ...]] = []
         self._recent: deque[int] = deque()
@@ -41,14 +42,15 @@ class NonFiniteGuard:
         if stop or len(self._recent) >= SKIPS_IN_WINDOW:
             listed = ", ".join(place for step in self._in_a_row for place in step)
             count = len(self._in_a_row)
+            plural = "" if count == 1 else "es" if self._unit.endswith("ch") else "s"
             raise YetoError(
                 "E_NON_FINITE",
-                f"the {what} is not finite in {count} step{'s' if count > 1 else ''} in a row "
+                f"the {what} is not finite in {count} {self._unit}{plural} in a row "
                 f"({self.skipped} skipped in total)",
                 f"rows {listed}",
                 "lower --inner-lr, inspect these rows, or use --dtype fp32",
             )
-        return f"skipped a step: the {what} is not finite; rows {rows}"
+        return f"skipped a {self._unit}: the {what} is not finite; rows {rows}"
 
     def state(self) -> dict[str, Any]:
         return {

@@ -93,12 +93,21 @@ class Options(_Values):
         return bool(self.model_kind == "diffusion")
 
     @property
+    def exchanges_gradients(self) -> bool:
+        """Whether the optimizer is the syncer's. `yeto launch` has resolved --exchange auto."""
+        return bool(self.exchange == "gradients") and not self.is_rl
+
+    @property
     def task(self) -> str:
         """The folder of yeto/tasks that trains this kind of model."""
         return str(self.model_kind).replace("-", "_")
 
     def records(self, flag: Flag) -> bool:
         """Whether manifests and snapshots of this kind of run have the flag."""
+        if flag.name == "exchange":
+            return self.exchanges_gradients
+        if flag.name == "global_batch_size":
+            return self.global_batch_size is not None
         return (self.is_rl or not flag.is_rl) and (self.is_diffusion or not flag.is_diffusion)
 
     @property
@@ -197,6 +206,8 @@ def _resolve_auto(values: dict[str, Any]) -> None:
         values["inner_lr"] = 1e-5 if full else 1e-4 if is_diffusion else 3e-4
     if values["weight_decay"] is None:
         values["weight_decay"] = 0.01 if full else 0.0
+    if values["syncer"] is None and not values["check"]:
+        values["exchange"] = None
     if values["eval_worker"]:
         values["shard"] = "ddp"
 

@@ -6,10 +6,10 @@ syncer's rounds, or this island's own steps, whichever is nearest to its end. So
 joins late takes the rate that the others have, and no step count has to be known.
 """
 
-import math
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from yeto._core import rate_share
 from yeto.learner.options import Options
 
 # With --recipe-version 1 and without --warmup-steps, each island ramps the rate up over so many
@@ -26,18 +26,13 @@ class Curve:
     least: float
     decay: float
 
+    @staticmethod
+    def of(options: Options) -> "Curve":
+        warmup = 0.0 if options.warmup_steps else options.warmup
+        return Curve(options.schedule, warmup, options.min_lr_ratio, options.decay_share)
+
     def share(self, progress: float) -> float:
-        if progress < self.warmup:
-            return progress / self.warmup
-        if self.kind == "constant":
-            return 1.0
-        begin = self.warmup if self.kind != "wsd" else max(self.warmup, 1 - self.decay)
-        if progress <= begin or begin >= 1:
-            return 1.0
-        done = (progress - begin) / (1 - begin)
-        if self.kind == "cosine":
-            done = 0.5 - 0.5 * math.cos(math.pi * done)
-        return 1.0 - (1.0 - self.least) * done
+        return rate_share(self, progress)
 
 
 @dataclass(frozen=True)
@@ -61,8 +56,7 @@ class Schedule:
         self._warmup_steps: int = options.warmup_steps or 0
         ramps = options.recipe_version == 1 and options.warmup_steps is None
         self._ramp_steps = RAMP_STEPS if ramps else self._warmup_steps or 1
-        warmup = 0.0 if self._warmup_steps else options.warmup
-        self._curve = Curve(options.schedule, warmup, options.min_lr_ratio, options.decay_share)
+        self._curve = Curve.of(options)
         # The share of the run that --warmup-steps took, after which the decay begins. It is
         # measured from the island's first step, so that a late island gets the others' curve.
         self._first_progress = 0.0

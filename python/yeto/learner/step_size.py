@@ -21,6 +21,15 @@ _EPOCH_STEPS_MIN, _EPOCH_STEPS_MAX = 32, 500
 # --epochs auto repeats the data only as long as that gives at most so many examples.
 _REPEATED_EXAMPLES_MAX = 6000
 _STEPS_TO_LEARN = 20
+# The automatic global batch is cut into so many sequences, if it has the examples for them.
+_GLOBAL_BATCH_MIN, _GLOBAL_BATCH_MAX = 8, 128
+# The syncer balances islands, and fills their round trips, in whole micro-batches.
+_MICRO_BATCHES_PER_STEP = 8
+_PASS_TOKENS_MIN = 1024  # A shorter pass leaves much of a GPU unused.
+_PIPELINE_DEPTH = 4  # Passes per rank, so that a pipeline is mostly full.
+_BATCH_FLAGS = "global_batch_size", "batch_tokens", "grad_accum"
+# As `sequence_tokens`: no second example fits into a sequence.
+ONE_EXAMPLE = 1
 
 
 @dataclass(frozen=True)
@@ -35,24 +44,49 @@ class StepSize:
 @dataclass(frozen=True)
 class Training:
     """How the data is trained. `options` has a number in place of --epochs auto, and `survey` is
-    that of a plan with steps of `size`."""
+    that of a plan with steps of `size`. With --exchange gradients, `size` is a micro-batch, and
+    an optimizer step has `global_batch` sequences on all islands together."""
 
     options: Options
     size: StepSize
     survey: dict[str, Any]
+    global_batch: int | None = None
+
+    @property
+    def batch(self) -> int:
+        """The sequences of an optimizer step."""
+        return self.global_batch or self.size.sequences
+
+    @property
+    def data_tokens(self) -> int | None:
+        """In all epochs."""
+        epochs = self.options.epochs
+        return None if epochs is None else math.ceil(epochs * self.survey["tokens"])
 
     @property
     def steps(self) -> int | None:
         """Of each island, nearly; None where only the syncer ends the run."""
-        return planned_steps(self.options, self.survey, self.size.sequences)
+        options = replace(self.options, seats=1) if self.global_batch else self.options
+        return planned_steps(options, self.survey, self.batch)
+
+    def gradient_facts(self) -> dict[str, Any]:
+        """The keys of yeto.check/1 that describe a run with --exchange gradients."""
+        options, survey = self.options, self.survey
+        return {
+            "gradient_batch_samples": self.batch,
+            "gradient_batch_tokens": round(self.batch * survey["tokens"] / survey["bins"]),
+            "gradient_batch_is_per_island": is_batch_given(options)
+            and not options.global_batch_size,
+        }
 
     def describe(self) -> str:
         options, survey, parts = self.options, self.survey, []
         if options.epochs is not None:
             parts.append(_counted(options.epochs, "epoch"))
         if self.steps is not None:
-            parts.append(f"about {_counted(self.steps, 'optimizer step')} per island")
-        share = self.size.sequences / survey["bins"]
+            whose = "" if self.global_batch else " per island"
+            parts.append(f"about {_counted(self.steps, 'optimizer step')}{whose}")
+        share = self.batch / survey["bins"]
         examples = _counted(round(share * survey["samples"]), "example")
         parts.append(f"about {examples} ({round(share * survey['tokens']):,} tokens) per step")
         if options.warmup_steps:
@@ -67,11 +101,12 @@ class Training:
         if steps is not None and steps < _STEPS_TO_LEARN:
             limits = [n for n in ("epochs", "tokens", "local_steps") if getattr(options, n)]
             advice = "raise " + " and ".join(f"--{name.replace('_', '-')}" for name in limits)
-            sizes = [n for n in ("batch_tokens", "grad_accum") if getattr(options, n)]
+            sizes = [name for name in _BATCH_FLAGS if getattr(options, name)]
+            who = "it" if self.global_batch else "each island"
             if sizes and steps != options.local_steps:
                 advice += f", or remove --{sizes[0].replace('_', '-')} to get smaller steps"
             out.append(
-                "the run may be too short to learn: each island makes about "
+                f"the run may be too short to learn: {who} makes about "
                 f"{_counted(steps, 'optimizer step')}; {advice}"
             )
         if steps is not None and (options.warmup_steps or 0) > steps:
@@ -86,19 +121,26 @@ def plan_training(
     options: Options, data: Dataset, rows: Any, packing: bool, saved: StepSize | None = None
 ) -> Training:
     """`rows` is `plan(options, data, packing)`. `saved` is the step size of a snapshot."""
-    automatic = options.grad_accum is None and options.batch_tokens is None
+    automatic, gradients = not is_batch_given(options), options.exchanges_gradients
     if options.epochs == "auto":
         # A third epoch of such small steps overfits, unless many islands share the examples.
-        most = 2 if options.seats <= 2 else 3
+        most = 2 if options.seats <= 2 or gradients else 3
         repeats = min(most, _REPEATED_EXAMPLES_MAX // rows.rows) if automatic else 1
         options = replace(options, epochs=max(1, repeats))
-    size = saved or (_size_for(options, rows, packing) if automatic else None)
+    if gradients:  # An island without a snapshot must find the same global batch.
+        size = _global_size_for(options, rows, packing) if automatic else None
+    else:
+        size = saved or (_size_for(options, rows, packing) if automatic else None)
     if size is not None:
         tokens = size.sequence_tokens
     else:  # A model that cannot pack gets as many tokens per step as one that can.
         falls_back = not packing and options.packing != "off" and options.recipe_version > 1
         tokens = options.seq_len if falls_back and options.micro_batch_size is None else 0
     survey = (plan(options, data, packing, sequence_tokens=tokens) if tokens else rows).survey()
+    if gradients:
+        size = size or StepSize(step_bins(options, survey) * options.seats, tokens)
+        training = gradient_training(options, size, survey)
+        return replace(training, size=saved or training.size)
     if size is None:
         size = StepSize(step_bins(options, survey), tokens)
     elif saved is None:
@@ -106,10 +148,52 @@ def plan_training(
     return Training(options, size, survey)
 
 
+def is_batch_given(options: Options) -> bool:
+    """Whether flags set the size of a step."""
+    given = any(getattr(options, name) for name in _BATCH_FLAGS)
+    return given or bool(options.is_diffusion and options.micro_batch_size)
+
+
+def media_batch(samples: int) -> int:
+    """The automatic global batch for an epoch of so many images or clips."""
+    return max(1, min(_GLOBAL_BATCH_MAX, samples // _EPOCH_STEPS_MAX))
+
+
+def gradient_training(options: Options, step: StepSize, survey: dict[str, Any]) -> Training:
+    """Chooses this island's micro-batch. `step` is that of all islands, unless the flag says it."""
+    given, ranks = options.global_batch_size, options.ranks
+    batch = min(given, survey["bins"]) if given else step.sequences
+    share = math.ceil(batch / options.seats / ranks)  # These two are per rank.
+    least = options.micro_batch_size or max(
+        1, _PASS_TOKENS_MIN * survey["bins"] // survey["tokens"]
+    )
+    if options.pipeline_parallel > 1:
+        least *= _PIPELINE_DEPTH
+    sequences = min(share, least * max(1, share // (least * _MICRO_BATCHES_PER_STEP)))
+    return Training(options, replace(step, sequences=min(batch, sequences * ranks)), survey, batch)
+
+
+def _global_size_for(options: Options, rows: Any, packing: bool) -> StepSize:
+    """The examples of one machine's step, in sequences that a fleet can share. Their number
+    depends on nothing in which islands may differ."""
+    examples = _examples_per_step(rows.rows, islands=1)
+    length = rows.lengths["sample_tokens"] / rows.lengths["samples"]
+    each = min(examples // _GLOBAL_BATCH_MIN, math.ceil(_PASS_TOKENS_MIN / length))
+    each = min(max(each, math.ceil(examples / _GLOBAL_BATCH_MAX)), options.seq_len / length)
+    sequences = min(_GLOBAL_BATCH_MAX, round(examples / each))
+    if each == 1:
+        return StepSize(sequences, ONE_EXAMPLE if packing else 0)
+    return StepSize(sequences, min(options.seq_len, round((each + 0.5) * length)))
+
+
+def _examples_per_step(rows: int, islands: int) -> float:
+    own = rows / islands
+    few = min(_EXAMPLES_PER_STEP / islands, own / _EPOCH_STEPS_MIN)
+    return max(1.0, few, own / _EPOCH_STEPS_MAX)
+
+
 def _size_for(options: Options, rows: Any, packing: bool) -> StepSize:
-    own = rows.rows / options.seats
-    few = min(_EXAMPLES_PER_STEP / options.seats, own / _EPOCH_STEPS_MIN)
-    examples = max(1.0, few, own / _EPOCH_STEPS_MAX)
+    examples = _examples_per_step(rows.rows, options.seats)
     one_pass = (options.micro_batch_size or 1) * options.ranks
     full = FULL_GRAD_ACCUM * one_pass
     if options.micro_batch_size and not packing:  # That flag counts single examples then.

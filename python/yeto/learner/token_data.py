@@ -10,7 +10,7 @@ from yeto.learner.batches import Feed, Leases, Step
 from yeto.learner.dataset import Dataset, check_share, plan
 from yeto.learner.log import log
 from yeto.learner.options import Options
-from yeto.learner.step_size import StepSize, plan_training
+from yeto.learner.step_size import ONE_EXAMPLE, StepSize, plan_training
 
 _SEEN = 64  # sequences that are searched for the longest ones
 
@@ -99,6 +99,8 @@ class TokenData:
     def _describe_sequences(self) -> str:
         survey, tokens = self.training.survey, self.training.size.sequence_tokens
         count, each = f"{survey['bins']:,}", f"median {survey['samples_median']} examples each"
+        if tokens == ONE_EXAMPLE:
+            return f"{count} sequences per epoch, one example each"
         if tokens:
             kind = "packed sequences" if self._packing else "groups of padded examples"
             return f"{count} {kind} per epoch, filled up to {tokens:,} tokens, {each}"

@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Protocol
 
+import numpy as np
+
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.batches import Feed, Leases, Step
@@ -40,6 +42,14 @@ class StepResult:
     targets: int
     again: bool = False  # fp16 overflowed, and the backend repeats the step at a lower loss scale
     computed: tuple[int, int] | None = None  # this rank's tokens without and with padding
+
+
+@dataclass(frozen=True)
+class TensorRole:
+    """How the syncer's optimizer treats a tensor."""
+
+    decays: bool  # Weight decay applies to matrices, but not to embeddings.
+    is_hidden: bool  # Muon updates it: a matrix of a hidden layer, or a LoRA factor.
 
 
 @dataclass(frozen=True)
@@ -224,6 +234,28 @@ class Trainer(TrainerBase):
     def check(cls, options: Options) -> dict[str, Any]:
         """Validates model and data before launch without loading weights. Returns yeto.check/1."""
         return check_inputs(options, open_model(options, fetch_weights=False))
+
+    # For --exchange gradients, where the island needs no optimizer and `step` is never called.
+
+    def accumulate(self, batch: Step) -> StepResult:
+        """Like `step`, but only adds the gradient of the summed loss of all ranks to a sum:
+        not divided, clipped or scaled. If it is not finite, the sum stays as it is."""
+        raise NotImplementedError
+
+    def take_gradient(self, out: np.ndarray | None) -> None:
+        """Moves the sum into a flat float32 array, in the order of `parameters().tensors`, or
+        discards it. Only rank 0 is called, unless the ranks hold slices of the tensors."""
+        raise NotImplementedError
+
+    def tensor_roles(self) -> list[TensorRole]:
+        """In the order of `parameters().tensors`. The default is right for plain LoRA."""
+        return [TensorRole(decays=True, is_hidden=True) for _ in self.parameters().names]
+
+    @classmethod
+    def supports_gradients(cls) -> bool:
+        """False also for a subclass that changes only `step`, since that would have no effect."""
+        owner = next(one for one in cls.__mro__ if {"step", "accumulate"} & vars(one).keys())
+        return owner is not Trainer and "accumulate" in vars(owner)
 
     def sample(self, prompt: str) -> str:
         """The model's answer to --sample-prompt."""

@@ -14,5 +14,9 @@ class PacedTrainer(NumpyTrainer):
         time.sleep(0.03)  # the duration of a step; nothing waits for it
         return super().step(batch, lr)
 
+    def accumulate(self, batch):
+        time.sleep(0.03)
+        return super().accumulate(batch)
+
 
 TRAINER = PacedTrainer

@@ -124,6 +124,8 @@ class MegatronTrainer(MegatronTrainerBase, TorchTrainer):
         data_ranks = self._task.stage.data_ranks
         return self._passes.step(self._optimizer, batch, data_ranks, lr)[0]
 
+    accumulate = TorchTrainer.accumulate  # It suits this `step` too; see `supports_gradients`.
+
     def evaluate(self, batches: Iterable[Step]) -> float:
         stage, remaining = self._task.stage, iter(batches)
         rank, size = stage.data_ranks.rank, stage.data_ranks.size

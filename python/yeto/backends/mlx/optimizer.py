@@ -19,27 +19,40 @@ _EPSILON = 1e-8
 
 
 class Optimizer:
-    """Updates the adapter's vector. Each moment is a vector of the same layout."""
+    """Updates the adapter's vector. Each moment is a vector of the same layout. With --exchange
+    gradients it has no moments, and adds each gradient to a sum."""
 
     def __init__(self, adapter: Adapter, options: Options) -> None:
         self._adapter, self._options = adapter, options
-        self._kinds = _MOMENTS[options.optimizer]
+        self._kinds = () if options.exchanges_gradients else _MOMENTS[options.optimizer]
+        self._sum = mx.zeros(adapter.values.shape) if options.exchanges_gradients else None
         self._moments = [mx.zeros(adapter.values.shape) for _ in self._kinds]
         self.steps = 0
 
     def apply(self, vector: Any, total: float, gradient: Any, work: Work, lr: float) -> StepResult:
         """`total` and `gradient` are sums over `work`, at the values in `vector`."""
         weight, clip = work.weight or 1.0, self._options.clip
-        gradient = gradient / weight
+        summed, gradient = gradient, gradient / weight
         loss, norm = total / weight, float(mx.linalg.norm(gradient))
         if not (work.weight > 0 and math.isfinite(loss) and math.isfinite(norm)):
             return StepResult(False, loss, norm, False, lr, 0, 0)
         self.steps += 1
+        if self._sum is not None:
+            self._sum = self._sum + summed
+            mx.eval(self._sum)
+            return StepResult(True, loss, norm, False, lr, work.tokens, work.targets)
         update = self._adamw if self._options.optimizer == "adamw" else self._sgd
         vector = update(vector, gradient * (clip / norm if norm > clip else 1.0), lr)
         mx.eval(vector, self._moments)
         self._adapter.values[...] = np.array(vector, copy=False)
         return StepResult(True, loss, norm, norm > clip, lr, work.tokens, work.targets)
+
+    def take_sum(self, out: np.ndarray | None) -> None:
+        """As `Trainer.take_gradient`."""
+        if out is not None:
+            parts = self._adapter.named(np.array(self._sum, copy=False))
+            np.concatenate([parts[name].ravel() for name in sorted(parts)], out=out)
+        self._sum = mx.zeros(self._adapter.values.shape)
 
     def _adamw(self, vector: Any, gradient: Any, lr: float) -> Any:
         (first, second), (mean, square) = self._options.betas, self._moments

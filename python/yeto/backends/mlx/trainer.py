@@ -8,6 +8,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from yeto.backends.chat import Chat
 from yeto.backends.mlx.config import choose_targets, read_config
 from yeto.backends.pretrained import load_tokenizer, quiet_libraries
@@ -106,6 +108,12 @@ class MlxTrainer(Trainer):
 
     def step(self, batch: Step, lr: float) -> StepResult:
         return self.engine.step(batch, lr)
+
+    def accumulate(self, batch: Step) -> StepResult:
+        return self.step(batch, 0.0)  # The optimizer only sums.
+
+    def take_gradient(self, out: np.ndarray | None) -> None:
+        self.engine.optimizer.take_sum(out)
 
     def evaluate(self, batches: Iterable[Step]) -> float:
         return self.engine.evaluate(batches)

@@ -18,8 +18,13 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 
 # What the optimizer keeps of each trained value. Muon keeps only 4 bytes for hidden matrices.
-MOMENT_BYTES = {"adamw": 8, "adamw-8bit": 2, "sgd": 4, "muon": 8}
+MOMENT_BYTES = {"adamw": 8, "adamw-8bit": 2, "sgd": 4, "muon": 8, "gradient sum": 4}
 _EXPECTED = 0.85, 1.15  # of measured / estimated
+
+
+def island_optimizer(options: Options) -> str:
+    """The key of `MOMENT_BYTES` for what the island itself keeps."""
+    return "gradient sum" if options.exchanges_gradients else str(options.optimizer)
 
 
 class Memory:
@@ -49,7 +54,7 @@ class Memory:
         train.liger = device.type == "cuda" and options.kernel_backend != "native"
         train.cards = options.ranks
         train.value_bytes = dtype.itemsize
-        train.moment_bytes = MOMENT_BYTES[options.optimizer]
+        train.moment_bytes = MOMENT_BYTES[island_optimizer(options)]
         train.loss_chunk_bytes = options.loss_chunk or self._kind.loss_chunk_bytes
 
     def estimate(self, rows: int, length: float | None = None) -> dict[str, Any] | None:

@@ -11,19 +11,20 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+import numpy as np
 import torch
 
 from yeto.backends.torch.devices import kind_of
 from yeto.backends.torch.memory import MOMENT_BYTES
 from yeto.backends.torch.model import TrainableModel
-from yeto.backends.torch.muon import make_muon
+from yeto.backends.torch.muon import is_hidden_matrix, make_muon
 from yeto.backends.torch.task import Loss, MicroBatch
 from yeto.errors import YetoError, install_hint
 from yeto.learner.batches import Work
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.learner.trainer import StepResult
+from yeto.learner.trainer import StepResult, TensorRole
 
 # Gradients are of sums, not of means, so that this is more than it looks.
 FIRST_SCALE = 1024.0
@@ -162,6 +163,29 @@ class SlicedGradients:
             tensor.grad = None
 
 
+class GradientSum(torch.optim.Optimizer):
+    """Takes the optimizer's place with --exchange gradients: a step adds the gradients to a sum.
+    Of replicated tensors only rank 0 keeps one."""
+
+    def __init__(self, adapted: TrainableModel, ranks: Ranks) -> None:
+        super().__init__(adapted.tensors, {})
+        self._tensors = adapted.tensors if adapted.slices or ranks.rank == 0 else []
+        sizes = [tensor.numel() for tensor in self._tensors]
+        self._sum = adapted.tensors[0].new_zeros(sum(sizes))
+        parts = zip(self._sum.split(sizes), self._tensors, strict=True)
+        self._views = [part.view_as(tensor) for part, tensor in parts]
+
+    def step(self) -> None:
+        if self._tensors:
+            torch._foreach_add_(self._views, [tensor.grad for tensor in self._tensors])
+
+    def take(self, out: np.ndarray | None) -> None:
+        """As `Trainer.take_gradient`."""
+        if out is not None:
+            torch.from_numpy(out).copy_(self._sum)
+        self._sum.zero_()
+
+
 class Optimizer:
     """The trainable tensors' optimizer. A step is `accumulate` on each rank, then `apply`."""
 
@@ -171,7 +195,8 @@ class Optimizer:
         self._adapted = adapted
         self._loss = loss
         self._clip = options.clip
-        self._moment_bytes = MOMENT_BYTES[options.optimizer]
+        self._only_sums = options.exchanges_gradients
+        self._moment_bytes = 0 if self._only_sums else MOMENT_BYTES[options.optimizer]
         ranks = ranks or Ranks()
         self._gradients: Gradients | SlicedGradients = (
             SlicedGradients(adapted, ranks) if adapted.slices else Gradients(adapted.tensors, ranks)
@@ -231,8 +256,9 @@ class Optimizer:
             again = math.isfinite(mean) and not math.isfinite(norm) and self.scale.lower()
             return StepResult(False, mean, norm, False, rate, 0, 0, again)
         # From here on the update is finite: no gradient is longer than the clip.
-        clipped = norm > self._clip
-        gradients.scale((self._clip / norm if clipped else 1.0) / scaled)
+        clipped = norm > self._clip and not self._only_sums
+        divisor = self.scale.value if self._only_sums else scaled
+        gradients.scale((self._clip / norm if clipped else 1.0) / divisor)
         for group in self.inner.param_groups:
             group["lr"] = rate
         self.inner.step()
@@ -242,7 +268,20 @@ class Optimizer:
         return StepResult(True, mean, norm, clipped, rate, work.tokens, work.targets)
 
 
+def tensor_roles(adapted: TrainableModel) -> list[TensorRole]:
+    """What an optimizer on the island would do with each tensor."""
+    decays = {
+        one: group["weight_decay"] > 0 for group in _groups(adapted, 1) for one in group["params"]
+    }
+    return [
+        TensorRole(decays[tensor], is_hidden_matrix(name, kind, tensor))
+        for name, kind, tensor in zip(adapted.names, adapted.kinds, adapted.tensors, strict=True)
+    ]
+
+
 def _make(adapted: TrainableModel, options: Options, ranks: Ranks) -> torch.optim.Optimizer:
+    if options.exchanges_gradients:
+        return GradientSum(adapted, ranks)
     groups = _groups(adapted, options.weight_decay)
     # Fused updates work in place. The others make a temporary copy of all trained values.
     if options.optimizer == "sgd":

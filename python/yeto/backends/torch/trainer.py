@@ -8,15 +8,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
+import numpy as np
 import torch
 
 from yeto.backends.torch import distributed, state
 from yeto.backends.torch.autoscale import MicroBatches
 from yeto.backends.torch.devices import DEVICES, check_kernels, device_kind
-from yeto.backends.torch.memory import Memory, memory_needed
+from yeto.backends.torch.memory import Memory, island_optimizer, memory_needed
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.offload import restore
-from yeto.backends.torch.optimizer import Optimizer
+from yeto.backends.torch.optimizer import Optimizer, tensor_roles
 from yeto.backends.torch.shard import gather_rows
 from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task
 from yeto.learner.base import BaseFolder
@@ -25,7 +26,7 @@ from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.learner.trainer import StepResult, Trainer, TrainerBase, TrainerState
+from yeto.learner.trainer import StepResult, TensorRole, Trainer, TrainerBase, TrainerState
 
 T = TypeVar("T", bound=TaskBase)
 
@@ -85,9 +86,10 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
 
     def prepare(self, emit: Callable[[dict[str, Any]], None]) -> None:
         options, model = self._options, self._model
-        whole, each = memory_needed(model, options.optimizer)
+        whole, each = memory_needed(model, island_optimizer(options))
+        kept = "their sum" if options.exchanges_gradients else "optimizer state"
         log.info(
-            f"memory for weights, gradients and optimizer state: {whole / 2**20:,.0f} MiB "
+            f"memory for weights, gradients and {kept}: {whole / 2**20:,.0f} MiB "
             f"({each} bytes per trainable parameter), without activations"
         )
         self._optimizer = Optimizer(model, self._task.loss, options, self._ranks)
@@ -188,6 +190,15 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         result, computed = self._passes.step(self._optimizer, batch, self._ranks, lr)
         return replace(result, computed=computed)
 
+    def accumulate(self, batch: Step) -> StepResult:
+        return self.step(batch, 0.0)  # The optimizer is a `GradientSum`.
+
+    def take_gradient(self, out: np.ndarray | None) -> None:
+        self._optimizer.inner.take(out)
+
+    def tensor_roles(self) -> list[TensorRole]:
+        return tensor_roles(self._model)
+
     def evaluate(self, batches: Iterable[Step]) -> float:
         collated = (self._task.collate(batch.bins) for batch in batches)
         return heldout_loss(self._model, self._task.loss, collated)[0]
@@ -204,7 +215,8 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
             log.info("automatic micro-batch size is not supported with FSDP; using 1")
             return 1
         own = -(-self.data.training.size.sequences // self._ranks.size)
-        longest = self._task.longest[: self._options.grad_accum or own]
+        most = own if self._options.exchanges_gradients else self._options.grad_accum or own
+        longest = self._task.longest[:most]
         size = self._passes.find_size(self._optimizer, longest, self._memory.fits)
         positions = self._task.collate(longest[:size]).padded_tokens
         if self._ranks.rank == 0 and (event := self._memory.calibrate(size, positions)):

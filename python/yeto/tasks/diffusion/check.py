@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """The check before launch, from configuration files and data alone. Needs no PyTorch."""
 
+from dataclasses import replace
 from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
-from yeto.tasks.diffusion.data import MediaData
+from yeto.tasks.diffusion.data import MediaData, plan_media_training
 from yeto.tasks.diffusion.examples import LISTED, Examples
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
 from yeto.tasks.diffusion.targets import choose_targets
@@ -28,6 +29,7 @@ def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
     examples = Examples(options, base)
     data = MediaData(options, base, examples)
     training, digests = data.training, data.digests()
+    with_gradients = replace(training.options, exchange="gradients")
     findings = {
         "schema": "yeto.check/1",
         "rows": sum(examples.rows),
@@ -39,6 +41,7 @@ def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
         "steps": training.steps,
         "epochs": training.options.epochs,
         "training": training.describe(),
+        **plan_media_training(with_gradients, training.survey).gradient_facts(),
         "media": examples.describe(),
         "cache": digests["data"],
         "tokenizer": digests["tokenizer"],

@@ -11,9 +11,15 @@ from typing import Any
 
 from yeto._core.data import Plan, TokenCache, TokenCacheWriter
 from yeto.learner.batches import Feed, Leases, Step
-from yeto.learner.dataset import check_share, mixture_of
+from yeto.learner.dataset import check_share, mixture_of, step_bins
 from yeto.learner.options import Options
-from yeto.learner.step_size import StepSize, Training
+from yeto.learner.step_size import (
+    StepSize,
+    Training,
+    gradient_training,
+    is_batch_given,
+    media_batch,
+)
 from yeto.tasks.diffusion.cache import key_of
 from yeto.tasks.diffusion.examples import Example, Examples
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
@@ -52,6 +58,14 @@ class _SamplePlan(Plan):
         return [self.sample(one.rows[0], *one.positions[0]) for one in super().next(bins)]
 
 
+def plan_media_training(options: Options, survey: dict[str, Any]) -> Training:
+    size = step_bins(replace(options, grad_accum=options.grad_accum or 1), survey)
+    if not options.exchanges_gradients:
+        return Training(options, StepSize(size), survey)
+    batch = size * options.seats if is_batch_given(options) else media_batch(survey["samples"])
+    return gradient_training(options, StepSize(batch), survey)
+
+
 class MediaData:
     """Raises YetoError if an island would get no example."""
 
@@ -68,8 +82,7 @@ class MediaData:
             options = replace(options, epochs=math.ceil(_AUTO_SAMPLES / samples))
         mean = sum(base.family.tokens(one.size) for one in self._rows) / len(self._rows)
         survey = {"bins": samples, "samples": samples, "tokens": round(mean * samples)}
-        size = (options.micro_batch_size or 1) * (options.grad_accum or 1) * options.ranks
-        self.training = Training(options, StepSize(min(size, samples // options.seats)), survey)
+        self.training = plan_media_training(options, survey)
         self.heldout: dict[str, list[Step]] = {}
         self.scored = sorted(examples.heldout, key=lambda one: one.pixels_key)[: options.eval_rows]
         for one in self.scored:

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What an island with --exchange gradients tells the syncer's optimizer."""
+
+from dataclasses import dataclass
+
+from yeto.learner.options import Options
+from yeto.learner.schedule import Curve
+from yeto.learner.trainer import Trainer
+
+
+@dataclass(frozen=True)
+class OptimizerRecipe:
+    """The RECIPE message. All but `micro_batch` must be equal on all islands; 0 is no limit."""
+
+    micro_batch: int
+    batch: int
+    lr: float
+    beta1: float
+    beta2: float
+    weight_decay: float
+    clip: float
+    schedule: Curve
+    warmup_steps: int
+    max_steps: int
+    max_tokens: int
+    data_tokens: int
+    tensors: list[int]  # For each tensor, 1 for weight decay plus 2 for Muon.
+
+
+def optimizer_recipe(options: Options, trainer: Trainer) -> OptimizerRecipe:
+    training, muon = trainer.data.training, options.optimizer == "muon"
+    return OptimizerRecipe(
+        micro_batch=training.size.sequences,
+        batch=training.batch,
+        lr=options.inner_lr,
+        beta1=options.betas[0],
+        beta2=options.betas[1],
+        weight_decay=options.weight_decay,
+        clip=options.clip,
+        schedule=Curve.of(options),
+        warmup_steps=options.warmup_steps or 0,
+        max_steps=options.local_steps or 0,
+        max_tokens=options.tokens or 0,
+        data_tokens=training.data_tokens or 0,
+        tensors=[role.decays + 2 * (muon and role.is_hidden) for role in trainer.tensor_roles()],
+    )

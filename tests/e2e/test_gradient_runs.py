@@ -1,0 +1,232 @@
+# SPDX-License-Identifier: Apache-2.0
+"""--exchange gradients with real processes: a fleet equals one PyTorch process, and faults lose no
+rows."""
+
+import json
+import math
+import os
+import signal
+
+import engine_envs
+import pytest
+import torch
+from peft import LoraConfig, get_peft_model
+from safetensors.torch import load_file
+from test_four_backends import FLEET, sums
+from test_islands import RunOf, islands, write_rows
+from test_numpy_backend import events
+from transformers import AutoModelForCausalLM
+
+from yeto.learner.dataset import open_dataset, plan
+from yeto.learner.lora_init import initial_values
+from yeto.learner.options import parse
+
+assert islands  # a fixture
+
+WEIGHTS = "adapter_model.safetensors"
+ROWS, BATCH = 144, 4  # The automatic global batch of so many rows.
+STEPS, LR, DECAY, CLIP = 6, 0.003, 0.3, 0.5
+EXACT = (
+    f"--wire-dtype f32 --lockstep --dtype fp32 --lr {LR} --weight-decay {DECAY} --clip {CLIP} "
+    f"--local-steps {STEPS} --warmup 0 --lease-ms 600000"
+)
+
+
+@pytest.fixture(autouse=True)
+def rows(islands):
+    write_rows(islands.rows, sums((a, b) for a in range(12) for b in range(ROWS // 12)))
+    write_rows(islands.heldout, sums([(13, 2), (3, 14)]))
+
+
+def text_inputs(islands):
+    return [
+        f"--model={islands.model}",
+        f"--data={islands.rows}",
+        f"--val-data={islands.heldout}",
+        "--seq-len=128",
+    ]
+
+
+def launch(islands, fleet, flags, inputs=None):
+    run = "--name=run", "--output=out", f"--gpu={fleet}", "--exchange=gradients", *islands.backend
+    done = islands("launch", *run, *(inputs or text_inputs(islands)), *flags.split())
+    assert done.returncode == 0, done.stdout + done.stderr
+    return RunOf(islands, "run", islands.folder / "out")
+
+
+def steps_of(run):
+    return [row["step"] for row in run.tape("round") if row["committed"]]
+
+
+def distance(ones, others):
+    return math.hypot(*(float((ones[name] - others[name]).norm()) for name in ones))
+
+
+def train_reference(islands, full, muon):
+    """Transformers, PEFT and PyTorch's optimizers on Yeto's tokens, order and first values.
+    Returns the weights before and after, and the gradient norms."""
+    options = parse([*text_inputs(islands), "--check", f"--cache-dir={islands.folder}/cache"])
+    order = plan(options, open_dataset(options), packing=True, sequence_tokens=1)
+    model = AutoModelForCausalLM.from_pretrained(islands.model, dtype=torch.float32)
+    if not full:
+        model = get_peft_model(model, LoraConfig(r=16, lora_alpha=32, target_modules="all-linear"))
+    named = {n.replace(".default", ""): p for n, p in model.named_parameters() if p.requires_grad}
+    for name, one in () if full else named.items():
+        one.data = torch.tensor(initial_values(options.seed, name, tuple(one.shape)))
+    before = {name: one.detach().clone() for name, one in named.items()}
+    hidden = [one for name, one in named.items() if "_proj" in name]
+    others = [one for name, one in named.items() if "_proj" not in name]
+    optimizers = [
+        torch.optim.AdamW([{"params": others}], weight_decay=0),
+        torch.optim.Muon(hidden, weight_decay=DECAY, momentum=0.9, adjust_lr_fn="match_rms_adamw")
+        if muon
+        else torch.optim.AdamW(hidden, weight_decay=DECAY),
+    ]
+    norms = []
+    for step in range(STEPS):
+        model.zero_grad()
+        batch = order.next(BATCH)
+        for row in batch:
+            ids = torch.tensor(row.ids[None]).long()
+            labels = ids.masked_fill(torch.tensor(row.weights == 0), -100)
+            share = row.targets / sum(one.targets for one in batch)
+            (share * model(input_ids=ids, labels=labels).loss).backward()
+        norms.append(float(torch.nn.utils.clip_grad_norm_(named.values(), CLIP)))
+        for optimizer in optimizers:
+            optimizer.param_groups[0]["lr"] = LR * (
+                0.55 + 0.45 * math.cos(math.pi * (step + 0.5) / STEPS)
+            )
+            optimizer.step()
+    return before, {name: one.detach() for name, one in named.items()}, norms
+
+
+def variant(name, fleet, flags=""):
+    mark = pytest.mark.slow(reason="the quick case with another backend or optimizer")
+    return pytest.param(fleet, flags, id=name, marks=mark)
+
+
+@pytest.mark.parametrize(
+    ("fleet", "flags"),
+    [
+        pytest.param("2*local:1xcpu", "--micro-batch-size 1", id="adamw"),
+        variant("muon", "3*local:1xcpu", "--optimizer muon --tuning full"),
+        variant("ddp", "local:2xcpu[ranks=2],local:1xcpu"),
+        variant("fsdp", "2*local:2xcpu[ranks=2]", "--shard fsdp --tuning full"),
+        variant(
+            "pipeline", "local:2xcpu[backend=megatron,ranks=2,pp=2],local:1xcpu", "--tuning full"
+        ),
+        variant("four-backends", FLEET),
+        variant("four-backends-muon", FLEET, "--optimizer muon"),
+    ],
+)
+def test_a_fleet_equals_one_pytorch_process(islands, monkeypatch, fleet, flags):
+    islands.use_torch()
+    if "megatron" in fleet:
+        npu = engine_envs.LISTS / "npu_shims"
+        islands.env["PYTHONPATH"] = f"{npu}{os.pathsep}{engine_envs.megatron_path()}"
+        islands.env["PATH"] = f"{npu / 'bin'}{os.pathsep}{islands.env['PATH']}"
+    run, full = launch(islands, fleet, f"{EXACT} {flags}"), "full" in flags
+    monkeypatch.setattr(torch.Tensor, "bfloat16", torch.Tensor.clone)  # PyTorch's Muon in float32.
+    before, after, norms = train_reference(islands, full, "muon" in flags)
+    run.expect_end("SUCCEEDED")
+    assert [step["samples"] for step in steps_of(run)] == [BATCH] * STEPS
+    assert [step["grad_norm"] for step in steps_of(run)] == pytest.approx(norms, rel=1e-4)
+    found = load_file(run.output / ("model.safetensors" if full else WEIGHTS))
+    error = distance(after, found) / distance(after, before)
+    print(f"error, as a share of the update: {error:.1e}")
+    assert error < 3e-4
+    lines = events(run, 0, None)
+    assert [line["step"] for line in lines] == list(range(1, STEPS + 1))
+    assert lines[-1]["progress"] == 1
+    assert any(event["when"] == "during" for event in events(run, 0, "eval"))
+
+
+@pytest.mark.slow(reason="the same exchange with another task")
+def test_two_diffusion_islands_equal_one_with_its_own_optimizer(islands):
+    """A step is a whole epoch, because each island arranges its share by size."""
+    from test_diffusion_runs import ok, prepare
+
+    islands.use_torch()
+    inputs = *prepare(islands, "flux"), "--global-batch-size=6", "--local-steps=4", "--lr=0.003"
+    run = launch(islands, "2*local:1xcpu", "--wire-dtype f32 --lockstep", inputs)
+    run.expect_end("SUCCEEDED")
+    ok(islands("learner", *inputs, "--out-dir=alone"))
+    alone = load_file(islands.folder / "alone" / "adapter" / WEIGHTS)
+    update = math.hypot(*(float(one.norm()) for name, one in alone.items() if "lora_B" in name))
+    error = distance(alone, load_file(run.output / WEIGHTS)) / update
+    print(f"error, as a share of the update: {error:.1e}")
+    assert error < 1e-3
+
+
+FAULTY = """
+import os, time
+import numpy as np
+from paced_numpy import PacedTrainer
+
+class TRAINER(PacedTrainer):
+    passes = pushes = 0
+
+    def accumulate(self, batch):
+        self.passes += 1
+        while self.passes > 20 and os.path.exists({gate!r}):
+            time.sleep(0.05)
+        scale = self.scale
+        self.scale *= np.nan if self.passes == 3 else 1
+        result, self.scale = super().accumulate(batch), scale
+        return result
+
+    def take_gradient(self, out):
+        super().take_gradient(out)
+        self.pushes += out is not None
+        if out is not None and self.pushes == 4:
+            out[0] = np.nan
+"""
+
+
+def expect_learned(run):
+    summary = json.loads((run.output / "summary.json").read_text())
+    assert summary["heldout_loss_after"] < 0.9 * summary["heldout_loss_before"]
+
+
+def test_every_row_is_settled_once_despite_nan_and_a_killed_island(islands):
+    (gate := islands.folder / "gate").touch()  # Keeps the run from ending before the kill.
+    (islands.folder / "faulty.py").write_text(FAULTY.format(gate=str(gate)))
+    islands.env["PYTHONPATH"] += f"{os.pathsep}{islands.folder}"
+    islands.backend = ("--island-backend=faulty",)
+    run = launch(islands, "2*local:1xcpu", "--epochs 2 --lr 0.01 --micro-batch-size 1")
+    run.wait_for_step(2)
+    os.kill(run.until(lambda: run.island(1)["pid"], "a process"), signal.SIGKILL)
+    gate.unlink()
+    run.expect_end("SUCCEEDED")
+    expect_learned(run)
+    settled = [(epoch, row) for epoch, row, _ in run.positions("complete")]
+    assert settled == [(epoch, row) for epoch in range(2) for row in range(ROWS)]
+    skipped = islands("logs", "run", "--tail=100000").stdout.count("skipped a micro-batch")
+    assert skipped and sum(step["samples"] for step in steps_of(run)) >= 2 * ROWS - skipped
+
+
+def test_the_batch_stays_the_same_across_a_killed_syncer_and_a_resume(islands):
+    flags = "--epochs 100000 --lr 0.01 --warmup 0 --log-every 1 --global-batch-size 7 --quorum all"
+    run = launch(islands, "2*local:1xcpu", f"{flags} --micro-batch-size 1")
+    run.wait_for_step(4)
+    os.kill(run.json("status.json")["pid"], signal.SIGKILL)
+    run.until(lambda: run.json("status.json").get("term") == 2, "term 2")
+    run.wait_for_step(run.step() + 4)
+    assert islands("stop-run", "run").returncode == 0
+    run.expect_end("STOPPED")
+    stopped_at = run.step()
+    assert islands("launch", "--resume-run=run").returncode == 0
+    run.wait_for_step(stopped_at + 4)
+    assert islands("stop-run", "run").returncode == 0
+    run.expect_end("STOPPED")
+    expect_learned(run)
+    rounds = [row for row in run.tape("round") if row["committed"] and not row["sweep"]]
+    assert {row["step"]["samples"] for row in rounds} == {7}
+    assert events(run, 0, "resume")[0]["from_step"] == pytest.approx(stopped_at, abs=2)
+
+
+def test_an_island_without_a_quota_delivers_the_result_too(islands):
+    run = launch(islands, "3*local:1xcpu", "--lockstep --global-batch-size 1 --local-steps 2")
+    run.expect_end("SUCCEEDED")
+    assert [len(events(run, seat, None)) for seat in range(3)] == [1, 1, 0]
+    assert run.digest(0) == run.digest(1) == run.digest(2)
