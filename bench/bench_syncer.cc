@@ -21,6 +21,7 @@
 #include "bench/figure.h"
 #include "bench/loopback.h"
 #include "bench/loopback_tls.h"
+#include "bench/syncer_gradients.h"
 #include "bench/syncer_world.h"
 #include "yeto/base/log.h"
 
@@ -320,6 +321,8 @@ constexpr Row kRows[] = {
     {"syncer/q4_bytes", q4_bytes},
     {"syncer/dead_seen_close", dead_on_close},
     {"syncer/dead_seen_silence", dead_on_silence},
+    {"syncer/gradient_step", gradient_step, false, true},
+    {"syncer/wan_busy", wan_busy, false, true},
 };
 
 void run(const std::vector<std::string_view>& wanted) {

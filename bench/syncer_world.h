@@ -39,6 +39,7 @@ struct WorldOptions {
   std::uint64_t values = 8U << 20;  // of a fragment
   CodecId push_codec = CodecId::kF32;
   CodecId broadcast_codec = CodecId::kF32;
+  std::uint64_t gradient_steps = 0;  // the length of a gradient run; 0: weights are exchanged
   Nanos step_time = kMillisecond;
   Nanos lease = 5 * kSecond;
   Nanos heartbeat = kSecond;
@@ -86,6 +87,8 @@ inline std::unique_ptr<sync::Server> open_server(
   options.core.checkpoint_every = 3600 * kSecond;
   options.core.push_codec = of.push_codec;
   options.core.broadcast_codec = of.broadcast_codec;
+  options.core.gradients = of.gradient_steps > 0;
+  options.core.total_steps = of.gradient_steps;
   options.outer = merge::OuterRule::of(merge::OuterKind::kNesterov);
   options.threads = static_cast<int>(std::max(1U, std::thread::hardware_concurrency()));
   options.checkpoint = std::move(checkpoint);

@@ -11,13 +11,16 @@
 //   {"event": "final", "t": …, "digest": …, "tokens": …, "merged": …, "dropped": …,
 //    "bytes_pushed": …, "bytes_received": …}    digest: SHA-256 of the final values
 //
-// usage: timer_learner --syncer=HOST:PORT --run-id=ID --seat=N --token-file=FILE [--step-ms=100]
+// usage: timer_learner --syncer=HOST:PORT --run-id=ID --seat=N [--token-file=FILE] [--step-ms=100]
 //          [--tokens=1000] [--fragments=8] [--values=4096] [--streams=1] [--retry-ms=200]
+//          [--batch=0]
 // --values: of each tensor; there are as many tensors as fragments. --retry-ms: the first wait
 // between two attempts to connect; the longest is ten times that.
+// --batch: pushes gradients, with this global batch; a step is then a micro-batch of one sample.
 // Exit codes: 0 the run drained, 1 the exchange cannot go on, 64 flags.
 #include <unistd.h>
 
+#include <algorithm>
 #include <charconv>
 #include <chrono>
 #include <cstdint>
@@ -63,6 +66,7 @@ struct Flags {
   std::uint32_t values = 4096;
   std::uint32_t streams = 1;
   std::uint32_t retry_ms = 200;
+  std::uint32_t batch = 0;
 };
 
 // Nothing if a flag is unknown or its value is not a number.
@@ -75,7 +79,7 @@ std::optional<Flags> read_flags(int count, char** arguments) {
       {"--seat", &flags.seat},         {"--step-ms", &flags.step_ms},
       {"--tokens", &flags.tokens},     {"--fragments", &flags.fragments},
       {"--values", &flags.values},     {"--streams", &flags.streams},
-      {"--retry-ms", &flags.retry_ms},
+      {"--retry-ms", &flags.retry_ms}, {"--batch", &flags.batch},
   };
   for (int i = 1; i < count; ++i) {
     const std::string_view argument = arguments[i];
@@ -95,9 +99,8 @@ std::optional<Flags> read_flags(int count, char** arguments) {
       return std::nullopt;
     }
   }
-  const bool complete = !flags.syncer.empty() && !flags.run_id.empty() &&
-                        !flags.token_file.empty() && flags.step_ms > 0 && flags.fragments > 0 &&
-                        flags.values > 0 && flags.retry_ms > 0;
+  const bool complete = !flags.syncer.empty() && !flags.run_id.empty() && flags.step_ms > 0 &&
+                        flags.fragments > 0 && flags.values > 0 && flags.retry_ms > 0;
   return complete ? std::optional(flags) : std::nullopt;
 }
 
@@ -132,7 +135,7 @@ class TimerLearner {
     YETO_ASSIGN(const ReadyReport ready, boundary_->wait_ready(0));
     tell("ready", strf("\"seat\": {}, \"term\": {}, \"global_step\": {}, \"joined_late\": {}",
                        ready.seat, ready.term, ready.global_step, ready.joined_late));
-    YETO_TRY(train());
+    YETO_TRY(flags_.batch > 0 ? train_micro_batches() : train());
     YETO_ASSIGN(const FinalReport final, boundary_->finalize(FinalizeReason::kDrain, 0));
     tell("final", strf("\"digest\": \"{}\", \"tokens\": {}, \"merged\": {}, \"dropped\": {}, "
                        "\"bytes_pushed\": {}, \"bytes_received\": {}",
@@ -142,7 +145,7 @@ class TimerLearner {
   }
 
  private:
-  BoundaryOptions options() const {
+  BoundaryOptions options() {
     BoundaryOptions out;
     out.syncer = flags_.syncer;
     out.run_id = flags_.run_id;
@@ -153,6 +156,14 @@ class TimerLearner {
     out.device = "timer";
     out.retry_first = from_millis(flags_.retry_ms);
     out.retry_most = 10 * out.retry_first;
+    if (flags_.batch > 0) {
+      wire::Recipe recipe;
+      recipe.training.batch = flags_.batch;
+      recipe.training.lr = 0.01;
+      recipe.training.tensors.resize(tensors_.size());
+      out.recipe = recipe;
+      out.take_gradient = [this](std::span<float> sum) { return take_gradient(sum); };
+    }
     return out;
   }
 
@@ -183,6 +194,33 @@ class TimerLearner {
         return Unit{};
       }
     }
+  }
+
+  // Time spent in the boundary is not made up for.
+  Status train_micro_batches() {
+    for (std::uint64_t steps = 0; !last_.draining;) {
+      const bool trains = last_.samples_wanted > 0;
+      if (trains) {
+        std::this_thread::sleep_for(std::chrono::milliseconds(flags_.step_ms));
+        tokens_ += flags_.tokens;
+        tell("step", strf("\"steps\": {}, \"tokens\": {}", ++steps, tokens_));
+      }
+      YETO_ASSIGN(StepReport report, trains ? boundary_->step(flags_.tokens, std::nullopt, {1, 1.0})
+                                            : boundary_->await_quota());
+      tell_changes(report);
+      last_ = std::move(report);
+    }
+    return Unit{};
+  }
+
+  // The gradient of the distance to a noisy target. It costs about as much as a trainer's copy.
+  Status take_gradient(std::span<float> sum) {
+    for (std::size_t i = 0; i < sum.size() / flags_.values; ++i) {
+      const auto target = static_cast<float>(0.5 + rng_.uniform());
+      std::ranges::transform(tensors_[i], sum.data() + i * flags_.values,
+                             [target](float value) { return value - target; });
+    }
+    return Unit{};
   }
 
   // A step of noisy gradient descent towards 1, so that deltas of islands agree and differ.
@@ -226,7 +264,7 @@ int main(int count, char** arguments) {
   const auto flags = yeto::bench::read_flags(count, arguments);
   if (!flags) {
     std::fputs(
-        "timer_learner: unknown flag, bad value, or one of --syncer --run-id --token-file "
+        "timer_learner: unknown flag, bad value, or one of --syncer --run-id "
         "is missing; the head of bench/timer_learner.cc has them\n",
         stderr);
     return 64;

@@ -20,7 +20,7 @@ import ziglang
 
 ROOT = Path(__file__).resolve().parent.parent
 ZIG = Path(ziglang.__file__).parent
-LIBRARIES = "asio* eigen3 fmt nlohmann openssl pcre2.h tl xxhash.h yaml-cpp zconf.h zlib.h zstd*.h"
+LIBRARIES = "Eigen asio* fmt nlohmann openssl pcre2.h tl xxhash.h yaml-cpp zconf.h zlib.h zstd*.h"
 NOT_BUILT = ("_test", "_fuzz", "_bench", "_linux", "_avx2")
 # zig's libc++ is configured by macros. With availability annotations it is as strict as Apple's.
 DEFINES = """
@@ -37,9 +37,10 @@ DEFINES = """
 def link_libraries(folder: Path) -> None:
     """Only these, because the other headers of the system are those of Linux."""
     system = [f"/usr/include/{sysconfig.get_config_var('MULTIARCH')}", "/usr/include"]
+    system.append("/usr/include/eigen3")
     for place in [*filter(None, os.environ.get("YETO_INCLUDE", "").split(":")), *system]:
         for path in (path for name in LIBRARIES.split() for path in Path(place).glob(name)):
-            for header in path.rglob("*.*") if path.is_dir() else [path]:
+            for header in filter(Path.is_file, path.rglob("*")) if path.is_dir() else [path]:
                 link = folder / header.relative_to(place)
                 link.parent.mkdir(parents=True, exist_ok=True)
                 if not link.exists():

@@ -3,5 +3,5 @@ yeto_room(codec
   SPEED kernels
   SOURCES codec.cc
   DEPS tensor
-  TESTS codec_test.cc q4_test.cc
+  TESTS codec_test.cc q2_test.cc q4_test.cc
   FUZZ image_fuzz.cc q4_fuzz.cc)

@@ -77,7 +77,7 @@ TEST(Codec, NamesComeBack) {
     EXPECT_TRUE(check_codec(codec));
   }
   EXPECT_EQ(codec_from_name("f16").error().code, ErrorCode::kType);
-  EXPECT_EQ(check_codec(static_cast<CodecId>(3)).error().code, ErrorCode::kType);
+  EXPECT_EQ(check_codec(static_cast<CodecId>(4)).error().code, ErrorCode::kType);
 }
 
 TEST(Codec, LargeTrainablesTravelAsBf16) {

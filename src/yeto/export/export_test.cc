@@ -26,14 +26,14 @@ namespace fs = std::filesystem;
 using artifact::Manifest;
 using sync::testing::TestRun;
 
-Layout adapter_layout() {
+Layout adapter_layout(std::uint32_t fragments = 3) {
   std::vector<TensorSpec> tensors;
   for (const char* layer : {"0.q", "0.v", "1.q", "1.v"}) {
     tensors.push_back({strf("base_model.model.{}.lora_A.weight", layer), {2, 9}});
     tensors.push_back({strf("base_model.model.{}.lora_B.weight", layer), {9, 2}});
   }
   LayoutOptions options;
-  options.fragments = 3;
+  options.fragments = fragments;
   return *make_layout(std::move(tensors), options);
 }
 
@@ -69,10 +69,10 @@ class ExportTest : public ::testing::Test {
     return export_checkpoint({(dir() / "run").string(), version}, out());
   }
   // SHA-256 of each fragment's values as they stand in an artifact.
-  static std::vector<wire::Digest32> digests_in(const fs::path& folder) {
+  static std::vector<wire::Digest32> digests_in(const fs::path& folder,
+                                                const Layout& layout = adapter_layout()) {
     const auto file = weights::SafetensorsFile::open(folder / "adapter_model.safetensors");
     EXPECT_TRUE(file) << file.error().text();
-    const Layout layout = adapter_layout();
     std::vector<wire::Digest32> out;
     for (const Fragment& fragment : layout.fragments) {
       std::vector<float> values(fragment.values);
@@ -117,6 +117,20 @@ TEST_F(ExportTest, AnArtifactHasTheRunsValuesAndSaysSo) {
   EXPECT_EQ(read->checkpoint->sha256,
             sha256(as_bytes_view(*read_text_file(run_dir() / "MANIFEST.json"))));
   EXPECT_TRUE(artifact::check_files(out(), *read, artifact::Depth::kBytes));
+}
+
+TEST_F(ExportTest, AGradientRunGivesItsMasterWeights) {
+  const fs::path folder = dir() / "gradients";
+  sync::JobsOptions options =
+      sync::testing::options_in(*store::LocalFolder::open(folder / "syncer"));
+  options.description = dir() / "description.safetensors";
+  options.gradients = true;
+  TestRun run(options);
+  ASSERT_TRUE(run.start(adapter_layout(1)));
+  ASSERT_TRUE(run.commit(sync::testing::step_with(Bytes(8))).ok && run.checkpoint());
+  ASSERT_TRUE(export_checkpoint({folder.string(), "last"}, out()));
+  EXPECT_EQ(digests_in(out(), run.layout()), run.digests());
+  EXPECT_NE(sha256(*run.jobs().image(run.current_images()[0].buffer)), run.digests()[0]);
 }
 
 TEST_F(ExportTest, ARunThatGoesOnGivesWholeVersions) {

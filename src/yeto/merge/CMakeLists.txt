@@ -4,7 +4,7 @@ yeto_room(merge
   SOURCES merge.cc muon.cc optimizer.cc pushes.cc rules.cc
   DEPS tensor
   PRIVATE_LIBS yeto::dep::eigen
-  TESTS merge_limits_test.cc merge_test.cc worked_values_test.cc
+  TESTS merge_limits_test.cc merge_test.cc muon_test.cc worked_values_test.cc
   TEST_DEPS codec)
 # The same bits on every machine: no fused multiply-add anywhere in this room.
 target_compile_options(yeto_merge PRIVATE -ffp-contract=off)

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <cmath>
 #include <limits>
+#include <numeric>
 #include <optional>
 
 #include "yeto/base/format.h"
@@ -240,7 +241,8 @@ bool encode_change(const Outputs& out, std::uint64_t first, std::span<const floa
       out.image.data() + image_bytes(out.codec, first), values.size());
 }
 
-Result<Measured> measure(const Fragment& fragment, CodecId codec, ByteView image) {
+Result<Measured> measure(const Fragment& fragment, CodecId codec, ByteView image,
+                         const RunParts& run) {
   Measured out;
   if (is_quantized(codec) && image.size() == image_bytes(codec, fragment.values) &&
       !scales_finite(codec, image)) {
@@ -254,11 +256,19 @@ Result<Measured> measure(const Fragment& fragment, CodecId codec, ByteView image
   push.codec = codec;
   push.image = image;
   const std::vector<Push> pushes{push};
-  double sum = 0.0;
-  for (std::uint32_t piece = 0; piece < fragment.pieces.size(); ++piece) {
-    out.square_norms.push_back(PiecePushes(pushes, fragment, piece).square_norm(0));
-    sum += out.square_norms.back();
+  out.square_norms.resize(fragment.pieces.size());
+  const auto measure_piece = [&](std::size_t piece) {
+    out.square_norms[piece] =
+        PiecePushes(pushes, fragment, static_cast<std::uint32_t>(piece)).square_norm(0);
+  };
+  if (run) {
+    run(fragment.pieces.size(), measure_piece);
+  } else {
+    for (std::size_t piece = 0; piece < fragment.pieces.size(); ++piece) {
+      measure_piece(piece);
+    }
   }
+  const double sum = std::accumulate(out.square_norms.begin(), out.square_norms.end(), 0.0);
   // Squares of finite f32 values stay far from the end of f64, so a sum that is finite has only
   // finite terms.
   out.finite = std::isfinite(sum);

@@ -10,6 +10,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <span>
 #include <string>
 #include <string_view>
@@ -77,13 +78,17 @@ struct Push {
   double factor = 1.0;             // of its weight, 0 … 1: less than 1 for late work
 };
 
+// Calls the function for each part from 0 to `parts` − 1, on any threads, and waits for all.
+using RunParts = std::function<void(std::size_t parts, const std::function<void(std::size_t)>&)>;
+
 struct Measured {
   bool finite = false;
   double norm = 0.0;                 // of the whole fragment
   std::vector<double> square_norms;  // one per piece of the fragment
 };
 // Norms of a delta. kData if the image has the wrong size or is no image of its codec.
-Result<Measured> measure(const Fragment& fragment, CodecId codec, ByteView image);
+Result<Measured> measure(const Fragment& fragment, CodecId codec, ByteView image,
+                         const RunParts& run = {});
 
 // What a merge reads and where it writes. Inputs and outputs must not overlap; nothing is written
 // in place, so that a merge that turns out not to be finite has changed nothing.

@@ -6,8 +6,6 @@
 #pragma once
 
 #include <cstdint>
-#include <functional>
-#include <span>
 #include <vector>
 
 #include "yeto/merge/merge.h"
@@ -36,9 +34,6 @@ struct StepOutcome {
   double grad_norm = 0.0;           // Before clipping.
   std::vector<SeatWeight> weights;  // Each push's share of the tokens.
 };
-
-// Calls the function for each part from 0 to `parts` − 1, on any threads, and waits for all.
-using RunParts = std::function<void(std::size_t parts, const std::function<void(std::size_t)>&)>;
 
 // Sums the pushes in the given order; the weight, correction and outer rules of `in` do not apply.
 // kData for a bad push, a layout of several fragments, or rules that do not fit the layout.

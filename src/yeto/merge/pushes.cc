@@ -24,8 +24,8 @@ PiecePushes::PiecePushes(const std::vector<Push>& pushes, const Fragment& fragme
                          std::uint32_t piece)
     : pushes_(pushes), piece_(fragment.pieces[piece]), piece_index_(piece) {}
 
-bool PiecePushes::is_raw(std::size_t m) const {
-  return !is_quantized(pushes_[m].codec) && (turned_.empty() || !turned_[m]);
+bool PiecePushes::is_raw(std::size_t m, bool whole_blocks) const {
+  return (whole_blocks || !is_quantized(pushes_[m].codec)) && (turned_.empty() || !turned_[m]);
 }
 
 const std::uint8_t* PiecePushes::raw(std::size_t m, std::uint64_t first) const {
@@ -86,13 +86,15 @@ double PiecePushes::norm(std::size_t m) const {
 void PiecePushes::sum(std::span<const float> weights, std::uint64_t first, std::size_t count,
                       float* out, double* squares) const {
   alignas(64) float tile[kTile];
+  const bool whole_blocks =
+      (piece_.offset + first) % kCodecBlockValues == 0 && count % kCodecBlockValues == 0;
   for (std::size_t begin = 0; begin < pushes_.size();) {
     Sources sources;
     std::size_t end = begin;
     CodecId codec = pushes_[begin].codec;
-    if (is_raw(begin)) {
+    if (is_raw(begin, whole_blocks)) {
       for (; end < pushes_.size() && sources.count < kSources && pushes_[end].codec == codec &&
-             is_raw(end);
+             is_raw(end, whole_blocks);
            ++end) {
         sources.at[sources.count] = raw(end, first);
         sources.weight[sources.count++] = weights[end];
@@ -105,7 +107,9 @@ void PiecePushes::sum(std::span<const float> weights, std::uint64_t first, std::
       sources.count = 1;
       end = begin + 1;
     }
-    const auto sum_up = codec == CodecId::kF32 ? kernels().sum_f32 : kernels().sum_bf16;
+    const auto sum_up = is_quantized(codec)      ? block_kernels(codec).sum
+                        : codec == CodecId::kF32 ? kernels().sum_f32
+                                                 : kernels().sum_bf16;
     sum_up(out, sources, begin > 0, count, end == pushes_.size() ? squares : nullptr);
     begin = end;
   }

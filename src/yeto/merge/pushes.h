@@ -67,7 +67,7 @@ class PiecePushes {
 
  private:
   // Read straight from the image by the kernels.
-  bool is_raw(std::size_t m) const;
+  bool is_raw(std::size_t m, bool whole_blocks = false) const;
   const std::uint8_t* raw(std::size_t m, std::uint64_t first) const;
   // Values of push m, not corrected; in `tile` unless the image holds them as f32.
   const float* plain(std::size_t m, std::uint64_t first, std::size_t count, float* tile) const;

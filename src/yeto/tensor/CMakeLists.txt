@@ -17,7 +17,7 @@ yeto_room(tensor
 set_source_files_properties(kernels_base.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
   COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto")
 set_source_files_properties(kernels_v3.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
-  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-march=x86-64-v3;-mno-fma;-mprefer-vector-width=256")
+  COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-march=x86-64-v3;-mno-fma;-mprefer-vector-width=256;$<$<CXX_COMPILER_ID:GNU>:-fno-tree-loop-distribute-patterns>")
 set_source_files_properties(kernels_v4.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON
   COMPILE_OPTIONS "-O3;-ffp-contract=off;-fno-math-errno;-fno-lto;-march=x86-64-v4;-mprefer-vector-width=512")
 set_source_files_properties(kernels_neon.cc PROPERTIES SKIP_PRECOMPILE_HEADERS ON

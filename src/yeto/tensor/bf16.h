@@ -10,9 +10,15 @@
 
 namespace yeto {
 
+// For loops that refuse NaN themselves: it may become any value here.
+[[gnu::always_inline]] constexpr std::uint16_t bf16_from_number(float value) {
+  const auto bits = __builtin_bit_cast(std::uint32_t, value);
+  return static_cast<std::uint16_t>((bits + 0x7fffU + ((bits >> 16) & 1U)) >> 16);
+}
+
 [[gnu::always_inline]] constexpr std::uint16_t bf16_from_f32(float value) {
   const auto bits = __builtin_bit_cast(std::uint32_t, value);
-  const std::uint32_t rounded = (bits + 0x7fffU + ((bits >> 16) & 1U)) >> 16;
+  const std::uint32_t rounded = bf16_from_number(value);
   const std::uint32_t quiet_nan = (bits >> 16) | 0x40U;
   return static_cast<std::uint16_t>((bits & 0x7fffffffU) > 0x7f800000U ? quiet_nan : rounded);
 }

@@ -35,7 +35,7 @@ inline constexpr std::size_t kQ2BlockBytes = 4 + kCodecBlockValues / 4;
 // Up to this many deltas are summed in one pass, in registers.
 inline constexpr std::size_t kSources = 8;
 struct Sources {
-  const void* at[kSources] = {};  // f32 or bf16 values, aligned for them
+  const void* at[kSources] = {};  // blocks, or aligned f32 or bf16 values
   float weight[kSources] = {};
   std::size_t count = 0;  // 1 … kSources
 };
@@ -85,6 +85,8 @@ struct BlockKernels {
   // value that is not finite gets a scale that is not finite and zero codes.
   void (*encode)(const float* x, std::uint8_t* image, std::size_t count);
   void (*decode)(const std::uint8_t* image, float* out, std::size_t count);
+  // As Kernels::sum_f32, of images that begin at a block; `count` is whole blocks.
+  void (*sum)(float* out, const Sources& sources, bool add, std::size_t count, double* squares);
   // y = x + residual; image of y; residual = y − dec(image).
   void (*encode_feedback)(const float* x, float* residual, std::uint8_t* image, std::size_t count);
   // image of x − before; after = bf16(before + dec(image)).

@@ -39,8 +39,21 @@ YETO_INLINE void fetch_ahead(const T* x) {
   }
 }
 
+// Asks for the block of values that comes two after the one at `x`.
+template <class T>
+YETO_INLINE void fetch_block_ahead(const T* x, std::size_t count = kCodecBlockValues) {
+  const std::uintptr_t ahead =
+      reinterpret_cast<std::uintptr_t>(x) + 2 * kCodecBlockValues * sizeof(T);
+  for (std::size_t line = 0; line < count * sizeof(T); line += kLineBytes) {
+    __builtin_prefetch(reinterpret_cast<const void*>(ahead + line), 0, 2);
+  }
+}
+
 // A q4 level is an exponent counted from here.
 constexpr std::int32_t kLevelZero = 127 - 7;
+// Levels change at 2^(k+½) in f32, k = −7 … −1: bits k+127 and 0x3504f3. Adding this carries into
+// the exponent exactly there.
+constexpr std::uint32_t kToNextLevel = 0x00800000U - 0x003504f3U;
 
 // The bits of what a q4 nibble stands for, as a share of its block's scale.
 YETO_INLINE constexpr std::uint32_t nibble_bits(std::uint32_t nibble) {

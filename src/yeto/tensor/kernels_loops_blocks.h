@@ -3,6 +3,7 @@
 #pragma once
 
 #include "yeto/tensor/kernels_loops_q2.h"
+#include "yeto/tensor/kernels_loops_sum.h"
 
 namespace yeto {
 namespace {
@@ -48,9 +49,48 @@ void decode_blocks(const std::uint8_t* image, float* out, std::size_t count) {
 }
 
 template <class Codec>
+YETO_INLINE void sum_block(float* __restrict out, const Sources& sources, bool add,
+                           std::size_t at) {
+#if defined(__AVX2__)
+  bool is_plain_sum = !add && Codec::kBytes == kQ4BlockBytes;
+  for (std::size_t m = 0; m < sources.count; ++m) {
+    is_plain_sum = is_plain_sum && bits_of(sources.weight[m]) == bits_of(1.0F);
+  }
+  if (is_plain_sum) {
+    return sum_nibbles(sources, at, out);
+  }
+#endif
+  fetch_block_ahead(out);
+  for (std::size_t i = 0; !add && i < kBlock; ++i) {
+    out[i] = -0.0F;  // Adding to −0 changes no bit.
+  }
+  for (std::size_t m = 0; m < sources.count; ++m) {
+    const auto* image = static_cast<const std::uint8_t*>(sources.at[m]) + at;
+    fetch_block_ahead(image, Codec::kBytes);
+    alignas(kLineBytes) float block[kBlock];
+    Codec::decode(image, block);
+    const float weight = sources.weight[m];
+    for (std::size_t i = 0; i < kBlock; ++i) {
+      out[i] += weight * block[i];
+    }
+  }
+}
+
+template <class Codec>
+void sum_blocks(float* out, const Sources& sources, bool add, std::size_t count, double* squares) {
+  for (std::size_t first = 0; first < count; first += kBlock) {
+    sum_block<Codec>(out + first, sources, add, block_at<Codec>(first));
+  }
+  if (squares != nullptr) {
+    add_squares(squares, out, count);
+  }
+}
+
+template <class Codec>
 YETO_INLINE void feedback_block(const float* x, float* residual, std::uint8_t* image,
                                 std::size_t count) {
-  float wanted[kBlock] = {};
+  float wanted[kBlock];
+  __builtin_memset(wanted + count, 0, (kBlock - count) * sizeof(float));
   float sent[kBlock];
   for (std::size_t i = 0; i < count; ++i) {
     wanted[i] = x[i] + residual[i];
@@ -79,15 +119,19 @@ template <class Codec>
 YETO_INLINE std::uint32_t apply_block(const std::uint8_t* image, const std::uint16_t* before,
                                       std::uint16_t* after, std::size_t count) {
   float change[kBlock];
-  std::uint16_t next[kBlock];
   Codec::decode(image, change);
-  std::uint16_t bad = 0;
+  fetch_block_ahead(before);
+  fetch_block_ahead(after);
+  std::uint32_t largest = 0;
   for (std::size_t i = 0; i < count; ++i) {
-    next[i] = bf16_from_f32(f32_from_bf16(before[i]) + change[i]);
-    bad = static_cast<std::uint16_t>(bad | not_finite(next[i]));
+    change[i] += f32_from_bf16(before[i]);
+    const std::uint32_t magnitude = bits_of(change[i]) & kMagnitude;
+    largest = magnitude > largest ? magnitude : largest;
   }
-  __builtin_memcpy(after, next, count * sizeof(std::uint16_t));
-  return bad;
+  for (std::size_t i = 0; i < count; ++i) {
+    after[i] = bf16_from_number(change[i]);
+  }
+  return not_finite(bf16_from_f32(float_of(largest)));
 }
 
 template <class Codec>
@@ -110,7 +154,8 @@ template <class Codec>
 YETO_INLINE std::uint32_t change_block(const float* x, const std::uint16_t* before,
                                        std::uint16_t* after, std::uint8_t* image,
                                        std::size_t count) {
-  float change[kBlock] = {};
+  float change[kBlock];
+  __builtin_memset(change + count, 0, (kBlock - count) * sizeof(float));
   for (std::size_t i = 0; i < count; ++i) {
     change[i] = x[i] - f32_from_bf16(before[i]);
   }
@@ -137,8 +182,8 @@ bool encode_change(const float* x, const std::uint16_t* before, std::uint16_t* a
 
 template <class Codec>
 constexpr BlockKernels block_table() {
-  return {encode_blocks<Codec>, decode_blocks<Codec>, encode_feedback<Codec>, encode_change<Codec>,
-          apply_blocks<Codec>};
+  return {encode_blocks<Codec>,   decode_blocks<Codec>, sum_blocks<Codec>,
+          encode_feedback<Codec>, encode_change<Codec>, apply_blocks<Codec>};
 }
 
 }  // namespace

@@ -26,6 +26,7 @@ YETO_INLINE void add_lane_products(double* lanes, const T* x, const T* y, std::s
   __builtin_memcpy(lanes, total, sizeof(total));
 }
 
+#if !defined(__AVX2__)
 YETO_INLINE void expand_nibbles(const std::uint8_t* packed, float scale, float* out) {
   std::uint8_t nibbles[kCodecBlockValues];
   for (std::size_t i = 0; i < kCodecBlockValues / 2; ++i) {
@@ -36,6 +37,7 @@ YETO_INLINE void expand_nibbles(const std::uint8_t* packed, float scale, float* 
     out[i] = float_of(nibble_bits(nibbles[i])) * scale;
   }
 }
+#endif
 
 #if defined(__SSE2__)
 YETO_INLINE void stream_line(void* out, const void* x) {

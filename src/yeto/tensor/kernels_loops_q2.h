@@ -85,6 +85,19 @@ struct Q2 {
   YETO_INLINE static void decode(const std::uint8_t* image, float* out) {
     std::uint16_t head[2];
     __builtin_memcpy(head, image, sizeof(head));
+#if defined(__AVX2__)
+    const float a = f32_from_bf16(head[0]);
+    const float b = f32_from_bf16(head[1]);
+    const __m256 table = _mm256_setr_ps(a, b, -a, -b, a, b, -a, -b);
+    const __m256i shifts = _mm256_setr_epi32(16, 18, 20, 22, 24, 26, 28, 30);
+#pragma GCC unroll 4
+    for (std::size_t i = 0; i < kBlock; i += 8) {
+      std::int32_t word = 0;  // Its upper half has the eight codes.
+      __builtin_memcpy(&word, image + 2 + i / 4, sizeof(word));
+      _mm256_storeu_ps(
+          out + i, _mm256_permutevar_ps(table, _mm256_srlv_epi32(_mm256_set1_epi32(word), shifts)));
+    }
+#else
     const std::uint32_t small = bits_of(f32_from_bf16(head[0]));
     const std::uint32_t large = bits_of(f32_from_bf16(head[1]));
     std::uint8_t codes[kBlock];
@@ -96,6 +109,7 @@ struct Q2 {
     for (std::size_t i = 0; i < kBlock; ++i) {
       out[i] = float_of(((codes[i] & 1U) != 0 ? large : small) ^ ((codes[i] & 2U) << 30U));
     }
+#endif
   }
 };
 

@@ -9,9 +9,6 @@ namespace {
 
 constexpr std::size_t kBlock = kCodecBlockValues;
 constexpr std::uint32_t kMagnitude = 0x7fffffffU;
-// Levels change at 2^(k+½) in f32, k = −7 … −1: bits k+127 and 0x3504f3. Adding this carries into
-// the exponent exactly there.
-constexpr std::uint32_t kToNextLevel = 0x00800000U - 0x003504f3U;
 
 // max|x| of a block; infinite or NaN if a value is.
 YETO_INLINE float block_scale(const float* x) {
@@ -29,6 +26,22 @@ YETO_INLINE float block_scale(const float* x) {
   return float_of(static_cast<std::uint32_t>(scale));
 }
 
+#if !defined(__AVX2__)
+YETO_INLINE void pack_nibbles(const float* x, float scale, std::uint8_t* image) {
+  std::uint8_t nibbles[kBlock];
+  for (std::size_t i = 0; i < kBlock; ++i) {
+    const std::uint32_t bits = bits_of(x[i]);
+    const std::uint32_t ratio = bits_of(float_of(bits & kMagnitude) / scale);
+    const auto level = static_cast<std::int32_t>((ratio + kToNextLevel) >> 23) - kLevelZero;
+    const auto signed_level = static_cast<std::uint32_t>(level) | ((bits >> 28) & 8U);
+    nibbles[i] = static_cast<std::uint8_t>(level > 0 ? signed_level : 0U);
+  }
+  for (std::size_t i = 0; i < kBlock / 2; ++i) {
+    image[i] = static_cast<std::uint8_t>(nibbles[2 * i] | (nibbles[2 * i + 1] << 4));
+  }
+}
+#endif
+
 struct Q4 {
   static constexpr std::size_t kBytes = kQ4BlockBytes;
 
@@ -40,17 +53,7 @@ struct Q4 {
       __builtin_memset(image, 0, kBlock / 2);
       return;
     }
-    std::uint8_t nibbles[kBlock];
-    for (std::size_t i = 0; i < kBlock; ++i) {
-      const std::uint32_t bits = bits_of(x[i]);
-      const std::uint32_t ratio = bits_of(float_of(bits & kMagnitude) / scale);
-      const auto level = static_cast<std::int32_t>((ratio + kToNextLevel) >> 23) - kLevelZero;
-      const auto signed_level = static_cast<std::uint32_t>(level) | ((bits >> 28) & 8U);
-      nibbles[i] = static_cast<std::uint8_t>(level > 0 ? signed_level : 0U);
-    }
-    for (std::size_t i = 0; i < kBlock / 2; ++i) {
-      image[i] = static_cast<std::uint8_t>(nibbles[2 * i] | (nibbles[2 * i + 1] << 4));
-    }
+    pack_nibbles(x, scale, image);
   }
 
   YETO_INLINE static void decode(const std::uint8_t* image, float* out) {

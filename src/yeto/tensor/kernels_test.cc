@@ -155,31 +155,43 @@ void append_rest(std::vector<std::uint8_t>& out, const Kernels& k, const Materia
   append(out, made);
 }
 
-void append_q4(std::vector<std::uint8_t>& out, const Kernels& k, const Material& of) {
+void append_blocks(std::vector<std::uint8_t>& out, const BlockKernels& k, const Material& of) {
   const std::size_t count = of.count;
   Values made(count);
   std::vector<std::uint8_t> image((count + kCodecBlockValues - 1) / kCodecBlockValues *
                                   kQ4BlockBytes);
   for (const Values& x : {of.deltas[3], of.wild}) {
-    k.q4.encode(x.data(), image.data(), count);
+    k.encode(x.data(), image.data(), count);
     append(out, image);
   }
-  k.q4.encode(of.deltas[3].data(), image.data(), count);
-  k.q4.decode(image.data(), made.data(), count);
+  k.encode(of.deltas[3].data(), image.data(), count);
+  k.decode(image.data(), made.data(), count);
   append(out, made);
   Values residual = of.residual;
-  k.q4.encode_feedback(of.deltas[4].data(), residual.data(), image.data(), count);
+  k.encode_feedback(of.deltas[4].data(), residual.data(), image.data(), count);
   append(out, image);
   append(out, residual);
   const Halves before = halves_of(of.values);
   Halves after(count);
   out.push_back(
-      k.q4.encode_change(of.deltas[5].data(), before.data(), after.data(), image.data(), count));
+      k.encode_change(of.deltas[5].data(), before.data(), after.data(), image.data(), count));
   append(out, image);
   append(out, after);
   Halves applied(count);
-  out.push_back(k.q4.apply(image.data(), before.data(), applied.data(), count));
+  out.push_back(k.apply(image.data(), before.data(), applied.data(), count));
   EXPECT_EQ(applied, after) << "the learner's step is the syncer's";
+}
+
+void append_adamw(std::vector<std::uint8_t>& out, const Kernels& k, const Material& of) {
+  const Values variance(of.count, 0.3F);
+  std::vector<Values> made(4, of.deltas[0]);
+  out.push_back(
+      k.adamw({of.values.data(), of.residual.data(), variance.data(), made[0].data(),
+               made[1].data(), made[2].data(), 0.7F, 0.99F, 0.1F, 0.95F, 0.05F, 0.01F, 1.3F, 0.25F},
+              made[3].data(), of.count));
+  for (const Values& values : made) {
+    append(out, values);
+  }
 }
 
 // Everything a table makes of one set of inputs, as bytes.
@@ -188,8 +200,44 @@ std::vector<std::uint8_t> all_of(const Kernels& k, std::size_t count, std::uint6
   std::vector<std::uint8_t> out;
   append_sums(out, k, of);
   append_rest(out, k, of);
-  append_q4(out, k, of);
+  append_blocks(out, k.q4, of);
   return out;
+}
+
+void append_block_sums(std::vector<std::uint8_t>& out, const BlockKernels& k, const Material& of) {
+  const std::size_t count = of.count;
+  Values made(count);
+  std::vector<std::uint8_t> image((count / kCodecBlockValues + 1) * kQ4BlockBytes);
+  k.encode(of.deltas[3].data(), image.data(), count);
+  std::vector<std::uint8_t> other(image.size());
+  k.encode(of.deltas[2].data(), other.data(), count);
+  for (const float weight : {1.0F, 0.3F}) {
+    for (const bool add : {false, true}) {
+      k.sum(made.data(), {{image.data(), other.data(), image.data()}, {1.0F, weight, 1.0F}, 3}, add,
+            count / kCodecBlockValues * kCodecBlockValues, nullptr);
+      append(out, made);
+    }
+  }
+}
+
+// The same of the loops that gradient runs add.
+std::vector<std::uint8_t> gradient_loops_of(const Kernels& k, std::size_t count) {
+  const Material of(count, 1);
+  std::vector<std::uint8_t> out;
+  append_blocks(out, k.q2, of);
+  append_block_sums(out, k.q4, of);
+  append_block_sums(out, k.q2, of);
+  append_adamw(out, k, of);
+  return out;
+}
+
+TEST(Kernels, EveryInstructionSetGivesTheSameGradientStep) {
+  for (const Kernels* table : supported_kernels()) {
+    for (const std::size_t count : kCounts) {
+      ASSERT_TRUE(gradient_loops_of(*table, count) == gradient_loops_of(*kernels_base(), count))
+          << table->name << ", count " << count;
+    }
+  }
 }
 
 TEST(Kernels, EveryInstructionSetGivesTheSameBits) {

@@ -5,5 +5,5 @@ yeto_room(sync/jobs
           manifest_json.cc memory_pool.cc parallel.cc
   DEPS merge codec tensor weights store sync/core
   PRIVATE_LIBS yeto::dep::json
-  TESTS checkpoint_copy_test.cc checkpoint_test.cc jobs_test.cc memory_pool_test.cc
+  TESTS checkpoint_copy_test.cc checkpoint_test.cc gradients_test.cc jobs_test.cc memory_pool_test.cc
   FUZZ manifest_fuzz.cc)

@@ -44,6 +44,12 @@ std::string in_words(const Error& error) {
   return error.where.empty() ? error.what : strf("{} ({})", error.what, error.where);
 }
 
+merge::RunParts runner_for(std::uint64_t values, int threads) {
+  return [=](std::size_t parts, const std::function<void(std::size_t)>& part) {
+    run_parallel(parts, values < kParallelFrom ? 1 : threads, part);
+  };
+}
+
 merge::OptimizerRule rule_of(const OptimizerStep& step, std::uint64_t version) {
   const wire::Training& training = *step.training;
   merge::OptimizerRule rule{.step = version,
@@ -259,7 +265,8 @@ Result<PushReport> Jobs::inspect(std::uint32_t fragment, BufferId id) {
   YETO_TRY(check_fragment(fragment));
   YETO_ASSIGN(const Buffer buffer, this->buffer(id));
   YETO_ASSIGN(merge::Measured measured,
-              merge::measure(layout_->fragments[fragment], push_codec_, *buffer.bytes));
+              merge::measure(layout_->fragments[fragment], push_codec_, *buffer.bytes,
+                             runner_for(layout_->fragments[fragment].values, options_.threads)));
   MutexLock lock(mutex_);
   const auto found = buffers_.find(id);
   if (found != buffers_.end()) {
@@ -337,10 +344,7 @@ Status Jobs::run_merge(const Merge& job, const std::vector<Buffer>& buffers, con
     out.old_public = *state.shown;
     out.new_public = *fresh.shown;
   }
-  const int threads = in.values.size() < kParallelFrom ? 1 : options_.threads;
-  const auto run = [threads](std::size_t parts, const std::function<void(std::size_t)>& part) {
-    run_parallel(parts, threads, part);
-  };
+  const merge::RunParts run = runner_for(in.values.size(), options_.threads);
   YETO_ASSIGN(merge::StepOutcome outcome,
               job.step ? merge::optimizer_step(rule_of(*job.step, job.version), in, out, run)
                        : outer_step(std::move(in), out, run));

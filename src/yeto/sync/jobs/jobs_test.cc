@@ -22,11 +22,10 @@ using testing::TestRun;
 JobsOptions plain_options() { return options_in(nullptr); }
 
 // Of pushes and of broadcasts.
-constexpr std::pair<CodecId, CodecId> kCodecPairs[] = {{CodecId::kF32, CodecId::kF32},
-                                                       {CodecId::kBf16, CodecId::kBf16},
-                                                       {CodecId::kQ4, CodecId::kQ4},
-                                                       {CodecId::kQ4, CodecId::kF32},
-                                                       {CodecId::kF32, CodecId::kQ4}};
+constexpr std::pair<CodecId, CodecId> kCodecPairs[] = {
+    {CodecId::kF32, CodecId::kF32}, {CodecId::kBf16, CodecId::kBf16},
+    {CodecId::kQ4, CodecId::kQ4},   {CodecId::kQ2, CodecId::kQ4},
+    {CodecId::kQ4, CodecId::kF32},  {CodecId::kF32, CodecId::kQ4}};
 
 TEST(Jobs, BuffersLiveUntilTheLastReaderLetsGo) {
   TestRun run(plain_options());

@@ -20,7 +20,7 @@ using namespace yeto::sync;
 using Json = nlohmann::ordered_json;
 
 // As a syncer has it that has served for a while.
-std::string a_manifest() {
+std::string a_manifest(bool gradients) {
   auto store = std::make_shared<store::MemoryStore>();
   sync::testing::TestRun run(*Jobs::make(sync::testing::options_in(store)));
   YETO_CHECK(run.start(sync::testing::small_layout()), "a run of the test");
@@ -35,13 +35,14 @@ std::string a_manifest() {
   run.state().finish_reason = "asked";
   YETO_CHECK(run.checkpoint(), "a checkpoint of the test");
   auto manifest = *checkpoint::read_manifest(*store);
+  manifest->gradients = gradients;
   manifest->tape = checkpoint::TapePosition{1000, 12};
   return checkpoint::manifest_to_json(*manifest);
 }
 
-Bytes example(Rng&) {
-  static const std::string text = a_manifest();
-  return fuzz::bytes_of(text);
+Bytes example(Rng& rng) {
+  static const std::string texts[] = {a_manifest(false), a_manifest(true)};
+  return fuzz::bytes_of(texts[rng.below(2)]);
 }
 
 // Replaces one value somewhere in the tree: what mutations of text seldom do.

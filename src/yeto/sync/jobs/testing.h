@@ -31,6 +31,16 @@ inline Layout small_layout() {
   return *make_layout(std::move(tensors), options);
 }
 
+// `tensors` has the bits of wire::Training for each tensor.
+inline OptimizerStep step_with(std::vector<std::uint8_t> tensors) {
+  auto training = std::make_shared<wire::Training>();
+  training->beta1 = 0.8;
+  training->beta2 = 0.95;
+  training->weight_decay = 0.1;
+  training->tensors = std::move(tensors);
+  return {.training = training, .denominator = 2.0, .lr = 0.01, .look_ahead = 0.25};
+}
+
 // One syncer life over `jobs`: numbers buffers and versions as the core does.
 class TestRun {
  public:
@@ -101,10 +111,11 @@ class TestRun {
     return image;
   }
   // The next commit of the run: fragments in turn, two pushes.
-  MergeReport commit() {
+  MergeReport commit(std::optional<OptimizerStep> step = {}) {
     const auto fragment = static_cast<std::uint32_t>(state_.global_step % layout_.fragments.size());
     Merge job;
     job.fragment = fragment;
+    job.step = std::move(step);
     job.version = state_.versions[fragment] + 1;
     job.image = next_id();
     job.full = is_quantized(jobs_->codec().value_or(CodecId::kF32)) ? next_id() : 0;

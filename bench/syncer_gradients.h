@@ -1,0 +1,14 @@
+// SPDX-License-Identifier: Apache-2.0
+// The figures of bench_syncer for runs that exchange gradients.
+#pragma once
+
+#include <string>
+
+namespace yeto::bench {
+
+// An optimizer step of the real Jobs against PyTorch's fused AdamW. Needs .venv or YETO_PYTHON.
+void gradient_step(const std::string& name);
+// The share of the time that timed learners compute behind shaped links.
+void wan_busy(const std::string& name);
+
+}  // namespace yeto::bench
