@@ -139,6 +139,7 @@ def test_a_fleet_equals_one_pytorch_process(islands, monkeypatch, fleet, flags):
     assert [line["step"] for line in lines] == list(range(1, STEPS + 1))
     assert lines[-1]["progress"] == 1
     assert any(event["when"] == "during" for event in events(run, 0, "eval"))
+    assert "nanobind: leaked" not in islands("logs", "run").stdout
 
 
 @pytest.mark.slow(reason="the same exchange with another task")

@@ -88,7 +88,8 @@ class GradientLoop(Loop):
         super()._account(report, seconds, exchange)
         for _, base_version, _ in report["pushed"]:
             self._count_push(base_version, report)
-        counts.steps = max(counts.steps, version, report["global_step"])
+        report["global_step"] = max(version, report["global_step"])  # Heartbeats lag behind.
+        counts.steps = max(counts.steps, report["global_step"])
         counts.rate_was_positive = version > 0 and self._options.inner_lr > 0
         self._tools.schedule.heard(report["run_tokens"], counts.steps)
         self._tools.checkpointer.stepped(counts.steps, counts.tokens)

@@ -2,6 +2,7 @@
 """An island from its flags to its published adapter, in the order in which it happens."""
 
 import gc
+import weakref
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -240,7 +241,10 @@ class Island:
         self._describe()
         options, trainer, source = self._options, self._trainer, None
         if options.exchanges_gradients:
-            source = GradientSource(optimizer_recipe(options, trainer), trainer.take_gradient)
+            weak = weakref.proxy(trainer)  # The collector cannot see the session's references.
+            source = GradientSource(
+                optimizer_recipe(options, trainer), lambda out: weak.take_gradient(out)
+            )
         terms = contract(options, self._digests)
         return connect(options, self._parameters, terms, self._ranks, self._exchange, source)
 

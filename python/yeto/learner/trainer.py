@@ -240,12 +240,16 @@ class Trainer(TrainerBase):
     def accumulate(self, batch: Step) -> StepResult:
         """Like `step`, but only adds the gradient of the summed loss of all ranks to a sum:
         not divided, clipped or scaled. If it is not finite, the sum stays as it is."""
-        raise NotImplementedError
+        raise YetoError(
+            "E_CONFLICT", "this backend gives no gradients", hint="use --exchange weights"
+        )
 
     def take_gradient(self, out: np.ndarray | None) -> None:
         """Moves the sum into a flat float32 array, in the order of `parameters().tensors`, or
         discards it. Only rank 0 is called, unless the ranks hold slices of the tensors."""
-        raise NotImplementedError
+        raise YetoError(
+            "E_CONFLICT", "this backend gives no gradients", hint="use --exchange weights"
+        )
 
     def tensor_roles(self) -> list[TensorRole]:
         """In the order of `parameters().tensors`. The default is right for plain LoRA."""
