@@ -54,7 +54,7 @@ YETO_INLINE std::uint16_t magnitude_of(std::int32_t units, float scale) {
 struct Q2 {
   static constexpr std::size_t kBytes = kQ2BlockBytes;
 
-  YETO_INLINE static void encode(const float* x, std::uint8_t* image) {
+  [[gnu::noinline]] static void encode(const float* __restrict x, std::uint8_t* __restrict image) {
     const float scale = block_scale(x);
     if (bits_of(scale) == 0 || not_finite(scale) != 0) {
       const std::uint16_t large = bf16_from_f32(scale);
@@ -82,7 +82,8 @@ struct Q2 {
     }
   }
 
-  YETO_INLINE static void decode(const std::uint8_t* image, float* out) {
+  [[gnu::noinline]] static void decode(const std::uint8_t* __restrict image,
+                                       float* __restrict out) {
     std::uint16_t head[2];
     __builtin_memcpy(head, image, sizeof(head));
 #if defined(__AVX2__)

@@ -45,7 +45,7 @@ YETO_INLINE void pack_nibbles(const float* x, float scale, std::uint8_t* image) 
 struct Q4 {
   static constexpr std::size_t kBytes = kQ4BlockBytes;
 
-  YETO_INLINE static void encode(const float* x, std::uint8_t* image) {
+  [[gnu::noinline]] static void encode(const float* __restrict x, std::uint8_t* __restrict image) {
     const float scale = block_scale(x);
     __builtin_memcpy(image, &scale, sizeof(scale));
     image += sizeof(scale);
@@ -56,7 +56,8 @@ struct Q4 {
     pack_nibbles(x, scale, image);
   }
 
-  YETO_INLINE static void decode(const std::uint8_t* image, float* out) {
+  [[gnu::noinline]] static void decode(const std::uint8_t* __restrict image,
+                                       float* __restrict out) {
     float scale = 0.0F;
     __builtin_memcpy(&scale, image, sizeof(scale));
     expand_nibbles(image + sizeof(scale), scale, out);
