@@ -26,8 +26,10 @@ class Certificates {
   Certificates(const Certificates&) = delete;
   Certificates& operator=(const Certificates&) = delete;
 
-  // The next call replaces the files.
-  net::TlsFiles files(const std::string& uri) const { return authority_.issue("bench", {uri}); }
+  // The next call with this name replaces the files.
+  net::TlsFiles files(const std::string& uri, const std::string& name = "bench") const {
+    return authority_.issue(name, {uri});
+  }
 
   std::shared_ptr<const net::Tls> tls(const std::string& uri) const {
     const auto loaded = net::Tls::load(files(uri));

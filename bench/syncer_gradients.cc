@@ -81,6 +81,7 @@ std::vector<double> busy_shares(std::uint32_t links) {
   options.gradient_steps = 20;
   options.push_codec = options.broadcast_codec = CodecId::kQ4;
   options.lease = 30 * kSecond;
+  options.certificates = std::make_shared<Certificates>();
   const auto server = open_server(options);
   const JoiningThread serving([&] { server->run(); });
   std::vector<std::unique_ptr<sync::Proxy>> proxies;
@@ -90,11 +91,14 @@ std::vector<double> busy_shares(std::uint32_t links) {
   }
   std::vector<std::future<std::vector<double>>> learners;
   for (std::uint32_t seat = 0; seat < options.learners; ++seat) {
+    const net::TlsFiles tls = options.certificates->files(
+        wire::identity_of("bench", wire::Role::kLearner, seat), strf("seat-{}", seat));
     const std::string command = strf(
         "'{}' --syncer={} --run-id=bench --seat={} --streams=4 --step-ms={} --batch={} "
-        "--fragments={} --values={}",
+        "--fragments={} --values={} --tls-cert='{}' --tls-key='{}' --tls-ca='{}'",
         YETO_TIMER_LEARNER, proxies[seat % links]->address().text(), seat, kMicroBatchMs,
-        kMicroBatches * options.learners, kTensors, kRank * kWidth);
+        kMicroBatches * options.learners, kTensors, kRank * kWidth, tls.cert.string(),
+        tls.key.string(), tls.ca.string());
     learners.push_back(
         std::async(std::launch::async, numbers_from, command, R"({"event": "step", "t": %lf)"));
   }

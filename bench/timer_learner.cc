@@ -13,7 +13,7 @@
 //
 // usage: timer_learner --syncer=HOST:PORT --run-id=ID --seat=N [--token-file=FILE] [--step-ms=100]
 //          [--tokens=1000] [--fragments=8] [--values=4096] [--streams=1] [--retry-ms=200]
-//          [--batch=0]
+//          [--batch=0] [--tls-cert=FILE --tls-key=FILE --tls-ca=FILE]
 // --values: of each tensor; there are as many tensors as fragments. --retry-ms: the first wait
 // between two attempts to connect; the longest is ten times that.
 // --batch: pushes gradients, with this global batch; a step is then a micro-batch of one sample.
@@ -59,6 +59,9 @@ struct Flags {
   std::string syncer;
   std::string run_id;
   std::string token_file;
+  std::string tls_cert;
+  std::string tls_key;
+  std::string tls_ca;
   std::uint32_t seat = 0;
   std::uint32_t step_ms = 100;
   std::uint32_t tokens = 1000;
@@ -72,9 +75,10 @@ struct Flags {
 // Nothing if a flag is unknown or its value is not a number.
 std::optional<Flags> read_flags(int count, char** arguments) {
   Flags flags;
-  const std::map<std::string_view, std::string*> texts = {{"--syncer", &flags.syncer},
-                                                          {"--run-id", &flags.run_id},
-                                                          {"--token-file", &flags.token_file}};
+  const std::map<std::string_view, std::string*> texts = {
+      {"--syncer", &flags.syncer},         {"--run-id", &flags.run_id},
+      {"--token-file", &flags.token_file}, {"--tls-cert", &flags.tls_cert},
+      {"--tls-key", &flags.tls_key},       {"--tls-ca", &flags.tls_ca}};
   const std::map<std::string_view, std::uint32_t*> numbers = {
       {"--seat", &flags.seat},         {"--step-ms", &flags.step_ms},
       {"--tokens", &flags.tokens},     {"--fragments", &flags.fragments},
@@ -151,6 +155,7 @@ class TimerLearner {
     out.run_id = flags_.run_id;
     out.seat = flags_.seat;
     out.token_file = flags_.token_file;
+    out.tls = {flags_.tls_cert, flags_.tls_key, flags_.tls_ca};
     out.layout.fragments = flags_.fragments;
     out.streams = static_cast<std::uint16_t>(flags_.streams);
     out.device = "timer";
