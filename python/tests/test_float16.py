@@ -2,6 +2,7 @@
 """float16: gradients are made larger than they are, and a step that leaves the range for it is
 computed again at a lower scale; nothing else changes."""
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -108,3 +109,18 @@ def test_the_scale_grows_after_many_good_steps_and_only_in_float16() -> None:
     again = LossScale(torch.float16)
     again.restore(half.state())
     assert again.state() == half.state()
+
+
+def test_the_gradient_sum_has_no_loss_scale_and_nothing_of_an_overflow(llama_folder):
+    batch = pack([make_bin((20, 30), fractional=True)])
+    wide = torch.cat([one.flatten() for one in gradients(llama_folder, batch, "--dtype=fp32")])
+    adapted = load(llama_folder, "--dtype=fp16")
+    stir(adapted)
+    options = replace(make_options(llama_folder), exchange="gradients")
+    optimizer = Optimizer(adapted, TargetLoss(adapted.model, compute=adapted.compute), options)
+    for scale in 256.0, 2.0**30, 64.0:
+        optimizer.scale.value = scale
+        optimizer.accumulate([batch])
+        assert optimizer.apply(Work(50, batch.targets, batch.weight_sum), 0).again == (scale > 256)
+    optimizer.inner.take((found := torch.empty_like(wide)).numpy())
+    assert (found / 2 - wide).norm() < 0.01 * wide.norm()

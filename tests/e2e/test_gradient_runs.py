@@ -231,3 +231,39 @@ def test_an_island_without_a_quota_delivers_the_result_too(islands):
     run.expect_end("SUCCEEDED")
     assert [len(events(run, seat, None)) for seat in range(3)] == [1, 1, 0]
     assert run.digest(0) == run.digest(1) == run.digest(2)
+
+
+@pytest.mark.slow(reason="a restart of two ranks, which import PyTorch again")
+def test_a_sharded_island_obeys_a_signal_while_it_waits_and_resumes(islands):
+    islands.use_torch()
+    flags = "--shard fsdp --tuning full --epochs 100000 --lr 0.01 --warmup 0 --preempt-grace 600"
+    run = launch(islands, "local:2xcpu[ranks=2]", flags)
+    run.wait_for_step(8)
+    island, syncer = run.island(0)["pid"], run.json("status.json")["pid"]
+    os.kill(syncer, signal.SIGSTOP)
+    try:
+        os.kill(island, signal.SIGTERM)
+        run.until(lambda: "stopped by a signal" in islands("logs", "run").stdout, "its exit")
+    finally:
+        os.kill(syncer, signal.SIGCONT)
+    assert run.until(lambda: events(run, 0, "resume"), "the resume")[0]["from_step"] >= 7
+    run.wait_for_step(run.step() + 8)
+    assert islands("stop-run", "run").returncode == 0
+    run.expect_end("STOPPED")
+    expect_learned(run)
+
+
+@pytest.mark.slow(reason="other ways to end the same kind of run")
+@pytest.mark.parametrize(
+    ("flags", "state"),
+    [
+        ("--tokens 9000 --eval-worker", "SUCCEEDED"),
+        ("--epochs 1 --data-sharding static --optimizer muon", "SUCCEEDED"),
+        ("--local-steps 20000 --eval-every 0.05 --early-stop patience=2,min-delta=9", "STOPPED"),
+    ],
+)
+def test_each_kind_of_limit_ends_the_run(islands, flags, state):
+    run = launch(islands, "2*local:1xcpu", f"--lr 0.01 --warmup 0 {flags}")
+    run.expect_end(state)
+    expect_learned(run)
+    assert any(run.folder.glob(f"islands/*/best/adapter/{WEIGHTS}"))
