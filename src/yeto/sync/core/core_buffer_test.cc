@@ -332,7 +332,7 @@ TEST(CoreDeathTest, MergeUnderQ4WithoutTheWholeImageIsABug) {
   world.push(*learners[0]);
   ASSERT_EQ(world.held.size(), 1u);
   std::get<Merged>(world.held[0]).full = {};
-  EXPECT_DEATH(world.release_held(), "a q4 merge makes the whole image too");
+  EXPECT_DEATH(world.release_held(), "merge makes the whole image too");
 }
 
 }  // namespace

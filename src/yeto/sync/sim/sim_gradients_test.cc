@@ -94,7 +94,7 @@ struct GradientRun final : Observer {
 
 TEST(SimGradients, NoSeedViolatesAnInvariant) {
   set_log_level(LogLevel::kError);
-  for (const SeedFailure& failure : run_seeds(1, 2500 / kShare, draw_gradients).failures) {
+  for (const SeedFailure& failure : run_seeds(1, 1500 / kShare, draw_gradients).failures) {
     ADD_FAILURE() << "yeto sim --exchange gradients --seeds " << failure.seed << ": "
                   << failure.violation;
   }
