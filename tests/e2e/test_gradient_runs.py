@@ -267,3 +267,20 @@ def test_each_kind_of_limit_ends_the_run(islands, flags, state):
     run.expect_end(state)
     expect_learned(run)
     assert any(run.folder.glob(f"islands/*/best/adapter/{WEIGHTS}"))
+
+
+@pytest.mark.slow(reason="two runs of PyTorch islands")
+def test_auto_pins_a_batch_that_is_given_per_device_and_a_child_keeps_the_exchange(islands):
+    islands.use_torch()
+    line = "launch", "--gpu=local:2xcpu[ranks=2],local:1xcpu", *text_inputs(islands)
+    line += "--exchange=auto", "--grad-accum=2", "--local-steps=3", "--quorum=all"
+    done = islands(*line, "--name=run", "--output=out")
+    assert "--exchange auto -> gradients" in done.stdout + done.stderr
+    run = RunOf(islands, "run", islands.folder / "out")
+    run.expect_end("SUCCEEDED")
+    assert [bool(events(run, seat, None)) for seat in range(2)] == [True, True]
+    done = islands(*line, "--name=b", "--output=b", "--resume-from=out", "--allow-weights-only")
+    assert done.returncode == 0, done.stderr
+    child = RunOf(islands, "b", islands.folder / "b")
+    child.expect_end("SUCCEEDED")
+    assert steps_of(child)[0]["samples"] == steps_of(run)[0]["samples"]

@@ -5,16 +5,17 @@ import pytest
 from shape_fixtures import answer, shape
 
 JOB = ("--model=llama31-8b", "--global-batch-size=128")
+AUTO = (*JOB, "--exchange=auto")
 NEAR = "--gpu=" + ",".join(["nebius:1xh100@eu-north1"] * 4)
 FAR = "--gpu=aws:1xl40s@us-east-2,aws:1xl40s@us-east-2,nebius:1xh100@eu-north1"
 
 
 def test_lora_in_one_region_exchanges_gradients_and_is_worth_more():
-    plan, weights = answer(*JOB, NEAR), answer(*JOB, NEAR, "--exchange=weights")
+    plan, weights = answer(*AUTO, NEAR), answer(*JOB, NEAR, "--exchange=weights")
     assert plan["cost"]["exchange"] == "gradients"
     assert plan["cost"]["syncer"] == "nebius/eu-north1"
     assert plan["worth"]["share"] > 0.95 > 0.6 > weights["worth"]["share"]
-    text = shape(*JOB, NEAR).stdout
+    text = shape(*AUTO, NEAR).stdout
     assert "weights would be worth" in text and "--exchange gradients" in text
 
 
@@ -26,7 +27,7 @@ def test_lora_in_one_region_exchanges_gradients_and_is_worth_more():
     ],
 )
 def test_a_slow_link_or_a_large_payload_keeps_weights(flags):
-    cost = answer(*JOB, *flags)["cost"]
+    cost = answer(*AUTO, *flags)["cost"]
     assert cost["exchange"] == "weights" and cost["other_exchange"]
 
 
@@ -35,7 +36,7 @@ def test_a_slow_link_or_a_large_payload_keeps_weights(flags):
     ["--sync-interval-steps=8", "--outer=sgd", "--total-steps=99", "--lockstep", "--optimizer=sgd"],
 )
 def test_a_command_written_for_weights_keeps_them(flag):
-    cost = answer(*JOB, NEAR, flag)["cost"]
+    cost = answer(*AUTO, NEAR, flag)["cost"]
     assert cost["exchange"] == "weights" and flag.partition("=")[0] in cost["exchange_reason"]
 
 

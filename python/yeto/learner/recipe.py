@@ -37,4 +37,6 @@ def contract(options: Options, facts: dict[str, str]) -> dict[str, str]:
         "data": facts["data"],
         "seq-len": str(options.seq_len),
         "loss": loss,
+        # The syncer's checkpoint holds the state of this optimizer.
+        **({"optimizer": options.optimizer} if options.exchanges_gradients else {}),
     }
