@@ -34,7 +34,6 @@ from bench.convergence.cells import (
     EIGHT,
     EVEN,
     FAR,
-    FREQUENT,
     FULL,
     LORA,
     MUON,
@@ -43,6 +42,7 @@ from bench.convergence.cells import (
     ROUGH,
     SEEDS,
     STEPS,
+    WEIGHTS,
     Cell,
     Fleet,
     Regime,
@@ -116,19 +116,18 @@ class Bench:
     def islands(self, regime: Regime, cell: Cell, seed: int) -> float:
         return self.result(runs.islands, regime, cell, seed).held_out_loss
 
-    def worths(self, cell: Cell, *fleet: Fleet) -> list[float]:
-        """Of eight islands against AdamW, for each seed. With a fleet they exchange gradients."""
+    def worths(self, cell: Cell, fleet: Fleet) -> list[float]:
+        """Of eight islands that exchange gradients, for each seed. Waiting lowers it."""
         out = []
         for seed in self.seeds:
-            result = self.result(gradients.run if fleet else runs.islands, FAR, cell, seed, *fleet)
+            result = self.result(gradients.run, FAR, cell, seed, fleet)
             four, eight = (
-                self.synchronous(FAR, replace(LORA if cell.lora else FULL, islands=count), seed)
-                for count in (4, 8)
+                self.synchronous(FAR, replace(cell, islands=count), seed) for count in (4, 8)
             )
             per_step = worth.interpolate(result.held_out_loss, 4, four, eight)
             out.append(per_step * result.used_share)
             print(
-                f"{fleet[0].name if fleet else 'weights'}, {cell.name()}, seed {seed}: "
+                f"{fleet.name}, {cell.name()}, seed {seed}: "
                 f"loss {result.held_out_loss:.4f} (synchronous: {four:.4f}, {eight:.4f}), "
                 f"worth {per_step:.2f} × {result.used_share:.3f} of the compute used, "
                 f"{result.stale_share:.2f} stale, {result.bytes_pushed / 1e6:.1f} MB pushed"
@@ -140,14 +139,13 @@ class Bench:
         print_figure(Figure("convergence/worth_gradients_m8", "islands", goal=7.5), lower)
         shares = [value / 8 for value in self.worths(FULL, ROUGH)]
         print_figure(Figure("convergence/worth_gradients_rough", "share", goal=0.85), shares)
-        print_figure(Figure("convergence/worth_weights_m8_tuned", "islands"), self.worths(FREQUENT))
 
     def curves(self) -> dict[str, runs.Curve]:
         """One machine takes eight seconds for the batch that eight islands train in one."""
         alone = self.result(runs.synchronous, FAR, FULL.without_exchange(), 0).curve
         return {
             "one machine": [(8 * time, loss) for time, loss in alone],
-            "8 islands, weights (tuned)": self.result(runs.islands, FAR, FREQUENT, 0).curve,
+            "8 islands, weights": self.result(runs.islands, FAR, WEIGHTS, 0).curve,
             "8 islands, gradients": self.result(gradients.run, FAR, FULL, 0, EVEN).curve,
         }
 

@@ -84,7 +84,7 @@ MUON_FREQUENT = replace(MUON, outer="direct", interval=6, codec="q4")
 # Gradients take the rate of the synchronous run.
 FULL = replace(EIGHT, lr=4.0, codec="q4")
 LORA = replace(FULL, lr=8.0, lora=8)
-FREQUENT = replace(FULL, outer="direct", interval=6)
+WEIGHTS = replace(EIGHT, lr=3.0)  # The rate that worth.py finds.
 CELLS = [
     CENTRE,
     *(replace(CENTRE, outer=outer) for outer in ("nesterov", "sgd", "direct")),
