@@ -21,3 +21,4 @@ def write_plot(path: Path, curves: dict[str, Curve]) -> None:
     axes.legend()
     with rc_context({"svg.fonttype": "none", "svg.hashsalt": "yeto"}):
         figure.savefig(path, metadata=dict.fromkeys(("Creator", "Date", "Format", "Type")))
+    path.write_bytes(path.read_bytes().replace(b" \n", b" "))  # One line for each path.
