@@ -195,7 +195,6 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
     check_flag(values, flag, rule, errors);
   };
   check("output", check_no_broken_url);
-  check("output", [&](const std::string&) { return check_outside_output(registry.dir(), values); });
   for (const char* flag : {"control-store", "rl-store", "snapshot-store", "checkpoint-copy",
                            "cache-store", "cache-dir"}) {
     check(flag, check_no_broken_url);
@@ -223,7 +222,10 @@ std::vector<FlagError> check_places(FlagValues& values, const Registry& registry
                : fail(ErrorCode::kConflict, "it applies only to an --output on the Hub", "",
                       "add --output hf://org/name, or remove the flag");
   });
-  check("output", check_output);
+  check("output", [&](std::string& place) -> Status {
+    YETO_TRY(check_output(place));
+    return check_outside_output(registry.dir(), values);
+  });
   check("signing-key", check_signing_key);
   check("cluster-prefix", [](const std::string& name) {
     return name != "claims" ? Status()
