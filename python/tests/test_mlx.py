@@ -390,7 +390,8 @@ def test_a_bf16_adapter_is_a_starting_point(lab: Lab, heldout_file):
 @pytest.mark.parametrize("when", ["--check", "--out-dir=unused"])
 def test_unsupported_flags_are_refused(capsys, flag, when):
     assert main(["--model=m", "--data=d", when, *MLX, *flag.split()]) == 64
-    assert f"--island-backend mlx does not support {flag.split()[0]}" in capsys.readouterr().err
+    who = "the mlx backend" if "muon" in flag else "--island-backend mlx"
+    assert f"{who} does not support {flag.split()[0]}" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
