@@ -385,7 +385,7 @@ def test_the_exchange_is_kept_and_given_to_the_next_process(
     given: list[Any] = []
 
     def connect(*arguments: Any) -> Alone:
-        given.append(arguments[-1].session)
+        given.append(arguments[4].session)
         return Kept(0)
 
     class Kept(Alone):

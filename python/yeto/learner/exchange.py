@@ -410,7 +410,9 @@ def connect(
     shared = Shared(ranks, adapted)
     if ranks.rank == 0:
         on_write = shared.written.update
-        shared.attach(_session(options, adapted, contract, on_write, None, state, gradients))
+        shared.attach(
+            _session(options, adapted, contract, on_write, state=state, gradients=gradients)
+        )
     return shared
 
 
