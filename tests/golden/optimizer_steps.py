@@ -66,6 +66,7 @@ def main():
             optimizer.step()
     ahead = [look_ahead(t, o.state[t], lr) for t, o in zip(tensors, optimizers, strict=True)]
     print("// SPDX-License-Identifier: Apache-2.0\n// Made by tests/golden/optimizer_steps.py.")
+    print("// clang-format off")
     show("kTorchNorms", norms)
     for name, values in ("kTorchMaster", tensors), ("kTorchPublished", ahead):
         show(name, torch.cat([x.flatten() for x in values])[::STRIDE])

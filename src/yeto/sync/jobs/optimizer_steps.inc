@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Made by tests/golden/optimizer_steps.py.
+// clang-format off
 constexpr double kTorchNorms[] = {
     0.4298207, 5.7578140, 0.7118826, 2.4723577};
 constexpr double kTorchMaster[] = {
