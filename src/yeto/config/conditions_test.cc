@@ -53,6 +53,10 @@ constexpr ConditionCase kConditionCases[] = {
     {kLaunch, kGraceFlags, "--quorum=all", "with --quorum all", ""},
     {kLaunch, kGraceFlags, "--lockstep", "with --lockstep", "--no-lockstep"},
     {kLaunch, kGraceFlags, "--roster=fixed", "with --roster fixed", ""},
+    {kLaunch,
+     "--fragments=2 --sync-interval-steps=2 --pipeline=1 --outer=sgd --outer-lr=1 "
+     "--outer-momentum=0.5 --weights=equal --merge-alpha=0.5",
+     "--exchange=gradients", "with --exchange gradients", "--exchange=auto"},
     {kLaunch, "--correction=heloco", "--outer=sgd", "with --outer sgd", ""},
     {kLaunch, "--wire-dtype=q4", "--push-dtype=q4 --bcast-dtype=q4",
      "with --push-dtype q4 and --bcast-dtype q4", "--push-dtype=q4"},
