@@ -170,7 +170,7 @@ class TRAINER(PacedTrainer):
     def accumulate(self, batch):
         self.passes += 1
         while self.passes > 20 and os.path.exists({gate!r}):
-            time.sleep(0.05)
+            time.sleep(0.05)  # Polls until the test has killed an island.
         scale = self.scale
         self.scale *= np.nan if self.passes == 3 else 1
         result, self.scale = super().accumulate(batch), scale

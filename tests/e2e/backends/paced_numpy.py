@@ -15,7 +15,7 @@ class PacedTrainer(NumpyTrainer):
         return super().step(batch, lr)
 
     def accumulate(self, batch):
-        time.sleep(0.03)
+        time.sleep(0.03)  # the duration of a micro-batch
         return super().accumulate(batch)
 
 
