@@ -167,6 +167,7 @@ TEST_F(RlLaunchTest, WhatCannotWorkIsRefusedBeforeTheLearnerIsAsked) {
            {"--gpu local:1xcpu --rl-rollout-fleet ssh:1xcpu@box1", "need --rl-store"},
            {"--gpu aws:1xl4 --rl-rollout-fleet aws:1xl4 --rl-store /mnt", "cannot share a folder"},
            {"--gpu local:1xcpu --rl-env http://me:pw@host/env", "[E_UNSAFE]"},
+           {"--gpu local:1xcpu --rl-env a:B --rl-env-arg judge.api_key=abc", "[E_UNSAFE]"},
        }) {
     EXPECT_TRUE(has(refusal(rl(words)), reason)) << words;
   }

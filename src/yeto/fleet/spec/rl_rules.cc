@@ -129,6 +129,19 @@ class RlRules {
         }
       }
     }
+    for (const std::string& setting : values_.list("rl-env-arg")) {
+      const std::string name = setting.substr(0, setting.find('='));
+      // api_key_var names a variable, and answer_key a column.
+      const bool is_reference =
+          name.ends_with("_var") || (name.ends_with("_key") && !name.ends_with("api_key"));
+      const std::string last = is_reference ? "NAME" : name.substr(name.rfind('.') + 1);
+      if (config::looks_secret(last + setting.substr(name.size()))) {
+        refuse("rl-env-arg", "a value of --rl-env-arg contains a password or key",
+               "flags are stored in the run's folder, and other users can read command lines",
+               "let the environment read it from a variable that --reward-env names",
+               ErrorCode::kUnsafe);
+      }
+    }
   }
 
   void check_trainers() {
