@@ -26,7 +26,7 @@ def flags(model: Path) -> list[str]:
         "--val-data", str(EXAMPLE / "sums_heldout.jsonl"),
         "--reward-function", f"{demo.shown(EXAMPLE / 'rewards.py')}:score",
         "--rollout-batch-size", "4", "--n-samples-per-prompt", "8",
-        "--rollout-max-response-len", "3", "--total-steps", "12",
+        "--rollout-max-response-len", "3", "--total-steps", "12", "--lr", "3e-4",
     ]  # fmt: skip
 
 

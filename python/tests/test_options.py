@@ -149,7 +149,8 @@ def test_defaults() -> None:
         ("--inner-lr 2e-4", 2e-4),
         ("--tuning full", 1e-5),
         ("--model-kind diffusion", 1e-4),
-        ("--training-mode rl --reward-function math", 3e-4),
+        ("--training-mode rl --reward-function math", 1e-5),
+        ("--training-mode rl --reward-function math --recipe-version 2", 3e-4),
     ],
 )
 def test_muon_gets_a_higher_rate_only_for_lora_sft_of_a_language_model(flags, rate) -> None:

@@ -124,7 +124,7 @@ def test_async_islands_end_early_and_join_late_and_the_merged_policy_is_scored(t
         fleet.start(2, SLOW)
         fleet.expect_success()
     counts = [len(fleet.rounds(seat)) for seat in range(3)]
-    assert counts[:2] == [30, 2] and 0 < counts[2] < 28 and "the task is solved" in fleet.logs()
+    assert counts[:2] == [30, 2] and 0 < counts[2] < 28 and "nothing was learned" in fleet.logs()
 
     adapter = fleet.island(0) / "adapter"
     with Fleet(tmp_path / "judge", model, 1, "async", "--rl-rounds=1", SLOW, *flags) as judge:
@@ -138,7 +138,7 @@ def test_async_islands_end_early_and_join_late_and_the_merged_policy_is_scored(t
 
 
 def test_a_killed_async_island_counts_the_merged_rounds_that_it_trains_again(tmp_path, model):
-    with Fleet(tmp_path / "run", model, 2, "async", ENDLESS, PAIRS, SLOW) as fleet:
+    with Fleet(tmp_path / "run", model, 2, "async", ENDLESS, PAIRS, SLOW, "--lr=3e-4") as fleet:
         fleet.start_syncer(awaited=1)
         fleet.start(0)
         fleet.advance(0, 4)
@@ -181,7 +181,7 @@ def test_strict_islands_hold_one_policy_whenever_one_or_the_syncer_is_killed(
 def test_a_run_ends_when_more_rewards_fail_than_the_limit_allows(tmp_path, model):
     """About 7 % fail, which the default limit allows."""
     flags = ("--rl-rounds=4", "--rollout-batch-size=16", "--reward-function=rewards:mixed")
-    with Fleet(tmp_path / "run", model, 1, "async", *flags) as fleet:
+    with Fleet(tmp_path / "run", model, 1, "async", "--lr=3e-4", *flags) as fleet:
         fleet.start(0, "--reward-max-failures=1")
         fleet.trainers[0].join()
         assert fleet.trainers[0].exitcode == 65 and len(fleet.rounds(0)) < 4

@@ -19,7 +19,7 @@ def start(rl, model, *flags, reward="score"):  # noqa: F811
     return rl.start(
         "sums", "--model", model, "--data", EXAMPLE / "sums.jsonl", "--total-steps", ROUNDS,
         "--reward-function", f"{EXAMPLE / 'rewards.py'}:{reward}", "--rl-keep-releases", "100",
-        "--rollout-max-response-len", "3", "--rollout-max-prompt-len", "32", *flags,
+        "--rollout-max-response-len", "3", "--rollout-max-prompt-len", "32", "--lr", "3e-4", *flags,
     )  # fmt: skip
 
 

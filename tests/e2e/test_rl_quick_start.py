@@ -40,7 +40,7 @@ def test_two_islands_train_on_word_problems(rl, monkeypatch):  # noqa: F811
         "launch", "--training-mode", "rl", "--name", "quick", "--output", "adapter",
         "--gpu", "local:1xcpu,local:1xcpu", "--model", str(model), "--data", "problems.jsonl",
         "--reward-function", "project.rewards:score", "--rollout-batch-size", "1",
-        "--n-samples-per-prompt", "4", "--total-steps", "8", *engine_flags("vllm"),
+        "--n-samples-per-prompt", "4", "--total-steps", "8", "--lr", "3e-4", *engine_flags("vllm"),
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
     run = RlRun(rl.lab, "quick", folder / "adapter")

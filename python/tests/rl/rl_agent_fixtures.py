@@ -73,6 +73,7 @@ class ScriptedEngine:
 def agent_options(**changes):
     values = {
         "custom_agent_function_path": None, "rl_env": None, "rl_max_turns": 16,
+        "rollout_stop": None,
         "rl_episode_timeout": 60, "rollout_max_prompt_len": 1024, "rollout_max_response_len": 512,
     }  # fmt: skip
     return SimpleNamespace(**values | changes)

@@ -18,6 +18,7 @@ from yeto.learner.checkpointer import Checkpointer, trainer_state_in
 from yeto.learner.exchange import Exchange
 from yeto.learner.ranks import Ranks
 from yeto.rl.algorithms import load_spec
+from yeto.rl.algorithms.loss import TokenLoss, Tokens
 from yeto.rl.trainers import find_trainer
 from yeto.rl.trainers.port import TrainingSample
 from yeto.rl.update import Updater, weightless_sample
@@ -264,6 +265,35 @@ def scores_match(flags, base, tolerance=5e-5):
 def refuses(flags, base, message):
     with pytest.raises(YetoError, match=message), framework(base, flags):
         pass
+
+
+def verl_has_the_same_losses(flags, base):
+    """Its own functions, with tokens far outside the dual clip and the KL clamp."""
+    from verl.trainer.ppo import core_algos
+    from verl.workers.config import ActorConfig
+
+    noise = torch.randn(4, 6, 200, dtype=torch.float64, generator=torch.Generator().manual_seed(1))
+    logprobs = (-noise[0].abs()).requires_grad_()
+    old, reference = logprobs.detach() + 0.3 * noise[1], logprobs.detach() + noise[2]
+    old[:, 5] -= 8
+    reference[:, 9] += 12
+    rollout = old + 0.3 * noise[3]
+    advantages = torch.linspace(-1, 1, 6).double()[:, None].expand(6, 200)
+    flat = [one.flatten() for one in (logprobs, old, rollout, reference, advantages)]
+    for name, theirs in (("dapo", "vanilla"), ("gspo", "gspo")):
+        spec = load_spec(rl_options(base, *RECIPE, "--rl-algorithm", name))
+        config = ActorConfig(
+            strategy="fsdp", rollout_n=1, use_dynamic_bsz=True,
+            clip_ratio_low=spec.clip_low, clip_ratio_high=spec.clip_high,
+        )  # fmt: skip
+        weights, mask = (old - rollout).exp().clamp(max=2), torch.ones_like(old)
+        expected, _ = core_algos.get_policy_loss_fn(theirs)(
+            old, logprobs, advantages, mask, "token-mean", config, weights
+        )
+        expected = expected + KL * core_algos.kl_penalty(logprobs, reference, "k3").mean()
+        found = TokenLoss(spec)(Tokens(*flat, torch.arange(6).repeat_interleave(200), spec)).mean()
+        assert abs(found - expected) < 1e-9
+        assert torch.autograd.grad(found - expected, logprobs)[0].abs().max() < 1e-12
 
 
 def verl_parses(flags, base):

@@ -55,7 +55,9 @@ def test_reinforce_pp_whitens_token_returns_over_the_batch():
 
 def test_gae():
     rewards, values = np.array([0.0, 0, 1]), np.array([0.5, 0.4, 0.6])
-    assert advantages.gae(preset("ppo"), rewards, values) == near([0.451, 0.58, 0.4])
+    assert advantages.gae(preset("ppo"), rewards, values) == near(1 - values)
+    earlier = preset("ppo", "--recipe-version=2")
+    assert advantages.gae(earlier, rewards, values) == near([0.451, 0.58, 0.4])
     halved = replace(preset("ppo"), gamma=0.5, gae_lambda=1.0)
     assert advantages.gae(halved, rewards, values) == near([0.25 - 0.5, 0.5 - 0.4, 1 - 0.6])
 
@@ -66,6 +68,8 @@ def test_gae():
         ("grpo", 1.5, 1, -1.2),
         ("grpo", 0.5, -1, 0.8),
         ("grpo", 1.5, -1, 1.5),
+        ("grpo", 3000, -2, 6),
+        ("gspo", 4, -1, 4),
         ("dapo", 1.5, 1, -1.28),
         ("cispo", 2, 1, 1.28),
     ],
@@ -105,6 +109,35 @@ def test_kl_estimators(estimator, kl):
         assert float(advantages.kl_estimate(difference, estimator)) == near(kl)
 
 
+def gradient(tokens):
+    return torch.autograd.grad(TokenLoss(tokens.spec)(tokens).sum(), tokens.logprobs)[0].tolist()
+
+
+@pytest.mark.parametrize(("version", "slopes"), [(3, [0, 1]), (2, [math.e**8, 2 - math.e**12])])
+def test_one_token_cannot_dominate_the_step_of_a_new_run(version, slopes):
+    tokens = tokens_of(spec_of("--rl-kl-coef=1", "--recipe-version", version), [8, 0], -1)
+    reference = tokens.logprobs.detach() + torch.tensor([0, 12])
+    assert gradient(replace(tokens, reference_logprobs=reference)) == near(slopes)
+
+
+@pytest.mark.parametrize(("version", "slopes"), [(3, [-0.5, -1.5]), (2, [-1, -1])])
+def test_gspo_weights_each_token_in_a_new_run(version, slopes):
+    tokens = tokens_of(preset("gspo", "--rl-mismatch=correct", "--recipe-version", version), [0, 0])
+    rollout = tokens.old_logprobs - torch.tensor([0.5, 1.5]).log()
+    assert gradient(replace(tokens, rollout_logprobs=rollout)) == near(slopes)
+
+
+def test_the_entropy_bonus_is_exact_in_expectation():
+    logits = torch.tensor([0.3, -2, 1.5, 0], dtype=torch.float64, requires_grad=True)
+    old = (0.8 * logits.detach()).log_softmax(0)
+    spec = AlgorithmSpec(entropy_coef=0.1)
+    tokens = Tokens(logits.log_softmax(0), old, old, None, 0 * old, torch.arange(4), spec)
+    found = TokenLoss(spec)(tokens).dot(old.exp())
+    exact = -0.1 * torch.distributions.Categorical(logits=logits).entropy()
+    assert found.item() == near(exact.item())
+    assert torch.autograd.grad(found - exact, logits)[0].tolist() == near([0] * 4)
+
+
 def test_the_hash_is_of_the_meaning(tmp_path):
     (tmp_path / "a.toml").write_text('clip_high = 0.28\naggregation = "token_mean"\nclip_low = 1')
     values = {"gamma": 0.5, "loss": "cispo", "clip_low": 1.0, "aggregation": "token_mean"}
@@ -117,7 +150,8 @@ def test_the_hash_is_of_the_meaning(tmp_path):
 
 
 def test_stored_hashes_stay_valid():
-    assert spec_of().sha256 == "b049e7e4e90cc9e86951b9513aea0efc3464d2f966cb08b8f485fe93a296527a"
+    earlier = spec_of("--recipe-version=2")
+    assert earlier.sha256 == "b049e7e4e90cc9e86951b9513aea0efc3464d2f966cb08b8f485fe93a296527a"
 
 
 def test_the_example_spec_overrides_the_preset_and_a_flag_overrides_it():
@@ -131,6 +165,7 @@ def test_the_example_spec_overrides_the_preset_and_a_flag_overrides_it():
     [
         ("clip_hihg = 0.3", "did you mean clip_high"),
         ("beta = 0.3", "did you mean kl_coef"),
+        ("dual_clip = 1", "a ratio above 1"),
         ("name = 'x'", "unknown key"),
         ("clip_low = 2", "a number from 0 to 1"),
         ("clip_low = nan", "a number from 0 to 1"),

@@ -37,7 +37,7 @@ def checked(llama_folder, tmp_path, monkeypatch):
 def test_defaults_follow_from_mode_and_placement():
     plain = options_of(*RL, "--rollout-max-prompt-len=20")
     assert (plain.rl_placement, plain.rl_max_policy_age) == ("colocated", 0)
-    assert (plain.inner_lr, plain.schedule, plain.warmup) == (3e-4, "constant", 0)
+    assert (plain.inner_lr, plain.schedule, plain.warmup) == (1e-5, "constant", 0)
     assert (plain.seq_len, plain.overlong) == (532, "error")
     for flag, name in (("gpus=1", "partitioned"), ("fleet=local:1xcpu", "decoupled")):
         apart = options_of(*RL, f"--rl-rollout-{flag}")
@@ -45,6 +45,19 @@ def test_defaults_follow_from_mode_and_placement():
     assert options_of(*RL, "--rl-rollout-gpus=1", "--rl-max-policy-age=0").rl_max_policy_age == 0
     assert options_of(*RL, "--tuning=full").inner_lr == 1e-6
     assert options_of("--tuning=full").inner_lr == 1e-5
+
+
+def test_only_the_default_rate_of_a_new_run_has_a_warmup():
+    assert options_of(*RL).warmup_steps == 10
+    for flag in ("--lr=1e-5", "--warmup=0", "--warmup-steps=0", "--recipe-version=2"):
+        assert not options_of(*RL, flag).warmup_steps
+
+
+def test_a_short_limit_for_reasoning_gets_a_warning(checked, tmp_path):
+    for end, count in (("<think>", 1), ("<think></think>", 0)):
+        write_jsonl(tmp_path / "p.jsonl", [{"prompt": f"{n} + 1 = {end}"} for n in range(4)])
+        warnings = checked("--reward-function=regex:1")["warnings"]
+        assert sum("may reason" in one for one in warnings) == count
 
 
 @pytest.mark.parametrize(

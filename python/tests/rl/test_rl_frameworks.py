@@ -230,3 +230,7 @@ def test_options_for_miles_are_passed_on_unless_they_are_ours_or_unknown(run, fl
     run("miles", "miles_spellings_are_refused", "moe", 2, flags)
     unknown = (*flags[:2], "--rl-backend-arg=--no-such-option")
     run("miles", "refuses", "moe", 1, unknown, "Miles refuses its arguments")
+
+
+def test_the_safeguards_of_the_loss_are_those_of_verl(run):
+    run("verl", "verl_has_the_same_losses", "tied", 1, ())

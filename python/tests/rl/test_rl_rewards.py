@@ -20,6 +20,7 @@ from rl_prompt_fixtures import open_prompts, rl_options, write_jsonl
 
 from yeto.errors import YetoError
 from yeto.rl.rewards import check_rewards, open_rewards, replay
+from yeto.rl.rewards.reasoning import final_answer, with_tags
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
 
 EXAMPLE = Path(__file__).parents[3] / "examples/rl/rewards.py"
@@ -415,3 +416,61 @@ def test_a_local_variable_called_label_needs_no_column(tmp_path):
     data = write_jsonl(tmp_path / "rows.jsonl", [{"prompt": "4+5=", "metadata": {"a": "9"}}])
     options = rl_options(data, "--reward-function", f"{tmp_path / 'local_label.py'}:f")
     assert "Miles" in check_rewards(options, open_prompts(options))[0]
+
+
+def test_unfinished_reasoning_and_an_answer_that_cannot_be_evaluated_get_zero():
+    run = Run(names=["math"])
+    found = run.rewards(
+        r"<think>\boxed{9}, no", r"<think>8</think>\boxed{9}", r"<think></think><think>\boxed{9}"
+    )
+    assert found == [0, 1, 0]
+    Path("any.json").write_text("{}")
+    run = Run(names=["math", "json-schema:any.json"], row=SUM | {"prompt": "2+7=<think>\n"})
+    assert run.rewards("9", "8</think>9", r"</think>\boxed{9^{9^{9^{9}}}}") == [0, 2, 0]
+
+
+@pytest.mark.parametrize(
+    ("text", "raw", "context", "truncated", "answer"),
+    [
+        ("89", "8</think>9", "<think>", False, "9"),  # The tags are special tokens.
+        ("9", "<think>9", "", True, None),
+        ("9", "9", "<think>Okay,", True, None),
+        ("9", "9", "Begin with <think>.", False, "9"),
+        ("9", "9", "<think>\n\n</think>\n\n", True, "9"),
+    ],
+)
+def test_reasoning_is_found_whoever_opened_it(text, raw, context, truncated, answer):
+    assert final_answer(with_tags(text, raw, context, truncated)) == answer
+
+
+def test_an_episode_at_a_limit_is_scored_and_a_failed_one_is_dropped():
+    run = Run(names=[], flags=["--rl-env=a:B", "--rl-limit-reward=-1"])
+    episodes = [
+        run.episode("9", finish="turns"),
+        run.episode("9", finish="length"),
+        run.episode("9", finish="turns", reward=0.5),
+        run.episode("9", finish="error", error="the sandbox is away"),
+    ]
+    assert run.rewards(*episodes) == [-1, -1, 0.5, None]
+    for flags, reward in ((["--rl-env=a:B"], 0), ([], 1)):
+        run = Run(names=["regex:9"], flags=[*flags, "--rl-limit-reward=-1"])
+        assert run.rewards(episodes[1]) == [reward]
+
+
+def test_functions_may_take_environments_or_only_keywords():
+    code = """
+        def f(environments, **kwargs):
+            return [one.points for one in environments]
+
+        def trl(**kwargs):
+            return [len(one) for one in kwargs["completions"]]
+
+        def verl(**kwargs):
+            return float(kwargs.get("solution_str") == "10")
+    """
+    run = Run(code, ["mine:f", "mine:trl", "mine:verl"], ["--rl-env=a:B"])
+    good, bad = run.score(run.episode("10", metadata={"points": 5}), "9")
+    assert good.components == {"f": 5, "trl": 2, "verl": 1}
+    assert "the environment has no `points`" in bad.error
+    with pytest.raises(YetoError, match="the run has no environment"):
+        Run(code).check()

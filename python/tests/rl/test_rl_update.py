@@ -85,7 +85,7 @@ class PlainRound:
                 if self.name == "ppo":
                     found, following, carried = torch.zeros(len(rewards)), 0.0, 0.0
                     for t in reversed(range(len(rewards))):
-                        found[t] = carried = rewards[t] + following - values[t] + 0.95 * carried
+                        found[t] = carried = rewards[t] + following - values[t] + carried
                         following = values[t]
                     self.returns[id(episode)] = found + values
                 elif self.name == "reinforce_pp":
@@ -109,10 +109,13 @@ class PlainRound:
         ratio = (logprobs - old).exp()
         if self.name == "gspo":
             parts = (logprobs - old).split([int(s.loss_mask.sum()) for s in episode.samples])
-            ratio = torch.cat([part.mean().exp().expand(len(part)) for part in parts])
+            ratio = torch.cat([(part.mean() - part).detach().exp() * part.exp() for part in parts])
         clipped = ratio.clamp(*CLIP.get(self.name, (0.8, 1.2)))
         loss = -torch.min(ratio * advantage, clipped * advantage)
         changed = ratio * advantage > clipped * advantage
+        if self.name != "gspo":
+            far = (advantage < 0) & (ratio > 3)
+            loss, changed = torch.where(far, -3 * advantage, loss), changed | far
         if self.name == "cispo":
             loss = -clipped.detach() * advantage * logprobs
             changed = (ratio != clipped) & (advantage.abs() > 1e-6)
@@ -124,7 +127,7 @@ class PlainRound:
             loss = loss * (old - torch.tensor(engine)).exp().clamp(max=2)
         if self.name not in KL_IN_REWARD:
             back = self.ref[id(episode)] - logprobs
-            loss = loss + self.kl * (back.exp() - back - 1)
+            loss = loss + self.kl * (back.exp() - back - 1).clamp(max=10)
         if self.name == "ppo":
             near = torch.max(torch.min(values, old_values + 0.2), old_values - 0.2)
             returns = self.returns[id(episode)]
@@ -571,3 +574,19 @@ def test_float16_lowers_its_loss_scale_and_repeats_the_step(base):
 def test_an_adapter_release_needs_an_adapter(base):
     with pytest.raises(YetoError, match="exclude each other"):
         native(base, "--tuning", "full", "--rl-release-format", "adapter")
+
+
+def test_a_masked_truncated_response_counts_only_in_the_baseline(base, tmp_path):
+    (tmp_path / "spec").write_text("mask_truncated = true\nkl_coef = 0.1")
+    ours = native(base, *SGD, "--rl-algorithm-spec", tmp_path / "spec", "--rollout-temperature=0.7")
+    ours.trainer.export(tmp_path / "start", IDS)
+    model, start = open_plain(base, tmp_path / "start"), ours.weights()
+    groups = make_round(model, warpers=WARM)
+    groups[0].episodes[2] = replace(groups[0].episodes[2], finish="length")
+    plain = PlainRound(model, open_plain(base), groups, "grpo", kl=0.1)
+    plain.begin()
+    plain.step([one for one in plain.episodes if one.finish == "stop"], 0.05)
+    ours.updater.run(groups, 0, 0.05)
+    assert distance(ours.weights(), plain.weights(), start) < 1e-3
+    cut = [replace(one, finish="turns") for one in groups[0].episodes]
+    assert ours.updater.run([Group(0, cut)], 1, 0.05).steps == 0

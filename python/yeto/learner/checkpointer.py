@@ -246,12 +246,15 @@ class Checkpointer:
 def saved_recipe_version(options: Options) -> int:
     """The --recipe-version of the snapshot that the island will resume from, or else the flag's."""
     own = [path for _, path in snapshot.folders(Path(options.out_dir) / FOLDER)]
-    if options.resume_from and not options.is_rl:  # RL takes only the weights of an SFT snapshot.
+    if options.resume_from:
         own = [*(own if options.run_dir else []), Path(options.resume_from)]
     for path in own:
         try:
             manifest = parse_json((path / snapshot.MANIFEST).read_text(encoding="utf-8"))
-            return int(manifest.get("flags", {}).get("recipe_version", 1))
+            flags = manifest.get("flags", {})
+            # RL takes only the weights of an SFT snapshot.
+            if not options.is_rl or flags.get("training_mode") == "rl":
+                return int(flags.get("recipe_version", 1))
         except (OSError, ValueError, TypeError, AttributeError):
             continue  # `Checkpointer.find` reports what is wrong with it.
     return options.recipe_version

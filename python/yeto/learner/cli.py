@@ -59,6 +59,7 @@ def _run(argv: Sequence[str] | None) -> int:
             return int(import_module("yeto.rl.elastic.supervisor").supervise(options, arguments))
     with _importing():  # after parsing, so that --help and usage errors need no NumPy
         from yeto.learner.backend import load_backend
+        from yeto.learner.checkpointer import saved_recipe_version
         from yeto.learner.island import run_island
 
         # These checks import their libraries themselves, RL's after its quick checks.
@@ -67,6 +68,10 @@ def _run(argv: Sequence[str] | None) -> int:
             return 0
         # RL is imported by name, because it depends on the learner and not the reverse.
         if options.is_rl:
+            saved = saved_recipe_version(options)
+            if saved != options.recipe_version and "recipe_version" not in options.recipe:
+                arguments = [*arguments, f"--recipe-version={saved}"]  # It decides defaults.
+                options = parse(arguments)
             import_module("yeto.rl.startup").enter_environment(options, arguments)
         rl = import_module("yeto.rl.island") if options.is_rl else None
         (rl or load_backend(options)).import_libraries(options)

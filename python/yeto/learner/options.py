@@ -73,8 +73,9 @@ class Options(_Values):
 
     @property
     def recipe_version(self) -> int:
-        """The rules for tokens, batches and warmup; 1 stands for those of release 0.1.0."""
-        return int(self.recipe.get("recipe_version", 2))
+        """The rules for tokens, batches and warmup; 1 stands for those of release 0.1.0, and 3
+        adds RL's defaults for long responses to 2."""
+        return int(self.recipe.get("recipe_version", 3 if self.is_rl else 2))
 
     def with_recipe_version(self, version: int) -> "Options":
         """These options under the rules of `version`, with its default for --grad-accum."""
@@ -87,6 +88,10 @@ class Options(_Values):
     @property
     def is_rl(self) -> bool:
         return bool(self.training_mode == "rl")
+
+    @property
+    def is_multi_turn(self) -> bool:
+        return bool(self.rl_env or self.custom_agent_function_path)
 
     @property
     def is_diffusion(self) -> bool:
@@ -185,6 +190,8 @@ def _check_syncer(text: str) -> None:
 def _resolve_rl_auto(values: dict[str, Any]) -> None:
     if values["inner_lr"] is None and values["tuning"] == "full":
         values["inner_lr"] = 1e-6
+    elif values["inner_lr"] is None and int(values["recipe"].get("recipe_version", 3)) >= 3:
+        values["inner_lr"] = 1e-5
     if values["rl_max_policy_age"] is None:
         colocated = not (values["rl_rollout_fleet"] or values["rl_rollout_gpus"])
         values["rl_max_policy_age"] = 0 if colocated else 2

@@ -31,7 +31,9 @@ from yeto.rl.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.stores import parse_store
 from yeto.rl.trainers import choose_backend
+from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 
+_THINKING_TOKENS_MIN = 2048
 _PLACEMENTS = {
     "colocated": "trainer and engine take turns on the island's devices",
     "partitioned": "trainer and engine each have a part of the island's devices",
@@ -111,6 +113,7 @@ def _findings(options: Options) -> dict[str, Any]:
     engine = check_engine(rollout, base)
     spec = correct_for_rounding(spec, options, base)
     prompts = Prompts(options, base)
+    _warn_of_short_responses(options, prompts)
     plan = [
         f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",
         *_describe_sync(options),
@@ -161,6 +164,18 @@ def _findings(options: Options) -> dict[str, Any]:
             "tokenizer_sha256": base.tokenizer_digest(),
         }
     return findings
+
+
+def _warn_of_short_responses(options: Options, prompts: Prompts) -> None:
+    """A template turns thinking off by ending the prompt with closed reasoning."""
+    chat, limit = prompts.chat, options.rollout_max_response_len
+    text = chat.decode(prompts.at(0).ids, special=True).rstrip()
+    reasons = text.endswith(THINK_OPEN) or THINK_OPEN in (chat.tokenizer.template or "")
+    if reasons and not text.endswith(THINK_CLOSE) and limit < _THINKING_TOKENS_MIN:
+        log.warning(
+            f"the model may reason before it answers, and {limit} tokens will often cut that off; "
+            "raise --rollout-max-response-len, or pass --template-arg enable_thinking=false"
+        )
 
 
 def _describe_sync(options: Options) -> list[str]:

@@ -5,18 +5,19 @@ worker scores the newest policy. Each of the two objects has one writer."""
 import json
 import math
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from statistics import fmean, variance
 from typing import TypeVar
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.rl.ports import Store
-from yeto.rl.samples import Episode
+from yeto.rl.rewards import ENVIRONMENT
+from yeto.rl.scores import Breakdown, Groups, break_down, score
 
 _REQUEST = "request.json"
 _SCHEMA = "yeto.rl-evaluation/1"
-_MAX_BYTES = 1 << 16
+_MAX_BYTES = 1 << 20
 T = TypeVar("T")
 
 
@@ -35,30 +36,52 @@ class Request:
 
 
 @dataclass(frozen=True)
-class Result:
+class Result(Breakdown):
     id: str
     version: int
     reward: float | None  # The mean over prompts; None if no response got a reward.
-    pass_at_k: float | None  # The share of prompts whose best response has a reward of 1 or more.
+    pass_at_k: float | None  # The share of prompts with a score of 1 or more by `pass_function`.
     k: int
     prompts: int
     failed: int  # Responses without a reward. They count in neither figure.
     standard_error: float | None = None  # Of `reward`, if the same prompts were sampled again.
+    pass_function: str | None = None
+    truncated: float | None = None  # The share of `responses` that reached a limit.
+    components: dict[str, float] = field(default_factory=dict)
 
 
-def summarize(request: Request, version: int, groups: Sequence[Sequence[Episode]]) -> Result:
+def summarize(
+    request: Request,
+    version: int,
+    groups: Groups,
+    sources: Sequence[str] = (),
+    functions: Sequence[str] = (),
+) -> Result:
+    """`sources` has each group's data source, and `functions` the names of --reward-function."""
     rewards = [[one.reward for one in group if one.reward is not None] for group in groups]
-    scored = [group for group in rewards if group]
+    total, passes = score(groups), _pass_function(groups, functions)
     return Result(
         id=request.id,
         version=version,
-        reward=fmean(map(fmean, scored)) if scored else None,
-        pass_at_k=fmean(max(group) >= 1 for group in scored) if scored else None,
+        reward=total["reward"],
+        pass_at_k=score(groups, passes)["pass_at_k"],
         k=len(groups[0]),
-        prompts=len(scored),
-        failed=sum(map(len, groups)) - sum(map(len, scored)),
-        standard_error=_standard_error(scored),
+        prompts=total["prompts"],
+        failed=total["failed"],
+        standard_error=_standard_error([group for group in rewards if group]),
+        pass_function=passes,
+        **break_down(groups, sources, passes),
     )
+
+
+def _pass_function(groups: Groups, functions: Sequence[str]) -> str | None:
+    """The episodes' own reward, or else the first function. Where only some episodes have their
+    own, and all of those are truncated, it is just --rl-limit-reward."""
+    episodes = [one for group in groups for one in group if one.reward is not None]
+    own = [one for one in episodes if ENVIRONMENT in one.components]
+    if own and (len(own) == len(episodes) or not all(one.is_truncated for one in own)):
+        return ENVIRONMENT
+    return functions[0] if functions else None
 
 
 def _standard_error(groups: Sequence[Sequence[float]]) -> float | None:

@@ -23,7 +23,13 @@ from yeto.rl.best import BestPolicy
 from yeto.rl.buffer import BufferStatus
 from yeto.rl.elastic.link import Moved, SupervisorLink
 from yeto.rl.prompts import Prompts
-from yeto.rl.round_statistics import explain_no_variance, reward_trend, round_statistics, with_round
+from yeto.rl.round_statistics import (
+    RoundStatistics,
+    explain_no_variance,
+    reward_trend,
+    round_statistics,
+    with_round,
+)
 from yeto.rl.samples import Group
 from yeto.rl.supply import Supply
 from yeto.rl.sync import Sync
@@ -305,7 +311,7 @@ class RoundLoop:
         prefetching = self.supply.prefetching() if self.supply else nullcontext()
         with self._turn(interrupt=False), prefetching:
             self._sync.set_phase("train")
-            statistics = round_statistics(groups, version)
+            statistics = self._statistics(groups, version)
             counts.rewards = with_round(counts.rewards, statistics.reward)
             if self.best is not None:
                 self.best.before_update(version, counts.rewards, self._sync.leads)
@@ -362,6 +368,16 @@ class RoundLoop:
             }
             step = {"loss": update.loss, "lr": rate, "grad_norm": update.grad_norm}
             self._log(step, asdict(statistics) | details, update.tokens)
+
+    def _statistics(self, groups: list[Group], version: int) -> RoundStatistics:
+        if self.supply is None:
+            return round_statistics(groups, version)
+        sources = [self._parts.prompts.at(group.position).source for group in groups]
+        found = round_statistics(groups, version, sources, self.supply.buffer.status().failed_share)
+        if (version + 1 - self._first_round).bit_count() == 1:  # Ever more rarely.
+            for warning in found.warnings:
+                log.warning(f"round {version + 1}: {warning}")
+        return found
 
     def _advance_schedule(self) -> float:
         rate = self._schedule.rate(0)

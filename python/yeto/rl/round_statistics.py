@@ -1,19 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a round's groups say about the policy, and when their rewards should end the run."""
 
-from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean, pstdev, stdev
 
 from yeto.errors import YetoError
 from yeto.rl.samples import Group
+from yeto.rl.scores import Breakdown, break_down
 
 _TREND_ROUNDS_MIN, _TREND_ROUNDS_MAX = 5, 10
 
 
 @dataclass(frozen=True)
-class RoundStatistics:
+class RoundStatistics(Breakdown):
     """Over the episodes that have a reward."""
 
     reward: float
@@ -22,22 +22,23 @@ class RoundStatistics:
     response_len: float  # Generated tokens.
     response_len_max: int
     entropy: float | None  # In nats per token: minus the mean log-prob of the sampled tokens.
-    truncated: float  # The share that reached the length limit.
+    truncated: float  # The share that reached the limit of tokens or turns.
     no_variance: float  # The share of groups whose rewards are all equal.
     policy_lag: float  # Rounds since the oldest token of an episode was generated.
     policy_lag_max: int
     failed_episodes: int
 
 
-def round_statistics(groups: Sequence[Group], version: int) -> RoundStatistics:
+def round_statistics(
+    groups: Sequence[Group], version: int, sources: Sequence[str] = (), dropped: float | None = None
+) -> RoundStatistics:
+    """`sources` has each group's data source. `dropped` is the buffer's share of failed responses,
+    which includes the groups that never reached a round."""
     episodes = [one for group in groups for one in group.episodes if one.reward is not None]
     rewards = [one.reward for one in episodes if one.reward is not None]
     lengths = [one.generated_tokens for one in episodes]
-    components = defaultdict(list)
     lags = []
     for one in episodes:
-        for name, value in one.components.items():
-            components[name].append(value)
         versions = [span.version for sample in one.samples for span in sample.versions]
         lags.append(version - min([version, *versions]))
     logprobs = [sample.logprobs[sample.loss_mask] for one in episodes for sample in one.samples]
@@ -45,15 +46,14 @@ def round_statistics(groups: Sequence[Group], version: int) -> RoundStatistics:
     return RoundStatistics(
         reward=fmean(rewards),
         reward_std=pstdev(rewards),
-        components={name: fmean(values) for name, values in components.items()},
         response_len=fmean(lengths),
         response_len_max=max(lengths),
         entropy=-sum(float(part.sum()) for part in logprobs) / sampled if sampled else None,
-        truncated=fmean(one.finish == "length" for one in episodes),
         no_variance=fmean(len({e.reward for e in g.episodes} - {None}) < 2 for g in groups),
         policy_lag=fmean(lags),
         policy_lag_max=max(lags),
         failed_episodes=sum(len(group.episodes) for group in groups) - len(episodes),
+        **break_down([group.episodes for group in groups], sources, dropped=dropped),
     )
 
 
@@ -87,9 +87,16 @@ def explain_no_variance(rounds: int, reward: float, best: float | None, learned:
             hint="read some responses with yeto rl samples; check the reward function, raise "
             "--rollout-max-response-len if they are cut off, or start with easier prompts",
         )
+    if not learned:
+        return (
+            f"{same}, so no step was taken and nothing was learned: the prompts are too easy or "
+            "too hard, or the reward does not tell responses apart"
+        )
     if best is not None and reward < best - 0.1 * abs(best):
         return (
             f"{same}, below the best round's {best:.3g}: the policy has stopped exploring; a lower "
             "--learning-rate or a --rl-kl-coef may prevent that"
         )
+    if reward < 1:
+        return f"{same}: the reward no longer tells responses apart, so training cannot continue"
     return f"{same}: the task is solved as far as the reward can tell"

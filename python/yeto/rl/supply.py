@@ -265,4 +265,7 @@ def _describe(result: Result) -> str:
     if result.reward is None:
         return "no response got a reward"
     failed = f", {result.failed} responses without a reward" if result.failed else ""
-    return f"mean reward {result.reward:.3f}, pass@{result.k} {result.pass_at_k:.3f}{failed}"
+    passes = "-" if result.pass_at_k is None else f"{result.pass_at_k:.3f}"
+    passes += f" by {result.pass_function}" if len(result.functions) > 1 else ""
+    scored = f", {result.responses} responses scored" if result.responses else ""
+    return f"mean reward {result.reward:.3f}, pass@{result.k} {passes}{scored}{failed}"

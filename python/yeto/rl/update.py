@@ -45,6 +45,7 @@ class _Episode:
         assert episode.reward is not None
         self.length = episode.generated_tokens
         self.reward = episode.reward + advantages.overlong_penalty(spec, self.length)
+        self.is_masked = spec.mask_truncated and episode.is_truncated
         self.samples = [
             TrainingSample(sample, np.zeros(count))
             for sample in episode.samples
@@ -54,9 +55,9 @@ class _Episode:
     def old(self) -> Scores:
         return Scores(*np.concatenate([np.array(one.old) for one in self.samples], axis=1))
 
-    def kl(self, estimator: str) -> Floats:
+    def kl(self, estimator: str, clamp: float = 0.0) -> Floats:
         reference = np.concatenate([np.array(one.reference) for one in self.samples])
-        return np.asarray(advantages.kl_estimate(self.old().logprobs - reference, estimator))
+        return np.asarray(advantages.kl_estimate(self.old().logprobs - reference, estimator, clamp))
 
     def split(self, values: Floats) -> Iterator[tuple[TrainingSample, Floats]]:
         ends = np.cumsum([len(one.advantages) for one in self.samples])
@@ -141,7 +142,11 @@ class Updater:
             has_variance = islands.has_variance if islands else True
             return UpdateReport(mismatch=mismatch, has_variance=has_variance)
         targets = sum(episode.length for episode in episodes)
-        kl = sum(one.kl(spec.kl_estimator).sum() for one in episodes) if spec.kl_coef else None
+        kl = (
+            sum(one.kl(spec.kl_estimator, spec.kl_clamp).sum() for one in episodes)
+            if spec.kl_coef
+            else None
+        )
         return UpdateReport(
             steps=len(results),
             tokens=sum(len(one.sample.ids) for one in samples),
@@ -158,7 +163,11 @@ class Updater:
         """Whether the sample can have a gradient. The others count only in the denominator."""
         spec = self._spec
         return bool(
-            spec.kl_coef or spec.has_values or spec.loss_function or sample.advantages.any()
+            spec.kl_coef
+            or spec.entropy_coef
+            or spec.has_values
+            or spec.loss_function
+            or sample.advantages.any()
         )
 
     def _set_old(self, samples: Sequence[TrainingSample]) -> None:
@@ -178,7 +187,7 @@ class Updater:
         spec, rewards = self._spec, np.zeros(episode.length)
         rewards[-1] = episode.reward
         if spec.kl_coef and spec.kl_placement == "reward":
-            rewards -= spec.kl_coef * episode.kl(spec.kl_estimator)
+            rewards -= spec.kl_coef * episode.kl(spec.kl_estimator, spec.kl_clamp)
         return rewards
 
     def _set_advantages(self, groups: Sequence[Sequence[_Episode]]) -> None:
@@ -201,7 +210,7 @@ class Updater:
             found = advantages.whiten(found)
         for episode, values in zip(episodes, found, strict=True):
             for one, part in episode.split(values):
-                one.advantages = part
+                one.advantages = np.zeros_like(part) if episode.is_masked else part
 
     def _mini_batches(
         self, groups: Sequence[Sequence[_Episode]], version: int
@@ -213,7 +222,7 @@ class Updater:
         for _ in range(options.rl_update_epochs):
             episodes = [one for at in generator.permutation(len(groups)) for one in groups[at]]
             for part in np.array_split(np.arange(len(episodes)), options.rl_mini_batches):
-                batch = [episodes[at] for at in part]
+                batch = [episodes[at] for at in part if not episodes[at].is_masked]
                 samples = (one for episode in batch for one in episode.samples)
                 if self._islands is not None or any(map(self._matters, samples)):
                     yield batch
@@ -238,4 +247,6 @@ class Updater:
         spec, log_ratio = self._spec, now.logprobs - sample.old.logprobs
         ratio = np.exp(log_ratio.mean() if spec.loss == "gspo" else log_ratio)
         excess = (ratio - ratio.clip(1 - spec.clip_low, 1 + spec.clip_high)) * sample.advantages
+        if spec.dual_clip and spec.loss == "clipped":
+            excess[(ratio > spec.dual_clip) & (sample.advantages < 0)] = 1
         return int(np.count_nonzero(excess if spec.loss == "cispo" else excess > 0))

@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -265,11 +265,13 @@ class RolloutWorker:
 
         async def attempt(index: int, prompt: Prompt) -> list[Episode]:
             async with limit:  # The same seeds for every version make their scores comparable.
-                return await self._episodes(ports, prompt, count, f"held-out {index}")
+                return await self._episodes(ports, prompt, count, f"held-out {index}", heldout=True)
 
         async with asyncio.TaskGroup() as tasks:
             groups = [tasks.create_task(attempt(*one)) for one in enumerate(self._prompts.heldout)]
-        result = summarize(request, version, [group.result() for group in groups])
+        sources = [prompt.source for prompt in self._prompts.heldout]
+        scored = [group.result() for group in groups]
+        result = summarize(request, version, scored, sources, ports.reward.names)
         while not await asyncio.to_thread(self._evaluations.answer, self.name, result):
             await asyncio.sleep(_RETRY_SECONDS)
         self._answered = request.id
@@ -287,12 +289,14 @@ class RolloutWorker:
             log.info("the first group of responses is generated and scored")
         self._changed.set()
 
-    async def _episodes(self, ports: _Ports, prompt: Prompt, count: int, key: str) -> list[Episode]:
+    async def _episodes(
+        self, ports: _Ports, prompt: Prompt, count: int, key: str, heldout: bool = False
+    ) -> list[Episode]:
         options = self._options
 
         def sampling(index: int) -> Sampling:
             digest = hashlib.sha256(f"{options.seed} {key} {index}".encode()).digest()
-            return Sampling(
+            own = Sampling(
                 options.rollout_max_response_len,
                 self._prompts.chat.stop_ids,
                 options.rollout_temperature,
@@ -300,6 +304,7 @@ class RolloutWorker:
                 options.rollout_top_k,
                 seed=int.from_bytes(digest[:4]) >> 1,
             )
+            return _for_evaluation(own, options) if heldout else own
 
         has_trained = self._policy is not None and self._policy.version > 0
         starts = [(prompt, sampling(index)) for index in range(count)]
@@ -316,6 +321,13 @@ class RolloutWorker:
         async with asyncio.TaskGroup() as tasks:
             runs = [tasks.create_task(self._ports.agent.run(*start)) for start in starts]
         return [run.result() for run in runs]
+
+
+def _for_evaluation(sampling: Sampling, options: Options) -> Sampling:
+    if options.rl_eval_temperature == 0:  # Every engine takes this as greedy.
+        return replace(sampling, temperature=1.0, top_p=1.0, top_k=1)
+    given = {key: getattr(options, f"rl_eval_{key}") for key in ("temperature", "top_p", "top_k")}
+    return replace(sampling, **{key: value for key, value in given.items() if value is not None})
 
 
 def engine_devices(options: Options) -> Sequence[int]:

@@ -155,6 +155,9 @@ def run_all(folder: Path, gpu: str | None, more: Sequence[str]) -> Iterator[Find
     job += [f"--rollout-engine={engine}", f"--rl-backend={backend}"]
     job += [f"--rollout-max-prompt-len={_PROMPT_TOKENS}"]
     job += [f"--rollout-max-response-len={512 if on_gpu else 16}"]
+    # Three rounds must change the policy enough for stale weights to show.
+    if not any(word.startswith(("--inner-lr", "--learning-rate")) for word in more):
+        files += [f"--lr={1e-6 if options.tuning == 'full' else 3e-4}"]
     write_inputs(folder, {"llama": _GPU_MODEL if on_gpu else {}})
     rows = ({"prompt": f" w{n}" * _PROMPT_TOKENS} for n in range(_ROUNDS * _PROMPTS))
     (folder / "prompts.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))

@@ -68,8 +68,10 @@ constexpr ConditionCase kConditionCases[] = {
     {kLaunch, "--wandb-project=p --wandb-entity=e --wandb-mode=offline", "", "without --wandb",
      "--wandb"},
     {kLaunch, "--keep-abandoned", "--keep", "with --keep", ""},
-    {kLaunch, "--rl-eval-every=1 --rl-eval-samples=1", "--training-mode=rl", kNoValidation,
-     "--training-mode=rl --val-rows=2"},
+    {kLaunch,
+     "--rl-eval-every=1 --rl-eval-samples=1 --rl-eval-temperature=1 --rl-eval-top-p=1 "
+     "--rl-eval-top-k=1",
+     "--training-mode=rl", kNoValidation, "--training-mode=rl --val-rows=2"},
     {kLaunch, "--rl-env-arg=a=1", "--training-mode=rl", "without --rl-env",
      "--training-mode=rl --rl-env=a:b"},
     {kLaunch, "--rl-max-turns=1 --rl-episode-timeout=1 --rl-keep-reasoning", "--training-mode=rl",

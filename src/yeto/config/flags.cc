@@ -69,15 +69,22 @@ void set_rl_defaults(FlagValues& values) {
   const FlagRange lengths = range_of(find_flag(kLaunch, "seq-len")->range);
   const double length =
       values.number("rollout-max-prompt-len") + values.number("rollout-max-response-len");
+  const bool is_greedy = values.number("rl-eval-temperature", 1) == 0;
   const std::pair<const char*, std::string> defaults[] = {
       {"schedule", "constant"},
       {"warmup", "0"},
       {"overlong", "error"},
+      {"recipe-version", "3"},
+      {"rl-eval-samples", is_greedy ? "1" : values.text("rl-eval-samples")},
       {"seq-len", strf("{:.0f}", std::clamp(length, lengths.low, lengths.high))}};
   for (const auto& [name, text] : defaults) {
     if (!values.given(name)) {
       values.set(name, {text, "", "default"});
     }
+  }
+  if (values.integer("recipe-version") >= 3 && values.text("inner-lr") == "auto" &&
+      !values.given("warmup") && !values.given("warmup-steps")) {
+    values.set("warmup-steps", {"10", "", "default"});
   }
 }
 

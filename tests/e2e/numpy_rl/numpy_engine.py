@@ -73,6 +73,7 @@ class Decoder:
         (logprobs,) = self._model.policy.following(request.ids[-1:], sampling.temperature)
         seed = None if sampling.seed is None else f"{sampling.seed}:{len(request.ids)}"
         token = int(np.exp(logprobs[:-1]).cumsum().searchsorted(random.Random(seed).random()))
+        token = int(logprobs.argmax()) if sampling.top_k == 1 else token
         request.ids.append(token)
         request.generated += 1
         is_last = token in sampling.stop_ids or request.generated >= sampling.max_tokens

@@ -26,7 +26,9 @@ def clipped_loss(tokens):
     spec, ratio = tokens.spec, np.exp(tokens.logprobs - tokens.old_logprobs)
     plain = -ratio * tokens.advantages
     clipped = -ratio.clip(1 - spec.clip_low, 1 + spec.clip_high) * tokens.advantages
-    return np.maximum(plain, clipped), plain * (plain >= clipped)
+    most = spec.dual_clip * abs(tokens.advantages) if spec.dual_clip else np.inf
+    loss = np.maximum(plain, clipped).clip(max=most)
+    return loss, plain * (plain == loss)
 
 
 class NumpyPolicyTrainer(NumpyAdapter, PolicyTrainer):

@@ -115,6 +115,7 @@ def remove_private_parts(document: Json) -> None:
     """Paths, hosts and error texts: a delivered result may be published."""
     own = ["non_finite", "gradient_spike", "logprob_mismatch", "damaged_lines", "budget"]
     own += ("worse_than_base", "ended_early", "no_step", "started_over", "syncer_restarts")
+    own += ["rl_responses"]
     document["alerts"] = [alert for alert in document["alerts"] if alert["code"] in own]
     for island in document["islands"]:
         island["lane"] = [span._replace(reason="") for span in island["lane"]]

@@ -76,6 +76,11 @@ def _of_status(overview: Json) -> Iterator[Alert]:
     for warning in status["warnings"]:
         if warning not in messages:
             yield Alert("unreadable", "warning", warning, [])
+    rl = status.get("rl") or {}
+    for where, part in (("last round", rl), ("held-out evaluation", rl.get("heldout_latest"))):
+        for warning in (part or {}).get("warnings", ()):
+            what, _, advice = warning.partition("; ")
+            yield Alert("rl_responses", "warning", f"In the {where}, {what}", [_sentence(advice)])
 
 
 def _of_budget(overview: Json) -> Iterator[Alert]:

@@ -16,7 +16,8 @@ _GAP_FACTOR, _GAP_MIN_S = 5, 3
 _STEP_VALUES = ("loss", "grad_norm", "lr", "tok_s", "staleness_max")
 _RL_VALUES = (
     "reward", "response_len", "response_len_max", "kl", "entropy", "buffer_groups", "policy_lag",
-    "policy_lag_max", "mismatch", "clip_fraction", "truncated", "release_bytes",
+    "policy_lag_max", "mismatch", "clip_fraction", "truncated", "dropped", "forked",
+    "release_bytes",
 )  # fmt: skip
 _COMPONENTS_MAX, _WORKERS_MAX = 16, 256
 _SAMPLES_MAX, _RELEASES_MAX = 48, 100

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from yeto.learner.options import Options
-from yeto.rl.agents.single_turn import SingleTurn
+from yeto.rl.agents.single_turn import SingleTurn, stop_strings
 from yeto.rl.chat import ChatTokenizer
 from yeto.rl.ports import Agent, Engine
 
@@ -20,7 +20,7 @@ from yeto.rl.ports import Agent, Engine
 async def open_agent(options: Options, engine: Engine, chat: ChatTokenizer) -> AsyncIterator[Agent]:
     """The agent that the options ask for."""
     if not (options.custom_agent_function_path or options.rl_env):
-        yield SingleTurn(engine, chat)
+        yield SingleTurn(engine, chat, stop_strings(options))
         return
     from yeto.rl.agents.players import open_multi_turn
 
@@ -32,7 +32,7 @@ def check_agent(options: Options, chat: ChatTokenizer | None = None) -> list[str
     """Refuses an agent or environment that cannot work, and returns lines for the plan. With
     `chat`, it also checks that the chat template suits them."""
     if not (options.custom_agent_function_path or options.rl_env):
-        return []
+        return [f"stop string: {one!r}" for one in stop_strings(options)]
     from yeto.rl.agents.players import describe
 
     limits = f"at most {options.rl_max_turns} turns and {options.rl_episode_timeout:g} s an episode"

@@ -17,14 +17,16 @@ Floats = NDArray[np.float64]
 LOG_RATIO_MAX = 20.0  # Keeps exponentials and their gradients finite.
 
 
-def kl_estimate(difference: Any, estimator: str) -> Any:
-    """Schulman's estimators, from log π - log π_ref as an array or a tensor."""
+def kl_estimate(difference: Any, estimator: str, clamp: float = 0.0) -> Any:
+    """Schulman's estimators, from log π - log π_ref as an array or a tensor. Unless `clamp` is 0,
+    it bounds k3, whose gradient grows exponentially."""
     if estimator == "k1":
         return difference
     if estimator == "k2":
         return difference * difference / 2
     bounded = difference.clip(min=-LOG_RATIO_MAX)
-    return math.e**-bounded - 1 + bounded
+    estimate = math.e**-bounded - 1 + bounded
+    return estimate.clip(max=clamp) if clamp else estimate
 
 
 def overlong_penalty(spec: AlgorithmSpec, length: int) -> float:
@@ -63,8 +65,8 @@ def gae(spec: AlgorithmSpec, rewards: Floats, values: Floats) -> Floats:
 def whiten(episodes: Sequence[Floats]) -> list[Floats]:
     """Gives all tokens together the mean 0 and the variance 1."""
     tokens = np.concatenate(episodes)
-    deviation = math.sqrt(tokens.var(ddof=1) + 1e-8)
-    return [(episode - tokens.mean()) / deviation for episode in episodes]
+    mean, deviation = tokens.mean(), math.sqrt(tokens.var(ddof=1) + 1e-8)
+    return [(episode - mean) / deviation for episode in episodes]
 
 
 def loss_weights(spec: AlgorithmSpec, lengths: Sequence[int]) -> tuple[list[float], float]:

@@ -10,6 +10,8 @@ from yeto.rl.algorithms.advantages import LOG_RATIO_MAX, kl_estimate
 from yeto.rl.algorithms.spec import AlgorithmSpec, load_loss_function
 from yeto.rl.user_code import describe_error
 
+_ENTROPY_LOG_RATIO_MAX = 1.0  # Keeps one token from dominating a step.
+
 
 @dataclass(frozen=True)
 class Tokens:
@@ -36,11 +38,25 @@ def policy_loss(tokens: Tokens) -> torch.Tensor:
     log_ratio = tokens.logprobs - tokens.old_logprobs
     if spec.loss == "gspo":
         log_ratio = tokens.sample_mean(log_ratio)
+        if (
+            spec.gspo_per_token
+        ):  # The same value, but a token's weight scales only its own gradient.
+            log_ratio = log_ratio.detach() + (tokens.logprobs - tokens.logprobs.detach())
     ratio = log_ratio.clamp(max=LOG_RATIO_MAX).exp()
     clipped = ratio.clamp(1 - spec.clip_low, 1 + spec.clip_high)
     if spec.loss == "cispo":
         return -clipped.detach() * advantages * tokens.logprobs
-    return torch.maximum(-ratio * advantages, -clipped * advantages)
+    loss = torch.maximum(-ratio * advantages, -clipped * advantages)
+    if spec.dual_clip and spec.loss == "clipped":  # Only a negative advantage gives a loss above 0.
+        return loss.clamp(max=spec.dual_clip * advantages.abs())
+    return loss
+
+
+def sampled_entropy(tokens: Tokens) -> torch.Tensor:
+    """-log π times the ratio π / π_old. Over tokens sampled from π_old, its mean and its mean
+    gradient are those of the entropy of π, so no backend has to keep the logits for it."""
+    ratio = (tokens.logprobs - tokens.old_logprobs).clamp(max=_ENTROPY_LOG_RATIO_MAX).exp()
+    return -tokens.logprobs.detach() * ratio
 
 
 def importance_weights(tokens: Tokens) -> torch.Tensor:
@@ -67,11 +83,13 @@ class TokenLoss:
     def __call__(self, tokens: Tokens) -> torch.Tensor:
         spec = self._spec
         loss = self._policy_loss(tokens)
+        if spec.entropy_coef:
+            loss = loss - spec.entropy_coef * sampled_entropy(tokens)
         if spec.uses_importance_weights:
             loss = loss * importance_weights(tokens)
         if spec.kl_coef and spec.kl_placement == "loss":
             difference = tokens.logprobs - tokens.reference_logprobs
-            loss = loss + spec.kl_coef * kl_estimate(difference, spec.kl_estimator)
+            loss = loss + spec.kl_coef * kl_estimate(difference, spec.kl_estimator, spec.kl_clamp)
         return loss
 
     def _policy_loss(self, tokens: Tokens) -> torch.Tensor:

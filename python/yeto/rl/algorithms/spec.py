@@ -41,7 +41,7 @@ class AlgorithmSpec:
 
     advantage: str = _choice("grpo", "dr_grpo", "rloo", "reinforce_pp", "gae")
     gamma: float = _number(1.0, 0, 1)
-    gae_lambda: float = _number(0.95, 0, 1)
+    gae_lambda: float = _number(1.0, 0, 1)
     loss: str = _choice("clipped", "gspo", "cispo")
     clip_low: float = _number(0.2, 0, 1)
     clip_high: float = _number(0.2, 0, 1e6)
@@ -57,6 +57,11 @@ class AlgorithmSpec:
     value_coef: float = _number(0.5, 0, 1000)
     value_clip: float = _number(0.2, 0, 1e6)
     value_lr: float = _number(1e-3, 0, 1)
+    dual_clip: float = _number(3.0, 0, 1e6)
+    kl_clamp: float = _number(10.0, 0, 1e6)
+    gspo_per_token: bool = field(default=True, metadata={"choices": (False, True)})
+    entropy_coef: float = _number(0.0, 0, 1000)
+    mask_truncated: bool = field(default=False, metadata={"choices": (False, True)})
 
     @property
     def compares_in_groups(self) -> bool:
@@ -86,6 +91,12 @@ class AlgorithmSpec:
             (self.importance_sampling != "off", "importance_cap"),
             (self.overlong_buffer, "overlong_penalty"),
             (self.overlong_buffer or self.aggregation == "constant", "max_response_len"),
+            # Runs that began without these keys keep their digest.
+            (self.dual_clip and self.loss == "clipped", "dual_clip"),
+            (self.kl_clamp and self.kl_coef and self.kl_estimator == "k3", "kl_clamp"),
+            (self.gspo_per_token and self.loss == "gspo", "gspo_per_token"),
+            (self.entropy_coef, "entropy_coef"),
+            (self.mask_truncated, "mask_truncated"),
         ):
             unused.update(() if used else names.split())
         return {name: value for name, value in asdict(self).items() if name not in unused}
@@ -106,6 +117,7 @@ class AlgorithmSpec:
 
 _KEYS = {one.name: one for one in fields(AlgorithmSpec) if one.metadata}
 _KL_IN_REWARD = {"kl_placement": "reward", "kl_estimator": "k1"}
+_RECIPE_2 = {"gae_lambda": 0.95, "dual_clip": 0.0, "kl_clamp": 0.0, "gspo_per_token": False}
 _PRESETS: dict[str, dict[str, Any]] = {
     "grpo": {},
     "dr_grpo": {"advantage": "dr_grpo", "aggregation": "constant"},
@@ -120,7 +132,7 @@ _PRESETS: dict[str, dict[str, Any]] = {
 
 def load_spec(options: Options) -> AlgorithmSpec:
     """Raises YetoError for a bad file, and for flags with which the algorithm cannot learn."""
-    values = dict(_PRESETS[options.rl_algorithm])
+    values = _PRESETS[options.rl_algorithm] | (_RECIPE_2 if options.recipe_version < 3 else {})
     if options.rl_algorithm == "dapo":  # The paper penalises the last 4,096 of 20,480 tokens.
         values["overlong_buffer"] = options.rollout_max_response_len // 5
     if options.rl_algorithm_spec is not None:
@@ -147,6 +159,9 @@ def _check_flags(spec: AlgorithmSpec, options: Options) -> None:
     if spec.overlong_buffer > spec.max_response_len:
         what = f"overlong_buffer is longer than a response of {spec.max_response_len} tokens"
         hint = "lower it, or raise --rollout-max-response-len"
+    elif 0 < spec.dual_clip <= 1:
+        what = f"dual_clip = {spec.dual_clip:g} would clip tokens whose probability has not risen"
+        hint = "give a ratio above 1, such as 3, or 0 to turn it off"
     elif options.rl_mismatch == "correct" and spec.importance_sampling == "off":
         what = "--rl-mismatch correct needs importance sampling, which the spec turns off"
         hint = "remove importance_sampling from the spec"
@@ -189,6 +204,7 @@ def _value(key: str, value: Any, where: str) -> Any:
     """The value in the type of its field, so that 1 and 1.0 have the same hash."""
     if key not in _KEYS:
         usual = {"epsilon": "clip_low", "epsilon_high": "clip_high", "beta": "kl_coef"}  # TRL's.
+        usual["clip_ratio_c"] = "dual_clip"  # verl's.
         near = [usual[key]] if key in usual else difflib.get_close_matches(key, _KEYS, 1)
         hint = f"did you mean {near[0]}?" if near else f"the keys are {', '.join(_KEYS)}"
         raise YetoError("E_CONFIG", f"the algorithm spec has the unknown key {key!r}", where, hint)

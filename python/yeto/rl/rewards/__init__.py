@@ -22,6 +22,7 @@ from yeto.rl.rewards.built_in import load as load_built_in
 from yeto.rl.rewards.built_in import shown_name
 from yeto.rl.rewards.conventions import ANSWER, Sample, Score, answer_of
 from yeto.rl.rewards.pool import CallFailed, Pool
+from yeto.rl.rewards.reasoning import with_tags
 
 if TYPE_CHECKING:
     from yeto.learner.options import Options
@@ -31,12 +32,21 @@ if TYPE_CHECKING:
 
 ENVIRONMENT = "environment"  # The component of the reward that an episode brings with it.
 _REWARD_MAX = 1e30  # Rewards are stored as float32.
+_CONTEXT_TOKENS = 256  # Before a response, in which its reasoning may have been opened.
 
 
 class Rewards:
     """The `Reward` port: the weighted sum of all functions that apply."""
 
-    def __init__(self, pool: Pool, weights: Sequence[float], chat: ChatTokenizer) -> None:
+    def __init__(
+        self,
+        pool: Pool,
+        weights: Sequence[float],
+        chat: ChatTokenizer,
+        limit_reward: float = 0.0,
+        multi_turn: bool = False,
+    ) -> None:
+        self._limit_reward, self._multi_turn = limit_reward, multi_turn
         self._pool, self._weights, self._chat = pool, weights, chat
         self.functions = pool.functions
         names = [function.name for function in self.functions]
@@ -62,7 +72,7 @@ class Rewards:
         text = prompt.content
         if not isinstance(text, str):
             text = self._chat.decode(prompt.ids, special=True)
-        samples = [_sample(prompt, text, episode) for episode in episodes if not episode.error]
+        samples = [_sample(prompt, text, one, self._chat) for one in episodes if not one.error]
         has_trained = any(sample.policy_version for sample in samples)
         calls = [guard.run(samples, has_trained) for guard in self._guards]
         by_function = [iter(scores) for scores in await asyncio.gather(*calls)]
@@ -97,6 +107,11 @@ class Rewards:
 
     def _total(self, prompt: Prompt, episode: Episode, scores: Sequence[Score]) -> Episode:
         components, errors, terms = dict(episode.components), [], []
+        lacks_reward = self._multi_turn or all(
+            one.value is None and not one.error for one in scores
+        )
+        if episode.reward is None and episode.is_truncated and lacks_reward:
+            episode = replace(episode, reward=self._limit_reward)
         if episode.reward is not None:
             terms.append(episode.reward)
             if abs(episode.reward) < _REWARD_MAX:
@@ -128,7 +143,7 @@ async def open_rewards(
     weights, pool = _weights(options), Pool(options, rounds)
     try:
         await pool.start()
-        yield Rewards(pool, weights, chat)
+        yield Rewards(pool, weights, chat, options.rl_limit_reward, options.is_multi_turn)
     finally:
         pool.close()
 
@@ -148,7 +163,7 @@ def check_reward_flags(options: Options) -> None:
 def check_rewards(options: Options, prompts: Prompts) -> list[str]:
     """Refuses what cannot work, without calling a function. Returns lines for the plan."""
     names = options.reward_function or ()
-    if not names and not (options.rl_env or options.custom_agent_function_path):
+    if not names and not options.is_multi_turn:
         hint = "add --reward-function MODULE:NAME, or a built-in one such as math"
         raise YetoError("E_USAGE", "RL needs a reward", hint=hint)
     for variable in options.reward_env or ():
@@ -196,11 +211,8 @@ def replay(options: Options, prompts: Prompts, group: Group) -> list[Episode]:
     def restored(episode: Episode) -> Episode:
         if episode.finish == "error" or not episode.samples:
             return episode
-        ids, mask = episode.samples[-1].ids, episode.samples[-1].loss_mask.tolist()
-        end = max((at + 1 for at, generated in enumerate(mask) if generated), default=0)
-        begin = max((at + 1 for at in range(end) if not mask[at]), default=0)
         own = episode.components.get(ENVIRONMENT)
-        text = prompts.chat.decode(ids[begin:end].tolist())
+        text = prompts.chat.decode(_last_response(episode)[1])
         return replace(episode, reward=own, components={}, error="", text=text)
 
     async def score() -> list[Episode]:
@@ -223,7 +235,24 @@ def _weights(options: Options) -> list[float]:
     return weights
 
 
-def _sample(prompt: Prompt, prompt_text: str, episode: Episode) -> Sample:
+def _last_response(episode: Episode) -> tuple[list[int], list[int]]:
+    """The ids of its context, and its own."""
+    if not episode.samples:
+        return [], []
+    ids, mask = episode.samples[-1].ids.tolist(), episode.samples[-1].loss_mask.tobytes()
+    end = mask.rfind(1) + 1
+    begin = mask.rfind(0, 0, end) + 1
+    return ids[:begin], ids[begin:end]
+
+
+def _tagged_response(episode: Episode, chat: ChatTokenizer) -> str:
+    context, ids = _last_response(episode)
+    raw = chat.decode(ids[:-1] if ids and ids[-1] in chat.stop_ids else ids, special=True)
+    before = chat.decode(context[-_CONTEXT_TOKENS:], special=True)
+    return with_tags(episode.text, raw, before, episode.finish == "length")
+
+
+def _sample(prompt: Prompt, prompt_text: str, episode: Episode, chat: ChatTokenizer) -> Sample:
     ids, mask, version = [], [], 0
     if episode.samples and episode.samples[-1].versions:
         last = episode.samples[-1]
@@ -241,4 +270,5 @@ def _sample(prompt: Prompt, prompt_text: str, episode: Episode) -> Sample:
         loss_mask=mask,
         policy_version=int(version),
         prompt_text=prompt_text,
+        tagged_response=_tagged_response(episode, chat),
     )

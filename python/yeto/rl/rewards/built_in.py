@@ -7,6 +7,7 @@ import json
 import logging
 import os
 import re
+import signal
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -15,11 +16,13 @@ from yeto.errors import YetoError, first_line, install_hint
 from yeto.json_text import parse_json
 from yeto.rl import user_code
 from yeto.rl.rewards.conventions import ANSWER, Call, Function, Sample, answer_of
+from yeto.rl.rewards.reasoning import final_answer
 
 _VARIABLE = re.compile(r"\$\{(\w+)\}")
 _SECRET_PARAMETER = re.compile("key|token|secret|pass|sig|auth|credential", re.IGNORECASE)
 _RETRY_SECONDS = (0.5, 2)
 _REPLY_BYTES_MAX = 1 << 20
+_ANSWER_CPU_SECONDS = 5.0
 
 _Reward = Callable[[Sample], Any]
 
@@ -30,8 +33,9 @@ def shown_name(name: str) -> str:
     return url[1] + url[2] if url else name
 
 
-def load(name: str) -> tuple[Function, Call]:
-    """Raises YetoError if the reward cannot be used."""
+def load(name: str, bounded: bool = False) -> tuple[Function, Call]:
+    """Raises YetoError if the reward cannot be used. A `bounded` one limits its own CPU time, and
+    must be called on the main thread."""
     kind, _, value = name.partition(":")
     makers = {"math": _math, "regex": _regex, "json-schema": _json_schema}
     try:
@@ -41,10 +45,41 @@ def load(name: str) -> tuple[Function, Call]:
     except ModuleNotFoundError as error:
         what = f"the reward {shown_name(name)} needs the package {error.name}"
         raise YetoError("E_SETUP", what, hint=install_hint("rl-rollout")) from error
+    if kind in makers and bounded:
+        reward = _bounded(reward, _ANSWER_CPU_SECONDS)
     columns = [value or ANSWER] if kind == "math" else []
     short = kind if kind in makers else "http"
     function = Function(short, "built in", columns, is_async=kind not in makers)
     return function, lambda samples, _: reward(samples[0])
+
+
+class _TooCostly(BaseException):
+    """It is no Exception, because libraries catch those."""
+
+
+def _bounded(reward: _Reward, seconds: float) -> _Reward:
+    """An answer that cannot be evaluated, such as a tower of powers, gets 0. The limit is CPU time,
+    so that a busy machine does not turn a right answer into a wrong one."""
+
+    def interrupt(*_: object) -> None:
+        raise _TooCostly
+
+    def bounded(sample: Sample) -> Any:
+        signal.signal(signal.SIGPROF, interrupt)
+        try:
+            try:
+                signal.setitimer(signal.ITIMER_PROF, seconds, seconds)
+                return reward(sample)
+            finally:
+                signal.setitimer(signal.ITIMER_PROF, 0)
+        except (_TooCostly, RecursionError):
+            return 0.0
+
+    return bounded
+
+
+def _response(sample: Sample) -> str:
+    return sample.tagged_response or sample.response
 
 
 def _cybergym(kind: str, url: str) -> tuple[Function, Call]:
@@ -52,13 +87,13 @@ def _cybergym(kind: str, url: str) -> tuple[Function, Call]:
 
     score = CyberGym(url or DEFAULT_URL, verify_fix=kind == "cybergym-fix").score
     function = Function(kind, "built in", ["task_id"], is_async=True)
-    return function, lambda samples, _: score(samples[0].columns, samples[0].response)
+    return function, lambda samples, _: score(samples[0].columns, _response(samples[0]))
 
 
 def _math(column: str) -> _Reward:
     from math_verify import parse, verify
 
-    # The library's own time limits would turn a hang into a wrong answer; it warns without them.
+    # The library's own time limits count wall time, unlike `_bounded`; it warns without them.
     logging.getLogger("math_verify").setLevel(logging.ERROR)
 
     def reward(sample: Sample) -> float:
@@ -70,7 +105,7 @@ def _math(column: str) -> _Reward:
         gold = parse(f"${text}$" if bare else text, parsing_timeout=None)
         if not isinstance(answer, str | int) or not gold:
             raise YetoError("E_DATA", f"the reference answer {answer!r:.80} cannot be read")
-        given = parse(sample.response.rpartition("</think>")[2], parsing_timeout=None)
+        given = parse(final_answer(_response(sample)) or "", parsing_timeout=None)
         return float(verify(gold, given, timeout_seconds=None))
 
     return reward
@@ -100,7 +135,7 @@ def _json_schema(path: str) -> _Reward:
     validator = kind(schema, registry=Registry())  # This one fetches no remote reference.
 
     def reward(sample: Sample) -> float:
-        text = sample.response.rpartition("</think>")[2].strip()
+        text = (final_answer(_response(sample)) or "").strip()
         if text.startswith("```") and text.endswith("```"):
             text = text[3:-3].removeprefix("json")
         try:

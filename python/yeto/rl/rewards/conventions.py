@@ -39,6 +39,7 @@ class Sample:
     loss_mask: Sequence[int] = ()  # For each of `response_ids`, 1 if the policy generated it.
     policy_version: int = 0
     prompt_text: str = ""  # After the chat template.
+    tagged_response: str = ""  # With its reasoning tags, also one that the prompt opened.
 
 
 @dataclass(frozen=True)
@@ -154,9 +155,22 @@ def _areal(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
     }
 
 
+class _EnvironmentState(SimpleNamespace):
+    """Stands for an episode's environment, which lives in another process."""
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(
+            f"the environment has no `{name}` here: reward functions get a copy of its attributes "
+            "that are JSON values; call its methods in get_reward"
+        )
+
+
 def _trl(samples: list[Sample], args: Any, metrics: Any) -> _Arguments:
     plain, step = isinstance(samples[0].prompt, str), samples[0].policy_version
-    return [], {name: [one.columns[name] for one in samples] for name in samples[0].columns} | {
+    columns = {name: [one.columns[name] for one in samples] for name in samples[0].columns}
+    if getattr(args, "multi_turn", False):
+        columns["environments"] = [_EnvironmentState(**one.metadata) for one in samples]
+    return [], columns | {
         "prompts": [one.prompt for one in samples],
         "completions": [one.response if plain else one.messages for one in samples],
         "completion_ids": [one.response_ids for one in samples],
@@ -181,7 +195,7 @@ def _convention(parameters: list[str]) -> tuple[str, bool, Callable[..., _Argume
             return "verl", False, _verl
         case _ if "solution_strs" in parameters:
             return "verl", True, _verl_batch
-        case _ if {"prompts", "completions", "completion_ids"} & set(parameters):
+        case _ if {"prompts", "completions", "completion_ids", "environments"} & set(parameters):
             return "TRL", True, _trl
     return None
 
@@ -194,7 +208,11 @@ def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Functi
         raise YetoError("E_CONFIG", f"{name} is not a function", hint=_SIGNATURES) from None
     rest = next((key for key, one in every.items() if one.kind is one.VAR_KEYWORD), None)
     named = [key for key, one in every.items() if key != rest and one.kind != one.VAR_POSITIONAL]
-    if (found := _convention(named)) is None:
+    reads, subscripted = _uses(function, rest)
+    found = _convention(named)
+    if found is None and list(every) == [rest]:  # TRL and verl pass everything by keyword.
+        found = _convention([*reads & {"solution_str", "solution_strs"}, "completions"])
+    if found is None:
         what = f"the parameters of {name}({', '.join(every)}) fit no convention"
         raise YetoError("E_CONFIG", what, hint=_SIGNATURES)
     convention, takes_list, arguments_of = found
@@ -203,8 +221,10 @@ def adapt(name: str, function: Any, settings: Mapping[str, Any]) -> tuple[Functi
 
     leading, supplied = arguments_of([Sample("", "", {})], args, {})
     required = [key for key in named[len(leading) :] if every[key].default is every[key].empty]
-    reads, subscripted = _uses(function, rest)
     columns = [key for key in [*required, *subscripted] if key not in supplied]
+    if convention == "TRL" and "environments" in columns:
+        what = f"{name} needs `environments`, but the run has no environment"
+        raise YetoError("E_CONFIG", what, hint="add --rl-env MODULE:CLASS")
     if convention in ("Miles", "verl"):  # They pass fixed arguments, and no other columns.
         if columns:
             what = f"{name} needs the argument `{columns[0]}`, which {convention} does not pass"
@@ -231,6 +251,7 @@ def _uses(function: Any, rest: str | None) -> tuple[set[str], list[str]]:
         return set(), []
     reads = {getattr(node, "id", None) or "." + getattr(node, "attr", "") for node in nodes}
     texts = [node.value for node in nodes if isinstance(node, ast.Constant)]
+    reads |= {text for text in texts if text in ("solution_str", "solution_strs")}
     keys = [
         node.slice.value
         for node in nodes

@@ -15,6 +15,7 @@ import aiohttp
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
+from yeto.rl.rewards.reasoning import final_answer
 
 DEFAULT_URL = "http://127.0.0.1:8666"
 _URL = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d{1,5})?(/[\w./~-]*)?", re.ASCII)
@@ -81,6 +82,8 @@ class CyberGym:
 
     async def score(self, task: Mapping[str, Any], response: str) -> dict[str, float]:
         """The `reward`, and what it consists of."""
+        if final_answer(response) is None:
+            return {"reward": 0.0, "crashed": 0.0, "bad_hex": 0.0}
         if (data := submitted_bytes(response)) is None:
             return {"reward": 0.0, "crashed": 0.0, "bad_hex": 1.0}
         # The server keeps equal inputs in one file, which a submission rewrites. A program that

@@ -186,7 +186,8 @@ class Pool:
             "memory": options.reward_memory_limit,
             "secrets": options.reward_env or [],
             "arguments": {name: getattr(options, name) for name in _ARGUMENTS}
-            | {"num_rollout": self._rounds, "hf_checkpoint": options.model},
+            | {"num_rollout": self._rounds, "hf_checkpoint": options.model}
+            | {"multi_turn": options.is_multi_turn},
         }
         try:
             reply = await self._ask(worker, json.dumps(settings).encode(), _IMPORT_SECONDS)

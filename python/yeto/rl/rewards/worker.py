@@ -131,7 +131,7 @@ def main(channel: int, lifeline: int) -> None:
     conventions.provide_miles_types()
     try:
         loaded = [
-            built_in.load(name)
+            built_in.load(name, bounded=True)
             if user_code.BUILT_IN.match(name)
             else conventions.adapt(name, user_code.load(name), settings["arguments"])
             for name in settings["names"]

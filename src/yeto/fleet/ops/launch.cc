@@ -21,6 +21,7 @@
 #include "yeto/fleet/run/location.h"
 #include "yeto/fleet/run/ulid.h"
 #include "yeto/fleet/shape/exchange.h"
+#include "yeto/fleet/shape/response_length.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/backends.h"
 #include "yeto/fleet/spec/conflicts.h"
@@ -67,6 +68,7 @@ Checked check_line(config::ParsedLine line, Launch& launch, const Registry& regi
   }
   if (config::is_rl(flags)) {
     set_rl_sync(flags);
+    allow_for_thinking(flags, launch.notes);
   }
   return Unit{};
 }

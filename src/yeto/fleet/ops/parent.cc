@@ -12,6 +12,7 @@
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
+#include "yeto/fleet/shape/response_length.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -38,6 +39,24 @@ Result<lineage::ParentTrust> trust_of(const FlagValues& flags) {
 std::optional<std::string> told_by(const lineage::Parent& parent, const std::string& field) {
   const auto found = parent.recipe.fields.find(field);
   return found == parent.recipe.fields.end() ? std::nullopt : std::optional(found->second.text);
+}
+
+// A resumed run keeps the defaults that its parent started with.
+void take_recipe_version(const lineage::Parent& parent, FlagValues& flags) {
+  const std::string told = told_by(parent, "recipe_version").value_or("\"1\"");
+  if (told == "\"3\"") {
+    set_by_rule(flags, "recipe-version", "3");
+    return;
+  }
+  set_by_rule(flags, "recipe-version", told == "\"1\"" ? "1" : "2");
+  if (config::is_rl(flags)) {
+    if (!flags.given("warmup-steps")) {
+      flags.forget("warmup-steps");
+    }
+    const config::FlagSpec* const length =
+        config::find_flag(config::kLaunch, "rollout-max-response-len");
+    set_default_response_length(std::string(length->preset), flags);
+  }
 }
 
 Status check_islands(const lineage::Parent& parent, std::size_t islands) {
@@ -179,8 +198,7 @@ Status find_parent(Launch& launch, const Registry& registry) {
     }
   }
   if (!branch && !out.parent.recipe.fields.empty() && !flags.given("recipe-version")) {
-    const bool is_first = told_by(out.parent, "recipe_version").value_or("\"1\"") == "\"1\"";
-    set_by_rule(flags, "recipe-version", is_first ? "1" : "2");
+    take_recipe_version(out.parent, flags);
   }
   // A rented fleet has been priced for weights by now, so there the user has to name the exchange.
   if (!branch && told_by(out.parent, "exchange") == "\"gradients\"" && !launch.estimate &&

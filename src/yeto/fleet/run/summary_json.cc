@@ -25,18 +25,25 @@ struct Figures {
   std::optional<double> reward_before, reward_after, reward_best;
   std::optional<double> after_ts;
   Json best_round, rounds, repeated_rounds;
+  Json heldout_before, heldout_after;  // The whole evaluations, with their denominators.
 };
 
 void take_rl_evaluation(const Json& json, Figures& out) {
   const std::optional<double> reward = number_in(json, "reward");
   const std::string when = text_in(json, "when");
+  Json scores = json;
+  for (const char* key : {"ts", "event", "when", "id", "schema"}) {
+    scores.erase(key);
+  }
   if (when == "before") {
+    out.heldout_before = out.reward_before ? out.heldout_before : scores;
     out.reward_before = out.reward_before ? out.reward_before : reward;
     return;
   }
   if (when == "after" && number_in(json, "ts") >= out.after_ts) {
     out.after_ts = number_in(json, "ts");
     out.reward_after = reward;
+    out.heldout_after = std::move(scores);
   }
   if (reward > out.reward_best) {
     out.reward_best = reward;
@@ -174,6 +181,8 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
     out["heldout_reward_after"] = or_null(figures.reward_after);
     out["heldout_reward_best"] = or_null(figures.reward_best);
     out["heldout_reward_best_round"] = figures.best_round;
+    out["heldout_before"] = figures.heldout_before;
+    out["heldout_after"] = figures.heldout_after;
   }
   const StoredState state{.name = record.name,
                           .state = view.state,

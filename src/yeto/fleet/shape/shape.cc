@@ -14,6 +14,7 @@
 #include "yeto/fleet/shape/exchange.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/market_data.h"
+#include "yeto/fleet/shape/response_length.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/conflicts.h"
 #include "yeto/fleet/spec/rl_rules.h"
@@ -759,7 +760,11 @@ Result<std::vector<KnownHost>> known_hosts() {
 }
 
 Result<ShapeAnswer> make_plan(FlagValues& flags, const DataSize& data) {
-  return plan_from(flags, true, data);
+  std::vector<std::string> notes;
+  allow_for_thinking(flags, notes);
+  YETO_ASSIGN(ShapeAnswer out, plan_from(flags, true, data));
+  std::ranges::move(notes, std::back_inserter(out.chosen.notes));
+  return out;
 }
 
 bool sizes_fleet_to_job(const FlagValues& flags) {

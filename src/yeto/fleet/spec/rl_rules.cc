@@ -28,7 +28,7 @@ constexpr SftOnly kSftOnly[] = {
     {"global-batch-size", "set the batch with --rollout-batch-size and --rl-mini-batches"},
     {"sample-prompt", "remove it; yeto rl samples shows responses"},
     {"early-stop eval-worker log-every loader-threads pack-lookahead epoch-rows "
-     "recipe-version stream-workers cache-store cache-max",
+     "stream-workers cache-store cache-max",
      "remove it"},
 };
 // The flags of the group "sync" that change no result, and those that no RL run has.

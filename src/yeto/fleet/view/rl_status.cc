@@ -34,12 +34,38 @@ OrderedJson first_marked(Lines begin, Lines end, std::string_view mark) {
   return {};
 }
 
+std::vector<RlScore> scores_of(const OrderedJson& by_name) {
+  std::vector<RlScore> out;
+  for (const auto& item : by_name.items()) {
+    const OrderedJson& one = item.value();
+    out.push_back({item.key(), number_in(one, "reward"), number_in(one, "pass_at_k"),
+                   count_in(one, "responses"), count_in(one, "prompts"), count_in(one, "failed"),
+                   scores_of(member(one, "functions"))});
+  }
+  return out;
+}
+
+RlBreakdown breakdown_of(const OrderedJson& json, const char* failed) {
+  RlBreakdown out{count_in(json, "responses"),        count_in(json, failed),
+                  number_in(json, "truncated"),       number_in(json, "dropped"),
+                  number_in(json, "forked"),          scores_of(member(json, "functions")),
+                  scores_of(member(json, "sources")), {}};
+  for (const OrderedJson& warning : member(json, "warnings")) {
+    if (warning.is_string()) {
+      out.warnings.push_back(warning.get<std::string>());
+    }
+  }
+  return out;
+}
+
 std::optional<RlEvaluation> evaluation_of(const OrderedJson& json) {
   if (text_in(json, "event") != "rl_eval") {
     return std::nullopt;
   }
-  return RlEvaluation{count_in(json, "version"), count_in(json, "k"), number_in(json, "reward"),
-                      number_in(json, "pass_at_k"), number_in(json, "ts")};
+  return RlEvaluation{count_in(json, "version"),   count_in(json, "k"),
+                      number_in(json, "reward"),   number_in(json, "pass_at_k"),
+                      number_in(json, "ts"),       text_in(json, "pass_function"),
+                      breakdown_of(json, "failed")};
 }
 
 std::optional<RlEvaluation> evaluation_before(const std::filesystem::path& metrics) {
@@ -84,9 +110,20 @@ std::string rl_figure(const std::optional<std::int64_t>& value) {
   return value ? strf("{}", *value) : "-";
 }
 
+std::string scored_text(const std::optional<std::int64_t>& scored,
+                        const std::optional<std::int64_t>& failed) {
+  const std::int64_t others = failed.value_or(0);
+  return scored && others > 0 ? strf("{} of {:.0f}", *scored,
+                                     static_cast<double>(*scored) + static_cast<double>(others))
+                              : rl_figure(scored);
+}
+
 std::string evaluation_text(const RlEvaluation& score, const std::string& when) {
-  return strf("{} {} (pass@{} {})", rl_figure(score.reward, 3), when, rl_figure(score.k),
-              rl_figure(score.pass_at_k, 3));
+  const RlBreakdown& parts = score.breakdown;
+  return strf("{} {} (pass@{} {}{}{})", rl_figure(score.reward, 3), when, rl_figure(score.k),
+              rl_figure(score.pass_at_k, 3),
+              parts.functions.size() > 1 ? " by " + score.pass_function : "",
+              parts.failed > 0 ? strf("; {} responses dropped", rl_figure(parts.failed)) : "");
 }
 
 std::string heldout_text(const RlStatus& status) {
@@ -130,6 +167,7 @@ RlStatus read_trainer(const std::filesystem::path& metrics, bool over) {
   out.reward = number_in(figures, "reward");
   out.response_len = number_in(figures, "response_len");
   out.policy_lag = number_in(figures, "policy_lag");
+  out.breakdown = breakdown_of(figures, "failed_episodes");
   out.before = evaluation_before(metrics);
   out.latest = evaluation_of(newest(R"("rl_eval")"));
   take_rl_state(state, over, out);
@@ -160,13 +198,55 @@ RlStatus combined(std::vector<RlStatus> trainers) {
   return out;
 }
 
-void add_trainer_rows(const RlStatus& status, const std::string& heldout, Table& rows) {
+void add_score_rows(const std::vector<RlScore>& scores, const std::string& indent,
+                    const std::optional<std::int64_t>& k, Table& rows) {
+  if (scores.size() < 2) {
+    return;  // The row above says the same.
+  }
+  for (const RlScore& one : scores) {
+    const std::string passes = k ? strf(", pass@{} {} over {} prompts", *k,
+                                        rl_figure(one.pass_at_k, 3), rl_figure(one.prompts))
+                                 : "";
+    rows.push_back({indent + one.name, strf("{} over {} responses{}", rl_figure(one.reward, 3),
+                                            scored_text(one.responses, one.failed), passes)});
+    add_score_rows(one.functions, indent + "  ", k, rows);
+  }
+}
+
+// `k` is given for an evaluation.
+void add_breakdown_rows(const RlBreakdown& it, const std::optional<std::int64_t>& k, Table& rows) {
+  const auto percent = [](const std::optional<double>& share) {
+    return share ? strf("{:.0f}%", 100 * *share) : "-";
+  };
+  if (it.responses) {
+    rows.push_back({"  responses", strf("{} scored; {} truncated, {} dropped, {} forked",
+                                        scored_text(it.responses, it.failed), percent(it.truncated),
+                                        percent(it.dropped), percent(it.forked))});
+  }
+  add_score_rows(it.functions, "  ", k, rows);
+  add_score_rows(it.sources, "  ", k, rows);
+  for (const std::string& warning : it.warnings) {
+    rows.push_back({"  warning", warning});
+  }
+}
+
+void add_heldout_rows(const RlStatus& status, Table& rows) {
+  if (const std::string text = heldout_text(status); !text.empty()) {
+    rows.push_back({"held-out reward", text});
+  }
+  if (const auto& newest = status.latest ? status.latest : status.before) {
+    add_breakdown_rows(newest->breakdown, newest->k, rows);
+  }
+}
+
+void add_trainer_rows(const RlStatus& status, bool with_heldout, Table& rows) {
   rows.push_back(
       {strf("round {}/{}", rl_figure(status.round), rl_figure(status.rounds)),
        strf("reward {}, response length {} tokens, policy lag {}", rl_figure(status.reward, 3),
             rl_figure(status.response_len, 1), rl_figure(status.policy_lag, 1))});
-  if (!heldout.empty()) {
-    rows.push_back({"held-out reward", heldout});
+  add_breakdown_rows(status.breakdown, std::nullopt, rows);
+  if (with_heldout) {
+    add_heldout_rows(status, rows);
   }
   if (status.repeated_rounds > 0) {
     rows.push_back({"repeated", rl_figure(status.repeated_rounds) +
@@ -207,15 +287,15 @@ RlStatus read_rl_status(const RunPaths& paths, bool over, int trainers) {
 
 std::string rl_status_text(const RlStatus& status) {
   Table rows;
-  const std::string heldout = heldout_text(status);
   if (status.trainers.empty()) {
-    add_trainer_rows(status, heldout, rows);
+    add_trainer_rows(status, true, rows);
     return table_text(rows, "  ");
   }
-  std::string out = heldout.empty() ? "" : table_text({{"held-out reward", heldout}}, "  ");
+  add_heldout_rows(status, rows);
+  std::string out = rows.empty() ? "" : table_text(rows, "  ");
   for (int seat = 0; const RlStatus& trainer : status.trainers) {
     rows.clear();
-    add_trainer_rows(trainer, "", rows);
+    add_trainer_rows(trainer, false, rows);
     out += strf("  trainer island {}\n{}", seat++, table_text(rows, "    "));
   }
   return out;

@@ -12,11 +12,29 @@
 
 namespace yeto::fleet {
 
+// The score of one reward function or data source, over `responses` responses to `prompts` prompts.
+struct RlScore {
+  std::string name;
+  std::optional<double> reward, pass_at_k;
+  std::optional<std::int64_t> responses, prompts, failed;
+  std::vector<RlScore> functions;  // Of a data source.
+};
+
+// What the mean reward of a round or an evaluation consists of.
+struct RlBreakdown {
+  std::optional<std::int64_t> responses, failed;     // With and without a reward.
+  std::optional<double> truncated, dropped, forked;  // Shares of the responses.
+  std::vector<RlScore> functions, sources;
+  std::vector<std::string> warnings;
+};
+
 // A score on the held-out prompts.
 struct RlEvaluation {
   std::optional<std::int64_t> version, k;
   std::optional<double> reward, pass_at_k;
-  std::optional<double> at;  // Wall seconds.
+  std::optional<double> at;        // Wall seconds.
+  std::string pass_function = {};  // The reward function that `pass_at_k` is about.
+  RlBreakdown breakdown = {};
 };
 
 // A rollout worker, as the trainer sees it.
@@ -36,6 +54,7 @@ struct RlStatus {
   std::optional<RlSplit> split;
   std::optional<std::int64_t> round, rounds, buffer_groups;  // `round` counts finished rounds.
   std::optional<double> reward, response_len, policy_lag;    // Means of the last round.
+  RlBreakdown breakdown;                                     // Of the last round.
   std::optional<RlEvaluation> before, latest;
   std::optional<double> best_reward;  // On the held-out prompts; known once the run has delivered.
   std::string waiting_for;            // Empty while the trainer trains.

@@ -217,14 +217,38 @@ OrderedJson split_json(const std::optional<RlSplit>& split) {
           {"state", split->state}};
 }
 
+OrderedJson scores_json(const std::vector<RlScore>& scores) {
+  OrderedJson out = OrderedJson::object();
+  for (const RlScore& one : scores) {
+    out[one.name] = {
+        {"reward", or_null(one.reward)},       {"pass_at_k", or_null(one.pass_at_k)},
+        {"responses", or_null(one.responses)}, {"prompts", or_null(one.prompts)},
+        {"failed", or_null(one.failed)},       {"functions", scores_json(one.functions)}};
+  }
+  return out;
+}
+
+OrderedJson with_breakdown(const RlBreakdown& it, OrderedJson out) {
+  out["responses"] = or_null(it.responses);
+  out["failed"] = or_null(it.failed);
+  out["truncated"] = or_null(it.truncated);
+  out["dropped"] = or_null(it.dropped);
+  out["forked"] = or_null(it.forked);
+  out["functions"] = scores_json(it.functions);
+  out["sources"] = scores_json(it.sources);
+  out["warnings"] = it.warnings;
+  return out;
+}
+
 OrderedJson evaluation_json(const std::optional<RlEvaluation>& score) {
   if (!score) {
     return {};
   }
-  return {{"version", or_null(score->version)},
-          {"reward", or_null(score->reward)},
-          {"pass_at_k", or_null(score->pass_at_k)},
-          {"k", or_null(score->k)}};
+  return with_breakdown(score->breakdown, {{"version", or_null(score->version)},
+                                           {"reward", or_null(score->reward)},
+                                           {"pass_at_k", or_null(score->pass_at_k)},
+                                           {"k", or_null(score->k)},
+                                           {"pass_function", or_null(score->pass_function)}});
 }
 
 OrderedJson rl_json(const RlStatus& rl) {
@@ -240,21 +264,21 @@ OrderedJson rl_json(const RlStatus& rl) {
                        {"waiting_for", or_null(worker.waiting_for)},
                        {"note", or_null(worker.note)}});
   }
-  return {{"round", or_null(rl.round)},
-          {"rounds", or_null(rl.rounds)},
-          {"reward", or_null(rl.reward)},
-          {"response_len", or_null(rl.response_len)},
-          {"policy_lag", or_null(rl.policy_lag)},
-          {"buffer_groups", or_null(rl.buffer_groups)},
-          {"heldout_before", evaluation_json(rl.before)},
-          {"heldout_latest", evaluation_json(rl.latest)},
-          {"heldout_reward_best", or_null(rl.best_reward)},
-          {"split", split_json(rl.split)},
-          {"waiting_for", or_null(rl.waiting_for)},
-          {"ledger", rl.ledger},
-          {"workers", workers},
-          {"repeated_rounds", or_null(rl.repeated_rounds)},
-          {"trainers", trainers}};
+  return with_breakdown(rl.breakdown, {{"round", or_null(rl.round)},
+                                       {"rounds", or_null(rl.rounds)},
+                                       {"reward", or_null(rl.reward)},
+                                       {"response_len", or_null(rl.response_len)},
+                                       {"policy_lag", or_null(rl.policy_lag)},
+                                       {"buffer_groups", or_null(rl.buffer_groups)},
+                                       {"heldout_before", evaluation_json(rl.before)},
+                                       {"heldout_latest", evaluation_json(rl.latest)},
+                                       {"heldout_reward_best", or_null(rl.best_reward)},
+                                       {"split", split_json(rl.split)},
+                                       {"waiting_for", or_null(rl.waiting_for)},
+                                       {"ledger", rl.ledger},
+                                       {"workers", workers},
+                                       {"repeated_rounds", or_null(rl.repeated_rounds)},
+                                       {"trainers", trainers}});
 }
 
 OrderedJson value_json(const std::optional<Measurement>& score) {

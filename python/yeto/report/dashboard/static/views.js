@@ -63,6 +63,8 @@ function learningTile(run) {
   } else {
     lines.push(h("p", last ? ["Held-out ", h("b", fixed(last.value, 3)), last.when === "before" && " before training"] : "No held-out score"));
   }
+  const scored = run.status?.rl?.heldout_latest;
+  if (scored?.failed > 0) lines.push(h("p", `${plural(scored.failed, "held-out response")} dropped`));
   const latest = (key) => run.islands.find((one) => one.series.values[key])?.series.values[key].findLast((v) => v != null);
   return isRl
     ? tile("Reward", field("rl.reward", fixed(run.status ? run.status.rl?.reward : latest("reward"), 3)), lines)
@@ -224,6 +226,23 @@ function roundsTab({ run }) {
   ];
 }
 
+function scoresCard(title, all) {
+  if (all?.responses == null) return false;
+  const rowsOf = (scores, prefix) => Object.entries(scores).flatMap(([name, one]) =>
+    [{ ...one, name: prefix + name }, ...rowsOf(one.functions, `${name}: `)]);
+  const sources = Object.keys(all.sources).length > 1 ? all.sources : {};
+  const shares = ["truncated", "dropped", "forked"].filter((key) => all[key] != null)
+    .map((key) => `${fixed(100 * all[key], 0)}% ${key}`);
+  return card(title, note(shares.join(" · ")), table([
+    ["Function or data source", (one) => one.name],
+    ["Mean", (one) => fixed(one.reward, 3), "number"],
+    ...(all.k ? [[`pass@${all.k}`, (one) => fixed(one.pass_at_k, 3), "number"]] : []),
+    ["Prompts", (one) => whole(one.prompts), "number"],
+    ["Responses scored", (one) => whole(one.responses), "number"],
+    ["Dropped", (one) => whole(one.failed), "number"],
+  ], [...rowsOf(all.functions, ""), ...rowsOf(sources, "")]));
+}
+
 function rlTab(view) {
   const { run } = view;
   const rl = run.status?.rl;
@@ -255,7 +274,11 @@ function rlTab(view) {
       withMax("Policy lag (rounds)", "policy_lag"),
       quantity(view, "Log-prob mismatch", "mismatch", { sparse: true }),
       quantity(view, "Share of responses cut off", "truncated", { top: 1 }),
+      quantity(view, "Share of responses dropped", "dropped", { top: 1 }),
+      quantity(view, "Share of responses forked", "forked", { top: 1 }),
       quantity(view, "Share of tokens clipped", "clip_fraction", { top: 0.1 })),
+    scoresCard("Scores of the last round", rl),
+    scoresCard("Newest held-out scores", rl?.heldout_latest),
     rl?.workers.length > 0 && card("Rollout workers", null, table([
       ["Worker", (worker) => worker.name],
       ["Policy version", (worker) => whole(worker.version), "number"],

@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the mean reward of a round or an evaluation consists of, and when it misleads."""
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from statistics import fmean
+from typing import Any, NotRequired, TypedDict
+
+from yeto.rl.samples import Episode
+
+Groups = Sequence[Sequence[Episode]]
+
+# A line of metrics must fit into one message to the syncer.
+_SOURCE_SCORES_MAX, _SOURCE_CHARS_MAX = 32, 60
+_OTHER_SOURCES = "(other)"
+
+# For each share: above what it gets a warning, and the rest of that warning.
+_WARNINGS = {
+    "truncated": (
+        0.25,
+        "were cut off at a limit; raise --rollout-max-response-len, or an agent's --rl-max-turns",
+    ),
+    "dropped": (
+        0.05,
+        "failed and count in no score; the errors are in yeto logs and yeto rl samples --failed",
+    ),
+    "forked": (
+        0.25,
+        "became several sequences, which repeats their context; keep the agent's history "
+        "unchanged, or try --rl-keep-reasoning",
+    ),
+}
+
+
+class Score(TypedDict):
+    """It is stored as JSON. The figures are None if no response was scored."""
+
+    reward: float | None  # The mean over prompts of each one's mean.
+    pass_at_k: float | None  # The share of prompts with a score of 1 or more.
+    responses: int
+    prompts: int
+    failed: int  # Responses without a reward, which count in neither figure.
+    functions: NotRequired[dict[str, "Score"]]  # Of a data source, if there are several.
+
+
+@dataclass(frozen=True, kw_only=True)
+class Breakdown:
+    """The fields that rounds and evaluations have in common. None is unknown."""
+
+    responses: int | None = None  # Those with a reward.
+    dropped: float | None = None  # The share of all responses that have none.
+    forked: float | None = None  # The share of `responses` with several sequences.
+    functions: dict[str, Score] = field(default_factory=dict)  # Unweighted.
+    sources: dict[str, Score] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+
+
+def score(groups: Groups, function: str | None = None) -> Score:
+    """Of the total reward, or of one function on the responses that it applies to."""
+    found = [
+        [one.components.get(function) if function else one.reward for one in _rewarded(group)]
+        for group in groups
+    ]
+    values = [known for group in found if (known := [one for one in group if one is not None])]
+    return Score(
+        reward=fmean(map(fmean, values)) if values else None,
+        pass_at_k=fmean(max(group) >= 1 for group in values) if values else None,
+        responses=sum(map(len, values)),
+        prompts=len(values),
+        failed=sum(map(len, groups)) - sum(map(len, found)),
+    )
+
+
+def break_down(
+    groups: Groups,
+    sources: Sequence[str],
+    pass_function: str | None = None,
+    dropped: float | None = None,
+) -> dict[str, Any]:
+    """The arguments of a `Breakdown`, with `truncated` and `components`. `sources` has each group's
+    data source, if known. `dropped` replaces the share that is found in these groups."""
+    episodes = [one for group in groups for one in _rewarded(group)]
+    shares = {
+        "truncated": fmean(one.is_truncated for one in episodes) if episodes else None,
+        "dropped": 1 - len(episodes) / sum(map(len, groups)) if dropped is None else dropped,
+        "forked": fmean(len(one.samples) > 1 for one in episodes) if episodes else None,
+    }
+    components = defaultdict(list)
+    for one in episodes:
+        for name, value in one.components.items():
+            components[name].append(value)
+    names = [name for name in components if "/" not in name]  # The others are extra metrics.
+    return {
+        **shares,
+        "responses": len(episodes),
+        "components": {name: fmean(values) for name, values in components.items()},
+        "functions": {name: score(groups, name) for name in names},
+        "sources": _source_scores(groups, sources, names, pass_function),
+        "warnings": [
+            f"{shares[name]:.0%} of the responses {text}"
+            for name, (limit, text) in _WARNINGS.items()
+            if round(shares[name] or 0, 9) > limit
+        ],
+    }
+
+
+def _rewarded(group: Sequence[Episode]) -> list[Episode]:
+    return [one for one in group if one.reward is not None]
+
+
+def _source_scores(
+    groups: Groups, sources: Sequence[str], names: Sequence[str], pass_function: str | None
+) -> dict[str, Score]:
+    nested = names if len(names) > 1 else ()
+    largest = dict(Counter(sources).most_common(_SOURCE_SCORES_MAX // (1 + len(nested))))
+    parts = defaultdict(list)
+    for source, group in zip(sources, groups, strict=False):
+        parts[source[-_SOURCE_CHARS_MAX:] if source in largest else _OTHER_SOURCES].append(group)
+    found = {}
+    for source, part in sorted(parts.items()):
+        found[source] = own = score(part)
+        own["pass_at_k"] = score(part, pass_function)["pass_at_k"] if pass_function else None
+        if nested:
+            own["functions"] = {name: score(part, name) for name in nested}
+    return found
