@@ -75,6 +75,7 @@ def agent_options(**changes):
         "custom_agent_function_path": None, "rl_env": None, "rl_max_turns": 16,
         "rollout_stop": None,
         "rl_episode_timeout": 60, "rollout_max_prompt_len": 1024, "rollout_max_response_len": 512,
+        "rl_env_arg": None, "rl_keep_reasoning": False,
     }  # fmt: skip
     return SimpleNamespace(**values | changes)
 

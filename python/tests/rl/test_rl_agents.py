@@ -55,8 +55,9 @@ _NO_CERTIFICATES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # Loading the usual 
 
 @pytest.fixture(autouse=True)
 def _no_key(monkeypatch):
-    monkeypatch.setenv("OPENAI_API_KEY", "")  # So that it is restored afterwards.
-    monkeypatch.delenv("OPENAI_API_KEY")
+    for name in ("OPENAI_API_KEY", "ANTHROPIC_API_KEY"):
+        monkeypatch.setenv(name, "")  # So that it is restored afterwards.
+        monkeypatch.delenv(name)
 
 
 @pytest.fixture
@@ -266,7 +267,7 @@ def test_a_stream_delivers_text_before_the_rest_is_generated(play, monkeypatch):
     assert len({sampling.seed for _, sampling, _ in play.engine.calls}) == 4
 
 
-def test_a_stop_string_ends_the_reply_and_the_sample(play):
+def test_a_stop_string_ends_the_reply(play):
     async def agent(ask):
         choice = (await ask(stop="Result:")).choices[0]
         return {"seen": [choice.message.content, choice.finish_reason]}
@@ -276,6 +277,128 @@ def test_a_stop_string_ends_the_reply_and_the_sample(play):
     (sample,) = episode.samples
     assert make_chat("qwen").decode(sample.ids[sample.loss_mask]) == "Act: add\nResult:"
     assert sample.versions[-1] == VersionSpan(len(sample.ids) - 8, len(sample.ids), 1)
+
+
+@pytest.mark.parametrize("shape", ["qwen", "glm", "llama", "mistral", "smollm2"])
+@pytest.mark.parametrize("put_back", ["", "\nResult:"])
+def test_turns_with_a_stop_string_stay_one_sample(play, shape, put_back):
+    async def agent(ask):
+        messages = QUESTION
+        for turn in range(3):
+            text = (await ask(messages, stop="Result:")).choices[0].message.content + put_back
+            messages = [*messages, {"role": "assistant", "content": text}, user(f"is {turn}")]
+
+    replies = [f"Act: add {turn} and 7\nResult:" for turn in range(3)]
+    episode, chat = play(agent, replies, shape), make_chat(shape)
+    (sample,) = episode.samples
+    assert len(episode.messages) == 5
+    first, second, _ = ({"role": "assistant", "content": reply} for reply in replies)
+    expected = chat.render([*QUESTION, first, user("is 0"), second, user("is 1")]) + replies[2]
+    expected = expected.replace("<think></think>", "")
+    assert "".join(chat.decode(sample.ids, True).split()) == "".join(expected.split())
+
+
+@pytest.mark.parametrize(("thinking", "thought"), [(False, ""), (True, "<think>\n\n</think>\n\n")])
+def test_empty_thinking_that_the_template_drops_does_not_fork(play, thinking, thought):
+    async def agent(ask):
+        messages, extra = QUESTION, {"chat_template_kwargs": {"enable_thinking": thinking}}
+        for _ in range(4):
+            message = (await ask(messages, tools=TOOLS, extra_body=extra)).choices[0].message
+            messages = [*messages, message, result_of(message)]
+
+    (sample,) = play(agent, [thought + CALL + END] * 4).samples
+    text = make_chat("qwen").decode(sample.ids, True)
+    result = "<|im_start|>user\n<tool_response>\n42\n</tool_response>"
+    turn = f"<|im_start|>assistant\n<think>\n\n</think>\n\n{CALL}{END}"
+    assert text.endswith(f"\n{result}{END}\n".join([turn] * 4))
+
+
+@pytest.mark.parametrize("shape", ["qwen", "glm", "smollm2"])
+@pytest.mark.parametrize(("edit", "samples"), [(None, 1), ("", 1), ("!", 3)])
+def test_kept_reasoning_forks_only_at_an_edit(play, shape, edit, samples):
+    async def agent(ask):
+        messages = QUESTION
+        for _ in range(3):
+            said = (await ask(messages)).choices[0].message
+            if edit is not None:
+                said = {"role": "assistant", "content": said.content.split("\n")[-1] + edit}
+            messages = [*messages, said, user("and?")]
+
+    end = "<|user|>" if shape == "glm" else END
+    replies = [f"<think>\nhello {turn}\n</think>\n\nso{end}" for turn in range(3)]
+    assert len(play(agent, replies, shape, rl_keep_reasoning=True).samples) == samples
+
+
+@pytest.mark.parametrize(
+    ("stream", "then", "trained"),
+    [
+        (True, "retry", ["hello"]),
+        (True, "early retry", ["hello"]),
+        (True, "ask more", ["12345678", "hello"]),
+        (False, "ask more", ["hello"]),
+    ],
+)
+def test_a_dropped_reply_is_trained_only_if_it_may_have_been_used(
+    play, monkeypatch, stream, then, trained
+):
+    stuck, dropped, generate = threading.Event(), threading.Event(), ScriptedEngine.generate
+
+    async def hang_once(engine, ids, sampling):
+        if engine.calls and not stuck.is_set():
+            stuck.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                dropped.set()
+        return await generate(engine, ids, sampling)
+
+    async def agent(ask):
+        async with aiohttp.ClientSession() as http:
+
+            async def read():
+                body = {"messages": QUESTION, "stream": stream, "stop": "never"}
+                await (await http.post(f"{ask.client.base_url}chat/completions", json=body)).read()
+
+            first = asyncio.create_task(read())
+            assert await asyncio.to_thread(stuck.wait, 30)
+            if then == "early retry":
+                await ask()
+            first.cancel()
+            assert await asyncio.to_thread(dropped.wait, 30)
+        if then != "early retry":
+            await ask(QUESTION if then == "retry" else [user("more")])
+
+    monkeypatch.setattr(ScriptedEngine, "generate", hang_once)
+    limits = {"rl_max_turns": 1, "rollout_max_response_len": 10} if then == "retry" else {}
+    episode = play(agent, [f"1234567890{END}", f"hello{END}"], exact=False, **limits)
+    assert (episode.error, episode.finish) == ("", "stop")
+    assert [make_chat("qwen").decode(one.ids[one.loss_mask]) for one in episode.samples] == trained
+
+
+def test_a_last_reply_cut_by_the_agents_max_tokens_is_truncated(play):
+    async def agent(ask):
+        return json.loads((await ask(max_tokens=3)).choices[0].message.content)
+
+    for reply, reward in (("1234", 123), ("[1, 2]", None)):
+        episode = play(agent, [reply + END])
+        assert (episode.finish, episode.reward) == ("length", reward)
+    assert "JSONDecodeError" in play(agent, [f"[{END}"], exact=False).error
+
+
+@pytest.mark.parametrize("how", ["wrapped", "program", "unchecked"])
+def test_an_agent_that_dies_of_the_limit_keeps_its_episode(play, how):
+    async def agent(ask):
+        await ask()
+        try:
+            await ask()
+        except openai.BadRequestError as error:
+            body = error.response.json()
+            if how == "wrapped":
+                raise RuntimeError("the model failed") from None
+        return subprocess.check_call(["false"]) if how == "program" else body["choices"]
+
+    episode = play(agent, [f"hello{END}"], rl_max_turns=1)
+    assert (episode.finish, episode.reward) == ("turns", None)
 
 
 def test_a_clients_sampling_is_ignored_with_one_warning(play, capsys):

@@ -5,6 +5,7 @@ import asyncio
 import socket
 import threading
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Literal
 
 import pytest
@@ -81,6 +82,56 @@ def test_a_class_in_the_style_of_skyrl_gym(play):
     episode = play(SkyrlStyle, ["1", "42"], {"answer": lambda text: text == "42"})
     assert (episode.reward, episode.metadata, len(episode.samples)) == (1, {"a": 1}, 1)
     assert play.text.startswith("system\nbe brief") and "try again" in play.text
+
+
+@dataclass
+class SearchConfig:
+    url: str = "here"
+    topk: int = 3
+
+
+class WithDataclass(SkyrlStyle):
+    def __init__(self, env_config: SearchConfig | dict, extras):
+        super().__init__(extras={"answer": lambda text: env_config.topk * len(env_config.url)})
+
+
+class WithoutAnnotation(SkyrlStyle):
+    def __init__(self, env_config):
+        super().__init__(extras={"answer": lambda text: env_config.a.b + env_config.get("c", 1)})
+
+
+class WithKeywords:
+    def __init__(self, sizes):
+        self._sizes, self.lock = sizes, threading.Lock()
+
+    def reset(self): ...
+
+    @property
+    def total(self):
+        return sum(self._sizes)
+
+
+def test_an_environment_gets_its_settings(play):
+    assert play(WithDataclass, ["a"]).reward == 12
+    assert play(WithDataclass, ["a"], rl_env_arg=["topk=5", "url=a=b"]).reward == 15
+    assert play(WithoutAnnotation, ["a"], rl_env_arg=["a.b=2"]).reward == 3
+    assert "pass --rl-env-arg a=VALUE" in play(WithoutAnnotation, ["a"]).error
+    episode = play(WithKeywords, ["a"], rl_env_arg=["sizes=[1, 2]"])
+    assert episode.metadata == {"_sizes": [1, 2], "total": 3}
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "problem"),
+    [
+        (WithDataclass, ["top=1"], "unexpected keyword argument 'top'"),
+        (WithKeywords, [], "missing a required argument: 'sizes'"),
+        (WithKeywords, ["sizes"], "not of the form NAME=VALUE"),
+        (WithKeywords, ["a=1", "a.b=2"], "sets both a and a.b"),
+    ],
+)
+def test_wrong_settings_are_refused(play, kind, settings, problem):
+    with pytest.raises(YetoError, match=problem):
+        play(kind, [], rl_env_arg=settings)
 
 
 def test_an_environment_that_fails_is_closed_and_gives_no_reward(play):

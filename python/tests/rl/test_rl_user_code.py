@@ -92,3 +92,15 @@ def test_too_much_code_and_a_missing_file_are_refused(tmp_path):
         pack(tmp_path / "code", "--rl-env=pkg:Game")
     with pytest.raises(YetoError, match="absent.py does not exist"):
         pack(tmp_path / "code", "--custom-agent-function-path=absent.py:run")
+
+
+def test_functions_of_files_with_one_name_run_in_a_spawned_pool():
+    write({"a b.c/mine.py": "def f(): return 1", "é_41/mine.py": "def f(): return 2"})
+    code = (
+        "import concurrent.futures as futures, multiprocessing\n"
+        "from yeto.rl.user_code import load\n"
+        "functions = load('a b.c/mine.py:f'), load('é_41/mine.py:f')\n"
+        "with futures.ProcessPoolExecutor(1, multiprocessing.get_context('spawn')) as pool:\n"
+        "    assert [pool.submit(f).result() for f in functions] == [1, 2]"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=60)

@@ -10,11 +10,9 @@ from __future__ import annotations
 import ast
 import hashlib
 import importlib
-import importlib.util
 import os
 import re
 import shutil
-import sys
 from collections.abc import Iterator, Sequence
 from functools import reduce
 from pathlib import Path
@@ -22,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
+from yeto.rl import user_files
 from yeto.text.tokenizer import tree_digest
 
 if TYPE_CHECKING:
@@ -57,9 +56,9 @@ def locate(path: str) -> Path:
 def load(name: str) -> Any:
     """The object that `name` stands for. Raises YetoError (E_CONFIG)."""
     place, attribute = split_name(name)
-    _prefer(code_folder())
+    user_files.prefer(code_folder())
     try:
-        module = _import_file(place) if place.endswith(".py") else importlib.import_module(place)
+        module = importlib.import_module(module_name(place))
     except (Exception, SystemExit) as error:  # The user's module may raise anything.
         hint = "fix the module; `python` must be able to import it"
         if isinstance(error, ModuleNotFoundError) and not f"{place}.".startswith(f"{error.name}."):
@@ -78,6 +77,11 @@ def load(name: str) -> Any:
         ]
         hint = f"it defines: {', '.join(own[:20]) or 'no function'}"
         raise YetoError("E_CONFIG", f"{place} has no `{attribute}`", name, hint) from None
+
+
+def module_name(place: str) -> str:
+    """The importable name of a module or file."""
+    return user_files.name_of(locate(place)) if place.endswith(".py") else place
 
 
 def describe_error(error: BaseException) -> str:
@@ -125,28 +129,6 @@ def _packed_folder(path: str) -> str:
     """Each directory that a flag names has its own folder in the copy."""
     directory = os.fsencode(os.path.normpath(os.path.dirname(path)))
     return "" if directory == b"." else f"dir-{hashlib.sha256(directory).hexdigest():.8}"
-
-
-def _prefer(directory: Path) -> None:
-    if sys.path[:1] != [str(directory)]:
-        sys.path[:] = [str(directory), *(one for one in sys.path if one != str(directory))]
-
-
-def _import_file(place: str) -> Any:
-    path = locate(place)
-    # The file's own name may be that of another module.
-    name = f"{path.stem}_{hashlib.sha256(bytes(path)).hexdigest():.8}"
-    if name not in sys.modules:
-        _prefer(path.parent)
-        spec = importlib.util.spec_from_file_location(name, path)
-        assert spec and spec.loader
-        sys.modules[name] = importlib.util.module_from_spec(spec)
-        try:
-            spec.loader.exec_module(sys.modules[name])
-        except BaseException:
-            del sys.modules[name]
-            raise
-    return sys.modules[name]
 
 
 def _files_in(folder: Path) -> Iterator[Path]:

@@ -2,9 +2,10 @@
 """Agents turn a prompt into an episode. docs/rl/agents.md describes them.
 
 `single_turn` is the default. For several turns, `players` loads the user's code, `multi_turn` runs
-it in `user_threads`, and it talks to `server` or is played by `environments` and `openenv`. All of
-them generate through a `recorder`, which keeps the tokens and reads the text with `replies`. These
-modules import aiohttp, so they are loaded only if a run needs them.
+it in `user_threads`, and it talks to `server` in one of the `apis`, or is played by `environments`,
+`openenv` or `verifiers_player`. All of them generate through a `recorder`, which keeps the tokens
+and reads the text with `replies`. These modules import aiohttp, so they are loaded only if a run
+needs them.
 """
 
 from collections.abc import AsyncIterator

@@ -10,6 +10,7 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Any, NamedTuple, Protocol
 
+from yeto.rl.agents.env_arguments import env_config
 from yeto.rl.agents.multi_turn import Outcome, Player, checked_reward
 from yeto.rl.agents.recorder import LimitReached, Recorder, Request, Turn
 from yeto.rl.agents.replies import Tools
@@ -18,6 +19,7 @@ from yeto.rl.agents.user_threads import UserError, UserThread
 from yeto.rl.samples import Message, Prompt
 
 _CLOSE_SECONDS = 10
+Settings = Mapping[str, Any] | None  # Of --rl-env-arg.
 
 
 class Step(NamedTuple):
@@ -104,13 +106,13 @@ def _is_chat(value: Any) -> bool:
 class StepEnvironment:
     """A class of the gym or skyrl-gym kind: `step` takes the model's text."""
 
-    def __init__(self, kind: type, thread: UserThread) -> None:
-        self._kind, self._call = kind, thread.call
+    def __init__(self, kind: type, thread: UserThread, settings: Settings = None) -> None:
+        self._kind, self._call, self._settings = kind, thread.call, settings
         self._instance: Any = None
         self._info: Any = {}
 
     async def reset(self, prompt: Prompt) -> tuple[Sequence[Message], Tools | None]:
-        arguments = constructor_arguments(self._kind, prompt.columns)
+        arguments = constructor_arguments(self._kind, prompt.columns, self._settings)
         self._instance = await self._call(self._kind, **arguments)
         if hasattr(self._instance, "init"):
             result = await self._call(self._instance.init, first_messages(prompt))
@@ -149,12 +151,13 @@ class StepEnvironment:
 class ToolEnvironment:
     """A class of TRL's kind: its public methods are tools, and a reply without a call ends it."""
 
-    def __init__(self, kind: type, thread: UserThread) -> None:
-        self._kind, self._call = kind, thread.call
+    def __init__(self, kind: type, thread: UserThread, settings: Settings = None) -> None:
+        self._kind, self._call, self._settings = kind, thread.call, settings
         self._instance: Any = None
 
     async def reset(self, prompt: Prompt) -> tuple[Sequence[Message], Tools | None]:
-        self._instance = await self._call(self._kind)
+        arguments = constructor_arguments(self._kind, prompt.columns, self._settings)
+        self._instance = await self._call(self._kind, **arguments)
         reset, row = self._instance.reset, {"prompt": prompt.content, **prompt.columns}
         seen = await self._call(reset, **_accepted(reset, row))
         messages = first_messages(prompt, "" if seen is None else observation_text(seen), "")
@@ -177,18 +180,34 @@ class ToolEnvironment:
     async def finish(self) -> Outcome:
         has_reward = hasattr(self._instance, "get_reward")
         reward = await self._call(self._instance.get_reward) if has_reward else None
-        state = getattr(self._instance, "__dict__", {}).items()
-        simple = {k: v for k, v in state if k[0] != "_" and isinstance(v, str | int | float)}
-        return Outcome(checked_reward(reward), simple)
+        return Outcome(checked_reward(reward), await self._call(_state_of, self._instance))
 
     async def close(self) -> None:
         """TRL's classes have no such method; one of that name would be a tool."""
 
 
-def constructor_arguments(kind: type, columns: Mapping[str, Any]) -> dict[str, Any]:
-    """The classes of skyrl-gym get their row when they are made."""
-    offered = {"env_config": {}, "extras": deepcopy(dict(columns))}
-    return {k: value for k, value in offered.items() if k in inspect.signature(kind).parameters}
+def _state_of(instance: Any) -> dict[str, Any]:
+    """The attributes and public properties that are JSON values, for reward functions."""
+    members = inspect.getmembers(type(instance), inspect.isdatadescriptor)
+    state = {}
+    for name in [*getattr(instance, "__dict__", ()), *(n for n, _ in members if n[0] != "_")]:
+        with suppress(Exception):  # A property may raise anything.
+            text = json.dumps(getattr(instance, name), default=lambda array: array.tolist())
+            state[name] = json.loads(text)
+    return state
+
+
+def constructor_arguments(
+    kind: type, columns: Mapping[str, Any], settings: Settings = None
+) -> dict[str, Any]:
+    """The settings as keywords. The classes of skyrl-gym get them as `env_config` instead, and
+    their row as `extras`. Raises TypeError for a setting that their config does not have."""
+    parameters, arguments = inspect.signature(kind).parameters, deepcopy(dict(settings or {}))
+    if "env_config" in parameters and takes_steps(kind):
+        arguments = {"env_config": env_config(kind, arguments)}
+    if "extras" in parameters and takes_steps(kind):
+        arguments["extras"] = deepcopy(dict(columns))
+    return arguments
 
 
 def tool_methods(kind: type) -> dict[str, Callable[..., Any]]:

@@ -8,6 +8,7 @@ import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
 from copy import deepcopy
+from subprocess import CalledProcessError
 from typing import Any, NamedTuple
 
 from yeto.errors import YetoError
@@ -90,7 +91,20 @@ def _is_bad_request(error: BaseException | None) -> bool:
     names = "status_code", "status", "code"
     if any(getattr(holder, name, None) == 400 for holder in holders for name in names):
         return True
-    return error is not None and _is_bad_request(error.__cause__)
+    return error is not None and _is_bad_request(error.__cause__ or error.__context__)
+
+
+def _is_due_to_limit(error: UserError, recorder: Recorder) -> bool:
+    """Whether the agent, or a program that it ran, ended over a refused request or could not parse
+    a reply that was cut off. That is the policy's failure, so the episode is scored."""
+    cause = error.__cause__
+    unreadable = isinstance(cause, ValueError | LookupError | AttributeError | TypeError)
+    exited = isinstance(cause, CalledProcessError | SystemExit)
+    # An agent that ignores the status looks for the reply in the error's body.
+    unchecked = isinstance(cause, KeyError) and str(cause) in ("'choices'", "'content'", "'output'")
+    if recorder.refused:
+        return exited or unchecked or _is_bad_request(error)
+    return recorder.is_cut_off and (exited or unreadable)
 
 
 def function_player(function: Callable[..., Any], server: ChatServer) -> Player:
@@ -102,7 +116,7 @@ def function_player(function: Callable[..., Any], server: ChatServer) -> Player:
             try:
                 result = await thread.call(function, *bound.args, **bound.kwargs)
             except UserError as error:
-                if not (recorder.refused and _is_bad_request(error)):
+                if not _is_due_to_limit(error, recorder):
                     raise
                 result = None  # Most agents do not catch the error that ends their episode.
         if isinstance(result, Mapping):

@@ -11,6 +11,7 @@ import aiohttp
 
 from yeto.json_text import parse_json
 from yeto.rl.agents.environments import (
+    Settings,
     Step,
     episode_seed,
     first_messages,
@@ -39,7 +40,8 @@ class OpenEnv:
     """The server's action schema decides what a reply is: calls of its MCP tools, the value of the
     action's one text field, or the action as JSON."""
 
-    def __init__(self, url: str, http: aiohttp.ClientSession) -> None:
+    def __init__(self, url: str, http: aiohttp.ClientSession, settings: Settings = None) -> None:
+        self._settings = settings or {}
         self._url, self._http = url.rstrip("/"), http
         self._socket: Any = None
         self._tools: Tools | None = None
@@ -50,7 +52,8 @@ class OpenEnv:
         try:
             async with self._http.get(f"{self._url}/schema", raise_for_status=True) as response:
                 action = (await response.json())["action"]
-            first = await self._connect({"seed": episode_seed(prompt), **prompt.columns})
+            values = {"seed": episode_seed(prompt), **prompt.columns, **self._settings}
+            first = await self._connect(values)
             fields = {k: v for k, v in action["properties"].items() if k != "metadata"}
             needed = action.get("required") or list(fields)
             if not fields or "tool_name" in fields:

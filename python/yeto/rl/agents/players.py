@@ -5,7 +5,6 @@ import inspect
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -15,7 +14,8 @@ from yeto.errors import YetoError
 from yeto.learner.capabilities import require
 from yeto.learner.options import Options
 from yeto.rl import user_code
-from yeto.rl.agents import environments
+from yeto.rl.agents import environments, verifiers_player
+from yeto.rl.agents.env_arguments import env_arguments
 from yeto.rl.agents.multi_turn import MultiTurn, Player, agent_arguments, function_player
 from yeto.rl.agents.openenv import OpenEnv
 from yeto.rl.agents.recorder import Model
@@ -31,7 +31,13 @@ _BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN = 1 << 20, 32
 
 def describe(options: Options, chat: ChatTokenizer | None) -> str:
     """Says what plays the episodes. Raises YetoError if it cannot work."""
+    line = _describe(options, chat)
+    return line + verifiers_player.check(options) if _is_verifiers(options.rl_env) else line
+
+
+def _describe(options: Options, chat: ChatTokenizer | None) -> str:
     function, environment = options.custom_agent_function_path, options.rl_env
+    settings = env_arguments(options)
     require("agent", options)
     if chat is not None and not chat.has_template:
         raise YetoError(
@@ -44,7 +50,9 @@ def describe(options: Options, chat: ChatTokenizer | None) -> str:
         return f"agent: {function}"
     if is_url(environment):
         return f"environment: OpenEnv server at {environment}"
-    kind = _load_class(environment)
+    if _is_verifiers(environment):
+        return f"environment: {environment} of verifiers, "
+    kind = _load_class(environment, settings)
     if environments.takes_steps(kind):
         return f"environment: {environment}, whose step takes the model's text"
     tools = environments.tool_methods(kind)
@@ -57,9 +65,10 @@ def describe(options: Options, chat: ChatTokenizer | None) -> str:
 async def open_multi_turn(
     options: Options, engine: Engine, chat: ChatTokenizer
 ) -> AsyncIterator[Agent]:
-    describe(options, chat)
+    _describe(options, chat)
     parser = ReplyParser(chat)
-    model = Model(engine, chat, parser, options.rollout_max_prompt_len, options.rl_max_turns)
+    limits = options.rollout_max_prompt_len, options.rl_max_turns
+    model = Model(engine, chat, parser, *limits, getattr(options, "rl_keep_reasoning", False))
     async with AsyncExitStack() as stack:
         loop = stack.enter_context(closing(UserLoop()))
         yield MultiTurn(model, await _player(options, stack), loop, options.rl_episode_timeout)
@@ -67,20 +76,39 @@ async def open_multi_turn(
 
 async def _player(options: Options, stack: AsyncExitStack) -> Player:
     if name := options.custom_agent_function_path:
-        os.environ.setdefault("OPENAI_API_KEY", "unused")  # The openai client insists on a key.
-        tokens = options.rollout_max_prompt_len + options.rollout_max_response_len
-        server = ChatServer()
-        body_bytes = max(_BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN * tokens)
-        await stack.enter_async_context(server.listen(body_bytes))
-        return function_player(_load_function(name), server)
+        # The vendors' clients insist on a key.
+        os.environ.setdefault("OPENAI_API_KEY", "unused")
+        if "ANTHROPIC_AUTH_TOKEN" not in os.environ:
+            os.environ.setdefault("ANTHROPIC_API_KEY", "unused")
+        return function_player(_load_function(name), await _server(options, stack))
+    if _is_verifiers(options.rl_env):
+        server = await _server(options, stack)
+        return await stack.enter_async_context(verifiers_player.open_player(options, server))
+    settings = env_arguments(options)
     if is_url(options.rl_env):
         http = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
         await stack.enter_async_context(http)
-        return environments.environment_player(lambda _: OpenEnv(options.rl_env, http))
-    kind = _load_class(options.rl_env)
-    if environments.takes_steps(kind):
-        return environments.environment_player(partial(environments.StepEnvironment, kind))
-    return environments.environment_player(partial(environments.ToolEnvironment, kind))
+        return environments.environment_player(lambda _: OpenEnv(options.rl_env, http, settings))
+    kind = _load_class(options.rl_env, settings)
+    steps = environments.takes_steps(kind)
+    adapter = environments.StepEnvironment if steps else environments.ToolEnvironment
+    return environments.environment_player(lambda thread: adapter(kind, thread, settings))
+
+
+async def _server(options: Options, stack: AsyncExitStack) -> ChatServer:
+    tokens = options.rollout_max_prompt_len + options.rollout_max_response_len
+    server, body_bytes = ChatServer(), max(_BODY_BYTES_MIN, _BODY_BYTES_PER_TOKEN * tokens)
+    await stack.enter_async_context(server.listen(body_bytes))
+    return server
+
+
+def _is_verifiers(name: str | None) -> bool:
+    if not name or is_url(name):
+        return False
+    if user_code.split_name(name)[1] == "load_environment":
+        return True
+    bases = getattr(user_code.load(name), "__mro__", ())
+    return any(base.__module__.startswith("verifiers.") for base in bases[1:])
 
 
 def is_url(name: str) -> bool:
@@ -114,7 +142,7 @@ def _load_function(name: str) -> Callable[..., Any]:
     return function
 
 
-def _load_class(name: str) -> type:
+def _load_class(name: str, settings: environments.Settings) -> type:
     kind = user_code.load(name)
     try:
         if not inspect.isclass(kind):
@@ -122,9 +150,7 @@ def _load_class(name: str) -> type:
         steps = environments.takes_steps(kind)
         if not hasattr(kind, "reset") and not (steps and hasattr(kind, "init")):
             raise TypeError("it has no reset method")
-        inspect.signature(kind).bind(
-            **environments.constructor_arguments(kind, {}) if steps else {}
-        )
+        inspect.signature(kind).bind(**environments.constructor_arguments(kind, {}, settings))
         for method in () if steps else environments.tool_methods(kind).values():
             tool_schema(method)
     except (TypeError, NameError) as error:
@@ -132,6 +158,7 @@ def _load_class(name: str) -> type:
             "E_CONFIG",
             f"{name} cannot be used as an environment: {error}",
             "--rl-env",
-            "give a class that needs no arguments and has reset, and either step or tool methods",
+            "give a class that has reset, and either step or tool methods, with its arguments in "
+            "--rl-env-arg NAME=VALUE; or the taskset or load_environment of a verifiers package",
         ) from None
     return kind

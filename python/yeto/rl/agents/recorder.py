@@ -1,16 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Turns the chat requests of one episode into samples with exact token ids.
+"""Turns the requests of one episode into samples with exact token ids.
 
 A request that continues an earlier turn gets that turn's ids, followed by the ids of what the
 template writes after it. Any other request is tokenized whole and starts a new sample. Either way,
-a generated token has a loss in exactly one sample.
+a generated token has a loss in exactly one sample, unless the agent abandoned its reply.
 """
 
 import random
+import re
 import string
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from itertools import islice
+from os.path import commonprefix
 from typing import Any
 
 import numpy as np
@@ -20,11 +23,13 @@ from yeto.rl.agents.replies import Reply, ReplyParser, Tools, reply_in, without_
 from yeto.rl.chat import ChatTokenizer
 from yeto.rl.ports import Engine, Sampling
 from yeto.rl.samples import Episode, Message, Prompt, Sample, VersionSpan
-from yeto.text.conversation import THINK_CLOSE
+from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 
 # Text that is watched is generated in pieces. They double in size, because an engine without a
 # prefix cache reads the whole context again for each.
 _PIECE_TOKENS_MIN, _PIECE_TOKENS_MAX = 8, 128
+# Templates write these into the prompt of the newest turn, and leave them out of earlier turns.
+_THINK_TAG = re.compile(rf"(?:{THINK_OPEN}|{THINK_CLOSE})\s*")
 
 
 class LimitReached(Exception):
@@ -40,6 +45,7 @@ class Model:
     parser: ReplyParser
     max_prompt_tokens: int
     max_turns: int
+    keeps_reasoning: bool = False  # --rl-keep-reasoning
 
 
 @dataclass(frozen=True)
@@ -50,6 +56,8 @@ class Request:
     max_tokens: int | None = None
     stop: Sequence[str] = ()
     template_arguments: Mapping[str, Any] = field(default_factory=dict)
+    text: str | None = None  # A prompt that is continued as it is, in place of `messages`.
+    hides_reasoning: bool = False  # The client is not given the reasoning, so cannot send it back.
 
     @property
     def callable_tools(self) -> Tools | None:
@@ -89,7 +97,7 @@ class Turn:
     """One request and its reply."""
 
     request: Request
-    prompt: str  # The rendered request.
+    prompt: str  # The rendered request; with `keeps_reasoning`, without our earlier reasoning.
     context: list[int]
     parent: "Turn | None"
     new: _Tokens = field(default_factory=_Tokens)
@@ -98,6 +106,13 @@ class Turn:
     reply: Reply = Reply("", "")
     message: dict[str, Any] = field(default_factory=dict)
     sample: _Tokens = field(default_factory=_Tokens)
+    stop_string: str = ""  # The one that ended the reply.
+    interrupted: bool = False  # The client stopped reading its stream.
+    echoes: Sequence[Reply] = ()  # The reply, also with its stop string, which agents may put back.
+
+    @cached_property
+    def _untagged_prompt(self) -> str:
+        return _THINK_TAG.sub("", self.prompt)
 
     @property
     def ends_sample(self) -> bool:
@@ -114,7 +129,7 @@ class Recorder:
         self._random = random.Random(sampling.seed)
         self._turns: list[Turn] = []
         self._samples: list[_Tokens] = []
-        self._requests = 0
+        self._begun: list[Turn] = []  # Including those that are unfinished or have no tokens.
         self._generated = 0
         self._prompt_tokens = 0  # Of the longest conversation's first request.
         self.limit = ""  # "length" or "turns", once a request was refused or cut for it.
@@ -125,36 +140,38 @@ class Recorder:
         """Finds the ids that the engine continues. Raises LimitReached, or YetoError for a request
         that cannot be rendered."""
         model = self._model
-        if self._requests >= model.max_turns:
+        for earlier in [one for one in self._begun if one.interrupted]:
+            if _asks_the_same(earlier.request, request):
+                self._discard(earlier)
+        if len(self._begun) >= model.max_turns:
             self.limit, self.refused = "turns", True
             raise LimitReached(f"the episode has had its {model.max_turns} turns (--rl-max-turns)")
-        if request.tools:
-            model.parser.require_calls()
-        request = replace(
-            request,
-            messages=[self._as_generated(message) for message in request.messages],
-            template_arguments={**self._arguments, **request.template_arguments},
-        )
-        chat = (request.messages, request.tools, True, request.template_arguments)
-        prompt = model.chat.render(*chat)
-        turn = self._continuation(request, prompt)
-        if turn is None:
-            turn = Turn(request, prompt, list(model.chat.encode_chat(*chat)), None)
+        if request.text is None:
+            turn = self._chat_turn(request)
+        else:
+            turn = self._text_turn(request, request.text)
+        if turn.parent is None:
             self._count_prompt(turn)
+        else:
+            turn.parent.interrupted = False  # The agent has used all of it.
         if self._tokens_left(turn) <= 0:
             self.limit, self.refused = "length", True
             raise LimitReached(
                 f"the episode has used its {self._sampling.max_tokens} tokens "
                 "(--rollout-max-response-len)"
             )
-        self._requests += 1
+        self._begun.append(turn)
         return turn
+
+    def count_tokens(self, request: Request) -> int:
+        """The size of a chat request's context. This uses no turn."""
+        return len(self._chat_turn(request).context)
 
     async def generate(
         self, turn: Turn, watch: Callable[[Reply], Awaitable[None]] | None = None
     ) -> None:
         """Fills `turn` in. `watch` gets ever longer beginnings of the reply. If the call is
-        cancelled, the tokens so far are still recorded, since the agent may have used them."""
+        cancelled, the tokens so far are still recorded; see `abandon`."""
         request, parser = turn.request, self._model.parser
         piece = _PIECE_TOKENS_MIN if watch or request.stop else self._sampling.max_tokens
         wanted = request.max_tokens or self._sampling.max_tokens
@@ -169,19 +186,35 @@ class Recorder:
                 piece = max(piece, min(2 * piece, _PIECE_TOKENS_MAX))
                 if watch and not turn.stopped:
                     text = without_beginning(turn.text.rstrip("\ufffd"), request.stop)
-                    await watch(parser.parse_start(turn.prompt, text, request.callable_tools))
+                    if request.text is None:
+                        await watch(parser.parse_start(turn.prompt, text, request.callable_tools))
+                    else:
+                        await watch(Reply("", text))
         finally:
             self._record(turn)
+
+    def abandon(self, turn: Turn, streamed: bool) -> None:
+        """The client left before the reply's end. It may act on a part that was `streamed`, so that
+        is trained unless the request is sent again. A retry can arrive before this call."""
+        turn.interrupted = True
+        same = [one for one in self._begun if _asks_the_same(one.request, turn.request)]
+        if not streamed or same[-1] is not turn:
+            self._discard(turn)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether a token limit, ours or the agent's, ended the last reply."""
+        return any(not (turn.stopped or turn.interrupted) for turn in self._turns[-1:])
 
     def episode(self, reward: float | None, metadata: Mapping[str, Any]) -> Episode:
         if not self._turns:
             return self.failed("the episode ended without a call of the model")
         last = self._turns[-1]
-        messages = [*last.request.messages, last.message]
-        first = next((i for i, one in enumerate(messages) if self._turn_of(one)), 0)
+        messages = [*self._as_generated(last.request), last.message]
+        first = next((i for i, one in enumerate(messages) if self._origin(one, i)), 0)
         return Episode(
             [tokens.sample() for tokens in self._samples],
-            self.limit or "stop",
+            self.limit or ("length" if self.is_cut_off else "stop"),
             reward,
             text=last.text,
             messages=messages[first:],
@@ -191,48 +224,100 @@ class Recorder:
     def failed(self, error: str) -> Episode:
         return Episode([tokens.sample() for tokens in self._samples], "error", error=error)
 
-    def _turn_of(self, message: Message) -> Turn | None:
-        reply = reply_in(message)
-        return next((turn for turn in self._turns if turn.reply == reply), None)
-
-    def _as_generated(self, message: Message) -> Message:
-        """Undoes a client's reformatting of one of our replies, but keeps its ids for the calls."""
-        if (turn := self._turn_of(message)) is None:
-            return message
-        return turn.reply.message([call.get("id", "") for call in message.get("tool_calls") or ()])
-
-    def _continuation(self, request: Request, prompt: str) -> Turn | None:
-        """Continues the latest turn of the conversation whose text the template has kept."""
-        earlier = [turn for turn in self._turns if prompt.startswith(turn.prompt)]
-        earlier.sort(key=lambda turn: (len(turn.prompt), turn.ends_sample), reverse=True)
-        for turn in earlier:
-            if (end := self._end_of_reply(turn, prompt)) is None:
-                continue
-            rest = self._model.chat.encode_chat(
-                request.messages, request.tools, True, request.template_arguments, end
-            )
-            ids = turn.new.ids
-            if turn.stopped and list(rest[:1]) != ids[-1:]:
-                continue  # The template ends the turn differently.
-            context = [*turn.context, *ids, *rest[turn.stopped :]]
-            return Turn(request, prompt, context, turn)
+    def _origin(self, message: Message, index: int) -> Reply | None:
+        """The reply of ours that a conversation's message at `index` repeats, if any."""
+        if (said := reply_in(message)) is None:
+            return None
+        for turn in sorted(self._turns[::-1], key=lambda one: len(one.request.messages) != index):
+            for echo in turn.echoes:
+                if said == echo:
+                    return echo
+                if said == (short := _without_reasoning(echo)):
+                    return echo if turn.request.hides_reasoning else short
         return None
 
-    def _end_of_reply(self, turn: Turn, prompt: str) -> int | None:
-        """Where the stop token of the turn's reply begins in a later `prompt`. None unless the
+    def _as_generated(self, request: Request, reasoning: bool = True) -> list[Message]:
+        """Undoes a client's reformatting of our replies, but keeps its ids for the calls."""
+        messages = list(request.messages)
+        for index, message in enumerate(messages):
+            if reply := self._origin(message, index):
+                ids = [call.get("id", "") for call in message.get("tool_calls") or ()]
+                messages[index] = (reply if reasoning else _without_reasoning(reply)).message(ids)
+        return messages
+
+    def _latest_first(self) -> list[Turn]:
+        return sorted(self._turns, key=lambda one: (len(one.context), one.ends_sample))[::-1]
+
+    def _chat_turn(self, request: Request) -> Turn:
+        """Continues the latest turn of the conversation whose text the template has kept."""
+        model = self._model
+        if request.tools:
+            model.parser.require_calls()
+        settings = request.tools, True, {**self._arguments, **request.template_arguments}
+        # Reasoning that is kept comes with the earlier turn's ids, and is not compared.
+        messages = self._as_generated(request, reasoning=not model.keeps_reasoning)
+        turn = Turn(request, model.chat.render(messages, *settings), [], None)
+        for earlier in self._latest_first():
+            if (end := self._end_of_reply(earlier, turn)) is None:
+                continue
+            rest = model.chat.encode_chat(messages, *settings, end)
+            has_stop_token = earlier.stopped and not earlier.stop_string
+            if has_stop_token and list(rest[:1]) != earlier.new.ids[-1:]:
+                continue  # The template ends the turn differently.
+            context = [*earlier.context, *earlier.new.ids, *rest[has_stop_token:]]
+            return replace(turn, context=context, parent=earlier)
+        return replace(turn, context=model.chat.encode_chat(self._as_generated(request), *settings))
+
+    def _end_of_reply(self, turn: Turn, later: Turn) -> int | None:
+        """Where the stop token of the turn's reply begins in the prompt of `later`. None unless the
         reply is there, apart from its formatting."""
-        parser, begin = self._model.parser, len(turn.prompt)
+        parser, prompt = self._model.parser, later.prompt
+        if prompt.startswith(turn.prompt):
+            begin = len(turn.prompt)
+        elif later._untagged_prompt.startswith(turn._untagged_prompt):
+            begin = len(turn._untagged_prompt)
+            for tag in _THINK_TAG.finditer(prompt):
+                begin += len(tag[0]) if tag.start() < begin else 0
+        else:
+            return None
         spelled = len(parser.stop_pattern.findall(turn.text))
         stop = next(islice(parser.stop_pattern.finditer(prompt, begin), spelled, None), None)
-        text = prompt[begin : stop.start()] if stop else ""
-        if not stop or (THINK_CLOSE in turn.text and THINK_CLOSE not in text):
+        if stop is None:
             return None
-        same = parser.parse(turn.prompt, text, turn.request.callable_tools) == turn.reply
+        text = prompt[begin : stop.start()]
+        said = parser.parse(prompt[:begin], text, turn.request.callable_tools)
+        if self._model.keeps_reasoning:
+            same = _without_reasoning(said) in map(_without_reasoning, turn.echoes)
+        else:
+            same = said in turn.echoes
         return stop.start() if same else None
+
+    def _text_turn(self, request: Request, prompt: str) -> Turn:
+        """Continues the latest turn that `prompt` repeats up to its stop string or stop token,
+        apart from the white space around the reply."""
+        chat = self._model.chat
+        for turn in self._latest_first():
+            if not prompt.startswith(turn.prompt):
+                continue
+            whole = self._text_after(turn, turn.new.ids)
+            reply, stop = turn.text.strip(), whole[len(turn.text) :].strip()
+            rest = prompt[len(turn.prompt) :]
+            for part in filter(None, [reply, stop]):
+                if not rest.lstrip().startswith(part):
+                    break
+                rest = rest.lstrip().removeprefix(part)
+            else:
+                rest = rest.removeprefix(commonprefix([whole[len(whole.rstrip()) :], rest]))
+                # SentencePiece adds a space at the start of a text, but not after a special token.
+                mark = chat.stop_ids[:1]
+                ids = chat.encode(chat.decode(mark, special=True) + rest)[len(mark) :]
+                if prompt != turn.prompt:
+                    return Turn(request, prompt, [*turn.context, *turn.new.ids, *ids], turn)
+        return Turn(request, prompt, chat.encode_plain(prompt), None)
 
     def _count_prompt(self, turn: Turn) -> None:
         """The first request of a conversation is a prompt, and so not part of the token budget."""
-        if any(map(self._turn_of, turn.request.messages)):
+        if any(self._origin(one, index) for index, one in enumerate(turn.request.messages)):
             return
         tokens, limit = len(turn.context), self._model.max_prompt_tokens
         if tokens > limit and not self._turns:
@@ -261,34 +346,70 @@ class Recorder:
         # Concurrent requests may have used the budget meanwhile.
         ids = list(new.ids[: max(0, self._tokens_left(turn))])
         turn.stopped = new.finish == "stop" and len(ids) == len(new.ids)
-        turn.text = self._decode(turn.new.ids + ids)
-        if found := [at for stop in turn.request.stop if (at := turn.text.find(stop)) >= 0]:
+        turn.text = self._decode(turn, ids)
+        if any(stop in turn.text for stop in turn.request.stop):
             while len(ids) > 1 and self._has_stop(turn, ids[:-1]):
                 ids.pop()
-            turn.text, turn.stopped = turn.text[: min(found)], True
+            text = self._decode(turn, ids)
+            turn.stop_string = min((one for one in turn.request.stop if one in text), key=text.find)
+            turn.text, turn.stopped = text.partition(turn.stop_string)[0], True
         self._generated += len(ids)
         turn.new.extend(ids, new.logprobs, new.versions)
 
     def _has_stop(self, turn: Turn, ids: list[int]) -> bool:
-        text = self._decode(turn.new.ids + ids)
+        text = self._decode(turn, ids)
         return any(stop in text for stop in turn.request.stop)
 
-    def _decode(self, ids: list[int]) -> str:
+    def _decode(self, turn: Turn, more: list[int]) -> str:
+        ids = turn.new.ids + more
         ended = bool(ids) and ids[-1] in self._sampling.stop_ids
-        return self._model.chat.decode(ids[:-1] if ended else ids, special=True)
+        return self._text_after(turn, ids[:-1] if ended else ids)
+
+    def _text_after(self, turn: Turn, ids: list[int]) -> str:
+        """SentencePiece drops the space at the start of a text, which a plain completion needs."""
+        decode = self._model.chat.decode
+        before = [] if turn.request.text is None else turn.context[-1:]
+        return decode(before + ids, special=True).removeprefix(decode(before, special=True))
 
     def _record(self, turn: Turn) -> None:
-        turn.reply = self._model.parser.parse(turn.prompt, turn.text, turn.request.callable_tools)
+        if turn.request.text is None:
+            texts = dict.fromkeys([turn.text, turn.text + turn.stop_string])
+            parse, tools = self._model.parser.parse, turn.request.callable_tools
+            turn.echoes = [parse(turn.prompt, text, tools) for text in texts]
+        turn.reply = turn.echoes[0] if turn.echoes else Reply("", turn.text)
         # Mistral's templates take only ids of nine letters or digits.
         ids = ["".join(self._random.choices(string.ascii_letters, k=9)) for _ in turn.reply.calls]
         turn.message = turn.reply.message(ids)
-        if not turn.new.ids:
-            return
+        if turn.new.ids:
+            self._add_to_sample(turn)
+
+    def _discard(self, turn: Turn) -> None:
+        """Takes the turn out of the samples, and gives back what it used of the limits."""
+        self._begun = [one for one in self._begun if one is not turn]
+        self._generated -= len(turn.new.ids)
+        if not self.refused and turn.new.ids:
+            self.limit = ""
+        kept = [one for one in self._turns if one is not turn]
+        self._turns, self._samples, turn.sample = [], [], _Tokens()
+        for one in kept:
+            self._add_to_sample(one)
+
+    def _add_to_sample(self, turn: Turn) -> None:
         if turn.parent and turn.parent.ends_sample:
             turn.sample = turn.parent.sample
         else:
+            turn.sample = _Tokens()
             self._samples.append(turn.sample)
         masked = turn.context[len(turn.sample.ids) :]
         turn.sample.extend(masked, [0.0] * len(masked), ())
         turn.sample.extend(turn.new.ids, turn.new.logprobs, turn.new.versions)
         self._turns.append(turn)
+
+
+def _asks_the_same(one: Request, other: Request) -> bool:
+    return (one.messages, one.text) == (other.messages, other.text)
+
+
+def _without_reasoning(reply: Reply) -> Reply:
+    """With a template that has no field for reasoning, it is part of the content."""
+    return Reply("", reply.content.rpartition(THINK_CLOSE)[2].strip(), reply.calls)

@@ -1,0 +1,150 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What all APIs share. A request that cannot be served raises YetoError (E_DATA)."""
+
+import json
+import secrets
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from yeto.errors import YetoError
+from yeto.rl.agents.recorder import Request, Turn
+
+MODEL_NAME = "policy"
+Json = dict[str, Any]
+_STOP_STRINGS_MAX, _STOP_CHARACTERS_MAX = 16, 256
+_KINDS = {str: "a string", dict: "an object", list: "a list", bool: "true or false"}
+
+
+class Exchange(ABC):
+    """One request and its response, which is given whole or as a stream of events."""
+
+    fixed: Mapping[str, tuple[Any, ...]] = {}  # Parameters supported with these values only.
+    end_of_stream = ""
+
+    def __init__(self, body: Json, stored: Json) -> None:
+        """`stored` holds what later requests of the episode may refer to."""
+        self.body, self.stored = body, stored
+        self.id, self.created = secrets.token_hex(12), int(time.time())
+        self.vendor_tools: list[str] = []  # The types of the tools that are left out.
+        self.streams = member(body, "stream", bool, False)
+        self.template_arguments = member(body, "chat_template_kwargs", dict, {})
+        for name, values in self.fixed.items():
+            outer, _, key = name.rpartition(".")
+            value = (member(body, outer, dict, {}) if outer else body).get(key)
+            allowed = " or ".join([*map(json.dumps, values), "left out"])
+            check(name, value in (None, *values), f"{allowed} in training")
+        self.request = self.read()
+
+    @abstractmethod
+    def read(self) -> Request: ...
+
+    @abstractmethod
+    def response(self, turn: Turn) -> Json: ...
+
+    def first_events(self, turn: Turn) -> Iterator[Json]:
+        yield from ()
+
+    @abstractmethod
+    def text_events(self, text: str, is_reasoning: bool) -> Iterator[Json]:
+        """For the next piece of the reply. All reasoning comes before the content."""
+
+    @abstractmethod
+    def last_events(self, turn: Turn) -> Iterator[Json]:
+        """The tool calls and the end, after all text."""
+
+    def frame(self, event: Json) -> str:
+        name = f"event: {event['type']}\n" if "type" in event else ""
+        return f"{name}data: {json.dumps(event)}\n\n"
+
+    def max_tokens(self, *names: str) -> int | None:
+        for name in names:
+            if (most := self.body.get(name)) is not None:
+                check(name, type(most) is int and most > 0, "a positive integer")
+                return most
+        return None
+
+    def stop_strings(self, name: str) -> list[str]:
+        stop = self.body.get(name) or []
+        stop = stop if isinstance(stop, list) else [stop]
+        short = all(isinstance(one, str) and 0 < len(one) <= _STOP_CHARACTERS_MAX for one in stop)
+        expected = f"at most {_STOP_STRINGS_MAX} strings of 1 to {_STOP_CHARACTERS_MAX} characters"
+        check(name, short and len(stop) <= _STOP_STRINGS_MAX, expected)
+        return stop
+
+
+def check(name: str, is_valid: object, expected: str) -> None:
+    if not is_valid:
+        raise YetoError("E_DATA", f"{name} must be {expected}")
+
+
+def member(owner: Json, name: str, kind: type, default: Any = None) -> Any:
+    """Without a `default`, it is required."""
+    value = default if owner.get(name) is None else owner[name]
+    check(name, isinstance(value, kind), _KINDS[kind])
+    return value
+
+
+def objects(owner: Json, name: str) -> list[Json]:
+    values = member(owner, name, list, [])
+    check(name, all(isinstance(one, dict) for one in values), "a list of objects")
+    return values
+
+
+def parts(owner: Json, name: str) -> list[Json]:
+    """Of content that is a string or a list of typed parts."""
+    value = owner.get(name)
+    return [{"type": "text", "text": value}] if isinstance(value, str) else objects(owner, name)
+
+
+def text_of(content: list[Json]) -> str:
+    for part in content:
+        kind = member(part, "type", str, "text")
+        check("content", kind.rpartition("_")[2] == "text", f"text, not {kind:.40}")
+    return "\n".join(member(part, "text", str) for part in content)
+
+
+def role_of(message: Json) -> str:
+    """Most templates would silently leave out a message of the role `developer`."""
+    role = member(message, "role", str)
+    return "system" if role == "developer" else role
+
+
+def function_tool(name: str, tool: Json, parameters: Json) -> Json:
+    described = {"name": name, "description": member(tool, "description", str, "")}
+    return {"type": "function", "function": described | {"parameters": parameters}}
+
+
+class Conversation:
+    """Builds chat messages for an API that lists the parts of a turn one by one."""
+
+    def __init__(self) -> None:
+        self.messages: list[Json] = []
+        self._names: dict[str, str] = {}  # Of the tools, by the ids of their calls.
+
+    def add_text(self, role: str, text: str, key: str = "content") -> None:
+        check("role", role in ("system", "user", "assistant"), "system, user or assistant")
+        message = self._message(role)
+        message[key] = "\n\n".join(filter(None, [message.get(key), text]))
+
+    def add_reasoning(self, text: str) -> None:
+        self.add_text("assistant", text, "reasoning_content")
+
+    def add_call(self, call_id: str, name: str, arguments: str | Json) -> None:
+        if not isinstance(arguments, str):
+            arguments = json.dumps(arguments, ensure_ascii=False)
+        function = {"name": name, "arguments": arguments}
+        call = {"id": call_id, "type": "function", "function": function}
+        self._message("assistant").setdefault("tool_calls", []).append(call)
+        self._names[call_id] = name
+
+    def add_result(self, call_id: str, text: str) -> None:
+        check("the id of a tool's result", call_id in self._names, "that of an earlier call")
+        result = {"tool_call_id": call_id, "name": self._names[call_id], "content": text}
+        self.messages.append({"role": "tool", **result})
+
+    def _message(self, role: str) -> Json:
+        if not self.messages or self.messages[-1]["role"] != role:
+            self.messages.append({"role": role, "content": ""})
+        return self.messages[-1]

@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Anthropic's Messages API."""
+
+import json
+from collections.abc import Iterator
+
+from yeto.rl.agents.apis.base import (
+    MODEL_NAME,
+    Conversation,
+    Exchange,
+    Json,
+    check,
+    function_tool,
+    member,
+    objects,
+    parts,
+    role_of,
+    text_of,
+)
+from yeto.rl.agents.recorder import Request, Turn
+
+_SIGNATURE = "unsigned"  # Clients may drop a thinking block that has none.
+
+
+class Messages(Exchange):
+    fixed = {
+        "tool_choice.type": ("auto", "none"),
+        "output_config.format": (),
+        "output_format": (),
+        "mcp_servers": ([],),
+    }
+    _index, _open = -1, ""  # The stream's current block and its type.
+
+    def read(self) -> Request:
+        conversation = Conversation()
+        if system := text_of(parts(self.body, "system")):
+            conversation.add_text("system", system)
+        for message in objects(self.body, "messages"):
+            for block in parts(message, "content"):
+                _add_block(conversation, role_of(message), block)
+        roles = [one["role"] for one in conversation.messages if one["role"] != "system"]
+        expected = "a list that ends with the user's message; a reply cannot be prefilled"
+        check("messages", roles and roles[-1] != "assistant", expected)
+        thinking = member(self.body, "thinking", dict, {}).get("type", "disabled")
+        return Request(
+            conversation.messages,
+            list(self._tools()) or None,
+            member(self.body, "tool_choice", dict, {}).get("type") != "none",
+            self.max_tokens("max_tokens"),
+            self.stop_strings("stop_sequences"),
+            self.template_arguments,
+            hides_reasoning=thinking == "disabled",  # Such agents read `content[0].text`.
+        )
+
+    def _tools(self) -> Iterator[Json]:
+        for tool in objects(self.body, "tools"):
+            if (kind := member(tool, "type", str, "custom")) == "custom":
+                schema = member(tool, "input_schema", dict)
+                yield function_tool(member(tool, "name", str), tool, schema)
+            else:
+                self.vendor_tools.append(kind)
+
+    def response(self, turn: Turn) -> Json:
+        reply = turn.reply
+        blocks: list[Json] = []
+        if reply.reasoning and not self.request.hides_reasoning:
+            blocks += [{"type": "thinking", "thinking": reply.reasoning, "signature": _SIGNATURE}]
+        if reply.content or not reply.calls:
+            blocks += [{"type": "text", "text": reply.content}]
+        calls = zip(reply.calls, turn.message.get("tool_calls", ()), strict=True)
+        for (name, arguments), call in calls:
+            blocks += [{"type": "tool_use", "id": call["id"], "name": name, "input": arguments}]
+        reason = "tool_use" if reply.calls else "stop_sequence" if turn.stop_string else "end_turn"
+        return {
+            "id": f"msg_{self.id}",
+            "type": "message",
+            "role": "assistant",
+            "model": MODEL_NAME,
+            "content": blocks,
+            "stop_reason": reason if turn.stopped else "max_tokens",
+            "stop_sequence": turn.stop_string or None,
+            "usage": {"input_tokens": len(turn.context), "output_tokens": len(turn.new.ids)},
+        }
+
+    def first_events(self, turn: Turn) -> Iterator[Json]:
+        message: Json = self.response(turn) | {"content": [], "stop_reason": None}
+        yield {"type": "message_start", "message": message}
+
+    def text_events(self, text: str, is_reasoning: bool) -> Iterator[Json]:
+        if is_reasoning and self.request.hides_reasoning:
+            yield {"type": "ping"}
+            return
+        kind = "thinking" if is_reasoning else "text"
+        if self._open != kind:
+            signature = {"signature": ""} if is_reasoning else {}
+            yield from self._start({"type": kind, kind: "", **signature})
+        yield self._delta(kind, {kind: text})
+
+    def last_events(self, turn: Turn) -> Iterator[Json]:
+        message = self.response(turn)
+        for block in message["content"][self._index + 1 :]:
+            if block["type"] == "tool_use":
+                yield from self._start(block | {"input": {}})
+                yield self._delta("input_json", {"partial_json": json.dumps(block["input"])})
+            else:
+                yield from self._start(block)
+        yield from self._stop()
+        delta = {key: message[key] for key in ("stop_reason", "stop_sequence")}
+        yield {"type": "message_delta", "delta": delta, "usage": message["usage"]}
+        yield {"type": "message_stop"}
+
+    def _start(self, block: Json) -> Iterator[Json]:
+        yield from self._stop()
+        self._index, self._open = self._index + 1, block["type"]
+        yield {"type": "content_block_start", "index": self._index, "content_block": block}
+
+    def _delta(self, kind: str, fields: Json) -> Json:
+        delta = {"type": f"{kind}_delta", **fields}
+        return {"type": "content_block_delta", "index": self._index, "delta": delta}
+
+    def _stop(self) -> Iterator[Json]:
+        if self._open == "thinking":
+            yield self._delta("signature", {"signature": _SIGNATURE})
+        if self._open:
+            yield {"type": "content_block_stop", "index": self._index}
+
+
+def _add_block(conversation: Conversation, role: str, block: Json) -> None:
+    match role, block.get("type"):
+        case "assistant", "thinking":
+            conversation.add_reasoning(member(block, "thinking", str))
+        case "assistant", "tool_use":
+            name, arguments = member(block, "name", str), member(block, "input", dict)
+            conversation.add_call(member(block, "id", str), name, arguments)
+        case "user", "tool_result":
+            text = text_of(parts(block, "content"))
+            conversation.add_result(member(block, "tool_use_id", str), text)
+        case _:
+            conversation.add_text(role, text_of([block]))
