@@ -50,6 +50,8 @@ def _expect_curves(page, run, status):
     ):
         logged = [[one["step"], pytest.approx(one["rl"][key], rel=1e-4)] for one in run.rounds()]
         assert curves(page, title)[label] == logged, title
+    scores = page.locator('[data-key="Scores of the last round"] tbody tr').first.inner_text()
+    assert scores.split()[0] == "score" and scores.split()[2:] == ["4", "32", "0"]
     newest = page.locator('[data-key="Policy releases"] tbody tr').first.inner_text()
     assert run.events("rl_release")[-1]["weights"][:16] in newest
 

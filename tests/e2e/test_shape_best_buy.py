@@ -16,7 +16,7 @@ __all__ = ["cloud", "lab", "model"]  # fixtures
 NINE_B = ("--model=qwen35-9b", "--budget=40")
 QLORA_70B = ("--model=llama31-70b", "--base-quantization=nf4", "--budget=40")
 FLUX = ("--model-kind=diffusion", "--model=flux", "--budget=40")
-RL = ("--training-mode=rl", "--model=qwen3-8b", "--budget=50")
+RL = ("--training-mode=rl", "--model=qwen3-8b", "--rollout-max-response-len=512", "--budget=50")
 
 
 def gpus(plan):

@@ -117,7 +117,12 @@ class AlgorithmSpec:
 
 _KEYS = {one.name: one for one in fields(AlgorithmSpec) if one.metadata}
 _KL_IN_REWARD = {"kl_placement": "reward", "kl_estimator": "k1"}
-_RECIPE_2 = {"gae_lambda": 0.95, "dual_clip": 0.0, "kl_clamp": 0.0, "gspo_per_token": False}
+_RECIPE_2: dict[str, Any] = {
+    "gae_lambda": 0.95,
+    "dual_clip": 0.0,
+    "kl_clamp": 0.0,
+    "gspo_per_token": False,
+}
 _PRESETS: dict[str, dict[str, Any]] = {
     "grpo": {},
     "dr_grpo": {"advantage": "dr_grpo", "aggregation": "constant"},
