@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Environments of the real verifiers library. Each test runs this file with only loopback."""
 
+import asyncio
 import json
 import os
 import subprocess
@@ -12,14 +13,16 @@ from engine_envs import LOOPBACK_ONLY, install
 from rl_agent_fixtures import ScriptedEngine, agent_options, make_chat, run_episodes
 
 from yeto.errors import YetoError
-from yeto.rl.agents import check_agent
+from yeto.rl.agents import check_agent, open_agent, verifiers_player
+from yeto.rl.ports import Sampling
+from yeto.rl.samples import Prompt
 
 pytestmark = pytest.mark.slow(reason="installs three releases of verifiers")
 END = "<|im_end|>"
 CALL = '<tool_call>{"name": "multiply", "arguments": {"a": 6, "b": 7}}</tool_call>'
 
 WITH_RUBRIC = '''
-import os
+import os, time
 import verifiers as vf
 from datasets import Dataset
 from math_verify import parse, verify
@@ -31,6 +34,9 @@ def multiply(a: int, b: int) -> int:
 async def correct(completion, answer):
     if (text := completion[-1]["content"]) == "crash":
         os._exit(1)
+    if text == "hang":
+        open("hung", "w").close()
+        time.sleep(9999)
     return float(verify(parse(answer), parse(text or "")))  # This needs the main thread.
 
 def shortest(completions) -> list[float]: ...
@@ -117,6 +123,20 @@ def check_rubric():
     assert text.count("Be brief.") == 1 and "<tool_response>\n42" in text, text
     with pytest.raises(YetoError, match="shortest scores a whole group"):
         plan(name, "grouped=true")
+    asyncio.run(check_hang(name))
+
+
+async def check_hang(name):
+    verifiers_player._CANCEL_SECONDS, chat = 0, make_chat("qwen")
+    engine = ScriptedEngine(chat, [f"hang{END}", f"42{END}", f"42{END}"])
+    task = Prompt([], "6 * 7?", {"answer": "42"}, "rows:1"), Sampling(99, chat.stop_ids)
+    async with open_agent(agent_options(rl_env=name, rl_episode_timeout=300), engine, chat) as one:
+        hung = asyncio.create_task(one.run(*task))
+        while not (Path("hung").exists() or hung.done()):
+            await asyncio.sleep(0.05)
+        assert hung.cancel()
+        await one.run(*task)  # It may still reach the old process, and fail with it.
+        assert (await one.run(*task)).reward == 1
 
 
 def check_taskset():
