@@ -33,10 +33,10 @@ class RubricAdapter:
         import openai
         import verifiers
 
+        self._env = environment
         if not isinstance(environment, getattr(verifiers, "Environment", ())):
             what = f"it gives a {type(environment).__name__}, not an Environment of verifiers"
             raise YetoError("E_CONFIG", what, hint="with verifiers 0.4, name the Taskset class")
-        self._env: Any = environment
         rubric = self._env.rubric
         if grouped := [f for f in rubric._get_reward_funcs() if rubric._is_group_func(f)]:
             what = f"its reward {grouped[0].__name__} scores a whole group"
