@@ -156,6 +156,12 @@ def same_update(flags, base, folder):
                 cuts = snapshots(base, folder)
                 cuts.save(state, {"steps": 1, "tokens": 1}, Exchange())
                 cuts.finish()
+        if trainer.release_kind == "adapter":
+            earlier, sample = open_plain(base, folder / "1"), samples_of(groups)[0]
+            adapter = [trained(earlier)[name].numpy() for name in trainer.parameters().names]
+            (scores,) = trainer.forward_with(adapter, [sample])
+            expected = plain_pass(earlier, sample, WARM)[0].tolist()
+            assert scores.logprobs == pytest.approx(expected, abs=5e-5)
         expect_scores(trainer, released, samples_of(groups))
         expect_scores(trainer, open_plain(base), samples_of(groups), reference=True)
         with trainer.gathered(folder):

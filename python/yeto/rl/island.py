@@ -28,6 +28,7 @@ from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
 from yeto.rl.prompts import Prompts
+from yeto.rl.reference import REFERENCE_FILE, reference_file, starting_adapter
 from yeto.rl.releases import Publisher
 from yeto.rl.releases.handover import Handover
 from yeto.rl.releases.manifest import release_keys, version_of
@@ -103,6 +104,8 @@ class TrainerIsland:
         loop, stop, sync = self._loop, self._process.stop, self._sync
         cut = self._checkpointer.find()
         try:
+            if self._spec.kl_coef:
+                self._set_reference(cut)
             self._join(cut)
             self._note_restart()
             if sync.several:
@@ -195,6 +198,13 @@ class TrainerIsland:
             cut.tensors[PARAMS] = self._parameters.adopt(cut.tensors[PARAMS])
         names, rank = self._parameters.names, self._ranks.rank
         self._trainer.load_state_dict(trainer_state_in(cut, names, rank))
+
+    def _set_reference(self, cut: State | None) -> None:
+        adapter = self._updater.reference = starting_adapter(self._options, self._parameters, cut)
+        name = "the base model" if adapter is None else "the adapter that the run started from"
+        log.info(f"the reference of the KL penalty is {name}")
+        if adapter is not None and self._ranks.rank == 0:
+            self._loop.cut_files[REFERENCE_FILE] = reference_file(self._parameters, adapter)
 
     def _join(self, cut: State | None) -> None:
         """The only trainer continues from its cut. One of several takes the optimizer's state and

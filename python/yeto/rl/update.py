@@ -33,7 +33,7 @@ class UpdateReport:
     loss: float | None = None
     grad_norm: float | None = None
     clip_fraction: float | None = None
-    kl: float | None = None  # Per token, to the base model, before the round.
+    kl: float | None = None  # Per token, to the starting policy, before the round.
     mismatch: float | None = None
     has_variance: bool = False
 
@@ -81,6 +81,7 @@ class Updater:
     ) -> None:
         """With `islands`, every optimizer step is that of their joint batch."""
         self.first_monitored = 0  # Earlier versions may have had other weights for the engine.
+        self.reference: Sequence[np.ndarray] | None = None  # An adapter, or else the base model.
         self._islands = islands
         self._options, self._spec, self._trainer = options, spec, trainer
         self.monitor = MismatchMonitor(options, trainer.tolerance, quiet=ranks.rank != 0)
@@ -109,9 +110,7 @@ class Updater:
             return UpdateReport(mismatch=self._check_mismatch(samples, version))
 
         if spec.kl_coef and samples:
-            found = self._trainer.forward([one.sample for one in samples], reference=True)
-            for one, scores in zip(samples, found, strict=True):
-                one.reference = scores.logprobs
+            self._set_reference(samples)
         if spec.has_values or (spec.kl_coef and spec.kl_placement == "reward"):
             self._set_old(samples)
         self._set_advantages(rewarded)
@@ -169,6 +168,15 @@ class Updater:
             or spec.loss_function
             or sample.advantages.any()
         )
+
+    def _set_reference(self, samples: Sequence[TrainingSample]) -> None:
+        plain = [one.sample for one in samples]
+        if self.reference is None:
+            found = self._trainer.forward(plain, reference=True)
+        else:
+            found = self._trainer.forward_with(self.reference, plain)
+        for one, scores in zip(samples, found, strict=True):
+            one.reference = scores.logprobs
 
     def _set_old(self, samples: Sequence[TrainingSample]) -> None:
         found = self._trainer.forward([one.sample for one in samples]) if samples else []

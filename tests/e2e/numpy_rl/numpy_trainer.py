@@ -40,7 +40,8 @@ class NumpyPolicyTrainer(NumpyAdapter, PolicyTrainer):
 
     def __init__(self, options, ranks, spec):
         refuse_unsupported(options, SUPPORTS)
-        assert spec.loss == "clipped" and not (spec.kl_coef or spec.has_values), "use PyTorch"
+        kl_in_loss = spec.kl_coef and spec.kl_placement == "loss"
+        assert spec.loss == "clipped" and not (kl_in_loss or spec.has_values), "use PyTorch"
         NumpyAdapter.__init__(self, options)
         self.ranks, self.spec, self.tolerance = ranks, spec, tolerance_for(options, float32=True)
         self.policy = Policy(self.base.path)

@@ -59,7 +59,7 @@ class TrainingSample:
     advantages: Floats
     weight: float = 1.0  # Of each token's loss.
     old: Scores | None = None  # Before the round's first step. None: this is that step.
-    reference: Floats | None = None  # The base model's log-probs, if there is a KL penalty.
+    reference: Floats | None = None  # The starting policy's log-probs, if there is a KL penalty.
     returns: Floats | None = None  # What the value head should predict.
 
 
@@ -84,6 +84,19 @@ class PolicyTrainer(TrainerBase):
     @abstractmethod
     def forward(self, samples: Sequence[Sample], reference: bool = False) -> list[Scores]:
         """The scores under the policy, or under the base model."""
+
+    def forward_with(
+        self, adapter: Sequence[np.ndarray], samples: Sequence[Sample]
+    ) -> list[Scores]:
+        """The scores under another LoRA adapter, given as float32 arrays like the tensors of
+        `parameters`. Call it only before the first `forward_backward` of a round."""
+        self.parameters().swap(adapter)
+        self.weights_changed()
+        try:
+            return self.forward(samples)
+        finally:
+            self.parameters().swap(adapter)
+            self.weights_changed()
 
     @abstractmethod
     def forward_backward(self, samples: Sequence[TrainingSample]) -> list[Scores]:
