@@ -438,12 +438,6 @@ def test_flags_that_cannot_work_are_refused_before_launch(fake, flags, message):
     assert raised.value.hint
 
 
-def test_vllm_on_cpu_is_refused_for_a_model_with_experts(fake):
-    fake.policy(0, is_adapter=False, num_experts=4)
-    with pytest.raises(YetoError, match="mixture-of-experts"):
-        plan(fake, "--rollout-engine", "vllm", "--rollout-python", str(fake.python))
-
-
 def test_the_plan_names_engine_environment_and_command(fake):
     assert engine_name(engine_options(fake.base)) == "hf"
     assert "-m yeto.rl.engines.hf_server" in plan(fake)

@@ -48,6 +48,12 @@ def test_vllm_applies_every_module_of_a_qwen3_5_adapter(tmp_path, monkeypatch):
     run_isolated(script, engine_envs.engine_python("vllm"), tmp_path)
 
 
+@slow
+def test_vllm_serves_adapters_and_new_weights_of_a_mixture_of_experts(tmp_path):
+    script = os.path.join(os.path.dirname(__file__), "rl_expert_engine.py")
+    run_isolated(script, engine_envs.engine_python("vllm"), tmp_path)
+
+
 def run_isolated(*arguments):
     command = [sys.executable, *arguments]
     tests = os.path.dirname(os.path.dirname(__file__))

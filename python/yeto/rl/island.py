@@ -108,8 +108,9 @@ class TrainerIsland:
                 self._set_reference(cut)
             self._join(cut)
             self._note_restart()
+            self._updater.history.first_version = self._ranks.first(self._next_new_version)
             if sync.several:
-                self._updater.first_monitored = self._ranks.first(self._next_new_version)
+                self._updater.first_monitored = self._updater.history.first_version
             if self._ranks.rank == 0:
                 self._open_store(cut.blobs.get(BUFFER_FILE) if cut else None)
             del cut

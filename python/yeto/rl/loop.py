@@ -22,6 +22,7 @@ from yeto.learner.signals import Preempted
 from yeto.rl.best import BestPolicy
 from yeto.rl.buffer import BufferStatus
 from yeto.rl.elastic.link import Moved, SupervisorLink
+from yeto.rl.probe import Prober
 from yeto.rl.prompts import Prompts
 from yeto.rl.round_statistics import (
     RoundStatistics,
@@ -38,7 +39,6 @@ from yeto.rl.update import Updater, UpdateReport
 from yeto.rl.worker import WorkerThread
 
 BUFFER_FILE = "buffer.bin"  # What makes a snapshot a cut.
-_PROBE_TOKENS = 16
 _SHARE_SECONDS = 5.0  # How long the other ranks wait for a word from rank 0.
 _STOP_SECONDS = 10.0  # How long a stopped run waits for the final evaluation.
 _FINAL_SECONDS = 1800.0  # How long a finished run waits for it while no rollout worker is working.
@@ -96,6 +96,7 @@ class RoundLoop:
         self._is_concluding = False
         self._started = self._waiting_since = time.monotonic()
         self._first_round = 0
+        self._prober = Prober(parts.trainer)
         self._sync = parts.sync
         parts.sync.on_wait = self.report
 
@@ -109,6 +110,7 @@ class RoundLoop:
             **{one.name: facts.get(one.name, one.default) for one in fields(Counts)}
         )
         self.counts.rounds_without_variance = 0  # A resumed run gets another chance.
+        self._prober.restore(facts)
         self._last_cut = self._first_round = self.counts.steps
 
     def run(self) -> str:
@@ -167,7 +169,7 @@ class RoundLoop:
         if self.supply is not None:
             files[BUFFER_FILE] = self._cuts[self._last_cut] = self.supply.buffer.state()
         state = self._parts.trainer.state_dict()
-        facts = asdict(self.counts) | {"joined_at": self.joined_at}
+        facts = asdict(self.counts) | {"joined_at": self.joined_at} | self._prober.state()
         self._parts.checkpointer.save(state, facts, self._sync.saved(), files)
 
     def release_segments(self, finished: bool = False) -> None:
@@ -318,6 +320,7 @@ class RoundLoop:
             rate = self._advance_schedule()
             update = UpdateReport(has_variance=True)
             if version >= self._sync.merged_rounds:
+                self._prober.before_update(groups)
                 update = self._parts.updater.run(groups, version, rate)
             counts.steps += 1
             counts.optimizer_steps += update.steps
@@ -363,6 +366,7 @@ class RoundLoop:
                 "kl": update.kl,
                 "clip_fraction": update.clip_fraction,
                 "mismatch": update.mismatch,
+                "rollout_gap": update.rollout_gap,
                 "mismatch_limit": self._parts.updater.monitor.limit,
                 "mismatch_non_finite": self._parts.updater.monitor.is_non_finite,
             }
@@ -390,8 +394,7 @@ class RoundLoop:
         if self.supply is not None:
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir(parents=True)
-        ids = list(self._parts.prompts.at(0).ids)
-        probe = self._parts.trainer.export(folder, (ids * _PROBE_TOKENS)[:_PROBE_TOKENS])
+        probe = self._prober.export(folder, self._parts.prompts.at(0).ids)
         if self._options.rl_placement == "colocated":
             self._parts.trainer.free_memory()
             self._process.ranks.gather(None)  # The release wakes the engine on all devices.

@@ -10,8 +10,10 @@ from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.rl.samples import Sample
-from yeto.rl.trainers.port import Scores, Tolerance
+from yeto.rl.trainers.port import PolicyTrainer, Scores, Tolerance
 
+MONITOR_SAMPLES = 2  # So many are scored for the monitor if training scores no current one.
+_HISTORY_BYTES_MAX = 2 << 30
 _CAUSES = (
     "likely causes: the engine serves other weights or a lower precision than the trainer, it "
     "samples with other settings (see --rollout-engine-arg), or it has other kernels"
@@ -24,6 +26,49 @@ def is_current(sample: Sample, version: int) -> bool:
     return all(span.version == version for span in sample.versions)
 
 
+def mean_gap(scored: Sequence[tuple[Sample, Scores]]) -> float:
+    """The mean absolute difference to the engine's log-probs; infinite if one is not finite."""
+    gaps = [scores.truncated - sample.logprobs[sample.loss_mask] for sample, scores in scored]
+    return float(np.nan_to_num(np.abs(np.concatenate(gaps)).mean(), nan=np.inf, posinf=np.inf))
+
+
+class AdapterHistory:
+    """Host copies of the last versions of an adapter. Engines that run ahead of the trainer deliver
+    only samples of those, whose gap to the current policy is no sign of a fault."""
+
+    def __init__(self, options: Options, trainer: PolicyTrainer) -> None:
+        self.first_version = 0  # An earlier process published those below, perhaps with other bits.
+        self._trainer = trainer
+        self._age = options.rl_max_policy_age if options.tuning == "lora" else 0
+        self._adapters: dict[int, list[np.ndarray]] = {}
+
+    def remember(self, version: int) -> None:
+        """Call it while the trainer has the weights of `version`."""
+        if not self._age or version < self.first_version:
+            return
+        self._adapters = {v: one for v, one in self._adapters.items() if v > version - self._age}
+        parameters = self._trainer.parameters()
+        if 4 * parameters.trainable * (len(self._adapters) + 1) <= _HISTORY_BYTES_MAX:
+            self._adapters[version] = [np.empty(t.shape, np.float32) for t in parameters.tensors]
+            parameters.copy_to(self._adapters[version])
+
+    def score(self, samples: Sequence[Sample]) -> tuple[list[tuple[Sample, Scores]], int]:
+        """A few samples, as far as one version generated them, with their scores under that
+        version, and its number. There are none if no such version is kept."""
+        for version in sorted(self._adapters, reverse=True):
+            own = [one for one in samples if one.versions and one.versions[0].version == version]
+            if own := [_first_span(one) for one in own[:MONITOR_SAMPLES]]:
+                scores = self._trainer.forward_with(self._adapters[version], own)
+                return list(zip(own, scores, strict=True)), version
+        return [], 0
+
+
+def _first_span(sample: Sample) -> Sample:
+    span = next(one for one in sample.versions if one.end > one.begin)
+    arrays = sample.ids[: span.end], sample.loss_mask[: span.end], sample.logprobs[: span.end]
+    return Sample(*arrays, [span])
+
+
 class MismatchMonitor:
     def __init__(self, options: Options, tolerance: Tolerance, quiet: bool) -> None:
         self._action = options.rl_mismatch
@@ -33,12 +78,11 @@ class MismatchMonitor:
         self._reported = math.inf if quiet else 0.0
 
     def check(self, scored: Sequence[tuple[Sample, Scores]], version: int) -> float | None:
-        """The mean absolute difference, or None if it is unknown. The samples are current. Raises
-        YetoError (E_MODEL) above the limit under --rl-mismatch stop."""
+        """The mean absolute difference, or None if it is unknown. The scores are of the version
+        that generated the samples. Raises YetoError (E_MODEL) for --rl-mismatch stop."""
         if not scored:
             return None
-        gaps = [scores.truncated - sample.logprobs[sample.loss_mask] for sample, scores in scored]
-        gap = float(np.nan_to_num(np.abs(np.concatenate(gaps)).mean(), nan=np.inf, posinf=np.inf))
+        gap = mean_gap(scored)
         if gap > self.limit:
             self._report(gap, version)
         self.is_non_finite = not math.isfinite(gap)

@@ -9,6 +9,9 @@ from typing import Protocol
 
 from yeto.rl.samples import Episode, Prompt, VersionSpan
 
+PROBE_TOKENS = 256
+PROBE_CHANGE = 1e-3  # A change of the trainer's log-probs that every engine must show too.
+
 
 @dataclass(frozen=True)
 class Sampling:
@@ -37,6 +40,7 @@ class Probe:
     ids: Sequence[int]
     logprobs: Sequence[float]
     tolerance: float  # Of the mean absolute difference.
+    is_trained: bool = False  # Training has changed them, so the base model must not pass.
 
 
 @dataclass(frozen=True)

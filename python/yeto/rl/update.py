@@ -2,7 +2,7 @@
 """One training round, for every backend: advantages, the mismatch check and the optimizer steps."""
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import fmean
 
 import numpy as np
@@ -14,13 +14,10 @@ from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult
 from yeto.rl.algorithms import AlgorithmSpec, advantages
 from yeto.rl.algorithms.advantages import Floats
-from yeto.rl.mismatch import MismatchMonitor, is_current
+from yeto.rl.mismatch import MONITOR_SAMPLES, AdapterHistory, MismatchMonitor, is_current, mean_gap
 from yeto.rl.samples import Episode, Group, Sample
 from yeto.rl.strict import StrictSync
 from yeto.rl.trainers.port import PolicyTrainer, Scores, TrainingSample
-
-# The monitor scores so many samples itself if training does not score a current one.
-_MONITOR_SAMPLES = 2
 
 
 @dataclass(frozen=True)
@@ -36,6 +33,7 @@ class UpdateReport:
     kl: float | None = None  # Per token, to the starting policy, before the round.
     mismatch: float | None = None
     has_variance: bool = False
+    rollout_gap: float | None = None  # As `mismatch`, but with the effect of the policy lag.
 
 
 class _Episode:
@@ -85,6 +83,7 @@ class Updater:
         self._islands = islands
         self._options, self._spec, self._trainer = options, spec, trainer
         self.monitor = MismatchMonitor(options, trainer.tolerance, quiet=ranks.rank != 0)
+        self.history = AdapterHistory(options, trainer)
         self._guard = NonFiniteGuard(options.nan_policy)
 
     @property
@@ -95,13 +94,31 @@ class Updater:
     def run(self, groups: Sequence[Group], version: int, lr: float) -> UpdateReport:
         """Trains the policy of `version` on `groups`, which all ranks get. Raises YetoError for
         --rl-mismatch stop, before any weight changes, and for --nan-policy."""
-        spec, islands = self._spec, self._islands
+        spec = self._spec
         rewarded = [
             [_Episode(one, spec) for one in group.episodes if one.reward is not None]
             for group in groups
         ]
         rewarded = [[one for one in group if one.length] for group in rewarded]
         rewarded = [group for group in rewarded if len(group) >= spec.min_rewarded_episodes]
+        samples = [one for group in rewarded for episode in group for one in episode.samples]
+        earlier = None
+        if not any(is_current(one.sample, version) for one in samples):
+            earlier = self.monitor.check(*self.history.score([one.sample for one in samples]))
+        self.history.remember(version)
+        report = self._train(rewarded, version, lr)
+        scored = [(one.sample, one.old) for one in samples if one.old]
+        gap = mean_gap(scored) if scored else np.inf
+        return replace(
+            report,
+            mismatch=report.mismatch if earlier is None else earlier,
+            rollout_gap=gap if np.isfinite(gap) else None,
+        )
+
+    def _train(
+        self, rewarded: Sequence[Sequence[_Episode]], version: int, lr: float
+    ) -> UpdateReport:
+        spec, islands = self._spec, self._islands
         episodes = [episode for group in rewarded for episode in group]
         samples = [one for episode in episodes for one in episode.samples]
         compared = rewarded if spec.compares_in_groups else [episodes]
@@ -188,7 +205,7 @@ class Updater:
             return None
         current = [one for one in samples if is_current(one.sample, version)]
         if all(one.old is None for one in current):
-            self._set_old(current[:_MONITOR_SAMPLES])
+            self._set_old(current[:MONITOR_SAMPLES])
         return self.monitor.check([(one.sample, one.old) for one in current if one.old], version)
 
     def _token_rewards(self, episode: _Episode) -> Floats:

@@ -24,11 +24,11 @@ from yeto.learner.log import log
 from yeto.rl.engines.launcher import Address, Launcher, hint_for, was_bad_luck
 from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
 from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment, engine_name
+from yeto.rl.engines.weight_check import WeightCheck, WrongWeights
 from yeto.rl.engines.weights import Weights, merge_adapter
 from yeto.rl.ports import Generation, Policy, Sampling
 from yeto.rl.samples import VersionSpan
 
-_PROBE_CHANGE = 1e-3  # A change of the trainer's log-probs that every engine must show too.
 _SLOW_CPU_FLOPS, _SLOW_GPU_FLOPS = 5e9, 1e13
 _COMPILE_SECONDS = 300  # Engines compile a kernel whenever a batch first needs it.
 
@@ -54,10 +54,6 @@ class Limits:
             load_seconds=self.load_seconds + settings.read_seconds,
             prefill_seconds=prefill + (0 if settings.on_cpu else _COMPILE_SECONDS),
         )
-
-
-class _WrongWeights(ServerError):
-    pass
 
 
 class _ModelChanged(Exception):
@@ -353,25 +349,12 @@ class Pool:
             self._model = model
         return Weights(policy, folder, None)
 
-    async def _activate(self, server: Server, weights: Weights, restore_base: bool) -> None:
+    async def _activate(
+        self, server: Server, check: WeightCheck, weights: Weights, restore_base: bool
+    ) -> None:
+        await check.before_load(weights.policy)
         await server.load(weights.model or (self._model if restore_base else None), weights.adapter)
-        if (probe := weights.policy.probe) is None:
-            return
-        ids = [int(token) for token in probe.ids[: self._settings.context - 1]]
-        found, expected = await server.score(ids), probe.logprobs[: len(ids) - 1]
-        before, server.last_probe = server.last_probe, (found, expected)
-        # In 16 bits, the tolerance is wider than an update, so a load without effect would pass.
-        if before and found == before[0] and _mean_gap(expected, before[1]) > _PROBE_CHANGE:
-            raise _WrongWeights(
-                f"gives the log-probs of its earlier weights, and so other log-probs than the "
-                f"trainer for policy version {weights.policy.version}"
-            )
-        if not (gap := _mean_gap(found, expected)) <= probe.tolerance:
-            raise _WrongWeights(
-                f"computes other log-probs than the trainer for policy version "
-                f"{weights.policy.version}: they differ by {gap:.3g} on average, and "
-                f"{probe.tolerance:.3g} is allowed"
-            )
+        await check.after_load(weights.policy)
 
     # The life of a server
 
@@ -407,7 +390,7 @@ class Pool:
                     failure = await self._explain(slot, address, error)
                     # Another start does not help a server that has never worked.
                     hopeless = slot.state == "starting" and not was_bad_luck(failure.what)
-                    hopeless |= isinstance(error, _WrongWeights) and not slot.activations
+                    hopeless |= isinstance(error, WrongWeights) and not slot.activations
                 finally:
                     slot.close_streams()
                     slot.server, slot.failure, slot.asleep = None, None, False
@@ -434,7 +417,7 @@ class Pool:
 
     async def _explain(self, slot: _Slot, address: Address, error: ServerError) -> YetoError:
         what, where = f"{slot.name} {error}", address.url
-        if isinstance(error, _WrongWeights):
+        if isinstance(error, WrongWeights):
             hint = "this engine may not support the model or its adapter; try --rollout-engine hf"
             return YetoError("E_MODEL", what, hint=hint)
         hint = "start it with the command that --dry-run shows, and put its key in YETO_ENGINE_KEY"
@@ -472,13 +455,14 @@ class Pool:
     async def _follow(self, slot: _Slot, server: Server, address: Address, model: Path) -> None:
         """Brings the server to the state that the pool wants, whenever that changes."""
         seconds, has_base = self._limits.load_seconds, True
+        check = WeightCheck(server, bool(address.child) and model == self._settings.base)
         while True:
             weights = self._weights
             if slot.failure:
                 raise slot.failure
             if self._asleep and self._settings.sleeps and not slot.asleep:
                 await _within(seconds, "free its memory", server.sleep())
-                slot.asleep = True
+                slot.asleep, check.has_base = True, False
             elif self._asleep or weights is None or slot.serving is weights:
                 await self._changed.wait()
                 continue
@@ -488,7 +472,7 @@ class Pool:
                 slot.asleep = False
                 await _within(seconds, "wake up", server.wake())
             else:
-                await _within(seconds, "load", self._activate(server, weights, not has_base))
+                await _within(seconds, "load", self._activate(server, check, weights, not has_base))
                 has_base = weights.model is None
                 slot.activations += 1
                 slot.serving = weights if weights is self._weights and not self._asleep else None
@@ -511,7 +495,3 @@ class Pool:
             allowed = limits.silence_seconds if events else limits.load_seconds
             if silent >= round((allowed + limits.prefill_seconds) / interval):
                 raise ServerError(f"has generated nothing for {silent * interval:g} s")
-
-
-def _mean_gap(first: Sequence[float], second: Sequence[float]) -> float:
-    return sum(abs(a - b) for a, b in zip(first, second, strict=True)) / max(len(first), 1)

@@ -18,6 +18,7 @@ from yeto.rl.ports import Sampling
 KEY_VARIABLE = "YETO_ENGINE_KEY"
 # For the engines' own time-outs, which a large model exceeds. The pool watches the servers.
 NO_TIMEOUT_SECONDS = 86400
+_PROJECTIONS = {f"{name}_proj" for name in ("q", "k", "v", "o", "gate", "up", "down")}
 Tokens = list[tuple[int, float]]  # Ids with their log-probs.
 
 
@@ -37,6 +38,7 @@ class Server(ABC):
     reserved: ClassVar[tuple[str, ...]] = ()  # Arguments that users may not override.
     # It adapts all linear layers of these models, under the names that PEFT uses.
     lora_models: ClassVar[tuple[str, ...]] = ("llama", "mistral", "qwen2", "qwen3", "gemma2")
+    lora_lists: ClassVar[bool] = False  # It also adapts only some of the layers that it fuses.
 
     def __init__(self, settings: Settings, session: aiohttp.ClientSession, url: str, key: str):
         self.settings = settings
@@ -61,6 +63,8 @@ class Server(ABC):
         """Whether it serves this run's adapter, if that is plain LoRA."""
         options = settings.options
         usual = options.lora_targets in ("auto", "all-linear", "attention")
+        if cls.lora_lists and not settings.model.has_experts:
+            usual |= set(options.lora_targets.split(",")) <= _PROJECTIONS
         return usual and settings.model.kind in cls.lora_models and options.lora_r <= 512
 
     @classmethod

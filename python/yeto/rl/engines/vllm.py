@@ -23,7 +23,9 @@ def _sequences(settings: Settings) -> int:
 
 
 class Vllm(Server):
-    lora_models = (*Server.lora_models, "qwen3_5")  # SGLang cannot adapt its in_proj_a and _b.
+    # SGLang cannot adapt Qwen3.5's in_proj_a and in_proj_b.
+    lora_models = (*Server.lora_models, "qwen3_5", "qwen3_moe")
+    lora_lists = True
     reserved = (
         "--model",
         "--tensor-parallel-size",
@@ -61,6 +63,14 @@ class Vllm(Server):
         if cls.serves_adapters(settings):
             rank = next(rank for rank in _LORA_RANKS if rank >= options.lora_r)
             words += ["--enable-lora", f"--max-lora-rank={rank}"]
+            if settings.model.has_experts:  # Experts have no adapter, and keep their usual kernels.
+                words += [
+                    "--lora-target-modules",
+                    "qkv_proj",
+                    "o_proj",
+                    "gate_up_proj",
+                    "down_proj",
+                ]
         return words
 
     @classmethod

@@ -65,6 +65,7 @@ class Manifest:
             "ids": [int(one) for one in self.probe.ids],
             "logprobs": [float(one) for one in self.probe.logprobs],
             "tolerance": float(self.probe.tolerance),
+            **({"is_trained": True} if self.probe.is_trained else {}),
         }
         body = {"schema": SCHEMA, **asdict(self.release), "parent": self.parent, "files": files}
         body |= {"probe": probe, "provenance": dict(self.provenance)}
@@ -164,6 +165,6 @@ def _decode(text: bytes, key: str, where: str) -> Manifest:
         raise ValueError("its parent is not older")
     if probe is not None:
         ids, logprobs = [*map(int, probe["ids"])], [*map(float, probe["logprobs"])]
-        probe = Probe(ids, logprobs, float(probe["tolerance"]))
+        probe = Probe(ids, logprobs, float(probe["tolerance"]), probe.get("is_trained") is True)
     release = Release(key, version, kind, int(body["bytes"]), sha256)
     return Manifest(release, parent, files, probe, dict(body["provenance"]))

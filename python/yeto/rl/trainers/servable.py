@@ -15,18 +15,18 @@ from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
+from yeto.rl.ports import PROBE_TOKENS
 from yeto.rl.samples import Sample
 from yeto.tasks.causal_lm.artifact import WEIGHTS
 from yeto.tasks.causal_lm.model import ADAPTER
 from yeto.tasks.causal_lm.whole_model import WholeModel
 
-_PROBE_TOKENS = 32
 _DTYPE_FLAGS = {torch.float32: "fp32", torch.bfloat16: "bf16", torch.float16: "fp16"}
 
 
 def probe_sample(ids: Sequence[int]) -> Sample:
     """The first of `ids` as a sample in which all tokens but the first were generated."""
-    tokens = np.resize(np.array(ids, np.int32), min(max(2, len(ids)), _PROBE_TOKENS))
+    tokens = np.resize(np.array(ids, np.int32), min(max(2, len(ids)), PROBE_TOKENS))
     return Sample(tokens, np.arange(len(tokens)) > 0, np.zeros(len(tokens), np.float32), ())
 
 

@@ -23,6 +23,13 @@ def _keep_plain_weight(layer: Any, remove_weight: bool) -> None:
 utils.dispatch_cpu_unquantized_gemm = _keep_plain_weight
 
 
+def _repack_experts_on_cpu(model: Any) -> None:
+    """The CPU kernel reads packed weights, but vLLM packs them only when it builds the kernel."""
+    for layer in model.modules():
+        if hasattr(layer, "w13_weight") and layer.w13_weight.is_cpu:
+            layer.quant_method.moe_kernel = None
+
+
 class WeightLoader:
     def yeto_load(self: Any, folder: str) -> None:
         """Copies a Transformers checkpoint into the parameters. vLLM's own `reload_weights`
@@ -33,6 +40,7 @@ class WeightLoader:
         weights = get_model_loader(self.vllm_config.load_config).get_all_weights(config, model)
         with torch.no_grad():
             if config.is_moe or config.use_mla:  # Their kernels use rearranged weights.
+                _repack_experts_on_cpu(model)
                 self.model_runner.reload_weights(weights_iterator=weights)
             else:
                 model.load_weights(weights)
