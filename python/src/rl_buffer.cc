@@ -69,6 +69,10 @@ rl::Episode episode_of(nb::handle given) {
     sample.ids = values_of<std::int32_t>(source.attr("ids"), "int32");
     sample.loss_mask = values_of<std::uint8_t>(source.attr("loss_mask"), "bool");
     sample.logprobs = values_of<float>(source.attr("logprobs"), "float32");
+    if (const nb::object scores = nb::getattr(source, "teacher_logprobs", nb::none());
+        !scores.is_none()) {
+      sample.teacher_logprobs = values_of<float>(scores, "float32");
+    }
     for (const nb::handle span : source.attr("versions")) {
       sample.versions.push_back({integer_of(span[0]), integer_of(span[1]), integer_of(span[2])});
     }
@@ -91,9 +95,9 @@ nb::tuple to_python(rl::Episode episode) {
     for (const rl::VersionSpan& span : sample.versions) {
       spans.append(nb::make_tuple(span.begin, span.end, span.version));
     }
-    samples.append(nb::make_tuple(array_of(std::move(sample.ids)),
-                                  array_of(std::move(sample.loss_mask)),
-                                  array_of(std::move(sample.logprobs)), spans));
+    samples.append(nb::make_tuple(
+        array_of(std::move(sample.ids)), array_of(std::move(sample.loss_mask)),
+        array_of(std::move(sample.logprobs)), spans, array_of(std::move(sample.teacher_logprobs))));
   }
   return nb::make_tuple(samples, episode.finish, episode.reward, episode.components, episode.error);
 }

@@ -5,6 +5,7 @@ import pytest
 from rl_runs import lab, numpy_rl  # noqa: F401
 
 
+@pytest.mark.slow(reason="three launches; test_rl_reference.py has the quick cases")
 def test_the_kl_starts_at_zero_and_a_resumed_run_keeps_the_reference(numpy_rl):  # noqa: F811
     parent = numpy_rl.tiny("parent", 3, "--lr", "0.03")
     parent.expect_end("SUCCEEDED")

@@ -153,6 +153,15 @@ async def check_activation(engine, version):
         assert_matches(generation, *case, version)
 
 
+async def check_scores(engine, version):
+    """As a teacher is asked: at once, and with prefixes that are in the cache."""
+    sequences = [PROMPT * 8 + PROMPT[::-1] * count for count in (0, 1, 20, 20)]
+    scores = await asyncio.gather(*map(engine.score, sequences))
+    for ids, found in zip(sequences, scores, strict=True):
+        expected = reference_logprobs(version.reference, ids).tolist()
+        assert found == pytest.approx(expected, abs=TOLERANCE)
+
+
 async def check_seeds_and_stop_tokens(engine, seeded):
     sampling = Sampling(12, (), temperature=2.0, seed=3, top_k=0 if seeded else 1)
     first = await engine.generate(PROMPT, sampling)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from family_fixtures import make_published
 from model_fixtures import load, stir
-from rl_engine_fixtures import check_activation, engine_options, make_full, version_of
+from rl_engine_fixtures import check_activation, check_scores, engine_options, make_full, version_of
 
 from yeto.rl.engines import open_engines
 
@@ -35,6 +35,7 @@ async def check(python, folder):
         for version in versions:
             await check_activation(engine, version)
             print(f"{version.policy.folder.name} agrees", flush=True)
+        await check_scores(engine, versions[-1])
         assert not engine._merges
 
 

@@ -51,13 +51,16 @@ class Handler(BaseHTTPRequestHandler):
         record(self.path[1:], **body)
         if self.path == "/generate":
             return self.generate(len(body["ids"]), body["max_tokens"])
-        if self.path == "/load" and fault("hang-in-load"):
+        if fault(f"crash-in-{self.path[1:]}"):
+            os._exit(3)
+        if fault(f"hang-in-{self.path[1:]}"):
             threading.Event().wait()
         if self.path == "/load" and not fault("keep-old-weights"):
             weights = float(Path(body["adapter"] or body["model"], "value").read_text())
         self.begin()
         if self.path == "/score":
-            self.wfile.write(json.dumps([-weights] * (len(body["ids"]) - 1)).encode())
+            logprob = float("nan") if fault("nan-in-score") else -weights
+            self.wfile.write(json.dumps([logprob] * (len(body["ids"]) - 1)).encode())
 
     def generate(self, first, count):
         if fault("refuse") or fault("fail"):

@@ -4,6 +4,7 @@
 import json
 import os
 import subprocess
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -12,11 +13,12 @@ from rl_trainer_fixtures import native, rl_options
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from yeto._core.rl_buffer import encode_group
-from yeto.rl.engines.memory import RUNTIME_BYTES
+from yeto.rl.engines.memory import RUNTIME_BYTES, GpuMemory
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.releases import Publisher
 from yeto.rl.samples import Episode, Group, Sample, VersionSpan
 from yeto.rl.stores.folder import FolderStore
+from yeto.rl.teacher import teacher_settings
 from yeto.rl.trainers import choose_backend
 
 SIZES = dict(vocab_size=320, hidden_size=64, intermediate_size=96, num_hidden_layers=3)
@@ -135,3 +137,28 @@ def test_the_plan_has_the_defaults_that_engines_start_with(planned, llama_folder
     assert engines["reserved_gb"] == pytest.approx(80 * settings.memory_fraction)
     assert engines["terms"]["runtime"] == pytest.approx(RUNTIME_BYTES / 1e9)
     assert engines["responses_at_once"] == settings.batch_size
+
+
+def test_the_teacher_gets_the_memory_that_was_planned(planned, llama_folder, tmp_path):
+    config = AutoConfig.for_model("llama")  # 6.74 billion parameters.
+    config.save_pretrained(folder := tmp_path / "teacher")
+    flags = (f"--teacher={folder}", "--rollout-max-response-len=512", "--dtype=bf16")
+    plan, remote = (
+        planned(llama_folder, *flags, *url) for url in ((), ["--teacher-url=http://127.0.0.1:1"])
+    )
+    assert "teacher" not in remote["islands"][0]["engines"]["terms"]
+    assert plan["rounds_per_h"] < remote["rounds_per_h"]
+    options = replace(
+        rl_options(llama_folder), device="cuda", dtype="bf16", rollout_max_response_len=512
+    )
+    teacher = teacher_settings(options, folder)
+    teacher = replace(
+        teacher, model=replace(teacher.model, parameters=6.74e9), gpu=GpuMemory(80e9, 80e9)
+    )
+    gpu = GpuMemory(80e9, 80e9 * (1 - teacher.memory_fraction))
+    engine = Settings(
+        options, llama_folder, ModelFacts.read(llama_folder), 1, True, gpu, teacher=teacher
+    )
+    taken = plan["islands"][0]["engines"]["terms"]["teacher"]
+    assert 80 * (0.8 - engine.memory_fraction) == pytest.approx(taken, rel=0.01)
+    assert 13.5 < 80 * teacher.memory_fraction < taken

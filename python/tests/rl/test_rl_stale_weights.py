@@ -21,7 +21,8 @@ slow = pytest.mark.slow(reason="a variant of another test")
 
 def test_the_probe_is_a_response_and_stays_the_same_after_a_resume(llama_folder, tmp_path):
     ours = native(llama_folder, stirred=False)
-    prober, resumed = Prober(ours.trainer), Prober(ours.trainer)
+    prober, resumed = Prober(ours.trainer), Prober(ours.trainer, is_merged=True)
+    start = list(ours.weights().values())
     long = make_sample([*range(300), *range(200)], [0] * 300 + [1] * 200)
     prober.before_update([*make_round(), Group(3, [Episode([long], "stop", 1.0)])])
     assert not prober.export(tmp_path / "0", [5]).is_trained
@@ -31,6 +32,8 @@ def test_the_probe_is_a_response_and_stays_the_same_after_a_resume(llama_folder,
     resumed.restore(prober.state())
     resumed.before_update(make_round())
     assert resumed.export(tmp_path / "2", [5]) == probe
+    ours.trainer.parameters().assign(start)
+    assert not resumed.export(tmp_path / "3", [5]).is_trained
     store = open_store(str(tmp_path / "store"))
     release = Publisher(store, tmp_path, "adapter", 16, 2, {}).publish(tmp_path / "1", 1, probe)
     assert Fetcher(store, tmp_path / "reader").fetch(release.key).probe == probe

@@ -509,8 +509,8 @@ def test_transformers_reproduces_the_probe_from_a_release(base, tmp_path, flags,
     before = ours.weights()
     probe = ours.trainer.export(folder, list(range(100)))
     assert all(torch.equal(value, before[key]) for key, value in ours.weights().items())
-    assert ours.trainer.release_kind == kind and len(probe.ids) == 32
-    sample = make_sample(probe.ids, [0] + [1] * 31)
+    assert ours.trainer.release_kind == kind and len(probe.ids) == 100
+    sample = make_sample(probe.ids, [0] + [1] * 99)
     new, old = (plain_pass(open_plain(base, one), sample)[0].detach() for one in (folder, None))
     gap = np.abs(new.numpy() - probe.logprobs).mean()
     assert gap < ours.trainer.tolerance.samples

@@ -111,6 +111,8 @@ class Options(_Values):
         """Whether manifests and snapshots of this kind of run have the flag."""
         if flag.name == "exchange":
             return self.exchanges_gradients
+        if flag.name.startswith("teacher"):
+            return self.teacher is not None
         if flag.name == "global_batch_size":
             return self.global_batch_size is not None
         return (self.is_rl or not flag.is_rl) and (self.is_diffusion or not flag.is_diffusion)
@@ -127,6 +129,12 @@ class Options(_Values):
         if self.rl_rollout_fleet:
             return "decoupled"
         return "partitioned" if self.rl_rollout_gpus else "colocated"
+
+    @property
+    def is_teacher_only(self) -> bool:
+        """Whether the run distils without any source of rewards."""
+        rewarded = self.reward_function or self.is_multi_turn
+        return bool(self.teacher and not rewarded)
 
     def rl_round_count(self, prompts: int) -> int:
         """The rounds of each trainer island, which share the prompts; the lower limit counts."""

@@ -246,8 +246,11 @@ def _group(fields: tuple[Any, ...]) -> Group:
     )
 
 
-def _sample(ids: Any, mask: Any, logprobs: Any, spans: Sequence[tuple[int, int, int]]) -> Sample:
-    return Sample(ids, mask != 0, logprobs, [VersionSpan(*span) for span in spans])
+def _sample(
+    ids: Any, mask: Any, logprobs: Any, spans: Sequence[tuple[int, int, int]], teacher: Any
+) -> Sample:
+    versions = [VersionSpan(*span) for span in spans]
+    return Sample(ids, mask != 0, logprobs, versions, teacher if len(teacher) else None)
 
 
 @contextmanager

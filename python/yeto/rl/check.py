@@ -30,6 +30,8 @@ from yeto.rl.engines import check_engine, check_engine_flags, engine_name
 from yeto.rl.prompts import Prompts
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.stores import parse_store
+from yeto.rl.teacher import find_teacher
+from yeto.rl.teacher_check import check_teacher
 from yeto.rl.trainers import choose_backend
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 
@@ -114,6 +116,7 @@ def _findings(options: Options) -> dict[str, Any]:
     spec = correct_for_rounding(spec, options, base)
     prompts = Prompts(options, base)
     _warn_of_short_responses(options, prompts)
+    teacher = find_teacher(options, fetch_weights=False) if options.teacher else None
     plan = [
         f"placement: {options.rl_placement}; {_PLACEMENTS[options.rl_placement]}",
         *_describe_sync(options),
@@ -123,6 +126,7 @@ def _findings(options: Options) -> dict[str, Any]:
         *check_agent(options, prompts.chat),
         *trainer,
         *engine,
+        *(check_teacher(rollout, base, teacher, prompts) if teacher else ()),
         *check_elastic(options),
         *_check_stores(options),
     ]
@@ -154,6 +158,9 @@ def _findings(options: Options) -> dict[str, Any]:
             "plan": plan,
         },
     }
+    if teacher is not None:
+        findings["teacher_revision"] = teacher.revision
+        findings["teacher_digest"] = teacher.revision or teacher.digest()
     if options.resume_from is not None:  # Launch compares this with the parent's manifest.
         findings["recipe"] = {
             **trained_by(replace(options, rl_backend=backend.name)),

@@ -28,7 +28,7 @@ from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
 from yeto.rl.prompts import Prompts
-from yeto.rl.reference import REFERENCE_FILE, reference_file, starting_adapter
+from yeto.rl.reference import REFERENCE_FILE, reference_digest, reference_file, starting_adapter
 from yeto.rl.releases import Publisher
 from yeto.rl.releases.handover import Handover
 from yeto.rl.releases.manifest import release_keys, version_of
@@ -220,6 +220,8 @@ class TrainerIsland:
             self._load(cut)
             saved = exchange_in(cut)
         terms = contract(options, self._digests) | {"loss": self._spec.sha256}
+        if self._updater.reference is not None and options.recipe_version >= 3:
+            terms["kl-reference"] = reference_digest(self._updater.reference)
         sync.connect(terms, saved, facts.get("steps", 0))
         ready = sync.wait_ready()
         loop.joined_at = ready["global_step"]

@@ -96,7 +96,7 @@ class RoundLoop:
         self._is_concluding = False
         self._started = self._waiting_since = time.monotonic()
         self._first_round = 0
-        self._prober = Prober(parts.trainer)
+        self._prober = Prober(parts.trainer, parts.sync.several)
         self._sync = parts.sync
         parts.sync.on_wait = self.report
 

@@ -20,18 +20,20 @@ class Prober:
     """The probe is the start of a real response, since updates hardly change a prompt's log-probs.
     It stays the same, so that an engine can compare two versions. All ranks call every method."""
 
-    def __init__(self, trainer: PolicyTrainer) -> None:
+    def __init__(self, trainer: PolicyTrainer, is_merged: bool = False) -> None:
+        """`is_merged`: a syncer replaces the weights, after a failure even by the first ones."""
+        self._is_merged = is_merged
         self._trainer = trainer
         self._ids: list[int] = []
         self._is_trained = False
-        self._untrained: Floats | None = None
+        self._untrained: list[float] = []  # The log-probs before the first update.
 
     def state(self) -> dict[str, Any]:
-        return {"probe_ids": self._ids, "probe_is_trained": self._is_trained}
+        return {"probe_ids": self._ids, "probe_untrained": self._untrained}
 
     def restore(self, facts: dict[str, Any]) -> None:
         self._ids = facts.get("probe_ids", [])
-        self._is_trained = facts.get("probe_is_trained", False)
+        self._untrained = facts.get("probe_untrained", [])
 
     def before_update(self, groups: Sequence[Group]) -> None:
         if not self._ids:
@@ -42,12 +44,11 @@ class Prober:
             longest = max(samples, key=lambda one: int(one.loss_mask.sum()))
             begin = max(0, int(longest.loss_mask.argmax()) - PROBE_TOKENS // 2)
             self._ids = longest.ids[begin : begin + PROBE_TOKENS].tolist()
-        if self._untrained is None and not self._is_trained:
-            self._untrained = self._score()
+            self._untrained = np.nan_to_num(self._score()).tolist()
 
     def export(self, folder: Path, prompt: Sequence[int]) -> Probe:
         """As `PolicyTrainer.export`. The `prompt` serves until there is a response."""
-        if self._untrained is not None and not self._is_trained:
+        if self._ids and (self._is_merged or not self._is_trained):
             self._is_trained = bool(np.abs(self._score() - self._untrained).mean() > PROBE_CHANGE)
         ids = self._ids or (list(prompt) * _PROMPT_TOKENS)[:_PROMPT_TOKENS]
         return replace(self._trainer.export(folder, ids), is_trained=self._is_trained)

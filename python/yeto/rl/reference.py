@@ -3,6 +3,7 @@
 stays in host memory and goes into every cut. It never comes from the weights that an island joins
 or resumes with."""
 
+import hashlib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -40,6 +41,13 @@ def starting_adapter(
 
 def reference_file(parameters: Parameters, adapter: Sequence[np.ndarray]) -> bytes:
     return bytes(save(dict(zip(parameters.names, adapter, strict=True))))
+
+
+def reference_digest(adapter: Sequence[np.ndarray]) -> str:
+    digest = hashlib.sha256()
+    for array in adapter:
+        digest.update(array.data)
+    return digest.hexdigest()
 
 
 def _float32_copy(tensor: Any) -> np.ndarray:

@@ -43,6 +43,7 @@ class Sample:
     loss_mask: NDArray[np.bool_]  # True where the policy generated the token.
     logprobs: NDArray[np.float32]  # The engine's, of each token given those before; 0 if masked.
     versions: Sequence[VersionSpan]  # They cover exactly the tokens of the loss mask.
+    teacher_logprobs: NDArray[np.float32] | None = None  # Like `logprobs`, with --teacher.
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,7 @@ from statistics import fmean
 
 import numpy as np
 
+from yeto.errors import YetoError
 from yeto.learner.log import log
 from yeto.learner.non_finite import NonFiniteGuard
 from yeto.learner.options import Options
@@ -123,14 +124,18 @@ class Updater:
         samples = [one for episode in episodes for one in episode.samples]
         compared = rewarded if spec.compares_in_groups else [episodes]
         has_variance = any(len({one.reward for one in group}) > 1 for group in compared)
+        has_variance |= bool(spec.teacher_coef and samples)
         if not has_variance and islands is None:
             return UpdateReport(mismatch=self._check_mismatch(samples, version))
 
         if spec.kl_coef and samples:
             self._set_reference(samples)
-        if spec.has_values or (spec.kl_coef and spec.kl_placement == "reward"):
+        if spec.teacher_coef or spec.has_values or (spec.kl_coef and spec.kl_placement == "reward"):
             self._set_old(samples)
-        self._set_advantages(rewarded)
+        if not spec.teacher_only:
+            self._set_advantages(rewarded)
+        if spec.teacher_coef:
+            self._add_teacher_advantages(samples)
 
         results, clipped, mismatch = [], [], None
         for index, batch in enumerate(self._mini_batches(rewarded, version)):
@@ -236,6 +241,18 @@ class Updater:
         for episode, values in zip(episodes, found, strict=True):
             for one, part in episode.split(values):
                 one.advantages = np.zeros_like(part) if episode.is_masked else part
+
+    def _add_teacher_advantages(self, samples: Sequence[TrainingSample]) -> None:
+        """Neither normalised nor discounted: at each prefix, the expected gradient is then that of
+        KL(student ‖ teacher)."""
+        for one in samples:
+            teacher, mask = one.sample.teacher_logprobs, one.sample.loss_mask
+            if teacher is None:
+                hint = "start every rollout island with the same --teacher"
+                raise YetoError("E_DATA", "a sample has no log-probs of the teacher", hint=hint)
+            assert one.old is not None
+            difference = teacher[mask] - one.old.logprobs
+            one.advantages = one.advantages + self._spec.teacher_coef * difference
 
     def _mini_batches(
         self, groups: Sequence[Sequence[_Episode]], version: int

@@ -30,6 +30,7 @@ from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Fetcher
 from yeto.rl.releases.handover import Handover
 from yeto.rl.samples import Episode, Group, Prompt
+from yeto.rl.teacher import Teacher, evaluates_kl, open_teacher
 
 # The start of the note by which a worker asks the trainer to publish a release again.
 DAMAGED_RELEASE = "refused the damaged release "
@@ -42,6 +43,7 @@ class _Ports:
     engine: engines.Pool
     agent: Agent
     reward: rewards.Rewards
+    teacher: Teacher | None = None
 
 
 class RolloutWorker:
@@ -109,6 +111,8 @@ class RolloutWorker:
         self._asleep = True
         if self._ports is not None:
             await self._ports.engine.sleep()
+            if self._ports.teacher:
+                await self._ports.teacher.sleep()
 
     async def resume(self, key: str | None) -> None:
         """`key` names the newest release. Activating it wakes the engine, even if it is old."""
@@ -122,6 +126,8 @@ class RolloutWorker:
         if self._ports is not None:
             engine = self._ports.engine
             await (engine.sleep() if self._options.rollout_url else engine.resize(0))
+            if self._ports.teacher:
+                await self._ports.teacher.pool.resize(0)
 
     async def resize(self, count: int) -> None:
         """Changes the number of engines, as `Pool.resize` does."""
@@ -153,19 +159,26 @@ class RolloutWorker:
     async def _serve(self) -> None:
         options, chat = self._options, self._prompts.chat
         shared = options.rl_placement == "colocated"
+        devices = engine_devices(options)
         starting = ExitStack()
         starting.enter_context(self._activity.job(_LOAD_SECONDS))
         async with (
             rewards.open_rewards(options, chat, len(self._prompts)) as reward,
+            open_teacher(options, self._scratch, devices) as teacher,
             engines.open_engines(
-                options, self._base.path, self._scratch, engine_devices(options), shared
+                options,
+                self._base.path,
+                self._scratch,
+                devices,
+                shared,
+                teacher.settings if teacher and not options.teacher_url else None,
             ) as engine,
             agents.open_agent(options, engine, chat) as agent,
         ):
             starting.close()
-            self._ports = ports = _Ports(engine, agent, reward)
+            self._ports = ports = _Ports(engine, agent, reward, teacher)
             self._outage = lambda: reward.trouble or self._agent_guard.trouble
-            self._note = lambda: engine.note or self._outage()
+            self._note = lambda: engine.note or (teacher and teacher.pool.note) or self._outage()
             while True:
                 self._polled.clear()
                 await self._follow(ports)
@@ -241,6 +254,8 @@ class RolloutWorker:
     async def _activate(self, ports: _Ports, policy: Policy) -> None:
         self._asleep = False
         with self._activity.job(_LOAD_SECONDS):
+            if ports.teacher:
+                await ports.teacher.wake()
             await ports.engine.activate(policy)
 
     def _is_replaced(self, key: str) -> bool:
@@ -272,6 +287,8 @@ class RolloutWorker:
         sources = [prompt.source for prompt in self._prompts.heldout]
         scored = [group.result() for group in groups]
         result = summarize(request, version, scored, sources, ports.reward.names)
+        if self._options.is_teacher_only:
+            result = replace(result, pass_at_k=None)
         while not await asyncio.to_thread(self._evaluations.answer, self.name, result):
             await asyncio.sleep(_RETRY_SECONDS)
         self._answered = request.id
@@ -310,9 +327,13 @@ class RolloutWorker:
         starts = [(prompt, sampling(index)) for index in range(count)]
         with self._activity.job(options.rl_episode_timeout):
             episodes = await self._agent_guard.run(starts, has_trained)
-        # Calls may wait for a worker, which is work as long as those before them succeed.
-        with self._activity.job(options.reward_timeout, ports.reward.scored_at):
-            episodes = await ports.reward.score(prompt, episodes)
+        if not options.is_teacher_only:
+            # Calls may wait for a worker, which is work as long as those before them succeed.
+            with self._activity.job(options.reward_timeout, ports.reward.scored_at):
+                episodes = await ports.reward.score(prompt, episodes)
+        if ports.teacher and (not heldout or evaluates_kl(options)):
+            with self._activity.job(_LOAD_SECONDS, ports.teacher.scored_at):
+                episodes = await ports.teacher.score(episodes)
         self._activity.group_ended(any(one.reward is not None for one in episodes))
         return episodes
 

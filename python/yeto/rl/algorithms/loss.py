@@ -21,7 +21,7 @@ class Tokens:
     logprobs: torch.Tensor  # log π
     old_logprobs: torch.Tensor  # log π before the round's first step
     rollout_logprobs: torch.Tensor  # The engine's, without the effect of top-k and top-p.
-    reference_logprobs: torch.Tensor | None  # The base model's, if kl_coef is not 0.
+    reference_logprobs: torch.Tensor | None  # The starting policy's, if kl_coef is not 0.
     advantages: torch.Tensor
     sample: torch.Tensor  # The number of each token's sample, from 0.
     spec: AlgorithmSpec

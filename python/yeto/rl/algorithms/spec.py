@@ -63,6 +63,10 @@ class AlgorithmSpec:
     entropy_coef: float = _number(0.0, 0, 1000)
     mask_truncated: bool = field(default=False, metadata={"choices": (False, True)})
 
+    # These two come from flags too.
+    teacher_coef: float = 0.0  # The weight of log π_teacher - log π_old in a token's advantage.
+    teacher_only: bool = False  # There are no rewards.
+
     @property
     def compares_in_groups(self) -> bool:
         """Whether the baseline comes from the episodes of the same prompt."""
@@ -70,6 +74,8 @@ class AlgorithmSpec:
 
     @property
     def min_rewarded_episodes(self) -> int:
+        if self.teacher_only:
+            return 1
         return 2 if self.compares_in_groups or self.replace_without_variance else 1
 
     @property
@@ -87,6 +93,7 @@ class AlgorithmSpec:
             (not self.compares_in_groups, "gamma"),
             (self.has_values, "gae_lambda value_coef value_clip value_lr"),
             (self.loss_function, "loss_function"),
+            (self.teacher_coef, "teacher_coef teacher_only"),
             (self.kl_coef, "kl_estimator kl_placement"),
             (self.importance_sampling != "off", "importance_cap"),
             (self.overlong_buffer, "overlong_penalty"),
@@ -144,6 +151,9 @@ def load_spec(options: Options) -> AlgorithmSpec:
         values |= _read(options.rl_algorithm_spec)
     if options.rl_kl_coef is not None:
         values["kl_coef"] = float(options.rl_kl_coef)
+    if options.teacher:
+        values["teacher_coef"] = float(options.teacher_coef or 1)
+        values["teacher_only"] = options.is_teacher_only
     spec = AlgorithmSpec(
         options.rl_algorithm,
         options.rl_loss_function,
@@ -170,6 +180,17 @@ def _check_flags(spec: AlgorithmSpec, options: Options) -> None:
     elif options.rl_mismatch == "correct" and spec.importance_sampling == "off":
         what = "--rl-mismatch correct needs importance sampling, which the spec turns off"
         hint = "remove importance_sampling from the spec"
+    elif spec.teacher_only and (
+        spec.has_values
+        or spec.replace_without_variance
+        or spec.overlong_buffer
+        or (spec.kl_coef and spec.kl_placement == "reward")
+    ):
+        what = f"with these settings {spec.name} needs rewards, but the run has only a teacher"
+        hint = "use --rl-algorithm grpo, or add a --reward-function"
+    elif spec.teacher_coef and spec.loss == "gspo" and not spec.gspo_per_token:
+        what = "gspo would average the teacher's advantages over each response"
+        hint = "set gspo_per_token = true"
     elif spec.kl_coef and (spec.kl_placement, spec.kl_estimator) == ("loss", "k1"):
         what = "as a loss, the KL estimator k1 has an expected gradient of zero"
         hint = 'set kl_estimator = "k3" or kl_placement = "reward"'

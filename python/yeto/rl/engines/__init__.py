@@ -6,6 +6,7 @@ import contextlib
 import resource
 import shlex
 from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -36,18 +37,35 @@ LIMITS = Limits()
 
 @contextlib.asynccontextmanager
 async def open_engines(
-    options: Options, base_folder: Path, scratch: Path, devices: Sequence[int], shares_devices: bool
+    options: Options,
+    base_folder: Path,
+    scratch: Path,
+    devices: Sequence[int],
+    shares_devices: bool,
+    teacher: Settings | None = None,
 ) -> AsyncIterator[Pool]:
     """Starts the servers in the background; the first `activate` waits for them. `devices` are GPU
     indices, or on CPU one entry per core. The servers' logs go to `scratch`. With --rl-elastic
-    `devices` are all of the island's, and servers start on the last --rl-rollout-gpus of them."""
+    `devices` are all of the island's, and servers start on the last --rl-rollout-gpus of them.
+    They leave GPU memory for a `teacher`."""
     check_engine_flags(options)
-    base, scratch = base_folder.absolute(), scratch.absolute()
+    base = base_folder.absolute()
+    settings = Settings(options, base, ModelFacts.read(base), 1, shares_devices, teacher=teacher)
+    async with open_pool(settings, scratch, devices) as pool:
+        yield pool
+
+
+@contextlib.asynccontextmanager
+async def open_pool(
+    settings: Settings, scratch: Path, devices: Sequence[int]
+) -> AsyncIterator[Pool]:
+    """As `open_engines`, for engines or a teacher."""
+    options, scratch = settings.options, scratch.absolute()
     scratch.mkdir(parents=True, exist_ok=True)
     places: list[tuple[Sequence[int], str | None]] = [((), u) for u in options.rollout_url or ()]
     places = places or [(group, None) for group in _group_devices(options, devices)]
     servers = 1 if options.rl_elastic else len(places)  # Any of them may be left alone.
-    settings = Settings(options, base, ModelFacts.read(base), servers, shares_devices)
+    settings = replace(settings, servers=servers)
     kind = ENGINES[engine_name(options)]
     launchers = [
         Launcher(kind, settings, scratch / f"engine-{index}.log", group, url)
@@ -58,7 +76,7 @@ async def open_engines(
     pool = Pool(launchers, count, scratch, LIMITS.scaled(settings))
     with contextlib.ExitStack() as stack:
         merges = settings.gets_adapters and not kind.serves_adapters(settings)
-        if merges and shares_devices and not options.rollout_url:
+        if merges and settings.shares_devices and not options.rollout_url:
             pool.merge_root = stack.enter_context(memory_folder(scratch, settings.weights_bytes))
         running = asyncio.create_task(pool.run())
         try:
@@ -99,12 +117,14 @@ def check_engine_flags(options: Options, base: BaseFolder | None = None) -> None
                 f"--rollout-engine-arg cannot set {flag}, because Yeto sets it",
                 hint="remove that argument",
             )
-    if not all(map(_is_plain_url, options.rollout_url or ())):
-        raise YetoError(
-            "E_TYPE",
-            "--rollout-url takes an HTTP URL without a password or query",
-            hint=f"for example http://127.0.0.1:30000; put the server's key into {KEY_VARIABLE}",
-        )
+    for flag, urls in (
+        ("--teacher-url", options.teacher_url),
+        ("--rollout-url", options.rollout_url),
+    ):
+        if not all(map(_is_plain_url, urls or ())):
+            what = f"{flag} takes an HTTP URL without a password or query"
+            hint = f"for example http://127.0.0.1:30000; put the server's key into {KEY_VARIABLE}"
+            raise YetoError("E_TYPE", what, hint=hint)
 
 
 def _is_plain_url(url: str) -> bool:

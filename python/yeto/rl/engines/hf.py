@@ -38,7 +38,7 @@ class Hf(Server):
         await self._post("/load", body)
 
     async def sleep(self) -> None:
-        await self._post("/sleep", {"keep": self.serves_adapters(self.settings)})
+        await self._post("/sleep", {"keep": self.keeps_weights(self.settings)})
 
     async def wake(self) -> None:
         await self._post("/wake")

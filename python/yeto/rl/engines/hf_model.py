@@ -3,7 +3,7 @@
 
 import gc
 import inspect
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -126,10 +126,20 @@ class Model:
         if len(ids) < 2:
             return []
         tokens = torch.tensor(ids, device=self.device)
-        logits = self._module(input_ids=tokens[None, :-1], use_cache=False).logits[0]
-        parts = zip(logits.split(_SCORE_POSITIONS), tokens[1:].split(_SCORE_POSITIONS), strict=True)
+        parts = zip(self._logits(tokens[:-1]), tokens[1:].split(_SCORE_POSITIONS), strict=True)
         losses = [cross_entropy(part.float(), target, reduction="none") for part, target in parts]
         return list((-torch.cat(losses)).tolist())
+
+    def _logits(self, ids: torch.Tensor) -> Iterator[torch.Tensor]:
+        """In parts, since those of a long sequence take gigabytes. Not every recurrent layer can
+        continue from its cache with several tokens, so such a model computes all at once."""
+        if len(ids) <= _SCORE_POSITIONS or not self.allows_padding:
+            logits = self._module(input_ids=ids[None], use_cache=False).logits[0]
+            yield from logits.split(_SCORE_POSITIONS)
+            return
+        cache = {self._cache_name: self.new_cache(), "use_cache": True}
+        for part in ids.split(_SCORE_POSITIONS):
+            yield self._module(input_ids=part[None], **cache).logits[0]
 
     def _count_progress(self, *_: Any) -> None:
         self.progress += 1

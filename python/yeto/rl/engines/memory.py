@@ -9,6 +9,10 @@ SHARED_FRACTION = 0.8  # Of a GPU on which engine and trainer take turns.
 OWN_FRACTION = 0.85
 RUNTIME_BYTES = 1.9e9  # The part of the budget for CUDA context, activations and graphs.
 CONTEXT_BYTES = 0.5e9  # What an engine has taken by the time it measures the free memory.
+TEACHER_SEQUENCES = 3  # A teacher's cache holds so many of the greatest length.
+SCORED_TOKENS = 2048  # It computes their logits together; this is also SGLang's default.
+LOGIT_BYTES = 10  # In 16 bits, in float32, and as a log-prob.
+STATES_PER_SEQUENCE = 5  # SGLang keeps earlier linear-attention states for its prefix cache.
 _SPARE_FRACTION = 0.05  # Stays free, since what a trainer leaves behind grows in its first round.
 
 

@@ -78,6 +78,18 @@ class _Slot:
     events: int = 0  # Received in streams since its start.
     failure: ServerError | None = None  # Found by a request.
 
+    async def run_stream(self, request: Coroutine[Any, Any, None]) -> None:
+        """Returns early if the streams are closed."""
+        task = asyncio.create_task(request)
+        self.streams.add(task)
+        try:
+            await asyncio.wait([task])
+        finally:
+            task.cancel()
+            self.streams.discard(task)
+        if not task.cancelled():
+            task.result()
+
     def close_streams(self) -> None:
         self.serving = None
         for stream in self.streams:
@@ -153,7 +165,8 @@ class Pool:
         self._settings: Settings = launchers[0].settings
         self._kind = launchers[0].kind
         name = engine_name(self._settings.options)
-        self._slots = [_Slot(one, f"{name} engine {i}") for i, one in enumerate(launchers)]
+        role = "teacher" if self._settings.is_teacher else "engine"
+        self._slots = [_Slot(one, f"{name} {role} {i}") for i, one in enumerate(launchers)]
         for slot in self._slots[count:]:
             slot.state, slot.wanted = "off", False
         self._scratch = scratch
@@ -198,13 +211,38 @@ class Pool:
                 await self._attempt(slot, response)
             except Refusal as error:
                 raise YetoError("E_PROTOCOL", f"{slot.name} {error}") from None
-            except ServerError as error:  # Once or twice, it may be only a closed connection.
+            except ServerError as error:
                 failed = [*failed, server] if len(response.ids) == before else []
-                if failed.count(server) >= 3 and slot.server is server:
-                    slot.failure = error
-                    self._notify()
-                await asyncio.sleep(self._limits.retry_seconds)
+                await self._after_failure(slot, failed, error)
         return Generation(response.ids, response.logprobs, response.versions, finish)
+
+    async def score(self, ids: list[int]) -> list[float]:
+        """The log-probs of ids[1:] at temperature 1. The call survives a sleep and the death of a
+        server. Raises Refusal if the server does not accept these ids."""
+        answers: list[list[float]] = []
+        failed: list[Server | None] = []
+
+        async def ask(slot: _Slot, server: Server) -> None:
+            with _expecting_format():
+                found = [float(value) for value in await server.score(ids)]
+            if len(found) != len(ids) - 1:
+                raise ServerError(f"returned {len(found)} log-probs for {len(ids)} tokens")
+            slot.events += 1
+            answers.append(found)
+
+        while not answers:
+            await self._until(lambda: any(slot.serving for slot in self._slots))
+            slot = min((s for s in self._slots if s.serving), key=lambda s: len(s.streams))
+            server = slot.server
+            assert server
+            try:
+                await slot.run_stream(ask(slot, server))
+            except Refusal:
+                raise
+            except ServerError as error:
+                failed.append(server)
+                await self._after_failure(slot, failed, error)
+        return answers[0]
 
     async def activate(self, policy: Policy) -> None:
         """Returns when a server has passed the probe, and no other has older weights. A server
@@ -246,11 +284,14 @@ class Pool:
         self._notify()
         await self._until(lambda: all(slot.state == "off" for slot in self._slots[count:]))
 
+    async def until_started(self) -> None:
+        """Waits until every server takes requests or has failed for good."""
+        await self._until(lambda: all(s.serving or s.error for s in self._slots if s.wanted))
+
     async def until_serving(self) -> None:
         """Waits until every server takes requests. Raises YetoError if one has failed for good."""
-        wanted = [slot for slot in self._slots if slot.wanted]
-        await self._until(lambda: all(slot.serving or slot.error for slot in wanted))
-        if errors := [slot.error for slot in wanted if slot.error]:
+        await self.until_started()
+        if errors := [slot.error for slot in self._slots if slot.wanted and slot.error]:
             raise errors[0]
 
     async def run(self) -> None:
@@ -313,15 +354,16 @@ class Pool:
             if len(response.ids) == before:
                 raise ServerError("ended a response without a token")
 
-        task = asyncio.create_task(receive())
-        slot.streams.add(task)
-        try:
-            await asyncio.wait([task])
-        finally:
-            task.cancel()
-            slot.streams.discard(task)
-        if not task.cancelled():
-            task.result()
+        await slot.run_stream(receive())
+
+    async def _after_failure(
+        self, slot: _Slot, failed: list[Server | None], error: ServerError
+    ) -> None:
+        """Once or twice, it may be only a closed connection."""
+        if slot.server and failed.count(slot.server) >= 3:
+            slot.failure = error
+            self._notify()
+        await asyncio.sleep(self._limits.retry_seconds)
 
     # Weights
 
@@ -352,6 +394,8 @@ class Pool:
     async def _activate(
         self, server: Server, check: WeightCheck, weights: Weights, restore_base: bool
     ) -> None:
+        if self._settings.is_teacher:  # It has its weights, and others may be using it.
+            return
         await check.before_load(weights.policy)
         await server.load(weights.model or (self._model if restore_base else None), weights.adapter)
         await check.after_load(weights.policy)

@@ -32,7 +32,8 @@ class Refusal(ServerError):
 
 class Server(ABC):
     """The pool calls `load`, `score`, `sleep` and `wake` one at a time, and only while it has no
-    stream open. The server may still be working on streams that the pool has closed."""
+    stream open. The server may still be working on streams that the pool has closed.
+    Only a teacher gets several calls of `score` at once."""
 
     health_path: ClassVar[str] = "/health"
     reserved: ClassVar[tuple[str, ...]] = ()  # Arguments that users may not override.
@@ -74,6 +75,11 @@ class Server(ABC):
         plain = not (options.dora or options.train_modules)
         return settings.gets_adapters and plain and cls.supports_lora(settings)
 
+    @classmethod
+    def keeps_weights(cls, settings: Settings) -> bool:
+        """Whether it sleeps with its weights in host memory."""
+        return settings.is_teacher or cls.serves_adapters(settings)
+
     @abstractmethod
     def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
         """Yields new tokens as they are generated. An empty list is a sign of progress."""
@@ -88,8 +94,7 @@ class Server(ABC):
 
     @abstractmethod
     async def sleep(self) -> None:
-        """Frees the GPUs. Only a server of adapters keeps its weights, in host memory: any other
-        loads a whole model after `wake`."""
+        """Frees the GPUs. Unless it `keeps_weights`, it loads a whole model after `wake`."""
 
     @abstractmethod
     async def wake(self) -> None: ...

@@ -12,11 +12,21 @@ from yeto._core.flags import rollout_engine
 from yeto.errors import YetoError
 from yeto.learner.base import read_json
 from yeto.learner.options import Options
-from yeto.rl.engines.memory import OWN_FRACTION, RUNTIME_BYTES, SHARED_FRACTION, GpuMemory
+from yeto.rl.engines.memory import (
+    LOGIT_BYTES,
+    OWN_FRACTION,
+    RUNTIME_BYTES,
+    SCORED_TOKENS,
+    SHARED_FRACTION,
+    STATES_PER_SEQUENCE,
+    TEACHER_SEQUENCES,
+    GpuMemory,
+)
 from yeto.rl.environments import Environment
 
 _DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
 _SLOW_DISK_BYTES_PER_S = 50e6
+_TEACHER_CONCURRENCY = 8
 _EXPERTS = ("num_experts", "num_local_experts", "n_routed_experts", "moe_num_experts")
 
 
@@ -115,6 +125,8 @@ class Settings:
     servers: int = 1
     shares_devices: bool = False
     gpu: GpuMemory | None = None  # Measured at each start of a server.
+    is_teacher: bool = False  # It only scores, and its weights never change.
+    teacher: "Settings | None" = None  # Of a teacher on the same devices.
 
     @property
     def on_cpu(self) -> bool:
@@ -141,6 +153,8 @@ class Settings:
         return self.concurrency_of(self.servers)
 
     def concurrency_of(self, servers: int) -> int:
+        if self.is_teacher:
+            return _TEACHER_CONCURRENCY * servers
         each = 64 if self.on_cpu or engine_name(self.options) == "hf" else 256
         automatic = max(each * servers, self.options.n_samples_per_prompt)
         return int(self.options.rollout_concurrency or automatic)
@@ -159,7 +173,26 @@ class Settings:
         """The server's share of a whole GPU."""
         usual = SHARED_FRACTION if self.sleeps else OWN_FRACTION
         wanted = float(self.options.rollout_memory_fraction or usual)
-        return round(self.gpu.budget(wanted) / self.gpu.total, 4) if self.gpu else wanted
+        if self.gpu is None:
+            return wanted / 2 if self.is_teacher or self.teacher else wanted
+        if self.is_teacher:  # Only hf's share is a limit that includes the logits.
+            logits = self.logits_bytes if engine_name(self.options) == "hf" else 0
+            wanted = (self.scoring_bytes + logits) / self.gpu.total
+        elif self.teacher:
+            wanted -= (self.teacher.scoring_bytes + self.teacher.logits_bytes) / self.gpu.total
+        return round(self.gpu.budget(wanted) / self.gpu.total, 4)
+
+    @property
+    def scoring_bytes(self) -> float:
+        """What a teacher needs on each GPU, without `logits_bytes`."""
+        longest = self.context * self.model.kv_values * self.value_bytes
+        cache = TEACHER_SEQUENCES * (longest + STATES_PER_SEQUENCE * self.model.state_bytes)
+        gpus: int = self.options.rollout_num_gpus_per_engine
+        return RUNTIME_BYTES + (self.weights_bytes + cache) / gpus
+
+    @property
+    def logits_bytes(self) -> float:
+        return SCORED_TOKENS * LOGIT_BYTES * (self.model.vocabulary or 0)
 
     @property
     def static_bytes(self) -> float:

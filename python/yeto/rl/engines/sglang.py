@@ -60,7 +60,7 @@ class Sglang(Server):
             words += [f"--json-model-override-args={override}"]
         if settings.sleeps:
             words += ["--enable-memory-saver"]
-            words += ["--enable-weights-cpu-backup"] if cls.serves_adapters(settings) else []
+            words += ["--enable-weights-cpu-backup"] if cls.keeps_weights(settings) else []
         if cls.serves_adapters(settings):
             words += ["--enable-lora", f"--max-lora-rank={options.lora_r}", "--lora-strict-loading"]
             words += ["--max-loras-per-batch=2", "--lora-target-modules", "qkv_proj", "o_proj"]
@@ -136,3 +136,5 @@ class Sglang(Server):
 
     async def wake(self) -> None:
         await self._post("/resume_memory_occupation")
+        if self.settings.is_teacher:  # For any other server, `load` follows and does this.
+            await self._post("/continue_generation")

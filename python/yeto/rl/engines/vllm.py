@@ -5,6 +5,7 @@ import random
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
+from yeto.rl.engines.memory import SCORED_TOKENS
 from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens
 from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
@@ -56,6 +57,7 @@ class Vllm(Server):
         else:
             words += [f"--tensor-parallel-size={options.rollout_num_gpus_per_engine}"]
             words += [f"--gpu-memory-utilization={settings.memory_fraction}"]
+            words += [f"--max-num-batched-tokens={SCORED_TOKENS}"] if settings.is_teacher else []
         if settings.model.kind == "qwen3_5":
             words += ["--language-model-only"]  # Prompts are text, so the vision tower is unused.
         if settings.sleeps:
@@ -136,7 +138,7 @@ class Vllm(Server):
         await self._post("/resume")
 
     async def sleep(self) -> None:
-        level = 1 if self.serves_adapters(self.settings) else 2
+        level = 1 if self.keeps_weights(self.settings) else 2
         await self._post(f"/sleep?level={level}&mode=abort")
 
     async def wake(self) -> None:

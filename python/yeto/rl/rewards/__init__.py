@@ -163,8 +163,8 @@ def check_reward_flags(options: Options) -> None:
 def check_rewards(options: Options, prompts: Prompts) -> list[str]:
     """Refuses what cannot work, without calling a function. Returns lines for the plan."""
     names = options.reward_function or ()
-    if not names and not options.is_multi_turn:
-        hint = "add --reward-function MODULE:NAME, or a built-in one such as math"
+    if not (names or options.teacher or options.is_multi_turn):
+        hint = "add --reward-function MODULE:NAME, or a built-in one such as math, or a --teacher"
         raise YetoError("E_USAGE", "RL needs a reward", hint=hint)
     for variable in options.reward_env or ():
         if variable not in os.environ:

@@ -121,8 +121,8 @@ std::string hub_token() {
 
 // Of the places that the holder reads or writes: "s3", "hf" …
 std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
-  std::vector<const char*> names = {"model",          "data",        "val-data",
-                                    "snapshot-store", "cache-store", "rl-store"};
+  std::vector<const char*> names = {"model",       "data",     "val-data", "snapshot-store",
+                                    "cache-store", "rl-store", "teacher"};
   if (holder == Holder::kHead) {
     names.insert(names.end(), {"output", "control-store", "checkpoint-copy"});
   }
@@ -142,6 +142,9 @@ std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
 Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   std::set<fs::path> out;
   YETO_TRY(add_model_files(flags.text("model"), out));
+  if (flags.has("teacher")) {
+    YETO_TRY(add_model_files(flags.text("teacher"), out));
+  }
   for (const char* flag : {"chat-template", "diffusion-adapter"}) {
     if (flags.has(flag)) {
       out.insert(flags.text(flag));
@@ -215,7 +218,7 @@ std::vector<std::string> secrets_for(Holder holder, const FlagValues& flags) {
     }
   }
   std::vector<std::string> named = flags.list("reward-env");
-  if (flags.has("rollout-url")) {
+  if (flags.has("rollout-url") || flags.has("teacher-url")) {
     named.emplace_back("YETO_ENGINE_KEY");
   }
   for (const std::string& name : named) {
@@ -260,7 +263,8 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   const RunPaths there{"."};
   RunRecord copy = record;
   FlagValues& flags = copy.flags;
-  for (const char* flag : {"model", "chat-template", "diffusion-adapter", "data", "val-data"}) {
+  for (const char* flag :
+       {"model", "teacher", "chat-template", "diffusion-adapter", "data", "val-data"}) {
     std::string text;
     for (const std::string& place : flags.list(flag)) {
       text += strf("{}{}{}", text.empty() ? "" : "\n",

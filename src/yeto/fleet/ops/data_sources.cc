@@ -111,6 +111,9 @@ void pin_sources(FlagValues& values, const LearnerCheck& check) {
     pinned.text = check.model_revision;
     values.set("model-revision", pinned);
   }
+  if (!check.teacher_revision.empty()) {
+    values.set("teacher-revision", {check.teacher_revision, "", "rule"});
+  }
   const std::vector<std::string>& commits = check.source_revisions;
   std::size_t source = 0;
   for (const std::string_view flag : kSourceFlags) {

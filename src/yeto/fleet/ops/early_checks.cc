@@ -62,6 +62,10 @@ class EarlyChecks {
       // The weights may be in the model store.
       ask_hub("model", flags_.text("model"), check.model_revision, !flags_.has("model-store"));
     }
+    if (!check.teacher_revision.empty() && !flags_.has("teacher-url")) {
+      ask_hub("teacher", flags_.text("teacher"), check.teacher_revision,
+              !flags_.has("model-store"));
+    }
     std::size_t source = 0;
     for (const char* flag : {"data", "val-data"}) {
       for (const std::string& text : flags_.list(flag)) {
@@ -170,7 +174,7 @@ class EarlyChecks {
   void ask_hub(std::string_view flag, const std::string& id, const std::string& commit,
                bool is_needed) {
     const nlohmann::json params = {
-        {"id", id}, {"commit", commit}, {"kind", flag == "model" ? "model" : "dataset"}};
+        {"id", id}, {"commit", commit}, {"kind", flag.ends_with("data") ? "dataset" : "model"}};
     if (const auto answer = hub_.call("check_download", params.dump(), 60 * kSecond); !answer) {
       Error error = answer.error();
       const bool refused = error.code == ErrorCode::kPermission ||

@@ -182,7 +182,9 @@ std::optional<FlagError> busy_name(const Registry& registry, const std::string& 
 
 std::vector<FlagError> check_inputs(FlagValues& values) {
   std::vector<FlagError> errors;
-  check_flag(values, "model", [&](std::string& text) { return check_model(values, text); }, errors);
+  for (const char* flag : {"model", "teacher"}) {
+    check_flag(values, flag, [&](std::string& text) { return check_model(values, text); }, errors);
+  }
   check_sources(values, errors);
   check_flag(values, "chat-template", check_template, errors);
   check_flag(values, "diffusion-adapter", check_template, errors);

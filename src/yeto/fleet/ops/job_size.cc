@@ -105,11 +105,13 @@ Status check_inputs_are_here(const FlagValues& flags) {
   const auto is_here = [](const std::string& place) {
     return place.starts_with('/') || place.starts_with("file:");
   };
-  for (const char* flag : {"model", "data", "val-data", "cache-store"}) {
+  for (const char* flag : {"model", "teacher", "data", "val-data", "cache-store"}) {
     for (const std::string& place : flags.list(flag)) {
       std::error_code problem;
-      if (!is_here(place) && !(flag == std::string_view("model") &&
-                               std::filesystem::exists(lineage::hub_folder(place), problem))) {
+      const bool is_model =
+          flag == std::string_view("model") || flag == std::string_view("teacher");
+      if (!is_here(place) &&
+          !(is_model && std::filesystem::exists(lineage::hub_folder(place), problem))) {
         return fail(ErrorCode::kUnreachable,
                     strf("--{} is not on this machine, and --offline downloads nothing", flag));
       }
@@ -128,7 +130,7 @@ Checked prepare_check(RunRecord& record) {
   }
   YETO_ASSIGN(record.programs, own_programs());
   if (config::is_rl(flags) && !flags.has("reward-function") && !flags.has("rl-env") &&
-      !flags.has("custom-agent-function-path")) {
+      !flags.has("teacher") && !flags.has("custom-agent-function-path")) {
     return fail(
         Error{ErrorCode::kUsage, "the check of the prompts needs --reward-function", "", ""});
   }

@@ -38,6 +38,7 @@ struct LearnerCheck {
   Notes rl_plan{};           // Lines about placement, algorithm, rewards, engine and store.
   Notes media{};             // Lines about the images and clips of a diffusion run.
   std::string rl_backend{};  // Of the first trainer.
+  std::string teacher_revision{}, teacher_digest{};
   std::optional<double> gradient_batch = {}, gradient_batch_tokens = {};  // With either exchange.
 };
 LearnerCheck parse_learner_check(const std::string& text);

@@ -311,7 +311,9 @@ LearnerCheck parse_learner_check(const std::string& text) {
                    .warnings = texts_of(member(json, "warnings")),
                    .rl_plan = texts_of(member(member(json, "rl"), "plan")),
                    .media = texts_of(member(json, "media")),
-                   .rl_backend = text_of(member(member(json, "rl"), "backend"))};
+                   .rl_backend = text_of(member(member(json, "rl"), "backend")),
+                   .teacher_revision = word("teacher_revision"),
+                   .teacher_digest = word("teacher_digest")};
   if (const std::int64_t without = count("rows_without_target").value_or(0); without > 0) {
     std::string places;
     for (const std::string& place : texts_of(member(json, "rows_without_target_listed"))) {

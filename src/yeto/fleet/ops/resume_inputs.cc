@@ -18,7 +18,7 @@ namespace {
 
 // The flags that name a place which must exist, in the order in which a hint shows them.
 constexpr const char* kInputFlags[] = {
-    "model", "data", "val-data", "chat-template", "diffusion-adapter", "signing-key"};
+    "model", "teacher", "data", "val-data", "chat-template", "diffusion-adapter", "signing-key"};
 constexpr const char* kCodeFlags[] = {"reward-function", "custom-agent-function-path", "rl-env",
                                       "rl-loss-function", "rl-algorithm-spec"};
 
@@ -100,6 +100,10 @@ std::vector<FlagError> compare_data(const RunRecord& recorded, const Launch& lau
   if (differs(&LearnerCheck::tokenizer_digest)) {
     out.push_back(input_differs("model", "the tokenizer",
                                 digest_change(before.tokenizer_digest, now.tokenizer_digest)));
+  }
+  if (before.teacher_digest != now.teacher_digest) {
+    out.push_back(input_differs("teacher", "the teacher",
+                                digest_change(before.teacher_digest, now.teacher_digest)));
   }
   if (differs(&LearnerCheck::template_digest)) {
     out.push_back(input_differs(flags.has("chat-template") ? "chat-template" : "model",
@@ -196,7 +200,7 @@ bool is_place_flag(std::string_view flag) {
   static const Notes others = split(
       "output hf-public model-revision data-revision cache-dir cache-store snapshot-store rl-store "
       "rollout-python rollout-url rl-trainer-python control-store checkpoint-copy http "
-      "wandb wandb-project wandb-entity wandb-mode",
+      "teacher-url teacher-revision wandb wandb-project wandb-entity wandb-mode",
       ' ');
   return std::ranges::count(kInputFlags, flag) + std::ranges::count(others, flag) > 0;
 }

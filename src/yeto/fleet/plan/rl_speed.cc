@@ -80,11 +80,41 @@ double train_seconds(const Job& job, const Island& island, const Card& card) {
   const RlWork& rl = *job.rl;
   TrainShape train = island.fitted.train;
   train.seq_len = mean_prompt(job) + mean_response(job);
-  const double scoring = (rl.reference ? 1 : 0) + (rl.mini_batches > 1 ? 1 : 0);
+  const double scoring = (rl.reference ? 1 : 0) + (rl.mini_batches > 1 || rl.distils ? 1 : 0);
   const double token_flops =
       rl.update_epochs * flops_per_token(job.model, train) + scoring * 2 * job.model.active;
   const double flops_s = train.cards * card.tflops.value_or(0) * 1e12 * island.mfu.value;
   return flops_s > 0 ? rl.samples() * train.seq_len * token_flops / flops_s : 0;
+}
+
+// Per GPU of an engine.
+double kv_token_values(const ModelShape& m, double gpus) {
+  if (m.kv_rank > 0) {  // Each GPU caches the whole latent vector.
+    return m.layers * (m.kv_rank + m.rope_dim);
+  }
+  // The second rule is close to Llama 3 from 8 to 70 billion parameters.
+  return m.is_known()
+             ? 2 * (m.layers - m.linear_layers) * m.head_dim * std::max(1.0, m.kv_heads / gpus)
+             : 0.75 * std::sqrt(m.parameters) / gpus;
+}
+
+// Per device, as in python/yeto/rl/engines/settings.py.
+double teacher_bytes(const RlWork& rl, const Island& island, double gpus) {
+  if (!rl.teacher) {
+    return 0;
+  }
+  constexpr double kSequences = 3;
+  constexpr double kScoredLogitBytes = 10;
+  const ModelShape& m = *rl.teacher;
+  const bool cpu = island.slot.gpu == "cpu";
+  const double value_bytes = island.fitted.train.value_bytes;
+  const double tokens = rl.prompt_tokens + rl.response_tokens;
+  const double longest = value_bytes * kv_token_values(m, gpus) * tokens +
+                         kStatesPerResponse * 4 * m.linear_layers * m.linear_state / gpus;
+  const double logits =
+      kScoredLogitBytes * (cpu ? 256 : 2048) * (m.is_known() ? m.vocabulary : 150e3);
+  return value_bytes * m.parameters / gpus + kSequences * longest + logits +
+         (cpu ? kServerBytes : kEngineRuntimeBytes);
 }
 
 // `out` comes with count, gpus and reserved_bytes. The buffer hands out `rounds_open` rounds ahead.
@@ -97,13 +127,7 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
   const double count = out.count;
   const double gpus = out.gpus;
   const double weights = value_bytes * (m.parameters + adapter) / gpus;
-  // The second rule is close to Llama 3 from 8 to 70 billion parameters.
-  out.kv_token_bytes = value_bytes * (m.is_known() ? 2 * (m.layers - m.linear_layers) * m.head_dim *
-                                                         std::max(1.0, m.kv_heads / gpus)
-                                                   : 0.75 * std::sqrt(m.parameters) / gpus);
-  if (m.kv_rank > 0) {  // Each GPU caches the whole latent vector.
-    out.kv_token_bytes = value_bytes * m.layers * (m.kv_rank + m.rope_dim);
-  }
+  out.kv_token_bytes = value_bytes * kv_token_values(m, gpus);
   const double open = rl.samples() * rounds_open;
   const double wanted = std::ceil(
       std::min(open, rl.concurrency.value_or(count * (cpu ? kCpuConcurrency : kGpuConcurrency))) /
@@ -112,11 +136,15 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
   const double longest = state + out.kv_token_bytes * (rl.prompt_tokens + rl.response_tokens);
   out.memory.margin = 1;
   out.memory.runtime_bytes = cpu ? kServerBytes : kEngineRuntimeBytes;
-  const double cache = out.reserved_bytes - weights - out.memory.runtime_bytes;
+  const double teacher = teacher_bytes(rl, island, gpus);
+  const double cache = out.reserved_bytes - weights - teacher - out.memory.runtime_bytes;
   out.fits = cache >= longest;
   out.kv_needed_bytes = wanted * longest;
   out.memory.terms = {{"weights", weights},
                       {"KV cache", std::clamp(cache, longest, out.kv_needed_bytes)}};
+  if (rl.teacher) {
+    out.memory.terms.push_back({"teacher", teacher});
+  }
   const double mean = state + out.kv_token_bytes * (mean_prompt(job) + mean_response(job));
   out.responses_at_once = std::clamp(std::floor(cache / mean), 1.0, wanted);
   out.cramped = !cpu && out.responses_at_once < std::min(wanted, kResponsesMin);
@@ -140,6 +168,15 @@ void add_engine_speed(const Job& job, const Card& card, Engines& out) {
   const double compute_s = 2 * job.model.active / flops_s;
   const double cache_s = out.kv_token_bytes * (mean_prompt(job) + mean_response(job) / 2) / bytes_s;
   out.response_s = mean_prompt(job) * compute_s + mean_response(job) * std::max(cache_s, compute_s);
+  if (const std::optional<ModelShape>& teacher = job.rl->teacher) {
+    out.response_s += (mean_prompt(job) + mean_response(job)) * 2 * teacher->active / flops_s;
+  }
+}
+
+// What a colocated teacher moves from each GPU to the host for the trainer's turn.
+double teacher_weight_bytes(const RlWork& rl, const Island& island) {
+  const double parameters = rl.teacher ? rl.teacher->parameters : 0;
+  return island.fitted.train.value_bytes * parameters / island.rl.engines.gpus;
 }
 
 // The longest response ends last, and those that do not fit the batch wait for a place.
@@ -182,7 +219,8 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
   double load_s = 0;
   for (const Island* server : servers) {
     const Engines& own = server->rl.engines;
-    const double swapped = trainer.rl.offloaded_bytes + own.memory.terms.front().bytes;
+    const double swapped = trainer.rl.offloaded_bytes + own.memory.terms.front().bytes +
+                           teacher_weight_bytes(*job.rl, *server);
     const double swap_s = takes_turns ? 2 * swapped / p.rl_swap_bytes_s : 0;
     out.generate_s = std::max(out.generate_s, generate_seconds(job, own, responses) / at_once);
     load_s = std::max(
@@ -281,16 +319,17 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
     use.engines = size_engines(job, island, asked, shared ? 1 : 1 + job.rl->policy_age);
     add_engine_speed(job, card, use.engines);
     const double engine_bytes = use.engines.memory.total_bytes();
+    const double asleep = (job.rl->teacher ? 2 : 1) * kServerBytes;
     const double claimed = std::max(reserved, engine_bytes);
     use.peak_bytes = cpu      ? trainer_bytes + engine_bytes
-                     : shared ? std::max(trainer_bytes + kServerBytes, left + claimed)
+                     : shared ? std::max(trainer_bytes + asleep, left + claimed)
                               : std::max(trainer_bytes, claimed);
     if (shared && !cpu) {
       use.offloaded_bytes = state_bytes(island.fitted.memory);
       // An engine with adapters sleeps in host memory. Two versions of a whole model pass through
       // it.
       const RoundBytes release = round_bytes(job, island);
-      host += devices * use.offloaded_bytes +
+      host += devices * (use.offloaded_bytes + teacher_weight_bytes(*job.rl, island)) +
               (release.release == "adapter" ? devices * use.engines.memory.terms.front().bytes
                                             : 2 * release.weights);
     }
@@ -318,8 +357,8 @@ RoundBytes round_bytes(const Job& job, const Island& trainer) {
   out.release_down = delta ? job.priors.rl_delta_share * out.weights : out.weights;
   out.release_up = out.release_down + (delta ? out.weights / rl.full_release_every : 0);
   out.samples = rl.prompts * kSegmentGroupBytes +
-                rl.samples() * (kSegmentSampleBytes +
-                                kSegmentTokenBytes * (mean_prompt(job) + mean_response(job)));
+                rl.samples() * (kSegmentSampleBytes + (kSegmentTokenBytes + (rl.distils ? 4 : 0)) *
+                                                          (mean_prompt(job) + mean_response(job)));
   return out;
 }
 

@@ -53,6 +53,8 @@ struct RlWork {
   double full_release_every = 16;
   std::optional<double> cut_every_rounds;  // Else by Copies::snapshot_every_s.
   Bucket store;
+  bool distils = false;
+  std::optional<ModelShape> teacher;  // Beside each engine, unless it has a server elsewhere.
 
   RlRole role = RlRole::kBoth;  // That of the islands which make_island() sizes.
   Layout layout;

@@ -204,6 +204,18 @@ Result<SizedModel> size_model(const FlagValues& flags) {
   if (out.facts.empty()) {
     out.facts = local_model_facts(flags);
   }
+  if (flags.has("teacher") && !flags.has("teacher-url")) {
+    FlagValues own = flags;
+    own.forget("weights-gb");
+    own.set("model", {flags.text("teacher"), "", "rule"});
+    own.set("model-revision", {flags.text("teacher-revision", "main"), "", "rule"});
+    const Result<SizedModel> teacher = model_sizes(own);
+    if (!teacher) {
+      return fail(teacher.error().code, teacher.error().what, "--teacher",
+                  "pass a folder or a Hub id whose config.json can be read");
+    }
+    out.teacher = teacher->shape;
+  }
   return out;
 }
 

@@ -181,6 +181,7 @@ RlWork rl_work(const FlagValues& flags) {
   out.response_tokens = flags.number("rollout-max-response-len");
   out.mini_batches = flags.number("rl-mini-batches");
   out.update_epochs = flags.number("rl-update-epochs");
+  out.distils = flags.has("teacher");
   out.reference = flags.number("rl-kl-coef") > 0;
   out.policy_age = unless_auto("rl-max-policy-age").value_or(out.policy_age);
   out.rounds = number(flags, "total-steps");
@@ -310,6 +311,9 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   const ModelShape& model = sized.shape;
   const std::string targets = flags.text("lora-targets");
   job.model = model;
+  if (job.rl) {
+    job.rl->teacher = sized.teacher;
+  }
   job.backend = backend_wish(flags);
   job.rules = IslandRules(flags, sized.facts);
   job.train.seq_len = model.is_diffusion() ? model.sample_tokens : job.train.seq_len;

@@ -305,7 +305,8 @@ FlagError refuse_rl_memory(const ShapeAnswer& answer, const Island& island) {
   const bool engine = engines.count > 0 && !engines.fits && island.slot.gpu != "cpu";
   const std::string why =
       engine
-          ? strf("an engine needs {:.1f} GB per GPU, and its share of the GPU is {:.1f} GB",
+          ? strf("an engine{} needs {:.1f} GB per GPU, and its share of the GPU is {:.1f} GB",
+                 answer.model.teacher ? " with its teacher" : "",
                  engines.memory.total_bytes() / kGb, engines.reserved_bytes / kGb)
           : strf("it needs {:.1f} GB per device, and {:.1f} of the device's {:.0f} GB can be used",
                  island.rl.peak_bytes / kGb, usable_bytes(island) / kGb,

@@ -59,6 +59,7 @@ struct SizedModel {
   std::string revision = {};  // the commit of a config.json from the Hub
   config::Facts facts = {};
   bool makes_video = false;
+  std::optional<ModelShape> teacher = {};  // One that the run starts itself.
 };
 
 // By an alias, a folder or a Hub id. Of the Hub only config.json is fetched; where it cannot be

@@ -283,7 +283,7 @@ std::string launch_line(const ShapeAnswer& answer) {
     out += " " + (word.find_first_not_of(kPlain) == word.npos ? word : quoted + "'");
   }
   const bool rewarded = !rl || flags.has("reward-function") || flags.has("rl-env") ||
-                        flags.has("custom-agent-function-path");
+                        flags.has("teacher") || flags.has("custom-agent-function-path");
   return out +
          (flags.has("data") ? ""
           : rl              ? " --data PROMPTS"

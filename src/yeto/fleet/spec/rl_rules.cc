@@ -117,7 +117,8 @@ class RlRules {
         }
       }
     }
-    for (const char* flag : {"reward-function", "rl-env", "rollout-url", "rl-store"}) {
+    for (const char* flag :
+         {"reward-function", "rl-env", "rollout-url", "teacher-url", "rl-store"}) {
       for (const std::string& value : values_.list(flag)) {
         const bool is_url = value.starts_with("http") || value.starts_with("ws") ||
                             value.starts_with("s3:") || value.starts_with("oss:");

@@ -14,7 +14,9 @@ inline Ledger ledger() { return {1, 2, 3, 4, 5, 6, 0, 21}; }
 
 inline std::vector<Group> groups() {
   const Sample sample{{5, 6, 7, 8}, {0, 1, 0, 1}, {0, -0.5F, 0, -2}, {{1, 2, 0}, {3, 4, 1}}};
-  const Episode good{{sample, sample}, "stop", 0.1, {{"format", 1.0}}, ""};
+  Sample scored = sample;
+  scored.teacher_logprobs = {0, -1, 0, -3};
+  const Episode good{{sample, scored}, "stop", 0.1, {{"format", 1.0}}, ""};
   const Episode failed{{}, "error", std::nullopt, {}, R"(raised "sha256":"x")"};
   return {{4, {good, failed}}, {UINT64_MAX, {}}};
 }

@@ -130,6 +130,12 @@ Json describe_episode(const Episode& episode, Sample& all) {
     std::ranges::copy(sample.logprobs, std::back_inserter(all.logprobs));
     require(all.loss_mask.size() == all.ids.size() && all.logprobs.size() == all.ids.size(),
             "a sample's ids, loss mask and log-probs differ in length");
+    if (!sample.teacher_logprobs.empty()) {
+      require(sample.teacher_logprobs.size() == sample.ids.size(),
+              "a sample's ids and teacher log-probs differ in length");
+      entry["teacher"] = true;
+      std::ranges::copy(sample.teacher_logprobs, std::back_inserter(all.teacher_logprobs));
+    }
   }
   return json;
 }
@@ -139,6 +145,7 @@ struct UnreadTokens {
   ByteView ids;
   ByteView loss_mask;
   ByteView logprobs;
+  ByteView teacher_logprobs = {};
 };
 
 ByteView token_tensor(const weights::SafetensorsView& file, std::string_view name, DType dtype) {
@@ -173,6 +180,9 @@ Episode parse_episode(const Json& json, UnreadTokens& unread) {
     take_values(unread.ids, tokens, sample.ids);
     take_values(unread.loss_mask, tokens, sample.loss_mask);
     take_values(unread.logprobs, tokens, sample.logprobs);
+    if (entry.contains("teacher")) {
+      take_values(unread.teacher_logprobs, tokens, sample.teacher_logprobs);
+    }
     entry.at("versions").get_to(sample.versions);
   }
   return episode;
@@ -190,6 +200,9 @@ std::vector<Group> parse_segment(ByteView bytes) {
   UnreadTokens unread{token_tensor(*file, "ids", DType::kI32),
                       token_tensor(*file, "loss_mask", DType::kBool),
                       token_tensor(*file, "logprobs", DType::kF32)};
+  if (file->find("teacher_logprobs") != nullptr) {
+    unread.teacher_logprobs = token_tensor(*file, "teacher_logprobs", DType::kF32);
+  }
   const Json list = parse_json<Json>(metadata.at("groups"));
   std::vector<Group> groups;
   for (const Json& json : list.get_ref<const Json::array_t&>()) {
@@ -199,7 +212,8 @@ std::vector<Group> parse_segment(ByteView bytes) {
       group.episodes.push_back(parse_episode(episode, unread));
     }
   }
-  require(unread.ids.empty() && unread.loss_mask.empty() && unread.logprobs.empty(),
+  require(unread.ids.empty() && unread.loss_mask.empty() && unread.logprobs.empty() &&
+              unread.teacher_logprobs.empty(),
           "its tensors have more tokens than its samples");
   return groups;
 }
@@ -246,10 +260,15 @@ Result<Bytes> encode_segment(std::span<const Group> groups) {
     return fail(ErrorCode::kData, error.what());
   }
   const std::vector<std::uint64_t> shape{all.ids.size()};
-  const weights::TensorOut tensors[] = {
+  std::vector<weights::TensorOut> tensors = {
       {"ids", DType::kI32, shape, as_bytes_view(std::span<const std::int32_t>(all.ids))},
       {"loss_mask", DType::kBool, shape, all.loss_mask},
       {"logprobs", DType::kF32, shape, as_bytes_view(std::span<const float>(all.logprobs))}};
+  const std::vector<std::uint64_t> scored{all.teacher_logprobs.size()};
+  if (!all.teacher_logprobs.empty()) {
+    tensors.push_back({"teacher_logprobs", DType::kF32, scored,
+                       as_bytes_view(std::span<const float>(all.teacher_logprobs))});
+  }
   const weights::Metadata metadata{{"groups", dump(list)},
                                    {"schema", kSegmentSchema},
                                    {"sha256", std::string(kDigestDigits, '0')}};

@@ -31,7 +31,9 @@ std::string_view find_defect(const Group& group) {
       if (std::ranges::any_of(sample.ids, [](std::int32_t id) { return id < 0; })) {
         return "a token id is negative";
       }
-      if (!std::ranges::all_of(sample.logprobs, [](float value) { return std::isfinite(value); })) {
+      const auto is_finite = [](float value) { return std::isfinite(value); };
+      if (!std::ranges::all_of(sample.logprobs, is_finite) ||
+          !std::ranges::all_of(sample.teacher_logprobs, is_finite)) {
         return "a log-prob from the engine is NaN or infinite";
       }
     }

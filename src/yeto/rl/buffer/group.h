@@ -25,6 +25,7 @@ struct Sample {
   std::vector<std::uint8_t> loss_mask;
   std::vector<float> logprobs;
   std::vector<VersionSpan> versions;
+  std::vector<float> teacher_logprobs = {};  // Like `logprobs`, or empty.
   bool operator==(const Sample&) const = default;
 };
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import torch
 from vllm.model_executor.layers import utils
+from vllm.model_executor.layers.fused_moe.config import FusedMoEConfig
 from vllm.model_executor.model_loader import get_model_loader
 
 
@@ -21,6 +22,8 @@ def _keep_plain_weight(layer: Any, remove_weight: bool) -> None:
 
 # The CPU backend would repack each weight into a copy that no later load reaches.
 utils.dispatch_cpu_unquantized_gemm = _keep_plain_weight
+# Experts have no adapter, but --enable-lora would select LoRA kernels for them, which CPUs lack.
+FusedMoEConfig.is_lora_enabled = property(lambda _self: False, lambda _self, _value: None)
 
 
 def _repack_experts_on_cpu(model: Any) -> None:
