@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/fleet/ops/controller.h"
 
+#include <fcntl.h>
+#include <sys/stat.h>
+
 #include "yeto/fleet/control/run_machines.h"
 #include "yeto/fleet/control/settings.h"
 #include "yeto/fleet/control/wandb.h"
@@ -27,8 +30,9 @@ class ControllerHeartbeat {
             }
             sleep_seconds(0.05);
           }
-          std::error_code problem;
-          std::filesystem::remove(paths.controller_heartbeat(), problem);
+          // The file stays, because the ended run's folder may be being copied.
+          constexpr timespec kNever[2] = {};
+          ::utimensat(AT_FDCWD, paths.controller_heartbeat().c_str(), kNever, 0);
         }) {}
   ~ControllerHeartbeat() { done_ = true; }
 

@@ -140,9 +140,9 @@ class Teardown {
   }
 
   // A signal does not reach a controller in another PID namespace, and one of `launch --wait` takes
-  // it for a stop.
+  // it for a stop. --force asks only a controller that it cannot kill.
   Status ask_by_file() const {
-    if (look_.far || !look_.controller_alive) {
+    if (look_.far || !look_.controller_alive || (options_.force && !look_.unseen())) {
       return Unit{};
     }
     const Status asked = write_file_atomic(look_.paths.down(), "");
