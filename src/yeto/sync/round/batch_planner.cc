@@ -31,6 +31,7 @@ struct BatchPlanner::Slot {
   Nanos download = 0;  // Includes the encoding, which delays an offer just as much.
   Nanos now = 0;
   Quota quota;
+  bool has_slow_link = false;
 
   Nanos time_of(std::uint64_t samples) const {
     const std::uint64_t passes = (samples + candidate.micro_batch - 1) / candidate.micro_batch;
@@ -42,6 +43,10 @@ struct BatchPlanner::Slot {
     return std::max(island->done_at, now + (more > 0 ? download : 0)) + time_of(more);
   }
   Nanos arrival(std::uint64_t more = 0) const { return offer_at(quota.samples + more) + upload; }
+  double samples_per_s() const {
+    return static_cast<double>(candidate.micro_batch) / seconds(micro_batch_time);
+  }
+  double link_s() const { return seconds(upload + download); }
   bool can_take_more() const { return quota.is_awaited && !candidate.is_out_of_rows; }
 };
 
@@ -76,6 +81,28 @@ std::vector<BatchPlanner::Slot> BatchPlanner::make_slots(std::span<const Candida
                      island.download.value_or(0) + island.encoding.value_or(0), now, Quota{}});
   }
   return slots;
+}
+
+// A link that cannot carry a push and a broadcast in two steps sets the pace of every round that
+// waits for it. If the islands with much faster links are quicker alone, it trains nothing ahead,
+// and so gets no share of the next batch.
+void BatchPlanner::find_slow_links(std::vector<Slot>& slots, std::uint64_t batch) {
+  std::vector<Slot*> sorted;
+  double all = 0;
+  for (Slot& slot : slots) {
+    sorted.push_back(&slot);
+    all += slot.samples_per_s();
+  }
+  std::ranges::stable_sort(sorted, {}, &Slot::link_s);
+  const auto samples = static_cast<double>(batch);
+  double faster = 0;
+  auto next = sorted.begin();
+  for (Slot* slot : sorted) {
+    for (; 2 * (*next)->link_s() < slot->link_s(); ++next) {
+      faster += (*next)->samples_per_s();
+    }
+    slot->has_slow_link = faster > 0 && slot->link_s() > samples / all + samples / faster;
+  }
 }
 
 // Gives each micro-batch to the island that would deliver it first. Returns when the last of these
@@ -140,7 +167,8 @@ bool BatchPlanner::allow_ahead(std::vector<Slot>& slots, std::uint64_t batch) co
   const Nanos published = planned_end_ + publishing_.value_or(0);
   std::uint64_t total = 0;
   for (Slot& slot : slots) {
-    if (slot.candidate.is_out_of_rows || (!slot.quota.is_awaited && !slot.island->is_reliable())) {
+    if (slot.candidate.is_out_of_rows || slot.has_slow_link ||
+        (!slot.quota.is_awaited && !slot.island->is_reliable())) {
       continue;
     }
     const Nanos wait = std::clamp<Nanos>(
@@ -171,6 +199,7 @@ BatchPlan BatchPlanner::plan(const BatchRequest& request, std::span<const Candid
   if (request.awaits_all) {
     deal(slots, samples);
   } else {
+    find_slow_links(slots, request.batch);
     deal_around_late_islands(slots, samples, now);
   }
   std::uint64_t one_pass = 0;
