@@ -324,7 +324,10 @@ void Client::settle_rows(Actions& out) {
   if (!connected_) {
     return;  // a resumed session grants again what it has not heard of
   }
-  for (const wire::Data& settled : rows_.settle(run_.durable_step)) {
+  // A checkpoint that lacks a gradient also lacks the later message that its rows are complete. So
+  // they need not wait for one, and are not trained twice if this island is lost meanwhile.
+  const std::uint64_t step = options_.recipe ? ~std::uint64_t{0} : run_.durable_step;
+  for (const wire::Data& settled : rows_.settle(step)) {
     out.push_back(Send{settled});
   }
 }

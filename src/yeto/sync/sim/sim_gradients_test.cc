@@ -141,12 +141,24 @@ TEST(SimGradients, NoisyMicroBatchesCostLittle) {
   EXPECT_EQ(run.inexact, 0);
 }
 
-TEST(SimGradients, ASlowLinkCostsAtMostAboutItsIslandsShare) {
-  for (const double round_trip_s : {0.6, 1.0, 1.5, 2.0, 2.5, 3.0, 4.0, 8.0}) {
-    Plan plan = gradient_fleet(4);
-    set_round_trip(plan.islands[0], round_trip_s);
-    EXPECT_GT(GradientRun(plan).busy, round_trip_s < 2 ? 0.97 : 0.65) << round_trip_s;
+TEST(SimGradients, ASlowLinkCostsAtMostItsIslandsShare) {
+  for (const std::uint32_t count : {2, 4, 8}) {
+    const double others = 1 - 1.0 / count;
+    for (const double round_trip_s : {1.0, 1.5, 2.1, 2.3, 2.5, 3.0, 8.0}) {
+      Plan plan = gradient_fleet(count);
+      set_round_trip(plan.islands[0], round_trip_s);
+      EXPECT_GT(GradientRun(plan).busy, 0.95 * (round_trip_s < 2 && count > 2 ? 1 : others))
+          << count << " islands, " << round_trip_s << " s";
+    }
   }
+}
+
+TEST(SimGradients, ALostIslandsMergedRowsAreNotTrainedAgain) {
+  Plan plan = with_one_epoch(gradient_fleet(4), 40);
+  plan.faults = {fault(FaultKind::kKillIsland, 0, 25.3, 5)};
+  const std::uint64_t rows =
+      GradientRun(plan).outcome.status.ledger.merged / plan.islands[0].tokens;
+  EXPECT_LE(rows, plan.rows + 16) << "only those whose verdict had not reached it";
 }
 
 TEST(SimGradients, AnIslandSlowerThanAStepJoinsLaterSteps) {
