@@ -14,6 +14,8 @@ namespace {
 
 // The weight of the newest round in the moving averages.
 constexpr double kNewestShare = 0.125;
+// Times the mean lag. A gradient from behind the master weights harms more than one from ahead.
+constexpr double kLookAhead = 2;
 
 void add_to_average(std::optional<double>& average, double value) {
   average = std::lerp(average.value_or(value), value, kNewestShare);
@@ -184,7 +186,7 @@ OptimizerStep Core::optimizer_step(OpenRound& round) {
   const double middle = static_cast<double>(ledger_.merged) + static_cast<double>(tokens) / 2;
   const double lr = learning_rate(limited_training(), versions_[0] + 1, middle);
   round.tape.step = StepRecord{sum.samples, static_cast<double>(sum.stale) / samples, lr, 0.0};
-  return {training_, sum.denominator, lr, std::min(mean_lag_.value_or(0.0), 1.0)};
+  return {training_, sum.denominator, lr, std::min(kLookAhead * mean_lag_.value_or(0.0), 1.0)};
 }
 
 void Core::note_step(const OpenRound& round, const StepRecord& step) {
