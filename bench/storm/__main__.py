@@ -43,6 +43,7 @@ FAULTS_PER_HOUR = 125
 # What is not.
 LINK_DELAY_S = 0.001
 LOSS = 0.005
+INTERVAL_STEPS = 24
 # What is asked of a whole storm.
 KEPT = {"goal": 0.98}
 TAKING_PART = {"goal": 0.9, "aim": 0.95}
@@ -59,6 +60,8 @@ class Options:
     seed: int
     faults: int
     wire_dtype: str
+    exchange: str
+    interval_steps: int
     smoke: bool
     keep: Path | None
 
@@ -75,6 +78,8 @@ def read_options() -> Options:
     parser.add_argument("--faults-per-hour", type=float, default=FAULTS_PER_HOUR,
                         help="in the whole fleet, in time that is not compressed")  # fmt: skip
     parser.add_argument("--wire-dtype", default="auto", help="as of yeto syncer")
+    parser.add_argument("--exchange", choices=("weights", "gradients"), default="weights")
+    parser.add_argument("--sync-interval-steps", type=int, default=INTERVAL_STEPS)
     parser.add_argument("--keep", type=Path, help="folder to leave tapes and logs in")
     parser.add_argument("--smoke", action="store_true", help="four learners for a few seconds")
     given = parser.parse_args()
@@ -96,6 +101,8 @@ def read_options() -> Options:
         seed=given.seed,
         faults=count,
         wire_dtype=given.wire_dtype,
+        exchange=given.exchange,
+        interval_steps=given.sync_interval_steps,
         smoke=given.smoke,
         keep=given.keep,
     )
@@ -111,7 +118,8 @@ def setup_of(options: Options) -> Setup:
         round_timeout_s=ROUND_TIMEOUT_S / c,
         tokens=1000,
         fragments=8,
-        interval_steps=24,
+        interval_steps=options.interval_steps,
+        exchange=options.exchange,
         values=4096,
         link=(LINK_DELAY_S, LOSS, LOSS_DELAY_S / c),
         seed=options.seed,
@@ -235,6 +243,9 @@ def rate(record: measure.Record, tokens: float) -> float:
 
 def print_conditions(options: Options, faults: list[Fault]) -> None:
     setup = setup_of(options)
+    exchange = setup.exchange
+    if exchange == "weights":
+        exchange += f" in {setup.fragments} fragments, H {setup.interval_steps}"
     kinds = ", ".join(f"{sum(f.kind is kind for f in faults)} {kind}" for kind in Kind)
     print(
         f"{options.learners} learners for {options.seconds:g} s at compression "
@@ -244,8 +255,8 @@ def print_conditions(options: Options, faults: list[Fault]) -> None:
     print(
         f"step {setup.step_s:g} s, lease {setup.lease_s:g} s, restart after "
         f"{RESTART_S / options.compression:g} s, outages {OUTAGE_S[0] / options.compression:g} to "
-        f"{OUTAGE_S[1] / options.compression:g} s; {setup.fragments} fragments, H "
-        f"{setup.interval_steps}, quorum auto, durability commit, wire {setup.wire_dtype}"
+        f"{OUTAGE_S[1] / options.compression:g} s; {exchange}, "
+        f"quorum auto, durability commit, wire {setup.wire_dtype}"
     )
     print(
         f"links: {setup.link[0] * 1000:g} ms one way, {setup.link[1]:.1%} of the pieces "
@@ -288,7 +299,9 @@ def suffix_of(options: Options) -> str:
     if options.smoke:
         return "_smoke"
     learners = "" if options.learners == 16 else f"_m{options.learners}"
-    return learners + ("" if options.wire_dtype == "auto" else f"_{options.wire_dtype}")
+    interval = "" if options.interval_steps == INTERVAL_STEPS else f"_h{options.interval_steps}"
+    exchange = "_gradients" if options.exchange == "gradients" else interval
+    return learners + exchange + ("" if options.wire_dtype == "auto" else f"_{options.wire_dtype}")
 
 
 def print_figures(storm: measure.Record, twin: measure.Record, options: Options) -> None:

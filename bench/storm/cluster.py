@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 RUN_ID = "storm"
+MICRO_BATCHES = 4  # In one step of a learner that pushes gradients.
 T = TypeVar("T")
 
 
@@ -81,6 +82,7 @@ class Setup:
     link: tuple[float, float, float]  # delay, share of lost pieces, delay of a lost piece
     seed: int
     wire_dtype: str
+    exchange: str = "weights"
 
 
 class Cluster:
@@ -133,6 +135,7 @@ class Cluster:
             "round-timeout": setup.round_timeout_s,
             "durability": "commit",
             "wire-dtype": setup.wire_dtype,
+            "exchange": setup.exchange,
         }
         command = [str(self._programs.yeto), "syncer"]
         command += [f"--{name}={value}" for name, value in flags.items()]
@@ -213,6 +216,10 @@ class Cluster:
             "values": setup.values,
             "retry-ms": max(1, round(setup.retry_s * 1000)),
         }
+        if setup.exchange == "gradients":
+            flags["step-ms"] = round(setup.step_s * 1000 / MICRO_BATCHES)
+            flags["tokens"] = setup.tokens // MICRO_BATCHES
+            flags["batch"] = setup.learners * MICRO_BATCHES
         command = [str(self._programs.learner)]
         command += [f"--{name}={value}" for name, value in flags.items()]
         with (
