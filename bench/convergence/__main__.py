@@ -116,18 +116,19 @@ class Bench:
     def islands(self, regime: Regime, cell: Cell, seed: int) -> float:
         return self.result(runs.islands, regime, cell, seed).held_out_loss
 
-    def worths(self, cell: Cell, fleet: Fleet) -> list[float]:
-        """Of eight islands that exchange gradients, for each seed. Waiting lowers it."""
+    def worths(self, cell: Cell, *fleet: Fleet) -> list[float]:
+        """Of eight islands, for each seed. Waiting lowers it. No fleet means weights."""
+        run, reference = (gradients.run, cell) if fleet else (runs.islands, FULL)
         out = []
         for seed in self.seeds:
-            result = self.result(gradients.run, FAR, cell, seed, fleet)
+            result = self.result(run, FAR, cell, seed, *fleet)
             four, eight = (
-                self.synchronous(FAR, replace(cell, islands=count), seed) for count in (4, 8)
+                self.synchronous(FAR, replace(reference, islands=count), seed) for count in (4, 8)
             )
             per_step = worth.interpolate(result.held_out_loss, 4, four, eight)
             out.append(per_step * result.used_share)
             print(
-                f"{fleet.name}, {cell.name()}, seed {seed}: "
+                f"{fleet[0].name if fleet else 'weights'}, {cell.name()}, seed {seed}: "
                 f"loss {result.held_out_loss:.4f} (synchronous: {four:.4f}, {eight:.4f}), "
                 f"worth {per_step:.2f} × {result.used_share:.3f} of the compute used, "
                 f"{result.stale_share:.2f} stale, {result.bytes_pushed / 1e6:.1f} MB pushed"
@@ -135,6 +136,9 @@ class Bench:
         return out
 
     def print_exchanges(self) -> None:
+        print_figure(
+            Figure("convergence/worth_weights_m8", "islands", goal=5), self.worths(WEIGHTS)
+        )
         lower = min((self.worths(cell, EVEN) for cell in (FULL, LORA)), key=statistics.median)
         print_figure(Figure("convergence/worth_gradients_m8", "islands", goal=7.5), lower)
         shares = [value / 8 for value in self.worths(FULL, ROUGH)]

@@ -40,6 +40,8 @@ class Cell:
     lr: float = 1.0  # times that of the regime, of the synchronous run too
     lora: int = 0  # rank; 0: all values are trained
     optimizer: str = "adamw"  # or "muon"
+    momentum: float = 0.0  # of outer=nesterov, at an outer rate of 1; 0: its defaults
+    beta1: float = 0.9  # of the islands; the synchronous run keeps the default
 
     def without_exchange(self) -> Cell:
         """Cells that differ only in their exchange share a synchronous run."""
@@ -84,7 +86,8 @@ MUON_FREQUENT = replace(MUON, outer="direct", interval=6, codec="q4")
 # Gradients take the rate of the synchronous run.
 FULL = replace(EIGHT, lr=4.0, codec="q4")
 LORA = replace(FULL, lr=8.0, lora=8)
-WEIGHTS = replace(EIGHT, lr=3.0)  # The rate that worth.py finds.
+# What `yeto launch` sets for eight islands that exchange weights.
+WEIGHTS = replace(EIGHT, lr=2.8, beta1=0.3, interval=6, codec="q4")
 CELLS = [
     CENTRE,
     *(replace(CENTRE, outer=outer) for outer in ("nesterov", "sgd", "direct")),

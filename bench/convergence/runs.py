@@ -95,6 +95,8 @@ class Task:
             model = Islands(self.shape, adapters, islands, lr, frozen=base)
         if cell.optimizer == "muon":
             model.optimizer = muon_for(model)
+        for group in model.optimizer.param_groups:
+            group["betas"] = cell.beta1, group["betas"][1]
         return model
 
 
@@ -168,6 +170,7 @@ def islands(task: Task, regime: Regime, cell: Cell, seed: int) -> Result:
             "sync_interval_steps": cell.interval,
             "limit_steps": STEPS,
             "outer": cell.outer,
+            **({"outer_lr": 1.0, "outer_momentum": cell.momentum} if cell.momentum else {}),
             "merge_alpha": cell.alpha,
             "delta_reference": cell.reference,
             "correction": cell.correction,

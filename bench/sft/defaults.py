@@ -74,8 +74,7 @@ def fleet_gain(base: Path, rows: list[Row], folder: Path) -> None:
     """The one island exchanges weights, so it has PyTorch's optimizer and no compression."""
     file, held_out = write_short_rows(rows, folder)
     one, eight = (
-        launch(base, file, islands, folder / exchange, "--epochs", 1, "--exchange", exchange)
-        for islands, exchange in ((1, "weights"), (8, "gradients"))
+        launch(base, file, islands, folder / str(islands), "--epochs", 1) for islands in (1, 8)
     )
     before, alone, fleet = (held_out_loss(base, it, held_out) for it in (None, one, eight))
     print(f"held-out loss: untrained {before:.4f}, one island {alone:.4f}, eight {fleet:.4f}")

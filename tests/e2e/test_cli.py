@@ -433,15 +433,35 @@ def test_defaults_of_the_table_are_the_learners(yeto: Yeto) -> None:
         "threads",
     }  # fmt: skip
     differing = {key for key in plain if plain[key] != got[key]} - wiring
-    assert differing == {"epochs"}, "only the rule of the missing limit may differ"
+    assert differing == {"epochs", "exchange"}, "only what the launch chooses may differ"
     assert got["epochs"] == 1 and plan["flags"]["epochs"]["origin"] == "rule"
 
 
 def test_a_short_run_lowers_the_sync_interval_and_says_so(yeto: Yeto) -> None:
-    plan = json.loads(yeto(*LAUNCH, "--local-steps", "8", "--dry-run").stdout)
+    plan = json.loads(yeto(*LAUNCH, "--exchange=weights", "--local-steps=8", "--dry-run").stdout)
     assert "--sync-interval-steps=2" in plan["syncer"]["argv"]
     assert plan["flags"]["sync-interval-steps"]["origin"] == "rule"
-    assert any("--sync-interval-steps 24 -> 2" in warning for warning in plan["warnings"])
+    assert any("--sync-interval-steps 6 -> 2" in warning for warning in plan["warnings"])
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        ("", (3e-4, 0.9, 24)),
+        ("--exchange=weights", (6e-4, 0.3, 6)),
+        ("--exchange=weights --lr=1e-3", (1e-3, 0.9, 6)),
+        ("--exchange=weights --tuning=full", (2e-5, 0.3, 24)),
+        ("--sync-interval-steps=9 --betas=0.8,0.9 --lr-scale=1", (3e-4, 0.8, 9)),
+    ],
+)
+def test_weight_exchange_tunes_only_what_the_user_left_open(yeto, flags, expected):
+    from yeto.learner.options import parse
+
+    line = "launch", "--gpu=4*local:1xcpu", *LAUNCH[3:], "--local-steps=999", *flags.split()
+    plan = json.loads(yeto(*line, "--dry-run").stdout)
+    options = parse(plan["islands"][0]["argv"][3:])
+    interval = int(plan["flags"]["sync-interval-steps"]["text"])
+    assert (options.inner_lr, options.betas[0], interval) == pytest.approx(expected)
 
 
 def test_launch_writes_the_folder_and_returns(yeto: Yeto) -> None:

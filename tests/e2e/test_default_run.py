@@ -90,17 +90,22 @@ def contest(tmp_path_factory) -> Contest:
     return Contest(tmp_path_factory.mktemp("defaults"))
 
 
-def slow(islands: int):
-    return pytest.param(islands, marks=pytest.mark.slow(reason="another number of islands"))
+def slow(*case):
+    return pytest.param(*case, marks=pytest.mark.slow(reason="another fleet or exchange"))
 
 
-@pytest.mark.parametrize("islands", [slow(1), 2, slow(4)])
-def test_default_flags_learn_as_much_as_a_plain_loop(contest, islands, monkeypatch):
+@pytest.mark.parametrize(
+    ("islands", "exchange"),
+    [slow(1, "weights"), (2, "gradients"), slow(2, "weights"), slow(4, "weights")],
+)
+def test_default_flags_learn_as_much_as_a_plain_loop(contest, islands, exchange, monkeypatch):
     monkeypatch.setitem(contest.islands.env, "PYTHONPATH", warm_start.python_path())
     # This model's steps are shorter than a merge, so without lockstep the machine's load would
     # decide how much work a broadcast overwrites.
-    run, said = contest.launch(f"plain{islands}", islands, "--lockstep")
-    assert re.search(r"training  [23] epochs, about \d+ optimizer steps per island", said)
+    run, said = contest.launch(
+        f"{exchange}{islands}", islands, "--lockstep", f"--exchange={exchange}"
+    )
+    assert re.search(r"training  [23] epochs, about \d+ optimizer steps", said)
     assert contest.gain_of(run.output) >= contest.plain_gain > 0
     assert run.status()["progress"] == 1
     for seat in range(islands):
@@ -121,3 +126,15 @@ def test_every_island_gets_work_in_a_run_of_very_few_steps(contest):
     assert "too short to learn" in said
     first, second = (run.island(seat)["tokens"] for seat in range(2))
     assert first == pytest.approx(second, rel=0.1) and first > 0
+
+
+def test_resuming_from_a_result_keeps_the_automatic_settings(contest):
+    flags = "--local-steps=30", *contest.islands.backend
+    parent, _ = contest.launch("parent", 2, *flags)
+    child, _ = contest.launch(
+        "child", 2, *flags, f"--resume-from={parent.output}", "--allow-weights-only"
+    )
+    for run in (parent, child):
+        recipe = json.loads((run.output / "yeto_manifest.json").read_text())["recipe"]
+        assert recipe["inner_lr"] == pytest.approx(1.4 * 3e-4)
+        assert (recipe["betas"][0], recipe["sync_interval_steps"]) == (0.3, 6)

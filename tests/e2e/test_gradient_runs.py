@@ -10,6 +10,8 @@ import signal
 import engine_envs
 import pytest
 import torch
+from browser import chromium, new_page
+from dashboard_checks import curves, open_tab
 from peft import LoraConfig, get_peft_model
 from safetensors.torch import load_file
 from test_four_backends import FLEET, sums
@@ -226,6 +228,23 @@ def test_the_batch_stays_the_same_across_a_killed_syncer_and_a_resume(islands):
     assert events(run, 0, "resume")[0]["from_step"] == pytest.approx(stopped_at, abs=2)
 
 
+@pytest.mark.slow(reason="starts a browser")
+def test_status_and_dashboard_show_the_stale_share(islands):
+    run = launch(
+        islands, "2*local:1xcpu", "--local-steps 20 --global-batch-size 8 --micro-batch-size 1"
+    )
+    run.expect_end("SUCCEEDED")
+    assert "stale" in islands("status", "run").stdout
+    assert islands("dashboard", "export", "run", "--out=run.html").returncode == 0
+    with chromium() as browser, new_page(browser, offline=True) as page:
+        page.goto((islands.folder / "run.html").as_uri())
+        open_tab(page, "Rounds")
+        shown = curves(page, "Share of the batch trained on stale weights")["Stale"]
+    assert [y for _, y in shown] == pytest.approx(
+        [it["stale_share"] for it in steps_of(run)], abs=1e-3
+    )
+
+
 def test_an_island_without_a_quota_delivers_the_result_too(islands):
     run = launch(islands, "3*local:1xcpu", "--lockstep --global-batch-size 1 --local-steps 2")
     run.expect_end("SUCCEEDED")
@@ -273,7 +292,7 @@ def test_each_kind_of_limit_ends_the_run(islands, flags, state):
 def test_auto_pins_a_batch_that_is_given_per_device_and_a_child_keeps_the_exchange(islands):
     islands.use_torch()
     line = "launch", "--gpu=local:2xcpu[ranks=2],local:1xcpu", *text_inputs(islands)
-    line += "--exchange=auto", "--grad-accum=2", "--local-steps=3", "--quorum=all"
+    line += "--grad-accum=2", "--local-steps=3", "--quorum=all"
     done = islands(*line, "--name=run", "--output=out")
     assert "--exchange auto -> gradients" in done.stdout + done.stderr
     run = RunOf(islands, "run", islands.folder / "out")

@@ -74,10 +74,10 @@ def test_worth_is_shown_and_does_not_cut_speed_time_or_cost(model: str) -> None:
     assert plan["tokens_per_s"] == pytest.approx(speed)
     job = plan["cost"]["job"]
     assert plan["hours"] == pytest.approx(job["start_hours"] + 1e9 / speed / 3600)
-    assert plan["worth"]["tokens_per_s"] == pytest.approx(speed * 3.6 / 8, rel=0.01)
-    assert plan["worth"]["share"] == pytest.approx(3.6 / 8, rel=0.01)
+    assert plan["worth"]["tokens_per_s"] == pytest.approx(speed * 5.04 / 8, rel=0.01)
+    assert plan["worth"]["share"] == pytest.approx(5.04 / 8, rel=0.01)
     (worth,) = [one for one in shape(*line).stdout.splitlines() if one.startswith("worth ")]
-    assert "45 %" in worth and "tiny model far from its optimum" in worth
+    assert "63 %" in worth and "tiny model far from its optimum" in worth
 
     home = Path(os.environ["YETO_HOME"])
     home.mkdir(exist_ok=True)

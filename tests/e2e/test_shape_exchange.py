@@ -5,17 +5,16 @@ import pytest
 from shape_fixtures import answer, shape
 
 JOB = ("--model=llama31-8b", "--global-batch-size=128")
-AUTO = (*JOB, "--exchange=auto")
 NEAR = "--gpu=" + ",".join(["nebius:1xh100@eu-north1"] * 4)
 FAR = "--gpu=aws:1xl40s@us-east-2,aws:1xl40s@us-east-2,nebius:1xh100@eu-north1"
 
 
 def test_lora_in_one_region_exchanges_gradients_and_is_worth_more():
-    plan, weights = answer(*AUTO, NEAR), answer(*JOB, NEAR, "--exchange=weights")
+    plan, weights = answer(*JOB, NEAR), answer(*JOB, NEAR, "--exchange=weights")
     assert plan["cost"]["exchange"] == "gradients"
     assert plan["cost"]["syncer"] == "nebius/eu-north1"
-    assert plan["worth"]["share"] > 0.95 > 0.6 > weights["worth"]["share"]
-    text = shape(*AUTO, NEAR).stdout
+    assert plan["worth"]["share"] > 0.95 > 0.8 > weights["worth"]["share"]
+    text = shape(*JOB, NEAR).stdout
     assert "weights would be worth" in text and "--exchange=gradients" in text
 
 
@@ -27,7 +26,7 @@ def test_lora_in_one_region_exchanges_gradients_and_is_worth_more():
     ],
 )
 def test_a_slow_link_or_a_large_payload_keeps_weights(flags):
-    cost = answer(*AUTO, *flags)["cost"]
+    cost = answer(*JOB, *flags)["cost"]
     assert cost["exchange"] == "weights" and cost["other_exchange"]
 
 
@@ -36,7 +35,7 @@ def test_a_slow_link_or_a_large_payload_keeps_weights(flags):
     ["--sync-interval-steps=8", "--outer=sgd", "--total-steps=99", "--lockstep", "--optimizer=sgd"],
 )
 def test_a_command_written_for_weights_keeps_them(flag):
-    cost = answer(*AUTO, NEAR, flag)["cost"]
+    cost = answer(*JOB, NEAR, flag)["cost"]
     assert cost["exchange"] == "weights" and flag.partition("=")[0] in cost["exchange_reason"]
 
 
@@ -63,3 +62,13 @@ def test_a_search_keeps_the_budget_and_is_worth_no_less_than_with_weights(budget
     assert plans["gradients"]["cost"]["exchange"] == "gradients"
     worth = {name: plan["worth"]["tokens_per_s"] for name, plan in plans.items()}
     assert worth["auto"] >= 0.98 * worth["weights"]
+
+
+def test_weights_are_merged_as_often_as_links_and_traffic_prices_allow():
+    def launch_line(*flags):
+        return set(answer(*JOB, "--exchange=weights", *flags)["launch_argv"])
+
+    often = "--sync-interval-steps=6"
+    assert {often, "--wire-dtype=q4"} <= launch_line(NEAR)
+    assert often not in launch_line(NEAR, "--uplink=1", "--downlink=1")
+    assert often not in launch_line(FAR, "--lora-r=512", "--syncer-region=gcp/us-central1")

@@ -117,9 +117,9 @@ def test_the_cost_in_loss_is_that_of_the_benchmark_page_or_not_measured():
     assert "loss was not measured" in shape(*TWO_CLOUDS, "--sync-interval-steps=48").stdout
 
 
-def test_own_machines_get_four_bits_only_for_a_link_that_is_known_to_be_slow():
+def test_the_planner_tunes_own_machines_only_if_their_link_is_known():
     line = ("--model=qwen35-9b", "--gpu=2*ssh:8xh100")
-    assert not picks(answer(*line)) and not picks(answer(*line, "--uplink=9000", "--downlink=9000"))
+    assert not picks(answer(*line))
     assert picks(answer(*line, "--uplink=10"))["wire-dtype"] == "q4"
 
 

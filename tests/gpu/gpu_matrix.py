@@ -30,6 +30,7 @@ def _cases():
     for model in ("qwen3-8b", "qwen3.5-9b"):
         for flags in ("", FULL, LONG_RL, f"{LONG_RL} {FULL}"):
             yield from (Case(model, gb, flags) for gb in GPUS)
+        yield Case(model, 40, "--exchange=gradients --global-batch-size=256")
         yield Case(model, 80, "--seq-len=32768")
         for backend in ("native", "miles", "verl"):
             if backend != "miles":  # It is the default where it can train LoRA.

@@ -6,6 +6,7 @@ import json
 import os
 import sys
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -79,7 +80,11 @@ def trace_supervised(options, _request):
         own = trainer._task.longest[: trainer._passes.size] * passes
         with phase(name):
             step = Step([sequence for sequence in own for _ in range(options.ranks)])
-            assert trainer.step(step, 1e-4).applied
+            if options.exchanges_gradients:
+                assert trainer.accumulate(step).applied
+                trainer.take_gradient(np.empty(len(trainer._optimizer.inner._sum), np.float32))
+            else:
+                assert trainer.step(step, 1e-4).applied
         phases[name]["targets"] = Step(own).work.targets
     return trainer
 
@@ -174,6 +179,8 @@ def main(request):
     from yeto.learner.options import parse
 
     options = parse(request["flags"])
+    if "--exchange=gradients" in request["flags"]:  # Without a syncer it would be dropped.
+        options = replace(options, exchange="gradients")
     trainer = (trace_rl if options.training_mode == "rl" else trace_supervised)(options, request)
     chosen = {"trainer": type(trainer).__name__}
     if hasattr(trainer, "_memory"):

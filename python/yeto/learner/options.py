@@ -113,8 +113,8 @@ class Options(_Values):
             return self.exchanges_gradients
         if flag.name.startswith("teacher"):
             return self.teacher is not None
-        if flag.name == "global_batch_size":
-            return self.global_batch_size is not None
+        if flag.name in ("global_batch_size", "lr_scale"):
+            return getattr(self, flag.name) is not None
         return (self.is_rl or not flag.is_rl) and (self.is_diffusion or not flag.is_diffusion)
 
     @property
@@ -297,6 +297,7 @@ def parse(argv: Sequence[str] | None = None) -> Options:
         _check_syncer(values["syncer"])
     _check_seat(values)
     _resolve_auto(values)
+    values["inner_lr"] *= values["lr_scale"] or 1
     if values["out_dir"] is None and values["run_dir"]:
         values["out_dir"] = f"{values['run_dir']}/islands/{values['seat'] or 0}"
     if values["out_dir"] is None:

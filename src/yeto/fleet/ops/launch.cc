@@ -322,6 +322,7 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
   YETO_TRY(find_parent(launch, context.registry));
   if (!config::exchanges_gradients(record.flags)) {
     record.flags.forget("exchange");  // A record without it means weights, as in older releases.
+    tune_weight_exchange(launch);
   }
   const bool has_no_limit = record.flags.has("epochs") && !record.flags.given("epochs");
   YETO_TRY(check_reachable_inputs(launch, context));

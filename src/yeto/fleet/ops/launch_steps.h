@@ -85,7 +85,13 @@ Checked check_reachable_inputs(Launch& launch, const Context& context);
 // Leaves out, with a note, substitutes on clouds whose credentials the controller could not use.
 void drop_unusable_substitutes(Launch& launch, const Context& context);
 
+// weight_exchange.cc
+// Sets the rate, momentum and interval that the user left open, for islands that exchange weights.
+void tune_weight_exchange(Launch& launch);
+
 // parent.cc
+// A field of the parent's recipe, as JSON.
+std::optional<std::string> told_by(const lineage::Parent& parent, const std::string& field);
 // The digest that manifests record of --model. A model on the Hub is downloaded for it.
 Result<Sha256> digest_of_model(const FlagValues& flags);
 // Fetches and verifies what --resume-from or --branch-from names, and sets `launch.start`.

@@ -35,30 +35,6 @@ Result<lineage::ParentTrust> trust_of(const FlagValues& flags) {
   return out;
 }
 
-// A field of the parent's recipe, as JSON.
-std::optional<std::string> told_by(const lineage::Parent& parent, const std::string& field) {
-  const auto found = parent.recipe.fields.find(field);
-  return found == parent.recipe.fields.end() ? std::nullopt : std::optional(found->second.text);
-}
-
-// A resumed run keeps the defaults that its parent started with.
-void take_recipe_version(const lineage::Parent& parent, FlagValues& flags) {
-  const std::string told = told_by(parent, "recipe_version").value_or("\"1\"");
-  if (told == "\"3\"") {
-    set_by_rule(flags, "recipe-version", "3");
-    return;
-  }
-  set_by_rule(flags, "recipe-version", told == "\"1\"" ? "1" : "2");
-  if (config::is_rl(flags)) {
-    if (!flags.given("warmup-steps")) {
-      flags.forget("warmup-steps");
-    }
-    const config::FlagSpec* const length =
-        config::find_flag(config::kLaunch, "rollout-max-response-len");
-    set_default_response_length(std::string(length->preset), flags);
-  }
-}
-
 Status check_islands(const lineage::Parent& parent, std::size_t islands) {
   const std::string where = parent.folder.string();
   const std::string before = told_by(parent, "seats").value_or("1");
@@ -147,6 +123,29 @@ std::vector<FlagError> refusals_of(const StartingPoint& begin, FlagValues flags,
 }
 
 }  // namespace
+
+std::optional<std::string> told_by(const lineage::Parent& parent, const std::string& field) {
+  const auto found = parent.recipe.fields.find(field);
+  return found == parent.recipe.fields.end() ? std::nullopt : std::optional(found->second.text);
+}
+
+// A resumed run keeps the defaults that its parent started with.
+void take_recipe_version(const lineage::Parent& parent, FlagValues& flags) {
+  const std::string told = told_by(parent, "recipe_version").value_or("\"1\"");
+  if (told == "\"3\"") {
+    set_by_rule(flags, "recipe-version", "3");
+    return;
+  }
+  set_by_rule(flags, "recipe-version", told == "\"1\"" ? "1" : "2");
+  if (config::is_rl(flags)) {
+    if (!flags.given("warmup-steps")) {
+      flags.forget("warmup-steps");
+    }
+    const config::FlagSpec* const length =
+        config::find_flag(config::kLaunch, "rollout-max-response-len");
+    set_default_response_length(std::string(length->preset), flags);
+  }
+}
 
 Result<Sha256> digest_of_model(const FlagValues& flags) {
   const std::string revision =

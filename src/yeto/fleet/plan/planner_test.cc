@@ -78,7 +78,7 @@ TEST(Speed, NoIslandWaitsAndLateWorkCountsLess) {
 }
 
 // Islands of these speeds, on links that cost nothing.
-Together together_of(const std::vector<double>& speeds, double interval_steps = 24,
+Together together_of(const std::vector<double>& speeds, double interval_steps = 6,
                      const Priors& priors = {}) {
   std::vector<Pace> paces;
   for (const double speed : speeds) {
@@ -89,22 +89,22 @@ Together together_of(const std::vector<double>& speeds, double interval_steps = 
 
 TEST(Worth, EightIslandsAreWorthWhatWasMeasuredAndKeepTheirSpeed) {
   const std::vector<double> eight(8, 1);
-  EXPECT_NEAR(together_of(eight).worth_tokens_per_s, 3.6, 0.01);
+  EXPECT_NEAR(together_of(eight).worth_tokens_per_s, 5.04, 0.01);
   EXPECT_EQ(together_of(eight).tokens_per_s, 8);
   EXPECT_NEAR(together_of({8}).worth_tokens_per_s, 8, 1e-9);
-  EXPECT_NEAR(together_of(eight, 24, {.islands_loss = 0}).worth_tokens_per_s, 8, 1e-9);
-  EXPECT_NEAR(together_of(eight, 24, {.islands_loss = 1}).worth_tokens_per_s, 1.23, 0.01);
+  EXPECT_NEAR(together_of(eight, 6, {.islands_loss = 0}).worth_tokens_per_s, 8, 1e-9);
+  EXPECT_NEAR(together_of(eight, 6, {.islands_loss = 1}).worth_tokens_per_s, 1.23, 0.01);
 }
 
 TEST(Worth, ASmallIslandAddsLittleButNeverTakesAway) {
-  EXPECT_NEAR(together_of({8, 1}).worth_tokens_per_s, 8.17, 0.01);
+  EXPECT_NEAR(together_of({8, 1}).worth_tokens_per_s, 8.43, 0.01);
   EXPECT_GT(together_of({8, 0.01}).worth_tokens_per_s, 8);
   EXPECT_GT(together_of({6, 2}).worth_tokens_per_s, together_of({4, 4}).worth_tokens_per_s);
 }
 
 TEST(Worth, ALongIntervalLowersOnlyTheWorthOfSeveralIslands) {
   const std::vector<double> four(4, 1);
-  EXPECT_NEAR(together_of(four, 96).worth_tokens_per_s / together_of(four).worth_tokens_per_s,
+  EXPECT_NEAR(together_of(four, 96).worth_tokens_per_s / together_of(four, 24).worth_tokens_per_s,
               std::exp2(-0.054 / 0.099), 0.01);
   EXPECT_EQ(together_of(four, 96).tokens_per_s, 4);
   EXPECT_NEAR(together_of({4}, 96).worth_tokens_per_s, 4, 1e-9);
@@ -598,12 +598,12 @@ TEST(Traffic, RandomPlansKeepTheirBudgetAndHaveNoTinyIsland) {
   EXPECT_GT(planned, rounds * 3 / 4);
 }
 
-TEST(Traffic, CheapTrafficChangesNoSettingButTheSyncersPlace) {
+TEST(Traffic, CheapTrafficAllowsFrequentMerges) {
   PlanRequest request = request_8b();
   tuned(request, all_free(), "2*aws:8xh100@us-east-2");
   EXPECT_EQ(request.job.syncer_region, "us-east-2");
-  EXPECT_EQ(request.job.exchange.bytes_up, 4);
-  EXPECT_EQ(request.job.exchange.interval_steps, 24);
+  EXPECT_EQ(request.job.exchange.bytes_up, kQ4Bytes);
+  EXPECT_EQ(request.job.exchange.interval_steps, 6);
 }
 
 TEST(Traffic, AnUnknownEgressPriceDoesNotAttractTheSyncer) {

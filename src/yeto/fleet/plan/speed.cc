@@ -27,8 +27,14 @@ double rounds_at_once(const Exchange& exchange) {
 
 // What a token is worth that was trained so many steps away from the others.
 double worth_of(double interval_steps, int islands, const Priors& priors) {
-  const double doubled = std::log2(interval_steps / priors.interval_steps_free);
-  return doubled <= 0 || islands == 1 ? 1 : std::max(kWorthMin, 1 - priors.interval_loss * doubled);
+  constexpr double kShortLossShare = 0.4;  // Of `interval_loss`, below `interval_steps_free`.
+  const auto kept = [](double loss, double steps, double from) {
+    return std::max(kWorthMin, 1 - loss * std::max(0.0, std::log2(steps / from)));
+  };
+  const double knee = priors.interval_steps_free;
+  const double up_to_knee = kept(kShortLossShare * priors.interval_loss,
+                                 std::min(interval_steps, knee), kIntervalStepsMin);
+  return islands == 1 ? 1 : up_to_knee * kept(priors.interval_loss, interval_steps, knee);
 }
 
 }  // namespace

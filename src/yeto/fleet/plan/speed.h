@@ -12,6 +12,9 @@
 
 namespace yeto::fleet {
 
+// The shortest automatic interval between merges of weights.
+inline constexpr double kIntervalStepsMin = 6;
+
 inline constexpr double kHour = 3600;
 inline constexpr double kQ4Bytes = 0.516;  // Of a value in 4-bit codes, with its share of a scale.
 inline constexpr double kQ2Bytes = 0.266;

@@ -127,6 +127,22 @@ bool is_worth_it(const PlanRequest& request, const Plan& now, const Plan& then) 
          ((dear && pays && saved > kSavingMin * usd_h) || worth + gained > kSpeedUpMin * worth);
 }
 
+// Takes the shortest interval that raises the worth, as long as traffic stays cheap.
+void shorten_interval(PlanRequest& request, const TrafficFreedom& freedom, Plan& plan) {
+  for (const double steps : {kIntervalStepsMin, 2 * kIntervalStepsMin}) {
+    PlanRequest trial = request;
+    trial.job.exchange.interval_steps = steps;
+    apply(Change::kQ4, freedom, trial.job);
+    Plan then = replanned(trial, plan);
+    if (is_worth_it(request, plan, then) && is_acceptable(trial, then) &&
+        then.figures.traffic_usd_h() <= kTrafficShareMax * total_usd_h(trial, then.figures)) {
+      request = std::move(trial);
+      plan = std::move(then);
+      return;
+    }
+  }
+}
+
 Plan search(const PlanRequest& request) {
   return request.job.rl ? plan_rl_fleet(request) : plan_fleet(request);
 }
@@ -198,6 +214,9 @@ Plan tune_traffic(PlanRequest& request, const TrafficFreedom& freedom, const Pla
   };
   // After each change, an earlier one may have become worthwhile.
   while (std::ranges::any_of(kChanges, take)) {
+  }
+  if (freedom.interval && fleet.islands.size() > 1) {
+    shorten_interval(request, freedom, out);
   }
   return out;
 }

@@ -70,7 +70,7 @@ bool has_known_links(const FlagValues& flags) {
 }
 
 std::optional<ExchangeChoice> exchange_by_flags(const FlagValues& flags) {
-  const std::string asked = flags.text("exchange", "weights");
+  const std::string asked = flags.text("exchange", "auto");
   const bool is_alone = flags.has("gpu") && parse_fleet(flags.text("gpu")).fleet.slots.size() < 2;
   if (asked != "auto" || is_alone || config::is_rl(flags) || flags.has("resume-run") ||
       flags.has("resume-from")) {
@@ -124,7 +124,7 @@ void allow_exchanges(const FlagValues& flags, ShapeAnswer& answer, TrafficFreedo
 std::string exchange_lines(const ShapeAnswer& answer) {
   const bool gradients = answer.request.job.exchange.gradients;
   const std::optional<Together>& together = answer.plan.figures.together;
-  if (!answer.asked.has("exchange") || (answer.plan.islands.size() < 2 && !gradients)) {
+  if (config::is_rl(answer.asked) || (answer.plan.islands.size() < 2 && !gradients)) {
     return "";
   }
   std::string out = strf("exchange   {}{}{}\n", gradients ? "gradients" : "weights",

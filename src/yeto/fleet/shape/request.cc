@@ -42,7 +42,8 @@ TrainShape train_shape(const FlagValues& flags) {
   out.checkpointing = flags.text("gradient-checkpointing") == "on";
   out.sharded = flags.text("shard") == "fsdp";
   out.loss_chunk_bytes = flags.number("loss-chunk");
-  out.moment_bytes = optimizer == "adamw-8bit" ? 2 : optimizer == "sgd" ? 4 : 8;
+  const bool has_one_buffer = optimizer == "sgd" || config::exchanges_gradients(flags);
+  out.moment_bytes = optimizer == "adamw-8bit" ? 2 : has_one_buffer ? 4 : 8;
   return out;
 }
 
@@ -261,6 +262,11 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   job.dtype = flags.text("dtype");
   job.rows = passes * job.train.micro_batch;
   job.step_tokens = number(flags, "batch-tokens");
+  if (flags.has("global-batch-size") && flags.has("gpu") && !config::is_diffusion(flags)) {
+    const auto islands = static_cast<double>(parse_fleet(flags.text("gpu")).fleet.slots.size());
+    job.step_tokens =
+        std::ceil(flags.number("global-batch-size") / std::max(islands, 1.0)) * job.train.seq_len;
+  }
   job.kernels = flags.text("kernel-backend");
   job.host_gb = host_gb();
   Exchange& exchange = job.exchange;

@@ -427,7 +427,7 @@ std::string result_text(const RunStatus& run) {
   if (run.last_step_age_s) {
     out += strf("  last step logged {} ago\n", human_seconds(*run.last_step_age_s));
   }
-  out += run.gradients && !run.over ? gradients_text(*run.gradients) : "";
+  out += run.gradients ? gradients_text(*run.gradients) : "";
   const ScoreChange& loss = run.facts.heldout_loss;
   std::string scores = loss.before ? strf(", {:.4f} before training", loss.before->value) : "";
   if (loss.latest) {
