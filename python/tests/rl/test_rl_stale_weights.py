@@ -2,6 +2,7 @@
 """Stale weights are planted in an engine, and the guards must notice them."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 from rl_engine_fixtures import engine_options
@@ -10,7 +11,8 @@ from rl_trainer_fixtures import make_round, make_sample, native, open_plain
 from yeto.errors import YetoError
 from yeto.rl.engines import open_engines
 from yeto.rl.engines.hf import Hf
-from yeto.rl.ports import Policy
+from yeto.rl.engines.weight_check import WeightCheck, WrongWeights
+from yeto.rl.ports import PROBE_CHANGE, Policy, Probe
 from yeto.rl.probe import Prober
 from yeto.rl.releases import Fetcher, Publisher
 from yeto.rl.samples import Episode, Group
@@ -66,6 +68,15 @@ def test_a_load_without_effect_is_caught_in_bf16_and_after_the_restart(
 
     asyncio.run(asyncio.wait_for(check(), 300))
     assert len(warnings) == 1 and "restarting" in warnings[0] and cause in warnings[0]
+
+
+def test_updates_that_are_each_too_small_for_the_probe_add_up(tmp_path):
+    server = AsyncMock(**{"score.return_value": [-1.0], "settings.context": 8})
+    check = WeightCheck(server, has_base=False)
+    with pytest.raises(WrongWeights, match="version 3: they are those of its earlier weights"):
+        for version in range(50):
+            probe = Probe([5, 6], [-1 + 0.4 * PROBE_CHANGE * version], 0.1)
+            asyncio.run(check.after_load(Policy(tmp_path, version, False, probe)))
 
 
 def test_the_monitor_tells_stale_weights_from_policy_lag(llama_folder, tmp_path):

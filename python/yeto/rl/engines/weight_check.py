@@ -37,7 +37,8 @@ class WeightCheck:
         server, ids = self._server, self._ids(probe)
         found, expected = await server.score(ids), probe.logprobs[: len(ids) - 1]
         before = server.last_probe if ids == self._last_ids else None
-        self._last_ids, server.last_probe = ids, (found, expected)
+        if not before or found != before[0]:  # Otherwise the trainer's small changes add up.
+            self._last_ids, server.last_probe = ids, (found, expected)
         what = f"computes other log-probs than the trainer for policy version {policy.version}"
         if before and found == before[0] and _mean_gap(expected, before[1]) > PROBE_CHANGE:
             raise WrongWeights(f"{what}: they are those of its earlier weights")
