@@ -126,11 +126,13 @@ class RlLab:
             rows = [{"prompt": f"Question {n}?", "log": str(self.scored)} for n in numbers]
             (lab.folder / f"{name}.jsonl").write_text("".join(json.dumps(r) + "\n" for r in rows))
 
-    def start(self, name, *flags):
+    def start(self, name, *flags, group=(4, 8)):
+        """`group`: the prompts of a round, and the responses to each."""
         output = self.lab.folder / f"out-{name}"
         done = self.lab(
             "launch", "--training-mode", "rl", "--name", name, "--output", str(output),
-            "--rollout-batch-size", "4", "--n-samples-per-prompt", "8", "--controller-poll", "1",
+            f"--rollout-batch-size={group[0]}", f"--n-samples-per-prompt={group[1]}",
+            "--controller-poll", "1",
             *(() if "--gpu" in flags else ("--gpu", "local:1xcpu")), *map(str, flags),
         )  # fmt: skip
         assert done.returncode == 0, done.stdout + done.stderr
