@@ -83,7 +83,7 @@ std::string details(const RunStatus& run) {
     // A trainer starts its engine after it has joined, so E_SETUP can come late.
     const bool is_cause = line.state == "SETUP_FAILED" ||
                           run.error.starts_with(strf("island {}: exit 11", line.id)) ||
-                          (line.role == "rollout" && run.error.starts_with("no rollout island"));
+                          run.error.starts_with(strf("no {} island is left", line.role));
     const std::string tail = is_cause ? fleet::RunView(run.paths).log_tail(line, 50) : "";
     out += tail.empty() ? "" : strf("  last log lines of island {}:\n{}\n", line.id, tail);
   }

@@ -162,3 +162,25 @@ def test_the_teacher_gets_the_memory_that_was_planned(planned, llama_folder, tmp
     taken = plan["islands"][0]["engines"]["terms"]["teacher"]
     assert 80 * (0.8 - engine.memory_fraction) == pytest.approx(taken, rel=0.01)
     assert 13.5 < 80 * teacher.memory_fraction < taken
+
+
+def test_a_teachers_island_is_sized_for_the_teacher_alone(planned, llama_folder, tmp_path):
+    AutoConfig.for_model("llama", num_hidden_layers=240).save_pretrained(tmp_path / "teacher")
+    flags = (f"--teacher={tmp_path}/teacher", "--rollout-max-response-len=512", "--dtype=bf16")
+    flags += ("--rl-store=/shared",)
+    two, four = (
+        planned(llama_folder, *flags, f"--teacher-island=ssh:{n}xh100@far") for n in (2, 4)
+    )
+    trainer, teacher = two["islands"]
+    assert two["placement"] == "colocated" and "teacher" not in trainer["engines"]["terms"]
+    assert (teacher["role"], teacher["engines"]["gpus_each"]) == ("teacher", 2)
+    # 48.8 billion parameters, and keys and values of three sequences.
+    needed = 48.8e9 + 3 * 1536 * 240 * 2 * 4096 + 2048 * 10 * 32000 + RUNTIME_BYTES
+    assert teacher["peak_gb_per_device"] == pytest.approx(needed / 1e9, rel=0.01)
+    assert two["rounds_per_h"] < four["rounds_per_h"]
+    for island, message in (
+        ("ssh:1xh100@far", "the teacher does not fit"),
+        ("2*local:1xcpu", "takes one machine"),
+    ):
+        with pytest.raises(AssertionError, match=message):
+            planned(llama_folder, *flags, f"--teacher-island={island}")

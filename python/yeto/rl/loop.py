@@ -34,6 +34,7 @@ from yeto.rl.round_statistics import (
 from yeto.rl.samples import Group
 from yeto.rl.supply import Supply
 from yeto.rl.sync import Sync
+from yeto.rl.teacher import TEACHER_KL
 from yeto.rl.trainers import PolicyTrainer
 from yeto.rl.update import Updater, UpdateReport
 from yeto.rl.worker import WorkerThread
@@ -424,10 +425,12 @@ class RoundLoop:
                 "rl": rl,
             }
         )
+        kl = rl["components"].get(TEACHER_KL)
         log.info(
             f"round {counts.steps}/{rounds} reward {rl['reward']:.3f} "
             f"response length {rl['response_len']:.1f} policy lag {rl['policy_lag']:.1f} "
             f"waited {rl['wait_s']:.1f} s trained {rl['train_s']:.1f} s"
+            + ("" if kl is None else f" teacher KL {kl:.3f}")
             + (f" eta {clock_text(left)}" if left else "")
             + (" (no reward variance, so no step)" if counts.rounds_without_variance else "")
         )

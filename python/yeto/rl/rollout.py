@@ -29,7 +29,7 @@ def main() -> int:
     add_times()
     prepare_rollout(options)
     base = open_model(options, fetch_weights=True)
-    return asyncio.run(_until_signal(_serve(options, base)))
+    return asyncio.run(until_signal(_serve(options, base)))
 
 
 async def _serve(options: Options, base: BaseFolder) -> None:
@@ -45,7 +45,7 @@ async def _serve(options: Options, base: BaseFolder) -> None:
         if trainer != own:  # Spooled groups belong to one trainer.
             out = f"{out}/trainer-{trainer}"
         worker = RolloutWorker(
-            replace(options, out_dir=out), base, prompts, stores[trainer], _heartbeat
+            replace(options, out_dir=out), base, prompts, stores[trainer], heartbeat
         )
         log.info(f"generating for trainer island {trainer} through {stores[trainer].url}")
         task = asyncio.create_task(worker.run())
@@ -61,12 +61,12 @@ async def _serve(options: Options, base: BaseFolder) -> None:
             return task.result()
 
 
-def _heartbeat() -> None:
+def heartbeat() -> None:
     if path := os.environ.get("YETO_HEARTBEAT_FILE"):
         Path(path).touch()
 
 
-async def _until_signal(work: Coroutine[Any, Any, None]) -> int:
+async def until_signal(work: Coroutine[Any, Any, None]) -> int:
     task = asyncio.create_task(work)
     for number in SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)

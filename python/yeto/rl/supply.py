@@ -19,6 +19,7 @@ from yeto.rl.evaluation import Evaluations, Request, Result
 from yeto.rl.ports import Probe, Store
 from yeto.rl.releases import Publisher
 from yeto.rl.releases.handover import Handover
+from yeto.rl.teacher import TEACHER_KL
 from yeto.rl.worker import DAMAGED_RELEASE
 
 _STATE_SECONDS = 2.0  # The shortest time between two rl_state events of one round.
@@ -268,4 +269,7 @@ def _describe(result: Result) -> str:
     passes = "-" if result.pass_at_k is None else f"{result.pass_at_k:.3f}"
     passes += f" by {result.pass_function}" if len(result.functions) > 1 else ""
     scored = f", {result.responses} responses scored" if result.responses else ""
-    return f"mean reward {result.reward:.3f}, pass@{result.k} {passes}{scored}{failed}"
+    figures = f"mean reward {result.reward:.3f}, pass@{result.k} {passes}"
+    if (kl := result.components.get(TEACHER_KL)) is not None:
+        figures = f"teacher KL {kl:.3f}" + ("" if result.pass_at_k is None else f", {figures}")
+    return f"{figures}{scored}{failed}"

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Refuses, before launch, a teacher that cannot score the student's token ids."""
 
+import re
 import shlex
 
 from yeto.errors import YetoError
@@ -12,7 +13,7 @@ from yeto.rl.engines import ENGINES, check_engine_flags, engine_name
 from yeto.rl.engines.launcher import arguments_of
 from yeto.rl.engines.settings import ModelFacts, Settings
 from yeto.rl.prompts import Prompts
-from yeto.rl.teacher import evaluates_kl, teacher_settings
+from yeto.rl.teacher import evaluates_kl, island_options, teacher_settings
 
 
 def check_teacher(
@@ -37,6 +38,11 @@ def check_teacher(
         )
     if options.teacher_url:
         place = f"already running at {', '.join(options.teacher_url)}"
+    elif options.teacher_island:
+        place = f"on its own island, {options.teacher_island}"
+        for shape in reversed(options.teacher_shape or ()):
+            options = _check_island(options, shape, teacher)
+        settings = teacher_settings(options, teacher.path)
     else:
         place = "on the engines' devices"
         try:
@@ -49,6 +55,22 @@ def check_teacher(
     if options.is_teacher_only:
         lines.append("reward: none; minus the KL to the teacher is reported in its place")
     return lines
+
+
+def _check_island(options: Options, shape: str, teacher: BaseFolder) -> Options:
+    if not (match := re.fullmatch(r"(\w+):([1-9][0-9]{0,3})", shape)):
+        what = f"--teacher-shape takes DEVICE:GPUS, not {shape!r}"
+        raise YetoError("E_TYPE", what, hint="for example cuda:8")
+    own = island_options(options, match[1], int(match[2]))
+    try:
+        check_engine_flags(own, teacher)
+    except YetoError as error:
+        what = error.what.replace(
+            "--rollout-num-gpus-per-engine", "the teacher's tensor parallelism"
+        )
+        hint = "one server uses all GPUs of the island, so choose another number or kind of them"
+        raise YetoError(error.code, what, "--teacher-island", hint) from error
+    return own
 
 
 def _compare_tokens(student: ChatTokenizer, teacher: ChatTokenizer) -> None:

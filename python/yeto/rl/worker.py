@@ -30,7 +30,7 @@ from yeto.rl.prompts import Prompts
 from yeto.rl.releases import Fetcher
 from yeto.rl.releases.handover import Handover
 from yeto.rl.samples import Episode, Group, Prompt
-from yeto.rl.teacher import Teacher, evaluates_kl, open_teacher
+from yeto.rl.teacher import BaseTeacher, evaluates_kl, open_teacher
 
 # The start of the note by which a worker asks the trainer to publish a release again.
 DAMAGED_RELEASE = "refused the damaged release "
@@ -43,7 +43,7 @@ class _Ports:
     engine: engines.Pool
     agent: Agent
     reward: rewards.Rewards
-    teacher: Teacher | None = None
+    teacher: BaseTeacher | None = None
 
 
 class RolloutWorker:
@@ -99,7 +99,7 @@ class RolloutWorker:
                 tasks.create_task(self._poll_buffer(tasks))
                 await self._serve()
         except ExceptionGroup as errors:
-            raise _first(errors) from None
+            raise first_error(errors) from None
 
     async def pause(self, interrupt: bool = False) -> None:
         """Leaves shared devices to the trainer, until `resume` and the next release. It waits for
@@ -127,7 +127,7 @@ class RolloutWorker:
             engine = self._ports.engine
             await (engine.sleep() if self._options.rollout_url else engine.resize(0))
             if self._ports.teacher:
-                await self._ports.teacher.pool.resize(0)
+                await self._ports.teacher.stop()
 
     async def resize(self, count: int) -> None:
         """Changes the number of engines, as `Pool.resize` does."""
@@ -171,14 +171,16 @@ class RolloutWorker:
                 self._scratch,
                 devices,
                 shared,
-                teacher.settings if teacher and not options.teacher_url else None,
+                teacher.neighbor if teacher else None,
             ) as engine,
             agents.open_agent(options, engine, chat) as agent,
         ):
             starting.close()
             self._ports = ports = _Ports(engine, agent, reward, teacher)
-            self._outage = lambda: reward.trouble or self._agent_guard.trouble
-            self._note = lambda: engine.note or (teacher and teacher.pool.note) or self._outage()
+            self._outage = lambda: (
+                reward.trouble or self._agent_guard.trouble or (teacher.outage() if teacher else "")
+            )
+            self._note = lambda: engine.note or (teacher and teacher.note()) or self._outage()
             while True:
                 self._polled.clear()
                 await self._follow(ports)
@@ -362,8 +364,8 @@ def engine_devices(options: Options) -> Sequence[int]:
     return range(first, first + own)
 
 
-def _first(error: BaseException) -> BaseException:
-    return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+def first_error(error: BaseException) -> BaseException:
+    return first_error(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
 class WorkerThread:

@@ -173,11 +173,13 @@ class Settings:
         """The server's share of a whole GPU."""
         usual = SHARED_FRACTION if self.sleeps else OWN_FRACTION
         wanted = float(self.options.rollout_memory_fraction or usual)
+        is_alone = self.is_teacher and self.options.teacher_island
         if self.gpu is None:
-            return wanted / 2 if self.is_teacher or self.teacher else wanted
+            return wanted / 2 if (self.is_teacher or self.teacher) and not is_alone else wanted
         if self.is_teacher:  # Only hf's share is a limit that includes the logits.
             logits = self.logits_bytes if engine_name(self.options) == "hf" else 0
-            wanted = (self.scoring_bytes + logits) / self.gpu.total
+            spare = wanted * self.gpu.total - self.logits_bytes if is_alone else 0
+            wanted = (max(self.scoring_bytes, spare) + logits) / self.gpu.total
         elif self.teacher:
             wanted -= (self.teacher.scoring_bytes + self.teacher.logits_bytes) / self.gpu.total
         return round(self.gpu.budget(wanted) / self.gpu.total, 4)

@@ -9,7 +9,7 @@ from pathlib import Path
 from yeto.bridge.stores import ObjectStore, open_store, parse_store
 from yeto.errors import YetoError
 
-__all__ = ["check_store", "open_store", "parse_store", "trainer_store"]
+__all__ = ["check_store", "open_store", "parse_store", "run_store", "trainer_store"]
 
 
 def check_store(place: str | Path) -> None:
@@ -27,7 +27,11 @@ def check_store(place: str | Path) -> None:
     store.delete(key)
 
 
-def trainer_store(url: str | None, folder: Path, run_id: str | None, seat: int) -> ObjectStore:
-    """The store of one trainer island: below `url` (--rl-store), or else in the run's `folder`."""
+def run_store(url: str | None, folder: Path, run_id: str | None) -> ObjectStore:
+    """The store of a run: below `url` (--rl-store), or else in the run's `folder`."""
     root = open_store(url or folder / "rl")
-    return (root.child(run_id) if url and run_id else root).child(f"trainer-{seat}")
+    return root.child(run_id) if url and run_id else root
+
+
+def trainer_store(url: str | None, folder: Path, run_id: str | None, seat: int) -> ObjectStore:
+    return run_store(url, folder, run_id).child(f"trainer-{seat}")

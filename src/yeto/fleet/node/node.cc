@@ -87,7 +87,7 @@ class Node {
         return fail(ErrorCode::kSetup, strf("pip install failed with exit code {}", exit));
       }
     }
-    if (island.trains() || island.program.back() == "yeto.rl.rollout") {
+    if (island.trains() || island.teaches() || island.program.back() == "yeto.rl.rollout") {
       YETO_TRY(ask_python_if_fit(python));
     }
     for (const FileEntry& input : spec_.inputs) {
@@ -202,7 +202,10 @@ class Node {
     std::uint64_t weights_bytes = 0;
     for (const FileEntry& input : spec_.inputs) {
       const bool of_model =
-          input.name.starts_with("inputs/") && input.name.ends_with(".safetensors");
+          input.name.ends_with(".safetensors") &&
+          std::ranges::any_of(spec_.flags, [&](const std::string& word) {
+            return ("--model=./" + input.name).starts_with((fs::path(word) / "").string());
+          });
       weights_bytes += of_model ? input.bytes : 0;
     }
     const fs::path verdict = "./unfit";

@@ -138,7 +138,11 @@ class EarlyChecks {
     }
     for (const auto& [seat, offers] : record.offers) {
       if (!record.islands.at(static_cast<std::size_t>(seat)).has("optional")) {
-        check_one_of(clouds, record.spec(seat).trains() ? "gpu" : "rl-rollout-fleet", offers);
+        check_one_of(clouds,
+                     record.spec(seat).trains()    ? "gpu"
+                     : record.spec(seat).teaches() ? "teacher-island"
+                                                   : "rl-rollout-fleet",
+                     offers);
       }
     }
   }

@@ -40,7 +40,8 @@ Status check_island_options(const FlagValues& flags, const Slot& slot) {
 
 Checked check_capabilities(const RunRecord& record, const config::Facts& model) {
   const IslandRules rules(record.flags, model);
-  for (int seat = 0; seat < std::ssize(record.islands); ++seat) {
+  // The learner's check has the teacher's config.json, and applies the rules to its island.
+  for (int seat = 0; seat < std::ssize(record.islands) && !record.spec(seat).teaches(); ++seat) {
     for (const Slot& slot : machines_for(record, seat)) {
       if (const std::optional<FlagError> refusal =
               rules.refusal(slot, record.spec(seat).trains())) {
@@ -97,8 +98,10 @@ Status check_unused_settings(const RunRecord& record) {
       splits = splits || (trains && takes_layout(record.flags, slot));
       for (const char* option : {"backend", "ranks", "tp", "pp", "ep"}) {
         if (!trains && slot.has(option)) {
-          return refuse_island(slot, strf("{}= does not apply to a rollout island", option),
-                               "remove it");
+          return refuse_island(
+              slot,
+              strf("{}= does not apply to a {} island", option, record.spec(seat).role_name()),
+              "remove it");
         }
       }
     }

@@ -375,9 +375,13 @@ Result<bool> confirm_cost(const Launch& launch, const FlagValues& given, const C
     notes += strf("note       {}\n", note);
   }
   if (launch.kind == Launch::Kind::kResume && !launch.fleet_changed) {
-    const std::string rollout = record.flags.text("rl-rollout-fleet");
-    return context.ask(given, strf("this rents {}{}{} again\n{}", record.flags.text("gpu"),
-                                   rollout.empty() ? "" : " and ", rollout, notes));
+    std::string fleets;
+    for (const char* flag : kFleetFlags) {
+      if (record.flags.has(flag)) {
+        fleets += strf("{}{}", fleets.empty() ? "" : " and ", record.flags.text(flag));
+      }
+    }
+    return context.ask(given, strf("this rents {} again\n{}", fleets, notes));
   }
   std::string text = launch.estimate ? plan_summary(*launch.estimate) : "";
   if (record.has_head() && !launch.estimate) {

@@ -78,7 +78,7 @@ Json rl_json(const Launch& launch) {
       const double bytes = launch.estimate->plan.islands[islands.size()].rl.peak_bytes;
       memory_gb = std::ceil(10 * bytes / kGb) / 10;
     }
-    islands.push_back({{"role", record.spec(seat).trains() ? "trainer" : "rollout"},
+    islands.push_back({{"role", record.spec(seat).role_name()},
                        {"slot", first.slot.text()},
                        {"memory_gb_per_device", memory_gb},
                        {"usd_per_h", first.usd_h}});

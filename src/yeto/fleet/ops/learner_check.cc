@@ -132,11 +132,16 @@ void add_group_flags(const RunRecord& record, const CheckedIslands& group,
     argv.push_back(strf("--device={}", slot_device(group.slots.front()).name));
   }
   add_trainer_shapes(group, argv, record.flags);
-  if (record.trainer_seats() < record.seats()) {
+  const int end = record.seats_before_teacher();
+  for (const Slot& slot : end < record.seats() ? machines_for(record, end) : std::vector<Slot>()) {
+    argv.push_back(strf("--teacher-shape={}:{}", slot_device(slot).name,
+                        ranks_per_node(record.flags, slot, record.spec(end))));
+  }
+  if (record.trainer_seats() < end) {
     const Slot first = machines_for(record, record.trainer_seats()).front();
     argv.push_back(strf("--rollout-device={}", slot_device(first).name));
   }
-  if (record.offers.contains(std::min(record.trainer_seats(), record.seats() - 1))) {
+  if (record.offers.contains(std::min(record.trainer_seats(), end - 1))) {
     argv.emplace_back("--rollout-remote");
   }
   if (record.offers.contains(0)) {

@@ -270,7 +270,7 @@ void add_warnings(const RunRecord& record, Notes& notes) {
     notes.emplace_back(
         "without --control-store, the head stays up until this machine has downloaded the result");
   }
-  if (record.flags.text("rl-store").starts_with('/') && record.flags.has("rl-rollout-fleet") &&
+  if (record.flags.text("rl-store").starts_with('/') && record.trainer_seats() < record.seats() &&
       !record.offers.empty()) {
     notes.emplace_back("--rl-store is a folder: all islands must mount it at that path");
   }
@@ -364,6 +364,10 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
   FlagValues& flags = record.flags;
   YETO_ASSIGN(const Workload workload, workload_of(flags));
   double disk = workload.disk_bytes();
+  if (const auto& rl = workload.rl; rl && !flags.text("teacher").starts_with('/')) {
+    const std::optional<ModelShape>& teacher = rl->teacher ? rl->teacher : rl->island_teacher;
+    disk += teacher ? 3 * teacher->parameters : 0;
+  }
   for (const auto& file : files) {
     disk += static_cast<double>(size_of(file));
   }
@@ -478,7 +482,11 @@ Checked arrange_islands(Launch& launch, const ChosenFleet& chosen) {
   }
   const std::size_t trainers = parse_fleet(flags.text("gpu")).fleet.slots.size();
   for (std::size_t seat = 0; seat < chosen.slots.size(); ++seat) {
-    if (seat >= trainers) {
+    if (flags.has("teacher-island") && seat + 1 == chosen.slots.size()) {
+      record.specs[static_cast<int>(seat)] = {.role = IslandRole::kTeacher,
+                                              .program = {"-m", "yeto.rl.teacher_island"},
+                                              .heartbeat = HeartbeatSource::kFile};
+    } else if (seat >= trainers) {
       record.specs[static_cast<int>(seat)] = {.role = IslandRole::kRollout,
                                               .program = {"-m", "yeto.rl.rollout"},
                                               .heartbeat = HeartbeatSource::kFile};

@@ -37,9 +37,11 @@ bool is_replaced(const config::FlagSpec& spec, const FlagValues& given, const Fl
 Checked check_same_islands(const RunRecord& before, const RunRecord& now) {
   if (now.seats() != before.seats() || now.trainer_seats() != before.trainer_seats()) {
     const auto text = [](const RunRecord& record) {
-      const int rollout = record.seats() - record.trainer_seats();
-      return strf("{}{}", std::ssize(record.islands) - rollout,
-                  rollout > 0 ? strf(" and {} for rollouts", rollout) : "");
+      const int rollout = record.seats_before_teacher() - record.trainer_seats();
+      const int teachers = record.seats() - record.seats_before_teacher();
+      return strf("{}{}{}", std::ssize(record.islands) - rollout - teachers,
+                  rollout > 0 ? strf(" and {} for rollouts", rollout) : "",
+                  teachers > 0 ? " and 1 for the teacher" : "");
     };
     return fail(flag_error(
         ErrorCode::kConflict, "--gpu", "a resumed run keeps its number of islands",
@@ -65,7 +67,7 @@ bool is_fleet_flag(std::string_view flag) {
   if (spec.section == "machines" || spec.section == "planning") {
     return !is_one_of(flag, "control-store external-learners max-cost max-hours");
   }
-  return is_one_of(flag, "gpu rl-rollout-fleet island-backend ranks shard") ||
+  return is_one_of(flag, "gpu rl-rollout-fleet teacher-island island-backend ranks shard") ||
          (spec.affects == config::Affects::kRounding && spec.role != config::Role::kContract);
 }
 

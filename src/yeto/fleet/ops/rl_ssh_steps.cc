@@ -70,6 +70,10 @@ std::vector<SshHost> ssh_hosts(const FlagValues& flags) {
 }
 
 Status check_ssh_fleet(const FlagValues& flags) {
+  if (flags.has("teacher-island")) {
+    return fail(ErrorCode::kConflict, "this command does not support --teacher-island", "",
+                "use yeto launch, status and down, which take SSH hosts too");
+  }
   const auto is_named_host = [](const Slot& slot) {
     return slot.cloud == "ssh" && !takes_any_host(slot) && slot.others.empty();
   };

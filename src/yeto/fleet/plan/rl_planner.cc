@@ -391,10 +391,11 @@ Plan rl_plan_of(const PlanRequest& request, const Layout& layout, std::vector<Is
 
 std::optional<RlFigures> best_layout(const PlanRequest& request, std::vector<Island> islands) {
   const Job& job = request.job;
-  const auto first_rollout =
-      std::ranges::find(islands, RlRole::kRollout, [](const Island& one) { return one.rl.role; });
+  const auto end = islands.end() - (islands.back().rl.teaches() ? 1 : 0);
+  const auto first_rollout = std::ranges::find(islands.begin(), end, RlRole::kRollout,
+                                               [](const Island& one) { return one.rl.role; });
   const std::span<Island> trainers(islands.begin(), first_rollout);
-  const std::span<Island> rollouts(first_rollout, islands.end());
+  const std::span<Island> rollouts(first_rollout, end);
   const RlRole role = trainers.front().rl.role;
   std::optional<RlFigures> out;
   for (Layout layout : fitting_layouts(job, role, trainers)) {

@@ -21,6 +21,7 @@ constexpr double kStatesPerResponse = 5;     // SGLang keeps earlier ones for it
 constexpr double kSegmentTokenBytes = 9;     // Id, loss mask and log-prob.
 constexpr double kSegmentSampleBytes = 168;  // Its reward, finish reason and versions.
 constexpr double kSegmentGroupBytes = 370;   // The header of a prompt's samples.
+constexpr double kTeacherSequences = 3;
 constexpr double kResponsesMin = 16;  // An engine with a smaller batch wastes most of its GPUs.
 
 double mean_prompt(const Job& job) { return job.priors.rl_prompt_fill * job.rl->prompt_tokens; }
@@ -99,13 +100,8 @@ double kv_token_values(const ModelShape& m, double gpus) {
 }
 
 // Per device, as in python/yeto/rl/engines/settings.py.
-double teacher_bytes(const RlWork& rl, const Island& island, double gpus) {
-  if (!rl.teacher) {
-    return 0;
-  }
-  constexpr double kSequences = 3;
+double teacher_bytes(const RlWork& rl, const ModelShape& m, const Island& island, double gpus) {
   constexpr double kScoredLogitBytes = 10;
-  const ModelShape& m = *rl.teacher;
   const bool cpu = island.slot.gpu == "cpu";
   const double value_bytes = island.fitted.train.value_bytes;
   const double tokens = rl.prompt_tokens + rl.response_tokens;
@@ -113,8 +109,33 @@ double teacher_bytes(const RlWork& rl, const Island& island, double gpus) {
                          kStatesPerResponse * 4 * m.linear_layers * m.linear_state / gpus;
   const double logits =
       kScoredLogitBytes * (cpu ? 256 : 2048) * (m.is_known() ? m.vocabulary : 150e3);
-  return value_bytes * m.parameters / gpus + kSequences * longest + logits +
+  return value_bytes * m.parameters / gpus + kTeacherSequences * longest + logits +
          (cpu ? kServerBytes : kEngineRuntimeBytes);
+}
+
+// Of one response.
+double score_seconds(const Job& job, const ModelShape& teacher, const Card& card, double gpus) {
+  const double flops_s = gpus * card.tflops.value_or(0) * 1e12 * job.priors.mfu_one_node;
+  return flops_s > 0 ? (mean_prompt(job) + mean_response(job)) * 2 * teacher.active / flops_s : 0;
+}
+
+// One server uses all of the island's devices.
+void size_teacher(const Job& job, const Card& card, double usable, Island& island) {
+  const ModelShape teacher = job.rl->island_teacher.value_or(job.model);
+  const bool cpu = island.slot.gpu == "cpu";
+  Engines server{.count = 1, .gpus = cpu ? 1 : std::max(1, island.slot.count)};
+  const double bytes = teacher_bytes(*job.rl, teacher, island, server.gpus);
+  server.reserved_bytes = bytes;
+  server.memory.margin = 1;
+  server.memory.runtime_bytes = cpu ? kServerBytes : kEngineRuntimeBytes;
+  server.memory.terms = {{"teacher", bytes - server.memory.runtime_bytes}};
+  server.responses_at_once = kTeacherSequences;
+  server.response_s = score_seconds(job, teacher, card, server.gpus);
+  island.fitted.fits = server.fits = bytes <= usable;
+  island.fitted.memory = server.memory;
+  island.host_need_gb = server.gpus * kServerBytes / kGb;
+  island.refusal.clear();
+  island.rl = {.role = RlRole::kTeacher, .engines = server, .peak_bytes = bytes};
 }
 
 // `out` comes with count, gpus and reserved_bytes. The buffer hands out `rounds_open` rounds ahead.
@@ -136,7 +157,7 @@ Engines size_engines(const Job& job, const Island& island, Engines out, double r
   const double longest = state + out.kv_token_bytes * (rl.prompt_tokens + rl.response_tokens);
   out.memory.margin = 1;
   out.memory.runtime_bytes = cpu ? kServerBytes : kEngineRuntimeBytes;
-  const double teacher = teacher_bytes(rl, island, gpus);
+  const double teacher = rl.teacher ? teacher_bytes(rl, *rl.teacher, island, gpus) : 0;
   const double cache = out.reserved_bytes - weights - teacher - out.memory.runtime_bytes;
   out.fits = cache >= longest;
   out.kv_needed_bytes = wanted * longest;
@@ -169,7 +190,7 @@ void add_engine_speed(const Job& job, const Card& card, Engines& out) {
   const double cache_s = out.kv_token_bytes * (mean_prompt(job) + mean_response(job) / 2) / bytes_s;
   out.response_s = mean_prompt(job) * compute_s + mean_response(job) * std::max(cache_s, compute_s);
   if (const std::optional<ModelShape>& teacher = job.rl->teacher) {
-    out.response_s += (mean_prompt(job) + mean_response(job)) * 2 * teacher->active / flops_s;
+    out.response_s += score_seconds(job, *teacher, card, gpus);
   }
 }
 
@@ -195,7 +216,7 @@ struct RoundTimes {
 
 // `servers` are the islands that generate for this trainer.
 RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trainer,
-                       std::span<const Island* const> servers) {
+                       std::span<const Island* const> servers, const Island* teacher) {
   const Priors& p = job.priors;
   const RoundBytes& bytes = plan.bytes;
   const bool takes_turns = plan.placement == "colocated";
@@ -207,6 +228,9 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
   for (const Island* server : servers) {
     engines += server->rl.engines.count;
     known = known && server->fitted.fits && server->rl.engines.step_s > 0;
+  }
+  if (teacher != nullptr) {
+    known = known && teacher->fitted.fits && teacher->rl.engines.response_s > 0;
   }
   if (!known) {
     return {};
@@ -228,6 +252,10 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
                     transfer(takes_turns ? 0 : bytes.release_down, server->store.link.down_bit_s) +
                     transfer(bytes.samples, server->store.link.up_bit_s));
   }
+  if (teacher != nullptr) {  // It serves all trainers.
+    const double score_s = plan.trainers * job.rl->samples() * teacher->rl.engines.response_s;
+    out.generate_s = age == 0 ? out.generate_s + score_s : std::max(out.generate_s, score_s);
+  }
   const double upload_s = transfer(bytes.release_up, trainer.store.link.up_bit_s);
   const double publish_s = files_s + (takes_turns ? 0 : upload_s) +
                            transfer(bytes.samples, trainer.store.link.down_bit_s);
@@ -240,7 +268,7 @@ RoundTimes round_times(const Job& job, const RlFigures& plan, const Island& trai
 
 // Adds the price of a trainer's releases and samples.
 void add_store_traffic(const Island& trainer, std::span<const Island* const> servers,
-                       double rounds_h, RlFigures& out) {
+                       const Island* teacher, double rounds_h, RlFigures& out) {
   const auto usd_h = [&](double bytes, std::optional<double> usd_gb) {
     out.prices_known = out.prices_known && usd_gb.has_value();
     return rounds_h * bytes / kGb * usd_gb.value_or(0);
@@ -249,8 +277,14 @@ void add_store_traffic(const Island& trainer, std::span<const Island* const> ser
   out.samples_usd_h += usd_h(out.bytes.samples, trainer.store.down_usd_gb);
   for (const Island* server : servers) {
     out.releases_usd_h += usd_h(out.bytes.release_down, server->store.down_usd_gb);
-    out.samples_usd_h +=
-        usd_h(out.bytes.samples / static_cast<double>(servers.size()), server->store.up_usd_gb);
+    const double share = out.bytes.samples / static_cast<double>(servers.size());
+    out.samples_usd_h += usd_h(share, server->store.up_usd_gb);
+    if (teacher != nullptr) {  // Requests and scores are each about as large as the samples.
+      for (const Island* end : {server, teacher}) {
+        out.samples_usd_h +=
+            usd_h(share, end->store.up_usd_gb) + usd_h(share, end->store.down_usd_gb);
+      }
+    }
   }
 }
 
@@ -281,6 +315,10 @@ void size_for_rl(const Job& job, RlRole role, const Layout& layout, Island& isla
   const bool cpu = slot.gpu == "cpu";
   const bool shared = role == RlRole::kBoth && layout.rollout_gpus == 0;
   const double usable = island.memory_gb ? usable_bytes(island) : HUGE_VAL;
+  if (role == RlRole::kTeacher) {
+    size_teacher(job, card, usable, island);
+    return;
+  }
   const config::TrainerChoice& trainer =
       job.rules.check(slot, layout_flags({}, layout), role != RlRole::kRollout);
   island.refusal = trainer.refusal ? trainer.refusal->what : "";
@@ -363,6 +401,8 @@ RoundBytes round_bytes(const Job& job, const Island& trainer) {
 }
 
 RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Island* const> islands) {
+  const Island* const teacher = islands.back()->rl.teaches() ? islands.back() : nullptr;
+  islands = islands.first(islands.size() - (teacher == nullptr ? 0 : 1));
   const auto trainers = static_cast<std::size_t>(
       std::ranges::count_if(islands, [](const Island* one) { return one->rl.trains(); }));
   const bool decoupled = trainers < islands.size();
@@ -382,7 +422,7 @@ RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Islan
   std::vector<Pace> paces;
   RoundTimes slowest;
   for (std::size_t seat = 0; seat < trainers; ++seat) {
-    const RoundTimes times = round_times(job, out, *islands[seat], servers[seat]);
+    const RoundTimes times = round_times(job, out, *islands[seat], servers[seat], teacher);
     if (times.round_s == 0) {
       return out;
     }
@@ -402,7 +442,7 @@ RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Islan
   out.checkpoint_usd_h = trainers > 1 ? checkpoint_usd_h(job, together.interval_s) : 0;
   for (std::size_t seat = 0; seat < trainers; ++seat) {
     const Island& trainer = *islands[seat];
-    add_store_traffic(trainer, servers[seat],
+    add_store_traffic(trainer, servers[seat], teacher,
                       lockstep ? out.rounds_h : kHour / (steps * paces[seat].step_s), out);
     add_cut_traffic(job, trainer, round_s, out);
     if (trainers > 1) {

@@ -51,7 +51,7 @@ struct RlFigures {
 };
 
 // Of islands that are sized for `layout`, at least one; the trainers come first. Rollout islands
-// are dealt to the trainers in turn.
+// are dealt to the trainers in turn. The teacher's island, if any, is the last.
 RlFigures rl_figures(const Job& job, const Layout& layout, std::span<const Island* const> islands);
 
 }  // namespace yeto::fleet

@@ -18,7 +18,7 @@ constexpr bool uses_megatron(TrainerKind kind) {
 }
 
 // kUndecided stands for a machine that the search has not given a job yet.
-enum class RlRole { kUndecided, kTrainer, kRollout, kBoth };
+enum class RlRole { kUndecided, kTrainer, kRollout, kBoth, kTeacher };
 
 // The flags that divide an island's devices. They hold for all islands of a run.
 struct Layout {
@@ -55,6 +55,7 @@ struct RlWork {
   Bucket store;
   bool distils = false;
   std::optional<ModelShape> teacher;  // Beside each engine, unless it has a server elsewhere.
+  std::optional<ModelShape> island_teacher;  // On the last island, which does nothing else.
 
   RlRole role = RlRole::kBoth;  // That of the islands which make_island() sizes.
   Layout layout;
@@ -94,7 +95,9 @@ struct RlUse {
   double peak_bytes = 0;  // Of the fullest device, with trainer and engine.
   double train_s = 0;     // Per round; 0: unknown.
 
-  bool trains() const { return role != RlRole::kRollout; }
+  bool trains() const { return role != RlRole::kRollout && !teaches(); }
+  bool teaches() const { return role == RlRole::kTeacher; }
+  const char* role_name() const { return trains() ? "trainer" : teaches() ? "teacher" : "rollout"; }
 };
 
 }  // namespace yeto::fleet

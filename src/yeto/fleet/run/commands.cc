@@ -60,6 +60,15 @@ std::vector<std::string> local_accelerator_env(const RunRecord& record, int seat
   return {visible, "YETO_FIRST_CARD=0"};
 }
 
+// The teacher's island is not divided between a trainer and engines.
+FlagValues flags_of_role(FlagValues flags, const IslandSpec& spec) {
+  if (spec.teaches()) {
+    flags.forget("rl-rollout-gpus");
+    flags.forget("rl-elastic");
+  }
+  return flags;
+}
+
 }  // namespace
 
 net::Address listen_address(const RunRecord& record) {
@@ -136,6 +145,9 @@ std::vector<std::string> island_argv(const RunRecord& record, const RunPaths& pa
 
 int ranks_per_node(const FlagValues& flags, const Slot& slot, const IslandSpec& spec) {
   const DeviceKind& device = spec.device_on(slot);
+  if (spec.teaches() && device.accelerator) {
+    return slot.count;
+  }
   return spec.trains() || device.accelerator ? trainer_ranks(flags, slot, device) : 1;
 }
 
@@ -150,7 +162,7 @@ std::vector<std::string> learner_flags(const FlagValues& flags) {
 FlagValues flags_on(const RunRecord& record, int seat, const Slot& slot) {
   const IslandSpec spec = record.spec(seat);
   const DeviceKind& device = spec.device_on(slot);
-  FlagValues flags = record.flags;
+  FlagValues flags = flags_of_role(record.flags, spec);
   const auto set = [&](const char* flag, std::string text) {
     flags.set(flag, {std::move(text), "", "rule"});
   };
@@ -193,7 +205,7 @@ std::vector<std::string> island_flags(const RunRecord& record, const RunPaths& p
                strf("--seats={}", record.trainer_seats())});
   if (spec.trains()) {
     append(out, proof_of(record, paths, strf("seat-{}", seat), paths.seat_key(seat)));
-  } else if (config::is_rl(flags) && record.trainer_seats() > 1) {
+  } else if (config::is_rl(flags) && record.trainer_seats() > 1 && !spec.teaches()) {
     const auto groups = rollout_groups(record);
     const auto own = std::ranges::find_if(
         groups, [&](const auto& group) { return std::ranges::count(group, seat) > 0; });
@@ -210,7 +222,7 @@ std::vector<std::string> island_env(const RunRecord& record, const Slot& slot,
                                     const IslandSpec& spec) {
   std::vector<std::string> out = record.flags.list("env");
   if (!spec.device_on(slot).accelerator) {
-    out.push_back(strf("OMP_NUM_THREADS={}", threads_of(record.flags, slot)));
+    out.push_back(strf("OMP_NUM_THREADS={}", threads_of(flags_of_role(record.flags, spec), slot)));
   }
   append(out, {"PYTHONUNBUFFERED=1", "TOKENIZERS_PARALLELISM=false", "YETO_LOG_TIMES=1"});
   out.push_back(strf("YETO_RECOVER_TIMEOUT={}", seconds(core_config(record).recover_timeout)));

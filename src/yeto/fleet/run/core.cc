@@ -66,6 +66,7 @@ FleetCore::FleetCore(CoreConfig config) : config_(std::move(config)) {
   for (const auto& [seat, spec] : config_.specs) {
     Island& island = islands_.at(static_cast<std::size_t>(seat));
     island.trains = spec.trains();
+    island.teaches = spec.teaches();
     island.own_heartbeat = spec.heartbeat == HeartbeatSource::kFile;
   }
 }
@@ -770,18 +771,26 @@ void FleetCore::check_enough(Nanos now) {
   }
 }
 
-// Without a rollout island, a trainer that has not finished would wait for samples for ever.
+// Without a rollout island or the teacher, an unfinished trainer would wait for samples for ever.
 void FleetCore::check_rollouts(Nanos now) {
-  const auto generates = [&](const Island& i) { return !i.trains && !settled(i); };
+  const auto is_rollout = [](const Island& i) { return !i.trains && !i.teaches; };
+  const auto generates = [&](const Island& i) { return is_rollout(i) && !settled(i); };
   const bool finishing = settled_since_ || syncer_phase_ == "sweeping" ||
                          syncer_phase_ == "final" || syncer_phase_ == "ended";
+  if (!finishing && islands_.back().teaches && settled(islands_.back())) {
+    failure_ = failure_exit(false);
+    error_ = strf("no teacher island is left{}{}", error_.empty() ? "" : "; ", error_);
+    stop_all(now, "no teacher island is left");
+    return;
+  }
   const auto is_lost = [&](const std::vector<int>& group) {
     return std::ranges::none_of(
         group, [&](int seat) { return generates(islands_[static_cast<std::size_t>(seat)]); });
   };
   const auto lost = std::ranges::find_if(config_.rollout_groups, is_lost);
   const bool any = std::ranges::any_of(islands_, generates);
-  if (finishing || islands_.back().trains || (any && lost == config_.rollout_groups.end())) {
+  if (finishing || std::ranges::none_of(islands_, is_rollout) ||
+      (any && lost == config_.rollout_groups.end())) {
     return;
   }
   failure_ = failure_exit(false);

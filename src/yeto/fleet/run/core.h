@@ -252,6 +252,7 @@ class FleetCore {
   struct Island : Process {
     IslandState state = IslandState::kPlanned;
     bool trains = true;
+    bool teaches = false;
     bool own_heartbeat = false;  // its first heartbeat counts as joining
     std::int64_t heartbeat_stamp = 0;
     Nanos load_time = 0;  // from the first start to joining, on this machine

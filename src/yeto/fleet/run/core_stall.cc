@@ -87,7 +87,8 @@ bool FleetCore::is_awaited(const Island& island) const {
   const bool needs_all = island.trains ? config_.lockstep || config_.fixed_roster || !training_seen_
                                        : !config_.rollout_groups.empty();
   return needs_all || std::ranges::none_of(islands_, [&](const Island& other) {
-           return other.trains == island.trains && other.works() && !other.waits_for_others();
+           return other.trains == island.trains && other.teaches == island.teaches &&
+                  other.works() && !other.waits_for_others();
          });
 }
 

@@ -174,6 +174,19 @@ TEST(FleetCore, ARunFailsWithTheErrorOfItsRolloutIslandsWhenTheLastIsGone) {
   EXPECT_TRUE(h.core.view().error.starts_with("no rollout island is left; island 1: exit 65"));
 }
 
+TEST(FleetCore, TheTeacherAndARolloutIslandCannotReplaceEachOther) {
+  const IslandSpec rollout{.role = IslandRole::kRollout, .heartbeat = HeartbeatSource::kFile};
+  const IslandSpec teacher{.role = IslandRole::kTeacher, .heartbeat = HeartbeatSource::kFile};
+  for (const int lost : {1, 2}) {
+    Harness h(3, {.specs = {{1, rollout}, {2, teacher}}});
+    h.feed(event::Restored{});
+    h.train();
+    h.exit(lost, 65);
+    EXPECT_EQ(h.phase(), "TEARDOWN");
+    EXPECT_TRUE(h.core.view().error.starts_with(lost == 1 ? "no rollout" : "no teacher"));
+  }
+}
+
 TEST(FleetCore, RolloutIslandsStayWhileATrainerScoresTheMergedWeights) {
   Harness h = with_rollout({.scores_at_end = true});
   h.train();

@@ -15,6 +15,7 @@ namespace yeto::fleet {
 enum class IslandRole {
   kTrainer,  // joins the syncer, counts for quorum and may deliver the result
   kRollout,  // does none of that, and is stopped when the syncer ends
+  kTeacher,  // likewise; a run has at most one, which is its last island
 };
 
 enum class HeartbeatSource {
@@ -35,6 +36,8 @@ struct IslandSpec {
 
   bool operator==(const IslandSpec&) const = default;
   bool trains() const { return role == IslandRole::kTrainer; }
+  bool teaches() const { return role == IslandRole::kTeacher; }
+  const char* role_name() const { return trains() ? "trainer" : teaches() ? "teacher" : "rollout"; }
   // The device that the island uses on machines like `slot`.
   const DeviceKind& device_on(const Slot& slot) const;
   // Says why no island can be run from this spec; empty if it can.
@@ -49,7 +52,7 @@ std::int64_t heartbeat_stamp(const std::filesystem::path& file);
 // The JSON form, for run.json and the relay. Templates keep the JSON library out of this header.
 template <class Json>
 void to_json(Json& json, const IslandSpec& spec) {
-  json = {{"role", spec.trains() ? "trainer" : "rollout"},
+  json = {{"role", spec.role_name()},
           {"program", spec.program},
           {"python", spec.python},
           {"device", spec.device},
@@ -58,7 +61,9 @@ void to_json(Json& json, const IslandSpec& spec) {
 
 template <class Json>
 void from_json(const Json& json, IslandSpec& spec) {
-  spec.role = json.at("role") == "trainer" ? IslandRole::kTrainer : IslandRole::kRollout;
+  spec.role = json.at("role") == "trainer"   ? IslandRole::kTrainer
+              : json.at("role") == "teacher" ? IslandRole::kTeacher
+                                             : IslandRole::kRollout;
   json.at("program").get_to(spec.program);
   json.at("python").get_to(spec.python);
   json.at("device").get_to(spec.device);

@@ -18,6 +18,7 @@ struct RunOutline {
   int external_seats = 0;
   std::set<int> rollout_islands;
   bool is_rl = false;
+  int teacher_island = -1;
 };
 
 // kNotFound, kIo, kDamaged. None of it changes when a run is resumed.

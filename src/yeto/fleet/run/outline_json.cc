@@ -68,6 +68,8 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
       const FleetSpec fleet = parse_fleet(island.at("slot").get<std::string>()).fleet;
       if (text_in(member(island, "spec"), "role") == "rollout") {
         out.rollout_islands.insert(static_cast<int>(out.names.size()));
+      } else if (text_in(member(island, "spec"), "role") == "teacher") {
+        out.teacher_island = static_cast<int>(out.names.size());
       }
       out.names.push_back(fleet.slots.empty() ? "" : fleet.slots.front().option("name"));
     }

@@ -71,6 +71,8 @@ struct RunRecord {
     }
     return out;
   }
+  // The end of the trainers and the rollout islands.
+  int seats_before_teacher() const { return seats() - (spec(seats() - 1).teaches() ? 1 : 0); }
   // Slots, then those for `yeto join`.
   int seats() const {
     return static_cast<int>(std::ssize(islands) + flags.integer("external-learners"));

@@ -245,7 +245,9 @@ std::vector<std::vector<int>> rollout_groups(const RunRecord& record) {
   std::vector<std::vector<int>> out(trainers);
   std::vector<std::size_t> open;
   for (std::size_t seat = trainers; seat < record.islands.size(); ++seat) {
-    open.push_back(seat);
+    if (!record.spec(static_cast<int>(seat)).teaches()) {
+      open.push_back(seat);
+    }
   }
   for (std::size_t each = 1; !open.empty() && trainers > 0; ++each) {
     for (const bool anywhere : {false, true}) {

@@ -203,7 +203,7 @@ OrderedJson rl_island_json(const Island& island) {
                                                           : "megatron";
   }
   return {{"slot", island.slot.text()},
-          {"role", use.trains() ? "trainer" : "rollout"},
+          {"role", use.role_name()},
           {"peak_gb_per_device", use.peak_bytes / kGb},
           {"trainer", trainer},
           {"engines", use.engines.count > 0 ? engines_json(use.engines) : OrderedJson()}};

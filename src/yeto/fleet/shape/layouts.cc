@@ -113,7 +113,8 @@ FlagTexts settle_rl_layout(const FlagValues& flags, ShapeAnswer& answer) {
     return {};
   }
   const Layout asked = layout;
-  const std::span<const Slot> slots = answer.chosen.slots;
+  const std::span<const Slot> slots(answer.chosen.slots.begin(),
+                                    answer.chosen.slots.end() - (job.rl->island_teacher ? 1 : 0));
   const std::size_t count = parse_fleet(flags.text("gpu")).fleet.slots.size();
   std::vector<Island> trainers = possible_islands(job, slots.first(count));
   std::vector<Island> rollouts = possible_islands(job, slots.subspan(count));

@@ -146,7 +146,7 @@ std::string role_text(const SizedModel& model, const Island& island,
                : "-";
   }
   if (island.rl.role != RlRole::kBoth) {
-    return island.rl.trains() ? "trains" : "generates";
+    return island.rl.trains() ? "trains" : island.rl.teaches() ? "teacher" : "generates";
   }
   const int serving = rl->layout.rollout_gpus;
   return serving == 0 ? "generates, then trains"

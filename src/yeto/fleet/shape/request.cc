@@ -318,7 +318,7 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   const std::string targets = flags.text("lora-targets");
   job.model = model;
   if (job.rl) {
-    job.rl->teacher = sized.teacher;
+    (flags.has("teacher-island") ? job.rl->island_teacher : job.rl->teacher) = sized.teacher;
   }
   job.backend = backend_wish(flags);
   job.rules = IslandRules(flags, sized.facts);

@@ -30,7 +30,7 @@ constexpr int kAsksFirst = 16;
 constexpr int kAsksMax = 24;
 constexpr int kRoundsMax = 3;
 
-// Those of --gpu and --rl-rollout-fleet, with what flags say where their options leave it open.
+// Those of kFleetFlags, with what flags say where their options leave it open.
 std::vector<Slot> named_slots(const FlagValues& flags) {
   const auto fill = [&](Slot& choice) {
     if (choice.is_rented() && flags.has("learner-cpus")) {
@@ -302,15 +302,20 @@ void search_fleet(const TrafficFreedom& freedom, MarketData& clouds, ShapeAnswer
 // Which of trainer and engine is too large, and the flags that would help.
 FlagError refuse_rl_memory(const ShapeAnswer& answer, const Island& island) {
   const Engines& engines = island.rl.engines;
-  const bool engine = engines.count > 0 && !engines.fits && island.slot.gpu != "cpu";
+  const bool engine =
+      engines.count > 0 && !engines.fits && !island.rl.teaches() && island.slot.gpu != "cpu";
   const std::string why =
       engine
           ? strf("an engine{} needs {:.1f} GB per GPU, and its share of the GPU is {:.1f} GB",
-                 answer.model.teacher ? " with its teacher" : "",
+                 answer.request.job.rl->teacher ? " with its teacher" : "",
                  engines.memory.total_bytes() / kGb, engines.reserved_bytes / kGb)
           : strf("it needs {:.1f} GB per device, and {:.1f} of the device's {:.0f} GB can be used",
                  island.rl.peak_bytes / kGb, usable_bytes(island) / kGb,
                  island.memory_gb.value_or(0));
+  if (island.rl.teaches()) {
+    return plan_error(ErrorCode::kNoPlan, strf("the teacher does not fit {}", island.slot.text()),
+                      why, "give --teacher-island more or larger GPUs");
+  }
   const std::string flags =
       answer.better ? layout_text(answer.request.job.rl->layout, answer.better->layout) : "";
   const char* const other = engine && answer.request.job.rl->memory_fraction
@@ -423,7 +428,8 @@ void price_fleet(const FlagValues& flags, const TrafficFreedom& freedom, MarketD
   const auto job_of = [&](std::size_t seat) {
     Job own = job;
     if (own.rl && seat >= trainers) {
-      own.rl->role = RlRole::kRollout;
+      const bool teaches = own.rl->island_teacher && seat + 1 == out.slots.size();
+      own.rl->role = teaches ? RlRole::kTeacher : RlRole::kRollout;
     }
     return own;
   };

@@ -186,12 +186,17 @@ std::string sources_text(const ShapeAnswer& answer) {
 std::string gpu_text(const Plan& plan) {
   FleetSpec spec;
   FleetSpec rollout;
+  FleetSpec teacher;
   for (const Island& island : plan.islands) {
-    (island.rl.trains() ? spec : rollout).slots.push_back(island.slot);
+    (island.rl.trains()    ? spec
+     : island.rl.teaches() ? teacher
+                           : rollout)
+        .slots.push_back(island.slot);
   }
   const std::string layout = plan.figures.rl ? layout_text({}, plan.figures.rl->layout) : "";
   return strf("--gpu '{}'", spec.text()) +
          (rollout.slots.empty() ? "" : strf(" --rl-rollout-fleet '{}'", rollout.text())) +
+         (teacher.slots.empty() ? "" : strf(" --teacher-island '{}'", teacher.text())) +
          (layout.empty() ? "" : " " + layout);
 }
 
@@ -224,8 +229,8 @@ std::string rl_islands_text(const std::vector<Island>& islands) {
     const TrainShape& train = island.fitted.train;
     out += strf(
         "island {:<3} {} on {}, {} $/h: {:.1f} of {} GB per device{}, {:.0f} GB of host memory\n",
-        seat, use.trains() ? "trainer" : "rollout", island.slot.text(), usd_text(island.usd_h),
-        use.peak_bytes / kGb, island.memory_gb ? strf("{:.0f}", *island.memory_gb) : "unknown",
+        seat, use.role_name(), island.slot.text(), usd_text(island.usd_h), use.peak_bytes / kGb,
+        island.memory_gb ? strf("{:.0f}", *island.memory_gb) : "unknown",
         island.fitted.fits || !island.memory_gb ? "" : " (does not fit)", island.host_need_gb);
     std::string parts;
     if (use.trains()) {

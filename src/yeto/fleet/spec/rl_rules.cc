@@ -3,6 +3,7 @@
 
 #include <algorithm>
 #include <iterator>
+#include <span>
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
@@ -80,6 +81,7 @@ class RlRules {
       check_flags();
       check_sync();
       check_trainers();
+      check_teacher_island();
       check_devices();
       check_store();
     } else {
@@ -150,6 +152,29 @@ class RlRules {
       refuse("rl-rollout-fleet", "--rl-rollout-fleet needs --gpu",
              "with --budget, Yeto chooses the trainer and the rollout islands together",
              "name the trainer's machine with --gpu, or remove --rl-rollout-fleet");
+    }
+  }
+
+  void check_teacher_island() {
+    const FleetParse parse = parse_fleet(values_.text("teacher-island"));
+    if (!values_.has("teacher-island") || !parse.errors.empty()) {
+      return;
+    }
+    if (!values_.has("gpu")) {
+      refuse("teacher-island", "--teacher-island needs --gpu",
+             "with --budget alone, Yeto plans the teacher beside the engines",
+             "name the trainer's machine with --gpu, or remove --teacher-island");
+    }
+    if (values_.integer("external-learners") > 0) {
+      refuse("teacher-island", "--external-learners and --teacher-island exclude each other",
+             "a trainer that joins by itself may not reach the store", "remove one of them");
+    }
+    if (parse.fleet.slots.size() != 1 || parse.fleet.slots.front().has("optional") ||
+        std::ranges::any_of(known_machines(values_, "teacher-island"),
+                            [](const Slot& slot) { return slot.nodes > 1; })) {
+      refuse("teacher-island", "--teacher-island takes one machine, which cannot be optional",
+             "one server on all of its GPUs scores every response",
+             "name one island, such as aws:8xh100; alternatives with | are allowed");
     }
   }
 
@@ -242,7 +267,8 @@ class RlRules {
 
   void check_store() {
     const FleetParse parse = parse_islands(values_);
-    if (!values_.has("rl-rollout-fleet") || !parse.errors.empty()) {
+    const bool decoupled = values_.has("rl-rollout-fleet");
+    if ((!decoupled && !values_.has("teacher-island")) || !parse.errors.empty()) {
       return;
     }
     bool apart = false;
@@ -252,9 +278,12 @@ class RlRules {
       rented = rented || slot.is_rented() || std::ranges::any_of(slot.others, &Slot::is_rented);
     }
     const std::string store = values_.text("rl-store");
-    constexpr const char* kWhy = "trainer and rollout islands exchange samples and weights there";
+    constexpr const char* kWhy = "the islands exchange samples and weights there";
     if (apart && store.empty()) {
-      refuse("rl-store", "rollout islands on other machines than the trainer need --rl-store", kWhy,
+      refuse("rl-store",
+             decoupled ? "rollout islands on other machines than the trainer need --rl-store"
+                       : "a teacher on another machine than the trainer needs --rl-store",
+             kWhy,
              "add --rl-store with an s3://, oss:// or modal:// URL, or a folder that all mount");
     } else if (rented && (store.find("://") == store.npos || store.starts_with("file:"))) {
       refuse("rl-store", "rented machines cannot share a folder as --rl-store", kWhy,
@@ -270,10 +299,12 @@ class RlRules {
 
 FleetParse parse_islands(const FlagValues& values) {
   FleetParse out = parse_fleet(values.text("gpu"));
-  if (values.has("rl-rollout-fleet")) {
-    FleetParse rollout = parse_fleet(values.text("rl-rollout-fleet"));
-    std::ranges::move(rollout.fleet.slots, std::back_inserter(out.fleet.slots));
-    add_fleet_errors(std::move(rollout.errors), "rl-rollout-fleet", out.errors);
+  for (const char* flag : std::span(kFleetFlags).subspan(1)) {
+    if (values.has(flag)) {
+      FleetParse more = parse_fleet(values.text(flag));
+      std::ranges::move(more.fleet.slots, std::back_inserter(out.fleet.slots));
+      add_fleet_errors(std::move(more.errors), flag, out.errors);
+    }
   }
   return out;
 }

@@ -10,9 +10,9 @@
 namespace yeto::fleet {
 
 // The flags that name islands, in the order of the seats: trainers come first.
-inline constexpr const char* kFleetFlags[] = {"gpu", "rl-rollout-fleet"};
+inline constexpr const char* kFleetFlags[] = {"gpu", "rl-rollout-fleet", "teacher-island"};
 
-// The islands of --gpu, followed by those of --rl-rollout-fleet. Without --gpu it has an error.
+// The islands of all these flags. Without --gpu it has an error.
 FleetParse parse_islands(const FlagValues& values);
 // The errors of parse_islands, or else the islands that this build cannot start.
 std::vector<FlagError> island_refusals(const FlagValues& values);

@@ -50,6 +50,7 @@ RlBreakdown breakdown_of(const OrderedJson& json, const char* failed) {
                   number_in(json, "truncated"),       number_in(json, "dropped"),
                   number_in(json, "forked"),          scores_of(member(json, "functions")),
                   scores_of(member(json, "sources")), {}};
+  out.teacher_kl = number_in(member(json, "components"), "teacher/kl");
   for (const OrderedJson& warning : member(json, "warnings")) {
     if (warning.is_string()) {
       out.warnings.push_back(warning.get<std::string>());
@@ -120,6 +121,9 @@ std::string scored_text(const std::optional<std::int64_t>& scored,
 
 std::string evaluation_text(const RlEvaluation& score, const std::string& when) {
   const RlBreakdown& parts = score.breakdown;
+  if (parts.teacher_kl && !score.pass_at_k) {
+    return strf("{} {} (minus the KL to the teacher)", rl_figure(score.reward, 3), when);
+  }
   return strf("{} {} (pass@{} {}{}{})", rl_figure(score.reward, 3), when, rl_figure(score.k),
               rl_figure(score.pass_at_k, 3),
               parts.functions.size() > 1 ? " by " + score.pass_function : "",
@@ -222,6 +226,9 @@ void add_breakdown_rows(const RlBreakdown& it, const std::optional<std::int64_t>
     rows.push_back({"  responses", strf("{} scored; {} truncated, {} dropped, {} forked",
                                         scored_text(it.responses, it.failed), percent(it.truncated),
                                         percent(it.dropped), percent(it.forked))});
+  }
+  if (it.teacher_kl) {
+    rows.push_back({"  teacher KL", rl_figure(it.teacher_kl, 3) + " nats per token"});
   }
   add_score_rows(it.functions, "  ", k, rows);
   add_score_rows(it.sources, "  ", k, rows);

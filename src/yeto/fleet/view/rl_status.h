@@ -26,6 +26,7 @@ struct RlBreakdown {
   std::optional<double> truncated, dropped, forked;  // Shares of the responses.
   std::vector<RlScore> functions, sources;
   std::vector<std::string> warnings;
+  std::optional<double> teacher_kl = {};
 };
 
 // A score on the held-out prompts.

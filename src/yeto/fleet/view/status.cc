@@ -96,12 +96,14 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
       out.islands.back().state = slot ? "PLANNED" : "OPEN";
     }
     out.islands[index].name = slot ? run->names[index] : joined_name(paths, seat);
-    out.islands[index].role = run->rollout_islands.contains(seat) ? "rollout" : "trainer";
+    out.islands[index].role = run->rollout_islands.contains(seat) ? "rollout"
+                              : seat == run->teacher_island       ? "teacher"
+                                                                  : "trainer";
   }
   if (run->is_rl) {
-    out.rl = read_rl_status(
-        paths, out.over || out.dead,
-        static_cast<int>(run->names.size() - run->rollout_islands.size()) + run->external_seats);
+    out.rl = read_rl_status(paths, out.over || out.dead,
+                            static_cast<int>(run->names.size() - run->rollout_islands.size()) +
+                                run->external_seats - (run->teacher_island < 0 ? 0 : 1));
   }
 }
 
@@ -237,6 +239,9 @@ OrderedJson with_breakdown(const RlBreakdown& it, OrderedJson out) {
   out["functions"] = scores_json(it.functions);
   out["sources"] = scores_json(it.sources);
   out["warnings"] = it.warnings;
+  if (it.teacher_kl) {
+    out["teacher_kl"] = *it.teacher_kl;
+  }
   return out;
 }
 

@@ -21,7 +21,7 @@ struct IslandStatus {
   int id = 0;
   std::string state;  // PLANNED, RUNNING, …
   std::string offer, name;
-  std::string role = "trainer";  // or "rollout"
+  std::string role = "trainer";  // or "rollout" or "teacher"
   bool present = false;          // It has joined and has not ended.
   bool trains = false;           // It is present, and the syncer has just heard of its steps.
   bool stalled = false;          // It is connected, but makes no step.

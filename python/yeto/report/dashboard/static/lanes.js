@@ -51,7 +51,7 @@ function timelineCard(run, islands) {
     h(
       "a",
       { href: link({ tab: "islands", island: island.id }) },
-      `${islandStatus(run, island.id).role === "rollout" ? "Rollout" : "Island"} ${island.id}`,
+      `${{ rollout: "Rollout", teacher: "Teacher" }[islandStatus(run, island.id).role] ?? "Island"} ${island.id}`,
     ),
     lane(run, island),
   ]);
