@@ -161,6 +161,16 @@ def test_two_diffusion_islands_equal_one_with_its_own_optimizer(islands):
     assert error < 1e-3
 
 
+@pytest.mark.slow(reason="three checks of a diffusion model")
+def test_auto_keeps_weights_if_the_batch_would_leave_a_device_idle(islands):
+    from test_diffusion_runs import ok, prepare
+
+    islands.use_torch()
+    line = "launch", "--gpu=2*local:1xcpu", *prepare(islands, "flux"), "--dry-run"
+    assert "auto -> weights: the global batch is too small" in ok(islands(*line))
+    assert "auto -> gradients" in ok(islands(*line, "--global-batch-size=2"))
+
+
 FAULTY = """
 import os, time
 import numpy as np
@@ -240,7 +250,7 @@ def test_status_and_dashboard_show_the_stale_share(islands):
         page.goto((islands.folder / "run.html").as_uri())
         open_tab(page, "Rounds")
         shown = curves(page, "Share of the batch trained on stale weights")["Stale"]
-    assert [y for _, y in shown] == pytest.approx(
+    assert [y / 100 for _, y in shown] == pytest.approx(
         [it["stale_share"] for it in steps_of(run)], abs=1e-3
     )
 

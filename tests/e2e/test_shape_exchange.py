@@ -32,7 +32,14 @@ def test_a_slow_link_or_a_large_payload_keeps_weights(flags):
 
 @pytest.mark.parametrize(
     "flag",
-    ["--sync-interval-steps=8", "--outer=sgd", "--total-steps=99", "--lockstep", "--optimizer=sgd"],
+    [
+        "--sync-interval-steps=8",
+        "--outer=sgd",
+        "--total-steps=99",
+        "--lockstep",
+        "--min-round-ms=9",
+        "--optimizer=sgd",
+    ],
 )
 def test_a_command_written_for_weights_keeps_them(flag):
     cost = answer(*JOB, NEAR, flag)["cost"]

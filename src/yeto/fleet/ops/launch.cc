@@ -145,14 +145,27 @@ void warn_of_few_rounds(Launch& launch) {
   }
 }
 
+double count_ranks(const RunRecord& record) {
+  double ranks = 0;
+  for (const Slot& slot : record.islands) {
+    ranks += slot.nodes * trainer_ranks(record.flags, slot, slot_device(slot));
+  }
+  return ranks;
+}
+
+// On this machine the exchange is chosen before the batch is known. Small language models on CPUs
+// keep gradients all the same: what they learn matters more than idle cores.
+bool chose_idle_devices(const Launch& launch) {
+  const RunRecord& record = launch.record;
+  const auto is_cpu = [](const Slot& slot) { return slot.gpu == "cpu"; };
+  return config::exchanges_gradients(record.flags) && !costs_money(record) &&
+         (config::is_diffusion(record.flags) || !std::ranges::all_of(record.islands, is_cpu)) &&
+         launch.check.gradient_batch && launch.check.gradient_batch < count_ranks(record);
+}
+
 // An estimate has this warning already.
 void warn_of_small_batch(Launch& launch) {
-  const RunRecord& record = launch.record;
-  double batch_min = 0;
-  for (const Slot& slot : record.islands) {
-    batch_min +=
-        kSamplesPerGpuMin * slot.nodes * trainer_ranks(record.flags, slot, slot_device(slot));
-  }
+  const double batch_min = kSamplesPerGpuMin * count_ranks(launch.record);
   if (const double batch = launch.check.gradient_batch.value_or(batch_min);
       batch < batch_min && !launch.estimate) {
     launch.notes.push_back(small_batch_note(batch, batch_min));
@@ -355,7 +368,14 @@ Outcome<Launch> prepare_run(config::ParsedLine line, const Context& context) {
 Outcome<Launch> prepare_launch(config::ParsedLine line, const Context& context) {
   const bool waits = line.values.on("wait");
   line.values.forget("wait");
-  YETO_ASSIGN(Launch launch, prepare_run(std::move(line), context));
+  YETO_ASSIGN(Launch launch, prepare_run(line, context));
+  if (line.values.text("exchange", "auto") == "auto" && !line.values.has("resume-run") &&
+      !line.values.has("resume-from") && chose_idle_devices(launch)) {
+    set_by_rule(line.values, "exchange", "weights");
+    YETO_ASSIGN(launch, prepare_run(std::move(line), context));
+    launch.notes.emplace_back(
+        "--exchange auto -> weights: the global batch is too small to give every device a sample");
+  }
   launch.waits = waits;
   YETO_TRY(check_notify_target(context.notify, launch.record.has_head()));
   if (launch.record.has_head() && !context.notify.empty() && context.notify != "off") {

@@ -43,7 +43,8 @@ TEST_F(LaunchTest, TheLearnerChoosesTheEpochsUnlessALimitIsGiven) {
 TEST_F(LaunchTest, AVeryShortRunGivesEachIslandAFixedShare) {
   learner_reports(R"({"steps": 2})");
   const auto sharding = [&](const std::string& more) {
-    return prepared("--gpu 2*local:1xcpu " + more).record.flags.text("data-sharding");
+    return prepared("--gpu 2*local:1xcpu --exchange weights " + more)
+        .record.flags.text("data-sharding");
   };
   EXPECT_EQ(sharding("--epochs 1"), "static");
   EXPECT_EQ(sharding("--data-sharding lease"), "lease");
@@ -57,7 +58,7 @@ TEST_F(LaunchTest, FewRoundsAreReportedAsTooShortToLearn) {
 TEST_F(LaunchTest, TheLearnersReportPinsTheModelAndLowersTheSyncInterval) {
   learner_reports(
       R"({"steps": 8, "model_revision": "abc", "rows": 3, "warnings": ["short rows"]})");
-  const Launch launch = written("--gpu 2*local:1xcpu --model org/name");
+  const Launch launch = written("--gpu 2*local:1xcpu --model org/name --exchange weights");
   const RunRecord stored = read_run_record(launch.paths).value();
   EXPECT_EQ(stored.flags.text("model-revision"), "abc");
   EXPECT_EQ(stored.flags.integer("sync-interval-steps"), 2);

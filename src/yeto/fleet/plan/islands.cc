@@ -46,6 +46,9 @@ Route route_of(const Job& job, const Slot& slot) {
 // As told; else as measured; else by distance.
 Link link_of(const Job& job, const Route& route, std::optional<Reach> reach) {
   const Priors& p = job.priors;
+  if (const auto& [island, syncer] = route; island == "local" && syncer == "local") {
+    reach = Reach::kRegion;
+  }
   const auto [bits, trip] =
       !reach                     ? std::pair(p.link_own_bit_s, p.rtt_own_s)
       : *reach == Reach::kRegion ? std::pair(p.link_region_bit_s, p.rtt_region_s)

@@ -26,9 +26,10 @@ std::string need_for_weights(const FlagValues& flags) {
       return strf("--{} applies only to weights", spec.name);
     }
   }
-  if (flags.has("total-steps") || flags.on("lockstep")) {
+  if (flags.has("total-steps") || flags.on("lockstep") || flags.given("min-round-ms")) {
+    const char* const other = flags.has("total-steps") ? "total-steps" : "min-round-ms";
     return strf("--{} would mean something else with gradients",
-                flags.on("lockstep") ? "lockstep" : "total-steps");
+                flags.on("lockstep") ? "lockstep" : other);
   }
   if (const std::string name = flags.text("optimizer"); name != "adamw" && name != "muon") {
     return "the syncer has no --optimizer " + name;
@@ -141,6 +142,11 @@ std::string exchange_lines(const ShapeAnswer& answer) {
         "           a global batch of {:.0f} takes {:.1f} s; the round trip takes {:.1f} s, and "
         "{:.0f} % of a batch is stale\n",
         together->batch, together->interval_s, together->round_trip_s, 100 * together->stale_share);
+    if (const Share& first = together->shares.front(); first.bound_by == "rounds") {
+      out +=
+          strf("           the round trip is slow, so islands compute only {:.0f} % of the time\n",
+               100 * first.working);
+    }
   }
   return out;
 }

@@ -304,9 +304,12 @@ void Server::Impl::log_record(const TapeRecord& record) {
 // What follows from the layout and the flags; told once, as soon as the layout is known.
 void Server::Impl::tell_effective(const EffectiveSettings& settings) {
   log(LogLevel::kInfo, "syncer",
-      "effective settings: quorum {}, each fragment syncs every {} steps, pipeline {}, pushes {}, "
+      "effective settings: quorum {}, {}, pushes {}, "
       "broadcasts {}, checkpoint {}, buffer limit {}",
-      settings.quorum, settings.sync_interval_steps, settings.pipeline,
+      settings.quorum,
+      options_.core.gradients ? "gradients at every step"
+                              : strf("each fragment syncs every {} steps, pipeline {}",
+                                     settings.sync_interval_steps, settings.pipeline),
       codec::codec_name(settings.push_codec), codec::codec_name(settings.broadcast_codec),
       settings.durability == Durability::kCommit ? "before each broadcast" : "at intervals",
       human_bytes(static_cast<double>(settings.max_buffer)));
