@@ -144,6 +144,25 @@ def test_hf_batches_the_published_families(family, tmp_path):
     check_ragged_batches(folder, open_published(folder))
 
 
+def test_hf_appends_to_its_cache_without_copying_it_for_each_token(base, monkeypatch):
+    model, keys = Model(base, "cpu", "float32"), []
+    compute = model.next_logits
+
+    def record(ids, mask, cache):
+        logits = compute(ids, mask, cache)
+        keys.append(cache.layers[0].keys)
+        return logits
+
+    monkeypatch.setattr(model, "next_logits", record)
+    requests = {n: Request(PROMPT[:n], Sampling(95 - n, (), seed=n)) for n in (3, 20)}
+    steps = decode(model, {0: list(requests.values())})
+    # The first one, a larger one, and one without the row that has ended.
+    assert len({one.data_ptr() for one in keys}) == 3
+    version = Version(Policy(base, 0, False), fixtures.load_reference(base))
+    for length, request in requests.items():
+        assert_matches(generation_of(request, steps), PROMPT[:length], request.sampling, version)
+
+
 def test_hf_refuses_a_model_with_a_cache_of_its_own(tmp_path):
     from transformers import RwkvConfig, RwkvForCausalLM
 

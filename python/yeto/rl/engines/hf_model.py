@@ -16,6 +16,7 @@ from transformers.cache_utils import DynamicCache, DynamicLayer, DynamicSlidingW
 from yeto.backends.pretrained import auto_class, load_config
 from yeto.errors import YetoError
 from yeto.learner.base import open_base, read_json
+from yeto.rl.engines.hf_cache import in_place_cache
 from yeto.tasks.causal_lm.layers import in_text_model
 
 _SCORE_POSITIONS = 256  # Their log-probs are computed together, in float32.
@@ -107,7 +108,7 @@ class Model:
     def new_cache(self) -> Any:
         """With padding, sliding windows keep all their keys too, and the model's mask applies the
         window. Then all layers have the same length, so that batches can be joined."""
-        return DynamicCache() if self.allows_padding else DynamicCache(config=self._module.config)
+        return in_place_cache() if self.allows_padding else DynamicCache(config=self._module.config)
 
     def next_logits(self, ids: torch.Tensor, mask: torch.Tensor, cache: Any) -> torch.Tensor:
         """Adds ids [rows, new] to the cache, and returns float32 logits [rows, vocabulary]. `mask`

@@ -12,8 +12,10 @@ import json
 import os
 import secrets
 import sys
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -29,6 +31,7 @@ _T = TypeVar("_T")
 _GATHER_SECONDS = 0.01  # An idle server waits until no request has arrived for this long.
 _GATHER_ROUNDS = 10
 _PROGRESS_SECONDS = 3
+_EVENT_SECONDS = 0.05  # With a fast model, an event for each token costs more than the token.
 
 
 class Service:
@@ -61,12 +64,21 @@ class Service:
             while True:
                 new, self._arrived = self._arrived, []
                 self._has_arrivals.clear()
-                tokens = await self._compute(self._decoder.step, new)
+                tokens = await self._compute(self._steps, new)
                 if not tokens:
                     break
                 for token in tokens:
                     if output := self._outputs.get(token.request):
                         output.put_nowait(token)
+
+    def _steps(self, new: list[Request]) -> list[Token]:
+        """Decodes until a request arrives or ends, or the next events are due."""
+        due, tokens = time.monotonic() + _EVENT_SECONDS, list[Token]()
+        while step := self._decoder.step(new):
+            tokens += step
+            if new or self._arrived or any(t.is_last for t in step) or time.monotonic() >= due:
+                break
+        return tokens
 
     async def _compute(self, function: Callable[..., _T], *arguments: Any) -> _T:
         loop = asyncio.get_running_loop()
@@ -118,16 +130,16 @@ class Service:
             progress = self._model.progress
             try:
                 async with asyncio.timeout(_PROGRESS_SECONDS):
-                    token = await output.get()
+                    queued = [await output.get()]
             except TimeoutError:
                 if self._model.progress != progress:
                     await response.write(b'data: {"tokens": []}\n\n')
                 continue
-            if token is None:
-                return
-            event = json.dumps({"tokens": [[token.id, token.logprob]]})
+            queued += [output.get_nowait() for _ in range(output.qsize())]
+            tokens = list(filter(None, takewhile(bool, queued)))  # None ends the stream.
+            event = json.dumps({"tokens": [[token.id, token.logprob] for token in tokens]})
             await response.write(f"data: {event}\n\n".encode())
-            if token.is_last:
+            if len(tokens) < len(queued) or tokens[-1].is_last:
                 return
 
     async def _score(self, http: web.Request) -> web.Response:
