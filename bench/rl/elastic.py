@@ -19,7 +19,7 @@ sigma 1 a round waits for its longest response, which more engines do not speed 
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 
 import numpy as np
 
@@ -173,12 +173,13 @@ def simulated_figures(costs: Costs) -> Iterator[str]:
     yield f"rl/elastic: each stage run on its own with its best split would give {bound:.2f} x"
     yield from compare(Figure("rl/elastic_control_short", unit, goal=1.0), SHORT, costs, seeds=3)
     yield from compare(Figure("rl/elastic_control_long", unit, goal=1.0), LONG, costs, seeds=3)
-    yield from compare(Figure("rl/elastic_long_then_short", unit), LONG + SHORT, costs)
+    no_slower = partial(Figure, unit=unit, goal=0.99)
+    yield from compare(no_slower("rl/elastic_long_then_short"), LONG + SHORT, costs)
     steady = np.geomspace(SHORT[0], LONG[0], 96)
-    yield from compare(Figure("rl/elastic_steady_growth", unit), steady, costs)
-    yield from compare(Figure("rl/elastic_3_min_moves", unit), SHORT + LONG, Costs(180, 180, 180))
+    yield from compare(no_slower("rl/elastic_steady_growth"), steady, costs, seeds=3)
+    yield from compare(no_slower("rl/elastic_3_min_moves"), SHORT + LONG, Costs(180, 180, 180))
     yield "rl/elastic_short_tail: sigma 0.25; added after the first result of rl/elastic"
-    yield from compare(Figure("rl/elastic_short_tail", unit), SHORT + LONG, costs, 3, sigma=0.25)
+    yield from compare(no_slower("rl/elastic_short_tail"), SHORT + LONG, costs, 3, sigma=0.25)
 
 
 def figures() -> Iterator[str]:

@@ -66,6 +66,11 @@ def test_a_move_must_pay_for_itself_in_the_remaining_rounds(left, ranks):
     assert island.decide(60, 60, 20).ranks == ranks
 
 
+def test_a_smaller_trainer_can_work_while_the_longest_responses_finish():
+    decision = Island().decide(200, 105, 125)
+    assert (decision.ranks, decision.gain_s) == (3, pytest.approx(1000 * (125 - 100)))
+
+
 def test_waiting_for_a_third_party_moves_nothing():
     assert Island().decide(600, 60, 20).ranks == 4
 

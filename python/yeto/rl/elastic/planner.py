@@ -4,7 +4,9 @@
 A round takes the trainer T seconds of training and P of publishing, and the engines G seconds of
 work. T and G are taken to be inversely proportional to their side's devices. The sides work at the
 same time, so a round takes max(T + P, G), or T + P + G at a policy age of 0, plus a rest that no
-split changes. Where a split has been measured under the same load, the measurement counts instead.
+split changes. If the engines are the slower side, that rest is the wait for their longest
+responses, during which the trainer can work: max(T + P, G + rest). Where a split has been measured
+under the same load, the measurement counts instead.
 """
 
 from collections.abc import Sequence
@@ -121,13 +123,15 @@ class Planner:
 
     def _predict(self, mean: Totals, ranks: int, other: int) -> float:
         """The seconds of a round with `other` ranks."""
-
-        def busy(split: int) -> float:
-            trainer = mean.train_s * ranks / split + mean.release_s
-            engines = mean.engine_s * (self._devices - ranks) / (self._devices - split)
-            return max(trainer, engines) if self._age else trainer + engines
-
-        modelled = mean.seconds - busy(ranks) + busy(other)
+        trainer = mean.train_s * ranks / other + mean.release_s
+        engines = mean.engine_s * (self._devices - ranks) / (self._devices - other)
+        trainer_now = mean.train_s + mean.release_s
+        if not self._age:
+            modelled = mean.seconds - trainer_now - mean.engine_s + trainer + engines
+        elif mean.engine_s > trainer_now:
+            modelled = max(trainer, mean.seconds - mean.engine_s + engines)
+        else:
+            modelled = mean.seconds - trainer_now + max(trainer, engines)
         if (known := self._measured.get(other)) is None:
             return modelled
         # A measurement is noisy, so it needs a margin to promise more than the model does.
