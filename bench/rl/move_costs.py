@@ -2,14 +2,12 @@
 """What a move of --rl-elastic costs: SmolLM2-135M with LoRA on three CPU cores, through
 `yeto launch`. A loss that is slow, and then a reward that is, cause a move in each direction."""
 
-import sys
 import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.rl import sums
-from bench.rl.trainers import YETO, run
+from bench.rl.arms import EXAMPLES, YETO, demo_model, run
 from yeto.report.records import read_metrics
 
 _LIMIT_S = 1800
@@ -39,14 +37,14 @@ class Costs:
 
 
 def measure_costs() -> Costs:
-    model = run(sys.executable, "scripts/demo_model.py").splitlines()[-1]
+    model = demo_model()
     with tempfile.TemporaryDirectory() as scratch:
         folder, home = Path(scratch), f"{scratch}/home"
         code, switch = folder / "imbalance.py", folder / "slow-reward"
         code.write_text(_CODE.format(switch=str(switch)))
         run(
             YETO, "launch", "--training-mode=rl", "--gpu=local:3xcpu", "--rl-rollout-gpus=2",
-            "--rl-elastic", "--name=bench", f"--model={model}", f"--data={sums.PROMPTS}",
+            "--rl-elastic", "--name=bench", f"--model={model}", f"--data={EXAMPLES}/sums.jsonl",
             f"--output={folder}/out", f"--reward-function={code}:reward", "--total-steps=10000",
             f"--rl-loss-function={code}:loss", "--rollout-batch-size=1", "--rl-max-policy-age=1",
             "--n-samples-per-prompt=2", "--rollout-max-response-len=1", YETO_HOME=home,

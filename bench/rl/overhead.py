@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from bench.figures import Figure
-from bench.rl.trainers import run
+from bench.rl.arms import run
 
 FRAMEWORKS = ("miles", "verl")
 

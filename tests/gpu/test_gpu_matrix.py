@@ -9,7 +9,7 @@ from engine_sizing import Case as EngineCase
 from engine_sizing import size_engines
 from gpu_matrix import CASES, RATIO_MAX, RATIO_MIN, TOO_LARGE, Case, run, yeto
 from gpu_models import LANGUAGE_MODELS, model_folder
-from gpu_traces import needs_gpu, trace
+from gpu_traces import ROOT, needs_gpu, trace
 
 pytestmark = needs_gpu
 WIDE = pytest.mark.slow(reason="the quick starts stand for the matrix")
@@ -80,3 +80,30 @@ def test_the_rl_quick_start_trains_a_round_and_leaves_the_gpu_to_sglang(folder):
     for sized, cache_gb in zip(size_engines("sglang", *engines), planned, strict=True):
         assert sized.error is None and sized.responses >= 8
         assert sized.kv_bytes + sized.state_bytes >= cache_gb * 1e9
+
+
+@WIDE
+def test_the_gsm8k_recipe_trains_and_leaves_the_gpu_to_sglang(folder):
+    for name, numbers in (("train", range(64)), ("test", range(64, 72))):  # In GSM8K's format.
+        rows = ({"question": f"Double {n}.", "answer": f"Add it.\n#### {2 * n}"} for n in numbers)
+        (folder / f"{name}.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    model = model_folder("qwen3-8b", folder)
+    plan = yeto(
+        folder, "launch", f"--config={ROOT}/examples/rl/gsm8k.yaml", f"--model={model}",
+        "--data=train.jsonl", "--val-data=test.jsonl", "--dry-run",
+    )  # fmt: skip
+    own = (
+        "--model=",
+        "--device=",
+        "--ranks=",
+        "--syncer=",
+        "--token-file=",
+        "--run-",
+        "--out-dir=",
+    )
+    flags = [flag for flag in plan["islands"][0]["argv"][3:] if not flag.startswith(own)]
+    found = trace(model, 80, flags, groups=(1, 8, 512, 1024), ranks=1)
+    print(found["chosen"], {name: one["peak"] for name, one in found["phases"].items()})
+    expect_fast_paths(found, passes=8)
+    (sized,) = size_engines("sglang", EngineCase(model, 80e9, found["free"]))
+    assert sized.error is None and sized.tokens > 32 * (512 + 8 * 1024)  # A whole round at once.
