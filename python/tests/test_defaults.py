@@ -240,3 +240,8 @@ def test_a_backend_with_only_its_own_step_cannot_exchange_gradients(inputs, monk
     monkeypatch.setattr(trainer, "TRAINER", OwnStep)
     assert main([*inputs, "--check", "--exchange=gradients"]) == 64
     assert "does not support --exchange gradients" in capsys.readouterr().err
+
+
+def test_a_scaled_learning_rate_sees_each_example_once(inputs):
+    found = check(inputs, "--epochs auto --seats 4 --lr-scale 2")
+    assert found["epochs"] == 1 and "peak learning rate 0.0006" in found["training"]

@@ -125,6 +125,8 @@ def plan_training(
     if options.epochs == "auto":
         # A third epoch of such small steps overfits, unless many islands share the examples.
         most = 2 if options.seats <= 2 or gradients else 3
+        if (options.lr_scale or 1) > 1:  # At a higher rate, repeated examples overfit much more.
+            most = 1
         repeats = min(most, _REPEATED_EXAMPLES_MAX // rows.rows) if automatic else 1
         options = replace(options, epochs=max(1, repeats))
     if gradients:  # An island without a snapshot must find the same global batch.
