@@ -23,7 +23,8 @@ class _Appender:
         *outer, added, width = new.shape
         used = old.shape[-2] if old.dim() > 1 else 0
         # The decoder replaces the tensors when rows join or leave.
-        if self._last and self._last() is old and used + added <= self._capacity:
+        is_own = self._last is not None and self._last() is old
+        if is_own and used + added <= self._capacity:
             joined = old.as_strided((*outer, used + added, width), old.stride())
         else:
             self._capacity = used + added + _SPARE_POSITIONS
@@ -35,7 +36,7 @@ class _Appender:
         return joined
 
 
-class _InPlaceLayer(DynamicLayer):  # type: ignore[misc]
+class _InPlaceLayer(DynamicLayer):
     keys: torch.Tensor
     values: torch.Tensor
 
