@@ -11,7 +11,8 @@ from yeto.backends.mlx.config import FAMILIES
 from yeto.learner.capabilities import limits_of
 from yeto.learner.options import FLAGS
 
-FACTS = "device ranks ranks-min engine evaluates compares-responses value-head lora-targets"
+FACTS = """device ranks ranks-min engine evaluates compares-responses value-head lora-targets
+teacher-only"""
 TRAINERS = {"torch", "mlx", "megatron", "native", "miles", "verl", "unsplit"}
 
 
