@@ -18,7 +18,7 @@ namespace fs = std::filesystem;
 
 // Flags that say nothing without another one.
 Status check_flags(const config::FlagValues& values) {
-  for (const char* flag : {"base", "dtype", "tied", "nf4-base", "resume"}) {
+  for (const char* flag : {"dtype", "tied", "nf4-base", "resume"}) {
     if (values.given(flag) && !values.on("merge")) {
       return fail(ErrorCode::kConflict, strf("--{} requires --merge", flag), "",
                   strf("add --merge, or remove --{}", flag));
@@ -87,6 +87,7 @@ ops::Outcome<int> run_export(const VerbLine& line) {
   options.version = line.values.text("version");
   YETO_ASSIGN(const adapter::MergeOptions shared, merge_options(line.values));
   YETO_TRY(choose_checkpoint(line, options));
+  options.base = line.values.text("base");
   options.key = shared.key ? &*shared.key : nullptr;
   options.shard_bytes_max = shared.shard_bytes_max;
   options.workers = shared.workers;

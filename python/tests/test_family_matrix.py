@@ -155,7 +155,7 @@ def test_a_family_is_trained_and_delivered(family, tmp_path):
         run.check()
     adapter = json.loads((tmp_path / "lora-fp32/adapter/adapter_config.json").read_text())
     full = load(base, "--tuning", "full")
-    exports = WholeModel(full, open_base(str(base), fetch_weights=True)).is_stored_as_trained()
+    exports = WholeModel(full, open_base(str(base), fetch_weights=True)).write_layout(tmp_path)
     marks = ["yes" if fact else "no" for fact in (full.packs, exports)]
     targets = ", ".join(adapter["target_modules"])
     expect_row(family, [PUBLISHED[family].title, targets, *marks, short_names(family)])

@@ -28,6 +28,7 @@ from yeto.text.tokenizer import file_digest
 # A run's description holds an artifact's files other than the weights; see learner/publish.py.
 DESCRIPTION = "description.safetensors"  # In the run's folder and in the trainer's store.
 DESCRIPTION_IN_CUT = "description.bin"
+_LAYOUT_FILES = "yeto_export_*"
 _DESCRIPTION_BYTES_MAX = 1 << 30
 _MANIFEST = "yeto_manifest.json"
 _ADAPTER_CONFIG, _ADAPTER_WEIGHTS = "adapter_config.json", "adapter_model.safetensors"
@@ -164,6 +165,8 @@ def _from_release(flags: argparse.Namespace, folder: Path, scratch: Path) -> _So
     if DESCRIPTION in store.keys():
         store.download(DESCRIPTION, scratch / DESCRIPTION, _DESCRIPTION_BYTES_MAX)
     manifest = _unpack(_description(scratch / DESCRIPTION, _nearby(flags)), folder)
+    for path in folder.glob(_LAYOUT_FILES):  # A release is already laid out as it is stored.
+        path.unlink()
     for name in described.files:
         # The description has the tokenizer and stop tokens for serving. The rest is the release's.
         if name == "config.json" or not (name == _MANIFEST or (folder / name).exists()):
@@ -185,12 +188,12 @@ def _from_cut(flags: argparse.Namespace, folder: Path, scratch: Path) -> _Source
     cut = snapshot.check(path)
     sha256 = file_digest(path / snapshot.MANIFEST)[1]
     if DESCRIPTION_IN_CUT in cut["files"]:  # This needs neither PyTorch nor the model in memory.
-        _run_yeto("export", f"--checkpoint={path}", f"--out={folder}")
+        _run_yeto("export", f"--checkpoint={path}", f"--out={folder}", *_frozen_base(flags))
         return _Source(
             _read_json(folder / _MANIFEST), path.name, sha256, cut["step"], cut["tokens"]
         )
     description = _description(path / DESCRIPTION_IN_CUT, _nearby(flags))
-    if not (manifest := _unpack(description, folder)):
+    if not (manifest := _unpack(description, folder)) or any(folder.glob(_LAYOUT_FILES)):
         what = "the run has no description of its model, which an export of a cut needs"
         raise YetoError("E_NOT_FOUND", what, str(path), "use --source release")
     params = {name: one for name, one in cut["files"].items() if name.startswith("params-")}
@@ -207,7 +210,7 @@ def _from_checkpoint(flags: argparse.Namespace, folder: Path, scratch: Path) -> 
     place = flags.place or flags.run_dir
     if Path(place, "syncer").is_dir():  # Given the run's folder, it would prefer a newer cut.
         place = Path(place, "syncer")
-    _run_yeto("export", f"--checkpoint={place}", f"--out={folder}")
+    _run_yeto("export", f"--checkpoint={place}", f"--out={folder}", *_frozen_base(flags))
     manifest = _read_json(folder / _MANIFEST)
     checkpoint, tokens = manifest["checkpoint"], manifest["run"]["tokens"]
     if not all(checkpoint["versions"]):
@@ -312,7 +315,7 @@ def _write_weights(tensors: dict[str, Any], folder: Path) -> None:
 def _add_tokenizer(flags: argparse.Namespace, folder: Path) -> None:
     """Without a description, the tokenizer is the base model's."""
     if any(folder.glob("tokenizer*")):
-        if flags.base and not flags.merge:
+        if flags.base and not flags.merge and flags.source == "release":
             raise YetoError("E_CONFLICT", "--base is not needed here", hint="add --merge")
         return
     if not (base := flags.base or flags.model):
@@ -321,6 +324,11 @@ def _add_tokenizer(flags: argparse.Namespace, folder: Path) -> None:
     from transformers import AutoTokenizer
 
     AutoTokenizer.from_pretrained(base, trust_remote_code=False).save_pretrained(folder)
+
+
+def _frozen_base(flags: argparse.Namespace) -> list[str]:
+    """Without --merge, the base model gives a whole model its frozen parts."""
+    return [f"--base={flags.base}"] if flags.base and not flags.merge else []
 
 
 def _run_yeto(*arguments: str) -> None:

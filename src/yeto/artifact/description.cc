@@ -12,6 +12,12 @@ namespace yeto::artifact {
 
 namespace fs = std::filesystem;
 
+bool export_needs_base(const fs::path& description) {
+  const Result<weights::SafetensorsFile> file = weights::SafetensorsFile::open(description);
+  return file && file->view().find(kStoredLayout) != nullptr &&
+         file->view().find(kFrozenTensors) == nullptr;
+}
+
 Result<Manifest> unpack_description(ByteView bytes, std::string_view where,
                                     const fs::path& folder) {
   const auto damaged = [&](const std::string& what) {

@@ -19,6 +19,7 @@
 #include "yeto/base/log.h"
 #include "yeto/export/cut.h"
 #include "yeto/export/source.h"
+#include "yeto/export/stored_layout.h"
 #include "yeto/store/remote_store.h"
 #include "yeto/tensor/values.h"
 #include "yeto/weights/model_folder.h"
@@ -89,8 +90,8 @@ std::vector<Slice> slices_of(const std::vector<weights::TensorInfo>& tensors) {
 }
 
 template <class Values>
-Status write_shard(const Values& tensors, const weights::Shard& shard, const fs::path& folder,
-                   const ExportOptions& options) {
+Status write_shard(const Values& tensors, const StoredLayout& layout, const weights::Shard& shard,
+                   const fs::path& folder, const ExportOptions& options) {
   std::vector<std::pair<std::vector<float>, Bytes>> buffers(options.workers);  // of each worker
   const std::vector<Slice> slices = slices_of(shard.head.tensors);
   weights::Pieces pieces;
@@ -102,17 +103,28 @@ Status write_shard(const Values& tensors, const weights::Shard& shard, const fs:
     const Slice& slice = slices[piece];
     const std::uint64_t width = dtype_bytes(slice.tensor->dtype);
     auto& [values, bytes] = buffers[worker];
+    const std::string& name = slice.tensor->name;
+    const std::uint64_t offset =
+        shard.head.bytes.size() + slice.tensor->begin + slice.first * width;
+    if (const auto frozen = layout.frozen.find(name); frozen != layout.frozen.end()) {
+      const ByteView part =
+          frozen->second.bytes().subspan(slice.first * width, slice.count * width);
+      bytes.assign(part.begin(), part.end());
+      frozen->second.file.release(part);
+      return weights::Piece{offset, bytes};
+    }
+    const auto origin =
+        layout.tensors.empty() ? StoredLayout::Origin{name} : layout.origins.at(name);
     values.resize(slice.count);
     bytes.resize(slice.count * width);
-    tensors.read(slice.tensor->name, slice.first, values);
+    tensors.read(origin.trained, origin.first + slice.first, values);
     if (!encode_values(slice.tensor->dtype, values, bytes)) {
       return fail(ErrorCode::kDamaged,
                   strf("{} has NaN or infinite values in {}", slice.tensor->name,
                        dtype_name(slice.tensor->dtype)),
                   (folder / shard.name).string());
     }
-    return weights::Piece{shard.head.bytes.size() + slice.tensor->begin + slice.first * width,
-                          bytes};
+    return weights::Piece{offset, bytes};
   };
   YETO_TRY(weights::write_pieces(folder / shard.name, shard.head.bytes, pieces, options.workers));
   return Unit{};
@@ -178,6 +190,10 @@ Status check_kind(const artifact::Manifest& manifest, const ExportOptions& optio
                 "the run was a full fine-tune, so there is no adapter to merge", options.checkpoint,
                 "remove --merge");
   }
+  if (!options.base.empty() && !options.adapter_only && manifest.kind.ends_with("adapter")) {
+    return fail(ErrorCode::kConflict, "--base requires --merge for an adapter", "",
+                "add --merge, or remove --base");
+  }
   return Unit{};
 }
 
@@ -185,11 +201,15 @@ template <class Values>
 Status write_weights(const Values& values, const std::vector<weights::TensorInfo>& tensors,
                      const artifact::Manifest& manifest, const fs::path& folder,
                      const ExportOptions& options) {
+  YETO_ASSIGN(const StoredLayout layout,
+              take_stored_layout(folder, tensors, manifest.base, options.base));
   YETO_ASSIGN(
       const std::vector<weights::Shard> shards,
-      plan_files(tensors, manifest.kind.ends_with("adapter"), options.shard_bytes_max, folder));
+      layout.tensors.empty()
+          ? plan_files(tensors, manifest.kind.ends_with("adapter"), options.shard_bytes_max, folder)
+          : weights::plan_shards(layout.tensors, options.shard_bytes_max));
   for (const weights::Shard& shard : shards) {
-    YETO_TRY(write_shard(values, shard, folder, options));
+    YETO_TRY(write_shard(values, layout, shard, folder, options));
   }
   return weights::write_index(folder, shards);
 }

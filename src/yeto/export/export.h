@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Export: a syncer's checkpoint becomes an artifact, during a run or after it. The checkpoint says
-// itself what its values are, so nothing of the run is asked for again and no base model is read.
+// itself what its values are, so nothing of the run is asked for again.
 #pragma once
 
 #include <cstddef>
@@ -31,6 +31,7 @@ struct ExportOptions {
   // Cuts of an RL trainer, as FOLDER/step-N or URL/step-N. If there are any, the first intact one
   // is exported instead of the checkpoint.
   std::vector<std::string> cuts = {};
+  std::string base = {};  // For the large frozen parts of a whole model. Empty: the recorded one.
 };
 
 // Makes `out`, a new or empty folder; it is there whole or not at all. An adapter is written as

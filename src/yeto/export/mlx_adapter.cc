@@ -95,6 +95,11 @@ Result<artifact::Manifest> write_mlx_adapter(const std::filesystem::path& peft,
                 "an mlx-lm adapter cannot hold the whole layers of --train-modules", "",
                 "use --merge instead of --style mlx; mlx-lm loads the merged model");
   }
+  if (!opened.token_rows.empty()) {
+    return fail(ErrorCode::kConflict,
+                "an mlx-lm adapter cannot hold the trained rows of stop tokens", "",
+                "use --merge instead of --style mlx; mlx-lm loads the merged model");
+  }
   YETO_TRY(check_mlx_names(opened, manifest.base.tied_head.value_or(false)));
   YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(out));
   YETO_TRY(artifact::copy_files(peft, draft.folder()));

@@ -56,10 +56,11 @@ class Saver:
         if self.options.tuning != "full":
             _write_adapter(folder, self.adapted, self.base)
             (folder / WEIGHTS).unlink()
-        elif (whole := WholeModel(self.adapted, self.base)).is_stored_as_trained():
-            whole.write_config(folder)
         else:
-            return False
+            whole = WholeModel(self.adapted, self.base)
+            whole.write_config(folder)
+            if not (whole.is_stored_as_trained() or whole.write_layout(folder)):
+                return False
         self.serving.write(folder)
         return True
 

@@ -24,6 +24,9 @@ from yeto.learner.base import BaseFolder
 from yeto.tasks.causal_lm.model import tensor_kind
 
 SHARD_BYTES = "5GB"
+# Frozen tensors up to this size, such as routers' biases, travel with the checkpoint.
+FROZEN_BYTES_MAX = 8 << 20
+_DTYPE_NAMES = {torch.float32: "F32", torch.bfloat16: "BF16", torch.float16: "F16"}
 # A server needs these to load a multimodal model.
 _PROCESSOR_FILES = ("*processor_config.json", "chat_template.json")
 # Added tokens and --untie change these.
@@ -119,14 +122,10 @@ class WholeModel:
 
     def is_stored_as_trained(self) -> bool:
         """Whether the trained tensors alone, under their own names and in the config's precision,
-        are the whole model. Only then can `yeto export` make it from a syncer's checkpoint."""
+        are the whole model. Otherwise `yeto export` needs `write_layout`."""
         from transformers.core_model_loading import revert_weight_conversion
 
-        parts = self._adapted.slices or self._adapted.tensors
-        trained = {
-            name: torch.empty(tuple(part.shape), device="meta")
-            for name, part in zip(self._adapted.names, parts, strict=True)
-        }
+        trained = self._empty_tensors()
         return (
             self._trained.keys() == self._model.state_dict().keys()
             and not any(name.endswith(".weight") for name in self._untrained)
@@ -134,6 +133,42 @@ class WholeModel:
             and not self._parts
             and revert_weight_conversion(self._model, dict(trained)).keys() == trained.keys()
         )
+
+    def write_layout(self, folder: Path) -> bool:
+        """Tells `yeto export` where each stored tensor lies in the trained ones. False if one is
+        not a consecutive part of them. See docs/formats/checkpoint.md."""
+        from safetensors.torch import save_file
+
+        trained = self._empty_tensors()
+        owners = {tensor.untyped_storage(): name for name, tensor in trained.items()}
+        with _KeepViews():
+            views = dict(self._stored_values(trained))
+        entries = {}
+        for name, view in views.items():
+            dtype = self._read(name).dtype if name in self._files else stored_dtype(self._base)
+            owner = owners.get(view.untyped_storage())
+            if owner is None or not view.is_contiguous() or dtype not in _DTYPE_NAMES:
+                return False
+            entries[name] = {
+                "dtype": _DTYPE_NAMES[dtype],
+                "shape": list(view.shape),
+                "from": owner,
+                "first": view.storage_offset(),
+            }
+        base = "@".join(filter(None, (self._base.reference, self._base.revision)))
+        layout = {"base": base, "trained": entries, "frozen": self._untrained}
+        (folder / "yeto_export_layout.json").write_text(json.dumps(layout), encoding="utf-8")
+        if sum(self._read(name).nbytes for name in self._untrained) <= FROZEN_BYTES_MAX:
+            frozen = {name: self._read(name).clone() for name in self._untrained}
+            save_file(frozen, folder / "yeto_export_frozen.bin")
+        return True
+
+    def _empty_tensors(self) -> dict[str, torch.Tensor]:
+        parts = self._adapted.slices or self._adapted.tensors
+        return {
+            name: torch.empty(tuple(part.shape), device="meta")
+            for name, part in zip(self._adapted.names, parts, strict=True)
+        }
 
     def write_config(self, folder: Path, dtype: torch.dtype | None = None) -> None:
         """Writes the files that say how the weights are to be read. `dtype` replaces the base's."""
@@ -239,6 +274,15 @@ class WholeModel:
         """A tensor of the base, mapped from its file."""
         tensor: torch.Tensor = self._files[name].get_tensor(name)
         return tensor
+
+
+class _KeepViews(torch.overrides.TorchFunctionMode):
+    """Skips plain copies, so that a converted tensor still says where its values come from."""
+
+    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        if func in (torch.Tensor.contiguous, torch.Tensor.clone):
+            return args[0]
+        return func(*args, **kwargs or {})
 
 
 class _WeightFiles:

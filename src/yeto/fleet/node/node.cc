@@ -21,6 +21,7 @@
 #include "yeto/fleet/relay/best_transfer.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/relay/relay.h"
+#include "yeto/fleet/run/delivery.h"
 #include "yeto/fleet/run/registry.h"
 #include "yeto/net/authority.h"
 
@@ -486,9 +487,9 @@ class Node {
     return last ? ship_results() : send_best(false);
   }
 
-  // A whole model is made of the syncer's checkpoint instead, where that can describe it.
+  // A whole model is made of the syncer's checkpoint instead, where that alone is enough.
   Status ship_results() {
-    const bool described = size_of(paths_.description()) > 0;
+    const bool described = checkpoint_is_enough(paths_);
     YETO_TRY(send_folder(described ? paths_.adapter(spec_.seat) : paths_.result(spec_.seat)));
     return send_best(true);
   }

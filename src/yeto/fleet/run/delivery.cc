@@ -3,6 +3,7 @@
 
 #include <algorithm>
 
+#include "yeto/artifact/description.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
@@ -146,6 +147,12 @@ Status set_end_aside(const RunPaths& paths, int seats, int n) {
     YETO_TRY(clear_away(path));
   }
   return Unit{};
+}
+
+bool checkpoint_is_enough(const RunPaths& paths) {
+  std::error_code problem;
+  return fs::exists(paths.description(), problem) &&
+         !artifact::export_needs_base(paths.description());
 }
 
 Status verify_artifact(const fs::path& folder) {

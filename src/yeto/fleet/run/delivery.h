@@ -47,4 +47,7 @@ Status set_end_aside(const RunPaths& paths, int seats, int n);
 // The text of summary.json, from tape, metrics and status.json; unknown values are null.
 std::string summary_json(const RunPaths& paths, const RunRecord& record, const CoreView& view);
 
+// Whether the result can be exported from the syncer's checkpoint, without the base model.
+bool checkpoint_is_enough(const RunPaths& paths);
+
 }  // namespace yeto::fleet
