@@ -24,6 +24,8 @@
 #include "yeto/data/plan/order.h"
 #include "yeto/data/rows/json_tree.h"
 #include "yeto/data/rows/media_files.h"
+#include "yeto/data/rows/raw_rows.h"
+#include "yeto/data/rows/splits.h"
 
 namespace nb = nanobind;
 
@@ -132,7 +134,10 @@ nb::dict read_prompts(const data::FlagTexts& flags, int fd, const nb::module_& m
   for (const data::ColumnMapping& mapping : recipe.rows.columns) {
     mappings.append(nb::make_tuple(mapping.field, data::plain_text(mapping.column)));
   }
-  const std::string report = table.report.text(3);
+  std::string report = table.report.text(3);
+  for (const std::string& note : data::file_notes(table.sources)) {
+    report += note + "\n";
+  }
   nb::dict out;
   out["sources"] = sources;
   out["columns"] = columns;
@@ -144,6 +149,40 @@ nb::dict read_prompts(const data::FlagTexts& flags, int fd, const nb::module_& m
   out["report"] = nb::steal(PyUnicode_DecodeFSDefault(report.c_str()));
   out["template_args"] = recipe.template_args;
   return out;
+}
+
+nb::object decoded_text(const std::string& text) {
+  return nb::steal(PyUnicode_DecodeUTF8(text.data(), std::ssize(text), "replace"));
+}
+
+nb::tuple table_of(const data::Table& table) {
+  nb::list rows;
+  for (const data::TableRow& row : table.rows) {
+    rows.append(nb::make_tuple(row.number, row.json, decoded_text(row.problem)));
+  }
+  nb::list notes;
+  for (const std::string& note : table.notes) {
+    notes.append(decoded_text(note));
+  }
+  return nb::make_tuple(rows, notes);
+}
+
+void bind_tables(nb::module_& module) {
+  module.def("read_table", [module](const nb::bytes& path, const std::vector<std::string>& known) {
+    return table_of(or_build_error(data::read_table(path.c_str(), known), module));
+  });
+  module.def(
+      "choose_split", [module](const std::vector<std::string>& names, const std::string& split,
+                               const std::string& where, bool media) {
+        data::SourceWord word;
+        word.text = where;
+        if (!split.empty()) {
+          word.split = split;
+        }
+        const auto kind = media ? data::FolderKind::kMedia : data::FolderKind::kRows;
+        const data::Split found = or_build_error(data::choose_split(names, word, kind), module);
+        return nb::make_tuple(found.name, found.chosen, found.other_splits, found.unassigned);
+      });
 }
 
 void bind_prompts(nb::module_& module) {
@@ -211,6 +250,7 @@ void bind_media(nb::module_& module) {
 
 void bind_data_build(nb::module_& module) {
   nb::module_ data = nb::cast<nb::module_>(module.attr("data"));
+  bind_tables(data);
   bind_prompts(data);
   bind_media(data);
   data.def(

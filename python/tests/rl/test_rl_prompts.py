@@ -302,3 +302,11 @@ def test_any_row_is_a_prompt_or_is_refused_by_place(tmp_path_factory, prompt, to
         assert open_prompts(rl_options(path)).at(0).ids
     except YetoError as error:
         assert "any.jsonl:1" in error.where
+
+
+def test_columns_outside_the_prompt_are_named(read):
+    rows = [{"prompt": "q", "answer": 1, "system_prompt": "Be brief."}]
+    assert "columns only for reward functions: answer, system_prompt" in read(rows).describe()
+    with pytest.raises(YetoError, match="`system_prompt` is not part of the prompt"):
+        read(rows, "--strict")
+    read(rows, "--strict", "--data-columns", "system=system_prompt")

@@ -213,6 +213,14 @@ class Plan:
         `positions` False: only the counters, for an island whose positions are leased anew.
         """
 
+def read_table(path: bytes, known: list[str]) -> tuple[list[tuple[int, str, str]], list[str]]:
+    """Each row's number, JSON and problem, and notes about the file. Raises `DataError`."""
+
+def choose_split(
+    names: list[str], split: str, where: str, media: bool
+) -> tuple[str, list[str], list[str], list[str]]:
+    """The members of `Split` in data/rows/splits.h. Raises `DataError`."""
+
 def read_prompts(recipe: dict[str, Any], fd: int) -> dict[str, Any]:
     """Copies the rows of an RL run into the file `fd`; see data/build/prompt_table.h.
 

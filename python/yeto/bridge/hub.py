@@ -146,17 +146,21 @@ def splits_of_config(config: dict[str, Any], names: list[str]) -> dict[str, list
     return splits
 
 
-def find_splits(
-    info: Any, config: str, where: str, data_name: re.Pattern[str] = DATA_NAME
-) -> dict[str, list[str]]:
+def _data_names(info: Any, data_name: re.Pattern[str]) -> list[str]:
     names = [one.rfilename for one in info.siblings or []]
-    names = sorted(
+    return sorted(
         name
         for name in names
         if data_name.search(name)
         and PurePosixPath(name).name not in DESCRIPTIONS
         and not any(part.startswith(".") for part in name.split("/"))
     )
+
+
+def find_splits(
+    info: Any, config: str, where: str, data_name: re.Pattern[str] = DATA_NAME
+) -> dict[str, list[str]]:
+    names = _data_names(info, data_name)
     if not names:
         raise YetoError(
             "E_DATA",
@@ -182,11 +186,22 @@ def resolve(id: str, revision: str, config: str, split: str) -> dict[str, Any]:
     failures: list[YetoError] = []
     for pattern in present or [DATA_NAME]:
         try:
-            wanted, files = _choose_split(find_splits(info, config, where, pattern), split, where)
+            splits = find_splits(info, config, where, pattern)
+            wanted, files = _choose_split(splits, split, where)
         except YetoError as error:
             failures.append(error)
         else:
-            return {"commit": info.sha, "split": wanted, "files": [{"name": one} for one in files]}
+            roles = {name: role for role, members in splits.items() for name in members}
+            if not (config or getattr(info.card_data, "configs", None)):
+                roles = dict.fromkeys(_data_names(info, pattern), "") | roles
+            return {
+                "commit": info.sha,
+                "split": wanted,
+                "files": [{"name": one} for one in files],
+                "left_out": [
+                    {"name": one, "split": roles[one]} for one in sorted(roles.keys() - files)
+                ],
+            }
     raise next((error for error in failures if error.code != "E_DATA"), failures[0])
 
 

@@ -73,9 +73,8 @@ class Options(_Values):
 
     @property
     def recipe_version(self) -> int:
-        """The rules for tokens, batches and warmup; 1 stands for those of release 0.1.0, and 3
-        adds RL's defaults for long responses to 2."""
-        return int(self.recipe.get("recipe_version", 3 if self.is_rl else 2))
+        """The rules for data and defaults, which a resumed run keeps. 1 is release 0.1.0."""
+        return int(self.recipe.get("recipe_version", 3))
 
     def with_recipe_version(self, version: int) -> "Options":
         """These options under the rules of `version`, with its default for --grad-accum."""

@@ -32,6 +32,7 @@ _CHARS_PER_TOKEN_MAX = 256  # A longer text is too long without being tokenized.
 _REDRAWS_MAX = 100_000
 _ROLES = ("system", "developer", "user", "assistant", "tool", "ipython")
 _MESSAGES_AS_TEXT = re.compile(r"""\s*\[\s*\{\s*["'](role|content)["']\s*:""")
+_SYSTEM_COLUMN = re.compile(r"system([ _-]?(prompt|message))?", re.IGNORECASE)
 # The column that each field of --data-columns becomes; the data engine finds the prompt itself.
 _MAPPED = {"output": "answer", "completion": "answer"} | {
     name: name for name in ("system", "tools", "chat_template_kwargs")
@@ -62,6 +63,9 @@ class Prompts:
         except data.DataError as error:
             raise YetoError(error.code, error.what, error.where, error.hint) from None
         self._read_mappings()
+        if "strict" in options.recipe and options.recipe_version >= 3:
+            for fault in self._unused_system_prompts():
+                raise fault
         path = options.recipe.get("chat_template")
         self.chat = ChatTokenizer(
             base.path,
@@ -132,6 +136,25 @@ class Prompts:
             f"prompts: {len(self):,} per epoch from {self._table['rows_read']:,} rows; "
             f"{self._removed() or 'none held out'}",
             f"first prompt: {first.place}, column `{column}`: {len(first.ids)} tokens, {form}",
+            *self._column_notes(column),
+        ]
+
+    def _column_notes(self, prompt: str) -> list[str]:
+        rendered = (prompt, "tools", "chat_template_kwargs", *self._renamed.values())
+        others = [
+            name for name in self._table["columns"] if name not in (*rendered, *self._ignored)
+        ]
+        readers = "rewards and the agent or environment" if self._multi_turn else "reward functions"
+        notes = [f"columns only for {readers}: {', '.join(others[:30])}"] * bool(others)
+        return notes + [f"{fault.what}; {fault.hint}" for fault in self._unused_system_prompts()]
+
+    def _unused_system_prompts(self) -> list[YetoError]:
+        hint = "pass --data-columns system={0}, or ignore={0}"
+        return [
+            _fault(f"the column `{name}` is not part of the prompt", hint.format(name))
+            for name in self.columns
+            if _SYSTEM_COLUMN.fullmatch(name)
+            and not (self._multi_turn or "system" in self._renamed)
         ]
 
     def _removed(self) -> str:

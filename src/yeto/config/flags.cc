@@ -74,7 +74,6 @@ void set_rl_defaults(FlagValues& values) {
       {"schedule", "constant"},
       {"warmup", "0"},
       {"overlong", "error"},
-      {"recipe-version", "3"},
       {"rl-eval-samples", is_greedy ? "1" : values.text("rl-eval-samples")},
       {"seq-len", strf("{:.0f}", std::clamp(length, lengths.low, lengths.high))}};
   for (const auto& [name, text] : defaults) {

@@ -227,9 +227,9 @@ Link base_link(const Manifest& manifest, const Places& places) {
 }
 
 // One source as it is now. Its digest is over all its bytes.
-Result<data::Source> find_source(const std::string& text, bool is_media) {
+Result<data::Source> find_source(const std::string& text, const Manifest& manifest) {
   YETO_ASSIGN(data::SourceWord word, data::parse_source(text));
-  if (is_media) {
+  if (manifest.kind == artifact::kDiffusionAdapter) {
     data::Source source;
     source.word = std::move(word);
     YETO_ASSIGN(const bool here, data::find_media(source));
@@ -240,6 +240,8 @@ Result<data::Source> find_source(const std::string& text, bool is_media) {
     return source;
   }
   data::RowsRecipe recipe;
+  const auto version = manifest.recipe.find("recipe_version");
+  recipe.version_3 = version != manifest.recipe.end() && version->second.text == "\"3\"";
   recipe.sources.push_back(std::move(word));
   YETO_ASSIGN(std::vector<data::Source> found, data::find_sources(recipe));
   return std::move(found.front());
@@ -248,8 +250,7 @@ Result<data::Source> find_source(const std::string& text, bool is_media) {
 void add_data(const Manifest& manifest, const Places& places, std::vector<Link>& links) {
   std::vector<std::pair<std::string, Sha256>> unused;
   for (const std::string& text : places.data) {
-    const Result<data::Source> source =
-        find_source(text, manifest.kind == artifact::kDiffusionAdapter);
+    const Result<data::Source> source = find_source(text, manifest);
     if (source) {
       unused.emplace_back(text, source->digest);
     } else {

@@ -23,7 +23,8 @@ _NUMBERS: dict[str, type] = {
 
 def _say(*lines: str) -> None:
     for line in lines:
-        print(show_controls(line).encode(errors="replace").decode(), flush=True)
+        encoding = sys.stdout.encoding or "utf-8"
+        print(show_controls(line).encode(encoding, "replace").decode(encoding), flush=True)
 
 
 def _data_flags(words: list[str]) -> tuple[argparse.Namespace, Options]:
@@ -34,8 +35,9 @@ def _data_flags(words: list[str]) -> tuple[argparse.Namespace, Options]:
     parser.add_argument("--known")
     parser.add_argument("--offline", action="store_true")
     own, rest = parser.parse_known_args(words)
+    version = ["--recipe-version=3"] * (not any(one.startswith("--recipe-version") for one in rest))
     # With --run-dir the learner's parser does not repeat the warnings that `yeto` has printed.
-    return own, parse([*rest, "--check", "--run-dir=.", "--recipe-version=2"])
+    return own, parse([*rest, *version, "--check", "--run-dir=."])
 
 
 def _adapter_flags(words: list[str]) -> dict[str, Any]:

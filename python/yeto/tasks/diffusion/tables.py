@@ -1,28 +1,80 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rows of a JSONL, CSV, Parquet or Arrow file that lists images or clips."""
+"""The splits of a folder of images or clips, and the rows of a table that lists them."""
 
 import codecs
 import csv
 import io
-from collections.abc import Iterator, Sequence
+import os
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from yeto._core import data
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
 
 TEXT_TABLE_BYTES_MAX = 1 << 30
+_UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+
+
+@dataclass(frozen=True)
+class Split:
+    """The lists hold each of a folder's files once. `name` is empty if it has no splits."""
+
+    name: str
+    chosen: list[str]
+    other_splits: list[str]
+    unassigned: list[str]
+
+
+def choose_split(names: Sequence[str], split: str | None, where: str) -> Split:
+    """Applies the Hub's rules to the paths below a folder. Raises DataError."""
+    spelled = {os.fsencode(name).decode("latin-1"): name for name in names}  # It may not be UTF-8.
+    where = where.encode(errors="replace").decode()
+    name, chosen, others, unassigned = data.choose_split(list(spelled), split or "", where, True)
+    return Split(name, *([spelled[one] for one in part] for part in (chosen, others, unassigned)))
 
 
 def decode(content: bytes) -> str:
     """UTF-8, or UTF-16 with a byte order mark as Notepad saves it. Raises UnicodeDecodeError."""
-    wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    wide = content.startswith(_UTF16_MARKS)
     return content.decode("utf-16" if wide else "utf-8-sig")
 
 
+def read_table(
+    path: Path, known: Iterable[str], notes: list[str]
+) -> Iterator[tuple[int, dict[str, Any] | str]]:
+    """Each row's number, and its cells or else what is wrong with it, from the reader of SFT and
+    RL. `known` column names help to find the header. Raises YetoError for an unreadable file."""
+    if not _suits_row_reader(path):
+        yield from read_rows(path)
+        return
+    os.environ.setdefault("YETO_PYTHON", sys.executable)
+    try:
+        rows, found = data.read_table(os.fsencode(path), list(known))
+    except data.DataError as error:
+        raise YetoError(error.code, error.what, error.where, error.hint) from None
+    notes += found
+    for number, text, problem in rows:
+        try:
+            yield number, problem or parse_json(text)
+        except ValueError as error:  # Python limits the digits of an integer.
+            yield number, first_line(error)
+
+
+def _suits_row_reader(path: Path) -> bool:
+    """That reader takes JSON only as UTF-8, and its rows cannot hold the bytes of an image."""
+    suffix = path.suffix.lower()
+    if suffix in (".parquet", ".arrow") or path.stat().st_size > TEXT_TABLE_BYTES_MAX:
+        return False
+    with open(path, "rb") as file:
+        return suffix != ".jsonl" or file.read(2) not in _UTF16_MARKS
+
+
 def read_rows(path: Path) -> Iterator[tuple[int, dict[str, Any] | str]]:
-    """Each row's number, and its cells or else what is wrong with it. Raises YetoError if the whole
-    file cannot be read."""
+    """As `read_table`, but text is read as before --recipe-version 3."""
     suffix = path.suffix.lower()
     try:
         if suffix in (".parquet", ".arrow"):

@@ -60,6 +60,7 @@ class Builder {
     options.command = hooks_.worker_command;
     options.still_wanted = [this] { return check_in(); };
     YETO_ASSIGN(rows_, EncodedRows::open(recipe_, std::move(options)));
+    YETO_TRY(settings_.strict ? refuse_doubtful_files(rows_->sources()) : Unit{});
     const std::string recipe_json =
         key_json(recipe_, rows_->sources(), rows_->formats(), rows_->greeting());
     key_ = sha256(as_bytes_view(recipe_json));
@@ -69,6 +70,7 @@ class Builder {
     BuiltCache out;
     out.path = folder_.path_of(key_);
     out.sources = rows_->sources();
+    out.model = rows_->greeting();
     if (!store_ && find(out)) {  // with a store processes take turns, so that one of them uploads
       return finished(std::move(out));
     }
@@ -309,6 +311,12 @@ Error no_target_error(const BuildRecipe& recipe, const RuleReport& rules) {
     const RuleCount& count = rules.of(rule);
     if (count.dropped > 0 && rule != Rule::kNoTarget) {
       const RuleEntry& first = count.first.front();
+      if (count.dropped == rules.read()) {
+        return {ErrorCode::kData,
+                strf("rule {} dropped every row: {}", rule_name(rule), first.text),
+                strf("{}, the first of {}", first.place.text, rules.read()),
+                strf("yeto data preview --rule {} shows the rows", rule_name(rule))};
+      }
       causes.push_back(
           {count.dropped, strf("rule {} dropped {}, for example {}: {}", rule_name(rule),
                                count.dropped, first.place.text, first.text)});

@@ -44,6 +44,7 @@ struct BuiltCache {
   std::shared_ptr<const TokenCache> cache;
   RuleReport rules;  // what they said when it was made
   std::vector<Source> sources;
+  Greeting model;
   std::vector<std::filesystem::path> removed;  // caches that had to go for it
 };
 

@@ -118,7 +118,9 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
     rows.max_rows = flags.count("max-rows", 0);
   }
   rows.row_bytes_max = flags.count("max-row-bytes", kRowBytesMax);
-  rows.first_release = flags.choice("recipe-version", {"2", "1", "3"}) == "1";
+  const std::string version = flags.choice("recipe-version", {"3", "2", "1"});
+  rows.first_release = version == "1";
+  rows.version_3 = version == "3";
   rows.lossy = flags.on("lossy");
   rows.keep_empty = flags.on("keep-empty");
   const std::string dedup = flags.choice("dedup", {"off", "row", "prompt"});

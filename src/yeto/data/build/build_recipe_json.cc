@@ -92,6 +92,11 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
   Json list = Json::array();
   for (std::size_t i = 0; i < sources.size(); ++i) {
     list.push_back(source_json(sources[i], formats[i]));
+    // Other formats have the same rows as in version 2, and keep their caches.
+    if (recipe.rows.version_3 &&
+        (formats[i] == RowFormat::kAlpaca || formats[i] == RowFormat::kPromptCompletion)) {
+      list.back()["recipe_version"] = 3;
+    }
     for (const ColumnMapping& mapping : recipe.rows.columns) {
       list.back()["columns"].push_back(mapping.field + "=" + mapping.column);
     }

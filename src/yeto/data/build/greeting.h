@@ -22,6 +22,7 @@ struct SelfTest {
 
 struct Greeting {
   std::uint32_t vocabulary = 0;
+  std::uint32_t context = 0;  // The model's positions; 0 if unknown.
   std::string tokenizer_sha256;
   std::string template_sha256;       // empty: the tokenizer has no template
   std::string tool_template_sha256;  // of the template for rows with tools, if it is another one

@@ -30,6 +30,7 @@ Greeting read_greeting(const Json& json) {
   };
   Greeting out;
   out.vocabulary = json.at("vocabulary").get<std::uint32_t>();
+  out.context = json.value("context", 0U);
   out.tokenizer_sha256 = text("tokenizer_sha256");
   out.template_sha256 = text("template_sha256");
   out.tool_template_sha256 = text("tool_template_sha256");

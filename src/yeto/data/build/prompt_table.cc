@@ -49,6 +49,7 @@ Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSett
   rows.first_release = false;  // That release had no RL.
   PromptTable table;
   YETO_ASSIGN(table.sources, find_sources(rows));
+  YETO_TRY(settings.strict ? refuse_doubtful_files(table.sources) : Unit{});
   table.source_rows.resize(table.sources.size());
   std::string buffer;
   const auto flush = [&]() -> Status {

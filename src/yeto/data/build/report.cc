@@ -13,8 +13,10 @@ namespace {
 constexpr std::size_t kBarCells = 20;
 constexpr Nanos kLineEvery = 10 * kSecond;
 constexpr std::size_t kListed = 5;  // rows of each rule in a text
-// What the chat template and the tokenizer did to rows. `yeto launch` shows only warnings.
-constexpr std::pair<Rule, std::string_view> kTemplateWarnings[] = {
+// What rules did to rows. `yeto launch` shows only warnings.
+constexpr std::pair<Rule, std::string_view> kRuleWarnings[] = {
+    {Rule::kEmptyPrompt, "with an empty prompt"},
+    {Rule::kJsonAnswer, "with a JSON answer"},
     {Rule::kTemplate, "dropped"},
     {Rule::kMask, "dropped"},
     {Rule::kTemplateOmits, "kept with a part missing"},
@@ -47,7 +49,7 @@ std::string grouped(std::uint64_t number) {
 }
 
 std::vector<std::string> warnings_of(const DataSummary& summary) {
-  std::vector<std::string> out;
+  std::vector<std::string> out = summary.source_notes;
   const double trained = share(summary.counts.targets, summary.counts.tokens);
   if (trained < 0.01) {
     out.push_back(strf(
@@ -67,7 +69,7 @@ std::vector<std::string> warnings_of(const DataSummary& summary) {
         strf("--recipe-version 1 does not train {} tokens that hold the start of an answer",
              summary.meta.straddling));
   }
-  for (const auto& [rule, what] : kTemplateWarnings) {
+  for (const auto& [rule, what] : kRuleWarnings) {
     const RuleCount& count = summary.meta.rules.of(rule);
     if (const std::uint64_t rows = count.noted + count.dropped; rows > 0) {
       out.push_back(strf("{} row{} {} (rule {}), such as {}: {}", grouped(rows),
@@ -131,7 +133,9 @@ Result<DataSummary> summary_of(const BuiltCache& built) {
     out.sources.push_back(
         {source.word, out.meta.formats.at(i), source.revision, std::move(fetched), 0, 0, 0, {}});
   }
+  bool joins_text = false;
   for (const RowEntry& row : built.cache->rows()) {
+    joins_text |= (row.flags & kCompletionRow) != 0;
     SourceSums& source = out.sources.at(row.source);
     ++source.rows;
     source.tokens += row.tokens;
@@ -147,6 +151,12 @@ Result<DataSummary> summary_of(const BuiltCache& built) {
   }
   mix(out.sources);
   out.mixture = mixture_of(out.sources);
+  out.source_notes = file_notes(built.sources);
+  if (joins_text && !built.model.template_sha256.empty()) {
+    out.source_notes.emplace_back(
+        "prompts and completions are joined as plain text; --data-format alpaca applies the "
+        "model's chat template");
+  }
   out.warnings = warnings_of(out);
   return out;
 }
@@ -234,8 +244,12 @@ void ProgressPrinter::clear() {
 
 std::string check_text(const DataSummary& summary) {
   const std::string rules = summary.meta.rules.text();
-  return strf("{}{}{} of {} rows can be trained{}\n", rules, summary.meta.rules.metadata_text(),
-              summary.source_rows, summary.rows_read,
+  std::string notes;
+  for (const std::string& note : summary.source_notes) {
+    notes += note + "\n";
+  }
+  return strf("{}{}{}{} of {} rows can be trained{}\n", notes, rules,
+              summary.meta.rules.metadata_text(), summary.source_rows, summary.rows_read,
               rules.empty() ? "; no rule matched any row" : "");
 }
 

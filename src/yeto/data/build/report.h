@@ -47,7 +47,8 @@ struct DataSummary {
   std::uint64_t held_out_targets = 0;
   CacheMeta meta;
   std::vector<SourceSums> sources;
-  std::vector<std::string> mixture;  // a line for each source of an epoch that has several
+  std::vector<std::string> mixture;       // a line for each source of an epoch that has several
+  std::vector<std::string> source_notes;  // How the sources are read. `warnings` has them too.
   std::vector<std::string> warnings;
 };
 

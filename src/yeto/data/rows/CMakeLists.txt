@@ -3,7 +3,7 @@ yeto_room(data/rows
   SPEED hot
   SOURCES byte_stream.cc chat.cc columns_json.cc detect.cc fields.cc formats.cc glob.cc json_hints.cc
     json_tree.cc local_files.cc media_files.cc messages.cc normaliser.cc parsed_rows.cc recipe.cc records.cc remote_json.cc
-    row_stream.cc rule_report.cc sources.cc token_rows.cc tools.cc unused_fields.cc
+    row_stream.cc rule_report.cc sources.cc splits.cc token_rows.cc tools.cc unused_fields.cc
   DEPS bridge
   PRIVATE_LIBS yeto::dep::json yeto::dep::zlib yeto::dep::zstd
   TESTS fields_test.cc formats_test.cc json_tree_test.cc reader_test.cc remote_test.cc rule_report_test.cc sources_test.cc

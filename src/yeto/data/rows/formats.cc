@@ -107,7 +107,7 @@ bool Normaliser::alpaca(Fields& row) {
       return refuse_type(found, "a string");
     }
   }
-  const std::optional<std::string_view> answer = scalar_text(output.value);
+  const std::optional<std::string_view> answer = answer_text(output);
   if (!answer) {
     return refuse_type(output, "a string");
   }
@@ -186,7 +186,7 @@ bool Normaliser::prompt_completion(Fields& row) {
     return continued_chat(row, prompt, completion);
   }
   const std::optional<std::string_view> before = scalar_text(prompt.value);
-  const std::optional<std::string_view> answer = scalar_text(completion.value);
+  const std::optional<std::string_view> answer = answer_text(completion);
   if (!before || !answer) {
     return refuse(Rule::kSchema,
                   strf("`{}` and `{}` must both be strings or both lists of messages, "
@@ -196,6 +196,9 @@ bool Normaliser::prompt_completion(Fields& row) {
   }
   if (is_blank(*answer) && !recipe_.keep_empty) {
     return refuse(Rule::kEmptyAnswer, strf("`{}` is empty", completion.name));
+  }
+  if (is_blank(*before) && recipe_.version_3) {
+    out_.row.notes.push_back({Rule::kEmptyPrompt, strf("`{}` is empty", prompt.name)});
   }
   out_.row.kind = RowKind::kCompletion;
   out_.row.json =

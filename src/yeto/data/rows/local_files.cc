@@ -7,6 +7,8 @@
 
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
+#include "yeto/base/words.h"
+#include "yeto/data/rows/fields.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/json_tree.h"
 
@@ -29,6 +31,11 @@ constexpr SuffixKind kKinds[] = {
 
 constexpr std::string_view kWorkbookSuffixes[] = {".xlsx", ".xlsm", ".xlsb",
                                                   ".xls",  ".ods",  ".numbers"};
+
+// As plain_name() spells them.
+constexpr Names kDescriptionNames =
+    "readme readme.txt license license.txt -success config.json dataset-info.json "
+    "dataset-infos.json";
 
 // In lower case.
 std::string last_suffix(std::string_view name) {
@@ -119,6 +126,8 @@ Result<fs::path> split_folder(const fs::path& folder, Source& source) {
     return no_split(source, known.empty() ? "none" : known);
   }
   source.split = wanted;
+  std::erase(splits, wanted);
+  note_split({wanted, {}, splits, {}}, source);
   return folder / wanted;
 }
 
@@ -162,11 +171,36 @@ Status find_saved(const std::string& place, Source& source) {
 // ---- files, folders, patterns
 // --------------------------------------------------------------------
 
+// The start of a path that a pattern matched, as far as the pattern spells its folders.
+std::string fixed_folder(const std::string& pattern, const std::string& path) {
+  const std::string same(path.begin(), std::ranges::mismatch(path, pattern).in1);
+  return same.substr(0, same.rfind('/', same.find_first_of("*?[")) + 1);
+}
+
+// In a clone of a Hub dataset. A card that only describes the usual data/ folder adds nothing.
+void note_card(const fs::path& folder, const std::vector<std::string>& chosen, Source& source) {
+  const std::string card = read_text_file(folder / "README.md").value_or("");
+  const auto is_usual = [](const std::string& name) { return matches_glob("data/*", name); };
+  if (card.starts_with("---") && card.find("\nconfigs:") < card.find("\n---") &&
+      !std::ranges::all_of(chosen, is_usual)) {
+    source.doubts.push_back("the configs in README.md are not applied to a folder; reading " +
+                            name_list(chosen));
+  }
+}
+
 Status find_files(const std::string& place, Source& source) {
   if (!is_there(place)) {
-    YETO_ASSIGN(const std::vector<std::string> paths, expand_glob(place));
+    YETO_ASSIGN(std::vector<std::string> paths, expand_glob(place));
     if (paths.empty()) {
       return fail(ErrorCode::kNotFound, "no file matches the pattern", source.word.text);
+    }
+    const std::string folder = fixed_folder(place, paths.front());
+    for (std::string& path : paths) {
+      path.erase(0, folder.size());
+    }
+    YETO_ASSIGN(paths, choose_in_pattern(paths, source));
+    for (std::string& path : paths) {
+      path.insert(0, folder);
     }
     return add_files(paths, source);
   }
@@ -174,7 +208,8 @@ Status find_files(const std::string& place, Source& source) {
     return add_files({place}, source);
   }
   YETO_ASSIGN(const std::vector<std::string> names, files_below(place));
-  YETO_ASSIGN(std::vector<std::string> chosen, data_files_of(names, source.word.text));
+  YETO_ASSIGN(std::vector<std::string> chosen, choose_in_folder(names, source));
+  note_card(place, chosen, source);
   for (std::string& name : chosen) {
     name = (fs::path(place) / name).string();
   }
@@ -251,6 +286,70 @@ Result<std::vector<std::string>> data_files_of(const std::vector<std::string>& n
   return chosen;
 }
 
+std::string name_list(const std::vector<std::string>& names) {
+  constexpr std::size_t kNamesMax = 10;
+  std::string out;
+  for (std::size_t i = 0; i < std::min(names.size(), kNamesMax); ++i) {
+    out += (i == 0 ? "" : ", ") + names[i];
+  }
+  return names.size() > kNamesMax ? strf("{} and {} more", out, names.size() - kNamesMax) : out;
+}
+
+void note_split(const Split& split, Source& source) {
+  if (!split.other_splits.empty()) {
+    source.notes.push_back(strf("reading the split {}; other splits are left out: {}", split.name,
+                                name_list(split.other_splits)));
+  }
+  if (!split.unassigned.empty()) {
+    source.doubts.push_back("files that belong to no split are left out: " +
+                            name_list(split.unassigned));
+  }
+  std::vector<std::string> held_out;
+  std::ranges::copy_if(split.chosen, std::back_inserter(held_out), is_named_held_out);
+  if (!held_out.empty() && !source.word.held_out &&
+      source.word.split.value_or("train") == "train") {
+    source.doubts.push_back("files named like validation or test data are trained: " +
+                            name_list(held_out));
+  }
+}
+
+Result<std::vector<std::string>> choose_in_folder(const std::vector<std::string>& names,
+                                                  Source& source) {
+  std::vector<std::string> data;
+  std::vector<std::string> descriptions;
+  std::vector<std::string> unsupported;
+  for (const std::string& name : names) {
+    const std::string leaf = plain_name(name.substr(name.rfind('/') + 1));
+    if (leaf.ends_with(".md") || has_name(kDescriptionNames, leaf)) {
+      descriptions.push_back(name);
+    } else {
+      (data_suffix(name).empty() ? unsupported : data).push_back(name);
+    }
+  }
+  if (!source.follows_splits || data.empty()) {
+    return data_files_of(names, source.word.text);
+  }
+  YETO_ASSIGN(const Split split, choose_split(data, source.word));
+  note_split(split, source);
+  if (!descriptions.empty()) {
+    source.notes.push_back("files that describe the data are left out: " + name_list(descriptions));
+  }
+  if (!unsupported.empty()) {
+    source.doubts.push_back("files of unsupported types are left out: " + name_list(unsupported));
+  }
+  return data_files_of(split.chosen, source.word.text);
+}
+
+Result<std::vector<std::string>> choose_in_pattern(const std::vector<std::string>& names,
+                                                   Source& source) {
+  Split split{"", names, {}, {}};
+  if (source.follows_splits && source.word.split) {
+    YETO_ASSIGN(split, choose_split(names, source.word));
+  }
+  note_split(split, source);
+  return split.chosen;
+}
+
 std::string absolute_place(const std::string& place) {
   std::string out = with_home(place);
   if (out.starts_with('/')) {
@@ -305,7 +404,8 @@ Result<bool> find_local(Source& source) {
     YETO_TRY(find_saved(place, source));
     return true;
   }
-  if (source.word.split.value_or("train") != "train") {
+  const bool has_splits = source.follows_splits && (!there || is_folder(place));
+  if (!has_splits && source.word.split.value_or("train") != "train") {
     return no_split(
         source, "train (plain files have only this split; pass the other split's files directly)");
   }

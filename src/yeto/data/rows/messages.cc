@@ -162,6 +162,24 @@ bool Normaliser::role(const Field& found, bool is_turn, Message& message) {
   return refuse(Rule::kRole, strf("{} has the unknown role \"{}\"", here(), found.value.text()));
 }
 
+// A list of strings stays refused, because it may hold alternatives or a preference pair.
+std::optional<std::string_view> Normaliser::answer_text(const Field& found) {
+  const JsonValue value = found.value;
+  const bool is_list = value.is(JsonKind::kArray);
+  const JsonValue record = is_list ? value.first() : value;
+  const bool is_message = (record.find("role") && record.find("content")) ||
+                          (record.find("from") && record.find("value"));
+  const bool is_json = record.is(JsonKind::kObject) || (is_list && value.size() == 0);
+  if (!recipe_.version_3 || !is_json || is_message) {
+    return scalar_text(value);
+  }
+  out_.row.notes.push_back(
+      {Rule::kJsonAnswer,
+       strf("`{}` is trained as JSON text without spaces; for another layout, store it as a string",
+            found.name)});
+  return keep(json_as_text(value));
+}
+
 bool Normaliser::content(const Field& found, Message& message) {
   const std::optional<std::string_view> text = scalar_text(found.value);
   if (text || found.value.absent()) {

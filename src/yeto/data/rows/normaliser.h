@@ -132,6 +132,8 @@ class Normaliser {
   void append(Message message, bool continues, std::size_t first);
 
   Fields open(JsonValue object, Level level, Names first_release_names);
+  // As scalar_text(), but an object or a list of objects gives its JSON text, with a note.
+  std::optional<std::string_view> answer_text(const Field& found);
   // Keeps the members that were not used. `path` stands before their names in the report.
   void close(const Fields& fields, std::string_view path);
   bool repeats_content(const Leftover& leftover) const;

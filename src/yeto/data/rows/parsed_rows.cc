@@ -2,7 +2,6 @@
 #include "yeto/data/rows/parsed_rows.h"
 
 #include "yeto/base/format.h"
-#include "yeto/base/log.h"
 #include "yeto/base/utf8.h"
 #include "yeto/data/rows/fields.h"
 #include "yeto/data/rows/json_hints.h"
@@ -68,9 +67,9 @@ Result<bool> ParsedRows::next_record(Record& record) {
       YETO_TRY(open_file());
     }
     YETO_ASSIGN(const bool more, records_->next(record));
-    if (tables_ != nullptr && log_notices_) {
+    if (tables_ != nullptr && on_notice_) {
       for (const std::string& notice : tables_->take_notices()) {
-        log(LogLevel::kInfo, "data", "{}", notice);
+        on_notice_(notice);
       }
     }
     if (more) {
@@ -111,6 +110,9 @@ Result<bool> ParsedRows::next(RuleReport& report) {
       return true;
     }
     report.add(defect->rule, Verdict::kDrop, place_, defect->text);
+    if (on_drop_) {
+      on_drop_(defect->text);
+    }
     if (dropped == 0) {
       first_defect = strf("{}: {}", place_.text, defect->text);
     }

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
@@ -26,8 +27,11 @@ class ParsedRows {
   // The next row that is an object; false at the end. Counts it, and the rows before it that
   // cannot be read and are dropped. kData where reading must stop.
   Result<bool> next(RuleReport& report);
-  // Makes next() log how files are read where that is not obvious, as when a title is skipped.
-  void log_notices() { log_notices_ = true; }
+  using Listener = std::function<void(const std::string& text)>;
+  // Is told how files are read where that is not obvious, as when a title is skipped.
+  void on_notice(Listener listener) { on_notice_ = std::move(listener); }
+  // Is told why the row at place() is dropped. The report keeps only the first few.
+  void on_drop(Listener listener) { on_drop_ = std::move(listener); }
   JsonValue row() const { return tree_.root(); }  // until the next call
   const RowPlace& place() const { return place_; }
   std::uint64_t bytes_read() const { return done_ + (records_ == nullptr ? 0 : records_->taken()); }
@@ -55,7 +59,8 @@ class ParsedRows {
   JsonTree tree_;
   std::string repaired_;
   RowPlace place_;
-  bool log_notices_ = false;
+  Listener on_notice_;
+  Listener on_drop_;
 };
 
 }  // namespace yeto::data

@@ -19,4 +19,18 @@ using RowVisitor = std::function<Status(JsonValue row, const RowPlace& place)>;
 Result<RuleReport> visit_raw_rows(const RowsRecipe& recipe, const std::vector<Source>& sources,
                                   const RowVisitor& visit);
 
+struct TableRow {
+  std::uint64_t number = 0;  // As in FILE:ROW.
+  std::string json;          // Empty if the row cannot be read.
+  std::string problem;
+};
+struct Table {
+  std::vector<TableRow> rows;
+  std::vector<std::string> notes;
+};
+
+// All rows of one file, which the caller knows to fit into memory. `known` are the column names by
+// which a header is told from a title above it. Fails as RowStream does.
+Result<Table> read_table(const std::filesystem::path& path, const std::vector<std::string>& known);
+
 }  // namespace yeto::data

@@ -81,6 +81,7 @@ struct RowsRecipe {
   std::uint32_t vocabulary = 0;
   std::string tokenizer_sha256{};
   bool first_release = false;  // --recipe-version 1: rows and tokens are those of release 0.1.0
+  bool version_3 = true;  // Folders have splits, answers may be JSON, and empty prompts are noted.
 };
 
 }  // namespace yeto::data

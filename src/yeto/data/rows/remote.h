@@ -45,7 +45,7 @@ class Remote {
     std::string tag;
     std::string url() const { return store + "/" + key; }
   };
-  Result<std::vector<Object>> list_objects(const std::string& url);
+  Result<std::vector<Object>> list_objects(Source& source);
   Result<Object> look_at(const std::string& url);
   // `object` is then what was downloaded: it may have changed since it was looked at.
   Result<std::filesystem::path> download(Object& object);

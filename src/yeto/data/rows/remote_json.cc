@@ -84,6 +84,12 @@ bool take_hub_files(const Json& listing, Source& source) {
   }
   source.revision = text_at(listing, "commit");
   source.split = text_at(listing, "split");
+  Split split{source.split, {}, {}, {}};
+  for (const Json& entry : list_at(listing, "left_out")) {
+    (text_at(entry, "split").empty() ? split.unassigned : split.other_splits)
+        .push_back(text_at(entry, "name"));
+  }
+  note_split(split, source);
   return !source.files.empty();
 }
 
@@ -188,13 +194,15 @@ Status Remote::find_objects(Source& source) {
     return fail(ErrorCode::kNotInBuild, "this build does not read Modal volumes", source.word.text,
                 "copy the files to this machine or to an object store");
   }
-  if (source.word.config || source.word.split.value_or("train") != "train") {
-    return fail(ErrorCode::kConflict, "a URL cannot have a config or a split", source.word.text,
-                "pass the URL of that split's files");
+  const bool is_listed = data_suffix(url).empty() || has_glob(url);
+  const bool has_splits = is_listed && source.follows_splits;
+  if (source.word.config || (!has_splits && source.word.split.value_or("train") != "train")) {
+    return fail(ErrorCode::kConflict, "a URL cannot have a config, nor a single file a split",
+                source.word.text, "pass the URL of that split's files");
   }
   std::vector<Object> objects;
-  if (data_suffix(url).empty() || has_glob(url)) {
-    YETO_ASSIGN(objects, list_objects(url));
+  if (is_listed) {
+    YETO_ASSIGN(objects, list_objects(source));
   } else {
     YETO_ASSIGN(Object object, look_at(url));
     objects.push_back(std::move(object));
@@ -243,7 +251,8 @@ Result<Remote::Object> Remote::look_at(const std::string& url) {
   return object;
 }
 
-Result<std::vector<Remote::Object>> Remote::list_objects(const std::string& url) {
+Result<std::vector<Remote::Object>> Remote::list_objects(Source& source) {
+  const std::string& url = source.word.place;
   if (url.starts_with("https://")) {
     return fail(ErrorCode::kConfig, "the files of an https:// URL cannot be listed", url,
                 strf("pass the URL of one file with a supported extension: {}", kSuffixes));
@@ -265,9 +274,8 @@ Result<std::vector<Remote::Object>> Remote::list_objects(const std::string& url)
       found.push_back({folder, name, number_at(entry, "bytes"), text_at(entry, "tag")});
     }
   }
-  if (!has_glob(url)) {
-    YETO_ASSIGN(names, data_files_of(names, url));
-  }
+  YETO_ASSIGN(names,
+              has_glob(url) ? choose_in_pattern(names, source) : choose_in_folder(names, source));
   std::erase_if(found, [&](const Object& object) {
     return std::find(names.begin(), names.end(), object.key) == names.end();
   });

@@ -99,6 +99,14 @@ TEST_F(RemoteTest, AFolderOfObjectsIsChosenAsALocalOne) {
             "the data files have different types: 2 .jsonl, 1 .parquet");
 }
 
+TEST_F(RemoteTest, AFolderOfObjectsHasSplits) {
+  folder_.write("far/test.jsonl", "{}");
+  const Source train = find("s3://bucket/rows/").value();
+  ASSERT_EQ(train.files.size(), 1U);
+  EXPECT_EQ(train.notes.at(0), "reading the split train; other splits are left out: test.jsonl");
+  EXPECT_EQ(find("s3://bucket/rows/#split=test")->files.at(0).name, "s3://bucket/rows/test.jsonl");
+}
+
 TEST_F(RemoteTest, AKnownCommitOfTheHubNeedsNobody) {
   const Result<Source> found = find("org/name#split=test");
   ASSERT_TRUE(found) << found.error().text();

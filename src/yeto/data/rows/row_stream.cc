@@ -4,7 +4,9 @@
 #include <utility>
 
 #include "yeto/base/format.h"
+#include "yeto/base/log.h"
 #include "yeto/data/rows/detect.h"
+#include "yeto/data/rows/local_files.h"
 #include "yeto/data/rows/normaliser.h"
 #include "yeto/data/rows/parsed_rows.h"
 #include "yeto/data/rows/raw_rows.h"
@@ -99,7 +101,7 @@ class Stream final : public RowStream {
       if (rows_ == nullptr) {
         rows_ = std::make_unique<ParsedRows>(sources_[source_], static_cast<std::uint32_t>(source_),
                                              recipe_);
-        rows_->log_notices();
+        rows_->on_notice([](const std::string& text) { log(LogLevel::kInfo, "data", "{}", text); });
       }
       const std::uint64_t before = report_.read();
       YETO_ASSIGN(const bool more, rows_->next(report_));
@@ -148,6 +150,36 @@ Result<RuleReport> visit_raw_rows(const RowsRecipe& recipe, const std::vector<So
                                   const RowVisitor& visit) {
   YETO_TRY(check_row_limit(recipe));
   return Stream(recipe, sources, {}).visit_raw(visit);
+}
+
+Result<Table> read_table(const std::filesystem::path& path, const std::vector<std::string>& known) {
+  Source source;
+  YETO_ASSIGN(source.files.emplace_back(), file_named(path, path.string()));
+  YETO_TRY(add_digests(source, false));
+  RowsRecipe recipe;
+  for (const std::string& name : known) {
+    recipe.columns.push_back({std::string(kIgnoreColumn), canonical_text(name)});
+  }
+  Table out;
+  ParsedRows rows(source, 0, recipe);
+  rows.on_notice([&](const std::string& text) { out.notes.push_back(text); });
+  rows.on_drop(
+      [&](const std::string& text) { out.rows.push_back({rows.place().number, "", text}); });
+  RuleReport report;
+  for (;;) {
+    YETO_ASSIGN(const bool more, rows.next(report));
+    if (!more) {
+      break;
+    }
+    out.rows.push_back({rows.place().number, "", ""});
+    append_as_written(rows.row(), out.rows.back().json);
+  }
+  for (const RuleEntry& entry : report.of(Rule::kCsv).first) {
+    if (entry.verdict == Verdict::kNote) {
+      out.notes.push_back(strf("{}: {}", entry.place.text, entry.text));
+    }
+  }
+  return out;
 }
 
 Result<std::unique_ptr<RowStream>> RowStream::open(const RowsRecipe& recipe,

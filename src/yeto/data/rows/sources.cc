@@ -88,6 +88,28 @@ Status add_digests(Source& source, bool wanted) {
   return Unit{};
 }
 
+std::vector<std::string> file_notes(const std::vector<Source>& sources) {
+  std::vector<std::string> out;
+  for (const Source& source : sources) {
+    for (const auto* texts : {&source.notes, &source.doubts}) {
+      for (const std::string& text : *texts) {
+        out.push_back(strf("{}: {}", source.word.text, text));
+      }
+    }
+  }
+  return out;
+}
+
+Status refuse_doubtful_files(const std::vector<Source>& sources) {
+  for (const Source& source : sources) {
+    if (source.follows_splits && !source.doubts.empty()) {
+      return fail(ErrorCode::kData, "--strict: " + source.doubts.front(), source.word.text,
+                  "pass the files to read by name, move the others, or remove --strict");
+    }
+  }
+  return Unit{};
+}
+
 Result<bool> find_here(Source& source) {
   const std::string& place = source.word.place;
   if (is_object_url(place)) {
@@ -117,6 +139,7 @@ Result<std::vector<Source>> find_sources(const RowsRecipe& recipe) {
   for (const SourceWord& word : recipe.sources) {
     Source source;
     source.word = word;
+    source.follows_splits = recipe.version_3;
     YETO_TRY(finder.find(source));
     YETO_TRY(refuse_stray_text(source));
     YETO_TRY(add_digests(source, recipe.digests));

@@ -47,14 +47,22 @@ struct Source {
   std::vector<SourceFile> files;  // in reading order
   // Over size and SHA-256 of each file in reading order; names are no part of it.
   Sha256 digest{};
-  std::string revision;  // Hub: the commit, 40 hex digits
-  std::string split;     // the one that is read; empty where there are none
+  std::string revision;             // Hub: the commit, 40 hex digits
+  std::string split;                // the one that is read; empty for plain files
+  bool follows_splits = true;       // An input. Before --recipe-version 3 a folder is read whole.
+  std::vector<std::string> notes;   // They name the files that are rightly left out.
+  std::vector<std::string> doubts;  // They name files that may be wrongly read or left out.
 };
 
 // Errors: kNotFound (no such path, data set or split), kConfig (a suffix nobody reads, several
 // kinds in one folder, @REV on a path), kData, kIo; for remote ones also those of the bridge. Reads
 // every file once for its digest, if the recipe wants digests.
 Result<std::vector<Source>> find_sources(const RowsRecipe& recipe);
+
+// The notes and doubts of all sources, a line each.
+std::vector<std::string> file_notes(const std::vector<Source>& sources);
+// For --strict: kData if a source has doubts.
+Status refuse_doubtful_files(const std::vector<Source>& sources);
 
 // The part of it that needs no network: names and kinds of the files of source.word. False for an
 // object store and for the Hub.

@@ -93,8 +93,10 @@ Status add_model_files(const fs::path& model, std::set<fs::path>& out) {
   return Unit{};
 }
 
-Status add_rows(const std::string& text, bool is_media, std::set<fs::path>& out) {
+Status add_rows(const std::string& text, const FlagValues& flags, std::set<fs::path>& out) {
+  const bool is_media = config::is_diffusion(flags);
   data::Source source;
+  source.follows_splits = flags.integer("recipe-version") >= 3;
   YETO_ASSIGN(source.word, data::parse_source(text));
   YETO_TRY(is_media ? data::find_media(source) : data::find_here(source));
   for (const data::SourceFile& file : source.files) {
@@ -152,7 +154,7 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   }
   for (const char* flag : {"data", "val-data"}) {
     for (const std::string& text : flags.list(flag)) {
-      YETO_TRY(add_rows(text, config::is_diffusion(flags), out));
+      YETO_TRY(add_rows(text, flags, out));
     }
   }
   return std::vector<fs::path>(out.begin(), out.end());

@@ -39,9 +39,15 @@ void set_list(FlagValues& values, std::string_view flag, std::span<const std::st
 }
 
 // The word as every process can use it. Asks no network.
-Result<std::string> settled(const data::SourceWord& word, bool is_media) {
+Result<std::string> settled(const data::SourceWord& word, const FlagValues& values) {
+  const bool is_media = config::is_diffusion(values);
   data::Source source;
   source.word = word;
+  source.follows_splits = values.integer("recipe-version") >= 3;
+  // The parent's recipe version is not known yet. The learner's check will apply it.
+  if (data::Source trial = source; values.has("resume-from") && !data::find_here(trial)) {
+    source.follows_splits = false;
+  }
   YETO_ASSIGN(const bool here, is_media ? data::find_media(source) : data::find_here(source));
   for (const data::SourceFile& file : source.files) {
     if (::access(file.path.c_str(), R_OK) != 0) {
@@ -82,7 +88,7 @@ void check_sources(FlagValues& values, std::vector<FlagError>& errors) {
         errors.push_back(about_word(flag, text, word.error()));
         continue;
       }
-      Result<std::string> found = settled(*word, config::is_diffusion(values));
+      Result<std::string> found = settled(*word, values);
       if (!found) {
         errors.push_back(about_word(flag, text, found.error()));
         errors.back().why = looked_at(*word);
