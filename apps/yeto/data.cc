@@ -45,6 +45,11 @@ Result<std::shared_ptr<const data::Samples>> samples_of(const data::BuiltCache& 
                                                         const VerbLine& line) {
   data::SampleOptions options;
   options.seq_len = static_cast<std::uint32_t>(line.values.integer("seq-len"));
+  if (const std::uint32_t context = built.model.context;
+      context > 0 && context < built.cache->counts().longest && !line.values.given("seq-len") &&
+      line.values.integer("recipe-version") >= 3) {
+    options.seq_len = std::min(options.seq_len, context);
+  }
   options.overlong = data::overlong_of(line.values.text("overlong")).value();
   options.strict = line.values.on("strict");
   return data::Samples::make(built.cache, options);

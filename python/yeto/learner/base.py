@@ -20,6 +20,28 @@ from yeto.text.tokenizer import FILES as TOKENIZER_FILES
 _INDEX = "model.safetensors.index.json"
 _SMALL_PATTERNS = ["*.json", "*.jinja", "*.txt", "*.model"]
 _HEADER_BYTES_MAX = 100 << 20
+_AGAIN = "download the model again"
+# How files begin that are often mistaken for weights, and what to do about them.
+_OTHER_FILES = {
+    b"version ": ("a Git LFS pointer", "download its content with git lfs pull"),
+    b"PK\x03\x04": ("a PyTorch pickle or a ZIP archive", "save the model as safetensors"),
+    b"GGUF": ("a GGUF file", "use the model's safetensors release"),
+    b"<!DOC": ("a web page", _AGAIN),
+    b"<!doc": ("a web page", _AGAIN),
+    b"<html": ("a web page", _AGAIN),
+    bytes(8): ("blank at its start, as after an unfinished download", _AGAIN),
+}
+_FLOATS = ("F64", "F32", "BF16", "F16")
+
+
+@dataclass(frozen=True)
+class StoredTensor:
+    """`dtype` is safetensors' name for it, and `offset` counts bytes from the file's start."""
+
+    path: Path
+    dtype: str
+    shape: tuple[int, ...]
+    offset: int
 
 
 @dataclass(frozen=True)
@@ -79,7 +101,25 @@ def stored_tensor_names(base: BaseFolder) -> list[str]:
 def open_model(options: Options, *, fetch_weights: bool) -> BaseFolder:
     """The base model that the options name."""
     code, revision = options.trust_remote_code, options.model_revision
-    return open_base(options.model, fetch_weights=fetch_weights, code=code, revision=revision)
+    base = open_base(options.model, fetch_weights=fetch_weights, code=code, revision=revision)
+    if options.recipe_version >= 3:
+        # Without a quantization_config, Transformers would cast the codes and drop their scales.
+        for name, tensor in stored_tensors(base).items():
+            is_weight = name.endswith(("weight", "weight_packed", "_proj", "_blocks"))
+            if is_weight and tensor.dtype not in _FLOATS:
+                raise _quantized(f"{name} is stored as {tensor.dtype}", tensor.path)
+    return base
+
+
+def stored_tensors(base: BaseFolder) -> dict[str, StoredTensor]:
+    """Empty if the weights are not fetched yet."""
+    headers = (read_header(base.path / name) for name in base.weight_files)
+    return {name: tensor for header in headers for name, tensor in header.items()}
+
+
+def _quantized(sign: str, path: Path) -> YetoError:
+    hint = "use the 16- or 32-bit model; --base-quantization nf4 quantizes it while loading"
+    return YetoError("E_MODEL", f"pre-quantized weights are not supported: {sign}", str(path), hint)
 
 
 def open_base(
@@ -112,13 +152,11 @@ def open_base(
     tensors: dict[str, tuple[int, ...]] = {}
     if weights_fetched:
         files, tensors = _weights(path)
-    if any("quantization_config" in part for part in (config, config.get("text_config") or {})):
-        raise YetoError(
-            "E_MODEL",
-            "pre-quantized weights are not supported",
-            str(path / "config.json"),
-            "use the 16- or 32-bit model; --base-quantization nf4 quantizes it while loading",
-        )
+    for part in (config, config.get("text_config") or {}):
+        if "quantization_config" in part:
+            settings = part["quantization_config"]
+            method = isinstance(settings, dict) and settings.get("quant_method")
+            raise _quantized(str(method or "it has a quantization_config"), path / "config.json")
     return BaseFolder(path, source, model, revision, config, files, tensors, code)
 
 
@@ -207,18 +245,29 @@ def _weights(folder: Path) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]
 
 def weight_shapes(path: Path) -> dict[str, tuple[int, ...]]:
     """The shapes in a safetensors file, whose length must be what its header says."""
+    return {name: tensor.shape for name, tensor in read_header(path).items()}
+
+
+def read_header(path: Path) -> dict[str, StoredTensor]:
+    """The tensors of a safetensors file. Raises YetoError (E_MODEL) with the cause of damage."""
     try:
         size = path.stat().st_size
         with open(path, "rb") as handle:
-            length = struct.unpack("<Q", handle.read(8))[0]
+            length = struct.unpack("<Q", _checked_start(handle.read(8), path))[0]
             if length > min(_HEADER_BYTES_MAX, size - 8):
                 raise ValueError("the header is longer than the file")
             header = parse_json(handle.read(length))
         header.pop("__metadata__", None)
         end = max((entry["data_offsets"][1] for entry in header.values()), default=0)
         if 8 + length + end != size:
-            raise ValueError(f"{size} bytes, but the header expects {8 + length + end}")
-        return {name: tuple(entry["shape"]) for name, entry in header.items()}
+            cut = " (truncated)" * (size < 8 + length + end)
+            raise ValueError(f"{size} bytes, but the header expects {8 + length + end}{cut}")
+        return {
+            name: StoredTensor(
+                path, one["dtype"], tuple(one["shape"]), 8 + length + one["data_offsets"][0]
+            )
+            for name, one in header.items()
+        }
     except FileNotFoundError as error:
         raise YetoError(
             "E_MODEL",
@@ -230,7 +279,16 @@ def weight_shapes(path: Path) -> dict[str, tuple[int, ...]]:
         raise YetoError(
             "E_MODEL", f"the weight file cannot be read: {error.strerror}", str(path)
         ) from error
-    except (ValueError, KeyError, TypeError, struct.error, AttributeError) as error:
+    except (ValueError, LookupError, TypeError, struct.error, AttributeError) as error:
         raise YetoError(
             "E_MODEL", f"the weight file is damaged: {error}", str(path), "download the model again"
         ) from error
+
+
+def _checked_start(start: bytes, path: Path) -> bytes:
+    for mark, (kind, hint) in _OTHER_FILES.items():
+        if start.startswith(mark):
+            raise YetoError("E_MODEL", f"the weight file is {kind}", str(path), hint)
+    if len(start) < 8:
+        raise ValueError(f"it has only {len(start)} bytes")
+    return start

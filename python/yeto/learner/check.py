@@ -5,11 +5,13 @@ from dataclasses import replace
 from typing import Any
 
 from yeto.learner.base import BaseFolder
+from yeto.learner.context import fit_context
 from yeto.learner.dataset import check_share, open_dataset, plan
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
 from yeto.learner.step_size import plan_training
 from yeto.learner.stop_tokens import trained_stop_ids
+from yeto.text.tokenizer import context_length
 
 LISTED = 20
 
@@ -18,6 +20,8 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
     """The yeto.check/1 report of a text model and its data. Raises YetoError if a run would be
     refused. The token cache that it builds is the one that the islands will train from."""
     data = open_dataset(options, base.path)
+    asked = options.seq_len
+    options, too_long = fit_context(options, data)
     packing = options.packing != "off"
     trained = plan(options, data, packing)
     lengths = trained.lengths
@@ -30,7 +34,6 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         )
     options, survey = training.options, training.survey
     without, listed = _without_target(data.summary, lengths)
-    text_config = base.config.get("text_config") or base.config
     findings = {
         "schema": "yeto.check/1",
         "rows": data.summary["rows_read"],
@@ -52,6 +55,7 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "mask_method": data.summary["mask_method"],
         "stop_ids": trained_stop_ids(options, base, data),
         "seq_len": options.seq_len,
+        "seq_len_is_capped": options.seq_len < asked,
         "heldout_rows": data.heldout_rows,
         "heldout_targets": data.summary["heldout_targets"],
         "cache": data.cache.digest,
@@ -63,8 +67,8 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "model_revision": base.revision,
         "model_parameters": base.parameters,
         "vocabulary": base.vocabulary,
-        "max_length": text_config.get("max_position_embeddings"),
-        "warnings": [*data.summary["warnings"], *training.warnings()],
+        "max_length": context_length(base.config),
+        "warnings": [*data.summary["warnings"], *too_long, *training.warnings()],
     }
     if options.resume_from is not None:  # launch compares this with the parent's manifest
         findings["recipe"] = {

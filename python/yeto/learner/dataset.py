@@ -6,13 +6,14 @@ import math
 import os
 import sys
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.learner.outage import retrying
+from yeto.text.tokenizer import optional_json
 
 _LISTED = 3
 FULL_GRAD_ACCUM = 4  # What --grad-accum auto is for a large data set.
@@ -26,6 +27,7 @@ class Dataset:
     cache: Any
     summary: dict[str, Any]
     meta: dict[str, Any]
+    model_config: dict[str, Any] = field(default_factory=dict)
 
     @property
     def heldout_rows(self) -> int:
@@ -126,7 +128,8 @@ def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:
     recipe = options.recipe | {"model": str(model_folder or options.model)}
     summary = json.loads(retrying(lambda: data.summary(recipe, publish=not options.check)))
     cache = data.TokenCache(summary["cache"])
-    return Dataset(cache, summary, json.loads(cache.meta))
+    config = optional_json(Path(recipe["model"], "config.json"))
+    return Dataset(cache, summary, json.loads(cache.meta), config)
 
 
 def plan(

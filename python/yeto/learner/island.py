@@ -118,7 +118,8 @@ class Island:
             raise TypeError("Island() needs a trainer and a process")
         if assemble := getattr(trainer, "_assemble_parts", None):  # See yeto.legacy.training.
             assemble(options, process.ranks)
-        self._options = options = replace(options, epochs=trainer.data.training.options.epochs)
+        planned = trainer.data.training.options
+        self._options = options = replace(options, epochs=planned.epochs, seq_len=planned.seq_len)
         self._trainer = trainer
         self._parameters = parameters = trainer.parameters()
         self._ranks = ranks = process.ranks

@@ -7,6 +7,7 @@ from typing import Any
 
 from yeto._core.data import DataError
 from yeto.learner.batches import Feed, Leases, Step
+from yeto.learner.context import fit_context
 from yeto.learner.dataset import Dataset, check_share, plan
 from yeto.learner.log import log
 from yeto.learner.options import Options
@@ -21,6 +22,9 @@ class TokenData:
     YetoError if an island would get no example."""
 
     def __init__(self, options: Options, dataset: Dataset, packing: bool) -> None:
+        options, warnings = fit_context(options, dataset)
+        for warning in warnings:
+            log.warning(warning)
         self._options = options
         self._dataset = dataset
         self._packing = packing

@@ -16,6 +16,7 @@ import os
 import struct
 import sys
 from array import array
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from yeto import version
@@ -190,6 +191,7 @@ def _encoder(options: Any) -> Encoder:
 
 def _facts(encoder: Encoder) -> bytes:
     from yeto.text.sample import FIRST_RELEASE_RENDERER, RENDERER
+    from yeto.text.tokenizer import context_length, optional_json
 
     tokenizer, template = encoder.tokenizer, encoder.template
     stops = sorted(template.closing_ids if template else tokenizer.end_ids)
@@ -197,6 +199,7 @@ def _facts(encoder: Encoder) -> bytes:
     return _json(
         {
             "vocabulary": tokenizer.vocabulary,
+            "context": context_length(optional_json(Path(tokenizer.place, "config.json"))) or 0,
             "tokenizer_sha256": tokenizer.digest,
             "template_sha256": template.digest if template else "",
             "tool_template_sha256": tool_source

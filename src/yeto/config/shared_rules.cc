@@ -81,7 +81,7 @@ std::vector<FlagError> tls_conflicts(const FlagValues& values) {
 std::vector<FlagError> model_kind_conflicts(const FlagValues& values) {
   // A name stands for any value but the default, and NAME=VALUE for that value.
   static constexpr std::pair<const char*, const char*> kNotForDiffusion[] = {
-      {"training-mode=rl tuning=full dora train-modules untie",
+      {"training-mode=rl tuning=full dora train-modules untie freeze-stop-tokens",
        "remove it: diffusion models get a plain LoRA adapter by supervised training"},
       {"shard=fsdp", "use --base-quantization nf4 for a model that does not fit one device"},
       {"seq-len overlong", "set the size of a sample with --resolution and --num-frames"},
@@ -89,7 +89,7 @@ std::vector<FlagError> model_kind_conflicts(const FlagValues& values) {
       {"data-format data-columns", "name columns with --image-column and --prompt-column"},
       {"html row rule", "remove it: the preview is a contact sheet, which --out names"},
       {"packing pack-lookahead train-on reasoning train-reasoning train-tool-calls chat-template "
-       "template-arg allow-special-tokens assistant-mask-mode recipe-version dedup lossy "
+       "template-arg allow-special-tokens assistant-mask-mode dedup lossy "
        "keep-empty "
        "max-row-bytes stream-workers cache-store attention-backend kernel-backend=liger loss-chunk "
        "trust-remote-code model-store weights-gb",

@@ -25,6 +25,7 @@ from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.parameters import Parameters
 from yeto.learner.ranks import Ranks
+from yeto.learner.stop_rows import choose_stop_rows
 from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.token_data import TokenData
 from yeto.learner.trainer import StepResult, Trainer, TrainerState
@@ -63,6 +64,9 @@ class MlxTrainer(Trainer):
         tokenizer = load_tokenizer(base, config=config)
         findings = check_inputs(options, base)
         findings["warnings"] += stop_token_notes(base, tokenizer, findings["stop_ids"])
+        findings["warnings"] += choose_stop_rows(
+            options, base, tokenizer, findings["stop_ids"]
+        ).notes
         if "recipe" in findings:
             findings["recipe"]["targets"] = ",".join(modules)
         return findings
@@ -93,7 +97,8 @@ class MlxTrainer(Trainer):
         dataset = open_dataset(options, base.path)
         self.data = TokenData(options, dataset, packing=options.packing != "off")
         stops = trained_stop_ids(options, base, dataset)
-        for note in stop_token_notes(base, tokenizer, stops):
+        rows = choose_stop_rows(options, base, tokenizer, stops)
+        for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
         self._serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset))
         self.engine = Engine(options, base, config)

@@ -13,6 +13,7 @@ from yeto.learner import targets
 from yeto.learner.base import BaseFolder, open_model, stored_tensor_names
 from yeto.learner.check import check_inputs
 from yeto.learner.options import Options
+from yeto.learner.stop_rows import choose_stop_rows, inherited_rows
 
 
 @dataclass(frozen=True)
@@ -29,7 +30,8 @@ def check(options: Options) -> dict[str, Any]:
     model = check_model(options)
     findings = check_inputs(options, model.base)
     findings["warnings"] += stop_token_notes(model.base, model.tokenizer, findings["stop_ids"])
-    findings["warnings"] += model.warnings
+    rows = choose_stop_rows(options, model.base, model.tokenizer, findings["stop_ids"])
+    findings["warnings"] += rows.notes + model.warnings
     if model.targets and "recipe" in findings:
         findings["recipe"]["targets"] = ",".join(model.targets)
     return findings | {"model_type": model.config.model_type}
@@ -38,6 +40,7 @@ def check(options: Options) -> dict[str, Any]:
 def check_policy(options: Options) -> dict[str, Any]:
     """The model's part of the report of RL."""
     model = check_model(options)
+    inherited_rows(options)
     dropout = "--lora-dropout is not used in RL, where dropout would distort the ratios"
     return {
         "model_type": model.config.model_type,
@@ -57,12 +60,16 @@ def check_model(options: Options) -> CheckedModel:
     notes: list[str] = []
     if find_spec("torch"):
         from yeto.tasks.causal_lm.model import check_targets
+        from yeto.tasks.causal_lm.tensor_check import check_tensors
 
         config = load_config(base)
         chosen = check_targets(options, base)
+        notes = check_tensors(options, base)
     else:
         config, notes = _config_without_torch(base)
         notes += _unchecked_targets(options, base)
+        if "strict" in options.recipe:
+            notes.append(left_to_islands("whether the model uses all stored tensors"))
     tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
     return CheckedModel(base, config, tokenizer, chosen, notes)
 

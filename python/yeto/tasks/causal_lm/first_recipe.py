@@ -51,6 +51,8 @@ def migrate(stored: Mapping[str, Any], own: Mapping[str, Any], former: set[str])
     """
     names = {layers.text_name(name): name for name in own}
     renamed = {names.get(layers.text_name(name), name): value for name, value in stored.items()}
+    # Rows of stop tokens that the adapter lacks begin as those of the base model.
+    renamed = {name: value for name, value in own.items() if ".token_adapter." in name} | renamed
     adapted = {
         layers.text_name(name).removeprefix("base_model.model.").partition(".lora_")[0]
         for name in stored

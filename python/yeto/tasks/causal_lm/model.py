@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The model with what is trained of it, and the trained tensors by canonical name."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -16,15 +16,19 @@ from yeto.backends.torch.shard import Shards, own_rows
 from yeto.errors import YetoError, first_line
 from yeto.learner import targets
 from yeto.learner.base import BaseFolder
+from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention, first_recipe, layers
 from yeto.tasks.causal_lm.placement import Placement
+from yeto.tasks.causal_lm.tensor_check import unused_text
 
 ADAPTER = "default"
 
 
-def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None) -> TrainableModel:
+def load_adapted(
+    options: Options, base: BaseFolder, ranks: Ranks | None = None, token_ids: Sequence[int] = ()
+) -> TrainableModel:
     """Loads the base and makes trainable what the flags name, with its seeded first values."""
     device, dtype = choose_device(options)
     full = options.tuning == "full"
@@ -46,7 +50,7 @@ def load_adapted(options: Options, base: BaseFolder, ranks: Ranks | None = None)
         choose = first_recipe.choose_targets if first else layers.choose_targets
         selected = choose(model, options.lora_targets)
         chosen = sorted(map(run_name, selected.modules))
-        model = add_adapter(model, selected, options, device)
+        model = add_adapter(model, selected, options, device, token_ids)
     shards = None
     if shared_out:
         own = [] if full else [p for p in model.parameters() if p.requires_grad]
@@ -182,6 +186,8 @@ def load_base(base: BaseFolder, dtype: torch.dtype) -> Any:
             str(base.path),
             "download the model again",
         )
+    if unused := info.get("unexpected_keys"):
+        log.warning(unused_text(unused))
     return model
 
 
@@ -226,12 +232,19 @@ def _leaf(model: Any, wanted: Any) -> str:
     return next(n for n, module in model.named_modules() if module is wanted).rsplit(".", 1)[-1]
 
 
-def add_adapter(model: Any, chosen: layers.Targets, options: Options, device: torch.device) -> Any:
-    """The frozen model with a LoRA adapter."""
+def add_adapter(
+    model: Any,
+    chosen: layers.Targets,
+    options: Options,
+    device: torch.device,
+    token_ids: Sequence[int] = (),
+) -> Any:
+    """The frozen model with a LoRA adapter, and the head's rows of `token_ids` trainable."""
     from peft import LoraConfig, get_peft_model
     from transformers.pytorch_utils import Conv1D
 
     from yeto.backends.torch.lora import LoraLinear
+    from yeto.tasks.causal_lm import token_rows
 
     model.requires_grad_(False)
     kinds = layers.linear_layers(model)
@@ -255,6 +268,7 @@ def add_adapter(model: Any, chosen: layers.Targets, options: Options, device: to
         target_modules=chosen.modules,
         exclude_modules=chosen.excluded,
         modules_to_save=[_leaf(model, full[name]) for name in options.train_modules] or None,
+        trainable_token_indices=token_rows.token_indices(model, token_ids, chosen.layers),
         use_rslora=options.rslora,
         use_dora=options.dora,
         fan_in_fan_out=Conv1D in kinds.values(),
@@ -266,6 +280,7 @@ def add_adapter(model: Any, chosen: layers.Targets, options: Options, device: to
     # PEFT made a set of it, whose order differs between processes.
     adapted.peft_config[ADAPTER].target_modules = chosen.modules
     _join_copies(adapted)
+    token_rows.avoid_copies(adapted)
     return adapted
 
 
@@ -300,7 +315,7 @@ def tensor_kind(name: str) -> str:
         if mark in name:
             return kind
     parts = name.split(".")
-    if targets.HEADS & set(parts):
+    if targets.HEADS & set(parts) or "token_adapter" in parts:
         return "head"
     return "embedding" if len(parts) > 1 and parts[-2] in targets.EMBEDDINGS else "dense"
 

@@ -19,6 +19,7 @@ from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
+from yeto.learner.stop_rows import choose_stop_rows
 from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.token_data import TokenData
 from yeto.tasks.causal_lm import artifact, attention, liger
@@ -28,6 +29,7 @@ from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import describe, load_adapted
 from yeto.tasks.causal_lm.sample import Speaker
+from yeto.tasks.causal_lm.tensor_check import check_tensors
 
 
 class CausalModel(TaskBase):
@@ -35,6 +37,7 @@ class CausalModel(TaskBase):
 
     tokenizer: Any
     _saver: artifact.Saver
+    _token_ids: Sequence[int] = ()
     shares_prefixes = False
 
     @classmethod
@@ -48,6 +51,8 @@ class CausalModel(TaskBase):
         attention.check_backend(options.attention_backend, *choose_device(options))
         base = open_model(options, fetch_weights=True)
         load_config(base)
+        if "strict" in options.recipe:  # The launch may have lacked PyTorch or the weights.
+            check_tensors(options, base)
         return base
 
     def contents(self) -> Contents:
@@ -73,7 +78,7 @@ class CausalModel(TaskBase):
 
     def _load_weights(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         """Sets `model` and `packing`."""
-        model = load_adapted(options, base, ranks)
+        model = load_adapted(options, base, ranks, self._token_ids)
         log.info(describe(model, base))
         attention.report(model.base, model.device)
         self.model = model
@@ -119,10 +124,12 @@ class CausalLM(CausalModel, Task):
     def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         self.tokenizer = tokenizer = load_tokenizer(base, options.trains_vocabulary)
         dataset = open_dataset(options, base.path)
+        stops = trained_stop_ids(options, base, dataset)
+        rows = choose_stop_rows(options, base, tokenizer, stops)
+        self._token_ids = rows.ids
         self._load_model(options, base, ranks)
         model = self.model
-        stops = trained_stop_ids(options, base, dataset)
-        for note in stop_token_notes(base, tokenizer, stops):
+        for note in stop_token_notes(base, tokenizer, stops) + rows.notes:
             log.info(note)
         serving = ServingFiles(base, tokenizer, stops, uses_chat_template(dataset))
         self._saver = artifact.Saver(model, options, base, serving)

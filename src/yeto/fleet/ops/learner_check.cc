@@ -106,6 +106,19 @@ std::vector<CheckedIslands> group_trainers(const RunRecord& record) {
   return out;
 }
 
+// All islands must train the same tensors, and only the PyTorch backend trains rows of the head.
+void freeze_stop_tokens_if_mixed(RunRecord& record) {
+  const std::vector<CheckedIslands> groups = group_trainers(record);
+  const auto with_torch = std::ranges::count_if(groups, [](const CheckedIslands& group) {
+    const std::string backend = group.flags.text("island-backend");
+    return backend == "torch" || backend == "fsdp";
+  });
+  if (with_torch > 0 && with_torch < std::ssize(groups) && record.flags.text("tuning") == "lora" &&
+      !config::is_rl(record.flags)) {
+    set_by_rule(record.flags, "freeze-stop-tokens", "true");
+  }
+}
+
 // Each kind of machine that a trainer may get, as DEVICE:NODESxRANKS with the ranks of one node.
 void add_trainer_shapes(const CheckedIslands& group, std::vector<std::string>& argv,
                         const FlagValues& flags) {
@@ -336,6 +349,9 @@ LearnerCheck parse_learner_check(const std::string& text) {
 
 Checked run_learner_check(Launch& launch, const Context& context) {
   RunRecord& record = launch.record;
+  if (launch.kind == Launch::Kind::kNew) {
+    freeze_stop_tokens_if_mixed(record);
+  }
   const std::vector<CheckedIslands> groups = group_trainers(record);
   Notes warnings;
   for (const CheckedIslands& group : groups) {
@@ -358,8 +374,11 @@ Checked run_learner_check(Launch& launch, const Context& context) {
   if (record.flags.text("epochs") == "auto") {
     set_by_rule(record.flags, "epochs", launch.check.epochs.empty() ? "1" : launch.check.epochs);
   }
-  // A batch that is given per device must not change with the machines that an island gets.
   const Json report = try_parse_json<Json>(record.check_json);
+  if (member(report, "seq_len_is_capped") == true) {
+    set_by_rule(record.flags, "seq-len", text_of(member(report, "seq_len")));
+  }
+  // A batch that is given per device must not change with the machines that an island gets.
   if (config::exchanges_gradients(record.flags) && !record.flags.has("global-batch-size") &&
       member(report, "gradient_batch_is_per_island") == true) {
     set_by_rule(record.flags, "global-batch-size",

@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Compares the tensors that a checkpoint's headers list with those of its model."""
+
+from collections.abc import Collection
+from types import SimpleNamespace
+from typing import Any
+
+import torch
+
+from yeto.backends.pretrained import auto_class, load_config
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder, stored_tensor_names
+from yeto.learner.options import Options
+from yeto.tasks.causal_lm.layers import in_text_model
+
+_LISTED = 5
+_HINT = "use the config.json that belongs to these weights, or download the model again"
+
+
+def check_tensors(options: Options, base: BaseFolder) -> list[str]:
+    """Warnings about tensors that the model would not use. Raises YetoError (E_MODEL) for missing
+    ones and wrong shapes, and with --strict for unused ones that Transformers does not expect."""
+    if base.code or not stored_tensor_names(base):  # A model's own code may load in any way.
+        return []
+    config = load_config(base)
+    with torch.device("meta"):
+        model = auto_class(config, stored_tensor_names(base)).from_config(config)
+    missing, unused = _match(model, base)
+    odd = SimpleNamespace(missing_keys=missing, unexpected_keys=set(unused))
+    model._adjust_missing_and_unexpected_keys(odd)
+    if absent := sorted(filter(in_text_model(model), odd.missing_keys)):
+        what = f"{len(absent)} weights are missing, starting with {absent[0]}"
+        what += f"; {unused_text(odd.unexpected_keys)}" if odd.unexpected_keys else ""
+        raise YetoError("E_MODEL", what, str(base.path), _HINT)
+    notes = [unused_text(odd.unexpected_keys)] if odd.unexpected_keys else []
+    if notes and "strict" in options.recipe and options.recipe_version >= 3:
+        raise YetoError("E_MODEL", f"--strict: {notes[0]}", str(base.path), _HINT)
+    if usual := unused - odd.unexpected_keys:
+        notes.append(f"as usual for {config.model_type}, {unused_text(usual)}")
+    return notes
+
+
+def unused_text(names: Collection[str]) -> str:
+    listed = ", ".join(sorted(names)[:_LISTED]) + ", ..." * (len(names) > _LISTED)
+    return f"the model does not use {len(names)} of the stored tensors: {listed}"
+
+
+def _match(model: Any, base: BaseFolder) -> tuple[set[str], set[str]]:
+    """The model's tensors that are not stored, and the stored ones that it lacks."""
+    from transformers.conversion_mapping import get_model_conversion_mapping
+    from transformers.core_model_loading import WeightConverter, WeightRenaming, rename_source_key
+
+    conversions = get_model_conversion_mapping(model)
+    renamings = [one for one in conversions if isinstance(one, WeightRenaming)]
+    converters = [one for one in conversions if isinstance(one, WeightConverter)]
+    outputs = {source: one.target_patterns for one in converters for source in one.source_patterns}
+    state, prefix = model.state_dict(), model.base_model_prefix
+    found: set[str] = set()
+    unused = set()
+    for stored in stored_tensor_names(base):
+        name, pattern = rename_source_key(stored, renamings, converters, prefix, state)
+        if name not in state:
+            name, pattern = rename_source_key(stored, [], [], prefix, state)
+        if name not in state:
+            unused.add(stored)
+        elif pattern:
+            found.update(name.replace(outputs[pattern][0], one) for one in outputs[pattern])
+        elif base.tensors.get(stored, shape := tuple(state[name].shape)) != shape:
+            what = f"{stored} has the shape {base.tensors[stored]}, but the model needs {shape}"
+            raise YetoError("E_MODEL", what, str(base.path), _HINT)
+        found.add(name)
+    for pair in model.all_tied_weights_keys.items():
+        if not found.isdisjoint(pair):
+            found.update(pair)
+    return state.keys() - found, unused
