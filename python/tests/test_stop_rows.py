@@ -9,6 +9,7 @@ import sys
 import pytest
 import torch
 from chat_fixtures import talk, write_rows
+from family_fixtures import PUBLISHED, make_published, open_published
 from model_fixtures import make_family, make_options, stir
 from peft import PeftModel
 from test_island import handlers
@@ -104,6 +105,22 @@ def test_the_rows_get_pefts_logits_and_gradients(tmp_path, family):
         (rows,) = (one for name, one in model.named_parameters() if "tokens_delta" in name)
         found.append((out.logits, torch.autograd.grad(out.loss, rows)))
     torch.testing.assert_close(*found, rtol=1e-4, atol=1e-4)
+
+
+@pytest.mark.slow(reason="a matrix of all families")
+@pytest.mark.parametrize("family", PUBLISHED)
+def test_the_rows_of_each_family_are_loaded_and_merged(tmp_path, family):
+    base, adapter = make_published(tmp_path / "base", family), tmp_path / "adapter"
+    ours = load_adapted(make_options(base), open_base(str(base), fetch_weights=True), None, [41])
+    assert ours.kinds.count("head") == 1
+    stir(ours)
+    ours.model.save_pretrained(adapter, save_embedding_layers=False)
+    line = ["merge", f"--adapter={adapter}", f"--out={tmp_path}/merged", "--dtype=fp32"]
+    subprocess.run([sys.executable, "-m", "yeto", *line], check=True)
+    inputs = {"input_ids": torch.arange(40, 50)[None], "use_cache": False}
+    expected = PeftModel.from_pretrained(open_published(base), adapter)(**inputs).logits
+    for model in (ours.model.eval(), open_published(tmp_path / "merged")):
+        torch.testing.assert_close(model(**inputs).logits, expected, rtol=1e-4, atol=1e-4)
 
 
 def test_rows_beyond_the_context_do_not_reach_the_model(tmp_path):

@@ -280,7 +280,7 @@ def add_adapter(
     # PEFT made a set of it, whose order differs between processes.
     adapted.peft_config[ADAPTER].target_modules = chosen.modules
     _join_copies(adapted)
-    token_rows.avoid_copies(adapted)
+    token_rows.prepare(adapted)
     return adapted
 
 

@@ -21,10 +21,13 @@ def token_indices(
     return {names[embedding if head.weight is embedding.weight else head]: list(ids)}
 
 
-def avoid_copies(model: Any) -> None:
+def prepare(model: Any) -> None:
+    """Makes the layers that PEFT has added fit for training."""
     for module in model.modules():
         if isinstance(module, TrainableTokensLayer):
             module.__class__ = _TokenRows
+    if hasattr(embedding := model.get_input_embeddings(), "token_adapter"):
+        embedding.num_embeddings = len(embedding.weight)  # PEFT's wrapper hides it.
 
 
 class _TokenRows(TrainableTokensLayer):
