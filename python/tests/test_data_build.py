@@ -83,7 +83,7 @@ def test_a_run_of_the_first_release_keeps_its_masks_in_a_cache_of_its_own(recipe
     row = {"prompt": "Say: ", "completion": "this"}
     Path(recipe["data"][0]).write_text(json.dumps(row) + "\n")
     recipe = {**recipe, "val_rows": 0}
-    old, new = (json.loads(data.summary({**recipe, "recipe_version": v})) for v in ("1", "2"))
+    old, new = (json.loads(data.summary({**recipe, "recipe_version": v})) for v in ("1", "3"))
     assert old["cache"] != new["cache"] == data.build(recipe) and not new["found"]
     assert (old["tokens"], old["targets"]) == (new["tokens"], 3) and new["targets"] == 4
     assert "does not train 1 tokens" in old["warnings"][0] and new["warnings"] == []

@@ -79,3 +79,10 @@ def test_unused_tensors_are_named_and_refused_by_strict(tmp_path):
     assert "does not use 9 of the stored tensors: model.layers.1." in note
     with pytest.raises(YetoError, match="--strict"):
         check_model(make_options(tmp_path, "--strict"))
+
+
+def test_one_missing_expert_is_noticed(tmp_path):
+    path = make_published(tmp_path, "deepseek_v3") / "model.safetensors"
+    save_file({n: t.clone() for n, t in load_file(path).items() if ".experts.1.up" not in n}, path)
+    with pytest.raises(YetoError, match=r"missing.*experts\.gate_up_proj"):
+        check_model(make_options(tmp_path))

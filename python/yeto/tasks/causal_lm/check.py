@@ -60,18 +60,22 @@ def check_model(options: Options) -> CheckedModel:
     notes: list[str] = []
     if find_spec("torch"):
         from yeto.tasks.causal_lm.model import check_targets
-        from yeto.tasks.causal_lm.tensor_check import check_tensors
 
         config = load_config(base)
         chosen = check_targets(options, base)
-        notes = check_tensors(options, base)
     else:
         config, notes = _config_without_torch(base)
         notes += _unchecked_targets(options, base)
-        if "strict" in options.recipe:
-            notes.append(left_to_islands("whether the model uses all stored tensors"))
     tokenizer = load_tokenizer(base, options.trains_vocabulary, config)
-    return CheckedModel(base, config, tokenizer, chosen, notes)
+    return CheckedModel(base, config, tokenizer, chosen, notes + _tensor_notes(options, base))
+
+
+def _tensor_notes(options: Options, base: BaseFolder) -> list[str]:
+    if not find_spec("torch"):
+        return [left_to_islands("the use of each stored tensor")] * ("strict" in options.recipe)
+    from yeto.tasks.causal_lm.tensor_check import check_tensors
+
+    return check_tensors(options, base)
 
 
 def left_to_islands(what: str) -> str:

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Compares the tensors that a checkpoint's headers list with those of its model."""
 
+import math
+from collections import Counter
 from collections.abc import Collection
 from types import SimpleNamespace
 from typing import Any
@@ -8,7 +10,7 @@ from typing import Any
 import torch
 
 from yeto.backends.pretrained import auto_class, load_config
-from yeto.errors import YetoError
+from yeto.errors import YetoError, first_line
 from yeto.learner.base import BaseFolder, stored_tensor_names
 from yeto.learner.options import Options
 from yeto.tasks.causal_lm.layers import in_text_model
@@ -23,8 +25,14 @@ def check_tensors(options: Options, base: BaseFolder) -> list[str]:
     if base.code or not stored_tensor_names(base):  # A model's own code may load in any way.
         return []
     config = load_config(base)
-    with torch.device("meta"):
-        model = auto_class(config, stored_tensor_names(base)).from_config(config)
+    try:
+        with torch.device("meta"):
+            model = auto_class(config, stored_tensor_names(base)).from_config(config)
+    except ImportError as error:  # The islands may have that package.
+        return [f"the stored tensors were not compared with the model: {first_line(error)}"]
+    except Exception as error:  # The library raises many kinds.
+        what = f"the model cannot be built: {first_line(error)}"
+        raise YetoError("E_MODEL", what, str(base.path / "config.json"), _HINT) from error
     missing, unused = _match(model, base)
     odd = SimpleNamespace(missing_keys=missing, unexpected_keys=set(unused))
     model._adjust_missing_and_unexpected_keys(odd)
@@ -57,6 +65,7 @@ def _match(model: Any, base: BaseFolder) -> tuple[set[str], set[str]]:
     state, prefix = model.state_dict(), model.base_model_prefix
     found: set[str] = set()
     unused = set()
+    fused: Counter[str] = Counter()  # The stored values of each tensor that holds all experts.
     for stored in stored_tensor_names(base):
         name, pattern = rename_source_key(stored, renamings, converters, prefix, state)
         if name not in state:
@@ -65,10 +74,13 @@ def _match(model: Any, base: BaseFolder) -> tuple[set[str], set[str]]:
             unused.add(stored)
         elif pattern:
             found.update(name.replace(outputs[pattern][0], one) for one in outputs[pattern])
+            if base.tensors and ".experts." in name and len(outputs[pattern]) == 1:
+                fused[name] += math.prod(base.tensors[stored])
         elif base.tensors.get(stored, shape := tuple(state[name].shape)) != shape:
             what = f"{stored} has the shape {base.tensors[stored]}, but the model needs {shape}"
             raise YetoError("E_MODEL", what, str(base.path), _HINT)
         found.add(name)
+    found -= {name for name, count in fused.items() if count < state[name].numel()}
     for pair in model.all_tied_weights_keys.items():
         if not found.isdisjoint(pair):
             found.update(pair)
