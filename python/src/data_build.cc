@@ -231,6 +231,8 @@ nb::dict find_media(const nb::bytes& text, const nb::module_& module) {
   out["rows"] = source.word.rows;
   out["split"] = source.word.split;
   out["config"] = source.word.config;
+  out["caption"] = bytes(source.word.caption.value_or(""));
+  out["reg"] = source.word.regularization;
   return out;
 }
 

@@ -14,6 +14,7 @@ from yeto.bridge.rpc import serve
 PARTS = {
     "chat": "yeto.bridge.chat",
     "credentials": "yeto.bridge.credentials.methods",
+    "dataset-config": "yeto.bridge.dataset_config",
     "hub": "yeto.bridge.hub",
     "modal": "yeto.bridge.modal",
     "notify": "yeto.bridge.notify",

@@ -31,6 +31,13 @@ class Flag(NamedTuple):
 
 
 FLAGS = tuple(Flag(*row) for row in learner_flags())
+# Later diffusion flags are recorded only when given, so that stored runs keep their contracts.
+_FIRST_DIFFUSION_FLAGS = (
+    "model_kind", "resolution", "height", "width", "bucket_by_shape", "resize_mode", "num_frames",
+    "fps", "frame_extraction", "first_frame", "instance_prompt", "trigger_word", "image_column",
+    "prompt_column", "control_column", "caption_dropout", "timestep_sampling", "flow_shift",
+    "diffusion_loss_weighting", "diffusion_min_snr_gamma", "training_guidance",
+)  # fmt: skip
 
 
 @dataclass(frozen=True)
@@ -112,6 +119,9 @@ class Options(_Values):
             return self.exchanges_gradients
         if flag.name.startswith("teacher"):
             return self.teacher is not None
+        if flag.is_diffusion and flag.name not in _FIRST_DIFFUSION_FLAGS:
+            value = getattr(self, flag.name)
+            return self.is_diffusion and value is not None and value is not False
         if flag.name in ("global_batch_size", "lr_scale"):
             return getattr(self, flag.name) is not None
         return (self.is_rl or not flag.is_rl) and (self.is_diffusion or not flag.is_diffusion)

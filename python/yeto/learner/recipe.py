@@ -28,7 +28,8 @@ def contract(options: Options, facts: dict[str, str]) -> dict[str, str]:
     recipe |= {"targets": facts["targets"], "mixture": facts["mixture"]}
     loss = "policy_gradient" if options.is_rl else "cross_entropy"
     if options.is_diffusion:
-        own = {flag.name: getattr(options, flag.name) for flag in _SHAPING if flag.is_diffusion}
+        flags = [flag for flag in _SHAPING if flag.is_diffusion and options.records(flag)]
+        own = {flag.name: getattr(options, flag.name) for flag in flags}
         loss = json.dumps(own, sort_keys=True)
     return {
         "base-model": facts["base"],

@@ -47,6 +47,8 @@ constexpr Caveat kCaveats[] = {
      "starts with a warmup; add --warmup-steps 0 to skip it, as Transformers does"},
     {"max-length", "", "overlong",
      "drops longer examples; add --overlong right to truncate them, as TRL does"},
+    {"network-dim", "", "lora-alpha",
+     "keeps Yeto's default alpha; add --network-alpha 1 for the default of kohya and musubi-tuner"},
 };
 
 std::string to_flag_value(std::string_view typed, std::string text) {
@@ -112,6 +114,11 @@ std::vector<std::string> reconcile_aliases(Verb verb, FlagValues& values) {
       values.forget("epochs");
       warnings.emplace_back("--num-train-epochs has no effect with --max-steps");
     }
+  }
+  if (typed_as(values, "local-steps", "max-train-steps") &&
+      typed_as(values, "epochs", "max-train-epochs")) {
+    values.forget("local-steps");
+    warnings.emplace_back("--max-train-steps has no effect with --max-train-epochs");
   }
   if (values.has("warmup-steps") && !values.has("warmup")) {
     values.set("warmup", {"0", "", "default"});

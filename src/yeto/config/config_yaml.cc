@@ -163,6 +163,9 @@ Scalar joined_by_commas(const std::vector<Scalar>& items) {
   return out;
 }
 
+constexpr std::string_view kKohyaPage =
+    "docs/guide/from_kohya.md has the flags for the other settings";
+
 class ConfigReader {
  public:
   ConfigReader(Verb verb, std::string text, std::string file)
@@ -176,8 +179,20 @@ class ConfigReader {
       while (parser.HandleNextDocument(entries)) {
       }
     } catch (const YAML::Exception& problem) {
-      refuse(problem.mark, problem.msg, "write one NAME: VALUE per line");
+      if (file_.ends_with(".toml")) {
+        refuse(problem.mark, "a config file is YAML or JSON, not TOML",
+               strf("pass a dataset.toml as --data; {}", kKohyaPage));
+      } else {
+        refuse(problem.mark, problem.msg, "write one NAME: VALUE per line");
+      }
       return std::move(out_);
+    }
+    for (const Entry& entry : entries.all()) {
+      if (entry.key.text == "process" && entry.nested) {
+        refuse(entry.key.at, "this is a job file of ai-toolkit",
+               strf("pass it as --data to train on its datasets; {}", kKohyaPage));
+        return std::move(out_);
+      }
     }
     for (const Entry& entry : entries.all()) {
       if (const FlagSpec* spec = spec_of(entry.key)) {

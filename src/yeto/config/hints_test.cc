@@ -10,6 +10,16 @@
 namespace yeto::config {
 namespace {
 
+TEST(Hints, AFileOfADiffusionTrainerIsRecognizedAsAConfig) {
+  for (const auto& [file, text] :
+       {std::pair{"set.toml", "[general]\nresolution = 512\n[[datasets]]\n"},
+        std::pair{"job.yaml", "job: extension\nconfig:\n  process:\n    - type: sd_trainer\n"}}) {
+    const Config config = parse_config(kLaunch, text, file);
+    ASSERT_EQ(config.errors.size(), 1U);
+    EXPECT_NE(config.errors[0].hints.at(0).find("as --data"), std::string::npos);
+  }
+}
+
 TEST(Hints, AFlagOrValueOfAnotherToolGetsItsEquivalent) {
   struct Case {
     Verb verb;
@@ -33,6 +43,10 @@ TEST(Hints, AFlagOrValueOfAnotherToolGetsItsEquivalent) {
       {kLaunch, "--save_steps 100", "use --snapshot-every SECONDS"},
       {kLaunch, "--eval_steps 100", "use --eval-every PERCENT"},
       {kLaunch, "--load-in-8bit", "use --load-in-4bit"},
+      {kLaunch, "--dataset_config set.toml", "--data dataset.toml"},
+      {kLaunch, "--reg_data_dir reg", "#reg=true"},
+      {kLaunch, "--min_snr_gamma 5", "--diffusion-loss-weighting min-snr"},
+      {kLaunch, "--timestep_sampling sigmoid", "logit-normal with --flow-shift 1"},
       {kLaunch, "--use-spot", "use --spot"},
       {kLaunch, "--num-nodes 2", "use --gpu"},
       {kLaunch, "--beta 0.04", "use --rl-kl-coef"},

@@ -86,12 +86,12 @@ std::vector<FlagError> model_kind_conflicts(const FlagValues& values) {
       {"shard=fsdp", "use --base-quantization nf4 for a model that does not fit one device"},
       {"seq-len overlong", "set the size of a sample with --resolution and --num-frames"},
       {"batch-tokens", "set the batch with --micro-batch-size and --grad-accum"},
-      {"data-format data-columns", "name columns with --image-column and --prompt-column"},
+      {"data-format", "name columns with --image-column and --prompt-column"},
       {"html row rule", "remove it: the preview is a contact sheet, which --out names"},
       {"packing pack-lookahead train-on reasoning train-reasoning train-tool-calls chat-template "
        "template-arg allow-special-tokens assistant-mask-mode dedup lossy "
        "keep-empty "
-       "max-row-bytes stream-workers cache-store attention-backend kernel-backend=liger loss-chunk "
+       "max-row-bytes stream-workers attention-backend kernel-backend=liger loss-chunk "
        "trust-remote-code model-store weights-gb",
        "remove it"}};
   std::vector<FlagError> out;

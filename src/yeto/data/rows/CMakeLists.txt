@@ -2,7 +2,7 @@
 yeto_room(data/rows
   SPEED hot
   SOURCES byte_stream.cc chat.cc columns_json.cc detect.cc fields.cc formats.cc glob.cc json_hints.cc
-    json_tree.cc local_files.cc media_files.cc messages.cc normaliser.cc parsed_rows.cc recipe.cc records.cc remote_json.cc
+    json_tree.cc local_files.cc media_files.cc media_files_json.cc messages.cc normaliser.cc parsed_rows.cc recipe.cc records.cc remote_json.cc
     row_stream.cc rule_report.cc sources.cc splits.cc token_rows.cc tools.cc unused_fields.cc
   DEPS bridge
   PRIVATE_LIBS yeto::dep::json yeto::dep::zlib yeto::dep::zstd

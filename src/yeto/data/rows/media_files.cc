@@ -3,6 +3,7 @@
 
 #include <algorithm>
 
+#include "yeto/base/files.h"
 #include "yeto/base/words.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/remote.h"
@@ -29,14 +30,28 @@ bool is_row_table(const std::string& name) {
 
 }  // namespace
 
+std::vector<std::filesystem::path> dataset_configs_in(const std::filesystem::path& folder) {
+  std::vector<std::filesystem::path> out;
+  for (const std::string& name : files_below(folder, 0).value_or(std::vector<std::string>())) {
+    if (has_suffix_of(name, ".toml") &&
+        read_text_file(folder / name).value_or("").find("[[datasets]]") != std::string::npos) {
+      out.push_back(folder / name);
+    }
+  }
+  return out;
+}
+
 Result<bool> find_media(Source& source) {
   namespace fs = std::filesystem;
   const std::string& word = source.word.place;
   const fs::path place = absolute_place(word);
   std::error_code problem;
-  if (word.find("://") != word.npos) {
-    return fail(ErrorCode::kConfig, "images and clips cannot be read from a URL", source.word.text,
-                "copy them into a folder on this machine, or use a dataset on the Hub");
+  if (word.starts_with("http://") || word.starts_with("https://")) {
+    return fail(ErrorCode::kConfig, "images and clips cannot be read from a web address",
+                source.word.text, "use a folder, a bucket, or a Hub dataset as org/name");
+  }
+  if (is_object_url(word)) {
+    return false;
   }
   if (word.starts_with("hub:") || !fs::exists(place, problem)) {
     if (is_hub_id(word) && word.find_first_of("./~") != 0) {
@@ -46,10 +61,14 @@ Result<bool> find_media(Source& source) {
                 "pass a folder of images or clips, or a Hub dataset as org/name");
   }
   const bool is_table = !fs::is_directory(place, problem);
+  if (is_table && has_suffix_of(place, ".toml .yaml .yml")) {
+    YETO_TRY(add_configured_files(place, source));
+    return true;
+  }
   if (is_table && !is_row_table(place)) {
     return fail(
         ErrorCode::kConfig, "this is neither a folder nor a table", source.word.text,
-        "pass the folder of the images, or a .jsonl, .csv or .parquet file that lists them");
+        "pass the folder of the images, a dataset.toml, or a .jsonl, .csv or .parquet file that lists them");
   }
   const fs::path folder = is_table ? place.parent_path() : place;
   YETO_ASSIGN(const std::vector<std::string> names, files_below(folder));

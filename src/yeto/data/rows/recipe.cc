@@ -25,7 +25,7 @@ constexpr std::pair<RowFormat, std::string_view> kFormats[] = {
     {RowFormat::kTokens, "tokens"},
 };
 constexpr std::uint64_t kRepeatMax = 1'000'000;
-constexpr std::string_view kOptions = "weight, format, split, rows, repeat, config";
+constexpr std::string_view kOptions = "weight, format, split, rows, repeat, config, caption, reg";
 
 std::string with_hashes(std::string_view text) {
   std::string out(text);
@@ -96,6 +96,13 @@ Status set_option(const Option& option, SourceWord& word) {
     word.split = with_hashes(option.value);
   } else if (option.name == "config") {
     word.config = with_hashes(option.value);
+  } else if (option.name == "caption") {
+    word.caption = with_hashes(option.value);
+  } else if (option.name == "reg") {
+    if (option.value != "true" && option.value != "false") {
+      return fail(ErrorCode::kType, "reg is neither true nor false", word.text);
+    }
+    word.regularization = option.value == "true";
   } else {
     return fail(ErrorCode::kUsage, strf("unknown source option {}", option.name), word.text,
                 strf("options: {}; write a # in a path as %23", kOptions));

@@ -38,6 +38,9 @@ struct SourceWord {
   RowFormat format = RowFormat::kAuto;  // kAuto: RowsRecipe::format decides
   // From --val-data: these rows do not count towards --max-rows. They stand behind all others.
   bool held_out = false;
+  // Only for images and clips.
+  std::optional<std::string> caption{};  // of the files that have none
+  std::optional<bool> regularization{};  // empty: the names of the folders decide
 };
 
 // kUsage (an option that does not exist), kType, kRange, kConflict (an option given twice).

@@ -111,6 +111,10 @@ Status refuse_doubtful_files(const std::vector<Source>& sources) {
 }
 
 Result<bool> find_here(Source& source) {
+  if (source.word.caption || source.word.regularization.has_value()) {
+    return fail(ErrorCode::kConflict, "caption= and reg= are for images and clips",
+                source.word.text, "add --model-kind diffusion, or remove the option");
+  }
   const std::string& place = source.word.place;
   if (is_object_url(place)) {
     return false;

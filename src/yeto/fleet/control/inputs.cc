@@ -103,6 +103,11 @@ Status add_rows(const std::string& text, const FlagValues& flags, std::set<fs::p
     out.insert(file.path.lexically_normal());
   }
   const fs::path place = source.word.place;
+  if (is_media && !source.files.empty()) {
+    for (const fs::path& config : data::dataset_configs_in(place)) {
+      out.insert(config.lexically_normal());
+    }
+  }
   for (const FileEntry& file : source.kind == data::SourceKind::kSaved ? files_in(place, place)
                                                                        : std::vector<FileEntry>()) {
     if (file.name.ends_with(".json")) {  // they say which files are which split

@@ -80,10 +80,13 @@ class EarlyChecks {
     }
   }
 
-  // The learner's check has read --data and --cache-store, which need not be writable.
+  // The learner's check has read --data and a store of token caches, which need not be writable.
   void check_stores() {
     for (const std::string_view flag :
-         {"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store"}) {
+         {"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store", "cache-store"}) {
+      if (flag == "cache-store" && !config::is_diffusion(flags_)) {
+        continue;
+      }
       const std::string place = flags_.text(flag);
       const bool is_url = store::is_store_url(place);
       if (place.empty() || (flag == "output" && (!is_url || place.starts_with("hf:")))) {

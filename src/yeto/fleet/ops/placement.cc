@@ -5,6 +5,7 @@
 
 #include "yeto/base/words.h"
 #include "yeto/config/secrets.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
@@ -269,6 +270,12 @@ void add_warnings(const RunRecord& record, Notes& notes) {
   if (record.has_head() && !record.flags.has("control-store")) {
     notes.emplace_back(
         "without --control-store, the head stays up until this machine has downloaded the result");
+  }
+  if (config::is_diffusion(record.flags) && !record.offers.empty() &&
+      !record.flags.has("cache-store") && !record.flags.has("snapshot-store")) {
+    notes.emplace_back(
+        "each machine and each replacement encodes all images and captions; with --cache-store "
+        "s3://bucket/cache they are encoded once");
   }
   if (record.flags.text("rl-store").starts_with('/') && record.trainer_seats() < record.seats() &&
       !record.offers.empty()) {
