@@ -70,7 +70,8 @@ def measure(model: str, runs: int) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, default=3)
-    parser.add_argument("--models", default="sd3,sd15")
+    parser.add_argument("--models", default="sd3,sd15", help="empty: only count encodings")
     flags = parser.parse_args()
-    for one in flags.models.split(","):
+    for one in filter(None, flags.models.split(",")):
         measure(one, flags.runs)
+    subprocess.run([sys.executable, "-m", "bench.diffusion.fleet", str(flags.runs)], check=True)

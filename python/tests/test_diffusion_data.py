@@ -212,7 +212,7 @@ def test_captions_and_repeats_that_go_unused_get_a_warning(read, tmp_path):
     folder = write_pictures(tmp_path / "10_dog", 1)
     (folder / "metadata.csv").write_text("file_name,description\n0.png,a dog\n")
     repeats, column = read(folder).warnings()
-    assert "#repeat=10" in repeats and column.endswith("one of these: description")
+    assert "#repeat=10" in repeats and "description; use --prompt-column" in column
 
 
 def test_cogvideox_trains_at_the_size_of_its_checkpoint():
@@ -367,7 +367,10 @@ def test_the_digest_follows_what_is_trained_and_not_where_it_lies(read, tmp_path
         ("sd15", ["--height=64"], "must be given together"),
         ("sd15", ["--val-rows=4"], "nothing is left to train on"),
         ("sd15", ["--seats=5"], "too few for 5 islands"),
-        ("sd15", ["--data=s3://bucket/pictures"], "cannot be read from a URL"),
+        ("sd15", ["--data=https://localhost/pictures"], "cannot be read from a web address"),
+        ("sd15", ["--data-columns=text=a"], "does not apply to diffusion"),
+        ("sd15", ["--clip-skip=3"], "has 2 layers"),
+        ("wan21", ["--max-token-length=150"], "is for SD 1.5"),
         ("wan21", ["--num-frames=16"], r"needs 4n \+ 1 frames"),
         ("cogvideox", ["--num-frames=13"], r"needs 8n \+ 1 frames"),
         ("wan21-i2v", [], "4 of 4 files"),

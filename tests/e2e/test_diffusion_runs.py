@@ -149,6 +149,25 @@ def test_an_ssh_host_trains_a_family_of_ones_own_and_samples_it(lab):
     assert lab.is_clean("box1")
 
 
+@pytest.mark.slow(reason="starts PyTorch and Diffusers on a host, twice")
+def test_a_dataset_config_reaches_a_host_whose_next_run_encodes_nothing(lab):
+    lab.use_torch()
+    lab.add_host("box1")
+    flags = *prepare(lab, "sd15")[:2], "--gpu=ssh:1xcpu@box1", "--local-steps=2", "--strict"
+    flags += "--cache-store=store", "--clip-skip=2", "--max_token_length=150"
+    write_pictures(lab.folder / "project/img", 2, (32, 32))
+    for name, folder in ("configs/set.toml", lab.folder / "data"), ("project/dataset.toml", "img"):
+        (lab.folder / name).parent.mkdir(exist_ok=True)
+        subset = f"[[datasets.subsets]]\nimage_dir = '{folder}'\nnum_repeats = 3\nflip_aug = true"
+        (lab.folder / name).write_text(f"[[datasets]]\nresolution = 32\n{subset}")
+    for name, data, count in ("first", "configs/set.toml", 12), ("second", "project", 0):
+        launch(lab, name, *flags, f"--data=./{data}").expect_end("SUCCEEDED")
+        logs = ok(lab("logs", name))
+        assert "files 3 times" in logs and f"latents: {count} encoded here" in logs
+        assert re.search(r"data +ok|ok +data", ok(lab("verify", name, "--deep", f"--data={data}")))
+    ok(lab("diffusion", "sample", "--adapter=first", "--prompt=a", "--steps=1", "--out=samples"))
+
+
 def test_check_preview_and_shape_need_no_training(islands):
     islands.use_torch()
     flags = prepare(islands, "flux")

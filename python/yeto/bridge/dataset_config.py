@@ -62,7 +62,9 @@ class DatasetConfig:
                     raise self.error(f"{key} is not a path")
                 if (found := self.locate(text)) is None:
                     hint = "write the path relative to the config's folder"
-                    hint += "; to use other local files, pass the config as --data" * bool(self._has)
+                    hint += "; to use other local files, pass the config as --data" * bool(
+                        self._has
+                    )
                     raise self.error(f"{key} {text} was not found", hint)
                 out.append(found)
         return out
@@ -123,7 +125,9 @@ def names_below(folder: Path) -> Iterator[str]:
     for parent, folders, names in os.walk(folder, followlinks=True):
         real = Path(parent).resolve()
         folders[:] = [
-            one for one in folders if one[0] != "." and not real.is_relative_to((real / one).resolve())
+            one
+            for one in folders
+            if one[0] != "." and not real.is_relative_to((real / one).resolve())
         ]
         for name in names:
             if name[0] != "." and os.path.isfile(path := os.path.join(parent, name)):

@@ -17,6 +17,7 @@ from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from yeto.bridge.dataset_config import MEDIA_NAME
 from yeto.errors import YetoError, install_hint
 from yeto.json_text import parse_json
 
@@ -50,12 +51,6 @@ DATA_NAMES = (
     re.compile(DATA_NAME.pattern, re.IGNORECASE),
     re.compile(r"\.(csv|tsv|tab)(\.gz|\.zst)?$", re.IGNORECASE),
     re.compile(r"(?<!readme)(?<!license)(?<!requirements)\.txt(\.gz|\.zst)?$", re.IGNORECASE),
-)
-# The files of an image or video dataset, as in data/rows/media_files.cc.
-MEDIA_NAME = re.compile(
-    r"\.(jpe?g|jfif|png|webp|bmp|tiff?|gif|avif|hei[cf]|jxl|mp4|m4v|mov|mkv|webm|avi|mpe?g|txt"
-    r"|caption|jsonl|csv|parquet)$",
-    re.IGNORECASE,
 )
 MEDIA_TABLE_NAME = re.compile(r"(?<!metadata)\.(parquet|arrow)$")
 # They describe a data set, though their names look like data.

@@ -79,9 +79,10 @@ def preview(words: list[str]) -> None:
     for one in shown:
         place = one.entry.place.encode(errors="replace").decode()
         rows.append({"place": place, "size": str(one.size), "caption": one.entry.caption})
-        pictures = [*filter(None, [one.control()]), *sheet.some_frames(one.frames(), 3)]
+        pictures = [*one.controls(), *sheet.some_frames(one.frames(), 3)]
+        pictures += [mask.convert("RGB")] if (mask := one.mask()) else []
         tiles.append(sheet.Tile(pictures, f"{place} ({one.size}): {one.entry.caption}"))
-    columns = min(len(tiles), 6 // max(len(tile.pictures) for tile in tiles))
+    columns = min(len(tiles), 6 // max(len(tile.pictures) for tile in tiles) or 1)
     sheet.draw_sheet(tiles, columns, 256).save(own.out, quality=90)
     if own.o == "table":
         lines = (f"{row['place']} ({row['size']}): {row['caption']}" for row in rows)

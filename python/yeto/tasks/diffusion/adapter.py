@@ -4,7 +4,7 @@
 import json
 import math
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, fields
+from dataclasses import MISSING, asdict, dataclass, fields
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +40,8 @@ class Settings:
     frames: int
     fps: float
     trigger_word: str | None
+    clip_skip: int = 1
+    max_token_length: int = 75
 
     @property
     def size(self) -> Size:
@@ -91,6 +93,7 @@ def read_settings(folder: Path) -> Settings:
         what = f"the adapter has the schema {stored.get('schema')}, and this version reads {SCHEMA}"
         raise YetoError("E_NOT_IN_BUILD", what, str(folder), "update Yeto")
     try:
+        stored = {f.name: f.default for f in fields(Settings) if f.default is not MISSING} | stored
         return Settings(*(stored[field.name] for field in fields(Settings)))
     except KeyError as error:
         raise _damaged(folder, error) from error

@@ -3,12 +3,14 @@
 
 import math
 import re
+from dataclasses import replace
 from functools import cache
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.family import Family, Size
 from yeto.tasks.diffusion.media import Probe
+from yeto.tasks.diffusion.subsets import Subset, size_flags
 
 _ASPECT_MAX = 4
 _STEPS_PER_SIDE = 16  # Keeps the number of buckets small.
@@ -37,12 +39,16 @@ def check_size(family: Family, size: Size) -> None:
 
 
 class Buckets:
-    """What the flags and the family allow. Raises YetoError."""
+    """What the flags, a dataset config and the family allow. Raises YetoError."""
 
-    def __init__(self, options: Options, family: Family) -> None:
+    def __init__(self, options: Options, family: Family, subset: Subset | None = None) -> None:
+        self._subset = subset = subset or Subset()
+        options = replace(options, **size_flags(subset, family.size_multiple))
         self._options, self._family = options, family
         self.fps: float = options.fps or family.fps
         frames = options.num_frames or family.frames
+        if subset.frames and family.frames > 1:
+            frames = max(subset.frames) - (max(subset.frames) - 1) % family.frame_multiple
         given = Size(options.width, options.height) if options.height else None
         self._fixed = given or (family.fixed_size if options.resolution else family.default_size)
         if self._fixed:
@@ -71,11 +77,22 @@ class Buckets:
     def cuts(self, probe: Probe) -> list[tuple[float, ...]]:
         """For each sample of a clip, the seconds at which its frames are taken."""
         available = max(1, math.floor(probe.seconds * self.fps + 0.1))
-        frames = min(available, self.largest[0].frames)
+        lengths = self._subset.frames or (self.largest[0].frames,)
+        cuts = (cut for most in lengths for cut in self._cuts(available, min(available, most)))
+        return sorted(set(cuts), key=lambda cut: (-len(cut), cut))
+
+    def _cuts(self, available: int, frames: int) -> list[tuple[float, ...]]:
         frames -= (frames - 1) % self._family.frame_multiple
         how = self._options.frame_extraction
         stride = (available - 1) / (frames - 1) if how == "uniform" and frames > 1 else 1
-        starts = range(0, available - frames + 1, frames) if how == "chunk" else range(1)
+        subset, last, starts = self._subset, available - frames, [0]
+        if "chunk" in (how, subset.extraction):
+            starts = list(range(0, last + 1, frames))
+        elif subset.extraction == "slide":
+            starts = list(range(0, last + 1, subset.frame_stride))
+        elif subset.extraction == "uniform":  # musubi-tuner spaces whole samples, not frames.
+            count = subset.frame_sample
+            starts = [n * last // max(1, count - 1) for n in range(count)]
         return [
             tuple(round((start + round(n * stride)) / self.fps, 6) for n in range(frames))
             for start in starts

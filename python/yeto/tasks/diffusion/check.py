@@ -7,6 +7,7 @@ from typing import Any
 from yeto.errors import YetoError
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
+from yeto.tasks.diffusion.captions import report_long_captions
 from yeto.tasks.diffusion.data import MediaData, plan_media_training
 from yeto.tasks.diffusion.examples import LISTED, Examples
 from yeto.tasks.diffusion.pipeline_folder import Choice, PipelineFolder, open_pipeline
@@ -27,6 +28,9 @@ def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
         for denoiser in base.family.denoisers:
             choose_targets(options.lora_targets, base, denoiser)
     examples = Examples(options, base)
+    entries = (one.entry for one in examples.training + examples.heldout)
+    report_long_captions(options, base, entries, examples.findings)
+    examples.refuse_warnings_if_strict()
     data = MediaData(options, base, examples)
     training, digests = data.training, data.digests()
     with_gradients = replace(training.options, exchange="gradients")

@@ -93,10 +93,19 @@ class MediaData:
 
     def largest(self) -> list[Sample]:
         """A step of the example with the most tokens, for probing what fits into memory."""
-        row = max(
-            range(len(self._rows)), key=lambda n: self._base.family.tokens(self._rows[n].size)
-        )
+        family = self._base.family
+        tokens = [family.tokens(one.size) * (1 + len(one.entry.controls)) for one in self._rows]
+        row = tokens.index(max(tokens))
         return [self._sample(row, 0, position) for position in range(self.training.size.sequences)]
+
+    def to_encode(self) -> tuple[list[Example], list[str]]:
+        """Every picture and caption that training or evaluation can ask for."""
+        training = self.examples.training
+        captions = [text for one in training for text in one.entry.caption_variants()]
+        captions += [one.entry.caption for one in self.scored]
+        drops = any(one.entry.subset.caption_dropout for one in training)
+        captions += [""] if drops or self.training.options.caption_dropout else []
+        return [each for one in training for each in one.variants()] + self.scored, captions
 
     def keep_step_size(self, size: StepSize) -> None:
         self.training = replace(self.training, size=size)

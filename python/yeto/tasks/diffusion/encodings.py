@@ -6,8 +6,8 @@ from functools import partial
 from importlib.util import find_spec
 from typing import Any, Generic, TypeVar
 
+import numpy as np
 import torch
-from safetensors import SafetensorError, safe_open
 from safetensors.torch import load, save
 
 from yeto import version
@@ -15,31 +15,38 @@ from yeto._core import data
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.cache import CacheFolder, key_of, with_progress
+from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.components import Components
 from yeto.tasks.diffusion.examples import Example
 from yeto.tasks.diffusion.family import to_pixels
 from yeto.tasks.diffusion.pipeline_folder import INDEX
+from yeto.tasks.diffusion.sharing import SharedCache, has_entry
 
 T = TypeVar("T")
 Tensors = dict[str, torch.Tensor]
 CONDITION = "condition."  # The prefix of what `Family.encode_condition` gives.
+MASK = "mask"  # The loss weights, (1, 1, 1, height, width) at the size of the latents.
 _CUT_NAMED = 5
 
 
-def text_encoder(components: Components) -> Callable[[str], Tensors]:
+def text_encoder(
+    components: Components, clip: ClipSettings | None = None
+) -> Callable[[str], Tensors]:
     """Loads the text encoders, which stay in memory as long as the result does."""
     loaded, device = components.text_encoders()
     family, pipe = components.family, components.pipeline(loaded)
     tokenizer: Any = loaded.get(family.tokenizer)
     cut: set[str] = set()
+    settings = clip or ClipSettings()
+    most = settings.limit(family)
 
     def encode(caption: str) -> Tensors:
         is_new = tokenizer is not None and len(cut) < _CUT_NAMED and caption not in cut
-        if is_new and (length := len(tokenizer(caption).input_ids)) > family.text_tokens:
+        if is_new and (length := len(tokenizer(caption).input_ids)) > most:
             cut.add(caption)
-            limit = f"the model reads only {family.text_tokens} of the {length} tokens"
+            limit = f"the model reads only {most} of the {length} tokens"
             log.warning(f"{limit} of the caption {caption[:60]!r}")
-        return family.encode_text(pipe, caption, device)
+        return settings.encode(family, pipe, caption, device)
 
     return encode
 
@@ -50,12 +57,15 @@ def image_encoder(components: Components) -> Callable[[Example], Tensors]:
     def encode(example: Example) -> Tensors:
         frames = example.frames()
         mean, deviation = family.posterior(pipe.vae, to_pixels(frames, components.device))
-        image = frames[0] if family.takes == "first-frame" else example.control()
-        condition = {}
-        if image is not None and not family.keeps_first_frame:
-            condition = family.encode_condition(pipe, image, example.size)
-        named = {CONDITION + name: value for name, value in condition.items()}
-        return {"mean": mean, "deviation": deviation, **named}
+        out = {"mean": mean, "deviation": deviation}
+        images = frames[:1] if family.takes == "first-frame" else example.controls()
+        for number, image in enumerate([] if family.keeps_first_frame else images):
+            for name, value in family.encode_condition(pipe, image, example.size).items():
+                out[CONDITION + name + (f".{number}" if number else "")] = value
+        if mask := example.mask():
+            weights = torch.from_numpy(np.array(mask))[None, None, None] / 255
+            out[MASK] = torch.nn.functional.interpolate(weights, (1, *mean.shape[3:]), mode="area")
+        return out
 
     return encode
 
@@ -65,9 +75,9 @@ class Encoded(Generic[T]):
 
     def __init__(
         self, start: Callable[[], Callable[[T], Tensors]], key: Callable[[T], str],
-        cache: CacheFolder | None,
+        cache: CacheFolder | None, store: str | None = None,
     ) -> None:  # fmt: skip
-        self._start, self._key, self._cache = start, key, cache
+        self._start, self._key, self._cache, self._store = start, key, cache, store
         self._encoder = None if cache else start()
 
     def __getitem__(self, item: T) -> Tensors:
@@ -77,33 +87,40 @@ class Encoded(Generic[T]):
         return load((self._cache.path / self._key(item)).read_bytes())
 
     def fill(self, items: Iterable[T], label: str, begin: float) -> bool:
-        """Returns whether it had to load the encoder. Processes that share the cache begin at
-        different fractions of the list, and each skips what another has done by then."""
+        """Returns whether it had to load the encoder. `begin` tells apart the processes that share
+        the work: it is this one's position among them, as a fraction."""
         if self._cache is None:
             return False
         wanted = {self._key(item): item for item in items}
-        missing = [key for key in wanted if not self._has(key)]
-        log.info(f"{label}: {len(wanted) - len(missing):,} of {len(wanted):,} are in the cache")
-        first, encoder = int(begin * len(missing)), None
-        for key in with_progress(missing[first:] + missing[:first], len(missing), label):
-            if not self._has(key):
-                encoder = encoder or self._start()
-                self._cache.put(key, save(_on_host(encoder, wanted[key])))
-        return encoder is not None
+        cached = sum(has_entry(self._cache, key) for key in wanted)
+        log.info(f"{label}: {cached:,} of {len(wanted):,} are in the cache")
+        is_loaded, encoded = False, []
 
-    def _has(self, key: str) -> bool:
-        """A power cut can leave a file that is too short."""
-        assert self._cache is not None
-        try:
-            with safe_open(self._cache.path / key, "pt"):
-                return True
-        except (OSError, SafetensorError):
-            return False
+        def start() -> Callable[[str], bytes]:
+            nonlocal is_loaded
+            is_loaded, encoder = True, self._start()
+
+            def compute(key: str) -> bytes:
+                encoded.append(key)
+                return save(_on_host(encoder, wanted[key]))
+
+            return compute
+
+        filled = SharedCache(self._cache, self._store, str(begin)).fill(list(wanted), start)
+        if new := sum(1 for _ in with_progress(filled, len(wanted), label)) - cached:
+            log.info(f"{label}: {len(encoded):,} encoded here, {new - len(encoded):,} by others")
+        return is_loaded
 
 
 def _on_host(encoder: Callable[[T], Mapping[str, torch.Tensor]], item: T) -> Tensors:
     with torch.no_grad():
         return {name: value.cpu().contiguous() for name, value in encoder(item).items()}
+
+
+def _store_of(options: Options) -> str | None:
+    """Where machines share their encodings. An evaluation worker has its island's disk."""
+    beside = options.snapshot_store and f"{options.snapshot_store.rstrip('/')}/encodings"
+    return None if options.eval_worker else options.recipe.get("cache_store", beside)
 
 
 def encode_all(
@@ -124,19 +141,20 @@ def encode_all(
         key = label, model, libraries, components.device.type, more
         return CacheFolder(options, f"{label} of {base.id}", *key)
 
+    store, clip = _store_of(options), ClipSettings.of(options, family)
     text_cache = latent_cache = None
     if options.cache_text_embeds:
         cleans = find_spec("ftfy") and version("ftfy")  # Wan cleans captions only if it is there.
         parts = base.parts("text_encoder", "tokenizer")
-        text_cache = cache("text embeddings", parts, str(components.dtype), cleans)
-    texts = Encoded(partial(text_encoder, components), key_of, text_cache)
+        text_cache = cache("text embeddings", parts, str(components.dtype), cleans, vars(clip))
+    texts = Encoded(partial(text_encoder, components, clip), key_of, text_cache, store)
     if texts.fill(captions, "text embeddings", begin):
         components.release_memory()
     if options.cache_latents:
         parts = base.parts("vae", "image_encoder", "image_processor")
-        latent_cache = cache("latents", parts, version("pillow"), version("av"))
+        latent_cache = cache("latents", parts, *map(version, ("pillow", "pillow-heif", "av")))
     start = partial(image_encoder, components)
-    latents: Encoded[Example] = Encoded(start, lambda one: one.pixels_key, latent_cache)
+    latents: Encoded[Example] = Encoded(start, lambda one: one.pixels_key, latent_cache, store)
     if latents.fill(examples, "latents", begin):
         components.release_memory()
     data.shrink_caches(options.recipe)

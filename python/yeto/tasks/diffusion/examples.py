@@ -4,13 +4,16 @@
 import json
 import math
 from collections import Counter
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
+from functools import cache, partial
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
-from PIL.Image import Image
+from PIL.Image import Image, Transpose
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
@@ -18,11 +21,13 @@ from yeto.tasks.diffusion import media
 from yeto.tasks.diffusion.buckets import Buckets
 from yeto.tasks.diffusion.cache import key_of, with_progress
 from yeto.tasks.diffusion.family import Size
+from yeto.tasks.diffusion.findings import Findings
 from yeto.tasks.diffusion.media import MediaError, Probe
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
 from yeto.tasks.diffusion.sources import Entry, MediaFile, Problem, Source
 
 LISTED = 20
+_NAMED = 5  # In one line of a launch's warnings.
 _ENLARGED_MAX = 4  # Per side. A smaller file would teach the model to blur.
 _HINTS = {
     "uncaptioned": "add NAME.txt beside each file, --prompt-column NAME, or --instance-prompt TEXT",
@@ -41,13 +46,20 @@ class Example:
     size: Size
     times: tuple[float, ...]
     resize_mode: str
+    is_flipped: bool = False
 
     @property
     def pixels_key(self) -> str:
-        """Of all that decides its pixels and those of its control image."""
-        control = self.entry.control and self.entry.control.digest
-        size = astuple(self.size)
-        return key_of(self.entry.file.digest, control, size, self.times, self.resize_mode)
+        """Of all that decides its pixels and those of its control images and mask."""
+        entry = self.entry
+        control, mask = (file and file.digest for file in (entry.control, entry.mask))
+        first = entry.file.digest, control, astuple(self.size), self.times, self.resize_mode
+        more = [one.digest for one in entry.more_controls], mask, self.is_flipped, self.probe.is_hdr
+        return key_of(*first, *more) if any(more) else key_of(*first)
+
+    def variants(self) -> list["Example"]:
+        """What is trained in its place, each equally often."""
+        return [self, replace(self, is_flipped=True)] if self.entry.subset.flips else [self]
 
     @property
     def crop(self) -> tuple[int, int, int, int]:
@@ -59,15 +71,30 @@ class Example:
         return probe.height, probe.width, round(half * top), round(half * left)
 
     def frames(self) -> list[Image]:
-        return self._read(self.entry.file, self.times)
+        file, tone_map = self.entry.file, self.probe.is_hdr
+        if self.times:
+            return self._read(file, lambda path: media.read_clip(path, self.times, True, tone_map))
+        return self._read(file, lambda path: [media.read_image(path, self.entry.mask != file)])
+
+    def controls(self) -> list[Image]:
+        files = self.entry.controls
+        return [self._read(file, lambda path: [media.read_image(path)])[0] for file in files]
 
     def control(self) -> Image | None:
-        return self._read(self.entry.control, ())[0] if self.entry.control else None
+        return next(iter(self.controls()), None)
 
-    def _read(self, file: MediaFile, times: tuple[float, ...]) -> list[Image]:
+    def mask(self) -> Image | None:
+        """Mode L: the weight of each pixel in the loss."""
+        if (file := self.entry.mask) is None:
+            return None
+        return self._read(file, lambda path: [media.read_mask(path, file == self.entry.file)])[0]
+
+    def _read(self, file: MediaFile, read: Callable[[Path], Iterable[Image]]) -> list[Image]:
         try:
-            frames = media.read_clip(file.path, times) if times else [media.read_image(file.path)]
-            return [media.resized(frame, self.size, self.resize_mode) for frame in frames]
+            frames = (media.resized(one, self.size, self.resize_mode) for one in read(file.path))
+            return [
+                f.transpose(Transpose.FLIP_LEFT_RIGHT) if self.is_flipped else f for f in frames
+            ]
         except MediaError as error:
             what = f"{self.entry.place} has changed since it was checked: {error}"
             raise YetoError("E_DATA", what, str(file.path), "restore the file") from error
@@ -79,6 +106,9 @@ class Examples:
     def __init__(self, options: Options, base: PipelineFolder, lenient: bool = False) -> None:
         self._options, self._base, self._family = options, base, base.family
         self.buckets = Buckets(options, base.family)
+        self._buckets_of = cache(partial(Buckets, options, base.family))
+        self._is_animation = cache(media.is_animation)
+        self.findings = Findings()
         self.training: list[Example] = []
         self.heldout: list[Example] = []
         self.problems: list[Problem] = []
@@ -97,15 +127,14 @@ class Examples:
             self.rows.append(len(entries))
             (self.training if is_trained else self.heldout).extend(self._check(index, entries))
         self._hold_out()
+        self._balance_regularization()
+        self._report_missing_side_files()
         if not lenient:
             self._refuse_if_unfit()
 
     def digest(self) -> str:
         """Of what is trained and evaluated, in its order. Paths and names are no part of it."""
-        lists = [
-            [(one.pixels_key, one.entry.caption, one.entry.repeats, one.source) for one in part]
-            for part in (self.training, self.heldout)
-        ]
+        lists = [[_identity(one) for one in part] for part in (self.training, self.heldout)]
         return key_of(lists, self._family.pipeline, self._base.family_digest, self.buckets.fps)
 
     def records(self) -> list[dict[str, Any]]:
@@ -121,10 +150,27 @@ class Examples:
             f"out, {len(self.problems):,} left out",
             "buckets: " + ", ".join(f"{size} ({count})" for size, count in sizes.most_common()),
         ]
+        roles = {
+            "regularization images": sum(entry.is_regularization for entry in entries),
+            "with a loss mask": sum(bool(entry.mask) for entry in entries),
+            "with control images": sum(bool(entry.control) for entry in entries),
+            "randomly flipped": sum(entry.subset.flips for entry in entries),
+            "with shuffled tags": sum(entry.subset.shuffles for entry in entries),
+            "tone-mapped from HDR": sum(one.probe.is_hdr for one in entries.values()),
+        }
+        if any(roles.values()):
+            lines.append(
+                "of these: " + ", ".join(f"{n:,} {role}" for role, n in roles.items() if n)
+            )
+        if seconds := sum({e.file: one.probe.seconds for e, one in entries.items()}.values()):
+            frames = {(one.entry.file, time) for one in self.training for time in one.times}
+            share = min(1, len(frames) / self.buckets.fps / seconds)
+            hint = "; --frame-extraction chunk uses more" * (share < 0.5)
+            lines.append(f"{100 * share:.0f} % of the clips' {seconds:,.1f} s are trained{hint}")
         repeats = Counter(entry.repeats for entry in entries)
         if repeats.keys() - {1}:
             told = (f"{count} files {times} times" for times, count in sorted(repeats.items()))
-            lines.append(f"each epoch, by the folder names: {', '.join(told)}")
+            lines.append(f"each epoch: {', '.join(told)}")
         return lines
 
     def warnings(self, most: int = LISTED) -> list[str]:
@@ -134,12 +180,27 @@ class Examples:
         if small := [one for one in self.training if _enlarged(one.probe, one.size) > 2]:
             files, first = len({one.entry for one in small}), small[0].entry.place
             out.append(f"{files} files are enlarged more than twice, starting with {first}")
-        return out + [note for source in self.sources for note in source.notes]
+        out += [note for source in self.sources for note in source.notes]
+        return out + self._finding_lines(most if most > LISTED else _NAMED)
+
+    def refuse_warnings_if_strict(self) -> None:
+        """Runs of earlier recipe versions began without these checks, and must resume."""
+        is_strict = "strict" in self._options.recipe and self._options.recipe_version >= 3
+        if is_strict and (lines := self._finding_lines(LISTED, only_warnings=True)):
+            what = "--strict: some of the data may not be trained as it is meant"
+            raise YetoError("E_DATA", what, "\n    ".join(lines), "fix these, or remove --strict")
+
+    def _finding_lines(self, most: int, only_warnings: bool = False) -> list[str]:
+        out = []
+        for source in self.sources:
+            prefix = f"{source.record(0)['id']}: " if len(self.sources) > 1 else ""
+            out += [prefix + line for line in source.findings.lines(most, only_warnings)]
+        return out + self.findings.lines(most, only_warnings)
 
     def _check(self, index: int, entries: list[Entry | Problem]) -> list[Example]:
         source = self.sources[index]
         files = [e for e in entries if isinstance(e, Entry)]
-        probes = self._probe(source, [f for e in files for f in (e.file, e.control) if f])
+        probes = self._probe(source, [f for e in files for f in (e.file, e.mask, *e.controls) if f])
         out = []
         for entry in entries:
             if isinstance(entry, Entry):
@@ -154,7 +215,11 @@ class Examples:
 
     def _is_clip(self, file: MediaFile) -> bool:
         suffix = file.path.suffix.lower()
-        return suffix in media.CLIP_SUFFIXES or (suffix == ".gif" and self._family.frames > 1)
+        if suffix in media.CLIP_SUFFIXES or self._family.frames == 1:
+            return suffix in media.CLIP_SUFFIXES
+        return suffix == ".gif" or (
+            self._options.recipe_version >= 3 and self._is_animation(file.path)
+        )
 
     def _probe(self, source: Source, files: list[MediaFile]) -> dict[MediaFile, list[Any]]:
         """Of each file the fields of its `Probe`, or the rule and text of its problem."""
@@ -169,7 +234,9 @@ class Examples:
             try:
                 if self._is_clip(file):
                     return list(astuple(media.probe_clip(file.path)))
-                return list(media.read_image(file.path).size)
+                return list(
+                    astuple(media.probe_image(file.path, self._options.recipe_version >= 3))
+                )
             except MediaError as error:
                 return [error.rule, str(error)]
 
@@ -195,17 +262,29 @@ class Examples:
             if not family.takes.endswith("control"):
                 what = f"{entry.place} has a control image, but {family.pipeline} takes none"
                 raise YetoError("E_DATA", what, hint="remove the control folder or column")
-            if isinstance(probes[entry.control][0], str) or self._is_clip(entry.control):
-                raise MediaError("control", "its control image cannot be decoded as an image")
-        probe = Probe(*found)
-        cuts = self.buckets.cuts(probe) if self._is_clip(entry.file) else [()]
-        if family.takes == "first-frame" and len(cuts[0]) < 2:
+            if len(entry.controls) > family.controls_max:
+                what = f"{entry.place} has {len(entry.controls)} control images"
+                hint = f"{family.pipeline} takes at most {family.controls_max}"
+                raise YetoError("E_DATA", what, hint=hint)
+        probe, buckets = Probe(*found), self._buckets_of(entry.subset)
+        probe = replace(probe, is_hdr=probe.is_hdr and self._options.recipe_version >= 3)
+        if entry.mask == entry.file and not probe.has_alpha:
+            entry = replace(entry, mask=None)
+        for role, file in ("mask", entry.mask), *(("control", one) for one in entry.controls):
+            if file and (isinstance(probes[file][0], str) or self._is_clip(file)):
+                raise MediaError(role, f"its {role} image cannot be decoded as an image")
+        if entry.mask:
+            mask = Probe(*probes[entry.mask])
+            if not math.isclose(mask.width * probe.height, mask.height * probe.width, rel_tol=0.02):
+                raise MediaError(
+                    "mask", f"its mask of {mask.width}x{mask.height} has another shape"
+                )
+        cuts = buckets.cuts(probe) if self._is_clip(entry.file) else [()]
+        if family.takes == "first-frame" and not (cuts := [cut for cut in cuts if len(cut) > 1]):
             raise MediaError("short", "image-to-video needs a clip of several frames")
-        if (fixed := family.fixed_size) and fixed.frames > max(1, len(cuts[0])):
+        if (fixed := family.fixed_size) and fixed.frames > max(1, len(cuts[-1])):
             raise MediaError("short", f"this model needs clips of {fixed.frames} frames")
-        shapes = [
-            s for s in self.buckets.shapes(probe) if _enlarged(probe, Size(*s)) <= _ENLARGED_MAX
-        ]
+        shapes = [s for s in buckets.shapes(probe) if _enlarged(probe, Size(*s)) <= _ENLARGED_MAX]
         if not shapes:
             size = f"{probe.width}x{probe.height}"
             raise MediaError("tiny", f"{size} would be enlarged more than {_ENLARGED_MAX} times")
@@ -219,7 +298,7 @@ class Examples:
     def _hold_out(self) -> None:
         """By content, so that copies of a file and its several sizes stay together."""
         recipe = self._options.recipe
-        digests = {one.entry.file.digest for one in self.training}
+        digests = {e.entry.file.digest for e in self.training if not e.entry.is_regularization}
         share = math.ceil(float(recipe.get("val_fraction", 0)) * len(digests))
         seed = int(recipe.get("val_seed", 0))
         ordered = sorted(digests, key=lambda digest: key_of(seed, digest))
@@ -227,6 +306,56 @@ class Examples:
         self.heldout += [one for one in self.training if one.entry.file.digest in chosen]
         chosen |= {one.entry.file.digest for one in self.heldout}
         self.training = [one for one in self.training if one.entry.file.digest not in chosen]
+
+    def _balance_regularization(self) -> None:
+        """As in kohya, an epoch has as many regularization samples as others, unless their source
+        has a weight or repeat of its own."""
+        sources = self.sources
+        wanted = sum(
+            one.entry.repeats * sources[one.source].repeat
+            for one in self.training
+            if not one.entry.is_regularization
+        )
+        marked = [one for one in self.training if one.entry.is_regularization]
+        if not wanted:
+            what, hint = "all files are regularization images", "add #reg=false if they are not"
+            self.findings.warn(what, (one.entry.place for one in marked), hint)
+            return
+        sizes = Counter(
+            one.entry
+            for one in marked
+            if sources[one.source].weight is None and sources[one.source].repeat == 1
+        )
+        total, given, repeats = sum(e.repeats * n for e, n in sizes.items()), 0, {}
+        running = 0
+        for entry, count in sizes.items():  # Rounding the running sum spreads them evenly.
+            running += entry.repeats * count
+            repeats[entry] = max(0, math.ceil((running * wanted / total - given) / count))
+            given += repeats[entry] * count
+        spare = [entry.place for entry, count in repeats.items() if not count]
+        self.findings.note(
+            "regularization images beyond the number of other samples, not used", spare
+        )
+        self.training = [
+            replace(one, entry=replace(one.entry, repeats=count))
+            for one in self.training
+            if (count := repeats.get(one.entry, one.entry.repeats))
+        ]
+
+    def _report_missing_side_files(self) -> None:
+        own = [one for one in self.training if not one.entry.is_regularization]
+        for role in ("mask", "control"):
+            having = {(one.source, one.entry.subset) for one in own if getattr(one.entry, role)}
+            for one in own:
+                subset = one.entry.subset
+                is_asked = role == "mask" and subset.alpha_mask
+                if (is_asked or (one.source, subset) in having) and not getattr(one.entry, role):
+                    what = f"files that lack their {role} image, trained without one"
+                    self.sources[one.source].findings.warn(what, [one.entry.place])
+        if self._options.prior_loss_weight is not None and len(own) == len(self.training):
+            self.findings.note("flags that need regularization images", ["--prior-loss-weight"])
+        if self._options.keep_tokens and not any(one.entry.subset.shuffles for one in own):
+            self.findings.note("flags that need --shuffle-caption", ["--keep-tokens"])
 
     def _refuse_if_unfit(self) -> None:
         recipe, rows = self._options.recipe, sum(self.rows)
@@ -243,6 +372,16 @@ class Examples:
         for index in sorted({*range(self.trained_sources)} - {e.source for e in self.training}):
             hint = "add images or clips, or hold out fewer"
             raise YetoError("E_DATA", "nothing is left to train on", recipe["data"][index], hint)
+        self.refuse_warnings_if_strict()
+
+
+def _identity(example: Example) -> tuple[Any, ...]:
+    """Settings that are off add nothing, so that stored runs keep their digests."""
+    entry, subset = example.entry, example.entry.subset
+    shuffled = subset.shuffles and entry.caption_variants()
+    more = entry.is_regularization, subset.flips, shuffled, subset.caption_dropout
+    first = example.pixels_key, entry.caption, entry.repeats, example.source
+    return (*first, *more) if any(more) else first
 
 
 def _enlarged(probe: Probe, size: Size) -> float:

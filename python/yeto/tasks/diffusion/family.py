@@ -60,6 +60,7 @@ class Family(ABC):
     tokenizer: ClassVar[str] = "tokenizer"
     # What the model takes beside the caption: a control image, or the clip's first frame.
     takes: ClassVar[Literal["", "control", "optional-control", "first-frame"]] = ""
+    controls_max: ClassVar[int] = 1  # `Batch.condition` has the Nth further one as NAME.N.
     guidance_name: ClassVar[str] = "guidance_scale"  # The pipeline's argument for --guidance.
     # The linear layers in these blocks may get an adapter.
     blocks: ClassVar[str] = r"(^|\.)(\w*transformer_blocks|blocks|layers|\w+_refiner)\.\d+\."

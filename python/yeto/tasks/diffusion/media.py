@@ -12,9 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from PIL import Image, ImageCms, ImageOps
+import pillow_heif
+from PIL import Image, ImageCms, ImageOps, ImageSequence
 
 from yeto.errors import first_line
+from yeto.tasks.diffusion import hdr
 from yeto.tasks.diffusion.family import Size
 
 PIXELS_MAX = 80_000_000
@@ -23,8 +25,10 @@ CAPTION_SUFFIXES = (".txt", ".caption")
 TABLE_SUFFIXES = (".jsonl", ".csv", ".parquet", ".arrow")
 CLIP_SUFFIXES = (".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg")
 # Both libraries go by a file's content, and know formats that run programs or name other files.
-_IMAGE_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "TIFF", "GIF", "AVIF")
+_IMAGE_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "TIFF", "GIF", "AVIF", "HEIF")
 _CLIP_FORMATS = "mov,matroska,avi,mpeg,mpegts,gif"
+
+pillow_heif.register_heif_opener(thumbnails=False, depth_images=False, aux_images=False)
 
 
 class MediaError(Exception):
@@ -40,6 +44,8 @@ class Probe:
     width: int
     height: int
     seconds: float = 0  # 0 for a still image.
+    is_hdr: bool = False  # A clip in HLG or PQ, which is to be tone-mapped.
+    has_alpha: bool = False
 
 
 @contextmanager
@@ -62,32 +68,82 @@ def _check_pixels(width: int, height: int) -> None:
         raise MediaError("oversized", f"{width}x{height} is more than {PIXELS_MAX:,} pixels")
 
 
-def read_image(path: Path) -> Image.Image:
-    """Transparent areas become white. Raises MediaError."""
+@contextmanager
+def _opened(path: Path, heif: bool = True) -> Iterator[Image.Image]:
     warnings.filterwarnings("ignore", module="PIL")
     Image.init()
     formats = [name for name in _IMAGE_FORMATS if name in Image.OPEN]
     with _decoding(), Image.open(path, formats=formats) as stored:
+        if stored.format == "HEIF" and not heif:
+            raise MediaError("broken", "this run began before Yeto read HEIC")
         _check_pixels(*stored.size)
-        image = ImageOps.exif_transpose(stored)
-        profile = image.info.get("icc_profile")
-        if image.mode.startswith(("I", "F")):  # Pillow would clip these at 255.
-            top = 1 if image.mode == "F" else 65535
-            values = np.asarray(image, dtype=np.float32) * (255 / top)
-            image = Image.fromarray(values.round().clip(0, 255).astype(np.uint8))
-        alpha = None
-        if image.has_transparency_data:
-            image = image.convert("RGBA")
-            image, alpha = image.convert("RGB"), image.getchannel("A")
-        if profile and image.mode in ("RGB", "CMYK"):
-            with suppress(ImageCms.PyCMSError):  # Viewers ignore a profile that does not fit, too.
-                srgb = ImageCms.createProfile("sRGB")
-                made = ImageCms.profileToProfile(image, io.BytesIO(profile), srgb, outputMode="RGB")
-                image = made or image
-        image = image.convert("RGB")
-        if alpha is None:
-            return image
-        return Image.composite(image, Image.new("RGB", image.size, "white"), alpha)
+        yield stored
+
+
+def probe_image(path: Path, heif: bool) -> Probe:
+    """Decodes all of it. Raises MediaError."""
+    with _opened(path, heif) as stored:
+        width, height = _in_srgb(ImageOps.exif_transpose(stored)).size
+        return Probe(width, height, has_alpha=stored.has_transparency_data)
+
+
+def read_image(path: Path, on_white: bool = True) -> Image.Image:
+    """Transparent areas become white, or else keep their stored colors. Raises MediaError."""
+    with _opened(path) as stored:
+        return _in_srgb(ImageOps.exif_transpose(stored), on_white)
+
+
+def read_mask(path: Path, only_alpha: bool) -> Image.Image:
+    """Mode L: the alpha channel if anything is transparent, and else red, which kohya reads."""
+    with _opened(path) as stored:
+        image = _in_8_bits(ImageOps.exif_transpose(stored)).convert("RGBA")
+        alpha = image.getchannel("A")
+        return alpha if only_alpha or alpha.getextrema() != (255, 255) else image.getchannel("R")
+
+
+def _in_8_bits(image: Image.Image) -> Image.Image:
+    if not image.mode.startswith(("I", "F")):
+        return image
+    top = 1 if image.mode == "F" else 65535  # Pillow would clip these at 255.
+    values = np.asarray(image, dtype=np.float32) * (255 / top)
+    return Image.fromarray(values.round().clip(0, 255).astype(np.uint8))
+
+
+def _in_srgb(image: Image.Image, on_white: bool = True) -> Image.Image:
+    profile, colors = image.info.get("icc_profile"), image.info.get("nclx_profile", {})
+    image, alpha = _in_8_bits(image), None
+    if image.has_transparency_data:
+        image = image.convert("RGBA")
+        image, alpha = image.convert("RGB"), image.getchannel("A")
+    if (transfer := colors.get("transfer_characteristics")) in (hdr.PQ, hdr.HLG):
+        signal = np.asarray(image.convert("RGB"), np.float32) / 255
+        image = hdr.tone_mapped(signal, transfer, colors["color_primaries"])
+    elif profile and image.mode in ("RGB", "CMYK"):
+        with suppress(ImageCms.PyCMSError):  # Viewers ignore a profile that does not fit, too.
+            srgb = ImageCms.createProfile("sRGB")
+            made = ImageCms.profileToProfile(image, io.BytesIO(profile), srgb, outputMode="RGB")
+            image = made or image
+    image = image.convert("RGB")
+    if alpha is None or not on_white:
+        return image
+    return Image.composite(image, Image.new("RGB", image.size, "white"), alpha)
+
+
+def is_animation(path: Path) -> bool:
+    """Whether it is a WebP, PNG or AVIF file with several frames, which Pillow reads."""
+    with suppress(MediaError), _opened(path) as stored:
+        return stored.format in ("WEBP", "PNG", "AVIF") and getattr(stored, "is_animated", False)
+    return False
+
+
+def _animation(path: Path) -> Iterator[tuple[float, Image.Image]]:
+    """Each frame, after the second at which it ends. One without a duration lasts 0.1 s."""
+    with _opened(path) as stored:
+        end = 0.0
+        for frame in ImageSequence.Iterator(stored):
+            image = ImageOps.exif_transpose(frame)  # Decoding sets the duration.
+            end += (frame.info.get("duration") or 100) / 1000
+            yield end, image
 
 
 @contextmanager
@@ -114,8 +170,17 @@ def _timed(container: Any, stream: Any) -> Iterator[tuple[float, float, Any]]:
         yield begin, end, frame
 
 
-def _upright(frame: Any, stream: Any) -> Image.Image:
-    image: Image.Image = frame.to_image()
+def _is_hdr(stream: Any) -> bool:
+    return stream.codec_context.color_trc in (hdr.PQ, hdr.HLG)
+
+
+def _upright(frame: Any, stream: Any, tone_map: bool = False) -> Image.Image:
+    if tone_map and _is_hdr(stream):
+        signal = frame.to_ndarray(format="rgb48le") / np.float32(65535)
+        codec = stream.codec_context
+        image = hdr.tone_mapped(signal, codec.color_trc, codec.color_primaries)
+    else:
+        image = frame.to_image()
     if (aspect := stream.sample_aspect_ratio or 1) != 1:
         image = image.resize((round(image.width * aspect), image.height), Image.Resampling.LANCZOS)
     return image.rotate(frame.rotation, expand=True) if frame.rotation else image
@@ -132,6 +197,12 @@ def _stated_seconds(stream: Any) -> float:
 def probe_clip(path: Path) -> Probe:
     """Decodes all of it, so that damage shows before training. Raises MediaError."""
     too_long = MediaError("oversized", f"it is longer than {CLIP_SECONDS_MAX} s; cut it into clips")
+    if is_animation(path):
+        for end, image in _animation(path):
+            if end > CLIP_SECONDS_MAX:
+                raise too_long
+            found = Probe(image.width, image.height, end)
+        return found
     with _video(path) as (container, stream):
         if (container.duration or 0) > CLIP_SECONDS_MAX * 1_000_000:
             raise too_long
@@ -143,12 +214,23 @@ def probe_clip(path: Path) -> Probe:
         stated = _stated_seconds(stream)
         if first is None or end < 0.9 * stated - 0.2:
             raise MediaError("broken", f"it ends after {end:.1f} of {stated:.1f} s")
-        return Probe(first.width, first.height, end if count > 1 else 0)
+        return Probe(first.width, first.height, end if count > 1 else 0, _is_hdr(stream))
 
 
-def read_clip(path: Path, times: Sequence[float], seek: bool = True) -> Iterator[Image.Image]:
+def read_clip(
+    path: Path, times: Sequence[float], seek: bool = True, tone_map: bool = True
+) -> Iterator[Image.Image]:
     """The frames that are shown at these ascending seconds. Raises MediaError."""
     wanted = [time + 1e-3 for time in times]  # Many containers round their times to milliseconds.
+    if is_animation(path):
+        for end, image in _animation(path):
+            while wanted and wanted[0] < end:
+                del wanted[0]
+                yield _in_srgb(image)
+            if not wanted:
+                return
+        yield from [_in_srgb(image)] * len(wanted)
+        return
     with _video(path) as (container, stream):
         if seek := seek and times[0] > 0:
             container.seek(
@@ -160,16 +242,16 @@ def read_clip(path: Path, times: Sequence[float], seek: bool = True) -> Iterator
                 break  # This container seeks past the time.
             while shown is not None and wanted and wanted[0] < begin:
                 del wanted[0]
-                yield _upright(shown, stream)
+                yield _upright(shown, stream, tone_map)
             if not wanted:
                 return
             shown = frame
         if shown is not None:
-            yield from [_upright(shown, stream)] * len(wanted)
+            yield from [_upright(shown, stream, tone_map)] * len(wanted)
             return
     if not seek:
         raise MediaError("broken", "it has no frames")
-    yield from read_clip(path, times, seek=False)
+    yield from read_clip(path, times, False, tone_map)
 
 
 def resized(image: Image.Image, size: Size, mode: str = "crop") -> Image.Image:

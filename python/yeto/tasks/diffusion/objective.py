@@ -2,6 +2,7 @@
 """Noise, targets and the loss, for flow matching, epsilon prediction and v prediction."""
 
 import math
+import random
 from collections import defaultdict
 from dataclasses import dataclass, replace
 from statistics import NormalDist
@@ -11,7 +12,7 @@ import torch
 
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.data import Sample
-from yeto.tasks.diffusion.encodings import CONDITION, Encoded, Tensors
+from yeto.tasks.diffusion.encodings import CONDITION, MASK, Encoded, Tensors
 from yeto.tasks.diffusion.examples import Example
 from yeto.tasks.diffusion.family import Batch, Family
 
@@ -72,7 +73,7 @@ class Noised:
 
     level: Level
     weight: float
-    tensors: Tensors  # noisy, target and crop
+    tensors: Tensors  # noisy, target, crop, and perhaps mask
     text: Tensors
     condition: Tensors
 
@@ -104,25 +105,38 @@ class Noiser:
     ) -> None:  # fmt: skip
         self._dropout, self._family, self._schedule = options.caption_dropout, family, schedule
         self._latents, self._texts = encoded
+        self._offset = options.noise_offset
+        self._prior_weight = 1 if options.prior_loss_weight is None else options.prior_loss_weight
 
     def __call__(self, sample: Sample) -> Noised:
         example, schedule = sample.example, self._schedule
         generator = torch.Generator().manual_seed(sample.seed)
         quantile, drop = torch.rand(2, generator=generator, dtype=torch.float64).tolist()
+        entry, caption = example.entry, example.entry.caption
         if sample.quantile is not None:
-            quantile, drop = sample.quantile, 1
+            quantile = sample.quantile
+        else:
+            dice = random.Random(sample.seed)
+            example, caption = (
+                dice.choice(example.variants()),
+                dice.choice(entry.caption_variants()),
+            )
+            caption = "" if drop < (self._dropout or entry.subset.caption_dropout) else caption
         level, stored = schedule.level(quantile, sample.tokens), self._latents[example]
         spread, epsilon = torch.randn(2, *stored["mean"].shape, generator=generator)
+        if self._offset and sample.quantile is None:
+            epsilon += self._offset * torch.randn(*epsilon.shape[:2], 1, 1, 1, generator=generator)
         clean = torch.addcmul(stored["mean"], stored["deviation"], spread)
         noisy = level.signal * clean + level.noise * epsilon
         if self._family.keeps_first_frame:
             noisy[:, :, 0] = clean[:, :, 0]
         target, crop = schedule.target(level, clean, epsilon), torch.tensor([example.crop]).float()
+        mask = {MASK: stored[MASK]} if MASK in stored else {}
         return Noised(
             level,
-            schedule.weight(level),
-            {"noisy": noisy, "target": target, "crop": crop},
-            self._texts["" if drop < self._dropout else example.entry.caption],
+            schedule.weight(level) * (self._prior_weight if entry.is_regularization else 1),
+            {"noisy": noisy, "target": target, "crop": crop, **mask},
+            self._texts[caption],
             {n.removeprefix(CONDITION): v for n, v in stored.items() if n.startswith(CONDITION)},
         )
 
@@ -177,4 +191,7 @@ class DenoisingLoss:
         arguments = family.arguments(self._pipe, batch)
         output = getattr(self._pipe, denoiser)(**arguments, return_dict=False)[0]
         error = family.prediction(self._pipe, output, batch).float() - own["target"]
-        return error[:, :, int(family.keeps_first_frame) :].square().flatten(1).mean(1) @ weights
+        squares = error[:, :, int(family.keeps_first_frame) :].square()
+        if MASK in own:  # As in kohya, the mean is over all positions.
+            squares = squares * own[MASK]
+        return squares.flatten(1).mean(1) @ weights

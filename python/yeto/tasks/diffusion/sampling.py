@@ -2,7 +2,7 @@
 """Generates images and clips with the stock pipeline, from text embeddings made beforehand."""
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -13,6 +13,7 @@ from PIL.Image import Image
 from yeto.backends.torch.devices import named_device
 from yeto.errors import YetoError, first_line
 from yeto.tasks.diffusion import adapter, media
+from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.components import Components, import_libraries
 from yeto.tasks.diffusion.encodings import Tensors, text_encoder
 from yeto.tasks.diffusion.family import Size
@@ -29,6 +30,7 @@ class Shot:
     guidance: float | None
     negative: Tensors
     image: Image | None
+    more_images: Sequence[Image] = ()  # Further control images.
 
 
 class Sampler:
@@ -53,7 +55,7 @@ class Sampler:
         if shot.guidance is not None:
             arguments[family.guidance_name] = shot.guidance
         if shot.image is not None:
-            arguments["image"] = shot.image
+            arguments["image"] = [shot.image, *shot.more_images] if shot.more_images else shot.image
 
         def after_step(_pipe: Any, _step: int, _time: Any, values: dict[str, Any]) -> Any:
             between()
@@ -80,7 +82,8 @@ def write_samples(request: Request, job: Job, out: Path) -> Iterator[Path]:
     import_libraries()
     components = Components(job.base, *named_device(request.device, request.dtype))
     factors = adapter.read_factors(Path(request.adapter), request.strength)
-    encode = text_encoder(components)
+    trained = adapter.read_settings(Path(request.adapter))
+    encode = text_encoder(components, ClipSettings(trained.clip_skip, trained.max_token_length))
     with torch.no_grad():
         negative, *texts = map(encode, [request.negative_prompt or "", *job.prompts])
     del encode

@@ -1,35 +1,51 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the captioned files behind a --data value: in a folder, a table, or a Hub dataset."""
+"""Gives each file and column behind a --data value its role, and reports those without one."""
 
 import hashlib
 import os
 import posixpath
+import random
 import re
 import struct
-import unicodedata
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from yeto import version
 from yeto._core import data
-from yeto.errors import YetoError
+from yeto.bridge.dataset_config import MEDIA_NAME
+from yeto.errors import YetoError, first_line
+from yeto.json_text import parse_json
 from yeto.learner.options import Options
-from yeto.learner.outage import retrying_hub
 from yeto.tasks.diffusion import tables
-from yeto.tasks.diffusion.cache import CacheFolder
+from yeto.tasks.diffusion.cache import CacheFolder, key_of
+from yeto.tasks.diffusion.columns import ColumnFinder, Columns
+from yeto.tasks.diffusion.findings import Findings
+from yeto.tasks.diffusion.listing import Listing, bucket_listing, hub_listing, local_listing
 from yeto.tasks.diffusion.media import CAPTION_SUFFIXES, TABLE_SUFFIXES, MediaError
+from yeto.tasks.diffusion.side_files import (
+    REPEATS_FOLDER,
+    PlainSideFiles,
+    SideFiles,
+    is_regularization,
+    name_within,
+    normal,
+    stem_of,
+)
+from yeto.tasks.diffusion.subsets import Subset, read_subsets
 from yeto.text.tokenizer import file_digest
 
 CAPTION_BYTES_MAX = 65536
-_MEDIA_COLUMNS = ("file_name", "image", "video", "image_path", "video_path", "media_path", "path")
-_CAPTION_COLUMNS = ("text", "caption", "prompt")
-_CONTROL_COLUMNS = ("control_image", "control_path", "control_file_name", "conditioning_image")
-_CONTROL_FOLDER = "control"
-# kohya's REPEATS_NAME. Longer numbers and leading zeros are years and sort keys.
-_REPEATS_FOLDER = re.compile(r"([1-9]\d{0,2})_(.+)")
+TAG_ORDERS = 8  # Of a shuffled caption. Each is encoded and cached.
+# Documents, settings, and what other trainers cache.
+_NO_DATA = re.compile(
+    r"\.(md|npz|safetensors|pt|toml|ya?ml|py|sh|bat|db|ini|log)$"
+    r"|(^|/)((readme|license)[^/]*|(dataset_infos?|dataset_dict|state|metadata_cache)\.json)$",
+    re.IGNORECASE,
+)
 
 
 @dataclass(frozen=True)
@@ -47,6 +63,24 @@ class Entry:
     caption: str
     control: MediaFile | None
     repeats: int
+    more_controls: tuple[MediaFile, ...] = ()
+    mask: MediaFile | None = None  # If this is `file`, its alpha channel is the mask.
+    is_regularization: bool = False
+    subset: Subset = Subset()
+
+    @property
+    def controls(self) -> tuple[MediaFile, ...]:
+        return (self.control, *self.more_controls) if self.control else ()
+
+    def caption_variants(self) -> list[str]:
+        """The texts that are trained. They depend only on the caption, so that runs share them."""
+        if not self.subset.shuffles:
+            return [self.caption]
+        tags = [tag.strip() for tag in self.caption.split(",") if tag.strip()]
+        kept = max(self.subset.kept_tags, tags[:1] == [self.subset.trigger])
+        dice = random.Random(key_of(self.caption))
+        orders = (sorted(tags[kept:], key=lambda _: dice.random()) for _ in range(TAG_ORDERS))
+        return [", ".join(tags[:kept] + order) for order in orders]
 
 
 @dataclass(frozen=True)
@@ -71,143 +105,245 @@ class Source:
         self.weight: float | None = word["weight"]
         self.repeat: int = word["repeat"]
         self.rows_max: int | None = word["rows"]
-        self.revision: str | None = None
         self.notes: list[str] = []
-        names = [os.fsdecode(name) for name in word["names"]]
-        place = os.fsdecode(word["place"])
-        self._other_splits: set[str] = set()
-        if names:
-            if word["config"] or word["split"] not in (None, "train"):
-                hint = "pass the folder of that split; split= and config= are for Hub datasets"
-                raise YetoError("E_CONFLICT", "a local folder has no splits", text, hint)
-            self.name, self._only_listed = Path(place).name, Path(place).is_file()
-            self._folder = Path(place).parent if self._only_listed else Path(place)
-            if (found_repeats := _REPEATS_FOLDER.fullmatch(self.name)) and self.repeat == 1:
-                self.notes.append(
-                    f"the name {self.name} sets repeats only inside --data; pass the folder above "
-                    f"it, or add #repeat={found_repeats[1]}"
-                )
-        else:
-            self._only_listed = False
-            names = self._download(place.removeprefix("hub:"), word["config"], word["split"])
-        self._names = {_normal(name): name for name in names}
+        self.findings = Findings()
+        self._has_roles = options.recipe_version >= 3
+        self._listing = listing = _listing(options, word, text)
+        self.name, self.revision = listing.name, listing.revision
         with ThreadPoolExecutor() as pool:
-            found = list(pool.map(self._digest, names))
-        self._digests = {name: digest for name, (_, digest) in zip(names, found, strict=True)}
+            found = dict(zip(listing.paths, pool.map(self._digest, listing.paths), strict=True))
         # As data::add_digests computes it, for yeto verify.
-        packed = (struct.pack("<Q", size) + bytes.fromhex(digest) for size, digest in found)
+        packed = (struct.pack("<Q", size) + bytes.fromhex(one) for size, one in found.values())
         self.digest = hashlib.sha256(b"".join(packed)).hexdigest()
-        decoders = version("pillow"), version("av")
+        decoders = version("pillow"), version("av"), self._has_roles
         self.cache = CacheFolder(options, f"files of {self.name}", "files", self.digest, decoders)
-        self._captions: dict[str, str] = {}
-        self._controls: dict[str, str] = {}
-        for name in reversed(names):
-            stem, suffix = posixpath.splitext(_normal(name))
-            folder, leaf = posixpath.split(stem)
-            if suffix.lower() in CAPTION_SUFFIXES:
-                self._captions.setdefault(stem, name)  # .txt comes before .caption.
-            elif posixpath.basename(folder) == _CONTROL_FOLDER:
-                self._controls[posixpath.join(posixpath.dirname(folder), leaf)] = name
+        self._unassigned: set[str] = set()
+        self._other_splits = set(self._choose_split(word["split"], text))
+        self._generated = self._generated_files() if self._has_roles else set()
+        skipped = self._other_splits | self._generated
+        self._digests = {name: one for name, (_, one) in found.items() if name not in skipped}
+        self._names = {normal(name): name for name in self._digests}
+        self._columns = ColumnFinder(options, self.findings)
+        self._subsets = self._read_subsets(os.fsdecode(word["caption"]), word["reg"])
+        self._used: set[str] = set()
+        self._owners: dict[str, str] = {}  # The first image that took each mask or control image.
+        above = Path(os.fsdecode(word["place"])).parent.name  # As in --data reg/1_dog.
+        self._top = above if REPEATS_FOLDER.fullmatch(listing.folder_name) else listing.folder_name
 
     def record(self, rows: int) -> dict[str, Any]:
         """Its entry in a manifest's `data`."""
-        kind = "hub" if self.revision else "file" if self._only_listed else "folder"
-        name = self.name.encode(errors="replace").decode()
         return {
-            "source": kind, "id": name, "revision": self.revision, "content_sha256": self.digest,
-            "format": "media", "rows": rows, "weight": self.weight, "files": len(self._digests),
+            "source": self._listing.kind, "id": self.name.encode(errors="replace").decode(),
+            "revision": self.revision, "content_sha256": self.digest, "format": "media",
+            "rows": rows, "weight": self.weight, "files": len(self._listing.paths),
         }  # fmt: skip
 
     def entries(self) -> Iterator[Entry | Problem]:
-        """The rows of its tables, and then the files that no table lists."""
-        used = set(self._controls.values())
-        for name in self._digests:
-            if name.lower().endswith(TABLE_SUFFIXES):
-                yield from self._table_entries(name, used)
-        for name in () if self._only_listed else self._digests:
-            if name not in used and not name.lower().endswith(TABLE_SUFFIXES + CAPTION_SUFFIXES):
-                try:
-                    yield self._entry(name, name, self._file(name), "", None)
-                except MediaError as error:
-                    yield Problem(name, error.rule, str(error))
+        """Of each subset the rows of its tables, and then the files that no table lists."""
+        self._used = {self._listing.config_name}
+        for subset in self._subsets:
+            digests = self._digests
+            sides = SideFiles(digests, subset) if self._has_roles else PlainSideFiles(digests)
+            listed: dict[str, str] = {}  # The table that names each file first.
+            for table in self._tables(subset):
+                yield from self._table_entries(table, listed, subset, sides)
+            captions = self._captions_json(subset.captions_file) if subset.captions_file else None
+            for name in self._unlisted(subset, sides.media):
+                leaf = posixpath.basename(normal(name))
+                caption = captions.get(leaf, captions.get(stem_of(leaf))) if captions else ""
+                if caption is not None:
+                    bare = Entry(name, self._file(name), caption, None, 1, subset=subset)
+                    try:
+                        yield self._completed(bare, name, sides)
+                    except MediaError as error:
+                        yield Problem(name, error.rule, str(error))
+        self._report_unused()
 
-    def _download(self, place: str, config: str | None, split: str | None) -> list[str]:
-        from yeto.bridge import hub
+    def _choose_split(self, wanted: str | None, text: str) -> list[str]:
+        """Returns the files of the other splits."""
+        listing = self._listing
+        others = listing.other_splits
+        if listing.kind != "hub" and self._has_roles and not (listing.named or listing.config):
+            split = tables.choose_split(list(listing.paths), wanted, text)
+            self._unassigned, others = set(split.unassigned), list(split.other_splits)
+            if wanted in (None, "train"):  # kohya's users keep reg/ beside train/.
+                self._unassigned -= set(filter(is_regularization, split.unassigned))
+        elif listing.kind != "hub" and wanted not in (None, "train"):
+            raise YetoError("E_CONFLICT", "this source has no splits", text, "remove split=")
+        self.findings.note("files of other splits, not read", others)
+        return others
 
-        self.name, _, revision = place.partition("@")
-        revision = self._options.recipe.get("data_revision", revision)
-        commit, names, others = retrying_hub(
-            lambda: hub.resolve_media(self.name, revision, config or "", split or "")
-        )
-        with ThreadPoolExecutor(8) as pool:
-            fetched = retrying_hub(
-                lambda: list(pool.map(lambda name: hub.fetch(self.name, commit, name), names))
+    def _generated_files(self) -> set[str]:
+        """ai-toolkit's depth maps and the like, and the samples in a kohya project."""
+        listing = self._listing
+        is_project = any(re.match(r"(img|images?)/\d+_", name) for name in listing.paths)
+        pattern = r"(^|/)(_controls|__MACOSX)/" + "|^(model|log|output)s?/" * is_project
+        names = [name for name in (*listing.paths, *listing.unread) if re.search(pattern, name)]
+        self.findings.note("files that another tool generated, not read", names)
+        return set(names)
+
+    def _read_subsets(self, caption: str, regularization: bool | None) -> list[Subset]:
+        listing, subsets = self._listing, [Subset()]
+        if listing.config:
+            subsets = read_subsets(listing.config, self._options, self.findings)
+            self.notes.append(
+                f"the datasets are those of {listing.config_name}"
+                + "; its model, network and training settings are not read" * listing.config.is_job
             )
-        self._folder = Path(fetched[0]["path"]).parents[names[0].count("/")]
-        self.revision, self._other_splits = commit, set(others)
-        return names
+        elif (repeats := REPEATS_FOLDER.fullmatch(listing.folder_name)) and self.repeat == 1 < int(
+            repeats[1]
+        ):
+            hint = f"pass the folder above it, or add #repeat={repeats[1]}"
+            self.findings.warn(
+                "a folder's name sets repeats only inside --data", [repeats[0]], hint
+            )
+        if regularization is not None:
+            subsets = [replace(one, is_regularization=regularization) for one in subsets]
+        used = (replace(one, caption=caption or one.caption) for one in subsets if one.repeats != 0)
+        return [one.with_flags(self._options) for one in used]
+
+    def _tables(self, subset: Subset) -> list[str]:
+        if self._listing.config:
+            return [subset.table] if subset.table else []
+        names = [name for name in self._digests if name.lower().endswith(TABLE_SUFFIXES)]
+        names = [name for name in names if _is_metadata(name) or name not in self._unassigned]
+        return sorted(names, key=lambda name: self._has_roles and not _is_metadata(name))
+
+    def _unlisted(self, subset: Subset, media: list[str]) -> list[str]:
+        """The files of a subset that are trained although no table names them."""
+        if (config := self._listing.config) and subset.folder:
+            # Of the three trainers, only ai-toolkit reads subfolders.
+            inside = ((name, name_within(subset.folder, name)) for name in media)
+            return [name for name, rest in inside if rest and (config.is_job or "/" not in rest)]
+        if config or self._listing.named:
+            return []
+        return [name for name in media if name not in self._used and name not in self._unassigned]
+
+    def _report_unused(self) -> None:
+        listing, findings = self._listing, self.findings
+        # What a table or config does not name is left out on purpose, unless it is in its folders.
+        folders = [
+            f for s in self._subsets for f in (s.folder, *s.mask_folders, *s.control_folders)
+        ]
+        has_split_tables = any(name.lower().endswith(TABLE_SUFFIXES) for name in self._other_splits)
+        for name in (*self._digests, *listing.unread):
+            if name in self._used or name in self._generated:
+                continue
+            is_meant = not (listing.named or listing.config) or any(
+                name_within(folder, name) for folder in folders if folder
+            )
+            if _NO_DATA.search(name):
+                findings.note("documents, settings and caches, not read", [name])
+            elif not is_meant or (
+                has_split_tables and name in self._unassigned and _is_media(name)
+            ):
+                findings.note("files that the table or config does not name", [name])
+            elif name in self._unassigned:
+                findings.warn(
+                    "files in no split, not read", [name], "move them into a split's folder"
+                )
+            elif name.lower().endswith(CAPTION_SUFFIXES):
+                hint = "an image has one caption: that of its table row, or NAME.txt beside it"
+                findings.warn("caption files that are not used", [name], hint)
+            elif _is_media(name):
+                hint = "a mask or control image needs the name of its image"
+                hint += ", and a subfolder needs its own subset" * bool(listing.config)
+                findings.warn("images and clips that are not used", [name], hint)
+            else:
+                findings.warn("files that are not read", [name], "convert or remove them")
 
     def _digest(self, name: str) -> tuple[int, str]:
         try:
-            return file_digest(self._folder / name)
+            return file_digest(self._listing.paths[name])
         except OSError as error:
             what, hint = f"the file cannot be read: {error.strerror}", "change its permissions"
-            raise YetoError("E_DATA", what, str(self._folder / name), hint) from error
+            raise YetoError("E_DATA", what, str(self._listing.paths[name]), hint) from error
 
     def _file(self, name: str) -> MediaFile:
-        return MediaFile(self._folder / name, self._digests[name])
+        self._used.add(name)
+        return MediaFile(self._listing.paths[name], self._digests[name])
 
-    def _table_entries(self, table: str, used: set[str]) -> Iterator[Entry | Problem]:
-        options, is_first = self._options, True
-        for number, row in tables.read_rows(self._folder / table):
+    def _captions_json(self, name: str) -> dict[str, str]:
+        """kohya's metadata_file, by the last part of each key."""
+        try:
+            rows = parse_json(tables.decode(self._file(name).path.read_bytes()))
+            return {
+                re.split(r"[/\\]", normal(key))[-1]: ", ".join(
+                    filter(None, (row.get("caption"), row.get("tags")))
+                )
+                for key, row in rows.items()
+            }
+        except (ValueError, AttributeError, TypeError) as error:
+            hint = 'write it as {"NAME": {"caption": "TEXT", "tags": "TEXT"}}'
+            what = f"the metadata_file cannot be read: {first_line(error)}"
+            raise YetoError("E_DATA", what, name, hint) from error
+
+    def _table_entries(
+        self, table: str, listed: dict[str, str], subset: Subset, sides: SideFiles | PlainSideFiles
+    ) -> Iterator[Entry | Problem]:
+        path, is_first = self._file(table).path, True
+        known = self._columns.known
+        rows = (
+            tables.read_table(path, known, self.notes)
+            if self._has_roles
+            else tables.read_rows(path)
+        )
+        for number, row in rows:
             place = f"{table}:{number}"
             if isinstance(row, str):
                 yield Problem(place, "broken", row)
                 continue
-            media = tables.find_column(row, options.image_column, _MEDIA_COLUMNS)
-            text = tables.find_column(row, options.prompt_column, _CAPTION_COLUMNS)
-            control = tables.find_column(row, options.control_column, _CONTROL_COLUMNS)
-            if is_first and not self._has_columns(table, row, media, text, control):
-                return
+            columns = self._columns.find(row)
+            if is_first:
+                is_meant = (
+                    self._listing.named or subset.table or self.revision or _is_metadata(table)
+                )
+                if columns.media is None and not is_meant:
+                    hint = "--image-column names that column"
+                    self.findings.warn("tables without images or clips, not read", [table], hint)
+                    return
+                self._columns.require(row, columns, table)
             is_first = False
-            cell = row.get(media or "")
-            if isinstance(cell, str) and self._relative(table, cell) in self._other_splits:
-                continue
+            self._columns.report_unused(row, columns, table)
+            if isinstance(cell := row.get(columns.media or ""), str):
+                if (name := self._relative(table, cell)) in self._other_splits:
+                    continue
+                if self._has_roles and (first := listed.setdefault(name, table)) != table:
+                    what = f"rows that are not used, because {first} lists their files"
+                    self.findings.warn(what, [place], "remove one of the tables")
+                    continue
             try:
-                name, file = self._cell_file(table, cell, used)
-                given = row.get(control or "")
-                other = self._cell_file(table, given, used)[1] if given else None
+                name, bare = self._row_entry(table, row, columns)
                 place += f" ({name})" if name else ""
-                yield self._entry(place, name, file, row.get(text or "") or "", other)
+                yield self._completed(replace(bare, place=place, subset=subset), name, sides)
             except MediaError as error:
                 yield Problem(place, error.rule, str(error))
 
-    def _has_columns(self, table: str, row: dict[str, Any], *found: str | None) -> bool:
-        """False for a table that happens to lie in the folder. Raises YetoError for any other."""
-        is_meant = self._only_listed or self.revision or Path(table).stem.lower() == "metadata"
-        if found[0] is None and not is_meant:
-            self.notes.append(f"{table} has no column of images or clips, and is ignored")
-            return False
-        for flag, column in zip(("image", "prompt", "control"), found, strict=True):
-            named = getattr(self._options, f"{flag}_column")
-            if column is None and (named or flag == "image"):
-                what = f"the table has no column {named or 'of images or clips'}"
-                hint = f"name one of these with --{flag}-column: {', '.join(row)}"
-                raise YetoError("E_DATA", what, str(self._folder / table), hint)
-        if found[1] is None and (unused := [name for name in row if name not in found]):
-            hint = f"--prompt-column can name one of these: {', '.join(unused)}"
-            self.notes.append(f"{table} has no column of captions; {hint}")
-        return True
+    def _row_entry(self, table: str, row: dict[str, Any], columns: Columns) -> tuple[str, Entry]:
+        name, file = self._cell_file(table, row.get(columns.media or ""))
+        controls = []
+        for cell in filter(None, (row[column] for column in columns.controls)):
+            cells = cell if isinstance(cell, list) and self._has_roles else [cell]
+            controls += [self._cell_file(table, one)[1] for one in cells]
+        mask = (
+            self._cell_file(table, row[columns.mask])[1]
+            if columns.mask and row[columns.mask]
+            else None
+        )
+        caption, control = row.get(columns.caption or "") or "", next(iter(controls), None)
+        return name, Entry("", file, caption, control, 1, tuple(controls[1:]), mask)
 
     def _relative(self, table: str, cell: str) -> str:
         """An absolute path counts from the data folder's name on, so that the folder can move."""
-        path = _normal(cell).replace("\\", "/")
+        if config := self._listing.config:
+            return normal(config.locate(cell, posixpath.dirname(table)) or cell)
+        path = normal(cell).replace("\\", "/")
         if re.match(r"/|[A-Za-z]:/", path):
-            marks = re.finditer(f"(?=/{re.escape(_normal(self._folder.name))}/(.*))", path)
+            marks = re.finditer(f"(?=/{re.escape(normal(self._listing.folder_name))}/(.*))", path)
             return next((mark[1] for mark in marks if mark[1] in self._names), path)
-        return posixpath.normpath(posixpath.join(posixpath.dirname(_normal(table)), path))
+        return posixpath.normpath(posixpath.join(posixpath.dirname(normal(table)), path))
 
-    def _cell_file(self, table: str, cell: Any, used: set[str]) -> tuple[str, MediaFile]:
+    def _cell_file(self, table: str, cell: Any) -> tuple[str, MediaFile]:
         """The name of a cell's file, which is empty for embedded bytes, and the file."""
         if isinstance(cell, dict):
             cell = cell.get("bytes") or cell.get("path")
@@ -223,35 +359,74 @@ class Source:
             raise MediaError("missing", "the row names no file")
         if (name := self._names.get(self._relative(table, cell))) is None:
             raise MediaError("missing", f"{cell[:200]} is not an image or clip in the data folder")
-        used.add(name)
         return name, self._file(name)
 
-    def _entry(
-        self, place: str, name: str, file: MediaFile, caption: Any, control: MediaFile | None
-    ) -> Entry:
-        stem = posixpath.splitext(_normal(name))[0]
-        if not isinstance(caption, str):
-            raise MediaError("uncaptioned", f"its caption is a {type(caption).__name__}, not text")
-        folder = _REPEATS_FOLDER.fullmatch(posixpath.basename(posixpath.dirname(stem)))
-        caption = caption.strip() or self._caption_file(stem) or self._options.instance_prompt
-        if not (caption := caption or (folder[2] if folder else "")):
-            raise MediaError("uncaptioned", "it has no caption")
-        caption = with_trigger(caption, self._options.trigger_word)
+    def _completed(self, entry: Entry, name: str, sides: SideFiles | PlainSideFiles) -> Entry:
+        """Adds what the file's folder, side files and subset say about it."""
+        subset, parent = entry.subset, posixpath.dirname(normal(name))
+        folder = REPEATS_FOLDER.fullmatch(posixpath.basename(parent))
+        controls = entry.controls or self._side_images(sides.images("control", name), name)
+        mask = entry.mask or next(
+            iter(self._side_images(sides.images("mask", name)[:1], name)), None
+        )
+        if (is_class := subset.is_regularization) is None:
+            is_class = self._has_roles and is_regularization(f"{self._top}/{parent}")
+        if not isinstance(entry.caption, str):
+            kind = type(entry.caption).__name__
+            raise MediaError("uncaptioned", f"its caption is a {kind}, not text")
+        own = entry.caption.strip() or self._caption_file(sides.caption(name))
+        prompt = None if is_class else self._options.instance_prompt
+        if not (caption := own or subset.caption or prompt or (folder and folder[2])):
+            more = "; a regularization folder takes one as 'FOLDER#caption=TEXT'" * is_class
+            raise MediaError("uncaptioned", f"it has no caption{more}")
+        if not own:
+            self.findings.note(f"files without a caption, trained as {caption!r}", [entry.place])
+        caption = " ".join(filter(None, (subset.text_before, caption, subset.text_after)))
+        if is_class:
+            caption = re.sub(r"\[trigger\],? ?", "", caption)
+        elif "[trigger]" in (caption := with_trigger(caption, subset.trigger)):
+            what = "captions in which [trigger] is trained literally"
+            self.findings.warn(what, [entry.place], "add --trigger-word")
         if len(caption) > CAPTION_BYTES_MAX or re.search("[\0\ud800-\udfff]", caption):
             raise MediaError("uncaptioned", "its caption is too long, or is not valid text")
-        if control is None and stem in self._controls:
-            control = self._file(self._controls[stem])
-        return Entry(place, file, caption, control, int(folder[1]) if folder else 1)
+        return replace(
+            entry,
+            caption=caption,
+            control=next(iter(controls), None),
+            more_controls=controls[1:],
+            repeats=subset.repeats or (int(folder[1]) if folder else 1),
+            mask=mask or (entry.file if subset.alpha_mask else None),
+            is_regularization=is_class,
+        )
 
-    def _caption_file(self, stem: str) -> str:
-        if (name := self._captions.get(stem)) is None:
+    def _side_images(self, found: list[str], name: str) -> tuple[MediaFile, ...]:
+        shared = [one for one in found if self._owners.setdefault(one, name) != name]
+        what = "masks or control images whose names fit several images"
+        self.findings.warn(what, shared, "give them the subfolders of their images")
+        return tuple(self._file(one) for one in found if one != name)
+
+    def _caption_file(self, name: str | None) -> str:
+        if name is None:
             return ""
-        if (self._folder / name).stat().st_size > CAPTION_BYTES_MAX:
+        if (path := self._file(name).path).stat().st_size > CAPTION_BYTES_MAX:
             raise MediaError("uncaptioned", f"{name} has more than {CAPTION_BYTES_MAX} bytes")
         try:
-            return tables.decode((self._folder / name).read_bytes()).replace("\r\n", "\n").strip()
+            return tables.decode(path.read_bytes()).replace("\r\n", "\n").strip()
         except UnicodeDecodeError as error:
             raise MediaError("uncaptioned", f"{name} is not UTF-8") from error
+
+
+def local_subsets(options: Options) -> list[Subset]:
+    """For the planner: those of the sources on this machine, without reading an image."""
+    out = []
+    texts = options.recipe["data"]
+    for text in texts[texts[0] == "." :]:  # The planner's first --data is this placeholder.
+        config = None
+        with suppress(data.DataError):  # A plan needs no data.
+            word = data.find_media(os.fsencode(text))
+            config = _listing(options, word, text).config if word["names"] else None
+        out += read_subsets(config, options, Findings()) if config else [Subset()]
+    return [one.with_flags(options) for one in out or [Subset()]]
 
 
 def with_trigger(caption: str, trigger: str | None) -> str:
@@ -263,6 +438,19 @@ def with_trigger(caption: str, trigger: str | None) -> str:
     return f"{trigger}, {caption}"
 
 
-def _normal(name: str) -> str:
-    """macOS and Windows store accents in names in different ways."""
-    return unicodedata.normalize("NFC", name)
+def _listing(options: Options, word: dict[str, Any], text: str) -> Listing:
+    place, names = os.fsdecode(word["place"]), [os.fsdecode(name) for name in word["names"]]
+    if not names and "://" not in place:
+        return hub_listing(options, place, word["config"] or "", word["split"] or "")
+    if word["config"]:
+        raise YetoError("E_CONFLICT", "config= is for Hub datasets", text, "pass that subfolder")
+    return local_listing(options, Path(place), names) if names else bucket_listing(options, place)
+
+
+def _is_metadata(table: str) -> bool:
+    return Path(table).stem.lower() == "metadata"
+
+
+def _is_media(name: str) -> bool:
+    is_text = name.lower().endswith(TABLE_SUFFIXES + CAPTION_SUFFIXES)
+    return bool(MEDIA_NAME.search(name)) and not is_text

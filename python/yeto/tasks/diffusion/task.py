@@ -20,6 +20,7 @@ from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.samples import FOLDER
 from yeto.tasks.diffusion import adapter, components, sheet
+from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.check import check, check_objective
 from yeto.tasks.diffusion.data import MediaData, Sample
 from yeto.tasks.diffusion.encodings import encode_all
@@ -58,10 +59,12 @@ class Diffusion(Task):
         self.data = MediaData(options, base, examples)
         self.longest = self.data.largest()
         lines = filter(str.strip, (options.sample_prompt or "").splitlines())
-        self._prompts = [fill_trigger(line, options.trigger_word) for line in lines]
-        used = examples.training + self.data.scored
-        captions = [one.entry.caption for one in used] + self._prompts
-        captions += [""] if self._prompts or options.caption_dropout else []
+        self._trigger = next(
+            filter(None, (e.entry.subset.trigger for e in examples.training)), None
+        )
+        self._prompts = [fill_trigger(line, self._trigger) for line in lines]
+        used, captions = self.data.to_encode()
+        captions += [*self._prompts, ""] if self._prompts else []
         self._components = parts = components.Components(base, *choose_device(options))
         latents, self._texts = encode_all(options, parts, used, captions, ranks.rank)
         self.model = model = load_denoisers(options, parts)
@@ -98,6 +101,7 @@ class Diffusion(Task):
 
     def save_config(self, folder: Path) -> bool:
         options, base, size = self._options, self._base, self._size
+        clip = ClipSettings.of(options, base.family)
         settings = adapter.Settings(
             model=base.reference,
             model_revision=base.revision,
@@ -109,7 +113,9 @@ class Diffusion(Task):
             height=size.height,
             frames=size.frames,
             fps=self._fps,
-            trigger_word=options.trigger_word,
+            trigger_word=self._trigger,
+            clip_skip=clip.skip,
+            max_token_length=clip.tokens,
         )
         adapter.write_config(folder, options, settings, self.model.targets)
         return True
@@ -121,7 +127,9 @@ class Diffusion(Task):
         first_frame = self._base.family.takes == "first-frame"
         image = example.frames()[0] if first_frame else example.control()
         steps, guidance = options.sample_steps, options.sample_guidance
-        shot = Shot(size, self._fps, steps, guidance, self._texts[""], image)
+        shot = Shot(
+            size, self._fps, steps, guidance, self._texts[""], image, example.controls()[1:]
+        )
         seeds = range(_IMAGES_PER_PROMPT if size.frames == 1 else 1)
         tiles = []
         self.model.model.eval()

@@ -66,9 +66,9 @@ Result<bool> find_media(Source& source) {
     return true;
   }
   if (is_table && !is_row_table(place)) {
-    return fail(
-        ErrorCode::kConfig, "this is neither a folder nor a table", source.word.text,
-        "pass the folder of the images, a dataset.toml, or a .jsonl, .csv or .parquet file that lists them");
+    return fail(ErrorCode::kConfig, "this is neither a folder nor a table", source.word.text,
+                "pass the folder of the images, a dataset.toml, or a .jsonl, .csv or .parquet file "
+                "that lists them");
   }
   const fs::path folder = is_table ? place.parent_path() : place;
   YETO_ASSIGN(const std::vector<std::string> names, files_below(folder));

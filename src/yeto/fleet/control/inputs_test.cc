@@ -25,6 +25,18 @@ TEST(Inputs, AYetoignoreCannotTakeAwayWhatTheBasesDigestCovers) {
                                 model.path() / "tokenizer.json"}));
 }
 
+TEST(Inputs, ADatasetConfigIsSentButNotATrainersOtherSettings) {
+  const testing::TemporaryFolder data;
+  ASSERT_TRUE(write_file_atomic(data.path() / "a.png", ""));
+  ASSERT_TRUE(write_file_atomic(data.path() / "set.toml", "[[datasets]]\n"));
+  ASSERT_TRUE(write_file_atomic(data.path() / "train.toml", "wandb_api_key = 'x'\n"));
+  const std::vector<std::string> line = {"--model-kind=diffusion", "--model=org/name",
+                                         "--data=" + data.path().string()};
+  const auto sent = input_files(config::parse_line(config::kLaunch, line).values);
+  ASSERT_TRUE(sent) << sent.error().text();
+  EXPECT_EQ(*sent, (std::vector{data.path() / "a.png", data.path() / "set.toml"}));
+}
+
 TEST(Inputs, NamedChatTemplatesAreSent) {
   const testing::TemporaryFolder model;
   const std::filesystem::path folder = model.path() / "additional_chat_templates";

@@ -82,8 +82,8 @@ class EarlyChecks {
 
   // The learner's check has read --data and a store of token caches, which need not be writable.
   void check_stores() {
-    for (const std::string_view flag :
-         {"output", "control-store", "checkpoint-copy", "snapshot-store", "rl-store", "cache-store"}) {
+    for (const std::string_view flag : {"output", "control-store", "checkpoint-copy",
+                                        "snapshot-store", "rl-store", "cache-store"}) {
       if (flag == "cache-store" && !config::is_diffusion(flags_)) {
         continue;
       }

@@ -4,8 +4,8 @@
 #include <cmath>
 
 #include "yeto/base/words.h"
-#include "yeto/config/secrets.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/secrets.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
@@ -272,10 +272,10 @@ void add_warnings(const RunRecord& record, Notes& notes) {
         "without --control-store, the head stays up until this machine has downloaded the result");
   }
   if (config::is_diffusion(record.flags) && !record.offers.empty() &&
-      !record.flags.has("cache-store") && !record.flags.has("snapshot-store")) {
+      record.flags.text("cache-store", record.flags.text("snapshot-store", "/")).starts_with('/')) {
     notes.emplace_back(
-        "each machine and each replacement encodes all images and captions; with --cache-store "
-        "s3://bucket/cache they are encoded once");
+        "each machine and replacement encodes all images and captions, unless --cache-store is a "
+        "bucket or a folder that all of them mount");
   }
   if (record.flags.text("rl-store").starts_with('/') && record.trainer_seats() < record.seats() &&
       !record.offers.empty()) {

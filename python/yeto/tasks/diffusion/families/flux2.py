@@ -18,6 +18,7 @@ class Flux2(Family):
 
     pipeline = "Flux2Pipeline"
     takes = "optional-control"
+    controls_max = 10
     original_names = renamed(
         "transformer_blocks",
         "double_blocks",
@@ -57,9 +58,11 @@ class Flux2(Family):
         latents, text = batch.noisy[:, :, 0], batch.text["prompt_embeds"]
         tokens, ids = pipe._pack_latents(latents), pipe._prepare_latent_ids(latents)
         if batch.condition:
-            control = batch.condition["latents"][:, :, 0]
-            tokens = joined(tokens, pipe._pack_latents(control), 1)
-            ids = joined(ids, pipe._prepare_image_ids([control[:1]]).expand_as(ids), 1)
+            controls = [batch.condition[name][:, :, 0] for name in sorted(batch.condition)]
+            for control in controls:
+                tokens = joined(tokens, pipe._pack_latents(control), 1)
+            control_ids = pipe._prepare_image_ids([control[:1] for control in controls])
+            ids = joined(ids, control_ids.expand(len(ids), -1, -1), 1)
         return {
             "hidden_states": tokens,
             "timestep": batch.time / 1000,

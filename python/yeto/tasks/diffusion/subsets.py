@@ -1,0 +1,166 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The settings of a group of files: from the flags, and from a dataset config."""
+
+import math
+from dataclasses import dataclass, replace
+from typing import Any
+
+from yeto.bridge.dataset_config import PATH_KEYS, DatasetConfig, caption_suffix
+from yeto.learner.options import Options
+from yeto.tasks.diffusion.findings import Findings
+
+# These settings concern the other trainer's caches and speed. Yeto reads a clip's frame rate.
+_WITHOUT_EFFECT = ("cache_", "num_workers", "prefetch_factor", "source_fps", "debug")
+_BUCKET_LIMITS = ("min_bucket_reso", "max_bucket_reso", "bucket_reso_steps", "bucket_no_upscale")
+_FACTORS = ("network_multiplier", "network_weight", "loss_multiplier", "scale", "num_frames")
+_EXTRACTIONS = ("head", "chunk", "slide", "uniform", "full")
+_FULL_FRAMES = 129  # musubi-tuner's default for max_frames.
+
+
+@dataclass(frozen=True)
+class Subset:
+    """Paths are names in a source's listing. Empty sizes and frames are those of the flags."""
+
+    folder: str | None = None
+    table: str | None = None
+    captions_file: str | None = None
+    mask_folders: tuple[str, ...] = ()
+    control_folders: tuple[str, ...] = ()
+    repeats: int | None = None  # None: by the folder's name.
+    is_regularization: bool | None = None  # None: by the folder's name.
+    caption: str = ""  # Of files without one.
+    caption_suffix: str = ""  # Of the caption files' names.
+    text_before: str = ""
+    text_after: str = ""
+    trigger: str | None = None
+    caption_dropout: float = 0
+    shuffles: bool = False
+    kept_tags: int = 0
+    flips: bool = False
+    alpha_mask: bool = False
+    sizes: tuple[tuple[int, int], ...] = ()
+    has_buckets: bool = True
+    frames: tuple[int, ...] = ()
+    extraction: str = "head"  # In musubi-tuner's terms.
+    frame_stride: int = 1
+    frame_sample: int = 1
+
+    def with_flags(self, options: Options) -> "Subset":
+        """A flag that is given overrides the config."""
+        return replace(
+            self,
+            trigger=options.trigger_word or self.trigger,
+            caption_dropout=0 if options.caption_dropout else self.caption_dropout,
+            shuffles=options.shuffle_caption or self.shuffles,
+            kept_tags=self.kept_tags if options.keep_tokens is None else options.keep_tokens,
+            flips=options.flip_aug or self.flips,
+            alpha_mask=options.alpha_mask or self.alpha_mask,
+            sizes=() if options.resolution or options.height else self.sizes,
+            frames=() if options.num_frames else self.frames,
+            extraction=self.extraction if options.frame_extraction == "head" else "head",
+        )
+
+
+class _Settings:
+    """Hands out checked values. What is left in `values` has not been used."""
+
+    def __init__(self, config: DatasetConfig, values: dict[str, Any]) -> None:
+        self._config, self.values = config, dict(values)
+
+    def take(self, keys: str, default: Any, least: float = 0, most: float = 100_000) -> Any:
+        """The value of one of these keys, which must have the type of `default`."""
+        for key in keys.split():
+            if (value := self.values.pop(key, None)) is not None:
+                return self._checked(key, value, type(default), least, most)
+        return default
+
+    def numbers(self, key: str, most: int) -> list[int]:
+        given = self.values.pop(key, [])
+        values = given if isinstance(given, list) else [given]
+        return [self._checked(key, one, int, 1, most) for one in values]
+
+    def _checked(self, key: str, value: Any, kind: type, least: float, most: float) -> Any:
+        is_number = kind in (int, float)
+        fits = type(value) is kind or (kind is float and type(value) is int)
+        if not fits or (is_number and not least <= value <= most):
+            name = {bool: "true or false", str: "text", int: "an integer", float: "a number"}[kind]
+            raise self._config.error(
+                f"{key} must be {name}" + f" from {least} to {most}" * is_number
+            )
+        return value
+
+
+def read_subsets(config: DatasetConfig, options: Options, findings: Findings) -> list[Subset]:
+    """Reports the settings that are not applied. Raises YetoError."""
+    out = []
+    for values in config.subsets:
+        settings = _Settings(config, values)
+        out.append(_subset(config, settings))
+        if settings.take("batch_size", 1) not in (1, options.micro_batch_size):
+            hint = "pass the same value as --micro-batch-size"
+            findings.warn("settings that need a flag", ["batch_size"], hint)
+        read = ("caption_extension", "caption_ext", *sum(PATH_KEYS.values(), ()))
+        for key, value in settings.values.items():
+            is_neutral = value == 1 if key in _FACTORS else not value
+            if is_neutral or key in read or key.startswith(_WITHOUT_EFFECT):
+                continue
+            if key in _BUCKET_LIMITS:
+                findings.note("settings replaced by Yeto's own buckets", [key])
+            else:
+                findings.warn("settings of the dataset config that are not applied", [key])
+    return out
+
+
+def _subset(config: DatasetConfig, settings: _Settings) -> Subset:
+    places, take = {role: config.places(settings.values, role) for role in PATH_KEYS}, settings.take
+    if len(places["folder"] + places["table"]) != 1:
+        keys = ", ".join(PATH_KEYS["folder"] + PATH_KEYS["table"])
+        raise config.error(f"each dataset or subset needs exactly one of {keys}")
+    sides = settings.numbers("resolution", 8192)
+    sizes = [(side, side) for side in sides]
+    if not config.is_job and len(sides) > 1:
+        if len(sides) > 2:
+            raise config.error("resolution must be a number or [width, height]")
+        sizes = [(sides[0], sides[1])]
+    frames, longest = settings.numbers("target_frames", 1024), take("max_frames", _FULL_FRAMES, 1)
+    if (extraction := take("frame_extraction", "head")) not in _EXTRACTIONS:
+        raise config.error(f"frame_extraction must be one of {', '.join(_EXTRACTIONS)}")
+    return Subset(
+        folder=next(iter(places["folder"]), None),
+        table=next(iter(places["table"]), None),
+        captions_file=next(iter(places["captions"]), None),
+        mask_folders=tuple(places["masks"]),
+        control_folders=tuple(places["controls"]),
+        repeats=take("num_repeats", 1),
+        is_regularization=take("is_reg", False),
+        caption=take("class_tokens default_caption", ""),
+        caption_suffix=caption_suffix(settings.values),
+        text_before=take("caption_prefix", ""),
+        text_after=take("caption_suffix", ""),
+        trigger=take("trigger_word", ""),
+        caption_dropout=take("caption_dropout_rate", 0.0, most=1),
+        shuffles=take("shuffle_caption shuffle_tokens", False),
+        kept_tags=take("keep_tokens", 0),
+        flips=take("flip_aug flip_x", False),
+        alpha_mask=take("alpha_mask", False),
+        sizes=tuple(sizes),
+        has_buckets=take("enable_bucket buckets", True),
+        frames=(longest,) if extraction == "full" else tuple(frames),
+        extraction=extraction,
+        frame_stride=take("frame_stride", 1, 1),
+        frame_sample=take("frame_sample", 1, 1),
+    )
+
+
+def size_flags(subset: Subset, multiple: int) -> dict[str, Any]:
+    """The options that give a subset's sizes, rounded to what the model takes."""
+
+    def rounded(side: float) -> int:
+        return max(1, round(side / multiple)) * multiple
+
+    if len(subset.sizes) == 1 and not subset.has_buckets:
+        return {"width": rounded(subset.sizes[0][0]), "height": rounded(subset.sizes[0][1])}
+    out: dict[str, Any] = {} if subset.has_buckets else {"bucket_by_shape": False}
+    if subset.sizes:
+        out["resolution"] = ",".join(str(rounded(math.sqrt(w * h))) for w, h in subset.sizes)
+    return out
