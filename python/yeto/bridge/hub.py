@@ -210,6 +210,14 @@ def _choose_split(splits: dict[str, list[str]], split: str, where: str) -> tuple
     return wanted, list(dict.fromkeys(splits[wanted]))
 
 
+def dataset_files(id: str, revision: str) -> tuple[str, list[str]]:
+    """A dataset's commit, and its files that are not hidden."""
+    with _guarded(f"{id}@{revision}" if revision else id):
+        info = HfApi().dataset_info(id, revision=revision or None)
+    names = (one.rfilename for one in info.siblings or [])
+    return str(info.sha), sorted(name for name in names if "/." not in f"/{name}")
+
+
 def resolve_media(
     id: str, revision: str, config: str, split: str
 ) -> tuple[str, list[str], list[str]]:

@@ -16,6 +16,7 @@ from yeto.learner.options import Options
 from yeto.learner.outage import retrying, retrying_hub
 from yeto.tasks.diffusion.cache import CacheFolder, key_of, with_progress
 from yeto.tasks.diffusion.media import TABLE_SUFFIXES
+from yeto.tasks.diffusion.tables import choose_split
 
 
 @dataclass
@@ -31,6 +32,7 @@ class Listing:
     config_name: str = ""
     unread: list[str] = field(default_factory=list)  # Files of other types.
     other_splits: list[str] = field(default_factory=list)
+    unassigned: list[str] = field(default_factory=list)  # In no split, although there are splits.
     revision: str | None = None
     downloads: CacheFolder | None = None  # Keeps them from `yeto data gc`.
 
@@ -73,15 +75,25 @@ def hub_listing(options: Options, place: str, config: str, split: str) -> Listin
 
     dataset, _, revision = place.removeprefix("hub:").partition("@")
     revision = options.recipe.get("data_revision", revision)
-    commit, names, others = retrying_hub(
-        lambda: hub.resolve_media(dataset, revision, config, split)
-    )
+    commit, every = retrying_hub(lambda: hub.dataset_files(dataset, revision))
+    out = Listing(dataset, "hub", commit, {}, revision=commit)
+    if options.recipe_version < 3 or any(map(hub.MEDIA_TABLE_NAME.search, every)):
+        found = retrying_hub(lambda: hub.resolve_media(dataset, commit, config, split))
+        _, names, out.other_splits = found
+    else:
+        every = [name for name in every if name.startswith(config)]
+        out.unread = [name for name in every if not MEDIA_NAME.search(name)]
+        parts = choose_split(list(filter(MEDIA_NAME.search, every)), split, place)
+        out.other_splits, out.unassigned = parts.other_splits, parts.unassigned
+        names = sorted(parts.chosen + parts.unassigned)
+
+    def fetch(name: str) -> Path:
+        return Path(retrying_hub(lambda: hub.fetch(dataset, commit, name))["path"])
+
     with ThreadPoolExecutor(8) as pool:
-        fetched = retrying_hub(
-            lambda: list(pool.map(lambda name: hub.fetch(dataset, commit, name), names))
-        )
-    paths = {name: Path(one["path"]) for name, one in zip(names, fetched, strict=True)}
-    return Listing(dataset, "hub", commit, paths, other_splits=others, revision=commit)
+        out.paths = dict(zip(names, pool.map(fetch, names), strict=True))
+    out.use_config({name: fetch(name) for name in out.unread if _is_top_toml(name)})
+    return out
 
 
 def bucket_listing(options: Options, url: str) -> Listing:

@@ -162,14 +162,15 @@ class Source:
     def _choose_split(self, wanted: str | None, text: str) -> list[str]:
         """Returns the files of the other splits."""
         listing = self._listing
-        others = listing.other_splits
+        others, unassigned = listing.other_splits, listing.unassigned
         if listing.kind != "hub" and self._has_roles and not (listing.named or listing.config):
             split = tables.choose_split(list(listing.paths), wanted, text)
-            self._unassigned, others = set(split.unassigned), list(split.other_splits)
-            if wanted in (None, "train"):  # kohya's users keep reg/ beside train/.
-                self._unassigned -= set(filter(is_regularization, split.unassigned))
+            others, unassigned = split.other_splits, split.unassigned
         elif listing.kind != "hub" and wanted not in (None, "train"):
             raise YetoError("E_CONFLICT", "this source has no splits", text, "remove split=")
+        self._unassigned = set(unassigned)
+        if wanted in (None, "train"):  # kohya's users keep reg/ beside train/.
+            self._unassigned -= set(filter(is_regularization, unassigned))
         self.findings.note("files of other splits, not read", others)
         return others
 
