@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from PIL import Image
 from s3_server import s3
 from test_diffusion_data import captions, distance, numbered_clip, numbers, png, read
+from tokenizers import Tokenizer
 
 from yeto._core import data
 from yeto.bridge.dataset_config import DatasetConfig
@@ -124,6 +125,16 @@ def test_what_could_change_the_result_is_named_and_strict_refuses_it(
     with pytest.raises(YetoError, match="--strict") as refused:
         check(diffusion_options(*flags, "--strict"))
     assert named in refused.value.where
+
+
+def test_captions_are_measured_with_a_tokenizer_in_the_form_of_sdxls(pipelines, tmp_path):
+    folder = shutil.copytree(pipelines("sd15"), tmp_path / "model") / "tokenizer"
+    Tokenizer.from_file(str(folder / "tokenizer.json")).model.save(str(folder))
+    (folder / "tokenizer.json").unlink()
+    write(tmp_path / "set", "1.png", texts={"1.txt": "long " * 35})
+    flags = folder.parent, tmp_path / "set", "--resolution=64"
+    assert "1.png (142 tokens)" in "".join(check(diffusion_options(*flags))["warnings"])
+    check(diffusion_options(*flags, "--strict", "--max-token-length=150"))
 
 
 def test_one_split_and_one_table_count_but_a_resumed_run_keeps_its_data(load, tmp_path):

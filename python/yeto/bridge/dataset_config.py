@@ -90,7 +90,7 @@ class DatasetConfig:
 
     def files(self) -> tuple[list[str], list[str]]:
         """The names of the files that are read, and of the other files in the named folders."""
-        used, others = {self.path.name}, set()
+        used, others = {self.path.name}, set[str]()
         for subset in self.subsets:
             suffix = caption_suffix(subset) or ".txt"
             for role in PATH_KEYS:

@@ -125,7 +125,7 @@ def _parse(url: str) -> dict[str, Any]:
     return {}
 
 
-METHODS = {
+METHODS: dict[str, Method] = {
     "parse": _parse,
     "check": _method("check"),
     "probe": _method("probe", "writes"),

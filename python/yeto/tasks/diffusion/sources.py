@@ -7,6 +7,7 @@ import posixpath
 import random
 import re
 import struct
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -101,7 +102,7 @@ class Source:
 
     def __init__(self, options: Options, text: str) -> None:
         self._options = options
-        word = data.find_media(os.fsencode(text))
+        word = _find_media(text)
         self.weight: float | None = word["weight"]
         self.repeat: int = word["repeat"]
         self.rows_max: int | None = word["rows"]
@@ -170,7 +171,7 @@ class Source:
             raise YetoError("E_CONFLICT", "this source has no splits", text, "remove split=")
         self._unassigned = set(unassigned)
         if wanted in (None, "train"):  # kohya's users keep reg/ beside train/.
-            self._unassigned -= set(filter(is_regularization, unassigned))
+            self._unassigned -= {name for name in unassigned if is_regularization(name)}
         self.findings.note("files of other splits, not read", others)
         return others
 
@@ -424,7 +425,7 @@ def local_subsets(options: Options) -> list[Subset]:
     for text in texts[texts[0] == "." :]:  # The planner's first --data is this placeholder.
         config = None
         with suppress(data.DataError):  # A plan needs no data.
-            word = data.find_media(os.fsencode(text))
+            word = _find_media(text)
             config = _listing(options, word, text).config if word["names"] else None
         out += read_subsets(config, options, Findings()) if config else [Subset()]
     return [one.with_flags(options) for one in out or [Subset()]]
@@ -437,6 +438,11 @@ def with_trigger(caption: str, trigger: str | None) -> str:
     if re.search(rf"(?<!\w){re.escape(trigger)}(?!\w)", caption):
         return caption
     return f"{trigger}, {caption}"
+
+
+def _find_media(text: str) -> dict[str, Any]:
+    os.environ.setdefault("YETO_PYTHON", sys.executable)  # It is started for a dataset config.
+    return data.find_media(os.fsencode(text))
 
 
 def _listing(options: Options, word: dict[str, Any], text: str) -> Listing:
