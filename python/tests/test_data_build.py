@@ -86,7 +86,9 @@ def test_a_run_of_the_first_release_keeps_its_masks_in_a_cache_of_its_own(recipe
     old, new = (json.loads(data.summary({**recipe, "recipe_version": v})) for v in ("1", "3"))
     assert old["cache"] != new["cache"] == data.build(recipe) and not new["found"]
     assert (old["tokens"], old["targets"]) == (new["tokens"], 3) and new["targets"] == 4
-    assert "does not train 1 tokens" in old["warnings"][0] and new["warnings"] == []
+    assert (
+        "does not train 1 tokens" in old["warnings"][-1] and new["warnings"] == old["warnings"][:-1]
+    )
 
 
 def test_the_cache_names_the_trained_tokens_that_end_generation(recipe, tmp_path):

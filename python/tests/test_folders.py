@@ -90,7 +90,7 @@ def test_what_a_picture_shows_is_not_a_split():
 
 def test_a_table_of_images_may_have_a_title_and_broken_rows(tmp_path):
     path, notes = tmp_path / "metadata.csv", []
-    path.write_text("My photos\n\nfile_name;caption\na.jpg;café, red\nb;c;d\ne.jpg;007\n", "utf-16")
+    path.write_text("My photos\n\nFile Name;caption\na.jpg;café, red\nb;c;d\ne.jpg;007\n", "utf-16")
     rows = dict(tables.read_table(path, ["file_name", "caption"], notes))
     assert rows[4] == {"file_name": "a.jpg", "caption": "café, red"} and rows[6]["caption"] == "007"
     assert "has 3 cells" in rows[5] and "the header is on line 3" in notes[0]

@@ -110,7 +110,7 @@ def test_only_a_stored_run_of_the_first_release_gets_its_recipe(tmp_path):
     def version(*flags):
         return saved_recipe_version(parse(["--model=m", "--data=d", *flags]))
 
-    assert version(f"--run-dir={tmp_path}") == 2
+    assert version(f"--run-dir={tmp_path}") == 3
     for pattern, wanted in (("cdee151/runs/*", 1), ("f520d8c/runs/sft.*", 2)):
         (run,) = Path(__file__).parent.glob(pattern)
         assert version(f"--run-dir={run}", f"--out-dir={tmp_path}") == wanted

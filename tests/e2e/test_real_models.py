@@ -5,17 +5,21 @@ import json
 
 import pytest
 import torch
-from chat_fixtures import talk, write_rows
-from family_fixtures import make_published, open_published
 from peft import PeftModel
 from safetensors.torch import load_file
 from test_islands import RunOf, islands
 from test_rl_distillation_real import download
-from test_stop_rows import FLAGS, make_untrained, stop_probability
 from transformers import AutoModelForCausalLM, AutoTokenizer
+
+# isort: split
+# test_islands has put these on the path.
+from chat_fixtures import talk, write_rows
+from family_fixtures import make_published, open_published
+from test_stop_rows import FLAGS, make_untrained, stop_probability
 
 __all__ = ["islands"]  # a fixture
 pytestmark = pytest.mark.slow(reason="launches with PyTorch, and downloads 1.3 GB")
+AVERAGE = "--outer=direct"  # Outer momentum overshoots in runs this short, at rates this high.
 QUESTIONS = [f"Describe {thing}." for thing in ("Rome", "a cat", "rain", "tea", "the moon")]
 
 
@@ -42,7 +46,7 @@ def test_a_published_model_trains_merges_and_stops(islands, name):
         pairs = [{"prompt": one, "completion": " No."} for one in (*questions, "long " * 1400)]
         rows.write_text("\n".join(map(json.dumps, pairs)))
     flags = "--local-steps=8 --lr=2e-3 --warmup=0 --schedule=constant --micro-batch-size=1"
-    said = train(islands, base, rows, *flags.split())
+    said = train(islands, base, rows, *flags.split(), AVERAGE)
     assert ("--seq-len 1024" in said) == name.endswith("gpt2") and "never learned" not in said
     assert islands("merge", "--adapter=out", "--out=merged", "--dtype=fp32").returncode == 0
 
@@ -63,7 +67,7 @@ def test_a_published_model_trains_merges_and_stops(islands, name):
         (
             False,
             "2*local:1xcpu",
-            "--exchange=weights --lockstep --sync-interval-steps=4 --fragments=2",
+            f"{AVERAGE} --exchange=weights --lockstep --sync-interval-steps=4 --fragments=2",
         ),
         (True, "local:2xcpu", "--ranks=2 --shard=fsdp --dtype=bf16 --gradient-checkpointing=on"),
     ],

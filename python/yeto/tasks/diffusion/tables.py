@@ -14,6 +14,7 @@ from typing import Any
 from yeto._core import data
 from yeto.errors import YetoError, first_line
 from yeto.json_text import parse_json
+from yeto.text.table_layout import name_key
 
 TEXT_TABLE_BYTES_MAX = 1 << 30
 _UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
@@ -52,16 +53,27 @@ def read_table(
         yield from read_rows(path)
         return
     os.environ.setdefault("YETO_PYTHON", sys.executable)
+    names = list(known)
     try:
-        rows, found = data.read_table(os.fsencode(path), list(known))
+        rows, found = data.read_table(os.fsencode(path), names)
     except data.DataError as error:
         raise YetoError(error.code, error.what, error.where, error.hint) from None
-    notes += found
+    notes += found + [f"{path.name} has no rows"] * (not rows)
+    spellings = {name_key(name): name for name in names}
     for number, text, problem in rows:
         try:
-            yield number, problem or parse_json(text)
+            problem = problem.partition(", or pass --lossy")[0]  # Diffusion lacks that flag.
+            yield number, problem or _respelled(parse_json(text), names, spellings)
         except ValueError as error:  # Python limits the digits of an integer.
             yield number, first_line(error)
+
+
+def _respelled(row: dict[str, Any], known: list[str], spellings: dict[str, str]) -> dict[str, Any]:
+    """A heading such as "File Name" becomes file_name, unless that column exists too."""
+    for name in list(row):
+        if name not in known and (usual := spellings.get(name_key(name), name)) not in row:
+            row[usual] = row.pop(name)
+    return row
 
 
 def _suits_row_reader(path: Path) -> bool:

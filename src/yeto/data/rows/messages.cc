@@ -169,7 +169,9 @@ std::optional<std::string_view> Normaliser::answer_text(const Field& found) {
   const JsonValue record = is_list ? value.first() : value;
   const bool is_message = (record.find("role") && record.find("content")) ||
                           (record.find("from") && record.find("value"));
-  const bool is_json = record.is(JsonKind::kObject) || (is_list && value.size() == 0);
+  // An extraction may find nothing, but an empty completion is a list of no messages.
+  const bool found_nothing = is_list && value.size() == 0 && found.name != "completion";
+  const bool is_json = record.is(JsonKind::kObject) || found_nothing;
   if (!recipe_.version_3 || !is_json || is_message) {
     return scalar_text(value);
   }
