@@ -29,6 +29,7 @@ def recipe_of(model: Islands, cell: Cell) -> SimpleNamespace:
         max_steps=STEPS,
         max_tokens=0,
         data_tokens=0,
+        expert_rank=0,
         tensors=[
             DECAYS * (value.dim() > 2) + MUON * (cell.optimizer == "muon" and "_proj." in name)
             for name, value in model.values.items()

@@ -190,6 +190,10 @@ void bind_flags(nb::module_& module) {
   flags.def("broken_rule", &broken_rule, nb::arg("groups"), nb::arg("flags"), nb::arg("facts"));
   flags.def("choose_trainer", &chosen_trainer, nb::arg("flags"), nb::arg("facts"));
   flags.def("rollout_engine", &config::rollout_engine, nb::arg("flag"), nb::arg("device"));
+  flags.def(
+      "expert_rank",
+      [](const config::Facts& texts) { return config::expert_rank(launch_values(texts)); },
+      nb::arg("flags"));
   flags.def("rules", &rule_rows);
 }
 

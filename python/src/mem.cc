@@ -51,6 +51,8 @@ void bind_mem(nb::module_& parent) {
       .def_rw("full", &TrainShape::full)
       .def_rw("nf4", &TrainShape::nf4)
       .def_rw("lora_r", &TrainShape::lora_r)
+      .def_rw("expert_r", &TrainShape::expert_r)
+      .def_rw("nf4_experts", &TrainShape::nf4_experts)
       .def_rw("attention_only", &TrainShape::attention_only)
       .def_rw("f32_adapter", &TrainShape::f32_adapter)
       .def_rw("seq_len", &TrainShape::seq_len)

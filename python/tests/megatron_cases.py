@@ -108,6 +108,21 @@ def same_as_torch(flags, tolerance="2e-5"):
     ranks.gather(None)
 
 
+def adapts_grouped_experts(flags):
+    """Transformer Engine cannot run here, so a layer with its signature has experts 1 to 3."""
+    from yeto.backends.megatron.lora import _adapt_experts
+
+    wrapper = start(flags)[0].parameters().base.model.layers[0].mlp.experts
+    wrapper.lora_B["default"].weight.data.normal_()
+    layer, x = torch.nn.Module(), torch.randn(3, wrapper.in_features)
+    layer.forward = lambda rows, _counts: (torch.zeros(len(rows), wrapper.out_features), None)
+    mlp = SimpleNamespace(experts=SimpleNamespace(linear_fc2=layer), local_expert_indices=[1, 2, 3])
+    _adapt_experts(mlp, "linear_fc2", wrapper)
+    b, a, scale = wrapper.get_delta_factors("default")
+    wanted = scale * (b @ a)[[1, 1, 3]] @ x[..., None]
+    torch.testing.assert_close(layer(x, [2, 0, 1])[0], wanted[..., 0])
+
+
 def reads_its_share(flags, most):
     """`most` is the largest share of the checkpoint's values that a rank may read for its model."""
     honest, read = Checkpoint.read_into, []

@@ -128,7 +128,8 @@ def test_an_adapter_on_other_layers_is_not_completed(base):
 def test_other_targets_are_all_reached_and_open_in_peft(base, tmp_path, family, flags):
     adapted, saved = delivered(base(family), tmp_path, *flags)
     expect_same_logits(adapted.model, with_adapter(base(family), saved))
-    assert not [name for name in adapted.names if ".experts." in name]
+    if "all-linear" not in flags:
+        assert not [name for name in adapted.names if ".experts." in name]
     adapted.model(input_ids=torch.tensor(HELDOUT[:1]), use_cache=False).logits.sum().backward()
     assert all(tensor.grad is not None and tensor.grad.any() for tensor in adapted.tensors)
 

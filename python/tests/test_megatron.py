@@ -224,6 +224,10 @@ def test_a_snapshot_resumes_under_other_layouts_and_the_result_loads(
 
 
 # Not "llama": its unused `sliding_window` still cuts the cache when Transformers generates.
+def test_the_grouped_layers_of_transformer_engine_get_the_experts_adapter(run, line):
+    run("adapts_grouped_experts", line("qwen3_moe", LORA, EP, "--lora-expert-r=2"))
+
+
 @rows(row("qwen3", LORA, PP), row("qwen3_moe", FULL, TP, EP), row("qwen3", FULL, DP))
 def test_scores_samples_and_the_best_version_equal_the_torch_backend(
     run, line, tmp_path, name, flags

@@ -166,7 +166,7 @@ def test_a_step_that_is_not_finite_on_one_rank_changes_none(
 @pytest.mark.parametrize(
     "more, code, part",
     [
-        (["--base-quantization", "nf4"], "E_CONFLICT", "cannot shard 4-bit"),
+        (["--base-quantization", "nf4"], "E_CONFLICT", "--ranks N"),
         ([], "E_CONFLICT", "--ranks N"),
     ],
 )

@@ -85,7 +85,7 @@ def run_gradients(on_gradient, **changes):
     schedule = SimpleNamespace(kind="constant", warmup=0, least=0, decay=0)
     recipe = SimpleNamespace(
         micro_batch=2, batch=25, lr=0.1, beta1=0.9, beta2=0.95, weight_decay=0.0, clip=1e9,
-        schedule=schedule, warmup_steps=0, max_steps=30, max_tokens=0, data_tokens=0,
+        schedule=schedule, warmup_steps=0, max_steps=30, max_tokens=0, data_tokens=0, expert_rank=0,
         tensors=[0, 0],
     )  # fmt: skip
     settings = {"seed": 1, "codec": "f32", "recipe": recipe, "jitter": 0.1, "preemptions": []}

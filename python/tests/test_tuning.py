@@ -197,7 +197,7 @@ def test_a_padded_embedding_keeps_its_rows(tmp_path: Path) -> None:
     assert adapted.base.get_input_embeddings().weight.shape[0] == 320
 
 
-def test_experts_take_no_adapter(tmp_path: Path) -> None:
+def test_experts_are_not_named_in_the_targets(tmp_path: Path) -> None:
     folder = make_family(tmp_path / "m", "mixtral")
     for flags in ((), ("--dora",)):
         with pytest.raises(YetoError, match="matches no linear layer") as caught:

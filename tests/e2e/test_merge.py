@@ -28,7 +28,7 @@ from test_families import provenance  # noqa: E402
 
 IDS = torch.arange(40, 70)[None]
 FAMILIES = ["llama", "qwen2", "qwen3", "gemma2", "gemma3_text", "gpt2", "mixtral", "qwen3_moe"]
-# Experts are fused tensors, which take no adapter that could be merged.
+# Adapters of experts are in python/tests/test_experts.py.
 ATTENTION = {"target_modules": ["q_proj", "k_proj", "v_proj", "o_proj"]}
 FORMS: dict[str, dict[str, Any]] = {
     "lora": {},

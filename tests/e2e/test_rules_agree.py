@@ -50,6 +50,7 @@ FLEETS = """--gpu=aws:8xa100 --gpu=aws:8xh100,aws:4xl40s --gpu=aws:1xl4 --gpu=aw
 --gpu=local:8xh100 --gpu=local:2xa100,local:1xcpu --gpu=local:4xcpu --gpu=aws:8xh100|aws:8xa100
 --gpu=local:4xh100[backend=megatron,tp=2] --gpu=aws:2x8xh100 --gpu=local:3xh100""".split()
 ANY_FLAGS = """tuning=full tuning=full dora rslora untie base-quantization=nf4 train-modules=lm_head
+lora-expert-r=2
 shard=fsdp shard=ddp optimizer=sgd optimizer=muon optimizer=adamw-8bit dtype=fp16 dtype=fp32
 dtype=bf16 kernel-backend=liger attention-backend=flex attention-backend=flash-attn-2 lora-r=3
 island-backend=megatron island-backend=megatron island-backend=fsdp tensor-parallel=2

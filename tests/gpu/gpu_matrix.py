@@ -21,9 +21,11 @@ class Case:
     model: str
     gb: int
     flags: str = ""
+    ranks: int = RANKS
 
     def __str__(self):
-        return f"{self.model} on {self.gb} GB {self.flags.replace(LONG_RL, 'RL')}".strip()
+        count = "" if self.ranks == RANKS else f"{self.ranks} x "
+        return f"{self.model} on {count}{self.gb} GB {self.flags.replace(LONG_RL, 'RL')}".strip()
 
 
 def _cases():
@@ -42,6 +44,8 @@ def _cases():
         yield from (Case("llama-70b", gb, NF4), Case("qwen3-30b-a3b", gb))
         for model in ("flux", "wan"):
             yield Case(model, gb, f"{DIFFUSION} {NF4}" if gb == 24 else DIFFUSION)
+    yield from (Case("qwen3-30b-a3b", 24, NF4, ranks=1), Case("llama-70b", 40, NF4, ranks=2))
+    yield Case("llama-70b", 40, NF4, ranks=1)
     split = f"{FULL} --island-backend=megatron --tensor-parallel=2"
     for backend in ("native", "miles"):
         yield Case("qwen3-8b", 80, f"{LONG_RL} {split} --rl-backend={backend}")
@@ -51,7 +55,7 @@ CASES = list(_cases())
 # The planner refuses these. Each is traced on a larger GPU.
 TOO_LARGE = {
     *(case for case in CASES if FULL in case.flags and case.gb == 24),
-    *(Case("llama-70b", gb, NF4) for gb in (24, 40)),
+    Case("llama-70b", 40, NF4, ranks=1),
     Case("wan", 40, DIFFUSION),
 }
 
@@ -117,11 +121,13 @@ def layout_flags(plan):
 @cache
 def run(case, folder):
     (model, data), flags = prepare(case, folder), case.flags.split()
-    plan = yeto(folder, "shape", f"--gpu=ssh:{RANKS}x{GPUS[case.gb]}", f"--model={model}", *flags)
+    plan = yeto(
+        folder, "shape", f"--gpu=ssh:{case.ranks}x{GPUS[case.gb]}", f"--model={model}", *flags
+    )
     if not plan["launch_argv"]:
         return Result(case, plan, None)
     flags += layout_flags(plan)
     # A sample for each rank. With FSDP a second pass needs more, since the gradients exist by then.
-    samples = RANKS // int(flag_value(flags, "--tensor-parallel") or 1) * (1 + (FULL in flags))
+    samples = case.ranks // int(flag_value(flags, "--tensor-parallel") or 1) * (1 + (FULL in flags))
     groups = max(1, samples // 2), 2, 1024, 8192
-    return Result(case, plan, trace(model, case.gb, [*flags, *data], groups))
+    return Result(case, plan, trace(model, case.gb, [*flags, *data], groups, case.ranks))

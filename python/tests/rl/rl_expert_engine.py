@@ -24,7 +24,7 @@ async def check(python, folder):
     base = make_published(folder / "base", "qwen3_moe", **SHAPE)
     versions = []
     for number, targets in enumerate(["auto", "all-linear", "q_proj,v_proj"]):
-        trained = load(base, "--lora-r", "4", "--lora-targets", targets)
+        trained = load(base, "--lora-r", "4", "--lora-targets", targets, "--lora-expert-r=0")
         stir(trained)
         trained.model.save_pretrained(folder / targets, save_embedding_layers=False)
         versions.append(version_of(folder / targets, number, base))

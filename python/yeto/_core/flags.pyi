@@ -33,6 +33,7 @@ def choose_trainer(
 ) -> tuple[str, str, str, tuple[str, str, str] | None]:
     """The fields of `TrainerChoice` in trainer_choice.h."""
 
+def expert_rank(flags: dict[str, str]) -> int: ...
 def rollout_engine(flag: str, device: str) -> str: ...
 def rules() -> list[tuple[str, str, str, str, str]]:
     """`of`, `when`, `needs`, `what` and `hint` of each row."""

@@ -13,6 +13,8 @@ class TrainShape:
     full: bool
     nf4: bool
     lora_r: float
+    expert_r: float
+    nf4_experts: bool
     attention_only: bool
     f32_adapter: bool
     seq_len: float

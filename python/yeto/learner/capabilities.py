@@ -38,6 +38,11 @@ def trainer_of(options: Options, facts: dict[str, str]) -> tuple[str, str, str]:
     return framework, backend, reason
 
 
+def expert_rank(options: Options) -> int:
+    """The LoRA rank of each expert, if the model has any, that --lora-expert-r stands for."""
+    return table.expert_rank(_texts(options) | {"recipe_version": str(options.recipe_version)})
+
+
 def limits_of(trainer: str, prefix: str = "") -> dict[str, list[Any]]:
     """The values that a trainer supports, as in `Trainer.supports`, for the flags whose rule is a
     plain list. With the prefix "model.", the same for the keys of config.json."""

@@ -272,7 +272,7 @@ def trainer_state_in(state: State, names: Sequence[str], rank: int) -> TrainerSt
         raise YetoError(
             "E_DAMAGED",
             f"the snapshot's tensors do not match the model's, starting with {odd[0]}",
-            hint="resume with the same model, --tuning and --lora-targets",
+            hint="resume with the same model, --tuning, --lora-targets and --lora-expert-r",
         )
     generators = state.tensors.get(f"rng-{rank}.bin", {})
     return TrainerState(parameters, state.tensors.get(MOMENTS), state.facts, generators)
@@ -282,7 +282,7 @@ def _compare(before: dict[str, Any], now: dict[str, Any], path: Path) -> None:
     """Refuses to go on with another recipe, and names each difference with its reason."""
     from yeto._core import recipe_changes
 
-    unset = {"global_batch_size": None}  # It is recorded only when it is given.
+    unset = {"global_batch_size": None, "lora_expert_r": None}  # Recorded only when given.
     changed = recipe_changes(json.dumps(unset | before), json.dumps(unset | now))
     if changed:
         raise YetoError(

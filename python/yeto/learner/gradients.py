@@ -3,9 +3,10 @@
 
 from dataclasses import dataclass
 
+from yeto.learner.capabilities import expert_rank
 from yeto.learner.options import Options
 from yeto.learner.schedule import Curve
-from yeto.learner.trainer import Trainer
+from yeto.learner.trainer import TensorRole, Trainer
 
 
 @dataclass(frozen=True)
@@ -24,11 +25,19 @@ class OptimizerRecipe:
     max_steps: int
     max_tokens: int
     data_tokens: int
-    tensors: list[int]  # For each tensor, 1 for weight decay plus 2 for Muon.
+    tensors: list[int]  # For each tensor, the bits of `wire::Training`.
+    expert_rank: int = 0
+
+
+def _bits(role: TensorRole, muon: bool) -> int:
+    experts = 0 if role.expert_axis is None else 4 << role.expert_axis
+    return role.decays + 2 * (muon and role.is_hidden) + experts
 
 
 def optimizer_recipe(options: Options, trainer: Trainer) -> OptimizerRecipe:
     training, muon = trainer.data.training, options.optimizer == "muon"
+    roles = trainer.tensor_roles()
+    has_experts = any(role.expert_axis is not None for role in roles)
     return OptimizerRecipe(
         micro_batch=training.size.sequences,
         batch=training.batch,
@@ -42,5 +51,6 @@ def optimizer_recipe(options: Options, trainer: Trainer) -> OptimizerRecipe:
         max_steps=options.local_steps or 0,
         max_tokens=options.tokens or 0,
         data_tokens=training.data_tokens or 0,
-        tensors=[role.decays + 2 * (muon and role.is_hidden) for role in trainer.tensor_roles()],
+        tensors=[_bits(role, muon) for role in roles],
+        expert_rank=expert_rank(options) if has_experts else 0,
     )

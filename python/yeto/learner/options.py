@@ -122,7 +122,7 @@ class Options(_Values):
         if flag.is_diffusion and flag.name not in _FIRST_DIFFUSION_FLAGS:
             value = getattr(self, flag.name)
             return self.is_diffusion and value is not None and value is not False
-        if flag.name in ("global_batch_size", "lr_scale"):
+        if flag.name in ("global_batch_size", "lr_scale", "lora_expert_r"):
             return getattr(self, flag.name) is not None
         return (self.is_rl or not flag.is_rl) and (self.is_diffusion or not flag.is_diffusion)
 

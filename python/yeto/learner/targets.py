@@ -53,6 +53,11 @@ def is_plain(name: str) -> bool:
     return name.rsplit(".", 1)[-1] not in HEADS | ROUTERS
 
 
+def quantizes_experts(recipe_version: int) -> bool:
+    """Whether NF4 includes the experts. Earlier runs resume on the base that they began with."""
+    return recipe_version >= 3
+
+
 def matches(suffixes: Iterable[str], name: str) -> bool:
     """Whether PEFT selects the module `name` for these target modules."""
     return f".{name}".endswith(tuple(f".{suffix}" for suffix in suffixes))
@@ -87,7 +92,7 @@ def _no_match(flag: str, missing: set[str], counts: Mapping[str, int], experts: 
     what = f"{', '.join(sorted(missing))} of " if missing else ""
     hint = "choose among these, or use all-linear"
     if experts:
-        hint += "; fused MoE experts cannot have an adapter"
+        hint += "; fused MoE experts cannot have an adapter by this flag: see --lora-expert-r"
     return YetoError(
         "E_MODEL",
         f"{what}--lora-targets {flag} matches no linear layer of the model",

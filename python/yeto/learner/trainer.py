@@ -50,6 +50,7 @@ class TensorRole:
 
     decays: bool  # Weight decay applies to matrices, but not to embeddings.
     is_hidden: bool  # Muon updates it: a matrix of a hidden layer, or a LoRA factor.
+    expert_axis: int | None = None  # Of a LoRA factor of fused experts: 0 for A, 1 for B.
 
 
 @dataclass(frozen=True)

@@ -31,6 +31,7 @@ class Case:
 
 
 _BITSANDBYTES = "bitsandbytes", "qlora"
+_NF4 = "--base-quantization nf4"
 CASES = [
     Case("fp32", "fp32", "--packing off"),
     Case("bf16", "bf16", "--packing off"),
@@ -42,7 +43,8 @@ CASES = [
     Case("attention sinks", "half", "--packing on", model="gpt_oss"),
     Case("gated delta rule", "half", "--packing on", model="qwen3_5_text"),
     Case("Mamba-2", "half", "--packing on", model="granitemoehybrid"),
-    Case("NF4", "half", "--base-quantization nf4", cuda_package=_BITSANDBYTES),
+    Case("NF4", "half", _NF4, cuda_package=_BITSANDBYTES),
+    Case("NF4, experts", "fp32", _NF4, model="qwen3_moe", cuda_package=_BITSANDBYTES),
     Case("full tuning", "half", "--tuning full"),
     Case("AdamW", "fp32", "--optimizer adamw"),
     Case(
@@ -68,6 +70,7 @@ CASES = [
     ),
     Case("DDP", "half", "--shard ddp", ranks=2),
     Case("FSDP, LoRA", "half", "--shard fsdp", ranks=2),
+    Case("FSDP, NF4", "half", f"--shard fsdp {_NF4}", ranks=2, cuda_package=_BITSANDBYTES),
     Case("FSDP, full tuning", "half", "--shard fsdp --tuning full", ranks=2),
     Case("FSDP, experts", "fp32", "--shard fsdp", model="qwen3_moe", ranks=2),
 ]

@@ -12,6 +12,7 @@ from torch.nn import functional
 from yeto import _core
 from yeto.learner.batches import Step
 from yeto.learner.options import Options
+from yeto.tasks.causal_lm import experts
 
 
 class Reference:
@@ -65,11 +66,12 @@ class Reference:
 def _with_adapter(model: Any, options: Options, adapter: Mapping[str, torch.Tensor]) -> Any:
     from peft import LoraConfig, get_peft_model, set_peft_model_state_dict
 
-    targets = sorted(
-        {name.removeprefix("base_model.model.").partition(".lora_")[0] for name in adapter}
-    )
+    layers = {name.removeprefix("base_model.model.").partition(".lora_")[0] for name in adapter}
     config = LoraConfig(
-        r=options.lora_r, lora_alpha=int(options.lora_alpha), target_modules=targets
+        r=options.lora_r,
+        lora_alpha=int(options.lora_alpha),
+        target_modules=sorted(name for name in layers if ".experts" not in name),
+        **experts.lora_settings(model, options),
     )
     adapted = get_peft_model(model, config)
     set_peft_model_state_dict(adapted, dict(adapter))
@@ -78,8 +80,10 @@ def _with_adapter(model: Any, options: Options, adapter: Mapping[str, torch.Tens
 
 def _round_to_nf4(blocks: torch.nn.Module, doubled: bool) -> None:
     """With the native codec, which shares no code with the layers that the learner trains on."""
-    for layer in blocks.modules():
-        if isinstance(layer, torch.nn.Linear):
-            packed = _core.nf4_quantize(layer.weight.detach().flatten().numpy(), doubled)
-            values = _core.nf4_dequantize(*packed, layer.weight.numel())
-            layer.weight.data = torch.tensor(values).view_as(layer.weight)
+    matrices = [one.weight.data for one in blocks.modules() if isinstance(one, torch.nn.Linear)]
+    for module in blocks.modules():
+        for name in experts.weight_names(module):
+            matrices += getattr(module, name).data.view(-1, module.down_proj[0].numel()).unbind()
+    for matrix in matrices:
+        packed = _core.nf4_quantize(matrix.flatten().numpy(), doubled)
+        matrix.copy_(torch.tensor(_core.nf4_dequantize(*packed, matrix.numel())).view_as(matrix))

@@ -361,7 +361,7 @@ constexpr Kind kKinds[] = {
     {R"({"peft_type": "IA3"})", "of type \"IA3\""},
     {R"({"peft_type": "LORA", "init_lora_weights": "pissa_niter_4"})", "pissa_niter_4"},
     {R"({"peft_type": "LORA", "init_lora_weights": "olora"})", "initialization changed the base"},
-    {R"({"peft_type": "LORA", "target_parameters": ["experts.w"]})", "fused expert tensors"},
+    {R"({"peft_type": "LORA", "target_parameters": ["experts.w"]})", "the parameter experts.w"},
     {R"({"peft_type": "LORA", "layer_replication": [[0, 2]]})", "layer_replication"},
     {R"({"peft_type": "LORA", "alpha_pattern": {"(": 1}})", "configuration is invalid"},
     {"[]", "configuration is invalid"},
@@ -391,7 +391,7 @@ TEST_F(MergeTest, TwoAdaptersOnAModuleAreRefused) {
   EXPECT_NE(refusal().what.find("LoRA matrix B is missing"), std::string::npos);
 }
 
-TEST_F(MergeTest, DoraOnExpertsAndLoraOnFusedOnesAreRefused) {
+TEST_F(MergeTest, DoraOnExpertsAndPlainLoraOnAStackAreRefused) {
   const std::string module = "model.layers.0.mlp.experts.0.up_proj";
   model_.push_back(random_tensor(module + ".weight", {kWide, kHidden}));
   put_base();
@@ -405,7 +405,7 @@ TEST_F(MergeTest, DoraOnExpertsAndLoraOnFusedOnesAreRefused) {
   EXPECT_EQ(refusal().what, "DoRA on experts cannot be merged");
   model_.back().shape = {2, kWide / 2, kHidden};
   put_base();
-  EXPECT_EQ(refusal().what, "LoRA on fused expert tensors cannot be merged");
+  EXPECT_EQ(refusal().what, "only linear layers, embeddings and fused experts can be merged");
 }
 
 TEST_F(MergeTest, TheRuleForTiedTensorsDecides) {

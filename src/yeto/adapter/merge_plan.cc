@@ -6,6 +6,7 @@
 #include <map>
 #include <set>
 
+#include "yeto/adapter/expert_plan.h"
 #include "yeto/adapter/tensor_names.h"
 #include "yeto/base/format.h"
 #include "yeto/tensor/values.h"
@@ -62,11 +63,18 @@ class Planner {
     transposed_layers_ = layers_are_transposed();
     YETO_TRY(settle_tie());
     YETO_TRY(place_all());
+    YETO_TRY(place_experts(adapter_, config_, [&](const std::string& name) {
+      const std::optional<std::size_t> home = home_of(name);
+      return home ? &plan_.tensors[*home] : nullptr;
+    }));
     YETO_TRY(check_vocabulary());
     for (MergedTensor& tensor : plan_.tensors) {
       if (rules_.nf4 && tensor.info.shape.size() == 2 && is_weight_dtype(tensor.info.dtype) &&
           is_quantized_in_training(canonical(tensor.info.name), !tensor.changes.empty())) {
         tensor.nf4 = rules_.nf4;
+      }
+      if (rules_.nf4 && rules_.nf4_experts) {
+        YETO_TRY(quantize_experts(config_, *rules_.nf4, tensor));
       }
       if (rules_.dtype && is_weight_dtype(tensor.info.dtype)) {
         tensor.info.dtype = *rules_.dtype;
@@ -102,7 +110,7 @@ class Planner {
       // Text never reaches the adapters of a tower, so it is no loss if its names are not known.
       if (!home_of(name) && is_outside_text_model(canonical(name)) && is_idle(factors)) {
         ++plan_.skipped;
-      } else {
+      } else if (factors.parameter.empty()) {
         trained_[name].factors = &factors;
       }
     }
@@ -354,8 +362,7 @@ class Planner {
   Result<bool> orientation(const TensorInfo& info, const LoraFactors& factors) const {
     const bool expert = factors.module.find(".experts") != std::string::npos;
     if (info.shape.size() != 2) {
-      return misfit(info, expert ? "LoRA on fused expert tensors cannot be merged"
-                                 : "only linear layers and embeddings can be merged");
+      return misfit(info, "only linear layers, embeddings and fused experts can be merged");
     }
     if (expert && factors.magnitude) {
       return misfit(info, "DoRA on experts cannot be merged");

@@ -25,11 +25,16 @@ struct MergeRules {
   TiedRule tied = TiedRule::kUntie;
   std::optional<bool> nf4;  // merge into what NF4 makes of the base; whether its scales are packed
   bool allow_unchanged = false;
+  bool nf4_experts = false;  // `nf4` includes the routed experts.
 };
 
 struct Change {
   const LoraFactors* factors = nullptr;
   bool transposed = false;  // the tensor is [in, out]
+  // Where the files have a tensor for each expert: its number, and the row of the fused weight at
+  // which this tensor begins.
+  std::uint64_t expert = 0;
+  std::uint64_t first_row = 0;
 };
 
 struct MergedTensor {
@@ -40,6 +45,7 @@ struct MergedTensor {
   const TokenRows* token_rows = nullptr;
   std::vector<Change> changes;
   std::optional<bool> nf4;
+  std::uint64_t nf4_parts = 1;  // So many equal runs of its values were quantized separately.
 };
 
 struct MergePlan {

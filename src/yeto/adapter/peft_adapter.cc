@@ -65,8 +65,27 @@ Key parse_key(std::string_view name) {
   return key;
 }
 
+bool is_fused_experts(std::string_view module) { return module.ends_with(".experts"); }
+
 bool have_equal_values(const weights::TensorRef& a, const weights::TensorRef& b) {
   return a.info->shape == b.info->shape && std::ranges::equal(a.bytes(), b.bytes());
+}
+
+bool is_target_parameter(const PeftConfig& config, const std::string& name) {
+  return std::ranges::any_of(config.target_parameters, [&](const std::string& target) {
+    return ("." + name).ends_with("." + target);
+  });
+}
+
+// PEFT wraps a module of experts once for each of its targeted weights, the last one outermost.
+// Empty if the configuration has none for this wrapper.
+std::string expert_parameter(const PeftConfig& config, const std::string& module, bool is_inner) {
+  for (const char* name : {"down_proj", "gate_up_proj", "up_proj"}) {
+    if (is_target_parameter(config, module + "." + name) && !std::exchange(is_inner, false)) {
+      return name;
+    }
+  }
+  return "";
 }
 
 class Sorter {
@@ -94,7 +113,7 @@ class Sorter {
                  : refuse("a tensor appears more than once, with different values", key.place,
                           "save only one adapter, with PEFT's save_pretrained");
     }
-    Found& found = modules_[key.place];
+    Found& found = modules_[{key.place, key.of_base && is_fused_experts(key.place)}];
     std::optional<weights::TensorRef>& place = key.role == Role::kA   ? found.a
                                                : key.role == Role::kB ? found.b
                                                                       : found.magnitude;
@@ -111,7 +130,8 @@ class Sorter {
 
   Result<PeftAdapter> finish(PeftConfig config) && {
     PeftAdapter out;
-    for (auto& [module, found] : modules_) {
+    for (auto& [place, found] : modules_) {
+      const auto& [module, is_inner] = place;
       if (!found.a || !found.b) {
         return refuse(strf("the LoRA matrix {} is missing", found.a ? "B" : "A"), module);
       }
@@ -124,10 +144,11 @@ class Sorter {
                                  b[0] * dtype_bytes(found.magnitude->info->dtype)) {
         return refuse("the DoRA magnitude vector does not have one value per output", module);
       }
-      YETO_ASSIGN(const float scale, scale_of(config, module, a[0]));
+      LoraFactors factors{module, *found.a, *found.b, found.magnitude, found.embedding};
+      YETO_TRY(is_fused_experts(module) ? count_experts(config, is_inner, factors) : Unit{});
+      YETO_ASSIGN(factors.scale, scale_of(config, factors));
       YETO_TRY(check_dora(config, module, found.magnitude.has_value()));
-      out.factors.push_back({module, std::move(*found.a), std::move(*found.b),
-                             std::move(found.magnitude), found.embedding, scale});
+      out.factors.push_back(std::move(factors));
     }
     for (const auto& [tensor, values] : base_copies_) {
       out.copies.push_back({tensor, values, true});
@@ -154,15 +175,35 @@ class Sorter {
     bool embedding = false;
   };
 
+  Status count_experts(const PeftConfig& config, bool is_inner, LoraFactors& factors) const {
+    factors.parameter = expert_parameter(config, factors.module, is_inner);
+    if (factors.parameter.empty()) {
+      return contradiction("leaves out experts that have LoRA matrices (target_parameters)",
+                           factors.module);
+    }
+    const std::string name = factors.module + "." + factors.parameter;
+    const std::uint64_t rank = config.settings_of(name).rank.value_or(0);
+    if (rank == 0 || factors.rank() % rank != 0) {
+      return contradiction(
+          strf("gives each expert rank {}, but together they have {}", rank, factors.rank()), name);
+    }
+    factors.experts = factors.rank() / rank;
+    return factors.magnitude ? refuse("experts cannot have DoRA", name) : Status(Unit{});
+  }
+
   // alpha/r, or alpha/√r.
-  Result<float> scale_of(const PeftConfig& config, const std::string& module,
-                         std::uint64_t rank) const {
-    const ModuleSettings settings = config.settings_of(module);
+  Result<float> scale_of(const PeftConfig& config, const LoraFactors& factors) const {
+    const std::string& module = factors.module;
+    const std::uint64_t rank = factors.rank();
+    const std::string weight =
+        module + "." + (factors.parameter.empty() ? "weight" : factors.parameter);
+    const bool is_parameter = is_target_parameter(config, weight);
+    const ModuleSettings settings = config.settings_of(is_parameter ? weight : module);
     if (settings.rank && *settings.rank != rank) {
       return contradiction(
           strf("gives rank {}, but the LoRA matrices have rank {}", *settings.rank, rank), module);
     }
-    if (!settings.excluded_by.empty()) {
+    if (!settings.excluded_by.empty() && !is_parameter) {
       return contradiction(
           strf("leaves out a module that has LoRA matrices ({})", settings.excluded_by), module);
     }
@@ -209,7 +250,8 @@ class Sorter {
   }
 
   std::string where_;
-  std::map<std::string, Found> modules_;
+  // By the module, and whether it is the inner of two wrappers around experts.
+  std::map<std::pair<std::string, bool>, Found> modules_;
   std::map<std::string, weights::TensorRef> copies_;
   std::map<std::string, weights::TensorRef> base_copies_;
   std::map<std::string, weights::TensorRef> token_rows_;  // By module.

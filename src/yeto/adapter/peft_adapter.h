@@ -28,8 +28,12 @@ struct LoraFactors {
   std::optional<weights::TensorRef> magnitude;  // DoRA: the norm of each of the `out` outputs
   bool embedding = false;                       // the module is a table of `in` rows
   float scale = 0;
+  // Of fused experts: which of the module's weights changes, as "down_proj". Expert e has r
+  // adjacent rows of A from e·r, and the columns e, e + experts, e + 2·experts, … of B.
+  std::string parameter = {};
+  std::uint64_t experts = 1;
 
-  std::uint64_t rank() const { return a.info->shape[0]; }
+  std::uint64_t rank() const { return a.info->shape[0] / experts; }
   std::uint64_t inputs() const { return a.info->shape[1]; }
   std::uint64_t outputs() const { return b.info->shape[0]; }
 };
@@ -63,6 +67,7 @@ struct PeftConfig {
   bool rslora = false;
   std::optional<bool> dora;
   std::function<ModuleSettings(const std::string& module)> settings_of;
+  std::vector<std::string> target_parameters;
   // The ids of trainable tokens, by the end of a module's name, which may be empty.
   std::vector<std::pair<std::string, std::vector<std::uint64_t>>> token_indices;
 };

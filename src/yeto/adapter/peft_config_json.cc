@@ -17,14 +17,13 @@ namespace {
 using Json = nlohmann::ordered_json;
 
 // Settings whose adapters are more than W + scale·B·A, with what they are.
-constexpr std::array<std::array<const char*, 2>, 9> kNotMerged = {{
+constexpr std::array<std::array<const char*, 2>, 8> kNotMerged = {{
     {"alora_invocation_tokens", "an activated LoRA (aLoRA) adapter"},
     {"arrow_config", "an Arrow router over several adapters"},
     {"kasa_config", "a KaSA adapter, whose initialization changed the base model,"},
     {"layer_replication", "an adapter with layer_replication"},
     {"lora_bias", "an adapter with lora_bias"},
     {"monteclora_config", "a MonteCLoRA adapter"},
-    {"target_parameters", "LoRA on fused expert tensors"},
     {"use_bdlora", "a block-diagonal LoRA (BD-LoRA) adapter"},
     {"use_qalora", "a QA-LoRA adapter"},
 }};
@@ -39,7 +38,7 @@ constexpr std::string_view kKnownFields[] = {
     "alpha_pattern", "base_model_name_or_path", "ensure_weight_tying", "exclude_modules",
     "init_lora_weights", "layers_to_transform", "lora_alpha", "peft_type", "r", "rank_pattern",
     "revision", "target_modules", "token_indices", "trainable_token_indices", "use_dora",
-    "use_rslora",
+    "use_rslora", "target_parameters",
     // The tensors say the same by their names and shapes.
     "bias", "fan_in_fan_out", "layers_pattern", "modules_to_save", "modules_to_tie",
     "target_modules_to_tie", "task_type",
@@ -90,6 +89,13 @@ Status check_kind(const Json& config, const std::string& where) {
   for (const auto& [key, meaning] : kNotMerged) {
     if (is_set(config.value(key, Json()))) {
       return refuse(strf("{} ({})", meaning, key));
+    }
+  }
+  const std::set<std::string> known = {"gate_up_proj", "up_proj", "down_proj", "weight"};
+  for (const Json& target : config.value("target_parameters", Json())) {
+    const auto name = target.get<std::string>();
+    if (!known.contains(name.substr(name.rfind('.') + 1))) {
+      return refuse(strf("LoRA on the parameter {} (target_parameters)", name));
     }
   }
   const Json start = config.value("init_lora_weights", Json(true));
@@ -196,6 +202,9 @@ PeftConfig config_of(const Json& json) {
         return ModuleSettings{rank == kUnstated ? std::nullopt : std::optional(rank),
                               alphas.of(module), filter.excluded_by(module)};
       };
+  for (const Json& target : field("target_parameters")) {
+    out.target_parameters.push_back(target.get<std::string>());
+  }
   const Json tokens =
       field(text("peft_type") == "LORA" ? "trainable_token_indices" : "token_indices");
   if (is_set(tokens)) {

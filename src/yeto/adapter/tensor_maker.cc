@@ -4,7 +4,6 @@
 #include <algorithm>
 #include <cmath>
 #include <numeric>
-#include <optional>
 #include <span>
 
 #include "yeto/artifact/weights_check.h"
@@ -40,6 +39,49 @@ std::vector<float> turned(const std::vector<float>& matrix, std::uint64_t column
   return out;
 }
 
+struct Run {
+  std::uint64_t first = 0;
+  std::uint64_t count = 0;
+};
+
+// Calls `use(part, first in the part, at, count)` for what `run` has of each part of this size.
+template <class Use>
+void each_part(Run run, std::uint64_t size, const Use& use) {
+  for (std::uint64_t at = 0; at < run.count;) {
+    const std::uint64_t first = (run.first + at) % size;
+    const std::uint64_t count = std::min(size - first, run.count - at);
+    use((run.first + at) / size, first, at, count);
+    at += count;
+  }
+}
+
+void decode_from(const weights::TensorRef& tensor, std::uint64_t first, std::span<float> out) {
+  const std::uint64_t element = dtype_bytes(tensor.info->dtype);
+  decode_values(tensor.info->dtype, tensor.bytes().subspan(first * element, out.size() * element),
+                out);
+}
+
+// [r, columns.count]
+std::vector<float> columns_of_a(const LoraFactors& factors, std::uint64_t expert, Run columns) {
+  std::vector<float> out(factors.rank() * columns.count);
+  for (std::uint64_t k = 0; k < factors.rank(); ++k) {
+    decode_from(factors.a, (expert * factors.rank() + k) * factors.inputs() + columns.first,
+                std::span(out).subspan(k * columns.count, columns.count));
+  }
+  return out;
+}
+
+// [rows.count, r]
+std::vector<float> rows_of_b(const LoraFactors& factors, std::uint64_t expert, Run rows) {
+  std::vector<float> out(rows.count * factors.rank());
+  const std::size_t adjacent = factors.experts == 1 ? out.size() : 1;
+  for (std::size_t i = 0; i < out.size(); i += adjacent) {
+    decode_from(factors.b, (rows.first * factors.rank() + i) * factors.experts + expert,
+                std::span(out).subspan(i, adjacent));
+  }
+  return out;
+}
+
 // values[i, :] += scale · left[i, :]·right, all of them row after row.
 void add_product(std::span<float> values, std::span<const float> left, std::span<const float> right,
                  std::uint64_t rank, float scale) {
@@ -69,10 +111,11 @@ void add_product(std::span<float> values, std::span<const float> left, std::span
 }  // namespace
 
 struct TensorMaker::Whole {
-  std::vector<std::vector<float>> right;  // of each change: its second factor, [r, columns]
-  std::vector<float> magnitude;           // DoRA, of each output
-  std::vector<float> column_scale;        // where outputs are columns: magnitude over norm
-  std::optional<weights::Nf4Rounding> nf4;
+  std::vector<std::vector<float>>
+      right;                        // of each change: its second factor, [experts, r, columns]
+  std::vector<float> magnitude;     // DoRA, of each output
+  std::vector<float> column_scale;  // where outputs are columns: magnitude over norm
+  std::vector<weights::Nf4Rounding> nf4;  // of each part
 };
 
 TensorMaker::TensorMaker(const MergedTensor& tensor, std::atomic<bool>& changed)
@@ -161,8 +204,13 @@ void TensorMaker::prepare() {
   }
   for (const Change& change : tensor_.changes) {
     const LoraFactors& factors = *change.factors;
-    whole->right.push_back(change.transposed ? turned(decoded(factors.b), factors.rank())
-                                             : decoded(factors.a));
+    std::vector<float>& right = whole->right.emplace_back();
+    for (std::uint64_t e = change.expert; e < change.expert + rows_ / matrix_rows(); ++e) {
+      const std::vector<float> own =
+          change.transposed ? turned(rows_of_b(factors, e, {0, columns_}), factors.rank())
+                            : columns_of_a(factors, e, {0, columns_});
+      right.insert(right.end(), own.begin(), own.end());
+    }
     if (factors.magnitude) {
       whole->magnitude = decoded(*factors.magnitude);
       if (change.transposed) {
@@ -174,16 +222,19 @@ void TensorMaker::prepare() {
 }
 
 void TensorMaker::prepare_nf4(Whole& whole) const {
-  weights::Nf4Rounding rounding(*tensor_.nf4);
+  std::vector roundings(tensor_.nf4_parts, weights::Nf4Rounding(*tensor_.nf4));
   Workspace work;
   for (std::size_t piece = 0; piece < pieces_; ++piece) {
     const Rows rows = rows_of(piece);
     load(whole, rows, work);
-    rounding.add(work.values);
+    each_part({rows.first * columns_, work.values.size()}, nf4_part_values(),
+              [&](auto part, auto /*first*/, auto at, auto count) {
+                roundings[part].add(std::span(work.values).subspan(at, count));
+              });
     tensor_.source.file.release(bytes_of(tensor_.source, rows));
   }
-  rounding.finish();
-  whole.nf4 = std::move(rounding);
+  std::ranges::for_each(roundings, &weights::Nf4Rounding::finish);
+  whole.nf4 = std::move(roundings);
 }
 
 // Norms of columns need every row before the first one can be scaled.
@@ -223,8 +274,12 @@ void TensorMaker::load(const Whole& whole, Rows rows, Workspace& work) const {
       }
     }
   }
-  if (whole.nf4) {
-    whole.nf4->round(rows.first * columns_ / weights::kNf4Block, work.values);
+  if (!whole.nf4.empty()) {
+    each_part({rows.first * columns_, work.values.size()}, nf4_part_values(),
+              [&](auto part, auto first, auto at, auto count) {
+                whole.nf4[part].round(first / weights::kNf4Block,
+                                      std::span(work.values).subspan(at, count));
+              });
   }
 }
 
@@ -232,25 +287,17 @@ void TensorMaker::add_change(const Change& change, const std::vector<float>& rig
                              Workspace& work) const {
   const LoraFactors& factors = *change.factors;
   const std::uint64_t rank = factors.rank();
-  work.left.resize(rows.count * rank);
-  if (!change.transposed) {
-    const std::uint64_t row = rank * dtype_bytes(factors.b.info->dtype);
-    decode_values(factors.b.info->dtype,
-                  factors.b.bytes().subspan(rows.first * row, rows.count * row), work.left);
-  } else {
-    // The rows of the tensor are columns of A.
-    const std::uint64_t element = dtype_bytes(factors.a.info->dtype);
-    work.row.resize(rows.count);
-    for (std::uint64_t k = 0; k < rank; ++k) {
-      const std::uint64_t begin = k * factors.inputs() + rows.first;
-      decode_values(factors.a.info->dtype,
-                    factors.a.bytes().subspan(begin * element, rows.count * element), work.row);
-      for (std::uint64_t i = 0; i < rows.count; ++i) {
-        work.left[i * rank + k] = work.row[i];
-      }
-    }
-  }
-  add_product(work.values, work.left, right, rank, factors.scale);
+  each_part(
+      {rows.first, rows.count}, matrix_rows(), [&](auto matrix, auto first, auto at, auto count) {
+        const std::uint64_t expert = change.expert + matrix;
+        const Run own{change.first_row + first, count};
+        const std::vector<float> left = change.transposed
+                                            ? turned(columns_of_a(factors, expert, own), count)
+                                            : rows_of_b(factors, expert, own);
+        add_product(std::span(work.values).subspan(at * columns_), left,
+                    std::span(right).subspan(matrix * rank * columns_, rank * columns_), rank,
+                    factors.scale);
+      });
 }
 
 // DoRA: each output gets the length that was trained for it.

@@ -19,8 +19,6 @@ namespace yeto::adapter {
 // What one thread works with.
 struct Workspace {
   std::vector<float> values;  // the rows
-  std::vector<float> left;    // their part of the first factor
-  std::vector<float> row;     // of a factor, on its way
   Bytes out;
   Bytes before;
   const weights::TensorRef* given = nullptr;  // whose bytes were given out as they are, and which
@@ -47,6 +45,9 @@ class TensorMaker {
   };
   struct Whole;  // what all pieces need: factors, norms of columns, scales of blocks
 
+  // Of one expert, if the tensor has several.
+  std::uint64_t matrix_rows() const { return tensor_.info.shape.end()[-2]; }
+  std::uint64_t nf4_part_values() const { return rows_ * columns_ / tensor_.nf4_parts; }
   Rows rows_of(std::size_t piece) const;
   ByteView bytes_of(const weights::TensorRef& tensor, Rows rows) const;
   Result<ByteView> give_source(Rows rows, Workspace& work) const;

@@ -26,6 +26,9 @@ struct Renaming {
 constexpr Renaming kRenamings[] = {
     {"", ".vision_tower.vision_model.", ".vision_tower."},
     {"", ".block_sparse_moe.", ".mlp."},
+    {"", ".mlp.input_linear.weight", ".mlp.experts.gate_up_proj"},
+    {"", ".mlp.output_linear.weight", ".mlp.experts.down_proj"},
+    {"", ".mlp.router.layer.", ".mlp.router."},
     {"deepseek_v4", ".attn.", ".self_attn."},
     {"deepseek_v4", ".ffn.", ".mlp."},
     {"deepseek_v4", ".embed.", ".embed_tokens."},
@@ -103,6 +106,16 @@ bool is_embedding(std::string_view name) {
 bool has_row_per_token(std::string_view name) {
   return is_head(name) || is_embedding(name) ||
          (is_one_of(kHeads, leaf_of(name, ".bias")) && is_top_level(name));
+}
+
+int matrices_per_expert(std::string_view name) {
+  if (name.find(".experts.") == name.npos || is_outside_text_model(name)) {
+    return 0;
+  }
+  if (name.ends_with(".experts.gate_up_proj")) {
+    return 2;
+  }
+  return name.ends_with("_proj") || name.ends_with(".weight") ? 1 : 0;
 }
 
 bool is_quantized_in_training(std::string_view name, bool has_adapter) {

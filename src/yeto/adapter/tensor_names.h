@@ -19,6 +19,9 @@ bool is_head(std::string_view name);       // The weight of the LM head.
 bool is_embedding(std::string_view name);  // The weight of the token embedding.
 // Whether the first dimension is the vocabulary: embedding, head, or the head's bias.
 bool has_row_per_token(std::string_view name);
+// For a weight of one or all routed experts: 2 if it joins gate and up projection, else 1. For
+// other tensors 0.
+int matrices_per_expert(std::string_view name);
 // Whether the learner quantizes a matrix of this name: linear layers of blocks, but no experts.
 // An indexer or a grouped projection is quantized only if it has an adapter.
 bool is_quantized_in_training(std::string_view name, bool has_adapter);

@@ -32,7 +32,7 @@ constexpr const char* kGraceFlags = "--grace-ms=1 --grace-gamma=0.5 --grace-tau=
 constexpr ConditionCase kConditionCases[] = {
     {kLaunch,
      "--lora-r=16 --lora-rank=8 --lora-alpha=8 --lora-dropout=0.1 --lora-targets=attention "
-     "--rslora --dora --train-modules=lm_head --freeze-stop-tokens",
+     "--lora-expert-r=0 --rslora --dora --train-modules=lm_head --freeze-stop-tokens",
      "--tuning=full", "with --tuning full", ""},
     {kLaunch, "--nf4-double=off", "", "with --base-quantization none", "--load-in-4bit"},
     {kLaunch, "--min-lr-ratio=0", "--schedule=constant", "with --schedule constant", ""},

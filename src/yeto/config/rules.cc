@@ -223,6 +223,27 @@ std::string value_or_default(const FlagValues& flags, std::string_view name) {
   return flags.text(name, defaults.at(name));
 }
 
+int expert_rank(const FlagValues& flags) {
+  const auto number = [&](const char* name) { return number_of(value_or_default(flags, name)); };
+  if (value_or_default(flags, "tuning") != "lora") {
+    return 0;
+  }
+  if (const std::optional<double> given = number("lora-expert-r")) {
+    return static_cast<int>(*given);
+  }
+  // In RL every version of such an adapter would be merged, which rounds away small updates.
+  constexpr Rule kByDefault{.of = "",
+                            .needs =
+                                "recipe-version!=1,2 training-mode=sft island-backend!=mlx "
+                                "lora-targets=auto,all-linear !dora !lora-dropout"};
+  // A token passes up to so many experts, whose ranks then add up to that of a dense layer.
+  constexpr int kActiveExperts = 8;
+  std::vector<FlagError> obstacles;
+  RuleReader(flags, {}, "").check(kByDefault, obstacles);
+  const auto rank = static_cast<int>(number("lora-r").value_or(0));
+  return obstacles.empty() ? std::max(1, rank / kActiveExperts) : 0;
+}
+
 std::string rollout_engine(std::string_view flag, std::string_view device) {
   return std::string(flag != "auto" ? flag : device == "cpu" ? "hf" : "sglang");
 }

@@ -43,6 +43,9 @@ std::vector<FlagError> broken_rules(std::string_view groups, const FlagValues& f
 // The value of a flag of `yeto launch`, or its default if it has none.
 std::string value_or_default(const FlagValues& flags, std::string_view name);
 
+// The LoRA rank of each expert, if the model has any, that --lora-expert-r stands for; 0 is none.
+int expert_rank(const FlagValues& flags);
+
 // The server that --rollout-engine stands for on this kind of device.
 std::string rollout_engine(std::string_view flag, std::string_view device);
 

@@ -81,7 +81,7 @@ std::vector<FlagError> tls_conflicts(const FlagValues& values) {
 std::vector<FlagError> model_kind_conflicts(const FlagValues& values) {
   // A name stands for any value but the default, and NAME=VALUE for that value.
   static constexpr std::pair<const char*, const char*> kNotForDiffusion[] = {
-      {"training-mode=rl tuning=full dora train-modules untie freeze-stop-tokens",
+      {"training-mode=rl tuning=full dora lora-expert-r train-modules untie freeze-stop-tokens",
        "remove it: diffusion models get a plain LoRA adapter by supervised training"},
       {"shard=fsdp", "use --base-quantization nf4 for a model that does not fit one device"},
       {"seq-len overlong", "set the size of a sample with --resolution and --num-frames"},

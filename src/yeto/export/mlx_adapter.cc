@@ -70,6 +70,10 @@ std::string mlx_config_text(const adapter::PeftAdapter& peft) {
 // for a tied head.
 Status check_mlx_names(const adapter::PeftAdapter& peft, bool tied_head) {
   for (const adapter::LoraFactors& one : peft.factors) {
+    if (!one.parameter.empty()) {
+      return fail(ErrorCode::kConflict, "--style mlx cannot write the adapter of experts", "",
+                  "use --merge instead of --style mlx, or train with --lora-expert-r 0");
+    }
     if (one.module == "lm_head" ? tied_head : !one.module.starts_with("model.layers.")) {
       return fail(ErrorCode::kConflict,
                   "mlx-lm's model has no layer " + one.module + " to put the adapter on", "",

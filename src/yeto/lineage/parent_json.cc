@@ -11,6 +11,7 @@
 #include "yeto/base/json_impl.h"
 #include "yeto/base/json_text.h"
 #include "yeto/bridge/bridge.h"
+#include "yeto/lineage/expert_rank.h"
 #include "yeto/store/remote_store.h"
 
 namespace yeto::lineage {
@@ -102,7 +103,7 @@ Result<Json> read_object(const fs::path& path) {
   return json;
 }
 
-// Flags that stand for a PEFT configuration. Patterns of ranks and of alphas have none.
+// Flags that stand for a PEFT configuration.
 Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
   const fs::path path = folder / artifact::kAdapterConfig;
   YETO_ASSIGN(const Json config, read_object(path));
@@ -133,10 +134,9 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
                   path.string(),
                   "merge it with PEFT's merge_and_unload, and train the merged model");
     }
-    for (const char* key : {"rank_pattern", "alpha_pattern"}) {
-      if (!config.value(key, Json::object()).empty()) {
-        return refuse(strf("training an adapter with a {} is not supported", key));
-      }
+    const Result<std::uint64_t> expert_rank = expert_rank_of(config.dump());
+    if (!expert_rank) {
+      return refuse(expert_rank.error().what);
     }
     std::map<std::string, std::string> out = {
         {"lora-r", config.at("r").dump()},
@@ -144,6 +144,9 @@ Result<std::map<std::string, std::string>> form_of(const fs::path& folder) {
         {"lora-targets", list("target_modules")},
         {"rslora", config.value("use_rslora", false) ? "true" : "false"},
         {"dora", config.value("use_dora", false) ? "true" : "false"}};
+    if (*expert_rank > 0) {
+      out["lora-expert-r"] = std::to_string(*expert_rank);
+    }
     if (const std::string copies = list("modules_to_save"); !copies.empty()) {
       out["train-modules"] = copies;
     }

@@ -8,6 +8,8 @@
 #include "yeto/artifact/draft.h"
 #include "yeto/base/files.h"
 #include "yeto/base/folder_testing.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/lineage/expert_rank.h"
 #include "yeto/weights/safetensors.h"
 
 namespace yeto::lineage {
@@ -137,6 +139,32 @@ TEST_F(ParentTest, WhatCannotBeTrainedOnIsRefusedByName) {
   EXPECT_NE(why().find("is a pickle file"), std::string::npos);
   EXPECT_EQ(open((folder_ / "none").string()).error().code, ErrorCode::kNotFound);
   EXPECT_EQ(open(folder_.path().string()).error().code, ErrorCode::kNotFound);
+}
+
+TEST(ExpertRank, IsFoundWhereFlagsCanStandForTheAdapter) {
+  const auto rank = [](const char* changes) {
+    auto config = nlohmann::json::parse(R"({"r": 16, "lora_alpha": 32, "peft_version": "0.21.3",
+        "target_modules": ["q_proj"],
+        "target_parameters": ["mlp.experts.down_proj", "mlp.experts.gate_up_proj"],
+        "rank_pattern": {"experts.down_proj": 4, "experts.gate_up_proj": 4},
+        "alpha_pattern": {"down_proj": 8, "gate_up_proj": 8}})");
+    config.update(nlohmann::json::parse(changes));
+    const Result<std::uint64_t> found = expert_rank_of(config.dump());
+    return found ? strf("rank {}.", *found) : found.error().what;
+  };
+  const std::pair<const char*, const char*> cases[] = {
+      {"{}", "rank 4."},
+      {R"({"use_rslora": true, "lora_alpha": 16})", "rank 4."},
+      {R"({"rank_pattern": {}, "alpha_pattern": null})", "rank 16."},
+      {R"({"rank_pattern": {}, "alpha_pattern": {}, "target_parameters": null})", "rank 0."},
+      {R"({"alpha_pattern": {}})", "another scale"},
+      {R"({"rank_pattern": {"down_proj": 4}})", "rank_pattern"},
+      {R"({"rank_pattern": {}, "alpha_pattern": {}, "target_parameters": ["w"]})", "two weights"},
+      {R"({"target_modules": []})", "without target_modules"},
+      {R"({"peft_version": "0.19.0"})", "swapped"}};
+  for (const auto& [changes, words] : cases) {
+    EXPECT_NE(rank(changes).find(words), std::string::npos) << rank(changes);
+  }
 }
 
 std::string changes(const char* before, const char* now, bool whole) {

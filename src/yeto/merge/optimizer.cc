@@ -21,6 +21,7 @@ struct MuonMatrix {
   std::uint64_t offset = 0;
   std::size_t values = 0;
   std::size_t columns = 0;
+  std::size_t interleaved = 1;  // So many matrices have their values in turn.
 };
 
 Result<std::vector<MuonMatrix>> muon_matrices(const Layout& layout, const OptimizerRule& rule) {
@@ -33,13 +34,37 @@ Result<std::vector<MuonMatrix>> muon_matrices(const Layout& layout, const Optimi
     if (tensor.shape.size() < 2 || piece.count != tensor.values()) {
       return fail(ErrorCode::kData, "Muon needs whole matrices", tensor.name);
     }
-    const std::size_t columns = tensor.shape.back();
-    const std::size_t values = columns * tensor.shape[tensor.shape.size() - 2];
+    const TensorRule& own = rule.tensors[piece.tensor];
+    const std::size_t height = tensor.shape[tensor.shape.size() - 2];
+    const std::size_t width = tensor.shape.back();
+    const std::size_t rows = own.expert_rows > 0 ? own.expert_rows : height;
+    const std::size_t columns = own.expert_columns > 0 ? own.expert_columns : width;
+    if (height % rows != 0 || width % columns != 0) {
+      return fail(ErrorCode::kData, "the experts' rank does not divide the matrix", tensor.name);
+    }
+    const std::size_t values = rows * width;
     for (std::uint64_t first = 0; first < piece.count; first += values) {
-      out.push_back({piece.tensor, piece.offset + first, values, columns});
+      out.push_back({piece.tensor, piece.offset + first, values, columns, width / columns});
     }
   }
   return out;
+}
+
+void muon_update_each(std::span<float> values, const MuonMatrix& matrix) {
+  if (matrix.interleaved == 1) {
+    muon_update(values, matrix.columns);
+    return;
+  }
+  std::vector<float> one(values.size() / matrix.interleaved);
+  for (std::size_t first = 0; first < matrix.interleaved; ++first) {
+    for (std::size_t i = 0; i < one.size(); ++i) {
+      one[i] = values[first + i * matrix.interleaved];
+    }
+    muon_update(one, matrix.columns);
+    for (std::size_t i = 0; i < one.size(); ++i) {
+      values[first + i * matrix.interleaved] = one[i];
+    }
+  }
 }
 
 // The three passes of a step. They need no memory of their own: the summed gradient waits in the
@@ -83,9 +108,9 @@ class StepPasses {
       ahead[i] = step.new_momentum[i] = m;
       update[i] = m + step.one_minus_beta1 * (g - m);
     }
-    muon_update(update, matrix.columns);
+    muon_update_each(update, matrix);
     if (step.look_ahead > 0) {
-      muon_update(ahead, matrix.columns);
+      muon_update_each(ahead, matrix);
     }
     for (std::size_t i = 0; i < matrix.values; ++i) {
       step.new_values[i] = step.values[i] * step.decay - lr * update[i];

@@ -15,6 +15,10 @@ namespace yeto::merge {
 struct TensorRule {
   double weight_decay = 0.0;
   bool muon = false;  // For each matrix of [..., rows, columns]. Otherwise AdamW.
+  // Unless 0, Muon takes each expert's part of a LoRA factor as a matrix: so many adjacent rows, or
+  // so many evenly spaced columns.
+  std::uint64_t expert_rows = 0;
+  std::uint64_t expert_columns = 0;
 };
 
 struct OptimizerRule {

@@ -311,7 +311,10 @@ struct Schedule {
 struct Training {
   static constexpr std::uint8_t kDecays = 1;
   static constexpr std::uint8_t kMuon = 2;  // Otherwise AdamW.
-  std::uint64_t batch = 1;                  // Samples in one optimizer step of the whole run.
+  // LoRA factors of E experts. Each has `expert_rank` adjacent rows, or every E-th column.
+  static constexpr std::uint8_t kExpertRows = 4;
+  static constexpr std::uint8_t kExpertColumns = 8;
+  std::uint64_t batch = 1;  // Samples in one optimizer step of the whole run.
   double lr = 0.0;
   double beta1 = 0.9;
   double beta2 = 0.999;
@@ -321,8 +324,9 @@ struct Training {
   std::uint64_t warmup_steps = 0;  // Replaces schedule.warmup.
   std::uint64_t max_steps = 0;
   std::uint64_t max_tokens = 0;
-  std::uint64_t data_tokens = 0;      // In all epochs. It ends the schedule, but not the run.
-  std::vector<std::uint8_t> tensors;  // kDecays and kMuon for each tensor of the layout.
+  std::uint64_t data_tokens = 0;  // In all epochs. It ends the schedule, but not the run.
+  std::uint64_t expert_rank = 0;
+  std::vector<std::uint8_t> tensors;  // The bits above for each tensor of the layout.
   template <class S, class F>
   static void fields(S& s, F&& f) {
     f("batch", s.batch);
@@ -336,6 +340,7 @@ struct Training {
     f("max_steps", s.max_steps);
     f("max_tokens", s.max_tokens);
     f("data_tokens", s.data_tokens);
+    f("expert_rank", s.expert_rank);
     f("tensors", s.tensors, Max{1U << 20});
   }
   bool operator==(const Training&) const = default;

@@ -43,8 +43,9 @@ std::string recipe_fault(const Recipe& recipe) {
       {"warmup", is_within(it.schedule.warmup, 0, 1)},
       {"min_ratio", is_within(it.schedule.min_ratio, 0, 1)},
       {"decay", is_within(it.schedule.decay, 0, 1)},
-      {"tensors", std::ranges::all_of(it.tensors, [](std::uint8_t bits) {
-         return bits <= (Training::kDecays | Training::kMuon);
+      {"tensors", std::ranges::all_of(it.tensors, [&](std::uint8_t bits) {
+         return bits <= (Training::kDecays | Training::kMuon |
+                         (it.expert_rank > 0 ? Training::kExpertColumns : 0));
        })}};
   for (const auto& [name, is_good] : checks) {
     if (!is_good) {

@@ -133,6 +133,7 @@ def frames() -> list[dict[str, Any]]:
             "batch": 64, "lr": 0.001, "beta1": 0.9, "beta2": 0.999, "weight_decay": 0.01,
             "clip": 1.0, "schedule": {"kind": 3, "warmup": 0.03, "min_ratio": 0.1, "decay": 0.2},
             "warmup_steps": 5, "max_steps": 100, "max_tokens": 9000, "data_tokens": 8000,
+            "expert_rank": 2,
             "tensors": "000300",
         }),
     ]  # fmt: skip

@@ -45,7 +45,7 @@ TABLE = """
 20 B DATA       action u8, epoch u64, first u64, count u64, rows u64
 21 L METRIC     json text
 22 B CHUNK      transfer u64, index u32, bytes *u8
-23 L RECIPE     micro_batch u64, training (u64 f64 f64 f64 f64 f64 u8 f64 f64 f64 u64 u64 u64 u64 *u8)
+23 L RECIPE     micro_batch u64, training (u64 f64 f64 f64 f64 f64 u8 f64 f64 f64 u64 u64 u64 u64 u64 *u8)
 """  # noqa: E501
 SETTINGS = (
     "sync_interval_steps", "merge_alpha", "delta_blended", "lockstep", "max_lag", "total_steps",

@@ -14,7 +14,7 @@ from simulated_gpu.counters import count_call, count_sync, counts, gpu
 _NOT_GENERIC = """convolution convolution_backward _chunk_cat.out split_with_sizes_copy.out
     _fused_adamw_ embedding_dense_backward silu_backward native_group_norm
     native_layer_norm _grouped_mm _foreach_mul_.Scalar _foreach_norm.Scalar _fused_rms_norm
-    _fused_rms_norm_backward""".split()
+    _fused_rms_norm_backward abs""".split()
 _SYNCING = """_local_scalar_dense nonzero _unique2 unique_consecutive bincount equal masked_select
     repeat_interleave""".split()
 _INFINITE_AT_ZERO = ("log", "div", "rsqrt", "reciprocal")  # Skipped operators give zeros.

@@ -14,6 +14,7 @@ from megatron.core import tensor_parallel
 from torch.nn import functional
 
 from yeto.backends.megatron.pieces import Place, Shapes, locate
+from yeto.backends.torch.expert_lora import add_update, factors_of, wrappers_of
 
 
 class Factors(NamedTuple):
@@ -37,6 +38,32 @@ def attach_adapters(model: Any, adapted: Any, shapes: Shapes, dropout: float) ->
     }
     for layer, places in layers_of(model, shapes):
         adapt_layer(layer, places, adapters, dropout)
+    for layer in model.decoder.layers:
+        original = adapted.model.layers[layer.layer_number - 1].mlp
+        for name, wrapper in wrappers_of(getattr(original, "experts", None)).items():
+            _adapt_experts(
+                layer.mlp, "linear_fc2" if name == "down_proj" else "linear_fc1", wrapper
+            )
+
+
+def _adapt_experts(mlp: Any, linear: str, wrapper: Any) -> None:
+    """Transformer Engine has one layer for all experts of a rank, and Megatron one for each."""
+    modules, own = getattr(mlp.experts, "local_experts", [mlp.experts]), mlp.local_expert_indices
+    count = len(own) // len(modules)
+    for module, first in zip(modules, own[::count], strict=True):
+        hook = partial(_add_expert_update, wrapper, slice(first, first + count))
+        getattr(module, linear).register_forward_hook(hook)
+
+
+def _add_expert_update(
+    wrapper: Any, experts: slice, _layer: Any, inputs: tuple[Any, ...], result: Any
+) -> Any:
+    """A layer of several experts gets sorted rows, and a list of how many each expert has."""
+    if wrapper.disable_adapters:
+        return None
+    (rows, *counts), (output, bias) = inputs, result
+    ids = torch.repeat_interleave(torch.tensor(counts[0])).to(rows.device) if counts else None
+    return add_update(output, rows, ids, *factors_of(wrapper, experts)), bias
 
 
 def layers_of(model: Any, shapes: Shapes) -> list[tuple[Any, list[Place]]]:

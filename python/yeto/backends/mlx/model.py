@@ -19,7 +19,7 @@ from yeto.backends.mlx.config import (
     rope_arguments,
     windows,
 )
-from yeto.backends.mlx.nf4 import Nf4Linear
+from yeto.backends.mlx.nf4 import Nf4Linear, round_experts
 from yeto.errors import YetoError, first_line
 from yeto.learner import targets
 from yeto.learner.base import BaseFolder
@@ -66,6 +66,10 @@ def load_model(options: Options, base: BaseFolder, config: Any, dtype: Any) -> M
             mx.eval(layer.parameters())
             setattr(owner, leaf, layer := Nf4Linear(layer, options.nf4_double))
         bases[name] = layer, shape
+    if options.base_quantization == "nf4" and targets.quantizes_experts(options.recipe_version):
+        for name, layer in network.named_modules():
+            if ".switch_mlp." in name and "weight" in layer:
+                layer.weight = round_experts(layer.weight, options.nf4_double)
     for _, tensor in tree_flatten(network.parameters()):
         mx.eval(tensor)  # One at a time, so that the stored type is never in memory as a whole.
     adapter = Adapter(options, modules, {name: bases[name] for name in adapted})

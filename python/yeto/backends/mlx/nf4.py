@@ -26,6 +26,16 @@ def _tables() -> tuple[Any, Any]:
     return mx.array(pairs.reshape(256, 2)), mx.array(_core.nf4_scale_levels())
 
 
+def round_experts(stacked: Any, doubled: bool) -> Any:
+    """[experts, out, in] with the values that NF4 gives each matrix. It saves no memory."""
+    values = np.array(stacked.astype(mx.float32)).reshape(len(stacked), -1)
+    for matrix in values:
+        matrix[:] = _core.nf4_dequantize(*_core.nf4_quantize(matrix, doubled), matrix.size)
+    rounded = mx.array(values).reshape(stacked.shape).astype(stacked.dtype)
+    mx.eval(rounded)
+    return rounded
+
+
 class Nf4Linear:
     """Unpacks its weight for each product, and again in the backward pass."""
 

@@ -93,7 +93,9 @@ class StoredWeights:
         stored = self._unread.pop(name)  # MLX keeps the values of an array that it has read.
         values = _wide((stored if rows is None else stored[mx.array(rows)]).astype(self._dtype))
         layer = name.rpartition(".")[0]
-        linear = values.ndim == 2 and layer.startswith("model.layers.") and ".experts." not in layer
+        linear = values.ndim == 2 and layer.startswith("model.layers.")
+        if ".experts." in layer:
+            linear = targets.quantizes_experts(self._options.recipe_version)
         if self._options.base_quantization == "nf4" and linear and targets.is_plain(layer):
             packed = _core.nf4_quantize(values.reshape(-1), self._options.nf4_double)
             unpacked = _core.nf4_dequantize(*packed, values.size).reshape(values.shape)

@@ -14,8 +14,10 @@ from yeto import home
 from yeto._core import mem
 from yeto.backends.torch.devices import device_kind
 from yeto.backends.torch.model import TrainableModel
+from yeto.learner.capabilities import expert_rank
 from yeto.learner.log import log
 from yeto.learner.options import Options
+from yeto.learner.targets import quantizes_experts
 
 # What the optimizer keeps of each trained value. Muon keeps only 4 bytes for hidden matrices.
 MOMENT_BYTES = {"adamw": 8, "adamw-8bit": 2, "sgd": 4, "muon": 8, "gradient sum": 4}
@@ -48,6 +50,8 @@ class Memory:
         train.full = options.tuning == "full"
         train.nf4 = options.base_quantization == "nf4"
         train.lora_r = options.lora_r
+        train.expert_r = expert_rank(options)
+        train.nf4_experts = quantizes_experts(options.recipe_version)
         train.attention_only = targets == "attention" or (targets == "auto" and experts)
         train.f32_adapter = options.lora_dropout > 0
         train.checkpointing = options.gradient_checkpointing == "on"

@@ -11,6 +11,7 @@ from typing import Any
 
 import torch
 
+from yeto.backends.torch.expert_lora import FactorLayout, factor_layouts
 from yeto.backends.torch.model import TrainableModel
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
@@ -51,6 +52,7 @@ class Muon(torch.optim.Optimizer):
     and AdamW for the others. `dtype` is the type of the orthogonalization's matrix products.
 
     `slices` says which rows of a sharded tensor this rank has. All `ranks` then step together.
+    `experts` has the LoRA factors that hold a matrix for each expert.
     """
 
     def __init__(
@@ -60,11 +62,13 @@ class Muon(torch.optim.Optimizer):
         dtype: torch.dtype = torch.float32,
         slices: dict[torch.Tensor, Slice] | None = None,
         ranks: Ranks | None = None,
+        experts: dict[torch.Tensor, FactorLayout] | None = None,
     ) -> None:
         super().__init__(groups, {"lr": 0.0, "betas": betas})
         self._dtype = dtype
         self._slices = slices or {}
         self._ranks = ranks or Ranks()
+        self._experts = experts or {}
         self._adamw = None
         if others := [group for group in self.param_groups if not group["muon"]]:
             # It shares the groups and the state, so callers see one optimizer.
@@ -94,6 +98,8 @@ class Muon(torch.optim.Optimizer):
             whole[rows] = direction
             self._ranks.sum_(whole)
             direction = whole
+        if layout := self._experts.get(tensor):
+            tensor, direction = layout.split(tensor), layout.split(direction)
         tensor.mul_(1 - group["lr"] * group["weight_decay"])
         tensor.add_(muon_update(direction.to(self._dtype))[rows], alpha=-group["lr"])
 
@@ -111,4 +117,6 @@ def make_muon(
         if (tensors := [tensor for tensor in group["params"] if (tensor in hidden) == muon])
     ]
     dtype = torch.bfloat16 if adapted.dtype == torch.bfloat16 else torch.float32
-    return Muon(split, betas, dtype, dict(adapted.rows.values()), ranks)
+    return Muon(
+        split, betas, dtype, dict(adapted.rows.values()), ranks, factor_layouts(adapted.model)
+    )

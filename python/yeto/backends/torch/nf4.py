@@ -18,6 +18,7 @@ from yeto.errors import YetoError, install_hint
 
 BLOCK = 64  # values that share a scale
 GROUP = 256  # scales that are packed together
+_PACKED_TOGETHER = 1 << 25  # Quantizing takes 15 bytes of temporary memory for each value.
 LEVELS = (
     -1.0,
     -0.6961928009986877,
@@ -50,10 +51,10 @@ class Packed:
 
 
 @cache
-def _scale_levels() -> torch.Tensor:
+def _scale_levels(device: str) -> torch.Tensor:
     from yeto._core import nf4_scale_levels
 
-    return torch.from_numpy(nf4_scale_levels())
+    return torch.from_numpy(nf4_scale_levels()).to(device)
 
 
 def quantize(weight: torch.Tensor, doubled: bool) -> Packed:
@@ -66,7 +67,7 @@ def quantize(weight: torch.Tensor, doubled: bool) -> Packed:
     if not doubled:
         return Packed(codes, scales, None, torch.zeros((), device=flat.device))
     mean = scales.double().mean().float()
-    scale_codes, largest = _encode(scales - mean, _scale_levels().to(flat.device), GROUP)
+    scale_codes, largest = _encode(scales - mean, _scale_levels(str(flat.device)), GROUP)
     return Packed(codes, largest, scale_codes, mean)
 
 
@@ -86,7 +87,7 @@ def dequantize(packed: Packed, shape: tuple[int, ...], dtype: torch.dtype) -> to
     """The weight that the codes stand for."""
     scales = packed.scales
     if packed.scale_codes is not None:
-        rest = _scale_levels().to(scales.device)[packed.scale_codes.int()]
+        rest = _scale_levels(str(scales.device))[packed.scale_codes.int()]
         scales = rest * scales.repeat_interleave(GROUP)[: len(rest)] + packed.mean
     values = _pairs(str(scales.device))[packed.codes.int()].view(-1)
     values = functional.pad(values, (0, len(scales) * BLOCK - len(values)))
@@ -103,7 +104,7 @@ def _pairs(device: str) -> torch.Tensor:
 
 class _FrozenLinear(torch.autograd.Function):
     @staticmethod
-    def forward(ctx: Any, x: torch.Tensor, layer: "Nf4Linear") -> torch.Tensor:
+    def forward(ctx: Any, x: torch.Tensor, layer: torch.nn.Linear) -> torch.Tensor:
         ctx.layer = layer
         return functional.linear(x, layer.weight, layer.bias)
 
@@ -135,6 +136,96 @@ class Nf4Linear(torch.nn.Linear):
         return _FrozenLinear.apply(x, self)
 
 
+class Nf4Weight(torch.nn.Module):
+    """A weight of any shape in one flat parameter, `packed`, which FSDP can shard.
+
+    `parts` equal runs of its values are quantized separately, each as `quantize` would. `packed`
+    has the codes of all parts, then their scale codes, scales and means. These bytes are declared
+    as the weight's own type, because FSDP shards only floats, and must never be cast.
+    """
+
+    def __init__(
+        self, weight: torch.Tensor, parts: int, doubled: bool, device: torch.device
+    ) -> None:
+        super().__init__()
+        self.shape, self.dtype = weight.shape, weight.dtype
+        self._parts, self._doubled = parts, doubled
+        self._size = weight.numel() // parts
+        blocks = -(-self._size // BLOCK)
+        groups = -(-blocks // GROUP)
+        scale_bytes = [groups * GROUP, 4 * groups, 4] if doubled else [4 * blocks]
+        self._bytes = [parts * size for size in (blocks * BLOCK // 2, *scale_bytes)]
+        if device.type == "cuda":
+            _bitsandbytes()  # If it is missing, say so before the whole model is loaded.
+        packed = torch.cat(self._pack(weight.detach().reshape(parts, -1), device))
+        self.packed = torch.nn.Parameter(packed.view(self.dtype), requires_grad=False)
+
+    def _pack(self, parts: torch.Tensor, device: torch.device) -> list[torch.Tensor]:
+        pieces = _padded(parts, BLOCK).flatten().split(_PACKED_TOGETHER)
+        plain = [quantize(piece.to(device), False) for piece in pieces]
+        scales = torch.cat([one.scales for one in plain]).view(len(parts), -1)
+        rest = [scales]
+        if self._doubled:
+            means = scales.double().mean(dim=1, keepdim=True).float()
+            centred = _padded(scales - means, GROUP).flatten()
+            rest = [*_encode(centred, _scale_levels(str(device)), GROUP), means]
+        return [one.codes for one in plain] + [one.flatten().view(torch.uint8) for one in rest]
+
+    def unpack(self, first: int = 0, count: int | None = None) -> torch.Tensor:
+        """`weight[first : first + count]`, which must consist of whole parts. Outside a pass of a
+        sharded model, all ranks call this together."""
+        packed: Any = self.packed.detach()
+        packed = packed.full_tensor() if hasattr(packed, "full_tensor") else packed
+        count = count or self.shape[0]
+        own = slice(*(at * self._parts // self.shape[0] for at in (first, first + count)))
+        sections = packed.view(torch.uint8).split(self._bytes)
+        codes, *rest = (section.view(self._parts, -1)[own] for section in sections)
+        if self._doubled:
+            levels = _scale_levels(str(codes.device)).index_select(0, rest[0].flatten().int())
+            largest, means = (one.view(torch.float32)[..., None] for one in rest[1:])
+            scales = levels.view(len(codes), -1, GROUP).mul_(largest).add_(means)
+            scales = scales.flatten(1)[:, : 2 * codes.shape[1] // BLOCK]
+        else:
+            scales = rest[0].view(torch.float32)
+        unpack = _unpack_with_kernel if codes.is_cuda else _unpack_plainly
+        values = unpack(codes, scales.contiguous().flatten(), self.dtype)
+        return values[:, : self._size].reshape(count, *self.shape[1:])
+
+
+def _padded(rows: torch.Tensor, multiple: int) -> torch.Tensor:
+    missing = -rows.shape[1] % multiple
+    return functional.pad(rows, (0, missing)) if missing else rows
+
+
+def _unpack_plainly(codes: torch.Tensor, scales: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
+    packed = Packed(codes, scales, None, scales.new_zeros(()))
+    return dequantize(packed, (len(codes), 2 * codes.shape[1]), dtype)
+
+
+def _unpack_with_kernel(
+    codes: torch.Tensor, scales: torch.Tensor, dtype: torch.dtype
+) -> torch.Tensor:
+    kernels, shape = _bitsandbytes().functional, (len(codes), 2 * codes.shape[1])
+    state = kernels.QuantState(scales, shape, blocksize=BLOCK, quant_type="nf4", dtype=dtype)
+    return kernels.dequantize_4bit(codes.view(-1, 1), state)
+
+
+class ShardableNf4Linear(torch.nn.Linear):
+    """As `Nf4Linear`, with the weight in an `Nf4Weight`."""
+
+    def __init__(self, quantized: Nf4Weight, bias: torch.nn.Parameter | None) -> None:
+        torch.nn.Module.__init__(self)
+        self.out_features, self.in_features = quantized.shape
+        self.quantized, self.bias = quantized, bias
+
+    @property
+    def weight(self) -> torch.Tensor:
+        return self.quantized.unpack()
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        return _FrozenLinear.apply(x, self)
+
+
 def quantize_model(
     model: Any,
     names: list[str],
@@ -155,17 +246,22 @@ def quantize_model(
     return values
 
 
-def _on_cuda(layer: torch.nn.Linear, doubled: bool) -> Any:
-    """The layer in bitsandbytes' form, which packs it when it is moved to the device."""
+def _bitsandbytes() -> Any:
     try:
-        from bitsandbytes.nn import Linear4bit, Params4bit
+        import bitsandbytes.nn
     except ImportError as error:
         raise YetoError(
             "E_SETUP",
             f"--base-quantization nf4 needs the package bitsandbytes on CUDA: {error}",
             hint=install_hint("qlora"),
         ) from error
-    packed = Linear4bit(
+    return bitsandbytes
+
+
+def _on_cuda(layer: torch.nn.Linear, doubled: bool) -> Any:
+    """The layer in bitsandbytes' form, which packs it when it is moved to the device."""
+    layers = _bitsandbytes().nn
+    packed = layers.Linear4bit(
         layer.in_features,
         layer.out_features,
         layer.bias is not None,
@@ -174,7 +270,7 @@ def _on_cuda(layer: torch.nn.Linear, doubled: bool) -> Any:
         quant_type="nf4",
         device="meta",
     )
-    packed.weight = Params4bit(
+    packed.weight = layers.Params4bit(
         layer.weight.data,
         requires_grad=False,
         compress_statistics=doubled,

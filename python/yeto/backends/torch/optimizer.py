@@ -15,6 +15,7 @@ import numpy as np
 import torch
 
 from yeto.backends.torch.devices import kind_of
+from yeto.backends.torch.expert_lora import factor_layouts
 from yeto.backends.torch.memory import MOMENT_BYTES
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.muon import is_hidden_matrix, make_muon
@@ -273,8 +274,9 @@ def tensor_roles(adapted: TrainableModel) -> list[TensorRole]:
     decays = {
         one: group["weight_decay"] > 0 for group in _groups(adapted, 1) for one in group["params"]
     }
+    axes = {tensor: layout.axis for tensor, layout in factor_layouts(adapted.model).items()}
     return [
-        TensorRole(decays[tensor], is_hidden_matrix(name, kind, tensor))
+        TensorRole(decays[tensor], is_hidden_matrix(name, kind, tensor), axes.get(tensor))
         for name, kind, tensor in zip(adapted.names, adapted.kinds, adapted.tensors, strict=True)
     ]
 

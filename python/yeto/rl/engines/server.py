@@ -72,7 +72,8 @@ class Server(ABC):
     def serves_adapters(cls, settings: Settings) -> bool:
         """If not, the run's adapters are merged into the base model first."""
         options = settings.options
-        plain = not (options.dora or options.train_modules)
+        # Engines have skipped the adapters of experts silently, and a probe misses a small update.
+        plain = not (options.dora or options.train_modules or options.lora_expert_r)
         return settings.gets_adapters and plain and cls.supports_lora(settings)
 
     @classmethod

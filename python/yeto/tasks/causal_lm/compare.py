@@ -16,6 +16,8 @@ import torch
 
 from yeto.backends.pretrained import auto_class
 from yeto.backends.torch import nf4
+from yeto.learner.targets import quantizes_experts
+from yeto.tasks.causal_lm import experts
 from yeto.tasks.causal_lm.layers import plain_layers
 
 PROMPTS = (
@@ -56,11 +58,15 @@ def as_trained(base: Path, adapter: Path, rows: int) -> Any:
     if model.get_input_embeddings().num_embeddings != rows:
         model.resize_token_embeddings(rows, mean_resizing=False)
     manifest = adapter / "yeto_manifest.json"
-    trained = json.loads(manifest.read_text()).get("adapter") if manifest.is_file() else None
-    packed = (trained or {}).get("base_quant") or {}
+    trained = json.loads(manifest.read_text()) if manifest.is_file() else {}
+    packed = (trained.get("adapter") or {}).get("base_quant") or {}
     if packed.get("kind") == "nf4":
-        blocks = plain_layers(model)
-        nf4.quantize_model(model, blocks, packed.get("double") is not False, torch.device("cpu"))
+        doubled, host = packed.get("double") is not False, torch.device("cpu")
+        nf4.quantize_model(model, plain_layers(model), doubled, host)
+        if quantizes_experts(int((trained.get("recipe") or {}).get("recipe_version", 1))):
+            for module, name in experts.fused_weights(model).values():
+                weight = getattr(module, name)
+                weight.data = experts.quantize(name, weight, doubled, host).unpack()
     return PeftModel.from_pretrained(model, adapter)
 
 

@@ -47,7 +47,7 @@ def migrate(stored: Mapping[str, Any], own: Mapping[str, Any], former: set[str])
 
     If it has exactly the `former` layers, it was made with the same flags by version 1. Then its
     tensors that text never trained are dropped, and layers that it lacks keep their first values,
-    which change nothing.
+    which change nothing. So do the experts, if any adapter has nothing for them.
     """
     names = {layers.text_name(name): name for name in own}
     renamed = {names.get(layers.text_name(name), name): value for name, value in stored.items()}
@@ -58,6 +58,8 @@ def migrate(stored: Mapping[str, Any], own: Mapping[str, Any], former: set[str])
         for name in stored
         if ".lora_" in name
     }
+    if not any(".experts." in name for name in stored):
+        renamed |= {name: one.detach().cpu() for name, one in own.items() if ".experts." in name}
     if adapted != former:
         return renamed
     first = {name: value for name, value in own.items() if ".lora_" in name}

@@ -145,7 +145,7 @@ def _obstacle(model: Any, name: str, preset: bool) -> str | None:
     if not _is_one_product(model.get_submodule(name)):
         return "it is not a plain linear layer"
     if _means_experts_to_peft(model, leaf):
-        return "in this family PEFT takes the name for the fused experts"
+        return "in this family PEFT takes the name for the fused experts; see --lora-expert-r"
     owner = model.get_submodule(parent)
     in_mamba = hasattr(owner, "A_log") and hasattr(owner, "D")
     if in_mamba and (leaf == "out_proj" or (preset and leaf != "in_proj")):

@@ -15,6 +15,7 @@ from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks
+from yeto.tasks.causal_lm import expert_forward
 from yeto.tasks.causal_lm.loss import Batch, TargetLoss
 from yeto.tasks.causal_lm.packing_check import evaluating, watched_embeddings
 
@@ -115,6 +116,7 @@ def _patch(model: Any) -> None:
         model, cross_entropy=False, fused_linear_cross_entropy=False, layer_norm=False
     )
     _recompute_gated_products(model)
+    expert_forward.install(model)  # Liger's kernel for experts takes neither an adapter nor NF4.
 
 
 def _recompute_gated_products(model: Any) -> None:
@@ -165,12 +167,12 @@ def _difference(before: _Results, after: _Results, dtype: torch.dtype) -> str | 
 
 def _loss_and_gradient(model: Any, loss: TargetLoss, probe: Batch) -> _Results:
     """The gradients are those of the embedded tokens, which have passed every kernel, and of the
-    adapters and norms that this rank holds whole. Those of a whole model would not fit."""
+    adapters and norms that this rank holds whole. Those of experts or a model may not fit."""
     small = [
         one
         for name, one in model.named_parameters()
         if type(one) is torch.nn.Parameter and one.requires_grad
-        if one.dim() == 1 or ".lora_" in name
+        if one.dim() == 1 or (".lora_" in name and ".experts." not in name)
     ]
     with evaluating(model), watched_embeddings(model) as embedded:
         total = loss(probe)

@@ -10,6 +10,7 @@ import torch
 from yeto.backends.pretrained import auto_class, load_config, load_tokenizer, token_count
 from yeto.backends.torch import nf4
 from yeto.backends.torch.devices import choose_device
+from yeto.backends.torch.expert_lora import wrappers_of
 from yeto.backends.torch.memory import Memory
 from yeto.backends.torch.model import TrainableModel, base_of, set_first_values
 from yeto.backends.torch.shard import Shards, own_rows
@@ -19,7 +20,7 @@ from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.tasks.causal_lm import attention, first_recipe, layers
+from yeto.tasks.causal_lm import attention, expert_forward, experts, first_recipe, layers
 from yeto.tasks.causal_lm.placement import Placement
 from yeto.tasks.causal_lm.tensor_check import unused_text
 
@@ -33,7 +34,13 @@ def load_adapted(
     device, dtype = choose_device(options)
     full = options.tuning == "full"
     shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype))
-    placement = Placement(device, sharded=shared_out, quantized=options.base_quantization != "none")
+    placement = Placement(
+        device,
+        sharded=shared_out,
+        quantized=options.base_quantization != "none",
+        with_experts=targets.quantizes_experts(options.recipe_version),
+        doubled=options.nf4_double,
+    )
     with placement.loading(master_weights=full and shared_out):
         model = load_base(base, torch.float32 if full and not shared_out else dtype)
     _fit_vocabulary(model, options, base)
@@ -51,12 +58,14 @@ def load_adapted(
         selected = choose(model, options.lora_targets)
         chosen = sorted(map(run_name, selected.modules))
         model = add_adapter(model, selected, options, device, token_ids)
+        placement.insert_quantized(model)
+        expert_forward.install(model)
     shards = None
     if shared_out:
         own = [] if full else [p for p in model.parameters() if p.requires_grad]
         shards = Shards(model, device, own, dtype if full else None)
-        placement.fill(model)
-    else:
+    placement.fill(model)
+    if not shared_out:
         model.to(device)
     named = {run_name(name): tensor for name, tensor in trained_tensors(model).items()}
     names = sorted(named)
@@ -121,11 +130,13 @@ def check_targets(options: Options, base: BaseFolder) -> list[str]:
     """Refuses named `--lora-targets` as `load_adapted` would, without loading any weights. Returns
     the target modules; for a preset only if they will be compared with those of a parent."""
     compared = options.resume_from is not None and options.recipe_version != 1
-    if options.tuning == "full" or (options.lora_targets in targets.PRESETS and not compared):
+    is_named = options.lora_targets not in targets.PRESETS or options.lora_expert_r
+    if options.tuning == "full" or not (is_named or compared):
         return []
     config = load_config(base)
     with torch.device("meta"):
         model = auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
+    experts.lora_settings(model, options)
     return sorted(layers.choose_targets(model, options.lora_targets).modules)
 
 
@@ -145,7 +156,7 @@ def _is_shared_out(
             "--shard fsdp needs several ranks, but this island has one",
             hint="add --ranks N or start with torchrun, or remove --shard",
         )
-    fixed = options.ranks == 1 or options.base_quantization != "none" or device.type == "cpu"
+    fixed = options.ranks == 1 or device.type == "cpu"
     if options.shard != "auto" or fixed or options.eval_worker:
         return options.shard == "fsdp"
     return not Memory(options, base.config, device, dtype).fits_whole(base.parameters or 0)
@@ -258,9 +269,12 @@ def add_adapter(
                 "remove --base-quantization",
             )
         dtype = model.get_input_embeddings().weight.dtype
+        # With FSDP, `Placement` has quantized them already.
+        blocks = [name for name in blocks if not model.get_submodule(name).weight.is_meta]
         nf4.quantize_model(model, blocks, options.nf4_double, device, dtype)
     full = {"embed_tokens": model.get_input_embeddings(), "lm_head": model.get_output_embeddings()}
     alpha: Any = int(options.lora_alpha) if options.lora_alpha.is_integer() else options.lora_alpha
+    for_experts = experts.lora_settings(model, options)
     config = LoraConfig(
         r=options.lora_r,
         lora_alpha=alpha,
@@ -274,11 +288,14 @@ def add_adapter(
         fan_in_fan_out=Conv1D in kinds.values(),
         bias="none",
         task_type="CAUSAL_LM",
+        **for_experts,
     )
     config._register_custom_module({torch.nn.Linear: LoraLinear, Conv1D: LoraLinear})
     adapted = get_peft_model(model, config)
     # PEFT made a set of it, whose order differs between processes.
     adapted.peft_config[ADAPTER].target_modules = chosen.modules
+    if for_experts:
+        adapted.peft_config[ADAPTER].target_parameters = for_experts["target_parameters"]
     _join_copies(adapted)
     token_rows.prepare(adapted)
     return adapted
@@ -332,5 +349,13 @@ def describe(adapted: TrainableModel, base: BaseFolder) -> str:
     return (
         f"model {base.id}: {base.config.get('model_type')}, {total:,} parameters, "
         f"{adapted.trainable:,} trainable ({share:.2f} %) in {len(adapted.names)} tensors, "
-        f"{precision} on {adapted.device}"
+        f"{precision} on {adapted.device}{_describe_experts(adapted)}"
     )
+
+
+def _describe_experts(adapted: TrainableModel) -> str:
+    if not adapted.targets or not layers.has_experts(adapted.model):
+        return ""
+    wrapper = next(filter(wrappers_of, adapted.model.modules()), None)
+    rank = "no adapter" if wrapper is None else f"LoRA rank {wrapper.r[ADAPTER]}"
+    return f"; the experts have {rank} (--lora-expert-r)"

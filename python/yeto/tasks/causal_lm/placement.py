@@ -19,7 +19,9 @@ from unittest.mock import patch
 import torch
 from torch.nn.modules.module import register_module_parameter_registration_hook
 
+from yeto.backends.torch.nf4 import Nf4Weight, ShardableNf4Linear
 from yeto.backends.torch.shard import blocks, rank_mesh
+from yeto.tasks.causal_lm import experts
 from yeto.tasks.causal_lm.layers import plain_layers
 
 _Slot = tuple[torch.nn.Module, str]  # a module and the name of one of its parameters
@@ -27,19 +29,32 @@ _Hook = Callable[[Any, str, Any], torch.nn.Parameter | None]  # may replace a pa
 
 
 class Placement:
-    """Call `from_pretrained` inside `loading()`. If `sharded`, call `fill` after applying FSDP.
+    """Call `from_pretrained` inside `loading()`. Then add adapters, call `insert_quantized`, apply
+    FSDP if `sharded`, and call `fill`.
 
     Unless `sharded`, each weight moves to `device` as soon as it is loaded. If `quantized`, those
     that NF4 will replace stay views of the files, in their stored type.
 
     If `sharded`, only this rank's rows of the matrices inside blocks are kept, and the model has
     meta tensors in their place until `fill`.
+
+    If `quantized`, some weights go to NF4 as they are loaded: fused experts if `with_experts`, and
+    linear layers if `sharded`. Meta tensors stand in for them until `insert_quantized`.
     """
 
-    def __init__(self, device: torch.device, *, sharded: bool, quantized: bool = False) -> None:
+    def __init__(
+        self,
+        device: torch.device,
+        *,
+        sharded: bool,
+        quantized: bool = False,
+        with_experts: bool = False,
+        doubled: bool = True,
+    ) -> None:
         self._device = device
         self._mesh: Any = rank_mesh(device) if sharded else None
-        self._quantized = quantized
+        self._quantized, self._with_experts, self._doubled = quantized, with_experts, doubled
+        self._packed: dict[_Slot, Nf4Weight] = {}
         self._rows: dict[_Slot, torch.Tensor] = {}
 
     @contextmanager
@@ -59,7 +74,13 @@ class Placement:
                     empty.data = empty.data.float()
             sources = _sources(model, state_dict, load_config.weight_mapping or [])
             prepare = self._prepare_moves if self._mesh is None else self._prepare_rows
-            with register_module_parameter_registration_hook(prepare(model, sources)):
+            packed = self._weights_to_quantize(model)
+            # Those are read whole, since their scales depend on all rows.
+            hook = prepare(
+                model, {path: one for path, one in sources.items() if path not in packed}
+            )
+            hook = self._quantizing(set(packed.values()), hook)
+            with register_module_parameter_registration_hook(hook):
                 return original(model, state_dict, load_config, **more)
 
         with (
@@ -69,11 +90,20 @@ class Placement:
         ):
             yield
 
-    def fill(self, model: Any) -> None:
-        """Gives the sharded model its rows, and memory to the adapters that were added to it.
-        LoRA matrices are left uninitialized. All ranks call this together."""
-        from torch.distributed.tensor import DTensor
+    def insert_quantized(self, model: Any) -> None:
+        """Puts the weights that were quantized while loading in the place of their meta tensors."""
+        for parent in list(model.modules()):
+            for name, layer in parent.named_children():
+                if (weight := self._packed.pop((layer, "weight"), None)) is not None:
+                    setattr(parent, name, ShardableNf4Linear(weight, layer.bias))
+        while self._packed:
+            (module, name), weight = self._packed.popitem()
+            delattr(module, name)
+            setattr(module, name, weight)
 
+    def fill(self, model: Any) -> None:
+        """Gives a sharded model its rows, and memory to the adapters of meta tensors.
+        LoRA matrices are left uninitialized. All ranks call this together."""
         for module in model.modules():
             for name, empty in list(module.named_parameters(recurse=False)):
                 if (module, name) in self._rows:
@@ -81,10 +111,33 @@ class Placement:
                     # This way FSDP learns of the new tensor, and pads it at once.
                     value = {name: self._distributed(rows, empty)}
                     module.load_state_dict(value, strict=False, assign=True)
-                elif empty.is_meta and not isinstance(empty, DTensor):
+                elif empty.is_meta and not hasattr(empty, "to_local"):
                     real = torch.empty_like(empty, device=self._device)
                     setattr(module, name, torch.nn.Parameter(real, empty.requires_grad))
-        _set_dora_magnitudes(model)
+        if self._mesh is not None:
+            _set_dora_magnitudes(model)
+
+    def _weights_to_quantize(self, model: Any) -> dict[str, _Slot]:
+        found = experts.fused_weights(model) if self._quantized and self._with_experts else {}
+        for path in plain_layers(model) if self._quantized and self._mesh is not None else ():
+            found[f"{path}.weight"] = model.get_submodule(path), "weight"
+        tied = _tied_weights(model)
+        return {path: slot for path, slot in found.items() if path not in tied}
+
+    def _quantizing(self, slots: set[_Slot], otherwise: _Hook) -> _Hook:
+        def quantize(module: Any, name: str, value: Any) -> torch.nn.Parameter | None:
+            if (module, name) not in slots:
+                return None if isinstance(module, Nf4Weight) else otherwise(module, name, value)
+            if name == "weight":
+                weight = Nf4Weight(value, 1, self._doubled, self._device)
+            else:
+                weight = experts.quantize(name, value, self._doubled, self._device)
+            if self._mesh is not None:
+                weight.packed = self._keep_rows((weight, "packed"), weight.packed)
+            self._packed[module, name] = weight
+            return _stand_in(value)
+
+        return quantize
 
     def _prepare_moves(self, model: Any, sources: Mapping[str, Any]) -> _Hook:
         """Returns the hook that moves each loaded weight."""
@@ -103,8 +156,6 @@ class Placement:
     def _prepare_rows(self, model: Any, sources: Mapping[str, Any]) -> _Hook:
         """Asks the library for only this rank's rows wherever that is right, by giving it DTensors.
         Returns the hook that takes the rows of each loaded matrix."""
-        from torch.distributed.tensor import DTensor
-
         ranks, rank = self._mesh.size(), self._mesh.get_local_rank()
         wanted: dict[_Slot, torch.Tensor] = {}
         for path, (module, name) in _block_matrices(model).items():
@@ -115,18 +166,20 @@ class Placement:
                 setattr(module, name, torch.nn.Parameter(part, empty.requires_grad))
 
         def take_rows(module: Any, name: str, value: Any) -> torch.nn.Parameter | None:
-            if (module, name) not in wanted:
-                return None
-            if isinstance(value, DTensor):
-                rows = value.detach().to_local()
-            else:
-                share = -(-len(value) // ranks)
-                rows = value.detach()[rank * share : (rank + 1) * share]
-            # A copy, because a view would keep the whole tensor alive.
-            self._rows[module, name] = rows.to(self._device, copy=True)
-            return _loaded(torch.empty(value.shape, dtype=value.dtype, device="meta"), value)
+            return self._keep_rows((module, name), value) if (module, name) in wanted else None
 
         return take_rows
+
+    def _keep_rows(self, slot: _Slot, value: Any) -> torch.nn.Parameter:
+        """Keeps this rank's rows for `fill`, and returns the meta tensor that stands in."""
+        if hasattr(value, "to_local"):
+            rows = value.detach().to_local()
+        else:
+            rank, share = self._mesh.get_local_rank(), -(-len(value) // self._mesh.size())
+            rows = value.detach()[rank * share : (rank + 1) * share]
+        # A copy, because a view would keep the whole tensor alive.
+        self._rows[slot] = rows.to(self._device, copy=True)
+        return _stand_in(value)
 
     def _distributed(self, rows: torch.Tensor, whole: torch.Tensor) -> torch.Tensor:
         from torch.distributed.tensor import DTensor, Shard
@@ -143,10 +196,18 @@ def _loaded(data: torch.Tensor, like: torch.Tensor) -> torch.nn.Parameter:
     return parameter
 
 
+def _stand_in(value: torch.Tensor) -> torch.nn.Parameter:
+    return _loaded(torch.empty(value.shape, dtype=value.dtype, device="meta"), value)
+
+
+def _tied_weights(model: Any) -> set[str]:
+    return {*model.all_tied_weights_keys, *model.all_tied_weights_keys.values()}
+
+
 def _block_matrices(model: Any) -> dict[str, _Slot]:
     """By name. Tied ones are left out, because the library compares their values."""
     inside = {module for block in blocks(model) for module in block.modules()}
-    tied = {*model.all_tied_weights_keys, *model.all_tied_weights_keys.values()}
+    tied = _tied_weights(model)
     return {
         path: (module, path.rpartition(".")[2])
         for prefix, module in model.named_modules()
@@ -189,6 +250,7 @@ def _set_dora_magnitudes(model: Any) -> None:
     """They begin as the norms of the base weight's rows, which PEFT could not yet read."""
     for layer in model.modules():
         for magnitude in getattr(layer, "lora_magnitude_vector", {}).values():
-            weight = layer.get_base_layer().weight.full_tensor()
+            weight = layer.get_base_layer().weight
+            weight = weight.full_tensor() if hasattr(weight, "full_tensor") else weight
             norms = magnitude.get_weight_norm(weight, weight.new_zeros(1, 1), 0.0)
             magnitude.weight.data = norms.to(magnitude.weight.dtype)

@@ -52,6 +52,18 @@ Checked check_capabilities(const RunRecord& record, const config::Facts& model) 
   return Unit{};
 }
 
+void settle_expert_rank(Launch& launch, const config::Facts& model) {
+  FlagValues& flags = launch.record.flags;
+  FlagValues with_torch = flags;
+  with_torch.forget("island-backend");
+  const auto experts = model.find("model.experts");
+  if ((experts == model.end() || experts->second != "0") &&
+      fleet_expert_rank(flags) < config::expert_rank(with_torch)) {
+    set_by_rule(flags, "lora-expert-r", "0");
+    launch.notes.emplace_back("--lora-expert-r 0: an MLX island cannot give experts an adapter");
+  }
+}
+
 void store_rl_backend(RunRecord& record, const LearnerCheck& check) {
   FlagValues& flags = record.flags;
   if (flags.text("rl-backend") != "auto" || check.rl_backend.empty() ||

@@ -52,6 +52,8 @@ Checked run_learner_check(Launch& launch, const Context& context);
 Status check_island_options(const FlagValues& flags, const Slot& slot);
 // Refuses an island that breaks a rule of config/capabilities.def on one of its machines.
 Checked check_capabilities(const RunRecord& record, const config::Facts& model);
+// Leaves the experts without an adapter on all islands if one of them cannot give them one.
+void settle_expert_rank(Launch& launch, const config::Facts& model);
 // Replaces --rl-backend auto by what the check has chosen, unless the trainers may differ in it.
 void store_rl_backend(RunRecord& record, const LearnerCheck& check);
 // Lets the planner choose again what it chose for the machines that a resumed run had before.

@@ -504,6 +504,7 @@ Checked arrange_islands(Launch& launch, const ChosenFleet& chosen) {
     }
   }
   YETO_TRY(fit_flags(record, notes));
+  settle_expert_rank(launch, chosen.model);
   YETO_TRY(check_capabilities(record, chosen.model));
   // A fleet that the planner chose has not been checked yet.
   return fail_if_any({island_refusals(flags), launch_conflicts(flags, trainers)});

@@ -122,6 +122,7 @@ TrainShape train_on(const Job& job, const Slot& slot, const Card& card) {
   if (out.loss_chunk_bytes == 0) {
     out.loss_chunk_bytes = (cores ? 64 : 256) * kMib;
   }
+  out.nf4_experts &= card.device != "mlx";
   out.liger = card.device == "cuda" && job.kernels != "native";
   out.micro_batch = option(slot, "micro-batch", out.micro_batch);
   return job.calibration.applied(job.model, out, {card.name, job.kernels});

@@ -19,6 +19,24 @@ constexpr double kCoarseNf4 = 0.3;         // share of the bf16 weights, embeddi
 constexpr double kCoarseTrained = 0.005;   // share of the parameters in an adapter of rank 16
 constexpr double kCoarseTokenBytes = 6e6;  // activations of a token with 8 billion parameters
 constexpr double kCoarseCheckpointedBytes = 0.6e6;
+constexpr double kCoarseExpertTrained = 0.0007;  // share of the experts' parameters, per rank
+constexpr double kUnpackedValues = 1 << 27;      // of the experts that leave NF4 together
+
+// The parameters that are kept in NF4.
+double coded_parameters(const ModelShape& m, const TrainShape& t) {
+  return t.nf4 ? m.linear_parameters() + (t.nf4_experts ? m.expert_parameters() : 0) : 0;
+}
+
+double expert_adapter_values(const ModelShape& m, const TrainShape& t) {
+  return t.expert_r *
+         (m.is_known() ? (m.layers - m.dense_layers) * m.experts * (2 * m.hidden + 3 * m.expert_ff)
+                       : kCoarseExpertTrained * (m.parameters - m.active));
+}
+
+// Liger's kernel for experts takes neither an adapter nor NF4.
+bool has_liger_experts(const ModelShape& m, const TrainShape& t) {
+  return t.liger && m.has_liger && (t.full || (t.expert_r == 0 && !(t.nf4 && t.nf4_experts)));
+}
 
 // What the average layer keeps of a token in attention or in its place, with the heads' norms.
 double mixer_bytes(const ModelShape& m, const TrainShape& t, double norm) {
@@ -45,10 +63,16 @@ double layer_bytes(const ModelShape& m, const TrainShape& t) {
   const double inputs = (1 + (mlp ? 1 : 0)) * m.hidden;
   // Liger keeps only the two inputs of a gate, and with SiLU an adapter recomputes its output.
   const bool recomputed = liger && !t.full && !m.family.starts_with("gemma");
-  const double gated = liger ? 2 : 3;
+  const double gated = (m.experts > 0 ? has_liger_experts(m, t) : liger) ? 2 : 3;
   const double feed_forward =
       ((m.gated ? gated : 1) + m.activation_steps + (mlp && !recomputed ? 1 : 0)) * width;
-  const double routed = 4 * m.experts + (liger ? 2 : 4 * m.experts_used) * m.hidden;
+  // Each of the two adapters of an expert keeps a masked product with all experts' A, and the mask.
+  const double adapters = t.full || t.expert_r == 0
+                              ? 0
+                              : t.value_bytes * width + 2 * (t.value_bytes + 1) * m.experts_used *
+                                                            m.experts * t.expert_r;
+  const double routed =
+      4 * m.experts + (has_liger_experts(m, t) ? 2 : 4 * m.experts_used) * m.hidden + adapters;
   double copies = 0;
   for (const Linear& linear : t.f32_adapter && !t.full ? m.linears() : std::vector<Linear>{}) {
     copies += linear.attention || !t.attention_only ? 4 * linear.share * linear.in : 0;
@@ -62,12 +86,9 @@ double weight_bytes(const ModelShape& m, const TrainShape& t) {
   if (t.full) {
     return ((kValueAndGradient + t.moment_bytes) * trained_values(m, t) + 4 * m.tower) / parts;
   }
-  if (t.nf4) {
-    const double coded = m.linear_parameters();
-    const double widest = m.hidden * std::max(m.ff, m.expert_ff);
-    return kNf4Bytes * coded + t.value_bytes * (m.parameters - coded + widest);
-  }
-  return t.value_bytes * m.parameters / parts;
+  const double experts = std::min(kUnpackedValues, m.expert_parameters() / m.layers);
+  const double unpacked = std::max(m.hidden * std::max(m.ff, m.expert_ff), experts);
+  return frozen_bytes(m, t) / parts + (t.nf4 ? t.value_bytes * unpacked : 0);
 }
 
 // What exists beside the weights while they are used: gathered blocks, or a copy to compute with.
@@ -79,7 +100,9 @@ double working_copy_bytes(const ModelShape& m, const TrainShape& t, double pass)
   }
   const double head = m.vocabulary * m.hidden;
   const double ends = (m.tied ? 1 : 2) * head;
-  const double block = m.block_parameters();
+  // A quantized block counts as the values that take as much memory.
+  const double block =
+      m.block_parameters() - (1 - kNf4Bytes / t.value_bytes) * coded_parameters(m, t) / m.layers;
   const double gradients = t.full ? t.value_bytes * head + 6 * block : 0;
   const double during = t.value_bytes * (ends + 3 * block) + gradients;
   const double around =
@@ -90,14 +113,16 @@ double working_copy_bytes(const ModelShape& m, const TrainShape& t, double pass)
 // The weights, 2 GB, and activations like those of Llama 3 from 8 to 70 billion parameters. Of a
 // GPU 92 % may be used: as much as 95 % of it for what is larger by as much.
 MemoryEstimate coarse_estimate(const ModelShape& m, const TrainShape& t) {
-  // Experts are not quantized, and they are nearly all of a mixture of experts.
-  const double factor = t.full ? 8 : t.nf4 && m.active >= m.parameters ? kCoarseNf4 : 1;
+  const double factor = t.full ? 8 : t.nf4 && (t.nf4_experts || !m.has_experts()) ? kCoarseNf4 : 1;
   const double size = std::pow(m.active / 8e9, 2.0 / 3);
   const double token = size * (t.checkpointing ? kCoarseCheckpointedBytes : kCoarseTokenBytes);
   MemoryEstimate out;
   out.margin = 0.95 / 0.92;
   out.terms = {{"weights", 2 * m.parameters * factor / (t.sharded ? t.cards : 1)},
                {"rows", token * t.micro_batch * t.seq_len}};
+  if (const double values = expert_adapter_values(m, t); values > 0 && !t.full) {
+    out.terms.push_back({"adapter", (kValueAndGradient + t.moment_bytes) * values});
+  }
   out.runtime_bytes = out.margin * 2 * kGb;
   return out;
 }
@@ -136,13 +161,19 @@ double trained_values(const ModelShape& model, const TrainShape& train) {
     return model.adapter_width * train.lora_r;
   }
   if (!model.is_known()) {
-    return kCoarseTrained * model.parameters * train.lora_r / 16;
+    const double dense = train.expert_r > 0 ? model.active : model.parameters;
+    return kCoarseTrained * dense * train.lora_r / 16 + expert_adapter_values(model, train);
   }
   double out = 0;
   for (const Linear& linear : model.linears()) {
     out += linear.attention || !train.attention_only ? linear.share * (linear.in + linear.out) : 0;
   }
-  return out * train.lora_r * model.layers;
+  return out * train.lora_r * model.layers + expert_adapter_values(model, train);
+}
+
+double frozen_bytes(const ModelShape& model, const TrainShape& train) {
+  const double coded = model.is_known() ? coded_parameters(model, train) : 0;
+  return kNf4Bytes * coded + train.value_bytes * (model.parameters - coded);
 }
 
 MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
@@ -157,7 +188,7 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   const double activations =
       tokens * (t.checkpointing ? t.value_bytes * m.hidden * m.layers + layer : m.layers * layer);
   // Liger's kernel for experts makes the gradients of their weights even if they are frozen.
-  const double experts = t.liger && m.has_liger ? m.expert_parameters() / m.layers : 0;
+  const double experts = has_liger_experts(m, t) ? m.expert_parameters() / m.layers : 0;
   const double backward =
       t.value_bytes * (tokens * (2 * width + m.hidden) + experts) + kScoreBytes * scores;
   const double logits = kLogitBytes * std::min(tokens, chunk) * m.vocabulary;

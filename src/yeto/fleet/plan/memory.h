@@ -31,6 +31,8 @@ struct TrainShape {
   double loss_chunk_bytes = 0;           // f32 logits that exist at once; 0: all of them
   std::array<double, 2> kappa = {1, 1};  // measured / estimated, without and with checkpointing
   bool liger = false;                    // It is used where the model has it.
+  double expert_r = 0;                   // The LoRA rank of each routed expert; 0 is none.
+  bool nf4_experts = true;               // `nf4` includes the routed experts.
 };
 
 struct MemoryTerm {
@@ -48,6 +50,9 @@ struct MemoryEstimate {
 
 // Values that are trained.
 double trained_values(const ModelShape& model, const TrainShape& train);
+
+// Bytes of the whole model if it is frozen.
+double frozen_bytes(const ModelShape& model, const TrainShape& train);
 
 // Of one card. A model of which only the number of parameters is known gets a coarse rule.
 MemoryEstimate estimate_memory(const ModelShape& model, const TrainShape& train);

@@ -116,7 +116,8 @@ TEST(Memory, OnlyAParameterCountGivesACoarseRule) {
   EXPECT_NEAR(gb(model, lean), (4 + 1.23) * 0.95 / 0.92, 0.01);
   EXPECT_TRUE(fit(model, {.seq_len = 32768}, {.checkpointing = true}, kCard).fits);
   model.parameters = 35e9;
-  EXPECT_EQ(gb(model, {.nf4 = true}), gb(model, {})) << "experts stay in 16 bits";
+  EXPECT_LT(gb(model, {.nf4 = true}), gb(model, {}));
+  EXPECT_EQ(gb(model, {.nf4 = true, .nf4_experts = false}), gb(model, {}));
 }
 
 // M-1, M-3

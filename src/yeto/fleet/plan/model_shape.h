@@ -65,6 +65,7 @@ struct ModelShape {
 
   bool is_diffusion() const { return sample_tokens > 0; }
   bool is_known() const { return layers > 0; }
+  bool has_experts() const { return experts > 0 || (!is_known() && active < parameters); }
   // Of one block, without experts.
   std::vector<Linear> linears() const;
   // Parameters of these layers in all blocks, and all parameters of one block.

@@ -613,10 +613,8 @@ std::vector<std::string> ways_out(const PlanRequest& request) {
   }
   PlanRequest smaller = request;
   smaller.job.train.nf4 = true;
-  smaller.job.freedom.shard = false;
   smaller.job.rules = request.job.rules.with({{"base-quantization", "nf4"}});
-  if (!request.job.train.full && !request.job.train.nf4 && !request.job.train.sharded &&
-      !best_plan(smaller).islands.empty()) {
+  if (!request.job.train.full && !request.job.train.nf4 && !best_plan(smaller).islands.empty()) {
     out.emplace_back("--base-quantization nf4");
   }
   smaller = request;

@@ -31,8 +31,9 @@ class StepTimes {
   // micro-batch, and does so while the GPU computes.
   double torch_s(const TrainShape& train, double mfu) const {
     const double tokens = train.micro_batch * train.seq_len;
-    const double each = 2 * train.value_bytes + (train.full ? 4 : 0);
-    const double gathered = each * job_.model.parameters * (1 - 1 / train.cards);
+    const double gradients = train.full ? 4 * job_.model.parameters : 0;
+    const double gathered =
+        (2 * frozen_bytes(job_.model, train) + gradients) * (1 - 1 / train.cards);
     const double bytes_s = std::min(link_bytes_s(), slot_.nodes > 1 ? node_bytes_s() : HUGE_VAL);
     return std::max(compute_s(train, mfu) + expert_reads_s(train, tokens),
                     train.sharded ? gathered / bytes_s / tokens : 0);

@@ -36,6 +36,8 @@ TrainShape train_shape(const FlagValues& flags) {
   out.full = flags.text("tuning") == "full";
   out.nf4 = flags.text("base-quantization") == "nf4";
   out.lora_r = flags.number("lora-r");
+  out.expert_r = fleet_expert_rank(flags);
+  out.nf4_experts = flags.integer("recipe-version", 3) >= 3;
   out.f32_adapter = flags.number("lora-dropout") > 0;
   out.seq_len = flags.number("seq-len");
   out.micro_batch = flags.number("micro-batch-size", 1);
@@ -251,8 +253,8 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   Job& job = out.job;
   job.train = train_shape(flags);
   const bool any_batch = flags.text("micro-batch-size") == "auto";
-  job.freedom.shard = flags.text("shard") == "auto" && !job.train.nf4 && !flags.on("eval-worker") &&
-                      !config::is_diffusion(flags);
+  job.freedom.shard =
+      flags.text("shard") == "auto" && !flags.on("eval-worker") && !config::is_diffusion(flags);
   job.freedom.checkpointing = flags.text("gradient-checkpointing") == "auto";
   // `auto` is planned at its largest, which a large data set gets.
   const double most_passes = config::is_diffusion(flags) ? 1 : 4;

@@ -331,8 +331,8 @@ FlagError refuse_rl_memory(const ShapeAnswer& answer, const Island& island) {
 
 FlagError refuse_sft_memory(const Job& job, const Island& island) {
   const std::optional<Island> proposal = proposal_for(job, island);
-  const bool may_quantize = !job.train.nf4 && !job.train.sharded &&
-                            !job.rules.check(island.slot, {{"base-quantization", "nf4"}}).refusal;
+  const bool may_quantize =
+      !job.train.nf4 && !job.rules.check(island.slot, {{"base-quantization", "nf4"}}).refusal;
   const std::string less = job.train.full ? ", or --tuning lora"
                            : may_quantize ? ", or --base-quantization nf4"
                                           : "";

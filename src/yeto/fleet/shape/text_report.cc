@@ -21,8 +21,11 @@ std::string model_text(const ShapeAnswer& answer) {
            model.active < model.parameters ? strf(", {} active per token", count_text(model.active))
                                            : "",
            answer.model.source);
-  out += strf("training   {}{}: {} trainable parameters, sequence length {:.0f}\n",
+  out += strf("training   {}{}{}: {} trainable parameters, sequence length {:.0f}\n",
               job.train.full ? "full fine-tuning" : strf("LoRA rank {:.0f}", job.train.lora_r),
+              model.has_experts() && job.train.expert_r > 0
+                  ? strf(" (experts: {:.0f})", job.train.expert_r)
+                  : "",
               job.train.nf4 ? " on a 4-bit base model" : "",
               count_text(trained_values(model, job.train)), job.train.seq_len);
   return out;

@@ -4,6 +4,7 @@
 #include <algorithm>
 
 #include "yeto/config/conditions.h"
+#include "yeto/config/rules.h"
 
 namespace yeto::fleet {
 
@@ -17,6 +18,20 @@ std::string backend_of(const FlagValues& flags, const Slot& slot) {
   const std::string_view only = slot_device(slot).backend;
   return slot.option("backend",
                      only.empty() ? flags.text("island-backend", "torch") : std::string(only));
+}
+
+int fleet_expert_rank(const FlagValues& flags) {
+  int rank = config::expert_rank(flags);
+  FlagValues own = flags;
+  const auto limit = [&](const Slot& choice) {
+    own.set("island-backend", {backend_of(flags, choice), "", "rule"});
+    rank = std::min(rank, config::expert_rank(own));
+  };
+  for (const Slot& slot : parse_fleet(flags.text("gpu")).fleet.slots) {
+    limit(slot);
+    std::ranges::for_each(slot.others, limit);
+  }
+  return rank;
 }
 
 bool takes_layout(const FlagValues& flags, const Slot& slot) {

@@ -23,6 +23,9 @@ const DeviceKind& slot_device(const Slot& slot);
 // The slot's backend= option, else the only backend of its device, else --island-backend.
 std::string backend_of(const FlagValues& flags, const Slot& slot);
 
+// As config::expert_rank, for all islands of --gpu: they must train the same tensors.
+int fleet_expert_rank(const FlagValues& flags);
+
 // Whether the island may split the model. In RL, a layout also makes Miles or verl use Megatron.
 bool takes_layout(const FlagValues& flags, const Slot& slot);
 

@@ -61,8 +61,11 @@ merge::OptimizerRule rule_of(const OptimizerStep& step, std::uint64_t version) {
                             .look_ahead = step.look_ahead,
                             .tensors = {}};
   for (const std::uint8_t bits : training.tensors) {
-    rule.tensors.push_back({(bits & wire::Training::kDecays) != 0 ? training.weight_decay : 0.0,
-                            (bits & wire::Training::kMuon) != 0});
+    rule.tensors.push_back(
+        {(bits & wire::Training::kDecays) != 0 ? training.weight_decay : 0.0,
+         (bits & wire::Training::kMuon) != 0,
+         (bits & wire::Training::kExpertRows) != 0 ? training.expert_rank : 0,
+         (bits & wire::Training::kExpertColumns) != 0 ? training.expert_rank : 0});
   }
   return rule;
 }
