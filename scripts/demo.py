@@ -97,8 +97,10 @@ def clock(seconds: float) -> str:
 
 
 def loss_and_speed(status: dict[str, Any]) -> str:
-    speed = number(status.get("tokens_per_s"))
-    return f"loss {number(status.get('loss'), '{:.3f}')}  {speed} tokens/s"
+    speed = f"{number(status.get('tokens_per_s'))} tokens/s"
+    if "images_per_s" in status:
+        speed = f"{number(status['images_per_s'], '{:.1f}')} images/s"
+    return f"loss {number(status.get('loss'), '{:.3f}')}  {speed}"
 
 
 def progress_line(
@@ -132,7 +134,7 @@ class Progress:
         if self.terminal:
             room = shutil.get_terminal_size().columns - 1
             print(f"\r{line[:room]:<{room}}", end="", flush=True)
-        elif now - self.last_line >= LINE_SECONDS:
+        elif now - self.last_line >= LINE_SECONDS or status.get("state") in TERMINAL:
             self.last_line = now
             print(line, flush=True)
 

@@ -22,6 +22,7 @@ SHAPES = ("circle", "square")
 COLORS = {"red": (220, 40, 40), "green": (40, 200, 70), "blue": (50, 90, 240)}
 BACKGROUNDS = ((15, 15, 15), (235, 235, 235))
 _PICTURES, _VAE_STEPS, _UNET_STEPS = 768, 800, 900
+_STEPS_PER_LINE = 50
 _TEXT_WIDTH, _TEXT_TOKENS = 32, 16
 
 
@@ -47,12 +48,15 @@ def _fit(label: str, models: list[Any], steps: int, loss: Callable[[], torch.Ten
     parameters = [one for model in models for one in model.parameters()]
     optimizer = torch.optim.AdamW(parameters, fused=True)
     schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, 4e-3, steps, pct_start=0.1)
-    for _ in trange(steps, desc=label, disable=None):
+    bar = trange(steps, desc=label, disable=None)  # It is drawn only on a terminal.
+    for step in bar:
         loss().backward()
         torch.nn.utils.clip_grad_norm_(parameters, 1)
         optimizer.step()
         optimizer.zero_grad()
         schedule.step()
+        if bar.disable and (step == 0 or (step + 1) % _STEPS_PER_LINE == 0):
+            print(f"{label}: step {step + 1} of {steps}", flush=True)
 
 
 def _train_vae(dice: random.Random) -> Any:

@@ -28,7 +28,7 @@ std::string shown(const std::optional<double>& value, int digits) {
   return value ? strf("{:.{}f}", *value, digits) : "-";
 }
 
-TableRow run_row(const RunStatus& run) {
+TableRow run_row(const RunStatus& run, bool in_images) {
   const auto live = std::ranges::count(run.islands, "RUNNING", &IslandStatus::state);
   return {run.name,
           run.state,
@@ -37,7 +37,8 @@ TableRow run_row(const RunStatus& run) {
           strf("{}/{}", live, run.islands.size()),
           strf("{}/{}", shown(run.global_step), shown(run.total_steps)),
           shown(run.loss, 4),
-          shown(run.tokens_per_s, 0),
+          run.images_per_s ? shown(run.images_per_s, 2) + (in_images ? "" : " images")
+                           : shown(in_images ? std::nullopt : run.tokens_per_s, 0),
           shown(run.usd_h, 2),
           shown(run.spent_usd, 2),
           run.progress ? strf("{:.0f}%", std::floor(100 * *run.progress + 1e-6)) : "-",
@@ -45,15 +46,16 @@ TableRow run_row(const RunStatus& run) {
 }
 
 std::string runs_table(const std::vector<RunStatus>& runs) {
-  Table rows = {{"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS", "TOKENS/S", "$/H",
-                 "SPENT", "PROGRESS", "ETA"}};
+  const bool in_images = !runs.empty() && std::ranges::all_of(runs, &RunStatus::is_diffusion);
+  Table rows = {{"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS",
+                 in_images ? "IMAGES/S" : "TOKENS/S", "$/H", "SPENT", "PROGRESS", "ETA"}};
   const bool any_rl =
       std::ranges::any_of(runs, [](const RunStatus& run) { return run.rl.has_value(); });
   if (any_rl) {
     rows.front().emplace_back("REWARD");
   }
   for (const RunStatus& run : runs) {
-    rows.push_back(run_row(run));
+    rows.push_back(run_row(run, in_images));
     if (any_rl) {
       rows.back().push_back(run.rl ? shown(run.rl->reward, 3) : "-");
     }

@@ -4,12 +4,15 @@
 The denoisers have their real widths, because some converters assume them, but no weights.
 """
 
+import json
+import random
 import re
 
 import diffusers
 import numpy as np
 import pytest
 import torch
+from checkpoint_fixtures import write_tensors
 from diffusers.loaders import single_file_utils
 from diffusers.utils import convert_unet_state_dict_to_peft
 from diffusion_fixtures import diffusion_options, make_pipeline
@@ -17,7 +20,7 @@ from safetensors import safe_open
 from safetensors.torch import load_file
 
 from yeto.errors import YetoError
-from yeto.tasks.diffusion import adapter
+from yeto.tasks.diffusion import adapter, lora_file
 from yeto.tasks.diffusion.export import export
 from yeto.tasks.diffusion.families import FAMILIES
 from yeto.tasks.diffusion.targets import block_layers, may_have_adapter
@@ -120,6 +123,7 @@ STYLES = [
     for pipeline in DENOISERS
     for style in ("diffusers", "comfy", "kohya")
     if style != "kohya" or pipeline not in NO_CONVERTER
+    if (pipeline, style) != ("CogVideoXPipeline", "comfy")
 ]
 
 
@@ -139,7 +143,8 @@ def test_diffusers_converts_each_style_back(tmp_path, pipeline, style):
 def test_a_fused_matrix_may_have_parts_without_an_adapter(tmp_path, pipeline):
     denoiser = skeleton(pipeline)
     trained = write_adapter(tmp_path / "a", pipeline, {"transformer": denoiser}, "to_[qv]$")
-    (path,) = export(tmp_path / "a", tmp_path / "out", "comfy", "fp32", None)
+    style = "kohya" if pipeline == "FluxPipeline" else "comfy"
+    (path,) = export(tmp_path / "a", tmp_path / "out", style, "fp32", None)
     assert_deltas(probed(converted(pipeline, path, denoiser)), trained)
 
 
@@ -151,7 +156,7 @@ def test_kohya_names_without_a_converter_are_the_comfy_names_with_underscores(tm
         for style in ("comfy", "kohya")
     )
     found = probed(kohya, sides=("lora_down", "lora_up"))
-    assert len(found) == len(comfy) // 2
+    assert sum(not re.search(r"mlp_\d", name) for name in found) == len(comfy) // 2
     for name, delta in probed(comfy).items():
         flat = name.replace("diffusion_model.", "lora_unet_").replace(".", "_")
         assert torch.equal(found[flat], delta)
@@ -208,7 +213,7 @@ def test_export_refuses_what_it_cannot_do_and_overwrites_nothing(tmp_path):
         with pytest.raises(YetoError, match=said):
             export(tmp_path / "a", tmp_path / out, style, "fp32", None)
 
-    refused("has no kohya style", style="kohya")
+    refused("has no other style", style="other")
     refused("not empty", out="a")
     (tmp_path / "a" / adapter.WEIGHTS).write_bytes(b"cut off")
     refused("damaged")
@@ -225,3 +230,104 @@ def test_equal_adapters_are_equal_files(tmp_path):
     (tmp_path / "file").write_bytes(content)
     with safe_open(tmp_path / "file", "np") as file:
         assert file.metadata() == metadata and (file.get_tensor("a") == 1).all()
+
+
+def imported(place, pipeline, denoisers, out):
+    """The probed deltas of the adapter that --branch-from makes, its settings, and the problems."""
+    family = FAMILIES[pipeline](dict.fromkeys(denoisers, {}))
+    named = torch.nn.ModuleDict(denoisers).named_parameters()
+    lora = lora_file.read_lora(place, family, {name: tuple(one.shape) for name, one in named})
+    out.mkdir(exist_ok=True)
+    lora_file.write_adapter(lora, out)
+    config = json.loads((out / adapter.CONFIG).read_text())
+    return (
+        probed(load_file(out / adapter.WEIGHTS), config["lora_alpha"] / config["r"]),
+        config,
+        lora.problems,
+    )
+
+
+@pytest.mark.parametrize("pipeline", DENOISERS)
+def test_each_style_is_imported_with_the_same_deltas_and_rank(tmp_path, pipeline):
+    parts = [FAMILIES[pipeline].denoiser] + ["transformer_2"] * (pipeline == "WanPipeline")
+    denoisers = {part: skeleton(pipeline) for part in parts}
+    trained = write_adapter(tmp_path / "a", pipeline, denoisers, "(?<!to_k)$")
+    for style in ("diffusers", "comfy", "kohya"):
+        export(tmp_path / "a", tmp_path / style, style, "fp32", None)
+    for place in ("diffusers", "comfy", "kohya", f"a/{adapter.WEIGHTS}"):
+        found, config, problems = imported(tmp_path / place, pipeline, denoisers, tmp_path / "back")
+        assert (len(found), config["r"], problems) == (len(trained) // 2, RANK, [])
+        assert_deltas(found, trained)
+
+
+def kohya_flux():
+    """Fused matrices with one A, a modulation layer, and several ranks and alphas."""
+    torch.manual_seed(0)
+    out = {}
+    for name, rows, rank in (
+        ("double_blocks_0_img_attn_qkv", 3, 4),
+        ("double_blocks_0_img_mod_lin", 6, 2),
+        ("single_blocks_1_linear1", 7, 4),
+    ):
+        out[f"lora_unet_{name}.lora_down.weight"] = torch.randn(rank, 3072).bfloat16()
+        out[f"lora_unet_{name}.lora_up.weight"] = torch.randn(rows * 3072, rank).half()
+        out[f"lora_unet_{name}.alpha"] = torch.tensor(rows)
+    return out
+
+
+def test_a_kohya_file_is_imported_as_diffusers_reads_it(tmp_path):
+    state, denoisers = kohya_flux(), {"transformer": skeleton("FluxPipeline")}
+    path = write_tensors(tmp_path / "x", state | {"lora_te1_mlp_fc1.alpha": torch.ones(())})
+    found, _, (problem,) = imported(path, "FluxPipeline", denoisers, tmp_path / "back")
+    expected = diffusers.FluxPipeline.lora_state_dict({n: one.float() for n, one in state.items()})
+    torch.testing.assert_close(found, probed(expected), rtol=1e-4, atol=1e-3)
+    assert problem.endswith("lora_te1_mlp_fc1.alpha")
+
+
+def test_a_lora_that_does_not_fit_is_refused(tmp_path):
+    state, denoisers = kohya_flux(), {"transformer": skeleton("FluxPipeline")}
+    first, dice = next(iter(state)), random.Random(0)
+    cases = [
+        (state | {"x.dora_scale": torch.ones(1)}, "DoRA"),
+        (state | {first: state[first] / 0}, "NaN"),
+        ({first: state[first]}, "lacks one"),
+        ({"other.lora_A.weight": torch.ones(1)}, "no tensor"),
+    ]
+    for _ in range(30):
+        shape = dice.choices([0, 2, 4], k=dice.randint(1, 4))
+        cases.append((state | {dice.choice(list(state)): torch.ones(shape)}, "cannot be used"))
+    for tensors, cause in cases:
+        with pytest.raises(YetoError, match=cause):
+            imported(
+                write_tensors(tmp_path / "x", tensors), "FluxPipeline", denoisers, tmp_path / "b"
+            )
+
+
+@pytest.mark.parametrize(
+    "pipeline, style, prefix, layers",
+    [
+        (
+            "CogVideoXPipeline",
+            "comfy",
+            "diffusion_model.blocks.1.",
+            "q k v attn_out ff_proj ff_out",
+        ),
+        (
+            "HunyuanVideoPipeline",
+            "kohya",
+            "lora_unet_double_blocks_1_img_",
+            "attn_qkv attn_proj mlp_0 mlp_2 mlp_fc1 mlp_fc2",
+        ),
+        (
+            "FluxPipeline",
+            "comfy",
+            "transformer.single_transformer_blocks.1.attn.",
+            "to_q to_k to_v",
+        ),
+    ],
+)
+def test_layers_have_the_names_that_comfyui_looks_for(tmp_path, pipeline, style, prefix, layers):
+    write_adapter(tmp_path / "a", pipeline, {"transformer": skeleton(pipeline)})
+    keys = load_file(export(tmp_path / "a", tmp_path / "out", style, "fp32", None)[0])
+    found = {key.removeprefix(prefix).split(".")[0] for key in keys if key.startswith(prefix)}
+    assert found == set(layers.split())

@@ -11,7 +11,7 @@ import hashlib
 import os
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
@@ -241,9 +241,12 @@ def resolve_media(
     return str(info.sha), sorted(chosen), [name for name in names if name not in chosen]
 
 
-def pipeline(id: str, revision: str | None, weights: bool, offline: bool) -> Path:
+def pipeline(
+    id: str, revision: str | None, weights: bool, offline: bool, without: Sequence[str] = ()
+) -> Path:
     """The folder in the Hub's cache with a Diffusers pipeline. Of the many files that such
-    repositories have, only its components are downloaded, each in one precision."""
+    repositories have, only its components are downloaded, each in one precision. The components
+    in `without` get no weights."""
 
     def download(wanted: list[str], unwanted: list[str]) -> Path:
         with _guarded(f"{id}@{revision}" if revision else id, "model"):
@@ -264,7 +267,8 @@ def pipeline(id: str, revision: str | None, weights: bool, offline: bool) -> Pat
     if weights and (folder / "model_index.json").is_file():
         index = (folder / "model_index.json").read_text(encoding="utf-8", errors="replace")
         found = (config.parent.name for config in folder.glob("*/config.json"))
-        parts = [part for part in found if f'"{part}"' in index and part != "safety_checker"]
+        skipped = {"safety_checker", *without}
+        parts = [part for part in found if f'"{part}"' in index and part not in skipped]
         download([f"{part}/*.safetensors" for part in parts], variants)
         if left := [part for part in parts if not any(folder.glob(f"{part}/*.safetensors"))]:
             download(

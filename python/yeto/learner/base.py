@@ -70,6 +70,11 @@ class BaseFolder:
         return self.config.get("vocab_size") or text_config.get("vocab_size")
 
     @property
+    def name(self) -> str:
+        """What a manifest calls this base."""
+        return self.id if self.source == "hub" else self.path.name
+
+    @property
     def reference(self) -> str:
         """How an adapter names this base. A node has only a copy of a local folder, and the adapter
         is used on the machine that launched the run."""

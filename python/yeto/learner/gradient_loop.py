@@ -75,6 +75,7 @@ class GradientLoop(Loop):
             return None
         self._guard.good()
         self._count(result, steps=0)
+        self._window.sequences += len(batch.bins)
         trained = time.monotonic()
         with self._stop.during(partial(boundary.leave, "preempted")):
             report = boundary.step(result.tokens, rows, len(batch.bins), batch.work.weight)

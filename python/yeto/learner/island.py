@@ -142,7 +142,11 @@ class Island:
         if options.is_diffusion and options.sample_prompt:
             emit = self._metrics.emit
             self._grids = SampleGrids(
-                options, trainer.sample_grid, self._evaluation.check_stop, emit
+                options,
+                trainer.sample_grid,
+                self._evaluation.check_stop,
+                emit,
+                trainer.sample_adapters,
             )
         tools = Tools(
             trainer,
@@ -392,7 +396,8 @@ class Island:
         if self._trainer.data.heldout and "eval" not in done:
             score = self._evaluation.score()
             self._metrics.emit({"event": "eval", "when": when, **score.facts()})
-            result = f"{score.loss:.4f} over {score.targets} target tokens"
+            result = f"{score.loss:.4f}"
+            result += "" if options.is_diffusion else f" over {score.targets} target tokens"
             log.info(f"held-out loss {when} training: {result}")
         if self._grids and "sample" not in done:
             self._grids.take(when, self._loop.counts.steps)

@@ -215,7 +215,8 @@ class Loop:
             return False
         enough = event.pop("enough")
         metrics.emit(event)
-        log.info(f"held-out loss {event['loss']:.4f} over {event['targets']} target tokens")
+        over = "" if self._options.is_diffusion else f" over {event['targets']} target tokens"
+        log.info(f"held-out loss {event['loss']:.4f}{over}")
         if "hint" in event:
             log.info(f"hint: {event['hint']}")
         if ended or not enough:
@@ -251,6 +252,7 @@ class Loop:
             counts.skipped += 1
             return result
         self._count(result, steps=1)
+        self._window.sequences += len(step.bins)
         counts.rate_was_positive = counts.rate_was_positive or result.lr > 0
         tools.checkpointer.stepped(counts.steps, counts.tokens)
         return result
@@ -325,6 +327,8 @@ class Loop:
             "nan_steps": self._guard.skipped,
             **self._tools.trainer.step_metrics(window.tokens / max(1e-9, window.seconds)),
         }
+        if self._options.is_diffusion:
+            line["images_s"] = window.sequences / wall
         if self._complete or self._tools.schedule.has_end:
             share = 1.0 if self._complete else self._tools.schedule.progress
             line.update(progress=share, eta_s=progress.seconds_left(share))

@@ -87,7 +87,7 @@ def seal(folder: Path, options: Options, provenance: Provenance, contents: Conte
         recipe=trained_by(options),
         run_id=options.run_id or None,
         run_dir=options.run_dir,
-        base_id=base.id if base.source == "hub" else base.path.name,
+        base_id=base.name,
         tokenizer_sha256=base.tokenizer_digest(),
         source_sha256=_source_digest(),
         libraries=library_versions(),

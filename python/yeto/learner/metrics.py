@@ -146,6 +146,7 @@ class Window:
     push_bytes: int = 0
     applied: int = 0
     started: float = field(default_factory=time.monotonic)
+    sequences: int = 0
 
     def add(self, result: StepResult, computed: tuple[int, int], steps: int = 1) -> None:
         """Counts a step that was applied; `computed`: tokens and positions of this rank."""
@@ -244,6 +245,8 @@ class Progress:
             f"targets/s {line['target_tok_s']:.1f}",
             f"tokens {line['tokens']:,}",
         ]
+        if "images_s" in line:
+            parts[2:] = [f"images/s {line['images_s']:.2f}"]
         tail = [f"islands {live}"]
         if line.get("mem_bytes"):
             tail.insert(0, f"memory {line['mem_bytes'] / 2**30:.1f} GiB")

@@ -2,6 +2,7 @@
 """The sample grids of a diffusion run. A grid that fails is logged, and training continues."""
 
 import hashlib
+import math
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ from yeto.learner.options import Options
 from yeto.learner.signals import Preempted
 
 FOLDER = "samples"
+ADAPTERS_MAX = 20  # With more grids than this in a run, evenly spaced ones keep their adapter.
 
 
 class SampleGrids:
@@ -24,9 +26,11 @@ class SampleGrids:
         draw: Callable[[Callable[[], None]], bytes],
         check_stop: Callable[[], None],
         emit: Callable[[dict[str, Any]], None],
+        adapters: Callable[[], dict[str, bytes]] = dict,
     ) -> None:
         self._options, self._draw, self._check_stop, self._emit = options, draw, check_stop, emit
         self._share: int | None = None  # Of the run, counted in --sample-every.
+        self._adapters, self._keeps_adapter = adapters, True
 
     def due(self, progress: float, live: list[int]) -> bool:
         """The live island with the lowest number draws the grids."""
@@ -35,10 +39,12 @@ class SampleGrids:
             return False
         share = int(progress / every + 1e-9)
         before, self._share = self._share, share
+        stride = math.ceil(1 / every / ADAPTERS_MAX - 1e-9)
+        self._keeps_adapter = share // stride > (before or 0) // stride
         return before is not None and share > before and seat == min(live, default=seat)
 
     def take(self, when: str, step: int) -> None:
-        """`when` is before, during or after."""
+        """`when` is before, during or after. The adapter of the last grid is the result."""
 
         def between() -> None:
             self._check_stop()
@@ -46,12 +52,16 @@ class SampleGrids:
 
         out_dir = Path(self._options.out_dir)
         try:
-            content = self._draw(between)
+            grid = self._draw(between)
+            files = self._adapters() if when == "during" and self._keeps_adapter else {}
+            files[".jpg"] = grid
             # Copies on other machines rely on a name never getting new content.
-            name = f"{FOLDER}/step-{step:06}-{hashlib.sha256(content).hexdigest()[:6]}.jpg"
+            digest = hashlib.sha256(b"".join(files.values())).hexdigest()
+            stem = f"{FOLDER}/step-{step:06}-{digest[:6]}"
             (out_dir / FOLDER).mkdir(exist_ok=True)
-            (out_dir / "sample.tmp").write_bytes(content)
-            (out_dir / "sample.tmp").replace(out_dir / name)
+            for ending, content in files.items():
+                (out_dir / "sample.tmp").write_bytes(content)
+                (out_dir / "sample.tmp").replace(out_dir / f"{stem}{ending}")
         except Preempted:
             if when != "after":
                 raise
@@ -60,6 +70,6 @@ class SampleGrids:
         except Exception as error:
             log.warning(f"the sample grid of step {step} failed: {first_line(error)}")
             return
-        prompt = self._options.sample_prompt[:1000]
+        name, prompt = f"{stem}.jpg", self._options.sample_prompt[:1000]
         self._emit({"event": "sample", "when": when, "step": step, "image": name, "prompt": prompt})
         log.info(f"sample grid {when} training: {out_dir / name}")

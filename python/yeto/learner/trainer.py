@@ -266,6 +266,10 @@ class Trainer(TrainerBase):
         """The model's answer to --sample-prompt."""
         raise YetoError("E_CONFLICT", "this backend cannot sample", hint="remove --sample-prompt")
 
+    def sample_adapters(self) -> dict[str, bytes]:
+        """The LoRA files to keep beside a sample grid, by the endings of their names."""
+        return {}
+
     def sample_grid(self, between: Callable[[], None]) -> bytes:
         """A diffusion model's pictures for --sample-prompt, as one JPEG file. `between` is called
         after each denoising step and may raise."""

@@ -83,7 +83,19 @@ Result<std::vector<std::string>> pipeline_files(const fs::path& folder) {
   return out;
 }
 
+Result<Sha256> checkpoint_digest(const std::vector<std::string>& files) {
+  YETO_ASSIGN(const Files named, digest_linked_files({}, files));
+  Files numbered;
+  for (const std::string& file : files) {
+    numbered.emplace(std::to_string(numbered.size()), named.at(file));
+  }
+  return tree_digest(numbered);
+}
+
 Result<Sha256> model_digest(const fs::path& folder, bool with_code) {
+  if (std::error_code problem; fs::is_regular_file(folder, problem)) {
+    return checkpoint_digest({folder.string()});
+  }
   if (is_pipeline(folder)) {
     YETO_ASSIGN(const std::vector<std::string> names, pipeline_files(folder));
     YETO_ASSIGN(const Files files, digest_linked_files(folder, names));

@@ -23,7 +23,9 @@ bool is_pipeline(const std::filesystem::path& folder);
 // sorted. Weights are safetensors; a variant such as fp16 counts only if there are no others.
 // kModel.
 Result<std::vector<std::string>> pipeline_files(const std::filesystem::path& folder);
-// The base.tree_sha256 of a pipeline, or of a language model as base_digest gives it.
+// The base.tree_sha256 of single-file checkpoints. Their order counts, and their names do not.
+Result<Sha256> checkpoint_digest(const std::vector<std::string>& files);
+// That of one such file, of a pipeline, or of a language model as base_digest gives it.
 Result<Sha256> model_digest(const std::filesystem::path& folder, bool with_code);
 
 }  // namespace yeto::artifact

@@ -61,7 +61,9 @@ Status check_weights(const fs::path& folder, const std::vector<std::string>& nam
   bool has_factors = false;
   bool changes = false;
   for (const std::string& name : names) {
-    if (!name.ends_with(".safetensors")) {
+    // These folders of a diffusion adapter have other names for its tensors, or earlier values.
+    if (!name.ends_with(".safetensors") || name.starts_with("comfyui/") ||
+        name.starts_with("samples/")) {
       continue;
     }
     YETO_ASSIGN(const weights::SafetensorsFile file, weights::SafetensorsFile::open(folder / name));

@@ -13,10 +13,12 @@
 #include "yeto/artifact/description.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
+#include "yeto/base/capture.h"
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
 #include "yeto/base/log.h"
+#include "yeto/base/process.h"
 #include "yeto/export/cut.h"
 #include "yeto/export/source.h"
 #include "yeto/export/stored_layout.h"
@@ -254,6 +256,20 @@ Result<artifact::Manifest> export_cut(std::span<const std::string> places,
   return draft.publish(std::move(manifest), seal);
 }
 
+// As an island does when it saves a diffusion adapter. The adapter is complete without this file.
+void add_comfyui_file(const fs::path& folder) {
+  const Result<Captured> ran = find_python().and_then([&](const std::string& python) {
+    return run_captured({python, "-m", "yeto.tasks.diffusion", "add_comfyui", folder.string()});
+  });
+  if (!ran || ran->exit != 0) {
+    std::error_code problem;
+    fs::remove_all(folder / "comfyui", problem);
+    log(LogLevel::kWarn, "export",
+        "write the ComfyUI file with yeto diffusion export --style comfy; it failed here: {}",
+        ran ? ran->err : ran.error().what);
+  }
+}
+
 Result<artifact::Manifest> export_last(const ExportOptions& options, const fs::path& out) {
   YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(out));
   YETO_ASSIGN(const Source source, open_source(options.checkpoint));
@@ -275,6 +291,9 @@ Result<artifact::Manifest> export_last(const ExportOptions& options, const fs::p
   // A run whose fragments were not all merged yet may have an adapter that does nothing.
   artifact::SealOptions seal;
   seal.key = options.key;
+  if (manifest.kind == artifact::kDiffusionAdapter) {
+    add_comfyui_file(draft.folder());
+  }
   const std::vector<std::uint64_t>& versions = source.manifest.state.versions;
   seal.rules.trained = std::find(versions.begin(), versions.end(), 0U) == versions.end();
   return draft.publish(std::move(manifest), seal);

@@ -107,6 +107,10 @@ class Task(TaskBase):
         """As `Trainer.sample`."""
         raise YetoError("E_CONFLICT", "this model generates no text", hint="remove --sample-prompt")
 
+    def sample_adapters(self) -> dict[str, bytes]:
+        """As `Trainer.sample_adapters`."""
+        return {}
+
     def sample_grid(self, between: Callable[[], None]) -> bytes:
         """As `Trainer.sample_grid`."""
         raise YetoError("E_CONFLICT", "this model makes no images", hint="remove --sample-prompt")

@@ -206,6 +206,9 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
     def sample(self, prompt: str) -> str:
         return self._task.sample(prompt)
 
+    def sample_adapters(self) -> dict[str, bytes]:
+        return self._task.sample_adapters()
+
     def sample_grid(self, between: Callable[[], None]) -> bytes:
         return self._task.sample_grid(between)
 

@@ -33,6 +33,7 @@ def _data_flags(words: list[str]) -> tuple[argparse.Namespace, Options]:
     parser.add_argument("--rows", type=int, default=_PREVIEWED)
     parser.add_argument("--out", default="preview.jpg")
     parser.add_argument("--known")
+    parser.add_argument("--lora")
     parser.add_argument("--offline", action="store_true")
     own, rest = parser.parse_known_args(words)
     version = ["--recipe-version=3"] * (not any(one.startswith("--recipe-version") for one in rest))
@@ -46,7 +47,7 @@ def _adapter_flags(words: list[str]) -> dict[str, Any]:
         flag, _, text = word.removeprefix("--").partition("=")
         name = flag.replace("-", "_")
         value = _NUMBERS.get(name, str)(text)
-        values[name] = [*values.get(name, []), value] if name == "prompt" else value
+        values[name] = [*values.get(name, []), value] if name in ("prompt", "model_file") else value
     return values
 
 
@@ -54,7 +55,7 @@ def check(words: list[str]) -> None:
     from yeto.tasks.diffusion.check import check
 
     own, options = _data_flags(words)
-    found = check(replace(options, epochs="auto"), listed=sys.maxsize)
+    found = check(replace(options, epochs="auto"), sys.maxsize, bool(options.model_file))
     if own.o == "table":
         _say(*found["media"], *found["warnings"])
     else:
@@ -101,7 +102,33 @@ def sizes(words: list[str]) -> None:
         known = Known(pipeline, *map(float, counts)) if counts else None
         print(json.dumps(asdict(find_sizes(options, known, own.offline))))
     except YetoError as error:
-        print(json.dumps({"error": error.what, "where": error.where, "hint": error.hint}))
+        _answer_error(error)
+
+
+def _answer_error(error: YetoError) -> None:
+    print(json.dumps({"error": error.what, "where": error.where, "hint": error.hint}))
+
+
+def import_lora(words: list[str]) -> None:
+    from yeto.tasks.diffusion.lora_file import read_lora, write_adapter
+    from yeto.tasks.diffusion.model_check import refuse_if_strict
+    from yeto.tasks.diffusion.pipeline_folder import Choice, denoiser_shapes, open_pipeline
+
+    try:
+        own, options = _data_flags(words)
+        base = open_pipeline(Choice.of(options), fetch_weights=False, offline=own.offline)
+        lora = read_lora(Path(own.lora), base.family, denoiser_shapes(base, own.offline))
+        problems = refuse_if_strict(options, lora.problems)
+        summary = f"--branch-from: imported {write_adapter(lora, Path(own.out))}"
+        print(json.dumps({"notes": [summary, *map(show_controls, problems)]}))
+    except YetoError as error:
+        _answer_error(error)
+
+
+def add_comfyui(words: list[str]) -> None:
+    from yeto.tasks.diffusion.export import add_comfyui_files
+
+    add_comfyui_files(Path(words[0]))
 
 
 def sample(words: list[str]) -> None:
@@ -141,7 +168,8 @@ def export(words: list[str]) -> None:
 
 
 def main(words: list[str]) -> int:
-    commands = {one.__name__: one for one in (check, preview, sizes, sample, request, export)}
+    known = check, preview, sizes, import_lora, add_comfyui, sample, request, export
+    commands = {one.__name__: one for one in known}
 
     def run() -> int:
         try:

@@ -3,7 +3,7 @@
 
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, asdict, dataclass, fields
 from pathlib import Path
 from typing import Any
@@ -19,8 +19,8 @@ from yeto.text.tokenizer import optional_json
 
 SCHEMA = "yeto.diffusion-adapter/1"
 WEIGHTS = "adapter_model.safetensors"
-_CONFIG, _SETTINGS = "adapter_config.json", "diffusion.json"
-_METADATA = "lora_adapter_metadata"
+CONFIG, _SETTINGS = "adapter_config.json", "diffusion.json"
+METADATA = "lora_adapter_metadata"
 
 Factors = tuple[np.ndarray, np.ndarray]  # A and B, whose product B @ A is added to a weight.
 
@@ -42,6 +42,9 @@ class Settings:
     trigger_word: str | None
     clip_skip: int = 1
     max_token_length: int = 75
+    model_files: Sequence[str] = ()
+    prediction_type: str | None = None
+    zero_terminal_snr: bool = False
 
     @property
     def size(self) -> Size:
@@ -58,9 +61,9 @@ def write_config(folder: Path, options: Options, settings: Settings, targets: li
         "target_modules": targets,
     }
     files = {
-        _CONFIG: {"peft_type": "LORA", "base_model_name_or_path": settings.model, **lora},
+        CONFIG: {"peft_type": "LORA", "base_model_name_or_path": settings.model, **lora},
         _SETTINGS: {"schema": SCHEMA, **asdict(settings)},
-        f"{_METADATA}.json": {f"{d}.{key}": lora[key] for d in settings.denoisers for key in lora},
+        f"{METADATA}.json": {f"{d}.{key}": lora[key] for d in settings.denoisers for key in lora},
     }
     for name, content in files.items():
         (folder / name).write_text(json.dumps(content, indent=2) + "\n", encoding="utf-8")
@@ -68,7 +71,7 @@ def write_config(folder: Path, options: Options, settings: Settings, targets: li
 
 def write_weights(folder: Path, tensors: dict[str, np.ndarray]) -> None:
     """After `write_config`. Without the metadata, Diffusers would take alpha to be the rank."""
-    metadata = {"format": "pt", _METADATA: (folder / f"{_METADATA}.json").read_text("utf-8")}
+    metadata = {"format": "pt", METADATA: (folder / f"{METADATA}.json").read_text("utf-8")}
     (folder / WEIGHTS).write_bytes(serialize(tensors, metadata))
 
 
@@ -101,7 +104,7 @@ def read_settings(folder: Path) -> Settings:
 
 def read_factors(folder: Path, strength: float = 1) -> dict[str, dict[str, Factors]]:
     """By denoiser and module. The adapter's scale and `strength` are folded into B."""
-    config: Mapping[str, Any] = optional_json(folder / _CONFIG)
+    config: Mapping[str, Any] = optional_json(folder / CONFIG)
     out: dict[str, dict[str, Factors]] = {}
     try:
         rank = math.sqrt(config["r"]) if config.get("use_rslora") else config["r"]

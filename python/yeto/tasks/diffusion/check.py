@@ -7,6 +7,7 @@ from typing import Any
 from yeto.errors import YetoError
 from yeto.learner.manifest import library_versions, trained_by
 from yeto.learner.options import Options
+from yeto.tasks.diffusion import model_check
 from yeto.tasks.diffusion.captions import report_long_captions
 from yeto.tasks.diffusion.data import MediaData, plan_media_training
 from yeto.tasks.diffusion.examples import LISTED, Examples
@@ -20,13 +21,15 @@ def check_objective(options: Options, base: PipelineFolder) -> None:
         raise YetoError("E_CONFLICT", what, hint="remove --flow-shift")
 
 
-def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
-    """The yeto.check/1 report. Raises YetoError or DataError if a run would be refused."""
+def check(options: Options, listed: int = LISTED, tensors: bool = True) -> dict[str, Any]:
+    """The yeto.check/1 report. Raises YetoError or DataError if a run would be refused.
+    `tensors` compares the weights' names and shapes with the model."""
     base = open_pipeline(Choice.of(options), fetch_weights=False)
     check_objective(options, base)
     if base.tensors:
         for denoiser in base.family.denoisers:
             choose_targets(options.lora_targets, base, denoiser)
+    of_model = model_check.model_warnings(options, base, compare=tensors)
     examples = Examples(options, base)
     entries = (one.entry for one in examples.training + examples.heldout)
     report_long_captions(options, base, entries, examples.findings)
@@ -34,7 +37,7 @@ def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
     data = MediaData(options, base, examples)
     training, digests = data.training, data.digests()
     with_gradients = replace(training.options, exchange="gradients")
-    findings = {
+    findings: dict[str, Any] = {
         "schema": "yeto.check/1",
         "rows": sum(examples.rows),
         "trainable_rows": len({one.entry for one in examples.training}),
@@ -46,7 +49,8 @@ def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
         "epochs": training.options.epochs,
         "training": training.describe(),
         **plan_media_training(with_gradients, training.survey).gradient_facts(),
-        "media": examples.describe(),
+        "media": model_check.describe_model(base) + examples.describe(),
+        "other_weights": model_check.other_weights(options, base),
         "cache": digests["data"],
         "tokenizer": digests["tokenizer"],
         "sources": data.sources(),
@@ -55,6 +59,7 @@ def check(options: Options, listed: int = LISTED) -> dict[str, Any]:
         "model_parameters": base.parameters,
         "warnings": [*examples.warnings(listed), *training.warnings()],
     }
+    findings["warnings"] += of_model + model_check.few_steps(options, training)
     if options.resume_from is not None:  # Launch compares this with the parent's manifest.
         known = {name: digest for name, digest in digests.items() if digest}
         findings["recipe"] = {

@@ -12,13 +12,13 @@ from importlib import import_module
 from typing import Any
 
 import torch
-from safetensors import safe_open
 
 from yeto.backends.torch import nf4
 from yeto.backends.torch.devices import device_kind
 from yeto.errors import YetoError, first_line
 from yeto.learner.log import log
 from yeto.tasks.causal_lm.check import quiet_libraries
+from yeto.tasks.diffusion import weights
 from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
 from yeto.tasks.diffusion.targets import block_layers
 
@@ -44,7 +44,7 @@ class Components:
         if layers and self._is_float32(part):
             # Weights that are not cast stay mapped files. A cast 14B model needs 28 GB of RAM.
             model = self._model(part, torch.float32)
-            _cast(model, self.dtype, {f"{name}.weight" for name in layers})
+            weights.cast(model, self.dtype, {f"{name}.weight" for name in layers})
         else:
             model = self._model(part, self.dtype)
         for buffer in model.buffers():
@@ -98,8 +98,7 @@ class Components:
             raise YetoError("E_MODEL", what, hint="check the pipeline of --diffusion-adapter")
         given = {"scheduler": self.scheduler(), "requires_safety_checker": False, **loaded}
         for part in self.family.denoisers - given.keys():
-            with torch.device("meta"):
-                given[part] = self._class(part).from_config(dict(self.family.configs[part]))
+            given[part] = weights.skeleton(self.base, part)
         arguments = {}
         for name, parameter in inspect.signature(kind).parameters.items():
             stored = self.base.config.get(name, parameter.default)
@@ -117,13 +116,7 @@ class Components:
             trim(0)
 
     def _class(self, part: str) -> Any:
-        library, name = self.base.config[part]
-        known = library in ("diffusers", "transformers")
-        if not known or (kind := getattr(import_module(library), name, None)) is None:
-            hint = "a pipeline's own code is never run; use classes of Diffusers or Transformers"
-            what = f"the {part} is a {library}.{name}, which is unknown"
-            raise YetoError("E_MODEL", what, str(self.base.path), hint)
-        return kind
+        return weights.component_class(self.base, part)
 
     def _processor(self, part: str) -> Any:
         # Flux.2's tokenizer is a processor that needs torchvision for images, but gets only text.
@@ -138,10 +131,12 @@ class Components:
         return self._load(part, kind)
 
     def _is_float32(self, part: str) -> bool:
-        with safe_open(self.base.path / self.base.weights_of(part)[0], "pt") as file:
-            return {file.get_slice(name).get_dtype() for name in file.offset_keys()} == {"F32"}
+        return {one.dtype for one in self.base.stored[part].values()} == {"F32"}
 
     def _model(self, part: str, dtype: torch.dtype) -> Any:
+        is_scaled = any(one.scale for one in self.base.stored[part].values())
+        if is_scaled or part in self.base.checkpoint.parts:
+            return weights.load(self.base, part, dtype).requires_grad_(False).eval()
         variant = re.search(r"\.(\w+)(-\d+-of-\d+)?\.safetensors$", self.base.weights_of(part)[0])
         model, info = self._load(
             part,
@@ -163,11 +158,3 @@ class Components:
             what = f"the {part} cannot be loaded: {first_line(error)}"
             hint = "check that Diffusers can load this pipeline"
             raise YetoError("E_MODEL", what, str(self.base.path / part), hint) from error
-
-
-def _cast(model: Any, dtype: torch.dtype, spared: set[str]) -> None:
-    """As `from_pretrained` does with `dtype`, except for the tensors named in `spared`."""
-    precise = set(model._keep_in_fp32_modules or ())
-    for name, tensor in model.state_dict(keep_vars=True).items():
-        if tensor.is_floating_point() and name not in spared and not precise & {*name.split(".")}:
-            tensor.data = tensor.data.to(dtype)

@@ -13,35 +13,45 @@ from yeto.tasks.diffusion.adapter import Factors
 from yeto.tasks.diffusion.families import find_family
 from yeto.tasks.diffusion.family import Family
 
-_BLOCK_NUMBER = re.compile(r"(.*blocks)\.(\d+)\.")
+_BLOCK_NUMBER = re.compile(r"(.*(?:blocks|layers|refiner))\.(\d+)\.")
 _NOISE_RANGES = {"transformer": "_high_noise", "transformer_2": "_low_noise"}
 
 
 def export(folder: Path, out: Path, style: str, dtype: str, family_file: str | None) -> list[Path]:
     """One file for each denoiser. Raises YetoError."""
-    settings = adapter.read_settings(folder)
-    family = find_family(settings.pipeline, {}, family_file)
+    family = find_family(adapter.read_settings(folder).pipeline, {}, family_file)
+    files = styled_files(folder, family, style, dtype)
+    adapter.new_folder(out)
+    name = "pytorch_lora_weights" if style == "diffusers" else "lora"
+    for ending, content in files.items():
+        (out / f"{name}{ending}").write_bytes(content)
+    return [out / f"{name}{ending}" for ending in files]
+
+
+def add_comfyui_files(folder: Path) -> None:
+    """In a subfolder, because Diffusers loads a folder only if it has a single weight file. The
+    names that ComfyUI has for a family of the user's own are unknown."""
+    if not adapter.read_settings(folder).own_family:
+        export(folder, folder / "comfyui", "comfy", "fp32", None)
+
+
+def styled_files(folder: Path, family: Family, style: str, dtype: str) -> dict[str, bytes]:
+    """The content of each denoiser's file, by the ending of its name. Raises YetoError."""
     if style != "diffusers" and style not in family.export_styles:
         hint = f"use --style {' or '.join(['diffusers', *family.export_styles])}"
         raise YetoError("E_CONFLICT", f"{family.pipeline} has no {style} style", hint=hint)
-    factors = adapter.read_factors(folder)
-    adapter.new_folder(out)
     metadata = {"format": "pt"}
-    if settings.trigger_word:
-        metadata["modelspec.trigger_phrase"] = settings.trigger_word
-    written = []
+    if trigger := adapter.read_settings(folder).trigger_word:
+        metadata["modelspec.trigger_phrase"] = trigger
+    factors, out = adapter.read_factors(folder), {}
+    kind = np.float16 if dtype == "fp16" else np.float32
     for denoiser, modules in factors.items():
-        tensors = styled(family, modules, style)
-        kind = np.float16 if dtype == "fp16" else np.float32
-        name = "pytorch_lora_weights" if style == "diffusers" else "lora"
-        path = out / f"{name}{_NOISE_RANGES[denoiser] if len(factors) > 1 else ''}.safetensors"
-        path.write_bytes(
-            adapter.serialize(
-                {n: np.asarray(t, kind, order="C") for n, t in tensors.items()}, metadata
-            )
-        )
-        written.append(path)
-    return written
+        tensors = {
+            n: np.asarray(t, kind, order="C") for n, t in styled(family, modules, style).items()
+        }
+        ending = f"{_NOISE_RANGES[denoiser] if len(factors) > 1 else ''}.safetensors"
+        out[ending] = adapter.serialize(tensors, metadata)
+    return out
 
 
 def styled(family: Family, modules: Mapping[str, Factors], style: str) -> dict[str, np.ndarray]:
@@ -50,7 +60,13 @@ def styled(family: Family, modules: Mapping[str, Factors], style: str) -> dict[s
         prefix, down, up = f"{family.denoiser}.", "lora_A", "lora_B"
     else:
         prefix, down, up = family.export_styles[style]
-        modules = _with_names(modules, family.names_for(style))
+        # Each of the two programs skips the other's names.
+        also = (
+            _with_names(modules, family.comfy_names)
+            if style == "kohya" and family.comfy_names
+            else {}
+        )
+        modules = _with_names(modules, family.names_for(style)) | also
     out: dict[str, np.ndarray] = {}
     for name, (a, b) in modules.items():
         key = prefix + (name.replace(".", "_") if prefix.endswith("_") else name)
@@ -60,17 +76,23 @@ def styled(family: Family, modules: Mapping[str, Factors], style: str) -> dict[s
     return out
 
 
+def original_name(name: str, names: Mapping[str, str]) -> tuple[str, list[str]] | None:
+    """What `names` calls a module's matrix, and all modules whose rows that matrix has."""
+    block = _BLOCK_NUMBER.match(name)
+    theirs = names.get(f"{block[1]}.N.{name[block.end() :]}") if block else None
+    if block is None or theirs is None:
+        return (names[name], [name]) if name in names else None
+    number = f".{block[2]}."
+    parts = [ours.replace(".N.", number) for ours in names if names[ours] == theirs]
+    return theirs.replace(".N.", number), parts
+
+
 def _with_names(modules: Mapping[str, Factors], names: Mapping[str, str]) -> dict[str, Factors]:
     out = {}
-    for name, factors in modules.items():
-        block = _BLOCK_NUMBER.match(name)
-        theirs = names.get(f"{block[1]}.N.{name[block.end() :]}") if block else None
-        if block is None or theirs is None:
-            out[name] = factors
-            continue
-        number = f".{block[2]}."
-        parts = [ours.replace(".N.", number) for ours in names if names[ours] == theirs]
-        out[theirs.replace(".N.", number)] = _fused(parts, modules, width=factors[0].shape[1])
+    for name, (a, _) in modules.items():
+        theirs, parts = original_name(name, names) or (name, [name])
+        if theirs not in out:
+            out[theirs] = _fused(parts, modules, width=a.shape[1])
     return out
 
 

@@ -62,6 +62,11 @@ class Family(ABC):
     takes: ClassVar[Literal["", "control", "optional-control", "first-frame"]] = ""
     controls_max: ClassVar[int] = 1  # `Batch.condition` has the Nth further one as NAME.N.
     guidance_name: ClassVar[str] = "guidance_scale"  # The pipeline's argument for --guidance.
+    # For the planner, of the published text encoders: their parameters, whether they are stored in
+    # another type than bfloat16, and the width of an embedding.
+    text_parameters: ClassVar[float] = 0
+    text_is_cast: ClassVar[bool] = False
+    text_width: ClassVar[int] = 4096
     # The linear layers in these blocks may get an adapter.
     blocks: ClassVar[str] = r"(^|\.)(\w*transformer_blocks|blocks|layers|\w+_refiner)\.\d+\."
 
@@ -73,6 +78,11 @@ class Family(ABC):
         self.config = configs[self.denoisers[0]] if self.denoisers else {}
 
     # --- sizes
+
+    @property
+    def trained_resolution(self) -> int:
+        """`resolution`, unless the model's configuration has a higher one."""
+        return self.resolution
 
     @property
     def vae_factor(self) -> int:
@@ -146,6 +156,11 @@ class Family(ABC):
     # --- training
 
     @property
+    def is_step_distilled(self) -> bool:
+        """As far as the configuration tells."""
+        return bool(self.index.get("is_distilled") or self.config.get("time_cond_proj_dim"))
+
+    @property
     def keeps_first_frame(self) -> bool:
         """Whether the first latent frame stays without noise, and has no loss."""
         return False
@@ -204,6 +219,12 @@ class Family(ABC):
     # From Diffusers' module names to the model maker's; N stands for a block's number. Modules with
     # the same name there are one matrix, in the order given here. Other names stay as they are.
     original_names: ClassVar[Mapping[str, str]] = {}
+    # The same to ComfyUI's own names, if it does not know the maker's in a kohya file.
+    comfy_names: ClassVar[Mapping[str, str]] = {}
+
+    def checkpoint_name(self, name: str) -> str:
+        """A denoiser tensor of a single-file checkpoint, as Diffusers' converter expects it."""
+        return name
 
     def names_for(self, style: str) -> Mapping[str, str]:
         return self.original_names

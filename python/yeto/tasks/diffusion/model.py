@@ -2,6 +2,7 @@
 """The denoisers with their LoRA adapters, as one trainable model."""
 
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -9,8 +10,12 @@ from peft import LoraConfig, inject_adapter_in_model
 
 from yeto.backends.torch.lora import LoraLinear
 from yeto.backends.torch.model import TrainableModel, set_first_values
+from yeto.learner.log import log
 from yeto.learner.options import Options
+from yeto.tasks.diffusion import training_adapter
 from yeto.tasks.diffusion.components import Components
+from yeto.tasks.diffusion.lora_file import read_lora
+from yeto.tasks.diffusion.model_check import describe_model, model_warnings
 from yeto.tasks.diffusion.targets import choose_targets
 
 
@@ -25,10 +30,15 @@ class Denoisers(TrainableModel):
 
 
 def load_denoisers(options: Options, components: Components) -> Denoisers:
+    base = components.base
+    for line in describe_model(base):
+        log.info(line)
+    for line in model_warnings(options, base):
+        log.warning(line)
     model: Any = torch.nn.ModuleDict()
     targets: set[str] = set()
     for part in components.family.denoisers:
-        chosen = choose_targets(options.lora_targets, components.base, part)
+        chosen = choose_targets(options.lora_targets, base, part, options.recipe_version)
         config = LoraConfig(
             r=options.lora_r,
             lora_alpha=options.lora_alpha,
@@ -42,6 +52,10 @@ def load_denoisers(options: Options, components: Components) -> Denoisers:
         denoiser = components.denoiser(part, quantized, options.nf4_double)
         model[part] = inject_adapter_in_model(config, denoiser)
         targets.update(chosen)
+    if options.training_adapter:
+        frozen = read_lora(Path(options.training_adapter), base.family, base.tensors, frozen=True)
+        for part, deltas in frozen.deltas.items():
+            training_adapter.attach(model[part], deltas, components.device, components.dtype)
     trained = ((name, one) for name, one in model.named_parameters() if one.requires_grad)
     named = dict(sorted((name.replace(".default.", "."), one) for name, one in trained))
     set_first_values(named, options.seed, components.device)

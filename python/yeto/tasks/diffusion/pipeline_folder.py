@@ -6,17 +6,19 @@ import math
 import os
 import threading
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from yeto._core import data
 from yeto.errors import YetoError
-from yeto.learner.base import BaseFolder, weight_shapes
+from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 from yeto.learner.outage import retrying_hub
+from yeto.tasks.diffusion.checkpoint import Checkpoint, open_checkpoint
 from yeto.tasks.diffusion.families import find_family
 from yeto.tasks.diffusion.family import Family
+from yeto.tasks.diffusion.weight_file import Stored, read_header, with_scales
 from yeto.text.tokenizer import file_digest, optional_json
 
 INDEX = "model_index.json"
@@ -30,11 +32,21 @@ class Choice:
     revision: str | None = None
     family_file: str | None = None
     first_frame: bool = False
+    model_files: Sequence[str] = ()
+    prediction_type: str | None = None
+    zero_terminal_snr: bool = False
 
     @staticmethod
     def of(options: Options) -> "Choice":
-        own = options.diffusion_adapter
-        return Choice(options.model, options.model_revision, own, options.first_frame)
+        return Choice(
+            options.model,
+            options.model_revision,
+            options.diffusion_adapter,
+            options.first_frame,
+            options.model_file or (),
+            options.prediction_type,
+            options.zero_terminal_snr,
+        )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,6 +58,22 @@ class PipelineFolder(BaseFolder):
     family_digest: str  # Of --diffusion-adapter; empty without one.
     _digests: dict[str, str] = field(default_factory=dict)
     _hashing: threading.Lock = field(default_factory=threading.Lock)
+    checkpoint: Checkpoint = field(default_factory=Checkpoint)
+    # The tensors of each component whose weights are on this machine.
+    stored: dict[str, dict[str, Stored]] = field(default_factory=dict)
+
+    @property
+    def name(self) -> str:
+        return ", ".join(path.name for path in self.checkpoint.paths) or super().name
+
+    @property
+    def reference(self) -> str:
+        return self.id if self.revision else super().reference
+
+    def file_references(self) -> list[str]:
+        """As `reference`, for the files of --model-file."""
+        paths = enumerate(self.checkpoint.paths)
+        return [os.environ.get(f"YETO_MODEL_FILE_{n}") or str(p.absolute()) for n, p in paths]
 
     def parts(self, *prefixes: str) -> list[str]:
         """The components whose names begin with one of these."""
@@ -54,27 +82,38 @@ class PipelineFolder(BaseFolder):
 
     def text_parameters(self) -> int:
         """Those of the text encoders, or 0 if the weights have not been fetched."""
-        parts = self.parts("text_encoder") if self.tensors else []
-        shapes = (_shapes(self.path, part, self.files).values() for part in parts)
-        return sum(math.prod(shape) for some in shapes for shape in some)
+        parts = self.parts("text_encoder")
+        if not self.stored.keys() >= set(parts):
+            return 0
+        return sum(math.prod(one.shape) for part in parts for one in self.stored[part].values())
 
     def weights_of(self, part: str) -> list[str]:
         return [name for name in self.weight_files if name.startswith(f"{part}/")]
 
     def digest_of(self, parts: Sequence[str]) -> str:
         """As `tree_digest`. Each file is read once, also if two threads ask for it."""
-        lines = hashlib.sha256()
-        for name in self.files:
-            if name.partition("/")[0] in parts:
-                with self._hashing:
-                    if name not in self._digests:
-                        size, digest = file_digest(self.path / name)
-                        self._digests[name] = f"{digest} {size} {name}\n"
-                lines.update(self._digests[name].encode())
-        return lines.hexdigest()
+        paths = {name: self.path / name for name in self.files if name.partition("/")[0] in parts}
+        replaced = any(part in self.checkpoint.parts for part in parts)
+        return self._digest(paths | (self._checkpoint_files() if replaced else {}))
 
     def digest(self) -> str:
+        """Of the files of --model-file if there are any, as C++'s `checkpoint_digest`."""
+        if self.checkpoint.paths:
+            return self._digest(self._checkpoint_files())
         return self.digest_of([INDEX, *self.parts("")])
+
+    def _checkpoint_files(self) -> dict[str, Path]:
+        return {str(number): path for number, path in enumerate(self.checkpoint.paths)}
+
+    def _digest(self, paths: dict[str, Path]) -> str:
+        lines = hashlib.sha256()
+        for name, path in paths.items():
+            with self._hashing:
+                if name not in self._digests:
+                    size, digest = file_digest(path)
+                    self._digests[name] = f"{digest} {size} {name}\n"
+            lines.update(self._digests[name].encode())
+        return lines.hexdigest()
 
     def tokenizer_digest(self) -> str:
         return self.digest_of(self.parts("tokenizer"))
@@ -82,7 +121,8 @@ class PipelineFolder(BaseFolder):
 
 def open_pipeline(choice: Choice, *, fetch_weights: bool, offline: bool = False) -> PipelineFolder:
     """Finds a folder or Hub id and checks its files. Raises YetoError."""
-    path, source = _locate(choice, fetch_weights, offline)
+    # Which weights a checkpoint lacks is known only with the pipeline's configuration.
+    path, source = _locate(choice, fetch_weights and not choice.model_files, offline)
     if not (path / INDEX).is_file():
         hint = "use a pipeline in the Diffusers layout, or remove --model-kind diffusion"
         raise YetoError("E_MODEL", f"the model has no {INDEX}", choice.model, hint)
@@ -95,19 +135,60 @@ def open_pipeline(choice: Choice, *, fetch_weights: bool, offline: bool = False)
     pipeline = str(index.get("_class_name"))
     family = find_family(pipeline, configs, choice.family_file, choice.first_frame)
     _check_configs(family, choice.model)
-    weights = tuple(name for name in files if name.endswith(".safetensors"))
-    tensors: dict[str, tuple[int, ...]] = {}
+    checkpoint = open_checkpoint(choice.model_files, family)
+    _set_objective(choice, checkpoint, family)
+    revision, replaced = path.name if source == "hub" else None, checkpoint.parts
+    if revision and replaced and fetch_weights:
+        _locate(replace(choice, revision=revision), True, offline, list(replaced))
+        files = tuple(data.pipeline_files(os.fsencode(path)))
+    stored = {}
     if source == "local" or fetch_weights:
-        for part in configs.keys() - {"", "scheduler", *(p for p in configs if "tokenizer" in p)}:
-            shapes = _shapes(path, part, files)
-            tensors |= shapes if part in family.denoisers else {}
-    revision = path.name if source == "hub" else None
+        here = {name.partition("/")[0] for name in files if name.endswith(".safetensors")}
+        for part in sorted(
+            p for p in configs if p not in ("", "scheduler") and "tokenizer" not in p
+        ):
+            if part not in replaced or (source == "local" and part in here):
+                stored[part] = _stored(path, part, files)
+    tensors = {
+        f"{p}.{n}": one.shape for p in family.denoisers for n, one in stored.get(p, {}).items()
+    }
+    files = tuple(
+        n for n in files if n.partition("/")[0] not in replaced or ".safetensors" not in n
+    )
+    weights = tuple(name for name in files if name.endswith(".safetensors"))
     own = file_digest(Path(choice.family_file))[1] if choice.family_file else ""
-    known = path, source, choice.model, revision, index, weights, tensors
-    return PipelineFolder(*known, family=family, files=files, family_digest=own)
+    known = path, "local" if replaced else source, choice.model, revision, index, weights, tensors
+    base = PipelineFolder(
+        *known,
+        family=family,
+        files=files,
+        family_digest=own,
+        checkpoint=checkpoint,
+        stored=stored | replaced,
+    )
+    return replace(base, tensors=_configured_shapes(base)) if replaced and fetch_weights else base
 
 
-def _locate(choice: Choice, weights: bool, offline: bool) -> tuple[Path, str]:
+def denoiser_shapes(base: PipelineFolder, offline: bool = False) -> dict[str, tuple[int, ...]]:
+    """`base.tensors`, also if the pipeline's weights are not on this machine. Raises YetoError."""
+    if base.tensors or not base.revision:
+        return base.tensors or _configured_shapes(base)
+    from yeto.bridge import hub
+
+    found = hub.tensor_shapes(base.id, base.revision, base.family.denoisers, offline)
+    return found or _configured_shapes(base)
+
+
+def _configured_shapes(base: PipelineFolder) -> dict[str, tuple[int, ...]]:
+    from yeto.tasks.diffusion.weights import skeleton
+
+    states = {part: skeleton(base, part).state_dict() for part in base.family.denoisers}
+    return {f"{p}.{name}": tuple(one.shape) for p in states for name, one in states[p].items()}
+
+
+def _locate(
+    choice: Choice, weights: bool, offline: bool, without: Sequence[str] = ()
+) -> tuple[Path, str]:
     model = choice.model
     path = Path(os.path.expanduser(model))
     if path.is_dir():
@@ -115,12 +196,16 @@ def _locate(choice: Choice, weights: bool, offline: bool) -> tuple[Path, str]:
             what = "--model-revision cannot be used when --model is a local folder"
             raise YetoError("E_CONFLICT", what, hint="remove --model-revision")
         return path, "local"
+    if path.is_file():
+        hint = "for a single-file checkpoint, name its base too: --model sdxl --model-file FILE"
+        raise YetoError("E_MODEL", "--model is a file, not a folder", model, hint)
     if model.startswith(("/", ".", "~")) or model.count("/") != 1 or path.exists():
         hint = f"pass a folder with {INDEX}, or a Hub id of the form org/name, as --model"
         raise YetoError("E_MODEL", f"the model folder {model} does not exist", hint=hint)
     from yeto.bridge import hub
 
-    return retrying_hub(lambda: hub.pipeline(model, choice.revision, weights, offline)), "hub"
+    found = retrying_hub(lambda: hub.pipeline(model, choice.revision, weights, offline, without))
+    return found, "hub"
 
 
 def _check_configs(family: Family, model: str) -> None:
@@ -137,14 +222,39 @@ def _check_configs(family: Family, model: str) -> None:
         raise YetoError("E_MODEL", what, model, "use a model with epsilon or v prediction")
 
 
-def _shapes(path: Path, part: str, files: Sequence[str]) -> dict[str, tuple[int, ...]]:
+def _set_objective(choice: Choice, checkpoint: Checkpoint, family: Family) -> None:
+    """Writes it into the scheduler's configuration, which training and sampling both follow."""
+    if family.flow_matching:
+        if choice.prediction_type or choice.zero_terminal_snr:
+            flag = "--prediction-type" if choice.prediction_type else "--zero-terminal-snr"
+            what = f"{flag} does not apply to {family.pipeline}, which uses flow matching"
+            raise YetoError("E_CONFLICT", what, hint="remove it")
+        return
+    configs: Any = family.configs
+    scheduler = configs["scheduler"]
+    if predicts := choice.prediction_type or checkpoint.prediction_type:
+        scheduler["prediction_type"] = predicts
+    if scheduler.get("prediction_type") != "v_prediction":
+        if choice.zero_terminal_snr:
+            hint = "add --prediction-type v_prediction if the model was trained so"
+            raise YetoError("E_CONFLICT", "--zero-terminal-snr needs v prediction", hint=hint)
+    elif choice.zero_terminal_snr or checkpoint.zero_terminal_snr:
+        scheduler |= {"rescale_betas_zero_snr": True, "timestep_spacing": "trailing"}
+        if not family.index["scheduler"][1].startswith(("DDIM", "DDPM", "Euler", "CogVideoX")):
+            # Others, such as SD 1.5's PNDM, would ignore the setting.
+            configs[""]["scheduler"] = ["diffusers", "EulerDiscreteScheduler"]
+
+
+def _stored(path: Path, part: str, files: Sequence[str]) -> dict[str, Stored]:
     own = [name for name in files if name.startswith(f"{part}/")]
     names = {name for name in own if name.endswith(".safetensors")}
+    usual = f"{part}/model.", f"{part}/diffusion_pytorch_model."
+    names = {name for name in names if name.startswith(usual)} or names
     for index in (name for name in own if ".safetensors.index." in name):
         listed = optional_json(path / index).get("weight_map", {}).values()
-        names |= {f"{part}/{Path(name).name}" for name in listed}
-    if not names:
+        names = {f"{part}/{Path(name).name}" for name in listed}
+    found = {key: one for name in sorted(names) for key, one in read_header(path / name)[0].items()}
+    if not found:
         hint = "load the pipeline in Diffusers and save it with save_pretrained"
         raise YetoError("E_MODEL", f"the {part} has no safetensors weights", str(path), hint)
-    found = (weight_shapes(path / name) for name in sorted(names))
-    return {f"{part}.{name}": shape for shapes in found for name, shape in shapes.items()}
+    return with_scales(found)

@@ -24,6 +24,7 @@ from yeto.learner.samples import FOLDER
 from yeto.learner.step_size import StepSize, Training
 from yeto.learner.trainer import StepResult, Trainer, TrainerState
 from yeto.tasks.diffusion.cache import key_of
+from yeto.tasks.diffusion.pipeline_folder import Choice
 from yeto.tasks.diffusion.request import Request, check_request
 
 # Nodes get only the images and text files of a data folder.
@@ -54,7 +55,8 @@ def write_request(request: Request, folder: Path) -> list[str]:
         "base-quantization": request.base_quantization,
         "dtype": request.dtype,
     }
-    return [f"--{name}={value}" for name, value in flags.items() if value is not None]
+    files = [f"--model-file={path}" for path in job.base.checkpoint.paths]
+    return [f"--{name}={value}" for name, value in flags.items() if value is not None] + files
 
 
 def _read_request(options: Options) -> Request:
@@ -65,6 +67,7 @@ def _read_request(options: Options) -> Request:
         stored,
         adapter=options.resume_from,
         model=options.model,
+        model_file=list(Choice.of(options).model_files),
         diffusion_adapter=options.diffusion_adapter,
         image=stored.image and str(folder / _IMAGE),
         device=options.device,

@@ -36,6 +36,7 @@ class Request:
     dtype: str = "auto"
     base_quantization: str = "none"
     device: str = "auto"
+    model_file: list[str] | None = None
 
 
 @dataclass(frozen=True)
@@ -58,9 +59,10 @@ def check_request(request: Request, fetch_weights: bool, revision: str | None = 
     if request.model is None:
         revision = settings.model_revision
     model, family_file = request.model or settings.model, request.diffusion_adapter
-    base = open_pipeline(
-        Choice(model, revision, family_file, settings.first_frame), fetch_weights=fetch_weights
-    )
+    files = request.model_file or (() if request.model else settings.model_files)
+    objective = settings.prediction_type, settings.zero_terminal_snr
+    choice = Choice(model, revision, family_file, settings.first_frame, files, *objective)
+    base = open_pipeline(choice, fetch_weights=fetch_weights)
     family = base.family
     if family.pipeline != settings.pipeline:
         what = f"the adapter is for a {settings.pipeline}, but the model is a {family.pipeline}"

@@ -12,7 +12,7 @@ from PIL.Image import Image
 
 from yeto.backends.torch.devices import named_device
 from yeto.errors import YetoError, first_line
-from yeto.tasks.diffusion import adapter, media
+from yeto.tasks.diffusion import adapter, media, training_adapter
 from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.components import Components, import_libraries
 from yeto.tasks.diffusion.encodings import Tensors, text_encoder
@@ -67,13 +67,14 @@ class Sampler:
         if "callback_on_step_end" in inspect.signature(pipe.__call__).parameters:
             arguments["callback_on_step_end"] = after_step
         generator = torch.Generator().manual_seed(seed)
-        made = pipe(
-            num_inference_steps=shot.steps,
-            generator=generator,
-            output_type="pil",
-            return_dict=False,
-            **arguments,
-        )[0][0]
+        with training_adapter.disabled(getattr(pipe, part) for part in family.denoisers):
+            made = pipe(
+                num_inference_steps=shot.steps,
+                generator=generator,
+                output_type="pil",
+                return_dict=False,
+                **arguments,
+            )[0][0]
         return made if isinstance(made, list) else [made]
 
 

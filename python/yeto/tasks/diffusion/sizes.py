@@ -4,19 +4,38 @@
 import math
 import re
 from collections import Counter
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.buckets import Buckets
 from yeto.tasks.diffusion.families import find_family
 from yeto.tasks.diffusion.family import Family
-from yeto.tasks.diffusion.pipeline_folder import Choice, open_pipeline
+from yeto.tasks.diffusion.pipeline_folder import (
+    Choice,
+    PipelineFolder,
+    denoiser_shapes,
+    open_pipeline,
+)
 from yeto.tasks.diffusion.targets import block_layers, may_have_adapter
 
 # Typical of large diffusion transformers, for a model of which only the size is known.
 _WIDTH_PER_LAYER = 80
 _BLOCK_SHARE = 0.98
+# What `_unet_layers` gives for the published UNets, whose blocks are mostly this wide.
+_UNET_LAYERS = {"StableDiffusionPipeline": 18, "StableDiffusionXLPipeline": 29}
+_UNET_WIDTH = 1280
+# Assumed speeds of one GPU: a VAE in float32, and a text encoder on one caption at a time.
+_PIXELS_PER_S, _TEXT_FLOPS = 4e6, 50e12
+_TEXT_WIDTHS = (
+    "caption_channels",
+    "joint_attention_dim",
+    "cross_attention_dim",
+    "text_dim",
+    "text_embed_dim",
+    "cap_feat_dim",
+)
 
 
 @dataclass(frozen=True)
@@ -41,28 +60,27 @@ class Sizes:
     adapter_width: float  # Trained values per unit of rank.
     text_parameters: float = 0  # Of the text encoders, if known.
     video: bool = False
+    loading_bytes: float = 0  # Host memory for the weights that cannot stay mapped files.
+    cache_bytes: float = 0  # Of one image or clip with its caption, at all resolutions.
+    encoding_s: float = 0  # The same in GPU time.
 
 
 def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
     """From the headers of the weight files, or else from the catalog. Raises YetoError."""
     try:
         base = open_pipeline(Choice.of(options), fetch_weights=False, offline=offline)
-        family, tensors = base.family, base.tensors
-        if not tensors:
-            from yeto.bridge import hub
-
-            tensors = hub.tensor_shapes(base.id, str(base.revision), family.denoisers, offline)
+        family, tensors = base.family, denoiser_shapes(base, offline)
     except YetoError as error:
         if known is None or error.code not in ("E_UNREACHABLE", "E_CREDENTIALS", "E_NOT_FOUND"):
             raise
         family = find_family(known.pipeline, {}, options.diffusion_adapter)
-        return _estimated(family, _tokens(options, family), known)
+        return _with_encoders(_estimated(family, _tokens(options, family), known), options, family)
     layers = block_layers(family, tensors, family.denoisers[0])
     if not layers:
         raise YetoError("E_MODEL", "the denoiser has no transformer blocks", options.model)
     blocks = {found[0] for name in layers if (found := re.match(f".*?({family.blocks})", name))}
     count, parameters = len(family.denoisers), sum(map(math.prod, tensors.values()))
-    return Sizes(
+    sizes = Sizes(
         family.pipeline,
         "weights",
         _tokens(options, family),
@@ -75,6 +93,62 @@ def find_sizes(options: Options, known: Known | None, offline: bool) -> Sizes:
         base.text_parameters(),
         family.frames > 1,
     )
+    if family.denoiser == "unet":
+        sizes = replace(sizes, layers=_unet_layers(family, tensors, sizes.hidden))
+    return _with_encoders(sizes, options, family, base)
+
+
+def _unet_layers(family: Family, tensors: Mapping[str, tuple[int, ...]], hidden: int) -> int:
+    """So many blocks of the width `hidden` over all tokens keep as much for the backward pass.
+    Each level has a quarter of the positions of the one above, and the first has four per token.
+    A ResNet block counts like a transformer block."""
+    deepest, values = len(family.config["block_out_channels"]) - 1, 0.0
+    for name, shape in tensors.items():
+        if found := re.fullmatch(r"unet\.(down|mid|up)_blocks?\.(\d*).*\.norm2\.weight", name):
+            number = int(found[2] or 0)
+            values += shape[0] * 4 / 4 ** (number if found[1] == "down" else deepest - number)
+    return max(1, round(values / hidden))
+
+
+def _with_encoders(
+    sizes: Sizes, options: Options, family: Family, base: PipelineFolder | None = None
+) -> Sizes:
+    text = sizes.text_parameters or family.text_parameters
+    width = next(filter(None, map(family.config.get, _TEXT_WIDTHS)), family.text_width)
+    channels = family.vae_config.get("latent_channels") or family.vae_config.get("z_dim") or 16
+    largest = Buckets(options, family).largest
+    copies = 2 if family.takes in ("control", "first-frame") else 1
+    pixels = copies * sum(size.width * size.height * size.frames for size in largest)
+    positions = copies * sum(map(family.tokens, largest)) * (family.patch / family.vae_factor) ** 2
+    latent_bytes = 8 * channels * positions  # A mean and a deviation in float32.
+    text_bytes = (4 if options.dtype == "fp32" else 2) * family.text_tokens * width
+    return replace(
+        sizes,
+        text_parameters=text,
+        loading_bytes=_loading_bytes(options, family, base),
+        cache_bytes=options.cache_latents * latent_bytes + options.cache_text_embeds * text_bytes,
+        encoding_s=pixels / _PIXELS_PER_S + 2 * text * family.text_tokens / _TEXT_FLOPS,
+    )
+
+
+def _loading_bytes(options: Options, family: Family, base: PipelineFolder | None) -> float:
+    """The text encoders are in memory together, and then one denoiser at a time."""
+    target, size = {"fp32": ("F32", 4), "fp16": ("F16", 2)}.get(options.dtype, ("BF16", 2))
+    stored = base.stored if base else {}
+
+    def copied(part: str, mapped: set[str]) -> int:
+        tensors = stored.get(part, {}).items()  # Converters copy the parts of fused matrices.
+        return sum(
+            math.prod(one.shape)
+            for name, one in tensors
+            if one.dtype not in mapped or re.search(r"qkv\.|linear1\.", name)
+        )
+
+    text = family.text_parameters if family.text_is_cast or target != "BF16" else 0
+    if base and base.text_parameters():
+        text = sum(copied(part, {target}) for part in base.parts("text_encoder"))
+    mapped = {target, "F32"} if options.base_quantization == "nf4" else {target}
+    return size * max([text, *(copied(part, mapped) for part in family.denoisers)])
 
 
 def _tokens(options: Options, family: Family) -> int:
@@ -87,5 +161,7 @@ def _estimated(family: Family, tokens: int, known: Known) -> Sizes:
     hidden = round((known.active * _WIDTH_PER_LAYER / 12) ** (1 / 3))
     layers = round(hidden / _WIDTH_PER_LAYER)
     adapters = 18 * hidden * layers * known.parameters / known.active
+    if family.pipeline in _UNET_LAYERS:
+        layers, hidden = _UNET_LAYERS[family.pipeline], _UNET_WIDTH
     counts = known.parameters, known.active, layers, hidden, _BLOCK_SHARE * known.parameters
     return Sizes(family.pipeline, "table", tokens, *counts, adapters, video=family.frames > 1)

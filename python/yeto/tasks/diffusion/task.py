@@ -4,6 +4,7 @@
 import io
 import re
 import shutil
+import tempfile
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -19,7 +20,7 @@ from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.learner.samples import FOLDER
-from yeto.tasks.diffusion import adapter, components, sheet
+from yeto.tasks.diffusion import adapter, components, export, sheet
 from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.check import check, check_objective
 from yeto.tasks.diffusion.data import MediaData, Sample
@@ -93,11 +94,22 @@ class Diffusion(Task):
         return Contents(sorted(kinds), len(self.model.names), self.model.trainable, False)
 
     def save(self, folder: Path, trained: bool, gathered: Mapping[str, torch.Tensor]) -> None:
+        self._save_adapter(folder)
+        export.add_comfyui_files(folder)
+        if (grids := Path(self._options.out_dir) / FOLDER).is_dir():
+            # The controller has the grids' adapters already, and adds them to the result.
+            shutil.copytree(grids, folder / FOLDER, ignore=shutil.ignore_patterns("*.safetensors"))
+
+    def sample_adapters(self) -> dict[str, bytes]:
+        style = "diffusers" if self._base.family_digest else "comfy"
+        with tempfile.TemporaryDirectory(dir=self._options.out_dir) as folder:
+            self._save_adapter(Path(folder))
+            return export.styled_files(Path(folder), self._base.family, style, "fp16")
+
+    def _save_adapter(self, folder: Path) -> None:
         self.save_config(folder)
         values = (tensor.detach().cpu().numpy() for tensor in self.model.tensors)
         adapter.write_weights(folder, dict(zip(self.model.names, values, strict=True)))
-        if (grids := Path(self._options.out_dir) / FOLDER).is_dir():
-            shutil.copytree(grids, folder / FOLDER)
 
     def save_config(self, folder: Path) -> bool:
         options, base, size = self._options, self._base, self._size
@@ -105,6 +117,9 @@ class Diffusion(Task):
         settings = adapter.Settings(
             model=base.reference,
             model_revision=base.revision,
+            model_files=base.file_references(),
+            prediction_type=options.prediction_type,
+            zero_terminal_snr=options.zero_terminal_snr,
             pipeline=base.family.pipeline,
             denoisers=base.family.denoisers,
             own_family=bool(base.family_digest),

@@ -7,6 +7,7 @@
 #include "yeto/artifact/best.h"
 #include "yeto/base/digest.h"
 #include "yeto/base/process.h"
+#include "yeto/config/conditions.h"
 #include "yeto/fleet/control/handover.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
@@ -264,6 +265,7 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   const WandbLogin wandb = find_wandb_login(record, false).value_or(WandbLogin{});
   variables.insert(variables.end(), wandb.variables.begin(), wandb.variables.end());
   std::string extras = "plot,data,object-store";
+  extras += config::is_diffusion(record.flags) ? ",media" : "";  // To export a file for ComfyUI.
   extras += record.flags.on("wandb") ? ",wandb" : "";
   std::string sdks;
   for (const std::string& cloud : clouds_of(record)) {

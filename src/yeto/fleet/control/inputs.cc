@@ -149,12 +149,20 @@ std::set<std::string> schemes_for(Holder holder, const FlagValues& flags) {
 Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
   std::set<fs::path> out;
   YETO_TRY(add_model_files(flags.text("model"), out));
+  if (flags.has("model-file")) {  // It replaces the denoisers' weights.
+    std::erase_if(out, [](const fs::path& file) {
+      const std::string part = file.parent_path().filename();
+      return file.extension() == ".safetensors" &&
+             (part == "unet" || part.starts_with("transformer"));
+    });
+  }
   if (flags.has("teacher")) {
     YETO_TRY(add_model_files(flags.text("teacher"), out));
   }
-  for (const char* flag : {"chat-template", "diffusion-adapter"}) {
-    if (flags.has(flag)) {
-      out.insert(flags.text(flag));
+  for (const char* flag :
+       {"chat-template", "diffusion-adapter", "model-file", "training-adapter"}) {
+    for (const std::string& file : flags.list(flag)) {
+      out.insert(file);
     }
   }
   for (const char* flag : {"data", "val-data"}) {
@@ -180,6 +188,9 @@ Status stage_inputs(const RunPaths& paths, const RunRecord& record) {
   for (const fs::path& place :
        {paths.run_json(), paths.lineage_json(), paths.parent(), paths.code(), paths.inputs()}) {
     for (const FileEntry& file : files_in(paths.root, place)) {
+      if (file.name.starts_with("parent/samples/") || file.name.starts_with("parent/comfyui/")) {
+        continue;  // They are large, and no island reads them.
+      }
       YETO_ASSIGN(const Sha256 digest, sha256_file(paths.root / file.name));
       list += strf("{}  {}\n", hex(digest), file.name);
     }
@@ -270,8 +281,8 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   const RunPaths there{"."};
   RunRecord copy = record;
   FlagValues& flags = copy.flags;
-  for (const char* flag :
-       {"model", "teacher", "chat-template", "diffusion-adapter", "data", "val-data"}) {
+  for (const char* flag : {"model", "teacher", "chat-template", "diffusion-adapter", "model-file",
+                           "training-adapter", "data", "val-data"}) {
     std::string text;
     for (const std::string& place : flags.list(flag)) {
       text += strf("{}{}{}", text.empty() ? "" : "\n",
@@ -302,6 +313,10 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   out.env = island_env(record, slot, island);
   std::ranges::move(seat_env(record, there, seat), std::back_inserter(out.env));
   out.env.push_back("YETO_BASE_FOLDER=" + record.flags.text("model"));
+  int number = 0;
+  for (const std::string& file : record.flags.list("model-file")) {
+    out.env.push_back(strf("YETO_MODEL_FILE_{}={}", number++, file));
+  }
   out.env.emplace_back("YETO_FIRST_CARD=0");
   if (const std::string store = flags.text("model-store"); !store.empty()) {
     out.env.push_back("YETO_MODEL_STORE=" + (store.starts_with('/') ? store : kModelStoreMount));

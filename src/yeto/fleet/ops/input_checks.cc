@@ -9,6 +9,7 @@
 #include "yeto/artifact/pipeline.h"
 #include "yeto/artifact/send.h"
 #include "yeto/artifact/signature.h"
+#include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/ops/launch_steps.h"
@@ -60,6 +61,16 @@ Status check_template(std::string& path) {
   return Unit{};
 }
 
+Status check_each_file(std::string& lines) {
+  std::string checked;
+  for (std::string path : split(lines, '\n')) {
+    YETO_TRY(check_template(path));
+    checked += (checked.empty() ? "" : "\n") + path;
+  }
+  lines = checked;
+  return Unit{};
+}
+
 // Hub ids are NAME or OWNER/NAME. Everything else is meant as a path and must exist.
 Status check_model(const FlagValues& values, std::string& text) {
   std::error_code problem;
@@ -76,8 +87,8 @@ Status check_model(const FlagValues& values, std::string& text) {
         ErrorCode::kModel,
         fs::exists(status) ? "is a file, not a folder" : "the folder does not exist", text,
         config::is_diffusion(values)
-            ? "pass a folder with model_index.json, or a Hub id; Diffusers converts a single "
-              "checkpoint file with from_single_file and save_pretrained"
+            ? "pass a folder with model_index.json, or a Hub id; for a single-file checkpoint, "
+              "name its base too: --model sdxl --model-file FILE"
             : "pass a folder with config.json and safetensors files, or a Hub id OWNER/NAME");
   }
   if (artifact::is_pipeline(text) && !config::is_diffusion(values)) {
@@ -188,6 +199,8 @@ std::vector<FlagError> check_inputs(FlagValues& values) {
   check_sources(values, errors);
   check_flag(values, "chat-template", check_template, errors);
   check_flag(values, "diffusion-adapter", check_template, errors);
+  check_flag(values, "training-adapter", check_template, errors);
+  check_flag(values, "model-file", check_each_file, errors);
   return errors;
 }
 

@@ -152,9 +152,11 @@ bool data_sets_length(FlagValues flags) {
 }
 
 // Whether the estimate considers gradients, whose speed and traffic depend on the global batch.
-bool needs_batch(const FlagValues& flags) {
+// The disks of a diffusion job depend on the number of its images, which the same check counts.
+bool needs_count(const FlagValues& flags) {
   return flags.has("data") && has_known_links(flags) &&
-         exchange_by_flags(flags).value_or(ExchangeChoice{true, ""}).gradients;
+         (exchange_by_flags(flags).value_or(ExchangeChoice{true, ""}).gradients ||
+          (config::is_diffusion(flags) && !count_images(flags)));
 }
 
 Checked try_launch(ShapeAnswer& answer, const Context& context) {
@@ -169,7 +171,7 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
                                        arranged.error().what, arranged.error().hint));
   }
   YETO_TRY(check_learner_flags(launch.record, answer.chosen.notes));
-  if (!(data_sets_length(flags) || needs_batch(answer.asked)) ||
+  if (!(data_sets_length(flags) || needs_count(answer.asked)) ||
       !answer.plan.figures.egress_usd_h) {
     return Unit{};
   }
@@ -196,11 +198,11 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
 
 DataSize measure_data(FlagValues flags, const Context& context) {
   DataSize out;
-  if (!sizes_fleet_to_job(flags) && !needs_batch(flags)) {
+  out.examples = config::is_diffusion(flags) ? count_images(flags) : std::nullopt;
+  if (!sizes_fleet_to_job(flags) && !needs_count(flags)) {
     return out;
   }
-  out.examples = config::is_diffusion(flags) ? count_images(flags) : std::nullopt;
-  if (!data_sets_length(flags) && !needs_batch(flags)) {
+  if (!data_sets_length(flags) && !needs_count(flags)) {
     return out;
   }
   // The learner's check needs a fleet, and any data is enough for that of the smallest job.

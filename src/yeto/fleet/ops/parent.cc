@@ -8,10 +8,14 @@
 #include "yeto/adapter/base_model.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
+#include "yeto/base/capture.h"
 #include "yeto/base/files.h"
+#include "yeto/base/json_impl.h"
+#include "yeto/base/process.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/response_length.h"
 
 namespace yeto::fleet::ops {
@@ -87,6 +91,50 @@ Status take_form(const lineage::Parent& parent, FlagValues& flags) {
   return Unit{};
 }
 
+// Converts a diffusion LoRA of another tool into an adapter in `scratch`, and returns that folder.
+// Any other parent stays at its `place`.
+Result<std::string> import_lora_file(Launch& launch, const std::string& place,
+                                     const fs::path& scratch) {
+  const FlagValues& flags = launch.record.flags;
+  std::error_code problem;
+  const auto has = [&](const char* name) { return fs::exists(fs::path(place) / name, problem); };
+  if (!config::is_diffusion(flags) || !flags.has("branch-from") || !fs::exists(place, problem) ||
+      has("diffusion.json") || has("yeto_manifest.json") || has("MANIFEST.json")) {
+    return place;
+  }
+  if (flags.has("adapter-sha256") || flags.has("adapter-signer")) {
+    if (has("adapter_config.json")) {
+      return place;
+    }
+    return fail(ErrorCode::kConflict, "a LoRA file has no manifest to verify", place,
+                "remove --adapter-sha256 and --adapter-signer");
+  }
+  YETO_ASSIGN(const std::string python, find_python());
+  std::vector<std::string> argv = {python,
+                                   "-m",
+                                   "yeto.tasks.diffusion",
+                                   "import_lora",
+                                   "--lora=" + place,
+                                   "--out=" + scratch.string()};
+  std::ranges::move(config::forward_argv(flags, config::kToLearner), std::back_inserter(argv));
+  if (contacts_nothing(flags)) {
+    argv.emplace_back("--offline");
+  }
+  YETO_ASSIGN(const Captured ran, run_captured(argv));
+  const auto answer = try_parse_json<nlohmann::json>(ran.out);
+  if (ran.exit != 0 || !answer.is_object()) {
+    return fail(ErrorCode::kModel, "the LoRA file cannot be read", ran.err);
+  }
+  if (answer.contains("error")) {
+    return fail(ErrorCode::kModel, text_in(answer, "error"), text_in(answer, "where"),
+                text_in(answer, "hint"));
+  }
+  for (const auto& note : member(answer, "notes")) {
+    launch.notes.push_back(note.get<std::string>());
+  }
+  return scratch.string();
+}
+
 void add_merges(const FlagValues& flags, lineage::Recipe& recipe) {
   for (const auto& [field, value] : merge_recipe(flags)) {
     recipe.fields[field].text = value;
@@ -148,6 +196,9 @@ void take_recipe_version(const lineage::Parent& parent, FlagValues& flags) {
 }
 
 Result<Sha256> digest_of_model(const FlagValues& flags) {
+  if (flags.has("model-file")) {
+    return artifact::checkpoint_digest(flags.list("model-file"));
+  }
   const std::string revision =
       flags.has("model-revision") ? "@" + flags.text("model-revision") : "";
   YETO_ASSIGN(const fs::path folder, adapter::find_model(flags.text("model") + revision));
@@ -176,7 +227,8 @@ Status find_parent(Launch& launch, const Registry& registry) {
   YETO_ASSIGN(auto scratch, exporting::TemporaryFolder::make());
   out.scratch = std::make_shared<exporting::TemporaryFolder>(std::move(scratch));
   YETO_ASSIGN(const lineage::ParentTrust trust, trust_of(flags));
-  YETO_ASSIGN(out.parent, lineage::open_parent(place, trust, out.scratch->path()));
+  YETO_ASSIGN(const std::string source, import_lora_file(launch, place, out.scratch->path()));
+  YETO_ASSIGN(out.parent, lineage::open_parent(source, trust, out.scratch->path()));
   // Of an adapter that Yeto did not train, only the LoRA settings are known.
   const bool is_foreign = !out.parent.form.empty() && out.parent.manifest.recipe.empty();
   if (branch || is_foreign) {
@@ -219,9 +271,9 @@ Checked compare_with_parent(StartingPoint& begin, const RunRecord& record,
   if (base) {
     // A commit on the Hub stands for a pipeline's weights, which need not be downloaded.
     const artifact::BasePart& before = begin.parent.manifest.base;
-    const bool same_commit = config::is_diffusion(record.flags) &&
-                             before.id == record.flags.text("model") &&
-                             before.revision == check.model_revision;
+    const bool same_commit =
+        config::is_diffusion(record.flags) && !record.flags.has("model-file") &&
+        before.id == record.flags.text("model") && before.revision == check.model_revision;
     YETO_ASSIGN(const Sha256 found, same_commit ? *base : digest_of_model(record.flags));
     now.fields["base"].text = strf("\"{}\"", hex(found));
   } else {

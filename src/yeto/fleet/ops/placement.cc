@@ -367,10 +367,11 @@ Status check_node_flags(const RunRecord& record) {
   return record.has_nodes() ? check_timeouts(record) : Unit{};
 }
 
-Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>& files) {
+Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>& files,
+                     const DataSize& data) {
   FlagValues& flags = record.flags;
   YETO_ASSIGN(const Workload workload, workload_of(flags));
-  double disk = workload.disk_bytes();
+  double disk = workload.disk_bytes() + data.examples.value_or(0) * workload.model.cache_bytes;
   if (const auto& rl = workload.rl; rl && !flags.text("teacher").starts_with('/')) {
     const std::optional<ModelShape>& teacher = rl->teacher ? rl->teacher : rl->island_teacher;
     disk += teacher ? 3 * teacher->parameters : 0;
@@ -524,12 +525,13 @@ Checked place_islands(Launch& launch, const Context& context) {
   for (const char* flag : kFleetFlags) {
     YETO_TRY(spell_out_hosts(flags, flag));
   }
-  YETO_TRY(arrange_islands(launch, choose_fleet(flags, measure_data(flags, context))));
+  const DataSize data = measure_data(flags, context);
+  YETO_TRY(arrange_islands(launch, choose_fleet(flags, data)));
   YETO_TRY(arrange_nodes(launch));
   if (record.has_nodes()) {
     // This refuses files that may not be sent, before anything is created.
     YETO_ASSIGN(const auto files, input_files(flags));
-    YETO_TRY(costs_money(record) ? size_machines(record, files) : Unit{});
+    YETO_TRY(costs_money(record) ? size_machines(record, files, data) : Unit{});
   }
   if (flags.has("control-store") && !contacts_nothing(flags)) {
     YETO_TRY(check_name(flags.text("control-store"), flags.text("cluster-prefix")));

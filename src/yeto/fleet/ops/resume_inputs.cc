@@ -17,8 +17,9 @@ namespace yeto::fleet::ops {
 namespace {
 
 // The flags that name a place which must exist, in the order in which a hint shows them.
-constexpr const char* kInputFlags[] = {
-    "model", "teacher", "data", "val-data", "chat-template", "diffusion-adapter", "signing-key"};
+constexpr const char* kInputFlags[] = {"model",      "teacher",          "data",
+                                       "val-data",   "chat-template",    "diffusion-adapter",
+                                       "model-file", "training-adapter", "signing-key"};
 constexpr const char* kCodeFlags[] = {"reward-function", "custom-agent-function-path", "rl-env",
                                       "rl-loss-function", "rl-algorithm-spec"};
 
@@ -85,6 +86,20 @@ std::vector<FlagError> compare_sources(const RunRecord& before, const RunRecord&
   return out;
 }
 
+// The weights of a diffusion run that the digest of its base model does not cover.
+std::vector<FlagError> compare_other_weights(const RunRecord& before, const RunRecord& now) {
+  const auto then = try_parse_json<nlohmann::ordered_json>(before.check_json);
+  const auto found = try_parse_json<nlohmann::ordered_json>(now.check_json);
+  std::vector<FlagError> out;
+  for (const char* flag : {"model", "training-adapter"}) {
+    const std::string old = text_in(member(then, "other_weights"), flag);
+    if (const std::string fresh = text_in(member(found, "other_weights"), flag); old != fresh) {
+      out.push_back(input_differs(flag, "the content", digest_change(old, fresh)));
+    }
+  }
+  return out;
+}
+
 std::vector<FlagError> compare_data(const RunRecord& recorded, const Launch& launch) {
   const LearnerCheck before = parse_learner_check(recorded.check_json);
   const LearnerCheck& now = launch.check;
@@ -131,12 +146,13 @@ Result<std::vector<FlagError>> compare_model(const FlagValues& flags, const sync
   if (recorded != state.contract.end()) {
     context.say("comparing the model's weights with those that the run started from\n");
     YETO_ASSIGN(const Sha256 digest, digest_of_model(flags));
+    const char* const flag = flags.has("model-file") ? "model-file" : "model";
     const Sha256 hash = sha256(as_bytes_view(hex(digest)));
     if (!std::equal(recorded->hash.begin(), recorded->hash.end(), hash.begin())) {
       out.push_back(input_differs(
-          "model", "the model",
+          flag, "the model",
           strf("the weights or the configuration of {} are not those that the checkpoint records",
-               flags.text("model"))));
+               flags.text(flag))));
     }
   }
   return out;
@@ -231,11 +247,12 @@ Checked check_same_inputs(const FlagValues& given, const RunRecord& recorded,
                           const Context& context) {
   YETO_TRY(compare_code(given, launch, context));
   YETO_TRY(run_learner_check(launch, context));
-  YETO_TRY(fail_if_any({compare_data(recorded, launch)}));
+  YETO_TRY(fail_if_any(
+      {compare_data(recorded, launch), compare_other_weights(recorded, launch.record)}));
   FlagValues& flags = launch.record.flags;
   pin_sources(flags, launch.check);
   // A commit on the Hub stands for its weights, which need not be downloaded.
-  const bool same_commit = !flags.text("model").starts_with('/') &&
+  const bool same_commit = !flags.has("model-file") && !flags.text("model").starts_with('/') &&
                            flags.text("model") == recorded.flags.text("model") &&
                            flags.text("model-revision") == recorded.flags.text("model-revision");
   if (checkpoint == nullptr || same_commit) {

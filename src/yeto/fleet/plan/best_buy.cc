@@ -13,6 +13,14 @@
 namespace yeto::fleet {
 namespace {
 
+int total_gpus(const Plan& plan) {
+  int gpus = 0;
+  for (const Island& island : plan.islands) {
+    gpus += island.slot.nodes * island.slot.count;
+  }
+  return gpus;
+}
+
 constexpr double kGainMin = 1.02;
 constexpr double kBudgetStep = 0.85;  // From one fleet's price to the budget of the next.
 
@@ -50,10 +58,7 @@ Rated rated(Purchase purchase, const JobSize& size) {
                                      request.job.rl->cut_every_rounds.value_or(1) / rl->rounds_h);
     out.is_last_resort |= rl->trainers / rl->cuts_h > 2 * wanted_h;
   }
-  int gpus = 0;
-  for (const Island& island : plan.islands) {
-    gpus += island.slot.nodes * island.slot.count;
-  }
+  const int gpus = total_gpus(plan);
   out.surplus_gpus = std::max(0, gpus - size.gpus_max.value_or(gpus));
   return out;
 }
@@ -204,6 +209,11 @@ std::optional<JobTotal> job_total(const PlanRequest& request, const Plan& plan,
     return std::nullopt;
   }
   out.start_hours = std::ranges::max_element(plan.islands, {}, &Island::start_s)->start_s() / kHour;
+  int encoders = total_gpus(plan);
+  for (const Island& island : plan.islands) {
+    encoders = size.shares_encodings ? encoders : std::min(encoders, island.slot.count);
+  }
+  out.start_hours += size.encoding_s / std::max(1, encoders) / kHour;
   out.hours = out.start_hours + training_h;
   if (figures.usd_h) {
     out.usd =

@@ -20,6 +20,8 @@ struct JobSize {
   std::optional<double> steps = {};   // Optimizer steps per island.
   std::optional<double> rounds = {};  // Of RL, or else merges of a fragment.
   std::optional<int> gpus_max = {};   // That the data can keep busy.
+  double encoding_s = 0;              // GPU seconds to encode all images and captions.
+  bool shares_encodings = false;      // Otherwise each machine spends them.
 };
 
 // The whole job at today's prices, up to the first of its limits.

@@ -164,7 +164,7 @@ void add_host_memory(const Job& job, const Card& card, Island& out) {
   const bool cores = card.device == "cpu";
   const int hosts = out.fitted.train.sharded || (out.layout && job.train.full) ? slot.nodes : 1;
   out.host_need_gb = (MemoryEstimate{}.margin * host_bytes(job.exchange, hosts, !cores) +
-                      (cores ? 1 : slot.count) * kProcessBytes) /
+                      (cores ? 1 : slot.count) * (kProcessBytes + job.model.loading_bytes)) /
                      kGb;
 }
 
@@ -190,8 +190,9 @@ void add_history(const Job& job, const Card& card, const Slot& pinned, Island& o
   out.reclaims = job.history.reclaims(
       pinned, {spot ? p.reclaims_spot : p.reclaims_on_demand, p.reclaims_weight_h});
   out.provision_s = job.history.provision_s(pinned, p.provision_s);
-  out.setup_s =
-      job.history.setup_s(pinned, work, p.setup_s + 2 * job.model.parameters / p.weights_bytes_s);
+  out.setup_s = job.history.setup_s(
+      pinned, work,
+      p.setup_s + 2 * (job.model.parameters + job.model.text_parameters) / p.weights_bytes_s);
   out.mfu = job.history.mfu(pinned, work,
                             share_of_peak(p, pinned, card) * (job.train.nf4 ? p.nf4_factor : 1));
   out.live = 1 / (1 + out.reclaims.rate_h * (p.detect_s + out.start_s()) / kHour);

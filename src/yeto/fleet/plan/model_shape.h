@@ -62,6 +62,9 @@ struct ModelShape {
   double block_linear = 0;     // parameters of the linear layers in all blocks
   double adapter_width = 0;    // trained values per unit of rank
   double text_parameters = 0;  // of the text encoders; 0 if unknown
+  double loading_bytes = 0;    // host memory of a process for weights that it casts or converts
+  double cache_bytes = 0;      // of the latents and the text embedding of one image or clip
+  double encoding_s = 0;       // that one GPU takes to compute them
 
   bool is_diffusion() const { return sample_tokens > 0; }
   bool is_known() const { return layers > 0; }

@@ -63,7 +63,9 @@ struct Workload {
   }
   // Disk of a node without the dataset: the weights and their download, two snapshots, and a third
   // that is being written.
-  double disk_bytes() const { return 3 * model.parameters + 36 * exchange.values + 100e9; }
+  double disk_bytes() const {
+    return 3 * model.parameters + 4 * model.text_parameters + 36 * exchange.values + 100e9;
+  }
 };
 
 }  // namespace yeto::fleet

@@ -101,6 +101,8 @@ std::vector<FileEntry> shown_files(const RunPaths& paths) {
   for (const fs::path& place : places) {
     std::ranges::move(files_in(paths.root, place), std::back_inserter(out));
   }
+  // The adapters of sample grids are large, and come with the result.
+  std::erase_if(out, [](const FileEntry& file) { return file.name.ends_with(".safetensors"); });
   return out;
 }
 

@@ -8,6 +8,7 @@
 #include "yeto/base/files.h"
 #include "yeto/base/format.h"
 #include "yeto/base/json_impl.h"
+#include "yeto/base/log.h"
 #include "yeto/base/words.h"
 #include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/run/observed.h"
@@ -82,6 +83,24 @@ Status seal_artifacts(const RunPaths& paths, const artifact::SigningKey* key) {
   options.key = key;
   YETO_TRY(draft.publish(std::move(manifest), options));
   return Unit{};
+}
+
+// Any island may have drawn sample grids, also on a machine that is gone. The result is delivered
+// even if one of them cannot be added.
+void add_sample_grids(const RunPaths& paths, const fs::path& result) {
+  std::error_code problem;
+  const fs::path samples = paths.samples(0).filename();
+  for (const auto& island : fs::directory_iterator(paths.island(0).parent_path(), problem)) {
+    for (const auto& file : fs::directory_iterator(island.path() / samples, problem)) {
+      const fs::path copy = result / samples / file.path().filename();
+      fs::create_directories(copy.parent_path(), problem);
+      if (!fs::exists(copy, problem) && !fs::copy_file(file.path(), copy, problem)) {
+        log(LogLevel::kWarn, "delivery", "the result lacks {}: {}", file.path().string(),
+            problem.message());
+        fs::remove(copy, problem);
+      }
+    }
+  }
 }
 
 Status clear_away(const fs::path& path) {
@@ -168,6 +187,7 @@ Result<fs::path> stage_artifact(const RunPaths& paths, const fs::path& result) {
   YETO_ASSIGN(artifact::Draft draft, artifact::Draft::begin(paths.artifacts(), {.replace = true}));
   YETO_TRY(artifact::copy_files(result, draft.folder()));
   YETO_TRY(verify_artifact(draft.folder()));
+  add_sample_grids(paths, draft.folder());
   draft.keep();
   return draft.folder();
 }

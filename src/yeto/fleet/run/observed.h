@@ -58,6 +58,7 @@ std::string disk_shortage(const RunPaths& paths);
 // left are empty if the island has restarted since.
 struct IslandMetrics {
   std::optional<double> loss, tokens_per_s, progress, eta_s;
+  std::optional<double> images_per_s;  // Only of diffusion; a clip counts as one.
   std::optional<std::int64_t> step, targets;
   // When it was logged, in wall seconds, and the longest time between the last few step lines.
   std::optional<double> logged_at, interval_s;

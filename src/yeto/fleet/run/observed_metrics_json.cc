@@ -179,6 +179,7 @@ IslandMetrics read_last_metrics(const std::filesystem::path& path) {
     if (steps == 0) {
       out.loss = number_in(json, "loss");
       out.tokens_per_s = restarted ? std::nullopt : number_in(json, "tok_s");
+      out.images_per_s = restarted ? std::nullopt : number_in(json, "images_s");
       out.progress = number_in(json, "progress");
       out.eta_s = restarted ? std::nullopt : number_in(json, "eta_s");
       out.step = whole_number<std::int64_t>(member(json, "step"));

@@ -19,6 +19,7 @@ struct RunOutline {
   std::set<int> rollout_islands;
   bool is_rl = false;
   int teacher_island = -1;
+  bool is_diffusion = false;
 };
 
 // kNotFound, kIo, kDamaged. None of it changes when a run is resumed.

@@ -77,6 +77,7 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
         parse_json<nlohmann::json>(stored_flag(members["flags"], "external-learners", "0"));
     out.external_seats = static_cast<int>(std::clamp<double>(seats.get<double>(), 0, kSlotsMax));
     out.is_rl = stored_flag(members["flags"], "training-mode", "sft") == "rl";
+    out.is_diffusion = stored_flag(members["flags"], "model-kind", "causal-lm") == "diffusion";
   } catch (const nlohmann::json::exception& problem) {
     return fail(ErrorCode::kDamaged, problem.what(), paths.run_json().string(),
                 "the file is corrupt or truncated; restore it from a backup");

@@ -19,6 +19,8 @@ constexpr std::array<double, 2> kLongestIntervalLossPercent = {1.86, 0.04};
 // Each GPU adds an example to a step. With fewer examples than this for each, more GPUs only make
 // fewer steps over the same few images.
 constexpr double kExamplesPerGpuMin = 16;
+// They also divide the optimizer steps. Below this many, tasks/diffusion/model_check.py warns.
+constexpr double kDiffusionStepsMin = 250;
 
 }  // namespace
 
@@ -48,7 +50,11 @@ JobSize job_size(const ShapeAnswer& answer) {
     out.tokens = std::min(*data.tokens, out.tokens.value_or(HUGE_VAL));
   }
   if (data.examples) {
-    out.gpus_max = static_cast<int>(std::clamp(*data.examples / kExamplesPerGpuMin, 1.0, 1e6));
+    const double samples = in_work_units(answer.model, out.tokens.value_or(HUGE_VAL));
+    const double gpus = std::min(*data.examples / kExamplesPerGpuMin, samples / kDiffusionStepsMin);
+    out.gpus_max = static_cast<int>(std::clamp(gpus, 1.0, 1e6));
+    out.encoding_s = *data.examples * answer.model.shape.encoding_s;
+    out.shares_encodings = answer.asked.has("cache-store") || answer.asked.has("snapshot-store");
   }
   return out;
 }

@@ -556,6 +556,13 @@ void add_notes(const FlagValues& flags, ShapeAnswer& answer) {
                            ? "only the parameter count is known, so the estimates are rough"
                            : "the estimates use a model of transformer blocks that was never "
                              "calibrated on diffusion runs");
+    if (const double gb = answer.data.examples.value_or(0) * answer.model.shape.cache_bytes / kGb;
+        gb >= 1) {
+      notes.push_back(
+          strf("latents and text embeddings take up to {:.0f} GB of each machine's disk, and about "
+               "{} of GPU time to encode",
+               gb, human_seconds(job_size(answer).encoding_s)));
+    }
   } else if (const std::string targets = flags.text("lora-targets");
              targets != "auto" && targets != "all-linear" && targets != "attention") {
     notes.emplace_back("the estimate treats --lora-targets as all-linear");

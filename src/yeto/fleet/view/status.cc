@@ -100,6 +100,7 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
                               : seat == run->teacher_island       ? "teacher"
                                                                   : "trainer";
   }
+  out.is_diffusion = run->is_diffusion;
   if (run->is_rl) {
     out.rl = read_rl_status(paths, out.over || out.dead,
                             static_cast<int>(run->names.size() - run->rollout_islands.size()) +
@@ -191,6 +192,9 @@ void fill_from_metrics(const RunLook& look, RunStatus& out) {
     if (metrics.progress && line.present) {
       out.progress = std::min(out.progress.value_or(1), *metrics.progress);
       out.eta_s = std::max(out.eta_s, line.trains ? metrics.eta_s : std::nullopt);
+    }
+    if (metrics.images_per_s && line.trains) {
+      out.images_per_s = out.images_per_s.value_or(0) + *metrics.images_per_s;
     }
     if (metrics.tokens_per_s && line.trains) {
       line.tokens_per_s = metrics.tokens_per_s;
@@ -373,6 +377,9 @@ OrderedJson run_json(const RunStatus& run) {
                      {"last_step_age_s", or_null(run.last_step_age_s)},
                      {"heldout_loss_before", value_json(run.facts.heldout_loss.before)},
                      {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
+  if (run.is_diffusion) {
+    out["images_per_s"] = or_null(run.images_per_s);
+  }
   if (const std::optional<GradientSteps>& it = run.gradients) {
     out["gradients"] = {{"batch", or_null(it->batch)},
                         {"stale_share", or_null(it->stale_share)},

@@ -39,6 +39,8 @@ struct RunStatus {
   std::optional<int> exit;
   std::optional<std::int64_t> global_step, total_steps;
   std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
+  bool is_diffusion = false;
+  std::optional<double> images_per_s;
   std::optional<double> progress, eta_s;  // From 0 to 1, and the seconds of training left.
   std::optional<double> last_step_age_s;  // Of the newest logged step, until the run is over.
   RunFacts facts;

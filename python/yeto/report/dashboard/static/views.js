@@ -39,8 +39,9 @@ function progressTile({ status, active, kind, start, end }) {
     "Progress",
     [field("progress", percent(status.progress)), h("small", time)],
     meter(status.progress),
-    h("p", "Round ", step, status.tokens_per_s != null && kind !== "rl" &&
-      [" · ", field("tokens_per_s", whole(status.tokens_per_s)), " tokens/s"]),
+    h("p", "Round ", step, status.tokens_per_s != null && kind === "sft" &&
+      [" · ", field("tokens_per_s", whole(status.tokens_per_s)), " tokens/s"],
+      status.images_per_s != null && [" · ", field("images_per_s", status.images_per_s.toFixed(2)), " images/s"]),
     status.last_step_age_s != null && h("p", `Last step ${duration(status.last_step_age_s)} ago`),
   );
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from yeto.tasks.diffusion.family import Batch, Family, Size, joined, to_pixels
+from yeto.tasks.diffusion.family import Batch, Family, Size, joined, renamed, to_pixels
 
 if TYPE_CHECKING:
     from PIL.Image import Image
@@ -14,13 +14,27 @@ if TYPE_CHECKING:
 
 class CogVideoX(Family):
     pipeline = "CogVideoXPipeline"
+    text_parameters = 4.8e9
+    text_is_cast = True
     flow_matching = False
     timestep_sampling = "uniform"
     resolution = 576
     frames = 49
     fps = 8
     text_tokens = 226
-    export_styles = {"comfy": ("transformer.", "lora_A", "lora_B")}
+    # Its makers use Diffusers' names. These are the names of ComfyUI's built-in model.
+    original_names = renamed(
+        "transformer_blocks",
+        "blocks",
+        {
+            "attn1.to_q": "q",
+            "attn1.to_k": "k",
+            "attn1.to_v": "v",
+            "attn1.to_out.0": "attn_out",
+            "ff.net.0.proj": "ff_proj",
+            "ff.net.2": "ff_out",
+        },
+    )
 
     @property
     def time_factor(self) -> int:

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from yeto.tasks.diffusion.family import Batch, Family, Size, joined, renamed
@@ -20,8 +22,17 @@ DOUBLE_ATTENTION = {
 SINGLE_NAMES = renamed(
     "single_transformer_blocks",
     "single_blocks",
-    {"attn.to_q attn.to_k attn.to_v proj_mlp": "linear1", "proj_out": "linear2"},
+    {
+        "attn.to_q attn.to_k attn.to_v proj_mlp": "linear1",
+        "proj_out": "linear2",
+        "norm.linear": "modulation.lin",
+    },
 )
+
+
+def with_norm_scale(name: str) -> str:
+    """ComfyUI saves the `scale` of these norms as `weight`."""
+    return re.sub(r"(query|key)_norm\.weight$", r"\1_norm.scale", name)
 
 
 def pack(latents: Tensor) -> Tensor:
@@ -40,10 +51,11 @@ def unpack(tokens: Tensor, like: Tensor) -> Tensor:
 
 class Flux(Family):
     pipeline = "FluxPipeline"
+    text_parameters = 4.9e9
     tokenizer = "tokenizer_2"
     export_styles = {
         **Family.export_styles,
-        "comfy": ("diffusion_model.", "lora_down", "lora_up"),
+        "comfy": ("transformer.", "lora_A", "lora_B"),
     }
     original_names = SINGLE_NAMES | renamed(
         "transformer_blocks",
@@ -54,8 +66,20 @@ class Flux(Family):
             "ff.net.2": "img_mlp.2",
             "ff_context.net.0.proj": "txt_mlp.0",
             "ff_context.net.2": "txt_mlp.2",
+            "norm1.linear": "img_mod.lin",
+            "norm1_context.linear": "txt_mod.lin",
         },
     )
+
+    def names_for(self, style: str) -> Mapping[str, str]:
+        return self.original_names if style == "kohya" else {}
+
+    def checkpoint_name(self, name: str) -> str:
+        return with_norm_scale(name)
+
+    @property
+    def is_step_distilled(self) -> bool:
+        return not self.config.get("guidance_embeds")  # Only schnell takes no guidance.
 
     @property
     def takes_negative_prompt(self) -> bool:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from yeto.tasks.diffusion.families.flux import DOUBLE_ATTENTION, pack
+from yeto.tasks.diffusion.families.flux import DOUBLE_ATTENTION, pack, with_norm_scale
 from yeto.tasks.diffusion.family import Batch, Family, joined, per_channel, renamed
 
 if TYPE_CHECKING:
@@ -17,6 +17,8 @@ class Flux2(Family):
     """Its latents hold the channels of 2 x 2 squares, because the VAE's statistics are of those."""
 
     pipeline = "Flux2Pipeline"
+    text_parameters = 24e9
+    text_width = 15360
     takes = "optional-control"
     controls_max = 10
     original_names = renamed(
@@ -34,6 +36,9 @@ class Flux2(Family):
         "single_blocks",
         {"attn.to_qkv_mlp_proj": "linear1", "attn.to_out": "linear2"},
     )
+
+    def checkpoint_name(self, name: str) -> str:
+        return with_norm_scale(name)
 
     @property
     def takes_negative_prompt(self) -> bool:
@@ -79,6 +84,8 @@ class Flux2(Family):
 
 class Flux2Klein(Flux2):
     pipeline = "Flux2KleinPipeline"
+    text_parameters = 8.2e9
+    text_width = 12288
 
     @property
     def takes_negative_prompt(self) -> bool:

@@ -3,33 +3,49 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any
 
-from yeto.tasks.diffusion.families.flux import DOUBLE_ATTENTION, SINGLE_NAMES
-from yeto.tasks.diffusion.family import Batch, Family, renamed
+from yeto.tasks.diffusion.families.flux import Flux
+from yeto.tasks.diffusion.family import Batch, Family
 
 if TYPE_CHECKING:
     from torch import Tensor
 
+# ComfyUI gives this model the names of Flux, also in the checkpoints that it publishes.
+_FROM_COMFY = {
+    r"mlp\.0\b": "mlp.fc1",
+    r"mlp\.2\b": "mlp.fc2",
+    r"(t_embedder|time_in|guidance_in)\.(in_layer|mlp\.fc1)": r"\1.mlp.0",
+    r"(t_embedder|time_in|guidance_in)\.(out_layer|mlp\.fc2)": r"\1.mlp.2",
+    r"c_embedder\.in_layer": "c_embedder.linear_1",
+    r"c_embedder\.out_layer": "c_embedder.linear_2",
+    r"norm\.([qk])(uery|ey)_norm\.\w+": r"\1_norm.weight",
+    r"_attn\.": "_attn_",
+    r"\.lin\b": ".linear",
+}
+
+
+def _makers_name(name: str) -> str:
+    for pattern, replacement in _FROM_COMFY.items():
+        name = re.sub(pattern, replacement, name)
+    return name
+
 
 class HunyuanVideo(Family):
     pipeline = "HunyuanVideoPipeline"
+    text_parameters = 7.6e9
+    text_is_cast = True
     resolution = 512
     frames = 33
     fps = 24
     text_tokens = 256
     blocks = r"^\w*transformer_blocks\.\d+\."
-    original_names = SINGLE_NAMES | renamed(
-        "transformer_blocks",
-        "double_blocks",
-        {
-            **{ours: theirs.replace(".", "_") for ours, theirs in DOUBLE_ATTENTION.items()},
-            "ff.net.0.proj": "img_mlp.fc1",
-            "ff.net.2": "img_mlp.fc2",
-            "ff_context.net.0.proj": "txt_mlp.fc1",
-            "ff_context.net.2": "txt_mlp.fc2",
-        },
-    )
+    comfy_names = Flux.original_names
+    original_names = {ours: _makers_name(name) for ours, name in comfy_names.items()}
+
+    def checkpoint_name(self, name: str) -> str:
+        return _makers_name(name)
 
     @property
     def vae_factor(self) -> int:

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 class Ltx(Family):
     pipeline = "LTXPipeline"
+    text_parameters = 4.8e9
+    text_is_cast = True
     resolution = 512
     frames = 49
     fps = 25

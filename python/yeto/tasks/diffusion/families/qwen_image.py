@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 class QwenImage(Family):
     pipeline = "QwenImagePipeline"
+    text_parameters = 8.3e9
+    text_width = 3584
     guidance_name = "true_cfg_scale"
 
     @property

@@ -17,12 +17,20 @@ _KOHYA = Family.export_styles["kohya"]
 
 class StableDiffusion(Family):
     pipeline = "StableDiffusionPipeline"
+    text_parameters = 0.12e9
+    text_is_cast = True
+    text_width = 768
     denoiser = "unet"
     flow_matching = False
     timestep_sampling = "uniform"
     resolution = 512
     text_tokens = 77
     export_styles = {"comfy": _KOHYA, "kohya": _KOHYA}
+
+    @property
+    def trained_resolution(self) -> int:
+        side = self.config.get("sample_size")  # Early SD 1 models state half of theirs.
+        return max(self.resolution, side * self.vae_factor if isinstance(side, int) else 0)
 
     @property
     def size_multiple(self) -> int:
@@ -58,11 +66,14 @@ def _unet_names() -> dict[str, str]:
     out: dict[str, str] = {}
     for ours, theirs in places.items():
         out |= renamed(f"{ours}.transformer_blocks", f"{theirs}.transformer_blocks", same)
+        out |= {f"{ours}.{name}": f"{theirs}.{name}" for name in ("proj_in", "proj_out")}
     return out
 
 
 class StableDiffusionXL(StableDiffusion):
     pipeline = "StableDiffusionXLPipeline"
+    text_parameters = 0.82e9
+    text_width = 2048
     resolution = 1024
     original_names = _unet_names()
 
@@ -84,6 +95,8 @@ class StableDiffusionXL(StableDiffusion):
 
 class StableDiffusion3(Family):
     pipeline = "StableDiffusion3Pipeline"
+    text_parameters = 5.6e9
+    text_is_cast = True
     text_tokens = 256
     tokenizer = "tokenizer_3"
     export_styles = {"comfy": ("transformer.", "lora_A", "lora_B"), "kohya": _KOHYA}

@@ -25,6 +25,8 @@ _ATTENTION = {"to_q": "q", "to_k": "k", "to_v": "v", "to_out.0": "o"}
 
 class Wan(Family):
     pipeline = "WanPipeline"
+    text_parameters = 5.7e9
+    text_is_cast = True
     timestep_sampling = "uniform"
     resolution = 512
     frames = 33

@@ -3,16 +3,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from yeto.tasks.diffusion.family import Batch, Family
+from yeto.tasks.diffusion.family import Batch, Family, renamed
 
 if TYPE_CHECKING:
     from torch import Tensor
 
+_ATTENTION = {
+    "attention.to_q attention.to_k attention.to_v": "attention.qkv",
+    "attention.to_out.0": "attention.out",
+}
+
 
 class ZImage(Family):
     pipeline = "ZImagePipeline"
+    text_parameters = 4e9
+    text_width = 2560
+    original_names = {
+        ours: theirs
+        for blocks in ("layers", "noise_refiner", "context_refiner")
+        for ours, theirs in renamed(blocks, blocks, _ATTENTION).items()
+    }
+
+    def names_for(self, style: str) -> Mapping[str, str]:
+        return {}  # Files with the fused names are only read.
 
     def encode_text(self, pipe: Any, caption: str, device: Any) -> dict[str, Tensor]:
         texts, _ = pipe.encode_prompt(caption, device, do_classifier_free_guidance=False)
