@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from yeto.errors import YetoError
 from yeto.learner.options import Options
 from yeto.tasks.diffusion.buckets import Buckets
+from yeto.tasks.diffusion.captions import ClipSettings
 from yeto.tasks.diffusion.families import find_family
 from yeto.tasks.diffusion.family import Family
 from yeto.tasks.diffusion.pipeline_folder import (
@@ -18,6 +19,7 @@ from yeto.tasks.diffusion.pipeline_folder import (
     denoiser_shapes,
     open_pipeline,
 )
+from yeto.tasks.diffusion.sources import TAG_ORDERS, local_subsets
 from yeto.tasks.diffusion.targets import block_layers, may_have_adapter
 
 # Typical of large diffusion transformers, for a model of which only the size is known.
@@ -116,18 +118,24 @@ def _with_encoders(
     text = sizes.text_parameters or family.text_parameters
     width = next(filter(None, map(family.config.get, _TEXT_WIDTHS)), family.text_width)
     channels = family.vae_config.get("latent_channels") or family.vae_config.get("z_dim") or 16
-    largest = Buckets(options, family).largest
+    subsets = local_subsets(options)  # Every file is planned as one of the costliest subset.
+    largest = max(
+        (Buckets(options, family, one).largest * (1 + one.flips) for one in subsets),
+        key=lambda encoded: sum(map(family.tokens, encoded)),
+    )
+    orders = TAG_ORDERS if any(one.shuffles for one in subsets) else 1
+    text_tokens = orders * ClipSettings.of(options, family).limit(family)
     copies = 2 if family.takes in ("control", "first-frame") else 1
     pixels = copies * sum(size.width * size.height * size.frames for size in largest)
     positions = copies * sum(map(family.tokens, largest)) * (family.patch / family.vae_factor) ** 2
     latent_bytes = 8 * channels * positions  # A mean and a deviation in float32.
-    text_bytes = (4 if options.dtype == "fp32" else 2) * family.text_tokens * width
+    text_bytes = (4 if options.dtype == "fp32" else 2) * text_tokens * width
     return replace(
         sizes,
         text_parameters=text,
         loading_bytes=_loading_bytes(options, family, base),
         cache_bytes=options.cache_latents * latent_bytes + options.cache_text_embeds * text_bytes,
-        encoding_s=pixels / _PIXELS_PER_S + 2 * text * family.text_tokens / _TEXT_FLOPS,
+        encoding_s=pixels / _PIXELS_PER_S + 2 * text * text_tokens / _TEXT_FLOPS,
     )
 
 
@@ -152,7 +160,9 @@ def _loading_bytes(options: Options, family: Family, base: PipelineFolder | None
 
 
 def _tokens(options: Options, family: Family) -> int:
-    own = family.tokens(Buckets(options, family).largest[-1])
+    own = max(
+        family.tokens(Buckets(options, family, one).largest[-1]) for one in local_subsets(options)
+    )
     return own * (2 if family.takes == "control" else 1) + family.text_tokens
 
 
