@@ -126,9 +126,9 @@ UNPACK_BOTH_WAYS = """
 import torch
 from yeto.backends.torch import nf4
 
-packed = nf4.Nf4Weight(torch.randn(3, 10, 64), 6, True, torch.device("cpu"))
+packed = nf4.Nf4Weight(torch.randn(3, 600, 64), 6, True, torch.device("cpu"))
 wanted = packed.unpack(1, 2)
-nf4._unpack_plainly = nf4._unpack_with_kernel
+nf4._has_kernels = lambda _: True
 torch.testing.assert_close(packed.unpack(1, 2), wanted)
 """
 

@@ -25,7 +25,9 @@ class Recomputed(NamedTuple):
 
 def dense_weight(base: Any) -> torch.Tensor:
     """The frozen weight of a linear layer as [out, in]; a quantised one is unpacked for it."""
-    weight: torch.Tensor = dequantize_module_weight(base)
+    weight: torch.Tensor = base.weight  # Our own NF4 layers unpack it at each access.
+    if isinstance(weight, torch.nn.Parameter):
+        weight = dequantize_module_weight(base)
     return weight.t() if isinstance(base, Conv1D) else weight
 
 

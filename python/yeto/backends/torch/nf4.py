@@ -181,14 +181,11 @@ class Nf4Weight(torch.nn.Module):
         sections = packed.view(torch.uint8).split(self._bytes)
         codes, *rest = (section.view(self._parts, -1)[own] for section in sections)
         if self._doubled:
-            levels = _scale_levels(str(codes.device)).index_select(0, rest[0].flatten().int())
-            largest, means = (one.view(torch.float32)[..., None] for one in rest[1:])
-            scales = levels.view(len(codes), -1, GROUP).mul_(largest).add_(means)
-            scales = scales.flatten(1)[:, : 2 * codes.shape[1] // BLOCK]
+            largest, means = (one.view(torch.float32) for one in rest[1:])
+            scales = _unpack_scales(rest[0], largest).add_(means)[:, : 2 * codes.shape[1] // BLOCK]
         else:
             scales = rest[0].view(torch.float32)
-        unpack = _unpack_with_kernel if codes.is_cuda else _unpack_plainly
-        values = unpack(codes, scales.contiguous().flatten(), self.dtype)
+        values = _unpack_values(codes, scales.contiguous().flatten(), self.dtype)
         return values[:, : self._size].reshape(count, *self.shape[1:])
 
 
@@ -197,15 +194,23 @@ def _padded(rows: torch.Tensor, multiple: int) -> torch.Tensor:
     return functional.pad(rows, (0, missing)) if missing else rows
 
 
-def _unpack_plainly(codes: torch.Tensor, scales: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
-    packed = Packed(codes, scales, None, scales.new_zeros(()))
-    return dequantize(packed, (len(codes), 2 * codes.shape[1]), dtype)
+def _has_kernels(tensor: torch.Tensor) -> bool:
+    return bool(tensor.is_cuda)
 
 
-def _unpack_with_kernel(
-    codes: torch.Tensor, scales: torch.Tensor, dtype: torch.dtype
-) -> torch.Tensor:
-    kernels, shape = _bitsandbytes().functional, (len(codes), 2 * codes.shape[1])
+def _unpack_scales(codes: torch.Tensor, largest: torch.Tensor) -> torch.Tensor:
+    levels = _scale_levels(str(codes.device))
+    if not _has_kernels(codes):
+        return levels[codes.int()] * largest.repeat_interleave(GROUP, dim=1)
+    unpack = _bitsandbytes().functional.dequantize_blockwise
+    return unpack(codes, absmax=largest.flatten(), code=levels, blocksize=GROUP)
+
+
+def _unpack_values(codes: torch.Tensor, scales: torch.Tensor, dtype: torch.dtype) -> torch.Tensor:
+    shape = len(codes), 2 * codes.shape[1]
+    if not _has_kernels(codes):
+        return dequantize(Packed(codes, scales, None, scales.new_zeros(())), shape, dtype)
+    kernels = _bitsandbytes().functional
     state = kernels.QuantState(scales, shape, blocksize=BLOCK, quant_type="nf4", dtype=dtype)
     return kernels.dequantize_4bit(codes.view(-1, 1), state)
 
