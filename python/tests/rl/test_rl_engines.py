@@ -139,9 +139,10 @@ def test_hf_batches_sliding_window_and_recurrent_models(family, tmp_path):
 
 @slow
 @pytest.mark.parametrize("family", PUBLISHED)
-def test_hf_batches_the_published_families(family, tmp_path):
+def test_hf_batches_the_published_families(family, tmp_path, monkeypatch):
     folder = make_published(tmp_path, family)
-    check_ragged_batches(folder, open_published(folder))
+    check_ragged_batches(folder, reference := open_published(folder))
+    check_conversations(folder, reference, monkeypatch)
 
 
 def test_hf_appends_to_its_cache_without_copying_it_for_each_token(base, monkeypatch):
@@ -161,6 +162,39 @@ def test_hf_appends_to_its_cache_without_copying_it_for_each_token(base, monkeyp
     version = Version(Policy(base, 0, False), fixtures.load_reference(base))
     for length, request in requests.items():
         assert_matches(generation_of(request, steps), PROMPT[:length], request.sampling, version)
+
+
+def check_conversations(folder, reference, monkeypatch):
+    """Two agents fill the batch. Each turn drops its last two tokens, as after a stop string."""
+    monkeypatch.setattr("yeto.rl.engines.hf_cache._PREFIX_TOKENS_MIN", 4)
+    model, computed = Model(folder, "cpu", "float32"), []
+    compute = model.next_logits
+    model.next_logits = lambda ids, *rest: computed.append(ids.numel()) or compute(ids, *rest)
+    decoder, version = Decoder(model, 2, 4096), Version(Policy(folder, 0, False), reference)
+    prompts = [PROMPT[:9], PROMPT[2:7]]
+    for turn in range(4):
+        if turn == 3:
+            decoder.clear()
+        computed.clear()
+        requests = [
+            Request(list(ids), Sampling(4 + n, (), seed=n)) for n, ids in enumerate(prompts)
+        ]
+        steps = [decoder.step(requests[1:]), decoder.step(requests[:1]), *iter(decoder.step, [])]
+        for request, prompt in zip(requests, prompts, strict=True):
+            assert_matches(generation_of(request, steps), prompt, request.sampling, version)
+        if turn in (1, 2) and model.allows_padding:
+            assert sum(computed) <= 7 + 2 * 3
+        else:
+            assert sum(computed) == 7 + sum(map(len, prompts))
+        prompts = [request.ids[:-2] + PROMPT[:3] for request in requests]
+
+
+@pytest.mark.parametrize("family", ["gemma2", "mamba"])
+def test_hf_computes_only_the_new_tokens_of_a_turn_if_the_model_allows(
+    family, tmp_path, monkeypatch
+):
+    folder = make_family(tmp_path, family)
+    check_conversations(folder, fixtures.load_reference(folder), monkeypatch)
 
 
 def test_hf_refuses_a_model_with_a_cache_of_its_own(tmp_path):
@@ -211,9 +245,14 @@ def test_hf_draws_tokens_as_often_as_their_log_probs_say(base):
 @pytest.mark.parametrize(
     ("family", "lora"), [("llama", {"use_rslora": True}), ("gpt2", {"fan_in_fan_out": True})]
 )
-def test_hf_applies_adapters_as_peft_does(family, lora, tmp_path):
+def test_hf_applies_adapters_as_peft_does(family, lora, tmp_path, monkeypatch):
     folder = make_family(tmp_path / "base", family)
     policy = fixtures.make_adapter(folder, tmp_path / "adapter", 1, **lora).policy
     model = Model(folder, "cpu", "float32")
-    model.set_adapter(policy.folder)
-    assert model.score(PROMPT) == pytest.approx(policy.probe.logprobs, abs=TOLERANCE)
+    before = model.score(PROMPT)
+    for merged_up_to in (10**9, 0):
+        monkeypatch.setattr("yeto.rl.engines.hf_model._MERGED_PARAMETERS_MAX", merged_up_to)
+        model.set_adapter(policy.folder)
+        assert model.score(PROMPT) == pytest.approx(policy.probe.logprobs, abs=TOLERANCE)
+    model.set_adapter(None)
+    assert model.score(PROMPT) == before

@@ -1,14 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A KV cache that appends in place. Transformers' own copies all keys and values for each token,
-which for long responses takes longer than the attention."""
+"""The KV caches of the `hf` engine. They append in place: Transformers' own copies all keys and
+values for each token, which for long responses takes longer than the attention."""
 
 import weakref
 from typing import Any
 
+import numpy as np
 import torch
 from transformers.cache_utils import DynamicCache, DynamicLayer
 
+from yeto.tasks.causal_lm.prefixes import common_length
+
 _SPARE_POSITIONS = 64
+# A prompt with a cached prefix is computed alone. For a short prefix, a batch is faster.
+_PREFIX_TOKENS_MIN = 64
 
 
 class _Appender:
@@ -59,3 +64,41 @@ def in_place_cache() -> Any:
     cache = DynamicCache()
     cache.layer_class_to_replicate = _InPlaceLayer
     return cache
+
+
+def _copy_row(cache: Any, row: int, positions: slice) -> Any:
+    copy = in_place_cache()
+    for index, layer in enumerate(cache.layers):
+        part = slice(row, row + 1), slice(None), positions
+        copy.update(layer.keys[part], layer.values[part], index)
+    return copy
+
+
+class PrefixCache:
+    """Keys and values of finished requests, so that an agent's next turn computes only its new
+    tokens. They are valid for one version of the weights."""
+
+    def __init__(self) -> None:
+        self._kept: list[tuple[np.ndarray, Any]] = []  # Token ids and their cache.
+
+    def add(self, ids: list[int], cache: Any, row: int) -> None:
+        """`ids` are the last positions in this row of an `in_place_cache`."""
+        if len(ids) < _PREFIX_TOKENS_MIN:
+            return
+        new = np.array(ids)
+        self._kept = [one for one in self._kept if common_length(one[0], new) < len(one[0])]
+        self._kept.append((new, _copy_row(cache, row, slice(-len(ids), None))))
+
+    def find(self, ids: list[int]) -> Any | None:
+        """A new cache with the longest known prefix, which leaves out at least the last token."""
+        wanted = np.array(ids[:-1])
+        lengths = [common_length(known, wanted) for known, _ in self._kept]
+        if (length := max(lengths, default=0)) < max(_PREFIX_TOKENS_MIN, len(ids) // 4):
+            return None
+        # Its conversation is running again, so it is the first to be dropped.
+        self._kept.insert(0, self._kept.pop(lengths.index(length)))
+        return _copy_row(self._kept[0][1], 0, slice(length))
+
+    def shrink(self, rows: int) -> None:
+        """Drops used entries, and then the oldest, until `rows` are left."""
+        del self._kept[: max(0, len(self._kept) - rows)]

@@ -3,7 +3,7 @@
 
 A row of a batch is a distinct token sequence, so the samples of a prompt share one row until they
 draw different tokens. Rows are padded on the left. A model that allows no padding gets one batch
-per prompt length.
+per prompt length, and no prefix cache.
 """
 
 import random
@@ -16,6 +16,7 @@ import torch
 from torch.nn.functional import pad
 from transformers.generation.logits_process import TopKLogitsWarper, TopPLogitsWarper
 
+from yeto.rl.engines.hf_cache import PrefixCache
 from yeto.rl.engines.hf_model import Model
 from yeto.rl.ports import Sampling
 
@@ -94,30 +95,48 @@ class Decoder:
         self._prefill_tokens = prefill_tokens
         self._waiting: list[Request] = []
         self._batches: list[_Batch] = []
+        self._prefixes = PrefixCache()
 
     def clear(self) -> None:
-        self._waiting, self._batches = [], []
+        """Must be called when the weights change."""
+        self._waiting, self._batches, self._prefixes = [], [], PrefixCache()
 
     def step(self, new: Sequence[Request] = ()) -> list[Token]:
         """One token for each running request, and for those that can start. Empty if idle."""
         self._waiting += new
+        for batch in self._batches if self._model.allows_padding else ():
+            for index, row in enumerate(batch.rows):
+                if all(request.done for request in row):
+                    self._prefixes.add(row[0].ids[:-1], batch.cache, index)
         self._batches = [batch for batch in self._batches if batch.branch()]
         tokens: list[Token] = []
         for batch in self._batches:
             newest = [row[0].ids[-1:] for row in batch.rows]
             batch.mask = pad(batch.mask, (0, 1), value=1)
             tokens += self._advance(batch, newest)
-        if rows := self._admit(self._batch_size - sum(not token.is_last for token in tokens)):
-            length = max(len(row[0].ids) for row in rows)
-            prompts = [[0] * (length - len(row[0].ids)) + row[0].ids for row in rows]
-            mask = [[0] * (length - len(row[0].ids)) + [1] * len(row[0].ids) for row in rows]
-            on_device = torch.tensor(mask, device=self._model.device)
-            batch = _Batch(rows, self._model.new_cache(), on_device)
-            tokens += self._advance(batch, prompts)
-            if self._batches and self._model.allows_padding:
-                self._batches[0].join(batch)
+        uncached = []
+        for row in self._admit(self._batch_size - sum(not token.is_last for token in tokens)):
+            if (cache := self._prefixes.find(row[0].ids)) is None:
+                uncached.append(row)
             else:
-                self._batches.append(batch)
+                tokens += self._prefill([row], cache, cache.get_seq_length())
+        if uncached:
+            tokens += self._prefill(uncached, self._model.new_cache(), 0)
+        # Finished requests stay only in the memory that running ones leave free.
+        self._prefixes.shrink(self._batch_size - sum(len(one.rows) for one in self._batches))
+        return tokens
+
+    def _prefill(self, rows: list[list[Request]], cache: Any, cached: int) -> list[Token]:
+        """Computes the prompts from position `cached` on, and adds them to the running ones."""
+        length = max(len(row[0].ids) for row in rows)
+        prompts = [[0] * (length - len(row[0].ids)) + row[0].ids[cached:] for row in rows]
+        mask = [[0] * (length - len(row[0].ids)) + [1] * len(row[0].ids) for row in rows]
+        batch = _Batch(rows, cache, torch.tensor(mask, device=self._model.device))
+        tokens = self._advance(batch, prompts)
+        if self._batches and self._model.allows_padding:
+            self._batches[0].join(batch)
+        else:
+            self._batches.append(batch)
         return tokens
 
     def _admit(self, free: int) -> list[list[Request]]:

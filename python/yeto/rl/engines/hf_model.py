@@ -4,6 +4,7 @@
 import gc
 import inspect
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,9 @@ from yeto.rl.engines.hf_cache import in_place_cache
 from yeto.tasks.causal_lm.layers import in_text_model
 
 _SCORE_POSITIONS = 256  # Their log-probs are computed together, in float32.
+# A small model spends a fifth of its time calling the adapter's layers. In float32 a merge loses
+# nothing, but it takes a second copy of the weights.
+_MERGED_PARAMETERS_MAX = 250_000_000
 
 
 def _add_lora(a: torch.Tensor, b: torch.Tensor, _layer: Any, inputs: Any, out: Any) -> torch.Tensor:
@@ -38,7 +42,7 @@ class Model:
         self.progress = 0  # Counts computed layers, so that a long prefill is not taken for a hang.
         self._dtype = getattr(torch, dtype)
         self._trust_code = trust_code
-        self._hooks: list[Any] = []
+        self._adapter = ExitStack()  # Closing it removes the adapter.
         self.load(folder)
 
     def load(self, folder: Path) -> None:
@@ -67,6 +71,11 @@ class Model:
             raise YetoError("E_MODEL", what, str(folder))
         self._cache_name = names[0]
         self._module = module.to(self.device).eval().requires_grad_(False)
+        if (self.device.type, self._dtype) == ("cpu", torch.float32):
+            # BLAS multiplies a few rows by a column-major matrix a third faster.
+            for layer in module.modules():
+                if type(layer) is torch.nn.Linear:
+                    layer.weight.data = layer.weight.t().contiguous().t()
         self.vocabulary = int(module.get_input_embeddings().weight.shape[0])
         layers = {type(layer) for layer in DynamicCache(config=config).layers}
         # Only attention can mask padding. It would change a recurrent state.
@@ -78,8 +87,7 @@ class Model:
 
     def set_adapter(self, folder: Path | None) -> None:
         """Replaces the adapter, which is plain LoRA in PEFT's files. The base stays as it is."""
-        while self._hooks:
-            self._hooks.pop().remove()
+        self._adapter.close()
         if folder is None:
             return
         config = read_json(folder / "adapter_config.json")
@@ -87,12 +95,17 @@ class Model:
         layers = [name.removesuffix(".lora_A.weight") for name in tensors if ".lora_A." in name]
         if len(tensors) != 2 * len(layers) or config.get("alpha_pattern"):
             raise YetoError("E_MODEL", "the adapter is not plain LoRA", str(folder))
+        is_small = self._module.num_parameters() <= _MERGED_PARAMETERS_MAX
         for name in layers:
             a, b = tensors[f"{name}.lora_A.weight"], tensors[f"{name}.lora_B.weight"]
             scale = config["lora_alpha"] / len(a) ** (0.5 if config.get("use_rslora") else 1)
             a, b = (one.to(self.device, self._dtype, copy=True).t() for one in (a, b * scale))
             layer = self._module.get_submodule(name.removeprefix("base_model.model."))
-            self._hooks.append(layer.register_forward_hook(partial(_add_lora, a, b)))
+            if is_small and self._dtype == torch.float32 and type(layer) is torch.nn.Linear:
+                self._adapter.callback(setattr, layer, "weight", layer.weight)
+                layer.weight = torch.nn.Parameter(torch.addmm(layer.weight.t(), a, b).t(), False)
+            else:
+                self._adapter.enter_context(layer.register_forward_hook(partial(_add_lora, a, b)))
 
     def sleep(self, keep: bool = True) -> None:
         """Without `keep` the weights are dropped, and `load` must follow."""
