@@ -18,17 +18,15 @@ def model():
 def start(rl, model, *flags, reward="score"):  # noqa: F811
     return rl.start(
         "sums", "--model", model, "--data", EXAMPLE / "sums.jsonl", "--total-steps", ROUNDS,
-        "--reward-function", f"{EXAMPLE / 'rewards.py'}:{reward}", "--rl-keep-releases", "100",
+        "--reward-function", f"{EXAMPLE / 'rewards.py'}:{reward}",
         "--rollout-max-response-len", "3", "--rollout-max-prompt-len", "32", "--lr", "3e-4", *flags,
     )  # fmt: skip
 
 
 def scores(run, model):
-    """Before training, and of every second version."""
+    """Before training, and of the delivered policy."""
     run.expect_end("SUCCEEDED")
-    last = run.rounds()[-1]["step"]
-    adapters = [*map(run.export, range(4, last, 2)), run.output]
-    found = list(runpy.run_path(str(EXAMPLE / "sums_score.py"))["scores"](model, adapters))
+    found = list(runpy.run_path(str(EXAMPLE / "sums_score.py"))["scores"](model, [run.output]))
     print("held-out scores:", *(f"{score:.3f}" for score in found))
     assert 0.5 < found[0] < 0.7
     return found
@@ -36,7 +34,7 @@ def scores(run, model):
 
 @pytest.mark.parametrize("engine", ["hf", "vllm", "sglang"])
 def test_the_held_out_score_rises(rl, model, engine):  # noqa: F811
-    assert max(scores(start(rl, model, *DECOUPLED, *engine_flags(engine)), model)) >= 0.85
+    assert scores(start(rl, model, *DECOUPLED, *engine_flags(engine)), model)[-1] >= 0.85
 
 
 @pytest.mark.parametrize(("backend", "engine"), [("miles", "sglang"), ("verl", "vllm")])
@@ -45,12 +43,12 @@ def test_a_framework_raises_the_score_although_it_is_killed(rl, model, backend, 
     run = start(rl, model, *DECOUPLED, *flags)
     run.await_round(3)
     run.kill("yeto.learner")
-    assert max(scores(run, model)) >= 0.85
+    assert scores(run, model)[-1] >= 0.85
     assert run.events("resume") and run.ledger()["trained"] == 4 * ROUNDS
 
 
 def test_the_held_out_score_falls_with_the_inverted_reward(rl, model):  # noqa: F811
-    before, *_, after = scores(start(rl, model, reward="wrong_sum"), model)
+    before, after = scores(start(rl, model, reward="wrong_sum"), model)
     assert after < before - 0.3
 
 
@@ -60,6 +58,6 @@ def test_the_score_rises_although_engine_and_trainer_are_killed(rl, model):  # n
     run.kill("--host=127.0.0.1")
     run.await_round(5)
     run.kill("yeto.learner")
-    assert max(scores(run, model)) >= 0.85
+    assert scores(run, model)[-1] >= 0.85
     assert run.events("resume") and "restarting after a failure" in run.logs()
     assert run.ledger()["trained"] == 4 * ROUNDS
