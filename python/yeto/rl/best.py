@@ -11,7 +11,7 @@ import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from statistics import fmean
+from statistics import fmean, stdev
 
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
@@ -53,8 +53,7 @@ class BestPolicy:
         if self._by_heldout or version == 0 or version % _SMOOTHED_ROUNDS:
             return
         score = fmean(rewards[-_SMOOTHED_ROUNDS:])
-        # The mean still looks good in the first round of a collapse.
-        if self._ranks.share(leads and min(score, rewards[-1]) > self._score):
+        if self._ranks.share(leads and score > self._score and not self._collapses(rewards)):
             self._save(self._candidates / str(version))
             self._settle(version, score)
 
@@ -73,9 +72,14 @@ class BestPolicy:
         """Considers the final weights, which are published in `folder`."""
         if self._by_heldout:
             self._keep(folder, result.reward if result else None)
-        elif rewards and rewards[-1] >= self._score:
+        elif rewards and not self._collapses(rewards):
             self._keep(folder, fmean(rewards[-_SMOOTHED_ROUNDS:]))
         self._drop_candidates()
+
+    def _collapses(self, rewards: Sequence[float]) -> bool:
+        """Whether the last round fell by more than noise. The mean then still looks good."""
+        *before, last = rewards[-_SMOOTHED_ROUNDS:]
+        return len(before) > 1 and last < min(self._score, fmean(before) - 3 * stdev(before))
 
     def _settle(self, version: int, score: float | None) -> None:
         self._keep(self._candidates / str(version) / self._kind, score)

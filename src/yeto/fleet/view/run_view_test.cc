@@ -391,6 +391,25 @@ TEST_F(RunViewTest, AnRlRunShowsEveryTrainerAndTheNewestScore) {
             "    buffer     - groups ready, 4 trained\n");
 }
 
+TEST_F(RunViewTest, TheStepOfSeveralTrainersAgreesWithTheProgress) {
+  append(run_.run_json(), R"({"created_at":1,"flags":{"training-mode":{"text":"rl"}},)"
+                          R"("islands":[{"slot":"local:1xcpu"},{"slot":"local:1xcpu"}]})");
+  for (const int seat : {0, 1}) {
+    const int round = 8 - 2 * seat;
+    append(run_.metrics(seat), strf(R"({{"ts":1,"step":{},"progress":{},"rl":{{}}}})"
+                                    "\n"
+                                    R"({{"ts":2,"event":"rl_state","round":{},"rounds":8}})"
+                                    "\n",
+                                    round, round / 8.0, round));
+  }
+  ASSERT_TRUE(write_state(run_, {.state = RunState::kRunning,
+                                 .phase = "TRAINING",
+                                 .islands = {{0, "RUNNING"}, {1, "RUNNING"}}}));
+  ASSERT_TRUE(write_controller(run_, own_handle()));
+  EXPECT_EQ(view_.status().progress, 0.75);
+  EXPECT_EQ(view_.status().global_step, 6);
+}
+
 TEST_F(RunViewTest, LogsNameRolloutIslands) {
   append(run_.run_json(), kRlRecord);
   append(run_.learner_log(0, 0), "trains\n");

@@ -2,6 +2,7 @@
 #include "yeto/fleet/view/status.h"
 
 #include <algorithm>
+#include <cmath>
 #include <fstream>
 
 #include "yeto/artifact/best.h"
@@ -430,6 +431,12 @@ RunStatus status_of(const RunLook& look) {
   if (out.rl) {
     out.global_step = out.rl->round;
     out.total_steps = out.rl->rounds;
+    if (!out.over && out.rl->trainers.size() > 1 && out.progress && out.total_steps) {
+      // The step follows the trainer that is furthest behind, as the progress does.
+      const std::int64_t round =
+          std::llround(*out.progress * static_cast<double>(*out.total_steps));
+      out.global_step = std::min(out.global_step, {round});
+    }
   }
   return out;
 }

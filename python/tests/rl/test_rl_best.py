@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which version is kept as the best when only training rewards are known."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from yeto.learner.ranks import Ranks
+from yeto.rl.best import BestPolicy
+
+
+def save(folder, rounds):
+    (folder / "adapter").mkdir(parents=True)
+    (folder / "adapter/yeto_manifest.json").write_text(json.dumps({"rl": {"rounds": rounds}}))
+    return folder / "adapter"
+
+
+@pytest.mark.parametrize(("last", "kept"), [(0.45, 10), (0.1, 5)], ids=["noise", "collapse"])
+def test_a_higher_mean_wins_unless_its_last_round_collapsed(tmp_path, last, kept):
+    options = SimpleNamespace(tuning="lora", out_dir=tmp_path)
+    best = BestPolicy(options, Ranks(), False, lambda folder: save(folder, 5))
+    best.before_update(5, [0.5] * 5, leads=True)
+    best.finish(save(tmp_path / "final", 10), None, [0.5] * 5 + [0.6, 0.8, 0.6, 0.8, last])
+    manifest = json.loads((tmp_path / "best/adapter/yeto_manifest.json").read_text())
+    assert manifest["rl"]["rounds"] == kept
