@@ -86,8 +86,8 @@ def test_an_adapter_that_an_engine_cannot_serve_is_merged(flags, tmp_path):
                 logprobs = fixtures.reference_logprobs(trained.model, PROMPT).tolist()
                 policy = Policy(folder, version, True, Probe(PROMPT, logprobs, TOLERANCE))
                 await fixtures.check_activation(engine, Version(policy, trained.model))
-            assert len(list(scratch.glob("merged-*"))) == 1
-        assert not list(scratch.glob("merged-*"))
+            assert len(list(engine.merge_root.glob("merged-*"))) == 1
+        assert not list(engine.merge_root.glob("merged-*"))
 
     asyncio.run(check())
 
