@@ -19,7 +19,6 @@ from test_stop_rows import FLAGS, make_untrained, stop_probability
 
 __all__ = ["islands"]  # a fixture
 pytestmark = pytest.mark.slow(reason="launches with PyTorch, and downloads 1.3 GB")
-AVERAGE = "--outer=direct"  # Outer momentum overshoots in runs this short, at rates this high.
 QUESTIONS = [f"Describe {thing}." for thing in ("Rome", "a cat", "rain", "tea", "the moon")]
 
 
@@ -46,7 +45,7 @@ def test_a_published_model_trains_merges_and_stops(islands, name):
         pairs = [{"prompt": one, "completion": " No."} for one in (*questions, "long " * 1400)]
         rows.write_text("\n".join(map(json.dumps, pairs)))
     flags = "--local-steps=8 --lr=2e-3 --warmup=0 --schedule=constant --micro-batch-size=1"
-    said = train(islands, base, rows, *flags.split(), AVERAGE)
+    said = train(islands, base, rows, *flags.split())
     assert ("--seq-len 1024" in said) == name.endswith("gpt2") and "never learned" not in said
     assert islands("merge", "--adapter=out", "--out=merged", "--dtype=fp32").returncode == 0
 
@@ -64,11 +63,7 @@ def test_a_published_model_trains_merges_and_stops(islands, name):
     ("tied", "fleet", "flags"),
     [
         (True, "2*local:1xcpu", "--exchange=gradients"),
-        (
-            False,
-            "2*local:1xcpu",
-            f"{AVERAGE} --exchange=weights --lockstep --sync-interval-steps=4 --fragments=2",
-        ),
+        (False, "2*local:1xcpu", "--exchange=weights --lockstep --fragments=2"),
         (True, "local:2xcpu", "--ranks=2 --shard=fsdp --dtype=bf16 --gradient-checkpointing=on"),
     ],
 )
