@@ -310,3 +310,16 @@ def test_columns_outside_the_prompt_are_named(read):
     with pytest.raises(YetoError, match="`system_prompt` is not part of the prompt"):
         read(rows, "--strict")
     read(rows, "--strict", "--data-columns", "system=system_prompt")
+
+
+def test_sources_whose_files_have_the_same_name_are_scored_apart(tmp_path):
+    easy, hard = tmp_path / "easy", tmp_path / "hard"
+    for folder in (easy, hard):
+        folder.mkdir()
+        write_jsonl(folder / "train.jsonl", numbered(2, folder.name))
+        write_jsonl(folder / "test.jsonl", numbered(1, f"new {folder.name}"))
+    heldout = [f"--val-data={folder}/test.jsonl" for folder in (easy, hard)]
+    prompts = open_prompts(rl_options(easy, "--data", hard, *heldout))
+    assert all(one.source == one.content[:-1] for one in map(prompts.at, range(4)))
+    assert sorted(one.source for one in prompts.heldout) == ["easy/test.jsonl", "hard/test.jsonl"]
+    assert open_prompts(rl_options(easy)).at(0).source == "train.jsonl"

@@ -73,6 +73,8 @@ class Prompts:
             json.loads(table["template_args"]),
             "allow_special_tokens" in options.recipe,
         )
+        self._ends = ends = np.cumsum([source["rows"] for source in table["sources"]])
+        self._datasets = self._dataset_names(False) | self._dataset_names(True)
         train, heldout = self._split()
         self._digest = hashlib.sha256(table["row_keys"][train].tobytes()).hexdigest()
         too_long = self._check(
@@ -81,7 +83,6 @@ class Prompts:
         self._notes.append((len(too_long), f"dropped as longer than {self._limit} tokens"))
         train, heldout = (rows[~np.isin(rows, too_long)] for rows in (train, heldout))
         self.heldout = [self._prompt(row) for row in heldout]
-        ends = np.cumsum([source["rows"] for source in table["sources"]])
         parts = zip(np.split(train, np.searchsorted(train, ends)), table["sources"], strict=False)
         self._sources = [(rows, one["repeat"]) for rows, one in parts if not one["held_out"]]
         if not len(self) or (self._mixing and not all(len(rows) for rows, _ in self._sources)):
@@ -259,6 +260,21 @@ class Prompts:
             visit -= len(rows) * repeat
         return int(rows[visit % len(rows)])
 
+    def _dataset_names(self, held_out: bool) -> dict[int, str]:
+        """By the number of each source. Empty if the names of their files tell them apart."""
+        names: dict[int, str] = {}
+        files = set()
+        for number, source in enumerate(self._table["sources"]):
+            if source["held_out"] == held_out and source["rows"]:
+                first = self._read(int(self._ends[number]) - source["rows"])
+                place = json.loads(first, parse_int=str)[0]
+                files.add(os.path.basename(place.rpartition(":")[0]))
+                names[number] = source["source"]
+        if len(files) == len(names):
+            return {}
+        shared = os.path.commonprefix(list(names.values())).rfind("/") + 1
+        return {number: name[shared:] for number, name in names.items()}
+
     def _read(self, row: int) -> bytes:
         begin, end = self._table["offsets"][row : row + 2].tolist()
         return os.pread(self._file.fileno(), end - begin, begin)
@@ -279,7 +295,8 @@ class Prompts:
                 columns.pop(ignored, None)
             refuse_media(columns)
             content = self._content(fields[name], columns)
-            return Prompt(self._ids(content, columns, need_ids), content, columns, place)
+            dataset = self._datasets.get(int(np.searchsorted(self._ends, row, "right")), "")
+            return Prompt(self._ids(content, columns, need_ids), content, columns, place, dataset)
         except ValueError as error:  # Python limits the digits of an integer.
             raise YetoError("E_DATA", str(error), place, "write it as a string") from None
         except YetoError as error:

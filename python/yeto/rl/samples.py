@@ -19,12 +19,13 @@ class Prompt:
     content: str | Sequence[Message]  # The prompt as the row has it.
     columns: Mapping[str, Any]  # All other columns of the row, for rewards and agents.
     place: str  # FILE:ROW
+    dataset: str = ""  # Stands for the name of the file, where several sources have the same.
 
     @property
     def source(self) -> str:
         """What scores are grouped by: the column `data_source`, or else the name of the file."""
         file = self.place.rpartition(":")[0].rpartition("/")[2]
-        return str(self.columns.get("data_source") or file)
+        return str(self.columns.get("data_source") or self.dataset or file)
 
 
 class VersionSpan(NamedTuple):
