@@ -59,18 +59,23 @@ def choose_stop_rows(
     return StopRows(ids, [f"{cause} its row of the LM head is trained too; {merge}"])
 
 
-def inherited_rows(options: Options) -> list[int]:
-    """The token ids of the adapter that the run starts from. Raises YetoError (E_CONFLICT) if it
-    has some, and this run cannot train them."""
+def parent_rows(options: Options) -> list[int]:
+    """The token ids of the adapter that the run starts from."""
     if options.resume_from is None:
         return []
     config = optional_json(Path(options.resume_from, "adapter_config.json"))
     ids = config.get("trainable_token_indices") or []
+    return list(next(iter(ids.values())) if isinstance(ids, dict) else ids)
+
+
+def inherited_rows(options: Options) -> list[int]:
+    """As `parent_rows`, but raises YetoError (E_CONFLICT) if this run cannot train them."""
+    ids = parent_rows(options)
     if ids and (obstacle := _obstacle(options)):
         what = f"the adapter has trained rows of the LM head, but {obstacle}"
         hint = "merge it with yeto merge, and pass the merged model as --model"
         raise YetoError("E_CONFLICT", what, str(options.resume_from), hint)
-    return list(next(iter(ids.values())) if isinstance(ids, dict) else ids)
+    return ids
 
 
 def untrained_ids(base: BaseFolder, ids: Sequence[int]) -> list[int]:
@@ -104,8 +109,8 @@ def _stored_head(base: BaseFolder) -> StoredTensor | None:
 
 
 def _obstacle(options: Options) -> str | None:
-    if options.is_rl:
-        return "RL keeps the head frozen"
+    if options.is_rl and options.rl_backend not in ("auto", "native"):
+        return f"--rl-backend {options.rl_backend} keeps the head frozen"
     if options.island_backend not in ("torch", "fsdp"):
         return f"the {options.island_backend} backend keeps the head frozen"
     if options.freeze_stop_tokens:

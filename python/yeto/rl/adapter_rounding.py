@@ -44,4 +44,6 @@ def _cause(trainer: Settings, engine: Settings) -> str | None:
     if engine.dtype == "float32" or ENGINES[name].serves_adapters(engine):
         return None
     other = ", but --rollout-engine vllm can" if ENGINES["vllm"].serves_adapters(engine) else ""
+    if engine.options.allow_weights_only and not ENGINES["hf"].serves_adapters(engine):
+        other = "; run yeto merge on it, and train a plain adapter with the result as --model"
     return f"{name} cannot serve this adapter{other}"

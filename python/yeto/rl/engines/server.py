@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 import aiohttp
 
 from yeto.errors import first_line
+from yeto.learner.stop_rows import parent_rows
 from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Sampling
 
@@ -74,6 +75,7 @@ class Server(ABC):
         options = settings.options
         # Engines have skipped the adapters of experts silently, and a probe misses a small update.
         plain = not (options.dora or options.train_modules or options.lora_expert_r)
+        plain = plain and not parent_rows(options)
         return settings.gets_adapters and plain and cls.supports_lora(settings)
 
     @classmethod

@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import import_module
 from typing import Any
 
@@ -14,6 +14,7 @@ from yeto.backends.megatron import layout
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.capabilities import facts_of, limits_of, trainer_of
 from yeto.learner.options import Options
+from yeto.learner.stop_rows import inherited_rows
 from yeto.rl.algorithms import load_spec
 from yeto.rl.engines.settings import device_of
 from yeto.rl.environments import Environment
@@ -68,6 +69,9 @@ def choose_backend(options: Options, base: BaseFolder | None = None) -> Backend:
     if base and "auto_map" in optional_json(base.path / "tokenizer_config.json"):
         facts["model.auto_map"] = "set"
     backend = Backend(*trainer_of(options, facts))
+    if inherited_rows(options) and backend.name != "native":
+        native = choose_backend(replace(options, rl_backend="native"), base)
+        return replace(native, reason="the adapter has trained rows of the LM head")
     is_open = base is None and (options.rl_backend, backend.name) == ("auto", "miles")
     if is_open and (os.path.isdir(options.model) or re.fullmatch(r"\w[^/]*/[^/]+", options.model)):
         return choose_backend(options, open_model(options, fetch_weights=False))

@@ -16,6 +16,7 @@ from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
+from yeto.learner.stop_rows import inherited_rows
 from yeto.rl.algorithms import AlgorithmSpec
 from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.native_batch import Bin, PolicyBatch, collate
@@ -86,6 +87,7 @@ class PolicyTask(CausalModel):
         self, options: Options, base: BaseFolder, ranks: Ranks, spec: AlgorithmSpec
     ) -> None:
         self.tokenizer = load_tokenizer(base, options.trains_vocabulary)
+        self._token_ids = inherited_rows(options)
         self._load_model(options, base, ranks)
         self._saver = Saver(self.model, options, base, ServingFiles(base, self.tokenizer))
         self._set_losses(ranks, spec)
