@@ -27,7 +27,7 @@ constexpr SftOnly kSftOnly[] = {
     {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",
      "remove it: RL trains on all generated tokens"},
     {"global-batch-size", "set the batch with --rollout-batch-size and --rl-mini-batches"},
-    {"freeze-stop-tokens", "remove it: RL does not train these rows"},
+    {"freeze-stop-tokens", "remove it: RL trains these rows only if its starting adapter did"},
     {"sample-prompt", "remove it; yeto rl samples shows responses"},
     {"early-stop eval-worker log-every loader-threads pack-lookahead epoch-rows "
      "stream-workers cache-store cache-max",
