@@ -19,6 +19,7 @@ from tokenizers import Tokenizer
 from yeto._core import data
 from yeto.bridge.dataset_config import DatasetConfig
 from yeto.errors import YetoError
+from yeto.tasks.diffusion.__main__ import preview
 from yeto.tasks.diffusion.check import check
 from yeto.tasks.diffusion.examples import Examples
 from yeto.tasks.diffusion.findings import Findings
@@ -79,6 +80,7 @@ def test_a_source_has_its_own_caption_and_regularization_switch(read, tmp_path):
 
 def test_files_beside_an_image_are_not_trained_as_images(read, tmp_path):
     write(tmp_path, "a/1.png", "a/1-masklabel.png", "a/_controls/1.depth.jpg")
+    write(tmp_path, "lora/samples/step-000010-0a1b2c.jpg")
     found = read(tmp_path, "--instance-prompt=x")
     assert roles(found) == {"a/1.png": ("x", 1, "a/1-masklabel.png")}
     assert "1.depth.jpg" in found.warnings()[0]
@@ -107,6 +109,13 @@ def test_caption_files_with_other_spellings_are_read(read, tmp_path):
         (["mask/2.png"], {}, "mask/2.png"),
         (["2.png", "mask/2.png"], {}, "without one (1): 1.png"),
         (["a/1.png", "mask/1.png"], {}, "several images (1): mask/1.png"),
+        (["1_mask.png"], {}, "trained as pictures (1): 1_mask.png"),
+        (["5_a mask/2.png", "img_masks/2.png"], {}, "as pictures (1): img_masks/2.png"),
+        (
+            ["a/2.png"],
+            {"set.toml": "[[datasets]]\nsubsets=[{image_dir='a'}, {image_dir='../reg/a'}]"},
+            "lead to a (2): a, ../reg/a",
+        ),
         (["train/2.png"], {}, "no split, not read (1): 1.png"),
         ([], {"metadata.csv": "file_name,text,before\n1.png,a,1.png"}, "before"),
         (
@@ -126,6 +135,54 @@ def test_what_could_change_the_result_is_named_and_strict_refuses_it(
     with pytest.raises(YetoError, match="--strict") as refused:
         check(diffusion_options(*flags, "--strict"))
     assert named in refused.value.where
+
+
+@pytest.mark.parametrize("rows", [1, 3])
+def test_a_source_that_is_cut_short_names_only_the_files_without_a_role(read, tmp_path, rows):
+    write(tmp_path, "1.png", "2.png", "3.png", texts={f"{n}.txt": "x" for n in (1, 2, 3, 9)})
+    (warning,) = read(tmp_path, f"--max-rows={rows}").warnings()
+    assert "not used (1): 9.txt" in warning
+
+
+def test_masks_that_are_painted_cut_out_or_black(read, tmp_path):
+    write(tmp_path, "1.png", "2.png", "3.png")
+    wanted, cutout = Image.new("L", (64, 64)), picture()
+    wanted.paste(255, (16, 16, 48, 48))
+    cutout.putalpha(wanted)
+    painted = wanted.convert("RGBA")
+    painted.putpixel((0, 0), (0, 0, 0, 0))
+    for number, mask in enumerate([painted, cutout, wanted.point(bool)], 1):
+        mask.save(tmp_path / f"{number}-masklabel.png")
+    found = read(tmp_path, "--instance-prompt=x")
+    assert [distance(one.mask(), wanted) for one in found.training[:2]] == [0, 0]
+    assert "nothing is learned (1): 3.png" in found.warnings()[-1]
+
+
+def test_a_metadata_file_tells_equal_names_apart_by_their_folders(read, tmp_path):
+    rows = {rf"D:\set\{name}\1.png": {"caption": name} for name in "ab"}
+    config = "".join(f"[[datasets]]\nimage_dir='{n}'\nmetadata_file='m.json'\n" for n in "abc")
+    texts = {"m.json": json.dumps(rows), "set.toml": config}
+    found = read(write(tmp_path, "a/1.png", "b/1.png", "c/1.png", texts=texts) / "set.toml")
+    assert captions(found) == {"a/1.png": "a", "b/1.png": "b"}
+    assert "not used (1): c/1.png" in found.warnings()[-1]
+
+
+def test_a_configs_folder_without_images_is_refused_with_the_cause(read, tmp_path):
+    config = "[[datasets]]\nsubsets=[{image_dir='img/5_a'}, {image_dir='reg', is_reg=true}]"
+    texts = {"a.toml": config, "b.toml": "[[datasets]]\nimage_dir='img'", "reg/old.npz": ""}
+    write(tmp_path, "img/5_a/1.png", texts=texts)
+    with pytest.raises(YetoError, match="reg has no images"):
+        read(tmp_path / "a.toml")
+    with pytest.raises(YetoError, match="nothing is left") as refused:
+        read(tmp_path / "b.toml")
+    assert "a subfolder needs its own subset" in refused.value.where
+
+
+def test_the_preview_warns_of_a_sheet_among_the_images(pipelines, tmp_path, capsys):
+    flags = f"--model={pipelines('sd15')}", f"--data={write(tmp_path / 'set', '1_a/1.png')}"
+    for out in "a.jpg", "set/a.jpg":
+        preview([*flags, "--model-kind=diffusion", "--resolution=64", f"--out={tmp_path / out}"])
+        assert ("inside --data" in capsys.readouterr().out) == (out != "a.jpg")
 
 
 def test_captions_are_measured_with_a_tokenizer_in_the_form_of_sdxls(pipelines, tmp_path):

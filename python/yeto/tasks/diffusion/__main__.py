@@ -88,6 +88,9 @@ def preview(words: list[str]) -> None:
     if own.o == "table":
         lines = (f"{row['place']} ({row['size']}): {row['caption']}" for row in rows)
         _say(*lines, *examples.describe(), *examples.warnings(), f"contact sheet: {own.out}")
+        folders = (Path(text.partition("#")[0]).resolve() for text in options.recipe["data"])
+        if any(map(Path(own.out).resolve().is_relative_to, folders)):
+            _say("the sheet lies inside --data; move it away, or it may be trained as an image")
     else:
         answer = {"schema": "yeto.media-preview/1", "sheet": own.out, "examples": rows}
         print(json.dumps(answer, indent=2 if own.o == "json" else None))

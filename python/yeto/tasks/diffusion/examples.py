@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import astuple, dataclass, replace
 from functools import cache, partial
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -122,7 +121,7 @@ class Examples:
         for index, source in enumerate(self.sources):
             is_trained = index < self.trained_sources
             most = min(source.rows_max or 1 << 62, left if is_trained else 1 << 62)
-            entries = list(islice(source.entries(), most))
+            entries = list(source.entries(most))
             left -= len(entries) * is_trained
             self.rows.append(len(entries))
             (self.training if is_trained else self.heldout).extend(self._check(index, entries))
@@ -279,6 +278,9 @@ class Examples:
                 raise MediaError(
                     "mask", f"its mask of {mask.width}x{mask.height} has another shape"
                 )
+            if mask.is_dark and entry.mask != entry.file:
+                what = "files with a black mask, from which next to nothing is learned"
+                self.sources[source].findings.warn(what, [entry.place], "paint the subject white")
         cuts = buckets.cuts(probe) if self._is_clip(entry.file) else [()]
         if family.takes == "first-frame" and not (cuts := [cut for cut in cuts if len(cut) > 1]):
             raise MediaError("short", "image-to-video needs a clip of several frames")
@@ -371,7 +373,8 @@ class Examples:
             )
         for index in sorted({*range(self.trained_sources)} - {e.source for e in self.training}):
             hint = "add images or clips, or hold out fewer"
-            raise YetoError("E_DATA", "nothing is left to train on", recipe["data"][index], hint)
+            where = "\n    ".join([recipe["data"][index], *self._finding_lines(_NAMED)])
+            raise YetoError("E_DATA", "nothing is left to train on", where, hint)
         self.refuse_warnings_if_strict()
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 import pillow_heif
-from PIL import Image, ImageCms, ImageOps, ImageSequence
+from PIL import Image, ImageChops, ImageCms, ImageOps, ImageSequence
 
 from yeto.errors import first_line
 from yeto.tasks.diffusion import hdr
@@ -27,6 +27,7 @@ CLIP_SUFFIXES = (".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg
 # Both libraries go by a file's content, and know formats that run programs or name other files.
 _IMAGE_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "TIFF", "GIF", "AVIF", "HEIF")
 _CLIP_FORMATS = "mov,matroska,avi,mpeg,mpegts,gif"
+_NEAR = 16  # So many of the 256 levels count as black, and as many as white.
 
 pillow_heif.register_heif_opener(thumbnails=False, depth_images=False, aux_images=False)
 
@@ -46,6 +47,7 @@ class Probe:
     seconds: float = 0  # 0 for a still image.
     is_hdr: bool = False  # A clip in HLG or PQ, which is to be tone-mapped.
     has_alpha: bool = False
+    is_dark: bool = False  # As a mask it would hide everything, as labels of 0 and 1 do.
 
 
 @contextmanager
@@ -83,8 +85,9 @@ def _opened(path: Path, heif: bool = True) -> Iterator[Image.Image]:
 def probe_image(path: Path, heif: bool) -> Probe:
     """Decodes all of it. Raises MediaError."""
     with _opened(path, heif) as stored:
-        width, height = _in_srgb(ImageOps.exif_transpose(stored)).size
-        return Probe(width, height, has_alpha=stored.has_transparency_data)
+        image = _in_srgb(ImageOps.exif_transpose(stored))
+        is_dark = not any(image.getchannel("R").histogram()[_NEAR:])
+        return Probe(*image.size, has_alpha=stored.has_transparency_data, is_dark=is_dark)
 
 
 def read_image(path: Path, on_white: bool = True) -> Image.Image:
@@ -94,11 +97,15 @@ def read_image(path: Path, on_white: bool = True) -> Image.Image:
 
 
 def read_mask(path: Path, only_alpha: bool) -> Image.Image:
-    """Mode L: the alpha channel if anything is transparent, and else red, which kohya reads."""
+    """Mode L: red, which kohya reads; but of a cutout its alpha channel."""
     with _opened(path) as stored:
         image = _in_8_bits(ImageOps.exif_transpose(stored)).convert("RGBA")
-        alpha = image.getchannel("A")
-        return alpha if only_alpha or alpha.getextrema() != (255, 255) else image.getchannel("R")
+        red, alpha = image.getchannel("R"), image.getchannel("A")
+        visible = red.histogram(alpha)
+        black, white = sum(visible[:_NEAR]), sum(visible[-_NEAR:])
+        is_painted = black and white and black + white > 0.8 * sum(visible)
+        is_cutout = any(alpha.histogram()[:128]) and not is_painted
+        return alpha if only_alpha or is_cutout else ImageChops.multiply(red, alpha)
 
 
 def _in_8_bits(image: Image.Image) -> Image.Image:

@@ -12,7 +12,9 @@ from yeto.tasks.diffusion.subsets import Subset
 
 # kohya's REPEATS_NAME. Longer numbers and leading zeros are years and sort keys.
 REPEATS_FOLDER = re.compile(r"([1-9]\d{0,2})_(.+)")
-_REGULARIZATION_FOLDER = re.compile(r"(reg|regulari[sz]ation)([_ -](images?|data))?|class_images")
+_REGULARIZATION_FOLDER = re.compile(
+    r"(reg|regulari[sz]ation)([_ -](images?|imgs?|data))?|class_images"
+)
 _SIDE_FOLDER = re.compile(r"(mask)s?|(control)(s|_images|_?\d)?")
 _LABEL = re.compile(r"(.*)-(mask|cond)label")  # OneTrainer's.
 _NUMBERED = re.compile(r"(.*)_(\d{1,4})")  # musubi-tuner's, for several control images.

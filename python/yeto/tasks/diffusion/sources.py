@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +48,7 @@ _NO_DATA = re.compile(
     r"|(^|/)((readme|license)[^/]*|(dataset_infos?|dataset_dict|state|metadata_cache)\.json)$",
     re.IGNORECASE,
 )
+_MASK_WORD = re.compile(r"(?<![a-z])(mask(s|ed)?|conditioning)(?![a-z])", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -139,7 +141,25 @@ class Source:
             "rows": rows, "weight": self.weight, "files": len(self._listing.paths),
         }  # fmt: skip
 
-    def entries(self) -> Iterator[Entry | Problem]:
+    def entries(self, most: int | None = None) -> Iterator[Entry | Problem]:
+        """The first `most` entries. Then it reports the files that even later ones do not use."""
+        every = self._all_entries()
+        yield from islice(every, most)
+        findings, self.findings = self.findings, Findings()  # The later ones are not trained.
+        may_embed = any(name.lower().endswith((".parquet", ".arrow")) for name in self._digests)
+        try:  # Going through embedded files would write them all to the cache.
+            is_complete = not any(may_embed for _ in every)
+        except YetoError:
+            is_complete = False
+        self.findings = findings
+        if is_complete:
+            self._report_unused()
+        else:
+            findings.note(
+                "sources that are cut short and not searched for unused files", [self.name]
+            )
+
+    def _all_entries(self) -> Iterator[Entry | Problem]:
         """Of each subset the rows of its tables, and then the files that no table lists."""
         self._used = {self._listing.config_name}
         for subset in self._subsets:
@@ -150,15 +170,13 @@ class Source:
                 yield from self._table_entries(table, listed, subset, sides)
             captions = self._captions_json(subset.captions_file) if subset.captions_file else None
             for name in self._unlisted(subset, sides.media):
-                leaf = posixpath.basename(normal(name))
-                caption = captions.get(leaf, captions.get(stem_of(leaf))) if captions else ""
+                caption = _caption_in(captions, name) if captions else ""
                 if caption is not None:
                     bare = Entry(name, self._file(name), caption, None, 1, subset=subset)
                     try:
                         yield self._completed(bare, name, sides)
                     except MediaError as error:
                         yield Problem(name, error.rule, str(error))
-        self._report_unused()
 
     def _choose_split(self, wanted: str | None, text: str) -> list[str]:
         """Returns the files of the other splits."""
@@ -176,18 +194,24 @@ class Source:
         return others
 
     def _generated_files(self) -> set[str]:
-        """ai-toolkit's depth maps and the like, and the samples in a kohya project."""
+        """ai-toolkit's depth maps and the like, and the samples of Yeto or a kohya project."""
         listing = self._listing
         is_project = any(re.match(r"(img|images?)/\d+_", name) for name in listing.paths)
-        pattern = r"(^|/)(_controls|__MACOSX)/" + "|^(model|log|output)s?/" * is_project
+        pattern = r"(^|/)(_controls/|__MACOSX/|samples/step-\d{6,}-[0-9a-f]{6}\.jpg$)"
+        pattern += "|^(model|log|output)s?/" * (is_project and not listing.config)
         names = [name for name in (*listing.paths, *listing.unread) if re.search(pattern, name)]
-        self.findings.note("files that another tool generated, not read", names)
+        self.findings.note("files that a tool generated, not read", names)
         return set(names)
 
     def _read_subsets(self, caption: str, regularization: bool | None) -> list[Subset]:
         listing, subsets = self._listing, [Subset()]
         if listing.config:
             subsets = read_subsets(listing.config, self._options, self.findings)
+            # Such a folder would be missing on other machines, which get copies of files.
+            for folder in (folder for one in subsets for folder in one.folders):
+                if not any(name_within(folder, name) for name in listing.paths):
+                    hint = "add the files, or remove the folder from the config"
+                    raise listing.config.error(f"{folder} has no images or clips", hint)
             self.notes.append(
                 f"the datasets are those of {listing.config_name}"
                 + "; its model, network and training settings are not read" * listing.config.is_job
@@ -224,15 +248,13 @@ class Source:
     def _report_unused(self) -> None:
         listing, findings = self._listing, self.findings
         # What a table or config does not name is left out on purpose, unless it is in its folders.
-        folders = [
-            f for s in self._subsets for f in (s.folder, *s.mask_folders, *s.control_folders)
-        ]
+        folders = [folder for one in self._subsets for folder in one.folders]
         has_split_tables = any(name.lower().endswith(TABLE_SUFFIXES) for name in self._other_splits)
         for name in (*self._digests, *listing.unread):
             if name in self._used or name in self._generated:
                 continue
             is_meant = not (listing.named or listing.config) or any(
-                name_within(folder, name) for folder in folders if folder
+                name_within(folder, name) for folder in folders
             )
             if _NO_DATA.search(name):
                 findings.note("documents, settings and caches, not read", [name])
@@ -250,6 +272,8 @@ class Source:
             elif _is_media(name):
                 hint = "a mask or control image needs the name of its image"
                 hint += ", and a subfolder needs its own subset" * bool(listing.config)
+                if any(one.captions_file for one in self._subsets):
+                    hint += "; an image needs exactly one key in its metadata_file"
                 findings.warn("images and clips that are not used", [name], hint)
             else:
                 findings.warn("files that are not read", [name], "convert or remove them")
@@ -265,16 +289,16 @@ class Source:
         self._used.add(name)
         return MediaFile(self._listing.paths[name], self._digests[name])
 
-    def _captions_json(self, name: str) -> dict[str, str]:
-        """kohya's metadata_file, by the last part of each key."""
+    def _captions_json(self, name: str) -> dict[str, set[str]]:
+        """The captions of kohya's metadata_file, by every ending of each key."""
+        out: dict[str, set[str]] = {}
         try:
             rows = parse_json(tables.decode(self._file(name).path.read_bytes()))
-            return {
-                re.split(r"[/\\]", normal(key))[-1]: ", ".join(
-                    filter(None, (row.get("caption"), row.get("tags")))
-                )
-                for key, row in rows.items()
-            }
+            for key, row in rows.items():
+                caption = ", ".join(filter(None, (row.get("caption"), row.get("tags"))))
+                for ending in _endings(key):
+                    out.setdefault(ending, set()).add(caption)
+            return out
         except (ValueError, AttributeError, TypeError) as error:
             hint = 'write it as {"NAME": {"caption": "TEXT", "tags": "TEXT"}}'
             what = f"the metadata_file cannot be read: {first_line(error)}"
@@ -383,6 +407,10 @@ class Source:
             raise MediaError("uncaptioned", f"it has no caption{more}")
         if not own:
             self.findings.note(f"files without a caption, trained as {caption!r}", [entry.place])
+        if self._is_named_like_mask(name, subset):
+            what = "files that are named like masks, but trained as pictures"
+            hint = "a loss mask lies at mask/NAME.png inside --data, and has no caption"
+            (self.findings.note if own else self.findings.warn)(what, [entry.place], hint)
         caption = " ".join(filter(None, (subset.text_before, caption, subset.text_after)))
         if is_class:
             caption = re.sub(r"\[trigger\],? ?", "", caption)
@@ -400,6 +428,13 @@ class Source:
             mask=mask or (entry.file if subset.alpha_mask else None),
             is_regularization=is_class,
         )
+
+    def _is_named_like_mask(self, name: str, subset: Subset) -> bool:
+        """A config, or a kohya folder such as `10_gas mask`, says that a folder has pictures."""
+        *folders, leaf = name.split("/")
+        folders = [one for one in folders if not REPEATS_FOLDER.fullmatch(one)]
+        by_folder = _MASK_WORD.fullmatch(self._top) or any(map(_MASK_WORD.search, folders))
+        return bool(_MASK_WORD.search(leaf) or (by_folder and not subset.folder))
 
     def _side_images(self, found: list[str], name: str) -> tuple[MediaFile, ...]:
         shared = [one for one in found if self._owners.setdefault(one, name) != name]
@@ -452,6 +487,20 @@ def _listing(options: Options, word: dict[str, Any], text: str) -> Listing:
     if word["config"]:
         raise YetoError("E_CONFLICT", "config= is for Hub datasets", text, "pass that subfolder")
     return local_listing(options, Path(place), names) if names else bucket_listing(options, place)
+
+
+def _endings(path: str) -> list[str]:
+    """For a/b/c: a/b/c, b/c and c."""
+    parts = re.split(r"[/\\]", normal(path))
+    return ["/".join(parts[begin:]) for begin in range(len(parts))]
+
+
+def _caption_in(captions: dict[str, set[str]], name: str) -> str | None:
+    """That of the key that shares the longest ending with `name`. None if that is ambiguous."""
+    for ending in _endings(name):
+        if found := captions.get(ending) or captions.get(stem_of(ending)):
+            return min(found) if len(found) == 1 else None
+    return None
 
 
 def _is_metadata(table: str) -> bool:

@@ -2,6 +2,7 @@
 """The settings of a group of files: from the flags, and from a dataset config."""
 
 import math
+import ntpath
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -44,6 +45,10 @@ class Subset:
     extraction: str = "head"  # In musubi-tuner's terms.
     frame_stride: int = 1
     frame_sample: int = 1
+
+    @property
+    def folders(self) -> list[str]:
+        return list(filter(None, (self.folder, *self.mask_folders, *self.control_folders)))
 
     def with_flags(self, options: Options) -> "Subset":
         """A flag that is given overrides the config."""
@@ -108,7 +113,20 @@ def read_subsets(config: DatasetConfig, options: Options, findings: Findings) ->
                 findings.note("settings replaced by Yeto's own buckets", [key])
             else:
                 findings.warn("settings of the dataset config that are not applied", [key])
+    _report_confused_paths(config, findings)
     return out
+
+
+def _report_confused_paths(config: DatasetConfig, findings: Findings) -> None:
+    """A path that does not exist is found by its end, so reg/images may lead to the subject's."""
+    first: dict[str | None, str] = {}
+    for values in config.subsets:
+        for given in filter(None, map(values.get, sum(PATH_KEYS.values(), ()))):
+            for text in given if isinstance(given, list) else [given]:
+                other = first.setdefault(place := config.locate(text), text)
+                if ntpath.normpath(other) != ntpath.normpath(text):
+                    hint = "write them relative to the config's folder"
+                    findings.warn(f"different paths that all lead to {place}", [other, text], hint)
 
 
 def _subset(config: DatasetConfig, settings: _Settings) -> Subset:
