@@ -178,6 +178,15 @@ def test_a_configs_folder_without_images_is_refused_with_the_cause(read, tmp_pat
     assert "a subfolder needs its own subset" in refused.value.where
 
 
+def test_a_configs_batch_size_needs_its_flag_only_at_launch(pipelines, tmp_path):
+    config = "[[datasets]]\nimage_dir='1_a'\nresolution=64\nbatch_size=2"
+    flags = pipelines("sd15"), write(tmp_path, "1_a/1.png", texts={"a.toml": config}), "--strict"
+    check(diffusion_options(*flags), launches=False)
+    check(diffusion_options(*flags, "--micro-batch-size=2"))
+    with pytest.raises(YetoError, match="--strict"):
+        check(diffusion_options(*flags))
+
+
 def test_the_preview_warns_of_a_sheet_among_the_images(pipelines, tmp_path, capsys):
     flags = f"--model={pipelines('sd15')}", f"--data={write(tmp_path / 'set', '1_a/1.png')}"
     for out in "a.jpg", "set/a.jpg":
@@ -338,7 +347,7 @@ def test_any_config_gives_subsets_or_a_clear_error(tmp_path_factory, values):
     path = tmp_path_factory.getbasetemp() / "fuzzed.toml"
     path.write_text("\n".join(["[[datasets]]", *lines]))
     try:
-        assert read_subsets(DatasetConfig(path), diffusion_options("m", "d"), Findings())
+        assert read_subsets(DatasetConfig(path), Findings())
     except YetoError as error:
         assert (error.code, error.where) == ("E_DATA", str(path))
 

@@ -55,7 +55,9 @@ def check(words: list[str]) -> None:
     from yeto.tasks.diffusion.check import check
 
     own, options = _data_flags(words)
-    found = check(replace(options, epochs="auto"), sys.maxsize, bool(options.model_file))
+    found = check(
+        replace(options, epochs="auto"), sys.maxsize, bool(options.model_file), launches=False
+    )
     if own.o == "table":
         _say(*found["media"], *found["warnings"])
     else:

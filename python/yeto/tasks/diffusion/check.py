@@ -21,9 +21,12 @@ def check_objective(options: Options, base: PipelineFolder) -> None:
         raise YetoError("E_CONFLICT", what, hint="remove --flow-shift")
 
 
-def check(options: Options, listed: int = LISTED, tensors: bool = True) -> dict[str, Any]:
+def check(
+    options: Options, listed: int = LISTED, tensors: bool = True, launches: bool = True
+) -> dict[str, Any]:
     """The yeto.check/1 report. Raises YetoError or DataError if a run would be refused.
-    `tensors` compares the weights' names and shapes with the model."""
+    `tensors` compares the weights' names and shapes with the model. `launches` is false for
+    `yeto data check`, which has no training flags."""
     base = open_pipeline(Choice.of(options), fetch_weights=False)
     check_objective(options, base)
     if base.tensors:
@@ -33,6 +36,12 @@ def check(options: Options, listed: int = LISTED, tensors: bool = True) -> dict[
     examples = Examples(options, base)
     entries = (one.entry for one in examples.training + examples.heldout)
     report_long_captions(options, base, entries, examples.findings)
+    batches = {one.entry.subset.batch_size for one in examples.training}
+    report = examples.findings.warn if launches else examples.findings.note
+    for size in sorted(batches - {1, options.micro_batch_size}):
+        report(
+            "settings that need a flag", ["batch_size"], f"launch with --micro-batch-size {size}"
+        )
     examples.refuse_warnings_if_strict()
     data = MediaData(options, base, examples)
     training, digests = data.training, data.digests()

@@ -206,7 +206,7 @@ class Source:
     def _read_subsets(self, caption: str, regularization: bool | None) -> list[Subset]:
         listing, subsets = self._listing, [Subset()]
         if listing.config:
-            subsets = read_subsets(listing.config, self._options, self.findings)
+            subsets = read_subsets(listing.config, self.findings)
             # Such a folder would be missing on other machines, which get copies of files.
             for folder in (folder for one in subsets for folder in one.folders):
                 if not any(name_within(folder, name) for name in listing.paths):
@@ -462,7 +462,7 @@ def local_subsets(options: Options) -> list[Subset]:
         with suppress(data.DataError):  # A plan needs no data.
             word = _find_media(text)
             config = _listing(options, word, text).config if word["names"] else None
-        out += read_subsets(config, options, Findings()) if config else [Subset()]
+        out += read_subsets(config, Findings()) if config else [Subset()]
     return [one.with_flags(options) for one in out or [Subset()]]
 
 

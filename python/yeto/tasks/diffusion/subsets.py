@@ -45,6 +45,7 @@ class Subset:
     extraction: str = "head"  # In musubi-tuner's terms.
     frame_stride: int = 1
     frame_sample: int = 1
+    batch_size: int = 1  # Only compared with --micro-batch-size.
 
     @property
     def folders(self) -> list[str]:
@@ -95,15 +96,12 @@ class _Settings:
         return value
 
 
-def read_subsets(config: DatasetConfig, options: Options, findings: Findings) -> list[Subset]:
+def read_subsets(config: DatasetConfig, findings: Findings) -> list[Subset]:
     """Reports the settings that are not applied. Raises YetoError."""
     out = []
     for values in config.subsets:
         settings = _Settings(config, values)
         out.append(_subset(config, settings))
-        if settings.take("batch_size", 1) not in (1, options.micro_batch_size):
-            hint = "pass the same value as --micro-batch-size"
-            findings.warn("settings that need a flag", ["batch_size"], hint)
         read = ("caption_extension", "caption_ext", *sum(PATH_KEYS.values(), ()))
         for key, value in settings.values.items():
             is_neutral = value == 1 if key in _FACTORS else not value
@@ -167,6 +165,7 @@ def _subset(config: DatasetConfig, settings: _Settings) -> Subset:
         extraction=extraction,
         frame_stride=take("frame_stride", 1, 1),
         frame_sample=take("frame_sample", 1, 1),
+        batch_size=take("batch_size", 1),
     )
 
 
