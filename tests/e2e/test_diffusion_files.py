@@ -42,7 +42,7 @@ def test_an_ssh_host_continues_a_kohya_lora_on_a_v_prediction_checkpoint(lab):
         "--sample-steps=1", "--sample-every=50", "--name=out", "--output=out",
     )  # fmt: skip
     assert "lora_te1_x.alpha" in lab(*line, "--strict").stderr
-    ok(lab(*line))
+    assert "since the parent" not in ok(lab(*line))
     run = RunOf(lab, "out", lab.folder / "out")
     run.expect_end("SUCCEEDED")
     assert re.search(r"(?s)v prediction.*images/s", ok(lab("logs", "out")))

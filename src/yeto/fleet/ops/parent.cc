@@ -236,8 +236,10 @@ Status find_parent(Launch& launch, const Registry& registry) {
   } else if (out.parent.snapshot) {
     YETO_TRY(check_islands(out.parent, launch.record.islands.size() - launch.record.specs.size()));
   }
-  if (is_foreign && !branch) {
+  if (is_foreign) {
     out.parent.recipe.whole = false;
+  }
+  if (is_foreign && !branch) {
     launch.notes.emplace_back(
         "the adapter does not record how it was trained, so only its LoRA settings are compared");
   }
