@@ -21,7 +21,7 @@ from safetensors.torch import load_file
 
 from yeto.errors import YetoError
 from yeto.tasks.diffusion import adapter, lora_file
-from yeto.tasks.diffusion.export import export
+from yeto.tasks.diffusion.export import add_comfyui_files, export
 from yeto.tasks.diffusion.families import FAMILIES
 from yeto.tasks.diffusion.targets import block_layers, may_have_adapter
 
@@ -143,8 +143,7 @@ def test_diffusers_converts_each_style_back(tmp_path, pipeline, style):
 def test_a_fused_matrix_may_have_parts_without_an_adapter(tmp_path, pipeline):
     denoiser = skeleton(pipeline)
     trained = write_adapter(tmp_path / "a", pipeline, {"transformer": denoiser}, "to_[qv]$")
-    style = "kohya" if pipeline == "FluxPipeline" else "comfy"
-    (path,) = export(tmp_path / "a", tmp_path / "out", style, "fp32", None)
+    (path,) = export(tmp_path / "a", tmp_path / "out", "comfy", "fp32", None)
     assert_deltas(probed(converted(pipeline, path, denoiser)), trained)
 
 
@@ -318,12 +317,6 @@ def test_a_lora_that_does_not_fit_is_refused(tmp_path):
             "lora_unet_double_blocks_1_img_",
             "attn_qkv attn_proj mlp_0 mlp_2 mlp_fc1 mlp_fc2",
         ),
-        (
-            "FluxPipeline",
-            "comfy",
-            "transformer.single_transformer_blocks.1.attn.",
-            "to_q to_k to_v",
-        ),
     ],
 )
 def test_layers_have_the_names_that_comfyui_looks_for(tmp_path, pipeline, style, prefix, layers):
@@ -331,3 +324,11 @@ def test_layers_have_the_names_that_comfyui_looks_for(tmp_path, pipeline, style,
     keys = load_file(export(tmp_path / "a", tmp_path / "out", style, "fp32", None)[0])
     found = {key.removeprefix(prefix).split(".")[0] for key in keys if key.startswith(prefix)}
     assert found == set(layers.split())
+
+
+def test_the_delivered_flux_file_is_not_fused_and_has_the_trained_strength(tmp_path):
+    trained = write_adapter(
+        tmp_path / "a", "FluxPipeline", {"transformer": skeleton("FluxPipeline")}
+    )
+    add_comfyui_files(tmp_path / "a")
+    assert_deltas(probed(load_file(tmp_path / "a/comfyui/lora.safetensors")), trained)

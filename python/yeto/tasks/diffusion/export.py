@@ -20,9 +20,12 @@ _NOISE_RANGES = {"transformer": "_high_noise", "transformer_2": "_low_noise"}
 def export(folder: Path, out: Path, style: str, dtype: str, family_file: str | None) -> list[Path]:
     """One file for each denoiser. Raises YetoError."""
     family = find_family(adapter.read_settings(folder).pipeline, {}, family_file)
-    files = styled_files(folder, family, style, dtype)
-    adapter.new_folder(out)
     name = "pytorch_lora_weights" if style == "diffusers" else "lora"
+    return _write(styled_files(folder, family, style, dtype), out, name)
+
+
+def _write(files: Mapping[str, bytes], out: Path, name: str) -> list[Path]:
+    adapter.new_folder(out)
     for ending, content in files.items():
         (out / f"{name}{ending}").write_bytes(content)
     return [out / f"{name}{ending}" for ending in files]
@@ -31,8 +34,11 @@ def export(folder: Path, out: Path, style: str, dtype: str, family_file: str | N
 def add_comfyui_files(folder: Path) -> None:
     """In a subfolder, because Diffusers loads a folder only if it has a single weight file. The
     names that ComfyUI has for a family of the user's own are unknown."""
-    if not adapter.read_settings(folder).own_family:
-        export(folder, folder / "comfyui", "comfy", "fp32", None)
+    if not (settings := adapter.read_settings(folder)).own_family:
+        family = find_family(settings.pipeline, {}, None)
+        _write(
+            styled_files(folder, family, family.delivered_style, "fp32"), folder / "comfyui", "lora"
+        )
 
 
 def styled_files(folder: Path, family: Family, style: str, dtype: str) -> dict[str, bytes]:

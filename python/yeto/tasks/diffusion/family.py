@@ -221,6 +221,7 @@ class Family(ABC):
     original_names: ClassVar[Mapping[str, str]] = {}
     # The same to ComfyUI's own names, if it does not know the maker's in a kohya file.
     comfy_names: ClassVar[Mapping[str, str]] = {}
+    delivered_style: ClassVar[str] = "comfy"  # Of the files for ComfyUI in a run's result.
 
     def checkpoint_name(self, name: str) -> str:
         """A denoiser tensor of a single-file checkpoint, as Diffusers' converter expects it."""

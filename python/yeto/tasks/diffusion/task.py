@@ -101,7 +101,7 @@ class Diffusion(Task):
             shutil.copytree(grids, folder / FOLDER, ignore=shutil.ignore_patterns("*.safetensors"))
 
     def sample_adapters(self) -> dict[str, bytes]:
-        style = "diffusers" if self._base.family_digest else "comfy"
+        style = "diffusers" if self._base.family_digest else self._base.family.delivered_style
         with tempfile.TemporaryDirectory(dir=self._options.out_dir) as folder:
             self._save_adapter(Path(folder))
             return export.styled_files(Path(folder), self._base.family, style, "fp16")

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from yeto.tasks.diffusion.family import Batch, Family, Size, joined, renamed
@@ -55,8 +54,9 @@ class Flux(Family):
     tokenizer = "tokenizer_2"
     export_styles = {
         **Family.export_styles,
-        "comfy": ("transformer.", "lora_A", "lora_B"),
+        "comfy": ("diffusion_model.", "lora_down", "lora_up"),
     }
+    delivered_style = "diffusers"  # ComfyUI loads it whole, and fusing nearly doubles a file.
     original_names = SINGLE_NAMES | renamed(
         "transformer_blocks",
         "double_blocks",
@@ -70,9 +70,6 @@ class Flux(Family):
             "norm1_context.linear": "txt_mod.lin",
         },
     )
-
-    def names_for(self, style: str) -> Mapping[str, str]:
-        return self.original_names if style == "kohya" else {}
 
     def checkpoint_name(self, name: str) -> str:
         return with_norm_scale(name)
