@@ -22,6 +22,7 @@ from transformers import AutoModelForCausalLM
 from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.lora_init import initial_values
 from yeto.learner.options import parse
+from yeto.report.records import read_metrics
 
 assert islands  # a fixture
 
@@ -224,7 +225,9 @@ def test_the_batch_stays_the_same_across_a_killed_syncer_and_a_resume(islands):
     run.wait_for_step(4)
     os.kill(run.json("status.json")["pid"], signal.SIGKILL)
     run.until(lambda: run.json("status.json").get("term") == 2, "term 2")
-    run.wait_for_step(run.step() + 4)
+    # The syncer is back at its checkpoint, but an island keeps the highest step that it has seen.
+    lines = read_metrics(run.folder / "islands/0/metrics.jsonl")
+    run.wait_for_step(max(line.get("step", 0) for line in lines) + 4)
     assert islands("stop-run", "run").returncode == 0
     run.expect_end("STOPPED")
     stopped_at = run.step()
