@@ -97,6 +97,8 @@ def models(lab, monkeypatch):  # noqa: F811
     (lab.folder / "prompts.jsonl").write_text("".join(prompts))
     (lab.folder / "good.toml").write_text("clip_high = 0.28")
     (lab.folder / "bad.toml").write_text("clip_hihg = 0.28")
+    # The configurations have real sizes, so the tiny weights beside them do not fit.
+    monkeypatch.setattr("yeto.tasks.causal_lm.tensor_check.check_tensors", lambda *_: [])
     for name, config in MODELS.items():
         folder = shutil.copytree(lab.model, lab.folder / name)
         (folder / "config.json").write_text(json.dumps(config))
