@@ -22,7 +22,7 @@ def weight_names(module: Any) -> list[str]:
     if not (hasattr(module, "is_transposed") or type(module).__name__ == "Llama4TextExperts"):
         return []
     names = ["gate_up_proj" if getattr(module, "has_gate", True) else "up_proj", "down_proj"]
-    shapes = [getattr(getattr(module, name, None), "shape", ()) for name in names]
+    shapes: list[Any] = [getattr(getattr(module, name, None), "shape", ()) for name in names]
     return names if all(len(shape) == 3 and shape[0] > 1 for shape in shapes) else []
 
 

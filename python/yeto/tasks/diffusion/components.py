@@ -19,7 +19,7 @@ from yeto.errors import YetoError, first_line
 from yeto.learner.log import log
 from yeto.tasks.causal_lm.check import quiet_libraries
 from yeto.tasks.diffusion import weights
-from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
+from yeto.tasks.diffusion.pipeline_folder import PipelineFolder, component_class, skeleton
 from yeto.tasks.diffusion.targets import block_layers
 
 
@@ -98,7 +98,7 @@ class Components:
             raise YetoError("E_MODEL", what, hint="check the pipeline of --diffusion-adapter")
         given = {"scheduler": self.scheduler(), "requires_safety_checker": False, **loaded}
         for part in self.family.denoisers - given.keys():
-            given[part] = weights.skeleton(self.base, part)
+            given[part] = skeleton(self.base, part)
         arguments = {}
         for name, parameter in inspect.signature(kind).parameters.items():
             stored = self.base.config.get(name, parameter.default)
@@ -116,7 +116,7 @@ class Components:
             trim(0)
 
     def _class(self, part: str) -> Any:
-        return weights.component_class(self.base, part)
+        return component_class(self.base, part)
 
     def _processor(self, part: str) -> Any:
         # Flux.2's tokenizer is a processor that needs torchvision for images, but gets only text.

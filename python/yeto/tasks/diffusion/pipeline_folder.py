@@ -7,6 +7,7 @@ import os
 import threading
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -179,9 +180,25 @@ def denoiser_shapes(base: PipelineFolder, offline: bool = False) -> dict[str, tu
     return found or _configured_shapes(base)
 
 
-def _configured_shapes(base: PipelineFolder) -> dict[str, tuple[int, ...]]:
-    from yeto.tasks.diffusion.weights import skeleton
+def component_class(base: PipelineFolder, part: str) -> Any:
+    library, name = base.config[part]
+    known = library in ("diffusers", "transformers")
+    if not known or (kind := getattr(import_module(library), name, None)) is None:
+        hint = "a pipeline's own code is never run; use classes of Diffusers or Transformers"
+        what = f"the {part} is a {library}.{name}, which is unknown"
+        raise YetoError("E_MODEL", what, str(base.path), hint)
+    return kind
 
+
+def skeleton(base: PipelineFolder, part: str) -> Any:
+    """A Diffusers model on the meta device."""
+    import torch
+
+    with torch.device("meta"):
+        return component_class(base, part).from_config(dict(base.family.configs[part]))
+
+
+def _configured_shapes(base: PipelineFolder) -> dict[str, tuple[int, ...]]:
     states = {part: skeleton(base, part).state_dict() for part in base.family.denoisers}
     return {f"{p}.{name}": tuple(one.shape) for p in states for name, one in states[p].items()}
 

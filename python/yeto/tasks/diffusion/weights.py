@@ -5,7 +5,6 @@ checkpoints with Diffusers' converters, and finds the tensors that are missing o
 import re
 from collections.abc import Mapping
 from contextlib import ExitStack
-from importlib import import_module
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,28 +13,12 @@ from safetensors import safe_open
 
 from yeto.errors import YetoError, first_line
 from yeto.tasks.diffusion.checkpoint import DENOISER_PREFIX
-from yeto.tasks.diffusion.pipeline_folder import PipelineFolder
+from yeto.tasks.diffusion.pipeline_folder import PipelineFolder, component_class
 from yeto.tasks.diffusion.weight_file import listed
 
 State = dict[str, torch.Tensor]
 # Their converters find the tensors only with this prefix.
 _PREFIXES = {"UNet2DConditionModel": DENOISER_PREFIX, "AutoencoderKLLTXVideo": "vae."}
-
-
-def component_class(base: PipelineFolder, part: str) -> Any:
-    library, name = base.config[part]
-    known = library in ("diffusers", "transformers")
-    if not known or (kind := getattr(import_module(library), name, None)) is None:
-        hint = "a pipeline's own code is never run; use classes of Diffusers or Transformers"
-        what = f"the {part} is a {library}.{name}, which is unknown"
-        raise YetoError("E_MODEL", what, str(base.path), hint)
-    return kind
-
-
-def skeleton(base: PipelineFolder, part: str) -> Any:
-    """A Diffusers model on the meta device."""
-    with torch.device("meta"):
-        return component_class(base, part).from_config(dict(base.family.configs[part]))
 
 
 class _Provenance(torch.overrides.TorchFunctionMode):
