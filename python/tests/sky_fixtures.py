@@ -9,6 +9,7 @@ import os
 import socket
 import subprocess
 import sys
+import threading
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -144,6 +145,7 @@ class Clouds:
 
     def __init__(self) -> None:
         self.moto = DomainDispatcherApplication(create_backend_app)
+        self._lock = threading.Lock()  # moto is not thread-safe.
         self.refusals: dict[str, str] = {}  # by action
         self.quota = 64
         self.verda: list[dict[str, str]] = []
@@ -196,4 +198,5 @@ class Clouds:
         request = Request(environ)
         body = request.get_data()
         environ["wsgi.input"] = io.BytesIO(body)
-        return self._answer(request, body)(environ, respond)
+        with self._lock:
+            return self._answer(request, body)(environ, respond)
