@@ -24,6 +24,7 @@ def sealed(folder, options, old):
     model = SimpleNamespace(
         source=base["source"],
         id="/somewhere/model",
+        name="model",
         path=Path("/somewhere/model"),
         revision=base["revision"],
         tokenizer_digest=lambda: base["tokenizer_sha256"],
