@@ -399,7 +399,11 @@ def test_a_checkpoint_that_does_not_fit_is_refused_on_all_ranks(
         ),
     ],
 )
-def test_the_check_refuses_without_megatron(line, model, tmp_path, name, config, flags, message):
+def test_the_check_refuses_without_megatron(
+    line, model, tmp_path, monkeypatch, name, config, flags, message
+):
+    # Only the configuration is changed, so the stored tensors need not fit.
+    monkeypatch.setattr("yeto.tasks.causal_lm.tensor_check.check_tensors", lambda *_: [])
     folder = changed(model(name), tmp_path / "model", **config)
     with pytest.raises(YetoError, match=message):
         check(parse(line(folder, *flags.split())))
