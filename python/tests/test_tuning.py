@@ -269,11 +269,11 @@ def test_empty_tensors_are_never_published(tmp_path: Path, monkeypatch: pytest.M
         ("llama", (), "adapter_config.json"),
         ("gpt2", ("--tuning", "full"), "config.json"),
         ("mixtral", (), "adapter_config.json"),
-        ("mixtral", ("--tuning", "full"), None),  # trained in another form than it is stored in
+        ("mixtral", ("--tuning", "full"), "yeto_export_layout.json"),  # stored in another form
     ],
 )
 def test_a_description_has_all_but_the_weights(
-    tmp_path: Path, family: str, flags: tuple[str, ...], config: str | None
+    tmp_path: Path, family: str, flags: tuple[str, ...], config: str
 ) -> None:
     from safetensors import safe_open
 
@@ -282,9 +282,6 @@ def test_a_description_has_all_but_the_weights(
     adapted = load_adapted(options, open_base(str(folder), fetch_weights=True))
     path = tmp_path / "description.safetensors"
     save_description(path, adapted, options, provenance(folder))
-    assert path.exists() == (config is not None)
-    if config is None:
-        return
     with safe_open(path, framework="np") as file:
         names = set(file.keys())
         manifest = json.loads(file.get_tensor("yeto_manifest.json").tobytes())
