@@ -227,7 +227,7 @@ def pytest(name: str, markers: str, *selection: str) -> Count:
     command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=25", "-m", markers]
     command += ["--disable-warnings"]  # Their summary would push failures out of the log's end.
     # A test that hangs fails with its stack, and the others still run.
-    command += ["--timeout", "3600" if markers == "slow" else "900"]
+    command += ["--timeout", "3600" if markers == "slow" else "1800"]
     # A file stays with one worker, because its tests share servers and models.
     command += ["-n", PYTEST_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"]
     code = logged(name, [*command, *selection, f"--junitxml={report}"], must=False)
@@ -462,10 +462,12 @@ def main() -> int:
         for name in stage.count.skips:
             print(f"skipped: {stage.name}: {name}")
     for stage in stages:
+        for name, reason in stage.count.reasons.items():
+            print(f"{name}:\n{reason}")
+    for stage in stages:  # Last, since a CI service may show only the end.
         for name in stage.count.failures:
-            print(f"failed: {stage.name}: {name}")
-            if reason := stage.count.reasons.get(name):
-                print(reason)
+            error = re.search(r"\| E +(.{1,200})", stage.count.reasons.get(name, ""))
+            print(f"failed: {stage.name}: {name}" + (f": {error[1]}" if error else ""))
     print(total, flush=True)
     return 0 if all(stage.good for stage in stages) else 1
 

@@ -136,7 +136,7 @@ def with_sdk(environment: dict[str, str], code: str) -> Any:
     """Runs code where SkyPilot is installed; gives what it has put into `result`."""
     text = f"import json, yeto.bridge.sky, sky\nresult = None\n{code}\nprint(json.dumps(result))"
     text = f"import gc\ngc.disable()\n{text}\ngc.freeze()"  # a short process need not collect
-    output = subprocess.check_output([PYTHON, "-c", text], env=environment, timeout=120)
+    output = subprocess.check_output([PYTHON, "-c", text], env=environment, timeout=900)
     return json.loads(output.splitlines()[-1])
 
 

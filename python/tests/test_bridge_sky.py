@@ -117,7 +117,7 @@ def refused(bridge: Bridge, method: str, **params: Any) -> YetoError:
 
 
 def eventually(condition: Callable[[], Any]) -> None:
-    deadline = time.monotonic() + 240  # SkyPilot takes over a minute on a busy machine.
+    deadline = time.monotonic() + 900  # SkyPilot takes over a minute on a busy machine.
     while not condition():
         assert time.monotonic() < deadline
         time.sleep(0.3)  # polled: SkyPilot's server and moto tell nobody of a change

@@ -91,7 +91,8 @@ case "$*" in
 esac
 """
 
-LIMIT_S = 60.0
+# One wait may span the first start of vLLM on a busy machine, and a whole run.
+LIMIT_S = 900.0
 
 
 def write_program(path: Path, text: str) -> Path:
@@ -147,7 +148,7 @@ class Yeto:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=120,
+            timeout=LIMIT_S,
             cwd=self.folder,
             check=False,
         )

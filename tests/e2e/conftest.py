@@ -16,7 +16,5 @@ os.environ["OMP_NUM_THREADS"] = "1"  # On a busy machine, a child's threads spin
 
 @pytest.fixture(autouse=True)
 def settings_of_slow_tests(request, monkeypatch):
-    """One wait may span the start of vLLM and a whole run. The limit only bounds a failure."""
     if request.node.get_closest_marker("slow"):
-        monkeypatch.setattr("test_islands.LIMIT_S", 900.0)
         monkeypatch.setattr("warm_start.python_path", lambda: "")  # Processes start as for users.

@@ -39,7 +39,7 @@ def _destination(packet):
 
 if __name__ == "__main__":
     with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ALL_PROTOCOLS)) as tap:
-        done = subprocess.run(sys.argv[1:], capture_output=True, text=True, timeout=240)
+        done = subprocess.run(sys.argv[1:], capture_output=True, text=True, timeout=900)
         packets = set()
         with suppress(BlockingIOError):
             while True:

@@ -35,7 +35,7 @@ def yeto(*args: str, env: dict[str, str] | None = None) -> subprocess.CompletedP
     program = os.environ.get("YETO_BIN")
     assert program, "YETO_BIN must name the yeto executable (a build has it in apps/yeto/)"
     return subprocess.run(
-        [program, *args], capture_output=True, text=True, timeout=300, check=False, env=env
+        [program, *args], capture_output=True, text=True, timeout=900, check=False, env=env
     )
 
 

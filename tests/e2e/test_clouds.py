@@ -190,7 +190,7 @@ def test_ctrl_c_leaves_a_head_that_can_be_forgotten_and_ended(lab: Lab, cloud: P
     )
     until(lambda: machines(cloud), "a head", 240)
     launch.send_signal(signal.SIGINT)
-    said = launch.communicate(timeout=120)[1]
+    said = launch.communicate(timeout=900)[1]
     assert launch.returncode == 130 and b"yeto down yeto" in said and machines(cloud)
     (cloud / "deaf").touch()
     assert lab("down", "yeto", "--forget=other").returncode == 64

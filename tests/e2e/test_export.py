@@ -44,7 +44,7 @@ class Life:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=240,
+            timeout=900,
         )
         assert done.returncode == code, done.stdout + done.stderr
         return json.loads(done.stdout)

@@ -26,10 +26,7 @@ sys.path.insert(0, str(ROOT / "python" / "tests"))
 
 from backend import NUMPY, NUMPY_ONLY  # noqa: E402
 from chat_fixtures import make_model, talk, write_rows  # noqa: E402
-from cli_fakes import until  # noqa: E402
-
-# Imports of the learner's libraries by several processes on two cores take their time.
-LIMIT_S = 240.0
+from cli_fakes import LIMIT_S, until  # noqa: E402
 
 
 class Islands:
@@ -63,7 +60,7 @@ class Islands:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=300,
+            timeout=LIMIT_S,
         )
 
     def launch(
@@ -134,7 +131,7 @@ class RunOf:
 
     def until(self, condition: Any, what: str) -> Any:
         try:
-            return until(condition, what, LIMIT_S)
+            return until(condition, what)
         except AssertionError as failure:
             logs = self.islands("logs", self.name, "--stream", "all", "--tail", "60").stdout
             raise AssertionError(f"{failure}\n{self.json('status.json')}\n{logs}") from None

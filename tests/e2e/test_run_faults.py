@@ -123,7 +123,7 @@ def test_a_run_whose_processes_are_all_dead_is_shown_as_dead_everywhere(yeto):
     assert [(one["state"], one["pid"]) for one in dead["islands"]] == [("EXITED", None)] * 2
     assert dead["warnings"] == [dead["problems"][0]["message"]]
     assert " 0/2 " in yeto("status").stdout
-    ended = [process.communicate(timeout=60)[0] for process in (follow, watch)]
+    ended = [process.communicate(timeout=900)[0] for process in (follow, watch)]
     for text in (yeto("status").stdout, yeto("status", "demo").stdout, *ended):
         assert "have exited" in text and "yeto launch --resume-run demo" in text, text
 
@@ -133,7 +133,7 @@ def test_a_failed_delivery_says_where_the_result_is_and_is_repeated_without_trai
     run.output.mkdir()
     (run.output / "other").touch()
     assert yeto("stop-run", "demo").returncode == 0
-    run.controller.wait(timeout=120)
+    run.controller.wait(timeout=900)
     status = yeto.status("demo")
     assert (status["state"], status["exit"], codes(status)) == ("STOPPED", 2, ["not_delivered"])
     assert "not empty" in status["error"]

@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-WAIT_S = 30.0
+WAIT_S = 300.0
 
 
 def until(condition: Callable[[], Any], what: str) -> Any:

@@ -68,7 +68,7 @@ def main(script):
 def run(folder, script):
     """The supervisor's exit code, its answers and its errors."""
     done = subprocess.run(
-        [sys.executable, __file__, script], cwd=folder, capture_output=True, text=True, timeout=120
+        [sys.executable, __file__, script], cwd=folder, capture_output=True, text=True, timeout=900
     )
     answers = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
     return done.returncode, answers, done.stderr

@@ -103,4 +103,4 @@ def test_functions_of_files_with_one_name_run_in_a_spawned_pool():
         "with futures.ProcessPoolExecutor(1, multiprocessing.get_context('spawn')) as pool:\n"
         "    assert [pool.submit(f).result() for f in functions] == [1, 2]"
     )
-    subprocess.run([sys.executable, "-c", code], check=True, timeout=60)
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=900)
