@@ -11,7 +11,7 @@ from yeto.learner.base import BaseFolder
 from yeto.text.tokenizer import cut_as_in_file, load_error, optional_json
 
 # Transformers has no causal class for these, but their image-text class trains on text alone.
-_IMAGE_TEXT_ONLY = ("idefics3", "kimi_k25", "mistral3", "smolvlm")
+_IMAGE_TEXT_ONLY = ("idefics3", "kimi_k25", "mistral3", "qwen3_vl", "qwen3_vl_moe", "smolvlm")
 
 
 def token_count(tokenizer: Any) -> int:

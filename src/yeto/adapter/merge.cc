@@ -34,10 +34,11 @@ constexpr std::array<std::string_view, 8> kTokenizerNames = {
 bool is_tokenizer(const std::string& name) {
   return std::ranges::any_of(kTokenizerNames, [&](auto start) { return name.starts_with(start); });
 }
+bool is_processor(const std::string& name) { return name.ends_with("processor_config.json"); }
 // What else a model needs beside its weights and configuration.
 bool is_companion(const std::string& name) {
-  return name == kGenerationConfigName || name.ends_with("processor_config.json") ||
-         name.ends_with(".py") || name.starts_with("LICENSE") || name.starts_with("NOTICE");
+  return name == kGenerationConfigName || is_processor(name) || name.ends_with(".py") ||
+         name.starts_with("LICENSE") || name.starts_with("NOTICE");
 }
 
 // The draft is synced as a whole before it counts.
@@ -267,6 +268,7 @@ class Merge {
     YETO_TRY(write_draft_file(folder / "config.json", changed_config(job_.config, changes)));
     YETO_TRY(weights::write_index(folder, job_.shards));
     YETO_TRY(copy_some(job_.base.path(), folder, is_companion));
+    YETO_TRY(copy_some(options_.adapter, folder, is_processor));  // It has the trained image size.
     if (!job_.generation_config.empty()) {
       YETO_TRY(write_draft_file(folder / kGenerationConfigName, job_.generation_config));
     }

@@ -15,7 +15,8 @@ constexpr std::string_view kRouters[] = {"gate", "router", "shared_expert_gate"}
 // First parts that only say which class holds the tensor.
 constexpr std::string_view kWrappers[] = {"model", "language_model", "backbone"};
 // Words in the first part of a name.
-constexpr std::string_view kTowers[] = {"vision", "visual", "audio", "projector", "mtp"};
+constexpr std::string_view kTowers[] = {"vision",    "visual",    "audio",
+                                        "projector", "connector", "mtp"};
 
 struct Renaming {
   std::string_view model_type;  // Empty for all types.

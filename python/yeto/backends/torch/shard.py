@@ -7,7 +7,7 @@ rank holds all adapters; a model that is trained is shared out with its gradient
 """
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -35,6 +35,8 @@ class Shards:
     """The parameters of `model` but for `whole`, over all ranks of the process group.
 
     `compute`: the type that float32 parameters compute in; None: each computes in its own.
+    Blocks among the `optional` modules are gathered for the whole pass, so each rank may run them
+    as often as it needs, or not at all.
     """
 
     def __init__(
@@ -43,6 +45,7 @@ class Shards:
         device: torch.device,
         whole: Iterable[torch.nn.Parameter],
         compute: torch.dtype | None,
+        optional: Container[Any] = (),
     ) -> None:
         from torch.distributed.fsdp import FSDPModule, MixedPrecisionPolicy, fully_shard
 
@@ -53,7 +56,7 @@ class Shards:
         )
         ignored = set(whole)
         self._root: Any = _Pass(model)
-        for module in (*blocks(model), self._root):
+        for module in (*(block for block in blocks(model) if block not in optional), self._root):
             fully_shard(module, mesh=mesh, mp_policy=policy, ignored_params=ignored)
         for module in self._root.modules():
             if isinstance(module, FSDPModule):

@@ -24,6 +24,7 @@ from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.kernel_check import Sample
 from yeto.tasks.causal_lm.packing_check import PackingCheck, Run
 from yeto.tasks.causal_lm.rows import Ends, current, lengths, offsets, rows
+from yeto.tasks.vision.masks import Span, attend_within_images, bidirectional_layers
 
 __all__ = ["OWN", "RowMask", "Run", "check_backend", "choose", "report", "rows", "scales_by_place"]
 
@@ -41,11 +42,13 @@ _rejected: dict[str, str] = {}  # Why the last `choose` passed over these attent
 @dataclass(frozen=True)
 class RowMask:
     """Row k is [cu_seqlens[k], cu_seqlens[k + 1]); a token sees itself and the `window - 1` tokens
-    of its row before it, or all of them. With `shared`, the layers get only the tokens it keeps."""
+    of its row before it, or all of them. With `shared`, the layers get only the tokens it keeps.
+    A token in one of the `images` also sees the rest of that image."""
 
     cu_seqlens: tuple[int, ...]
     window: int | None
     shared: prefixes.SharedPrefixes | None = None
+    images: tuple[Span, ...] = ()
 
     def __getitem__(self, index: tuple[slice, ...]) -> "RowMask":
         """Gemma 4 slices its masks to the queries that it keeps, which in training are all."""
@@ -94,19 +97,30 @@ def attend(
         causal = attention_mask is None and query.shape[2] > 1
         out = kernel(inputs[0], inputs[1], inputs[2], attention_mask, causal)
         return out.transpose(1, 2).contiguous(), None
-    ends, window = attention_mask.cu_seqlens, attention_mask.window
-    shared, windowed = attention_mask.shared, window is not None
-    if shared:
+    if shared := attention_mask.shared:
         inputs = (inputs[0], shared.spread(inputs[1]), shared.spread(inputs[2]))
+    out = _causal(kernel, inputs, attention_mask, varlen)
+    if images := attention_mask.images:
+        out = attend_within_images(kernel, inputs, out, images, attention_mask.window)
+    return out, None
+
+
+def _causal(
+    kernel: Kernel, inputs: tuple[torch.Tensor, ...], mask: RowMask, varlen: bool
+) -> torch.Tensor:
+    """With shared prefixes, there are keys and values for all tokens and queries for kept ones."""
+    ends, window = mask.cu_seqlens, mask.window
+    shared, windowed = mask.shared, window is not None
+    if shared:
         if varlen and _takes_varlen(kernel, inputs, windowed, _CHECKED_QUERIES):
-            return kernel.varlen(inputs, ends, window, shared.kept_ends), None
+            return kernel.varlen(inputs, ends, window, shared.kept_ends)
         inputs = (shared.spread(inputs[0]), *inputs[1:])
     if varlen and _takes_varlen(kernel, inputs, windowed):
         kernel_check.used.add(VARLEN)
         out = kernel.varlen(inputs, ends, window)
     else:
         out = _row_by_row(kernel, inputs, ends, window)
-    return shared.select(out) if shared else out, None
+    return shared.select(out) if shared else out
 
 
 def _takes_varlen(
@@ -309,6 +323,7 @@ def _wanted(model: Any, flag: str, device: torch.device) -> str:
     if flag == "flex":
         return _FLEX
     flash = device.type == "cuda" and model._supports_flash_attn and _has_flash_attention()
+    flash = flash and not bidirectional_layers(model.config)  # It takes no mask for images.
     return _FLASH if flash and flag != "sdpa" else OWN
 
 

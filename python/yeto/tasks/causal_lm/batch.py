@@ -4,12 +4,21 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 import torch
 
+from yeto.text.processor import ImageInput
+
 PAD_MULTIPLE = 8
+
+
+class PlacedImage(NamedTuple):
+    """`tokens` are the flat positions in a batch's ids whose embeddings the image replaces."""
+
+    image: ImageInput
+    tokens: np.ndarray
 
 
 @dataclass(frozen=True)
@@ -31,6 +40,7 @@ class Batch:
     position_ids: torch.Tensor | None = None
     cu_seqlens: tuple[int, ...] | None = None
     weight_sum: float = field(default=-1.0)
+    images: tuple[PlacedImage, ...] = ()
 
     def __post_init__(self) -> None:
         if self.weight_sum < 0:
@@ -72,7 +82,8 @@ class Batch:
 
 
 class Bin(Protocol):
-    """Rows packed one after another, as the plan gives them."""
+    """Rows packed one after another, as the plan gives them. A bin may also have `images`: for
+    each row, a sequence of `ImageInput`."""
 
     ids: np.ndarray
     weights: np.ndarray
@@ -98,6 +109,7 @@ def pack(bins: Sequence[Bin], places: Sequence[str] = ()) -> Batch:
         weights,
         torch.from_numpy(position_ids[None]),
         tuple(ends),
+        images=place_images(ids, ends, _images(bins)),
     )
 
 
@@ -120,7 +132,32 @@ def pad(bins: Sequence[Bin], places: Sequence[str] = ()) -> Batch:
         sum(len(one.ids) for one in bins),
         tuple(places),
         weights,
+        images=place_images(ids.reshape(-1), range(0, ids.size + 1, length), _images(bins)),
     )
+
+
+def place_images(
+    ids: np.ndarray, ends: Sequence[int], images: Sequence[Sequence[ImageInput]]
+) -> tuple[PlacedImage, ...]:
+    """Gives `images[k]` the first placeholders in row k, which is `ids[ends[k] : ends[k + 1]]`.
+    Later ones stay text, since a policy can generate them. Raises ValueError if any is missing."""
+    placed = []
+    for (begin, end), of_row in zip(pairwise(ends), images, strict=True):
+        for image in of_row:
+            tokens = begin + np.flatnonzero(ids[begin:end] == image.token_id)[: image.tokens]
+            if len(tokens) < image.tokens:
+                raise ValueError(f"a row has {len(tokens)} of an image's {image.tokens} tokens")
+            placed.append(PlacedImage(image, tokens))
+            begin = tokens[-1] + 1
+    return tuple(placed)
+
+
+def _images(bins: Sequence[Bin]) -> list[Sequence[ImageInput]]:
+    return [
+        of_row
+        for one in bins
+        for of_row in getattr(one, "images", None) or [()] * (len(one.cu_seqlens) - 1)
+    ]
 
 
 def _targets(

@@ -6,7 +6,7 @@ Everything is decided from the model's structure, so it works on the meta device
 
 import re
 from collections.abc import Callable, Container, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
@@ -14,6 +14,7 @@ import torch
 from yeto.errors import YetoError
 from yeto.learner import targets
 from yeto.learner.log import log
+from yeto.tasks.vision import parts as vision
 
 # These only select tokens or experts, and a selection has no gradient.
 _SELECTORS = re.compile(r"\.(indexer\.|e_score_correction_bias$)")
@@ -95,6 +96,19 @@ def choose_targets(model: Any, flag: str) -> Targets:
     except YetoError:  # The flag may spell full names as the text-only class does.
         modules = resolve_text_names(flag, usable, experts)
     return select(model, modules, usable)
+
+
+def with_vision(model: Any, text: Targets, flag: str | None) -> Targets:
+    """Adds the linear layers that --train-vision `flag` selects."""
+    added = [name for name in linear_layers(model) if vision.is_trained(name, flag)]
+    if not added:
+        return text
+    suffixes = {re.sub(r".*\.\d+\.", "", name) for name in added}
+    both = select(model, sorted({*text.modules, *suffixes}), text.layers + added)
+    # In Gemma 4's tower, q_proj and the like are wrappers of a linear layer, which PEFT refuses.
+    parents = {name.rpartition(".")[0] for name in added}
+    wrappers = [re.escape(name) for name in sorted(parents) if targets.matches(text.modules, name)]
+    return replace(both, excluded="|".join(filter(None, [both.excluded, *wrappers])) or None)
 
 
 def resolve_text_names(flag: str, names: Iterable[str], experts: bool) -> list[str]:

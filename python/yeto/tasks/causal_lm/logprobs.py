@@ -92,7 +92,7 @@ class TargetLogprobs(TargetLoss):
                 states, batch = self._states(batch)
                 head = self._active_head()
             else:
-                states = self._forward(self._model, batch).logits
+                states = self._logits(batch)
                 head = Head(torch.nn.Identity(), states.shape[-1], self._form.chunk_bytes)
             return head.targets(states, batch.positions, batch.labels, sampler)
 

@@ -20,6 +20,7 @@ from yeto.backends.torch.devices import DEVICES
 from yeto.tasks.causal_lm import attention, prefixes
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.decoder import decoder_of
+from yeto.tasks.vision.inputs import VisionInputs
 
 __all__ = ["Batch", "TargetLoss", "probe_of"]
 
@@ -160,6 +161,7 @@ class TargetLoss:
         )
         self.selective = self._decoder is not base and hasattr(self._head, "weight")
         self._shares_prefixes = False
+        self._vision = VisionInputs(base)
 
     def __call__(self, batch: Batch) -> torch.Tensor:
         """float32 scalar: the weighted sum of the negative log-likelihoods of the targets."""
@@ -173,7 +175,7 @@ class TargetLoss:
     def _sum(self, batch: Batch) -> torch.Tensor:
         with self._precision(batch), attention.rows(batch.cu_seqlens, batch.ids.shape[1]):
             if not self.selective:
-                loss = _plain_loss(self._forward(self._model, batch).logits, batch)
+                loss = _plain_loss(self._logits(batch), batch)
                 fixed = loss.detach()
                 return fixed + self._form.gradients * (loss - fixed)
             return self._selected(*self._states(batch))
@@ -181,8 +183,17 @@ class TargetLoss:
     def _states(self, batch: Batch) -> tuple[torch.Tensor, Batch]:
         """The decoder's output, and the batch whose positions refer to it."""
         shared = prefixes.find(batch) if self._shares_prefixes else None
-        with prefixes.computed_once(batch, shared) as computed:
+        with self._images(batch, shared), prefixes.computed_once(batch, shared) as computed:
             return self._forward(self._decoder, computed).last_hidden_state, computed
+
+    def _logits(self, batch: Batch) -> torch.Tensor:
+        with self._images(batch, None):
+            return self._forward(self._model, batch).logits
+
+    def _images(
+        self, batch: Batch, shared: prefixes.SharedPrefixes | None
+    ) -> AbstractContextManager[Any]:
+        return self._vision.applied(batch, shared) if batch.images else nullcontext()
 
     def share_prefixes(self, dtype: torch.dtype | None = None) -> bool:
         """Makes packed rows compute their common first tokens once, if that gives this model the

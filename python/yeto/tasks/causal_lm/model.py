@@ -23,14 +23,20 @@ from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention, expert_forward, experts, first_recipe, layers
 from yeto.tasks.causal_lm.placement import Placement
 from yeto.tasks.causal_lm.tensor_check import unused_text
+from yeto.tasks.vision import parts as vision
 
 ADAPTER = "default"
 
 
 def load_adapted(
-    options: Options, base: BaseFolder, ranks: Ranks | None = None, token_ids: Sequence[int] = ()
+    options: Options,
+    base: BaseFolder,
+    ranks: Ranks | None = None,
+    token_ids: Sequence[int] = (),
+    images: bool = False,
 ) -> TrainableModel:
-    """Loads the base and makes trainable what the flags name, with its seeded first values."""
+    """Loads the base and makes trainable what the flags name, with its seeded first values.
+    `images` says that some examples have images."""
     device, dtype = choose_device(options)
     full = options.tuning == "full"
     shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype))
@@ -42,7 +48,7 @@ def load_adapted(
         doubled=options.nf4_double,
     )
     with placement.loading(master_weights=full and shared_out):
-        model = load_base(base, torch.float32 if full and not shared_out else dtype)
+        model = load_base(base, torch.float32 if full and not shared_out else dtype, images)
     _fit_vocabulary(model, options, base)
     _settle_ties(model, options)
     first = options.recipe_version == 1
@@ -51,11 +57,12 @@ def load_adapted(
     chosen: list[str] = []
     former: set[str] = set()
     if full:
-        _freeze_others(model, (first_recipe.trained if first else layers.trained_by_text)(model))
+        by_text = (first_recipe.trained if first else layers.trained_by_text)(model)
+        _freeze_others(model, by_text, options)
     else:
         former = first_recipe.adapted_layers(model, options.lora_targets)
         choose = first_recipe.choose_targets if first else layers.choose_targets
-        selected = choose(model, options.lora_targets)
+        selected = _choose_targets(model, options, choose)
         chosen = sorted(map(run_name, selected.modules))
         model = add_adapter(model, selected, options, device, token_ids)
         placement.insert_quantized(model)
@@ -63,7 +70,9 @@ def load_adapted(
     shards = None
     if shared_out:
         own = [] if full else [p for p in model.parameters() if p.requires_grad]
-        shards = Shards(model, device, own, dtype if full else None)
+        # The ranks have different numbers of images.
+        optional = vision.modules(base_of(model)) if images else []
+        shards = Shards(model, device, own, dtype if full else None, optional)
     placement.fill(model)
     if not shared_out:
         model.to(device)
@@ -106,9 +115,9 @@ def empty_model(options: Options, base: BaseFolder) -> tuple[Any, list[str]]:
         model = auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
     _settle_ties(model, options)
     if options.tuning == "full":
-        _freeze_others(model, layers.trained_by_text(model))
+        _freeze_others(model, layers.trained_by_text(model), options)
         return model, []
-    selected = layers.choose_targets(model, options.lora_targets)
+    selected = _choose_targets(model, options)
     return add_adapter(model, selected, options, torch.device("cpu")), sorted(selected.modules)
 
 
@@ -137,12 +146,20 @@ def check_targets(options: Options, base: BaseFolder) -> list[str]:
     with torch.device("meta"):
         model = auto_class(config, base.tensors).from_config(config, trust_remote_code=base.code)
     experts.lora_settings(model, options)
-    return sorted(layers.choose_targets(model, options.lora_targets).modules)
+    return sorted(_choose_targets(model, options).modules)
 
 
-def _freeze_others(model: Any, trained: Callable[[str], bool]) -> None:
+def _choose_targets(
+    model: Any, options: Options, choose: Callable[..., layers.Targets] = layers.choose_targets
+) -> layers.Targets:
+    return layers.with_vision(
+        model, choose(model, options.lora_targets), getattr(options, "train_vision", None)
+    )
+
+
+def _freeze_others(model: Any, by_text: Callable[[str], bool], options: Options) -> None:
     for name, parameter in model.named_parameters():
-        if not trained(name):
+        if not (by_text(name) or vision.is_trained(name, getattr(options, "train_vision", None))):
             parameter.requires_grad_(False)
 
 
@@ -162,7 +179,7 @@ def _is_shared_out(
     return not Memory(options, base.config, device, dtype).fits_whole(base.parameters or 0)
 
 
-def load_base(base: BaseFolder, dtype: torch.dtype) -> Any:
+def load_base(base: BaseFolder, dtype: torch.dtype, images: bool = False) -> Any:
     loader = auto_class(load_config(base), base.tensors)
     try:
         loaded: Any = loader.from_pretrained(
@@ -190,6 +207,9 @@ def load_base(base: BaseFolder, dtype: torch.dtype) -> Any:
     model, info = loaded
     # Some people remove the towers from a multimodal model's files.
     missing = sorted(filter(layers.in_text_model(model), info.get("missing_keys", ())))
+    if images and (not vision.modules(model) or any(map(vision.is_vision, info["missing_keys"]))):
+        what = "the data has images, but weights of the model's vision tower are missing"
+        raise YetoError("E_MODEL", what, str(base.path), "use the whole multimodal model")
     if missing:  # the library would go on with random numbers in their place
         raise YetoError(
             "E_MODEL",
@@ -260,7 +280,12 @@ def add_adapter(
     model.requires_grad_(False)
     kinds = layers.linear_layers(model)
     if options.base_quantization == "nf4":
-        blocks = layers.plain_layers(model, chosen.layers)
+        text = [
+            name
+            for name in chosen.layers
+            if not vision.is_trained(name, getattr(options, "train_vision", None))
+        ]
+        blocks = layers.plain_layers(model, text)
         if not blocks or Conv1D in {kinds[name] for name in blocks}:
             raise YetoError(
                 "E_MODEL",
@@ -275,13 +300,15 @@ def add_adapter(
     full = {"embed_tokens": model.get_input_embeddings(), "lm_head": model.get_output_embeddings()}
     alpha: Any = int(options.lora_alpha) if options.lora_alpha.is_integer() else options.lora_alpha
     for_experts = experts.lora_settings(model, options)
+    copies = [_leaf(model, full[name]) for name in options.train_modules]
     config = LoraConfig(
         r=options.lora_r,
         lora_alpha=alpha,
         lora_dropout=options.lora_dropout,
         target_modules=chosen.modules,
         exclude_modules=chosen.excluded,
-        modules_to_save=[_leaf(model, full[name]) for name in options.train_modules] or None,
+        modules_to_save=copies + vision.full_copies(model, getattr(options, "train_vision", None))
+        or None,
         trainable_token_indices=token_rows.token_indices(model, token_ids, chosen.layers),
         use_rslora=options.rslora,
         use_dora=options.dora,
@@ -307,7 +334,7 @@ def _join_copies(model: Any) -> None:
 
     for wrapper in model.modules():
         if isinstance(wrapper, ModulesToSaveWrapper):
-            dtype = wrapper.original_module.weight.dtype
+            dtype = next(wrapper.original_module.parameters()).dtype
             trained = wrapper.modules_to_save[ADAPTER]
             if isinstance(trained, torch.nn.Embedding):
                 trained.register_forward_hook(lambda _m, _in, out, to=dtype: out.to(to))

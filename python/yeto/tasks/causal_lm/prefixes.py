@@ -74,7 +74,10 @@ def find(batch: Batch) -> SharedPrefixes | None:
     """None if the batch is not packed or repeats too little."""
     if batch.cu_seqlens is None or len(batch.cu_seqlens) <= 2:
         return None
-    ids = batch.ids[0].cpu().numpy()
+    ids = batch.ids[0].cpu().numpy().copy()
+    numbers: dict[str, int] = {}
+    for image, tokens in batch.images:  # Different images have the same ids.
+        ids[tokens] = -1 - numbers.setdefault(image.key, len(numbers))
     source, kept, ends = np.empty(len(ids), np.int64), [], [0]
     branches: dict[tuple[int, int], slice] = {}  # (the kept token before, a token) -> its row
     for begin, end in pairwise(batch.cu_seqlens):

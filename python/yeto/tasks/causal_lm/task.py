@@ -30,12 +30,15 @@ from yeto.tasks.causal_lm.loss import TargetLoss
 from yeto.tasks.causal_lm.model import describe, load_adapted
 from yeto.tasks.causal_lm.sample import Speaker
 from yeto.tasks.causal_lm.tensor_check import check_tensors
+from yeto.text.processor import ImageProcessor
 
 
 class CausalModel(TaskBase):
-    """Loads and saves the model. A subclass sets `tokenizer` and `_saver`."""
+    """Loads and saves the model. A subclass sets `tokenizer` and `_saver`, and `processor` if its
+    data has images."""
 
     tokenizer: Any
+    processor: ImageProcessor | None = None
     _saver: artifact.Saver
     _token_ids: Sequence[int] = ()
     shares_prefixes = False
@@ -64,9 +67,14 @@ class CausalModel(TaskBase):
 
     def save(self, folder: Path, trained: bool, gathered: Mapping[str, torch.Tensor]) -> None:
         self._saver.save(folder, trained, gathered)
+        if self.processor:
+            self.processor.write(folder)
 
     def save_config(self, folder: Path) -> bool:
-        return self._saver.save_config(folder)
+        saved = self._saver.save_config(folder)
+        if saved and self.processor:
+            self.processor.write(folder)
+        return saved
 
     def _load_model(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         self._options = options
@@ -78,7 +86,7 @@ class CausalModel(TaskBase):
 
     def _load_weights(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         """Sets `model` and `packing`."""
-        model = load_adapted(options, base, ranks, self._token_ids)
+        model = load_adapted(options, base, ranks, self._token_ids, self.processor is not None)
         log.info(describe(model, base))
         attention.report(model.base, model.device)
         self.model = model

@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Turns images into the embeddings of their tokens, with the model's tower and projector."""
+
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+import torch
+
+from yeto.errors import YetoError
+from yeto.tasks.vision import parts
+from yeto.text.processor import ImageInput
+
+CACHE_BYTES = 512 << 20  # Of host memory on each rank. The least recently used images leave.
+_DECODERS = 4  # So many images are decoded ahead of the tower.
+_GPU_TILES = 4  # So many of SmolVLM's tiles share a pass. A CPU is no faster with more than one.
+
+
+class Features(NamedTuple):
+    """`values` is [levels, tokens, width]. Level 0 replaces the tokens' embeddings, and Qwen3-VL
+    adds each further one after a decoder layer. `grid` is Qwen's `image_grid_thw`, on the host."""
+
+    values: torch.Tensor
+    grid: torch.Tensor | None
+
+
+class Encoder:
+    """Each image has a pass of its own, so neither its features nor a frozen tower's memory depend
+    on the batch. If nothing of tower and projector is trained, features are cached."""
+
+    def __init__(self, model: Any) -> None:
+        self._model = model
+        self._trained = any(
+            value.requires_grad for name, value in model.named_parameters() if parts.is_vision(name)
+        )
+        self._cache: OrderedDict[str, Features] = OrderedDict()
+        self._cached_bytes = 0
+
+    def __call__(self, images: Iterable[ImageInput], device: torch.device) -> dict[str, Features]:
+        """The features of each image, by its key."""
+        if self._trained:
+            # Gradient checkpointing sets hooks that would send gradients through a frozen tower.
+            self._model.disable_input_require_grads()
+        found, missing = {}, []
+        for image in dict.fromkeys(images):
+            if known := self._cache.get(image.key):
+                self._cache.move_to_end(image.key)
+                found[image.key] = Features(known.values.to(device), known.grid)
+            else:
+                missing.append(image)
+        with torch.set_grad_enabled(self._trained and torch.is_grad_enabled()):
+            for image, arrays in zip(missing, _decoded(missing), strict=True):
+                found[image.key] = features = self._encode(arrays, device)
+                _check_count(image, features)
+                if not self._trained:
+                    self._remember(image.key, features)
+        return found
+
+    def _encode(self, arrays: dict[str, Any], device: torch.device) -> Features:
+        inputs = {name: torch.from_numpy(array) for name, array in arrays.items()}
+        values = []
+        for part in _passes(inputs, 1 if device.type == "cpu" else _GPU_TILES):
+            moved = {name: tensor.to(device) for name, tensor in part.items()}
+            out = self._model.model.get_image_features(**moved, return_dict=True)
+            levels = [out.pooler_output, *out.get("deepstack_features", ())]
+            values.append(torch.stack([torch.vstack(tuple(level)) for level in levels]))
+        return Features(torch.cat(values, dim=1), inputs.get("image_grid_thw"))
+
+    def _remember(self, key: str, features: Features) -> None:
+        self._cache[key] = Features(features.values.cpu(), features.grid)
+        self._cached_bytes += features.values.nbytes
+        while self._cached_bytes > CACHE_BYTES:
+            self._cached_bytes -= self._cache.popitem(last=False)[1].values.nbytes
+
+
+def _decoded(images: Sequence[ImageInput]) -> Iterator[dict[str, Any]]:
+    with ThreadPoolExecutor(_DECODERS, "image") as pool:
+        ahead = []
+        for image in images:
+            ahead.append(pool.submit(image.pixels))
+            if len(ahead) == _DECODERS:
+                yield ahead.pop(0).result()
+        while ahead:
+            yield ahead.pop(0).result()
+
+
+def _passes(inputs: dict[str, torch.Tensor], tiles: int) -> Iterator[dict[str, torch.Tensor]]:
+    """SmolVLM's pixels are [1, tiles, channels, height, width], and its tiles are independent."""
+    pixels = inputs["pixel_values"]
+    if pixels.dim() < 5:
+        yield inputs
+        return
+    for begin in range(0, pixels.shape[1], tiles):
+        yield {name: tensor[:, begin : begin + tiles] for name, tensor in inputs.items()}
+
+
+def _check_count(image: ImageInput, features: Features) -> None:
+    if (count := features.values.shape[1]) != image.tokens:
+        raise YetoError(
+            "E_MODEL",
+            f"the vision tower gives {count} tokens for an image, but the processor {image.tokens}",
+            f"image {image.key}",
+            "use the *processor_config.json files that belong to this model",
+        )
