@@ -8,6 +8,7 @@ torchvision for it.
 import json
 import math
 import shutil
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -34,7 +35,7 @@ class ImageInput:
     pixels: Callable[[], dict[str, Any]] = field(compare=False)
 
 
-class _Family:
+class _Family(ABC):
     """What differs between the processors of Transformers."""
 
     processor_class: str
@@ -45,9 +46,9 @@ class _Family:
         """The settings with which an image has at most `tokens`, or else as few as possible."""
         return {}
 
+    @abstractmethod
     def layout(self, processor: Any, size: Size) -> dict[str, Any]:
         """What `replace_image_token` reads of the image processor's output."""
-        raise NotImplementedError
 
     def image_processor(self, folder: Path) -> Any:
         import transformers
