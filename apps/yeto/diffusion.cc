@@ -34,7 +34,7 @@ Result<config::FlagValues> with_pipeline_id(config::FlagValues values) {
 }  // namespace
 
 ops::Outcome<int> run_media_data(config::Verb verb, const VerbLine& line) {
-  YETO_TRY(ops::fail_if_any({config::model_kind_conflicts(line.values)}));
+  YETO_TRY(ops::fail_if_any({config::kind_conflicts(verb, line.values)}));
   YETO_ASSIGN(config::FlagValues values, with_pipeline_id(line.values));
   for (const auto& [name, setting] : line.values.all()) {
     if (setting.origin == "default") {

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <array>
+#include <cctype>
 #include <cmath>
 #include <cstdio>
 
@@ -46,18 +47,19 @@ TableRow run_row(const RunStatus& run, bool in_images) {
 }
 
 std::string runs_table(const std::vector<RunStatus>& runs) {
-  const bool in_images = !runs.empty() && std::ranges::all_of(runs, &RunStatus::is_diffusion);
+  const bool in_images = !runs.empty() && std::ranges::all_of(runs, &RunStatus::counts_images);
   Table rows = {{"NAME", "STATE", "PHASE", "AGE", "ISLANDS", "STEP", "LOSS",
                  in_images ? "IMAGES/S" : "TOKENS/S", "$/H", "SPENT", "PROGRESS", "ETA"}};
-  const bool any_rl =
-      std::ranges::any_of(runs, [](const RunStatus& run) { return run.rl.has_value(); });
-  if (any_rl) {
-    rows.front().emplace_back("REWARD");
-  }
+  decltype(RunStatus::headline) columns;
   for (const RunStatus& run : runs) {
     rows.push_back(run_row(run, in_images));
-    if (any_rl) {
-      rows.back().push_back(run.rl ? shown(run.rl->reward, 3) : "-");
+    columns.insert(run.headline.begin(), run.headline.end());
+  }
+  for (const auto& [name, _] : columns) {
+    std::ranges::transform(name, std::back_inserter(rows.front().emplace_back()), ::toupper);
+    for (std::size_t i = 0; i < runs.size(); ++i) {
+      rows[i + 1].push_back(runs[i].headline.contains(name) ? shown(runs[i].headline.at(name), 3)
+                                                            : "-");
     }
   }
   return table_text(rows);

@@ -30,7 +30,7 @@ bool is_learner_flag(const FlagSpec& flag) {
 }
 
 bool builds_token_cache(const FlagSpec& flag) {
-  return config::find_flag(config::kDataBuild, flag.name) != nullptr;
+  return !flag.selects_kind() && config::find_flag(config::kDataBuild, flag.name) != nullptr;
 }
 
 nb::list learner_flags() {
@@ -40,9 +40,10 @@ nb::list learner_flags() {
     if (is_learner_flag(flag)) {
       const bool shapes_snapshot = flag.affects >= config::Affects::kTensors &&
                                    flag.affects <= config::Affects::kOptimization;
+      const unsigned owners = (flag.kinds & config::kSft) != 0 ? 0 : flag.kinds;
       out.append(nb::make_tuple(flag.field(), kRoles[static_cast<int>(flag.role)], shapes_snapshot,
-                                builds_token_cache(flag), config::is_rl_flag(flag),
-                                config::is_diffusion_flag(flag)));
+                                builds_token_cache(flag), (owners & config::kRl) != 0,
+                                owners == config::kDiffusion));
     }
   }
   return out;
@@ -159,9 +160,8 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
   nb::dict values;
   nb::list errors;
   std::vector<config::FlagError> found = line.errors;
-  for (const auto rule : {config::tls_conflicts, config::model_kind_conflicts}) {
-    found = found.empty() ? rule(line.values) : found;
-  }
+  found = found.empty() ? config::tls_conflicts(line.values) : found;
+  found = found.empty() ? config::kind_conflicts(config::kLearner, line.values) : found;
   found = found.empty() ? config::broken_rules("flags", line.values) : found;
   for (const config::FlagError& error : found) {
     errors.append(error_tuple(error));
@@ -183,6 +183,29 @@ nb::dict parse_learner(const std::vector<nb::bytes>& words) {
 
 void bind_flags(nb::module_& module) {
   nb::module_ flags = module.def_submodule("flags", "The flag table.");
+  using config::JobKind;
+  nb::class_<JobKind>(flags, "JobKind")
+      .def_ro("name", &JobKind::name)
+      .def_ro("program", &JobKind::program)
+      .def_ro("task", &JobKind::task)
+      .def_ro("check", &JobKind::check)
+      .def_ro("extra", &JobKind::extra)
+      .def_ro("unit", &JobKind::unit)
+      .def_ro("headline", &JobKind::headline)
+      .def_ro("objective", &JobKind::objective)
+      .def_ro("scoring_passes", &JobKind::scoring_passes)
+      .def_ro("lora_lr", &JobKind::lora_lr)
+      .def_ro("full_lr", &JobKind::full_lr)
+      .def(
+          "has",
+          [](const JobKind& kind, std::string field) {
+            std::ranges::replace(field, '_', '-');
+            const FlagSpec* const row = config::find_flag(config::kLearner, field);
+            return row == nullptr || !row->is_foreign_to(kind);
+          },
+          nb::arg("field"));
+  flags.def("kind_of", nb::overload_cast<std::string_view, std::string_view>(&config::kind_of),
+            nb::arg("training_mode"), nb::arg("model_kind"));
   flags.def("learner_flags", &learner_flags);
   flags.def("typed_launch_flags", &typed_launch_flags);
   flags.def("parse_learner", &parse_learner, nb::arg("argv"));

@@ -50,6 +50,7 @@ void bind_mem(nb::module_& parent) {
       .def(nb::init<>())
       .def_rw("full", &TrainShape::full)
       .def_rw("nf4", &TrainShape::nf4)
+      .def_rw("scoring_passes", &TrainShape::scoring_passes)
       .def_rw("lora_r", &TrainShape::lora_r)
       .def_rw("expert_r", &TrainShape::expert_r)
       .def_rw("nf4_experts", &TrainShape::nf4_experts)

@@ -223,3 +223,25 @@ def test_mistakes_say_what_to_do(tmp_path):
     done = yeto("export", "own", *out, YETO_CHART_JS=str(tmp_path / "none.js"))
     assert done.returncode == 11 and "libjs-chart.js" in done.stderr
     assert not list(tmp_path.glob("*page*"))
+
+
+def test_named_metrics_reach_the_status_and_the_page_with_their_headline(tmp_path, browser):
+    run = GeneratedRun(tmp_path, "pairs", 1, 2, training_mode="dpo")
+
+    def scored(turn, when, **metrics):
+        return dict(ts=run.time_of(turn), event="eval", when=when, loss=0.6, metrics=metrics)
+
+    steps = [run.step(n, metrics={"accuracy": n / 4, "my_own": -n, "odd": "a"}) for n in (1, 2)]
+    before = scored(0, "before", accuracy=0, margin=0)
+    run.metrics(0, before, *steps, scored(2, "during", accuracy=0.75, margin=1.5))
+    run.report()
+    text = subprocess.check_output([*YETO, "status", "pairs"], text=True)
+    columns = [line.split()[-2:] for line in text.splitlines()[:2]]
+    assert columns == [["ACCURACY", "MARGIN"], ["0.750", "1.500"]]
+    assert "held-out margin 0.0000 before training, 1.5000 at the last evaluation" in text
+    assert "training accuracy 0.5000, my_own -2.0000\n" in text
+    with new_page(browser) as page:
+        page.goto(export(run).as_uri())
+        assert figures(page)["headline.accuracy"] == "0.750"
+        assert [y for _, y in curves(page, "Accuracy")["Held-out"]] == [0, 0.75]
+        assert [y for _, y in curves(page, "My own")["Island 0"]] == [-1, -2]

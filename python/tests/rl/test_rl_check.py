@@ -77,7 +77,7 @@ def test_sft_records_no_rl_flag_and_cannot_resume_rl_or_the_reverse():
     texts = [json.dumps(recipe(one, FACTS)) for one in (sft, replace(sft, training_mode="rl"))]
     for before, now in (texts, texts[::-1]):
         (change,) = _core.recipe_changes(before, now)
-        assert "SFT and RL cannot resume each other" in change
+        assert "a run keeps its training mode" in change
 
 
 def test_the_report_has_rounds_algorithm_and_the_engines_command(checked, tmp_path):

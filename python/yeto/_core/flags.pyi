@@ -10,6 +10,24 @@ class _Line(TypedDict):
     warnings: list[str]
     values: dict[str, Any]  # By flag name, with underscores. Only valid without errors.
 
+class JobKind:
+    """See src/yeto/config/job_kind.h."""
+
+    name: str
+    program: str
+    task: str
+    check: str
+    extra: str
+    unit: str
+    headline: str
+    objective: str
+    scoring_passes: int
+    lora_lr: float
+    full_lr: float
+    def has(self, field: str) -> bool:
+        """Whether its runs have a value for this flag: one of its own, or one of SFT."""
+
+def kind_of(training_mode: str, model_kind: str) -> JobKind: ...
 def learner_flags() -> list[tuple[str, str, bool, bool]]:
     """The fields of `yeto.learner.options.Flag` for each row."""
 

@@ -12,6 +12,7 @@ class ModelShape:
 class TrainShape:
     full: bool
     nf4: bool
+    scoring_passes: int
     lora_r: float
     expert_r: float
     nf4_experts: bool

@@ -34,8 +34,8 @@ class _Framework(NamedTuple):
     modules: tuple[str, ...]
 
 
-_DIFFUSERS = _Framework("Diffusers", "diffusion", ("torch", "diffusers"))
 _FRAMEWORKS = {
+    "diffusion": _Framework("Diffusers", "diffusion", ("torch", "diffusers")),
     "torch": _Framework("PyTorch", "train", ("torch",)),
     "mlx": _Framework("MLX", "mlx", ("mlx", "mlx_lm")),
     "megatron": _Framework("Megatron-Core", "megatron", ("torch", "megatron")),
@@ -51,35 +51,21 @@ def _run(argv: Sequence[str] | None) -> int:
     options = parse(argv)
     os.environ.setdefault("HF_HUB_DISABLE_PROGRESS_BARS", "1")
     arguments = sys.argv[1:] if argv is None else argv
-    if options.is_rl and options.rl_elastic and not options.check:
-        from yeto.learner.ranks import SUPERVISOR
-
-        if SUPERVISOR not in os.environ:
-            add_times()
-            return int(import_module("yeto.rl.elastic.supervisor").supervise(options, arguments))
     with _importing():  # after parsing, so that --help and usage errors need no NumPy
-        from yeto.learner.backend import load_backend
-        from yeto.learner.checkpointer import saved_recipe_version
-        from yeto.learner.island import run_island
-
-        # These checks import their libraries themselves, RL's after its quick checks.
-        if options.check and (options.is_rl or options.is_diffusion or _missing_framework(options)):
-            print(run_check(options))
+        if not options.check:
+            run = import_module(options.kind.program).prepare(options, arguments)
+        elif options.kind.extra or _missing_framework(options):
+            print(run_check(options))  # It imports its libraries itself, after its quick checks.
             return 0
-        # RL is imported by name, because it depends on the learner and not the reverse.
-        if options.is_rl:
-            saved = saved_recipe_version(options)
-            if saved != options.recipe_version and "recipe_version" not in options.recipe:
-                arguments = [*arguments, f"--recipe-version={saved}"]  # It decides defaults.
-                options = parse(arguments)
-            import_module("yeto.rl.startup").enter_environment(options, arguments)
-        rl = import_module("yeto.rl.island") if options.is_rl else None
-        (rl or load_backend(options)).import_libraries(options)
+        else:
+            from yeto.learner.backend import load_backend
+
+            load_backend(options).import_libraries(options)
     if options.check:
         print(run_check(options))
         return 0
     add_times()
-    return (rl.run_island if rl else run_island)(options, arguments)
+    return int(run())
 
 
 def exit_code_of(run: Callable[[], int]) -> int:
@@ -118,10 +104,10 @@ def run_check(options: Options) -> str:
 
     missing = _missing_framework(options)
     if options.is_rl:
-        report = import_module("yeto.rl.check").check(options)
-    elif options.island_backend == "torch" and (missing or options.is_diffusion):
+        report = import_module(options.kind.check).check(options)
+    elif options.island_backend == "torch" and (missing or options.kind.extra):
         trainer_of(options, {})
-        report = import_module(f"yeto.tasks.{options.task}.check").check(options)
+        report = import_module(options.kind.check).check(options)
     elif options.island_backend == "megatron" and missing:  # Its trainer imports PyTorch.
         report = import_module("yeto.backends.megatron.check").check(options)
     else:
@@ -135,9 +121,8 @@ def run_check(options: Options) -> str:
 def _missing_framework(options: Options) -> _Framework | None:
     """What the islands need and this machine, which may only submit, does not have."""
     backend = "torch" if options.is_rl else options.island_backend
-    framework = (
-        _DIFFUSERS if options.is_diffusion and backend == "torch" else _FRAMEWORKS.get(backend)
-    )
+    own = _FRAMEWORKS.get(options.kind.extra) if backend == "torch" else None
+    framework = own or _FRAMEWORKS.get(backend)
     return None if framework is None or all(map(find_spec, framework.modules)) else framework
 
 

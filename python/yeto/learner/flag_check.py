@@ -22,7 +22,7 @@ def check(options: Options) -> list[str]:
     base = _local_model(options) if options.is_rl or backend == "mlx" else None
     unchecked = []
     if options.is_rl:
-        import_module("yeto.rl.check").check_without_data(options, base)
+        import_module(options.kind.check).check_without_data(options, base)
         if options.rl_backend_arg and base is None:
             unchecked.append("--rl-backend-arg, which needs the model's config.json")
     elif backend == "mlx" and base is None:

@@ -74,8 +74,7 @@ class GradientLoop(Loop):
             progress.say(self._guard.bad(result, feed.places(batch)))
             return None
         self._guard.good()
-        self._count(result, steps=0)
-        self._window.sequences += len(batch.bins)
+        self._count(batch, result, steps=0)
         trained = time.monotonic()
         with self._stop.during(partial(boundary.leave, "preempted")):
             report = boundary.step(result.tokens, rows, len(batch.bins), batch.work.weight)

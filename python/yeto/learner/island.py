@@ -28,7 +28,7 @@ from yeto.learner.joint_evaluation import JointEvaluation
 from yeto.learner.log import log
 from yeto.learner.loop import End, Loop, Tools
 from yeto.learner.manifest import Provenance
-from yeto.learner.metrics import NAME, Metrics, Progress, log_interval, read_metrics
+from yeto.learner.metrics import NAME, Metrics, Progress, log_interval, read_metrics, score_text
 from yeto.learner.options import Options
 from yeto.learner.publish import publish_description, publish_trained
 from yeto.learner.ranks import Ranks, follows
@@ -49,6 +49,12 @@ class Process:
     ranks: Ranks
     stop: StopRequest
     metrics: Metrics
+
+
+def prepare(options: Options, arguments: Sequence[str]) -> Callable[[], int]:
+    """The program of a kind of job: imports the libraries, and returns what runs the island."""
+    load_backend(options).import_libraries(options)
+    return lambda: run_island(options, arguments)
 
 
 def run_island(options: Options, arguments: Sequence[str] = ()) -> int:
@@ -396,9 +402,7 @@ class Island:
         if self._trainer.data.heldout and "eval" not in done:
             score = self._evaluation.score()
             self._metrics.emit({"event": "eval", "when": when, **score.facts()})
-            result = f"{score.loss:.4f}"
-            result += "" if options.is_diffusion else f" over {score.targets} target tokens"
-            log.info(f"held-out loss {when} training: {result}")
+            log.info(f"held-out loss {when} training: {score_text(options, score.facts())}")
         if self._grids and "sample" not in done:
             self._grids.take(when, self._loop.counts.steps)
         elif options.sample_prompt and "sample" not in done:

@@ -3,11 +3,13 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from yeto.learner.heartbeat import report_progress
 from yeto.learner.ranks import Ranks
 from yeto.learner.signals import Preempted, StopRequest
+from yeto.learner.tally import Tally
 from yeto.learner.trainer import Score, Trainer
 
 
@@ -65,13 +67,15 @@ class JointEvaluation:
             self._copy_weights()
         batches = [(name, batch) for name, some in heldout.items() for batch in some]
         batches.sort(key=lambda one: one[1].work.tokens)  # The ranks get passes of similar length.
-        sums = dict.fromkeys(heldout, 0.0)
+        sums, tally = dict.fromkeys(heldout, 0.0), Tally()
+        self._trainer.take_tally()
         for first in range(0, len(batches), ranks.size):
             if ranks.share(self._stop.requested):
                 raise Preempted
             if first + ranks.rank < len(batches):
                 name, batch = batches[first + ranks.rank]
                 sums[name] += batch.work.weight * self._trainer.evaluate([batch])
+                tally.merge([self._trainer.take_tally()])
             elif self._parameters.sharded:  # The others need this rank's weights.
                 self._trainer.evaluate([batches[first][1]])
             report_progress()
@@ -79,4 +83,5 @@ class JointEvaluation:
         for name, some in heldout.items():
             weight = sum(batch.work.weight for batch in some)
             losses[name] = sum(part[name] for part in parts) / (weight or 1)
-        return Score.of_sources(heldout, losses)
+        metrics = Tally().merge(ranks.gather(tally)).means()
+        return replace(Score.of_sources(heldout, losses), metrics=metrics)

@@ -14,7 +14,7 @@ from yeto.learner.evaluator import Evaluator, ask_to_finish
 from yeto.learner.exchange import Boundary, exchange_of
 from yeto.learner.joint_evaluation import JointEvaluation
 from yeto.learner.log import log
-from yeto.learner.metrics import Metrics, Progress, Window, resident_bytes
+from yeto.learner.metrics import Metrics, Progress, Window, resident_bytes, score_text
 from yeto.learner.non_finite import NonFiniteGuard
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -215,8 +215,7 @@ class Loop:
             return False
         enough = event.pop("enough")
         metrics.emit(event)
-        over = "" if self._options.is_diffusion else f" over {event['targets']} target tokens"
-        log.info(f"held-out loss {event['loss']:.4f}{over}")
+        log.info(f"held-out loss {score_text(self._options, event)}")
         if "hint" in event:
             log.info(f"hint: {event['hint']}")
         if ended or not enough:
@@ -251,20 +250,21 @@ class Loop:
         if not result.applied:
             counts.skipped += 1
             return result
-        self._count(result, steps=1)
-        self._window.sequences += len(step.bins)
+        self._count(step, result, steps=1)
         counts.rate_was_positive = counts.rate_was_positive or result.lr > 0
         tools.checkpointer.stepped(counts.steps, counts.tokens)
         return result
 
-    def _count(self, result: StepResult, steps: int) -> None:
+    def _count(self, batch: Step, result: StepResult, steps: int) -> None:
         counts = self.counts
         self._loss = 0.9 * self._loss + 0.1 * result.loss if counts.tokens else result.loss
         counts.steps += steps
         counts.tokens += result.tokens
         counts.targets += result.targets
         self._tools.schedule.trained(result.tokens)
-        self._window.add(result, result.computed or (result.tokens, result.tokens), steps)
+        computed = result.computed or (result.tokens, result.tokens)
+        self._window.add(result, computed, steps, batch.work.weight)
+        self._window.sequences += len(batch.bins)
 
     def _limit_reached(self) -> bool:
         options = self._options
@@ -310,7 +310,8 @@ class Loop:
             "tokens": self.counts.tokens,
             "targets": self.counts.targets,
             "tokens_global": report["run_tokens"],
-            "loss": window.loss_sum / window.targets,
+            "loss": window.loss_sum / window.weight,
+            "metrics": window.tally.means() or None,
             "lr": lr,
             "grad_norm": grad_norm,
             "clip_share": window.clipped / max(1, window.steps),
@@ -327,7 +328,7 @@ class Loop:
             "nan_steps": self._guard.skipped,
             **self._tools.trainer.step_metrics(window.tokens / max(1e-9, window.seconds)),
         }
-        if self._options.is_diffusion:
+        if self._options.kind.unit == "images":
             line["images_s"] = window.sequences / wall
         if self._complete or self._tools.schedule.has_end:
             share = 1.0 if self._complete else self._tools.schedule.progress

@@ -14,6 +14,8 @@ from typing import Any, Protocol, TextIO
 
 from yeto.learner.exchange import METRIC_BYTES_MAX, Boundary
 from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.learner.tally import Tally
 from yeto.learner.trainer import StepResult
 from yeto.report.records import clock_text as clock_text
 from yeto.report.records import read_metrics as read_metrics
@@ -147,16 +149,22 @@ class Window:
     applied: int = 0
     started: float = field(default_factory=time.monotonic)
     sequences: int = 0
+    weight: float = 0.0  # of `loss_sum`
+    tally: Tally = field(default_factory=Tally)
 
-    def add(self, result: StepResult, computed: tuple[int, int], steps: int = 1) -> None:
+    def add(
+        self, result: StepResult, computed: tuple[int, int], steps: int = 1, weight: float = 0
+    ) -> None:
         """Counts a step that was applied; `computed`: tokens and positions of this rank."""
         self.steps += steps
-        self.loss_sum += result.loss * result.targets
+        self.loss_sum += result.loss * (weight or result.targets)
+        self.weight += weight or result.targets
         self.targets += result.targets
         self.tokens += result.tokens
         self.own_tokens += computed[0]
         self.padded += computed[1]
         self.clipped += result.clipped
+        self.tally.merge([result.tally])
 
     def state(self) -> dict[str, Any]:
         """As plain values, the time as seconds since the window began."""
@@ -164,7 +172,10 @@ class Window:
 
     @staticmethod
     def restored(state: dict[str, Any]) -> "Window":
-        return Window(**{**state, "started": time.monotonic() - state["started"]})
+        window = Window(**{"weight": state["targets"], **state})
+        window.tally = Tally(**state.get("tally", {}))
+        window.started = time.monotonic() - window.started
+        return window
 
 
 def resident_bytes() -> int | None:
@@ -174,6 +185,14 @@ def resident_bytes() -> int | None:
             return int(handle.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except (OSError, ValueError, IndexError):
         return None
+
+
+def score_text(options: Options, event: dict[str, Any]) -> str:
+    """The loss of an evaluation, with the headline metrics of the kind of job."""
+    metrics = event.get("metrics", {})
+    names = [name for name in options.kind.headline.split() if name in metrics]
+    over = f" over {event['targets']} target tokens" * (options.kind.objective == "cross_entropy")
+    return f"{event['loss']:.4f}{over}" + "".join(f", {one} {metrics[one]:.4f}" for one in names)
 
 
 def log_interval(asked: int | None, steps: int | None) -> int:
@@ -247,6 +266,7 @@ class Progress:
         ]
         if "images_s" in line:
             parts[2:] = [f"images/s {line['images_s']:.2f}"]
+        parts += [f"{name} {value:.4g}" for name, value in (line.get("metrics") or {}).items()]
         tail = [f"islands {live}"]
         if line.get("mem_bytes"):
             tail.insert(0, f"memory {line['mem_bytes'] / 2**30:.1f} GiB")

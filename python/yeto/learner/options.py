@@ -14,7 +14,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from yeto._core.flags import learner_flags, parse_learner
+from yeto._core.flags import JobKind, kind_of, learner_flags, parse_learner
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 
@@ -26,7 +26,7 @@ class Flag(NamedTuple):
     role: str  # "runtime", "recipe", "contract" or "secret".
     shapes_snapshot: bool  # A snapshot can only be resumed with the same value.
     builds_token_cache: bool  # `yeto data build` has it too; its value is in `Options.recipe`.
-    is_rl: bool = False  # Only RL runs record it.
+    is_rl: bool = False  # RL runs record it, and SFT runs do not.
     is_diffusion: bool = False  # Only diffusion runs record it.
 
 
@@ -92,6 +92,10 @@ class Options(_Values):
         return replace(self, recipe=self.recipe | {"recipe_version": str(version)})
 
     @property
+    def kind(self) -> JobKind:
+        return kind_of(self.training_mode, self.model_kind)
+
+    @property
     def is_rl(self) -> bool:
         return bool(self.training_mode == "rl")
 
@@ -110,8 +114,8 @@ class Options(_Values):
 
     @property
     def task(self) -> str:
-        """The folder of yeto/tasks that trains this kind of model."""
-        return str(self.model_kind).replace("-", "_")
+        """The folder of yeto/tasks that trains this kind of job."""
+        return self.kind.task
 
     def records(self, flag: Flag) -> bool:
         """Whether manifests and snapshots of this kind of run have the flag."""
@@ -122,9 +126,9 @@ class Options(_Values):
         if flag.is_diffusion and flag.name not in _FIRST_DIFFUSION_FLAGS:
             value = getattr(self, flag.name)
             return self.is_diffusion and value is not None and value is not False
-        if flag.name in ("global_batch_size", "lr_scale", "lora_expert_r"):
+        if flag.name in ("global_batch_size", "lr_scale", "lora_expert_r", "train_vision"):
             return getattr(self, flag.name) is not None
-        return (self.is_rl or not flag.is_rl) and (self.is_diffusion or not flag.is_diffusion)
+        return self.kind.has(flag.name)
 
     @property
     def rl_fleet_devices(self) -> list[str]:
@@ -205,10 +209,9 @@ def _check_syncer(text: str) -> None:
 
 
 def _resolve_rl_auto(values: dict[str, Any]) -> None:
-    if values["inner_lr"] is None and values["tuning"] == "full":
-        values["inner_lr"] = 1e-6
-    elif values["inner_lr"] is None and int(values["recipe"].get("recipe_version", 3)) >= 3:
-        values["inner_lr"] = 1e-5
+    is_old = int(values["recipe"].get("recipe_version", 3)) < 3
+    if values["inner_lr"] is None and values["tuning"] == "lora" and is_old:
+        values["inner_lr"] = 3e-4
     if values["rl_max_policy_age"] is None:
         colocated = not (values["rl_rollout_fleet"] or values["rl_rollout_gpus"])
         values["rl_max_policy_age"] = 0 if colocated else 2
@@ -219,15 +222,15 @@ def _resolve_rl_auto(values: dict[str, Any]) -> None:
 def _resolve_auto(values: dict[str, Any]) -> None:
     """Defaults that depend on what is trained."""
     full = values.get("tuning") == "full"
-    is_diffusion = values.get("model_kind") == "diffusion"
-    if values.get("training_mode") == "rl":
+    kind = kind_of(values["training_mode"], values["model_kind"])
+    if kind.name == "rl":
         _resolve_rl_auto(values)
-    elif (
-        values["inner_lr"] is None and values["optimizer"] == "muon" and not (full or is_diffusion)
-    ):
-        values["inner_lr"] = 1e-3  # Muon's best rate was two to three times AdamW's.
+    elif values["training_mode"] != "sft":  # The mode decides what a row of the token cache is.
+        values["recipe"] = values["recipe"] | {"training_mode": kind.name}
     if values["inner_lr"] is None:
-        values["inner_lr"] = 1e-5 if full else 1e-4 if is_diffusion else 3e-4
+        # Muon's best rate was two to three times AdamW's.
+        is_muon = kind.name == "sft" and values["optimizer"] == "muon"
+        values["inner_lr"] = kind.full_lr if full else 1e-3 if is_muon else kind.lora_lr
     if values["weight_decay"] is None:
         values["weight_decay"] = 0.01 if full else 0.0
     if values["syncer"] is None and not values["check"]:

@@ -4,10 +4,11 @@
 import json
 from typing import Any
 
+from yeto._core.flags import kind_of
 from yeto.learner.options import FLAGS, Options
 
 _SHAPING = [flag for flag in FLAGS if flag.shapes_snapshot and not flag.builds_token_cache]
-RECIPE = tuple(flag.name for flag in _SHAPING if not flag.is_rl and not flag.is_diffusion)
+RECIPE = tuple(flag.name for flag in _SHAPING if kind_of("sft", "").has(flag.name))
 
 
 def recipe(options: Options, facts: dict[str, str]) -> dict[str, Any]:
@@ -26,18 +27,15 @@ def contract(options: Options, facts: dict[str, str]) -> dict[str, str]:
     names = [flag.name for flag in FLAGS if flag.role == "contract" and flag.name != "seq_len"]
     recipe = {name.removeprefix("lora_"): getattr(options, name) for name in names}
     recipe |= {"targets": facts["targets"], "mixture": facts["mixture"]}
-    loss = "policy_gradient" if options.is_rl else "cross_entropy"
-    if options.is_diffusion:
-        flags = [flag for flag in _SHAPING if flag.is_diffusion and options.records(flag)]
-        own = {flag.name: getattr(options, flag.name) for flag in flags}
-        loss = json.dumps(own, sort_keys=True)
+    flags = [flag for flag in _SHAPING if flag.name not in RECIPE and options.records(flag)]
+    own = {flag.name: getattr(options, flag.name) for flag in flags}
     return {
         "base-model": facts["base"],
         "tokenizer": facts["tokenizer"],
         "recipe": json.dumps(recipe, sort_keys=True),
         "data": facts["data"],
         "seq-len": str(options.seq_len),
-        "loss": loss,
+        "loss": options.kind.objective or json.dumps(own, sort_keys=True),
         # The syncer's checkpoint holds the state of this optimizer.
         **({"optimizer": options.optimizer} if options.exchanges_gradients else {}),
     }

@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, ClassVar, Protocol
 
@@ -24,6 +24,7 @@ from yeto.learner.options import Options
 from yeto.learner.parameters import Parameters
 from yeto.learner.ranks import Ranks
 from yeto.learner.step_size import StepSize, Training
+from yeto.learner.tally import Tally
 
 # In one event: more of the longest file names would not fit into a metric of the tape.
 SOURCES_NAMED = 20
@@ -42,6 +43,7 @@ class StepResult:
     targets: int
     again: bool = False  # fp16 overflowed, and the backend repeats the step at a lower loss scale
     computed: tuple[int, int] | None = None  # this rank's tokens without and with padding
+    tally: Tally = field(default_factory=Tally, hash=False)  # named metrics, of all ranks
 
 
 @dataclass(frozen=True)
@@ -72,6 +74,7 @@ class Score:
     targets: int
     sources: dict[str, tuple[float, int]] = field(default_factory=dict)
     run_tokens: int | None = None  # trained into the values that it is of
+    metrics: dict[str, float] = field(default_factory=dict)
 
     @staticmethod
     def of_sources(heldout: Mapping[str, list[Step]], losses: Mapping[str, float]) -> "Score":
@@ -90,7 +93,7 @@ class Score:
         told = {name: {"loss": loss, "targets": targets} for name, (loss, targets) in named}
         return {
             "loss": self.loss, "targets": self.targets, "sources": told if len(told) > 1 else None
-        }  # fmt: skip
+        } | ({"metrics": self.metrics} if self.metrics else {})  # fmt: skip
 
 
 class Data(Protocol):
@@ -236,6 +239,10 @@ class Trainer(TrainerBase):
         """Validates model and data before launch without loading weights. Returns yeto.check/1."""
         return check_inputs(options, open_model(options, fetch_weights=False))
 
+    def take_tally(self) -> Tally:
+        """This rank's named metrics of what `evaluate` has seen since the last call."""
+        return Tally()
+
     # For --exchange gradients, where the island needs no optimizer and `step` is never called.
 
     def accumulate(self, batch: Step) -> StepResult:
@@ -285,5 +292,6 @@ class Trainer(TrainerBase):
                 report_progress()
 
         heldout = self.data.heldout
+        self.take_tally()
         losses = {name: self.evaluate(checked(batches)) for name, batches in heldout.items()}
-        return Score.of_sources(heldout, losses)
+        return replace(Score.of_sources(heldout, losses), metrics=self.take_tally().means())

@@ -65,12 +65,18 @@ std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
                                            const MissingFacts& missing) {
   std::vector<std::string> warnings;
   for (const FlagSpec& spec : flag_table()) {
-    if ((spec.verbs & verb) == 0 || spec.only_with.empty() || !values.given(spec.name) ||
+    if ((spec.verbs & verb) == 0 || spec.selects_kind() || !values.given(spec.name) ||
         values.text(spec.name) == "false") {
       continue;
     }
+    if (spec.is_foreign_to(kind_of(values))) {
+      warnings.push_back(strf("--{} has no effect without {}", values.typed_name(spec.name),
+                              selection_of(spec.kinds)));
+      continue;
+    }
     for (const std::string& condition : split(spec.only_with, ' ')) {
-      if (const auto why = why_unmet(verb, condition, values, missing)) {
+      if (const auto why =
+              condition.empty() ? std::nullopt : why_unmet(verb, condition, values, missing)) {
         warnings.push_back(strf("--{} has no effect {}", values.typed_name(spec.name), *why));
         break;
       }
@@ -79,20 +85,18 @@ std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
   return warnings;
 }
 
-bool is_rl(const FlagValues& values) { return values.text("training-mode") == "rl"; }
-
-bool is_rl_flag(const FlagSpec& spec) {
-  return spec.name == "training-mode" || spec.only_with.starts_with("training-mode=rl");
+std::string selection_of(unsigned kinds) {
+  std::string out;
+  for (const JobKind& kind : job_kinds()) {
+    if ((kinds & kind.bit) != 0) {
+      out += out.empty() ? strf("--{} {}", kind.flag, kind.name) : strf(" or {}", kind.name);
+    }
+  }
+  return out;
 }
 
 bool exchanges_gradients(const FlagValues& values) {
   return values.text("exchange") == "gradients";
-}
-
-bool is_diffusion(const FlagValues& values) { return values.text("model-kind") == "diffusion"; }
-
-bool is_diffusion_flag(const FlagSpec& spec) {
-  return spec.name == "model-kind" || spec.only_with.starts_with("model-kind=diffusion");
 }
 
 }  // namespace yeto::config

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Finds flags that were given but have no effect, from FlagSpec::only_with.
+// Finds flags that were given but have no effect, from FlagSpec::kinds and FlagSpec::only_with.
 //
-// That field holds conditions separated by spaces, all of which must hold. A condition has
+// The latter holds conditions separated by spaces, all of which must hold. A condition has
 // alternatives separated by "|":
 //   flag            the flag has a value other than false or 0
 //   !flag           the opposite
@@ -27,14 +27,11 @@ using MissingFacts = std::map<std::string_view, std::string_view>;
 std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
                                            const MissingFacts& missing = {});
 
-// Whether the flags ask for reinforcement learning.
-bool is_rl(const FlagValues& values);
-// Whether this is --training-mode or a flag that requires --training-mode rl. An SFT run has no
-// values for them, so they appear in none of its records and command lines.
-bool is_rl_flag(const FlagSpec& spec);
-// The same two for --model-kind diffusion.
-bool is_diffusion(const FlagValues& values);
-bool is_diffusion_flag(const FlagSpec& spec);
+// What selects these kinds of job, such as "--training-mode rl".
+std::string selection_of(unsigned kinds);
+
+inline bool is_rl(const FlagValues& values) { return kind_of(values).bit == kRl; }
+inline bool is_diffusion(const FlagValues& values) { return kind_of(values).bit == kDiffusion; }
 // Whether --exchange is gradients. A launch has resolved auto by the time it records the run.
 bool exchanges_gradients(const FlagValues& values);
 

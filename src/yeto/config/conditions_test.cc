@@ -78,9 +78,6 @@ constexpr ConditionCase kConditionCases[] = {
      "without --custom-agent-function-path or --rl-env", "--training-mode=rl --rl-env=a:b"},
     {kLaunch, "--rl-elastic", "--training-mode=rl", "without --rl-rollout-gpus",
      "--training-mode=rl --rl-rollout-gpus=1"},
-    {kLearner, "--rl-rounds=1", "", "with --training-mode sft", "--training-mode=rl"},
-    {kLaunch, "--fps=8 --resolution=64 --sample-steps=1", "--model-kind=causal-lm",
-     "with --model-kind causal-lm", "--model-kind=diffusion --sample-prompt=a"},
     {kLaunch, "--resolution=64", "--model-kind=diffusion --height=64 --width=64",
      "with --height 64", "--model-kind=diffusion"},
     {kLaunch, "--diffusion-min-snr-gamma=1", "--model-kind=diffusion",
@@ -123,12 +120,17 @@ TEST(Conditions, EveryConditionalFlagWarnsOnlyWhereItHasNoEffect) {
     }
   }
   for (const FlagSpec& spec : flag_table()) {  // fleet/spec tests the conditions on the fleet.
-    if (spec.only_with == "training-mode=rl" || spec.only_with == "model-kind=diffusion") {
-      continue;  // The cases of --rl-rounds and --fps stand for all of them.
-    }
     EXPECT_EQ(covered.contains(&spec), !spec.only_with.empty() && !spec.only_with.starts_with('@'))
         << spec.name;
   }
+}
+
+TEST(Conditions, AFlagOfAnotherKindOfJobNamesThatKind) {
+  EXPECT_EQ(warnings_of(kLearner, "--rl-rounds=1"),
+            "--rl-rounds has no effect without --training-mode rl");
+  EXPECT_EQ(warnings_of(kDataCheck, "--fps=8 --model-kind=causal-lm"),
+            "--fps has no effect without --model-kind diffusion");
+  EXPECT_EQ(warnings_of(kDataCheck, "--fps=8 --model-kind=diffusion"), "");
 }
 
 TEST(Conditions, DefaultsAndSwitchesThatAreOffGetNoWarning) {

@@ -20,11 +20,13 @@ namespace {
 FlagSpec in_group(FlagSpec spec, const FlagSpec& group) {
   spec.section = spec.section.empty() ? group.section : spec.section;
   spec.to = spec.to == 0 ? group.to : spec.to;
+  spec.kinds = spec.kinds != 0 ? spec.kinds : group.kinds != 0 ? group.kinds : ~0U;
   spec.verbs = spec.verbs == 0 ? group.verbs : spec.verbs;
   spec.verbs |= (spec.to & kToLearner) != 0 ? kLearner : Verbs{0};
   spec.verbs |= (spec.verbs & kLaunch) != 0 ? kShape : Verbs{0};
-  spec.verbs |= (spec.verbs & kLaunch) != 0 && spec.to != 0 && !is_diffusion_flag(spec) ? kSshLaunch
-                                                                                        : Verbs{0};
+  spec.verbs |= (spec.verbs & kLaunch) != 0 && spec.to != 0 && (spec.kinds & (kSft | kRl)) != 0
+                    ? kSshLaunch
+                    : Verbs{0};
   return spec;
 }
 
@@ -349,11 +351,18 @@ class LineReader {
     if ((verb_ & kSshLaunch) != 0 && !out_.values.has("training-mode")) {
       out_.values.set("training-mode", {"rl", "", "rule"});
     }
-    const bool omits_rl = verb_ != kLearner && !is_rl(out_.values);
-    const bool omits_diffusion = verb_ != kLearner && !is_diffusion(out_.values);
+    if ((verb_ & kDataRows) != 0 && is_rl(out_.values)) {
+      if (out_.values.find("training-mode")->origin ==
+          "argv") {  // A config file may be a launch's.
+        refuse(ErrorCode::kConflict, "--training-mode", "yeto data does not read the prompts of RL")
+            .hints = {"check them with yeto launch --dry-run"};
+      }
+      out_.values.forget("training-mode");
+    }
+    const JobKind& kind = kind_of(out_.values);
     for (const FlagSpec& spec : flag_table()) {
       if ((spec.verbs & verb_) == 0 || out_.values.has(spec.name) ||
-          (omits_rl && is_rl_flag(spec)) || (omits_diffusion && is_diffusion_flag(spec))) {
+          (verb_ != kLearner && spec.is_foreign_to(kind))) {
         continue;
       }
       if (!spec.preset.empty()) {

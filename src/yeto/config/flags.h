@@ -14,6 +14,7 @@
 #include <vector>
 
 #include "yeto/config/flag_error.h"
+#include "yeto/config/job_kind.h"
 
 namespace yeto::config {
 
@@ -144,11 +145,15 @@ struct FlagSpec {
   std::string_view variable = {};  // of the environment, below line and files; for kText only
   Role role = Role::kRuntime;
   Affects affects = Affects::kNothing;
+  unsigned kinds = 0;  // the kinds of job that take it, as bits of job_kind.h; by default all
   std::string_view only_with = {};  // what it requires to have an effect; see conditions.h
   std::string_view help = {};       // the part before the first "; " must make sense alone
 
   bool has_name(std::string_view word) const;  // its name or one of its aliases
   std::string field() const;                   // its key in a recipe and its Python name: "lora_r"
+  bool selects_kind() const { return name == "training-mode" || name == "model-kind"; }
+  // A run has no value for a flag that neither it nor SFT takes, so it is in none of its records.
+  bool is_foreign_to(const JobKind& kind) const { return (kinds & (kSft | kind.bit)) == 0; }
   bool in_recipe() const { return role == Role::kRecipe || role == Role::kContract; }
 };
 
@@ -208,6 +213,10 @@ class FlagValues {
  private:
   std::map<std::string, Setting, std::less<>> values_;
 };
+
+inline const JobKind& kind_of(const FlagValues& values) {
+  return kind_of(values.text("training-mode"), values.text("model-kind"));
+}
 
 struct ParsedLine {
   FlagValues values;  // flags given and defaults of the rest

@@ -2,6 +2,7 @@
 #include "yeto/config/hints.h"
 
 #include <algorithm>
+#include <tuple>
 
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
@@ -95,8 +96,8 @@ constexpr Hint kFlagHints[] = {
     {"gradient-clipping|grad-clip", "clip"},
     // Reinforcement learning: TRL, Miles and verl.
     {"rl|grpo", "training-mode", "use --training-mode rl"},
-    {"beta|kl-coef|kl-loss-coef|use-kl-loss|actor-rollout-ref.actor.kl-loss-coef", "rl-kl-coef"},
-    {"advantage-estimator|loss-type|scale-rewards|importance-sampling-level|algorithm.adv-estimator", "rl-algorithm"},
+    {"kl-coef|kl-loss-coef|use-kl-loss|actor-rollout-ref.actor.kl-loss-coef", "rl-kl-coef"},
+    {"advantage-estimator|scale-rewards|importance-sampling-level|algorithm.adv-estimator", "rl-algorithm"},
     {"epsilon|epsilon-high|eps-clip|eps-clip-high|actor-rollout-ref.actor.clip-ratio*", "rl-algorithm-spec",
      "set the clip range in the file of --rl-algorithm-spec"},
     {"reward-funcs|custom-rm-path|rm-type|rm-url|custom-reward-function.*", "reward-function",
@@ -315,6 +316,33 @@ std::string hint_for_command(std::string_view word) {
   const std::vector<std::string> similar = likely_typos(word, std::move(names));
   return similar.empty() ? "yeto --help lists the commands"
                          : strf("did you mean yeto {}", similar.front());
+}
+
+std::string hint_for_kind(const JobKind& kind, std::string_view flag) {
+  // clang-format off
+  static constexpr std::tuple<unsigned, const char*, const char*> kInstead[] = {
+    {kRl, "tokens|local-steps", "use --total-steps, which counts training rounds, or --epochs"},
+    {kRl, "grad-accum|batch-tokens|global-batch-size", "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
+    {kRl, "flops", "use --budget, which compares fleets by their rounds per hour"},
+    {kRl, "eval-every", "use --rl-eval-every ROUNDS"},
+    {kRl, "data-format", "name the column of the prompts with --data-columns prompt=COLUMN"},
+    {kRl, "train-on|train-reasoning|train-tool-calls|reasoning", "remove it: RL trains on all generated tokens"},
+    {kRl, "freeze-stop-tokens", "remove it: RL trains these rows only if its starting adapter did"},
+    {kRl, "sample-prompt", "remove it; yeto rl samples shows responses"},
+    {kRl, "lockstep|roster", "remove it; for lockstep, use --rl-sync-mode strict"},
+    {kRl, "beta", "use --rl-kl-coef"},
+    {kRl, "loss-type", "use --rl-algorithm"},
+    {kDiffusion, "seq-len|overlong", "set the size of a sample with --resolution and --num-frames"},
+    {kDiffusion, "batch-tokens", "set the batch with --micro-batch-size and --grad-accum"},
+    {kDiffusion, "data-format", "name columns with --image-column and --prompt-column"},
+    {kDiffusion, "html|row|rule", "remove it: the preview is a contact sheet, which --out names"}};
+  // clang-format on
+  for (const auto& [kinds, flags, hint] : kInstead) {
+    if ((kinds & kind.bit) != 0 && std::ranges::count(split(flags, '|'), flag) > 0) {
+      return hint;
+    }
+  }
+  return {};
 }
 
 }  // namespace yeto::config

@@ -26,4 +26,7 @@ std::string all_flags_hint(Verb verb);
 // A hint for an unknown command. It is never empty.
 std::string hint_for_command(std::string_view word);
 
+// What to use in place of a flag that this kind of job does not take; may be empty.
+std::string hint_for_kind(const JobKind& kind, std::string_view flag);
+
 }  // namespace yeto::config

@@ -49,7 +49,7 @@ TEST(Hints, AFlagOrValueOfAnotherToolGetsItsEquivalent) {
       {kLaunch, "--timestep_sampling sigmoid", "logit-normal with --flow-shift 1"},
       {kLaunch, "--use-spot", "use --spot"},
       {kLaunch, "--num-nodes 2", "use --gpu"},
-      {kLaunch, "--beta 0.04", "use --rl-kl-coef"},
+      {kLaunch, "--kl-coef 0.04", "use --rl-kl-coef"},
       {kLaunch, "--advantage-estimator grpo", "use --rl-algorithm"},
       {kLaunch, "--model m --data d actor_rollout_ref.rollout.n=8", "use --n-samples-per-prompt"},
       {kLaunch, "--rl-algoritm grpo", "did you mean --rl-algorithm"},

@@ -234,7 +234,7 @@ int expert_rank(const FlagValues& flags) {
   // In RL every version of such an adapter would be merged, which rounds away small updates.
   constexpr Rule kByDefault{.of = "",
                             .needs =
-                                "recipe-version!=1,2 training-mode=sft island-backend!=mlx "
+                                "recipe-version!=1,2 training-mode!=rl island-backend!=mlx "
                                 "lora-targets=auto,all-linear !dora !lora-dropout"};
   // A token passes up to so many experts, whose ranks then add up to that of a dense layer.
   constexpr int kActiveExperts = 8;

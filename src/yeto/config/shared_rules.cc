@@ -4,8 +4,9 @@
 #include <utility>
 
 #include "yeto/base/format.h"
-#include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/config/hints.h"
+#include "yeto/config/rules.h"
 
 namespace yeto::config {
 
@@ -78,53 +79,32 @@ std::vector<FlagError> tls_conflicts(const FlagValues& values) {
   return out;
 }
 
-std::vector<FlagError> model_kind_conflicts(const FlagValues& values) {
-  // A name stands for any value but the default, and NAME=VALUE for that value.
-  static constexpr std::pair<const char*, const char*> kNotForDiffusion[] = {
-      {"training-mode=rl tuning=full dora lora-expert-r train-modules untie freeze-stop-tokens",
-       "remove it: diffusion models get a plain LoRA adapter by supervised training"},
-      {"shard=fsdp", "use --base-quantization nf4 for a model that does not fit one device"},
-      {"seq-len overlong", "set the size of a sample with --resolution and --num-frames"},
-      {"batch-tokens", "set the batch with --micro-batch-size and --grad-accum"},
-      {"data-format", "name columns with --image-column and --prompt-column"},
-      {"html row rule", "remove it: the preview is a contact sheet, which --out names"},
-      {"packing pack-lookahead train-on reasoning train-reasoning train-tool-calls chat-template "
-       "template-arg allow-special-tokens assistant-mask-mode dedup lossy "
-       "keep-empty "
-       "max-row-bytes stream-workers attention-backend kernel-backend=liger loss-chunk "
-       "trust-remote-code model-store weights-gb",
-       "remove it"}};
-  std::vector<FlagError> out;
+std::vector<FlagError> kind_conflicts(Verb verb, const FlagValues& values) {
+  const JobKind& kind = kind_of(values);
+  std::vector<FlagError> out = broken_rules("kind", values);
   for (const FlagSpec& spec : flag_table()) {
-    if (is_diffusion_flag(spec) && spec.name != "model-kind" && (spec.verbs & kLaunch) != 0 &&
-        values.given(spec.name) && !is_diffusion(values)) {
-      return {error_at(ErrorCode::kConflict, values, spec.name,
-                       strf("--{} needs --model-kind diffusion", values.typed_name(spec.name)),
-                       "add --model-kind diffusion, or remove it")};
+    // A learner that is started by hand has always accepted flags of RL beside those of SFT.
+    const bool is_tolerated =
+        verb == kLearner && (kind.bit == kRl ? !spec.is_foreign_to(kind) : spec.kinds == kRl);
+    if ((spec.verbs & verb) == 0 || (spec.kinds & kind.bit) != 0 || !values.given(spec.name) ||
+        spec.selects_kind() || is_tolerated) {
+      continue;
     }
-  }
-  if (!is_diffusion(values)) {
-    return out;
-  }
-  for (const auto& [terms, hint] : kNotForDiffusion) {
-    for (const std::string& term : split(terms, ' ')) {
-      const std::string name = term.substr(0, term.find('='));
-      const FlagSpec* const spec = find_flag(kLaunch, name);
-      const std::string value = values.text(name);
-      const bool is_default =
-          value == "false" || (spec != nullptr && check_value(*spec, spec->preset) == value);
-      if (values.given(name) && (name == term ? !is_default : term == name + "=" + value)) {
-        out.push_back(error_at(ErrorCode::kConflict, values, name,
-                               strf("--{}{} does not apply to diffusion models",
-                                    values.typed_name(name), name == term ? "" : " " + value),
-                               hint));
-      }
+    const std::string name = values.typed_name(spec.name), value = values.text(spec.name);
+    const std::string hint = hint_for_kind(kind, spec.name);
+    if (spec.is_foreign_to(kind)) {
+      const std::string needed = selection_of(spec.kinds);
+      out.push_back(error_at(ErrorCode::kConflict, {}, spec.name,
+                             strf("--{} needs {}", name, needed),
+                             hint.empty() ? strf("add {}, or remove it", needed) : hint));
+      break;  // The rest are most likely the same mistake.
     }
-  }
-  if (values.has("height") != values.has("width")) {
-    out.push_back(error_at(ErrorCode::kConflict, values, values.has("width") ? "width" : "height",
-                           "--height and --width must be given together",
-                           "give both, or use --resolution"));
+    // A launch passes the defaults of SFT on to every learner.
+    if (kind.bit == kRl || (value != "false" && check_value(spec, spec.preset) != value)) {
+      out.push_back(error_at(ErrorCode::kConflict, {}, spec.name,
+                             strf("--{} does not apply to {}", name, kind.title),
+                             hint.empty() ? "remove it" : hint));
+    }
   }
   return out;
 }

@@ -22,7 +22,7 @@ bool uses_tls(const FlagValues& values);
 // For `yeto syncer` and `yeto learner`: TLS needs all three files and excludes the other options.
 std::vector<FlagError> tls_conflicts(const FlagValues& values);
 
-// Diffusion flags for a language model, and flags of language models for a diffusion model.
-std::vector<FlagError> model_kind_conflicts(const FlagValues& values);
+// The given flags that the kind of job does not take.
+std::vector<FlagError> kind_conflicts(Verb verb, const FlagValues& values);
 
 }  // namespace yeto::config

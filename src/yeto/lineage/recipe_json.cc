@@ -61,7 +61,7 @@ std::vector<Rule> recipe_rules() {
                            {"tokenizers", ""}};
   for (const config::FlagSpec& flag : config::flag_table()) {
     if (flag.name == "training-mode") {
-      out.push_back({flag.field(), "SFT and RL cannot resume each other", &flag});
+      out.push_back({flag.field(), "a run keeps its training mode", &flag});
     } else if (flag.affects != Affects::kNothing) {
       out.push_back({flag.field(), reason_of(flag.affects), &flag});
     }
@@ -209,7 +209,7 @@ std::optional<Json> value_of(const Recipe& recipe, const Rule& rule) {
   const auto found = recipe.fields.find(rule.field);
   if (found == recipe.fields.end()) {
     if (rule.field == "training_mode" && (recipe.whole || !recipe.fields.empty())) {
-      return Json("sft");  // Only RL records its mode.
+      return Json("sft");  // SFT does not record its mode.
     }
     return recipe.whole && rule.flag != nullptr ? std::optional(Json(nullptr)) : std::nullopt;
   }
@@ -281,16 +281,14 @@ std::string Change::remedy() const {
 
 std::vector<Change> compare_recipes(const Recipe& before, const Recipe& now) {
   std::vector<Change> out;
-  const bool same_mode = typed_field(before, "training_mode") == typed_field(now, "training_mode");
-  const bool same_kind = typed_field(before, "model_kind") == typed_field(now, "model_kind");
+  const auto kind = [](const Recipe& of) {
+    return config::kind_of(typed_field(of, "training_mode"), typed_field(of, "model_kind"));
+  };
+  const config::JobKind old_kind = kind(before), new_kind = kind(now);
   for (const Rule& rule : recipe_rules()) {
-    if (!same_mode && rule.flag != nullptr && config::is_rl_flag(*rule.flag) &&
-        rule.field != "training_mode") {
-      continue;  // The change of the mode implies these.
-    }
-    if (!same_kind && rule.flag != nullptr && config::is_diffusion_flag(*rule.flag) &&
-        rule.field != "model_kind") {
-      continue;
+    if (rule.flag != nullptr && !rule.flag->selects_kind() &&
+        (rule.flag->is_foreign_to(old_kind) || rule.flag->is_foreign_to(new_kind))) {
+      continue;  // It has no effect, or the change of the kind implies it.
     }
     const std::optional<Json> old = value_of(before, rule);
     const std::optional<Json> fresh = value_of(now, rule);

@@ -16,7 +16,7 @@ def check(options: Options) -> dict[str, Any]:
     refuse_unsupported(options, SUPPORTS)
     base = open_model(options, fetch_weights=False)
     check_model(options, base)
-    report: dict[str, Any] = import_module(f"yeto.tasks.{options.task}.check").check(options)
+    report: dict[str, Any] = import_module(options.kind.check).check(options)
     if options.trains_vocabulary:  # Otherwise the task has refused a tokenizer that is too large.
         check_vocabulary(options, base, token_count(load_tokenizer(base, grows=True)))
     return report

@@ -49,6 +49,7 @@ class Memory:
         train = self.train = mem.TrainShape()
         train.full = options.tuning == "full"
         train.nf4 = options.base_quantization == "nf4"
+        train.scoring_passes = options.kind.scoring_passes
         train.lora_r = options.lora_r
         train.expert_r = expert_rank(options)
         train.nf4_experts = quantizes_experts(options.recipe_version)

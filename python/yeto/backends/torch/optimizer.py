@@ -19,7 +19,7 @@ from yeto.backends.torch.expert_lora import factor_layouts
 from yeto.backends.torch.memory import MOMENT_BYTES
 from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.muon import is_hidden_matrix, make_muon
-from yeto.backends.torch.task import Loss, MicroBatch
+from yeto.backends.torch.task import Loss, MicroBatch, tally_of
 from yeto.errors import YetoError, install_hint
 from yeto.learner.batches import Work
 from yeto.learner.heartbeat import report_progress
@@ -209,6 +209,8 @@ class Optimizer:
     def accumulate(self, batches: Iterable[MicroBatch]) -> None:
         """Forward and backward of this rank's micro-batches. May be begun again."""
         self._gradients.clear()
+        if tally := tally_of(self._loss):
+            tally.sums.clear()
         self._loss.scale_gradients(self.scale.value)
         for batch in batches:
             if batch.targets == 0 and self._adapted.shards is None:

@@ -16,6 +16,7 @@ from yeto.learner.base import BaseFolder
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
+from yeto.learner.tally import Tally
 from yeto.learner.trainer import Data
 
 
@@ -41,11 +42,17 @@ class MicroBatch(Protocol):
 
 
 class Loss(Protocol):
+    """To report named metrics, it has a `Tally` named `tally`, and adds to it in each call."""
+
     def __call__(self, batch: Any) -> torch.Tensor:
         """A float32 scalar: the weighted sum, not the mean, of the loss over a micro-batch."""
 
     def scale_gradients(self, factor: float) -> None:
         """Multiplies later gradients, but not the loss, by the fp16 loss scale."""
+
+
+def tally_of(loss: Loss) -> Tally | None:
+    return getattr(loss, "tally", None)
 
 
 class TaskBase(ABC):

@@ -19,13 +19,14 @@ from yeto.backends.torch.model import TrainableModel
 from yeto.backends.torch.offload import restore
 from yeto.backends.torch.optimizer import Optimizer, tensor_roles
 from yeto.backends.torch.shard import gather_rows
-from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task
+from yeto.backends.torch.task import Loss, MicroBatch, Task, TaskBase, find_task, tally_of
 from yeto.learner.base import BaseFolder
 from yeto.learner.batches import Step
 from yeto.learner.log import log
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
+from yeto.learner.tally import Tally
 from yeto.learner.trainer import StepResult, TensorRole, Trainer, TrainerBase, TrainerState
 
 T = TypeVar("T", bound=TaskBase)
@@ -188,7 +189,11 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
 
     def step(self, batch: Step, lr: float) -> StepResult:
         result, computed = self._passes.step(self._optimizer, batch, self._ranks, lr)
-        return replace(result, computed=computed)
+        parts = self._ranks.gather(self.take_tally()) if tally_of(self._task.loss) else []
+        return replace(result, computed=computed, tally=Tally().merge(parts))
+
+    def take_tally(self) -> Tally:
+        return (tally_of(self._task.loss) or Tally()).take()
 
     def accumulate(self, batch: Step) -> StepResult:
         return self.step(batch, 0.0)  # The optimizer is a `GradientSum`.

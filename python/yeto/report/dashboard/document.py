@@ -30,8 +30,9 @@ def run_document(overview: Json | None, history: History) -> Json:
     flags = known.get("flags", {})
     best = [one.best for one in islands.values() if one.best]
     choose = max if is_rl else min
+    mode = "rl" if is_rl else flags.get("training-mode", "sft")
     return {
-        "kind": "rl" if is_rl else "diffusion" if flags.get("model-kind") == "diffusion" else "sft",
+        "kind": "diffusion" if flags.get("model-kind") == "diffusion" else mode,
         "status": status,
         "active": active,
         "model": flags.get("model", "").rstrip("/").rpartition("/")[2],

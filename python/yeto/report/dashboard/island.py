@@ -4,7 +4,7 @@
 import math
 import re
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 from yeto.report.dashboard.lines import Line, number, required, text
@@ -34,6 +34,7 @@ class Evaluation:
     value: float  # The held-out loss, or the held-out reward of an RL run.
     pass_at_k: float | None = None
     k: float | None = None
+    metrics: dict[str, float] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True)
@@ -113,6 +114,7 @@ class IslandHistory:
     def _take_step(self, line: Line, ts: float) -> None:
         step = required(line["step"])
         values = {key: v for key in _STEP_VALUES if (v := number(line.get(key))) is not None}
+        values |= self._named("metric:", line.get("metrics"))
         if (rl := line.get("rl")) is not None:
             self._take_round(rl, ts, step, values)
         else:
@@ -133,6 +135,16 @@ class IslandHistory:
         self.finished_at = (self.finished_at or ts) if line.get("progress") == 1 else None
         self._step, self._tokens, self._step_ts, self._resumed = step, tokens, ts, False
 
+    def _named(self, prefix: str, values: Line | None) -> dict[str, float]:
+        """The numbers of an object whose keys a task or the user chose. The first names count."""
+        found = {}
+        for name, value in (values or {}).items():
+            if len(self._components) < _COMPONENTS_MAX:
+                self._components.add(name)
+            if name in self._components and number(value) is not None:
+                found[prefix + text(name, 60)] = value
+        return found
+
     def _follows_gap(self, ts: float, step: float) -> bool:
         """After a restart, a pause or lost lines."""
         if self._step_ts is None:
@@ -151,11 +163,7 @@ class IslandHistory:
 
     def _take_round(self, rl: Line, ts: float, step: float, values: dict[str, float]) -> None:
         values |= {key: v for key in _RL_VALUES if (v := number(rl.get(key))) is not None}
-        for name, value in (rl.get("components") or {}).items():
-            if len(self._components) < _COMPONENTS_MAX:
-                self._components.add(name)
-            if name in self._components and number(value) is not None:
-                values[f"component:{text(name, 60)}"] = value
+        values |= self._named("component:", rl.get("components"))
         values["waited_s"] = number(rl.get("wait_s")) or 0
         self.is_rl = True
         if step <= self._step:  # The rounds after the snapshot are no longer part of the policy.
@@ -192,9 +200,8 @@ class IslandHistory:
         if (value := number(line.get("reward" if is_rl else "loss"))) is None:
             return
         when = text(line.get("when"), 10) or ("during" if step else "before")
-        found = Evaluation(
-            ts, step, when, value, number(line.get("pass_at_k")), number(line.get("k"))
-        )
+        passes = number(line.get("pass_at_k")), number(line.get("k"))
+        found = Evaluation(ts, step, when, value, *passes, self._named("", line.get("metrics")))
         _append_thinning(self.evaluations, found, self._points_max)
         sign = -1 if is_rl else 1
         if when != "before" and (not self.best or sign * value < sign * self.best.value):

@@ -264,8 +264,8 @@ Status fill_for_head(const RunPaths& paths, const RunRecord& record, const Machi
   // The launch has reported a failure, and a lost head must be replaced even then.
   const WandbLogin wandb = find_wandb_login(record, false).value_or(WandbLogin{});
   variables.insert(variables.end(), wandb.variables.begin(), wandb.variables.end());
-  std::string extras = "plot,data,object-store";
-  extras += config::is_diffusion(record.flags) ? ",media" : "";  // To export a file for ComfyUI.
+  const std::string_view own = config::kind_of(record.flags).head_extra;
+  std::string extras = strf("plot,data,object-store{}{}", own.empty() ? "" : ",", own);
   extras += record.flags.on("wandb") ? ",wandb" : "";
   std::string sdks;
   for (const std::string& cloud : clouds_of(record)) {

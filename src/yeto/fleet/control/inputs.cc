@@ -267,8 +267,8 @@ std::string extras_for(const FlagValues& flags, const Slot& slot, const IslandSp
                              flags.text("kernel-backend") != "native";
   std::string out = strf("train,data,object-store{}{}{}", device.extras.empty() ? "" : ",",
                          device.extras, may_use_liger ? ",a100-liger" : "");
-  out += config::is_rl(flags) ? ",rl" : "";
-  out += config::is_diffusion(flags) ? ",diffusion" : "";
+  const std::string_view own = config::kind_of(flags).extra;
+  out += own.empty() ? "" : strf(",{}", own);
   // Miles and verl have Megatron-Core in their own environments.
   const std::string framework = flags.text("rl-backend", "native");
   const bool may_be_native = framework == "native" || framework == "auto";

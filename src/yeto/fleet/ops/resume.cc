@@ -8,6 +8,7 @@
 #include <utility>
 
 #include "yeto/artifact/send.h"
+#include "yeto/config/shared_rules.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/stored_checkpoint.h"
 #include "yeto/fleet/control/stored_cuts.h"
@@ -414,7 +415,8 @@ Checked prepare_ended(const RunLook& run, const FlagValues& given, Launch& launc
   YETO_TRY(change_fleet(given, launch, context));
   copy_checkpoints_to_store(record);  // A rented head may have been given a store.
   YETO_TRY(fail_if_any({only_delivery ? std::vector<FlagError>() : refuse_spent_cost(run, record),
-                        rl_conflicts(record.flags)}));  // A new limit may be one of SFT.
+                        config::kind_conflicts(config::kLaunch, record.flags),
+                        rl_conflicts(record.flags)}));
   YETO_TRY(check_no_machines(run, reached, launch, context));
   record.ended_term = reached.state && !only_delivery ? reached.state->term : 0;
   record.resumed += 1;

@@ -73,7 +73,7 @@ void tune_weight_exchange(Launch& launch) {
       flags.on("lockstep") || flags.text("recipe-version") == "1") {
     return;
   }
-  if (flags.text("optimizer") != "sgd") {
+  if (flags.text("optimizer") != "sgd" && config::kind_of(flags).bit == config::kSft) {
     tune_optimizer(launch);
   }
   // Where the links are known, the planner chooses. Copying a whole model so often costs GPU time.

@@ -119,7 +119,7 @@ MemoryEstimate coarse_estimate(const ModelShape& m, const TrainShape& t) {
   MemoryEstimate out;
   out.margin = 0.95 / 0.92;
   out.terms = {{"weights", 2 * m.parameters * factor / (t.sharded ? t.cards : 1)},
-               {"rows", token * t.micro_batch * t.seq_len}};
+               {"rows", token * t.micro_batch * t.sequences * t.seq_len}};
   if (const double values = expert_adapter_values(m, t); values > 0 && !t.full) {
     out.terms.push_back({"adapter", (kValueAndGradient + t.moment_bytes) * values});
   }
@@ -180,7 +180,7 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   if (!m.is_known()) {
     return coarse_estimate(m, t);
   }
-  const double tokens = t.micro_batch * t.seq_len;
+  const double tokens = t.micro_batch * t.sequences * t.seq_len;
   const double layer = layer_bytes(m, t);
   const double width = m.active_ff();
   const double chunk = t.loss_chunk_bytes > 0 ? t.loss_chunk_bytes / (4 * m.vocabulary) : tokens;

@@ -24,15 +24,16 @@ struct TrainShape {
   double seq_len = 2048;
   double micro_batch = 1;
   bool checkpointing = false;
-  bool sharded = false;                  // each card has a share of the model
-  double cards = 1;                      // of the island
-  double value_bytes = 2;                // of what the model computes in
-  double moment_bytes = 8;               // of the optimizer, for each trained value
-  double loss_chunk_bytes = 0;           // f32 logits that exist at once; 0: all of them
-  std::array<double, 2> kappa = {1, 1};  // measured / estimated, without and with checkpointing
-  bool liger = false;                    // It is used where the model has it.
-  double expert_r = 0;                   // The LoRA rank of each routed expert; 0 is none.
-  bool nf4_experts = true;               // `nf4` includes the routed experts.
+  bool sharded = false;                   // each card has a share of the model
+  double cards = 1;                       // of the island
+  double value_bytes = 2;                 // of what the model computes in
+  double moment_bytes = 8;                // of the optimizer, for each trained value
+  double loss_chunk_bytes = 0;            // f32 logits that exist at once; 0: all of them
+  std::array<double, 2> kappa = {1, 1};   // measured / estimated, without and with checkpointing
+  bool liger = false;                     // It is used where the model has it.
+  double expert_r = 0;                    // The LoRA rank of each routed expert; 0 is none.
+  bool nf4_experts = true;                // `nf4` includes the routed experts.
+  int scoring_passes = 0, sequences = 1;  // As in config::JobKind.
 };
 
 struct MemoryTerm {

@@ -40,7 +40,7 @@ double worth_of(double interval_steps, int islands, const Priors& priors) {
 }  // namespace
 
 double flops_per_token(const ModelShape& model, const TrainShape& train) {
-  const double again = train.checkpointing ? 2 : 0;
+  const double again = (train.checkpointing ? 2 : 0) + 2 * train.scoring_passes;
   const double linear = (4 + (train.full ? 2 : 0) + again) * model.active;
   return linear + (6 + again) * model.layers * model.heads * model.head_dim * train.seq_len;
 }

@@ -3,6 +3,7 @@
 // Status, summary.json, dashboard and notifications all use them. Pure functions.
 #pragma once
 
+#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -34,6 +35,9 @@ struct ScoreChange {
   bool is_final = false;  // `latest` is of the weights that training has ended with.
 };
 
+// What a task reports besides its loss.
+using NamedMetrics = std::map<std::string, double>;
+
 // What metrics and journal add to a run's state. An empty value is unknown, or did not happen.
 struct RunFacts {
   std::optional<bool> stepped = {};  // Whether any optimizer step was taken.
@@ -47,6 +51,7 @@ struct RunFacts {
   std::string no_final_sync = {};                         // Why a stop went without it.
   // The training losses of an island's first three step lines, and of its last ten after those.
   std::vector<double> first_losses = {}, last_losses = {};
+  NamedMetrics metrics = {}, heldout_before = {}, heldout_latest = {};  // `metrics`: newest step.
 };
 
 // Whether the speed of a step that was logged `age_s` ago is out of date, if steps have lately been

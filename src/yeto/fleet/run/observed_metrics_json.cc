@@ -56,6 +56,17 @@ Measurement loss_in(const Json& json) {
   return {number_in(json, "loss").value_or(std::numeric_limits<double>::infinity())};
 }
 
+NamedMetrics metrics_in(const Json& line) {
+  NamedMetrics out;
+  const Json& metrics = member(line, "metrics");
+  for (const auto& [name, value] : metrics.items()) {
+    if (metrics.is_object() && value.is_number()) {
+      out[name] = value.get<double>();
+    }
+  }
+  return out;
+}
+
 // Takes the scores before training, and returns the time of the first step line.
 std::optional<double> read_metrics_start(const std::filesystem::path& path, RunFacts& out) {
   std::ifstream in(path);
@@ -66,6 +77,7 @@ std::optional<double> read_metrics_start(const std::filesystem::path& path, RunF
     const std::string event = text_in(json, "when") == "before" ? text_in(json, "event") : "";
     if (event == "eval") {
       out.heldout_loss.before = loss_in(json);
+      out.heldout_before = metrics_in(json);
     } else if (event == "rl_eval") {
       out.heldout_reward.before = reward_in(json);
     } else if (is_step_line(json)) {
@@ -228,6 +240,7 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   if (!newest.step.is_null() && !newest.step.contains("rl")) {
     read_training_losses(paths.metrics(newest_seat), out);
   }
+  out.metrics = metrics_in(newest.step);
   out.stepped = rl_steps ? *rl_steps > 0 : stepped;
   out.training_reward = {reward_in(member(newest.state, "first_rounds")),
                          reward_in(member(newest.state, "last_rounds"))};
@@ -236,6 +249,7 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
     const bool is_rl = text_in(newest.evaluation, "event") == "rl_eval";
     ScoreChange& score = is_rl ? out.heldout_reward : out.heldout_loss;
     score.latest = is_rl ? reward_in(newest.evaluation) : loss_in(newest.evaluation);
+    out.heldout_latest = metrics_in(newest.evaluation);
     score.is_final =
         score.latest && when == "after" && number_in(newest.evaluation, "ts") >= resumed_at;
   }

@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "yeto/base/result.h"
+#include "yeto/config/job_kind.h"
 #include "yeto/fleet/run/run_paths.h"
 
 namespace yeto::fleet {
@@ -17,9 +18,8 @@ struct RunOutline {
   std::vector<std::string> names;  // of the slots, by their option name=; else empty texts
   int external_seats = 0;
   std::set<int> rollout_islands;
-  bool is_rl = false;
   int teacher_island = -1;
-  bool is_diffusion = false;
+  config::JobKind kind = config::job_kinds().front();
 };
 
 // kNotFound, kIo, kDamaged. None of it changes when a run is resumed.

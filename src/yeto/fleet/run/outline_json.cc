@@ -76,8 +76,8 @@ Result<RunOutline> read_outline(const RunPaths& paths) {
     const auto seats =
         parse_json<nlohmann::json>(stored_flag(members["flags"], "external-learners", "0"));
     out.external_seats = static_cast<int>(std::clamp<double>(seats.get<double>(), 0, kSlotsMax));
-    out.is_rl = stored_flag(members["flags"], "training-mode", "sft") == "rl";
-    out.is_diffusion = stored_flag(members["flags"], "model-kind", "causal-lm") == "diffusion";
+    out.kind = config::kind_of(stored_flag(members["flags"], "training-mode", ""),
+                               stored_flag(members["flags"], "model-kind", ""));
   } catch (const nlohmann::json::exception& problem) {
     return fail(ErrorCode::kDamaged, problem.what(), paths.run_json().string(),
                 "the file is corrupt or truncated; restore it from a backup");

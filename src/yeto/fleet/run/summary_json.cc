@@ -17,7 +17,7 @@ using Json = nlohmann::ordered_json;
 struct Figures {
   std::optional<double> first_ts, last_ts;  // of training steps, wall seconds
   std::map<std::string, Json> eval;         // "before", "after" → loss
-  std::map<std::string, Json> sample;
+  std::map<std::string, Json> sample, metrics;
   Json prompt;
   std::optional<double> best;  // The lowest validation loss after the start.
   std::int64_t commits = 0;
@@ -57,6 +57,7 @@ void take_metric(const Json& json, Figures& out) {
   const std::string when = json.value("when", "");
   if (event == "eval" && json.contains("loss")) {
     out.eval[when] = json["loss"];
+    out.metrics[when] = member(json, "metrics");
     if (const auto loss = json["loss"].get<double>(); when != "before") {
       out.best = std::min(out.best.value_or(loss), loss);
     }
@@ -174,6 +175,11 @@ std::string summary_json(const RunPaths& paths, const RunRecord& record, const C
               {"prompt", figures.prompt},
               {"sample_before", figures.sample["before"]},
               {"sample_after", figures.sample["after"]}};
+  for (const std::string when : {"before", "after"}) {
+    if (figures.metrics[when].is_object()) {
+      out["heldout_metrics_" + when] = figures.metrics[when];
+    }
+  }
   if (record.flags.text("training-mode") == "rl") {
     out["rounds"] = most_rounds;
     out["trainers"] = trainers;

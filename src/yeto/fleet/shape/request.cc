@@ -256,10 +256,10 @@ PlanRequest plan_request(const FlagValues& flags, std::vector<FlagError>& errors
   job.freedom.shard =
       flags.text("shard") == "auto" && !flags.on("eval-worker") && !config::is_diffusion(flags);
   job.freedom.checkpointing = flags.text("gradient-checkpointing") == "auto";
-  // `auto` is planned at its largest, which a large data set gets.
-  const double most_passes = config::is_diffusion(flags) ? 1 : 4;
-  const double passes =
-      flags.text("grad-accum") == "auto" ? most_passes : flags.number("grad-accum");
+  const config::JobKind& kind = config::kind_of(flags);
+  job.train.scoring_passes = kind.scoring_passes;
+  job.train.sequences = kind.sequences;
+  const double passes = number_of(flags.text("grad-accum")).value_or(kind.grad_accum);
   job.freedom.rows = any_batch ? static_cast<int>(passes) : 0;
   job.dtype = flags.text("dtype");
   job.rows = passes * job.train.micro_batch;

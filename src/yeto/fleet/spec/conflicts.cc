@@ -130,8 +130,8 @@ std::vector<FlagError> launch_conflicts(const FlagValues& values, std::size_t is
     }
   }
   std::ranges::move(config::broken_rules("flags", values), std::back_inserter(out));
+  std::ranges::move(config::kind_conflicts(config::kShape, values), std::back_inserter(out));
   std::ranges::move(rl_conflicts(values), std::back_inserter(out));
-  std::ranges::move(config::model_kind_conflicts(values), std::back_inserter(out));
   std::ranges::move(config::merge_conflicts(values), std::back_inserter(out));
   return out;
 }

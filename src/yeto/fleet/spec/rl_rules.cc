@@ -13,28 +13,7 @@
 namespace yeto::fleet {
 namespace {
 
-struct SftOnly {
-  std::string_view flags;  // Separated by spaces.
-  const char* hint;
-};
-constexpr SftOnly kSftOnly[] = {
-    {"tokens local-steps", "use --total-steps, which counts training rounds, or --epochs"},
-    {"grad-accum batch-tokens",
-     "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
-    {"flops", "use --budget, which compares fleets by their rounds per hour"},
-    {"eval-every", "use --rl-eval-every ROUNDS"},
-    {"data-format", "name the column of the prompts with --data-columns prompt=COLUMN"},
-    {"train-on train-reasoning train-tool-calls reasoning assistant-mask-mode keep-empty",
-     "remove it: RL trains on all generated tokens"},
-    {"global-batch-size", "set the batch with --rollout-batch-size and --rl-mini-batches"},
-    {"freeze-stop-tokens", "remove it: RL trains these rows only if its starting adapter did"},
-    {"sample-prompt", "remove it; yeto rl samples shows responses"},
-    {"early-stop eval-worker log-every loader-threads pack-lookahead epoch-rows "
-     "stream-workers cache-store cache-max",
-     "remove it"},
-};
-// The flags of the group "sync" that change no result, and those that no RL run has.
-constexpr std::string_view kSyncFlagsOfSft[] = {"lockstep", "roster", "data-sharding", "exchange"};
+// The flags of the group "sync" that change no result.
 constexpr std::string_view kSyncFlagsOfRl[] = {"fragments", "streams",       "max-alone",
                                                "lease-ms",  "round-timeout", "max-buffer",
                                                "http",      "final-timeout"};
@@ -85,8 +64,6 @@ class RlRules {
       check_teacher_island();
       check_devices();
       check_store();
-    } else {
-      check_sft();
     }
     return std::move(out_);
   }
@@ -101,25 +78,7 @@ class RlRules {
     }
   }
 
-  void check_sft() {
-    for (const config::FlagSpec& spec : config::flag_table()) {
-      if (config::is_rl_flag(spec) && spec.name != "training-mode" && values_.given(spec.name)) {
-        refuse(spec.name, strf("--{} needs --training-mode rl", values_.typed_name(spec.name)),
-               "the default is supervised fine-tuning", "add --training-mode rl");
-        return;
-      }
-    }
-  }
-
   void check_flags() {
-    for (const auto& [flags, hint] : kSftOnly) {
-      for (const std::string& flag : split(flags, ' ')) {
-        if (values_.given(flag)) {
-          refuse(flag, strf("--{} does not apply to RL", values_.typed_name(flag)),
-                 "it is a flag of supervised fine-tuning", hint);
-        }
-      }
-    }
     for (const char* flag :
          {"reward-function", "rl-env", "rollout-url", "teacher-url", "rl-store"}) {
       for (const std::string& value : values_.list(flag)) {
@@ -184,15 +143,12 @@ class RlRules {
     const bool strict = trainers > 1 && values_.text("rl-sync-mode") == "strict";
     for (const config::FlagSpec& spec : config::flag_table()) {
       if (spec.section != "sync" || (spec.verbs & config::kLaunch) == 0 ||
-          !values_.given(spec.name)) {
+          (spec.kinds & config::kRl) == 0 || !values_.given(spec.name)) {
         continue;
       }
       const std::string what = strf("--{} does not apply to RL", values_.typed_name(spec.name));
       const bool harmless = std::ranges::count(kSyncFlagsOfRl, spec.name) > 0;
-      if (std::ranges::count(kSyncFlagsOfSft, spec.name) > 0) {
-        refuse(spec.name, what, "--rl-sync-mode says how trainer islands work together",
-               "remove it; for lockstep, use --rl-sync-mode strict");
-      } else if (trainers == 1 && !harmless) {
+      if (trainers == 1 && !harmless) {
         refuse(spec.name, what + " with one trainer island", "there are no updates to merge",
                "remove it");
       } else if (strict && (!harmless || spec.name == "fragments")) {

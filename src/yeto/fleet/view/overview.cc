@@ -68,7 +68,7 @@ std::string overview_json(const RunPaths& paths) {
   // A run stops so much below --max-cost, to pay for saving its result.
   out["reserved_usd"] = usd_of(status.usd_h.value_or(0), RentConfig{}.reserve);
   out["flags"] = OrderedJson::object();
-  for (const char* name : {"model", "model-kind", "max-cost", "rl-store"}) {
+  for (const char* name : {"model", "model-kind", "training-mode", "max-cost", "rl-store"}) {
     if (look.record && look.record->flags.has(name)) {
       out["flags"][name] = look.record->flags.text(name);
     }

@@ -101,8 +101,12 @@ void fill_from_record(const RunPaths& paths, RunStatus& out) {
                               : seat == run->teacher_island       ? "teacher"
                                                                   : "trainer";
   }
-  out.is_diffusion = run->is_diffusion;
-  if (run->is_rl) {
+  out.counts_images = run->kind.unit == "images";
+  for (const std::string& name : split(run->kind.headline, ' ')) {
+    out.headline.try_emplace(name);
+  }
+  out.headline.erase("loss");
+  if (run->kind.unit == "rounds") {
     out.rl = read_rl_status(paths, out.over || out.dead,
                             static_cast<int>(run->names.size() - run->rollout_islands.size()) +
                                 run->external_seats - (run->teacher_island < 0 ? 0 : 1));
@@ -295,6 +299,33 @@ OrderedJson value_json(const std::optional<Measurement>& score) {
   return score ? OrderedJson(score->value) : OrderedJson();
 }
 
+std::optional<double> metric(const NamedMetrics& metrics, const std::string& name) {
+  return metrics.contains(name) ? std::optional(metrics.at(name)) : std::nullopt;
+}
+
+// A line for the held-out loss and for each held-out metric, and one for the metrics of training.
+std::string metrics_text(const RunFacts& facts) {
+  const ScoreChange& loss = facts.heldout_loss;
+  const auto line = [&](std::string_view name, std::optional<double> before,
+                        std::optional<double> latest) {
+    std::string scores = before ? strf(", {:.4f} before training", *before) : "";
+    if (latest) {
+      scores +=
+          strf(", {:.4f} {}", *latest, loss.is_final ? "after training" : "at the last evaluation");
+    }
+    return scores.empty() ? "" : strf("  held-out {}{}\n", name, scores.substr(1));
+  };
+  const auto value = [](const auto& one) { return one ? std::optional(one->value) : std::nullopt; };
+  std::string out = line("loss", value(loss.before), value(loss.latest)), training;
+  for (const auto& [name, _] : loss.latest ? facts.heldout_latest : facts.heldout_before) {
+    out += line(name, metric(facts.heldout_before, name), metric(facts.heldout_latest, name));
+  }
+  for (const auto& [name, newest] : facts.metrics) {
+    training += strf(", {} {:.4f}", name, newest);
+  }
+  return training.empty() ? out : strf("{}  training{}\n", out, training.substr(1));
+}
+
 std::string best_version_text(const RunStatus& run) {
   std::string found;
   if (run.rl) {
@@ -378,7 +409,15 @@ OrderedJson run_json(const RunStatus& run) {
                      {"last_step_age_s", or_null(run.last_step_age_s)},
                      {"heldout_loss_before", value_json(run.facts.heldout_loss.before)},
                      {"heldout_loss_latest", value_json(run.facts.heldout_loss.latest)}};
-  if (run.is_diffusion) {
+  if (const RunFacts& facts = run.facts; !facts.metrics.empty() || !facts.heldout_before.empty()) {
+    out["metrics"] = facts.metrics;
+    out["heldout_metrics_before"] = facts.heldout_before;
+    out["heldout_metrics_latest"] = facts.heldout_latest;
+    for (const auto& [name, value] : run.headline) {
+      out["headline"][name] = or_null(value);
+    }
+  }
+  if (run.counts_images) {
     out["images_per_s"] = or_null(run.images_per_s);
   }
   if (const std::optional<GradientSteps>& it = run.gradients) {
@@ -428,6 +467,12 @@ RunStatus status_of(const RunLook& look) {
   } else if (out.phase == "TRAINING" && std::ranges::any_of(out.problems, &RunProblem::degrades)) {
     out.phase = run_phase_name(RunPhase::kDegraded);
   }
+  for (auto& [name, value] : out.headline) {
+    const NamedMetrics& shown = out.facts.heldout_loss.before || out.facts.heldout_loss.latest
+                                    ? out.facts.heldout_latest
+                                    : out.facts.metrics;
+    value = out.rl ? out.rl->reward : metric(shown, name);
+  }
   if (out.rl) {
     out.global_step = out.rl->round;
     out.total_steps = out.rl->rounds;
@@ -447,13 +492,7 @@ std::string result_text(const RunStatus& run) {
     out += strf("  last step logged {} ago\n", human_seconds(*run.last_step_age_s));
   }
   out += run.gradients ? gradients_text(*run.gradients) : "";
-  const ScoreChange& loss = run.facts.heldout_loss;
-  std::string scores = loss.before ? strf(", {:.4f} before training", loss.before->value) : "";
-  if (loss.latest) {
-    scores += strf(", {:.4f} {}", loss.latest->value,
-                   loss.is_final ? "after training" : "at the last evaluation");
-  }
-  out += scores.empty() ? "" : strf("  held-out loss{}\n", scores.substr(1));
+  out += metrics_text(run.facts);
   out += run.exit ? strf("  exit {}\n", *run.exit) : "";
   if (!run.error.empty() && run.exit != kExitLimit) {  // The problem ended_early names the limit.
     out += strf("  error: {}\n", run.error);

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <set>
 #include <string>
@@ -39,7 +40,9 @@ struct RunStatus {
   std::optional<int> exit;
   std::optional<std::int64_t> global_step, total_steps;
   std::optional<double> loss, tokens_per_s, usd_h, spent_usd;
-  bool is_diffusion = false;
+  bool counts_images = false;
+  // The headline metrics of the kind of job, except the loss; held-out ones where it has any.
+  std::map<std::string, std::optional<double>> headline;
   std::optional<double> images_per_s;
   std::optional<double> progress, eta_s;  // From 0 to 1, and the seconds of training left.
   std::optional<double> last_step_age_s;  // Of the newest logged step, until the run is over.

@@ -172,7 +172,8 @@ function heldOutLines(view, key = "value") {
   return [view.run, view.other].filter(Boolean).flatMap((run, index) => {
     const place = (one) =>
       one.when === "before" && view.axis.name === "tokens" ? 0 : view.axis.at(run, one.ts, one.step);
-    const points = run.evaluations.filter((one) => one[key] != null).map((one) => ({ x: place(one), y: one[key] }));
+    const value = (one) => (key.startsWith("metric:") ? one.metrics[key.slice(7)] : one[key]);
+    const points = run.evaluations.map((one) => ({ x: place(one), y: value(one) })).filter(({ y }) => y != null);
     return !points.length || run.kind !== view.run.kind ? [] : {
       label: view.other ? `${runLabel(view, run)}, held-out` : "Held-out",
       color: view.other ? color(index) : "--ink",

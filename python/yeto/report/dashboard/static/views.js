@@ -39,14 +39,36 @@ function progressTile({ status, active, kind, start, end }) {
     "Progress",
     [field("progress", percent(status.progress)), h("small", time)],
     meter(status.progress),
-    h("p", "Round ", step, status.tokens_per_s != null && kind === "sft" &&
+    h("p", "Round ", step, status.tokens_per_s != null && kind !== "rl" && !("images_per_s" in status) &&
       [" · ", field("tokens_per_s", whole(status.tokens_per_s)), " tokens/s"],
       status.images_per_s != null && [" · ", field("images_per_s", status.images_per_s.toFixed(2)), " images/s"]),
     status.last_step_age_s != null && h("p", `Last step ${duration(status.last_step_age_s)} ago`),
   );
 }
 
+// The named metrics that this kind of job is judged by.
+function headlineTile({ status, evaluations }) {
+  const [[name, value], ...rest] = Object.entries(status.headline);
+  const before = (key) => status.heldout_metrics_before[key] != null && `from ${fixed(status.heldout_metrics_before[key], 3)}`;
+  return tile(
+    `${evaluations.length ? "Held-out" : "Training"} ${name}`,
+    [field(`headline.${name}`, fixed(value, 3)), h("small", before(name))],
+    rest.map(([key, one]) => h("p", `${metricTitle(key)} `, field(`headline.${key}`, fixed(one, 3)), " ", before(key))),
+    h("p", "Training loss ", field("loss", fixed(status.loss, 4))),
+  );
+}
+
+const metricTitle = (name) => name.replaceAll("_", " ").replace(/^./, (letter) => letter.toUpperCase());
+
+function metricCharts(view) {
+  const trained = view.run.islands.flatMap((one) => Object.keys(one.series.values)).filter((key) => key.startsWith("metric:"));
+  const heldOut = Object.keys(view.run.evaluations.at(-1)?.metrics ?? {}).map((name) => `metric:${name}`);
+  return [...new Set([...heldOut, ...trained])].map((key) =>
+    chartCard(metricTitle(key.slice(7)), [...linesOf(view, key, { smoothed: true }), ...heldOutLines(view, key)], view.axis));
+}
+
 function learningTile(run) {
+  if (run.status?.headline) return headlineTile(run);
   const isRl = run.kind === "rl";
   const [first, last] = [run.evaluations[0], run.evaluations.at(-1)];
   const lines = [];
@@ -134,6 +156,7 @@ function overviewTab(view) {
     grid ? h("div.split", mainChart(view), card("Latest samples", null, sampleFigure(view, grid))) : mainChart(view),
     timeline,
     h("div.grid",
+      metricCharts(view),
       quantity(view, "Tokens per second", "tok_s", { sum: view.axis.name !== "steps", smoothed: true }),
       quantity(view, "Gradient norm", "grad_norm"),
       quantity(view, "Learning rate", "lr")),

@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `python -m yeto.learner` runs on a trainer island."""
+
+import os
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from yeto.learner.options import Options, parse
+from yeto.learner.ranks import SUPERVISOR
+
+
+def prepare(options: Options, arguments: Sequence[str]) -> Callable[[], int]:
+    """As `yeto.learner.island.prepare`. It may move to the framework's interpreter first."""
+    if options.rl_elastic and SUPERVISOR not in os.environ:
+        from yeto.rl.elastic.supervisor import supervise
+
+        return partial(supervise, options, arguments)
+    from yeto.learner.checkpointer import saved_recipe_version
+    from yeto.rl.startup import enter_environment
+
+    saved = saved_recipe_version(options)
+    if saved != options.recipe_version and "recipe_version" not in options.recipe:
+        arguments = [*arguments, f"--recipe-version={saved}"]  # It decides defaults.
+        options = parse(arguments)
+    enter_environment(options, arguments)
+    from yeto.rl import island
+
+    island.import_libraries(options)
+    return partial(island.run_island, options, arguments)

@@ -1,0 +1,39 @@
+// SPDX-License-Identifier: Apache-2.0
+#include "yeto/config/job_kind.h"
+
+#include <algorithm>
+
+namespace yeto::config {
+
+std::span<const JobKind> job_kinds() {
+  // clang-format off
+  static constexpr JobKind kKinds[] = {
+      {.bit = kSft, .name = "sft", .title = "SFT", .check = "yeto.tasks.causal_lm.check",
+       .objective = "cross_entropy", .lora_lr = 3e-4, .full_lr = 1e-5},
+      {.bit = kDiffusion, .name = "diffusion", .title = "diffusion models", .flag = "model-kind",
+       .task = "diffusion", .check = "yeto.tasks.diffusion.check", .extra = "diffusion",
+       .head_extra = "media", .unit = "images", .lora_lr = 1e-4, .full_lr = 1e-5, .grad_accum = 1},
+      {.bit = kDpo, .name = "dpo", .title = "DPO", .task = "preference",
+       .check = "yeto.tasks.preference.check", .headline = "accuracy margin", .scoring_passes = 1,
+       .sequences = 2},
+      // Policy and reference also score each prompt with another row's answer.
+      {.bit = kKto, .name = "kto", .title = "KTO", .task = "preference",
+       .check = "yeto.tasks.preference.check", .headline = "accuracy margin", .scoring_passes = 3},
+      {.bit = kRl, .name = "rl", .title = "RL", .program = "yeto.rl.program",
+       .check = "yeto.rl.check", .extra = "rl", .unit = "rounds", .headline = "reward",
+       .objective = "policy_gradient"}};
+  // clang-format on
+  return kKinds;
+}
+
+const JobKind& kind_of(std::string_view training_mode, std::string_view model_kind) {
+  const std::span<const JobKind> kinds = job_kinds();
+  for (const std::string_view name : {model_kind, training_mode}) {
+    if (const auto found = std::ranges::find(kinds, name, &JobKind::name); found != kinds.end()) {
+      return *found;
+    }
+  }
+  return kinds.front();
+}
+
+}  // namespace yeto::config
