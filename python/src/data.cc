@@ -129,6 +129,12 @@ void bind_cache(nb::module_& module) {
       .def_prop_ro("meta", [](const PyCache& self) { return std::string(self.cache->meta()); })
       .def("row", &cache_row, nb::arg("index"))
       .def(
+          "is_rejected",
+          [](const PyCache& self, std::uint64_t index) {
+            return (self.row(index).flags & data::kRejectedRow) != 0;
+          },
+          nb::arg("index"))
+      .def(
           "place",
           [](const PyCache& self, std::uint64_t index) {
             return self.cache->place(self.row(index));
@@ -152,7 +158,7 @@ class PyBin {
       ids_.resize(bin_.tokens);
       weights_.resize(bin_.tokens);
       positions_.resize(bin_.tokens);
-      ends_.resize(bin_.pieces.size() + 1);
+      ends_.resize(bin_.pieces.size() * samples_->sequences_per_sample() + 1);
       materialise(*samples_, bin_, {ids_, weights_, positions_, ends_});
     });
   }
@@ -160,14 +166,18 @@ class PyBin {
   std::vector<std::uint32_t> rows() const {
     std::vector<std::uint32_t> out;
     for (const data::Piece& piece : bin_.pieces) {
-      out.push_back(samples_->all()[piece.sample].row);
+      for (const data::Sample& sample : samples_->sequences(piece.sample)) {
+        out.push_back(sample.row);
+      }
     }
     return out;
   }
   std::uint32_t longest() const {
     std::uint32_t out = 0;
     for (const data::Piece& piece : bin_.pieces) {
-      out = std::max(out, samples_->all()[piece.sample].tokens);
+      for (const data::Sample& sample : samples_->sequences(piece.sample)) {
+        out = std::max(out, sample.tokens);
+      }
     }
     return out;
   }

@@ -88,6 +88,8 @@ class TokenCache:
         """JSON."""
     def row(self, index: int) -> tuple[NDArray[np.int32], list[tuple[int, int, float]]]:
         """Its ids, and the spans (begin, end, weight) that are trained."""
+    def is_rejected(self, index: int) -> bool:
+        """Whether it is the worse answer of a pair, or is labelled bad."""
     def place(self, index: int) -> str:
         """FILE:ROW."""
 
@@ -96,7 +98,7 @@ class Bin:
 
     @property
     def rows(self) -> list[int]:
-        """Rows of the cache, in the order of the sequence."""
+        """Rows of the cache, in the order of the sequence. A pair has two, the chosen first."""
     @property
     def positions(self) -> list[tuple[int, int]]:
         """Of each sample: its epoch, and its position in that epoch's order over all islands."""
@@ -175,7 +177,8 @@ class Plan:
 
         {"rows", "tokens", "targets", "p50", "p90", "p99", "longest", "above": rows over the limit,
         "samples", "sample_tokens", "sample_targets": what is left, "lost": {rule: (rows, [the first
-        20 as FILE:ROW])}} with the rules too-long, answer-too-long, prompt-too-long, no-target.
+        20 as FILE:ROW])}} with the rules too-long, answer-too-long, prompt-too-long, no-target
+        and equal-answers.
         """
     def survey(self, epoch: int = 0) -> dict[str, Any]:
         """What one whole epoch gives if a single island trains it.

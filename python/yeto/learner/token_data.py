@@ -129,7 +129,7 @@ class TokenData:
             if count < whole.rows:
                 rows = plan(options, dataset, packing, validation=True, source=source)
             bins: list[Any] = []
-            while sum(len(one.rows) for one in bins) < most and (more := rows.next(1)):
+            while sum(len(one.positions) for one in bins) < most and (more := rows.next(1)):
                 bins += more
             size = 1 if packing else 4
             batches = [Step(bins[begin : begin + size]) for begin in range(0, len(bins), size)]

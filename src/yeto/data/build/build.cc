@@ -52,7 +52,8 @@ class Builder {
         settings_(settings),
         hooks_(hooks),
         folder_(settings.cache_dir),
-        held_out_(recipe.val_rows) {}
+        has_pairs_(recipe.rows.preference == Preference::kPairs),
+        held_out_(recipe.val_rows * (has_pairs_ ? 2 : 1)) {}
 
   Result<BuiltCache> run() {
     EncodeOptions options;
@@ -176,11 +177,12 @@ class Builder {
 
   Status add(const TokenRow& row) {
     bool trained = false;
-    for (const WorkerSample& sample : row.encoded.samples) {
+    for (std::size_t i = 0; i < row.encoded.samples.size(); ++i) {
+      const WorkerSample& sample = row.encoded.samples[i];
       const std::vector<Span> spans = joined(sample.spans);
       if (has_target(spans)) {
         trained = true;
-        YETO_TRY(add_sample(row.row, sample, spans));
+        YETO_TRY(add_sample(row.row, sample, spans, row.side(i).label));
       }
     }
     if (!trained && !row.encoded.dropped) {
@@ -197,7 +199,7 @@ class Builder {
   }
 
   Status add_sample(const NormalRow& row, const WorkerSample& sample,
-                    const std::vector<Span>& spans) {
+                    const std::vector<Span>& spans, Label label) {
     const std::uint64_t key = held_out_key(row.digest, recipe_.val_seed);
     CacheRow out;
     out.ids = sample.ids;
@@ -205,6 +207,8 @@ class Builder {
     out.source = row.place.source;
     out.source_row = {row.place.file, row.place.number};
     out.completion = row.kind == RowKind::kCompletion;
+    out.preference = (label == Label::kNone ? 0 : kPreferenceRow) |
+                     (label == Label::kRejected ? kRejectedRow : 0) | (has_pairs_ ? kPairRow : 0);
     out.validation = rows_->sources()[row.place.source].word.held_out ||
                      held_out_by_fraction(key, recipe_.val_fraction);
     const std::uint64_t number = writer_->counts().rows;
@@ -249,7 +253,7 @@ class Builder {
     if (!out.empty()) {
       log(LogLevel::kWarn, kWho,
           "{} rows of --data are also in --val-data; they are used for validation only",
-          out.size());
+          out.size() / (has_pairs_ ? 2 : 1));
     }
     return out;
   }
@@ -278,6 +282,7 @@ class Builder {
   const BuildSettings& settings_;
   const BuildHooks& hooks_;
   const CacheFolder folder_;
+  const bool has_pairs_;
   std::unique_ptr<EncodedRows> rows_;
   Sha256 key_{};
   std::optional<CacheStore> store_;

@@ -21,7 +21,7 @@ constexpr std::string_view kFlags[] = {
     "train-on",       "reasoning",     "train-reasoning", "train-tool-calls",
     "stream-workers", "cache-dir",     "cache-max",       "strict",
     "max-dropped",    "cache-store",   "recipe-version",  "allow-special-tokens",
-    "data-columns"};
+    "data-columns",   "training-mode"};
 
 constexpr std::size_t kWorkersMax = 32;
 
@@ -134,6 +134,26 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
   return Unit{};
 }
 
+Status read_preference(const Reader& flags, BuildRecipe& recipe) {
+  const std::string mode = flags.text("training-mode");
+  if (mode != "dpo" && mode != "kto") {
+    return Unit{};
+  }
+  for (const auto& [name, value] :
+       {std::pair{"train-on", "all"}, {"reasoning", "expand"}, {"recipe-version", "1"}}) {
+    if (flags.text(name) == value) {
+      return fail(ErrorCode::kConflict,
+                  strf("--{} {} cannot be used with --training-mode {}", name, value, mode), "",
+                  strf("remove --{}", name));
+    }
+  }
+  recipe.rows.preference = mode == "dpo" ? Preference::kPairs : Preference::kLabels;
+  // A label is about the last answer. Where a row has a prompt, its messages say what is scored.
+  recipe.rows.train_on = TrainOn::kLast;
+  recipe.train_on = "last";
+  return Unit{};
+}
+
 Status read_split(Reader& flags, BuildRecipe& recipe) {
   recipe.val_fraction = flags.number("val-fraction", 0, 1);
   recipe.val_rows = flags.count("val-rows", 0);
@@ -168,6 +188,7 @@ Result<BuildRecipe> recipe_of(const FlagTexts& texts) {
   out.train_reasoning = flags.choice("train-reasoning", {"yes", "no"}) == "yes";
   out.train_tool_calls = flags.choice("train-tool-calls", {"yes", "no"}) == "yes";
   out.allow_special_tokens = flags.on("allow-special-tokens");
+  YETO_TRY(read_preference(flags, out));
   out.rows.cache = flags.text("cache-dir", CacheFolder::default_dir().string()) + "/downloads";
   YETO_TRY(flags.status());
   return out;

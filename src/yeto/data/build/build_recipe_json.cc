@@ -97,6 +97,9 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
         (formats[i] == RowFormat::kAlpaca || formats[i] == RowFormat::kPromptCompletion)) {
       list.back()["recipe_version"] = 3;
     }
+    if (recipe.rows.preference != Preference::kNone) {
+      list.back()["preference"] = recipe.rows.preference == Preference::kPairs ? "pairs" : "labels";
+    }
     for (const ColumnMapping& mapping : recipe.rows.columns) {
       list.back()["columns"].push_back(mapping.field + "=" + mapping.column);
     }

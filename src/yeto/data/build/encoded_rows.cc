@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 #include "yeto/data/build/encoded_rows.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "yeto/base/format.h"
@@ -39,6 +40,35 @@ EncodedRow encoded(NormalRow& row, std::optional<std::uint32_t> begin_id) {
     begin = end;
   }
   return out;
+}
+
+// Adds the rejected side of a pair to the chosen one. If either is dropped, both are.
+void add_rejected(EncodedRow& pair, EncodedRow rejected, RowKind kind) {
+  for (RuleNote& note : rejected.notes) {
+    if (std::ranges::find(pair.notes, note.rule, &RuleNote::rule) == pair.notes.end()) {
+      pair.notes.push_back(std::move(note));
+    }
+  }
+  pair.killed_worker |= rejected.killed_worker;
+  pair.differing_turns += rejected.differing_turns;
+  const auto is_scored = [](const EncodedRow& side) {
+    return side.samples.size() == 1 && !side.samples.front().spans.empty();
+  };
+  if (!is_scored(pair) || !is_scored(rejected)) {
+    pair.dropped = pair.dropped ? pair.dropped : rejected.dropped;
+    pair.samples.clear();
+  } else if (pair.samples.front().ids == rejected.samples.front().ids) {
+    pair.dropped = RuleNote{std::string(rule_name(Rule::kEqualAnswers)),
+                            "the chosen and the rejected answer have the same tokens"};
+    pair.samples.clear();
+  } else {
+    pair.samples.push_back(std::move(rejected.samples.front()));
+    if (kind == RowKind::kCompletion) {  // The prompt's end may join a token of only one answer.
+      std::uint32_t& a = pair.samples[0].spans.front().begin;
+      std::uint32_t& b = pair.samples[1].spans.front().begin;
+      a = b = std::min(a, b);
+    }
+  }
 }
 
 }  // namespace
@@ -124,7 +154,8 @@ Status EncodedRows::read_batches() {
     if (repeats_->drops(**row, sources_[(*row)->place.source].word.held_out)) {
       continue;
     }
-    const std::size_t size = (*row)->json.size();
+    const std::size_t size =
+        (*row)->json.size() + ((*row)->partner.empty() ? 0 : (*row)->partner.front().json.size());
     if (!batch.rows.empty() && bytes + size > kBatchBytes && !hand_over()) {
       return Unit{};
     }
@@ -174,6 +205,9 @@ void EncodedRows::fill_pool() {
       if (row.kind != RowKind::kTokens) {
         texts.push_back(std::exchange(row.json, {}));
       }
+      for (NormalRow& rejected : row.partner) {
+        texts.push_back(std::exchange(rejected.json, {}));
+      }
     }
     pool_.submit(std::move(texts));
     at_work_.push_back(std::move(*batch));
@@ -192,6 +226,9 @@ Status EncodedRows::take_batch() {
   for (NormalRow& row : batch.rows) {
     EncodedRow tokens = row.kind == RowKind::kTokens ? encoded(row, greeting_.begin_id)
                                                      : std::move((*done)[next++]);
+    if (!row.partner.empty()) {
+      add_rejected(tokens, std::move((*done)[next++]), row.kind);
+    }
     ready_.push_back({std::move(row), std::move(tokens)});
   }
   return Unit{};

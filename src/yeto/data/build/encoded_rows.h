@@ -27,6 +27,11 @@ namespace yeto::data {
 struct TokenRow {
   NormalRow row;       // without `json`, which went to a worker
   EncodedRow encoded;  // dropped rows are given out too
+
+  // The row that this sample is of: the second one of a pair is its rejected side.
+  const NormalRow& side(std::size_t sample) const {
+    return sample > 0 && !row.partner.empty() ? row.partner.front() : row;
+  }
 };
 
 struct EncodeOptions {

@@ -40,7 +40,7 @@ struct WorkerSample {
 struct EncodedRow {
   std::vector<RuleNote> notes;
   std::optional<RuleNote> dropped;
-  std::vector<WorkerSample> samples;  // more than one only with --reasoning expand
+  std::vector<WorkerSample> samples;  // more than one for a pair, or with --reasoning expand
   std::uint32_t differing_turns = 0;  // ids differ from those at inference
   std::uint32_t straddling = 0;       // tokens across the beginning of a span
   bool killed_worker = false;         // the worker died of this row, again and alone

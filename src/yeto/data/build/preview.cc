@@ -133,6 +133,9 @@ Result<std::vector<PreviewRow>> preview_rows(const TokenRow& row, EncodedRows& r
   std::vector<PreviewRow> out;
   for (const WorkerSample& sample : row.encoded.samples) {
     YETO_ASSIGN(PreviewRow one, preview_sample(sample, rows));
+    if (const Label label = row.side(out.size()).label; label != Label::kNone) {
+      one.label = label == Label::kChosen ? "chosen" : "rejected";
+    }
     out.push_back(std::move(one));
   }
   if (out.empty()) {
@@ -155,7 +158,7 @@ Result<std::vector<PreviewRow>> preview_rows(const TokenRow& row, EncodedRows& r
 }
 
 std::string preview_text(const PreviewRow& row, const std::string& method, bool colours) {
-  std::string out = strf("── {}\n", show_controls(row.place));
+  std::string out = strf("── {}\n", show_controls(row.heading()));
   if (!row.pieces.empty()) {
     out += marked_text(row, colours);
     out += out.ends_with('\n') ? "" : "\n";

@@ -39,6 +39,9 @@ struct PreviewRow {
   std::uint32_t targets = 0;
   std::vector<RuleNote> notes;
   std::optional<RuleNote> dropped;
+  std::string label;  // "chosen" or "rejected"; empty unless it is preference data
+
+  std::string heading() const { return label.empty() ? place : place + " (" + label + ")"; }
 };
 
 // The samples of a row, with text from its worker.

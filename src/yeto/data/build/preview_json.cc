@@ -73,6 +73,7 @@ OrderedJson row_json(const PreviewRow& row) {
                      {"weight", span.weight}});
   }
   return {{"row", row.place},
+          {"label", row.label.empty() ? OrderedJson(nullptr) : OrderedJson(row.label)},
           {"tokens", row.tokens},
           {"targets", row.targets},
           {"pieces", std::move(pieces)},
@@ -87,7 +88,7 @@ std::string preview_html(const std::vector<PreviewRow>& rows, const std::string&
                          const std::string& method) {
   std::string out = filled(kPageHead, {title, title, method});
   for (const PreviewRow& row : rows) {
-    out += strf("<h2>{}</h2>\n", escaped(row.place));
+    out += strf("<h2>{}</h2>\n", escaped(row.heading()));
     if (!row.pieces.empty()) {
       out += "<pre>";
       for (const PreviewPiece& piece : row.pieces) {

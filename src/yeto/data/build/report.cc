@@ -17,6 +17,8 @@ constexpr std::size_t kListed = 5;  // rows of each rule in a text
 constexpr std::pair<Rule, std::string_view> kRuleWarnings[] = {
     {Rule::kEmptyPrompt, "with an empty prompt"},
     {Rule::kJsonAnswer, "with a JSON answer"},
+    {Rule::kPreference, "dropped"},
+    {Rule::kEqualAnswers, "dropped"},
     {Rule::kTemplate, "dropped"},
     {Rule::kMask, "dropped"},
     {Rule::kTemplateOmits, "kept with a part missing"},
@@ -137,14 +139,17 @@ Result<DataSummary> summary_of(const BuiltCache& built) {
   for (const RowEntry& row : built.cache->rows()) {
     joins_text |= (row.flags & kCompletionRow) != 0;
     SourceSums& source = out.sources.at(row.source);
-    ++source.rows;
+    const bool rejected = (row.flags & kRejectedRow) != 0;
+    (rejected ? out.rejected : out.chosen) += (row.flags & kPreferenceRow) != 0 ? 1 : 0;
+    const std::uint32_t count = rejected && built.cache->has_pairs() ? 0 : 1;
+    source.rows += count;
     source.tokens += row.tokens;
     source.targets += row.targets;
     if ((row.flags & kValidationRow) != 0) {
-      ++out.held_out_rows;
+      out.held_out_rows += count;
       out.held_out_targets += row.targets;
     } else {
-      source.share.rows += 1;
+      source.share.rows += count;
       source.share.tokens += row.tokens;
       source.share.targets += row.targets;
     }
@@ -165,7 +170,12 @@ std::string summary_text(const DataSummary& summary) {
   const CacheCounts& counts = summary.counts;
   std::string out =
       strf("rows      {} read, {} kept", grouped(summary.rows_read), grouped(summary.source_rows));
-  out += counts.rows == summary.source_rows
+  const bool labelled = summary.chosen + summary.rejected > 0;
+  if (labelled) {
+    out += strf(", with {} chosen and {} rejected answers", grouped(summary.chosen),
+                grouped(summary.rejected));
+  }
+  out += labelled || counts.rows == summary.source_rows
              ? "\n"
              : strf(", expanded to {} samples with {:.1f} times as many tokens\n",
                     grouped(counts.rows), share(counts.tokens, summary.meta.unexpanded_tokens));

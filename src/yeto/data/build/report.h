@@ -45,6 +45,8 @@ struct DataSummary {
   CacheCounts counts;
   std::uint64_t held_out_rows = 0;
   std::uint64_t held_out_targets = 0;
+  std::uint64_t chosen = 0;  // answers of preference data
+  std::uint64_t rejected = 0;
   CacheMeta meta;
   std::vector<SourceSums> sources;
   std::vector<std::string> mixture;       // a line for each source of an epoch that has several

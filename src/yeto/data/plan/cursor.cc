@@ -54,7 +54,7 @@ bool get_lists(ByteReader& in, const Samples& samples, bool is_bins, std::vector
       item.tokens = samples.all()[item.piece.sample].tokens;
       tokens += item.tokens;
     }
-    if (is_bins && tokens > samples.options().seq_len) {
+    if (is_bins && pieces > 1 && tokens > samples.options().seq_len) {
       return false;
     }
     out.push_back(std::move(items));

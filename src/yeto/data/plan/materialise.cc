@@ -23,25 +23,26 @@ void put_weights(std::span<const Span> spans, const Sample& sample, std::span<fl
 void materialise(const Samples& samples, const Bin& bin, const BinArrays& out) {
   YETO_CHECK(out.ids.size() == bin.tokens && out.weights.size() == bin.tokens &&
                  out.position_ids.size() == bin.tokens &&
-                 out.cu_seqlens.size() == bin.pieces.size() + 1,
+                 out.cu_seqlens.size() == bin.pieces.size() * samples.sequences_per_sample() + 1,
              "arrays of another bin");
   const TokenCache& cache = samples.cache();
   std::uint32_t at = 0;
   std::size_t piece = 0;
   for (const Piece& it : bin.pieces) {
-    const Sample& sample = samples.all()[it.sample];
-    const RowEntry& row = cache.rows()[sample.row];
-    out.cu_seqlens[piece++] = static_cast<std::int32_t>(at);
-    cache.copy_ids(row, sample.first, out.ids.subspan(at, sample.tokens));
-    if (sample.begin_kept != 0) {
-      cache.copy_ids(row, 0, out.ids.subspan(at, 1));
+    for (const Sample& sample : samples.sequences(it.sample)) {
+      const RowEntry& row = cache.rows()[sample.row];
+      out.cu_seqlens[piece++] = static_cast<std::int32_t>(at);
+      cache.copy_ids(row, sample.first, out.ids.subspan(at, sample.tokens));
+      if (sample.begin_kept != 0) {
+        cache.copy_ids(row, 0, out.ids.subspan(at, 1));
+      }
+      put_weights(cache.spans(row), sample, out.weights.subspan(at, sample.tokens));
+      std::int32_t* const positions = out.position_ids.data() + at;
+      for (std::uint32_t i = 0; i < sample.tokens; ++i) {
+        positions[i] = static_cast<std::int32_t>(i);
+      }
+      at += sample.tokens;
     }
-    put_weights(cache.spans(row), sample, out.weights.subspan(at, sample.tokens));
-    std::int32_t* const positions = out.position_ids.data() + at;
-    for (std::uint32_t i = 0; i < sample.tokens; ++i) {
-      positions[i] = static_cast<std::int32_t>(i);
-    }
-    at += sample.tokens;
   }
   out.cu_seqlens[piece] = static_cast<std::int32_t>(at);
 }
@@ -52,7 +53,7 @@ void materialise_padded(const Samples& samples, std::span<const Bin* const> bins
   std::size_t at = 0;
   for (const Bin* bin : bins) {
     YETO_CHECK(bin->tokens <= width, "a bin that is longer than its row");
-    ends.resize(bin->pieces.size() + 1);
+    ends.resize(bin->pieces.size() * samples.sequences_per_sample() + 1);
     materialise(samples, *bin,
                 {out.ids.subspan(at, bin->tokens), out.weights.subspan(at, bin->tokens),
                  out.position_ids.subspan(at, bin->tokens), ends});

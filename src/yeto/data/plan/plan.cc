@@ -252,6 +252,7 @@ class Survey {
         sums_.targets += samples_.all()[item.piece.sample].targets;
       }
       sums_.tokens += tokens;
+      places_ += std::max(tokens, samples_.options().seq_len);
       sums_.samples += items.size();
       ++pieces_[static_cast<std::uint32_t>(items.size())];
       longest_ = std::max(longest_, tokens);
@@ -265,7 +266,7 @@ class Survey {
     end_step(sums_.bins % batch_);
     sums_.bins_least = bins_least(samples_, sums_.tokens);
     const auto tokens = static_cast<double>(sums_.tokens);
-    sums_.fill = tokens / (static_cast<double>(sums_.bins) * samples_.options().seq_len);
+    sums_.fill = tokens / static_cast<double>(places_);
     sums_.padding_share = 1.0 - tokens / static_cast<double>(padded_);
     std::uint64_t seen = 0;
     sums_.samples_min = pieces_.begin()->first;
@@ -290,6 +291,7 @@ class Survey {
   std::map<std::uint32_t, std::uint64_t> pieces_;  // bins by their number of samples
   std::uint32_t longest_ = 0;
   std::uint64_t padded_ = 0;
+  std::uint64_t places_ = 0;
 };
 
 }  // namespace

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Plan: the exact list of bins that an island trains, a function of (samples, seed, positions). A
-// bin is one sequence of at most seq_len tokens that holds one or more whole samples.
+// bin is one sequence of at most seq_len tokens that holds one or more whole samples. Only a pair
+// that is alone in its bin may be longer.
 //
 //   auto plan = Plan::make(samples, options);          // or with a source of leased positions
 //   while (more) {
@@ -140,7 +141,7 @@ struct BinArrays {
   std::span<std::int32_t> ids;           // bin.tokens
   std::span<float> weights;              // bin.tokens
   std::span<std::int32_t> position_ids;  // bin.tokens; from 0 in every sample
-  std::span<std::int32_t> cu_seqlens;    // pieces + 1: where samples begin, and the end
+  std::span<std::int32_t> cu_seqlens;    // where each of the samples' sequences begins, and the end
 };
 void materialise(const Samples& samples, const Bin& bin, const BinArrays& out);
 // Several bins as rows of `width` places, at least as many as the longest has tokens: ids, weights

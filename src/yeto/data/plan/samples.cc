@@ -14,8 +14,8 @@ constexpr std::uint32_t kSeqLenMost = 1U << 24;
 constexpr std::size_t kListed = 20;
 
 constexpr std::array<std::string_view, 5> kOverlongNames{"drop", "left", "right", "split", "error"};
-constexpr std::array<std::string_view, kLosses> kLossNames{"too-long", "answer-too-long",
-                                                           "prompt-too-long", "no-target"};
+constexpr std::array<std::string_view, kLosses> kLossNames{
+    "too-long", "answer-too-long", "prompt-too-long", "no-target", "equal-answers"};
 
 // Where the last stretch of trained tokens begins and ends: the last answer with its reasoning and
 // calls, or the completion. 0, 0 for a row without spans.
@@ -72,6 +72,9 @@ std::optional<Overlong> overlong_of(std::string_view name) {
 std::string_view loss_name(Loss loss) { return kLossNames[static_cast<std::size_t>(loss)]; }
 
 double Samples::weight_sum(const Sample& sample) const {
+  if (has_labels_) {
+    return 1;
+  }
   if (!has_fractions_) {
     return sample.targets;  // without a look at the row
   }
@@ -98,8 +101,11 @@ class SampleMaker {
   Result<std::shared_ptr<const Samples>> make();
 
  private:
-  Status add(std::uint32_t index, const RowEntry& row);
+  // `rows` are one row or a pair, and `longest` is one of them.
+  Status add(std::uint32_t index, std::span<const RowEntry> rows, const RowEntry& longest);
   Status cut(std::uint32_t index, const RowEntry& row);
+  void keep_labelled(std::uint32_t index, std::span<const RowEntry> rows);
+  std::vector<std::int32_t> ids_of(const Sample& sample) const;
   void keep_left(std::uint32_t index, const RowEntry& row);
   void split(std::uint32_t index, const RowEntry& row);
   // False: there is no target in it.
@@ -127,15 +133,24 @@ Result<std::shared_ptr<const Samples>> SampleMaker::make() {
   }
   std::vector<std::uint64_t> lengths(std::size_t{cache.counts().longest} + 1, 0);
   made_->source_begin_ = {0};
-  for (std::uint32_t i = 0; i < cache.rows().size(); ++i) {
+  made_->has_labels_ =
+      !cache.rows().empty() && (cache.rows().front().flags & (kPreferenceRow | kPairRow)) != 0;
+  if (made_->has_labels_ && options.overlong == Overlong::kSplit) {
+    return fail(ErrorCode::kConflict, "preference data cannot be split into windows",
+                "--overlong split", "choose --overlong drop, left, right or error");
+  }
+  const auto sides = static_cast<std::uint32_t>(made_->sequences_per_sample());
+  for (std::uint32_t i = 0; i < cache.rows().size(); i += sides) {
     const RowEntry& row = cache.rows()[i];
     made_->source_begin_.resize(std::size_t{row.source} + 1, made_->samples_.size());
     const bool is_validation = (row.flags & kValidationRow) != 0;
     if (is_validation != options.validation || (options.source && *options.source != row.source)) {
       continue;
     }
-    ++lengths[row.tokens];
-    YETO_TRY(add(i, row));
+    const std::span<const RowEntry> rows = cache.rows().subspan(i, sides);
+    const RowEntry& longest = *std::ranges::max_element(rows, {}, &RowEntry::tokens);
+    ++lengths[longest.tokens];
+    YETO_TRY(add(i, rows, longest));
   }
   made_->source_begin_.push_back(made_->samples_.size());
   finish_report(lengths);
@@ -164,17 +179,70 @@ Status SampleMaker::check_losses() const {
   return Unit{};
 }
 
-Status SampleMaker::add(std::uint32_t index, const RowEntry& row) {
+Status SampleMaker::add(std::uint32_t index, std::span<const RowEntry> rows,
+                        const RowEntry& longest) {
   LengthReport& report = made_->report_;
   ++report.rows;
-  report.tokens += row.tokens;
-  report.targets += row.targets;
-  if (row.tokens > limit_) {
-    ++report.above;
-    return cut(index, row);
+  for (const RowEntry& row : rows) {
+    report.tokens += row.tokens;
+    report.targets += row.targets;
   }
-  keep_or_lose({index, 0, 0, row.tokens, 0}, row);
+  const bool fits = longest.tokens <= limit_;
+  const Overlong overlong = made_->options_.overlong;
+  report.above += fits ? 0 : 1;
+  if (made_->has_labels_ && (fits || overlong == Overlong::kLeft || overlong == Overlong::kRight)) {
+    keep_labelled(index, rows);
+  } else if (fits) {
+    keep_or_lose({index, 0, 0, longest.tokens, 0}, longest);
+  } else {
+    return cut(index, longest);
+  }
   return Unit{};
+}
+
+// Both sides of a pair lose the same first tokens, so that they still answer the same prompt.
+void SampleMaker::keep_labelled(std::uint32_t index, std::span<const RowEntry> rows) {
+  const TokenCache& cache = *made_->cache_;
+  std::uint32_t first = 0;
+  for (const RowEntry& row : rows) {
+    if (made_->options_.overlong == Overlong::kLeft) {
+      first = std::max(first, std::max(last_answer(cache.spans(row)).end, limit_) - limit_);
+    }
+  }
+  Sample whole{index, 0, 0, 0, 0};
+  std::vector<Sample> sides;
+  for (const RowEntry& row : rows) {
+    const std::span<const Span> spans = cache.spans(row);
+    if (first > 0 && (spans.empty() || spans.front().begin <= first)) {
+      return lose(Loss::kAnswerLong, row);
+    }
+    const std::uint32_t begin_kept = (row.flags & kBeginTokenRow) != 0 && first > 0 ? 1 : 0;
+    Sample side{index++, first, begin_kept, std::min(limit_, row.tokens - first), 0};
+    for_each_target(spans, side, [&](std::uint32_t from, std::uint32_t to, float) {
+      side.targets += to - from;
+    });
+    if (side.targets == 0) {
+      return lose(Loss::kNoTarget, row);
+    }
+    whole.tokens += side.tokens;
+    whole.targets += side.targets;
+    sides.push_back(side);
+  }
+  if (sides.size() == 2) {
+    if (whole.tokens == 2 * limit_ && ids_of(sides[0]) == ids_of(sides[1])) {
+      return lose(Loss::kEqualAnswers, rows.front());
+    }
+    made_->sides_.insert(made_->sides_.end(), sides.begin(), sides.end());
+  }
+  made_->samples_.push_back(sides.size() == 2 ? whole : sides.front());
+  made_->report_.sample_tokens += whole.tokens;
+  made_->report_.sample_targets += whole.targets;
+}
+
+std::vector<std::int32_t> SampleMaker::ids_of(const Sample& sample) const {
+  std::vector<std::int32_t> ids(sample.tokens);
+  made_->cache_->copy_ids(made_->cache_->rows()[sample.row], sample.first, ids);
+  return ids;
 }
 
 Status SampleMaker::cut(std::uint32_t index, const RowEntry& row) {

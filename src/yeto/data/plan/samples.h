@@ -37,7 +37,8 @@ struct SampleOptions {
 };
 
 // A row, or what the policy left of it: ids [first, first + tokens), with the row's first id put in
-// place of the one at `first` if `begin_kept`.
+// place of the one at `first` if `begin_kept`. A pair is one sample with the tokens and targets of
+// both its sequences, each of which is within the limit.
 struct Sample {
   std::uint32_t row = 0;
   std::uint32_t first : 31 = 0;
@@ -49,13 +50,14 @@ static_assert(sizeof(Sample) == 16);
 
 // Why a row left.
 enum class Loss : std::uint8_t {
-  kTooLong,     // above the limit under `drop`
-  kAnswerLong,  // `left`: the answer alone exceeds the limit
-  kPromptLong,  // `left`, prompt-completion: the prompt alone exceeds the limit
-  kNoTarget     // nothing to train on is left
+  kTooLong,      // above the limit under `drop`
+  kAnswerLong,   // `left`: the answer alone exceeds the limit
+  kPromptLong,   // `left`, prompt-completion: the prompt alone exceeds the limit
+  kNoTarget,     // nothing to train on is left
+  kEqualAnswers  // `right`: the sides of a pair differ only beyond the limit
 };
-inline constexpr std::size_t kLosses = 4;
-// "too-long", "answer-too-long", "prompt-too-long", "no-target".
+inline constexpr std::size_t kLosses = 5;
+// "too-long", "answer-too-long", "prompt-too-long", "no-target", "equal-answers".
 std::string_view loss_name(Loss loss);
 
 struct LengthReport {
@@ -85,10 +87,15 @@ class Samples {
   const SampleOptions& options() const { return options_; }
   const LengthReport& report() const { return report_; }
   std::span<const Sample> all() const { return samples_; }
+  // The sample with this index, or the chosen and the rejected side of a pair.
+  std::span<const Sample> sequences(std::size_t index) const {
+    return sides_.empty() ? all().subspan(index, 1) : std::span(sides_).subspan(2 * index, 2);
+  }
+  std::size_t sequences_per_sample() const { return cache_->has_pairs() ? 2 : 1; }
   // Samples of a source: [source_begin(s), source_begin(s + 1)); in reading order.
   std::uint32_t sources() const { return static_cast<std::uint32_t>(source_begin_.size() - 1); }
   std::uint64_t source_begin(std::uint32_t source) const { return source_begin_[source]; }
-  // Of the weights of its targets.
+  // Of the weights of its targets; 1 for preference data.
   double weight_sum(const Sample& sample) const;
 
  private:
@@ -99,6 +106,8 @@ class Samples {
   SampleOptions options_;
   LengthReport report_;
   std::vector<Sample> samples_;
+  std::vector<Sample> sides_;  // of pairs
+  bool has_labels_ = false;
   std::vector<std::uint64_t> source_begin_;
   bool has_fractions_ = false;  // a target has another weight than 1
 };

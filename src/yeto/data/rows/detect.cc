@@ -79,8 +79,15 @@ class FormatVotes {
       first_preference_ = strf("{}: {}", place.text, reason);
     }
     renderings_ += !recipe.first_release && text_repeats_output(row) ? 1 : 0;
+    const RowFormat pair = recipe.preference == Preference::kNone
+                               ? RowFormat::kAuto
+                               : pair_format(row).value_or(RowFormat::kAuto);
+    pairs_ += pair == RowFormat::kAuto ? 0 : 1;
+    labels_ += row.find(field::kLabel).value.absent() ? 0 : 1;
     for (std::size_t i = 0; i < kKnownFormats.size(); ++i) {
-      matches_[i].push_back(format_match(kKnownFormats[i], row));
+      const NameMatch as_pair = pair == kKnownFormats[i] ? NameMatch::kExact : NameMatch::kNone;
+      matches_[i].push_back(pair == RowFormat::kAuto ? format_match(kKnownFormats[i], row)
+                                                     : as_pair);
     }
     for (const Fields::Member& member : row.members()) {
       keys_.emplace(member.name);
@@ -89,15 +96,30 @@ class FormatVotes {
 
   std::size_t rows() const { return rows_; }
 
-  Result<RowFormat> decide(const Source& source, const RuleReport& unreadable) const {
-    if (2 * preferences_ >= rows_) {
+  Status check_mode(const Source& source, Preference wanted) const {
+    if (wanted == Preference::kPairs && pairs_ == 0) {
+      return fail(ErrorCode::kData, "--training-mode dpo needs rows with `chosen` and `rejected`",
+                  keys_text(source),
+                  "name them with --data-columns chosen=COLUMN,rejected=COLUMN; for single answers "
+                  "with a `label`, use --training-mode kto");
+    }
+    if (wanted == Preference::kLabels && pairs_ + labels_ == 0) {
+      return fail(ErrorCode::kData, "--training-mode kto needs rows with a `label`, or pairs",
+                  keys_text(source), "name the column with --data-columns label=COLUMN");
+    }
+    if (wanted == Preference::kNone && 2 * preferences_ >= rows_) {
       return fail(ErrorCode::kData,
                   "preference data (DPO, KTO) is not supported in supervised fine-tuning",
                   first_preference_,
-                  "keep only the good answers; for pairs, --data-columns output=chosen or "
+                  "pass that --training-mode, or keep only the good answers; for pairs, "
+                  "--data-columns output=chosen or "
                   "messages=chosen does that. If the column means something else, pass "
                   "--data-columns ignore=COLUMN");
     }
+    return Unit{};
+  }
+
+  Result<RowFormat> decide(const Source& source, const RuleReport& unreadable) const {
     for (const NameMatch least : {NameMatch::kMapped, NameMatch::kExact, NameMatch::kAlias}) {
       const std::vector<RowFormat> best = most_common(least);
       if (best.size() > 1 && least == NameMatch::kExact) {
@@ -163,6 +185,8 @@ class FormatVotes {
   std::size_t rows_ = 0;
   std::size_t renderings_ = 0;
   std::size_t preferences_ = 0;
+  std::size_t pairs_ = 0;
+  std::size_t labels_ = 0;
   std::string first_preference_;
   std::string wrapped_hint_;  // Set if the first row looks like a whole dataset.
 };
@@ -191,30 +215,49 @@ bool ends_with_answer(std::string_view text, std::string_view answer) {
 }
 
 std::string preference_reason(const Fields& row) {
-  const Field chosen = row.find(
-      "chosen chosen_response chosen_messages chosen_answer response_chosen preferred_output");
-  const Field rejected = row.find(
-      "rejected rejected_response rejected_messages rejected_answer response_rejected "
-      "non_preferred_output");
+  const Field chosen = row.find(field::kChosen);
+  const Field rejected = row.find(field::kRejected);
   if (is_answer(chosen) && is_answer(rejected) && !chosen_is_messages(row, chosen.value)) {
-    return strf("`{}` and `{}` are a preference pair (DPO)", chosen.name, rejected.name);
+    return strf("`{}` and `{}` are a preference pair, for --training-mode dpo", chosen.name,
+                rejected.name);
   }
   // In ms-swift's pairs the chosen answer is the row's own.
-  const Field other = row.find("rejected_response rejected_messages");
+  const Field other = row.find(field::kOwnRejected);
   const bool answer_is_mapped = row.find(field::kOutput).match == NameMatch::kMapped ||
                                 row.find(field::kMessages).match == NameMatch::kMapped;
   if (!is_answer(chosen) && is_answer(other) && !answer_is_mapped) {
-    return strf("`{}` is the worse answer of a preference pair (DPO)", other.name);
+    return strf("`{}` is the worse answer of a preference pair, for --training-mode dpo",
+                other.name);
   }
-  const Field label = row.find("kto_tag label");
+  const Field label = row.find(field::kLabel);
   const bool is_boolean = label.value.is(JsonKind::kTrue) || label.value.is(JsonKind::kFalse) ||
                           has_name("true false True False TRUE FALSE", label.value.text()) ||
                           (folded_name(label.name) == "ktotag" && !is_empty_value(label.value));
   if (is_boolean && (row.find(field::kMessages).value || row.find(field::kConversations).value ||
                      row.find(field::kOutput).value)) {
-    return strf("`{}` marks the answer as good or bad (KTO)", label.name);
+    return strf("`{}` marks the answer as good or bad, for --training-mode kto", label.name);
   }
   return {};
+}
+
+std::optional<RowFormat> pair_format(const Fields& row) {
+  const auto has = [&](Names names) { return match_of(row, names) != NameMatch::kNone; };
+  const auto answers = [&](Names names) {
+    return row.find(names).value.kind() >= JsonKind::kNumber;
+  };
+  if (!answers(field::kChosen) && !answers(field::kRejected)) {
+    return std::nullopt;
+  }
+  if (has(field::kConversations)) {
+    return RowFormat::kSharegpt;
+  }
+  if (has(field::kMessages) || row.find(field::kInput).value.find("messages")) {
+    return RowFormat::kOpenai;
+  }
+  const bool is_question =
+      match_of(row, "instruction") > match_of(row, field::kPrompt) ||
+      (!has(field::kPrompt) && (has(field::kInstruction) || has(field::kInput)));
+  return is_question ? RowFormat::kAlpaca : RowFormat::kPromptCompletion;
 }
 
 Result<RowFormat> find_format(const Source& source, std::uint32_t index, const RowsRecipe& recipe) {
@@ -236,6 +279,7 @@ Result<RowFormat> find_format(const Source& source, std::uint32_t index, const R
   if (votes.rows() == 0) {
     return RowFormat::kText;
   }
+  YETO_TRY(votes.check_mode(source, recipe.preference));
   return votes.decide(source, unreadable);
 }
 

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 
 #include "yeto/base/result.h"
@@ -12,11 +13,14 @@
 namespace yeto::data {
 
 // The format that the user set, or else the one that at least half of the first rows have. Fails
-// with kData for preference data, and if no format fits or two fit equally well.
+// with kData for data of another --training-mode, and if no format fits or two fit equally well.
 Result<RowFormat> find_format(const Source& source, std::uint32_t index, const RowsRecipe& recipe);
 
 // Says why the row is preference data (DPO or KTO); empty if it is not.
 std::string preference_reason(const Fields& row);
+
+// The format of a pair's prompt; nothing if the row has neither a chosen nor a rejected answer.
+std::optional<RowFormat> pair_format(const Fields& row);
 
 // Whether the text ends with the answer, apart from an end marker such as </s>.
 bool ends_with_answer(std::string_view text, std::string_view answer);

@@ -34,6 +34,14 @@ inline constexpr Names kCompletion = "completion";
 inline constexpr Names kText = "text";
 inline constexpr Names kInputIds = "input_ids token_ids";
 inline constexpr Names kTemplateArgs = "chat_template_kwargs template_args";
+inline constexpr Names kChosen =
+    "chosen chosen_response chosen_messages chosen_answer response_chosen preferred_output";
+inline constexpr Names kRejected =
+    "rejected rejected_response rejected_messages rejected_answer response_rejected "
+    "non_preferred_output";
+// ms-swift's names, beside which the chosen answer is the row's own.
+inline constexpr Names kOwnRejected = "rejected_response rejected_messages";
+inline constexpr Names kLabel = "kto_tag label";
 }  // namespace field
 
 // Removes the first name from `names` and returns it.

@@ -95,35 +95,43 @@ bool Normaliser::alpaca(Fields& row) {
   // A `context` that is not text stays unused.
   const Field context = row.find(field::kInput);
   const bool usable = context.match != NameMatch::kAlias || scalar_text(context.value);
-  const Field input = usable ? row.take(field::kInput) : Field{};
+  const Field input = usable ? row.take(field::kInput) : Field{context.name, {}};
   const Field output = row.take(field::kOutput);
   if (const Field& asked = instruction.value.absent() ? input : instruction;
       !recipe_.first_release && (instruction.value.absent() || is_empty_value(input.value)) &&
       is_message_list(asked.value)) {
     return continued_chat(row, asked, output);
   }
-  for (const Field& found : {instruction, input}) {
-    if (!found.value.absent() && !scalar_text(found.value)) {
-      return refuse_type(found, "a string");
-    }
-  }
   const std::optional<std::string_view> answer = answer_text(output);
   if (!answer) {
     return refuse_type(output, "a string");
   }
-  std::string question = joined_lines(scalar_text(instruction.value).value_or(""),
-                                      scalar_text(input.value).value_or(""));
-  if (question.empty()) {
+  if (!question(row, {instruction, input})) {
+    return false;
+  }
+  add(Role::kAssistant, *answer);
+  return optional_text(row.take("reasoning_content"), chat_.messages.back().reasoning) &&
+         system(row, true) && chat_options(row) && finish_chat();
+}
+
+// Adds the row's history, and a user message of an instruction and an input.
+bool Normaliser::question(Fields& row, const std::array<Field, 2>& parts) {
+  std::string asked;
+  for (const Field& found : parts) {
+    if (!found.value.absent() && !scalar_text(found.value)) {
+      return refuse_type(found, "a string");
+    }
+    asked = joined_lines(asked, scalar_text(found.value).value_or(""));
+  }
+  if (asked.empty()) {
     return refuse(Rule::kSchema,
-                  strf("`{}` and `{}` are both empty", instruction.name, context.name));
+                  strf("`{}` and `{}` are both empty", parts[0].name, parts[1].name));
   }
   if (!history(row.take(field::kHistory))) {
     return false;
   }
-  add(Role::kUser, keep(std::move(question)));
-  add(Role::kAssistant, *answer);
-  return optional_text(row.take("reasoning_content"), chat_.messages.back().reasoning) &&
-         system(row, true) && chat_options(row) && finish_chat();
+  add(Role::kUser, keep(std::move(asked)));
+  return true;
 }
 
 bool Normaliser::history(const Field& found) {
@@ -194,17 +202,21 @@ bool Normaliser::prompt_completion(Fields& row) {
                        prompt.name, completion.name, json_kind_name(prompt.value.kind()),
                        json_kind_name(completion.value.kind())));
   }
-  if (is_blank(*answer) && !recipe_.keep_empty) {
-    return refuse(Rule::kEmptyAnswer, strf("`{}` is empty", completion.name));
+  return finish_completion({prompt.name, *before}, {completion.name, *answer});
+}
+
+bool Normaliser::finish_completion(const NamedText& prompt, const NamedText& answer) {
+  if (is_blank(answer.text) && !recipe_.keep_empty) {
+    return refuse(Rule::kEmptyAnswer, strf("`{}` is empty", answer.name));
   }
-  if (is_blank(*before) && recipe_.version_3) {
+  if (is_blank(prompt.text) && recipe_.version_3) {
     out_.row.notes.push_back({Rule::kEmptyPrompt, strf("`{}` is empty", prompt.name)});
   }
   out_.row.kind = RowKind::kCompletion;
   out_.row.json =
-      strf(R"({{"completion":"{}","kind":"completion","prompt":"{}"}})", *answer, *before);
+      strf(R"({{"completion":"{}","kind":"completion","prompt":"{}"}})", answer.text, prompt.text);
   if (recipe_.dedup == DedupBy::kPrompt) {
-    out_.row.prompt_digest = sha256(as_bytes_view(*before));
+    out_.row.prompt_digest = sha256(as_bytes_view(prompt.text));
   }
   return true;
 }

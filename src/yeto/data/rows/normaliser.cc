@@ -51,9 +51,10 @@ Normalised Normaliser::run(JsonValue row, RowFormat format) {
   leftovers_.clear();
   out_ = {};
   Fields fields = open(row, Level::kRow, first_release_columns(format));
-  if (std::string reason = preference_reason(fields); !reason.empty()) {
+  const bool supervised = recipe_.preference == Preference::kNone;
+  if (std::string reason = supervised ? preference_reason(fields) : ""; !reason.empty()) {
     refuse(Rule::kPreference, std::move(reason));
-  } else if (this->format(fields, format)) {
+  } else if (supervised ? this->format(fields, format) : preference(fields, format)) {
     if (out_.row.digest == Sha256{}) {
       out_.row.digest = sha256(as_bytes_view(out_.row.json));
     }

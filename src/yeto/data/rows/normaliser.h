@@ -4,8 +4,10 @@
 // joined and written without being decoded. Not thread-safe. Internal to this room.
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <deque>
+#include <functional>
 #include <optional>
 #include <set>
 #include <string>
@@ -82,6 +84,12 @@ class Normaliser {
     bool ignored = false;
   };
 
+  struct NamedText {
+    std::string_view name;  // Of its field.
+    std::string_view text;
+  };
+  using PairFields = std::array<Field, 2>;  // The chosen answer, and the rejected one.
+
   // Each returns false after refuse().
   bool refuse(Rule rule, std::string text);
   bool refuse_type(const Field& found, std::string_view wanted);
@@ -89,13 +97,23 @@ class Normaliser {
   bool conversation(Fields& row, RowFormat format);
   bool system(Fields& row, bool always);
   bool alpaca(Fields& row);
+  bool question(Fields& row, const std::array<Field, 2>& parts);
   bool history(const Field& found);
   bool prompt_completion(Fields& row);
+  bool finish_completion(const NamedText& prompt, const NamedText& answer);
   bool continued_chat(Fields& row, const Field& prompt, const Field& completion);
   bool text(Fields& row);
   bool chat_options(Fields& row);
   bool template_args(Fields& row);
   bool no_media(Fields& from);
+
+  bool preference(Fields& row, RowFormat format);
+  bool pair(Fields& row, RowFormat format);
+  bool text_pair(Fields& row, const PairFields& answers);
+  bool chat_pair(Fields& row, const PairFields& answers);
+  bool pair_side(Fields& row, const Field& answer, std::size_t& context);
+  bool pair_prompt(Fields& row, bool lists_only);
+  bool both_sides(const PairFields& answers, const std::function<bool(std::size_t)>& finish);
 
   bool tokens(Fields& row);
   bool token_list(const Field& found, JsonValue& list);
@@ -127,6 +145,7 @@ class Normaliser {
   JsonValue parsed(JsonValue value);
   // For cells of a table: a blank string is missing, and one that holds JSON is parsed.
   JsonValue cell(JsonValue value);
+  bool is_one_message(JsonValue value);
   bool is_message_list(JsonValue value);
   void add(Role role, std::string_view content);
   void append(Message message, bool continues, std::size_t first);

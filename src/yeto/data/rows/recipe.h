@@ -21,6 +21,8 @@ inline constexpr std::uint64_t kRowBytesLimit = std::uint64_t{1} << 31;  // of a
 enum class RowFormat { kAuto, kOpenai, kSharegpt, kAlpaca, kPromptCompletion, kText, kTokens };
 enum class TrainOn { kAssistant, kLast, kAll };
 enum class DedupBy { kOff, kRow, kPrompt };
+// What --training-mode needs of a row. DPO takes pairs; KTO takes labels, and splits pairs.
+enum class Preference : std::uint8_t { kNone, kPairs, kLabels };
 
 // "prompt-completion" for kPromptCompletion.
 std::string_view format_name(RowFormat format);
@@ -60,7 +62,8 @@ struct ColumnMapping {
 inline constexpr std::string_view kIgnoreColumn = "ignore";
 inline constexpr std::string_view kMappableRowFields =
     "messages conversations instruction input output prompt completion text system history "
-    "reasoning_content tools chat_template_kwargs input_ids labels loss_mask loss_weights";
+    "reasoning_content tools chat_template_kwargs input_ids labels loss_mask loss_weights "
+    "chosen rejected label";
 inline constexpr std::string_view kMappableMessageFields = "role content reasoning_content train";
 
 // Parses words of the form FIELD=COLUMN[,FIELD=COLUMN…]. The result is sorted, so the order of the
@@ -85,6 +88,7 @@ struct RowsRecipe {
   std::string tokenizer_sha256{};
   bool first_release = false;  // --recipe-version 1: rows and tokens are those of release 0.1.0
   bool version_3 = true;  // Folders have splits, answers may be JSON, and empty prompts are noted.
+  Preference preference = Preference::kNone;
 };
 
 }  // namespace yeto::data

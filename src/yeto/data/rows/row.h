@@ -21,6 +21,7 @@
 namespace yeto::data {
 
 enum class RowKind { kChat, kCompletion, kText, kTokens };
+enum class Label : std::uint8_t { kNone, kChosen, kRejected };  // Of preference data.
 
 struct RowNote {
   Rule rule = Rule::kSchema;
@@ -41,6 +42,9 @@ struct NormalRow {
   // kTokens only: the row needs no tokenizer. Empty weights: all 1.
   std::vector<std::uint32_t> ids;
   std::vector<float> weights;
+  Label label = Label::kNone;
+  // The chosen side of a pair holds the rejected one. Its digest, place and notes are the pair's.
+  std::vector<NormalRow> partner;
 };
 
 }  // namespace yeto::data

@@ -28,6 +28,10 @@ inline constexpr std::uint32_t kValidationRow = 1;  // held out: never trained
 inline constexpr std::uint32_t kCompletionRow =
     2;  // a prompt and its completion, not a conversation
 inline constexpr std::uint32_t kBeginTokenRow = 4;  // the first id is the tokenizer's begin token
+inline constexpr std::uint32_t kPreferenceRow = 8;  // has a label, and counts once in the loss
+inline constexpr std::uint32_t kRejectedRow = 16;   // that label is bad
+// Set in all rows of a cache or in none. Each chosen row is followed by its rejected one.
+inline constexpr std::uint32_t kPairRow = 32;
 
 // One entry of the section ROWS. The first token of a row has nothing to be predicted from, so it
 // is neither counted in `targets` nor in `weight_sum`.

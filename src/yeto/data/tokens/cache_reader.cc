@@ -186,7 +186,8 @@ Status TokenCache::check_rows() const {
     if (row.offset != sums.tokens || row.tokens == 0 || row.first_span != spans ||
         row.tokens > counts_.tokens - sums.tokens || row.spans > spans_.size() - spans ||
         row.tokens > std::numeric_limits<std::int32_t>::max() || row.targets >= row.tokens ||
-        row.source < source || row.source >= kSourcesMost) {
+        row.source < source || row.source >= kSourcesMost ||
+        (has_pairs() && ((row.flags & kRejectedRow) != 0) != (sums.rows % 2 == 1))) {
       return fail(damaged(strf("the index entry of row {} is inconsistent", sums.rows)));
     }
     ++sums.rows;
@@ -196,7 +197,7 @@ Status TokenCache::check_rows() const {
     spans += row.spans;
     source = row.source;
   }
-  if (sums != counts_ || spans != spans_.size()) {
+  if (sums != counts_ || spans != spans_.size() || (has_pairs() && sums.rows % 2 == 1)) {
     return fail(damaged("the row totals do not match the header"));
   }
   return Unit{};

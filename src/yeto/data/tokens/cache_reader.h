@@ -37,6 +37,7 @@ class TokenCache {
   std::string_view meta() const { return meta_; }
 
   std::span<const RowEntry> rows() const { return rows_; }
+  bool has_pairs() const { return !rows_.empty() && (rows_.front().flags & kPairRow) != 0; }
   std::span<const Span> spans(const RowEntry& row) const {
     return spans_.subspan(row.first_span, row.spans);
   }

@@ -208,7 +208,7 @@ Status Writer::add(const CacheRow& row) {
   entry.spans = static_cast<std::uint32_t>(row.spans.size());
   entry.source = row.source;
   entry.flags = (row.validation ? kValidationRow : 0) | (row.completion ? kCompletionRow : 0) |
-                (row.ids.front() == options_.begin_id ? kBeginTokenRow : 0);
+                (row.ids.front() == options_.begin_id ? kBeginTokenRow : 0) | row.preference;
   for (const Span& span : row.spans) {
     const std::uint32_t count = span.end - std::max(span.begin, std::uint32_t{1});
     entry.targets += count;

@@ -29,7 +29,8 @@ struct CacheRow {
   std::uint32_t source = 0;  // sources follow each other: never below that of the row before
   SourceRow source_row;
   bool validation = false;
-  bool completion = false;  // from a row of kind "completion"
+  bool completion = false;       // from a row of kind "completion"
+  std::uint32_t preference = 0;  // of kPreferenceRow, kRejectedRow and kPairRow
 };
 
 struct CacheOptions {

@@ -1,0 +1,245 @@
+// SPDX-License-Identifier: Apache-2.0
+// Rows of preference tuning: an answer with a label, or a pair, which becomes two ordinary rows.
+#include <algorithm>
+
+#include "yeto/base/format.h"
+#include "yeto/data/rows/detect.h"
+#include "yeto/data/rows/normaliser.h"
+
+namespace yeto::data {
+namespace {
+
+constexpr std::string_view kNoPrompt =
+    "the pair has no prompt, and its two sides do not start with the same one; name its column "
+    "with --data-columns prompt=COLUMN";
+constexpr std::string_view kSameAnswers = "the chosen and the rejected answer are the same";
+
+bool same_message(const Message& a, const Message& b) {
+  const auto text = [](const Message& message) {
+    Conversation chat;
+    chat.messages.emplace_back(message).train.reset();
+    return chat_text(chat).written;
+  };
+  return text(a) == text(b);
+}
+
+// The bytes of the text that both begin with. As in TRL, a last space belongs to the answers.
+std::size_t common_text(std::string_view a, std::string_view b) {
+  auto size = static_cast<std::size_t>(std::ranges::mismatch(a, b).in1 - a.begin());
+  while (size > 0 && size < a.size() && (static_cast<unsigned char>(a[size]) & 0xC0U) == 0x80U) {
+    --size;
+  }
+  return size - (a.substr(0, size).ends_with(' ') ? 1 : 0);
+}
+
+}  // namespace
+
+bool Normaliser::preference(Fields& row, RowFormat format) {
+  if (format == RowFormat::kText || format == RowFormat::kTokens) {
+    return refuse(Rule::kPreference,
+                  strf("the format {} has no prompt and answer", format_name(format)));
+  }
+  if (recipe_.preference == Preference::kPairs || pair_format(row)) {
+    return pair(row, format);
+  }
+  const Field label = row.take(field::kLabel);
+  const std::optional<bool> good = boolean_of(label.value);
+  if (!good) {
+    return refuse(Rule::kPreference,
+                  label.value.absent() ? "`label` is missing"
+                                       : strf("`{}` must be true or false, or 1 or 0", label.name));
+  }
+  if (!this->format(row, format)) {
+    return false;
+  }
+  out_.row.label = *good ? Label::kChosen : Label::kRejected;
+  out_.row.digest = sha256(as_bytes_view(strf("{}{}", *good, out_.row.json)));
+  return true;
+}
+
+bool Normaliser::pair(Fields& row, RowFormat format) {
+  PairFields answers{row.take(field::kChosen), row.take(field::kRejected)};
+  // In ms-swift's pairs the chosen answer is the row's own.
+  const bool own = answers[0].value.absent() && has_name(field::kOwnRejected, answers[1].name);
+  if (own) {
+    answers[0] =
+        row.find(field::kMessages).value ? row.find(field::kMessages) : row.take(field::kOutput);
+  }
+  for (const Field& answer : answers) {
+    if (answer.value.absent()) {
+      return refuse(Rule::kPreference, strf("`{}` is missing", answer.name));
+    }
+  }
+  const auto is_text = [&](const Field& found) {
+    return found.value.absent() || (scalar_text(found.value) && !is_message_list(found.value) &&
+                                    !is_one_message(found.value));
+  };
+  const bool plain = format == RowFormat::kPromptCompletion && is_text(row.find(field::kPrompt)) &&
+                     std::ranges::all_of(answers, is_text);
+  if (plain ? !text_pair(row, answers) : !chat_pair(row, answers)) {
+    return false;
+  }
+  NormalRow& rejected = out_.row.partner.front();
+  if (rejected.json == out_.row.json) {
+    return refuse(Rule::kEqualAnswers, std::string(kSameAnswers));
+  }
+  out_.row.label = Label::kChosen;
+  rejected.label = Label::kRejected;
+  out_.row.digest = sha256(as_bytes_view(out_.row.json + rejected.json));
+  return true;
+}
+
+// Calls `finish` for the rejected side and then for the chosen one, which keeps the other.
+bool Normaliser::both_sides(const PairFields& answers,
+                            const std::function<bool(std::size_t)>& finish) {
+  std::vector<NormalRow> partner;
+  for (const std::size_t side : {1U, 0U}) {
+    if (!finish(side)) {
+      if (out_.refusal && !out_.refusal->text.starts_with('`')) {
+        out_.refusal->text.insert(0, strf("with `{}`: ", answers[side].name));
+      }
+      return false;
+    }
+    if (side == 1) {
+      partner.push_back(std::exchange(out_.row, {}));
+    }
+  }
+  for (std::string NormalRow::* remark : {&NormalRow::tail, &NormalRow::odd_order}) {
+    if ((out_.row.*remark).empty()) {
+      out_.row.*remark = partner.front().*remark;
+    }
+  }
+  out_.row.partner = std::move(partner);
+  return true;
+}
+
+bool Normaliser::text_pair(Fields& row, const PairFields& answers) {
+  const Field prompt = row.take(field::kPrompt);
+  NamedText before{prompt.name, scalar_text(prompt.value).value_or("")};
+  std::array texts{scalar_text(answers[0].value).value_or(""),
+                   scalar_text(answers[1].value).value_or("")};
+  if (prompt.value.absent() && texts[0] != texts[1]) {
+    const std::array whole{plain_text(texts[0]), plain_text(texts[1])};
+    const std::size_t size = common_text(whole[0], whole[1]);
+    if (size == 0) {
+      return refuse(Rule::kPreference, std::string(kNoPrompt));
+    }
+    before.text = keep(canonical_text(whole[0].substr(0, size)));
+    for (std::string_view& text : texts) {
+      text.remove_prefix(before.text.size());
+    }
+  }
+  return no_media(row) && both_sides(answers, [&](std::size_t side) {
+           return finish_completion(before, {answers[side].name, texts[side]});
+         });
+}
+
+bool Normaliser::chat_pair(Fields& row, const PairFields& answers) {
+  std::array<Conversation, 2> chats;
+  std::size_t context = std::string::npos;
+  const Fields unread = row;
+  for (std::size_t side = 0; side < chats.size(); ++side) {
+    row = unread;
+    if (!no_media(row) || !pair_side(row, answers[side], context)) {
+      return false;
+    }
+    chats[side] = std::exchange(chat_, {});
+  }
+  const std::vector<Message>& chosen = chats[0].messages;
+  const auto [left, right] = std::ranges::mismatch(chosen, chats[1].messages, same_message);
+  if (left == chosen.end() && right == chats[1].messages.end()) {
+    return refuse(Rule::kEqualAnswers, std::string(kSameAnswers));
+  }
+  context = std::min(context, static_cast<std::size_t>(left - chosen.begin()));
+  if (context == 0) {
+    return refuse(Rule::kPreference, std::string(kNoPrompt));
+  }
+  return both_sides(answers, [&](std::size_t side) {
+    chat_ = std::move(chats[side]);
+    std::vector<Message>& all = chat_.messages;
+    if (context == all.size() || all[context].role != Role::kAssistant) {
+      return refuse(Rule::kPreference,
+                    "no assistant message follows the messages that both sides start with");
+    }
+    for (std::size_t i = 0; i < all.size(); ++i) {
+      all[i].train = i >= context && all[i].role == Role::kAssistant && all[i].train.value_or(true);
+    }
+    return finish_chat();
+  });
+}
+
+bool Normaliser::is_one_message(JsonValue value) {
+  const JsonValue object = value.text().starts_with('{') ? cell(value) : value;
+  return (object.find("from") && object.find("value")) ||
+         (object.find("role") && (object.find("content") || object.find("tool_calls")));
+}
+
+// Reads the prompt and one answer. Sets `context` to the prompt's messages, unless the answer is a
+// conversation.
+bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& context) {
+  std::vector<Message>& all = chat_.messages;
+  path_ = strf("{}.", answer.name);
+  if (is_message_list(answer.value) || is_one_message(answer.value)) {
+    if (is_one_message(answer.value) ? !message(cell(answer.value), RowFormat::kSharegpt)
+                                     : !messages(answer, RowFormat::kSharegpt)) {
+      return false;
+    }
+  } else if (const std::optional<std::string_view> text = scalar_text(answer.value)) {
+    add(Role::kAssistant, *text);
+  } else {
+    return refuse_type(answer, "a string, a message or a list of messages");
+  }
+  const std::vector<Message> reply = std::exchange(all, {});
+  const bool whole = !reply.empty() && reply.front().role != Role::kAssistant;
+  if (!pair_prompt(row, whole)) {
+    return false;
+  }
+  if (whole && !all.empty() && same_message(all.front(), reply.front())) {
+    all.clear();  // The answer repeats the prompt.
+  }
+  if (!whole && all.empty() && reply.size() <= 1) {
+    return refuse(Rule::kPreference, std::string(kNoPrompt));
+  }
+  const bool has_prompt = !whole && !all.empty();
+  all.insert(all.end(), reply.begin(), reply.end());
+  if (!system(row, false)) {
+    return false;
+  }
+  context = has_prompt ? all.size() - reply.size() : context;
+  return !chat_.tools.written.empty() ? template_args(row) : chat_options(row);
+}
+
+// With `lists_only` a prompt that is text stays unused, because the answers have their own.
+bool Normaliser::pair_prompt(Fields& row, bool lists_only) {
+  if (row.find(field::kInput).value.find("messages")) {  // As OpenAI writes it.
+    const Field input = row.take(field::kInput);
+    Fields inner = open(input.value, Level::kNested, "");
+    inner.take("parallel_tool_calls");
+    if (!messages(inner.take("messages"), RowFormat::kOpenai) || !tools(inner.take("tools"))) {
+      return false;
+    }
+    close(inner, strf("{}.", input.name));
+    return true;
+  }
+  for (const Names names :
+       {field::kInstruction, field::kMessages, field::kConversations, field::kInput}) {
+    if (is_message_list(row.find(names).value)) {
+      if (!messages(row.take(names), RowFormat::kSharegpt)) {
+        return false;
+      }
+      std::vector<Message>& all = chat_.messages;
+      if (names == field::kMessages && !all.empty() && all.back().role == Role::kAssistant) {
+        all.pop_back();  // The row's own answer, which those of the pair replace.
+      }
+      return true;
+    }
+  }
+  if (lists_only ||
+      (row.find(field::kInstruction).value.absent() && row.find(field::kInput).value.absent())) {
+    return true;
+  }
+  const Field instruction = row.take(field::kInstruction);
+  return question(row, {instruction, row.take(field::kInput)});
+}
+
+}  // namespace yeto::data
