@@ -107,6 +107,23 @@ void bind_writer(nb::module_& module) {
           nb::arg("meta") = "{}");
 }
 
+nb::list row_images(const PyCache& self, std::uint64_t row) {
+  nb::list out;
+  for (const data::ImageEntry& image : self.cache->images(row)) {
+    out.append(nb::make_tuple(hex(image.digest), nb::make_tuple(image.width, image.height)));
+  }
+  return out;
+}
+
+nb::bytes image_file(const PyCache& self, std::uint64_t row, std::size_t number) {
+  const std::span<const data::ImageEntry> images = self.cache->images(row);
+  if (number >= images.size()) {
+    throw nb::index_error("the row has no such image");
+  }
+  const ByteView file = self.cache->file_of(images[number]);
+  return nb::bytes(file.data(), file.size());
+}
+
 void bind_cache(nb::module_& module) {
   nb::class_<PyCache>(module, "TokenCache")
       .def(
@@ -127,6 +144,8 @@ void bind_cache(nb::module_& module) {
       .def_prop_ro("key", [](const PyCache& self) { return hex(self.cache->key()); })
       .def_prop_ro("digest", [](const PyCache& self) { return hex(self.cache->digest()); })
       .def_prop_ro("meta", [](const PyCache& self) { return std::string(self.cache->meta()); })
+      .def("row_images", &row_images, nb::arg("row"))
+      .def("image_file", &image_file, nb::arg("row"), nb::arg("number"))
       .def("row", &cache_row, nb::arg("index"))
       .def(
           "is_rejected",
@@ -235,7 +254,7 @@ nb::dict padded(const std::vector<PyBin*>& bins, std::uint32_t multiple) {
 }
 
 void bind_bin(nb::module_& module) {
-  nb::class_<PyBin>(module, "Bin")
+  nb::class_<PyBin>(module, "Bin", nb::dynamic_attr())
       .def_prop_ro("rows", &PyBin::rows)
       .def_prop_ro("positions",
                    [](const PyBin& self) {

@@ -145,6 +145,7 @@ nb::dict read_prompts(const data::FlagTexts& flags, int fd, const nb::module_& m
   out["offsets"] = array_of(std::move(table.offsets));
   out["row_keys"] = array_of(std::move(table.row_keys));
   out["prompt_keys"] = array_of(std::move(table.prompt_keys));
+  out["image_rows"] = table.image_rows;
   out["rows_read"] = table.report.read();
   out["report"] = nb::steal(PyUnicode_DecodeFSDefault(report.c_str()));
   out["template_args"] = recipe.template_args;

@@ -45,7 +45,9 @@ nb::dict estimate(const ModelShape& model, const TrainShape& train, const std::s
 void bind_mem(nb::module_& parent) {
   nb::module_ module = parent.def_submodule("mem", "How much memory training takes.");
   module.attr("CARD_SHARE") = fleet::kCardShare;
-  nb::class_<ModelShape>(module, "ModelShape").def_ro("experts", &ModelShape::experts);
+  nb::class_<ModelShape>(module, "ModelShape")
+      .def_ro("experts", &ModelShape::experts)
+      .def_prop_ro("image_tokens", [](const ModelShape& self) { return self.vision.image_tokens; });
   nb::class_<TrainShape>(module, "TrainShape")
       .def(nb::init<>())
       .def_rw("full", &TrainShape::full)
@@ -61,6 +63,10 @@ void bind_mem(nb::module_& parent) {
       .def_rw("checkpointing", &TrainShape::checkpointing)
       .def_rw("sharded", &TrainShape::sharded)
       .def_rw("liger", &TrainShape::liger)
+      .def_rw("image_tokens", &TrainShape::image_tokens)
+      .def_rw("image_share", &TrainShape::image_share)
+      .def_rw("trains_projector", &TrainShape::trains_projector)
+      .def_rw("trains_tower", &TrainShape::trains_tower)
       .def_rw("cards", &TrainShape::cards)
       .def_rw("value_bytes", &TrainShape::value_bytes)
       .def_rw("moment_bytes", &TrainShape::moment_bytes)

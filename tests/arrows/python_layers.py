@@ -15,6 +15,7 @@ LAYERS = {
     "json_text": 1,
     "terminal": 1,
     "bridge": 2,
+    "media": 2,
     "report": 2,
     "text": 3,
     "node_install": 2,

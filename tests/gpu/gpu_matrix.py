@@ -22,10 +22,12 @@ class Case:
     gb: int
     flags: str = ""
     ranks: int = RANKS
+    images: bool = False
 
     def __str__(self):
         count = "" if self.ranks == RANKS else f"{self.ranks} x "
-        return f"{self.model} on {count}{self.gb} GB {self.flags.replace(LONG_RL, 'RL')}".strip()
+        model = self.model + " with images" * self.images
+        return f"{model} on {count}{self.gb} GB {self.flags.replace(LONG_RL, 'RL')}".strip()
 
 
 def _cases():
@@ -46,6 +48,12 @@ def _cases():
             yield Case(model, gb, f"{DIFFUSION} {NF4}" if gb == 24 else DIFFUSION)
     yield from (Case("qwen3-30b-a3b", 24, NF4, ranks=1), Case("llama-70b", 40, NF4, ranks=2))
     yield Case("llama-70b", 40, NF4, ranks=1)
+    for model, gb, flags in (
+        ("qwen3.5-9b", 40, ""),
+        ("qwen3-vl-8b", 80, "--train-vision=all"),
+        ("qwen3-vl-8b", 40, f"{FULL} --train-vision=all"),
+    ):
+        yield Case(model, gb, f"{flags} --grad-accum=4".strip(), images=True)
     split = f"{FULL} --island-backend=megatron --tensor-parallel=2"
     for backend in ("native", "miles"):
         yield Case("qwen3-8b", 80, f"{LONG_RL} {split} --rl-backend={backend}")
@@ -94,9 +102,26 @@ def yeto(folder, *words):
     return json.loads(done.stdout)
 
 
+def write_image_rows(folder):
+    """Two examples fill a sequence, and an image has 936 of their tokens."""
+    from PIL import Image
+
+    folder.mkdir(exist_ok=True)
+    with open(folder / "rows.jsonl", "w") as file:
+        for number in range(64):
+            Image.new("L", (1152, 832), number).save(folder / f"{number}.png")
+            print(
+                json.dumps({"question": "q", "answer": "z" * 60, "image": f"{number}.png"}),
+                file=file,
+            )
+    return file.name
+
+
 def prepare(case, folder):
-    """The model's folder, and flags for the data of a diffusion model."""
+    """The model's folder, and flags for the data of a diffusion model or with images."""
     model, data = model_folder(case.model, folder), folder / f"{case.model}-data"
+    if case.images:
+        return model, ["--data", write_image_rows(data)]
     if case.model in LANGUAGE_MODELS:
         return model, []
     from diffusion_fixtures import write_clips, write_pictures
@@ -122,7 +147,12 @@ def layout_flags(plan):
 def run(case, folder):
     (model, data), flags = prepare(case, folder), case.flags.split()
     plan = yeto(
-        folder, "shape", f"--gpu=ssh:{case.ranks}x{GPUS[case.gb]}", f"--model={model}", *flags
+        folder,
+        "shape",
+        f"--gpu=ssh:{case.ranks}x{GPUS[case.gb]}",
+        f"--model={model}",
+        *flags,
+        *data * case.images,
     )
     if not plan["launch_argv"]:
         return Result(case, plan, None)

@@ -29,6 +29,11 @@ LANGUAGE_MODELS = {
         "text_config": _decoder("qwen3_5_text", 32, 4096, 12288, 16, 4, 248320, head_dim=256),
         "vision_config": {"out_hidden_size": 4096},
     },
+    "qwen3-vl-8b": {
+        "model_type": "qwen3_vl",
+        "text_config": _decoder("qwen3_vl_text", 36, 4096, 12288, 32, 8),
+        "vision_config": {"out_hidden_size": 4096},
+    },
     "llama-70b": _decoder("llama", 80, 8192, 28672, 64, 8, 128256),
     "qwen3-30b-a3b": _decoder(
         "qwen3_moe", 48, 2048, 6144, 32, 4,
@@ -60,6 +65,19 @@ def _write_sparse(folder, stem, tensors):
     (folder / f"{stem}.safetensors.index.json").write_text(json.dumps(index))
 
 
+def _write_qwen_processor(folder):
+    import transformers as t
+    from vision_fixtures import _TEMPLATE
+
+    tokenizer = t.AutoTokenizer.from_pretrained(folder)
+    tokens = ["<|vision_start|>", "<|image_pad|>", "<|vision_end|>", "<|video_pad|>"]
+    tokenizer.add_tokens(tokens, special_tokens=True)
+    tokenizer.chat_template = _TEMPLATE.replace("MARKER", "".join(tokens[:3]))
+    tokenizer.save_pretrained(folder)
+    settings = {"patch_size": 16, "size": {"shortest_edge": 1 << 16, "longest_edge": 1 << 24}}
+    (folder / "preprocessor_config.json").write_text(json.dumps(settings))
+
+
 def _write_language_model(name, folder):
     import torch
     import transformers as t
@@ -72,6 +90,8 @@ def _write_language_model(name, folder):
     shutil.copytree(TINY, folder, ignore=shutil.ignore_patterns("*.safetensors"))
     config.architectures = [type(model).__name__]
     config.save_pretrained(folder)
+    if config.sub_configs:
+        _write_qwen_processor(folder)
     _write_sparse(folder, "model", revert_weight_conversion(model, model.state_dict()))
 
 

@@ -90,6 +90,9 @@ class TokenCache:
         """Its ids, and the spans (begin, end, weight) that are trained."""
     def is_rejected(self, index: int) -> bool:
         """Whether it is the worse answer of a pair, or is labelled bad."""
+    def row_images(self, row: int) -> list[tuple[str, tuple[int, int]]]:
+        """For each of its images, the file's SHA-256 in hex, and the upright width and height."""
+    def image_file(self, row: int, number: int) -> bytes: ...
     def place(self, index: int) -> str:
         """FILE:ROW."""
 
@@ -228,7 +231,8 @@ def read_prompts(recipe: dict[str, Any], fd: int) -> dict[str, Any]:
     """Copies the rows of an RL run into the file `fd`; see data/build/prompt_table.h.
 
     {"sources", "columns", "mappings": [(field, column)], "offsets", "row_keys", "prompt_keys",
-    "rows_read", "report": the unreadable rows, "template_args": JSON}. Raises `DataError`.
+    "image_rows", "rows_read", "report": the unreadable rows, "template_args": JSON}.
+    Raises `DataError`.
     """
 
 def find_media(text: bytes) -> dict[str, Any]:

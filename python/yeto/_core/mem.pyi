@@ -8,6 +8,8 @@ CARD_SHARE: float  # of a card's memory that `total` may reach
 class ModelShape:
     @property
     def experts(self) -> float: ...
+    @property
+    def image_tokens(self) -> float: ...
 
 class TrainShape:
     full: bool
@@ -23,6 +25,10 @@ class TrainShape:
     checkpointing: bool
     sharded: bool
     liger: bool
+    image_tokens: float
+    image_share: float
+    trains_projector: bool
+    trains_tower: bool
     cards: float
     value_bytes: float
     moment_bytes: float

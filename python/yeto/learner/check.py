@@ -46,6 +46,8 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "unused_fields": data.summary.get("unused_fields", []),
         "tokens": lengths["sample_tokens"],
         "targets": lengths["sample_targets"],
+        **{name: data.summary[name] for name in ("images", "image_tokens_max")},
+        "image_share": data.summary["image_tokens"] / data.cache.tokens,
         "bins": survey["bins"],
         "fill": survey["fill"],
         "steps": training.steps,

@@ -7,12 +7,16 @@ import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError
+from yeto.learner.capabilities import require
 from yeto.learner.options import Options
 from yeto.learner.outage import retrying
+from yeto.text.images import ImageReader
+from yeto.text.processor import ImageInput, ImageProcessor
 from yeto.text.tokenizer import optional_json
 
 _LISTED = 3
@@ -28,6 +32,20 @@ class Dataset:
     summary: dict[str, Any]
     meta: dict[str, Any]
     model_config: dict[str, Any] = field(default_factory=dict)
+    images: ImageReader | None = None  # None if no row has an image.
+
+    @property
+    def processor(self) -> ImageProcessor | None:
+        return self.images.processor if self.images else None
+
+    def row_images(self, row: int) -> list[ImageInput]:
+        """The images of a row of the cache, in order."""
+        if self.images is None:
+            return []
+        return [
+            self.images.stored_input(key, size, partial(self.cache.image_file, row, number))
+            for number, (key, size) in enumerate(self.cache.row_images(row))
+        ]
 
     @property
     def heldout_rows(self) -> int:
@@ -129,7 +147,27 @@ def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:
     summary = json.loads(retrying(lambda: data.summary(recipe, publish=not options.check)))
     cache = data.TokenCache(summary["cache"])
     config = optional_json(Path(recipe["model"], "config.json"))
-    return Dataset(cache, summary, json.loads(cache.meta), config)
+    images = None
+    if summary["images"]:
+        require("images", options)
+        images = ImageReader(recipe["model"], recipe.get("image_max_tokens"))
+    return Dataset(cache, summary, json.loads(cache.meta), config, images)
+
+
+class _PlanWithImages:
+    """A `Plan` whose bins have `images`: those of each of their rows. No cut loses one."""
+
+    def __init__(self, rows: Any, data: Dataset) -> None:
+        self._rows, self._data = rows, data
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._rows, name)
+
+    def next(self, bins: int) -> list[Any]:
+        made: list[Any] = self._rows.next(bins)
+        for one in made:
+            one.images = [self._data.row_images(row) for row in one.rows]
+        return made
 
 
 def plan(
@@ -149,7 +187,7 @@ def plan(
     from yeto._core.data import Plan
 
     seat, seats = share
-    return Plan(
+    rows = Plan(
         data.cache,
         seed=0 if validation else options.seed,
         seq_len=options.seq_len,
@@ -167,6 +205,7 @@ def plan(
         next_rows=leases,
         **({} if validation else data.mixture(options.epoch_rows)),
     )
+    return _PlanWithImages(rows, data) if data.images else rows
 
 
 def step_bins(options: Options, survey: dict[str, Any]) -> int:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m yeto.text columns FILE…`: the rows of Parquet and Arrow files as JSON lines on stdout.
+"""`python -m yeto.text columns [--images] FILE…`: Parquet and Arrow rows as JSON lines on stdout.
 
     {…}   one row
     @N    so many bytes of the file are behind the rows up to here, about
@@ -7,12 +7,15 @@
     !{…}  reading stops: an error with code, what, where and hint
 
 Columnar files give every row every field of the whole column. Within rows, fields that are null are
-left out, so that a row has the fields it was made with.
+left out, so that a row has the fields it was made with. With --images, the bytes of an image become
+a data URL.
 """
 
+import base64
 import json
 import math
 import os
+import re
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO
@@ -28,6 +31,10 @@ EXPANSION_RATIO_MAX = 1000
 EXPANSION_ROWS = 1_000_000
 PARQUET_MAGIC = b"PAR1"
 ARROW_FILE_MAGIC = b"ARROW1"  # a stream has none
+_IMAGE_MAGIC = re.compile(
+    rb"\xff\xd8\xff|\x89PNG|GIF8|BM|II[*+]\0|MM\0[*+]|RIFF.{4}WEBP|.{4}ftyp(avi|he|m[is]f)",
+    re.DOTALL,
+)
 
 
 def batches(path: str) -> Iterator[tuple[Any, int]]:
@@ -107,25 +114,35 @@ def plain(value: Any) -> Any:
 
 
 def other(value: Any) -> Any:
-    """What JSON has no word for. Bytes are told by their number: no format of rows uses them."""
+    """What JSON has no word for. Bytes are told by their number."""
     if isinstance(value, bytes):
         return f"<{len(value)} bytes>"
     return value.isoformat() if hasattr(value, "isoformat") else str(value)
 
 
+def _image_or_other(value: Any) -> Any:
+    if isinstance(value, bytes) and _IMAGE_MAGIC.match(value):
+        return "data:;base64," + base64.b64encode(value).decode()
+    return other(value)
+
+
+_IMAGE_ENCODER = json.JSONEncoder(
+    ensure_ascii=False, default=_image_or_other, separators=(",", ":")
+)
 ENCODER = json.JSONEncoder(ensure_ascii=False, default=other, separators=(",", ":"))
 
 
-def line(row: dict[str, Any]) -> bytes:
+def line(row: dict[str, Any], images: bool = False) -> bytes:
     # The fields of the row itself stay, null or not: they are the columns that messages speak of.
-    return ENCODER.encode({key: plain(item) for key, item in row.items()}).encode()
+    encoder = _IMAGE_ENCODER if images else ENCODER
+    return encoder.encode({key: plain(item) for key, item in row.items()}).encode()
 
 
-def write_file(path: str, out: BinaryIO) -> None:
+def write_file(path: str, out: BinaryIO, images: bool = False) -> None:
     unpacked = count = 0
     for batch, behind in batches(path):
         rows = batch.to_pylist(maps_as_pydicts="lossy")
-        text = b"\n".join([*map(line, rows), b"@%d\n" % behind])
+        text = b"\n".join([*(line(row, images) for row in rows), b"@%d\n" % behind])
         unpacked += len(text)
         count += len(rows)
         check_expansion(path, unpacked, count)
@@ -133,7 +150,7 @@ def write_file(path: str, out: BinaryIO) -> None:
     out.write(b".\n")
 
 
-def write_files(paths: list[str], out: BinaryIO) -> None:
+def write_files(paths: list[str], out: BinaryIO, images: bool = False) -> None:
     try:
         import pyarrow
     except ImportError as error:
@@ -145,7 +162,7 @@ def write_files(paths: list[str], out: BinaryIO) -> None:
         ) from error
     for path in paths:
         try:
-            write_file(path, out)
+            write_file(path, out, images)
         except RecursionError as error:
             raise YetoError("E_DATA", "the file's columns are nested too deeply", path) from error
         except (pyarrow.ArrowException, UnicodeDecodeError, EOFError) as error:
@@ -170,4 +187,5 @@ def run_reader(write: Callable[[BinaryIO], None]) -> int:
 
 
 def main(paths: list[str]) -> int:
-    return run_reader(lambda out: write_files(paths, out))
+    images = paths[:1] == ["--images"]
+    return run_reader(lambda out: write_files(paths[images:], out, images))

@@ -4,7 +4,7 @@
 A row is the object that `src/yeto/data/rows` writes: `kind` is chat, completion or text. Messages
 have a string `content`; `reasoning_content`, `tool_calls` ({name, arguments, id}), `tool_call_id`,
 `name` and `train` are there only where the source had them, and so are a chat row's `tools` and
-`template_args`.
+`template_args`. `images.py` describes the images of a row.
 """
 
 import re
@@ -13,6 +13,8 @@ from typing import Any
 
 Message = dict[str, Any]
 
+# Stands for one image in the content of a message. The text of a row has no NUL.
+IMAGE_MARK = "\0\ufffc\0"
 THINK_OPEN, THINK_CLOSE = THINK_TAGS = "<think>", "</think>"
 _INLINE_REASONING = re.compile(r"\s*<think>.*?</think>\s*", re.DOTALL)
 
@@ -54,6 +56,21 @@ def without_reasoning(messages: list[Message], first_release: bool = False) -> l
                 message["content"] = rest.lstrip()
             elif closed:
                 message["content"] = _INLINE_REASONING.sub("", message["content"], count=1)
+        out.append(message)
+    return out
+
+
+def with_parts(messages: list[Message], always: bool = False) -> list[Message]:
+    """The messages as processors take them: content with images is a list of parts. With `always`,
+    other text is such a list too."""
+    out = []
+    for message in messages:
+        content = message.get("content")
+        if isinstance(content, str) and (always or IMAGE_MARK in content):
+            parts = []
+            for text in content.split(IMAGE_MARK):
+                parts += [{"type": "text", "text": text}] * bool(text) + [{"type": "image"}]
+            message = {**message, "content": parts[:-1] or [{"type": "text", "text": ""}]}
         out.append(message)
     return out
 

@@ -6,7 +6,7 @@ token is a target if it holds a character of a trained piece.
 """
 
 from collections.abc import Collection, MutableSequence, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, NamedTuple
 
@@ -14,12 +14,14 @@ from yeto.errors import YetoError
 from yeto.text import omissions, special
 from yeto.text.choice import Templates
 from yeto.text.conversation import (
+    IMAGE_MARK,
     Message,
     RowRefused,
     is_empty,
     trained_turns,
     without_reasoning,
 )
+from yeto.text.images import ImageReader, RowImage
 from yeto.text.spans import CALL, REASONING, TEXT, Located, Piece
 from yeto.text.template import MASK_MODES, ChatTemplate, TemplateOptions
 from yeto.text.tokenizer import TextTokenizer
@@ -45,6 +47,7 @@ class TextOptions:
     allow_special_tokens: bool = False
     # For a resumed run of release 0.1.0: the same ids and spans as then, and no further notes.
     first_release: bool = False
+    image_max_tokens: int | None = None
 
     def __post_init__(self) -> None:
         """Raises YetoError (E_USAGE) for a value that no flag can have."""
@@ -96,6 +99,8 @@ class Result:
     dropped: tuple[str, str] | None = None
     differing: int = 0  # trained turns that have other ids at inference
     straddling: int = 0  # with `first_release`: tokens that reach into a piece and are no targets
+    # Empty for a row of text. Otherwise, for each sample, its images and their tokens [begin, end).
+    images: list[list[tuple[int, int, RowImage]]] = field(default_factory=list)
 
     def drop(self, refused: RowRefused) -> None:
         self.samples, self.dropped = [], (refused.rule, str(refused))
@@ -109,6 +114,7 @@ class _Text(NamedTuple):
     end: int | None = None
     stops: Collection[int] = ()
     hidden: special.Hidden | None = None
+    images: Sequence[tuple[int, int, RowImage]] | None = None  # With their characters.
 
 
 class Encoder:
@@ -118,6 +124,7 @@ class Encoder:
         """Raises YetoError. Without any chat template, text rows still work."""
         self.tokenizer = tokenizer
         self.options = options
+        self.images = ImageReader(tokenizer.place, options.image_max_tokens)
         untrained = [] if options.train_reasoning else [REASONING]
         untrained += [] if options.train_tool_calls else [CALL]
         self.templates = Templates(
@@ -186,6 +193,10 @@ class Encoder:
 
     def _chat(self, row: dict[str, Any], result: Result) -> list[_Text]:
         options = self.options
+        images: list[RowImage] = []
+        if "images" in row:
+            row = dict(row)
+            row["messages"], images = self.images.read(row["messages"], row.pop("images"))
         if options.reasoning == "strip":
             row = {**row, "messages": without_reasoning(row["messages"], options.first_release)}
         hidden = None
@@ -206,6 +217,9 @@ class Encoder:
             )
             result.differing += found.differing
             texts.append(_Text(found.text, found.pieces, None, template.closing_ids, hidden))
+            if images:
+                count = sum(message["content"].count(IMAGE_MARK) for message in talk)
+                texts[-1] = self._expanded(texts[-1], images[:count])
             if not options.first_release:
                 notes.update(template.omissions.notes(talk, tools, found.text, trained))
         if unread:
@@ -214,6 +228,19 @@ class Encoder:
             notes[omissions.OMITTED] = f"{before}; {reason}" if before else reason
         result.notes += notes.items()
         return texts
+
+    def _expanded(self, item: _Text, images: list[RowImage]) -> _Text:
+        text, ranges = self.images.expand(item.text, images)
+        placeholder = len(self.images.processor.marker)
+
+        def moved(place: int) -> int:
+            for begin, end in ranges:
+                place += end - begin - placeholder if begin < place else 0
+            return place
+
+        pieces = [replace(one, begin=moved(one.begin), end=moved(one.end)) for one in item.pieces]
+        placed = [(*place, image) for place, image in zip(ranges, images, strict=True)]
+        return item._replace(text=text, pieces=pieces, images=placed)
 
     def _talks(self, messages: list[Message]) -> list[tuple[list[Message], tuple[int, ...]]]:
         """The conversation of each sample, and the indices of its trained answers."""
@@ -248,6 +275,8 @@ class Encoder:
     def _tokens(self, item: _Text) -> Tokens:
         backend, text = self.tokenizer.backend, item.text
         places = {place for piece in item.pieces for place in (piece.begin, piece.end)}
+        if item.images:
+            places.update(place for image in item.images for place in image[:2])
         if item.hidden:
             return self._special.tokenize(item.hidden, text, places)
         tokens = tokenize(backend, text, places)
@@ -271,10 +300,19 @@ class Encoder:
             ids.append(item.end)
             last = spans.pop() if spans else Span(len(ids) - 1, len(ids), 1.0, TEXT, 0)
             spans.append(last._replace(end=len(ids)))
-        begin = self.tokenizer.begin_id
+        begin, length = self.tokenizer.begin_id, len(ids)
         if begin is not None and (not ids or ids[0] != begin):
             ids.insert(0, begin)
             spans = [span._replace(begin=span.begin + 1, end=span.end + 1) for span in spans]
+        if item.images is not None:
+            added, edges = len(ids) - length, tokens.edges
+            images = [
+                (edges[a].after + added, edges[b].after + added, one) for a, b, one in item.images
+            ]
+            self.images.check_tokens(ids, [image for _, _, image in images])
+            result.images.append(images)
+            for first, end, _ in images:
+                spans = _outside(spans, first, end)
         # Nothing predicts the first token.
         if spans and spans[0].begin == 0:
             spans[0] = spans[0]._replace(begin=1)
@@ -308,3 +346,9 @@ class Encoder:
             if begin < end:
                 spans.append(Span(begin, end, 1.0, piece.role, piece.message))
         return spans, straddling
+
+
+def _outside(spans: list[Span], begin: int, end: int) -> list[Span]:
+    """The spans without the tokens [begin, end)."""
+    before = [one._replace(end=min(one.end, begin)) for one in spans if one.begin < begin]
+    return before + [one._replace(begin=max(one.begin, end)) for one in spans if one.end > end]

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
 
-from yeto.text.conversation import Message, RowRefused, visible_text
+from yeto.text.conversation import IMAGE_MARK, Message, RowRefused, visible_text
 from yeto.text.dialect import Dialect
 from yeto.text.frame import PROBES, Frame
 from yeto.text.render import Renderer, to_json
@@ -239,6 +239,8 @@ class Finder:
         if "content" in fields and (message["content"] or not inside or fields == ("content",)):
             inline = "</think>" in message["content"]
             message["content"] = self._inline(message["content"], probe) if inline else probe
+            if talk.messages[index]["content"].startswith(IMAGE_MARK):  # It may change the header.
+                message["content"] = IMAGE_MARK + probe
         if "reasoning" in fields and message.get(self._reasoning):
             message[self._reasoning] = probe
         if "calls" in fields and message.get("tool_calls"):

@@ -25,6 +25,7 @@ FILES = (
     "chat_template.json",
 )
 CONFIGS = ("config.json", "generation_config.json")
+PROCESSOR_FILES = ("preprocessor_config.json", "processor_config.json")
 # Templates other than the default one, each in NAME.jinja.
 TEMPLATE_FOLDER = "additional_chat_templates"
 _NAMES = ("bos", "eos", "unk", "sep", "pad", "cls", "mask")
@@ -182,7 +183,7 @@ def _fetch(model: str) -> Path:
     from yeto.bridge import hub
 
     try:
-        patterns = [*FILES, *CONFIGS, f"{TEMPLATE_FOLDER}/*.jinja"]
+        patterns = [*FILES, *CONFIGS, *PROCESSOR_FILES, f"{TEMPLATE_FOLDER}/*.jinja"]
         return hub.download_model(model, None, patterns, weights=False)
     except YetoError as error:
         raise YetoError(

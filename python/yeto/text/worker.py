@@ -68,7 +68,11 @@ def answer(encoder: Encoder, frame: bytes) -> bytes:
     """The reply to one batch. Raises YetoError (E_PROTOCOL) if the frame is malformed."""
     if frame.startswith(DECODE_HEAD):
         return answer_decode(encoder.tokenizer.backend, frame)
-    results = encoder.encode(_rows(frame))
+    rows = _rows(frame)
+    try:
+        results = encoder.encode(rows)
+    except YetoError as error:  # The image processor is loaded at the first image.
+        return _error(error)
     parts = (part for result in results for part in _packed(result))
     return b"".join([struct.pack("<I", len(results)), *parts])
 
@@ -130,9 +134,13 @@ def _packed(result: Result) -> list[bytes | memoryview]:
     parts += [_finding(rule, text) for rule, text in result.notes]
     if result.dropped is not None:
         return [*parts, b"\1", _finding(*result.dropped)]
-    parts.append(struct.pack("<BI", 0, len(result.samples)))
-    for sample in result.samples:
+    parts.append(struct.pack("<BI", 2 if result.images else 0, len(result.samples)))
+    for number, sample in enumerate(result.samples):
         parts += _packed_sample(sample)
+        if result.images:
+            parts.append(struct.pack("<I", len(result.images[number])))
+            for begin, end, image in result.images[number]:
+                parts += [struct.pack("<5I", begin, end, *image.size, len(image.data)), image.data]
     parts.append(struct.pack("<II", result.differing, result.straddling))
     return parts
 
@@ -204,6 +212,8 @@ def _facts(encoder: Encoder) -> bytes:
             "template_sha256": template.digest if template else "",
             "tool_template_sha256": tool_source
             and hashlib.sha256(tool_source.encode()).hexdigest(),
+            "image_refusal": encoder.images.refusal,
+            "processor_sha256": encoder.images.digest,
             "method": template.method if template else "none",
             "begin_id": tokenizer.begin_id,
             "stop_ids": stops,

@@ -34,7 +34,12 @@ class Memory:
     sizes are not known nothing is estimated."""
 
     def __init__(
-        self, options: Options, config: dict[str, Any], device: torch.device, dtype: torch.dtype
+        self,
+        options: Options,
+        config: dict[str, Any],
+        device: torch.device,
+        dtype: torch.dtype,
+        images: bool = False,
     ) -> None:
         self._options = options
         self._model = mem.model_shape(json.dumps(config))
@@ -57,6 +62,12 @@ class Memory:
         train.f32_adapter = options.lora_dropout > 0
         train.checkpointing = options.gradient_checkpointing == "on"
         train.liger = device.type == "cuda" and options.kernel_backend != "native"
+        train.trains_projector = options.train_vision is not None
+        train.trains_tower = options.train_vision == "all"
+        if images and self._model is not None:
+            train.image_tokens = float(
+                options.recipe.get("image_max_tokens", self._model.image_tokens)
+            )
         train.cards = options.ranks
         train.value_bytes = dtype.itemsize
         train.moment_bytes = MOMENT_BYTES[island_optimizer(options)]

@@ -94,7 +94,8 @@ class TorchTrainerBase(TorchRanks, Generic[T]):
             f"({each} bytes per trainable parameter), without activations"
         )
         self._optimizer = Optimizer(model, self._task.loss, options, self._ranks)
-        self._memory = Memory(options, self.base.config, model.device, model.dtype)
+        images = getattr(self._task, "processor", None) is not None
+        self._memory = Memory(options, self.base.config, model.device, model.dtype, images)
         self._memory.train.sharded = model.sharded
         self._memory.train.liger = self._task.fused_kernels
         if model.sharded and not self._kind.is_host:

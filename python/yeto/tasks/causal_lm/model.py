@@ -39,7 +39,7 @@ def load_adapted(
     `images` says that some examples have images."""
     device, dtype = choose_device(options)
     full = options.tuning == "full"
-    shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype))
+    shared_out = (ranks or Ranks()).share(_is_shared_out(options, base, device, dtype, images))
     placement = Placement(
         device,
         sharded=shared_out,
@@ -164,7 +164,7 @@ def _freeze_others(model: Any, by_text: Callable[[str], bool], options: Options)
 
 
 def _is_shared_out(
-    options: Options, base: BaseFolder, device: torch.device, dtype: torch.dtype
+    options: Options, base: BaseFolder, device: torch.device, dtype: torch.dtype, images: bool
 ) -> bool:
     """Whether each rank gets a share of the model: asked for, or it does not fit one device."""
     if options.shard == "fsdp" and options.ranks == 1:
@@ -176,7 +176,7 @@ def _is_shared_out(
     fixed = options.ranks == 1 or device.type == "cpu"
     if options.shard != "auto" or fixed or options.eval_worker:
         return options.shard == "fsdp"
-    return not Memory(options, base.config, device, dtype).fits_whole(base.parameters or 0)
+    return not Memory(options, base.config, device, dtype, images).fits_whole(base.parameters or 0)
 
 
 def load_base(base: BaseFolder, dtype: torch.dtype, images: bool = False) -> Any:

@@ -132,6 +132,7 @@ class CausalLM(CausalModel, Task):
     def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         self.tokenizer = tokenizer = load_tokenizer(base, options.trains_vocabulary)
         dataset = open_dataset(options, base.path)
+        self.processor = dataset.processor
         stops = trained_stop_ids(options, base, dataset)
         rows = choose_stop_rows(options, base, tokenizer, stops)
         self._token_ids = rows.ids

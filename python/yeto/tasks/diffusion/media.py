@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reads images with Pillow and clips with PyAV, upright and in 8-bit sRGB, and writes them."""
 
-import io
 import re
-import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -12,32 +10,22 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import pillow_heif
-from PIL import Image, ImageChops, ImageCms, ImageOps, ImageSequence
+from PIL import Image, ImageChops, ImageOps, ImageSequence
 
-from yeto.errors import first_line
-from yeto.tasks.diffusion import hdr
+from yeto.media import hdr
+from yeto.media.images import PIXELS_MAX as PIXELS_MAX
+from yeto.media.images import MediaError as MediaError
+from yeto.media.images import check_pixels, decoding, in_8_bits, in_srgb, opened
+from yeto.media.images import read_image as read_image
 from yeto.tasks.diffusion.family import Size
 
-PIXELS_MAX = 80_000_000
 CLIP_SECONDS_MAX = 600
 CAPTION_SUFFIXES = (".txt", ".caption")
 TABLE_SUFFIXES = (".jsonl", ".csv", ".parquet", ".arrow")
 CLIP_SUFFIXES = (".mp4", ".m4v", ".mov", ".mkv", ".webm", ".avi", ".mpg", ".mpeg")
-# Both libraries go by a file's content, and know formats that run programs or name other files.
-_IMAGE_FORMATS = ("JPEG", "PNG", "WEBP", "BMP", "TIFF", "GIF", "AVIF", "HEIF")
+# PyAV goes by a file's content, and knows formats that name other files.
 _CLIP_FORMATS = "mov,matroska,avi,mpeg,mpegts,gif"
 _NEAR = 16  # So many of the 256 levels count as black, and as many as white.
-
-pillow_heif.register_heif_opener(thumbnails=False, depth_images=False, aux_images=False)
-
-
-class MediaError(Exception):
-    """A file that cannot be trained on. `rule` is one word for the reason."""
-
-    def __init__(self, rule: str, text: str) -> None:
-        super().__init__(text)
-        self.rule = rule
 
 
 @dataclass(frozen=True)
@@ -50,56 +38,18 @@ class Probe:
     is_dark: bool = False  # As a mask it would hide everything, as labels of 0 and 1 do.
 
 
-@contextmanager
-def _decoding() -> Iterator[None]:
-    try:
-        yield
-    except MediaError:
-        raise
-    except Image.DecompressionBombError as error:
-        raise MediaError("oversized", f"it has more than {PIXELS_MAX:,} pixels") from error
-    except Image.UnidentifiedImageError as error:
-        raise MediaError("broken", f"it is none of {', '.join(_IMAGE_FORMATS)}") from error
-    except Exception as error:  # Decoders raise many kinds of errors for damaged files.
-        reason = getattr(error, "strerror", None) or first_line(error)
-        raise MediaError("broken", f"it cannot be decoded: {reason}") from error
-
-
-def _check_pixels(width: int, height: int) -> None:
-    if width * height > PIXELS_MAX:
-        raise MediaError("oversized", f"{width}x{height} is more than {PIXELS_MAX:,} pixels")
-
-
-@contextmanager
-def _opened(path: Path, heif: bool = True) -> Iterator[Image.Image]:
-    warnings.filterwarnings("ignore", module="PIL")
-    Image.init()
-    formats = [name for name in _IMAGE_FORMATS if name in Image.OPEN]
-    with _decoding(), Image.open(path, formats=formats) as stored:
-        if stored.format == "HEIF" and not heif:
-            raise MediaError("broken", "this run began before Yeto read HEIC")
-        _check_pixels(*stored.size)
-        yield stored
-
-
 def probe_image(path: Path, heif: bool) -> Probe:
     """Decodes all of it. Raises MediaError."""
-    with _opened(path, heif) as stored:
-        image = _in_srgb(ImageOps.exif_transpose(stored))
+    with opened(path, heif) as stored:
+        image = in_srgb(ImageOps.exif_transpose(stored))
         is_dark = not any(image.getchannel("R").histogram()[_NEAR:])
         return Probe(*image.size, has_alpha=stored.has_transparency_data, is_dark=is_dark)
 
 
-def read_image(path: Path, on_white: bool = True) -> Image.Image:
-    """Transparent areas become white, or else keep their stored colors. Raises MediaError."""
-    with _opened(path) as stored:
-        return _in_srgb(ImageOps.exif_transpose(stored), on_white)
-
-
 def read_mask(path: Path, only_alpha: bool) -> Image.Image:
     """Mode L: red, which kohya reads; but of a cutout its alpha channel."""
-    with _opened(path) as stored:
-        image = _in_8_bits(ImageOps.exif_transpose(stored)).convert("RGBA")
+    with opened(path) as stored:
+        image = in_8_bits(ImageOps.exif_transpose(stored)).convert("RGBA")
         red, alpha = image.getchannel("R"), image.getchannel("A")
         visible = red.histogram(alpha)
         black, white = sum(visible[:_NEAR]), sum(visible[-_NEAR:])
@@ -108,44 +58,16 @@ def read_mask(path: Path, only_alpha: bool) -> Image.Image:
         return alpha if only_alpha or is_cutout else ImageChops.multiply(red, alpha)
 
 
-def _in_8_bits(image: Image.Image) -> Image.Image:
-    if not image.mode.startswith(("I", "F")):
-        return image
-    top = 1 if image.mode == "F" else 65535  # Pillow would clip these at 255.
-    values = np.asarray(image, dtype=np.float32) * (255 / top)
-    return Image.fromarray(values.round().clip(0, 255).astype(np.uint8))
-
-
-def _in_srgb(image: Image.Image, on_white: bool = True) -> Image.Image:
-    profile, colors = image.info.get("icc_profile"), image.info.get("nclx_profile", {})
-    image, alpha = _in_8_bits(image), None
-    if image.has_transparency_data:
-        image = image.convert("RGBA")
-        image, alpha = image.convert("RGB"), image.getchannel("A")
-    if (transfer := colors.get("transfer_characteristics")) in (hdr.PQ, hdr.HLG):
-        signal = np.asarray(image.convert("RGB"), np.float32) / 255
-        image = hdr.tone_mapped(signal, transfer, colors["color_primaries"])
-    elif profile and image.mode in ("RGB", "CMYK"):
-        with suppress(ImageCms.PyCMSError):  # Viewers ignore a profile that does not fit, too.
-            srgb = ImageCms.createProfile("sRGB")
-            made = ImageCms.profileToProfile(image, io.BytesIO(profile), srgb, outputMode="RGB")
-            image = made or image
-    image = image.convert("RGB")
-    if alpha is None or not on_white:
-        return image
-    return Image.composite(image, Image.new("RGB", image.size, "white"), alpha)
-
-
 def is_animation(path: Path) -> bool:
     """Whether it is a WebP, PNG or AVIF file with several frames, which Pillow reads."""
-    with suppress(MediaError), _opened(path) as stored:
+    with suppress(MediaError), opened(path) as stored:
         return stored.format in ("WEBP", "PNG", "AVIF") and getattr(stored, "is_animated", False)
     return False
 
 
 def _animation(path: Path) -> Iterator[tuple[float, Image.Image]]:
     """Each frame, after the second at which it ends. One without a duration lasts 0.1 s."""
-    with _opened(path) as stored:
+    with opened(path) as stored:
         end = 0.0
         for frame in ImageSequence.Iterator(stored):
             image = ImageOps.exif_transpose(frame)  # Decoding sets the duration.
@@ -158,11 +80,11 @@ def _video(path: Path) -> Iterator[tuple[Any, Any]]:
     import av
 
     only = {"format_whitelist": _CLIP_FORMATS}
-    with _decoding(), open(path, "rb") as file, av.open(file, container_options=only) as container:
+    with decoding(), open(path, "rb") as file, av.open(file, container_options=only) as container:
         if not container.streams.video:
             raise MediaError("broken", "it has no video stream")
         stream = container.streams.video[0]
-        _check_pixels(stream.width, stream.height)
+        check_pixels(stream.width, stream.height)
         yield container, stream
 
 
@@ -233,10 +155,10 @@ def read_clip(
         for end, image in _animation(path):
             while wanted and wanted[0] < end:
                 del wanted[0]
-                yield _in_srgb(image)
+                yield in_srgb(image)
             if not wanted:
                 return
-        yield from [_in_srgb(image)] * len(wanted)
+        yield from [in_srgb(image)] * len(wanted)
         return
     with _video(path) as (container, stream):
         if seek := seek and times[0] > 0:

@@ -15,6 +15,7 @@
 #include "yeto/data/build/cache_meta.h"
 #include "yeto/data/build/cache_store.h"
 #include "yeto/data/build/encoded_rows.h"
+#include "yeto/data/rows/image_files.h"
 #include "yeto/data/tokens/cache_writer.h"
 #include "yeto/data/tokens/held_out.h"
 
@@ -62,8 +63,7 @@ class Builder {
     options.still_wanted = [this] { return check_in(); };
     YETO_ASSIGN(rows_, EncodedRows::open(recipe_, std::move(options)));
     YETO_TRY(settings_.strict ? refuse_doubtful_files(rows_->sources()) : Unit{});
-    const std::string recipe_json =
-        key_json(recipe_, rows_->sources(), rows_->formats(), rows_->greeting());
+    YETO_ASSIGN(const std::string recipe_json, find_key_json());
     key_ = sha256(as_bytes_view(recipe_json));
     if (!settings_.store.empty()) {
       store_.emplace(settings_.store, folder_, key_);
@@ -91,6 +91,26 @@ class Builder {
   }
 
  private:
+  // The key covers the image files, which only the rows name. A cache under the key without them
+  // shows that there are none, and saves reading the rows.
+  Result<std::string> find_key_json() const {
+    const std::vector<Source>& sources = rows_->sources();
+    std::string text_only = key_json(recipe_, sources, rows_->formats(), rows_->greeting());
+    if (!recipe_.rows.images.wanted() || !rows_->greeting().image_refusal.empty()) {
+      return text_only;
+    }
+    if (const auto cache = TokenCache::open(folder_.path_of(sha256(as_bytes_view(text_only))))) {
+      const Result<CacheMeta> meta = parse_meta((*cache)->meta(), sources);
+      if (meta && meta->rules.of(Rule::kMedia).dropped == 0) {
+        return text_only;
+      }
+    }
+    YETO_ASSIGN(const ImageFiles images, find_image_files(recipe_.rows, sources));
+    return images.mentioned
+               ? key_json(recipe_, sources, rows_->formats(), rows_->greeting(), images.digest)
+               : text_only;
+  }
+
   // Tells how far it is, and whether to go on.
   Status check_in() {
     const Nanos now = monotonic_now();
@@ -153,6 +173,7 @@ class Builder {
     options.key = key_;
     options.vocabulary = greeting.vocabulary;
     options.begin_id = greeting.begin_id;
+    options.processor = sha256(as_bytes_view(greeting.processor_sha256));
     options.before_step = hooks_.before_step;
     YETO_ASSIGN(writer_, TokenCacheWriter::create(path, std::move(options)));
     began_ = monotonic_now();
@@ -204,6 +225,7 @@ class Builder {
     CacheRow out;
     out.ids = sample.ids;
     out.spans = spans;
+    out.images = sample.images;
     out.source = row.place.source;
     out.source_row = {row.place.file, row.place.number};
     out.completion = row.kind == RowKind::kCompletion;
@@ -263,7 +285,8 @@ class Builder {
   Status check_size() const {
     const CacheCounts& counts = writer_->counts();
     const std::uint64_t id_bytes = rows_->greeting().vocabulary <= 65'536 ? 2 : 4;
-    const auto now = static_cast<double>(counts.tokens * id_bytes + counts.rows * sizeof(RowEntry));
+    const auto now = static_cast<double>(counts.tokens * id_bytes + counts.rows * sizeof(RowEntry) +
+                                         writer_->image_bytes());
     const double read = static_cast<double>(rows_->bytes_read());
     const double total = static_cast<double>(rows_->bytes_total());
     const double whole = read * 100 >= total && read > 0 ? now * std::max(1.0, total / read) : now;

@@ -13,15 +13,39 @@
 namespace yeto::data {
 namespace {
 
-constexpr std::string_view kFlags[] = {
-    "data",           "data-revision", "data-format",     "max-rows",
-    "max-row-bytes",  "lossy",         "keep-empty",      "dedup",
-    "val-data",       "val-rows",      "val-fraction",    "val-seed",
-    "model",          "chat-template", "template-arg",    "assistant-mask-mode",
-    "train-on",       "reasoning",     "train-reasoning", "train-tool-calls",
-    "stream-workers", "cache-dir",     "cache-max",       "strict",
-    "max-dropped",    "cache-store",   "recipe-version",  "allow-special-tokens",
-    "data-columns",   "training-mode"};
+constexpr std::string_view kFlags[] = {"data",
+                                       "data-revision",
+                                       "data-format",
+                                       "max-rows",
+                                       "max-row-bytes",
+                                       "lossy",
+                                       "keep-empty",
+                                       "dedup",
+                                       "val-data",
+                                       "val-rows",
+                                       "val-fraction",
+                                       "val-seed",
+                                       "model",
+                                       "chat-template",
+                                       "template-arg",
+                                       "assistant-mask-mode",
+                                       "train-on",
+                                       "reasoning",
+                                       "train-reasoning",
+                                       "train-tool-calls",
+                                       "stream-workers",
+                                       "cache-dir",
+                                       "cache-max",
+                                       "strict",
+                                       "max-dropped",
+                                       "cache-store",
+                                       "recipe-version",
+                                       "allow-special-tokens",
+                                       "data-columns",
+                                       "training-mode",
+                                       "image-folder",
+                                       "allow-image-urls",
+                                       "image-max-tokens"};
 
 constexpr std::size_t kWorkersMax = 32;
 
@@ -121,6 +145,10 @@ Status read_rows(Reader& flags, RowsRecipe& rows) {
   const std::string version = flags.choice("recipe-version", {"3", "2", "1"});
   rows.first_release = version == "1";
   rows.version_3 = version == "3";
+  const std::span<const std::string> folders = flags.list("image-folder");
+  rows.images = {rows.version_3 ? "" : "only text is supported before --recipe-version 3",
+                 {folders.begin(), folders.end()},
+                 flags.on("allow-image-urls")};
   rows.lossy = flags.on("lossy");
   rows.keep_empty = flags.on("keep-empty");
   const std::string dedup = flags.choice("dedup", {"off", "row", "prompt"});
@@ -187,6 +215,7 @@ Result<BuildRecipe> recipe_of(const FlagTexts& texts) {
   out.reasoning = flags.choice("reasoning", {"template", "strip", "keep", "expand"});
   out.train_reasoning = flags.choice("train-reasoning", {"yes", "no"}) == "yes";
   out.train_tool_calls = flags.choice("train-tool-calls", {"yes", "no"}) == "yes";
+  out.image_max_tokens = flags.count("image-max-tokens", 0);
   out.allow_special_tokens = flags.on("allow-special-tokens");
   YETO_TRY(read_preference(flags, out));
   out.rows.cache = flags.text("cache-dir", CacheFolder::default_dir().string()) + "/downloads";

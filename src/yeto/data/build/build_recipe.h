@@ -42,6 +42,7 @@ struct BuildRecipe {
   bool train_reasoning = true;
   bool train_tool_calls = true;
   bool allow_special_tokens = false;
+  std::uint64_t image_max_tokens = 0;  // 0: the default of the model
 };
 
 // What changes no byte of the cache.
@@ -64,9 +65,10 @@ Result<BuildSettings> settings_of(const FlagTexts& flags);
 std::string worker_settings(const BuildRecipe& recipe);
 
 // Canonical JSON of what a cache is made from; its SHA-256 is the cache's key. `formats`: one per
-// source, as found.
+// source, as found. `images`: the digest of ImageFiles, if a row has any.
 std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sources,
-                     const std::vector<RowFormat>& formats, const Greeting& greeting);
+                     const std::vector<RowFormat>& formats, const Greeting& greeting,
+                     const std::optional<Sha256>& images = {});
 
 // For recipe_of(): {"NAME": value} of `--template-arg NAME=VALUE` words; a VALUE that is no JSON is
 // text.

@@ -82,13 +82,17 @@ std::string worker_settings(const BuildRecipe& recipe) {
   out["model"] = recipe.model;
   out["chat_template"] = recipe.chat_template ? Json(*recipe.chat_template) : Json(nullptr);
   out["template_args"] = parse_json<Json>(recipe.template_args);
+  if (recipe.image_max_tokens > 0) {
+    out["image_max_tokens"] = recipe.image_max_tokens;
+  }
   out["keep_empty"] = recipe.rows.keep_empty;
   out["first_release"] = recipe.rows.first_release;
   return canonical(out);
 }
 
 std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sources,
-                     const std::vector<RowFormat>& formats, const Greeting& greeting) {
+                     const std::vector<RowFormat>& formats, const Greeting& greeting,
+                     const std::optional<Sha256>& images) {
   Json list = Json::array();
   for (std::size_t i = 0; i < sources.size(); ++i) {
     list.push_back(source_json(sources[i], formats[i]));
@@ -105,19 +109,23 @@ std::string key_json(const BuildRecipe& recipe, const std::vector<Source>& sourc
     }
   }
   const RowsRecipe& rows = recipe.rows;
-  return canonical({{"format", kCacheFormat},
-                    {"sources", std::move(list)},
-                    {"max_rows", rows.max_rows ? Json(*rows.max_rows) : Json(nullptr)},
-                    {"max_row_bytes", rows.row_bytes_max},
-                    {"lossy", rows.lossy},
-                    {"keep_empty", rows.keep_empty},
-                    {"dedup", dedup_name(rows.dedup)},
-                    {"split", split_json(recipe)},
-                    {"tokenizer", greeting.tokenizer_sha256},
-                    {"template", template_json(recipe, greeting)},
-                    {"masks", masks_json(recipe)},
-                    {"renderer", greeting.renderer},
-                    {"versions", parse_json<Json>(greeting.versions)}});
+  Json out({{"format", kCacheFormat},
+            {"sources", std::move(list)},
+            {"max_rows", rows.max_rows ? Json(*rows.max_rows) : Json(nullptr)},
+            {"max_row_bytes", rows.row_bytes_max},
+            {"lossy", rows.lossy},
+            {"keep_empty", rows.keep_empty},
+            {"dedup", dedup_name(rows.dedup)},
+            {"split", split_json(recipe)},
+            {"tokenizer", greeting.tokenizer_sha256},
+            {"template", template_json(recipe, greeting)},
+            {"masks", masks_json(recipe)},
+            {"renderer", greeting.renderer},
+            {"versions", parse_json<Json>(greeting.versions)}});
+  if (images) {
+    out["images"] = {{"files", hex(*images)}, {"processor", greeting.processor_sha256}};
+  }
+  return canonical(out);
 }
 
 Result<std::string> template_args_json(std::span<const std::string> words) {

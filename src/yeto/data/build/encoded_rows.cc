@@ -115,6 +115,9 @@ Result<std::unique_ptr<EncodedRows>> EncodedRows::open(const BuildRecipe& recipe
   YETO_ASSIGN(out->sources_, find_sources(recipe.rows));
   YETO_ASSIGN(out->greeting_, out->pool_.greeting());
   RowsRecipe rows = recipe.rows;
+  if (rows.images.wanted()) {
+    rows.images.refusal = out->greeting_.image_refusal;
+  }
   rows.vocabulary = out->greeting_.vocabulary;
   rows.tokenizer_sha256 = out->greeting_.tokenizer_sha256;
   YETO_ASSIGN(out->stream_, RowStream::open(rows, out->sources_));
@@ -154,8 +157,8 @@ Status EncodedRows::read_batches() {
     if (repeats_->drops(**row, sources_[(*row)->place.source].word.held_out)) {
       continue;
     }
-    const std::size_t size =
-        (*row)->json.size() + ((*row)->partner.empty() ? 0 : (*row)->partner.front().json.size());
+    const std::size_t size = (*row)->json.size() + (*row)->image_bytes +
+                             ((*row)->partner.empty() ? 0 : (*row)->partner.front().json.size());
     if (!batch.rows.empty() && bytes + size > kBatchBytes && !hand_over()) {
       return Unit{};
     }

@@ -9,6 +9,7 @@ namespace yeto::data {
 namespace {
 
 constexpr std::uint32_t kDecode = 0xffffffff;  // in the place of a count of rows
+constexpr std::uint8_t kWithImages = 2;        // a row's verdict; 0 is text, and 1 is dropped
 
 template <class T>
 void put(std::string& out, T value) {
@@ -73,6 +74,23 @@ bool read_spans(ByteReader& in, WorkerSample& sample) {
   return true;
 }
 
+bool read_images(ByteReader& in, WorkerSample& sample) {
+  std::uint32_t count = 0;
+  if (!in.number(count)) {
+    return false;
+  }
+  for (std::uint32_t last_end = 0; sample.images.size() < count;) {
+    RowImage& image = sample.images.emplace_back();
+    if (!in.number(image.begin) || !in.number(image.end) || !in.number(image.width) ||
+        !in.number(image.height) || !read_text<std::uint32_t>(in, image.file) ||
+        image.begin < last_end || image.end <= image.begin || image.end > sample.ids.size()) {
+      return false;
+    }
+    last_end = image.end;
+  }
+  return true;
+}
+
 bool read_row(ByteReader& in, EncodedRow& row) {
   std::uint32_t notes = 0;
   if (!in.number(notes)) {
@@ -84,7 +102,7 @@ bool read_row(ByteReader& in, EncodedRow& row) {
     }
   }
   std::uint8_t verdict = 0;
-  if (!in.number(verdict) || verdict > 1) {
+  if (!in.number(verdict) || verdict > kWithImages) {
     return false;
   }
   if (verdict == 1) {
@@ -96,7 +114,8 @@ bool read_row(ByteReader& in, EncodedRow& row) {
   }
   for (std::uint32_t i = 0; i < samples; ++i) {
     WorkerSample& sample = row.samples.emplace_back();
-    if (!read_ids(in, sample.ids) || !read_spans(in, sample)) {
+    if (!read_ids(in, sample.ids) || !read_spans(in, sample) ||
+        (verdict == kWithImages && !read_images(in, sample))) {
       return false;
     }
   }

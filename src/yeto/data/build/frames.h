@@ -11,6 +11,7 @@
 
 #include "yeto/base/bytes.h"
 #include "yeto/base/result.h"
+#include "yeto/data/tokens/cache_format.h"
 
 namespace yeto::data {
 
@@ -33,7 +34,8 @@ struct WorkerSpan {
 
 struct WorkerSample {
   std::vector<std::uint32_t> ids;
-  std::vector<WorkerSpan> spans;  // ordered, disjoint, not empty, inside `ids`
+  std::vector<WorkerSpan> spans;   // ordered, disjoint, not empty, inside `ids`
+  std::vector<RowImage> images{};  // the same
 };
 
 // A row as a worker gives it back.

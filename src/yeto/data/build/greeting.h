@@ -37,6 +37,8 @@ struct Greeting {
   std::string inference_flag;
   std::string folder;  // where the model's files lie on this machine
   std::vector<SelfTest> self_test;
+  std::string image_refusal;     // Why the model takes no images; empty if it does.
+  std::string processor_sha256;  // Of its image processor's settings.
 };
 
 // kProtocol for a text that is none; the worker's own refusal keeps its code, place and hint.

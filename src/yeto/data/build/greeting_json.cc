@@ -36,6 +36,8 @@ Greeting read_greeting(const Json& json) {
   out.tool_template_sha256 = text("tool_template_sha256");
   out.method = text("method");
   out.inference_flag = text("inference_flag");
+  out.image_refusal = json.value("image_refusal", "only text is supported");
+  out.processor_sha256 = text("processor_sha256");
   out.folder = text("folder");
   out.renderer = json.at("renderer").get<std::uint32_t>();
   if (const Json begin = json.value("begin_id", Json()); !begin.is_null()) {

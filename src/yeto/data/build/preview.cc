@@ -27,6 +27,7 @@ struct Mark {
   bool trained = false;
   bool stop = false;
   SpanRole role = SpanRole::kText;
+  const RowImage* image = nullptr;
   bool operator==(const Mark&) const = default;
 };
 
@@ -40,6 +41,9 @@ std::vector<Mark> marks_of(const WorkerSample& sample, const std::vector<std::ui
   }
   for (std::size_t i = 0; i < marks.size(); ++i) {
     marks[i].stop = std::find(stop_ids.begin(), stop_ids.end(), sample.ids[i]) != stop_ids.end();
+  }
+  for (const RowImage& image : sample.images) {
+    std::fill(marks.begin() + image.begin, marks.begin() + image.end, Mark{.image = &image});
   }
   return marks;
 }
@@ -68,6 +72,9 @@ Result<PreviewRow> preview_sample(const WorkerSample& sample, EncodedRows& rows)
   for (std::size_t i = 0; i < texts.size(); ++i) {
     const Mark& mark = marks[begin];
     const std::uint32_t tokens = cuts[i] - begin;
+    if (mark.image != nullptr) {
+      texts[i] = strf("[image {}x{}, {} tokens]", mark.image->width, mark.image->height, tokens);
+    }
     out.pieces.push_back({mark.stop ? visible(std::move(texts[i])) : std::move(texts[i]), tokens,
                           mark.trained, mark.stop, mark.role});
     out.targets += mark.trained ? tokens : 0;

@@ -6,6 +6,7 @@
 #include "yeto/base/files.h"
 #include "yeto/bridge/cancel_scope.h"
 #include "yeto/data/rows/fields.h"
+#include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/raw_rows.h"
 #include "yeto/data/tokens/held_out.h"
 
@@ -24,8 +25,8 @@ Field find_prompt(JsonValue row, const RowsRecipe& recipe) {
   return found.match < (mapped ? NameMatch::kMapped : NameMatch::kAlias) ? Field{} : found;
 }
 
-std::uint64_t content_key(JsonValue value, std::uint64_t seed) {
-  std::string text;
+std::uint64_t content_key(JsonValue value, const PromptImages& images, std::uint64_t seed) {
+  std::string text = images.json.empty() ? "" : hex(images.digest);
   if (value) {
     append_sorted(value, text);
   }
@@ -66,10 +67,16 @@ Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSett
     buffer.append("[\"").append(canonical_text(place.text)).append("\",\"");
     buffer.append(prompt.name).append("\",");
     append_as_written(row, buffer);
+    const PromptImages images =
+        find_prompt_images(row, prompt, rows, table.sources[place.source], place.file);
+    if (!images.json.empty()) {
+      buffer.append(",").append(images.json);
+      ++table.image_rows;
+    }
     buffer += ']';
     table.offsets.push_back(table.offsets.back() + buffer.size() - before);
-    table.row_keys.push_back(content_key(row, recipe.val_seed));
-    table.prompt_keys.push_back(content_key(prompt.value, recipe.val_seed));
+    table.row_keys.push_back(content_key(row, images, recipe.val_seed));
+    table.prompt_keys.push_back(content_key(prompt.value, images, recipe.val_seed));
     ++table.source_rows[place.source];
     add_column_names(row, table.columns);
     return buffer.size() < kPromptBufferBytes ? Status(Unit{}) : flush();

@@ -24,12 +24,14 @@ struct PromptTable {
   std::vector<std::uint64_t> row_keys;
   std::vector<std::uint64_t> prompt_keys;
   std::set<std::string, std::less<>> columns;  // Of all rows, in canonical form (json_tree.h).
+  std::uint64_t image_rows = 0;
   RuleReport report;
 };
 
 // Writes each row to `fd` as the JSON text ["FILE:ROW", "column of the prompt", {row}]. The column
-// is empty if the row has none. Fails as find_sources() and RuleReport::judge() do, with kIo, and
-// with kClosed once `cancelled` returns true.
+// is empty if the row has none. A row with images has the JSON of PromptImages as a fourth item.
+// Fails as find_sources() and RuleReport::judge() do, with kIo, and with kClosed once `cancelled`
+// returns true.
 Result<PromptTable> read_prompt_table(const BuildRecipe& recipe, const BuildSettings& settings,
                                       int fd, const std::function<bool()>& cancelled);
 

@@ -19,6 +19,7 @@ constexpr std::pair<Rule, std::string_view> kRuleWarnings[] = {
     {Rule::kJsonAnswer, "with a JSON answer"},
     {Rule::kPreference, "dropped"},
     {Rule::kEqualAnswers, "dropped"},
+    {Rule::kImage, "with an image or image marker that cannot be used"},
     {Rule::kTemplate, "dropped"},
     {Rule::kMask, "dropped"},
     {Rule::kTemplateOmits, "kept with a part missing"},
@@ -154,6 +155,11 @@ Result<DataSummary> summary_of(const BuiltCache& built) {
       source.share.targets += row.targets;
     }
   }
+  for (const ImageEntry& image : built.cache->images()) {
+    ++out.images;
+    out.image_tokens += image.end - image.begin;
+    out.image_tokens_max = std::max(out.image_tokens_max, image.end - image.begin);
+  }
   mix(out.sources);
   out.mixture = mixture_of(out.sources);
   out.source_notes = file_notes(built.sources);
@@ -183,6 +189,11 @@ std::string summary_text(const DataSummary& summary) {
               grouped(counts.targets), 100 * share(counts.targets, counts.tokens));
   out += strf("lengths   median {}, p90 {}, p99 {}, max {}\n", grouped(summary.meta.p50),
               grouped(summary.meta.p90), grouped(summary.meta.p99), grouped(counts.longest));
+  if (summary.images > 0) {
+    out +=
+        strf("images    {}, with {} of the tokens; the largest has {}\n", grouped(summary.images),
+             grouped(summary.image_tokens), grouped(summary.image_tokens_max));
+  }
   if (summary.held_out_rows > 0) {
     out += strf("val set   {} rows, {} trained tokens\n", grouped(summary.held_out_rows),
                 grouped(summary.held_out_targets));

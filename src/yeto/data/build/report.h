@@ -47,6 +47,9 @@ struct DataSummary {
   std::uint64_t held_out_targets = 0;
   std::uint64_t chosen = 0;  // answers of preference data
   std::uint64_t rejected = 0;
+  std::uint64_t images = 0;  // in all samples
+  std::uint64_t image_tokens = 0;
+  std::uint32_t image_tokens_max = 0;  // of one image
   CacheMeta meta;
   std::vector<SourceSums> sources;
   std::vector<std::string> mixture;       // a line for each source of an epoch that has several

@@ -155,6 +155,10 @@ Status WorkerPool::take_answer(Worker& worker, const std::string& frame) {
   if (worker.at_work.empty()) {
     return fail(ErrorCode::kProtocol, "a tokenizer worker sent an unexpected response", kPoolLog);
   }
+  // The image processor is loaded at the first image, and may fail as the tokenizer can.
+  if (frame.starts_with(R"({"error")")) {
+    YETO_TRY(parse_greeting(frame));
+  }
   const Piece piece = worker.at_work.front();
   worker.at_work.pop_front();
   YETO_ASSIGN(std::vector<EncodedRow> rows,

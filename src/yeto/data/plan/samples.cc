@@ -46,6 +46,14 @@ void for_each_target(std::span<const Span> spans, const Sample& sample, Take&& t
   }
 }
 
+// An answer without its image would teach the model to guess, so a cut must leave every image.
+bool cuts_image(const TokenCache& cache, const Sample& sample) {
+  const std::span<const ImageEntry> images = cache.images(sample.row);
+  const std::uint32_t first = sample.first;
+  return !images.empty() && (images.front().begin < first + sample.begin_kept ||
+                             images.back().end > first + sample.tokens);
+}
+
 // Lengths and how many rows have them, for quantiles.
 std::uint32_t quantile(std::span<const std::uint64_t> counts, std::uint64_t total, double share) {
   const auto rank = static_cast<std::uint64_t>(share * static_cast<double>(total - 1));
@@ -218,6 +226,9 @@ void SampleMaker::keep_labelled(std::uint32_t index, std::span<const RowEntry> r
     }
     const std::uint32_t begin_kept = (row.flags & kBeginTokenRow) != 0 && first > 0 ? 1 : 0;
     Sample side{index++, first, begin_kept, std::min(limit_, row.tokens - first), 0};
+    if (cuts_image(cache, side)) {
+      return lose(Loss::kTooLong, row);
+    }
     for_each_target(spans, side, [&](std::uint32_t from, std::uint32_t to, float) {
       side.targets += to - from;
     });
@@ -286,6 +297,9 @@ void SampleMaker::keep_left(std::uint32_t index, const RowEntry& row) {
 }
 
 void SampleMaker::split(std::uint32_t index, const RowEntry& row) {
+  if (!made_->cache_->images(index).empty()) {
+    return lose(Loss::kTooLong, row);
+  }
   bool kept = false;
   for (std::uint32_t first = 0; first < row.tokens; first += limit_) {
     kept |= keep({index, first, 0, std::min(limit_, row.tokens - first), 0});
@@ -315,7 +329,9 @@ bool SampleMaker::keep(Sample sample) {
 }
 
 void SampleMaker::keep_or_lose(const Sample& sample, const RowEntry& row) {
-  if (!keep(sample)) {
+  if (cuts_image(*made_->cache_, sample)) {
+    lose(Loss::kTooLong, row);
+  } else if (!keep(sample)) {
     lose(Loss::kNoTarget, row);
   }
 }

@@ -50,7 +50,7 @@ static_assert(sizeof(Sample) == 16);
 
 // Why a row left.
 enum class Loss : std::uint8_t {
-  kTooLong,      // above the limit under `drop`
+  kTooLong,      // above the limit under `drop`, or a cut would lose an image
   kAnswerLong,   // `left`: the answer alone exceeds the limit
   kPromptLong,   // `left`, prompt-completion: the prompt alone exceeds the limit
   kNoTarget,     // nothing to train on is left

@@ -125,6 +125,9 @@ bool Normaliser::finish_chat() {
   if (chat_.messages.empty()) {
     return refuse(Rule::kSchema, "the conversation has no messages");
   }
+  if (!place_images(chat_.messages, listed_images_)) {
+    return false;
+  }
   cut_tail();
   if (!trained_turns()) {
     return false;

@@ -141,14 +141,17 @@ class ColumnRecords final : public Records {
 };
 
 Result<std::unique_ptr<ColumnReader>> ColumnReader::for_columns(
-    const std::vector<SourceFile>& files, std::uint64_t row_bytes_max) {
+    const std::vector<SourceFile>& files, const RowsRecipe& recipe) {
   std::vector<std::string> arguments{"columns"};
+  if (recipe.images.wanted()) {
+    arguments.emplace_back("--images");
+  }
   for (const SourceFile& file : files) {
     if (file.kind == FileKind::kColumns) {
       arguments.push_back(file.path.string());
     }
   }
-  return start(std::move(arguments), row_bytes_max);
+  return start(std::move(arguments), recipe.row_bytes_max);
 }
 
 Result<std::unique_ptr<ColumnReader>> ColumnReader::for_tables(

@@ -24,11 +24,11 @@ bool Normaliser::format(Fields& row, RowFormat format) {
   switch (format) {
     case RowFormat::kOpenai:
     case RowFormat::kSharegpt:
-      return no_media(row) && conversation(row, format);
+      return media(row, listed_images_) && conversation(row, format);
     case RowFormat::kAlpaca:
-      return no_media(row) && alpaca(row);
+      return media(row, listed_images_) && alpaca(row);
     case RowFormat::kPromptCompletion:
-      return no_media(row) && prompt_completion(row);
+      return media(row, listed_images_) && prompt_completion(row);
     case RowFormat::kText:
       return text(row);
     case RowFormat::kTokens:
@@ -38,20 +38,6 @@ bool Normaliser::format(Fields& row, RowFormat format) {
   }
   YETO_CHECK(false, "a format is chosen before rows are read");
   return false;
-}
-
-// Data sets for models that see keep their pictures beside the text, with a mark in it.
-bool Normaliser::no_media(Fields& from) {
-  for (Names names = "images audios videos image audio video"; !names.empty();) {
-    const Field found = from.take(next_name(names));
-    if (!is_empty_value(found.value) && !found.value.is(JsonKind::kFalse) &&
-        (!recipe_.first_release || found.value.is(JsonKind::kArray))) {
-      return refuse(Rule::kMedia,
-                    strf("{} has `{}`, but only text is supported",
-                         found.level == Level::kRow ? "the row" : here(), found.name));
-    }
-  }
-  return true;
 }
 
 bool Normaliser::conversation(Fields& row, RowFormat format) {
@@ -201,6 +187,11 @@ bool Normaliser::prompt_completion(Fields& row) {
                        "they are {} and {}",
                        prompt.name, completion.name, json_kind_name(prompt.value.kind()),
                        json_kind_name(completion.value.kind())));
+  }
+  if (!listed_images_.empty()) {  // Only the chat template knows how to write an image.
+    add(Role::kUser, *before);
+    add(Role::kAssistant, *answer);
+    return system(row, true) && chat_options(row) && finish_chat();
   }
   return finish_completion({prompt.name, *before}, {completion.name, *answer});
 }

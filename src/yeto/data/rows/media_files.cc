@@ -19,9 +19,8 @@ bool has_suffix_of(const std::string& name, std::string_view suffixes) {
 // python/yeto/tasks/diffusion/media.py tells images from clips. Formats that it cannot decode are
 // listed too, so that such files are reported and not passed over.
 bool is_media_or_caption(const std::string& name) {
-  return has_suffix_of(name,
-                       ".jpg .jpeg .jfif .png .webp .bmp .tif .tiff .gif .avif .heic .heif .jxl "
-                       ".mp4 .m4v .mov .mkv .webm .avi .mpg .mpeg .txt .caption");
+  return is_image_name(name) ||
+         has_suffix_of(name, ".mp4 .m4v .mov .mkv .webm .avi .mpg .mpeg .txt .caption");
 }
 
 bool is_row_table(const std::string& name) {
@@ -29,6 +28,11 @@ bool is_row_table(const std::string& name) {
 }
 
 }  // namespace
+
+bool is_image_name(const std::string& name) {
+  return has_suffix_of(name,
+                       ".jpg .jpeg .jfif .png .webp .bmp .tif .tiff .gif .avif .heic .heif .jxl");
+}
 
 std::vector<std::filesystem::path> dataset_configs_in(const std::filesystem::path& folder) {
   std::vector<std::filesystem::path> out;

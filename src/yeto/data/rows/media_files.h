@@ -7,6 +7,9 @@
 
 namespace yeto::data {
 
+// Whether the name has the suffix of a still image.
+bool is_image_name(const std::string& name);
+
 // As find_here. The place is a folder, a table that names files in its own folder, or a dataset
 // config of kohya, musubi-tuner or ai-toolkit, for which Python is started. The names of the files
 // are relative to the folder; those of a config may begin with "..". Kind and packing mean nothing.

@@ -103,13 +103,17 @@ bool Normaliser::message(JsonValue object, RowFormat format) {
   const Field who = from.take(is_turn ? "from role speaker" : "role from speaker");
   const Field said = from.take(is_turn ? "value content text parts" : "content value text parts");
   Message message;
-  if (!role(who, is_turn, message) || !no_media(from)) {
+  std::vector<std::string> images;
+  if (!role(who, is_turn, message) || !media(from, images)) {
     return false;
   }
   const std::string name = trimmed_lower(who.value.text());
   const std::size_t before = chat_.messages.size();
   if (name == "function_call" || name == "tool_call" ? !called_function(said.value, message)
                                                      : !content(said, message)) {
+    return false;
+  }
+  if (!images.empty() && !place_images({&message, 1}, images)) {
     return false;
   }
   if (!reasoning(from, message) || !optional_text(from.take("name"), message.name) ||
@@ -229,9 +233,7 @@ bool Normaliser::part(JsonValue object, Message& message) {
                                             : "text input_text output_text thinking reasoning "
                                               "tool_use tool_call tool_result";
   if (!has_name(known, type)) {
-    return refuse(
-        Rule::kMedia,
-        strf("{} has a content part of type \"{}\", but only text is supported", here(), type));
+    return media_part(from, type, object, message);
   }
   if (type == "tool_use" || (type == "tool_call" && !from.find("value").value)) {
     return call(object, message);

@@ -44,12 +44,19 @@ std::string shortened_name(std::string name) {
 
 }  // namespace
 
-Normalised Normaliser::run(JsonValue row, RowFormat format) {
+void Normaliser::reset() {
   chat_ = {};
   made_.clear();
   trees_.clear();
   leftovers_.clear();
+  listed_images_.clear();
+  images_.clear();
+  image_bytes_ = 0;
   out_ = {};
+}
+
+Normalised Normaliser::run(JsonValue row, RowFormat format) {
+  reset();
   Fields fields = open(row, Level::kRow, first_release_columns(format));
   const bool supervised = recipe_.preference == Preference::kNone;
   if (std::string reason = supervised ? preference_reason(fields) : ""; !reason.empty()) {
@@ -58,6 +65,7 @@ Normalised Normaliser::run(JsonValue row, RowFormat format) {
     if (out_.row.digest == Sha256{}) {
       out_.row.digest = sha256(as_bytes_view(out_.row.json));
     }
+    attach_images(out_.row);
     close(fields, "");
     report_unused();
   }

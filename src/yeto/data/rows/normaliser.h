@@ -7,9 +7,12 @@
 #include <array>
 #include <cstdint>
 #include <deque>
+#include <filesystem>
 #include <functional>
+#include <map>
 #include <optional>
 #include <set>
+#include <span>
 #include <string>
 #include <string_view>
 #include <utility>
@@ -20,6 +23,7 @@
 #include "yeto/data/rows/recipe.h"
 #include "yeto/data/rows/row.h"
 #include "yeto/data/rows/rule_report.h"
+#include "yeto/data/rows/sources.h"
 
 namespace yeto::data {
 
@@ -71,6 +75,13 @@ class Normaliser {
   explicit Normaliser(const RowsRecipe& recipe) : recipe_(recipe) {}
   // `row` is an object; the format is not kAuto.
   Normalised run(JsonValue row, RowFormat format);
+  // For RL: the messages of a prompt with the row's images in them. No JSON if it has none.
+  Normalised prompt_images(JsonValue row, const Field& prompt);
+  // Says where the following rows come from, because they name images relative to their file.
+  void read_from(const Source& source, std::uint32_t file) {
+    source_ = &source;
+    file_ = file;
+  }
   // Whether any row so far had the column that --data-columns maps to this field.
   bool has_mapped(std::string_view name) const { return mapped_.contains(folded_name(name)); }
 
@@ -90,6 +101,7 @@ class Normaliser {
   };
   using PairFields = std::array<Field, 2>;  // The chosen answer, and the rejected one.
 
+  void reset();
   // Each returns false after refuse().
   bool refuse(Rule rule, std::string text);
   bool refuse_type(const Field& found, std::string_view wanted);
@@ -105,7 +117,14 @@ class Normaliser {
   bool text(Fields& row);
   bool chat_options(Fields& row);
   bool template_args(Fields& row);
-  bool no_media(Fields& from);
+
+  // A mark is the text that stands for an image in a message.
+  bool image(JsonValue reference, std::string& mark);
+  bool media(Fields& from, std::vector<std::string>& marks);
+  bool media_part(Fields& from, std::string_view type, JsonValue object, Message& message);
+  void open_image_places(std::span<Message> messages, std::size_t images);
+  bool place_images(std::span<Message> messages, const std::vector<std::string>& marks);
+  void attach_images(NormalRow& row) const;
 
   bool preference(Fields& row, RowFormat format);
   bool pair(Fields& row, RowFormat format);
@@ -174,6 +193,11 @@ class Normaliser {
   std::string path_;              // Of the messages being read, such as "messages[].".
   std::vector<Leftover> leftovers_;
   std::set<std::string> mapped_;  // Folded names of fields.
+  const Source* source_ = nullptr;
+  std::uint32_t file_ = 0;
+  std::vector<std::string> listed_images_;     // The marks of the row's `images`.
+  std::map<std::string, std::string> images_;  // Where each image is, as JSON, by its digest.
+  std::uint64_t image_bytes_ = 0;
   Normalised out_;
 };
 

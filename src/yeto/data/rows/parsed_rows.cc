@@ -43,7 +43,7 @@ Status ParsedRows::open_file() {
   const std::uint64_t row_bytes_max = recipe_.row_bytes_max;
   if (file.kind == FileKind::kColumns) {
     if (columns_ == nullptr) {
-      YETO_ASSIGN(columns_, ColumnReader::for_columns(source_.files, row_bytes_max));
+      YETO_ASSIGN(columns_, ColumnReader::for_columns(source_.files, recipe_));
     }
     records_ = columns_->next_file();
   } else if (is_table(file.kind)) {

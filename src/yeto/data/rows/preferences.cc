@@ -74,8 +74,11 @@ bool Normaliser::pair(Fields& row, RowFormat format) {
     return found.value.absent() || (scalar_text(found.value) && !is_message_list(found.value) &&
                                     !is_one_message(found.value));
   };
-  const bool plain = format == RowFormat::kPromptCompletion && is_text(row.find(field::kPrompt)) &&
-                     std::ranges::all_of(answers, is_text);
+  if (!media(row, listed_images_)) {
+    return false;
+  }
+  const bool plain = listed_images_.empty() && format == RowFormat::kPromptCompletion &&
+                     is_text(row.find(field::kPrompt)) && std::ranges::all_of(answers, is_text);
   if (plain ? !text_pair(row, answers) : !chat_pair(row, answers)) {
     return false;
   }
@@ -129,9 +132,9 @@ bool Normaliser::text_pair(Fields& row, const PairFields& answers) {
       text.remove_prefix(before.text.size());
     }
   }
-  return no_media(row) && both_sides(answers, [&](std::size_t side) {
-           return finish_completion(before, {answers[side].name, texts[side]});
-         });
+  return both_sides(answers, [&](std::size_t side) {
+    return finish_completion(before, {answers[side].name, texts[side]});
+  });
 }
 
 bool Normaliser::chat_pair(Fields& row, const PairFields& answers) {
@@ -140,7 +143,7 @@ bool Normaliser::chat_pair(Fields& row, const PairFields& answers) {
   const Fields unread = row;
   for (std::size_t side = 0; side < chats.size(); ++side) {
     row = unread;
-    if (!no_media(row) || !pair_side(row, answers[side], context)) {
+    if (!pair_side(row, answers[side], context)) {
       return false;
     }
     chats[side] = std::exchange(chat_, {});

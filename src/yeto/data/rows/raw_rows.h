@@ -17,7 +17,7 @@ using RowVisitor = std::function<Status(JsonValue row, const RowPlace& place)>;
 // Visits each readable row within the recipe's limits, and reports the others. Fails as RowStream
 // does, or with the visitor's first error.
 Result<RuleReport> visit_raw_rows(const RowsRecipe& recipe, const std::vector<Source>& sources,
-                                  const RowVisitor& visit);
+                                  const RowVisitor& visit, bool logs_notices = true);
 
 struct TableRow {
   std::uint64_t number = 0;  // As in FILE:ROW.

@@ -63,12 +63,21 @@ inline constexpr std::string_view kIgnoreColumn = "ignore";
 inline constexpr std::string_view kMappableRowFields =
     "messages conversations instruction input output prompt completion text system history "
     "reasoning_content tools chat_template_kwargs input_ids labels loss_mask loss_weights "
-    "chosen rejected label";
+    "chosen rejected label images";
 inline constexpr std::string_view kMappableMessageFields = "role content reasoning_content train";
 
 // Parses words of the form FIELD=COLUMN[,FIELD=COLUMN…]. The result is sorted, so the order of the
 // words does not matter. Fails with kUsage, or kConflict for a field or column that is given twice.
 Result<std::vector<ColumnMapping>> parse_columns(std::span<const std::string> words);
+
+struct ImageOptions {
+  // Why rows with images are dropped; empty if they are read.
+  std::string refusal = "only text is supported";
+  std::vector<std::string> folders{};  // --image-folder
+  bool allow_urls = false;             // --allow-image-urls
+
+  bool wanted() const { return refusal.empty(); }
+};
 
 struct RowsRecipe {
   std::vector<SourceWord> sources{};        // --data, in the order given
@@ -88,6 +97,7 @@ struct RowsRecipe {
   std::string tokenizer_sha256{};
   bool first_release = false;  // --recipe-version 1: rows and tokens are those of release 0.1.0
   bool version_3 = true;  // Folders have splits, answers may be JSON, and empty prompts are noted.
+  ImageOptions images{};
   Preference preference = Preference::kNone;
 };
 

@@ -38,7 +38,8 @@ struct NormalRow {
   // whether the template renders the row adds a note or a drop by Rule::kOrder.
   std::string odd_order;
   std::string tail;  // what was cut off behind the last answer; mostly empty. The report has it
-  std::vector<RowNote> notes;  // What other rules noted. The report has them.
+  std::vector<RowNote> notes;     // What other rules noted. The report has them.
+  std::uint64_t image_bytes = 0;  // Of the images that `json` names but does not hold.
   // kTokens only: the row needs no tokenizer. Empty weights: all 1.
   std::vector<std::uint32_t> ids;
   std::vector<float> weights;

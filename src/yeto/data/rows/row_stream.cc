@@ -27,6 +27,7 @@ class Stream final : public RowStream {
         YETO_TRY(check_columns());
         return std::nullopt;
       }
+      normaliser_.read_from(sources_[source_], rows_->place().file);
       Normalised made = normaliser_.run(rows_->row(), formats_[source_]);
       if (made.refusal) {
         report_.add(made.refusal->rule, Verdict::kDrop, rows_->place(), made.refusal->text);
@@ -53,7 +54,8 @@ class Stream final : public RowStream {
   }
   std::uint64_t bytes_total() const override { return bytes_of(sources_.size()); }
 
-  Result<RuleReport> visit_raw(const RowVisitor& visit) {
+  Result<RuleReport> visit_raw(const RowVisitor& visit, bool logs_notices) {
+    logs_notices_ = logs_notices;
     for (;;) {
       YETO_ASSIGN(const bool more, next_parsed());
       if (!more) {
@@ -101,7 +103,10 @@ class Stream final : public RowStream {
       if (rows_ == nullptr) {
         rows_ = std::make_unique<ParsedRows>(sources_[source_], static_cast<std::uint32_t>(source_),
                                              recipe_);
-        rows_->on_notice([](const std::string& text) { log(LogLevel::kInfo, "data", "{}", text); });
+        if (logs_notices_) {
+          rows_->on_notice(
+              [](const std::string& text) { log(LogLevel::kInfo, "data", "{}", text); });
+        }
       }
       const std::uint64_t before = report_.read();
       YETO_ASSIGN(const bool more, rows_->next(report_));
@@ -130,6 +135,7 @@ class Stream final : public RowStream {
   Normaliser normaliser_;
   RuleReport report_;
   std::unique_ptr<ParsedRows> rows_;
+  bool logs_notices_ = true;
   std::size_t source_ = 0;
   std::uint64_t read_here_ = 0;  // rows of this source
   std::uint64_t counted_ = 0;    // rows that count towards --max-rows
@@ -147,9 +153,9 @@ Status check_row_limit(const RowsRecipe& recipe) {
 }  // namespace
 
 Result<RuleReport> visit_raw_rows(const RowsRecipe& recipe, const std::vector<Source>& sources,
-                                  const RowVisitor& visit) {
+                                  const RowVisitor& visit, bool logs_notices) {
   YETO_TRY(check_row_limit(recipe));
-  return Stream(recipe, sources, {}).visit_raw(visit);
+  return Stream(recipe, sources, {}).visit_raw(visit, logs_notices);
 }
 
 Result<Table> read_table(const std::filesystem::path& path, const std::vector<std::string>& known) {

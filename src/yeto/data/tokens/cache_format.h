@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <filesystem>
 #include <optional>
+#include <string>
 
 #include "yeto/base/digest.h"
 
@@ -48,6 +49,28 @@ struct RowEntry {
   bool operator==(const RowEntry&) const = default;
 };
 static_assert(sizeof(RowEntry) == 48);
+
+// One entry of the section IMAGES. Entries ascend by row and token.
+struct ImageEntry {
+  std::uint64_t row = 0;
+  std::uint32_t begin = 0;  // Tokens [begin, end) of the row stand for it, with their delimiters.
+  std::uint32_t end = 0;
+  std::uint32_t width = 0;  // In pixels, after EXIF rotation.
+  std::uint32_t height = 0;
+  std::uint64_t offset = 0;  // Of its file in the section FILES. Equal files are there once.
+  std::uint64_t bytes = 0;
+  Sha256 digest{};  // Of that file.
+};
+static_assert(sizeof(ImageEntry) == 72);
+
+// An image on its way into a cache. The numbers are those of ImageEntry.
+struct RowImage {
+  std::uint32_t begin = 0;
+  std::uint32_t end = 0;
+  std::uint32_t width = 0;
+  std::uint32_t height = 0;
+  std::string file;
+};
 
 // Where a row came from within its source: the file's number (in reading order) and ROW of
 // FILE:ROW.

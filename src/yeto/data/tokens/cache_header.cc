@@ -11,7 +11,8 @@ namespace yeto::data {
 namespace {
 
 constexpr std::string_view kMagic = "YTOKENS1";
-constexpr std::size_t kTable = 88;  // where the section table begins
+constexpr std::size_t kSectionCount = 52;  // where the number of sections stands
+constexpr std::size_t kTable = 88;         // where the section table begins
 constexpr std::size_t kEntryBytes = 56;
 constexpr std::size_t kTableBytes = kSections * kEntryBytes;
 constexpr std::size_t kCrc = kPage - 4;
@@ -52,9 +53,9 @@ Bytes encode_header(const CacheHeader& header) {
   out.number(header.vocabulary);
   out.number(header.id_bytes());
   out.number(header.counts.longest);
-  out.number(static_cast<std::uint32_t>(kSections));
+  out.number(static_cast<std::uint32_t>(header.sections.size()));
   out.raw(header.key);
-  for (std::uint32_t i = 0; i < kSections; ++i) {
+  for (std::uint32_t i = 0; i < header.sections.size(); ++i) {
     const Section& section = header.sections[i];
     out.number(i + 1);
     out.number(std::uint32_t{0});
@@ -62,14 +63,20 @@ Bytes encode_header(const CacheHeader& header) {
     out.number(section.bytes);
     out.raw(section.sha256);
   }
-  YETO_CHECK(page.size() == kTable + kTableBytes, "the header is not as it is read");
+  YETO_CHECK(page.size() == kTable + header.sections.size() * kEntryBytes,
+             "the header is not as it is read");
   page.resize(kPage);
   seal_header(page);
   return page;
 }
 
 Sha256 rows_digest(ByteView page) {
-  return sha256(page.subspan(kTable, kTableBytes - kEntryBytes));  // META is the last
+  Sha256Stream digest;
+  digest.update(page.subspan(kTable, kTableBytes - kEntryBytes));  // META follows these
+  if (page[kSectionCount] == kSectionsWithImages) {
+    digest.update(page.subspan(kTable + kTableBytes, 2 * kEntryBytes));
+  }
+  return digest.finish();
 }
 
 void seal_header(MutableByteView page) {
@@ -103,12 +110,13 @@ Result<CacheHeader> decode_header(ByteView page, std::uint64_t file_bytes) {
     return fail(damaged("the header's checksum is wrong"));
   }
   if (header.vocabulary == 0 || header.vocabulary > kVocabularyMost ||
-      id_bytes != header.id_bytes() || sections != kSections || counts.tokens > file_bytes ||
-      counts.rows > file_bytes) {
+      id_bytes != header.id_bytes() || (sections != kSections && sections != kSectionsWithImages) ||
+      counts.tokens > file_bytes || counts.rows > file_bytes) {
     return fail(damaged("the header is inconsistent"));
   }
   std::copy(key.begin(), key.end(), header.key.begin());
-  for (std::uint32_t i = 0; i < kSections; ++i) {
+  header.sections.resize(sections);
+  for (std::uint32_t i = 0; i < sections; ++i) {
     Section& section = header.sections[i];
     std::uint32_t kind = 0;
     std::uint32_t flags = 0;

@@ -2,8 +2,8 @@
 // The header of a token cache as bytes. Internal to this room and its tests.
 #pragma once
 
-#include <array>
 #include <cstdint>
+#include <vector>
 
 #include "yeto/base/bytes.h"
 #include "yeto/base/result.h"
@@ -16,8 +16,16 @@ inline constexpr std::uint32_t kCacheVersion = 1;
 inline constexpr std::uint32_t kVocabularyMost = std::uint32_t{1} << 31;
 inline constexpr std::uint32_t kNarrowVocabulary = 1U << 16;  // up to here ids take 2 bytes
 
-enum class SectionKind : std::uint32_t { kRows = 1, kIds = 2, kSpans = 3, kMeta = 4 };
+enum class SectionKind : std::uint32_t {
+  kRows = 1,
+  kIds = 2,
+  kSpans = 3,
+  kMeta = 4,
+  kImages = 5,
+  kFiles = 6
+};
 inline constexpr std::size_t kSections = 4;
+inline constexpr std::size_t kSectionsWithImages = 6;
 
 struct Section {
   std::uint64_t offset = 0;
@@ -29,7 +37,7 @@ struct CacheHeader {
   CacheCounts counts;
   std::uint32_t vocabulary = 0;
   Sha256 key{};
-  std::array<Section, kSections> sections;  // by kind
+  std::vector<Section> sections = std::vector<Section>(kSections);  // by kind
 
   std::uint32_t id_bytes() const { return vocabulary <= kNarrowVocabulary ? 2 : 4; }
   Section& section(SectionKind kind) { return sections[static_cast<std::uint32_t>(kind) - 1]; }

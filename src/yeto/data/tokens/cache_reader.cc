@@ -174,6 +174,10 @@ Status TokenCache::read_header() {
                        header.section(SectionKind::kIds).bytes);
   const std::span<const char> meta = values_of<char>(file_, header.section(SectionKind::kMeta));
   meta_ = {meta.data(), meta.size()};
+  if (header.sections.size() == kSectionsWithImages) {
+    images_ = values_of<ImageEntry>(file_, header.section(SectionKind::kImages));
+    files_ = values_of<std::uint8_t>(file_, header.section(SectionKind::kFiles));
+  }
   return Unit{};
 }
 
@@ -203,12 +207,30 @@ Status TokenCache::check_rows() const {
   return Unit{};
 }
 
+Status TokenCache::check_images() const {
+  std::pair<std::uint64_t, std::uint32_t> reached;
+  for (const ImageEntry& image : images_) {
+    if (std::pair(image.row, image.begin) < reached || image.row >= rows_.size() ||
+        image.end <= image.begin || image.end > rows_[image.row].tokens ||
+        image.offset > files_.size() || image.bytes > files_.size() - image.offset) {
+      return fail(damaged(strf("an image of row {} is inconsistent", image.row)));
+    }
+    reached = {image.row, image.end};
+  }
+  return Unit{};
+}
+
+std::span<const ImageEntry> TokenCache::images(std::uint64_t row) const {
+  return {std::ranges::lower_bound(images_, row, {}, &ImageEntry::row),
+          std::ranges::upper_bound(images_, row, {}, &ImageEntry::row)};
+}
+
 Status TokenCache::check_content() const {
   Result<CacheHeader> header = decode_header(file_.first(kPage), file_.size());
   if (!header) {
     return fail(damaged(std::move(header.error().what)));
   }
-  for (std::size_t i = 0; i < kSections; ++i) {
+  for (std::size_t i = 0; i < header->sections.size(); ++i) {
     const Section& section = header->sections[i];
     if (sha256(file_.subspan(section.offset, section.bytes)) != section.sha256) {
       return fail(damaged(strf("section {} does not match its checksum", i + 1)));
@@ -233,6 +255,7 @@ Result<std::shared_ptr<const TokenCache>> TokenCache::open(const fs::path& path)
   YETO_TRY(cache->map(path));
   YETO_TRY(cache->read_header());
   YETO_TRY(cache->check_rows());
+  YETO_TRY(cache->check_images());
   const std::string line = stamp_line(path, cache->digest_);
   const std::vector<std::string> known = stamp_lines(path);
   if (line.empty() || std::find(known.begin(), known.end(), line) == known.end()) {

@@ -32,7 +32,7 @@ class TokenCache {
   const CacheCounts& counts() const { return counts_; }
   std::uint32_t vocabulary() const { return vocabulary_; }
   const Sha256& key() const { return key_; }
-  // Equal for equal rows, ids and spans, whichever libraries have made them.
+  // Equal for equal rows, ids, spans and images, whichever libraries have made them.
   const Sha256& digest() const { return digest_; }
   std::string_view meta() const { return meta_; }
 
@@ -40,6 +40,11 @@ class TokenCache {
   bool has_pairs() const { return !rows_.empty() && (rows_.front().flags & kPairRow) != 0; }
   std::span<const Span> spans(const RowEntry& row) const {
     return spans_.subspan(row.first_span, row.spans);
+  }
+  std::span<const ImageEntry> images() const { return images_; }
+  std::span<const ImageEntry> images(std::uint64_t row) const;
+  ByteView file_of(const ImageEntry& image) const {
+    return files_.subspan(image.offset, image.bytes);
   }
   // Copies ids [first, first + out.size()) of a row.
   void copy_ids(const RowEntry& row, std::uint32_t first, std::span<std::int32_t> out) const;
@@ -51,6 +56,7 @@ class TokenCache {
   Status map(const std::filesystem::path& path);
   Status read_header();
   Status check_rows() const;
+  Status check_images() const;
   Status check_content() const;
   Error damaged(std::string what) const;
 
@@ -65,6 +71,8 @@ class TokenCache {
   std::span<const RowEntry> rows_;
   ByteView ids_;
   std::span<const Span> spans_;
+  std::span<const ImageEntry> images_;
+  ByteView files_;
   std::string_view meta_;
 };
 

@@ -8,6 +8,7 @@
 #include <cerrno>
 #include <cmath>
 #include <limits>
+#include <map>
 #include <string>
 #include <utility>
 
@@ -124,6 +125,14 @@ std::string row_fault(const CacheRow& row, std::uint32_t vocabulary, std::uint32
     }
     before = span.end;
   }
+  before = 0;
+  for (const RowImage& image : row.images) {
+    if (image.begin < before || image.end <= image.begin || image.end > row.ids.size()) {
+      return strf("an image at [{}, {}) in a row of {} tokens", image.begin, image.end,
+                  row.ids.size());
+    }
+    before = image.end;
+  }
   if (row.source_row.file > kFileMost || row.source_row.row > kRowMost) {
     return "the number of its file or row is too large";
   }
@@ -162,6 +171,7 @@ class Writer final : public TokenCacheWriter {
   }
 
   Status add(const CacheRow& row) override;
+  std::uint64_t image_bytes() const override { return files_.bytes(); }
   const CacheCounts& counts() const override { return header_.counts; }
   Result<bool> publish(std::string_view meta, std::span<const std::uint64_t> held_out) override;
 
@@ -173,7 +183,8 @@ class Writer final : public TokenCacheWriter {
   }
   Status end_section(SectionKind kind);
   Status copy_rows(std::span<const std::uint64_t> held_out);
-  Status copy_spans();
+  Status add_image(const RowImage& image);
+  Status copy_section(SectionKind kind, Appender& from);
   Result<bool> give_name();
 
   const fs::path path_;
@@ -181,6 +192,9 @@ class Writer final : public TokenCacheWriter {
   Appender main_;
   Appender rows_;
   Appender spans_;
+  Appender images_;  // This and the next are created at the first image.
+  Appender files_;
+  std::map<Sha256, std::uint64_t> file_offsets_;
   CacheHeader header_;
   std::uint32_t source_ = 0;  // of the last row
   std::unique_ptr<Sha256Stream> digest_ = std::make_unique<Sha256Stream>();
@@ -222,11 +236,33 @@ Status Writer::add(const CacheRow& row) {
   }
   YETO_TRY(spans_.append(as_bytes_view(row.spans)));
   YETO_TRY(rows_.append(as_bytes_view(std::span<const RowEntry>(&entry, 1))));
+  for (const RowImage& image : row.images) {
+    YETO_TRY(add_image(image));
+  }
   ++counts.rows;
   counts.tokens += entry.tokens;
   counts.targets += entry.targets;
   counts.longest = std::max(counts.longest, entry.tokens);
   return Unit{};
+}
+
+Status Writer::add_image(const RowImage& image) {
+  if (file_offsets_.empty()) {
+    for (Appender* file : {&images_, &files_}) {
+      YETO_TRY(
+          file->create(strf("{}{}", main_.path().string(), kTemporaryEnd), options_.before_step));
+      YETO_TRY(file->hide());
+    }
+    YETO_TRY(files_.append(options_.processor));
+  }
+  const ByteView file = as_bytes_view(image.file);
+  const auto [stored, is_new] = file_offsets_.emplace(sha256(file), files_.bytes());
+  if (is_new) {
+    YETO_TRY(files_.append(file));
+  }
+  const ImageEntry entry{header_.counts.rows, image.begin,    image.end,   image.width,
+                         image.height,        stored->second, file.size(), stored->first};
+  return images_.append(as_bytes_view(std::span<const ImageEntry>(&entry, 1)));
 }
 
 // Closes a section and fills up to the next page.
@@ -237,16 +273,16 @@ Status Writer::end_section(SectionKind kind) {
   return main_.append(Bytes((kPage - main_.bytes() % kPage) % kPage));
 }
 
-Status Writer::copy_spans() {
-  begin_section(SectionKind::kSpans);
-  YETO_TRY(spans_.flush());
+Status Writer::copy_section(SectionKind kind, Appender& from) {
+  begin_section(kind);
+  YETO_TRY(from.flush());
   Bytes piece;
-  for (std::uint64_t at = 0; at < spans_.bytes(); at += piece.size()) {
-    piece.resize(std::min<std::uint64_t>(kBuffer, spans_.bytes() - at));
-    YETO_TRY(spans_.read(at, piece));
+  for (std::uint64_t at = 0; at < from.bytes(); at += piece.size()) {
+    piece.resize(std::min<std::uint64_t>(kBuffer, from.bytes() - at));
+    YETO_TRY(from.read(at, piece));
     YETO_TRY(append(piece));
   }
-  return end_section(SectionKind::kSpans);
+  return end_section(kind);
 }
 
 Status Writer::copy_rows(std::span<const std::uint64_t> held_out) {
@@ -294,8 +330,13 @@ Result<bool> Writer::publish(std::string_view meta, std::span<const std::uint64_
     return fail(ErrorCode::kData, "the token cache would have no rows", path_.string());
   }
   YETO_TRY(end_section(SectionKind::kIds));
-  YETO_TRY(copy_spans());
+  YETO_TRY(copy_section(SectionKind::kSpans, spans_));
   YETO_TRY(copy_rows(held_out));
+  if (!file_offsets_.empty()) {  // Before META, whose size must not change the digest.
+    header_.sections.resize(kSectionsWithImages);
+    YETO_TRY(copy_section(SectionKind::kImages, images_));
+    YETO_TRY(copy_section(SectionKind::kFiles, files_));
+  }
   begin_section(SectionKind::kMeta);
   YETO_TRY(append(as_bytes_view(meta)));
   YETO_TRY(end_section(SectionKind::kMeta));

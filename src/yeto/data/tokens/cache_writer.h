@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// TokenCacheWriter: makes a token cache row by row. Memory does not grow with the rows; they go to
-// temporary files beside the target, which appears under its name whole or not at all.
+// TokenCacheWriter: makes a token cache row by row. Memory does not grow with the rows, only with
+// the distinct images; both go to temporary files beside the target, which appears under its name
+// whole or not at all.
 //
 //   auto writer = TokenCacheWriter::create(path, {key, vocabulary, begin_id});
 //   writer->add(row); …                        // in the order that the file is to have
@@ -29,8 +30,9 @@ struct CacheRow {
   std::uint32_t source = 0;  // sources follow each other: never below that of the row before
   SourceRow source_row;
   bool validation = false;
-  bool completion = false;       // from a row of kind "completion"
-  std::uint32_t preference = 0;  // of kPreferenceRow, kRejectedRow and kPairRow
+  bool completion = false;             // from a row of kind "completion"
+  std::uint32_t preference = 0;        // of kPreferenceRow, kRejectedRow and kPairRow
+  std::span<const RowImage> images{};  // ascending and disjoint
 };
 
 struct CacheOptions {
@@ -40,6 +42,7 @@ struct CacheOptions {
   // Called before each file operation ("create", "write", "sync", "publish", "sync-directory"); an
   // error it returns takes the operation's place. For tests of crashes and full disks.
   std::function<Status(std::string_view step)> before_step;
+  Sha256 processor{};  // Of the image processor's settings; stored only if there are images.
 };
 
 class TokenCacheWriter {
@@ -54,6 +57,7 @@ class TokenCacheWriter {
   // kData for a row that breaks the rules of the format (the writer stays usable), kIo.
   virtual Status add(const CacheRow& row) = 0;
   virtual const CacheCounts& counts() const = 0;
+  virtual std::uint64_t image_bytes() const = 0;
   // Ends the file. `meta`: canonical JSON. `held_out`: ascending numbers of rows that turned out to
   // be validation rows after they were added. False: a cache of that name existed and stands as it
   // was. After any result only the destructor may be called. kData for no rows, kIo.

@@ -2,7 +2,7 @@
 yeto_room(fleet/control
   SOURCES boot.cc control_store.cc follower.cc handover_json.cc inputs.cc run_machines.cc
     settings.cc signpost_json.cc stored_checkpoint.cc stored_cuts.cc wandb_json.cc
-  DEPS artifact config bridge data/rows fleet/catalogue fleet/providers fleet/relay fleet/rent
+  DEPS artifact config bridge data/build data/rows fleet/catalogue fleet/providers fleet/relay fleet/rent
     fleet/run fleet/spec store sync/jobs
   PRIVATE_LIBS yeto::dep::json
   TESTS control_store_test.cc inputs_test.cc)

@@ -10,6 +10,8 @@
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/secrets.h"
+#include "yeto/data/build/build_recipe.h"
+#include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/media_files.h"
 #include "yeto/data/rows/sources.h"
 #include "yeto/fleet/control/stored_cuts.h"
@@ -117,6 +119,34 @@ Status add_rows(const std::string& text, const FlagValues& flags, std::set<fs::p
   return Unit{};
 }
 
+// The image files that rows name. Remote rows can name only those in an --image-folder.
+Status add_images(const FlagValues& flags, std::set<fs::path>& out) {
+  const std::string config = read_text_file(flags.text("model") + "/config.json").value_or("");
+  const bool is_text_model = !config.empty() && config.find("vision_config") == std::string::npos;
+  if (is_text_model || flags.integer("recipe-version") < 3 || !flags.has("data")) {
+    return Unit{};
+  }
+  data::FlagTexts texts;
+  for (const char* name : {"data", "val-data", "data-revision", "data-columns", "max-rows",
+                           "max-row-bytes", "lossy", "cache-dir", "image-folder"}) {
+    texts[name] = flags.list(name);
+  }
+  YETO_ASSIGN(data::BuildRecipe recipe, data::recipe_of(texts));
+  data::RowsRecipe& rows = recipe.rows;
+  rows.digests = false;
+  if (rows.images.folders.empty() || (flags.on("offline") && flags.on("dry-run"))) {
+    rows.revision.clear();
+    std::erase_if(rows.sources, [](const auto& word) { return !word.place.starts_with('/'); });
+  }
+  YETO_ASSIGN(const std::vector<data::Source> sources, data::find_sources(rows));
+  Result<data::ImageFiles> found = data::find_image_files(rows, sources);
+  if (found) {
+    out.merge(found->files);
+  }
+  // The learner's check explains what is wrong with the rows.
+  return found || found.error().code == ErrorCode::kData ? Status(Unit{}) : fail(found.error());
+}
+
 // Where the Hub's own client looks.
 std::string hub_token() {
   const std::string home = variable(
@@ -170,6 +200,7 @@ Result<std::vector<fs::path>> input_files(const FlagValues& flags) {
       YETO_TRY(add_rows(text, flags, out));
     }
   }
+  YETO_TRY(config::is_diffusion(flags) ? Unit{} : add_images(flags, out));
   return std::vector<fs::path>(out.begin(), out.end());
 }
 
@@ -282,7 +313,7 @@ NodeSpec node_spec(const RunRecord& record, int seat, const Slot& slot) {
   RunRecord copy = record;
   FlagValues& flags = copy.flags;
   for (const char* flag : {"model", "teacher", "chat-template", "diffusion-adapter", "model-file",
-                           "training-adapter", "data", "val-data"}) {
+                           "training-adapter", "data", "val-data", "image-folder"}) {
     std::string text;
     for (const std::string& place : flags.list(flag)) {
       text += strf("{}{}{}", text.empty() ? "" : "\n",

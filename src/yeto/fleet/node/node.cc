@@ -91,8 +91,10 @@ class Node {
     if (island.trains() || island.teaches() || island.program.back() == "yeto.rl.rollout") {
       YETO_TRY(ask_python_if_fit(python));
     }
-    for (const FileEntry& input : spec_.inputs) {
-      YETO_TRY(fetch(input));
+    for (std::span<const FileEntry> left = spec_.inputs; !left.empty();) {
+      YETO_ASSIGN(const std::size_t fetched, fetch_small(left));
+      YETO_TRY(fetched == 0 ? fetch(left.front()) : Unit{});
+      left = left.subspan(std::max<std::size_t>(fetched, 1));
     }
     if (spec_.cuts && spec_.rank == 0) {
       YETO_TRY(restore_cut());
@@ -146,7 +148,8 @@ class Node {
   }
 
   Status learn_spec() {
-    YETO_ASSIGN(Reply reply, insist({"spec", options_.offered ? options_.offered->text() : ""}));
+    const std::string offered = options_.offered ? options_.offered->text() : "";
+    YETO_ASSIGN(Reply reply, insist({"spec", offered}));
     const double ahead_s = wall_now() - reply.orders.time;
     spec_ = std::move(reply.spec);
     const FleetParse parsed = parse_fleet(spec_.slot);
@@ -155,6 +158,11 @@ class Node {
           ErrorCode::kNodeUnfit,
           strf("the run uses yeto {}, but this machine has {}", spec_.version, options_.version),
           "", "install Yeto from the same wheel or commit as the run; see yeto --build-id");
+    }
+    for (std::size_t page = spec_.inputs.size(); page == kInputsPerMessage;) {
+      YETO_ASSIGN(const Reply more, insist({"spec", offered, spec_.inputs.size()}));
+      page = more.spec.inputs.size();
+      spec_.inputs.insert(spec_.inputs.end(), more.spec.inputs.begin(), more.spec.inputs.end());
     }
     slot_ = parsed.fleet.slots.front();
     YETO_TRY(take_secrets(spec_.secrets));
@@ -256,11 +264,43 @@ class Node {
         say(strf("{}: using the local copy {}", input.name, copy.string()));
         std::error_code problem;
         fs::create_directories((paths_.root / input.name).parent_path(), problem);
+        // Rows may not name an image through a link that leaves their folder.
+        if (constexpr std::uint64_t kImageBytesMax = 256 << 20; input.bytes <= kImageBytesMax) {
+          return fs::copy_file(copy, paths_.root / input.name, problem);
+        }
         fs::create_symlink(copy, paths_.root / input.name, problem);
         return !problem;
       }
     }
     return false;
+  }
+
+  // Fetches as many of the first inputs as fit one message, so that images do not take a round trip
+  // each. Returns their number; fetch() is for an input that is large or faulty.
+  Result<std::size_t> fetch_small(std::span<const FileEntry> inputs) {
+    std::string names;
+    std::size_t count = 0;
+    for (std::uint64_t bytes = 0; count < std::min(inputs.size(), kInputsPerMessage); ++count) {
+      bytes += inputs[count].bytes;
+      if (bytes > kChunkBytes || !is_plain_name(inputs[count].name)) {
+        break;
+      }
+      names += (count == 0 ? "" : "\n") + inputs[count].name;
+    }
+    if (count < 2 || !options_.copies.empty() || !pulse()) {
+      return 0;
+    }
+    YETO_ASSIGN(const Reply reply, insist({.method = "get-many", .bytes = std::move(names)}));
+    std::string_view left = reply.bytes;
+    for (std::size_t i = 0; i < count; ++i) {
+      const std::string_view content = left.substr(0, inputs[i].bytes);
+      if (hex(sha256(as_bytes_view(content))) != inputs[i].sha256) {
+        return i;
+      }
+      YETO_TRY(append_to(paths_.root / inputs[i].name, content));
+      left.remove_prefix(content.size());
+    }
+    return count;
   }
 
   Status fetch(const FileEntry& input) {

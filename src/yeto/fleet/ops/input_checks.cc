@@ -71,6 +71,19 @@ Status check_each_file(std::string& lines) {
   return Unit{};
 }
 
+Status check_each_folder(std::string& lines) {
+  std::string checked;
+  for (std::string path : split(lines, '\n')) {
+    make_absolute(path);
+    if (std::error_code problem; !fs::is_directory(path, problem)) {
+      return fail(ErrorCode::kData, "there is no such folder", path, "check the path");
+    }
+    checked += (checked.empty() ? "" : "\n") + path;
+  }
+  lines = checked;
+  return Unit{};
+}
+
 // Hub ids are NAME or OWNER/NAME. Everything else is meant as a path and must exist.
 Status check_model(const FlagValues& values, std::string& text) {
   std::error_code problem;
@@ -198,6 +211,7 @@ std::vector<FlagError> check_inputs(FlagValues& values) {
   }
   check_sources(values, errors);
   check_flag(values, "chat-template", check_template, errors);
+  check_flag(values, "image-folder", check_each_folder, errors);
   check_flag(values, "diffusion-adapter", check_template, errors);
   check_flag(values, "training-adapter", check_template, errors);
   check_flag(values, "model-file", check_each_file, errors);

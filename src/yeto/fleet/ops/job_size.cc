@@ -25,6 +25,9 @@ DataSize data_size_of(const Launch& launch, const ModelShape& model) {
   if (check.tokens && launch.record.flags.has("epochs")) {
     out.tokens = static_cast<double>(*check.tokens) * launch.record.flags.number("epochs");
   }
+  const auto found = try_parse_json<nlohmann::json>(launch.record.check_json);
+  out.image_tokens = number_in(found, "image_tokens_max");
+  out.image_share = number_in(found, "image_share");
   out.batch = check.gradient_batch;
   if (out.batch && check.gradient_batch_tokens && !model.is_diffusion()) {
     out.sample_tokens = *check.gradient_batch_tokens / *out.batch;
@@ -35,8 +38,7 @@ DataSize data_size_of(const Launch& launch, const ModelShape& model) {
   if (check.trainable_rows && config::is_diffusion(launch.record.flags)) {
     out.examples = static_cast<double>(*check.trainable_rows);
     // The plan's speed is that of samples of the largest size, with their captions.
-    const auto samples =
-        number_in(try_parse_json<nlohmann::json>(launch.record.check_json), "samples");
+    const auto samples = number_in(found, "samples");
     if (out.tokens && samples) {
       out.tokens = *samples * launch.record.flags.number("epochs") * model.sample_tokens;
     }

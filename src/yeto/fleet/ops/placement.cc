@@ -6,6 +6,7 @@
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/secrets.h"
+#include "yeto/data/rows/media_files.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
@@ -377,7 +378,9 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
     disk += teacher ? 3 * teacher->parameters : 0;
   }
   for (const auto& file : files) {
-    disk += static_cast<double>(size_of(file));
+    // The token cache has a copy of each image, and another one while it is written.
+    const bool is_cached = workload.train.image_tokens > 0 && data::is_image_name(file);
+    disk += static_cast<double>(size_of(file)) * (is_cached ? 3 : 1);
   }
   // A cut has weights and two moments, and with several trainers the state of the exchange too.
   // Besides those that are kept, one is being written and one uploaded. The head has all trainers'.

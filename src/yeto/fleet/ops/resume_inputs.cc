@@ -17,9 +17,10 @@ namespace yeto::fleet::ops {
 namespace {
 
 // The flags that name a place which must exist, in the order in which a hint shows them.
-constexpr const char* kInputFlags[] = {"model",      "teacher",          "data",
-                                       "val-data",   "chat-template",    "diffusion-adapter",
-                                       "model-file", "training-adapter", "signing-key"};
+constexpr const char* kInputFlags[] = {"model",       "teacher",          "data",
+                                       "val-data",    "chat-template",    "diffusion-adapter",
+                                       "model-file",  "training-adapter", "signing-key",
+                                       "image-folder"};
 constexpr const char* kCodeFlags[] = {"reward-function", "custom-agent-function-path", "rl-env",
                                       "rl-loss-function", "rl-algorithm-spec"};
 

@@ -4,6 +4,8 @@
 #include <algorithm>
 #include <cmath>
 
+#include "yeto/fleet/plan/vision.h"
+
 namespace yeto::fleet {
 namespace {
 
@@ -84,7 +86,8 @@ double layer_bytes(const ModelShape& m, const TrainShape& t) {
 double weight_bytes(const ModelShape& m, const TrainShape& t) {
   const double parts = t.sharded ? t.cards : 1;
   if (t.full) {
-    return ((kValueAndGradient + t.moment_bytes) * trained_values(m, t) + 4 * m.tower) / parts;
+    const double trained = trained_values(m, t);
+    return ((kValueAndGradient + t.moment_bytes) * trained + 4 * (m.parameters - trained)) / parts;
   }
   const double experts = std::min(kUnpackedValues, m.expert_parameters() / m.layers);
   const double unpacked = std::max(m.hidden * std::max(m.ff, m.expert_ff), experts);
@@ -99,7 +102,8 @@ double working_copy_bytes(const ModelShape& m, const TrainShape& t, double pass)
     return t.full && t.value_bytes < 4 ? t.value_bytes * m.parameters : 0;
   }
   const double head = m.vocabulary * m.hidden;
-  const double ends = (m.tied ? 1 : 2) * head;
+  // The ranks have different numbers of images, so the tower is gathered for the whole pass.
+  const double ends = (m.tied ? 1 : 2) * head + (t.image_tokens > 0 ? m.tower : 0);
   // A quantized block counts as the values that take as much memory.
   const double block =
       m.block_parameters() - (1 - kNf4Bytes / t.value_bytes) * coded_parameters(m, t) / m.layers;
@@ -155,7 +159,7 @@ double MemoryEstimate::total_bytes() const {
 
 double trained_values(const ModelShape& model, const TrainShape& train) {
   if (train.full) {
-    return model.parameters - model.tower;
+    return model.parameters - model.tower + vision_trained_values(model, train);
   }
   if (model.is_diffusion()) {
     return model.adapter_width * train.lora_r;
@@ -168,7 +172,8 @@ double trained_values(const ModelShape& model, const TrainShape& train) {
   for (const Linear& linear : model.linears()) {
     out += linear.attention || !train.attention_only ? linear.share * (linear.in + linear.out) : 0;
   }
-  return out * train.lora_r * model.layers + expert_adapter_values(model, train);
+  return out * train.lora_r * model.layers + expert_adapter_values(model, train) +
+         vision_trained_values(model, train);
 }
 
 double frozen_bytes(const ModelShape& model, const TrainShape& train) {
@@ -192,15 +197,19 @@ MemoryEstimate estimate_memory(const ModelShape& m, const TrainShape& t) {
   const double backward =
       t.value_bytes * (tokens * (2 * width + m.hidden) + experts) + kScoreBytes * scores;
   const double logits = kLogitBytes * std::min(tokens, chunk) * m.vocabulary;
+  const double images = vision_bytes(m, t);
   MemoryEstimate out;
   out.terms = {
       {"weights", weight_bytes(m, t)},
-      {"working copy", working_copy_bytes(m, t, activations + backward + logits)},
+      {"working copy", working_copy_bytes(m, t, activations + backward + logits + images)},
       {"adapter", t.full ? 0 : (kValueAndGradient + t.moment_bytes) * trained_values(m, t)},
       {"activations", activations},
       {"backward pass", backward},
       {"logits", logits},
   };
+  if (images > 0) {
+    out.terms.push_back({"images", images});
+  }
   out.kappa = t.kappa[t.checkpointing ? 1 : 0];
   out.runtime_bytes = kContextBytes + (t.cards > 1 ? kNetworkBytes : 0);
   return out;

@@ -34,6 +34,11 @@ struct TrainShape {
   double expert_r = 0;                    // The LoRA rank of each routed expert; 0 is none.
   bool nf4_experts = true;                // `nf4` includes the routed experts.
   int scoring_passes = 0, sequences = 1;  // As in config::JobKind.
+
+  double image_tokens = 0;   // Of the largest image; 0 if the data has none.
+  double image_share = 0.5;  // Of all tokens. This is a guess until the data is counted.
+  bool trains_projector = false;
+  bool trains_tower = false;
 };
 
 struct MemoryTerm {

@@ -18,6 +18,18 @@ struct Linear {
   double share = 1;  // of the blocks that have it
 };
 
+// A vision transformer, and the projector that merges its patches into tokens.
+struct TowerShape {
+  double layers = 0;
+  double hidden = 0;
+  double ff = 0;
+  double patches_per_token = 0;
+  double tile_patches = 0;     // that attend to each other; 0: all of an image
+  double image_tokens = 0;     // the most for one image, without --image-max-tokens
+  double projector = 0;        // parameters
+  double projector_width = 0;  // its trained values per unit of rank
+};
+
 struct ModelShape {
   std::string family = {};  // model_type; empty if only the number of parameters is known
   double layers = 0;
@@ -53,10 +65,11 @@ struct ModelShape {
   double linear_values = 0;
   double linear_heads = 0;  // of the values
   double linear_state = 0;  // values that one such block keeps of a sequence
-  double tower = 0;         // parameters of a vision tower, which is loaded but not trained
-  bool has_liger = true;    // Liger has kernels for this family.
-  double parameters = 0;    // all of them, a tied head once
-  double active = 0;        // those that one token passes
+  double tower = 0;         // parameters of a vision tower and its projector
+  TowerShape vision = {};
+  bool has_liger = true;  // Liger has kernels for this family.
+  double parameters = 0;  // all of them, a tied head once
+  double active = 0;      // those that one token passes
   // Only of a diffusion model, whose blocks differ from each other.
   double sample_tokens = 0;    // of an image or clip, with those of its caption
   double block_linear = 0;     // parameters of the linear layers in all blocks

@@ -34,6 +34,8 @@ const Family* find_family(std::string_view type) {
       {"gemma3_text", true, {.norms = 4, .head_norms = true}},
       {"mixtral"},
       {"qwen3_moe", false, head_norms},
+      {"qwen3_vl_text", false, head_norms},
+      {"qwen3_vl_moe_text", false, head_norms},
       {"qwen3_5_text", false, hybrid},
       {"qwen3_5_moe_text", false, hybrid},
       {"qwen3_next", false, hybrid},
@@ -91,13 +93,39 @@ void add_linear_attention_sizes(const Json& json, ModelShape& out) {
   out.shared_ff = out.experts > 0 ? number(json, {"shared_expert_intermediate_size"}, 512) : 0;
 }
 
-// The blocks of a vision transformer, and the layers that merge four patches into a token.
-double tower_parameters(const Json& vision) {
-  const double hidden = number(vision, {"hidden_size"});
-  const double block = hidden * (4 * hidden + 2 * number(vision, {"intermediate_size"}));
-  const double merged = number(vision, {"out_hidden_size"});
-  return number(vision, {"depth", "num_hidden_layers"}) * block +
-         (merged > 0 ? 4 * hidden * (4 * hidden + merged) : 0);
+// `json` is the whole config. The defaults are those of SigLIP, the tower of Gemma 3 and SmolVLM.
+void add_tower(const Json& json, ModelShape& model) {
+  const Json vision = json.value("vision_config", Json());
+  TowerShape& out = model.vision;
+  out.hidden = number(vision, {"hidden_size"});
+  if (out.hidden <= 0) {
+    return;
+  }
+  out.layers = number(vision, {"depth", "num_hidden_layers"}, 12);
+  out.ff = number(vision, {"intermediate_size"}, 3072);
+  if (vision.contains("out_hidden_size")) {  // Qwen3-VL has a merger for several of its layers.
+    const bool is_deep = model.family.starts_with("qwen3_vl");
+    const auto mergers = static_cast<double>(
+        1 + (is_deep ? vision.value("deepstack_visual_indexes", Json()).size() : 0));
+    out.patches_per_token = 4;
+    out.image_tokens = 1024;
+    out.projector = mergers * 4 * out.hidden * (4 * out.hidden + model.hidden);
+    out.projector_width = mergers * (12 * out.hidden + model.hidden);
+  } else {
+    const double side =
+        number(vision, {"image_size"}, 224) / std::max(1.0, number(vision, {"patch_size"}, 16));
+    out.tile_patches = std::pow(std::floor(side), 2);
+    // Gemma 3 averages the patches of one tile. SmolVLM joins them, in up to 17 tiles.
+    const bool averages = model.family == "gemma3_text";
+    const double joined =
+        averages ? 1 : std::max(1.0, std::pow(number(json, {"scale_factor"}, 2), 2));
+    out.image_tokens = averages ? std::max(1.0, number(json, {"mm_tokens_per_image"}, 256))
+                                : 17 * out.tile_patches / joined;
+    out.patches_per_token = averages ? out.tile_patches / out.image_tokens : joined;
+    out.projector = joined * out.hidden * model.hidden;
+    out.projector_width = joined * out.hidden + model.hidden;
+  }
+  model.tower = out.layers * out.hidden * (4 * out.hidden + 2 * out.ff) + out.projector;
 }
 
 ModelShape sizes_of(const Json& json, const Family& family) {
@@ -204,7 +232,7 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
     return fail(ErrorCode::kModel, "the model's weights are already quantized", "",
                 "use the 16-bit or 32-bit version of the model");
   }
-  const double tower = tower_parameters(json.value("vision_config", Json()));
+  const Json whole = json;
   // A model that also sees or hears has the sizes of its language part here.
   if (const auto text = json.find("text_config"); text != json.end() && text->is_object()) {
     json = Json(*text);
@@ -233,7 +261,7 @@ Result<ModelShape> read_model_shape(std::string_view config_json) {
                   "--weights-gb");
     }
   }
-  out.tower = tower;
+  add_tower(whole, out);
   count_parameters(out);
   return out;
 }

@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "yeto/fleet/plan/gradients.h"
+#include "yeto/fleet/plan/vision.h"
 #include "yeto/sync/round/round.h"
 
 namespace yeto::fleet {
@@ -42,7 +43,8 @@ double worth_of(double interval_steps, int islands, const Priors& priors) {
 double flops_per_token(const ModelShape& model, const TrainShape& train) {
   const double again = (train.checkpointing ? 2 : 0) + 2 * train.scoring_passes;
   const double linear = (4 + (train.full ? 2 : 0) + again) * model.active;
-  return linear + (6 + again) * model.layers * model.heads * model.head_dim * train.seq_len;
+  return linear + (6 + again) * model.layers * model.heads * model.head_dim * train.seq_len +
+         vision_flops_per_token(model, train);
 }
 
 double transfer_s(const Exchange& exchange, const Link& link, const Priors& priors) {

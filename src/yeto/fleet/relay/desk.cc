@@ -7,6 +7,7 @@
 #include "yeto/base/digest.h"
 #include "yeto/base/files.h"
 #include "yeto/base/log.h"
+#include "yeto/base/words.h"
 #include "yeto/fleet/relay/best_transfer.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/wire/identity.h"
@@ -28,6 +29,12 @@ tl::unexpected<Error> not_allowed(const Request& request) {
 bool is_there(const fs::path& file) {
   std::error_code problem;
   return fs::exists(file, problem);
+}
+
+bool is_input(const std::string& name) {
+  return is_plain_name(name) &&
+         (name.starts_with("inputs/") || name.starts_with("parent/") || name.starts_with("code/") ||
+          name == "run.json" || name == "lineage.json");
 }
 
 }  // namespace
@@ -60,7 +67,7 @@ Result<Reply> Desk::answer(std::span<const std::string> uris, const Request& req
   if (ticket && ticket->seat == kAnySeat && request.method == "spec" &&
       !is_there(paths_.used_ticket(ticket->text()))) {
     YETO_ASSIGN(const NodePlace place, free_seat());
-    return spec(place, request.name);
+    return spec(place, request);
   }
   return not_allowed(request);
 }
@@ -97,7 +104,7 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
     return beat(node, request.beat);
   }
   if (request.method == "spec") {
-    return spec(node, request.name);
+    return spec(node, request);
   }
   if (request.method == "probe") {
     return Reply{.bytes = std::string(std::min<std::uint64_t>(request.offset, kChunkBytes), 'p')};
@@ -118,11 +125,10 @@ Result<Reply> Desk::answer_node(NodePlace node, const Request& request) {
     cut_traffic_[node.seat].second += static_cast<double>(reply.bytes.size());
     return reply;
   }
-  const std::string& name = request.name;
-  const bool input = name.starts_with("inputs/") || name.starts_with("parent/") ||
-                     name.starts_with("code/") || name == "run.json" || name == "lineage.json";
-  return request.method == "get" && input && is_plain_name(name) ? get(request)
-                                                                 : not_allowed(request);
+  if (request.method == "get-many") {
+    return get_many(request);
+  }
+  return request.method == "get" && is_input(request.name) ? get(request) : not_allowed(request);
 }
 
 // Each use of a ticket is bound to its first key, so that who has lost the answer can ask again.
@@ -186,16 +192,21 @@ bool Desk::holds_seat(NodePlace node) const {
                                    board_.seats.at(node.seat).attempt == node.attempt;
 }
 
-Result<Reply> Desk::spec(NodePlace node, const std::string& offered) const {
+Result<Reply> Desk::spec(NodePlace node, const Request& request) const {
   Reply out;
   if (node.seat < slots_) {
     out.spec = spec_of_(node.seat, board_.seats.at(node.seat).slot);
-  } else if (const FleetParse own = parse_fleet(offered); own.errors.empty()) {
+  } else if (const FleetParse own = parse_fleet(request.name); own.errors.empty()) {
     out.spec = spec_of_(node.seat, own.fleet.slots.front());
     out.spec.secrets.clear();  // who joins has his own
   } else {
     return fail(ErrorCode::kRefused, own.errors.front().what);
   }
+  std::vector<FileEntry>& inputs = out.spec.inputs;
+  const auto known =
+      static_cast<std::ptrdiff_t>(std::min<std::uint64_t>(request.offset, inputs.size()));
+  inputs.erase(inputs.begin(), inputs.begin() + known);
+  inputs.resize(std::min(inputs.size(), kInputsPerMessage));
   out.spec.rank = node.rank;
   out.orders.time = wall_now();
   return out;
@@ -257,6 +268,23 @@ Result<Reply> Desk::put(NodePlace node, const Request& request) const {
 Result<Reply> Desk::get(const Request& request) const {
   YETO_ASSIGN(std::string bytes, read_chunk(paths_.root / request.name, request.offset));
   return Reply{.bytes = std::move(bytes)};
+}
+
+Result<Reply> Desk::get_many(const Request& request) const {
+  if (static_cast<std::size_t>(std::ranges::count(request.bytes, '\n')) >= kInputsPerMessage) {
+    return not_allowed(request);
+  }
+  Reply out;
+  for (const std::string& name : split(request.bytes, '\n')) {
+    if (!is_input(name)) {
+      return not_allowed(request);
+    }
+    if (out.bytes.size() < kChunkBytes) {
+      YETO_ASSIGN(const std::string bytes, read_chunk(paths_.root / name, 0));
+      out.bytes += bytes;
+    }
+  }
+  return out;
 }
 
 Result<Reply> Desk::cut(int seat, const Request& request) {

@@ -50,11 +50,12 @@ class Desk {
   Result<NodePlace> free_seat() const YETO_REQUIRES(mutex_);
   bool holds_seat(NodePlace node) const YETO_REQUIRES(mutex_);
   bool is_taken(int seat) const YETO_REQUIRES(mutex_);
-  Result<Reply> spec(NodePlace node, const std::string& offered) const YETO_REQUIRES(mutex_);
+  Result<Reply> spec(NodePlace node, const Request& request) const YETO_REQUIRES(mutex_);
   Result<Reply> beat(NodePlace node, const Beat& beat) YETO_REQUIRES(mutex_);
   Result<Reply> put(NodePlace node, const Request& request) const;
   Result<Reply> cut(int seat, const Request& request) YETO_REQUIRES(mutex_);
   Result<Reply> get(const Request& request) const;
+  Result<Reply> get_many(const Request& request) const;
   int newest_attempt(int seat) const;
 
   const RunPaths paths_;

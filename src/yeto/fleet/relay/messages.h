@@ -13,6 +13,8 @@ namespace yeto::fleet {
 
 inline constexpr std::size_t kChunkBytes = std::size_t{4} << 20;  // of a file in one message
 inline constexpr std::size_t kMessageBytesMax = 4 * kChunkBytes;
+// Of the inputs in one reply to spec or get-many. A data set can have millions of images.
+inline constexpr std::size_t kInputsPerMessage = 10'000;
 
 struct FileEntry {
   std::string name;  // below the run's folder

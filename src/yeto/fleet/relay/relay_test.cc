@@ -87,6 +87,7 @@ TEST(Relay, ANodeReadsOnlyInputsAndNobodyReadsKeys) {
   for (const char* name : {"security/ca.pem", "./security/ca.pem", "inputs/../security/ca.pem",
                            "best/../../x", "/etc/passwd"}) {
     EXPECT_EQ(code_of(node.call({"get", name})), ErrorCode::kRefused) << name;
+    EXPECT_EQ(code_of(node.call({.method = "get-many", .bytes = name})), ErrorCode::kRefused);
     EXPECT_EQ(code_of(node.call({"put", name})), ErrorCode::kRefused) << name;
     EXPECT_EQ(code_of(run.client("controller").call({"get", name})), ErrorCode::kRefused) << name;
   }

@@ -7,6 +7,7 @@
 #include "yeto/base/format.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
+#include "yeto/data/rows/image_files.h"
 #include "yeto/fleet/shape/layouts.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/spec/backends.h"
@@ -35,6 +36,8 @@ TrainShape train_shape(const FlagValues& flags) {
   TrainShape out;
   out.full = flags.text("tuning") == "full";
   out.nf4 = flags.text("base-quantization") == "nf4";
+  out.trains_projector = flags.has("train-vision");
+  out.trains_tower = flags.text("train-vision") == "all";
   out.lora_r = flags.number("lora-r");
   out.expert_r = fleet_expert_rank(flags);
   out.nf4_experts = flags.integer("recipe-version", 3) >= 3;
@@ -47,6 +50,21 @@ TrainShape train_shape(const FlagValues& flags) {
   const bool has_one_buffer = optimizer == "sgd" || config::exchanges_gradients(flags);
   out.moment_bytes = optimizer == "adamw-8bit" ? 2 : has_one_buffer ? 4 : 8;
   return out;
+}
+
+// Before the data is counted, the flags and the first rows of local sources tell.
+bool expects_images(const FlagValues& flags) {
+  data::RowsRecipe rows{.max_rows = 1000, .digests = false};
+  rows.columns = data::parse_columns(flags.list("data-columns")).value_or(rows.columns);
+  const auto has_images = [&](const std::string& text) {
+    data::Source source;
+    source.word = data::parse_source(text).value_or(data::SourceWord{});
+    return !source.word.place.empty() && data::find_here(source).value_or(false) &&
+           data::add_digests(source, false) &&
+           data::find_image_files(rows, {source}).value_or(data::ImageFiles{}).mentioned;
+  };
+  return flags.has("image-max-tokens") || flags.has("train-vision") || flags.has("image-folder") ||
+         std::ranges::any_of(flags.list("data"), has_images);
 }
 
 // Names of a comma-separated flag; one that `known` does not give back is refused.
@@ -326,6 +344,9 @@ void add_model(const FlagValues& flags, const SizedModel& sized, Workload& job) 
   job.rules = IslandRules(flags, sized.facts);
   job.train.seq_len = model.is_diffusion() ? model.sample_tokens : job.train.seq_len;
   job.train.attention_only = targets == "attention" || (targets == "auto" && model.experts > 0);
+  if (model.tower > 0 && expects_images(flags)) {
+    job.train.image_tokens = flags.number("image-max-tokens", model.vision.image_tokens);
+  }
   const double values = trained_values(model, job.train);
   job.exchange.values = values;
   job.exchange.gradients = config::exchanges_gradients(flags);

@@ -677,6 +677,9 @@ Result<ShapeAnswer> plan_from(FlagValues& flags, bool choose_layouts, const Data
                 "remove --strict-capacity-check to plan with a rough memory estimate");
   }
   add_model(flags, out.model, out.request.job);
+  TrainShape& train = out.request.job.train;
+  train.image_tokens = data.image_tokens.value_or(train.image_tokens);
+  train.image_share = data.image_share.value_or(train.image_share);
   out.chosen.model = out.model.facts;
   YETO_TRY(add_experience(flags, out));
   settle_layouts(choose_layouts, flags, out);

@@ -23,6 +23,8 @@ struct DataSize {
   std::optional<double> examples = {};       // The images or clips of a diffusion job.
   std::optional<double> batch = {};          // The global batch of gradient exchange, in samples.
   std::optional<double> sample_tokens = {};  // Their mean length, for text.
+  std::optional<double> image_tokens = {};   // As in TrainShape.
+  std::optional<double> image_share = {};
 };
 
 struct ChosenFleet {

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decodes images, for diffusion models and for language models that see."""
