@@ -3,13 +3,16 @@
 
 import json
 
+import numpy as np
 import pytest
 import torch
 from model_fixtures import make_family
 from rl_trainer_fixtures import make_round, native, open_plain, plain_pass, rl_options
+from safetensors.numpy import save_file
 
 from yeto.errors import YetoError
 from yeto.learner.log import log
+from yeto.learner.stop_rows import parent_rows
 from yeto.rl.adapter_rounding import correct_for_rounding
 from yeto.rl.algorithms import load_spec
 from yeto.rl.trainers import choose_backend
@@ -53,3 +56,11 @@ def test_on_gpus_the_native_backend_trains_and_merges(llama_folder, branch, monk
 def test_other_backends_are_refused(llama_folder, branch, flag):
     with pytest.raises(YetoError, match="keeps the head frozen"):
         choose_backend(rl_options(llama_folder, *branch, "--device=cuda", flag))
+
+
+def test_a_cut_names_the_rows_too(llama_folder, tmp_path, branch):
+    (cut := tmp_path / "cut").mkdir()
+    config = np.fromfile(tmp_path / "adapter_config.json", np.uint8)
+    for name, rows in (("adapter_config.json", [41]), ("config.json", [])):
+        save_file({name: config}, cut / "description.bin")
+        assert parent_rows(rl_options(llama_folder, f"--resume-from={cut}")) == rows

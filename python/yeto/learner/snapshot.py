@@ -35,6 +35,7 @@ from yeto.text.tokenizer import file_digest
 
 SCHEMA = "yeto.snapshot/1"
 MANIFEST = "MANIFEST.json"
+DESCRIPTION_IN_CUT = "description.bin"  # In RL: the files of the result, without the weights.
 _NAME = re.compile(r"step-(\d+)")
 # One of each for all ranks, or one for each rank, which then has rows of its own; the last one only
 # in that case.

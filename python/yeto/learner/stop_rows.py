@@ -5,6 +5,7 @@ Pretraining gives all tokens that never occur the same gradient, so their rows o
 up nearly equal. No hidden state, and thus no LoRA adapter, can then prefer one of them.
 """
 
+import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +17,7 @@ from yeto.errors import YetoError
 from yeto.learner import targets
 from yeto.learner.base import BaseFolder, StoredTensor, stored_tensors
 from yeto.learner.options import Options
+from yeto.learner.snapshot import DESCRIPTION_IN_CUT
 from yeto.learner.stop_tokens import missing_stop_ids
 from yeto.text.tokenizer import optional_json
 
@@ -64,8 +66,20 @@ def parent_rows(options: Options) -> list[int]:
     if options.resume_from is None:
         return []
     config = optional_json(Path(options.resume_from, "adapter_config.json"))
+    if (packed := Path(options.resume_from, DESCRIPTION_IN_CUT)).is_file():
+        config = _packed_config(packed)
     ids = config.get("trainable_token_indices") or []
     return list(next(iter(ids.values())) if isinstance(ids, dict) else ids)
+
+
+def _packed_config(description: Path) -> dict[str, Any]:
+    from safetensors import SafetensorError, safe_open
+
+    try:
+        with safe_open(description, "numpy") as files:
+            return dict(json.loads(files.get_tensor("adapter_config.json").tobytes()))
+    except (SafetensorError, ValueError):  # Full tuning has none, and loading reports damage.
+        return {}
 
 
 def inherited_rows(options: Options) -> list[int]:

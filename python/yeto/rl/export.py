@@ -27,7 +27,7 @@ from yeto.text.tokenizer import file_digest
 
 # A run's description holds an artifact's files other than the weights; see learner/publish.py.
 DESCRIPTION = "description.safetensors"  # In the run's folder and in the trainer's store.
-DESCRIPTION_IN_CUT = "description.bin"
+DESCRIPTION_IN_CUT = snapshot.DESCRIPTION_IN_CUT
 _LAYOUT_FILES = "yeto_export_*"
 _DESCRIPTION_BYTES_MAX = 1 << 30
 _MANIFEST = "yeto_manifest.json"
