@@ -3,7 +3,7 @@
 
 import contextlib
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -83,12 +83,14 @@ class ChatTokenizer:
         add_generation_prompt: bool = True,
         arguments: Mapping[str, Any] | None = None,
         start: int = 0,
+        expand: Callable[[str], str] = str,
     ) -> list[int]:
-        """The ids of `render(...)[start:]`. A message that spells a special token stays text."""
+        """The ids of `render(...)[start:]`. A message that spells a special token stays text.
+        `expand` replaces the markers of images in the rendered text."""
         row = self._row(messages, tools, arguments)
         if self._special is None or (hidden := self._special.hide(row)) is None:
-            return self.encode(self._render(row, add_generation_prompt)[start:])
-        text = self._render(hidden.row, add_generation_prompt)[start:]
+            return self.encode(expand(self._render(row, add_generation_prompt))[start:])
+        text = expand(self._render(hidden.row, add_generation_prompt))[start:]
         try:
             return list(self._special.tokenize(hidden, text, ()).ids)
         except RowRefused as refused:
@@ -150,8 +152,8 @@ def refuse_media(fields: Mapping[str, Any]) -> None:
 
 def _not_text(what: str) -> YetoError:
     hint = (
-        "images, video and audio are not supported; remove these rows, or pass --data-columns "
-        "ignore=COLUMN if the text is complete without that column"
+        "video, audio, and images from agents or environments are not supported; remove these "
+        "rows, or pass --data-columns ignore=COLUMN if the text is complete without that column"
     )
     return YetoError("E_DATA", what, hint=hint)
 

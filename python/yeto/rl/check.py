@@ -28,6 +28,7 @@ from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
 from yeto.rl.engines import check_engine, check_engine_flags, engine_name
 from yeto.rl.prompts import Prompts
+from yeto.rl.trainers.choice import check_images
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.stores import parse_store
 from yeto.rl.teacher import find_teacher
@@ -112,9 +113,12 @@ def _findings(options: Options) -> dict[str, Any]:
             environment = chosen.environment(own).describe(options.trainer_remote)
             trainer.append(f"trainer environment: {chosen.name}, {environment}")
     rollout = _rollout_options(options)
-    engine = check_engine(rollout, base)
+    check_engine_flags(rollout, base)
     spec = correct_for_rounding(spec, options, base)
     prompts = Prompts(options, base)
+    for own in trainers.values():
+        check_images(own, prompts.processor is not None, base)
+    engine = check_engine(rollout, base, prompts.processor)
     _warn_of_short_responses(options, prompts)
     teacher = find_teacher(options, fetch_weights=False) if options.teacher else None
     plan = [

@@ -27,7 +27,8 @@ from yeto.rl.buffer import BufferReader
 from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
-from yeto.rl.prompts import Prompts
+from yeto.rl.prompts import PromptRows, Prompts
+from yeto.rl.trainers.choice import check_images
 from yeto.rl.reference import REFERENCE_FILE, reference_digest, reference_file, starting_adapter
 from yeto.rl.releases import Publisher
 from yeto.rl.releases.handover import Handover
@@ -67,8 +68,11 @@ class TrainerIsland:
         self._folder = Path(options.run_dir or options.out_dir)
         self._description = self._folder / DESCRIPTION
         self._spec = spec = correct_for_rounding(load_spec(options), options)
-        self._trainer = trainer = find_trainer(options)(options, ranks, spec)
-        self._prompts = prompts = Prompts(options, trainer.base)
+        rows, backend = PromptRows(options), find_trainer(options)
+        check_images(options, rows.has_images)
+        load = backend.for_images if rows.has_images else backend
+        self._trainer = trainer = load(options, ranks, spec)
+        self._prompts = prompts = Prompts(options, trainer.base, rows)
         self._store = trainer_store(
             options.rl_store, self._folder, options.run_id, options.seat or 0
         )

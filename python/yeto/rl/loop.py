@@ -97,7 +97,8 @@ class RoundLoop:
         self._is_concluding = False
         self._started = self._waiting_since = time.monotonic()
         self._first_round = 0
-        self._prober = Prober(parts.trainer, parts.sync.several)
+        prompt_at = parts.prompts.at if parts.prompts.processor else None
+        self._prober = Prober(parts.trainer, parts.sync.several, prompt_at)
         self._sync = parts.sync
         parts.sync.on_wait = self.report
 
@@ -321,6 +322,7 @@ class RoundLoop:
             rate = self._advance_schedule()
             update = UpdateReport(has_variance=True)
             if version >= self._sync.merged_rounds:
+                groups = list(map(self._parts.prompts.with_images, groups))
                 self._prober.before_update(groups)
                 update = self._parts.updater.run(groups, version, rate)
             counts.steps += 1

@@ -66,7 +66,7 @@ class AdapterHistory:
 def _first_span(sample: Sample) -> Sample:
     span = next(one for one in sample.versions if one.end > one.begin)
     arrays = sample.ids[: span.end], sample.loss_mask[: span.end], sample.logprobs[: span.end]
-    return Sample(*arrays, [span])
+    return Sample(*arrays, [span], images=sample.images)
 
 
 class MismatchMonitor:

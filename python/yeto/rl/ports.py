@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from yeto.rl.images import PromptImages
 from yeto.rl.samples import Episode, Prompt, VersionSpan
 
 PROBE_TOKENS = 256
@@ -21,6 +22,7 @@ class Sampling:
     top_p: float = 1.0
     top_k: int = 0  # 0: off.
     seed: int | None = None
+    images: PromptImages | None = None  # Of the prompt with which the sequence begins.
 
 
 @dataclass(frozen=True)
@@ -41,6 +43,7 @@ class Probe:
     logprobs: Sequence[float]
     tolerance: float  # Of the mean absolute difference.
     is_trained: bool = False  # Training has changed them, so the base model must not pass.
+    position: int | None = None  # Of a prompt with images, whose last token is ids[0].
 
 
 @dataclass(frozen=True)
@@ -51,6 +54,7 @@ class Policy:
     version: int
     is_adapter: bool
     probe: Probe | None = None
+    probe_prompt: Prompt | None = None  # The one at the probe's `position`.
 
 
 class Engine(Protocol):

@@ -9,6 +9,7 @@ import sys
 import tempfile
 import weakref
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -23,10 +24,14 @@ from yeto.learner.capabilities import require
 from yeto.learner.dataset import Dataset
 from yeto.learner.options import Options
 from yeto.rl.chat import ChatTokenizer, message_text, refuse_media
-from yeto.rl.samples import Message, Prompt
+from yeto.rl.images import PromptImages
+from yeto.rl.samples import Episode, Group, Message, Prompt
+from yeto.text.conversation import RowRefused, with_parts
+from yeto.text.images import ImageReader, RowImage, prompt_images
 
 # Launch has checked all rows, so an island checks only these before it starts.
 ROWS_CHECKED_AT_START = 10_000
+_IMAGE_ROWS_CHECKED_AT_START = 100
 _LISTED = 5
 _CHARS_PER_TOKEN_MAX = 256  # A longer text is too long without being tokenized.
 _REDRAWS_MAX = 100_000
@@ -43,25 +48,42 @@ class _TooLong(YetoError):
     pass
 
 
+class PromptRows:
+    """The rows as the data engine reads them, for which it needs no model. Raises YetoError."""
+
+    def __init__(self, options: Options) -> None:
+        os.environ.setdefault("YETO_PYTHON", sys.executable)  # It reads Parquet and CSV files.
+        self._file = tempfile.TemporaryFile()
+        weakref.finalize(self, self._file.close)
+        try:
+            self.table = data.read_prompts(options.recipe, self._file.fileno())
+            weights = [one["weight"] for one in self.table["sources"] if one["weight"]]
+            self.mixing = data.Mixing(weights) if weights else None
+        except data.DataError as error:
+            raise YetoError(error.code, error.what, error.where, error.hint) from None
+        self.has_images = bool(self.table["image_rows"])
+
+    def read(self, row: int) -> bytes:
+        begin, end = self.table["offsets"][row : row + 2].tolist()
+        return os.pread(self._file.fileno(), end - begin, begin)
+
+
 class Prompts:
     """The same flags give the same prompt at each position on every island. Thread-safe.
 
     Raises YetoError for prompts that cannot be used: among all rows with `options.check`,
     otherwise among the first ones, and from `at` for the rest."""
 
-    def __init__(self, options: Options, base: BaseFolder) -> None:
+    def __init__(self, options: Options, base: BaseFolder, read: PromptRows | None = None) -> None:
         self._options = options
         self._multi_turn = bool(options.rl_env or options.custom_agent_function_path)
         self._set_limit(base)
-        os.environ.setdefault("YETO_PYTHON", sys.executable)  # It reads Parquet and CSV files.
-        self._file = tempfile.TemporaryFile()
-        weakref.finalize(self, self._file.close)
-        try:
-            self._table = table = data.read_prompts(options.recipe, self._file.fileno())
-            weights = [one["weight"] for one in table["sources"] if one["weight"]]
-            self._mixing = data.Mixing(weights) if weights else None
-        except data.DataError as error:
-            raise YetoError(error.code, error.what, error.where, error.hint) from None
+        read = read or PromptRows(options)
+        self._table = table = read.table
+        self._mixing, self._read = read.mixing, read.read
+        self._images = ImageReader(base.path, options.recipe.get("image_max_tokens"))
+        sees = read.has_images and not self._images.refusal  # Otherwise the rows are named below.
+        self.processor = self._images.processor if sees else None
         self._read_mappings()
         if "strict" in options.recipe and options.recipe_version >= 3:
             for fault in self._unused_system_prompts():
@@ -76,9 +98,11 @@ class Prompts:
         self._ends = ends = np.cumsum([source["rows"] for source in table["sources"]])
         self._datasets = self._dataset_names(False) | self._dataset_names(True)
         train, heldout = self._split()
-        self._digest = hashlib.sha256(table["row_keys"][train].tobytes()).hexdigest()
+        settings = self._images.digest.encode() if sees else b""
+        self._digest = hashlib.sha256(table["row_keys"][train].tobytes() + settings).hexdigest()
+        checked = _IMAGE_ROWS_CHECKED_AT_START if sees else ROWS_CHECKED_AT_START
         too_long = self._check(
-            [*(train if options.check else train[:ROWS_CHECKED_AT_START]), *heldout]
+            [*(train if options.check else train[:checked]), *heldout]
         )
         self._notes.append((len(too_long), f"dropped as longer than {self._limit} tokens"))
         train, heldout = (rows[~np.isin(rows, too_long)] for rows in (train, heldout))
@@ -107,6 +131,20 @@ class Prompts:
                 if self._options.overlong != "drop":
                     raise
         raise YetoError("E_DATA", "nearly all prompts are too long", hint=self._length_hint)
+
+    def with_images(self, group: Group) -> Group:
+        """A group from the buffer, whose samples have the images of their prompt again."""
+        if not (self.processor and (prompt := self.at(group.position)).images):
+            return group
+
+        def restored(episode: Episode) -> Episode:
+            if any(one.ids[: len(prompt.ids)].tolist() != prompt.ids for one in episode.samples):
+                what = "the responses were generated for another prompt or image"
+                raise YetoError("E_DATA", what, prompt.place, "give all islands the same files")
+            samples = [replace(one, images=prompt.images) for one in episode.samples]
+            return replace(episode, samples=samples)
+
+        return replace(group, episodes=list(map(restored, group.episodes)))
 
     def digests(self) -> dict[str, str]:
         """What identifies the data, by its names in snapshots."""
@@ -137,11 +175,13 @@ class Prompts:
             f"prompts: {len(self):,} per epoch from {self._table['rows_read']:,} rows; "
             f"{self._removed() or 'none held out'}",
             f"first prompt: {first.place}, column `{column}`: {len(first.ids)} tokens, {form}",
+            *[f"rows with images: {self._table['image_rows']:,}"] * bool(self.processor),
             *self._column_notes(column),
         ]
 
     def _column_notes(self, prompt: str) -> list[str]:
         rendered = (prompt, "tools", "chat_template_kwargs", *self._renamed.values())
+        rendered += ("image", "images")
         others = [
             name for name in self._table["columns"] if name not in (*rendered, *self._ignored)
         ]
@@ -275,14 +315,10 @@ class Prompts:
         shared = os.path.commonprefix(list(names.values())).rfind("/") + 1
         return {number: name[shared:] for number, name in names.items()}
 
-    def _read(self, row: int) -> bytes:
-        begin, end = self._table["offsets"][row : row + 2].tolist()
-        return os.pread(self._file.fileno(), end - begin, begin)
-
     def _prompt(self, row: int, need_ids: bool = True) -> Prompt:
         place = f"row {row}"
         try:
-            place, name, fields = json.loads(self._read(row))
+            place, name, fields, *found = json.loads(self._read(row))
             if not name:
                 raise YetoError(
                     "E_DATA",
@@ -293,15 +329,39 @@ class Prompts:
             columns |= {field: fields.get(column) for field, column in self._renamed.items()}
             for ignored in self._ignored:
                 columns.pop(ignored, None)
+            value, files = fields[name], list[RowImage]()
+            if found:
+                value, files = prompt_images(value, found[0], self._images)
+                columns |= dict.fromkeys(found[0]["columns"])
             refuse_media(columns)
-            content = self._content(fields[name], columns)
+            content = self._content(value, columns)
             dataset = self._datasets.get(int(np.searchsorted(self._ends, row, "right")), "")
-            return Prompt(self._ids(content, columns, need_ids), content, columns, place, dataset)
+            ids = self._ids(content, columns, need_ids or bool(files))
+            prompt = Prompt(ids, content, columns, place, dataset)
+            return self._expanded(prompt, files) if files else prompt
+        except RowRefused as refused:
+            raise YetoError("E_DATA", str(refused), place, "fix or remove these rows") from None
         except ValueError as error:  # Python limits the digits of an integer.
             raise YetoError("E_DATA", str(error), place, "write it as a string") from None
         except YetoError as error:
             error.where = place
             raise
+
+    def _expanded(self, short: Prompt, files: list[RowImage]) -> Prompt:
+        """From a prompt with a marker for each image."""
+        messages: Any = short.content
+        ids = self.chat.encode_chat(
+            messages,
+            short.columns.get("tools"),
+            arguments=short.columns.get("chat_template_kwargs"),
+            expand=lambda text: self._images.expand(text, files)[0],
+        )
+        if len(ids) > self._limit:
+            error = self._too_long(f"{len(ids):,} tokens with its images")
+            error.hint = f"lower --image-max-tokens, {error.hint}"
+            raise error
+        images = PromptImages(self._images, files, len(ids), short.ids)
+        return replace(short, ids=ids, content=with_parts(messages), images=images)
 
     def _content(self, value: Any, columns: dict[str, Any]) -> str | list[Any]:
         form = self._options.rl_prompt_format
@@ -352,8 +412,11 @@ class Prompts:
             if len(ids) <= limit:
                 return ids
             size = f"{len(ids):,} tokens"
-        what = f"the prompt has {size}, and the limit is {limit} tokens ({self._limit_name})"
-        raise _TooLong("E_DATA", what, hint=self._length_hint)
+        raise self._too_long(size)
+
+    def _too_long(self, size: str) -> YetoError:
+        what = f"the prompt has {size}, and the limit is {self._limit} tokens ({self._limit_name})"
+        return _TooLong("E_DATA", what, hint=self._length_hint)
 
 
 def _fault(what: str, hint: str = "fix or remove these rows") -> YetoError:

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from yeto.rl.images import PromptImages
+
 Message = Mapping[str, Any]  # In the form of the OpenAI chat API.
 
 
@@ -20,6 +22,7 @@ class Prompt:
     columns: Mapping[str, Any]  # All other columns of the row, for rewards and agents.
     place: str  # FILE:ROW
     dataset: str = ""  # Stands for the name of the file, where several sources have the same.
+    images: PromptImages | None = None
 
     @property
     def source(self) -> str:
@@ -45,6 +48,7 @@ class Sample:
     logprobs: NDArray[np.float32]  # The engine's, of each token given those before; 0 if masked.
     versions: Sequence[VersionSpan]  # They cover exactly the tokens of the loss mask.
     teacher_logprobs: NDArray[np.float32] | None = None  # Like `logprobs`, with --teacher.
+    images: PromptImages | None = None  # Of its prompt. They are not stored.
 
 
 @dataclass(frozen=True)

@@ -172,6 +172,7 @@ class RolloutWorker:
                 devices,
                 shared,
                 teacher.neighbor if teacher else None,
+                self._prompts.processor,
             ) as engine,
             agents.open_agent(options, engine, chat) as agent,
         ):
@@ -258,7 +259,14 @@ class RolloutWorker:
         with self._activity.job(_LOAD_SECONDS):
             if ports.teacher:
                 await ports.teacher.wake()
+            if policy.probe and policy.probe.position is not None:
+                policy = replace(policy, probe_prompt=await self._prompt(policy.probe.position))
             await ports.engine.activate(policy)
+
+    async def _prompt(self, position: int) -> Prompt:
+        if self._prompts.processor:  # Reading images would hold up the responses.
+            return await asyncio.to_thread(self._prompts.at, position)
+        return self._prompts.at(position)
 
     def _is_replaced(self, key: str) -> bool:
         return self.handover is not None and key != self.handover.key
@@ -296,7 +304,7 @@ class RolloutWorker:
         self._answered = request.id
 
     async def _generate_group(self, ports: _Ports, position: int) -> None:
-        count, prompt = self._options.n_samples_per_prompt, self._prompts.at(position)
+        count, prompt = self._options.n_samples_per_prompt, await self._prompt(position)
         episodes = await self._episodes(ports, prompt, count, str(position))
         if errors := [episode.error for episode in episodes if episode.reward is None]:
             log.warning(f"{prompt.place}: {len(errors)} of {count} responses failed: {errors[0]}")

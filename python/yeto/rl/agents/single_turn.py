@@ -34,6 +34,9 @@ class SingleTurn:
         self._stop = stop
 
     async def run(self, prompt: Prompt, sampling: Sampling) -> Episode:
+        if images := prompt.images:
+            stop_ids = sorted({*sampling.stop_ids, *images.placeholders})
+            sampling = replace(sampling, stop_ids=stop_ids, images=images)
         generate = self._generate_until_stop if self._stop else self._engine.generate
         return episode_of(prompt, await generate(prompt.ids, sampling), sampling, self._chat)
 

@@ -28,6 +28,7 @@ from yeto.rl.engines.settings import (
 from yeto.rl.engines.sglang import Sglang
 from yeto.rl.engines.vllm import Vllm
 from yeto.rl.shared_memory import memory_folder
+from yeto.text.processor import ImageProcessor
 
 __all__ = ["Pool", "check_engine", "check_engine_flags", "device_of", "engine_name", "open_engines"]
 
@@ -43,6 +44,7 @@ async def open_engines(
     devices: Sequence[int],
     shares_devices: bool,
     teacher: Settings | None = None,
+    processor: ImageProcessor | None = None,
 ) -> AsyncIterator[Pool]:
     """Starts the servers in the background; the first `activate` waits for them. `devices` are GPU
     indices, or on CPU one entry per core. The servers' logs go to `scratch`. With --rl-elastic
@@ -50,7 +52,7 @@ async def open_engines(
     They leave GPU memory for a `teacher`."""
     check_engine_flags(options)
     base = base_folder.absolute()
-    settings = Settings(options, base, ModelFacts.read(base), 1, shares_devices, teacher=teacher)
+    settings = Settings(options, base, ModelFacts.read(base), 1, shares_devices, teacher=teacher, processor=processor)
     async with open_pool(settings, scratch, devices) as pool:
         yield pool
 
@@ -86,13 +88,17 @@ async def open_pool(
             await asyncio.wait([running])
 
 
-def check_engine(options: Options, base: BaseFolder) -> list[str]:
+def check_engine(options: Options, base: BaseFolder, processor: ImageProcessor | None = None) -> list[str]:
     """Refuses what cannot work, and returns lines for the plan."""
     check_engine_flags(options, base)
     name = engine_name(options)
     kind = ENGINES[name]
     shared = options.rl_placement == "colocated"
-    settings = Settings(options, base.path, ModelFacts.read(base.path), 1, shared)
+    settings = Settings(options, base.path, ModelFacts.read(base.path), 1, shared, processor=processor)
+    if processor and not kind.takes_images(settings):
+        what = f"{name} does not take images for {settings.model.kind} models"
+        able = [other for other, one in ENGINES.items() if one.takes_images(settings)]
+        raise YetoError("E_CONFLICT", what, hint=f"use --rollout-engine {' or '.join(able)}")
     if options.rollout_url:
         place = f"already running at {', '.join(options.rollout_url)}"
     else:

@@ -1,13 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client of Yeto's own server on Transformers, which is in hf_server.py."""
 
+import base64
 from collections.abc import AsyncGenerator, Sequence
-from dataclasses import asdict
 from pathlib import Path
 
 from yeto.rl.engines.server import Server, Tokens
 from yeto.rl.engines.settings import Settings, device_of
+from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
+
+
+def _files(images: PromptImages | None) -> list[object]:
+    files = images.files if images else ()
+    return [(one.key, one.size, base64.b64encode(one.data).decode()) for one in files]
 
 
 class Hf(Server):
@@ -18,6 +24,10 @@ class Hf(Server):
         words = ["-m", "yeto.rl.engines.hf_server", f"--model={model}"]
         words += [f"--device={device_of(settings.options)}", f"--dtype={settings.dtype}"]
         words += [f"--batch-size={settings.batch_size}"]
+        if settings.processor:
+            words += [f"--processor={settings.base}"]
+            if tokens := settings.options.recipe.get("image_max_tokens"):
+                words += [f"--image-max-tokens={tokens}"]
         if not settings.on_cpu:
             words += [f"--memory-fraction={settings.memory_fraction}"]
         return words
@@ -27,11 +37,16 @@ class Hf(Server):
         return True
 
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
-        async for event in self._events("/generate", {"ids": ids, **asdict(sampling)}):
+        body = {"ids": ids, **vars(sampling), "images": _files(sampling.images)}
+        async for event in self._events("/generate", body):
             yield event["tokens"]
 
     async def score(self, ids: Sequence[int]) -> list[float]:
         return list(await self._post("/score", {"ids": ids}))
+
+    async def score_response(self, ids: Sequence[int], images: PromptImages) -> list[float]:
+        body = {"ids": ids, "images": _files(images), "start": images.prompt_tokens}
+        return list(await self._post("/score", body))
 
     async def load(self, model: Path | None, adapter: Path | None) -> None:
         body = {"model": model and str(model), "adapter": adapter and str(adapter)}

@@ -3,7 +3,7 @@
 
 A row of a batch is a distinct token sequence, so the samples of a prompt share one row until they
 draw different tokens. Rows are padded on the left. A model that allows no padding gets one batch
-per prompt length, and no prefix cache.
+per prompt length, and no prefix cache. A prompt with images is prefilled alone.
 """
 
 import random
@@ -19,6 +19,7 @@ from transformers.generation.logits_process import TopKLogitsWarper, TopPLogitsW
 from yeto.rl.engines.hf_cache import PrefixCache
 from yeto.rl.engines.hf_model import Model
 from yeto.rl.ports import Sampling
+from yeto.text.processor import ImageInput
 
 
 @dataclass(eq=False)
@@ -27,6 +28,8 @@ class Request:
     sampling: Sampling
     generated: int = 0
     done: bool = False  # Any thread may set it to cancel the request.
+    images: tuple[ImageInput, ...] = ()
+    shift: int = 0  # Of the positions after the images.
 
     def draw(self) -> float:
         """A number in [0, 1) that depends only on the seed and the position, so that neither the
@@ -106,7 +109,7 @@ class Decoder:
         self._waiting += new
         for batch in self._batches if self._model.allows_padding else ():
             for index, row in enumerate(batch.rows):
-                if all(request.done for request in row):
+                if all(request.done for request in row) and not row[0].images:
                     self._prefixes.add(row[0].ids[:-1], batch.cache, index)
         self._batches = [batch for batch in self._batches if batch.branch()]
         tokens: list[Token] = []
@@ -116,7 +119,12 @@ class Decoder:
             tokens += self._advance(batch, newest)
         uncached = []
         for row in self._admit(self._batch_size - sum(not token.is_last for token in tokens)):
-            if (cache := self._prefixes.find(row[0].ids)) is None:
+            if row[0].images:
+                with self._model.seeing(row[0].ids, row[0].images) as shift:
+                    tokens += self._prefill([row], self._model.new_cache(), 0)
+                for request in row:
+                    request.shift = shift
+            elif (cache := self._prefixes.find(row[0].ids)) is None:
                 uncached.append(row)
             else:
                 tokens += self._prefill([row], cache, cache.get_seq_length())
@@ -141,7 +149,7 @@ class Decoder:
 
     def _admit(self, free: int) -> list[list[Request]]:
         """Takes the oldest waiting requests that fit into one prefill, grouped by prompt."""
-        rows: dict[tuple[int, ...], list[Request]] = {}
+        rows: dict[object, list[Request]] = {}
         left: list[Request] = []
         longest = 0
         for request in self._waiting:
@@ -151,8 +159,8 @@ class Decoder:
             length = max(longest, len(prompt))
             fits = (len(rows) + 1) * length <= self._prefill_tokens
             fits &= self._model.allows_padding or len(prompt) == longest
-            if free > 0 and (not rows or prompt in rows or fits):
-                rows.setdefault(prompt, []).append(request)
+            if free > 0 and (not rows or (prompt, request.images) in rows or fits):
+                rows.setdefault((prompt, request.images), []).append(request)
                 free, longest = free - 1, length
             else:
                 left.append(request)
@@ -161,7 +169,8 @@ class Decoder:
 
     def _advance(self, batch: _Batch, ids: list[list[int]]) -> list[Token]:
         inputs = torch.tensor(ids, device=self._model.device)
-        logits = self._model.next_logits(inputs, batch.mask, batch.cache)
+        shifts = [row[0].shift for row in batch.rows]
+        logits = self._model.next_logits(inputs, batch.mask, batch.cache, shifts)
         alike: dict[tuple[float, int, float], list[tuple[int, Request]]] = defaultdict(list)
         for index, row in enumerate(batch.rows):
             for request in row:

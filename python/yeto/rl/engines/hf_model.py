@@ -4,7 +4,7 @@
 import gc
 import inspect
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,8 @@ from yeto.errors import YetoError
 from yeto.learner.base import open_base, read_json
 from yeto.rl.engines.hf_cache import in_place_cache
 from yeto.tasks.causal_lm.layers import in_text_model
+from yeto.tasks.vision.inputs import VisionInputs
+from yeto.text.processor import ImageInput
 
 _SCORE_POSITIONS = 256  # Their log-probs are computed together, in float32.
 # A small model spends a fifth of its time calling the adapter's layers. In float32 a merge loses
@@ -49,6 +51,7 @@ class Model:
         """Replaces the whole model. Transformers knows how its files map to its parameters."""
         self.set_adapter(None)
         self._module: Any = None
+        self._vision: VisionInputs | None = None
         gc.collect()
         base = open_base(str(folder), fetch_weights=False, code=self._trust_code)
         config = load_config(base)
@@ -111,6 +114,7 @@ class Model:
         """Without `keep` the weights are dropped, and `load` must follow."""
         self.set_adapter(None)
         self._module = self._module.to("cpu") if keep else None
+        self._vision = self._vision if keep else None
         gc.collect()
         torch.cuda.empty_cache()
 
@@ -123,14 +127,24 @@ class Model:
         window. Then all layers have the same length, so that batches can be joined."""
         return in_place_cache() if self.allows_padding else DynamicCache(config=self._module.config)
 
-    def next_logits(self, ids: torch.Tensor, mask: torch.Tensor, cache: Any) -> torch.Tensor:
+    def seeing(self, ids: list[int], images: Sequence[ImageInput]) -> AbstractContextManager[int]:
+        """Within this, a pass of one whole prompt sees its images. It gives the number to add to
+        the positions of later tokens."""
+        if not images:
+            return nullcontext(0)
+        self._vision = self._vision or VisionInputs(self._module)
+        return self._vision.prompt(ids, images)
+
+    def next_logits(self, ids: torch.Tensor, mask: torch.Tensor, cache: Any, shifts: Sequence[int] = ()) -> torch.Tensor:
         """Adds ids [rows, new] to the cache, and returns float32 logits [rows, vocabulary]. `mask`
-        is [rows, cached + new], with zeros for the padding on the left."""
+        is [rows, cached + new], with zeros for the padding on the left. `shifts` are from `seeing`."""
         inputs = {"input_ids": ids, self._cache_name: cache, "use_cache": True}
         if self.allows_padding:
             inputs["attention_mask"] = mask
         if "position_ids" in self._inputs:
             inputs["position_ids"] = (mask.cumsum(1) - 1).clamp(min=0)[:, -ids.shape[1] :]
+            if any(shifts):
+                inputs["position_ids"] += ids.new_tensor(shifts)[:, None]
         if "logits_to_keep" in self._inputs:
             inputs["logits_to_keep"] = 1
         return self._module(**inputs).logits[:, -1].float()
@@ -143,6 +157,14 @@ class Model:
         parts = zip(self._logits(tokens[:-1]), tokens[1:].split(_SCORE_POSITIONS), strict=True)
         losses = [cross_entropy(part.float(), target, reduction="none") for part, target in parts]
         return list((-torch.cat(losses)).tolist())
+
+    def score_response(self, ids: list[int], images: Sequence[ImageInput], start: int) -> list[float]:
+        """The log-probs of ids[start:], which are few."""
+        tokens = torch.tensor([ids], device=self.device)
+        with self.seeing(ids, images):
+            out = self._module(tokens, use_cache=False, logits_to_keep=len(ids) - start + 1)
+        losses = cross_entropy(out.logits[0, :-1].float(), tokens[0, start:], reduction="none")
+        return list((-losses).tolist())
 
     def _logits(self, ids: torch.Tensor) -> Iterator[torch.Tensor]:
         """In parts, since those of a long sequence take gigabytes. Not every recurrent layer can

@@ -7,6 +7,7 @@ during generation, the process exits, and the pool restarts it.
 
 import argparse
 import asyncio
+import base64
 import gc
 import json
 import os
@@ -15,6 +16,7 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, TypeVar
@@ -26,6 +28,8 @@ from yeto.rl.engines.hf_decoder import Decoder, Request, Token
 from yeto.rl.engines.hf_model import Model, without_gradients
 from yeto.rl.engines.server import KEY_VARIABLE
 from yeto.rl.ports import Sampling
+from yeto.text.images import ImageReader
+from yeto.text.processor import ImageInput
 
 _T = TypeVar("_T")
 _GATHER_SECONDS = 0.01  # An idle server waits until no request has arrived for this long.
@@ -35,7 +39,8 @@ _EVENT_SECONDS = 0.05  # With a fast model, an event for each token costs more t
 
 
 class Service:
-    def __init__(self, model: Model, decoder: Decoder, key: str) -> None:
+    def __init__(self, model: Model, decoder: Decoder, key: str, reader: ImageReader | None = None) -> None:
+        self._reader = reader
         self._model = model
         self._decoder = decoder
         self._authorization = f"Bearer {key}".encode()
@@ -45,7 +50,7 @@ class Service:
         self._outputs: dict[Request, asyncio.Queue[Token | None]] = {}
 
     async def serve(self, host: str, port: int) -> None:
-        app = web.Application(middlewares=[self._authorize], client_max_size=1 << 26)
+        app = web.Application(middlewares=[self._authorize], client_max_size=1 << 30)
         app.router.add_get("/health", self._health)
         for handler in (self._generate, self._score, self._load, self._sleep, self._wake):
             app.router.add_post(handler.__name__.replace("_", "/"), handler)
@@ -100,15 +105,26 @@ class Service:
             raise web.HTTPBadRequest(text=f"token ids must be from 0 to {size - 1}")
         return list(ids)
 
+    def _images(self, body: dict[str, Any]) -> tuple[ImageInput, ...]:
+        """Takes them out of a request."""
+        if not (files := body.pop("images", None)):
+            return ()
+        if self._reader is None:
+            raise web.HTTPBadRequest(text="images need a server that was started with --processor")
+        return tuple(
+            self._reader.stored_input(key, (width, height), partial(base64.b64decode, data))
+            for key, (width, height), data in files
+        )
+
     async def _health(self, _: web.Request) -> web.Response:
         return web.Response()
 
     async def _generate(self, http: web.Request) -> web.StreamResponse:
         body = await http.json()
-        ids, sampling = self._checked(body.pop("ids")), Sampling(**body)
+        ids, images, sampling = self._checked(body.pop("ids")), self._images(body), Sampling(**body)
         if not (sampling.temperature > 0 and 0 < sampling.top_p <= 1 and sampling.top_k >= 0):
             raise web.HTTPBadRequest(text="temperature, top_p or top_k is out of range")
-        request = Request(ids, sampling)
+        request = Request(ids, sampling, images=images)
         output = self._outputs[request] = asyncio.Queue()
         self._arrived.append(request)
         self._has_arrivals.set()
@@ -143,7 +159,11 @@ class Service:
                 return
 
     async def _score(self, http: web.Request) -> web.Response:
-        ids = self._checked((await http.json())["ids"])
+        body = await http.json()
+        ids = self._checked(body["ids"])
+        if images := self._images(body):
+            found = await self._compute(self._model.score_response, ids, images, body["start"])
+            return web.json_response(found)
         return web.json_response(await self._compute(self._model.score, ids))
 
     async def _drop_requests(self) -> None:
@@ -181,6 +201,8 @@ def main() -> int:
     parser.add_argument("--batch-size", type=int, default=64, help="responses at once")
     parser.add_argument("--prefill-tokens", type=int, default=4096, help="prompt tokens per step")
     parser.add_argument("--memory-fraction", type=float, help="share of the GPU's memory")
+    parser.add_argument("--processor", type=Path, help="the folder of the image processor")
+    parser.add_argument("--image-max-tokens", type=int)
     parser.add_argument("--trust-remote-code", action="store_true")
     arguments = parser.parse_args()
     if not (key := os.environ.get(KEY_VARIABLE)):
@@ -197,7 +219,9 @@ def main() -> int:
     except YetoError as error:
         sys.stderr.write(error.text())
         return error.exit_code
-    service = Service(model, Decoder(model, arguments.batch_size, arguments.prefill_tokens), key)
+    reader = arguments.processor and ImageReader(arguments.processor, arguments.image_max_tokens)
+    decoder = Decoder(model, arguments.batch_size, arguments.prefill_tokens)
+    service = Service(model, decoder, key, reader)
     asyncio.run(service.serve(arguments.host, arguments.port))
     return 0
 

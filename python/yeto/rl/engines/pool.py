@@ -210,7 +210,10 @@ class Pool:
             try:
                 await self._attempt(slot, response)
             except Refusal as error:
-                raise YetoError("E_PROTOCOL", f"{slot.name} {error}") from None
+                if not (sampling.images and before):
+                    raise YetoError("E_PROTOCOL", f"{slot.name} {error}") from None
+                # The engine looked for images in the response so far, so that begins again.
+                response = _Response(response.prompt, sampling)
             except ServerError as error:
                 failed = [*failed, server] if len(response.ids) == before else []
                 await self._after_failure(slot, failed, error)

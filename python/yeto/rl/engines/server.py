@@ -14,6 +14,7 @@ import aiohttp
 from yeto.errors import first_line
 from yeto.learner.stop_rows import parent_rows
 from yeto.rl.engines.settings import Settings
+from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
 
 KEY_VARIABLE = "YETO_ENGINE_KEY"
@@ -29,6 +30,15 @@ class ServerError(Exception):
 
 class Refusal(ServerError):
     """The server works, but does not accept this request."""
+
+
+def check_expansion(tokens: int, ids: Sequence[int]) -> None:
+    """An engine that resizes images in another way would generate for another prompt."""
+    if tokens != len(ids):
+        raise Refusal(
+            f"has {tokens} tokens for a prompt with images, and the trainer {len(ids)}; "
+            "use --rollout-engine hf"
+        )
 
 
 class Server(ABC):
@@ -75,8 +85,12 @@ class Server(ABC):
         options = settings.options
         # Engines have skipped the adapters of experts silently, and a probe misses a small update.
         plain = not (options.dora or options.train_modules or options.lora_expert_r)
-        plain = plain and not parent_rows(options)
+        plain = plain and not (options.train_vision or parent_rows(options))
         return settings.gets_adapters and plain and cls.supports_lora(settings)
+
+    @classmethod
+    def takes_images(cls, settings: Settings) -> bool:
+        return True
 
     @classmethod
     def keeps_weights(cls, settings: Settings) -> bool:
@@ -90,6 +104,10 @@ class Server(ABC):
     @abstractmethod
     async def score(self, ids: Sequence[int]) -> list[float]:
         """The log-probs of ids[1:] at temperature 1."""
+
+    async def score_response(self, ids: Sequence[int], images: PromptImages) -> list[float]:
+        """As `score`, for the tokens after a prompt with images."""
+        raise Refusal("does not take images")
 
     @abstractmethod
     async def load(self, model: Path | None, adapter: Path | None) -> None:

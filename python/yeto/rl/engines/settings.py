@@ -23,6 +23,7 @@ from yeto.rl.engines.memory import (
     GpuMemory,
 )
 from yeto.rl.environments import Environment
+from yeto.text.processor import ImageProcessor
 
 _DTYPES = {"fp32": "float32", "bf16": "bfloat16", "fp16": "float16"}
 _SLOW_DISK_BYTES_PER_S = 50e6
@@ -127,6 +128,7 @@ class Settings:
     gpu: GpuMemory | None = None  # Measured at each start of a server.
     is_teacher: bool = False  # It only scores, and its weights never change.
     teacher: "Settings | None" = None  # Of a teacher on the same devices.
+    processor: ImageProcessor | None = None  # If prompts have images.
 
     @property
     def on_cpu(self) -> bool:

@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """SGLang's server, which plugins/yeto_sglang.py starts."""
 
+import asyncio
 import json
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
 from yeto.rl.engines.memory import CONTEXT_BYTES
-from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Refusal, Server, ServerError, Tokens
+from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Refusal, Server, ServerError, Tokens, check_expansion
 from yeto.rl.engines.settings import Settings
+from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
 
 _CONTEXT_MARGIN = 8  # SGLang keeps the last few positions of its context for itself.
@@ -18,6 +20,13 @@ def _static_fraction(settings: Settings) -> float:
     if settings.gpu is None:
         return settings.memory_fraction
     return round(settings.static_bytes / max(1, settings.gpu.free - CONTEXT_BYTES), 4)
+
+
+async def _prompt(ids: Sequence[int], images: PromptImages | None) -> dict[str, object]:
+    if images is None:
+        return {"input_ids": ids}
+    urls = await asyncio.to_thread(lambda: images.data_urls)
+    return {"input_ids": images.shortened(ids), "image_data": urls}
 
 
 class Sglang(Server):
@@ -58,6 +67,8 @@ class Sglang(Server):
             nested = settings.model.kind in ("qwen3_5", "qwen3_5_moe")
             override = json.dumps({"text_config": key} if nested else key)
             words += [f"--json-model-override-args={override}"]
+        if settings.processor:
+            words += [f"--mm-process-config={json.dumps({'image': settings.processor.overrides})}"]
         if settings.sleeps:
             words += ["--enable-memory-saver"]
             words += ["--enable-weights-cpu-backup"] if cls.keeps_weights(settings) else []
@@ -80,6 +91,11 @@ class Sglang(Server):
         # Its LoRA layers need pinned memory, which a CPU build of PyTorch does not have.
         return super().supports_lora(settings) and not (settings.on_cpu or settings.options.rslora)
 
+    @classmethod
+    def takes_images(cls, settings: Settings) -> bool:
+        # It has no SmolVLM. With Gemma it tokenizes the prompt again, or drops image delimiters.
+        return settings.model.kind.startswith("qwen")
+
     async def stream(self, ids: Sequence[int], sampling: Sampling) -> AsyncGenerator[Tokens, None]:
         # On GPUs, seeds replace SGLang's sampling kernels by much slower code.
         settings = self.settings
@@ -95,7 +111,8 @@ class Sglang(Server):
             "top_k": sampling.top_k or (settings.model.vocabulary if truncated else -1),
             "sampling_seed": None if seed is None else seed % 2**63,
         }
-        body = {"input_ids": ids, "sampling_params": parameters, "lora_path": self.adapter}
+        body = await _prompt(ids, sampling.images)
+        body |= {"sampling_params": parameters, "lora_path": self.adapter}
         flags = {"stream": True, "return_logprob": True, "return_sampling_mask": truncated}
         seen = 0
         async for event in self._events("/generate", body | flags):
@@ -103,6 +120,8 @@ class Sglang(Server):
             if (finish := meta["finish_reason"]) and finish["type"] == "abort":
                 kind = Refusal if finish.get("status_code") == 400 else ServerError
                 raise kind(f"aborted a request: {finish.get('message')}")
+            if sampling.images:
+                check_expansion(meta["prompt_tokens"], ids)
             if new := meta["completion_tokens"] - seen:
                 seen += new
                 logprobs, tokens, _ = zip(*meta["output_token_logprobs"][-new:], strict=True)
@@ -111,9 +130,15 @@ class Sglang(Server):
                 yield list(zip(tokens, logprobs, strict=True))
 
     async def score(self, ids: Sequence[int]) -> list[float]:
-        body = {"input_ids": ids, "sampling_params": {"max_new_tokens": 1}}
-        flags = {"return_logprob": True, "logprob_start_len": 0, "lora_path": self.adapter}
+        return await self.score_response(ids, None)
+
+    async def score_response(self, ids: Sequence[int], images: PromptImages | None) -> list[float]:
+        start = images.prompt_tokens - 1 if images else 0
+        body = await _prompt(ids, images) | {"sampling_params": {"max_new_tokens": 1}}
+        flags = {"return_logprob": True, "logprob_start_len": start, "lora_path": self.adapter}
         answer = await self._post("/generate", body | flags)
+        if images:
+            check_expansion(answer["meta_info"]["prompt_tokens"], ids)
         return [entry[0] for entry in answer["meta_info"]["input_token_logprobs"][1:]]
 
     async def load(self, model: Path | None, adapter: Path | None) -> None:

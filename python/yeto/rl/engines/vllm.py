@@ -1,13 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """vLLM's server. Whole models are loaded by the worker extension in plugins/yeto_vllm.py."""
 
+import asyncio
+import json
 import random
 from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
 from yeto.rl.engines.memory import SCORED_TOKENS
-from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens
+from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Server, Tokens, check_expansion
 from yeto.rl.engines.settings import Settings
+from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
 
 _GENERATE = "/inference/v1/generate"
@@ -21,6 +24,14 @@ def _sequences(settings: Settings) -> int:
     gpus = settings.options.rollout_num_gpus_per_engine
     cache = gpus * settings.static_bytes - settings.weights_bytes
     return max(1, min(settings.batch_size, int(cache / settings.model.state_bytes)))
+
+
+async def _prompt(ids: Sequence[int], images: PromptImages | None) -> dict[str, object]:
+    if images is None:
+        return {"token_ids": ids}
+    urls = await asyncio.to_thread(lambda: images.data_urls)
+    parts = [{"type": "image_url", "url": url} for url in urls]
+    return {"token_ids": images.shortened(ids), "content_parts": parts, "return_token_ids": True}
 
 
 class Vllm(Server):
@@ -58,7 +69,10 @@ class Vllm(Server):
             words += [f"--tensor-parallel-size={options.rollout_num_gpus_per_engine}"]
             words += [f"--gpu-memory-utilization={settings.memory_fraction}"]
             words += [f"--max-num-batched-tokens={SCORED_TOKENS}"] if settings.is_teacher else []
-        if settings.model.kind == "qwen3_5":
+        if settings.processor:
+            words += [f"--mm-processor-kwargs={json.dumps(settings.processor.overrides)}"]
+            words += ['--limit-mm-per-prompt={"video": 0, "audio": 0}']
+        elif settings.model.kind == "qwen3_5":
             words += ["--language-model-only"]  # Prompts are text, so the vision tower is unused.
         if settings.sleeps:
             words += ["--enable-sleep-mode"]
@@ -113,17 +127,25 @@ class Vllm(Server):
             "logprobs": 0,
             "detokenize": False,
         }
-        body = {"token_ids": ids, "sampling_params": parameters, "model": self.adapter}
-        async for event in self._events(_GENERATE, body | {"stream": True}):
+        body = {"sampling_params": parameters, "model": self.adapter, "stream": True}
+        async for event in self._events(_GENERATE, body | await _prompt(ids, sampling.images)):
+            if expanded := event.get("prompt_token_ids"):
+                check_expansion(len(expanded), ids)
             for choice in event["choices"]:
                 tokens = choice["logprobs"]["content"] if choice["token_ids"] else []
                 yield [(token["token_id"], token["logprob"]) for token in tokens]
 
     async def score(self, ids: Sequence[int]) -> list[float]:
+        return await self.score_response(ids, None)
+
+    async def score_response(self, ids: Sequence[int], images: PromptImages | None) -> list[float]:
         parameters = {"max_tokens": 1, "prompt_logprobs": 0, "detokenize": False}
-        body = {"token_ids": ids, "sampling_params": parameters, "model": self.adapter}
+        body = {"sampling_params": parameters, "model": self.adapter} | await _prompt(ids, images)
         scores = (await self._post(_GENERATE, body))["prompt_logprobs"]
-        return [scores[at][str(ids[at])]["logprob"] for at in range(1, len(ids))]
+        if images:
+            check_expansion(len(scores), ids)
+        start = images.prompt_tokens if images else 1
+        return [scores[at][str(ids[at])]["logprob"] for at in range(start, len(ids))]
 
     async def load(self, model: Path | None, adapter: Path | None) -> None:
         await self._post("/pause?mode=abort&clear_cache=true")

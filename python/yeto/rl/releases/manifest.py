@@ -66,6 +66,7 @@ class Manifest:
             "logprobs": [float(one) for one in self.probe.logprobs],
             "tolerance": float(self.probe.tolerance),
             **({"is_trained": True} if self.probe.is_trained else {}),
+            **({} if self.probe.position is None else {"position": self.probe.position}),
         }
         body = {"schema": SCHEMA, **asdict(self.release), "parent": self.parent, "files": files}
         body |= {"probe": probe, "provenance": dict(self.provenance)}
@@ -165,6 +166,8 @@ def _decode(text: bytes, key: str, where: str) -> Manifest:
         raise ValueError("its parent is not older")
     if probe is not None:
         ids, logprobs = [*map(int, probe["ids"])], [*map(float, probe["logprobs"])]
-        probe = Probe(ids, logprobs, float(probe["tolerance"]), probe.get("is_trained") is True)
+        position = int(probe["position"]) if "position" in probe else None
+        is_trained = probe.get("is_trained") is True
+        probe = Probe(ids, logprobs, float(probe["tolerance"]), is_trained, position)
     release = Release(key, version, kind, int(body["bytes"]), sha256)
     return Manifest(release, parent, files, probe, dict(body["provenance"]))

@@ -11,6 +11,7 @@ from importlib import import_module
 from typing import Any
 
 from yeto.backends.megatron import layout
+from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder, open_model
 from yeto.learner.capabilities import facts_of, limits_of, trainer_of
 from yeto.learner.options import Options
@@ -76,6 +77,25 @@ def choose_backend(options: Options, base: BaseFolder | None = None) -> Backend:
     if is_open and (os.path.isdir(options.model) or re.fullmatch(r"\w[^/]*/[^/]+", options.model)):
         return choose_backend(options, open_model(options, fetch_weights=False))
     return backend
+
+
+def check_images(options: Options, has_images: bool, base: BaseFolder | None = None) -> None:
+    """Refuses what does not work with images in the prompts, or without them."""
+    if not has_images:
+        if options.train_vision:
+            raise YetoError("E_CONFLICT", "no prompt has an image", "--train-vision", "remove it")
+        return
+    backend = choose_backend(options, base)
+    for flag, is_used in (
+        (f"--rl-backend {backend.name}", backend.name != "native"),
+        (f"--island-backend {backend.island_backend}", backend.island_backend != "torch"),
+        ("--teacher", options.teacher),
+        ("--rl-env", options.rl_env),
+        ("--custom-agent-function-path", options.custom_agent_function_path),
+    ):
+        if is_used:
+            hint = "images need --rl-backend native, a reward function and responses of one turn"
+            raise YetoError("E_CONFLICT", f"{flag} does not take prompts with images", hint=hint)
 
 
 def _framework(name: str) -> Framework:

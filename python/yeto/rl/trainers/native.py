@@ -22,7 +22,7 @@ from yeto.rl.algorithms import AlgorithmSpec
 from yeto.rl.ports import Probe
 from yeto.rl.samples import Sample
 from yeto.rl.trainers.native_batch import Bin, distribute
-from yeto.rl.trainers.native_task import PolicyLoss, PolicyTask
+from yeto.rl.trainers.native_task import ImagePolicyTask, PolicyLoss, PolicyTask
 from yeto.rl.trainers.port import (
     ROUGH_PROBE,
     PolicyTrainer,
@@ -43,6 +43,10 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
     @classmethod
     def import_libraries(cls, options: Options) -> None:
         PolicyTask.import_libraries(options)
+
+    @classmethod
+    def for_images(cls, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> PolicyTrainer:
+        return _ImageTrainer(options, ranks, spec)
 
     def __init__(self, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> None:
         if options.micro_batch_size is None:
@@ -103,6 +107,9 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         offload(self._model.device, self)
 
     def export(self, folder: Path, ids: Sequence[int]) -> Probe:
+        return self.export_with_images(folder, probe_sample(ids))
+
+    def export_with_images(self, folder: Path, sample: Sample) -> Probe:
         restore()
         model = self._model
         uniform = model.rows and len(self._servable.whole.dtypes()) == 1
@@ -110,10 +117,10 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         gathered = gather_rows(model.rows, self._ranks, folder.parent, dtype)
         tensors = gathered or dict(zip(model.names, model.tensors, strict=True))
         self._ranks.first(lambda: self._servable.write(folder, tensors))
-        sample = probe_sample(ids)
         with self._as_released() as tolerance:
             (scores,) = self._score([sample], self._loss, Sampler())
-        return Probe(sample.ids.tolist(), scores.logprobs.tolist(), tolerance)
+        ids = sample.ids[sample.loss_mask.argmax() - 1 :]
+        return Probe(ids.tolist(), scores.logprobs.tolist(), tolerance)
 
     @contextmanager
     def _as_released(self) -> Iterator[float]:
@@ -167,6 +174,10 @@ class NativeTrainer(TorchTrainerBase[PolicyTask], PolicyTrainer):
         found = {k: one for part in self._ranks.gather(loss.scores) for k, one in part.items()}
         loss.scores = {}
         return [found[number] for number in range(len(found))]
+
+
+class _ImageTrainer(NativeTrainer):
+    _task_class = ImagePolicyTask
 
 
 TRAINER = NativeTrainer

@@ -9,8 +9,9 @@ import numpy as np
 import torch
 
 from yeto.rl.trainers.port import TrainingSample
-from yeto.tasks.causal_lm.batch import PAD_MULTIPLE, Batch
+from yeto.tasks.causal_lm.batch import PAD_MULTIPLE, Batch, place_images
 from yeto.tasks.causal_lm.prefixes import common_length
+from yeto.text.processor import ImageInput
 
 
 @dataclass(frozen=True)
@@ -20,10 +21,12 @@ class Row:
 
     ids: np.ndarray
     samples: dict[int, TrainingSample]
+    images: tuple[ImageInput, ...] = ()  # Different ones can have equal ids.
 
     @property
     def prompt(self) -> bytes:
-        return self.ids[: next(iter(self.samples.values())).sample.loss_mask.argmax()].tobytes()
+        ids = self.ids[: next(iter(self.samples.values())).sample.loss_mask.argmax()]
+        return ids.tobytes() + "".join(image.key for image in self.images).encode()
 
 
 @dataclass(frozen=True)
@@ -73,10 +76,11 @@ def distribute(
     """The bins of each rank. A bin has one row, or at most `bin_tokens` positions, of which those
     that a row shares with the one before it count `repeat_cost`. Ranks get about equally many
     tokens, and neighbours stay together, because they share their prompt."""
-    rows: dict[bytes, Row] = {}
+    rows: dict[object, Row] = {}
     for number, one in enumerate(samples):
         ids = one.sample.ids[: np.flatnonzero(one.sample.loss_mask)[-1]]
-        rows.setdefault(ids.tobytes(), Row(ids, {})).samples[number] = one
+        images = one.sample.images.inputs if one.sample.images else ()
+        rows.setdefault((ids.tobytes(), images), Row(ids, {}, images)).samples[number] = one
     total, done = sum(len(row.ids) for row in rows.values()), 0
     shares: list[list[Row]] = [[] for _ in range(ranks)]
     for row in rows.values():
@@ -90,7 +94,7 @@ def distribute(
 def _packed_bins(rows: Sequence[Row], limit: int, repeat_cost: float) -> list[Bin]:
     """The rows of a prompt begin a new bin if that saves splitting them."""
     bins: list[Bin] = []
-    shared = [0, *(common_length(first.ids, second.ids) for first, second in pairwise(rows))]
+    shared = [0, *(common_length(a.ids, b.ids) * (a.images == b.images) for a, b in pairwise(rows))]
     costs = [len(row.ids) - (1 - repeat_cost) * n for row, n in zip(rows, shared, strict=False)]
     free = 0.0
     for _, numbers in groupby(range(len(rows)), lambda number: rows[number].prompt):
@@ -135,6 +139,7 @@ def collate(bins: Sequence[Bin], packed: bool) -> PolicyBatch:
         torch.from_numpy(np.concatenate(labels)),
         sum(lengths),
         (),
+        images=place_images(ids, ends, [row.images for row in rows]),
     )
     if packed:
         position_ids = torch.cat([torch.arange(length) for length in lengths])[None]

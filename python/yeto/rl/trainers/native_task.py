@@ -29,6 +29,7 @@ from yeto.tasks.causal_lm.check import check_policy
 from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
 from yeto.tasks.causal_lm.model import load_adapted
 from yeto.tasks.causal_lm.task import CausalModel
+from yeto.text.processor import ImageProcessor
 
 _CHECK_TOKENS = 8
 
@@ -100,7 +101,7 @@ class PolicyTask(CausalModel):
         self._choose_kernels(self.model, self.loss.logprobs, probe)
         disable_dropout(self.model.model)
         if spec.kl_coef and options.tuning == "full":
-            copy = load_adapted(options, base, ranks)
+            copy = load_adapted(options, base, ranks, images=self.processor is not None)
             copy.model.eval()
             self._frozen = PolicyLoss(copy, options, spec)
             self._choose_kernels(copy, self._frozen.logprobs, probe)
@@ -135,6 +136,14 @@ class PolicyTask(CausalModel):
         else:
             with self.model.model.disable_adapter():
                 yield self.loss
+
+
+class ImagePolicyTask(PolicyTask):
+    def __init__(
+        self, options: Options, base: BaseFolder, ranks: Ranks, spec: AlgorithmSpec
+    ) -> None:
+        self.processor = ImageProcessor(base.path, options.recipe.get("image_max_tokens"))
+        super().__init__(options, base, ranks, spec)
 
 
 def disable_dropout(model: Any) -> None:

@@ -81,6 +81,15 @@ class PolicyTrainer(TrainerBase):
     @abstractmethod
     def __init__(self, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> None: ...
 
+    @classmethod
+    def for_images(cls, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> "PolicyTrainer":
+        """A trainer whose samples may have images. `check_images` says which backends have one."""
+        raise NotImplementedError
+
+    def export_with_images(self, folder: Path, sample: Sample) -> Probe:
+        """As `export`, for such a trainer. The probe is of the sample's response."""
+        raise NotImplementedError
+
     @abstractmethod
     def forward(self, samples: Sequence[Sample], reference: bool = False) -> list[Scores]:
         """The scores under the policy, or under the base model."""
