@@ -184,7 +184,9 @@ class Loop:
         elif wish == "evaluate":
             boundary.set_phase("eval")
             self._enough = self._once(lambda: self._evaluate(boundary, metrics))
-        elif wish == "sample" and (grids := self._tools.grids):
+            if self._tools.grids:  # If every step is evaluated, a grid would never get its turn.
+                wish = self._tools.ranks.share(self._wish_for_grid()) or wish
+        if wish == "sample" and (grids := self._tools.grids):
             boundary.set_phase("eval")
             self._tools.ranks.first(lambda: grids.take("during", self.counts.steps))
         if wish:
@@ -205,7 +207,11 @@ class Loop:
         progress, seat = tools.schedule.progress, self._options.seat or 0
         if tools.evaluator and tools.evaluator.due(progress, self._live, seat):
             return "evaluate"
-        return "sample" if tools.grids and tools.grids.due(progress, self._live) else ""
+        return self._wish_for_grid()
+
+    def _wish_for_grid(self) -> str:
+        grids, progress = self._tools.grids, self._tools.schedule.progress
+        return "sample" if grids and grids.due(progress, self._live) else ""
 
     def _evaluate(self, boundary: Boundary, metrics: Metrics, ended: bool = False) -> bool:
         """Scores the run's values. True if this island shall end by itself."""

@@ -28,7 +28,7 @@ std::string_view reason_of(Affects affects) {
     case Affects::kTargets:
       return "it changes the loss mask";
     case Affects::kOptimization:
-      return "the optimizer and learning rate resume from their saved state";
+      return "it changes the optimizer's steps";
     case Affects::kLength:
       return "the learning rate schedule depends on the length of the run";
     case Affects::kMerges:
