@@ -131,7 +131,7 @@ class RunOf:
 
     def until(self, condition: Any, what: str) -> Any:
         try:
-            return until(condition, what)
+            return until(condition, what, LIMIT_S)
         except AssertionError as failure:
             logs = self.islands("logs", self.name, "--stream", "all", "--tail", "60").stdout
             raise AssertionError(f"{failure}\n{self.json('status.json')}\n{logs}") from None
