@@ -33,7 +33,11 @@ def test_a_batch_of_responses_is_generated_and_scored_with_its_images(family, tm
     model.set_adapter(policy.folder)
     prompts = [job.prompts.at(position) for position in range(4)]
     requests = [
-        Request([*p.ids], Sampling(6, job.stop_ids(), seed=s), images=p.images.inputs if p.images else ())
+        Request(
+            [*p.ids],
+            Sampling(6, job.stop_ids(), seed=s),
+            images=p.images.inputs if p.images else (),
+        )
         for p in prompts
         for s in (1, 2)
     ]

@@ -28,12 +28,12 @@ from yeto.rl.algorithms import AlgorithmSpec, check_loss_function, load_spec
 from yeto.rl.elastic.splits import check_elastic
 from yeto.rl.engines import check_engine, check_engine_flags, engine_name
 from yeto.rl.prompts import Prompts
-from yeto.rl.trainers.choice import check_images
 from yeto.rl.rewards import check_reward_flags, check_rewards
 from yeto.rl.stores import parse_store
 from yeto.rl.teacher import find_teacher
 from yeto.rl.teacher_check import check_teacher
 from yeto.rl.trainers import choose_backend
+from yeto.rl.trainers.choice import check_images
 from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 
 _THINKING_TOKENS_MIN = 2048

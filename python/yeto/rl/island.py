@@ -28,7 +28,6 @@ from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
 from yeto.rl.prompts import PromptRows, Prompts
-from yeto.rl.trainers.choice import check_images
 from yeto.rl.reference import REFERENCE_FILE, reference_digest, reference_file, starting_adapter
 from yeto.rl.releases import Publisher
 from yeto.rl.releases.handover import Handover
@@ -39,6 +38,7 @@ from yeto.rl.strict import StrictSync
 from yeto.rl.supply import Supply, buffer_settings
 from yeto.rl.sync import OTHER_ISLANDS, AsyncSync, Sync
 from yeto.rl.trainers import find_trainer
+from yeto.rl.trainers.choice import check_images
 from yeto.rl.update import Updater
 from yeto.rl.worker import RolloutWorker, WorkerThread
 

@@ -20,7 +20,12 @@ class Prober:
     """The probe is the start of a real response, since updates hardly change a prompt's log-probs.
     It stays the same, so that an engine can compare two versions. All ranks call every method."""
 
-    def __init__(self, trainer: PolicyTrainer, is_merged: bool = False, prompt_at: Callable[[int], Prompt] | None = None) -> None:
+    def __init__(
+        self,
+        trainer: PolicyTrainer,
+        is_merged: bool = False,
+        prompt_at: Callable[[int], Prompt] | None = None,
+    ) -> None:
         """`is_merged`: a syncer replaces the weights, after a failure even by the first ones. With
         `prompt_at`, the probe follows a whole prompt with images if there is one."""
         self._prompt_at = prompt_at

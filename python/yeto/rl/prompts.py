@@ -101,9 +101,7 @@ class Prompts:
         settings = self._images.digest.encode() if sees else b""
         self._digest = hashlib.sha256(table["row_keys"][train].tobytes() + settings).hexdigest()
         checked = _IMAGE_ROWS_CHECKED_AT_START if sees else ROWS_CHECKED_AT_START
-        too_long = self._check(
-            [*(train if options.check else train[:checked]), *heldout]
-        )
+        too_long = self._check([*(train if options.check else train[:checked]), *heldout])
         self._notes.append((len(too_long), f"dropped as longer than {self._limit} tokens"))
         train, heldout = (rows[~np.isin(rows, too_long)] for rows in (train, heldout))
         self.heldout = [self._prompt(row) for row in heldout]
@@ -360,6 +358,7 @@ class Prompts:
             error = self._too_long(f"{len(ids):,} tokens with its images")
             error.hint = f"lower --image-max-tokens, {error.hint}"
             raise error
+        self._images.check_tokens(ids, files)
         images = PromptImages(self._images, files, len(ids), short.ids)
         return replace(short, ids=ids, content=with_parts(messages), images=images)
 

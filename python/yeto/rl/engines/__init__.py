@@ -52,7 +52,15 @@ async def open_engines(
     They leave GPU memory for a `teacher`."""
     check_engine_flags(options)
     base = base_folder.absolute()
-    settings = Settings(options, base, ModelFacts.read(base), 1, shares_devices, teacher=teacher, processor=processor)
+    settings = Settings(
+        options,
+        base,
+        ModelFacts.read(base),
+        1,
+        shares_devices,
+        teacher=teacher,
+        processor=processor,
+    )
     async with open_pool(settings, scratch, devices) as pool:
         yield pool
 
@@ -88,13 +96,17 @@ async def open_pool(
             await asyncio.wait([running])
 
 
-def check_engine(options: Options, base: BaseFolder, processor: ImageProcessor | None = None) -> list[str]:
+def check_engine(
+    options: Options, base: BaseFolder, processor: ImageProcessor | None = None
+) -> list[str]:
     """Refuses what cannot work, and returns lines for the plan."""
     check_engine_flags(options, base)
     name = engine_name(options)
     kind = ENGINES[name]
     shared = options.rl_placement == "colocated"
-    settings = Settings(options, base.path, ModelFacts.read(base.path), 1, shared, processor=processor)
+    settings = Settings(
+        options, base.path, ModelFacts.read(base.path), 1, shared, processor=processor
+    )
     if processor and not kind.takes_images(settings):
         what = f"{name} does not take images for {settings.model.kind} models"
         able = [other for other, one in ENGINES.items() if one.takes_images(settings)]

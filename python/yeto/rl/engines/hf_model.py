@@ -135,9 +135,11 @@ class Model:
         self._vision = self._vision or VisionInputs(self._module)
         return self._vision.prompt(ids, images)
 
-    def next_logits(self, ids: torch.Tensor, mask: torch.Tensor, cache: Any, shifts: Sequence[int] = ()) -> torch.Tensor:
+    def next_logits(
+        self, ids: torch.Tensor, mask: torch.Tensor, cache: Any, shifts: Sequence[int] = ()
+    ) -> torch.Tensor:
         """Adds ids [rows, new] to the cache, and returns float32 logits [rows, vocabulary]. `mask`
-        is [rows, cached + new], with zeros for the padding on the left. `shifts` are from `seeing`."""
+        is [rows, cached + new], with zeros for the padding on the left. `seeing` gives `shifts`."""
         inputs = {"input_ids": ids, self._cache_name: cache, "use_cache": True}
         if self.allows_padding:
             inputs["attention_mask"] = mask
@@ -158,7 +160,9 @@ class Model:
         losses = [cross_entropy(part.float(), target, reduction="none") for part, target in parts]
         return list((-torch.cat(losses)).tolist())
 
-    def score_response(self, ids: list[int], images: Sequence[ImageInput], start: int) -> list[float]:
+    def score_response(
+        self, ids: list[int], images: Sequence[ImageInput], start: int
+    ) -> list[float]:
         """The log-probs of ids[start:], which are few."""
         tokens = torch.tensor([ids], device=self.device)
         with self.seeing(ids, images):

@@ -39,7 +39,9 @@ _EVENT_SECONDS = 0.05  # With a fast model, an event for each token costs more t
 
 
 class Service:
-    def __init__(self, model: Model, decoder: Decoder, key: str, reader: ImageReader | None = None) -> None:
+    def __init__(
+        self, model: Model, decoder: Decoder, key: str, reader: ImageReader | None = None
+    ) -> None:
         self._reader = reader
         self._model = model
         self._decoder = decoder

@@ -7,7 +7,14 @@ from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 
 from yeto.rl.engines.memory import CONTEXT_BYTES
-from yeto.rl.engines.server import NO_TIMEOUT_SECONDS, Refusal, Server, ServerError, Tokens, check_expansion
+from yeto.rl.engines.server import (
+    NO_TIMEOUT_SECONDS,
+    Refusal,
+    Server,
+    ServerError,
+    Tokens,
+    check_expansion,
+)
 from yeto.rl.engines.settings import Settings
 from yeto.rl.images import PromptImages
 from yeto.rl.ports import Sampling
