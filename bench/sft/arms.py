@@ -152,6 +152,10 @@ def main() -> None:
         result = train_trl_default(base, rows, out)
     else:
         result = train_trl(base, rows, out, packing=arm == "trl")
+    write_result(out, result)
+
+
+def write_result(out: Path, result: dict[str, float]) -> None:
     # Not getrusage: that counts what the parent had when it started this process.
     (peak,) = re.findall(r"VmHWM:\s*(\d+) kB", Path("/proc/self/status").read_text())
     (out / "result.json").write_text(json.dumps(result | {"bytes": 1024 * int(peak)}))

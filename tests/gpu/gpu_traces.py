@@ -52,7 +52,7 @@ def run_with_gpu(arguments, folder, python=sys.executable, more_paths=()):
     return done.stdout
 
 
-def write_rows(path):
+def write_rows(path, pairs=False):
     """Conversations of a few hundred tokens, of which about three quarters have a loss."""
     draw = random.Random(0)
 
@@ -60,7 +60,12 @@ def write_rows(path):
         return {"role": role, "content": "".join(draw.choices("bcdfgjkqvwxz", k=length))}
 
     rows = ([turn("user", 100), turn("assistant", draw.randrange(100, 600))] for _ in range(2000))
-    path.write_text("".join(json.dumps({"messages": row}) + "\n" for row in rows))
+    rows = ({"messages": row} for row in rows)
+    if pairs:  # The most that a pass can hold: both answers nearly fill a sequence.
+        rows = (
+            {"question": str(n), "chosen": "q" * 2000, "rejected": "z" * 2000} for n in range(200)
+        )
+    path.write_text("".join(json.dumps(row) + "\n" for row in rows))
     return path
 
 
@@ -78,7 +83,8 @@ def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS):
     megatron = flag_value(flags, "--island-backend") == "megatron" and backend != "miles"
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        data = [] if flag_value(flags, "--data") else ["--data", write_rows(folder / "rows.jsonl")]
+        rows = folder / "rows.jsonl", flag_value(flags, "--training-mode") in ("dpo", "kto")
+        data = [] if flag_value(flags, "--data") else ["--data", write_rows(*rows)]
         flags = ["--model", model, *data, "--out-dir=out", "--device=cuda", *flags]
         if data and flag_value(flags, "--training-mode") != "rl":
             flags += ["--grad-accum=4"]  # What a large data set gets.

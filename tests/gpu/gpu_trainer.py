@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import numpy as np
 import simulated_gpu
+import torch
 
 phases = {}
 
@@ -25,15 +26,21 @@ def phase(name):
 def skip_value_checks():
     """Without values, the start-up checks cannot compare anything."""
     from yeto.backends.megatron import checkpoint
-    from yeto.backends.torch import autoscale
+    from yeto.backends.torch import autoscale, model
     from yeto.learner import base, lora_init
     from yeto.tasks.causal_lm import kernel_check, liger, loss, packing_check, prefixes
     from yeto.tasks.diffusion import pipeline_folder
+    from yeto.tasks.preference import reference
 
     base.tree_digest = pipeline_folder.PipelineFolder.digest_of = lambda *_: "0" * 64
     lora_init.initial_values = lambda _seed, _name, shape: np.zeros(shape, np.float32)
     checkpoint.Checkpoint.read_into = lambda *_: None
     autoscale._TRIES = 1
+    model.TrainableModel.compress = lambda _, values: torch.empty(
+        values.shape, dtype=torch.bfloat16
+    )
+    reference._bytes_of = lambda _: bytearray()
+    reference.ReferenceSums.write = lambda *_: None  # Every step has new rows.
     kernel_check._problem = liger._difference = lambda *_: None
     packing_check.PackingCheck.__init__ = packing_check.PackingCheck.packed_problem = Mock(
         return_value=None
@@ -74,6 +81,8 @@ def trace_supervised(options, _request):
         trainer = kind(options, start_ranks(options, kind))
     with phase("prepare"):
         trainer.prepare(lambda _: None)
+        if trainer.has_reference:
+            trainer.set_reference(None)
     gc.freeze()
     # The first step makes the optimizer's state. With FSDP, gradients exist only in a second pass.
     for name, passes in (("first step", 1), ("step", 2 if trainer.parameters().slices else 1)):

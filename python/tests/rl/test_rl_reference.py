@@ -7,8 +7,8 @@ from model_fixtures import stir
 from rl_trainer_fixtures import make_round, native, open_plain, plain_pass, rl_options
 
 from yeto.learner.checkpointer import PARAMS
+from yeto.learner.reference import REFERENCE_FILE, reference_file, starting_adapter
 from yeto.learner.snapshot import State
-from yeto.rl.reference import REFERENCE_FILE, reference_file, starting_adapter
 
 
 @pytest.mark.parametrize("source", ["parent", "cut", "cut of an earlier release"])

@@ -29,6 +29,7 @@ class EvalWorker:
 
     def __init__(self, options: Options) -> None:
         self._options = options
+        self.reference: list[np.ndarray] | None = None
         self._process: Any = None
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="eval")
 
@@ -44,7 +45,7 @@ class EvalWorker:
                 )
             except OSError:
                 return self._thread.submit(lambda: None)
-            messages.insert(0, self._options)
+            messages.insert(0, (self._options, self.reference))
         return self._thread.submit(self._ask, messages)
 
     def close(self) -> None:
@@ -79,13 +80,15 @@ def _spare_device(options: Options) -> int:
 
 def _serve() -> None:
     requests, replies = sys.stdin.buffer, take_stdout()
-    options: Options = pickle.load(requests)
+    options, reference = pickle.load(requests)
     options.recipe.pop("cache_store", None)  # the island has the cache on this disk
     backend = find_backend(options.island_backend)
     backend.import_libraries(options)
     backend.use_device(_spare_device(options), options.device)
     with redirect_stdout(io.StringIO()):  # the island has logged the same
         trainer = backend(replace(options, ranks=1), Ranks())
+    if trainer.has_reference:
+        trainer.set_reference(reference)
     while True:
         trainer.parameters().assign(pickle.load(requests))
         pickle.dump(trainer.score(), replies)

@@ -74,6 +74,11 @@ class Evaluator:
         self._worker = worker_for(options, adapted.device) if options.eval_worker else None
         self._asked: tuple[_Moment, Future[Score | None]] | None = None
 
+    def set_reference(self, adapter: list[np.ndarray]) -> None:
+        """As `Trainer.set_reference`, for the worker."""
+        if self._worker is not None:
+            self._worker.reference = adapter
+
     def await_worker(self, give_up: Callable[[], bool]) -> bool:
         """Waits for a score that is under way; whether `evaluate` has one to report now."""
         deadline = time.monotonic() + LAST_WAIT_S

@@ -33,6 +33,12 @@ from yeto.learner.options import Options
 from yeto.learner.publish import publish_description, publish_trained
 from yeto.learner.ranks import Ranks, follows
 from yeto.learner.recipe import contract, recipe
+from yeto.learner.reference import (
+    REFERENCE_FILE,
+    reference_digest,
+    reference_file,
+    starting_adapter,
+)
 from yeto.learner.samples import SampleGrids
 from yeto.learner.schedule import Budget, Schedule
 from yeto.learner.signals import PREEMPTED, Preempted, StopRequest
@@ -168,7 +174,10 @@ class Island:
         )
         self._cursor: str | None = None
         self._exchange = Exchange()
+        self._reference_terms: dict[str, str] = {}
         state = self._checkpointer.find()
+        if trainer.has_reference:
+            self._set_reference(state)
         if state is not None:
             _check_exchange(options, state)
             if not state.facts:  # weights alone, which may come from another release or trainer
@@ -182,6 +191,16 @@ class Island:
                 self._cursor = state.facts["cursor"]
                 self._exchange = exchange_in(state)
                 self._note_resume(state)
+
+    def _set_reference(self, state: State | None) -> None:
+        adapter = starting_adapter(self._options, self._parameters, state)
+        log.info(f"the reference is the base model{' with the parent adapter' if adapter else ''}")
+        self._trainer.set_reference(adapter)
+        self._reference_terms["reference"] = reference_digest(adapter or ())
+        if adapter:
+            self._loop.snapshot_files[REFERENCE_FILE] = reference_file(self._parameters, adapter)
+            if self._evaluator is not None:
+                self._evaluator.set_reference(adapter)
 
     def _log_plan(self) -> None:
         options, data = self._options, self._trainer.data
@@ -256,7 +275,7 @@ class Island:
             source = GradientSource(
                 optimizer_recipe(options, trainer), lambda out: weak.take_gradient(out)
             )
-        terms = contract(options, self._digests)
+        terms = contract(options, self._digests) | self._reference_terms
         return connect(options, self._parameters, terms, self._ranks, self._exchange, source)
 
     def _describe(self) -> None:

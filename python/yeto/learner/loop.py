@@ -78,6 +78,7 @@ class Loop:
         self._enough = False
         self._complete = False  # all that was planned is trained
         self.counts = Counts()
+        self.snapshot_files: dict[str, bytes] = {}
         self._feed: Feed | None = None
         self._boundary: Boundary | None = None
         self._kept = Counts()  # of the newest snapshot
@@ -171,7 +172,9 @@ class Loop:
             return
         self._kept = replace(self.counts)
         tools, exchange = self._tools, exchange_of(self._boundary)
-        tools.checkpointer.save(tools.trainer.state_dict(), self.state(), exchange)
+        tools.checkpointer.save(
+            tools.trainer.state_dict(), self.state(), exchange, self.snapshot_files
+        )
 
     def _heed(self, boundary: Boundary, metrics: Metrics, may_pause: bool = True) -> None:
         """Between steps: what rank 0 decides for all, a signal, a snapshot or a score."""

@@ -220,6 +220,7 @@ class Trainer(TrainerBase):
     splits_evaluation: ClassVar[bool] = False
 
     data: Data
+    has_reference = False  # The loss compares with the policy at the run's start.
 
     @abstractmethod
     def __init__(self, options: Options, ranks: Ranks) -> None: ...
@@ -242,6 +243,10 @@ class Trainer(TrainerBase):
     def take_tally(self) -> Tally:
         """This rank's named metrics of what `evaluate` has seen since the last call."""
         return Tally()
+
+    def set_reference(self, adapter: Sequence[np.ndarray] | None) -> None:
+        """With `has_reference`, before any weights change. `adapter` has the reference's values of
+        the trained tensors; None means their initial ones."""
 
     # For --exchange gradients, where the island needs no optimizer and `step` is never called.
 

@@ -16,6 +16,12 @@ from yeto.learner.manifest import Provenance, RlProvenance
 from yeto.learner.options import Options
 from yeto.learner.publish import publish_description, publish_trained
 from yeto.learner.recipe import contract, recipe
+from yeto.learner.reference import (
+    REFERENCE_FILE,
+    reference_digest,
+    reference_file,
+    starting_adapter,
+)
 from yeto.learner.signals import Preempted
 from yeto.learner.snapshot import State
 from yeto.rl import user_code
@@ -28,7 +34,6 @@ from yeto.rl.elastic.link import Moved, SupervisorLink, fewest_ranks
 from yeto.rl.export import DESCRIPTION, DESCRIPTION_IN_CUT
 from yeto.rl.loop import BUFFER_FILE, Parts, RoundLoop
 from yeto.rl.prompts import PromptRows, Prompts
-from yeto.rl.reference import REFERENCE_FILE, reference_digest, reference_file, starting_adapter
 from yeto.rl.releases import Publisher
 from yeto.rl.releases.handover import Handover
 from yeto.rl.releases.manifest import release_keys, version_of

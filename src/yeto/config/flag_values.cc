@@ -214,7 +214,8 @@ Result<std::string> check_learner_value(const FlagSpec& spec, std::string_view t
   }
   if (spec.type != FlagType::kChoice) {  // Numbers may be written as in Python: "+1_000".
     std::string plain(text);
-    std::erase_if(plain, [](char c) { return c == '_' || c == ' '; });
+    std::erase_if(
+        plain, [&](char c) { return c == ' ' || (c == '_' && spec.type != FlagType::kChoices); });
     plain.erase(0, plain.starts_with('+') ? 1 : 0);
     Result<std::string> checked = check_value(spec, plain);
     const bool fraction = spec.type == FlagType::kCount && plain.find('.') != std::string::npos;

@@ -14,6 +14,7 @@ from yeto.backends.torch.optimizer import Optimizer
 from yeto.backends.torch.task import MicroBatch
 from yeto.errors import YetoError
 from yeto.learner.batches import Step, Work
+from yeto.learner.heartbeat import report_progress
 from yeto.learner.log import log
 from yeto.learner.ranks import Ranks
 from yeto.learner.trainer import StepResult
@@ -97,6 +98,21 @@ class MicroBatches:
                 self._halve(error)
                 device.empty_cache()
             device.set_rng_state(generator)
+
+    @torch.no_grad()
+    def infer(
+        self, call: Callable[[Any], torch.Tensor], rows: Sequence[Any], most: Sequence[Any] = ()
+    ) -> list[torch.Tensor]:
+        """As `run`, but returns what `call` gives for each micro-batch, without gradients."""
+        while True:
+            results = []
+            try:
+                for batch in self.batches(rows, most):
+                    results.append(call(batch))
+                    report_progress()
+                return results
+            except torch.OutOfMemoryError as error:
+                self._halve(error)
 
     def find_size(
         self,

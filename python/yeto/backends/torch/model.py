@@ -158,3 +158,16 @@ def set_first_values(named: dict[str, torch.nn.Parameter], seed: int, device: to
 
 def base_of(model: Any) -> Any:
     return model.get_base_model() if hasattr(model, "get_base_model") else model
+
+
+def disable_dropout(model: Any) -> None:
+    """Evaluation mode also stops router noise, but Transformers checkpoints activations only in
+    training mode. So the modules that do that stay in it, with their own dropout rates at 0."""
+    model.eval()
+    for module in model.modules():
+        if hasattr(module, "gradient_checkpointing"):
+            module.training = True
+            for owner in (module, getattr(module, "config", module)):
+                for name, value in list(vars(owner).items()):
+                    if "drop" in name and isinstance(value, float):
+                        setattr(owner, name, 0.0)

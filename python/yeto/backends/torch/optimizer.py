@@ -225,6 +225,10 @@ class Optimizer:
         gets them. `apply` uses what is written into them."""
         return self._gradients.summed()
 
+    def spare(self) -> list[torch.Tensor]:
+        """Memory like the trained tensors that is unused between steps; none if it is freed."""
+        return self._gradients._views if isinstance(self._gradients, Gradients) else []
+
     def discard(self) -> None:
         """Forgets what was accumulated."""
         self._gradients.release()

@@ -8,11 +8,13 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Protocol
 
+import numpy as np
 import torch
 
 from yeto.backends.torch.model import TrainableModel
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
+from yeto.learner.batches import Step
 from yeto.learner.manifest import Contents
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
@@ -102,11 +104,21 @@ class Task(TaskBase):
     """A task that has training data and can sample."""
 
     data: Data
+    has_reference = False  # As that of `Trainer`.
     longest: Sequence[Any]  # training sequences, longest first, for probing what fits into memory
 
     @abstractmethod
     def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         """Loads the model and the data, and sets the attributes above."""
+
+    def set_reference(
+        self, adapter: Sequence[np.ndarray] | None, base: str, spare: Sequence[torch.Tensor]
+    ) -> None:
+        """As `Trainer.set_reference`, with the base model's digest and `Optimizer.spare`."""
+
+    def begin_step(self, step: Step, ranks: Ranks, size: int) -> None:
+        """For a loss that needs more than its micro-batch. Next, `ranks` train or evaluate `step`
+        in micro-batches of `size` sequences."""
 
     # A task implements the one that suits its models.
 

@@ -186,9 +186,14 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
     def __init__(self, options: Options, ranks: Ranks) -> None:
         task = find_task(options.task)
         self._load(options, ranks, task.fetch, task)
-        self.data = self._task.data
+        self.data, self.has_reference = self._task.data, self._task.has_reference
+
+    def set_reference(self, adapter: Sequence[np.ndarray] | None) -> None:
+        spare = self._optimizer.spare() if hasattr(self, "_optimizer") else []  # See `prepare`.
+        self._task.set_reference(adapter, self.base_digest.result(), spare)
 
     def step(self, batch: Step, lr: float) -> StepResult:
+        self._task.begin_step(batch, self._ranks, self._passes.size)
         result, computed = self._passes.step(self._optimizer, batch, self._ranks, lr)
         parts = self._ranks.gather(self.take_tally()) if tally_of(self._task.loss) else []
         return replace(result, computed=computed, tally=Tally().merge(parts))
@@ -206,8 +211,11 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         return tensor_roles(self._model)
 
     def evaluate(self, batches: Iterable[Step]) -> float:
-        collated = (self._task.collate(batch.bins) for batch in batches)
-        return heldout_loss(self._model, self._task.loss, collated)[0]
+        def collate(batch: Step) -> MicroBatch:
+            self._task.begin_step(batch, Ranks(), len(batch.bins))
+            return self._task.collate(batch.bins)
+
+        return heldout_loss(self._model, self._task.loss, map(collate, batches))[0]
 
     def sample(self, prompt: str) -> str:
         return self._task.sample(prompt)

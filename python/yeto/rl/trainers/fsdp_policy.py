@@ -12,13 +12,12 @@ from torch import distributed
 from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.torch import fsdp_compat
 from yeto.backends.torch.devices import kind_of
-from yeto.backends.torch.model import base_of
+from yeto.backends.torch.model import base_of, disable_dropout
 from yeto.backends.torch.shard import blocks, run_sharded
 from yeto.learner.base import BaseFolder
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
-from yeto.rl.trainers.native_task import disable_dropout
 from yeto.tasks.causal_lm import attention, layers, liger
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs

@@ -11,7 +11,7 @@ import torch
 
 from yeto.backends.pretrained import load_tokenizer
 from yeto.backends.serving import ServingFiles
-from yeto.backends.torch.model import TrainableModel
+from yeto.backends.torch.model import TrainableModel, disable_dropout
 from yeto.errors import YetoError
 from yeto.learner.base import BaseFolder
 from yeto.learner.options import Options
@@ -144,16 +144,3 @@ class ImagePolicyTask(PolicyTask):
     ) -> None:
         self.processor = ImageProcessor(base.path, options.recipe.get("image_max_tokens"))
         super().__init__(options, base, ranks, spec)
-
-
-def disable_dropout(model: Any) -> None:
-    """Evaluation mode also stops router noise, but Transformers checkpoints activations only in
-    training mode. So the modules that do that stay in it, with their own dropout rates at 0."""
-    model.eval()
-    for module in model.modules():
-        if hasattr(module, "gradient_checkpointing"):
-            module.training = True
-            for owner in (module, getattr(module, "config", module)):
-                for name, value in list(vars(owner).items()):
-                    if "drop" in name and isinstance(value, float):
-                        setattr(owner, name, 0.0)

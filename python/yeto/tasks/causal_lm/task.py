@@ -131,7 +131,7 @@ class CausalLM(CausalModel, Task):
 
     def __init__(self, options: Options, base: BaseFolder, ranks: Ranks) -> None:
         self.tokenizer = tokenizer = load_tokenizer(base, options.trains_vocabulary)
-        dataset = open_dataset(options, base.path)
+        self.dataset = dataset = open_dataset(options, base.path)
         self.processor = dataset.processor
         stops = trained_stop_ids(options, base, dataset)
         rows = choose_stop_rows(options, base, tokenizer, stops)
@@ -146,7 +146,10 @@ class CausalLM(CausalModel, Task):
         self.data, self.longest = data, data.longest
         self._set_loss()
 
-    def collate(self, sequences: Sequence[Any]) -> Batch:
+    def collate(self, sequences: Sequence[Any]) -> Any:
+        return self._inputs(sequences)
+
+    def _inputs(self, sequences: Sequence[Any]) -> Batch:
         return pack(sequences) if self.packing else pad(sequences)
 
     def sample(self, prompt: str) -> str:

@@ -11,6 +11,7 @@ import torch
 from torch import distributed
 
 from yeto.backends.torch.devices import device_kind
+from yeto.backends.torch.model import disable_dropout
 from yeto.backends.torch.offload import offload, restore
 from yeto.backends.torch.trainer import TorchRanks, configure_torch
 from yeto.learner.trainer import StepResult
@@ -18,7 +19,6 @@ from yeto.rl.trainers.batch_loss import BatchLoss, split_scores
 from yeto.rl.trainers.framework import FrameworkTrainer, NamedTensors, Part
 from yeto.rl.trainers.fsdp_policy import FsdpPolicy
 from yeto.rl.trainers.fsdp_state import FsdpState
-from yeto.rl.trainers.native_task import disable_dropout
 from yeto.rl.trainers.port import Scores, TrainingSample
 from yeto.rl.trainers.servable import probe_sample
 from yeto.rl.trainers.verl import command_line, hydra_value

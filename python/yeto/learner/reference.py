@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The reference of the KL penalty is the policy at the run's start. If that had an adapter, a copy
-stays in host memory and goes into every cut. It never comes from the weights that an island joins
-or resumes with."""
+"""The reference of a loss is the policy at the run's start. If that had an adapter, a copy stays
+in host memory and goes into every snapshot or cut. It never comes from the weights that an island
+joins or resumes with."""
 
 import hashlib
 from collections.abc import Mapping, Sequence

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Preference tuning of a causal language model: DPO on pairs, and KTO on labelled answers."""

@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The check before launch, and the flags' rules. It works without PyTorch."""
+
+import math
+from dataclasses import replace
+from typing import Any
+
+from yeto.errors import YetoError
+from yeto.learner.base import open_model
+from yeto.learner.dataset import open_dataset
+from yeto.learner.options import Options
+from yeto.tasks.causal_lm import check as causal
+from yeto.tasks.preference.examples import LabelledExamples
+
+
+def check(options: Options) -> dict[str, Any]:
+    """The yeto.check/1 report. Raises YetoError if the run would be refused."""
+    loss_weights(options)
+    findings, examples = causal.check(options), None
+    if options.training_mode == "kto":
+        dataset = open_dataset(options, open_model(options, fetch_weights=False).path)
+        examples = LabelledExamples(replace(options, seq_len=findings["seq_len"]), dataset)
+    findings["warnings"] += warnings(options, examples)
+    return findings
+
+
+def loss_weights(options: Options) -> list[tuple[str, float]]:
+    """Each --loss-type with its weight. Raises YetoError."""
+    names, text = options.loss_type.split(","), options.loss_weights
+    try:
+        weights = [1.0] * len(names) if text is None else [float(one) for one in text.split(",")]
+    except ValueError:
+        weights = []
+    if len(weights) != len(names) or not all(0 < weight < math.inf for weight in weights):
+        raise YetoError(
+            "E_TYPE",
+            f"--loss-weights {text} is not one positive number for each of {', '.join(names)}",
+            hint="for example --loss-type sigmoid,sft --loss-weights 1,0.2",
+        )
+    return list(zip(names, weights, strict=True))
+
+
+def warnings(options: Options, examples: LabelledExamples | None) -> list[str]:
+    dropout = "--lora-dropout is not used: it would distort the comparison with the reference"
+    found = [dropout] * bool(options.lora_dropout)
+    if examples is None:
+        return found
+    counts = f"an epoch has {examples.good:,} good and {examples.bad:,} bad answers"
+    good, bad = examples.good * options.desirable_weight, examples.bad * options.undesirable_weight
+    if not (good and bad):
+        found.append(f"{counts}; KTO works best with both kinds")
+    elif not 1 <= good / bad <= 4 / 3:  # Equation 8 of the KTO paper.
+        found.append(
+            f"{counts}, whose weighted ratio of {good / bad:.3g} should be between 1 and 1.33; "
+            f"pass --desirable-weight {7 / 6 * bad / examples.good:.3g}"
+        )
+    return found

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""KTO's examples, and the mismatched ones from which it estimates the KL divergence.
+
+Each prompt gets the answer of its neighbour in the shuffled first epoch. That neighbour is fixed,
+so the reference scores a mismatched example once, and a step may hold a single example.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from itertools import accumulate, pairwise
+from typing import Any
+
+import numpy as np
+
+from yeto.errors import YetoError
+from yeto.learner.dataset import Dataset, plan
+from yeto.learner.options import Options
+
+_SEQUENCES_AT_ONCE = 1024
+
+
+@dataclass(frozen=True)
+class Mismatched:
+    """A packed sequence, like those of the plan. Its `rows` are numbered after the cache's own."""
+
+    rows: list[int]
+    ids: np.ndarray
+    weights: np.ndarray
+    position_ids: np.ndarray
+    cu_seqlens: np.ndarray
+    images: list[list[Any]]
+
+    @property
+    def tokens(self) -> int:
+        return len(self.ids)
+
+
+class LabelledExamples:
+    def __init__(self, options: Options, dataset: Dataset) -> None:
+        """Raises YetoError if there are not two training examples."""
+        self._cache, self._seq_len = dataset.cache, options.seq_len
+        epoch = plan(replace(options, epochs=1), dataset, packing=True)
+        rows = np.empty(epoch.rows, np.int64)
+        while sequences := epoch.next(_SEQUENCES_AT_ONCE):
+            for one in sequences:
+                rows[[position for _, position in one.positions]] = one.rows
+            epoch.done(len(sequences))
+        self.bad = sum(map(self._cache.is_rejected, rows.tolist()))
+        self.good = len(rows) - self.bad
+        order = rows[np.sort(np.unique(rows, return_index=True)[1])]
+        if len(order) < 2:
+            where = ", ".join(options.recipe["data"])
+            raise YetoError("E_DATA", "KTO needs at least two training examples", where, "add rows")
+        # For each row of the cache, also a held-out one, the training row whose answer it gets.
+        self.neighbours = np.resize(order, self._cache.rows)
+        self.neighbours[order] = np.roll(order, 1)
+
+    def mismatched(self, sequence: Any) -> Mismatched:
+        """The prompts of a packed sequence with their neighbours' answers, cut at --seq-len."""
+        ids, weights, images = [], [], []
+        pictures = getattr(sequence, "images", None) or [()] * len(sequence.rows)
+        bounds = pairwise(sequence.cu_seqlens)
+        for row, (begin, end), own in zip(sequence.rows, bounds, pictures, strict=True):
+            prompt = sequence.ids[begin : begin + (sequence.weights[begin:end] > 0).argmax()]
+            other, spans = self._cache.row(int(self.neighbours[row]))
+            scored = np.zeros(len(other), np.float32)
+            for first, last, weight in spans:
+                scored[first:last] = weight
+            answer = slice(spans[0][0], spans[0][0] + self._seq_len - len(prompt))
+            ids.append(np.concatenate([prompt, other[answer]]))
+            weights.append(np.pad(scored[answer], (len(prompt), 0)))
+            images.append(_images_in(prompt, own))
+        return Mismatched(
+            [self._cache.rows + row for row in sequence.rows],
+            np.concatenate(ids),
+            np.concatenate(weights),
+            np.concatenate([np.arange(len(one)) for one in ids]),
+            np.cumsum([0, *map(len, ids)]),
+            images,
+        )
+
+
+def _images_in(prompt: np.ndarray, images: Sequence[Any]) -> list[Any]:
+    """An answer of several turns may have images too."""
+    ends = zip(images, accumulate(image.tokens for image in images), strict=True)
+    return [image for image, end in ends if end <= (prompt == image.token_id).sum()]

@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The losses, summed over a micro-batch's pairs or examples, with TRL's names and conventions.
+
+DPO is from Rafailov and others (2023), IPO from Azar and others (2023), and KTO from Ethayarajh
+and others (2024). A log-ratio is log π − log π_ref, summed in float32 over an answer's tokens.
+"""
+
+from abc import ABC, abstractmethod
+from dataclasses import dataclass, replace
+
+import torch
+from torch.nn.functional import logsigmoid
+
+from yeto.backends.torch.model import TrainableModel
+from yeto.learner.options import Options
+from yeto.learner.tally import Tally
+from yeto.tasks.causal_lm.batch import Batch
+from yeto.tasks.causal_lm.logprobs import Sampler, TargetLogprobs
+from yeto.tasks.preference.check import loss_weights
+
+
+@dataclass(frozen=True)
+class AnswerBatch:
+    """A micro-batch. The lists have an entry for each answer; a pair's chosen one comes first."""
+
+    inputs: Batch
+    lengths: list[int]  # In targets.
+    reference: list[float]  # Summed log-probs.
+    rejected: list[bool]
+    weight_sum: float  # Pairs or examples.
+
+    @property
+    def targets(self) -> int:
+        return self.inputs.targets
+
+    @property
+    def padded_tokens(self) -> int:
+        return self.inputs.padded_tokens
+
+    def to(self, device: torch.device) -> "AnswerBatch":
+        return replace(self, inputs=self.inputs.to(device))
+
+    def without_targets(self) -> "AnswerBatch":
+        return AnswerBatch(self.inputs.without_targets(), [], [], [], 0.0)
+
+
+class PreferenceLoss(ABC):
+    def __init__(self, model: TrainableModel, options: Options) -> None:
+        self.logprobs = TargetLogprobs(model.model, options.loss_chunk, model.compute, model.run)
+        self.tally = Tally(differences={"margin": ("chosen_reward", "rejected_reward")})
+        self._model, self._options, self._scale = model, options, 1.0
+
+    def scale_gradients(self, factor: float) -> None:
+        self._scale = factor
+
+    def __call__(self, batch: AnswerBatch) -> torch.Tensor:
+        logps = self.sums(batch.inputs, batch.lengths)
+        ratios = logps - logps.new_tensor(batch.reference)
+        losses, leads = self._losses(batch, logps, ratios)
+        with torch.no_grad():
+            # A tie counts half, so that a run starts at 0.5.
+            self.tally.add("accuracy", (leads.sign() + 1).sum() / 2, len(leads))
+            rejected, beta = logps.new_tensor(batch.rejected), self._options.beta
+            for name, mask in ("chosen", 1 - rejected), ("rejected", rejected):
+                self.tally.add(f"{name}_reward", beta * (ratios * mask).sum(), mask.sum())
+                self.tally.add(f"{name}_logp", (logps * mask).sum(), mask.sum())
+        loss = losses.sum()
+        return loss.detach() + self._scale * (loss - loss.detach())
+
+    def sums(self, inputs: Batch, lengths: list[int]) -> torch.Tensor:
+        """The log-prob of each answer, float32, under the weights that are in the model."""
+        each = self._model.run(lambda: self.logprobs.targets(inputs, Sampler()).logprobs)
+        return torch.stack([one.sum() for one in each.split(lengths)]) if lengths else each
+
+    @abstractmethod
+    def _losses(
+        self, batch: AnswerBatch, logps: torch.Tensor, ratios: torch.Tensor
+    ) -> tuple[torch.Tensor, torch.Tensor]:
+        """For each pair or example its loss, and a value that is positive if it is ranked right."""
+
+
+class DpoLoss(PreferenceLoss):
+    chosen_length = 1.0  # The mean of the whole step, which makes `sft` a mean over its tokens.
+
+    def _losses(
+        self, batch: AnswerBatch, logps: torch.Tensor, ratios: torch.Tensor
+    ) -> tuple[torch.Tensor, torch.Tensor]:
+        beta, means = self._options.beta, ratios / ratios.new_tensor(batch.lengths)
+        lead, mean_lead = ratios[::2] - ratios[1::2], means[::2] - means[1::2]
+        terms = {
+            "sigmoid": -logsigmoid(beta * lead),
+            "sigmoid_norm": -logsigmoid(beta * mean_lead),
+            "ipo": (mean_lead - 1 / (2 * beta)).square(),
+            "sft": -logps[::2] / self.chosen_length,
+        }
+        weighted = [weight * terms[name] for name, weight in loss_weights(self._options)]
+        return torch.stack(weighted).sum(0), lead
+
+
+class KtoLoss(PreferenceLoss):
+    kl = 0.0  # The estimate of the whole step.
+
+    def _losses(
+        self, batch: AnswerBatch, logps: torch.Tensor, ratios: torch.Tensor
+    ) -> tuple[torch.Tensor, torch.Tensor]:
+        options, bad = self._options, ratios.new_tensor(batch.rejected, dtype=torch.bool)
+        lead = torch.where(bad, self.kl - ratios, ratios - self.kl)
+        weights = torch.where(bad, options.undesirable_weight, options.desirable_weight)
+        self.tally.add("kl", self.kl * len(lead), len(lead))
+        return weights * torch.sigmoid(-options.beta * lead), lead

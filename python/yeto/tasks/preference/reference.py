@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The reference policy without a second model: its trained tensors and its log-probs are files.
+
+An island scores a row when it first meets it, with the reference's tensors in the model for that
+pass. So it can start at once, and never scores the rows that other islands train.
+"""
+
+import hashlib
+import os
+import struct
+import weakref
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from yeto.backends.torch.model import TrainableModel
+from yeto.errors import YetoError
+from yeto.learner.ranks import Ranks
+
+_SUM = struct.Struct("<f")
+
+
+class ReferenceWeights:
+    """The values of `adapter`, or else those that are in the model now, in a file without a name.
+    `spare` are like the trained tensors and unused between steps; there may be none. All ranks
+    construct it together. Raises YetoError (E_IO)."""
+
+    def __init__(
+        self,
+        model: TrainableModel,
+        adapter: Sequence[np.ndarray] | None,
+        spare: Sequence[torch.Tensor],
+        folder: Path,
+        ranks: Ranks,
+    ) -> None:
+        self._tensors, self._spare = model.tensors, spare
+        self._dtypes: list[torch.dtype] = []
+        digest = hashlib.sha256()
+        # A machine's ranks that have the same tensors write the same bytes into one file.
+        path = folder / f"weights-{ranks.rank if model.slices else 0}"
+        with _writing(path):
+            self._file = os.fdopen(_open(path), "r+b")
+            weakref.finalize(self, self._file.close)
+            ranks.gather(None)
+            path.unlink(missing_ok=True)
+            for values in adapter or (one.detach().cpu().numpy() for one in model.tensors):
+                stored = model.compress(values)
+                self._dtypes.append(stored.dtype)
+                self._file.write(_bytes_of(stored))
+                digest.update(_bytes_of(stored))
+            self._file.flush()
+        self.digests: list[str] = ranks.gather(digest.hexdigest())
+
+    @contextmanager
+    def in_model(self) -> Iterator[None]:
+        """Meanwhile the policy waits where its gradients will be, so it takes no more memory."""
+        tensors = [tensor.detach() for tensor in self._tensors]
+        policy = list(self._spare or map(torch.empty_like, tensors))
+        torch._foreach_copy_(policy, tensors)
+        try:
+            self._file.seek(0)
+            for tensor, dtype in zip(tensors, self._dtypes, strict=True):
+                stored = torch.empty(tensor.shape, dtype=dtype, device="cpu")
+                self._file.readinto(_bytes_of(stored))
+                tensor.copy_(stored.to(tensor.device))
+            yield
+        finally:
+            torch._foreach_copy_(tensors, policy)
+
+
+class ReferenceSums:
+    """A sparse file with one float32 per row, where 0 means unknown. An island's processes share
+    it, and it outlives them. `key` holds all that the sums depend on. Raises YetoError (E_IO)."""
+
+    def __init__(self, folder: Path, key: object) -> None:
+        self._path = folder / f"{hashlib.sha256(repr(key).encode()).hexdigest()}.f32"
+        with _writing(self._path):
+            self._handle = _open(self._path)
+        weakref.finalize(self, os.close, self._handle)
+
+    def read(self, rows: Iterable[int]) -> dict[int, float]:
+        """Those that are known."""
+        stored = ((row, os.pread(self._handle, _SUM.size, row * _SUM.size)) for row in rows)
+        sums = ((row, *_SUM.unpack(data)) for row, data in stored if len(data) == _SUM.size)
+        return {row: value for row, value in sums if -np.inf < value < 0}
+
+    def write(self, sums: Mapping[int, float]) -> None:
+        with _writing(self._path):
+            for row, value in sums.items():
+                os.pwrite(self._handle, _SUM.pack(value), row * _SUM.size)
+
+
+def _bytes_of(tensor: torch.Tensor) -> memoryview:
+    return memoryview(tensor.view(-1).view(torch.uint8).numpy() if tensor.numel() else bytearray())
+
+
+def _open(path: Path) -> int:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    return os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
+
+
+@contextmanager
+def _writing(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        what = f"the reference cannot be written: {error.strerror}"
+        raise YetoError("E_IO", what, str(path), "free some space, or use a larger disk") from error

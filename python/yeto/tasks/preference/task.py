@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `Task` of DPO and KTO. Model, data, packing and result are those of supervised training."""
+
+from collections.abc import Sequence
+from hashlib import sha256
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+import numpy as np
+import torch
+
+from yeto.backends.torch.autoscale import MicroBatches
+from yeto.backends.torch.model import disable_dropout
+from yeto.learner.batches import Step
+from yeto.learner.log import log
+from yeto.learner.options import Options
+from yeto.learner.ranks import Ranks
+from yeto.learner.recipe import recipe
+from yeto.tasks.causal_lm.task import CausalLM
+from yeto.tasks.preference.check import check, loss_weights, warnings
+from yeto.tasks.preference.examples import LabelledExamples
+from yeto.tasks.preference.loss import AnswerBatch, DpoLoss, KtoLoss
+from yeto.tasks.preference.reference import ReferenceSums, ReferenceWeights
+
+
+class PreferenceTask(CausalLM):
+    loss: DpoLoss | KtoLoss
+    has_reference = True
+    _examples: LabelledExamples | None = None
+
+    @classmethod
+    def check(cls, options: Options) -> dict[str, Any]:
+        return check(options)
+
+    def _set_loss(self) -> None:
+        options = self.data.training.options
+        loss_weights(options)
+        if options.training_mode == "kto":
+            self._examples = LabelledExamples(options, self.dataset)
+        for warning in warnings(options, self._examples):
+            log.warning(warning)
+        self.loss = (KtoLoss if self._examples else DpoLoss)(self.model, options)
+        self._reference: dict[int, float] = {}  # The sums of the current step, by row.
+        self._choose_kernels(self.model, self.loss.logprobs, self._inputs(self.longest[-1:]))
+        disable_dropout(self.model.model)
+
+    def set_reference(
+        self, adapter: Sequence[np.ndarray] | None, base: str, spare: Sequence[torch.Tensor]
+    ) -> None:
+        options, model = self.data.training.options, self.model
+        folder = Path(options.out_dir, "reference")
+        self._weights = ReferenceWeights(model, adapter, spare, folder, self._ranks)
+        # The recipe has the quantization, the adapter's form and how rows are cut.
+        settings = recipe(options, self.data.digests())
+        neighbours = self._examples and sha256(self._examples.neighbours.data).digest()
+        key = base, self._weights.digests, settings, neighbours, model.dtype, model.device.type
+        self._sums = ReferenceSums(folder, key)
+
+    def begin_step(self, step: Step, ranks: Ranks, size: int) -> None:
+        if self.model.base.get_input_embeddings().training:  # An evaluation has turned it on.
+            disable_dropout(self.model.model)
+        own = step.bins[ranks.rank :: ranks.size]
+        mismatched = list(map(self._examples.mismatched, own)) if self._examples else []
+        self._find_reference([own, mismatched], size)
+        if isinstance(self.loss, DpoLoss):
+            self.loss.chosen_length = fmean(_lengths(step.bins)[::2])
+            return
+        policy = self._score(mismatched, size)
+        ratios = [policy[row] - self._reference[row] for row in _rows(mismatched)]
+        self.loss.kl = float(np.concatenate(ranks.gather(ratios)).mean().clip(min=0))
+
+    def collate(self, sequences: Sequence[Any]) -> AnswerBatch:
+        rows = _rows(sequences)
+        return AnswerBatch(
+            self._inputs(sequences),
+            _lengths(sequences),
+            [self._reference.get(row, 0.0) for row in rows],  # A probe of memory has none.
+            [self.dataset.cache.is_rejected(row) for row in rows],
+            sum(one.weight_sum for one in sequences),
+        )
+
+    def _find_reference(self, groups: list[list[Any]], size: int) -> None:
+        """Each group is batched as it is for the policy, so that both round alike."""
+        known = self._reference = self._sums.read(row for some in groups for row in _rows(some))
+        missing = [[one for one in some if set(one.rows) - known.keys()] for some in groups]
+        if self._most(sum(map(len, missing))):
+            with self._weights.in_model():
+                for some in missing:
+                    known.update(self._score(some, size) | known)
+            self._sums.write(known)
+
+    def _score(self, sequences: list[Any], size: int) -> dict[int, float]:
+        """The log-prob of each row's answer, without gradients."""
+
+        def collate(some: Sequence[Any]) -> AnswerBatch:
+            return AnswerBatch(self._inputs(some), _lengths(some), [], [], 0.0)
+
+        def score(batch: AnswerBatch) -> torch.Tensor:
+            return self.loss.sums(batch.inputs.to(self.model.device), batch.lengths)
+
+        most = [self.longest[-1]] * self._most(len(sequences))
+        parts = MicroBatches(size, collate, self.model.sharded).infer(score, sequences, most)
+        sums = (value for part in parts for value in part.tolist())
+        return dict(zip(_rows(sequences), sums, strict=True))
+
+    def _most(self, count: int) -> int:
+        """Ranks that share a model do the same number of passes."""
+        return int(max(self._ranks.gather(count))) if self.model.sharded else count
+
+
+def _rows(sequences: Sequence[Any]) -> list[int]:
+    return [row for one in sequences for row in one.rows]
+
+
+def _lengths(sequences: Sequence[Any]) -> list[int]:
+    """The number of targets of each row."""
+    rows = (row for one in sequences for row in np.split(one.weights, one.cu_seqlens[1:-1]))
+    return [int(np.count_nonzero(weights)) for weights in rows]
+
+
+TASK = PreferenceTask
