@@ -16,6 +16,7 @@ from yeto.report import timeline
 from yeto.report.chart import Line
 from yeto.report.loss import loss_report
 from yeto.report.output import Fact, Report, to_html, to_png
+from yeto.report.records import read_metrics
 
 POINT = {"at_s": 5, "training": 1, "participation": 1, "goodput": 0.5, "round_s": 0, "faults": 2}
 SIMULATION = json.dumps({"simulated_s": 10, "timeline": [POINT]})
@@ -253,3 +254,8 @@ def test_a_timeline_page_needs_no_matplotlib_and_an_image_says_that_it_does(
     assert content["summary"] == [["lease", "20 s"]]
     assert timeline.main(["png", SIMULATION]) == 1
     assert "pip install 'yeto[plot]==" in capsys.readouterr().err
+
+
+def test_a_sample_with_a_unicode_line_separator_is_one_line_of_metrics(tmp_path):
+    (tmp_path / "m").write_text('{"text":"a\u2028b"}\n[]\n{"torn\n{"step":1}', encoding="utf-8")
+    assert read_metrics(tmp_path / "m") == [{"text": "a\u2028b"}, {"step": 1}]

@@ -1,10 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The memory of this machine."""
+"""The memory of this machine, and the lifetime of a child process."""
 
 import os
+import threading
+from collections.abc import Callable
 from pathlib import Path
 
 MEMORY_LIMITS = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
+
+
+def exit_with_parent(code: int, clean_up: Callable[[], None] = lambda: None) -> None:
+    """Ends this process when its stdin closes, which is a pipe from its parent."""
+
+    def watch() -> None:
+        os.read(0, 1)  # not sys.stdin: Python aborts at its end if a thread holds that file's lock
+        clean_up()
+        os._exit(code)
+
+    threading.Thread(target=watch, name="parent", daemon=True).start()
 
 
 def host_bytes() -> int:

@@ -76,7 +76,7 @@ def _with_deadline(work: Callable[Concatenate[str, _P], _T]) -> Callable[Concate
     return limited
 
 
-def _sync(folder: Path) -> None:
+def sync_folder(folder: Path) -> None:
     handle = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(handle)
@@ -89,7 +89,7 @@ def _create(folder: Path) -> None:
     if not folder.is_dir():
         _create(folder.parent)
         folder.mkdir(exist_ok=True)
-        _sync(folder.parent)
+        sync_folder(folder.parent)
 
 
 def _open(url: str, key: str, max_bytes: int | None = None) -> BinaryIO:
@@ -141,7 +141,7 @@ def write(url: str, key: str, content: bytes | Path, create: bool = False) -> bo
         return False
     finally:
         unfinished.unlink(missing_ok=True)
-    _sync(path.parent)
+    sync_folder(path.parent)
     return True
 
 

@@ -4,22 +4,20 @@
 import contextlib
 import math
 import os
-import struct
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from yeto.errors import YetoError, first_line
-from yeto.json_text import parse_json
 from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.outage import TRANSIENT, retrying_hub
+from yeto.learner.tensor_file import parse_header
 from yeto.text.tokenizer import CONFIGS, optional_json, tree_digest
 from yeto.text.tokenizer import FILES as TOKENIZER_FILES
 
 _INDEX = "model.safetensors.index.json"
 _SMALL_PATTERNS = ["*.json", "*.jinja", "*.txt", "*.model"]
-_HEADER_BYTES_MAX = 100 << 20
 _AGAIN = "download the model again"
 # How files begin that are often mistaken for weights, and what to do about them.
 _OTHER_FILES = {
@@ -256,20 +254,15 @@ def weight_shapes(path: Path) -> dict[str, tuple[int, ...]]:
 def read_header(path: Path) -> dict[str, StoredTensor]:
     """The tensors of a safetensors file. Raises YetoError (E_MODEL) with the cause of damage."""
     try:
-        size = path.stat().st_size
         with open(path, "rb") as handle:
-            length = struct.unpack("<Q", _checked_start(handle.read(8), path))[0]
-            if length > min(_HEADER_BYTES_MAX, size - 8):
-                raise ValueError("the header is longer than the file")
-            header = parse_json(handle.read(length))
-        header.pop("__metadata__", None)
-        end = max((entry["data_offsets"][1] for entry in header.values()), default=0)
-        if 8 + length + end != size:
-            cut = " (truncated)" * (size < 8 + length + end)
-            raise ValueError(f"{size} bytes, but the header expects {8 + length + end}{cut}")
+            first = handle.read(8)
+            for mark, (kind, hint) in _OTHER_FILES.items():
+                if first.startswith(mark):
+                    raise YetoError("E_MODEL", f"the weight file is {kind}", str(path), hint)
+            start, header = parse_header(handle)
         return {
             name: StoredTensor(
-                path, one["dtype"], tuple(one["shape"]), 8 + length + one["data_offsets"][0]
+                path, one["dtype"], tuple(one["shape"]), start + one["data_offsets"][0]
             )
             for name, one in header.items()
         }
@@ -284,16 +277,7 @@ def read_header(path: Path) -> dict[str, StoredTensor]:
         raise YetoError(
             "E_MODEL", f"the weight file cannot be read: {error.strerror}", str(path)
         ) from error
-    except (ValueError, LookupError, TypeError, struct.error, AttributeError) as error:
+    except (ValueError, LookupError, TypeError) as error:
         raise YetoError(
             "E_MODEL", f"the weight file is damaged: {error}", str(path), "download the model again"
         ) from error
-
-
-def _checked_start(start: bytes, path: Path) -> bytes:
-    for mark, (kind, hint) in _OTHER_FILES.items():
-        if start.startswith(mark):
-            raise YetoError("E_MODEL", f"the weight file is {kind}", str(path), hint)
-    if len(start) < 8:
-        raise ValueError(f"it has only {len(start)} bytes")
-    return start

@@ -12,7 +12,6 @@ import json
 import os
 import re
 import shutil
-import struct
 import sys
 import threading
 import time
@@ -24,6 +23,7 @@ from typing import Any, Protocol
 
 import numpy as np
 
+from yeto.bridge.folder import sync_folder as sync_folder
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.learner.base import weight_shapes
@@ -31,6 +31,7 @@ from yeto.learner.log import log
 from yeto.learner.parameters import Slice
 from yeto.learner.ranks import Ranks
 from yeto.learner.snapshot_nodes import receive_file, send_file
+from yeto.learner.tensor_file import pack_header
 from yeto.text.tokenizer import file_digest
 
 SCHEMA = "yeto.snapshot/1"
@@ -426,9 +427,7 @@ def _safetensors(tensors: Mapping[str, Any]) -> list[Any]:
             np.asarray(tensor.reshape(-1).view(_library(tensor).uint8)).data if size else b""
         )
         at += size
-    text = json.dumps(header, separators=(",", ":")).encode()
-    text += b" " * (-len(text) % 8)
-    return [struct.pack("<Q", len(text)) + text, *parts]
+    return [pack_header(header), *parts]
 
 
 def _write_file(path: Path, parts: Iterable[Any]) -> dict[str, Any]:
@@ -445,11 +444,3 @@ def _write_file(path: Path, parts: Iterable[Any]) -> dict[str, Any]:
             size += len(view)
         os.fsync(handle.fileno())
     return {"bytes": size, "sha256": digest.hexdigest()}
-
-
-def sync_folder(folder: Path) -> None:
-    handle = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

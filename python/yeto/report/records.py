@@ -4,24 +4,12 @@
 from pathlib import Path
 from typing import Any
 
-from yeto.json_text import parse_json
+from yeto.json_text import LineFile, parse_json
 
 
 def read_metrics(path: Path) -> list[dict[str, Any]]:
     """The objects of a metrics file or tape; a missing file is empty, a torn line is left out."""
-    out = []
-    try:
-        lines = path.read_text(encoding="utf-8", errors="replace").splitlines()
-    except OSError:
-        return []
-    for line in lines:
-        try:
-            value = parse_json(line)
-        except ValueError:
-            continue
-        if isinstance(value, dict):
-            out.append(value)
-    return out
+    return [line for line in LineFile(path, parse_json).read_all() if isinstance(line, dict)]
 
 
 def clock_text(seconds: float) -> str:

@@ -4,16 +4,13 @@ was touched towards the process's memory."""
 
 import math
 import re
-import struct
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import torch
 
 from yeto.errors import YetoError
-from yeto.json_text import parse_json
-from yeto.learner.base import BaseFolder
+from yeto.learner.base import BaseFolder, StoredTensor, read_header
 from yeto.learner.parameters import Slice
 
 EMBEDDING, HEAD = "model.embed_tokens.weight", "lm_head.weight"
@@ -47,26 +44,13 @@ def stored_parts(name: str, own: Slice) -> Iterator[StoredPart]:
             yield StoredPart(stored, (rows, own.shape[2]), range(rows), index)
 
 
-class _Entry(NamedTuple):
-    path: Path
-    offset: int
-    dtype: str
-    shape: tuple[int, ...]
-
-
 class Checkpoint:
     def __init__(self, base: BaseFolder, tied: bool) -> None:
         """With `tied`, head and embedding are one tensor, of which the files may have either."""
         self._folder = base.path
-        self._entries: dict[str, _Entry] = {}
-        for path in (base.path / name for name in base.weight_files):
-            with path.open("rb") as file:
-                (length,) = struct.unpack("<Q", file.read(8))
-                header = parse_json(file.read(length))
-            header.pop("__metadata__", None)
-            for name, entry in header.items():
-                offset = 8 + length + entry["data_offsets"][0]
-                self._entries[name] = _Entry(path, offset, entry["dtype"], tuple(entry["shape"]))
+        self._entries: dict[str, StoredTensor] = {}
+        for name in base.weight_files:
+            self._entries |= read_header(base.path / name)
         if tied:
             self._tie()
         self.shapes = {name: entry.shape for name, entry in self._entries.items()}

@@ -18,6 +18,7 @@ from typing import Any
 import torch
 
 from yeto.backends.torch.devices import available_kind, device_kind
+from yeto.host import exit_with_parent
 from yeto.learner.ranks import RANK_STORE, Ranks
 from yeto.learner.signals import PREEMPTED
 
@@ -136,13 +137,7 @@ def _join_parent(ranks: int, first_card: int, device: str) -> Ranks:
 
 
 def end_with_parent() -> None:
-    """Ends this process when its stdin closes, which is a pipe from its parent."""
-    threading.Thread(target=_await_end_of_stdin, name="parent", daemon=True).start()
-
-
-def _await_end_of_stdin() -> None:
-    os.read(0, 1)  # not sys.stdin: Python aborts at its end if a thread holds that file's lock
-    os._exit(_LOST)
+    exit_with_parent(_LOST)
 
 
 def choose_card(index: int, device: str = "auto") -> None:

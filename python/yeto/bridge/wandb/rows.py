@@ -7,13 +7,14 @@ left out. The same lines always give the same rows, which is what lets an upload
 
 import hashlib
 import re
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from yeto.json_text import parse_json
+from yeto.json_text import Line, LineFile, parse_json
 
 SYNCER = -1  # In place of an island's number.
 TICK_S = 1e-4  # The least time between two rows of an owner.
@@ -21,8 +22,6 @@ _ISLANDS_MAX = 1024
 _TIME_MAX = 1e10
 # These say who or when, and make no curve.
 _LEFT_OUT = {"ts", "seq", "pid", "launch", "quorum", "grace", "commit"}
-
-Line = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -85,13 +84,18 @@ class RowReader:
     """Follows a run's files. Without a folder of islands, their metrics come from the tape."""
 
     def __init__(self, tape: Path, islands: Path | None) -> None:
-        self.damaged = 0  # Lines that were skipped.
         self._tape = tape
         self._islands = islands
-        self._offsets: dict[Path, int] = defaultdict(int)
+        self._files: dict[Path, LineFile] = {}
+        self._unread: dict[Path, deque[Line]] = defaultdict(deque)
         self._steps: dict[int, float] = defaultdict(int)
         self._times: dict[int, float] = defaultdict(float)
         self._events: Counter[str] = Counter()
+
+    @property
+    def damaged(self) -> int:
+        """Lines that were skipped."""
+        return sum(file.damaged for file in self._files.values())
 
     def read(self) -> Iterator[Row]:
         """The rows of the lines that were completed since the last call."""
@@ -103,23 +107,17 @@ class RowReader:
                     yield from self._island_rows(int(path.parent.name), line)
 
     def _new_lines(self, path: Path) -> Iterator[Line]:
-        if not path.exists():
-            return
-        with open(path, "rb") as file:
-            file.seek(self._offsets[path])
-            for text in file:
-                if not text.endswith(b"\n"):  # Its writer completes it or cuts it off.
-                    return
-                self._offsets[path] += len(text)
-                try:
-                    line = parse_json(text)
-                except ValueError:
-                    line = None
-                time = line.get("ts") if isinstance(line, dict) else None
-                if isinstance(time, int | float) and 0 < time < _TIME_MAX:
-                    yield line
-                else:
-                    self.damaged += 1
+        lines = self._unread[path]  # A caller may stop within a piece of the file.
+
+        def take(line: Line) -> None:
+            if not 0 < line["ts"] < _TIME_MAX:
+                raise ValueError("not a time")
+            lines.append(line)
+
+        file = self._files.setdefault(path, LineFile(path, parse_json))
+        for _ in chain(file.read(take), [None]):
+            while lines:
+                yield lines.popleft()
 
     def _row(self, owner: int, line: Line, values: dict[str, float], step: Any = None) -> Row:
         """A row without a step of its own has that of the row before."""

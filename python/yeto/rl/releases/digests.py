@@ -10,10 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from yeto.errors import YetoError
-from yeto.json_text import parse_json
+from yeto.learner.tensor_file import parse_header
 
 THREADS = min(8, os.cpu_count() or 1)
-_HEADER_BYTES_MAX = 100_000_000  # The limit of the safetensors format.
 _READ_BYTES = 1 << 19
 _THREADED_BYTES = 32 << 20
 
@@ -35,9 +34,12 @@ def hash_file(path: Path) -> Content:
         if path.suffix != ".safetensors":
             return Content(size, _hash_range(handle, (0, size)), {})
         try:
-            header, ranges = _read_header(handle, size)
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
+            start, entries = parse_header(file)
+        except ValueError as error:
             raise YetoError("E_DAMAGED", f"{path.name} has a damaged header: {error}") from error
+        header = os.pread(handle, start, 0)
+        offsets = sorted((one["data_offsets"], name) for name, one in entries.items())
+        ranges = {name: (start + begin, start + end) for (begin, end), name in offsets}
         with ThreadPoolExecutor(THREADS) as pool:
             each = pool.map if size > _THREADED_BYTES else map
             digests = list(each(lambda part: _hash_range(handle, part), ranges.values()))
@@ -48,24 +50,6 @@ def hash_file(path: Path) -> Content:
 def hash_tree(files: Mapping[str, Content]) -> str:
     lines = (f"{one.sha256} {one.bytes} {name}\n" for name, one in sorted(files.items()))
     return hashlib.sha256("".join(lines).encode()).hexdigest()
-
-
-def _read_header(handle: int, size: int) -> tuple[bytes, dict[str, tuple[int, int]]]:
-    """The header and each tensor's range in the file, in order. Together they cover the file."""
-    start = 8 + int.from_bytes(os.pread(handle, 8, 0), "little")
-    if start > min(size, _HEADER_BYTES_MAX):
-        raise ValueError("it is too long")
-    header = os.pread(handle, start, 0)
-    entries = parse_json(header[8:]).items()
-    offsets = sorted((one["data_offsets"], name) for name, one in entries if name != "__metadata__")
-    ranges, at = {}, start
-    for (begin, end), name in offsets:
-        if {type(begin), type(end)} != {int} or start + begin != at or end < begin:
-            raise ValueError(f"{name} does not follow the tensor before it")
-        ranges[name], at = (at, start + end), start + end
-    if at != size:
-        raise ValueError("the tensors do not fill the file")
-    return header, ranges
 
 
 def _hash_range(handle: int, part: tuple[int, int]) -> str:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The files of a diffusion adapter; see docs/formats/diffusion_adapter.md. Needs no PyTorch."""
 
+import io
 import json
 import math
 from collections.abc import Mapping, Sequence
@@ -14,6 +15,7 @@ from safetensors.numpy import load_file, save
 
 from yeto.errors import YetoError, first_line
 from yeto.learner.options import Options
+from yeto.learner.tensor_file import pack_header, parse_header
 from yeto.tasks.diffusion.family import Size
 from yeto.text.tokenizer import optional_json
 
@@ -79,11 +81,8 @@ def serialize(tensors: dict[str, np.ndarray], metadata: dict[str, str]) -> bytes
     """A safetensors file. The library would put the metadata in a random order, and equal adapters
     must have equal digests."""
     content = save(tensors)
-    end = 8 + int.from_bytes(content[:8], "little")
-    fields = {"__metadata__": metadata, **json.loads(content[8:end])}
-    header = json.dumps(fields, separators=(",", ":")).encode()
-    header += b" " * (-len(header) % 8)
-    return len(header).to_bytes(8, "little") + header + content[end:]
+    start, entries = parse_header(io.BytesIO(content))
+    return pack_header({"__metadata__": metadata, **entries}) + content[start:]
 
 
 def read_settings(folder: Path) -> Settings:

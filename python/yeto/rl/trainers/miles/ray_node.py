@@ -3,18 +3,17 @@
 which it also does if the parent is killed, it kills Ray's processes and deletes the folder."""
 
 import contextlib
-import os
 import shutil
 import sys
-import threading
 
 import psutil
+
+from yeto.host import exit_with_parent
 
 _PORTS = ("min-worker", "max-worker", "dashboard-agent-listen")
 
 
-def _end_with_parent(folder: str) -> None:
-    os.read(0, 1)
+def _stop_ray(folder: str) -> None:
     shutil.rmtree(folder, ignore_errors=True)  # Ray may end this process when it misses a child.
     while children := psutil.Process().children(recursive=True):
         for child in children:
@@ -23,11 +22,10 @@ def _end_with_parent(folder: str) -> None:
         if psutil.wait_procs(psutil.Process().children(), timeout=5)[1]:
             break
     shutil.rmtree(folder, ignore_errors=True)
-    os._exit(0)
 
 
 def main(folder: str, *arguments: str) -> None:
-    threading.Thread(target=_end_with_parent, args=(folder,), daemon=True).start()
+    exit_with_parent(0, lambda: _stop_ray(folder))
     from ray._private import ray_constants, services
     from ray._private.node import Node
     from ray.scripts.scripts import start
