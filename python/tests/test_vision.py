@@ -102,8 +102,10 @@ def reference(adapted, rows):
 
 def assert_same(found, expected):
     torch.testing.assert_close(found[0], expected[0], rtol=1e-6, atol=0)
+    # A tiny gradient is a sum of larger terms, and has their rounding.
+    rounding = torch.finfo().eps * max(one.norm() for one in expected[1:])
     for ours, theirs in zip(found[1:], expected[1:], strict=True):
-        assert (ours - theirs).norm() <= 1e-4 * theirs.norm() + 1e-6
+        assert (ours - theirs).norm() <= 1e-4 * theirs.norm() + rounding
 
 
 @pytest.mark.parametrize("family", FAMILIES)
@@ -145,14 +147,17 @@ def test_fallbacks_for_head_and_attention_see_the_images(models, family):
 @slow
 @pytest.mark.parametrize("family", VISION_FAMILIES)
 @pytest.mark.parametrize("tuning", ["lora", "full"])
-def test_bf16_is_close_to_float32(models, family, tuning):
-    found = []
-    for dtype in ("fp32", "bf16"):
-        flags = "--tuning", tuning, "--train-vision", "all", "--dtype", dtype
-        adapted, loss = load(models(family), *flags)
-        _, *gradients = with_gradients(adapted, loss(pack(rows_of(models(family)))))
-        found.append(torch.cat([one.flatten() for one in gradients]))
-    assert torch.cosine_similarity(*found, dim=0) > 0.98
+def test_bf16_rounds_about_as_much_as_in_the_whole_model(models, family, tuning):
+    def flat(found):
+        return torch.cat([one.flatten() for one in found[1:]])
+
+    rows, flags = rows_of(models(family)), ("--tuning", tuning, "--train-vision", "all")
+    exact = flat(reference(load(models(family), *flags)[0], rows))
+    adapted, loss = load(models(family), *flags, "--dtype", "bf16")
+    ours = flat(with_gradients(adapted, loss(pack(rows))))
+    with torch.autocast("cpu", enabled=tuning == "full"):
+        theirs = flat(reference(adapted, rows))
+    assert (ours - exact).norm() <= 2 * (theirs - exact).norm()
 
 
 def test_gemma4_is_causal_unless_its_config_says_otherwise(tmp_path):

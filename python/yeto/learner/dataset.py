@@ -151,6 +151,8 @@ def open_dataset(options: Options, model_folder: Path | None = None) -> Dataset:
     if summary["images"]:
         require("images", options)
         images = ImageReader(recipe["model"], recipe.get("image_max_tokens"))
+    elif options.train_vision:
+        raise YetoError("E_CONFLICT", "no row has an image", "--train-vision", "remove it")
     return Dataset(cache, summary, json.loads(cache.meta), config, images)
 
 

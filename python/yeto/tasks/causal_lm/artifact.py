@@ -33,7 +33,9 @@ class Saver:
 
     def contents(self) -> Contents:
         adapted = self.adapted
-        tied = bool(adapted.base.config.get_text_config().tie_word_embeddings)
+        config = adapted.base.config
+        whole = getattr(config, "tie_word_embeddings", False)  # Qwen3-VL has it only here.
+        tied = bool(getattr(config.get_text_config(), "tie_word_embeddings", whole))
         return Contents(adapted.targets, len(adapted.names), adapted.trainable, tied)
 
     @property

@@ -152,14 +152,12 @@ def check_targets(options: Options, base: BaseFolder) -> list[str]:
 def _choose_targets(
     model: Any, options: Options, choose: Callable[..., layers.Targets] = layers.choose_targets
 ) -> layers.Targets:
-    return layers.with_vision(
-        model, choose(model, options.lora_targets), getattr(options, "train_vision", None)
-    )
+    return layers.with_vision(model, choose(model, options.lora_targets), options.train_vision)
 
 
 def _freeze_others(model: Any, by_text: Callable[[str], bool], options: Options) -> None:
     for name, parameter in model.named_parameters():
-        if not (by_text(name) or vision.is_trained(name, getattr(options, "train_vision", None))):
+        if not (by_text(name) or vision.is_trained(name, options.train_vision)):
             parameter.requires_grad_(False)
 
 
@@ -280,11 +278,7 @@ def add_adapter(
     model.requires_grad_(False)
     kinds = layers.linear_layers(model)
     if options.base_quantization == "nf4":
-        text = [
-            name
-            for name in chosen.layers
-            if not vision.is_trained(name, getattr(options, "train_vision", None))
-        ]
+        text = [name for name in chosen.layers if not vision.is_trained(name, options.train_vision)]
         blocks = layers.plain_layers(model, text)
         if not blocks or Conv1D in {kinds[name] for name in blocks}:
             raise YetoError(
@@ -307,8 +301,7 @@ def add_adapter(
         lora_dropout=options.lora_dropout,
         target_modules=chosen.modules,
         exclude_modules=chosen.excluded,
-        modules_to_save=copies + vision.full_copies(model, getattr(options, "train_vision", None))
-        or None,
+        modules_to_save=copies + vision.full_copies(model, options.train_vision) or None,
         trainable_token_indices=token_rows.token_indices(model, token_ids, chosen.layers),
         use_rslora=options.rslora,
         use_dora=options.dora,

@@ -5,7 +5,6 @@ A multimodal model of Transformers makes these itself, but only for one example 
 and it takes every placeholder for a part of an image, even one that a policy has generated.
 """
 
-import sys
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -126,27 +125,40 @@ class VisionInputs:
             for _, tokens in batch.images
             if places[first := int(tokens[0])] >= 0
         )
-        layers = bidirectional_layers(self._model.config)
-        windows = {"full_attention": None, "sliding_attention": self._decoder.config.sliding_window}
         in_sequence = batch.cu_seqlens or (0, batch.ids.shape[1])
         return {
-            kind: attention.RowMask(in_sequence, window, shared, spans if kind in layers else ())
-            for kind, window in windows.items()
+            kind: attention.RowMask(in_sequence, window, shared, spans if ahead else ())
+            for kind, window, ahead in self._layer_types()
         }
 
-    def _dense_masks(self, batch: Batch, inputs: dict[str, Any]) -> Any:
-        """The library's masks, for its own attention."""
-        numbers = torch.full((batch.ids.numel(),), -1)
+    def _dense_masks(self, batch: Batch, inputs: dict[str, Any]) -> dict[str, Any]:
+        """For the library's attention. Gemma's own function misplaces images in packed rows."""
+        from transformers import masking_utils as library
+
+        ids, numbers = batch.ids, torch.full((batch.ids.numel(),), -1)
         for number, (_, tokens) in enumerate(batch.images):
             numbers[tokens] = number
-        return sys.modules[type(self._model.model).__module__].create_masks_for_vision_model(
-            self._decoder.config,
-            inputs["inputs_embeds"],
-            None,
-            None,
-            inputs["position_ids"],
-            numbers.view(batch.ids.shape).to(batch.ids.device),
-        )
+        same_image = library.blockwise_overlay(numbers.view_as(ids).to(ids.device))
+        same_row = library.packed_sequence_mask_function((inputs["position_ids"] == 0).cumsum(1))
+        return {
+            kind: library.create_causal_mask(
+                self._decoder.config,
+                inputs["inputs_embeds"],
+                None,
+                None,
+                or_mask_function=same_image if ahead else None,
+                and_mask_function=library.and_masks(
+                    same_row, library.sliding_window_overlay(window or ids.shape[1])
+                ),
+            )
+            for kind, window, ahead in self._layer_types()
+        }
+
+    def _layer_types(self) -> Iterator[tuple[str, int | None, bool]]:
+        """Each with its window, and whether it looks ahead within an image."""
+        windows = {"full_attention": None, "sliding_attention": self._decoder.config.sliding_window}
+        for kind, window in windows.items():
+            yield kind, window, kind in bidirectional_layers(self._model.config)
 
 
 def _row_ends(batch: Batch) -> rows.Ends:
