@@ -194,6 +194,7 @@ void bind_flags(nb::module_& module) {
       .def_ro("headline", &JobKind::headline)
       .def_ro("objective", &JobKind::objective)
       .def_ro("scoring_passes", &JobKind::scoring_passes)
+      .def_ro("sequences", &JobKind::sequences)
       .def_ro("lora_lr", &JobKind::lora_lr)
       .def_ro("full_lr", &JobKind::full_lr)
       .def(

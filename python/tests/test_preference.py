@@ -104,7 +104,7 @@ def move_policy(trainer, step):
     model, batch = trainer.parameters(), trainer._task.collate(step.bins)
     total = trainer._task.loss.sums(batch.inputs, batch.lengths).sum()
     for tensor, slope in zip(model.tensors, torch.autograd.grad(total, model.tensors), strict=True):
-        tensor.data += 0.005 * slope.sign()
+        tensor.data += 0.001 * slope.sign()
     return {name: one.detach() for name, one in zip(model.names, model.tensors, strict=True)}
 
 
@@ -157,7 +157,7 @@ def test_loss_and_gradients_are_those_of_two_plain_models(line, llama_folder, ro
     found = gradient(trainer, step)
     expect_same(found, loss.item(), torch.cat([one.flatten() for one in slopes]))
     for name, value in (metrics | {"accuracy": (leads > 0).float().mean().item()}).items():
-        assert found[0].tally.means()[name] == pytest.approx(value, rel=1e-4)
+        assert found[0].tally.means()[name] == pytest.approx(value, abs=1e-4)  # Sums are near -100.
 
 
 @pytest.mark.slow(reason="installs TRL")
@@ -184,7 +184,8 @@ def test_losses_and_gradients_are_those_of_trl(line, llama_folder, parent, tmp_p
         trainer, step = start(line(rows, more), adapter)
         policy = move_policy(trainer, step)
         ours.append(gradient(trainer, step))
-        assert ours[-1][0].tally.means()["kl" if rows is LABELLED else "chosen_reward"] > 0.01
+        means = ours[-1][0].tally.means()
+        assert means["kl" if rows is LABELLED else "chosen_reward"] > 0.01, means
         ordered = in_order_of_neighbours(trainer) if rows is LABELLED else rows
         cases.append((str(llama_folder), adapter and str(adapter), ordered, policy, settings))
     torch.save(cases, tmp_path / "cases")

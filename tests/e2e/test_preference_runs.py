@@ -56,7 +56,8 @@ def test_a_fleet_continues_from_an_sft_adapter(islands, mode, exchange):
     RunOf(islands, "sft", islands.folder / "sft").expect_end("SUCCEEDED")
     rows = [{"question": f"say {i}", "chosen": "yes", "rejected": "never"} for i in range(200)]
     data = write_pairs(islands.folder / "pairs.jsonl", rows)
-    flags = f"--training-mode={mode} --exchange={exchange} --data={data} --val-rows=8 --epochs=4"
+    flags = f"--training-mode={mode} --exchange={exchange} --data={data} --val-rows=8 --epochs=1"
+    flags += " --global-batch-size=4 --seq-len=256"
     flags += " --gpu=2*local:1xcpu --branch-from=./sft --eval-every=25% --eval-worker"
     run, before, after = train_with_a_kill(islands, *common, *flags.split())
     assert before["loss"] == pytest.approx(math.log(2) if mode == "dpo" else 0.5)

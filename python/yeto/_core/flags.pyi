@@ -22,6 +22,7 @@ class JobKind:
     headline: str
     objective: str
     scoring_passes: int
+    sequences: int
     lora_lr: float
     full_lr: float
     def has(self, field: str) -> bool:

@@ -77,6 +77,7 @@ class Memory:
         """As `mem.estimate`, for a pass of so many rows of `length`, or of --seq-len."""
         if self._model is None:
             return None
+        rows *= 1 if length else self._options.kind.sequences  # A pair may fill two.
         self.train.micro_batch, self.train.seq_len = rows, length or self._options.seq_len
         card = self._card.name if self._card else "cpu"
         return mem.estimate(
