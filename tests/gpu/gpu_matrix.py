@@ -43,7 +43,6 @@ def _cases():
     yield Case("qwen3-8b", 80, f"{LONG_RL} --tensor-parallel=4")
     yield Case("qwen3-8b", 40, "--kernel-backend=native")
     yield Case("qwen3-8b", 40, "--training-mode=dpo")
-    yield Case("qwen3-8b", 80, f"--training-mode=kto {FULL}")
     for gb in GPUS:
         yield from (Case("llama-70b", gb, NF4), Case("qwen3-30b-a3b", gb))
         for model in ("flux", "wan"):

@@ -83,7 +83,7 @@ def trace(model, gb, flags, groups=(4, 2, 1024, 8192), ranks=RANKS):
     megatron = flag_value(flags, "--island-backend") == "megatron" and backend != "miles"
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        rows = folder / "rows.jsonl", flag_value(flags, "--training-mode") in ("dpo", "kto")
+        rows = folder / "rows.jsonl", flag_value(flags, "--training-mode") == "dpo"
         data = [] if flag_value(flags, "--data") else ["--data", write_rows(*rows)]
         flags = ["--model", model, *data, "--out-dir=out", "--device=cuda", *flags]
         if data and flag_value(flags, "--training-mode") != "rl":

@@ -65,7 +65,7 @@ class ReferenceWeights:
             for tensor, dtype in zip(tensors, self._dtypes, strict=True):
                 stored = torch.empty(tensor.shape, dtype=dtype, device="cpu")
                 self._file.readinto(_bytes_of(stored))
-                tensor.copy_(stored.to(tensor.device))
+                tensor.copy_(stored.to(tensor.device, non_blocking=True))
             yield
         finally:
             torch._foreach_copy_(tensors, policy)
