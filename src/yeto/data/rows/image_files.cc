@@ -206,7 +206,7 @@ PromptImages find_prompt_images(JsonValue row, const Field& prompt, const RowsRe
                                 const Source& source, std::uint32_t file) {
   bool mentioned = false;
   visit_row_images(row, recipe, [&](JsonValue) { mentioned = true; });
-  if (!mentioned || prompt.value.absent()) {
+  if (!mentioned || prompt.value.absent() || !recipe.images.wanted()) {
     return {};
   }
   Normaliser normaliser(recipe);
