@@ -47,6 +47,7 @@ class Request:
     sampling: Sampling
     generated: int = 0
     done: bool = False
+    images: tuple = ()
 
 
 class Token(NamedTuple):

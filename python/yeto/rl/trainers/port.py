@@ -21,6 +21,7 @@ from yeto.rl.samples import Sample
 
 # For a release that only approximates the trainer's weights. It still finds a destroyed model.
 ROUGH_PROBE = 5.0
+_NO_IMAGES = "this RL backend does not take prompts with images"
 
 
 class Tolerance(NamedTuple):
@@ -84,11 +85,11 @@ class PolicyTrainer(TrainerBase):
     @classmethod
     def for_images(cls, options: Options, ranks: Ranks, spec: AlgorithmSpec) -> "PolicyTrainer":
         """A trainer whose samples may have images. `check_images` says which backends have one."""
-        raise NotImplementedError
+        raise YetoError("E_CONFLICT", _NO_IMAGES)
 
     def export_with_images(self, folder: Path, sample: Sample) -> Probe:
         """As `export`, for such a trainer. The probe is of the sample's response."""
-        raise NotImplementedError
+        raise YetoError("E_CONFLICT", _NO_IMAGES)
 
     @abstractmethod
     def forward(self, samples: Sequence[Sample], reference: bool = False) -> list[Scores]:
