@@ -187,9 +187,13 @@ int run_command(config::Verb verb, int argc, char** argv, Command command) {
   return exit != 0 && interrupted() ? kInterrupted : exit;
 }
 
-int run_subcommand(std::string_view parent, int argc, char** argv,
+int run_subcommand(std::string_view parent, std::string (*help)(), int argc, char** argv,
                    std::initializer_list<std::pair<config::Verb, Command>> commands) {
   const std::string_view word = argc < 2 ? "" : argv[1];
+  if (word == "--help" || word == "-h") {
+    print_answer(help());
+    return 0;
+  }
   std::vector<std::string> names;
   for (const auto& [verb, command] : commands) {
     names.emplace_back(config::verb_name(verb).substr(parent.size() + 1));
@@ -229,6 +233,14 @@ int become(std::vector<std::string> words) {
   return report(Error{ErrorCode::kSetup, strf("cannot start {}: {}", program, std::strerror(errno)),
                       "", kPythonHint},
                 false);
+}
+
+ops::Outcome<int> become_python(std::vector<std::string> arguments,
+                                const std::vector<std::string>& flags) {
+  YETO_ASSIGN(const std::string python, find_python());
+  arguments.insert(arguments.begin(), python);
+  arguments.insert(arguments.end(), flags.begin(), flags.end());
+  return become(std::move(arguments));
 }
 
 void catch_interrupt(std::initializer_list<int> signals) {

@@ -56,8 +56,9 @@ VerbLine read_verb_line(config::Verb verb, int argc, char** argv);
 // Reads the line of a command, calls the command, and returns its exit code.
 using Command = ops::Outcome<int> (*)(const VerbLine&);
 int run_command(config::Verb verb, int argc, char** argv, Command command);
-// The same for `yeto PARENT SUBCOMMAND`, where argv[1] names one of `commands`.
-int run_subcommand(std::string_view parent, int argc, char** argv,
+// The same for `yeto PARENT SUBCOMMAND`, where argv[1] names one of `commands`, or asks for
+// the `help`.
+int run_subcommand(std::string_view parent, std::string (*help)(), int argc, char** argv,
                    std::initializer_list<std::pair<config::Verb, Command>> commands);
 
 // The context of this process: messages go to stderr, and questions are asked on the terminal.
@@ -70,6 +71,9 @@ Result<fleet::RunPaths> find_run(const VerbLine& line);
 // Becomes another program, so that signals arrive there. Returns, with the exit code, only if it
 // cannot be started.
 int become(std::vector<std::string> words);
+// The same for Yeto's Python, with `arguments` and then `flags`. Fails if there is none.
+ops::Outcome<int> become_python(std::vector<std::string> arguments,
+                                const std::vector<std::string>& flags);
 
 // Ctrl-C sets a flag instead of ending the program; a verb then ends with this code.
 inline constexpr int kInterrupted = 130;

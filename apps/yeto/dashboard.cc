@@ -21,11 +21,7 @@ namespace {
 constexpr std::int64_t kDashboardRuns = 200;
 
 ops::Outcome<int> start_dashboard(const std::vector<std::string>& arguments) {
-  YETO_ASSIGN(const std::string python, find_python());
-  std::vector<std::string> words = {python, "-m", "yeto.report.dashboard",
-                                    "--program=" + own_program()};
-  words.insert(words.end(), arguments.begin(), arguments.end());
-  return become(std::move(words));
+  return become_python({"-m", "yeto.report.dashboard", "--program=" + own_program()}, arguments);
 }
 
 ops::Outcome<int> serve_dashboard(const VerbLine& line) {
@@ -64,12 +60,7 @@ ops::Outcome<int> mirror_dashboard(const VerbLine& line) {
 }  // namespace
 
 int run_dashboard(int argc, char** argv) {
-  const std::string_view word = argc < 2 ? "" : argv[1];
-  if (word == "--help" || word == "-h") {
-    print_answer(config::dashboard_overview_text());
-    return 0;
-  }
-  return run_subcommand("dashboard", argc, argv,
+  return run_subcommand("dashboard", config::dashboard_overview_text, argc, argv,
                         {{config::kDashboardServe, serve_dashboard},
                          {config::kDashboardExport, export_dashboard},
                          {config::kDashboardMirror, mirror_dashboard}});

@@ -193,12 +193,7 @@ ops::Outcome<int> clean_caches(const VerbLine& line) {
 }  // namespace
 
 int run_data(int argc, char** argv) {
-  const std::string_view word = argc < 2 ? "" : argv[1];
-  if (word == "--help" || word == "-h") {
-    print_answer(config::data_overview_text());
-    return 0;
-  }
-  return run_subcommand("data", argc, argv,
+  return run_subcommand("data", config::data_overview_text, argc, argv,
                         {{config::kDataCheck, read_rows<config::kDataCheck>},
                          {config::kDataStats, read_rows<config::kDataStats>},
                          {config::kDataPreview, preview_data},

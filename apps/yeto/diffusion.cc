@@ -3,7 +3,6 @@
 #include <filesystem>
 
 #include "verbs.h"
-#include "yeto/base/process.h"
 #include "yeto/base/words.h"
 #include "yeto/config/commands.h"
 #include "yeto/config/shared_rules.h"
@@ -13,10 +12,9 @@
 namespace yeto::apps {
 namespace {
 
-ops::Outcome<int> run_diffusion_python(const std::string& command, std::vector<std::string> flags) {
-  YETO_ASSIGN(const std::string python, find_python());
-  flags.insert(flags.begin(), {python, "-m", "yeto.tasks.diffusion", command});
-  return become(std::move(flags));
+ops::Outcome<int> run_diffusion_python(const std::string& command,
+                                       const std::vector<std::string>& flags) {
+  return become_python({"-m", "yeto.tasks.diffusion", command}, flags);
 }
 
 // An alias of the catalog stands for its Hub id, unless there is a folder of that name.
@@ -47,7 +45,7 @@ ops::Outcome<int> run_media_data(config::Verb verb, const VerbLine& line) {
       flags.push_back(strf("--{}={}", name, values.text(name)));
     }
   }
-  return run_diffusion_python(verb == config::kDataPreview ? "preview" : "check", std::move(flags));
+  return run_diffusion_python(verb == config::kDataPreview ? "preview" : "check", flags);
 }
 
 ops::Outcome<int> run_diffusion_sample(const VerbLine& line) {
@@ -76,12 +74,7 @@ ops::Outcome<int> run_sample_remote(const VerbLine& line) {
 }
 
 int run_diffusion(int argc, char** argv) {
-  const std::string_view word = argc < 2 ? "" : argv[1];
-  if (word == "--help" || word == "-h") {
-    print_answer(config::diffusion_overview_text());
-    return 0;
-  }
-  return run_subcommand("diffusion", argc, argv,
+  return run_subcommand("diffusion", config::diffusion_overview_text, argc, argv,
                         {{config::kDiffusionSample, run_diffusion_sample},
                          {config::kDiffusionExport, run_diffusion_export}});
 }

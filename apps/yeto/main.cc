@@ -10,7 +10,6 @@
 #include "cli.h"
 #include "verbs.h"
 #include "yeto/base/format.h"
-#include "yeto/base/process.h"
 #include "yeto/base/terminal.h"
 #include "yeto/base/words.h"
 #include "yeto/config/commands.h"
@@ -38,10 +37,7 @@ int run_complete(int, char**) {
 
 // For scripts on a host: runs the Python that a node would use there.
 int run_python(int argc, char** argv) {
-  const Result<std::string> python = find_python();
-  std::vector<std::string> words(argv, argv + argc);
-  words.front() = python.value_or("");
-  return python ? become(std::move(words)) : report(python.error(), false);
+  return exit_code(become_python({}, {argv + 1, argv + argc}), false);
 }
 
 template <config::Verb verb, Command command>

@@ -7,7 +7,6 @@
 
 #include "verbs.h"
 #include "yeto/base/format.h"
-#include "yeto/base/process.h"
 #include "yeto/base/words.h"
 #include "yeto/config/commands.h"
 #include "yeto/fleet/catalogue/catalogue.h"
@@ -59,9 +58,7 @@ ops::Outcome<int> run_rl_python(const VerbLine& line, std::vector<std::string> w
       words.push_back(strf("--{}={}", name, setting.text));
     }
   }
-  YETO_ASSIGN(const std::string python, find_python());
-  words.insert(words.begin(), {python, "-m"});
-  return become(std::move(words));
+  return become_python({"-m"}, words);
 }
 
 template <config::Verb verb>
@@ -77,8 +74,7 @@ ops::Outcome<int> run_rl_ppo(const VerbLine& line) {
   if (known != nullptr && !std::filesystem::exists(values.text("model"), problem)) {
     values.set("model", {known->hub_id, known->hub_id, "argv"});
   }
-  YETO_ASSIGN(const std::string python, find_python());
-  std::vector<std::string> words = {python, "-m", "yeto.rl.cybergym_ppo"};
+  std::vector<std::string> words;
   for (const config::FlagSpec& spec : config::flag_table()) {
     if ((spec.verbs & config::kRlPpo) == 0 || (spec.to != 0 && !values.given(spec.name))) {
       continue;
@@ -91,7 +87,7 @@ ops::Outcome<int> run_rl_ppo(const VerbLine& line) {
       }
     }
   }
-  return become(std::move(words));
+  return become_python({"-m", "yeto.rl.cybergym_ppo"}, words);
 }
 
 }  // namespace
@@ -123,7 +119,7 @@ int run_rl(int argc, char** argv) {
   if (word.starts_with('-')) {
     return run_command(config::kRlPpo, argc, argv, run_rl_ppo);
   }
-  return run_subcommand("rl", argc, argv,
+  return run_subcommand("rl", config::rl_overview_text, argc, argv,
                         {{config::kRlLedger, inspect_rl<config::kRlLedger>},
                          {config::kRlSamples, inspect_rl<config::kRlSamples>},
                          {config::kRlReleases, inspect_rl<config::kRlReleases>},

@@ -65,12 +65,11 @@ ops::Outcome<int> run_stage1(const VerbLine& line) {
 }
 
 int run_rl_ssh(int argc, char** argv) {
-  const std::string_view word = argc < 2 ? "--help" : argv[1];
-  if (word == "--help" || word == "-h") {
+  if (argc < 2) {
     print_answer(config::rl_ssh_overview_text());
     return 0;
   }
-  return run_subcommand("rl-ssh", argc, argv,
+  return run_subcommand("rl-ssh", config::rl_ssh_overview_text, argc, argv,
                         {{config::kSshPrepare, ssh_prepare},
                          {config::kSshStart, ssh_start},
                          {config::kSshStatus, run_status},
