@@ -61,23 +61,20 @@ Status check_template(std::string& path) {
   return Unit{};
 }
 
-Status check_each_file(std::string& lines) {
-  std::string checked;
-  for (std::string path : split(lines, '\n')) {
-    YETO_TRY(check_template(path));
-    checked += (checked.empty() ? "" : "\n") + path;
+Status check_folder(std::string& path) {
+  make_absolute(path);
+  if (std::error_code problem; !fs::is_directory(path, problem)) {
+    return fail(ErrorCode::kData, "there is no such folder", path, "check the path");
   }
-  lines = checked;
   return Unit{};
 }
 
-Status check_each_folder(std::string& lines) {
+// For a flag that repeats.
+template <Status (*check)(std::string&)>
+Status check_each(std::string& lines) {
   std::string checked;
   for (std::string path : split(lines, '\n')) {
-    make_absolute(path);
-    if (std::error_code problem; !fs::is_directory(path, problem)) {
-      return fail(ErrorCode::kData, "there is no such folder", path, "check the path");
-    }
+    YETO_TRY(check(path));
     checked += (checked.empty() ? "" : "\n") + path;
   }
   lines = checked;
@@ -211,10 +208,10 @@ std::vector<FlagError> check_inputs(FlagValues& values) {
   }
   check_sources(values, errors);
   check_flag(values, "chat-template", check_template, errors);
-  check_flag(values, "image-folder", check_each_folder, errors);
+  check_flag(values, "image-folder", check_each<check_folder>, errors);
   check_flag(values, "diffusion-adapter", check_template, errors);
   check_flag(values, "training-adapter", check_template, errors);
-  check_flag(values, "model-file", check_each_file, errors);
+  check_flag(values, "model-file", check_each<check_template>, errors);
   return errors;
 }
 

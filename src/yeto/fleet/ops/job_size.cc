@@ -201,10 +201,7 @@ Checked try_launch(ShapeAnswer& answer, const Context& context) {
 DataSize measure_data(FlagValues flags, const Context& context) {
   DataSize out;
   out.examples = config::is_diffusion(flags) ? count_images(flags) : std::nullopt;
-  if (!sizes_fleet_to_job(flags) && !needs_count(flags)) {
-    return out;
-  }
-  if (!data_sets_length(flags) && !needs_count(flags)) {
+  if (!needs_count(flags) && (!sizes_fleet_to_job(flags) || !data_sets_length(flags))) {
     return out;
   }
   // The learner's check needs a fleet, and any data is enough for that of the smallest job.

@@ -198,6 +198,17 @@ Status refuse_local_islands(const RunRecord& record, const CheckedIslands& group
               record.programs.learner.front(), "run: " + install);
 }
 
+// The JSON object that a check has printed.
+Outcome<std::string> printed_report(const Result<Captured>& ran, const std::string& python) {
+  if (!ran) {
+    return fail(ErrorCode::kSetup, ran.error().what, "", kPythonHint);
+  }
+  if (ran->exit != 0 || !ran->out.starts_with('{')) {
+    return fail(python_failure(*ran, python));
+  }
+  return ran->out;
+}
+
 // Runs the learner's check for one group, and returns its report.
 Outcome<std::string> check_group(Launch& launch, const CheckedIslands& group,
                                  const Context& context) {
@@ -220,14 +231,9 @@ Outcome<std::string> check_group(Launch& launch, const CheckedIslands& group,
       pending.erase(0, end + 1);
     }
   });
-  if (!ran) {
-    return fail(ErrorCode::kSetup, ran.error().what, "", kPythonHint);
-  }
-  if (ran->exit != 0 || !ran->out.starts_with('{')) {
-    return fail(python_failure(*ran, argv.front()));
-  }
-  YETO_TRY(refuse_local_islands(record, group, try_parse_json<Json>(ran->out)));
-  return ran->out;
+  YETO_ASSIGN(std::string report, printed_report(ran, argv.front()));
+  YETO_TRY(refuse_local_islands(record, group, try_parse_json<Json>(report)));
+  return report;
 }
 
 // Whether the learner has rules for these flags beyond the table of capabilities. The flags of
@@ -253,14 +259,8 @@ Outcome<Notes> check_group_flags(const RunRecord& record, CheckedIslands group) 
   YETO_ASSIGN(const Programs programs, own_programs());
   std::vector<std::string> argv = {programs.learner.front(), "-m", "yeto.learner.flag_check"};
   add_group_flags(record, group, argv);
-  const Result<Captured> ran = run_captured(argv);
-  if (!ran) {
-    return fail(ErrorCode::kSetup, ran.error().what);
-  }
-  if (ran->exit != 0 || !ran->out.starts_with('{')) {
-    return fail(python_failure(*ran, argv.front()));
-  }
-  return parse_learner_check(ran->out).warnings;
+  YETO_ASSIGN(const std::string report, printed_report(run_captured(argv), argv.front()));
+  return parse_learner_check(report).warnings;
 }
 
 }  // namespace

@@ -8,15 +8,14 @@
 #include "yeto/adapter/base_model.h"
 #include "yeto/artifact/draft.h"
 #include "yeto/artifact/pipeline.h"
-#include "yeto/base/capture.h"
 #include "yeto/base/files.h"
 #include "yeto/base/json_impl.h"
-#include "yeto/base/process.h"
 #include "yeto/config/conditions.h"
 #include "yeto/fleet/ops/launch_steps.h"
 #include "yeto/fleet/ops/offline.h"
 #include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/response_length.h"
+#include "yeto/fleet/shape/shape.h"
 
 namespace yeto::fleet::ops {
 namespace {
@@ -109,26 +108,13 @@ Result<std::string> import_lora_file(Launch& launch, const std::string& place,
     return fail(ErrorCode::kConflict, "a LoRA file has no manifest to verify", place,
                 "remove --adapter-sha256 and --adapter-signer");
   }
-  YETO_ASSIGN(const std::string python, find_python());
-  std::vector<std::string> argv = {python,
-                                   "-m",
-                                   "yeto.tasks.diffusion",
-                                   "import_lora",
-                                   "--lora=" + place,
-                                   "--out=" + scratch.string()};
+  std::vector<std::string> argv = {"import_lora", "--lora=" + place, "--out=" + scratch.string()};
   std::ranges::move(config::forward_argv(flags, config::kToLearner), std::back_inserter(argv));
   if (contacts_nothing(flags)) {
     argv.emplace_back("--offline");
   }
-  YETO_ASSIGN(const Captured ran, run_captured(argv));
-  const auto answer = try_parse_json<nlohmann::json>(ran.out);
-  if (ran.exit != 0 || !answer.is_object()) {
-    return fail(ErrorCode::kModel, "the LoRA file cannot be read", ran.err);
-  }
-  if (answer.contains("error")) {
-    return fail(ErrorCode::kModel, text_in(answer, "error"), text_in(answer, "where"),
-                text_in(answer, "hint"));
-  }
+  YETO_ASSIGN(const std::string text, ask_diffusion(argv, "the LoRA file"));
+  const auto answer = try_parse_json<nlohmann::json>(text);
   for (const auto& note : member(answer, "notes")) {
     launch.notes.push_back(note.get<std::string>());
   }

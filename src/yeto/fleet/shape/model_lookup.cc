@@ -91,8 +91,7 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
   const std::string model = flags.text("model");
   std::error_code problem;
   YETO_ASSIGN(const std::string id, fs::exists(model, problem) ? model : model_id(flags, model));
-  YETO_ASSIGN(const std::string python, find_python());
-  std::vector<std::string> argv = {python, "-m", "yeto.tasks.diffusion", "sizes", "--data=."};
+  std::vector<std::string> argv = {"sizes", "--data=."};
   for (const std::string& word : config::forward_argv(flags, config::kToLearner)) {
     argv.push_back(word.starts_with("--model=") ? "--model=" + id : word);
   }
@@ -104,15 +103,8 @@ Result<SizedModel> size_pipeline(const FlagValues& flags) {
   if (flags.on("offline")) {
     argv.emplace_back("--offline");
   }
-  YETO_ASSIGN(const Captured ran, run_captured(argv));
-  const Json json = try_parse_json<Json>(ran.out);
-  if (ran.exit != 0 || !json.is_object()) {
-    return fail(ErrorCode::kModel, "the model's sizes cannot be read", ran.err);
-  }
-  if (json.contains("error")) {
-    return fail(ErrorCode::kModel, text_in(json, "error"), text_in(json, "where"),
-                text_in(json, "hint"));
-  }
+  YETO_ASSIGN(const std::string answer, ask_diffusion(argv, "the model's sizes"));
+  const Json json = try_parse_json<Json>(answer);
   const auto number = [&](const char* key) { return json.value(key, 0.0); };
   const double hidden = number("hidden");
   // Wan's blocks also have cross-attention, and modulate in float32.
@@ -185,6 +177,21 @@ Result<SizedModel> model_sizes(const FlagValues& flags) {
 }
 
 }  // namespace
+
+Result<std::string> ask_diffusion(std::vector<std::string> argv, std::string_view what) {
+  YETO_ASSIGN(const std::string python, find_python());
+  argv.insert(argv.begin(), {python, "-m", "yeto.tasks.diffusion"});
+  YETO_ASSIGN(const Captured ran, run_captured(argv));
+  const Json json = try_parse_json<Json>(ran.out);
+  if (ran.exit != 0 || !json.is_object()) {
+    return fail(ErrorCode::kModel, strf("{} cannot be read", what), ran.err);
+  }
+  if (json.contains("error")) {
+    return fail(ErrorCode::kModel, text_in(json, "error"), text_in(json, "where"),
+                text_in(json, "hint"));
+  }
+  return ran.out;
+}
 
 config::Facts local_model_facts(const FlagValues& flags) {
   const std::string model = flags.text("model");

@@ -68,6 +68,8 @@ struct SizedModel {
 // had, or --offline forbids it, the table of models may still know how large the model is. kModel
 // for one that cannot be trained as it is stored.
 Result<SizedModel> size_model(const FlagValues& flags);
+// The JSON answer of `python -m yeto.tasks.diffusion ARGV`. kModel if it cannot read `what`.
+Result<std::string> ask_diffusion(std::vector<std::string> argv, std::string_view what);
 // What is known of the model without the network.
 config::Facts local_model_facts(const FlagValues& flags);
 
