@@ -50,6 +50,19 @@ def _define_hash():
     torch.library.impl(operator, "cpu", random_bits)
 
 
+def _name_kernels():
+    """The processor of Qwen3-VL imports Qwen3.5, which looks these up."""
+    import torch
+
+    for name in (
+        "fused_sigmoid_mul_cpu",
+        "fused_qk_gemma_rmsnorm_cpu",
+        "fused_qk_gemma_rmsnorm_with_gate_cpu",
+        "fused_qkvzba_split_reshape_cat_contiguous_cpu",
+    ):
+        setattr(torch.ops.sgl_kernel, name, _StandIn(name))
+
+
 class _Finder:
     def find_spec(self, name, path=None, target=None):
         if name.partition(".")[0] in _ABSENT:
@@ -63,6 +76,8 @@ class _Finder:
             _ignore_pinned_memory()
         if name == "sglang.srt.layers.sampler":
             _define_hash()
+        if name == "sglang.srt.models.qwen3_5":
+            _name_kernels()
         return None
 
     def create_module(self, spec):

@@ -72,6 +72,8 @@ class Vllm(Server):
         if settings.processor:
             words += [f"--mm-processor-kwargs={json.dumps(settings.processor.overrides)}"]
             words += ['--limit-mm-per-prompt={"video": 0, "audio": 0}']
+            # Its own normalization ignores the defaults of the processor's class.
+            words += ["--no-mm-device-do-normalize"]
         elif settings.model.kind == "qwen3_5":
             words += ["--language-model-only"]  # Prompts are text, so the vision tower is unused.
         if settings.sleeps:
