@@ -98,6 +98,12 @@ def test_what_cannot_see_is_refused(base, tmp_path, flags, text):
         check(replace(image_options(base, write_prompts(tmp_path), *flags), out_dir=""))
 
 
+def test_the_check_tells_the_planner_the_size_of_the_images(base, tmp_path):
+    options = image_options(base, write_prompts(tmp_path), "--image-max-tokens=4")
+    found = check(replace(options, out_dir="", n_samples_per_prompt=2))
+    assert found["image_tokens_max"] == 4 and found["image_share"] == 4 / (4 + 2 * 16)
+
+
 def test_a_broken_image_and_a_long_prompt_are_named(base, tmp_path):
     options = replace(image_options(base, write_prompts(tmp_path)), rollout_max_prompt_len=45)
     (tmp_path / "1.png").write_text("no image")

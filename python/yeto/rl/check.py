@@ -162,6 +162,9 @@ def _findings(options: Options) -> dict[str, Any]:
             "plan": plan,
         },
     }
+    if tokens := prompts.image_tokens_max:  # For the planner. A group shares its prompt.
+        group = tokens + options.n_samples_per_prompt * options.rollout_max_response_len
+        findings |= {"image_tokens_max": tokens, "image_share": tokens / group}
     if teacher is not None:
         findings["teacher_revision"] = teacher.revision
         findings["teacher_digest"] = teacher.revision or teacher.digest()

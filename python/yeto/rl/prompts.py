@@ -84,6 +84,7 @@ class Prompts:
         self._images = ImageReader(base.path, options.recipe.get("image_max_tokens"))
         sees = read.has_images and not self._images.refusal  # Otherwise the rows are named below.
         self.processor = self._images.processor if sees else None
+        self.image_tokens_max = 0  # Of one image, among the rows that have been read.
         self._read_mappings()
         if "strict" in options.recipe and options.recipe_version >= 3:
             for fault in self._unused_system_prompts():
@@ -360,6 +361,7 @@ class Prompts:
             raise error
         self._images.check_tokens(ids, files)
         images = PromptImages(self._images, files, len(ids), short.ids)
+        self.image_tokens_max = max(self.image_tokens_max, *(one.tokens for one in images.inputs))
         return replace(short, ids=ids, content=with_parts(messages), images=images)
 
     def _content(self, value: Any, columns: dict[str, Any]) -> str | list[Any]:
