@@ -63,10 +63,13 @@ void add_rejected(EncodedRow& pair, EncodedRow rejected, RowKind kind) {
     pair.samples.clear();
   } else {
     pair.samples.push_back(std::move(rejected.samples.front()));
-    if (kind == RowKind::kCompletion) {  // The prompt's end may join a token of only one answer.
-      std::uint32_t& a = pair.samples[0].spans.front().begin;
-      std::uint32_t& b = pair.samples[1].spans.front().begin;
-      a = b = std::min(a, b);
+    WorkerSpan& a = pair.samples[0].spans.front();
+    WorkerSpan& b = pair.samples[1].spans.front();
+    // Both are scored from the same place. The prompt's end may join a token of only one answer,
+    // and if only one has reasoning, the other's empty reasoning block is what it says instead.
+    const bool reasons = a.role == SpanRole::kReasoning || b.role == SpanRole::kReasoning;
+    if (kind == RowKind::kCompletion || (reasons && a.message == b.message)) {
+      a.begin = b.begin = std::min(a.begin, b.begin);
     }
   }
 }

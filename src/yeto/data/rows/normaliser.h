@@ -127,10 +127,13 @@ class Normaliser {
   void attach_images(NormalRow& row) const;
 
   bool preference(Fields& row, RowFormat format);
+  bool labelled(Fields& row, RowFormat format);
   bool pair(Fields& row, RowFormat format);
   bool text_pair(Fields& row, const PairFields& answers);
   bool chat_pair(Fields& row, const PairFields& answers);
   bool pair_side(Fields& row, const Field& answer, std::size_t& context);
+  bool has_messages(JsonValue value);
+  void add_transcript(std::string_view text);
   bool pair_prompt(Fields& row, bool lists_only);
   bool both_sides(const PairFields& answers, const std::function<bool(std::size_t)>& finish);
 

@@ -13,6 +13,15 @@ constexpr std::string_view kNoPrompt =
     "the pair has no prompt, and its two sides do not start with the same one; name its column "
     "with --data-columns prompt=COLUMN";
 constexpr std::string_view kSameAnswers = "the chosen and the rejected answer are the same";
+// What starts a turn in the transcripts of Anthropic's hh-rlhf.
+constexpr std::string_view kHumanTurn = "\n\nHuman:", kAssistantTurn = "\n\nAssistant:";
+
+// pandas writes a message, or a list of them, into a CSV file as Python prints it.
+bool is_python_message(std::string_view text) {
+  const auto has = [&](std::string_view key) { return text.find(key) != std::string_view::npos; };
+  return (text.starts_with("{'") || text.starts_with("[{'")) &&
+         ((has("'role': ") && has("'content': ")) || (has("'from': ") && has("'value': ")));
+}
 
 bool same_message(const Message& a, const Message& b) {
   const auto text = [](const Message& message) {
@@ -21,6 +30,12 @@ bool same_message(const Message& a, const Message& b) {
     return chat_text(chat).written;
   };
   return text(a) == text(b);
+}
+
+void score_from(std::size_t first, std::vector<Message>& all) {
+  for (std::size_t i = 0; i < all.size(); ++i) {
+    all[i].train = i >= first && all[i].role == Role::kAssistant && all[i].train.value_or(true);
+  }
 }
 
 // The bytes of the text that both begin with. As in TRL, a last space belongs to the answers.
@@ -49,7 +64,7 @@ bool Normaliser::preference(Fields& row, RowFormat format) {
                   label.value.absent() ? "`label` is missing"
                                        : strf("`{}` must be true or false, or 1 or 0", label.name));
   }
-  if (!this->format(row, format)) {
+  if (!labelled(row, format)) {
     return false;
   }
   out_.row.label = *good ? Label::kChosen : Label::kRejected;
@@ -57,7 +72,27 @@ bool Normaliser::preference(Fields& row, RowFormat format) {
   return true;
 }
 
+// Beside the rows of SFT, an answer may have any form that it has in a pair.
+bool Normaliser::labelled(Fields& row, RowFormat format) {
+  const Names answer = format == RowFormat::kAlpaca ? field::kOutput : field::kCompletion;
+  if (format == RowFormat::kOpenai || format == RowFormat::kSharegpt ||
+      !has_messages(row.find(answer).value)) {
+    return this->format(row, format);
+  }
+  std::size_t context = std::string::npos;
+  if (!media(row, listed_images_) || !pair_side(row, row.take(answer), context)) {
+    return false;
+  }
+  if (context != std::string::npos) {
+    score_from(context, chat_.messages);
+  }
+  return finish_chat();
+}
+
 bool Normaliser::pair(Fields& row, RowFormat format) {
+  for (const Names rating : {"score_chosen rating_chosen", "score_rejected rating_rejected"}) {
+    row.take(rating);  // The order of the answers already says it.
+  }
   PairFields answers{row.take(field::kChosen), row.take(field::kRejected)};
   // In ms-swift's pairs the chosen answer is the row's own.
   const bool own = answers[0].value.absent() && has_name(field::kOwnRejected, answers[1].name);
@@ -71,8 +106,7 @@ bool Normaliser::pair(Fields& row, RowFormat format) {
     }
   }
   const auto is_text = [&](const Field& found) {
-    return found.value.absent() || (scalar_text(found.value) && !is_message_list(found.value) &&
-                                    !is_one_message(found.value));
+    return found.value.absent() || (scalar_text(found.value) && !has_messages(found.value));
   };
   if (!media(row, listed_images_)) {
     return false;
@@ -164,9 +198,7 @@ bool Normaliser::chat_pair(Fields& row, const PairFields& answers) {
       return refuse(Rule::kPreference,
                     "no assistant message follows the messages that both sides start with");
     }
-    for (std::size_t i = 0; i < all.size(); ++i) {
-      all[i].train = i >= context && all[i].role == Role::kAssistant && all[i].train.value_or(true);
-    }
+    score_from(context, all);
     return finish_chat();
   });
 }
@@ -177,16 +209,35 @@ bool Normaliser::is_one_message(JsonValue value) {
          (object.find("role") && (object.find("content") || object.find("tool_calls")));
 }
 
+// One message or a list, also as the text of a table's cell.
+bool Normaliser::has_messages(JsonValue value) {
+  return is_message_list(value) || is_one_message(value) || is_python_message(value.text()) ||
+         (value.text().starts_with('[') && is_one_message(cell(value).first()));
+}
+
+// `text` is plain, and starts with a human turn.
+void Normaliser::add_transcript(std::string_view text) {
+  for (bool human = true; !text.empty(); human = !human) {
+    text.remove_prefix((human ? kHumanTurn : kAssistantTurn).size());
+    text.remove_prefix(text.starts_with(' ') ? 1 : 0);
+    const std::string_view said = text.substr(0, text.find(human ? kAssistantTurn : kHumanTurn));
+    add(human ? Role::kUser : Role::kAssistant, keep(canonical_text(said)));
+    text.remove_prefix(said.size());
+  }
+}
+
 // Reads the prompt and one answer. Sets `context` to the prompt's messages, unless the answer is a
 // conversation.
 bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& context) {
   std::vector<Message>& all = chat_.messages;
   path_ = strf("{}.", answer.name);
-  if (is_message_list(answer.value) || is_one_message(answer.value)) {
+  if (has_messages(answer.value)) {
     if (is_one_message(answer.value) ? !message(cell(answer.value), RowFormat::kSharegpt)
                                      : !messages(answer, RowFormat::kSharegpt)) {
       return false;
     }
+  } else if (answer.value.text().starts_with(canonical_text(kHumanTurn))) {
+    add_transcript(plain_text(answer.value.text()));
   } else if (const std::optional<std::string_view> text = scalar_text(answer.value)) {
     add(Role::kAssistant, *text);
   } else {
@@ -197,8 +248,12 @@ bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& contex
   if (!pair_prompt(row, whole)) {
     return false;
   }
-  if (whole && !all.empty() && same_message(all.front(), reply.front())) {
-    all.clear();  // The answer repeats the prompt.
+  if (whole && !all.empty()) {  // The answer may repeat the prompt, or all but its system message.
+    const bool keeps = all.front().role == Role::kSystem && reply.front().role != Role::kSystem;
+    const auto first = all.begin() + (keeps ? 1 : 0);
+    if (first != all.end() && same_message(*first, reply.front())) {
+      all.erase(first, all.end());
+    }
   }
   if (!whole && all.empty() && reply.size() <= 1) {
     return refuse(Rule::kPreference, std::string(kNoPrompt));
@@ -212,11 +267,12 @@ bool Normaliser::pair_side(Fields& row, const Field& answer, std::size_t& contex
   return !chat_.tools.written.empty() ? template_args(row) : chat_options(row);
 }
 
-// With `lists_only` a prompt that is text stays unused, because the answers have their own.
+// With `lists_only` a prompt that is not messages stays unused, as the answers have their own.
 bool Normaliser::pair_prompt(Fields& row, bool lists_only) {
-  if (row.find(field::kInput).value.find("messages")) {  // As OpenAI writes it.
+  const JsonValue request = cell(row.find(field::kInput).value);
+  if (is_one_message(request.find("messages").first())) {  // As OpenAI writes it.
     const Field input = row.take(field::kInput);
-    Fields inner = open(input.value, Level::kNested, "");
+    Fields inner = open(request, Level::kNested, "");
     inner.take("parallel_tool_calls");
     if (!messages(inner.take("messages"), RowFormat::kOpenai) || !tools(inner.take("tools"))) {
       return false;
@@ -226,12 +282,14 @@ bool Normaliser::pair_prompt(Fields& row, bool lists_only) {
   }
   for (const Names names :
        {field::kInstruction, field::kMessages, field::kConversations, field::kInput}) {
-    if (is_message_list(row.find(names).value)) {
+    const JsonValue list = row.find(names).value;
+    if (lists_only ? is_one_message(cell(list).first()) : has_messages(list)) {
       if (!messages(row.take(names), RowFormat::kSharegpt)) {
         return false;
       }
       std::vector<Message>& all = chat_.messages;
-      if (names == field::kMessages && !all.empty() && all.back().role == Role::kAssistant) {
+      if ((names == field::kMessages || names == field::kConversations) && !all.empty() &&
+          all.back().role == Role::kAssistant) {
         all.pop_back();  // The row's own answer, which those of the pair replace.
       }
       return true;
