@@ -46,6 +46,17 @@ def test_check_and_preview_show_both_sides(islands):
     assert "pairs.jsonl:1 (chosen)" in chosen and "⟦yes" in chosen and "⟦no" in rejected
 
 
+def test_a_config_of_trl_is_read_or_answered_with_hints(islands):
+    def launch(text):
+        (islands.folder / "trl.yaml").write_text(text)
+        return islands(
+            "launch", f"--config={EXAMPLE}/dpo.yaml", "--config=trl.yaml", "--print-config"
+        )
+
+    assert "1.0,0.2" in launch("loss_type: [sigmoid, sft]\nloss_weights: [1.0, 0.2]").stdout
+    assert "--loss-type sigmoid,sft" in launch("rpo_alpha: 1").stderr
+
+
 @pytest.mark.slow(reason="two launches with PyTorch")
 @pytest.mark.parametrize(("mode", "exchange"), [("dpo", "weights"), ("kto", "gradients")])
 def test_a_fleet_continues_from_an_sft_adapter(islands, mode, exchange):
@@ -62,9 +73,19 @@ def test_a_fleet_continues_from_an_sft_adapter(islands, mode, exchange):
     run, before, after = train_with_a_kill(islands, *common, *flags.split())
     assert before["loss"] == pytest.approx(math.log(2) if mode == "dpo" else 0.5)
     assert after["accuracy"] == 1 and after["margin"] > 0.1
+    status = run.status()
+    assert status["heldout_metrics_before"] == pytest.approx(before["metrics"])
+    # The other island's worker may report after the final score.
+    other = read_metrics(run.folder / "islands/1/metrics.jsonl")
+    later = [one for one in other if one.get("event") == "eval"]
+    latest = status["heldout_metrics_latest"]
+    assert latest in [one["metrics"] for one in (after, *later) if one["ts"] >= after["ts"]]
+    assert status["headline"] == {name: latest[name] for name in ("accuracy", "margin")}
+    assert not status["problems"]
     # Another reference, in the worker or after the kill, would have made another file.
     assert len(list(run.folder.glob("islands/*/reference/*"))) == 2
     assert "--eval-worker has exited" not in islands("logs", "run").stdout
+    assert islands("export", "run", "--version=best", "--out=best").returncode == 0
     assert islands("merge", "--adapter=out", "--out=merged").returncode == 0
 
 

@@ -83,7 +83,8 @@ bool takes_word_list(const FlagSpec& spec) { return spec.name == "lora-targets";
 
 bool takes_comma_list(const FlagSpec& spec) {
   const bool by_name = spec.value_name == "LIST" || spec.value_name == "NAMES" ||
-                       spec.value_name == "FLEET" || spec.name == "learner-image";
+                       spec.value_name == "FLEET" || spec.value_name.ends_with(",...") ||
+                       spec.name == "learner-image";
   return !spec.repeats &&
          (by_name || spec.type == FlagType::kPair || spec.type == FlagType::kChoices);
 }
