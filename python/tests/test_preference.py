@@ -30,6 +30,7 @@ from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import parse
 from yeto.learner.ranks import Ranks
 from yeto.tasks.preference.check import check
+from yeto.tasks.preference.examples import LabelledExamples
 from yeto.tasks.preference.reference import ReferenceWeights
 
 HERE = Path(__file__).parent
@@ -250,10 +251,11 @@ def test_a_resumed_island_keeps_the_reference(line, parent, tmp_path, rows):
 @pytest.mark.parametrize("tuning", ["lora", "full"])
 @pytest.mark.parametrize("rows", [PAIRS, LABELLED], ids=["dpo", "kto"])
 def test_ranks_and_sharding_change_nothing(line, tmp_path, rows, tuning):
-    """With three sequences per step, one rank has a pass without data."""
-    more = f"--tuning {tuning} --local-steps 5 --packing off --micro-batch-size 1 --val-rows 2"
+    """With three sequences per step, one rank has a pass without data. The ranks' held-out
+    batches have four sequences and one."""
+    more = f"--tuning {tuning} --local-steps 5 --packing off --micro-batch-size 1 --val-rows 5"
     more += " --global-batch-size 3 --optimizer sgd" + " --loss-type sigmoid,sft" * (rows is PAIRS)
-    found = []
+    found, rows = [], rows + [row | {"prompt": talk("again")} for row in rows[:3]]
     for ranks, shard in (1, "ddp"), (2, "ddp"), (2, "fsdp"):
         words = line(rows, f"{more} --ranks {ranks} --shard {shard}", out := f"{shard}{ranks}")
         del words[words.index("--grad-accum") : words.index("--grad-accum") + 2]
@@ -287,6 +289,28 @@ def test_a_pair_is_one_sample_whatever_is_cut(line):
             assert list(chosen[prompt]) == list(rejected[prompt])
     with pytest.raises(DataError, match="cannot be split"):
         plan(replace(options, overlong="split"), dataset, True)
+
+
+@pytest.mark.parametrize("packed", [True, False])
+def test_short_rows_with_long_neighbours_stay_within_memory(line, packed):
+    rows = [
+        {"prompt": f"{i}", "completion": "z" * (100 if i % 2 else 2), "label": 1} for i in range(40)
+    ]
+    options = parse(line(rows, "--epochs 1"))
+    dataset = open_dataset(options)
+    sequences = plan(options, dataset, True).next(100)
+    found = LabelledExamples(options, dataset).mismatched(sequences, packed)
+    assert sorted(row for one in found for row in one.rows) == list(range(40, 80))
+    assert len(found) > len(sequences)
+    for lengths in (np.diff(one.cu_seqlens) for one in found):
+        assert (lengths.sum() if packed else len(lengths) * lengths.max()) <= 2 * 128
+
+
+def test_the_choice_not_to_reason_is_scored(line, tmp_path):
+    rows = [PAIRS[0] | {"rejected": reply("<think>\nhm\n</think>\n\nno")}]
+    options = parse(line(rows, model=make_model(tmp_path / "model", "qwen3")))
+    cache = open_dataset(options).cache
+    assert cache.row(0)[1][0][0] == cache.row(1)[1][0][0]
 
 
 def test_the_check_counts_pairs_and_suggests_a_weight(line):
@@ -351,4 +375,7 @@ def test_pairs_with_images_equal_the_whole_model(line, tmp_path, family):
     trainer, step = start(line(rows, "--training-mode kto --seq-len 1024", model=folder))
     assert trainer.accumulate(step).loss == 0.5
     for one in step.bins:
-        assert trainer._task._examples.mismatched(one).images == one.images
+        (other,) = trainer._task._examples.mismatched([one], True)
+        assert [other.images[i] for i in np.argsort(other.rows)] == [
+            one.images[i] for i in np.argsort(one.rows)
+        ]

@@ -5,7 +5,7 @@ Each prompt gets the answer of its neighbour in the shuffled first epoch. That n
 so the reference scores a mismatched example once, and a step may hold a single example.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate, pairwise
 from typing import Any
@@ -17,6 +17,7 @@ from yeto.learner.dataset import Dataset, plan
 from yeto.learner.options import Options
 
 _SEQUENCES_AT_ONCE = 1024
+_GROWTH_MAX = 2  # A pass without gradients has room for this many times the tokens.
 
 
 @dataclass(frozen=True)
@@ -55,9 +56,24 @@ class LabelledExamples:
         self.neighbours = np.resize(order, self._cache.rows)
         self.neighbours[order] = np.roll(order, 1)
 
-    def mismatched(self, sequence: Any) -> Mismatched:
-        """The prompts of a packed sequence with their neighbours' answers, cut at --seq-len."""
-        ids, weights, images = [], [], []
+    def mismatched(self, sequences: Sequence[Any], packed: bool) -> list[Mismatched]:
+        """The prompts with their neighbours' answers. Many short rows may get long answers, so a
+        sequence is split where it would outgrow the memory of a training pass."""
+        out = []
+        for sequence in sequences:
+            group: list[Mismatched] = []
+            tokens = 0
+            for one in sorted(self._mismatched_rows(sequence), key=lambda one: one.tokens):
+                tokens = tokens + one.tokens if packed else (len(group) + 1) * one.tokens
+                if tokens > _GROWTH_MAX * self._seq_len:
+                    out.append(_joined(group))
+                    group, tokens = [], one.tokens
+                group.append(one)
+            out.append(_joined(group))
+        return out
+
+    def _mismatched_rows(self, sequence: Any) -> Iterator[Mismatched]:
+        """Each is cut at --seq-len."""
         pictures = getattr(sequence, "images", None) or [()] * len(sequence.rows)
         bounds = pairwise(sequence.cu_seqlens)
         for row, (begin, end), own in zip(sequence.rows, bounds, pictures, strict=True):
@@ -67,17 +83,26 @@ class LabelledExamples:
             for first, last, weight in spans:
                 scored[first:last] = weight
             answer = slice(spans[0][0], spans[0][0] + self._seq_len - len(prompt))
-            ids.append(np.concatenate([prompt, other[answer]]))
-            weights.append(np.pad(scored[answer], (len(prompt), 0)))
-            images.append(_images_in(prompt, own))
-        return Mismatched(
-            [self._cache.rows + row for row in sequence.rows],
-            np.concatenate(ids),
-            np.concatenate(weights),
-            np.concatenate([np.arange(len(one)) for one in ids]),
-            np.cumsum([0, *map(len, ids)]),
-            images,
-        )
+            ids = np.concatenate([prompt, other[answer]])
+            yield Mismatched(
+                [self._cache.rows + row],
+                ids,
+                np.pad(scored[answer], (len(prompt), 0)),
+                np.arange(len(ids)),
+                np.array([0, len(ids)]),
+                [_images_in(prompt, own)],
+            )
+
+
+def _joined(rows: Sequence[Mismatched]) -> Mismatched:
+    return Mismatched(
+        [one.rows[0] for one in rows],
+        np.concatenate([one.ids for one in rows]),
+        np.concatenate([one.weights for one in rows]),
+        np.concatenate([one.position_ids for one in rows]),
+        np.cumsum([0, *(one.tokens for one in rows)]),
+        [one.images[0] for one in rows],
+    )
 
 
 def _images_in(prompt: np.ndarray, images: Sequence[Any]) -> list[Any]:

@@ -6,6 +6,7 @@ pass. So it can start at once, and never scores the rows that other islands trai
 """
 
 import hashlib
+import mmap
 import os
 import struct
 import weakref
@@ -21,6 +22,7 @@ from yeto.errors import YetoError
 from yeto.learner.ranks import Ranks
 
 _SUM = struct.Struct("<f")
+_ALIGNMENT = 64
 
 
 class ReferenceWeights:
@@ -37,21 +39,23 @@ class ReferenceWeights:
         ranks: Ranks,
     ) -> None:
         self._tensors, self._spare = model.tensors, spare
-        self._dtypes: list[torch.dtype] = []
+        places: list[tuple[slice, torch.dtype]] = []
         digest = hashlib.sha256()
         # A machine's ranks that have the same tensors write the same bytes into one file.
         path = folder / f"weights-{ranks.rank if model.slices else 0}"
-        with _writing(path):
-            self._file = os.fdopen(_open(path), "r+b")
-            weakref.finalize(self, self._file.close)
+        with _writing(path), os.fdopen(_open(path), "r+b") as file:
             ranks.gather(None)
             path.unlink(missing_ok=True)
             for values in adapter or (one.detach().cpu().numpy() for one in model.tensors):
-                stored = model.compress(values)
-                self._dtypes.append(stored.dtype)
-                self._file.write(_bytes_of(stored))
+                stored, begin = model.compress(values), file.tell()
+                places.append((slice(begin, begin + stored.nbytes), stored.dtype))
+                file.write(_bytes_of(stored))
+                file.seek(begin + stored.nbytes + -stored.nbytes % _ALIGNMENT)
                 digest.update(_bytes_of(stored))
-            self._file.flush()
+            file.truncate()
+            # Every step of the first epoch uploads it all, straight from the page cache.
+            mapped = torch.frombuffer(mmap.mmap(file.fileno(), 0), dtype=torch.uint8)
+        self._stored = [mapped[place].view(dtype) for place, dtype in places]
         self.digests: list[str] = ranks.gather(digest.hexdigest())
 
     @contextmanager
@@ -61,11 +65,8 @@ class ReferenceWeights:
         policy = list(self._spare or map(torch.empty_like, tensors))
         torch._foreach_copy_(policy, tensors)
         try:
-            self._file.seek(0)
-            for tensor, dtype in zip(tensors, self._dtypes, strict=True):
-                stored = torch.empty(tensor.shape, dtype=dtype, device="cpu")
-                self._file.readinto(_bytes_of(stored))
-                tensor.copy_(stored.to(tensor.device, non_blocking=True))
+            for tensor, stored in zip(tensors, self._stored, strict=True):
+                tensor.copy_(stored.to(tensor.device, non_blocking=True).view_as(tensor))
             yield
         finally:
             torch._foreach_copy_(tensors, policy)

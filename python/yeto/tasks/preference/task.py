@@ -60,8 +60,9 @@ class PreferenceTask(CausalLM):
     def begin_step(self, step: Step, ranks: Ranks, size: int) -> None:
         if self.model.base.get_input_embeddings().training:  # An evaluation has turned it on.
             disable_dropout(self.model.model)
+        size = self._most(size)  # The ranks' held-out batches may differ.
         own = step.bins[ranks.rank :: ranks.size]
-        mismatched = list(map(self._examples.mismatched, own)) if self._examples else []
+        mismatched = self._examples.mismatched(own, self.packing) if self._examples else []
         self._find_reference([own, mismatched], size)
         if isinstance(self.loss, DpoLoss):
             self.loss.chosen_length = fmean(_lengths(step.bins)[::2])
