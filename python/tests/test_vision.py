@@ -3,7 +3,8 @@
 
 import random
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
+from queue import SimpleQueue
 
 import numpy as np
 import pytest
@@ -206,6 +207,29 @@ def test_only_a_frozen_tower_is_cached_and_the_cache_is_bounded(models, monkeypa
         for images in ([a, a, b], [a], [c], [a], [b]):
             encode(images, model.device)
         assert len(calls) == passes
+
+
+def test_announced_images_are_decoded_ahead_once_and_only_a_few(models, monkeypatch):
+    model, decoded = open_published(models("gemma3")).requires_grad_(False), SimpleQueue()
+    (image,) = rows_of(models("gemma3"))[0].images[0]
+
+    def pixels(key):
+        decoded.put(key)
+        return image.pixels()
+
+    def expect(keys):
+        assert {decoded.get(timeout=60) for _ in keys} == set(keys) and decoded.empty()
+
+    a, b, c, d = (replace(image, key=key, pixels=partial(pixels, key)) for key in "abcd")
+    monkeypatch.setattr(encoder, "AHEAD_TOKENS", 2 * image.tokens)
+    encode = encoder.Encoder(model)
+    encode.prefetch([a, b, c])
+    expect("ab")
+    encode([d, a], model.device)
+    expect("dc")
+    encode.prefetch([a, b, c])
+    encode([a, b, c], model.device)
+    expect("")
 
 
 @pytest.mark.parametrize("family", FAMILIES)

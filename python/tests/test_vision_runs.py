@@ -15,6 +15,7 @@ from test_ranks import together
 from vision_fixtures import VISION_FAMILIES, make_vision_model, picture, whole_processor
 
 from yeto.learner.cli import main
+from yeto.tasks.vision.encoder import Encoder
 
 slow = pytest.mark.slow(reason="a matrix of families, flags and ranks")
 PICTURES = [picture(20, 8), picture(12, 17, 1)]
@@ -110,6 +111,14 @@ def test_sharded_ranks_with_and_without_images_equal_one_process(tmp_path, famil
     if "full" in more:
         result = tmp_path / "two/model"
         assert heldout_loss(open_published(result), result) == reported_loss(result)
+
+
+@slow
+def test_a_step_announces_the_images_of_the_next_one(tmp_path, monkeypatch):
+    counts = []
+    monkeypatch.setattr(Encoder, "prefetch", lambda _, images: counts.append(len(list(images))))
+    assert main(flags(tmp_path, "gemma3", "out", "--packing=off", "--micro-batch-size=4")) == 0
+    assert counts[0] == 2 * 4
 
 
 def test_train_vision_needs_images(llama_folder, rows_file, tmp_path, capfd):

@@ -31,6 +31,7 @@ def skip_value_checks():
     from yeto.tasks.causal_lm import kernel_check, liger, loss, packing_check, prefixes
     from yeto.tasks.diffusion import pipeline_folder
     from yeto.tasks.preference import reference
+    from yeto.tasks.vision import encoder
 
     base.tree_digest = pipeline_folder.PipelineFolder.digest_of = lambda *_: "0" * 64
     lora_init.initial_values = lambda _seed, _name, shape: np.zeros(shape, np.float32)
@@ -41,6 +42,7 @@ def skip_value_checks():
     )
     reference._bytes_of = lambda _: bytearray()
     reference.ReferenceSums.write = lambda *_: None  # Every step has new rows.
+    encoder.CACHE_BYTES = 0  # And new images.
     kernel_check._problem = liger._difference = lambda *_: None
     packing_check.PackingCheck.__init__ = packing_check.PackingCheck.packed_problem = Mock(
         return_value=None

@@ -3,9 +3,9 @@
 
 import base64
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 # `Boundary.request_rows`: the syncer leases the rows that an island trains.
@@ -26,6 +26,7 @@ class Step:
     """The bins of one optimizer step, all ranks together; bin j belongs to rank j mod ranks."""
 
     bins: list[Any]
+    following: Sequence[Any] = field(default=(), compare=False)  # The bins that are read ahead.
 
     @property
     def work(self) -> Work:
@@ -74,7 +75,7 @@ class Feed:
             if not bins:
                 break  # with leased rows perhaps only for now: asked again when all are trained
             self._ahead.append(bins)
-        return Step(self._ahead.popleft()) if self._ahead else None
+        return Step(self._ahead.popleft(), *self._ahead) if self._ahead else None
 
     def take(self, count: int) -> Step | None:
         """Like `next`, for a caller that wants another number of bins each time."""
@@ -82,7 +83,7 @@ class Feed:
         if (missing := count * (2 if self._pool else 1) - len(bins)) > 0:
             bins += self._read(missing)
         self._ahead = deque([bins[count:]] if len(bins) > count else [])
-        return Step(bins[:count]) if bins else None
+        return Step(bins[:count], bins[count:]) if bins else None
 
     def _read(self, count: int) -> list[Any]:
         bins: list[Any] = self._plan.next(count)

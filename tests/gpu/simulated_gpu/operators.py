@@ -81,6 +81,14 @@ def _on_cpu(operator, *args, **kwargs):
     return result
 
 
+def _without_masks(indices):
+    """CUDA turns a boolean index into positions, and waits for their number."""
+    out = []
+    for one in indices:
+        out += one.nonzero().unbind(1) if one is not None and one.dtype == torch.bool else [one]
+    return out
+
+
 def run(operator, *args, **kwargs):
     name = operator._opname
     operands = tensors_in(args)
@@ -88,6 +96,8 @@ def run(operator, *args, **kwargs):
     gpu.check(operator, tensors)
     if name in _SYNCING:
         count_sync()
+    if name in ("index", "_index_put_impl_"):
+        args = (args[0], _without_masks(args[1]), *args[2:])
     if _is_skipped(name, tensors):
         result = _skip(operator, args, kwargs)
     else:

@@ -116,6 +116,9 @@ class Task(TaskBase):
     ) -> None:
         """As `Trainer.set_reference`, with the base model's digest and `Optimizer.spare`."""
 
+    def prefetch(self, sequences: Sequence[Any]) -> None:
+        """Announces what this rank trains next, in order, so that it can be loaded meanwhile."""
+
     def begin_step(self, step: Step, ranks: Ranks, size: int) -> None:
         """For a loss that needs more than its micro-batch. Next, `ranks` train or evaluate `step`
         in micro-batches of `size` sequences."""

@@ -193,6 +193,8 @@ class TorchTrainer(TorchTrainerBase[Task], Trainer):
         self._task.set_reference(adapter, self.base_digest.result(), spare)
 
     def step(self, batch: Step, lr: float) -> StepResult:
+        own = slice(self._ranks.rank, None, self._ranks.size)
+        self._task.prefetch([*batch.bins[own], *batch.following[own]])
         self._task.begin_step(batch, self._ranks, self._passes.size)
         result, computed = self._passes.step(self._optimizer, batch, self._ranks, lr)
         parts = self._ranks.gather(self.take_tally()) if tally_of(self._task.loss) else []

@@ -109,7 +109,7 @@ def pack(bins: Sequence[Bin], places: Sequence[str] = ()) -> Batch:
         weights,
         torch.from_numpy(position_ids[None]),
         tuple(ends),
-        images=place_images(ids, ends, _images(bins)),
+        images=place_images(ids, ends, row_images(bins)),
     )
 
 
@@ -132,7 +132,7 @@ def pad(bins: Sequence[Bin], places: Sequence[str] = ()) -> Batch:
         sum(len(one.ids) for one in bins),
         tuple(places),
         weights,
-        images=place_images(ids.reshape(-1), range(0, ids.size + 1, length), _images(bins)),
+        images=place_images(ids.reshape(-1), range(0, ids.size + 1, length), row_images(bins)),
     )
 
 
@@ -152,7 +152,7 @@ def place_images(
     return tuple(placed)
 
 
-def _images(bins: Sequence[Bin]) -> list[Sequence[ImageInput]]:
+def row_images(bins: Sequence[Bin]) -> list[Sequence[ImageInput]]:
     return [
         of_row
         for one in bins

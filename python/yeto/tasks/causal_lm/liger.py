@@ -132,6 +132,8 @@ def _recompute_gated_products(model: Any) -> None:
 
     plain = LigerSwiGLUMLP.forward, LigerQwen3MoeSwiGLUMLP.forward
     for layer in model.modules():
+        if type(layer).__name__ == "Qwen3VLTextMLP":  # Liger leaves it out, unlike Qwen3's.
+            layer.forward = MethodType(LigerSwiGLUMLP.forward, layer)
         is_plain = getattr(layer.forward, "__func__", None) in plain
         if is_plain and isinstance(layer.down_proj, LoraLinear):
             layer.forward = MethodType(forward, layer)

@@ -161,7 +161,7 @@ class TargetLoss:
         )
         self.selective = self._decoder is not base and hasattr(self._head, "weight")
         self._shares_prefixes = False
-        self._vision = VisionInputs(base)
+        self.vision = VisionInputs(base)
 
     def __call__(self, batch: Batch) -> torch.Tensor:
         """float32 scalar: the weighted sum of the negative log-likelihoods of the targets."""
@@ -193,7 +193,7 @@ class TargetLoss:
     def _images(
         self, batch: Batch, shared: prefixes.SharedPrefixes | None
     ) -> AbstractContextManager[Any]:
-        return self._vision.applied(batch, shared) if batch.images else nullcontext()
+        return self.vision.applied(batch, shared) if batch.images else nullcontext()
 
     def share_prefixes(self, dtype: torch.dtype | None = None) -> bool:
         """Makes packed rows compute their common first tokens once, if that gives this model the

@@ -23,7 +23,7 @@ from yeto.learner.stop_rows import choose_stop_rows
 from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.token_data import TokenData
 from yeto.tasks.causal_lm import artifact, attention, liger
-from yeto.tasks.causal_lm.batch import Batch, pack, pad
+from yeto.tasks.causal_lm.batch import Batch, pack, pad, row_images
 from yeto.tasks.causal_lm.check import check, quiet_libraries
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.loss import TargetLoss
@@ -94,6 +94,7 @@ class CausalModel(TaskBase):
 
     def _choose_kernels(self, model: TrainableModel, loss: TargetLoss, probe: Batch) -> None:
         """Turns on the faster ways that give this model the same results."""
+        self._encoder = loss.vision.encoder
         probe, flag, ranks = probe.to(model.device), self._options.kernel_backend, self._ranks
         if not loss.agrees(probe):
             log.info("chunked cross-entropy does not match this model's head; using full logits")
@@ -148,6 +149,10 @@ class CausalLM(CausalModel, Task):
 
     def collate(self, sequences: Sequence[Any]) -> Any:
         return self._inputs(sequences)
+
+    def prefetch(self, sequences: Sequence[Any]) -> None:
+        if self.processor:
+            self._encoder.prefetch(image for row in row_images(sequences) for image in row)
 
     def _inputs(self, sequences: Sequence[Any]) -> Batch:
         return pack(sequences) if self.packing else pad(sequences)

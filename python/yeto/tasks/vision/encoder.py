@@ -3,7 +3,7 @@
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 import torch
@@ -13,7 +13,8 @@ from yeto.tasks.vision import parts
 from yeto.text.processor import ImageInput
 
 CACHE_BYTES = 512 << 20  # Of host memory on each rank. The least recently used images leave.
-_DECODERS = 4  # So many images are decoded ahead of the tower.
+AHEAD_TOKENS = 8192  # Images of so many tokens are decoded ahead. With Qwen that is 200 MB.
+_DECODERS = 4  # Threads on each rank.
 _GPU_TILES = 4  # So many of SmolVLM's tiles share a pass. A CPU is no faster with more than one.
 
 
@@ -36,6 +37,11 @@ class Encoder:
         )
         self._cache: OrderedDict[str, Features] = OrderedDict()
         self._cached_bytes = 0
+        self._decoder = _Decoder()
+
+    def prefetch(self, images: Iterable[ImageInput]) -> None:
+        """Announces the images of the next calls, in order."""
+        self._decoder.expect(image for image in images if image.key not in self._cache)
 
     def __call__(self, images: Iterable[ImageInput], device: torch.device) -> dict[str, Features]:
         """The features of each image, by its key."""
@@ -50,22 +56,24 @@ class Encoder:
             else:
                 missing.append(image)
         with torch.set_grad_enabled(self._trained and torch.is_grad_enabled()):
-            for image, arrays in zip(missing, _decoded(missing), strict=True):
+            for image, arrays in zip(missing, self._decoder.pixels(missing), strict=True):
                 found[image.key] = features = self._encode(arrays, device)
                 _check_count(image, features)
-                if not self._trained:
-                    self._remember(image.key, features)
+        if not self._trained:
+            for image in missing:  # Only now, because a copy to the host waits for the device.
+                self._remember(image.key, found[image.key])
         return found
 
     def _encode(self, arrays: dict[str, Any], device: torch.device) -> Features:
         inputs = {name: torch.from_numpy(array) for name, array in arrays.items()}
-        values = []
+        values, grid = [], inputs.pop("image_grid_thw", None)
+        layout = {} if grid is None else _patch_layout(self._model.model.visual, grid, device)
         for part in _passes(inputs, 1 if device.type == "cpu" else _GPU_TILES):
-            moved = {name: tensor.to(device) for name, tensor in part.items()}
+            moved = _moved(part, device) | layout
             out = self._model.model.get_image_features(**moved, return_dict=True)
             levels = [out.pooler_output, *out.get("deepstack_features", ())]
             values.append(torch.stack([torch.vstack(tuple(level)) for level in levels]))
-        return Features(torch.cat(values, dim=1), inputs.get("image_grid_thw"))
+        return Features(torch.cat(values, dim=1), grid)
 
     def _remember(self, key: str, features: Features) -> None:
         self._cache[key] = Features(features.values.cpu(), features.grid)
@@ -74,15 +82,56 @@ class Encoder:
             self._cached_bytes -= self._cache.popitem(last=False)[1].values.nbytes
 
 
-def _decoded(images: Sequence[ImageInput]) -> Iterator[dict[str, Any]]:
-    with ThreadPoolExecutor(_DECODERS, "image") as pool:
-        ahead = []
+class _Decoder:
+    """Decodes and resizes images in threads. A large photo takes about as long as a GPU needs to
+    train on it, so this has to happen during earlier passes."""
+
+    def __init__(self) -> None:
+        self._pool = ThreadPoolExecutor(_DECODERS, "image")
+        self._queue: dict[ImageInput, Future[dict[str, Any]] | None] = {}
+
+    def expect(self, images: Iterable[ImageInput]) -> None:
+        """Replaces the queue, and keeps the work that was done for these images."""
+        self._queue = {image: self._queue.get(image) for image in images}
+        self._start()
+
+    def pixels(self, images: Sequence[ImageInput]) -> Iterator[dict[str, Any]]:
+        """Those of distinct images, which need not be expected."""
+        self.expect([*images, *self._queue])
         for image in images:
-            ahead.append(pool.submit(image.pixels))
-            if len(ahead) == _DECODERS:
-                yield ahead.pop(0).result()
-        while ahead:
-            yield ahead.pop(0).result()
+            started = self._queue.pop(image)
+            assert started is not None
+            self._start()
+            yield started.result()
+
+    def _start(self) -> None:
+        tokens = 0
+        for image, started in self._queue.items():
+            self._queue[image] = started or self._pool.submit(image.pixels)
+            if (tokens := tokens + image.tokens) >= AHEAD_TOKENS:
+                return
+
+
+def _patch_layout(tower: Any, grid: torch.Tensor, device: torch.device) -> dict[str, torch.Tensor]:
+    """What Qwen's tower derives from the grid. It would do so on the device, and wait for that in
+    each layer."""
+    from transformers import vision_utils as library
+
+    merge = tower.spatial_merge_size
+    indices, weights = library.get_vision_interpolation_indices_and_weights(
+        grid,
+        tower.num_grid_per_side,
+        tower.interpolation_mode,
+        tower.interpolation_align_corners,
+        merge,
+    )
+    positions = library.get_vision_position_ids(grid, merge)
+    layout = {"interp_indices": indices, "interp_weights": weights, "position_ids": positions}
+    return _moved(layout, device) | {"image_grid_thw": grid}
+
+
+def _moved(tensors: dict[str, torch.Tensor], device: torch.device) -> dict[str, torch.Tensor]:
+    return {name: tensor.to(device, non_blocking=True) for name, tensor in tensors.items()}
 
 
 def _passes(inputs: dict[str, torch.Tensor], tiles: int) -> Iterator[dict[str, torch.Tensor]]:

@@ -9,6 +9,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -29,13 +30,15 @@ class VisionInputs:
 
     def __init__(self, model: Any) -> None:
         self._model, self._decoder = model, decoder_of(model)
-        self._encode = Encoder(model)
+        self.encoder = Encoder(model)
+        if hasattr(self._decoder, "_deepstack_process"):
+            self._decoder._deepstack_process = partial(_add_features, type(self._decoder))
 
     @contextmanager
     def applied(self, batch: Batch, shared: SharedPrefixes | None = None) -> Iterator[Any]:
         """A forward pass inside, of the model or its decoder, sees the batch's images. With
         `shared` it is a pass of the kept tokens. Yields the positions of that pass."""
-        features = self._encode((placed.image for placed in batch.images), batch.ids.device)
+        features = self.encoder((placed.image for placed in batch.images), batch.ids.device)
         kept = shared.kept.cpu().numpy() if shared else np.arange(batch.ids.numel())
         # For each token of the batch, its place in the pass, or -1.
         places = np.full(batch.ids.numel(), -1)
@@ -79,11 +82,12 @@ class VisionInputs:
             found.append(places[tokens[skipped:]])
             parts.append(features[image.key].values[:, skipped:])
         index = ids.new_tensor(np.concatenate(found))
-        is_image = ids.new_zeros(ids.numel(), dtype=torch.bool).index_fill(0, index, 1).view_as(ids)
         config = self._decoder.config
         # Gemma 4 has an embedding for each layer, in which an image counts as padding.
         per_layer = getattr(config, "hidden_size_per_layer_input", 0)
-        ids = ids.masked_fill(is_image, config.pad_token_id if per_layer else 0)
+        ids = (
+            ids.flatten().index_fill(0, index, config.pad_token_id if per_layer else 0).view_as(ids)
+        )
         text = self._model.get_input_embeddings()(ids)
         first, *deeper = torch.cat(parts, dim=1).to(text.dtype)
         embedded = text.flatten(0, 1).index_copy(0, index, first).view_as(text)
@@ -91,7 +95,7 @@ class VisionInputs:
         if per_layer:
             inputs["per_layer_inputs"] = self._decoder.get_per_layer_inputs(ids, None)
         if deeper:
-            inputs |= {"visual_pos_masks": is_image, "deepstack_visual_embeds": deeper}
+            inputs |= {"visual_pos_masks": index, "deepstack_visual_embeds": deeper}
         return inputs
 
     def _positions(self, batch: Batch, features: dict[str, Features]) -> torch.Tensor:
@@ -159,6 +163,16 @@ class VisionInputs:
         windows = {"full_attention": None, "sliding_attention": self._decoder.config.sliding_window}
         for kind, window in windows.items():
             yield kind, window, kind in bidirectional_layers(self._model.config)
+
+
+def _add_features(
+    kind: Any, states: torch.Tensor, places: torch.Tensor, features: torch.Tensor
+) -> Any:
+    """Qwen3-VL's `_deepstack_process`, which then also takes flat positions. With a mask it waits
+    for the device seven times."""
+    if places.dtype == torch.bool:
+        return kind._deepstack_process(None, states, places, features)
+    return states.flatten(0, 1).index_add(0, places, features.to(states.dtype)).view_as(states)
 
 
 def _row_ends(batch: Batch) -> rows.Ends:

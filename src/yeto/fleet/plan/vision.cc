@@ -31,11 +31,13 @@ double vision_bytes(const ModelShape& model, const TrainShape& train) {
     return 0;
   }
   // A block keeps the inputs of its norms and layers, queries, keys, values, and two of the MLP.
-  const double block = 8 * tower.hidden + 2 * tower.ff;
+  // Qwen's values are a view, which also keeps the queries and keys from before their rotation.
+  const double block = (tower.tile_patches > 0 ? 8 : 10) * tower.hidden + 2 * tower.ff;
   const double blocks = tower.layers * (train.checkpointing ? tower.hidden : block);
-  const double patch =
-      (train.trains_tower ? blocks : 0) + (train.trains_projector ? 4 * tower.hidden : 0);
-  const double token = 2 * model.hidden + patch * tower.patches_per_token;
+  const double projector =
+      std::max(4 * tower.hidden * tower.patches_per_token, tower.projector_width);
+  const double token = 2 * model.hidden + (train.trains_projector ? projector : 0) +
+                       (train.trains_tower ? blocks * tower.patches_per_token : 0);
   // The tower computes one image at a time.
   return train.value_bytes * (train.micro_batch * train.seq_len * token +
                               patches_of(tower, train, kTilesPerPass) * block);
