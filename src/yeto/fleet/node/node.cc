@@ -91,11 +91,7 @@ class Node {
     if (island.trains() || island.teaches() || island.program.back() == "yeto.rl.rollout") {
       YETO_TRY(ask_python_if_fit(python));
     }
-    for (std::span<const FileEntry> left = spec_.inputs; !left.empty();) {
-      YETO_ASSIGN(const std::size_t fetched, fetch_small(left));
-      YETO_TRY(fetched == 0 ? fetch(left.front()) : Unit{});
-      left = left.subspan(std::max<std::size_t>(fetched, 1));
-    }
+    YETO_TRY(fetch_inputs());
     if (spec_.cuts && spec_.rank == 0) {
       YETO_TRY(restore_cut());
       start_uploader();
@@ -249,30 +245,61 @@ class Node {
     }
   }
 
-  bool has_content_of(const fs::path& file, const FileEntry& input) {
-    Sha256Stream digest;
-    for (std::uint64_t at = 0; at < input.bytes && pulse(); at += kChunkBytes) {
-      digest.update(as_bytes_view(read_chunk(file, at).value_or("")));
+  // The files of `yeto join --data` by their digest. Only those of an input's size are read.
+  std::map<std::string, fs::path> find_copies() {
+    std::set<std::uint64_t> sizes;
+    for (const FileEntry& input : spec_.inputs) {
+      sizes.insert(input.bytes);
     }
-    return hex(digest.finish()) == input.sha256;
-  }
-
-  bool take_copy(const FileEntry& input) {
+    std::map<std::string, fs::path> out;
     for (const FileEntry& file : files_in("/", options_.copies)) {
-      const fs::path copy = "/" + file.name;
-      if (file.bytes == input.bytes && has_content_of(copy, input)) {
-        say(strf("{}: using the local copy {}", input.name, copy.string()));
-        std::error_code problem;
-        fs::create_directories((paths_.root / input.name).parent_path(), problem);
-        // Rows may not name an image through a link that leaves their folder.
-        if (constexpr std::uint64_t kImageBytesMax = 256 << 20; input.bytes <= kImageBytesMax) {
-          return fs::copy_file(copy, paths_.root / input.name, problem);
+      if (sizes.contains(file.bytes)) {
+        Sha256Stream digest;
+        for (std::uint64_t at = 0; at < file.bytes && pulse(); at += kChunkBytes) {
+          digest.update(as_bytes_view(read_chunk("/" + file.name, at).value_or("")));
         }
-        fs::create_symlink(copy, paths_.root / input.name, problem);
-        return !problem;
+        out.emplace(hex(digest.finish()), "/" + file.name);
       }
     }
-    return false;
+    return out;
+  }
+
+  bool take_copy(const FileEntry& input, const fs::path& copy) {
+    if (!input.name.starts_with("inputs/") || !is_plain_name(input.name) || !pulse()) {
+      return false;
+    }
+    std::error_code problem;
+    fs::create_directories((paths_.root / input.name).parent_path(), problem);
+    // Rows may not name an image through a link that leaves their folder.
+    if (constexpr std::uint64_t kImageBytesMax = 256 << 20; input.bytes <= kImageBytesMax) {
+      return fs::copy_file(copy, paths_.root / input.name, problem);
+    }
+    fs::create_symlink(copy, paths_.root / input.name, problem);
+    return !problem;
+  }
+
+  Status fetch_inputs() {
+    constexpr std::size_t kCopiesNamed = 20;
+    const std::map<std::string, fs::path> copies = find_copies();
+    std::vector<FileEntry> missing;
+    std::size_t taken = 0;
+    for (const FileEntry& input : spec_.inputs) {
+      const auto copy = copies.find(input.sha256);
+      if (copy == copies.end() || !take_copy(input, copy->second)) {
+        missing.push_back(input);
+      } else if (++taken <= kCopiesNamed) {
+        say(strf("{}: using the local copy {}", input.name, copy->second.string()));
+      }
+    }
+    if (taken > kCopiesNamed) {
+      say(strf("using local copies of {} more files", taken - kCopiesNamed));
+    }
+    for (std::span<const FileEntry> left = missing; !left.empty();) {
+      YETO_ASSIGN(const std::size_t fetched, fetch_small(left));
+      YETO_TRY(fetched == 0 ? fetch(left.front()) : Unit{});
+      left = left.subspan(std::max<std::size_t>(fetched, 1));
+    }
+    return Unit{};
   }
 
   // Fetches as many of the first inputs as fit one message, so that images do not take a round trip
@@ -287,7 +314,7 @@ class Node {
       }
       names += (count == 0 ? "" : "\n") + inputs[count].name;
     }
-    if (count < 2 || !options_.copies.empty() || !pulse()) {
+    if (count < 2 || !pulse()) {
       return 0;
     }
     YETO_ASSIGN(const Reply reply, insist({.method = "get-many", .bytes = std::move(names)}));
@@ -306,9 +333,6 @@ class Node {
   Status fetch(const FileEntry& input) {
     if (!is_plain_name(input.name)) {
       return fail(ErrorCode::kProtocol, "an input file is outside the run folder", input.name);
-    }
-    if (input.name.starts_with("inputs/") && take_copy(input)) {
-      return Unit{};
     }
     Sha256Stream digest;
     for (bool more = true; more;) {
