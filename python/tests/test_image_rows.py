@@ -23,8 +23,11 @@ from vision_fixtures import VISION_FAMILIES, make_vision_model, picture, whole_p
 
 from yeto._core import data
 from yeto.errors import YetoError
+from yeto.learner import check
+from yeto.learner.base import open_base
 from yeto.learner.dataset import open_dataset, plan
 from yeto.learner.options import parse
+from yeto.media.images import MediaError, checked_size, read_image
 from yeto.text.conversation import RowRefused, with_parts
 from yeto.text.images import ImageReader, prompt_images
 from yeto.text.render import Renderer
@@ -109,6 +112,7 @@ FORMS = {
     "llava.jsonl": [{"conversations": TURNS, "image": "wide.png"}],
     "alpaca.jsonl": [{"instruction": "What?", "output": "Noise.", "images": '["wide.png"]'}],
     "completion.jsonl": [{"prompt": "What?", "completion": "Noise.", "image": "wide.png"}],
+    "metadata.jsonl": [{"file_name": "wide.png", "question": "What?", "answer": "Noise."}],
     "hub.parquet": [chat([PLACE | {"index": 0}, text("What?")], [text("Noise.")], images=[STRUCT])],
 }
 FAULTS = {
@@ -122,6 +126,7 @@ FAULTS = {
     "lists 2 images, but has 1 image marker": chat([PLACE], "a", images=["wide.png"] * 2),
     "lists 0 images, but has 1 image marker": chat([PLACE], "a"),
     "an assistant message has an image": chat("q", [PARTS[0]]),
+    "`photo` is not used": chat("q", "a", photo="wide.png"),
     "has `videos`": chat("q", "a", videos=["a.mp4"]),
     'type "input_audio"': chat([{"type": "input_audio"}], "a"),
     "marker has no image, and is kept as text": chat("Is <image> SVG?", "Yes."),
@@ -190,6 +195,44 @@ def test_packed_rows_keep_whole_images_when_they_are_cut(model, flags, dataset, 
             mixed |= any(counts) and not all(counts)
             cut |= all(counts) and len(dataset.cache.row(one.rows[0])[0]) > length
     assert mixed and cut == (overlong in ("left", "right"))
+
+
+def test_the_check_warns_of_long_rows_and_large_data(model, flags, dataset, monkeypatch):
+    monkeypatch.setattr(check, "LARGE_CACHE_BYTES", 0)
+    base = open_base(str(model), fetch_weights=False)
+    said = str(check.check_inputs(options(model, *flags, "--seq-len=100"), base)["warnings"])
+    assert "lower --image-max-tokens" in said and "--disk-size" in said
+
+
+@pytest.mark.parametrize("orientation", range(10))
+@pytest.mark.parametrize("progressive", [False, True])
+def test_the_fast_check_of_a_jpeg_agrees_with_reading_it(orientation, progressive):
+    (exif := Image.Exif())[0x0112] = orientation
+    picture(67, 65).save(file := io.BytesIO(), "JPEG", exif=exif, progressive=progressive)
+    assert checked_size(file.getvalue()) == read_image(file.getvalue()).size
+    with pytest.raises(MediaError, match="truncated"):
+        checked_size(file.getvalue()[:-50])
+
+
+@SLOW
+def test_captions_and_pairs_of_turns_need_their_column_named(model, tmp_path):
+    WIDE.save(tmp_path / "wide.png")
+    write(tmp_path / "metadata.jsonl", {"file_name": "wide.png", "text": "Noise."})
+    with pytest.raises(data.DataError, match="output=COLUMN to train on captions"):
+        open_dataset(options(model, f"--data={tmp_path}"))
+    turns = [{"user": "What?", "assistant": "Noise.", "source": "a"}]
+    both = (
+        f"--data={tmp_path}",
+        write(model.parent / "c.parquet", {"images": [STRUCT], "texts": turns}),
+    )
+    found = open_dataset(
+        options(model, *both, "--data-columns=output=text,messages=texts", "--strict")
+    )
+    for number, row in enumerate([chat([PLACE], "Noise."), TRL_ROW]):
+        assert (
+            found.cache.row(number)[0].tolist()
+            == reference(model, row, [WIDE])["input_ids"][0].tolist()
+        )
 
 
 def test_other_backends_and_families_are_refused_by_name(model, flags, dataset, llama_folder):

@@ -2,6 +2,7 @@
 """`--check`: model and data are validated from config, tokenizer and rows alone."""
 
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from yeto.learner.base import BaseFolder
@@ -14,6 +15,7 @@ from yeto.learner.stop_tokens import trained_stop_ids
 from yeto.text.tokenizer import context_length
 
 LISTED = 20
+LARGE_CACHE_BYTES = 20e9
 
 
 def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
@@ -72,6 +74,8 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "max_length": context_length(base.config),
         "warnings": [*data.summary["warnings"], *too_long, *training.warnings()],
     }
+    if data.images:
+        findings["warnings"] += _image_warnings(data.summary, lengths)
     if options.resume_from is not None:  # launch compares this with the parent's manifest
         findings["recipe"] = {
             **trained_by(options),
@@ -80,6 +84,22 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
             "tokenizer_sha256": base.tokenizer_digest(),
         }
     return findings
+
+
+def _image_warnings(summary: dict[str, Any], lengths: dict[str, Any]) -> list[str]:
+    out = []
+    if lengths["lost"]["too-long"][0]:
+        out.append(
+            f"an image has up to {summary['image_tokens_max']:,} tokens; to keep the rows that "
+            "are too long, lower --image-max-tokens or raise --seq-len"
+        )
+    if (size := Path(summary["cache"]).stat().st_size) > LARGE_CACHE_BYTES:
+        out.append(
+            f"the images have {size / 1e9:.0f} GB. Each remote island and replacement fetches them "
+            f"within --setup-timeout, and needs {3 * size / 1e9:.0f} GB of --disk-size for them; "
+            "scale large photos down first"
+        )
+    return out
 
 
 def _without_target(summary: dict[str, Any], lengths: dict[str, Any]) -> tuple[int, list[str]]:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pillow_heif
-from PIL import Image, ImageCms, ImageOps
+from PIL import ExifTags, Image, ImageCms, ImageOps
 
 from yeto.errors import first_line
 from yeto.media import hdr
@@ -66,6 +66,19 @@ def read_image(path: Path | bytes, on_white: bool = True) -> Image.Image:
     """Transparent areas become white, or else keep their stored colors. Raises MediaError."""
     with opened(path) as stored:
         return in_srgb(ImageOps.exif_transpose(stored), on_white)
+
+
+def checked_size(path: Path | bytes) -> tuple[int, int]:
+    """The size and the errors of `read_image`. A JPEG is decoded at an eighth of its size and keeps
+    its colors, which is many times faster."""
+    with opened(path) as stored:
+        if stored.format not in ("JPEG", "MPO"):
+            return read_image(path).size
+        width, height = stored.size
+        stored.draft(None, (1, 1))
+        ImageOps.exif_transpose(stored)
+        is_turned = stored.getexif().get(ExifTags.Base.Orientation) in (5, 6, 7, 8)
+        return (height, width) if is_turned else (width, height)
 
 
 def in_8_bits(image: Image.Image) -> Image.Image:

@@ -123,11 +123,11 @@ class ImageReader:
         if self.refusal:
             raise RowRefused("media", f"the row has an image, but {self.refusal}")
         processor = self.processor
-        from yeto.media.images import MediaError, read_image
+        from yeto.media.images import MediaError, checked_size
 
         try:
             data = _load(place)
-            size = read_image(data).size
+            size = checked_size(data)
             return RowImage(data, size, processor.expansion(size))
         except MediaError as error:
             problem = f"is {error.rule}: {error}"

@@ -6,6 +6,7 @@
 #include <set>
 
 #include "yeto/base/format.h"
+#include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/json_hints.h"
 #include "yeto/data/rows/parsed_rows.h"
 #include "yeto/data/rows/unused_fields.h"
@@ -41,6 +42,10 @@ NameMatch format_match(RowFormat format, const Fields& row) {
     case RowFormat::kSharegpt:
       return match_of(row, field::kConversations);
     case RowFormat::kAlpaca:
+      if (match_of(row, field::kOutput) == NameMatch::kMapped &&
+          has_media(row.find(kImageFields).value)) {
+        return NameMatch::kMapped;  // A caption needs no question.
+      }
       return match_of_both(
           match_of(row, field::kOutput),
           std::max(match_of(row, field::kInstruction), match_of(row, field::kInput)));

@@ -3,6 +3,8 @@
 
 #include <algorithm>
 
+#include "yeto/data/rows/image_files.h"
+
 namespace yeto::data {
 namespace {
 
@@ -22,6 +24,20 @@ bool folds_to(std::string_view name, std::string_view folded) {
     }
   }
   return folded.empty();
+}
+
+// The metadata of an ImageFolder has its images in `file_name`. Beside a field for images, or with
+// another suffix, that only says where a row came from.
+void alias_file_name(std::vector<Fields::Member>& members) {
+  const auto file = std::ranges::find_if(members, [](const Fields::Member& one) {
+    return has_name("file_name file_names", one.name) && !one.mapped && names_image(one.value);
+  });
+  const auto is_image = [](const Fields::Member& one) {
+    return has_name(kImageFields, one.folded);
+  };
+  if (file != members.end() && std::ranges::none_of(members, is_image)) {
+    file->folded = "images";
+  }
 }
 
 }  // namespace
@@ -99,6 +115,9 @@ Fields::Fields(JsonValue object, Level level, const RowsRecipe& recipe, Names fi
   unused_ = members_.size();
   for (const ColumnMapping& mapping : recipe.columns) {
     map_column(mapping, object);
+  }
+  if (level == Level::kRow && recipe.version_3) {
+    alias_file_name(members_);
   }
 }
 

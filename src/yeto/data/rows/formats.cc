@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "yeto/base/format.h"
+#include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/normaliser.h"
 #include "yeto/data/rows/unused_fields.h"
 
@@ -21,6 +22,14 @@ std::string joined_lines(std::string_view a, std::string_view b) {
 }  // namespace
 
 bool Normaliser::format(Fields& row, RowFormat format) {
+  if (recipe_.images.wanted() && (format == RowFormat::kText || format == RowFormat::kTokens)) {
+    if (const Field image = row.find(kImageFields); has_media(image.value)) {
+      return refuse(Rule::kImage,
+                    strf("the format {0} cannot have `{1}`; pass --data-columns output=COLUMN to "
+                         "train on captions, or ignore={1} to leave the images out",
+                         format_name(format), image.name));
+    }
+  }
   switch (format) {
     case RowFormat::kOpenai:
     case RowFormat::kSharegpt:
@@ -109,7 +118,8 @@ bool Normaliser::question(Fields& row, const std::array<Field, 2>& parts) {
     }
     asked = joined_lines(asked, scalar_text(found.value).value_or(""));
   }
-  if (asked.empty()) {
+  const bool is_caption = !listed_images_.empty() && !parts[0].value && !parts[1].value;
+  if (asked.empty() && !is_caption) {
     return refuse(Rule::kSchema,
                   strf("`{}` and `{}` are both empty", parts[0].name, parts[1].name));
   }

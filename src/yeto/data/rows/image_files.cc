@@ -73,8 +73,9 @@ Result<ImageSource> image_file(const fs::path& path, const std::string& name,
   if (std::ranges::none_of(roots, [&](const fs::path& root) {
         return is_below(real, fs::canonical(root, problem));
       })) {
-    return bad_image(
-        name, "links to a file outside the data's folder; allow that folder with --image-folder");
+    return bad_image(name,
+                     "links to a file outside the data's folder; allow it with --image-folder " +
+                         utf8_fit(real.parent_path().native(), kImageNameBytesMax));
   }
   if (::access(file->c_str(), R_OK) != 0) {
     return bad_image(name, "cannot be read; change its permissions");
@@ -143,6 +144,12 @@ void visit_row_images(JsonValue row, const RowsRecipe& recipe, const ImageVisito
 }  // namespace
 
 bool has_media(JsonValue value) { return !is_empty_value(value) && !value.is(JsonKind::kFalse); }
+
+bool names_image(JsonValue value) {
+  const std::string_view text = (value.is(JsonKind::kArray) ? value.first() : value).text();
+  const std::size_t dot = text.rfind('.');
+  return dot != std::string_view::npos && is_image_name("a" + std::string(text.substr(dot, 8)));
+}
 
 JsonValue image_member(JsonValue object) {
   for (Names names = kImageMembers; !names.empty();) {

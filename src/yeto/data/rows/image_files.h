@@ -29,6 +29,8 @@ struct ImageSource {
 
 // Whether a field such as `images` or `video` holds anything.
 bool has_media(JsonValue value);
+// Whether a value, or the first of a list, is the name of an image file.
+bool names_image(JsonValue value);
 // The member of an object that holds its image; missing if there is none.
 JsonValue image_member(JsonValue object);
 // The folder that a file's rows name images in. Empty for a download, which has none.

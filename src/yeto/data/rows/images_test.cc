@@ -60,6 +60,21 @@ TEST(Images, ANodeFindsAnAbsolutePathAmongItsInputs) {
   EXPECT_TRUE(at.files().files.contains(copy));
 }
 
+TEST(Images, AFileNameIsTheImageOfARowThatHasNoOther) {
+  ImageFolder at;
+  const auto read = [&](std::string_view columns) {
+    return at.read(strf(R"({{"messages":[{{"user":"q","assistant":"a"}}],{}}})", columns));
+  };
+  const Sha256 wanted = at.read(row_naming("a.png")).rows.at(0).digest;
+  for (const char* columns : {R"("file_name":"a.png")", R"("file_names":["a.png"])",
+                              R"("image":"a.png","file_name":"gone.png")"}) {
+    EXPECT_EQ(read(columns).rows.at(0).digest, wanted) << columns;
+    EXPECT_EQ(at.files().files.size(), 1U) << columns;
+  }
+  EXPECT_EQ(read(R"("file_name":"notes.txt")").rows.size(), 1U);
+  EXPECT_FALSE(at.files().mentioned);
+}
+
 TEST(Images, AnyRowIsDroppedOrBecomesJsonWhoseFilesAreDelivered) {
   const std::vector<std::string> values = split(
       R"("a.png" "<image>" "<image>\\u0000\u0001" "" null 1 {} [] "[\"a.png\"]" "data:" "://" )"

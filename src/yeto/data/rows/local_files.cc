@@ -11,6 +11,7 @@
 #include "yeto/data/rows/fields.h"
 #include "yeto/data/rows/glob.h"
 #include "yeto/data/rows/json_tree.h"
+#include "yeto/data/rows/media_files.h"
 
 namespace yeto::data {
 namespace {
@@ -333,6 +334,9 @@ Result<std::vector<std::string>> choose_in_folder(const std::vector<std::string>
   note_split(split, source);
   if (!descriptions.empty()) {
     source.notes.push_back("files that describe the data are left out: " + name_list(descriptions));
+  }
+  if (data_suffix(data.front()) != ".txt") {  // Other rows can name the images beside them.
+    std::erase_if(unsupported, is_image_name);
   }
   if (!unsupported.empty()) {
     source.doubts.push_back("files of unsupported types are left out: " + name_list(unsupported));

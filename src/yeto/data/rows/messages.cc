@@ -83,7 +83,14 @@ bool Normaliser::messages(const Field& found, RowFormat format) {
   }
   path_ = strf("{}[].", found.name);
   for (JsonValue item = list.first(); item; item = item.next()) {
-    if (!message(item, format)) {
+    // The Cauldron and FineVision have a question and its answer in one object.
+    if (recipe_.version_3 && item.find("assistant").is(JsonKind::kString) &&
+        item.find("user").is(JsonKind::kString) && !item.find("role")) {
+      Fields turn = open(item, Level::kNested, "");
+      add(Role::kUser, turn.take("user").value.text());
+      add(Role::kAssistant, turn.take("assistant").value.text());
+      close(turn, path_);
+    } else if (!message(item, format)) {
       return false;
     }
   }

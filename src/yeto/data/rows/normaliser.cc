@@ -7,6 +7,7 @@
 
 #include "yeto/base/format.h"
 #include "yeto/data/rows/detect.h"
+#include "yeto/data/rows/image_files.h"
 #include "yeto/data/rows/unused_fields.h"
 
 namespace yeto::data {
@@ -173,8 +174,10 @@ void Normaliser::report_unused() {
     UnusedField& field = out_.unused[at->second];
     // The bound keeps the time linear for a row with very many fields and messages.
     const bool compare = at->second < kUnusedFieldsMax && added;
+    const bool is_lost_image =
+        recipe_.images.wanted() && images_.empty() && names_image(leftover.value);
     if (!field.affects_training && !leftover.ignored &&
-        could_affect_training(leftover.name, leftover.value, leftover.level) &&
+        (is_lost_image || could_affect_training(leftover.name, leftover.value, leftover.level)) &&
         !(compare && repeats_content(leftover))) {
       field.affects_training = true;
       field.similar = similar_field(leftover.name);
