@@ -39,10 +39,17 @@ libdevice.rsqrt = lambda x: 1 / language.sqrt(x)
 libdevice.tanh = lambda x: 1 - 2 / (language.exp(2 * x) + 1)
 liger._check_device = lambda _: None
 for family in sys.argv[1:]:
-    adapted = load(make_published(Path(family), family), "--gradient-checkpointing=on")
+    flags = ["--gradient-checkpointing=on"]
+    if family == "qwen3_vl":  # Liger changes its tower too, which the start-up check does not run.
+        from test_vision import make_vision_model, rows_of
+
+        folder = make_vision_model(Path(family), family)
+        rows, flags = rows_of(folder)[0], [*flags, "--train-vision=all"]
+    else:
+        folder, rows = make_published(Path(family), family), make_bin((4, 4))
+        rows.ids[4:6] = rows.ids[:2]
+    adapted = load(folder, *flags)
     stir(adapted)
-    rows = make_bin((4, 4))
-    rows.ids[4:6] = rows.ids[:2]
     loss, batch = TargetLoss(adapted.model), pack([rows])
     expected = gradients(adapted, loss, batch)
     liger.switch(adapted, loss, pack([make_bin((3,))]))

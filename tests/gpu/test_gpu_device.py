@@ -14,7 +14,9 @@ def test_tiny_models_train_right_on_the_simulated_gpu(tmp_path):
     assert "fused kernels are not used" in output and "FlashAttention for shared" not in output
 
 
-@pytest.mark.parametrize("families", ["qwen3", pytest.param("llama gemma3 qwen3_5", marks=MORE)])
+@pytest.mark.parametrize(
+    "families", ["qwen3", pytest.param("llama gemma3 qwen3_5 qwen3_vl", marks=MORE)]
+)
 def test_ligers_kernels_give_the_gradients_of_transformers(families, tmp_path):
     output = run_with_gpu([HERE / "liger_values.py", *families.split()], tmp_path)
     assert output.count("passed: ") == len(families.split())
