@@ -48,7 +48,7 @@ check-all:
 	@scripts/test --check-all
 
 docs:
-	@scripts/setup run --quiet && .venv/bin/python scripts/reference.py --write
+	@scripts/setup run --quiet && scripts/setup lint --quiet && .venv/bin/python scripts/reference.py --write
 
 clean:
 	rm -rf build dist bench/out .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Generates docs/CLI_REFERENCE.md from the program and docs/reference/errors.md from errors.def.
+"""Generates docs/CLI_REFERENCE.md, docs/reference/errors.md and the keywords of the Python API.
 
     .venv/bin/python scripts/reference.py [--write]
 
@@ -15,8 +15,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+import keywords
+
 ROOT = Path(__file__).resolve().parent.parent
-PAGES = ROOT / "docs"
 
 CLI_HEAD = """\
 # Command line
@@ -100,14 +101,18 @@ def errors_page() -> str:
 
 
 def pages() -> dict[str, str]:
-    return {"CLI_REFERENCE.md": cli_page(), "reference/errors.md": errors_page()}
+    return {
+        "docs/CLI_REFERENCE.md": cli_page(),
+        "docs/reference/errors.md": errors_page(),
+        "python/yeto/_api/keywords.pyi": keywords.stubs(),
+    }
 
 
 def differing() -> list[str]:
     """Names of the pages that are not what the program says."""
     out = []
     for name, text in pages().items():
-        path = PAGES / name
+        path = ROOT / name
         if not path.is_file() or path.read_text() != text:
             out.append(name)
     return out
@@ -120,14 +125,14 @@ def main() -> int:
     try:
         if write:
             for name, text in pages().items():
-                (PAGES / name).write_text(text)
+                (ROOT / name).write_text(text)
             return 0
         old = differing()
     except PageError as error:
         print(f"reference: {error}", file=sys.stderr)
         return 1
     for name in old:
-        print(f"docs/{name} is out of date; run make docs")
+        print(f"{name} is out of date; run make docs")
     return 1 if old else 0
 
 

@@ -69,9 +69,14 @@ int run_dashboard(int argc, char** argv) {
 // Without arguments, the recent runs. With FOLDER, that run. With FOLDER LINES [ISLAND|none], the
 // last lines of all logs, of one island's, or of those of no island. It only reads local files.
 int run_view(int argc, char** argv) {
-  if (argc < 3) {
-    print_answer(argc == 2 ? overview_json(fleet::RunPaths{argv[1]})
-                           : overview_json(recent_runs(open_registry(), kDashboardRuns).runs));
+  if (argc < 2) {
+    print_answer(overview_json(recent_runs(open_registry(), kDashboardRuns).runs));
+    return 0;
+  }
+  if (argc == 2) {  // The Python API may pass a name.
+    const fleet::RunPaths given{argv[1]};
+    print_answer(overview_json(
+        given.root.has_parent_path() ? given : open_registry().find(argv[1]).value_or(given)));
     return 0;
   }
   fleet::LogFilter filter;

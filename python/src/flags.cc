@@ -13,6 +13,8 @@
 
 #include "bindings.h"
 #include "yeto/base/words.h"
+#include "yeto/config/aliases.h"
+#include "yeto/config/commands.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/shared_rules.h"
 #include "yeto/config/trainer_choice.h"
@@ -54,6 +56,52 @@ nb::list typed_launch_flags() {
   for (const FlagSpec& flag : config::flag_table()) {
     if ((flag.verbs & config::kLaunch) != 0 && flag.type != FlagType::kText) {
       out.append(std::string(flag.name));
+    }
+  }
+  return out;
+}
+
+// The Python types of one value, besides the flag's choices.
+const char* python_type(FlagType type) {
+  switch (type) {
+    case FlagType::kChoice:
+    case FlagType::kChoices:
+      return "";
+    case FlagType::kBool:
+      return "bool";
+    case FlagType::kInt:
+    case FlagType::kIntOr:
+      return "int";
+    case FlagType::kFloat:
+    case FlagType::kFloatOr:
+    case FlagType::kSeconds:
+      return "float";
+    case FlagType::kText:
+    case FlagType::kName:
+      return "str";
+    default:
+      return "float | str";
+  }
+}
+
+nb::dict command_flags(std::string_view command) {
+  const auto commands = config::commands();
+  const auto found = std::ranges::find(commands, command, &config::Command::name);
+  nb::dict out;
+  for (const FlagSpec& flag : config::flag_table()) {
+    if (found == commands.end() || config::find_flag(found->verb, flag.name) != &flag) {
+      continue;
+    }
+    for (const std::string& name : config::names_of(flag)) {
+      const FlagSpec& syntax = config::syntax_of(flag, name);
+      nb::dict row;
+      row["name"] = flag.name;
+      row["type"] = python_type(syntax.type);
+      row["choices"] = std::string(syntax.choices);
+      row["value_name"] = std::string(flag.value_name);
+      row["repeats"] = flag.repeats;
+      row["comma_list"] = config::takes_comma_list(flag);
+      out[name.c_str()] = row;
     }
   }
   return out;
@@ -207,6 +255,7 @@ void bind_flags(nb::module_& module) {
           nb::arg("field"));
   flags.def("kind_of", nb::overload_cast<std::string_view, std::string_view>(&config::kind_of),
             nb::arg("training_mode"), nb::arg("model_kind"));
+  flags.def("flags_of", &command_flags, nb::arg("command"));
   flags.def("learner_flags", &learner_flags);
   flags.def("typed_launch_flags", &typed_launch_flags);
   flags.def("parse_learner", &parse_learner, nb::arg("argv"));

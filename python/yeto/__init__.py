@@ -5,10 +5,23 @@ Importing this package pulls in no framework; the rooms below it do so when they
 """
 
 import os
+from importlib import import_module
 from pkgutil import extend_path
 
 # A source tree takes the native module from the installed package.
 __path__ = extend_path(__path__, __name__)
+__all__ = ["Run", "YetoError", "home", "launch", "merge", "shape", "version"]
+
+
+def __getattr__(name: str) -> object:
+    """Loads the Python API at its first use. __init__.pyi declares it for editors."""
+    if name not in __all__:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module("yeto._api"), name)
+
+
+def __dir__() -> list[str]:
+    return list({*globals(), *__all__})
 
 
 def home() -> str:

@@ -35,22 +35,26 @@ EXIT_CODES = {
     "E_DAMAGED": 82,
     "E_FENCED": 9,
     "E_IO": 1,
+    "E_CONFIRM": 64,
+    "E_RUN_FAILED": 1,  # Only in Python.
 }
 
 
 class YetoError(Exception):
     """An error whose text a user can act on. `exit_code` is the process exit code it ends with."""
 
-    def __init__(self, code: str, what: str, where: str = "", hint: str = "") -> None:
+    def __init__(
+        self, code: str, what: str, where: str = "", hint: str = "", exit_code: int | None = None
+    ) -> None:
         super().__init__(what)
         self.code = code
         self.what = what
         self.where = where
         self.hint = hint
-        self.exit_code = EXIT_CODES[code]
+        self.exit_code = exit_code or EXIT_CODES[code]
 
-    def __reduce__(self) -> tuple[type, tuple[str, ...]]:
-        return YetoError, (self.code, self.what, self.where, self.hint)
+    def __reduce__(self) -> tuple[type, tuple[object, ...]]:
+        return YetoError, (self.code, self.what, self.where, self.hint, self.exit_code)
 
     def text(self) -> str:
         """`error[E_DATA]: what`, then `where` and `hint` lines; empty parts are left out."""

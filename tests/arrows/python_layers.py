@@ -18,6 +18,7 @@ LAYERS = {
     "media": 2,
     "report": 2,
     "text": 3,
+    "_api": 3,
     "node_install": 2,
     "ascend": 3,
     "learner": 4,
@@ -31,7 +32,7 @@ LAYERS = {
     "wheel": 8,
 }
 FRAMEWORKS = {"torch", "transformers", "peft", "bitsandbytes", "mlx", "megatron", "diffusers"}
-WITHOUT_FRAMEWORK = {"", "errors", "bridge", "report", "learner", "__main__"}
+WITHOUT_FRAMEWORK = {"", "_api", "errors", "bridge", "report", "learner", "__main__"}
 
 
 def part_of(module):

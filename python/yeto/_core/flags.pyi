@@ -10,6 +10,17 @@ class _Line(TypedDict):
     warnings: list[str]
     values: dict[str, Any]  # By flag name, with underscores. Only valid without errors.
 
+class _Flag(TypedDict):
+    name: str
+    type: str  # Of one value, as a Python annotation. Empty if it is one of the choices.
+    choices: str  # Separated by |.
+    value_name: str
+    repeats: bool
+    comma_list: bool
+
+def flags_of(command: str) -> dict[str, _Flag]:
+    """The flags of any command, by their names and aliases."""
+
 class JobKind:
     """See src/yeto/config/job_kind.h."""
 

@@ -1,0 +1,7 @@
+# SPDX-License-Identifier: Apache-2.0
+from yeto._api import Run, YetoError, launch, merge, shape
+
+__all__ = ["Run", "YetoError", "home", "launch", "merge", "shape", "version"]
+
+def home() -> str: ...
+def version(package: str = "yeto") -> str | None: ...

@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The Python API, a thin layer on the executable. Users import its names from `yeto`."""
+
+from __future__ import annotations
+
+from os import PathLike
+from typing import TYPE_CHECKING, Any, Unpack
+
+from yeto._api.command import call
+from yeto._api.run import Run
+from yeto.errors import YetoError
+
+if TYPE_CHECKING:
+    from yeto._api.keywords import LaunchFlags, MergeFlags, ShapeFlags
+
+__all__ = ["Run", "YetoError", "launch", "merge", "shape"]
+
+
+def launch(**flags: Unpack[LaunchFlags]) -> Run:
+    """Checks a run and starts it in the background, where it outlives this process.
+
+    The keywords are the flags of `yeto launch`, with underscores. `data` and `val_data` also take
+    a list of rows or a `datasets.Dataset`. Renting machines asks in a terminal, and otherwise
+    needs `yes=True`. Raises YetoError if the run is refused.
+    """
+    return Run(call("launch", flags)["folder"])
+
+
+def shape(**flags: Unpack[ShapeFlags]) -> dict[str, Any]:
+    """Estimates memory, speed and cost of a fleet, or finds the best one, as `yeto shape -o json`.
+    Raises YetoError if no fleet can train the job."""
+    return call("shape", flags)
+
+
+def merge(
+    adapter: str | PathLike[str], out: str | PathLike[str], **flags: Unpack[MergeFlags]
+) -> dict[str, Any]:
+    """Merges a LoRA adapter into its base model, and returns the report of `yeto merge -o json`."""
+    return call("merge", {"adapter": adapter, "out": out, **flags})

@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Turns keywords into a command line. The executable checks the names and values."""
+
+import json
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from numbers import Real
+from typing import Any
+
+from yeto._api.rows import as_sources
+from yeto._core.flags import flags_of
+from yeto.errors import YetoError
+
+ROW_FLAGS = ("data", "val-data")
+# Flags that would change what a function returns, with what to do instead.
+REFUSED = {
+    "wait": "call wait() on the run",
+    "follow": "call wait() on the run",
+    "dry-run": "use the yeto command; yeto.shape() checks and plans a run without starting it",
+    "apply": "pass the same keywords to yeto.launch()",
+    **dict.fromkeys(["json", "help", "schema", "print-config", "explain"], "use the yeto command"),
+}
+
+
+def arguments(command: str, flags: Mapping[str, object]) -> Iterator[str]:
+    """None leaves a flag out."""
+    table = flags_of(command)
+    for keyword, value in flags.items():
+        name = keyword.replace("_", "-")
+        flag = table.get(name)
+        if name in REFUSED or len(name) == 1:
+            what = f"{keyword} is not a keyword in Python"
+            raise YetoError("E_USAGE", what, hint=REFUSED.get(name, "use the flag's full name"))
+        if flag is None:  # The executable suggests another name.
+            yield f"--{name}="
+        elif flag["type"] == "bool" and isinstance(value, bool):
+            yield f"--{name}" if value else f"--no-{name}"
+        elif isinstance(value, bool) and flag["choices"]:
+            yield f"--{name}={json.dumps(value)}"
+        elif value is not None:
+            value = as_sources(keyword, value) if flag["name"] in ROW_FLAGS else value
+            if isinstance(value, Mapping) and "=" in flag["value_name"]:
+                texts = [f"{key}={_setting(keyword, one)}" for key, one in value.items()]
+            elif isinstance(value, list | tuple) and (flag["repeats"] or flag["comma_list"]):
+                texts = [_text(keyword, one) for one in value]
+            else:
+                texts = [_text(keyword, value)]
+            for text in texts if flag["repeats"] else [",".join(texts)]:
+                yield f"--{name}={text}"
+
+
+def _setting(keyword: str, value: object) -> str:
+    is_json = value is None or isinstance(value, int | float | list | tuple | dict)
+    return json.dumps(value) if is_json else _text(keyword, value)
+
+
+def _text(keyword: str, value: object) -> str:
+    if isinstance(value, str | os.PathLike):
+        return os.fsdecode(value)
+    if isinstance(value, Real) and not isinstance(value, bool):
+        return str(value).removesuffix(".0")  # For tokens=1e9.
+    if callable(value):
+        return _import_name(keyword, value)
+    what = f"{keyword} does not take a value of type {type(value).__name__}"
+    raise YetoError("E_TYPE", what, hint="write it as on the command line")
+
+
+def _import_name(keyword: str, code: Any) -> str:
+    module: Any = sys.modules.get(getattr(code, "__module__", ""))
+    name, file = getattr(code, "__name__", ""), getattr(module, "__file__", None)
+    if not file or module.__name__ == "__main__" or getattr(module, name, None) is not code:
+        raise YetoError(
+            "E_TYPE",
+            f"the islands cannot import {name or type(code).__name__}",
+            keyword,
+            "define it at the top level of a module of its own, and import it from there; "
+            "in a notebook, %%writefile rewards.py makes one",
+        )
+    return f"{module.__name__ if module.__package__ else file}:{name}"
