@@ -6,6 +6,7 @@ import json
 import pytest
 from PIL import Image
 from rl_runs import DECOUPLED, lab, rl  # noqa: F401
+from safetensors.numpy import load_file, save_file
 from vision_fixtures import make_vision_model
 
 REWARD = """
@@ -22,8 +23,12 @@ def test_a_policy_learns_to_look_although_its_trainer_is_killed(rl):  # noqa: F8
         rows += [{"prompt": "<image>what?", "images": [f"{color}.png"], "color": color}] * 2
     (folder / "colors.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
     (folder / "looks.py").write_text(REWARD)
+    model = make_vision_model(folder / "sees", "qwen3_vl")
+    weights = load_file(model / "model.safetensors")
+    weights["lm_head.weight"] *= 5  # With its small logits, no adapter could get more than 0.58.
+    save_file(weights, model / "model.safetensors", {"format": "pt"})
     run = rl.start(
-        "colors", "--model", make_vision_model(folder / "sees", "qwen3_vl"), *DECOUPLED,
+        "colors", "--model", model, *DECOUPLED,
         "--data=colors.jsonl", "--reward-function=looks:score", "--total-steps=40", "--lr=0.003",
         "--rollout-max-response-len=1", "--rollout-max-prompt-len=96", "--rl-cut-every=1",
         group=(4, 16),
