@@ -10,6 +10,9 @@ Stage of `make fuzz`: fuzz-inputs.
 A stage that fails does not stop the later ones, except those that need what it builds. A stage that
 runs no test has failed. Below the table of times are the skipped tests, and the failed ones with
 their assertions. The last line is `N passed, N failed`. Logs are in build/test-logs/.
+
+At a commit without changes, --check-all continues where it stopped: build/passed/COMMIT has the
+stages and Python tests that have passed.
 """
 
 from __future__ import annotations
@@ -26,10 +29,11 @@ import time
 import xml.etree.ElementTree as ElementTree
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 import aarch64
+import passed_tests
 
 import setup
 
@@ -39,6 +43,7 @@ JOBS = str(max(2, os.cpu_count() or 2))
 # Tests often wait, so more of them run than there are cores. Each pytest worker holds torch.
 CTEST_JOBS = str(int(JOBS) * 3 // 2)
 PYTEST_WORKERS = "4"
+PYTEST_NO_TESTS = 5  # Its exit code.
 # The cloud lab runs alone, because its machines would leave other tests too little CPU time.
 LAB = "tests/cloud_lab"
 PROGRESS_SECONDS = 60
@@ -113,6 +118,7 @@ class Stage:
     count: Count = field(default_factory=Count)
     seconds: float = 0.0
     note: str = ""
+    record: Path | None = None  # It is written when the stage passes, which then is not run again.
 
     @property
     def good(self) -> bool:
@@ -221,7 +227,7 @@ def ctest(preset: str, labels: list[str], targets: list[str], *options: str) -> 
     return agree(count_ctest(report), code)
 
 
-def pytest(name: str, markers: str, *selection: str) -> Count:
+def pytest(name: str, markers: str, *selection: str, record: Path | None = None) -> Count:
     report = LOGS / f"{name}.xml"
     report.unlink(missing_ok=True)
     command = [str(setup.PYTHON), "-m", "pytest", "-q", "--durations=25", "-m", markers]
@@ -230,10 +236,14 @@ def pytest(name: str, markers: str, *selection: str) -> Count:
     command += ["--timeout", "3600" if markers == "slow" else "1800"]
     # A file stays with one worker, because its tests share servers and models.
     command += ["-n", PYTEST_WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"]
+    earlier = len(passed_tests.read(record / name)) if record else 0
+    command += ["-p", "scripts.passed_tests", f"--passed={record / name}"] if record else []
     code = logged(name, [*command, *selection, f"--junitxml={report}"], must=False)
     if not report.exists():
         raise StageError(f"pytest wrote no report (exit {code})")
-    return agree(count_pytest(report), code)
+    count = count_pytest(report)
+    count.passed += earlier
+    return agree(count, 0 if code == PYTEST_NO_TESTS else code)
 
 
 def agree(count: Count, code: int) -> Count:
@@ -363,7 +373,19 @@ def stage_fuzz(least: int = 1) -> Count:
     return fuzz_until(least, names, lambda name: run_fuzz(name, programs[name]))
 
 
+def record_folder() -> Path | None:
+    """For what has passed at this commit. None if the files differ from it."""
+    command = ["git", "status", "--porcelain=v2", "--branch"]
+    status = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
+    if not (clean := re.fullmatch(r"# branch.oid (\w+)\n(#.*\n)*", status)):
+        return None
+    folder = ROOT / "build" / "passed" / clean[1]
+    folder.mkdir(parents=True, exist_ok=True)
+    return folder
+
+
 def stages_of(arguments: argparse.Namespace) -> list[Stage]:
+    record = record_folder() if arguments.check_all else None
     wheel = Stage("wheel", stage_wheel)
     normal = [
         wheel,
@@ -377,9 +399,11 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
     deep = [
         wheel,
         Stage(
-            "python-slow", lambda: pytest("python-slow", "slow", f"--deselect={LAB}"), ("wheel",)
+            "python-slow",
+            lambda: pytest("python-slow", "slow", f"--deselect={LAB}", record=record),
+            ("wheel",),
         ),
-        Stage("cloud-lab", lambda: pytest("cloud-lab", "slow", LAB), ("wheel",)),
+        Stage("cloud-lab", lambda: pytest("cloud-lab", "slow", LAB, record=record), ("wheel",)),
         Stage("release-all", lambda: ctest("release", [], ["all"])),
         Stage("sim-asan", lambda: ctest("asan", SIMULATORS, targets_of(SIMULATORS))),
         Stage("tsan", lambda: ctest("tsan", TSAN_MODULES, targets_of(TSAN_MODULES))),
@@ -387,6 +411,8 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
         Stage("includes", lambda: build("separate", ["all"])),
         Stage("aarch64", stage_aarch64, ("wheel",)),
     ]
+    for stage in deep[1:]:  # The installed wheel may be another commit's by now.
+        stage.record = record / f"{stage.name}.json" if record else None
     if not arguments.stages:
         return deep if arguments.check_all else normal
     wanted = arguments.stages.split(",")
@@ -399,6 +425,11 @@ def stages_of(arguments: argparse.Namespace) -> list[Stage]:
 
 
 def run_stage(stage: Stage, unbuilt: set[str]) -> None:
+    if stage.record and stage.record.exists():
+        count, stage.seconds = json.loads(stage.record.read_text())
+        stage.count = Count(**count)
+        print(f"== {stage.name}: ok earlier; to repeat it, remove {stage.record.parent}")
+        return
     begin = time.monotonic()
     print(f"== {stage.name}", flush=True)
     blocked = [name for name in stage.needs if name in unbuilt]
@@ -413,6 +444,8 @@ def run_stage(stage: Stage, unbuilt: set[str]) -> None:
         stage.note = str(error)
         unbuilt.add(stage.name)
     stage.seconds = time.monotonic() - begin
+    if stage.record and stage.good:
+        stage.record.write_text(json.dumps([asdict(stage.count), stage.seconds]))
     verdict = "ok" if stage.good else "FAILED"
     note = f" ({stage.note})" if stage.note else ""
     print(f"== {stage.name}: {verdict}: {stage.count} in {stage.seconds:.0f} s{note}", flush=True)

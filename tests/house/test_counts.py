@@ -59,6 +59,35 @@ def test_the_assertion_of_a_failed_test_is_at_the_end_of_the_output(tmp_path, mo
     assert "assert 199 == 7" in "".join(capsys.readouterr().out.splitlines()[-5:])
 
 
+def test_check_all_repeats_only_what_has_not_passed(tmp_path, monkeypatch):
+    source = f"import pathlib, pytest\nLOG = pathlib.Path({str(tmp_path / 'ran')!r})\n"
+    source += "@pytest.mark.parametrize('name', 'ab')\ndef test_it(name):\n"
+    source += "    LOG.open('a').write(name)\n    assert LOG.read_text() != 'ab'\n"
+    (tmp_path / "test_a.py").write_text(source)
+    monkeypatch.setattr(stages, "LOGS", tmp_path)
+
+    def count(run=lambda: stages.pytest("slow", "", "-n1", str(tmp_path), record=tmp_path)):
+        stage = stages.Stage("slow", run, record=tmp_path / "slow.json")
+        stages.run_stage(stage, set())
+        return stage.count.passed, stage.count.failed
+
+    assert [count(), count(), count(run=None)] == [(1, 1), (2, 0), (2, 0)]
+    assert (tmp_path / "ran").read_text() == "abb"
+
+
+def test_what_has_passed_counts_only_for_the_same_files(tmp_path, monkeypatch):
+    def commit():
+        line = "git init && git add . && git -c user.name=t -c user.email=t commit -m t"
+        stages.subprocess.run(line, shell=True, cwd=tmp_path, check=True)
+        return stages.record_folder()
+
+    monkeypatch.setattr(stages, "ROOT", tmp_path)
+    (tmp_path / "a").touch()
+    assert (first := commit()) and stages.record_folder() == first
+    (tmp_path / "b").touch()
+    assert stages.record_folder() is None and commit() not in (first, None)
+
+
 def test_skipped_cpp_test_is_named_with_its_reason(tmp_path):
     output = "[ RUN      ] A.B\na.cc:3: Skipped\nneeds IPv6\n[  SKIPPED ] A.B (0 ms)\n"
     case = f'<testcase name="A.B" status="notrun"><system-out>{output}</system-out></testcase>'
