@@ -11,7 +11,9 @@ import signal
 import subprocess
 import sys
 import traceback
+from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import engine_envs
 import numpy as np
@@ -63,6 +65,9 @@ def test_a_run_outlasts_a_timeout_and_keeps_its_identity(job, capsys, monkeypatc
     run = yeto.launch(**job, epochs=100_000, notify="touch told", seq_len=128)
     assert error_of(run.wait, timeout=0).code == "E_TIMEOUT"
     assert "\ryeto: " in capsys.readouterr().err
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt, match="run continues"):
+        patch.setattr("yeto._api.run.ProgressLine.show", Mock(side_effect=KeyboardInterrupt))
+        run.wait()
     until(lambda: any("event" not in line for line in run.metrics()), "a step")
     assert (run.folder / "security/notify").read_text().strip() == "touch told"
     run.stop()
@@ -88,6 +93,7 @@ def test_keywords_mean_the_flags(job, islands):
         gpu=["local:1xcpu"] * 2, data=["a", Path("b")], tokens=1e9, learning_rate=np.float32(0.5),
         lora_targets=("q_proj", "v_proj"), rslora=True, dora=False, gradient_checkpointing=False,
         template_arg={"think": False, "tag": "-a b"}, warmup_ratio=0.1, val_data=None,
+        dry_run=False, wait=None,
     )  # fmt: skip
     line = "--gpu local:1xcpu,local:1xcpu --data a --data b --tokens 1B --lr 0.5 --rslora --no-dora"
     line += " --lora-targets q_proj,v_proj --gradient-checkpointing off --warmup-ratio 0.1"
@@ -114,6 +120,11 @@ def test_a_function_is_named_if_the_islands_can_import_it():
         (dict(output=True), "E_TYPE", ["output does not take"]),
         (dict(dry_run=True), "E_USAGE", ["yeto.shape()"]),
         (dict(reward_function=lambda sample: 1), "E_TYPE", ["<lambda>", "%%writefile"]),
+        (dict(reward_function=partial(max, 0)), "E_TYPE", ["instance of partial", "calls it"]),
+        (dict(model=Mock(["save_pretrained"])), "E_TYPE", ["not a loaded", "pass that folder"]),
+        (dict(template_arg={"a": [{1}]}), "E_TYPE", ["template_arg", "type set"]),
+        (dict(data=[{"text": "a"}, "b"]), "E_DATA", ["data[1]", "type str"]),
+        (dict(data=[[{"role": "user", "content": "a"}]]), "E_DATA", ['{"messages": ']),
         (dict(data=[]), "E_DATA", ["no rows"]),
         (dict(data={"train": [{"text": "a"}]}), "E_TYPE", ["one split"]),
         (dict(data=[{"text": "a"}, {"text": {1}}]), "E_DATA", ["data[1]", "type set"]),

@@ -29,6 +29,8 @@ def arguments(command: str, flags: Mapping[str, object]) -> Iterator[str]:
     for keyword, value in flags.items():
         name = keyword.replace("_", "-")
         flag = table.get(name)
+        if name in REFUSED and (value is None or value is False):
+            continue
         if name in REFUSED or len(name) == 1:
             what = f"{keyword} is not a keyword in Python"
             raise YetoError("E_USAGE", what, hint=REFUSED.get(name, "use the flag's full name"))
@@ -52,7 +54,10 @@ def arguments(command: str, flags: Mapping[str, object]) -> Iterator[str]:
 
 def _setting(keyword: str, value: object) -> str:
     is_json = value is None or isinstance(value, int | float | list | tuple | dict)
-    return json.dumps(value) if is_json else _text(keyword, value)
+    try:
+        return json.dumps(value) if is_json else _text(keyword, value)
+    except (TypeError, ValueError) as error:
+        raise YetoError("E_TYPE", str(error), keyword, "use values that JSON has") from None
 
 
 def _text(keyword: str, value: object) -> str:
@@ -60,6 +65,9 @@ def _text(keyword: str, value: object) -> str:
         return os.fsdecode(value)
     if isinstance(value, Real) and not isinstance(value, bool):
         return str(value).removesuffix(".0")  # For tokens=1e9.
+    if hasattr(value, "save_pretrained"):
+        what = f"{keyword} takes a folder or a Hub ID, not a loaded {type(value).__name__}"
+        raise YetoError("E_TYPE", what, hint="call its save_pretrained(), and pass that folder")
     if callable(value):
         return _import_name(keyword, value)
     what = f"{keyword} does not take a value of type {type(value).__name__}"
@@ -69,10 +77,13 @@ def _text(keyword: str, value: object) -> str:
 def _import_name(keyword: str, code: Any) -> str:
     module: Any = sys.modules.get(getattr(code, "__module__", ""))
     name, file = getattr(code, "__name__", ""), getattr(module, "__file__", None)
+    if not name:
+        what = f"the islands cannot import an instance of {type(code).__name__}"
+        raise YetoError("E_TYPE", what, keyword, "pass a function of a module that calls it")
     if not file or module.__name__ == "__main__" or getattr(module, name, None) is not code:
         raise YetoError(
             "E_TYPE",
-            f"the islands cannot import {name or type(code).__name__}",
+            f"the islands cannot import {name}",
             keyword,
             "define it at the top level of a module of its own, and import it from there; "
             "in a notebook, %%writefile rewards.py makes one",

@@ -150,7 +150,7 @@ class LaunchFlags(TypedDict, total=False):
         | Sequence[Literal["sigmoid", "sigmoid_norm", "ipo", "sft"]]
         | None
     )
-    loss_weights: Text | None
+    loss_weights: Text | Sequence[Text] | None
     desirable_weight: float | None
     undesirable_weight: float | None
     rl_backend: Literal["auto", "miles", "verl", "native"] | None
@@ -179,7 +179,7 @@ class LaunchFlags(TypedDict, total=False):
     rl_eval_top_p: float | None
     rl_eval_top_k: int | None
     reward_function: Text | Callable[..., Any] | Sequence[Text | Callable[..., Any]] | None
-    reward_weights: Text | None
+    reward_weights: Text | Sequence[Text] | None
     rl_limit_reward: float | None
     reward_workers: int | Literal["auto"] | None
     reward_timeout: float | str | None
@@ -228,7 +228,7 @@ class LaunchFlags(TypedDict, total=False):
     model_kind: Literal["causal-lm", "diffusion"] | None
     diffusion_adapter: Text | None
     model_file: Text | Sequence[Text] | None
-    resolution: Text | None
+    resolution: Text | Sequence[Text] | None
     height: int | None
     width: int | None
     bucket_by_shape: bool | None

@@ -34,6 +34,9 @@ def as_sources(keyword: str, value: Any) -> list[object]:
         raise YetoError("E_DATA", f"{keyword} has no rows", hint="check how it was filtered")
     if is_dataset and value.format["type"] != "custom":  # Only iterating applies a transform.
         return [_save(f"{keyword}.parquet", _write_parquet, value)]
+    if not is_dataset and isinstance(value[0], Mapping) and set(value[0]) == {"role", "content"}:
+        what = f"{keyword} has messages in place of rows"
+        raise YetoError("E_DATA", what, hint='write each conversation as {"messages": [...]}')
     if is_dataset or isinstance(value[0], Mapping):
         return [_save(f"{keyword}.jsonl", _write_json_lines, value)]
     return [source for one in value for source in as_sources(keyword, one)]
@@ -61,8 +64,11 @@ def _save(name: str, write: Callable[[Any, Path], None], rows: object) -> Path:
 def _write_json_lines(rows: Iterable[object], path: Path) -> None:
     with open(path, "w", encoding="utf-8") as file:
         for number, row in enumerate(rows):
+            if not isinstance(row, Mapping):
+                what, hint = f"the row has the type {type(row).__name__}", "make each row a dict"
+                raise YetoError("E_DATA", what, f"{path.stem}[{number}]", hint)
             try:
-                text = json.dumps(row, ensure_ascii=False, allow_nan=False, default=_plain)
+                text = json.dumps(dict(row), ensure_ascii=False, allow_nan=False, default=_plain)
                 file.write(text + "\n")
             except (TypeError, ValueError) as error:
                 what, hint = f"the row cannot be saved: {error}", "convert or remove that value"

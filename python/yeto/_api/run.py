@@ -47,7 +47,11 @@ class Run:
         Any other end raises E_RUN_FAILED. After `timeout` seconds it raises E_TIMEOUT; neither that
         nor an interrupt stops the run."""
         with explained():
-            return self._delivered(self._follow(timeout, progress))
+            try:
+                return self._delivered(self._follow(timeout, progress))
+            except KeyboardInterrupt as interrupt:
+                interrupt.add_note(f"The run continues. To end it: {self!r}.stop()")
+                raise
 
     def logs(self, **flags: Unpack[LogsFlags]) -> str:
         """The lines so far, each after the name of the process that wrote it."""
