@@ -93,6 +93,8 @@ def run_process(
         if options.syncer is not None and not follows():  # Before Ray copies the environment.
             watcher.enter_context(watch_progress(Path(options.out_dir), metrics.report_progress))
         ranks = start_ranks()
+        if not follows():
+            watcher.enter_context(metrics.gpus.sampling(options))
         options = replace(options, ranks=ranks.size)  # torchrun may have said so
         if rate := ranks.bandwidth(options.device):  # early: GPUs that cannot communicate fail here
             log.info(f"all-reduce bandwidth of {ranks.size} ranks: {rate / 1e6:,.0f} MB/s")

@@ -12,6 +12,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Protocol, TextIO
 
+from yeto.learner._gpu_usage import GpuUsage
 from yeto.learner.exchange import METRIC_BYTES_MAX, Boundary
 from yeto.learner.log import log
 from yeto.learner.options import Options
@@ -91,6 +92,7 @@ class Metrics:
     def __init__(self, folder: Path | None) -> None:
         """`folder` None: no file is written, as on all ranks but the first."""
         self._tape = TapeSink()
+        self.gpus = GpuUsage()
         self._lock = threading.RLock()  # Releases are reported by their own thread.
         self.sinks: list[MetricSink] = [FileSink(folder), self._tape] if folder else [self._tape]
 
@@ -103,6 +105,8 @@ class Metrics:
 
     def emit(self, values: dict[str, Any]) -> None:
         """Writes one object; None and non-finite numbers are left out, as absent values are."""
+        if "event" not in values:
+            values = values | self.gpus.take()
         clean = {
             key: value
             for key, value in {"ts": round(time.time(), 3), **values}.items()
