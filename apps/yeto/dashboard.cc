@@ -39,10 +39,8 @@ ops::Outcome<int> serve_dashboard(const VerbLine& line) {
 
 ops::Outcome<int> export_dashboard(const VerbLine& line) {
   std::vector<std::string> arguments = {"--out=" + line.values.text("out")};
-  std::vector<std::string> names = {line.name};
-  if (line.values.has("compare")) {
-    names.push_back(line.values.text("compare"));
-  }
+  std::vector<std::string> names = line.values.list("compare");
+  names.insert(names.begin(), line.name);
   for (const std::string& name : names) {
     YETO_ASSIGN(const fleet::RunPaths paths, ops::find_run(name, line.values, open_registry()));
     ops::refresh_run(paths, terminal(), true);

@@ -95,6 +95,24 @@ def test_a_mismatch_that_is_not_finite_is_an_alert(tmp_path):
     assert [alert["code"] for alert in shown(read(run.folder))["alerts"]] == ["logprob_mismatch"]
 
 
+def test_a_colocated_island_waits_only_while_it_does_not_generate(tmp_path):
+    def state(ts, cause):
+        return dict(ts=ts, event="rl_state", waiting_for=cause, generating=cause == "samples")
+
+    run = GeneratedRun(tmp_path, "run", 1)
+    run.metrics(0, state(1, "the store: 403"), state(4, "samples"), state(11, None))
+    run.metrics(
+        0, run.step(1, ts=12, rl={"wait_s": 10}), state(13, "samples"), state(15, "samples")
+    )
+    history = read(run.folder)
+    values = shown(history)["islands"][0]["series"]["values"]
+    assert (values["waited_s"], values["generated_s"]) == ([3], [7])
+    assert history.islands[0].generating_since == 13
+    for second, last in (("metric", "generating"), ("silent", "silent")):
+        changes = [Change(0, "join"), Change(12, second), Change(13, "generates")]
+        assert lane(changes, 20)[-1].state == last
+
+
 def test_steps_repeat_after_a_snapshot_and_continue_without_one(tmp_path):
     run = GeneratedRun(tmp_path, "run", 1)
     lines = [run.step(turn, ts=ts) for ts, turn in enumerate((1, 2, 1, 2, 2), 1)]

@@ -37,7 +37,9 @@ def expect_rl_dashboard(run):
 
 
 def _expect_curves(page, run, status):
-    assert page.locator("svg.lane:has(rect.training)").count() == len(status["islands"])
+    assert page.locator("svg.lane:has(rect.training, rect.generating)").count() == len(
+        status["islands"]
+    )
     open_tab(page, "RL")
     assert rl_figures(status).items() <= figures(page).items()
     for title, label, key in (

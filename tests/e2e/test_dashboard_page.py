@@ -73,14 +73,14 @@ def test_faults_are_explained_and_text_stays_text(tmp_path, browser):
     sample = {"ts": run.time_of(32), "event": "sample", "when": "after"}
     run.metrics(0, sample | {"prompt": MARKUP, "text": MARKUP})
     run.append("islands/1/metrics.jsonl", '{"ts": 17', "[]")
-    run.metrics(1, run.step(33))
+    run.metrics(1, run.step(33, gpu_util=0.9, gpu_mem_bytes=7e10))
     run.tape({"ts": run.time_of(32), "event": "checkpoint", "ok": False, "error": MARKUP})
     run.tape({"ts": run.time_of(31), "event": "leave", "seat": 1, "reason": "preempted"})
     late = {"event": "late", "seat": 2, "round": 28, "carried": False, "reason": MARKUP}
     run.tape({"ts": run.time_of(29), **late})
     run.append("logs/controller.log", MARKUP)
     waiting = {"round": 31, "age_s": 4, "accepted": 2, "needed": 3, "awaited": [2]}
-    run.report({2: "SUSPECT"}, open_round=waiting)
+    run.report({2: "SUSPECT"}, restarts=5, open_round=waiting)
     with new_page(browser) as page:
         page.goto(f"{export(run).as_uri()}#alerts=all")
         nodes = page.locator("[data-alert]").all()
@@ -90,6 +90,7 @@ def test_faults_are_explained_and_text_stays_text(tmp_path, browser):
             ("non_finite", "2 steps skipped", "lower --inner-lr"),
             ("gradient_spike", "island 0 at step 310: norm 90", "lower --inner-lr"),
             ("checkpoint_failed", MARKUP, "--stream syncer"),
+            ("syncer_restarts", "restarted 5 times", "yeto logs sick"),
             ("budget", "nearly used", "--resume-run sick"),
             ("damaged_lines", "2 damaged event lines", "not affected"),
         ):
@@ -101,6 +102,9 @@ def test_faults_are_explained_and_text_stays_text(tmp_path, browser):
         assert page.locator('svg[data-island="1"] rect.preempted').count() == 1
         assert page.locator('svg[data-island="2"] rect.silent').count() == 1
         assert [y is None for _, y in curves(page, "Loss")["Island 1"][-3:]] == [False, True, False]
+        for title, value in (("GPU utilization", 0.9), ("GPU memory (fullest GPU)", 7e10)):
+            ((label, points),) = curves(page, title).items()
+            assert label == "Island 1" and [y for _, y in points if y is not None] == [value]
         assert "Snapshot · last event" in page.inner_text("#age")
         for tab in ("Rounds", "Samples", "Logs"):
             open_tab(page, tab)
@@ -108,11 +112,12 @@ def test_faults_are_explained_and_text_stays_text(tmp_path, browser):
         expect_every_tab_fits_a_phone(page)
 
 
-def test_two_runs_are_compared_over_every_axis(tmp_path, browser):
+def test_runs_are_compared_and_zoomed_over_every_axis(tmp_path, browser):
     large, small = GeneratedRun(tmp_path, "large", 10, 20), GeneratedRun(tmp_path, "small", 1, 10)
     large.train(20)
     small.train(10)
-    path = export(large, "--compare", "small")
+    GeneratedRun(tmp_path, "third", 1, 5).train(5)
+    path = export(large, "--compare", "small", "--compare", "third")
     hours = [(60 + 20 * turns) / 3600 for turns in (20, 10)]
     ends = {
         "steps": (200, 100),
@@ -130,11 +135,41 @@ def test_two_runs_are_compared_over_every_axis(tmp_path, browser):
         last = [(large.folder / f"islands/{seat}/metrics.jsonl").read_text() for seat in range(10)]
         mean = sum(json.loads(text.splitlines()[-1])["loss"] for text in last) / 10
         assert shown["large"][-1][1] == pytest.approx(mean, rel=1e-4)
+        assert list(shown) == ["large", "small", "third"]
+        assert not page.get_by_text("GPU utilization").count(), "no island has measured it"
+        expect_zoom_and_log_scale(page)
+
+
+def expect_zoom_and_log_scale(page):
+    def scale(title, name):
+        script = """(canvas, name) => {
+          const {min, max, type, left, width, ticks} = Chart.getChart(canvas).scales[name];
+          return {min, max, type, left, width, ticks: ticks.length} }"""
+        return page.locator(f'canvas[aria-label="{title}"]').evaluate(script, name)
+
+    card, whole, rates = page.locator("[data-key=Loss]"), scale("Loss", "x"), "Learning rate"
+    canvas = card.locator("canvas")
+    begin, end = ({"x": whole["left"] + share * whole["width"], "y": 50} for share in (0.75, 0.5))
+    canvas.drag_to(canvas, source_position=begin, target_position=end)
+    card.get_by_text("Reset zoom").wait_for()
+    card.get_by_text("Log scale").click()
+    card.get_by_text("Linear scale").wait_for()
+    for x in (scale("Loss", "x"), scale(rates, "x")):
+        assert [x[key] / whole["max"] for key in ("min", "max")] == pytest.approx([0.5, 0.75], 0.01)
+    y = scale("Loss", "y")
+    assert (y["type"], scale(rates, "y")["type"]) == ("logarithmic", "linear")
+    assert y["ticks"] >= 3 and 2.9 < y["min"] < y["max"] < 3.2
+    canvas.dblclick()
+    card.get_by_text("Drag to zoom").wait_for()
+    assert scale("Loss", "x")["max"] == whole["max"]
+    page.goto(f"{page.url}&x=steps&zoom:step of the island=21_22")  # Between two points.
+    card.get_by_text("Reset zoom").wait_for()
+    assert 2e-4 < scale(rates, "y")["max"] < 4e-4
 
 
 def test_sample_grids_may_be_missing_or_late_and_are_only_read_from_their_folder(tmp_path, browser):
     run = GeneratedRun(tmp_path, "paint", 1, 3, model_kind="diffusion")
-    run.train(3)
+    run.metrics(0, run.step(3, images_s=2.5))
     names = [f"samples/step-{step:06}.jpg" for step in (0, 10, 20)]
     event = {"ts": run.time_of(3), "event": "sample", "when": "during", "prompt": "a cat"}
     run.metrics(0, *(event | {"step": 10 * i, "image": name} for i, name in enumerate(names)))
@@ -146,6 +181,8 @@ def test_sample_grids_may_be_missing_or_late_and_are_only_read_from_their_folder
         page.goto(f"{export(run).as_uri()}#tab=samples")
         assert page.locator("figure img").evaluate("(one) => one.decode().then(() => one.width)")
         assert page.get_by_text("The image has not arrived").count() == 2
+        open_tab(page, "Overview")
+        assert [y for _, y in curves(page, "Images per second")["Sum of 1 island"]] == [2.5]
     with dashboard_server(YETO, None) as server:
         route = f"/api/image?run={run.folder.name}&island=0&name="
         assert get(server, route + names[0]).body == content
@@ -215,6 +252,7 @@ def test_mistakes_say_what_to_do(tmp_path):
         (("export", "own"), 64, "--out"),
         (("export", "own", "--out", tmp_path / "page.png"), 64, "must end in .html"),
         (("export", "own", *out, "--compare", "nobody"), 66, "nobody"),
+        (("export", "own", *out, *["--compare=own"] * 8), 64, "at most 8 runs"),
         (("mirror", "own"), 64, "HOST:RUN --out DIR"),
         (("mirror", "box:own"), 64, "--out"),
     ):
@@ -242,6 +280,7 @@ def test_named_metrics_reach_the_status_and_the_page_with_their_headline(tmp_pat
     assert "training accuracy 0.5000, my_own -2.0000\n" in text
     with new_page(browser) as page:
         page.goto(export(run).as_uri())
+        assert "DPO" in page.inner_text(".title")
         assert figures(page)["headline.accuracy"] == "0.750"
         assert [y for _, y in curves(page, "Accuracy")["Held-out"]] == [0, 0.75]
         assert [y for _, y in curves(page, "My own")["Island 0"]] == [-1, -2]

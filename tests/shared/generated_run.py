@@ -117,15 +117,15 @@ class GeneratedRun:
             self.tape(self.round(turn), saved)
         self.report()
 
-    def report(self, island_states=(), **syncer):
+    def report(self, island_states=(), restarts=0, **syncer):
         """Writes the state and the syncer's status. They count as current for a minute."""
         now, price = time.time(), self.usd_per_h * len(self.seats)
         states = dict(island_states)
         state = {
             "schema": "yeto.state/1", "state": "RUNNING", "phase": "TRAINING", **self.names,
             "islands": [{"id": seat, "state": states.get(seat, "RUNNING")} for seat in self.seats],
-            "syncer": {}, "usd_per_h": price, "spent_usd": price * (now - self.start) / 3600,
-            "updated_at": now,
+            "syncer": {"restarts": restarts}, "usd_per_h": price,
+            "spent_usd": price * (now - self.start) / 3600, "updated_at": now,
         }  # fmt: skip
         seat = {"state": "live", "tokens": 81920 * self.turn, "version_lag": 0}
         status = {

@@ -22,6 +22,7 @@ from yeto.rl.releases.handover import Handover
 from yeto.rl.teacher import TEACHER_KL
 from yeto.rl.worker import DAMAGED_RELEASE
 
+_SAMPLES, _EVALUATION = "samples", "the held-out evaluation"
 _STATE_SECONDS = 2.0  # The shortest time between two rl_state events of one round.
 _REPUBLISH_SECONDS = 10.0
 _PREFETCH_SECONDS = 0.5
@@ -213,7 +214,7 @@ class Supply:
             return "a rollout worker"
         if all(one.note for one in alive):
             return f"{alive[0].name}: {alive[0].note}"
-        return "the held-out evaluation" if self.evaluating in ("before", "after") else "samples"
+        return _EVALUATION if self.evaluating in ("before", "after") else _SAMPLES
 
     def report(self, done: int, rounds: int, waiting_for: str | None) -> None:
         """Emits the state for `yeto status`, if it has changed."""
@@ -224,6 +225,7 @@ class Supply:
             "rounds": rounds,
             "repeated_rounds": self.repeated_rounds,
             "waiting_for": waiting_for,
+            "generating": waiting_for in (_SAMPLES, _EVALUATION) if self._handover else None,
             "buffer_groups": status.ready_groups,
             "ledger": dict(status.ledger),
             "workers": [asdict(worker) for worker in status.workers],

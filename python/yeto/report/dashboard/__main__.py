@@ -13,12 +13,15 @@ from pathlib import Path
 from yeto.errors import YetoError, install_hint
 from yeto.report.dashboard.export import export_page
 from yeto.report.dashboard.native import Native
+from yeto.report.dashboard.page import RUNS_MAX
 from yeto.terminal import show_controls
 
 
 def _export(native: Native, folders: Sequence[Path], out: Path) -> None:
     if out.suffix not in (".html", ".htm"):
         raise YetoError("E_USAGE", "--out must end in .html", str(out), "--out run.html")
+    if len(folders) > RUNS_MAX:
+        raise YetoError("E_USAGE", f"a page shows at most {RUNS_MAX} runs", "--compare")
     partial = out.with_name(f".{out.name}.{os.getpid()}")
     try:
         out.parent.mkdir(parents=True, exist_ok=True)

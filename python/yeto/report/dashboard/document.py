@@ -92,7 +92,8 @@ def _islands(overview: Json, history: History, end: float) -> list[Json]:
         if own and own.finished_at:
             changes.append(Change(own.finished_at, "waits"))
         elif own and seat < len(trainers) and trainers[seat].get("waiting_for"):
-            changes.append(Change(own.ts, "waits"))
+            since = own.generating_since
+            changes.append(Change(since, "generates") if since else Change(own.ts, "waits"))
         if series.points and status.get("state") in _SILENT_STATES:
             changes.append(Change(series.points[-1].ts, "silent"))
         out.append(

@@ -18,7 +18,7 @@ _LOG_LINES_OF_RUN, _LOG_LINES_MAX = 4000, 300
 
 
 def export_page(native: Native, folders: Sequence[Path]) -> str:
-    """Of the first run, with its logs, rollouts and images. A second run is compared with it."""
+    """Of the first run, with its logs, rollouts and images. The others are compared with it."""
     chart_library()  # Fails before a long read.
     documents = []
     for folder in folders:

@@ -13,7 +13,16 @@ from yeto.report.dashboard.series import Point, Series
 SPIKE_FACTOR = 10
 _SPIKE_MIN_LINES = 10
 _GAP_FACTOR, _GAP_MIN_S = 5, 3
-_STEP_VALUES = ("loss", "grad_norm", "lr", "tok_s", "staleness_max")
+_STEP_VALUES = (
+    "loss",
+    "grad_norm",
+    "lr",
+    "tok_s",
+    "images_s",
+    "staleness_max",
+    "gpu_util",
+    "gpu_mem_bytes",
+)
 _RL_VALUES = (
     "reward", "response_len", "response_len_max", "kl", "entropy", "buffer_groups", "policy_lag",
     "policy_lag_max", "mismatch", "clip_fraction", "truncated", "dropped", "forked",
@@ -81,6 +90,7 @@ class IslandHistory:
         self.is_rl = False
         self.tokens_per_s: float | None = None
         self.finished_at: float | None = None  # Since then it only waits for the run to end.
+        self.generating_since: float | None = None  # Only while a colocated engine has its turn.
         self.ts = 0.0  # Of the newest line.
         self._points_max, self._sampled = points_max, sampled
         self._step = self._tokens = self._work = self._nan_steps = 0.0
@@ -88,7 +98,9 @@ class IslandHistory:
         self._step_ts: float | None = None
         self._usual_s = self._usual_steps = 0.0
         self._log_norm, self._norms = 0.0, 0
-        self._resumed = False
+        self._resumed = self._colocated = False
+        self._idle_since: float | None = None
+        self._idle_s = 0.0  # In this round, the island has neither trained nor generated so long.
         self._components: set[str] = set()
         self._waiting_workers: dict[str, tuple[float, bool]] = {}
 
@@ -108,6 +120,7 @@ class IslandHistory:
             weights, size = text(line.get("weights")), number(line.get("bytes"))
             self.releases.append(Release(ts, required(line["version"]), weights, size))
         elif event == "rl_state":
+            self._take_activity(line, ts)
             self._take_workers(line, ts)
         self.ts = ts
 
@@ -164,7 +177,11 @@ class IslandHistory:
     def _take_round(self, rl: Line, ts: float, step: float, values: dict[str, float]) -> None:
         values |= {key: v for key in _RL_VALUES if (v := number(rl.get(key))) is not None}
         values |= self._named("component:", rl.get("components"))
-        values["waited_s"] = number(rl.get("wait_s")) or 0
+        values["waited_s"] = wait_s = number(rl.get("wait_s")) or 0
+        if self._colocated:
+            values["waited_s"] = min(wait_s, self._idle_s)
+            values["generated_s"] = wait_s - values["waited_s"]
+        self._idle_s = 0.0
         self.is_rl = True
         if step <= self._step:  # The rounds after the snapshot are no longer part of the policy.
             self.series.points = [point for point in self.series.points if point.step < step]
@@ -216,6 +233,14 @@ class IslandHistory:
         if image:  # A restarted island makes the grid of a step again.
             self.samples = [s for s in self.samples if (s.step, s.when) != (sample.step, when)]
         _append_thinning(self.samples, sample, _SAMPLES_MAX)
+
+    def _take_activity(self, line: Line, ts: float) -> None:
+        """Only a colocated island says whether it is generating."""
+        generating = line.get("generating")
+        self._colocated = generating is not None
+        self.generating_since = (self.generating_since or ts) if generating else None
+        self._idle_s += ts - (self._idle_since or ts)
+        self._idle_since = ts if line.get("waiting_for") and not generating else None
 
     def _take_workers(self, line: Line, ts: float) -> None:
         """A worker's state holds until the next line."""

@@ -12,13 +12,14 @@ _SPANS_MAX = 200
 class Span(NamedTuple):
     begin: float
     end: float
-    state: str  # booting, training, waiting, preempted, down or silent
+    state: str  # booting, training, generating, waiting, preempted, down or silent
     reason: str
 
 
 def lane(changes: Iterable[Change], end: float) -> list[Span]:
     """Beside the tape's and the journal's events, `changes` has "metric" where the island has
-    reported, "waits" where it has nothing to train, and "silent" where its news end."""
+    reported, "generates" where its engine has the devices, "waits" where it has nothing to train,
+    and "silent" where its news end."""
     spans, state, begin, reason = [], "new", 0.0, ""
     for change in (*sorted(changes, key=lambda one: one.ts), Change(end, "gone")):
         following = _following(state, change)
@@ -34,7 +35,7 @@ def lane(changes: Iterable[Change], end: float) -> list[Span]:
 
 
 def _following(state: str, change: Change) -> str:
-    what, works = change.what, state in ("training", "waiting", "silent")
+    what, works = change.what, state in ("training", "generating", "waiting", "silent")
     if what in ("rent", "intent"):
         return "booting"
     if what == "join" or (what == "metric" and state in ("new", "booting")):
@@ -48,6 +49,6 @@ def _following(state: str, change: Change) -> str:
     # The syncer may notice the loss of a process only while its successor boots.
     if what in ("exited", "refused") or (works and what in ("lost", "leave")):
         return "down"
-    if works and what in ("waits", "silent"):
-        return "waiting" if what == "waits" else "silent"
+    if works and state != "silent":
+        return {"generates": "generating", "waits": "waiting", "silent": "silent"}.get(what, state)
     return state

@@ -15,6 +15,7 @@ import yeto
 from yeto.errors import YetoError
 
 SCHEMA = "yeto.dashboard/1"
+RUNS_MAX = 8  # Each of the compared runs has one of the COLORS of charts.js.
 _STATIC = Path(__file__).with_name("static")
 _SCRIPTS = ("dom.js", "charts.js", "lanes.js", "views.js", "app.js")
 _SYSTEM_LIBRARY = Path("/usr/share/javascript/chart.js/chart.min.js")

@@ -5,8 +5,10 @@ from dataclasses import dataclass
 from typing import Any
 
 # A point keeps the mean of its lines, except for these.
-_HIGHEST = frozenset({"grad_norm", "staleness_max", "policy_lag_max", "response_len_max"})
-_SUMMED = "waited_s"
+_HIGHEST = frozenset(
+    {"grad_norm", "staleness_max", "policy_lag_max", "response_len_max", "gpu_mem_bytes"}
+)
+_SUMMED = frozenset({"waited_s", "generated_s"})
 
 
 @dataclass(slots=True)
@@ -30,7 +32,7 @@ class Point:
             elif name in _HIGHEST:
                 values[name] = max(old, value)
             else:
-                values[name] = old + (value if name == _SUMMED else (value - old) * share)
+                values[name] = old + (value if name in _SUMMED else (value - old) * share)
 
 
 class Series:

@@ -19,9 +19,8 @@ from yeto.report.dashboard.document import run_document
 from yeto.report.dashboard.history import History, metrics_files
 from yeto.report.dashboard.images import find_image, mark_images
 from yeto.report.dashboard.native import Json, Native, recent_rollouts
-from yeto.report.dashboard.page import render, to_json
+from yeto.report.dashboard.page import RUNS_MAX, render, to_json
 
-_OPEN_RUNS_MAX = 3  # The history of the run that was asked for least recently is forgotten.
 _PREVIEW_BYTES = 16 << 20  # While more than this is unread, the page gets a preview.
 _PAINT_S = 1  # A long read waits so long, which leaves the CPU to the browser's first paint.
 _REFRESH_S = 10
@@ -164,7 +163,7 @@ class Dashboard:
         folder = await self._folder(request)
         run = self._open.pop(folder.name, None) or _OpenRun(self._native, folder)
         self._open[folder.name] = run
-        if len(self._open) > _OPEN_RUNS_MAX:
+        if len(self._open) > RUNS_MAX:  # Forgets the run that was asked for least recently.
             self._open.pop(next(iter(self._open))).close()
         return _json(await run.document())
 

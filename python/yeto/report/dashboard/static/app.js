@@ -66,7 +66,18 @@ function ageLabel(run, answer) {
 
 let currentAge = null;
 
-function runPage(view, answer, others) {
+// The address joins the compared runs with "/", which no folder's name has.
+function comparisonControls(compared, candidates) {
+  const without = (id) => link({ compare: compared.filter((one) => one !== id).join("/") || null });
+  const options = candidates.filter((id) => !compared.includes(id)).map((id) => [[...compared, id].join("/"), id]);
+  return [
+    compared.map((id) => h("a.pill", { href: without(id), "aria-label": `Remove ${id}` }, `${id} ×`)),
+    options.length > 0 && compared.length < COLORS - 1 &&
+      select("Compare with", "compare", [[compared.join("/"), "Compare with…"], ...options], compared.join("/")),
+  ];
+}
+
+function runPage(view, answer, comparison) {
   const { run, chosen } = view;
   const tabs = [
     ["overview", "Overview", overviewTab],
@@ -78,7 +89,7 @@ function runPage(view, answer, others) {
     view.logs && ["logs", "Logs", logsTab],
   ].filter(Boolean);
   const [tab, , content] = tabs.find(([name]) => name === chosen.tab) ?? tabs[0];
-  const has = (name) => run.axes[name] === true && (view.other?.axes[name] ?? true);
+  const has = (name) => run.axes[name] === true && view.others.every((other) => other.axes[name]);
   view.axis = axisOf([chosen.x, run.kind !== "rl" && "tokens", "steps"].find(has), run);
   const axes = Object.keys(run.axes).map((name) =>
     has(name)
@@ -86,7 +97,7 @@ function runPage(view, answer, others) {
       : h("span", { title: `There is no data on ${name}` }, words(name)));
   const { status } = run;
   const state = status && (status.phase === "DELIVERING" && !run.active ? "TRAINING_ENDED" : status.phase ?? status.state);
-  const kind = { sft: "Fine-tuning", rl: "Reinforcement learning", diffusion: "Diffusion" }[run.kind];
+  const kind = { sft: "Fine-tuning", rl: "Reinforcement learning", diffusion: "Diffusion" }[run.kind] ?? run.kind.toUpperCase();
   const notice = (level, message, next = []) => alertBox({ code: "connection", level, message, next });
   currentAge = () => ageLabel(run, answer);
   document.title = `${status?.name ?? "Run"} · Yeto`;
@@ -102,7 +113,7 @@ function runPage(view, answer, others) {
             name === "overview" && run.alerts.length > 0 && h("span.count", run.alerts.length)))),
         ["overview", "islands", "rl"].includes(tab) && h("div.controls",
           h("div.segments", { role: "group", "aria-label": "Horizontal axis" }, axes),
-          others.length > 0 && select("Compare with", "compare", [["", "Compare with…"], ...others], chosen.compare ?? "")))),
+          comparison))),
     h("main", { "data-key": tab },
       h("div.alerts",
         answer?.error && notice("error", answer.error, ["What you see is the last known state"]),
@@ -117,9 +128,9 @@ const plainPage = (title, content) => [h("header.bar", topBar(h("div.title", h("
 
 function exportedPage(chosen) {
   if (embedded.simulation) return plainPage("Simulation", simulationView(embedded));
-  const [run, other] = embedded.runs;
+  const [run, ...others] = embedded.runs;
   const logs = run.logs && ((source) => run.logs[source] ?? []);
-  return runPage({ run, other, chosen, logs, rollouts: run.rollouts && (() => run.rollouts) }, null, []);
+  return runPage({ run, others, chosen, logs, rollouts: run.rollouts && (() => run.rollouts) }, null, null);
 }
 
 function livePage(chosen) {
@@ -140,17 +151,18 @@ function livePage(chosen) {
     const found = ask("rollouts", id, { polled: false });
     return found?.value ?? found;
   };
+  const compared = chosen.compare ? chosen.compare.split("/").slice(0, COLORS - 1) : [];
   const view = {
     run: answer.value,
-    other: chosen.compare ? ask("run", { run: chosen.compare }, { convert: prepare })?.value : null,
+    others: compared.flatMap((run) => ask("run", { run }, { convert: prepare })?.value ?? []),
     chosen,
     logs,
     rollouts,
     reloadRollouts: () => answers.delete(apiUrl("rollouts", id)) && render(),
     imageUrl: (sample) => apiUrl("image", { ...id, island: sample.island, name: sample.image, bytes: sample.bytes }),
   };
-  const others = (ask("runs", {}, { polled: false })?.value ?? []).filter((run) => run.id !== chosen.run).map((run) => [run.id, run.id]);
-  return runPage(view, answer, others);
+  const candidates = (ask("runs", {}, { polled: false })?.value ?? []).filter((run) => run.id !== chosen.run).map((run) => run.id);
+  return runPage(view, answer, comparisonControls(compared, candidates));
 }
 
 const darkScheme = matchMedia("(prefers-color-scheme: dark)");

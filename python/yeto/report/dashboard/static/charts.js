@@ -4,6 +4,7 @@
 
 const COLORS = 8; // Larger fleets are drawn as their mean and range.
 const GRID_POINTS = 240;
+const DRAG_MIN_PX = 8;
 
 const color = (index) => `--series-${index % COLORS}`;
 const cssColor = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
@@ -137,10 +138,10 @@ function combine(curves) {
   });
 }
 
-// The lines of one quantity: one for each island, or for each run if two are compared.
+// The lines of one quantity: one for each island, or for each run if several are compared.
 // Options: `sum` adds the islands up; `smoothed`; `sparse`; `island` shows only that one.
 function linesOf(view, key, options = {}) {
-  const runs = [view.run, view.other].filter(Boolean);
+  const runs = [view.run, ...view.others];
   return runs.flatMap((run, index) => {
     const islands = run.islands.filter(
       (island) => island.series.values[key] && (options.island ?? island.id) === island.id,
@@ -148,16 +149,17 @@ function linesOf(view, key, options = {}) {
     const curves = islands.map((island) => curve(run, island.series, key, view.axis, options.sparse));
     const { smoothed } = options;
     if (!curves.length) return [];
-    if (!view.other && !options.sum && curves.length <= COLORS) {
+    if (!view.others.length && !options.sum && curves.length <= COLORS) {
       return islands.map(({ id }, i) => ({ label: `Island ${id}`, color: color(id), points: curves[i], smoothed }));
     }
     const all = combine(curves);
     const part = (name) => all.map((one) => ({ x: one.x, y: one[name] ?? null }));
     return {
-      label: view.other ? runLabel(view, run) : `${options.sum ? "Sum" : "Mean"} of ${plural(curves.length, "island")}`,
+      label: view.others.length ? runLabel(view, run) : `${options.sum ? "Sum" : "Mean"} of ${plural(curves.length, "island")}`,
       color: color(index),
+      isRun: view.others.length > 0,
       points: curves.length > 1 ? part(options.sum ? "sum" : "mean") : curves[0],
-      band: curves.length > 1 && !options.sum && !view.other && [part("low"), part("high")],
+      band: curves.length > 1 && !options.sum && !view.others.length && [part("low"), part("high")],
       smoothed,
     };
   });
@@ -165,18 +167,18 @@ function linesOf(view, key, options = {}) {
 
 function runLabel(view, run) {
   const { name, run_id: id } = run.status;
-  return view.run.status.name === view.other.status.name ? `${name}.${id?.slice(-6).toLowerCase()}` : name;
+  return [view.run, ...view.others].some((one) => one !== run && one.status.name === name) ? `${name}.${id?.slice(-6).toLowerCase()}` : name;
 }
 
 function heldOutLines(view, key = "value") {
-  return [view.run, view.other].filter(Boolean).flatMap((run, index) => {
+  return [view.run, ...view.others].flatMap((run, index) => {
     const place = (one) =>
       one.when === "before" && view.axis.name === "tokens" ? 0 : view.axis.at(run, one.ts, one.step);
     const value = (one) => (key.startsWith("metric:") ? one.metrics[key.slice(7)] : one[key]);
     const points = run.evaluations.map((one) => ({ x: place(one), y: value(one) })).filter(({ y }) => y != null);
     return !points.length || run.kind !== view.run.kind ? [] : {
-      label: view.other ? `${runLabel(view, run)}, held-out` : "Held-out",
-      color: view.other ? color(index) : "--ink",
+      label: view.others.length ? `${runLabel(view, run)}, held-out` : "Held-out",
+      color: view.others.length ? color(index) : "--ink",
       points: points.sort((a, b) => a.x - b.x),
       marked: true,
     };
@@ -205,13 +207,54 @@ function datasets(line) {
   return out;
 }
 
+// All charts over one axis share their zoom: [from, to], or null.
+const zoomKey = (axis) => `zoom:${axis.key ?? axis.title}`;
+
+function zoomOf(axis) {
+  const range = choices()[zoomKey(axis)]?.split("_").map(Number);
+  return range?.every(Number.isFinite) && range[0] < range[1] ? range : null;
+}
+
+function dragToZoom({ target: canvas, offsetX: begin, pointerId, button }, axis) {
+  if (button !== 0) return;
+  const scale = Chart.getChart(canvas).scales.x;
+  const ends = ({ offsetX }) => [begin, offsetX].map((x) => Math.min(scale.right, Math.max(scale.left, x))).sort((a, b) => a - b);
+  canvas.setPointerCapture(pointerId);
+  canvas.onpointermove = (event) => {
+    const [left, right] = ends(event);
+    canvas.style.background = `linear-gradient(90deg, transparent ${left}px, var(--line) 0 ${right}px, transparent 0)`;
+  };
+  canvas.onpointerup = (event) => {
+    const [left, right] = ends(event);
+    const range = [left, right].map((x) => +scale.getValueForPixel(x).toPrecision(7));
+    if (right - left >= DRAG_MIN_PX) location.hash = link({ [zoomKey(axis)]: range.join("_") });
+  };
+  canvas.onlostpointercapture = () => (canvas.style.background = canvas.onpointermove = canvas.onpointerup = null);
+}
+
+// Chart.js's own ticks leave a range such as 2.1 to 2.9 without any.
+function setLogTicks(scale) {
+  const ratio = scale.max / scale.min;
+  const digits = Math.min(6, Math.max(1, Math.ceil(1 - Math.log10(Math.log10(ratio)))));
+  const values = [0.05, 0.275, 0.5, 0.725, 0.95].map((share) => +(scale.min * ratio ** share).toPrecision(digits));
+  scale.ticks = [...new Set(values)].filter((value) => scale.min <= value && value <= scale.max).map((value) => ({ value }));
+}
+
 function drawChart(canvas, lines, axis, options) {
+  const zoom = zoomOf(axis);
   const [soft, grid] = [cssColor("--soft"), cssColor("--line")];
   const xs = lines.flatMap((line) => [line.points[0].x, line.points.at(-1).x]);
   const format = options.format ?? ((value) => compact(value, 4));
   const xText = (value) => (axis.format ?? compact)(value, 4);
   const ticks = { color: soft, padding: 6, maxRotation: 0 };
   const data = { datasets: lines.flatMap(datasets) };
+  if (options.log) {
+    for (const set of data.datasets) set.data = set.data.map((point) => (point.y > 0 ? point : { x: point.x, y: null }));
+  }
+  // The y axis fits the points in view, but a zoom may lie between two points.
+  const ends = (zoom ?? []).flatMap((x) => stretches(data.datasets[0].data)
+    .filter((part) => part[0].x <= x && x <= part.at(-1).x)
+    .map((part) => interpolation(part.map((point) => [point.x, point.y]))(x)));
   const settings = {
     animation: false,
     parsing: false,
@@ -219,7 +262,7 @@ function drawChart(canvas, lines, axis, options) {
     layout: { padding: { top: 4, right: 8 } },
     interaction: { mode: "nearest", axis: "x", intersect: false },
     elements: { line: { borderJoinStyle: "round" } },
-    datasets: { line: { clip: 8 } },
+    datasets: { line: { clip: zoom ? 1 : 8 } },
     plugins: {
       legend: { display: false },
       tooltip: {
@@ -236,15 +279,18 @@ function drawChart(canvas, lines, axis, options) {
     scales: {
       x: {
         type: "linear",
-        min: options.from ?? Math.min(0, ...xs),
-        max: Math.max(...xs, axis.end ?? 0) || 1,
+        min: zoom?.[0] ?? options.from ?? Math.min(0, ...xs),
+        max: zoom?.[1] ?? (Math.max(...xs, axis.end ?? 0) || 1),
         title: { display: true, text: axis.title, color: soft, padding: 0 },
         grid: { display: false, borderColor: grid },
         ticks: { ...ticks, includeBounds: false, maxTicksLimit: 8, padding: 0, precision: axis.name === "steps" ? 0 : undefined, callback: xText },
       },
       y: {
-        beginAtZero: options.zero,
-        suggestedMax: options.top,
+        ...(options.log
+          ? { type: "logarithmic", bounds: "data", afterBuildTicks: setLogTicks }
+          : { type: "linear", beginAtZero: options.zero }),
+        suggestedMin: Math.min(...ends),
+        suggestedMax: Math.max(...ends, options.top ?? -Infinity),
         grid: { color: grid, drawBorder: false, drawTicks: false },
         ticks: { ...ticks, maxTicksLimit: options.tall ? 9 : 6, callback: format },
       },
@@ -264,10 +310,18 @@ function chartCard(title, allLines, axis, options = {}) {
   const key = (line) =>
     h("span", h(`i.${line.marked ? "diamond" : "stroke"}`, { style: `background:var(${line.color})` }),
       line.label, line.band && ", and their range");
-  const draw = (canvas) => drawChart(canvas, lines, axis, options);
+  const has = (test) => lines.some((line) => line.points.some(({ y }) => test(y)));
+  const allowsLog = options.top == null && has((y) => y > 0) && !has((y) => y < 0);
+  const log = allowsLog && `log:${title}` in choices();
+  const draw = (canvas) => drawChart(canvas, lines, axis, { ...options, log });
+  const reset = link({ [zoomKey(axis)]: null });
+  const gestures = { onpointerdown: (event) => dragToZoom(event, axis), ondblclick: () => (location.hash = reset) };
   return card(
     title,
-    (lines.length > 1 || options.tall || lines[0].band) && h("div.legend", lines.map(key), options.action),
-    h(`div.chart.${options.tall ? "tall" : ""}`, h("canvas", { role: "img", "aria-label": title, draw })),
+    h("div.legend",
+      (lines.length > 1 || options.tall || lines[0].band || lines[0].isRun) && lines.map(key),
+      zoomOf(axis) ? h("a", { href: reset }, "Reset zoom") : options.action,
+      allowsLog && h("a", { href: link({ [`log:${title}`]: log ? null : "1" }) }, log ? "Linear scale" : "Log scale")),
+    h(`div.chart.${options.tall ? "tall" : ""}`, h("canvas", { role: "img", "aria-label": title, draw, ...gestures })),
   );
 }

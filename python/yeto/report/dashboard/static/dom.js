@@ -3,7 +3,7 @@
 // values, and the content security policy forbids anything that would parse them as markup.
 
 const SVG_TAGS = new Set(["svg", "rect", "path", "title"]);
-const PROPERTIES = ["onclick", "onchange", "draw"];
+const PROPERTIES = ["onclick", "onchange", "ondblclick", "onpointerdown", "draw"];
 const UNKNOWN = "–";
 
 // h("div.card.wide", {title: "…"}, children…). Children that are null or false are left out.

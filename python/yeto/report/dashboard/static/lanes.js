@@ -4,6 +4,7 @@
 const LANE_STATES = {
   booting: "Booting",
   training: "Training",
+  generating: "Generating",
   waiting: "Waiting",
   preempted: "Preempted",
   down: "Down",
@@ -23,16 +24,18 @@ function lane(run, island) {
     );
   // Waits are too short and too many to draw, so their share of the time is drawn as a height.
   const { since, ts, gaps, values } = island.series;
-  const waits = (values.waited_s ?? []).map((waited, i) => {
-    const share = Math.min(1, waited / (ts[i] - since[i]) || 0);
+  const heights = (times = []) => times.map((seconds, i) => {
+    const share = Math.min(1, seconds / (ts[i] - since[i]) || 0);
     return share < 0.1 ? "" : box(since[i], ts[i], 100 * share);
-  });
+  }).join("");
+  const work = islandStatus(run, island.id).role === "rollout" ? "generating" : "training";
   const holes = gaps.filter((i) => i > 0).map((i) => box(ts[i - 1], since[i], 100));
   return h(
     "svg.lane",
     { viewBox: "0 0 1000 100", preserveAspectRatio: "none", "data-island": island.id },
-    island.lane.filter((one) => one[2] === "training").map(span),
-    h("path.waiting", { d: waits.join("") }),
+    island.lane.filter((one) => one[2] === "training").map(([from, to]) => span([from, to, work, ""])),
+    h("path.generating", { d: heights(values.generated_s?.map((seconds, i) => seconds + values.waited_s[i])) }),
+    h("path.waiting", { d: heights(values.waited_s) }),
     h("path.silent", { d: holes.join("") }),
     island.lane.filter((one) => one[2] !== "training").map(span),
   );
@@ -46,7 +49,8 @@ function timelineCard(run, islands) {
   const ticks = Array.from({ length: Math.floor((0.94 * length) / step) + 1 }, (_, i) =>
     h("span", { style: `left:${(100 * i * step) / length}%` }, i ? duration(i * step) : "Start"),
   );
-  const legend = Object.entries(LANE_STATES).map(([state, name]) => h("span", h(`i.${state}`), name));
+  const legend = Object.entries(LANE_STATES).filter(([state]) => state !== "generating" || run.kind === "rl")
+    .map(([state, name]) => h("span", h(`i.${state}`), name));
   const rows = islands.map((island) => [
     h(
       "a",

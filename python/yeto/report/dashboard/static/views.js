@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The tabs of a run. Each takes `view`: {run, other, axis, chosen, logs, rollouts, imageUrl, …}.
+// The tabs of a run. Each takes `view`: {run, others, axis, chosen, logs, rollouts, imageUrl, …}.
 
 const ALERTS_SHOWN = 3;
 const LANES_SHOWN = 8;
@@ -128,14 +128,23 @@ function mainChart(view) {
   const [title, key] = view.run.kind === "rl" ? ["Reward", "reward"] : ["Loss", "loss"];
   const lines = [...linesOf(view, key, { smoothed: true }), ...heldOutLines(view)];
   // The steep start of a curve can hide whether it still improves.
-  const from = view.chosen.zoom ? 0.2 * view.axis.end : undefined;
-  const action = h("a", { href: link({ zoom: from == null ? "1" : null }) }, from == null ? "Hide the start" : "Show all");
+  const from = view.chosen.zoom && !zoomOf(view.axis) ? 0.2 * view.axis.end : undefined;
+  const action = [h("span", "Drag to zoom"), h("a", { href: link({ zoom: from == null ? "1" : null }) }, from == null ? "Hide the start" : "Show all")];
   const shown = lines.map((line) => ({ ...line, points: line.points.filter(({ x }) => !(x < from)) }));
   return chartCard(title, shown, view.axis, { tall: true, from, action, missing: "No training step has been logged yet." });
 }
 
 const quantity = (view, title, key, options = {}) =>
   chartCard(title, linesOf(view, key, options), view.axis, { zero: true, ...options });
+
+const speedChart = (view, options) =>
+  (view.run.kind === "diffusion" && quantity(view, "Images per second", "images_s", options)) ||
+  quantity(view, "Tokens per second", "tok_s", options);
+
+const gpuCharts = (view, island) => [
+  quantity(view, "GPU utilization", "gpu_util", { island, sparse: true, smoothed: true, top: 1, format: percent }),
+  quantity(view, "GPU memory (fullest GPU)", "gpu_mem_bytes", { island, sparse: true, format: bytes }),
+];
 
 function overviewTab(view) {
   const { run } = view;
@@ -157,9 +166,10 @@ function overviewTab(view) {
     timeline,
     h("div.grid",
       metricCharts(view),
-      quantity(view, "Tokens per second", "tok_s", { sum: view.axis.name !== "steps", smoothed: true }),
+      speedChart(view, { sum: view.axis.name !== "steps", smoothed: true }),
       quantity(view, "Gradient norm", "grad_norm"),
-      quantity(view, "Learning rate", "lr")),
+      quantity(view, "Learning rate", "lr"),
+      gpuCharts(view)),
   ];
 }
 
@@ -199,8 +209,9 @@ function islandsTab(view) {
     one && view.logs && card("Log", null, logText(view, String(island))),
     h("div.grid",
       one && quantity(view, "Loss", "loss", { island, smoothed: true, zero: false }),
-      quantity(view, "Tokens per second", "tok_s", { island, smoothed: true }),
-      quantity(view, "Staleness (versions behind)", "staleness_max", { island, sparse: true, top: 4 })),
+      speedChart(view, { island, smoothed: true }),
+      quantity(view, "Staleness (versions behind)", "staleness_max", { island, sparse: true, top: 4 }),
+      gpuCharts(view, island)),
   ];
 }
 
@@ -210,7 +221,7 @@ function roundsTab({ run }) {
     const why = run.kind === "rl" ? "The rounds of training are under RL; these are the syncer's merges. " : "";
     return card("Rounds", null, empty(run.read_share == null ? `${why}The syncer has not closed a round yet.` : "The rounds are being read."));
   }
-  const axis = { name: "steps", title: "round", at: (_, ts, step) => step };
+  const axis = { name: "steps", key: "merge", title: "round", at: (_, ts, step) => step };
   const line = (label, key) => [{ label, color: color(0), points: curve(run, series, key, axis) }];
   const percentages = { zero: true, top: 100, format: (value) => `${compact(value)}%` };
   const stale = line("Stale", "stale_share");
@@ -277,7 +288,7 @@ function rlTab(view) {
     return { label, color: color(index), points };
   };
   const components = [...keys].filter((key) => key.startsWith("component:")).map((key, i) => asOne(key, key.slice(10), i));
-  const withMax = (title, key) => view.other ? quantity(view, title, key)
+  const withMax = (title, key) => view.others.length ? quantity(view, title, key)
     : chartCard(title, [asOne(key, "Mean", 0), { ...asOne(`${key}_max`, "Highest", 1), dashed: true }], view.axis, { zero: true });
   const passes = run.evaluations.findLast((one) => one.k != null);
   const ledger = Object.entries(rl?.ledger ?? {}).filter(([fate, count]) => count && fate !== "received");
