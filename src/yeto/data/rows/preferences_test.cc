@@ -61,6 +61,16 @@ TEST(PreferenceRows, PairsOfOtherToolsAreRead) {
        "tools q[a] tools q[b]"},
       {R"({"messages":[@p,#x,@q,#a],"rejected_response":"b"})", "pxq[a] pxq[b]"},
       {R"({"messages":[@q,#a],"rejected_messages":[@q,#b]})", "q[a] q[b]"},
+      {R"({"conversations":[@q,#a],"chosen":#a,"rejected":#b})", "q[a] q[b]"},
+      {R"({"chosen":[@q,#a],"rejected":[@q,#b],"score_chosen":9,"score_rejected":1})", "q[a] q[b]"},
+      {R"({"prompt":[{"role":"system","content":"s"},@q],"chosen":[@q,#a],"rejected":[@q,#b]})",
+       "sq[a] sq[b]"},
+      {R"({"conversations":"[{\"from\":\"human\",\"value\":\"q\"}]","chosen":#a,)"
+       R"("rejected":"[{\"from\":\"gpt\",\"value\":\"b\"}]"})",
+       "q[a] q[b]"},
+      {R"({"input":"{\"messages\":[{\"role\":\"user\",\"content\":\"q\"}]}",)"
+       R"("preferred_output":[#a],"non_preferred_output":[#b]})",
+       "q[a] q[b]"},
       {R"({"query":"q","response":"a","rejected_response":"b"})", "q[a] q[b]"},
   };
   for (const auto& [row, expected] : cases) {
@@ -82,6 +92,10 @@ TEST(PreferenceRows, BrokenPairsAreReportedWithTheirPlace) {
       {R"({"prompt":"q","chosen":"a","rejected":{"x":1}})", "`rejected` must be"},
       {R"({"prompt":"q","chosen":"a","rejected":"a"})", "the chosen and the rejected"},
       {R"({"chosen":[@q,#a],"rejected":[@q,#a]})", "the chosen and the rejected"},
+      {R"({"prompt":"q","chosen":"{'role': 'assistant', 'content': 'a'}","rejected":"b"})",
+       "`chosen` must be a list of messages, it is a Python literal"},
+      {R"({"conversations":"[{'from': 'human', 'value': 'q'}]","chosen":"a","rejected":"b"})",
+       "`conversations` must be a list of messages, it is a Python literal"},
       {R"({"chosen":"a","rejected":"b"})", "the pair has no prompt"},
       {R"({"system":"s","chosen":[#a],"rejected":[#b]})", "the pair has no prompt"},
       {R"({"chosen":[@p,#a],"rejected":[@q,#b]})", "the pair has no prompt"},
@@ -94,6 +108,36 @@ TEST(PreferenceRows, BrokenPairsAreReportedWithTheirPlace) {
     EXPECT_NE(read.report.text().find(strf("rows.jsonl:1: {}", expected)), std::string::npos)
         << row << read.report.text();
   }
+}
+
+TEST(PreferenceRows, WholeConversationsNeedNoOtherColumn) {
+  const ReadRows read =
+      read_preferences(R"({"conversation":[{"input":"q"}],"chosen":[@q,#a],"rejected":[@q,#b]})");
+  EXPECT_EQ(scored_text(read.rows.at(0)), "q[a]");
+}
+
+TEST(PreferenceRows, TranscriptsBecomeMessagesForTheChatTemplate) {
+  const std::string_view start = R"(\n\nHuman: p\n\nAssistant: x\n\nHuman: q\n\nAssistant: a)";
+  const ReadRows read =
+      read_lines(strf(R"({{"chosen":"{}","rejected":"{}\nb"}})", start, start),
+                 {.format = RowFormat::kAlpaca, .preference = Preference::kPairs});
+  EXPECT_EQ(scored_text(read.rows.at(0)), "pxq[a]");
+  EXPECT_EQ(scored_text(read.rows.at(0).partner.at(0)), R"(pxq[a\nb])");
+}
+
+TEST(PreferenceRows, ALabelledAnswerHasTheFormsOfAPair) {
+  for (const char* row : {R"({"prompt":[@q],"completion":#a,"label":1})",
+                          R"({"prompt":"q","completion":[#a],"label":1})",
+                          R"({"question":"q","response":[#a],"label":1})"}) {
+    EXPECT_EQ(scored_text(read_preferences(row, Preference::kLabels).rows.at(0)), "q[a]") << row;
+  }
+  const auto json = [](std::string_view fields) {
+    return read_preferences(strf(R"({{{},"label":1}})", fields), Preference::kLabels)
+        .rows.at(0)
+        .json;
+  };
+  EXPECT_EQ(json(R"("prompt":"q","completion":[@q,#a])"), json(R"("messages":[@q,#a])"));
+  EXPECT_EQ(json(R"("prompt":[@q],"completion":[@q,#a])"), json(R"("messages":[@q,#a])"));
 }
 
 TEST(PreferenceRows, LabelsAreTrueOrFalse) {
