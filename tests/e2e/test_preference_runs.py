@@ -75,11 +75,7 @@ def test_a_fleet_continues_from_an_sft_adapter(islands, mode, exchange):
     assert after["accuracy"] == 1 and after["margin"] > 0.1
     status = run.status()
     assert status["heldout_metrics_before"] == pytest.approx(before["metrics"])
-    # The other island's worker may report after the final score.
-    other = read_metrics(run.folder / "islands/1/metrics.jsonl")
-    later = [one for one in other if one.get("event") == "eval"]
-    latest = status["heldout_metrics_latest"]
-    assert latest in [one["metrics"] for one in (after, *later) if one["ts"] >= after["ts"]]
+    assert (latest := status["heldout_metrics_latest"]) == after["metrics"]
     assert status["headline"] == {name: latest[name] for name in ("accuracy", "margin")}
     assert not status["problems"]
     # Another reference, in the worker or after the kill, would have made another file.

@@ -454,6 +454,16 @@ TEST_F(FleetFiles, NewestStepOfTheMetrics) {
   EXPECT_FALSE(read_last_metrics(dir_ / "none").loss.has_value());
 }
 
+TEST_F(FleetFiles, ALateScoreDoesNotReplaceTheFinalOne) {
+  const RunPaths paths{dir_};
+  put(paths.metrics(0), R"({"event": "eval", "when": "after", "loss": 1, "ts": 5})"
+                        "\n");
+  put(paths.metrics(1), R"({"event": "eval", "when": "during", "loss": 2, "ts": 6})"
+                        "\n");
+  const ScoreChange score = read_facts(paths, 2, {}).heldout_loss;
+  EXPECT_TRUE(score.is_final);
+}
+
 TEST_F(FleetFiles, DeliveryIsWholeAndVerified) {
   const RunPaths paths{dir_ / "run"};
   put_adapter(paths.adapter(0), "weights");

@@ -216,6 +216,13 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
   // A short run may have merged steps that it never logged.
   bool stepped = syncer.run_tokens ? syncer.run_tokens > 0 : syncer.global_step > 0;
   std::optional<double> rl_steps;
+  const auto is_final = [&](const Json& line) {
+    return text_in(line, "when") == "after" && number_in(line, "ts") >= resumed_at;
+  };
+  // Another island's --eval-worker may report an earlier step after the final score.
+  const auto order = [&](const Json& line) {
+    return std::pair(is_final(line), number_in(line, "ts"));
+  };
   MetricsEnd newest;
   int newest_seat = 0;
   for (int seat = 0; seat < islands; ++seat) {
@@ -230,7 +237,7 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
     take_troubles(end, resumed_at, out);
     newest_seat = number_in(end.step, "ts") > number_in(newest.step, "ts") ? seat : newest_seat;
     for (const auto kind : {&MetricsEnd::step, &MetricsEnd::state, &MetricsEnd::evaluation}) {
-      if (number_in(end.*kind, "ts") > number_in(newest.*kind, "ts")) {
+      if (order(end.*kind) > order(newest.*kind)) {
         newest.*kind = end.*kind;
       }
     }
@@ -250,8 +257,7 @@ RunFacts read_facts(const RunPaths& paths, int islands, const SyncerStatus& sync
     ScoreChange& score = is_rl ? out.heldout_reward : out.heldout_loss;
     score.latest = is_rl ? reward_in(newest.evaluation) : loss_in(newest.evaluation);
     out.heldout_latest = metrics_in(newest.evaluation);
-    score.is_final =
-        score.latest && when == "after" && number_in(newest.evaluation, "ts") >= resumed_at;
+    score.is_final = score.latest && is_final(newest.evaluation);
   }
   return out;
 }
