@@ -22,6 +22,7 @@ from yeto.rl.engines.hf_model import Model
 from yeto.rl.ports import Sampling
 from yeto.rl.prompts import Prompts
 from yeto.rl.samples import Episode, Group
+from yeto.text.processor import ImageProcessor
 
 slow = pytest.mark.slow(reason="a server that takes long to start")
 
@@ -102,6 +103,16 @@ def test_the_check_tells_the_planner_the_size_of_the_images(base, tmp_path):
     options = image_options(base, write_prompts(tmp_path), "--image-max-tokens=4")
     found = check(replace(options, out_dir="", n_samples_per_prompt=2))
     assert found["image_tokens_max"] == 4 and found["image_share"] == 4 / (4 + 2 * 16)
+
+
+@pytest.mark.parametrize("size", [(400, 300), (997, 211), (3, 5), (600, 4)])
+def test_qwens_engine_gets_a_photo_at_the_size_that_is_trained(tmp_path, size):
+    processor = ImageProcessor(make_vision_model(tmp_path, "qwen3_vl"))
+    small = processor.scaled_down(photo := picture(*size))
+    assert (
+        processor.pixels(small)["pixel_values"] == processor.pixels(photo)["pixel_values"]
+    ).all()
+    assert small.width * small.height <= 384 or size == (600, 4)  # That would shrink again.
 
 
 def test_a_broken_image_and_a_long_prompt_are_named(base, tmp_path):

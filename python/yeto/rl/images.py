@@ -4,8 +4,9 @@ island has the data, and finds them by the prompt's position."""
 
 import base64
 import io
+import threading
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from yeto.text.images import ImageReader, RowImage
@@ -18,6 +19,9 @@ class PromptImages:
     files: Sequence[RowImage]
     prompt_tokens: int  # With all tokens of the images.
     short_prompt: Sequence[int]  # With one marker for each image.
+    # In Python 3.11, a `cached_property` would encode for only one prompt at a time.
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+    _urls: list[str] = field(default_factory=list)
 
     @cached_property
     def inputs(self) -> tuple[ImageInput, ...]:
@@ -28,19 +32,21 @@ class PromptImages:
         """Engines would take these ids for one more image, so a response ends at them."""
         return {self.reader.processor.marker_id, self.reader.processor.token_id}
 
-    @cached_property
+    @property
     def data_urls(self) -> list[str]:
+        with self._lock:
+            self._urls[:] = self._urls or map(self._data_url, self.files)
+            return self._urls
+
+    def _data_url(self, file: RowImage) -> str:
         """The pixels that the trainer sees. Engines differ in what they do with a file's rotation,
         transparency and color profile."""
         from yeto.media.images import read_image
 
-        urls = []
-        for file in self.files:
-            image, png = read_image(file.data), io.BytesIO()
-            image.info.clear()
-            image.save(png, "PNG", compress_level=1)
-            urls.append(f"data:image/png;base64,{base64.b64encode(png.getvalue()).decode()}")
-        return urls
+        image, png = self.reader.processor.scaled_down(read_image(file.data)), io.BytesIO()
+        image.info.clear()
+        image.save(png, "PNG", compress_level=1)
+        return f"data:image/png;base64,{base64.b64encode(png.getvalue()).decode()}"
 
     def shortened(self, ids: Sequence[int]) -> list[int]:
         """A sequence that begins with the prompt, for an engine that expands markers itself."""

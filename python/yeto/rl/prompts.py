@@ -9,6 +9,7 @@ import sys
 import tempfile
 import weakref
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -265,16 +266,13 @@ class Prompts:
         faults: list[YetoError] = []
         count = checked = 0
         drop = self._options.overlong == "drop" and "strict" not in self._options.recipe
-        for row in rows:
-            checked += 1
-            try:
-                self._prompt(row, need_ids=False)
-            except YetoError as error:
-                if error.code != "E_DATA":
-                    raise
+        with ThreadPoolExecutor(os.cpu_count()) as pool:  # Only decoding images gains from it.
+            each = pool.map(self._try, rows) if self.processor else map(self._try, rows)
+            for row, error in each:
+                checked += 1
                 if drop and isinstance(error, _TooLong):
                     too_long.append(row)
-                elif (count := count + 1) <= _LISTED:
+                elif error and (count := count + 1) <= _LISTED:
                     faults.append(error)
         if faults:
             lines = [f"{fault.where}: {fault.what}" for fault in faults]
@@ -285,6 +283,15 @@ class Prompts:
                 "; ".join(dict.fromkeys(fault.hint for fault in faults if fault.hint)),
             )
         return too_long
+
+    def _try(self, row: int) -> tuple[int, YetoError | None]:
+        try:
+            self._prompt(row, need_ids=False)
+        except YetoError as error:
+            if error.code != "E_DATA":
+                raise
+            return row, error
+        return row, None
 
     def _row_at(self, position: int, redraw: int) -> int:
         seed = (self._options.seed + (redraw << 32)) % 2**64

@@ -195,6 +195,16 @@ class ImageProcessor:
         arrays = self._processor.image_processor([[image]], return_tensors="np")
         return {name: arrays[name] for name in self._family.inputs if name in arrays}
 
+    def scaled_down(self, image: Any) -> Any:
+        """An image with the same `pixels`. For Qwen it has the size that the model sees."""
+        if not isinstance(self._family, _Qwen):
+            return image
+        images, inputs = self._processor.image_processor, self.pixels(image)
+        _, height, width = (inputs["image_grid_thw"][0] * images.patch_size).tolist()
+        small = image.resize((width, height), images.resample)
+        is_same = all(inputs[k].tobytes() == v.tobytes() for k, v in self.pixels(small).items())
+        return small if is_same else image
+
     def image(self, key: str, size: Size, load: Callable[[], Any]) -> ImageInput:
         """`load` gives the Pillow image of this size when its pixels are needed."""
         return ImageInput(key, self.tokens(size), self.token_id, lambda: self.pixels(load()))
