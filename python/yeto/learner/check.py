@@ -75,7 +75,8 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
         "warnings": [*data.summary["warnings"], *too_long, *training.warnings()],
     }
     if data.images:
-        findings["warnings"] += _image_warnings(data.summary, lengths)
+        findings["image_cache_bytes"] = size = Path(data.summary["cache"]).stat().st_size
+        findings["warnings"] += _image_warnings(data.summary, lengths, size)
     if options.resume_from is not None:  # launch compares this with the parent's manifest
         findings["recipe"] = {
             **trained_by(options),
@@ -86,17 +87,17 @@ def check_inputs(options: Options, base: BaseFolder) -> dict[str, Any]:
     return findings
 
 
-def _image_warnings(summary: dict[str, Any], lengths: dict[str, Any]) -> list[str]:
+def _image_warnings(summary: dict[str, Any], lengths: dict[str, Any], size: int) -> list[str]:
     out = []
     if lengths["lost"]["too-long"][0]:
         out.append(
             f"an image has up to {summary['image_tokens_max']:,} tokens; to keep the rows that "
             "are too long, lower --image-max-tokens or raise --seq-len"
         )
-    if (size := Path(summary["cache"]).stat().st_size) > LARGE_CACHE_BYTES:
+    if size > LARGE_CACHE_BYTES:
         out.append(
             f"the images have {size / 1e9:.0f} GB. Each remote island and replacement fetches them "
-            f"within --setup-timeout, and needs {3 * size / 1e9:.0f} GB of --disk-size for them; "
+            f"while it is paid for, and needs {3 * size / 1e9:.0f} GB of --disk-size for them; "
             "scale large photos down first"
         )
     return out

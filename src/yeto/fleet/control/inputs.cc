@@ -36,9 +36,10 @@ bool is_model_file(const fs::path& file) {
 // Without it a node would find another tokenizer or configuration, and another digest.
 bool is_part_of_base(const std::string& name) {
   return std::ranges::any_of(
-      split("config.json generation_config. tokenizer special_tokens_map. added_tokens. vocab. "
-            "merges. spiece. chat_template. model.safetensors",
-            ' '),
+      split(
+          "config.json generation_config. tokenizer special_tokens_map. added_tokens. vocab. "
+          "merges. spiece. chat_template. model.safetensors preprocessor_config. processor_config.",
+          ' '),
       [&](const std::string& begin) { return name.starts_with(begin); });
 }
 

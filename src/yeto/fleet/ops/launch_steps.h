@@ -68,6 +68,8 @@ std::vector<Slot> machines_for(const RunRecord& record, int seat);
 std::vector<FlagError> machine_conflicts(FlagValues& flags);
 // Chooses the islands' offers and the controller's place, and checks access to clouds and hosts.
 Checked place_islands(Launch& launch, const Context& context);
+// Adds disk space and set-up time for the images that the learner's check has found.
+void allow_for_images(RunRecord& record);
 // The parts of place_islands that need neither files nor the network.
 Checked arrange_islands(Launch& launch, const ChosenFleet& chosen);
 Status arrange_nodes(Launch& launch);

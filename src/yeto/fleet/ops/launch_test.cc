@@ -174,6 +174,18 @@ TEST_F(PlacementTest, ARentedFleetGetsAHeadDisksAndAStartQuorum) {
   EXPECT_TRUE(record.offers.at(3).front().slot.has("disk"));
 }
 
+TEST_F(PlacementTest, DisksAndTheSetupTimeoutGrowWithTheImages) {
+  learner_reports(R"({"rows": 12, "steps": 400, "cache": "aa", "image_cache_bytes": 1e11})");
+  const std::string line = "--gpu aws:8xh100,aws:8xh100[disk=999] --model llama31-8b --offline";
+  const RunRecord record = prepared(line).record;
+  EXPECT_EQ(record.flags.number("setup-timeout"), 13600);
+  EXPECT_EQ(record.offers.at(0).front().slot.options.at("disk").value, "450");
+  EXPECT_EQ(record.offers.at(1).front().slot.options.at("disk").value, "999");
+  const RunRecord given = prepared(line + " --disk-size 200 --setup-timeout 9000").record;
+  EXPECT_EQ(given.flags.number("setup-timeout"), 9000);
+  EXPECT_EQ(given.offers.at(0).front().slot.options.at("disk").value, "200");
+}
+
 TEST_F(PlacementTest, FleetsThatCannotWorkAreRefused) {
   for (const auto& [words, reason] :
        {std::pair("--gpu local:1xcpu --syncer-region ssh:box1", "cannot use local: islands"),

@@ -3,10 +3,11 @@
 // controller runs, and whether all of them can be reached.
 #include <cmath>
 
+#include "yeto/base/json_impl.h"
+#include "yeto/base/transfer_time.h"
 #include "yeto/base/words.h"
 #include "yeto/config/conditions.h"
 #include "yeto/config/secrets.h"
-#include "yeto/data/rows/media_files.h"
 #include "yeto/fleet/control/control_store.h"
 #include "yeto/fleet/control/inputs.h"
 #include "yeto/fleet/control/settings.h"
@@ -17,6 +18,7 @@
 #include "yeto/fleet/providers/providers.h"
 #include "yeto/fleet/relay/files.h"
 #include "yeto/fleet/run/commands.h"
+#include "yeto/fleet/run/json_fields.h"
 #include "yeto/fleet/shape/shape.h"
 #include "yeto/fleet/shape/work_at_risk.h"
 #include "yeto/fleet/spec/conflicts.h"
@@ -368,6 +370,15 @@ Status check_node_flags(const RunRecord& record) {
   return record.has_nodes() ? check_timeouts(record) : Unit{};
 }
 
+// Half of the usual --setup-timeout is for downloads.
+void allow_time_to_fetch(FlagValues& flags, double bytes) {
+  const Nanos usual = CoreConfig{}.setup_timeout;
+  const double needed = seconds(usual / 2 + transfer_time(static_cast<std::uint64_t>(bytes)));
+  if (!flags.given("setup-timeout") && needed > flags.number("setup-timeout", seconds(usual))) {
+    set_by_rule(flags, "setup-timeout", strf("{:.0f}", needed));
+  }
+}
+
 Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>& files,
                      const DataSize& data) {
   FlagValues& flags = record.flags;
@@ -377,11 +388,12 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
     const std::optional<ModelShape>& teacher = rl->teacher ? rl->teacher : rl->island_teacher;
     disk += teacher ? 3 * teacher->parameters : 0;
   }
+  double fetched = 0;
   for (const auto& file : files) {
-    // The token cache has a copy of each image, and another one while it is written.
-    const bool is_cached = workload.train.image_tokens > 0 && data::is_image_name(file);
-    disk += static_cast<double>(size_of(file)) * (is_cached ? 3 : 1);
+    fetched += static_cast<double>(size_of(file));
   }
+  disk += fetched;
+  allow_time_to_fetch(flags, fetched);
   // A cut has weights and two moments, and with several trainers the state of the exchange too.
   // Besides those that are kept, one is being written and one uploaded. The head has all trainers'.
   const int trainers = seats_with_cuts(record);
@@ -417,6 +429,32 @@ Status size_machines(RunRecord& record, const std::vector<std::filesystem::path>
 }
 
 }  // namespace
+
+void allow_for_images(RunRecord& record) {
+  FlagValues& flags = record.flags;
+  const auto bytes =
+      number_in(try_parse_json<nlohmann::json>(record.check_json), "image_cache_bytes");
+  if (!bytes || !costs_money(record)) {
+    return;
+  }
+  allow_time_to_fetch(flags, *bytes);
+  if (flags.given("disk-size")) {
+    return;
+  }
+  // The download, the token cache's copy of each image, and another one while that is written.
+  const auto grown = [&](const std::string& gb) {
+    return strf("{:.0f}", number_of(gb).value_or(0) + 3 * *bytes / 1e9);
+  };
+  set_by_rule(flags, "disk-size", grown(flags.text("disk-size")));
+  for (auto& [seat, offers] : record.offers) {
+    for (PricedSlot& offer : offers) {
+      if (offer.slot.has("disk") &&
+          !record.islands.at(static_cast<std::size_t>(seat)).has("disk")) {
+        offer.slot.options["disk"].value = grown(offer.slot.options["disk"].value);
+      }
+    }
+  }
+}
 
 std::vector<Slot> machines_for(const RunRecord& record, int seat) {
   if (!record.offers.contains(seat)) {

@@ -97,7 +97,11 @@ Checked change_fleet(const FlagValues& given, Launch& launch, const Context& con
   record.specs.clear();
   take("resume-run", given);  // It tells the planner that the run has begun, and is not recorded.
   record.flags.forget("branch-from");  // The launch has added --resume-from, which excludes it.
+  const bool sizes_disks = record.flags.text("disk-size") == "auto";
   YETO_TRY(place_islands(launch, context));
+  if (sizes_disks) {
+    allow_for_images(record);
+  }
   take("branch-from", before.flags);
   // The planner may choose how a new run trains and merges, but not this one.
   for (const config::FlagSpec& spec : config::flag_table()) {
