@@ -69,7 +69,7 @@ std::vector<std::string> ineffective_flags(Verb verb, const FlagValues& values,
         values.text(spec.name) == "false") {
       continue;
     }
-    if (spec.is_foreign_to(kind_of(values))) {
+    if (spec.is_foreign_to(kind_of(values)) && find_flag(verb, "training-mode") != nullptr) {
       warnings.push_back(strf("--{} has no effect without {}", values.typed_name(spec.name),
                               selection_of(spec.kinds)));
       continue;
