@@ -149,8 +149,8 @@ def test_hf_appends_to_its_cache_without_copying_it_for_each_token(base, monkeyp
     model, keys = Model(base, "cpu", "float32"), []
     compute = model.next_logits
 
-    def record(ids, mask, cache):
-        logits = compute(ids, mask, cache)
+    def record(ids, mask, cache, shifts):
+        logits = compute(ids, mask, cache, shifts)
         keys.append(cache.layers[0].keys)
         return logits
 
