@@ -47,9 +47,9 @@ def warm_children(monkeypatch):
 
 @pytest.fixture(scope="session", autouse=True)
 def _few_threads() -> None:
-    import torch
+    from torch_threads import use_one_thread
 
-    torch.set_num_threads(1)
+    use_one_thread()
 
 
 @pytest.fixture(scope="session")

@@ -6,11 +6,9 @@ from __future__ import annotations
 import os
 
 import pytest
-import torch
+from torch_threads import use_one_thread
 
-# Some tests fork learners from this process. A pool of threads that began here would be missing in
-# them, and they would wait for it forever; with one thread there is none.
-torch.set_num_threads(1)
+use_one_thread()
 os.environ["OMP_NUM_THREADS"] = "1"  # On a busy machine, a child's threads spin for each other.
 
 
