@@ -20,7 +20,13 @@ from test_ranks import together
 from test_snapshot import island, losses
 from torch.nn.functional import logsigmoid
 from transformers import AutoModelForCausalLM, AutoModelForImageTextToText, AutoTokenizer
-from vision_fixtures import VISION_FAMILIES, make_vision_model, picture, whole_processor
+from vision_fixtures import (
+    VISION_FAMILIES,
+    as_generated,
+    make_vision_model,
+    picture,
+    whole_processor,
+)
 
 from yeto._core.data import DataError
 from yeto.backends.torch.trainer import TorchTrainer
@@ -364,7 +370,8 @@ def test_pairs_with_images_equal_the_whole_model(line, tmp_path, family):
 
         first = encode(row["prompt"], add_generation_prompt=True).input_ids.numel()
         inputs = encode(row["prompt"] + row[side])  # It ends with a newline, which is not scored.
-        ratios = policy(**inputs).logits.log_softmax(-1) - base(**inputs).logits.log_softmax(-1)
+        given = as_generated(base, inputs)
+        ratios = policy(**given).logits.log_softmax(-1) - base(**given).logits.log_softmax(-1)
         return 0.1 * ratios[0, first - 1 : -2].gather(1, inputs.input_ids[0, first:-1, None]).sum()
 
     loss = -sum(logsigmoid(reward(row, "chosen") - reward(row, "rejected")) for row in rows) / 3

@@ -12,7 +12,14 @@ import torch
 from family_fixtures import make_published, open_published
 from model_fixtures import FakeBin, make_options, stir
 from safetensors.torch import load_file, save_file
-from vision_fixtures import VARIANTS, VISION_FAMILIES, make_vision_model, picture, whole_processor
+from vision_fixtures import (
+    VARIANTS,
+    VISION_FAMILIES,
+    as_generated,
+    make_vision_model,
+    picture,
+    whole_processor,
+)
 
 from yeto.errors import YetoError
 from yeto.learner.base import open_base
@@ -78,13 +85,7 @@ def whole_logprobs(model, rows):
     found = []
     for row in rows:
         inputs, ids = dict(row.whole), row.whole["input_ids"][0]
-        if model.config.model_type == "gemma4_unified":
-            # Unlike its `generate` and Gemma 4's design, its `forward` looks ahead in all layers.
-            inputs["attention_mask"] = model.create_masks_for_generate(
-                model.config, torch.empty(1, len(ids), 1), None, None, None,
-                mm_token_type_ids=inputs["mm_token_type_ids"],
-            )  # fmt: skip
-        logits = model(**inputs, use_cache=False).logits[0, :-1].float()
+        logits = model(**as_generated(model, inputs), use_cache=False).logits[0, :-1].float()
         found.append(logits.log_softmax(-1).gather(1, ids[1:, None])[-ANSWER_TOKENS:, 0])
     return torch.cat(found)
 

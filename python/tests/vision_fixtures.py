@@ -125,6 +125,17 @@ def make_vision_model(folder: Path, family: str, **changes) -> Path:
     return folder
 
 
+def as_generated(model, inputs):
+    """Unlike its `generate` and Gemma 4's design, the unified model looks ahead in all layers."""
+    if model.config.model_type != "gemma4_unified":
+        return inputs
+    types = inputs["mm_token_type_ids"]
+    masks = model.create_masks_for_generate(
+        model.config, torch.empty(*types.shape, 1), None, None, None, types
+    )
+    return {**inputs, "attention_mask": masks}
+
+
 def whole_processor(folder: Path):
     """The processor that the files name, without its parts for video, which need torchvision."""
     from unittest.mock import patch

@@ -16,7 +16,7 @@ from model_fixtures import stir
 from peft import PeftModel
 from rl_prompt_fixtures import rl_options, write_jsonl
 from transformers import AutoModelForImageTextToText
-from vision_fixtures import make_vision_model, picture, whole_processor
+from vision_fixtures import as_generated, make_vision_model, picture, whole_processor
 
 from yeto.errors import YetoError
 from yeto.learner.ranks import Ranks
@@ -90,12 +90,7 @@ class Job:
         for name, values in (more | {"input_ids": new, "attention_mask": text_only + 1}).items():
             if name in inputs:
                 inputs[name] = torch.cat([inputs[name], values[:, :-1]], 1)
-        if model.config.model_type == "gemma4_unified":  # Its forward pass alone has other masks.
-            embedded = model.get_input_embeddings()(inputs["input_ids"])
-            inputs["attention_mask"] = model.create_masks_for_generate(
-                model.config, embedded, None, None, None, inputs["mm_token_type_ids"]
-            )
-        logits = model(**inputs).logits[0, len(prompt.ids) - 1 :]
+        logits = model(**as_generated(model, inputs)).logits[0, len(prompt.ids) - 1 :]
         return logits.log_softmax(-1).gather(1, new.T)[:, 0].numpy()
 
     def stop_ids(self):
