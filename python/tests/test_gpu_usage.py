@@ -62,4 +62,4 @@ def test_nothing_waits_for_a_driver_that_hangs(tool, tmp_path):
     deadline = time.monotonic() + 60
     while metrics.gpus.take()["gpu_util"] != 0.5:
         assert time.monotonic() < deadline
-        time.sleep(0.01)
+        time.sleep(0.01)  # The sampling thread cannot be joined, so this polls.
