@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Generates docs/CLI_REFERENCE.md, docs/reference/errors.md and the keywords of the Python API.
+"""Generates docs/reference/cli.md, docs/reference/errors.md and the keywords of the Python API.
 
     .venv/bin/python scripts/reference.py [--write]
 
@@ -23,7 +23,7 @@ CLI_HEAD = """\
 # Command line
 
 Generated from `yeto COMMAND --help all` by `make docs`. Exit codes are in
-[errors.md](reference/errors.md).
+[errors.md](errors.md).
 """
 ERRORS_HEAD = """\
 # Errors and exit codes
@@ -102,7 +102,7 @@ def errors_page() -> str:
 
 def pages() -> dict[str, str]:
     return {
-        "docs/CLI_REFERENCE.md": cli_page(),
+        "docs/reference/cli.md": cli_page(),
         "docs/reference/errors.md": errors_page(),
         "python/yeto/_api/keywords.pyi": keywords.stubs(),
     }

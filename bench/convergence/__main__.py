@@ -54,7 +54,7 @@ from bench.figures import Figure, print_figure
 FOLDER = Path(__file__).resolve().parent
 ROOT = FOLDER.parent.parent
 OUT = ROOT / "bench" / "out" / "convergence"
-PAGE = ROOT / "docs" / "LM_BENCHMARK.md"
+PAGE = ROOT / "docs/benchmarks/convergence.md"
 MARKS = ("<!-- table: begin -->\n", "<!-- table: end -->")
 # The code that the result of each kind of run depends on, beside the model, the text and runs.py.
 SOURCES: dict[Callable[..., runs.Result], list[str]] = {

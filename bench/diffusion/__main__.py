@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The diffusion learner against a plain Diffusers and PEFT loop: docs/DIFFUSION_BENCHMARK.md.
+"""The diffusion learner against a plain Diffusers and PEFT loop: docs/benchmarks/diffusion.md.
 
 make bench BENCH=diffusion        scripts/bench diffusion -- --runs 1
 """

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each family the learner is proven on: loss, packing, and what is saved opens elsewhere.
 
-Random models of two to six layers; docs/MODELS.md lists what was run beyond these.
+Random models of two to six layers; docs/reference/models.md lists what was run beyond these.
 """
 
 from functools import cache

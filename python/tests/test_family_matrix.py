@@ -2,7 +2,7 @@
 """Every family of the catalogue is trained by the learner, and what it delivers is judged by
 Transformers and PEFT on the class that config.json names.
 
-Each family's row of docs/MODELS.md is made from its results. To write the rows again:
+Each family's row of docs/reference/models.md is made from its results. To write the rows again:
 
     YETO_WRITE_DOCS=1 pytest python/tests/test_family_matrix.py
 """
@@ -29,7 +29,7 @@ from yeto.learner.cli import main
 from yeto.tasks.causal_lm.whole_model import WholeModel
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = ROOT / "docs" / "MODELS.md"
+PAGE = ROOT / "docs/reference/models.md"
 YETO = os.environ.get("YETO_BIN") or str(Path(sys.executable).with_name("yeto"))
 MATRIX = pytest.mark.slow(reason="make test runs three of the families")
 QUICK = ("qwen3_5", "gemma3", "nemotron_h")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Goal: an adapter's whole life works by the commands of docs/ADAPTER_LIFECYCLE.md.
+"""Goal: an adapter's whole life works by the commands of docs/guide/adapters.md.
 
 Method: the page is typed as it stands, with a tiny random model as $MODEL.
 """
@@ -26,7 +26,7 @@ SLOW = pytest.mark.slow(reason="the same page again, with a dozen starts of PyTo
 def test_the_page_works(tmp_path: Path, backend: tuple[str, ...]) -> None:
     model = make_model(tmp_path / "model", "smollm2")
     words = " ".join([str(model), *backend])  # the shell splits $MODEL, which only launches use
-    page = DocPage("ADAPTER_LIFECYCLE.md", tmp_path / "empty", MODEL=words, PYTHONPATH=WITH_NUMPY)
+    page = DocPage("guide/adapters.md", tmp_path / "empty", MODEL=words, PYTHONPATH=WITH_NUMPY)
     page.write_files()
     assert len(page.commands()) >= 19
     try:

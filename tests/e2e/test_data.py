@@ -256,8 +256,8 @@ def test_refusals_name_what_is_wrong(data: Data) -> None:
 
 
 def test_examples_of_the_page_are_true(data: Data) -> None:
-    """docs/data.md: files it shows, and what commands print about them."""
-    page = (ROOT / "docs" / "data.md").read_text()
+    """docs/data/formats.md: files it shows, and what commands print about them."""
+    page = (ROOT / "docs/data/formats.md").read_text()
     for name, text in re.findall(r"```jsonl (\S+)\n(.*?)```", page, re.DOTALL):
         (data.folder / name).write_text(text)
     make_tokenizer("chatml").save_pretrained(data.folder / "model")

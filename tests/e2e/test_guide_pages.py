@@ -54,7 +54,7 @@ def test_running_a_job(open_page, tmp_path):
     ("name", "pattern"),
     [
         ("../README.md", "--training-mode rl"),
-        ("guide/rl.md", "launch .*--gpu local"),
+        ("rl/guide.md", "launch .*--gpu local"),
         ("guide/from_trl.md", "--target-modules"),
     ],
 )

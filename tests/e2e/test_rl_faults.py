@@ -130,7 +130,7 @@ def test_a_trained_run_without_a_cut_is_not_started_again_from_round_zero(rl):  
     done = rl.lab("launch", "--resume-run", "uncut", "--total-steps", "4")
     assert done.returncode == 0, done.stderr
     run.until(lambda: run.status()["state"] == "FAILED", "the refusal")
-    assert "no cut to continue from" in run.logs() and len(run.rounds()) == 2
+    assert "no snapshot to continue from" in run.logs() and len(run.rounds()) == 2
 
 
 def test_a_damaged_release_is_refused_by_name_and_published_again(rl):  # noqa: F811

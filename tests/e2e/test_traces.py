@@ -27,7 +27,7 @@ sys.path.insert(0, str(ROOT / "python" / "tests"))
 
 from chat_fixtures import make_tokenizer  # noqa: E402
 
-PAGE = (ROOT / "docs" / "traces.md").read_text()
+PAGE = (ROOT / "docs/data/traces.md").read_text()
 
 
 class Folder:

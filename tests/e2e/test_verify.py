@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Goal: the commands of docs/PROVENANCE.md work, and find a changed byte where it is.
+"""Goal: the commands of docs/guide/provenance.md work, and find a changed byte where it is.
 
 Method: the real executable ($YETO_BIN) on an artifact with base and rows, all made by hand.
 """
@@ -34,7 +34,7 @@ def digest(content: bytes) -> str:
 
 @pytest.fixture
 def page(tmp_path: Path) -> DocPage:
-    page = DocPage("PROVENANCE.md", tmp_path / "work")
+    page = DocPage("guide/provenance.md", tmp_path / "work")
     base = {"config.json": b"{}", "tokenizer.json": b"{}", "model.safetensors": WEIGHTS}
     files = {"adapter_config.json": b"{}", "adapter_model.safetensors": WEIGHTS}
     places = {"SmolLM2-135M-Instruct": base, "adapter": files}

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 // Goal: our code writes and reads the very bytes of protocol_vectors.json, which come from a client
-// written from docs/PROTOCOL.md and docs/DESIGN.md alone. So page, C++ and Python agree. Made again
-// with: python tests/e2e/stranger/vectors.py > tests/golden/protocol_vectors.json
+// written from docs/internals/protocol.md and docs/internals/design.md alone. So page, C++ and
+// Python agree. Made again with:
+// python tests/e2e/stranger/vectors.py > tests/golden/protocol_vectors.json
 #include <gtest/gtest.h>
 
 #include <cstring>

@@ -18,7 +18,7 @@ import tidy
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 MESSAGES = (ROOT / "src/yeto/wire/messages.h").read_text()
-PROTOCOL = (ROOT / "docs/PROTOCOL.md").read_text()
+PROTOCOL = (ROOT / "docs/internals/protocol.md").read_text()
 PAGES = [ROOT / name for name in tidy.tracked(ROOT) if name.endswith(".md")]
 # Two directions of one type, and two types with one list of fields.
 HEADER_NAMES = {"LearnerBeat": "HEARTBEAT", "SyncerBeat": "HEARTBEAT", "FinalAck": "FINAL_ACK"}
@@ -59,13 +59,18 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert not anchor or anchor in anchors(target), f"{target.name} has no heading #{anchor}"
 
 
-def test_the_readme_lists_every_page() -> None:
-    readme = ROOT / "README.md"
-    table = readme.read_text().split("\n## Documentation\n")[1]
-    listed = {target for target, _ in links(readme, table)}
+def test_the_index_lists_every_page() -> None:
+    index = ROOT / "docs/README.md"
+    listed = {target for target, _ in links(index, prose(index))}
     manual = [page for page in PAGES if re.match(r"docs/|(\w+/)?\w+\.md", page_name(page))]
     assert len(manual) > 50
-    assert [page_name(page) for page in manual if page not in {readme, *listed}] == []
+    assert [page_name(page) for page in manual if page not in {index, *listed}] == []
+
+
+def test_pages_have_lower_case_names_in_topic_folders() -> None:
+    names = [name for name in tidy.tracked(ROOT) if name.startswith("docs/")]
+    others = [name for name in names if not re.fullmatch(r"docs/[a-z]+/[a-z\d_]+\.\w+", name)]
+    assert others == ["docs/README.md"]
 
 
 def yeto_commands(page: Path) -> list[list[str]]:
@@ -115,7 +120,7 @@ def parse_errors(words: list[str], folder: Path) -> list[str]:
 
 @pytest.mark.parametrize(
     "page",
-    [page for page in PAGES if page.name != "CLI_REFERENCE.md" and yeto_commands(page)],
+    [page for page in PAGES if page.name != "cli.md" and yeto_commands(page)],
     ids=page_name,
 )
 def test_the_parser_accepts_every_command(page: Path, tmp_path: Path) -> None:
@@ -130,7 +135,7 @@ def test_every_example_with_a_known_model_has_a_plan(tmp_path: Path) -> None:
     table = (ROOT / "src/yeto/fleet/catalogue/models.csv").read_text()
     known = {name for row in re.findall(r"^(.*?),(.*?),causal-lm", table, re.M) for name in row}
     planned = 0
-    pages = [page for page in PAGES if page.name != "CLI_REFERENCE.md"]
+    pages = [page for page in PAGES if page.name != "cli.md"]
     for words in (words for page in pages for words in yeto_commands(page)):
         values = dict(pairwise(words))
         if words[1:2] not in (["launch"], ["shape"]) or values.get("--model") not in known:
@@ -167,9 +172,7 @@ def test_a_wrong_command_in_a_page_is_found(tmp_path: Path) -> None:
 
 
 def test_every_rl_flag_is_in_the_reference_or_an_rl_page() -> None:
-    pages = [
-        page for page in PAGES if re.search(r"CLI_REFERENCE|docs/(guide/)?rl", page_name(page))
-    ]
+    pages = [page for page in PAGES if re.search(r"reference/cli|docs/rl", page_name(page))]
     shown = set(re.findall(r"--([\w-]+)", " ".join(page.read_text() for page in pages)))
     tables = " ".join(one.read_text() for one in (ROOT / "src/yeto/config/flags").glob("rl*.def"))
     flags = set(re.findall(r'YETO_FLAG\(\.name = "([^"]*)"', tables))
@@ -177,7 +180,7 @@ def test_every_rl_flag_is_in_the_reference_or_an_rl_page() -> None:
 
 
 def test_rl_benchmarks_page_explains_every_figure() -> None:
-    page = (ROOT / "docs/rl/benchmarks.md").read_text()
+    page = (ROOT / "docs/benchmarks/rl.md").read_text()
     source = "".join(path.read_text() for path in (ROOT / "bench/rl").glob("*.py"))
     names = re.findall(r'"(rl/\w+)"', source)
     assert names and [name for name in names if f"`{name}`" not in page] == []

@@ -194,7 +194,7 @@ def _from_cut(flags: argparse.Namespace, folder: Path, scratch: Path) -> _Source
         )
     description = _description(path / DESCRIPTION_IN_CUT, _nearby(flags))
     if not (manifest := _unpack(description, folder)) or any(folder.glob(_LAYOUT_FILES)):
-        what = "the run has no description of its model, which an export of a cut needs"
+        what = "the run has no description of its model, which an export of a snapshot needs"
         raise YetoError("E_NOT_FOUND", what, str(path), "use --source release")
     params = {name: one for name, one in cut["files"].items() if name.startswith("params-")}
     framework = "np" if (folder / _ADAPTER_CONFIG).exists() else "pt"

@@ -235,7 +235,7 @@ class TrainerIsland:
         ready = sync.wait_ready()
         loop.joined_at = ready["global_step"]
         if cut is None and ready["global_step"] > 0 and not sync.several:
-            what = "the run has been trained, but this island has no cut to continue from"
+            what = "the run has been trained, but this island has no snapshot to continue from"
             hint = "start a new run from its result with --branch-from"
             raise YetoError("E_CONFIG", what, options.out_dir, hint)
         self._process.metrics.attach(sync.boundary)
@@ -266,7 +266,7 @@ class TrainerIsland:
             event = {"event": "resume", "from_step": counts.steps, "tokens": counts.tokens}
             self._process.metrics.emit({**event, "lost_steps": steps, "lost_tokens": tokens})
         if steps and not isinstance(self._sync, StrictSync):
-            log.info(f"{steps} rounds are in no cut, and their samples are trained again")
+            log.info(f"{steps} rounds are in no snapshot, and their samples are trained again")
 
     def _open_store(self, state: bytes | None) -> None:
         options, store = self._options, self._store

@@ -66,7 +66,7 @@ class Sync:
         report = self._step(max(1, tokens))
         if report["applied"] and not report["draining"]:
             what = "the syncer has overwritten the policy with its own weights"
-            raise YetoError("E_PROTOCOL", what, hint="a restarted island resumes from its cut")
+            raise YetoError("E_PROTOCOL", what, hint="a restarted island resumes from its snapshot")
 
     def finalize(self, stopped: bool) -> int:
         """Waits for all islands, gives the trainer the final weights, and returns their step."""

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Goal: q2 has the bytes of docs/PROTOCOL.md, is as good as two bits can be, and keeps error
-// feedback bounded. Method: a worked block, the known optimum, and heavy-tailed values.
+// Goal: q2 has the bytes of docs/internals/protocol.md, is as good as two bits can be, and keeps
+// error feedback bounded. Method: a worked block, the known optimum, and heavy-tailed values.
 #include <gtest/gtest.h>
 
 #include <cmath>

@@ -332,7 +332,7 @@ std::string hint_for_command(std::string_view word) {
 std::string hint_for_kind(const JobKind& kind, std::string_view flag) {
   // clang-format off
   static constexpr std::tuple<unsigned, const char*, const char*> kInstead[] = {
-    {kRl, "tokens|local-steps", "use --total-steps, which counts training rounds, or --epochs"},
+    {kRl, "tokens|local-steps", "use --total-steps, which counts RL rounds, or --epochs"},
     {kRl, "grad-accum|batch-tokens|global-batch-size", "set the batch with --rollout-batch-size, --n-samples-per-prompt and --rl-mini-batches"},
     {kRl, "flops", "use --budget, which compares fleets by their rounds per hour"},
     {kRl, "eval-every", "use --rl-eval-every ROUNDS"},

@@ -26,7 +26,7 @@ constexpr double kLeastDirection = 1e-12;
 // Directions are summed at the length of the longest delta, so that neither tiny nor huge ones
 // leave f32; within these powers of two.
 constexpr int kUnitExponentMax = 100;
-// auto: μ = 0.9·clamp((c − 0.3)/0.5, 0, 1); docs/LM_BENCHMARK.md has what it was chosen by.
+// auto: μ = 0.9·clamp((c − 0.3)/0.5, 0, 1); docs/benchmarks/convergence.md has the evidence.
 constexpr double kAutoMomentum = 0.9;
 constexpr double kAutoLeast = 0.3;
 constexpr double kAutoRange = 0.5;

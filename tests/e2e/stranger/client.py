@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A learner written from docs/PROTOCOL.md and docs/DESIGN.md alone.
+"""A learner written from docs/internals/protocol.md and docs/internals/design.md alone.
 
 One thread reads each connection into a queue; everything else happens in the thread that calls
 `serve` and `step`.

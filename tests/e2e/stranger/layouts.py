@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The layout that yeto's learners make of a model's tensors, as docs/PROTOCOL.md says it."""
+"""The layout that yeto's learners make of a model's tensors, as protocol.md says it."""
 
 from __future__ import annotations
 

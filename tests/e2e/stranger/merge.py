@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The merge as docs/DESIGN.md states it, to the bit; f32 steps are rounded one by one by numpy."""
+"""The merge as design.md states it, to the bit; f32 steps are rounded one by one by numpy."""
 
 from __future__ import annotations
 

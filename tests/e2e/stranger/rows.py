@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Data leases as docs/PROTOCOL.md states them: what was granted, trained and is settled."""
+"""Data leases as protocol.md states them: what was granted, trained and is settled."""
 
 from __future__ import annotations
 

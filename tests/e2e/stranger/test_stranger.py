@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Goal: a learner written from docs/PROTOCOL.md and docs/DESIGN.md alone takes part in a run.
+"""Goal: a learner written from protocol.md and design.md alone takes part in a run.
 
 Method: the real `yeto syncer` ($YETO_BIN) on loopback, and trainer.py as processes; what they
 report is held against the tape, and against the merge computed from the page. Waits are bounded.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Goal: the vectors are what the pages say, and docs/PROTOCOL.md shows some of them as they are.
+"""Goal: the vectors are what the pages say, and protocol.md shows some of them as they are.
 
 Method: the stranger makes and reads each of them; a C++ test holds yeto's own code against it.
 """
@@ -51,7 +51,7 @@ def test_an_image_of_q4_says_what_bf16_cannot_round_away() -> None:
 
 
 def test_the_page_shows_vectors_of_the_file() -> None:
-    page = (ROOT / "docs" / "PROTOCOL.md").read_text()
+    page = (ROOT / "docs/internals/protocol.md").read_text()
     section = page[page.index("\n## Vectors") :]
     words = re.findall(r"\b[0-9a-f]{8,}\b", section)
     rows = re.findall(r"^[0-9a-f ]{16,}$", section, re.MULTILINE)

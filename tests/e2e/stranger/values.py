@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Layout and bodies as docs/PROTOCOL.md states them."""
+"""Layout and bodies as docs/internals/protocol.md states them."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Frames and messages as docs/PROTOCOL.md states them; knows nothing of yeto's own code."""
+"""Frames and messages as protocol.md states them; knows nothing of yeto's own code."""
 
 from __future__ import annotations
 

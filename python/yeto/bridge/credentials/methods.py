@@ -220,7 +220,7 @@ def _stranded_note(use: Use, places: list[str], who: str) -> str:
     """For a login that cannot travel. A machine of the same cloud has an identity of its own."""
     what = f"no {use.cloud} credentials can be given to {who} ({use.login.kind})"
     if foreign := sorted(set(places) - {use.cloud, "ssh"}):
-        hint = "use the key of a service account or an access key; see docs/CLOUDS.md"
+        hint = "use the key of a service account or an access key; see docs/guide/clouds.md"
         raise YetoError("E_CREDENTIALS", f"{what}, and {foreign[0]} has none", use.cloud, hint)
     return f"{what}: the machine's own role or login will be used, which was not checked"
 

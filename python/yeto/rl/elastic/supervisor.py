@@ -184,7 +184,7 @@ class Supervisor:
     def _answer(self, report: Report) -> Answer:
         if self._next is not None:
             self._next = None
-            self._fail("the trainer could not save a cut")
+            self._fail("the trainer could not save a snapshot")
             self._saved = replace(self._saved, ranks=self._ranks)
         elif self._move is not None:
             self._follow(self._move, report)

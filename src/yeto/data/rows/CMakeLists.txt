@@ -9,5 +9,5 @@ yeto_room(data/rows
   TESTS fields_test.cc formats_test.cc images_test.cc json_tree_test.cc preferences_test.cc reader_test.cc remote_test.cc rule_report_test.cc sources_test.cc
   FUZZ json_tree_fuzz.cc rows_fuzz.cc source_word_fuzz.cc)
 if(YETO_TESTS)
-  target_compile_definitions(data_rows_tests PRIVATE YETO_DATA_PAGE="${PROJECT_SOURCE_DIR}/docs/data.md")
+  target_compile_definitions(data_rows_tests PRIVATE YETO_DATA_PAGE="${PROJECT_SOURCE_DIR}/docs/data/formats.md")
 endif()

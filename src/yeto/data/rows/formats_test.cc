@@ -292,7 +292,7 @@ TEST(RowsFormats, ExactlyOneFormatMustFit) {
       1U);
 }
 
-// docs/data.md has a heading for each format, with rows below it.
+// docs/data/formats.md has a heading for each format, with rows below it.
 TEST(RowsFormats, EveryExampleOfTheGuideIsReadAsItsHeadingSays) {
   std::ifstream page(YETO_DATA_PAGE);
   ASSERT_TRUE(page) << YETO_DATA_PAGE;

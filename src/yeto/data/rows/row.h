@@ -7,8 +7,8 @@
 // without spaces, in UTF-8, with the shortest escapes and the digits that numbers were written with
 // (1.0 stays 1.0, no integer is too long). Names are sorted by their bytes, but within tool
 // arguments and tool descriptions they keep the order they were written in: templates print them in
-// that order. The digest is of the canonical text, in which all names are sorted. docs/data.md has
-// the whole form.
+// that order. The digest is of the canonical text, in which all names are sorted.
+// docs/data/formats.md has the whole form.
 #pragma once
 
 #include <cstdint>

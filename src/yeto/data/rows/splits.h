@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Which files of a folder are its train, validation and test splits, by the naming rules of the
-// Hugging Face Hub (docs/data_files.md). Pure functions.
+// Hugging Face Hub (docs/data/files.md). Pure functions.
 #pragma once
 
 #include <string>

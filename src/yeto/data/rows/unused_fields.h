@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Decides whether a field that was not used is plain metadata or could change what is trained.
-// Pure functions. docs/data.md describes the decision for users.
+// Pure functions. docs/data/fields.md describes the decision for users.
 #pragma once
 
 #include <string_view>

@@ -101,7 +101,7 @@ class Conversion {
     }
     if (report_.total.rows == 0) {
       return fail(ErrorCode::kData, "the logs produced no training rows\n" + report_text(report_),
-                  "", "docs/traces.md explains the reasons");
+                  "", "docs/data/traces.md explains the reasons");
     }
     YETO_TRY(rows_.publish(keep));
     return std::move(report_);

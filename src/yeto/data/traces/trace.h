@@ -54,7 +54,7 @@ struct TraceCounts {
   std::uint64_t messages = 0;
   std::uint64_t calls = 0;
   std::uint64_t encrypted = 0;  // pieces of reasoning that nobody here can read
-  Counts dropped;               // by reason; docs/traces.md explains them
+  Counts dropped;               // by reason; docs/data/traces.md explains them
   Counts noted;                 // what was mended or left out, by reason
   Counts redacted;              // by kind; never the values
   std::uint64_t bad_lines = 0;

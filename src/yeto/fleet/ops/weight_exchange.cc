@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The automatic settings of islands that exchange weights; docs/LM_BENCHMARK.md has the evidence.
-// They are stored as flags of the run, so a resumed run keeps its own.
+// The automatic settings of islands that exchange weights; docs/benchmarks/convergence.md has the
+// evidence. They are stored as flags of the run, so a resumed run keeps its own.
 #include <algorithm>
 #include <cmath>
 #include <cstdlib>

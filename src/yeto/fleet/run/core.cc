@@ -701,7 +701,7 @@ void FleetCore::advance_finish(Nanos now) {
     return;
   }
   if (config_.merges_only_at_end && has_cut_ && !limit_.empty() && !islands_.front().joined) {
-    stop_all(now, "the trainer is still loading, and its last cut has the result");
+    stop_all(now, "the trainer is still loading, and its last snapshot has the result");
     return;
   }
   // The checkpoint has the result, so nothing is gained by waiting for islands that still load.

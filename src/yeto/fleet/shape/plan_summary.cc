@@ -267,8 +267,8 @@ std::string settings_text(const ShapeAnswer& answer) {
                        : "");
   }
   if (measured) {
-    out += strf("           Measured with a tiny model ({}, worse task), not with this one{}.\n",
-                kLossSource, changes_loss > 1 ? " or in combination" : "");
+    out += strf("           Measured with a tiny model ({}), not with this one{}.\n", kLossSource,
+                changes_loss > 1 ? " or in combination" : "");
   }
   return out;
 }

@@ -138,7 +138,7 @@ struct TrafficSetting {
   // Percent more validation loss, far from the optimum and near it; nothing if not measured.
   std::optional<std::array<double, 2>> loss_percent = {};
 };
-inline constexpr const char* kLossSource = "docs/LM_BENCHMARK.md";
+inline constexpr const char* kLossSource = "docs/benchmarks/convergence.md";
 std::vector<TrafficSetting> traffic_settings(const ShapeAnswer& answer);
 // "aws/us-west-2", "nebius/" or "local".
 std::string syncer_place(const Job& job);

@@ -268,7 +268,7 @@ std::string rl_traffic_text(const RlFigures& rl) {
               rl.trainers == 1  ? "no merge until the end, since there is one trainer"
               : rl.rounds_h > 0 ? human_bytes(rl.sync_bytes_h) + " per hour"
                                 : "unknown traffic",
-              rl.cuts_h > 0 ? strf("; the head gets {:.1f} cuts per hour", rl.cuts_h) : "",
+              rl.cuts_h > 0 ? strf("; the head gets {:.1f} snapshots per hour", rl.cuts_h) : "",
               price(rl.sync_usd_h + rl.checkpoint_usd_h));
 }
 
