@@ -27,6 +27,9 @@ from hypothesis import settings  # noqa: E402
 
 settings.register_profile("yeto", max_examples=60, deadline=None, print_blob=True)
 settings.load_profile("yeto")
+# If an earlier test has used obstore, a fork waits forever for its threads. So that this does not
+# depend on the order of tests, the import always fails in a fork.
+os.register_at_fork(after_in_child=lambda: sys.modules.update({"yeto.bridge.store": None}))
 
 
 @pytest.hookimpl(wrapper=True)

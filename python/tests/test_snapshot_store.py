@@ -2,15 +2,15 @@
 """Copies of snapshots in an object store: whole or not there, never in the way of training, and an
 island that goes on from them when its disk is gone. Method: files in place of the store, so that it
 can be slow or fail; for whole islands a real S3 server on loopback too.
-
-The SDK has threads, which a forked process would not have: this process must never call it.
 """
 
 import json
+import multiprocessing
 import os
 import shutil
 import signal
 import threading
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ import pytest
 from s3_server import S3, s3
 from test_island import flags, metrics_of
 from test_snapshot import KILLED, forked, island, last_digests, losses, state, write
+from torch_threads import use_one_thread
 
 from yeto.bridge import folder as store
 from yeto.errors import YetoError
@@ -159,10 +160,12 @@ def test_an_island_goes_on_from_the_store_when_its_disk_is_gone(
     more = ["--local-steps", "9", "--lora-dropout", "0.1"]
     assert island(flags(llama_folder, rows_file, whole, *more), keep=100) == 0
     line = flags(llama_folder, rows_file, broken, *more, "--snapshot-store", "s3://runs/alone")
-    assert island(line, kill=5, keep=2) == KILLED
-    shutil.rmtree(broken)
-    capfd.readouterr()
-    assert island(line, keep=100) == 0
+    # Forks of this process cannot use the store: see conftest.py.
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), use_one_thread) as fresh:
+        assert fresh.submit(island, line, kill=5, keep=2).result() == KILLED
+        shutil.rmtree(broken)
+        capfd.readouterr()
+        assert fresh.submit(island, line, keep=100).result() == 0
     out = capfd.readouterr().out
     assert "snapshot step-000000004 fetched from s3://runs/alone" in out
     assert "the number of later steps is unknown" in out, "nobody knows how much"
