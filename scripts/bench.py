@@ -24,6 +24,7 @@ import subprocess
 import sys
 import threading
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,21 @@ README = FOLDER / "README.md"
 BEGIN, END = "<!-- figures: begin -->", "<!-- figures: end -->"
 FIELDS = ("figure", "value", "unit", "goal", "aim", "pass", "n", "spread")
 COLUMNS = ("figure", "value", "unit", "limit", "goal", "aim", "spread", "n", "met")
+# Checks and variants that guide no decision. The README lists one only if it misses its goal.
+UNLISTED = (
+    "dashboard/export", "dashboard/full_read", "dashboard/update", "data/bins", "data/plan_rows",
+    "data/fill_two_peaked", "data/fill_log_normal", "data/traces", "diffusion/first_step*",
+    "diffusion/*_next_run", "diffusion/loss_difference_sd15", "diffusion/speed_cached_sd15",
+    "export/*", "gpu_trace/backend_calls", "gpu_trace/group_tokens", "gpu_trace/sft_traffic_*",
+    "merge_model/*_135m", "merge_model/copy_*", "planner/*", "rl/buffer_growth*",
+    "rl/decoupled_24_rounds", "rl/delta_*", "rl/elastic_control_*", "rl/elastic_3_min_moves",
+    "rl/elastic_long_then_short", "rl/elastic_short_tail", "rl/release_latency_delta",
+    "rl/release_pause", "sft/boundary_p50", "sft/held_out_loss", "sft/nf4_bytes", "sft/preview",
+    "storm/back", "storm/detect_*", "storm/false_deaths", "storm/final_digests", "storm/ledger_*",
+    "storm/participation", "storm/rejoin", "storm/resume", "storm/syncer_*", "storm/tokens_trained",
+    "syncer/dead_seen_*", "syncer/memory_f24_bf16_m8", "syncer/q4_bytes", "syncer/stalled_reader",
+    "syncer/wan_busy_one_link", "transport/link_*",
+)  # fmt: skip
 SECONDS_MAX = 600
 PACKAGE_SECONDS_MAX = 24 * 3600
 # Programs that the packages run beside Python.
@@ -247,6 +263,10 @@ def row_name(row: str) -> str | None:
     return row.split("`")[1] if row.startswith("| `") else None
 
 
+def is_listed(name: str, row: str) -> bool:
+    return "| NO |" in row or not any(fnmatchcase(name, pattern) for pattern in UNLISTED)
+
+
 def markdown(figures: list[dict[str, Any]], before: str, partial: bool = False) -> str:
     """The table with these figures; rows of other benchmarks stay as they are in `before`. After a
     `partial` run, so do the rows of figures that it did not measure."""
@@ -264,7 +284,7 @@ def markdown(figures: list[dict[str, Any]], before: str, partial: bool = False) 
         f"| {' | '.join(COLUMNS)} | commit | cores |",
         "|---|---:|---|" + "---:|" * 5 + "---|" * 3,
     ]
-    return "\n".join(head + [rows[name] for name in sorted(rows)])
+    return "\n".join(head + [rows[name] for name in sorted(rows) if is_listed(name, rows[name])])
 
 
 def split_readme(text: str) -> tuple[str, str, str]:

@@ -152,6 +152,12 @@ def test_only_the_marked_part_of_the_readme_is_written() -> None:
         bench.updated_readme("no marks", [])
 
 
+@pytest.mark.parametrize("met", [True, None, False])
+def test_an_unlisted_figure_gets_a_row_only_if_it_misses_its_goal(met: bool | None) -> None:
+    figure = FIGURE | {"figure": "planner/shape_flops", "pass": met, "commit": "abc"}
+    assert ("shape_flops" in bench.markdown([figure], "")) == (met is False)
+
+
 def test_readme_has_the_marks() -> None:
     assert bench.split_readme(bench.README.read_text())
 
