@@ -6,7 +6,8 @@
 
 trainers  Yeto and TRL's SFTTrainer with PEFT in turn: fp32, LoRA of rank 16 on all linear layers,
           blocks computed again in the backward pass, the same rows, targets, first values and
-          rates; steps of two sequences of 512 tokens. TRL is installed into build/bench-trl.
+          rates; steps of two sequences of 512 tokens. The rows share no prompt.
+          TRL is installed into build/bench-trl.
 costs     token cache, preview, time to the first step, NF4, boundary, snapshots.
 first_step
           of the costs, only the time to the first step.
@@ -36,7 +37,7 @@ import torch
 from transformers.utils import logging
 
 from bench.sft import costs, defaults, optimizers, trainers
-from bench.sft.rows import all_rows
+from bench.sft.rows import all_rows, without_shared_prefix
 from scripts import demo_model
 
 STEPS, UNPACKED_STEPS, PARITY_STEPS = 20, 5, 40
@@ -66,8 +67,9 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="yeto-sft-") as name:
         folder = Path(name)
         if options.only in (None, "trainers"):
-            contest = trainers.Contest(base, rows, options.steps or STEPS, folder / "packed")
-            short = trainers.Contest(base, rows, UNPACKED_STEPS, folder / "unpacked")
+            varied = without_shared_prefix(rows)
+            contest = trainers.Contest(base, varied, options.steps or STEPS, folder / "packed")
+            short = trainers.Contest(base, varied, UNPACKED_STEPS, folder / "unpacked")
             trainers.compare(contest, short, options.runs)
         if options.only in (None, "costs"):
             costs.cache_build(base, rows, options.runs, folder)

@@ -44,6 +44,17 @@ def all_rows() -> list[Row]:
     return rows
 
 
+def without_shared_prefix(rows: list[Row]) -> list[Row]:
+    """The same text, but each row begins with its function's name. Without a system message, the
+    model's template would add one that is the same for all."""
+    changed = []
+    for system, question, answer in (row["messages"] for row in rows):
+        name = question["content"].partition("`")[2].partition("(")[0]
+        first = system | {"content": f"{name}: {system['content']}"}
+        changed.append({"messages": [first, question, answer]})
+    return changed
+
+
 def render(tokenizer: Any, row: Row) -> str:
     return str(tokenizer.apply_chat_template(row["messages"], tokenize=False))
 
