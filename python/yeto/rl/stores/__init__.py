@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Where samples and releases are kept: a folder, an object store or a Modal Volume.
-See docs/rl/stores.md."""
+See docs/guide/stores.md."""
 
 import os
 from contextlib import suppress
