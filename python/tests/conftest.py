@@ -3,12 +3,13 @@
 
 import gc
 import os
+import shutil
 import sys
 import tempfile
 from pathlib import Path
 
 os.environ["HF_HUB_OFFLINE"] = "1"
-os.environ["YETO_HOME"] = tempfile.mkdtemp(prefix="yeto-tests-")  # token caches
+os.environ["YETO_HOME"] = _HOME = tempfile.mkdtemp(prefix="yeto-tests-")  # token caches
 os.environ["TOKENIZERS_PARALLELISM"] = "false"
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # else every process that imports NumPy starts a pool
 os.environ["OMP_NUM_THREADS"] = (
@@ -41,6 +42,12 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.fixture(autouse=True)
+def _no_remembered_checks():
+    """Tests change the code that checks run, and share their models."""
+    shutil.rmtree(Path(_HOME, "cache", "checks"), ignore_errors=True)
 
 
 @pytest.fixture

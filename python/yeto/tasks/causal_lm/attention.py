@@ -19,6 +19,7 @@ import torch
 from yeto.errors import YetoError, first_line, install_hint
 from yeto.learner.log import log
 from yeto.tasks.causal_lm import kernel_check, linear_attention, prefixes
+from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.attention_kernels import VARLEN, Kernel
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.causal_lm.kernel_check import Sample
@@ -191,6 +192,7 @@ def choose(
     device: torch.device,
     run: Run | None = None,
     dtype: torch.dtype | None = None,
+    checks: PassedChecks | None = None,
 ) -> bool:
     """Gives the model the attention that `--attention-backend` names, or else the next one that
     passes `PackingCheck`. Returns whether rows can be packed with it. `report` logs the choice.
@@ -210,15 +212,25 @@ def choose(
         wanted = own
     names = [wanted, own, _MASKED if stock == "eager" else stock, "eager"]
     hook = decoder_of(model).register_forward_pre_hook(_row_keywords(model), with_kwargs=True)
-    training = model.training
-    model.eval()
-    try:
+    packs = True
+
+    def packs_as_wanted() -> bool:
+        nonlocal packs
         _set(model, "eager")
         check = PackingCheck(model, device, dtype, run or (lambda call: call()))
         packs = not scales_by_place(model) and _settle(model, names, check.packed_problem)
         if not (packs or _settle(model, names, check.padded_problem)):
             hook.remove()  # That leaves the reference itself, because "eager" was tried last.
             kernel_check.used.clear()
+        return packs and not _rejected
+
+    _rejected.clear()
+    kernel_check.used.clear()
+    training = model.training
+    model.eval()
+    try:
+        if (checks or PassedChecks()).passes(f"packing with {wanted}", packs_as_wanted):
+            _set(model, wanted)
     finally:
         model.train(training)
     return packs

@@ -59,6 +59,10 @@ def verified(
     return _verdicts[key]
 
 
+def all_passed() -> bool:
+    return all(_verdicts.values())
+
+
 def _problem(
     fast: Callable[..., torch.Tensor],
     plain: Callable[..., torch.Tensor],

@@ -18,6 +18,7 @@ from torch.nn import functional
 from yeto.backends.torch.device import Device
 from yeto.backends.torch.devices import DEVICES
 from yeto.tasks.causal_lm import attention, prefixes
+from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.batch import Batch
 from yeto.tasks.causal_lm.decoder import decoder_of
 from yeto.tasks.vision.inputs import VisionInputs
@@ -195,7 +196,9 @@ class TargetLoss:
     ) -> AbstractContextManager[Any]:
         return self.vision.applied(batch, shared) if batch.images else nullcontext()
 
-    def share_prefixes(self, dtype: torch.dtype | None = None) -> bool:
+    def share_prefixes(
+        self, dtype: torch.dtype | None = None, checks: PassedChecks | None = None
+    ) -> bool:
         """Makes packed rows compute their common first tokens once, if that gives this model the
         same hidden states. It does where tokens meet only in our attention and recurrent layers.
         `dtype` is the precision that FSDP casts the parameters to."""
@@ -208,7 +211,10 @@ class TargetLoss:
             return False
         exact = (dtype or self._compute or next(self._decoder.parameters()).dtype) == torch.float32
         try:
-            self._shares_prefixes = prefixes.gives_same_states(self._model, decode, exact)
+            self._shares_prefixes = (checks or PassedChecks()).passes(
+                f"shared prefixes with {self._decoder.config._attn_implementation}",
+                lambda: prefixes.gives_same_states(self._model, decode, exact),
+            )
         except (IndexError, RuntimeError, ValueError):  # Some layer needs the whole rows.
             self._shares_prefixes = False
         return self._shares_prefixes

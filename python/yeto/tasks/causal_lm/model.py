@@ -21,6 +21,7 @@ from yeto.learner.log import log
 from yeto.learner.options import Options
 from yeto.learner.ranks import Ranks
 from yeto.tasks.causal_lm import attention, expert_forward, experts, first_recipe, layers
+from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.placement import Placement
 from yeto.tasks.causal_lm.tensor_check import unused_text
 from yeto.tasks.vision import parts as vision
@@ -86,7 +87,8 @@ def load_adapted(
         tensors, slices = parameters, []
         set_first_values(named, options.seed, device)
     run = shards.run if shards else None
-    packs = attention.choose(base_of(model), options.attention_backend, device, run, dtype)
+    checks = PassedChecks.of(model, options, base, shared_out)
+    packs = attention.choose(base_of(model), options.attention_backend, device, run, dtype, checks)
     adapted = TrainableModel(
         model,
         names,

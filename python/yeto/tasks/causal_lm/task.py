@@ -23,6 +23,7 @@ from yeto.learner.stop_rows import choose_stop_rows
 from yeto.learner.stop_tokens import trained_stop_ids, uses_chat_template
 from yeto.learner.token_data import TokenData
 from yeto.tasks.causal_lm import artifact, attention, liger
+from yeto.tasks.causal_lm._passed_checks import PassedChecks
 from yeto.tasks.causal_lm.batch import Batch, pack, pad, row_images
 from yeto.tasks.causal_lm.check import check, quiet_libraries
 from yeto.tasks.causal_lm.decoder import decoder_of
@@ -96,11 +97,14 @@ class CausalModel(TaskBase):
         """Turns on the faster ways that give this model the same results."""
         self._encoder = loss.vision.encoder
         probe, flag, ranks = probe.to(model.device), self._options.kernel_backend, self._ranks
-        if not loss.agrees(probe):
+        checks = PassedChecks.of(model.model, self._options, self._base, model.sharded)
+        if not checks.passes(type(loss).__name__, lambda: loss.agrees(probe)):
             log.info("chunked cross-entropy does not match this model's head; using full logits")
         text = liger.text_probe(self.tokenizer, model.device)
         fused = liger.enable(model.base, loss, model.dtype, flag, ranks, text)
-        shares = self.packing and loss.share_prefixes(model.dtype)
+        if fused:  # The layers are others now.
+            checks = PassedChecks.of(model.model, self._options, self._base, model.sharded)
+        shares = self.packing and loss.share_prefixes(model.dtype, checks)
         # The ranks must agree, because each of them plans the passes of all.
         self.fused_kernels, self.shares_prefixes = map(
             all, zip(*ranks.gather((fused, shares)), strict=True)
