@@ -10,5 +10,8 @@ if __name__ == "__main__":
     code = main()
     # Native objects in reference cycles must be destroyed before the freeze, or they never are.
     gc.collect()
-    gc.freeze()  # saves the interpreter from collecting the libraries' objects at exit
+    if "triton" in sys.modules:
+        gc.unfreeze()  # Triton would report its frozen objects as leaks.
+    else:
+        gc.freeze()  # saves the interpreter from collecting the libraries' objects at exit
     sys.exit(code)
