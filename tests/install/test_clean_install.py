@@ -46,6 +46,21 @@ ids, base = torch.tensor([ids]), AutoModelForCausalLM.from_pretrained(folder)
 before = base(ids, labels=ids).loss.item()
 print(before, PeftModel.from_pretrained(base, adapter)(ids, labels=ids).loss.item())
 """
+THROUGH_THE_API = """
+import json, sys, yeto
+model, file, name = sys.argv[1:]
+assert yeto.__file__.startswith(sys.prefix)
+rows = list(map(json.loads, open(file)))
+run = yeto.launch(
+    gpu="2*local:1xcpu", model=model, data=rows, name=name, output=name, inner_lr=0.01,
+    lockstep=True,
+)
+try:
+    assert run.wait(timeout=900)["state"] == "SUCCEEDED"
+finally:
+    print(run.logs())
+    run.down()
+"""
 
 
 class Installation:
@@ -84,14 +99,8 @@ class Installation:
 
     def fine_tune(self, name, inputs, **variables):
         """The main job. Returns the run's folder."""
-        flags = ["--gpu=2*local:1xcpu", f"--model={inputs[0]}", f"--data={inputs[1]}"]
-        flags += [f"--name={name}", f"--output={name}", "--inner-lr=0.01", "--lockstep"]
-        self("yeto", "launch", *flags, **variables)
-        try:
-            logs = self("yeto", "logs", name, "--follow")
-            status = json.loads(self("yeto", "status", name, "-o", "json"))
-        finally:
-            self("yeto", "down", name)
+        logs = self(self.python, "-c", THROUGH_THE_API, *inputs, name, **variables)
+        status = json.loads(self("yeto", "status", name, "-o", "json"))
         assert status["state"] == "SUCCEEDED", logs
         assert [island["participation"] > 0 for island in status["islands"]] == [True, True]
         self("yeto", "verify", name, "--deep")
