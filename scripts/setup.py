@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Everything a fresh clone needs before it can run, build or test; safe to repeat.
 
-    scripts/setup [run|test|lint] [--quiet]
+    scripts/setup [run|demo|test|lint] [--quiet]
 
 run   system packages, .venv with the training packages, `yeto` built and installed into it
+demo  run, and the language model of the demos
 test  run, and the packages of the tests and linters, clang, the RL frameworks among them
 lint  only the Python packages of the linters
 
@@ -361,11 +362,13 @@ def install_yeto(
     say.doing(f"yeto installed ({time.monotonic() - begin:.0f} s)")
 
 
-def all_packages(for_tests: bool, say: Reporter) -> None:
+def all_packages(profile: str, say: Reporter) -> None:
     with ThreadPoolExecutor(max_workers=1) as pool:  # pip uses one core
-        launcher = pool.submit(launcher_packages, say) if for_tests else None
+        launcher = pool.submit(launcher_packages, say) if profile == "test" else None
         names = ["train", "plot", "data", "rl-rollout", "media", "diffusion"]
         python_packages("train", [TORCH, *extras(names)], say)
+        if profile == "demo":
+            run([str(PYTHON), "scripts/demo_model.py"], "downloading the demo's model")
         if launcher:
             names = ["object-store", "modal", "wandb", "mlx", "test", "dev"]
             python_packages("test", extras(names), say)
@@ -384,7 +387,7 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
     build += [] if shutil.which("ninja") else ["ninja"]
     python_packages("build", build, say)
     with ThreadPoolExecutor(max_workers=1) as pool:
-        packages = pool.submit(all_packages, profile == "test", say)
+        packages = pool.submit(all_packages, profile, say)
         if build_yeto:
             install_yeto(profile == "test", say, packages)
         packages.result()
@@ -392,7 +395,9 @@ def set_up(profile: str, build_yeto: bool, say: Reporter) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Sets up a fresh clone of Yeto.")
-    parser.add_argument("profile", nargs="?", default="run", choices=["run", "test", "lint"])
+    parser.add_argument(
+        "profile", nargs="?", default="run", choices=["run", "demo", "test", "lint"]
+    )
     parser.add_argument("--quiet", action="store_true", help="print only what is being done")
     parser.add_argument("--no-build", action="store_true", help="do not build yeto itself")
     arguments = parser.parse_args()
