@@ -77,7 +77,7 @@ def help_of(command: str, *topic: str) -> str:
 
 def commands() -> list[str]:
     """The commands that `yeto --help` lists."""
-    listed = help_of("").split("commands:\n")[1].split("\n\n")[0]
+    listed = "".join(re.findall(r"commands:\n((?:  .*\n)+)", help_of("")))
     return [line[2:18].strip() for line in listed.splitlines()]
 
 

@@ -69,6 +69,8 @@ constexpr VerbRow kVerbs[] = {
     {"diffusion-sample", parsed<config::kDiffusionSample, run_diffusion_sample>},
     {"diffusion-export", parsed<config::kDiffusionExport, run_diffusion_export>},
     {"sample-diffusion", parsed<config::kSampleRemote, run_sample_remote>},
+    {"chat", parsed<config::kChat, run_chat>},
+    {"eval", parsed<config::kEval, run_eval>},
     {"merge", parsed<config::kMerge, run_merge>},
     {"sign", parsed<config::kSign, run_sign>},
     {"verify", parsed<config::kVerify, run_verify>},

@@ -19,6 +19,8 @@ ops::Outcome<int> run_plot(const VerbLine& line);
 ops::Outcome<int> run_sign(const VerbLine& line);
 ops::Outcome<int> run_export(const VerbLine& line);
 ops::Outcome<int> run_merge(const VerbLine& line);
+ops::Outcome<int> run_chat(const VerbLine& line);
+ops::Outcome<int> run_eval(const VerbLine& line);
 ops::Outcome<int> run_shape(const VerbLine& line);
 ops::Outcome<int> run_codex_traces(const VerbLine& line);
 ops::Outcome<int> run_rl_export(const VerbLine& line);

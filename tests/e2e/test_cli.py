@@ -70,7 +70,9 @@ def test_help_shows_the_main_flags_a_group_or_all(yeto: Yeto) -> None:
 def test_bare_yeto_is_help(yeto: Yeto) -> None:
     # C-2
     assert yeto().stdout == yeto("--help").stdout
-    assert "commands:" in yeto().stdout
+    first = yeto().stdout.split("\n\n")[2].splitlines()
+    everyday = "everyday launch status logs stop-run down eval chat merge"
+    assert [line.split()[0] for line in first] == everyday.split()
     assert yeto("--version").stdout.startswith("yeto ")
 
 

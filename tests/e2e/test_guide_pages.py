@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import warm_start
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 sys.path[:0] = [str(ROOT / name) for name in ("python/tests", "tests/e2e")]
@@ -47,6 +48,18 @@ def test_running_a_job(open_page, tmp_path):
     for name in ("adapter_model.safetensors", "yeto_manifest.json", "summary.json", "loss.html"):
         assert (page.folder / "out" / name).exists()
     assert (page.folder / "loss.html").exists()
+
+
+@pytest.mark.slow(reason="trains twice with PyTorch, and starts four engines")
+def test_the_tutorial(open_page, tmp_path):
+    model = str(make_model(tmp_path / "model", "smollm2", initializer_range=0.2))
+    page = open_page("guide/tutorial.md", MODEL=model, PYTHONPATH=warm_start.python_path())
+    assert len(page.commands()) == 8
+    page.type_all()
+    assert "try it: yeto chat sft" in page.run("yeto status sft")
+    # The merged model finds its local base through the run.
+    command = "yeto eval router --data examples/data/routing.jsonl --max-rows 2 --loss-only --json"
+    assert json.loads(page.run(command))["models"]["base"] == model
 
 
 @pytest.mark.slow(reason="each launch imports PyTorch; other tests train with the same flags")

@@ -10,7 +10,7 @@ from typing import Any
 from yeto.errors import YetoError
 from yeto.json_text import parse_json
 from yeto.rl.samples import Message
-from yeto.text.conversation import RowRefused
+from yeto.text.conversation import THINK_CLOSE, THINK_OPEN, RowRefused
 from yeto.text.dialect import find_dialect
 from yeto.text.render import Renderer
 from yeto.text.sample import TextOptions
@@ -65,6 +65,18 @@ class ChatTokenizer:
         """The text of `ids`, with special tokens only if `special` is set."""
         backend = self.tokenizer.backend
         return str(backend.decode(list(map(int, ids)), skip_special_tokens=not special))
+
+    def decode_response(self, prompt: Sequence[int], ids: Sequence[int]) -> str:
+        """With special tokens except the stop token, and with a <think> that ends the prompt."""
+        is_open = self.decode(prompt, special=True).rstrip().endswith(THINK_OPEN)
+        ids = ids[:-1] if ids and ids[-1] in self.stop_ids else ids
+        return THINK_OPEN * is_open + self.decode(ids, special=True)
+
+    def reasons_after(self, prompt: Sequence[int]) -> bool:
+        """A template turns thinking off by ending the prompt with closed reasoning."""
+        text = self.decode(prompt, special=True).rstrip()
+        reasons = text.endswith(THINK_OPEN) or THINK_OPEN in (self.tokenizer.template or "")
+        return reasons and not text.endswith(THINK_CLOSE)
 
     def render(
         self,

@@ -34,7 +34,6 @@ from yeto.rl.teacher import find_teacher
 from yeto.rl.teacher_check import check_teacher
 from yeto.rl.trainers import choose_backend
 from yeto.rl.trainers.choice import check_images
-from yeto.text.conversation import THINK_CLOSE, THINK_OPEN
 
 _THINKING_TOKENS_MIN = 2048
 _PLACEMENTS = {
@@ -181,11 +180,8 @@ def _findings(options: Options) -> dict[str, Any]:
 
 
 def _warn_of_short_responses(options: Options, prompts: Prompts) -> None:
-    """A template turns thinking off by ending the prompt with closed reasoning."""
-    chat, limit = prompts.chat, options.rollout_max_response_len
-    text = chat.decode(prompts.at(0).ids, special=True).rstrip()
-    reasons = text.endswith(THINK_OPEN) or THINK_OPEN in (chat.tokenizer.template or "")
-    if reasons and not text.endswith(THINK_CLOSE) and limit < _THINKING_TOKENS_MIN:
+    limit = options.rollout_max_response_len
+    if prompts.chat.reasons_after(prompts.at(0).ids) and limit < _THINKING_TOKENS_MIN:
         log.warning(
             f"the model may reason before it answers, and {limit} tokens will often cut that off; "
             "raise --rollout-max-response-len, or pass --template-arg enable_thinking=false"

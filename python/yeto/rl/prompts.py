@@ -132,6 +132,10 @@ class Prompts:
                     raise
         raise YetoError("E_DATA", "nearly all prompts are too long", hint=self._length_hint)
 
+    def in_order(self) -> list[Prompt]:
+        """Each training prompt once, in the order of the files. It needs `options.check`."""
+        return [self._prompt(row) for rows, _ in self._sources for row in rows]
+
     def with_images(self, group: Group) -> Group:
         """A group from the buffer, whose samples have the images of their prompt again."""
         if not (self.processor and (prompt := self.at(group.position)).images):

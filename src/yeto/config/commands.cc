@@ -278,6 +278,30 @@ safe to repeat, and exits with 1 if a host cannot be confirmed as clean.
 )",
 "  yeto rl-ssh stop rl\n"},
 
+{kEval, "eval", "compare a result with its base model, on your data or on lm-eval tasks",
+"yeto eval RESULT --data SRC [flags] | yeto eval RESULT --tasks TASK,... [flags]",
+R"(RESULT is an adapter, a model, or the name of a run. Runs on this machine, and reports loss, exact
+match, preference accuracy or reward, with 95 % confidence intervals. With --val-rows or
+--val-fraction it uses only the rows that a run with that flag holds out. Flags for templates and
+masks default to those that the result was trained with.
+)",
+R"(  yeto eval ./adapter --data heldout.jsonl
+  yeto eval my-run --data problems.jsonl --reward-function math --engine vllm
+  yeto eval ./merged --tasks hellaswag,arc_easy
+)",
+"data tasks reward-function max-rows loss-only max-new-tokens temperature base against engine out"},
+
+{kChat, "chat", "talk to an adapter, a model or the result of a run",
+"yeto chat RESULT [flags]",
+R"(RESULT is an adapter, a model, or the name of a run. Runs on this machine, with the result's chat
+template and stop tokens. Piped input is one message. In a terminal, /clear starts a new
+conversation, Ctrl-C stops an answer, and Ctrl-D exits.
+)",
+R"(  yeto chat ./adapter
+  echo 'Where is my parcel?' | yeto chat my-run --compare
+)",
+"system compare max-new-tokens temperature template-arg base engine"},
+
 {kExport, "export", "export an adapter or model from a run's checkpoint, during or after the run",
 "yeto export NAME --out DIR [flags] | yeto export --checkpoint DIR|URL --out DIR [flags]",
 R"(The checkpoint describes itself, so the run's flags are not needed, and the base model only for

@@ -26,7 +26,7 @@ inline constexpr Verbs kSshCommands = kSshPrepare | kSshStart | kSshStatus | kSs
                                       kSshRestart | kSshVerify | kSshExport | kSshStop;
 inline constexpr Verbs kSshLaunch = kSshPrepare | kStage1;
 
-// All commands, in the order of `yeto --help`.
+// All commands, in their order within the groups of `yeto --help`.
 std::span<const Command> commands();
 const Command& command_of(Verb verb);
 // The text of `yeto rl --help`.

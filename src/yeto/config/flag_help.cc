@@ -237,15 +237,32 @@ std::string dashboard_overview_text() {
 }
 
 std::string overview_text() {
+  // A command is listed in the first group that has it.
+  static constexpr std::pair<std::string_view, Verbs> kGroups[] = {
+      {"everyday", kLaunch | kStatus | kLogs | kStopRun | kDown | kInference | kMerge},
+      {"planning and machine", kShape | kDoctor | kJoin | kSweep},
+      {"data", kData | kCodexTraces},
+      {"monitoring", kDashboard | kPlot},
+      {"result", kExport | kSign | kVerify},
+      {"reinforcement learning", kRlCommands},
+      {"diffusion", kDiffusionCommands},
+      {"advanced", ~Verbs{0}}};
+  std::string groups;
+  Verbs listed = 0;
+  for (const auto& [name, verbs] : kGroups) {
+    groups += strf("{} commands:\n{}\n", name, command_list(verbs & ~listed));
+    listed |= verbs;
+  }
   return strf(
       "yeto: post-train language and diffusion models on islands that sync over ordinary "
       "networks\n\n"
-      "usage: yeto COMMAND [flags]\n\ncommands:\n{}\nexample:\n"
+      "usage: yeto COMMAND [flags]\n\n{}example:\n"
       "  yeto launch --gpu local:1xcpu,local:1xcpu --model ./model --data chat.jsonl --name demo\n"
-      "  yeto status demo --watch\n\n"
+      "  yeto status demo --watch\n"
+      "  yeto chat demo\n\n"
       "yeto COMMAND --help describes a command and its flags; yeto --version prints the version.\n"
       "Runs are stored in $YETO_RUNS_DIR (default: $YETO_HOME/runs, or ~/.yeto/runs).\n",
-      command_list(~Verbs{0}));
+      groups);
 }
 
 }  // namespace yeto::config

@@ -450,7 +450,7 @@ class LineReader {
     const bool needs_run =
         (verb_ & (kLogs | kStopRun | kDown | kPlot | kRlInspect | kDashboardExport |
                   kDashboardMirror | (kSshCommands & ~kSshLaunch))) != 0;
-    const bool folder = verb_ == kVerify || verb_ == kSign;
+    const bool folder = (verb_ & (kVerify | kSign | kInference)) != 0;
     const std::size_t most =
         needs_run || folder || (verb_ & (kStatus | kExport | kRlExport | kDashboardServe)) != 0 ? 1
                                                                                                 : 0;

@@ -105,6 +105,8 @@ enum Verb : Verbs {
   kSshVerify = Verbs{1} << 37,
   kSshExport = Verbs{1} << 38,
   kSshStop = Verbs{1} << 39,
+  kChat = Verbs{1} << 40,
+  kEval = Verbs{1} << 41,
   kDashboardServe = Verbs{1} << 48,
   kDashboardExport = Verbs{1} << 49,
   kDashboardMirror = Verbs{1} << 50,
@@ -112,6 +114,7 @@ enum Verb : Verbs {
   kDiffusionExport = Verbs{1} << 57,
   kSampleRemote = Verbs{1} << 58,
 };
+inline constexpr Verbs kInference = kChat | kEval;
 inline constexpr Verbs kDashboard = kDashboardServe | kDashboardExport | kDashboardMirror;
 // The commands of `yeto rl` that only show something, and all of them.
 inline constexpr Verbs kRlInspect = kRlLedger | kRlSamples | kRlReleases;

@@ -253,6 +253,8 @@ constexpr Hint kCommandHints[] = {
     {"check", "", "use yeto doctor for the setup, or yeto data check for a dataset"},
     {"show-gpus|gpus|plan", "", "use yeto shape"},
     {"preprocess", "", "use yeto data build"},
+    {"generate|infer|inference", "", "use yeto chat"},
+    {"evaluate|lm-eval", "", "use yeto eval"},
     {"merge-lora", "", "use yeto merge"},
     {"help", "", "use yeto COMMAND --help"},
     {"version", "", "use yeto --version"},

@@ -26,6 +26,7 @@ from yeto.rl.engines.server import Refusal, Server, ServerError, Tokens
 from yeto.rl.engines.settings import ModelFacts, Settings, engine_environment, engine_name
 from yeto.rl.engines.weight_check import WeightCheck, WrongWeights
 from yeto.rl.engines.weights import Weights, merge_adapter
+from yeto.rl.images import PromptImages
 from yeto.rl.ports import Generation, Policy, Sampling
 from yeto.rl.samples import VersionSpan
 
@@ -102,6 +103,7 @@ class _Response:
 
     prompt: list[int]
     sampling: Sampling
+    on_token: Callable[[int], None] | None = None
     ids: list[int] = field(default_factory=list)
     logprobs: list[float] = field(default_factory=list)
     versions: list[VersionSpan] = field(default_factory=list)
@@ -123,6 +125,8 @@ class _Response:
             self.ids.append(token)
             self.logprobs.append(logprob)
             self.versions.append(VersionSpan(begin, len(self.ids), version))
+            if self.on_token:
+                self.on_token(token)
 
 
 async def first_of(*jobs: Coroutine[Any, Any, object]) -> None:
@@ -189,7 +193,9 @@ class Pool:
         unready = [slot for slot in self._slots if slot.state not in ("up", "off")]
         return ", ".join(f"{slot.name} {slot.state}" for slot in unready)
 
-    async def generate(self, ids: Sequence[int], sampling: Sampling) -> Generation:
+    async def generate(
+        self, ids: Sequence[int], sampling: Sampling, on_token: Callable[[int], None] | None = None
+    ) -> Generation:
         context = self._settings.context
         if not 0 < len(ids) < context:
             raise YetoError(
@@ -201,7 +207,7 @@ class Pool:
         stop_ids = [int(token) for token in sampling.stop_ids]
         most = min(sampling.max_tokens, context - len(ids))
         sampling = replace(sampling, max_tokens=most, stop_ids=stop_ids)
-        response = _Response([int(token) for token in ids], sampling)
+        response = _Response([int(token) for token in ids], sampling, on_token)
         failed: list[Server | None] = []  # The servers of the failed attempts since the last token.
         while not (finish := response.finish):
             await self._until(lambda: any(slot.serving for slot in self._slots))
@@ -213,22 +219,24 @@ class Pool:
                 if not (sampling.images and before):
                     raise YetoError("E_PROTOCOL", f"{slot.name} {error}") from None
                 # The engine looked for images in the response so far, so that begins again.
-                response = _Response(response.prompt, sampling)
+                response = _Response(response.prompt, sampling, on_token)
             except ServerError as error:
                 failed = [*failed, server] if len(response.ids) == before else []
                 await self._after_failure(slot, failed, error)
         return Generation(response.ids, response.logprobs, response.versions, finish)
 
-    async def score(self, ids: list[int]) -> list[float]:
-        """The log-probs of ids[1:] at temperature 1. The call survives a sleep and the death of a
-        server. Raises Refusal if the server does not accept these ids."""
+    async def score(self, ids: list[int], images: PromptImages | None = None) -> list[float]:
+        """The log-probs of ids[1:], or of those after a prompt with images, at temperature 1. The
+        call survives a sleep and the death of a server. Raises Refusal if the server does not
+        accept these ids."""
         answers: list[list[float]] = []
         failed: list[Server | None] = []
 
         async def ask(slot: _Slot, server: Server) -> None:
             with _expecting_format():
-                found = [float(value) for value in await server.score(ids)]
-            if len(found) != len(ids) - 1:
+                scoring = server.score_response(ids, images) if images else server.score(ids)
+                found = [float(value) for value in await scoring]
+            if len(found) != len(ids) - (images.prompt_tokens if images else 1):
                 raise ServerError(f"returned {len(found)} log-probs for {len(ids)} tokens")
             slot.events += 1
             answers.append(found)
@@ -247,9 +255,9 @@ class Pool:
                 await self._after_failure(slot, failed, error)
         return answers[0]
 
-    async def activate(self, policy: Policy) -> None:
+    async def activate(self, policy: Policy | None) -> None:
         """Returns when a server has passed the probe, and no other has older weights. A server
-        that is being restarted loads the policy when it is up."""
+        that is being restarted loads the policy when it is up. None is the base model."""
         async with self._control:
             self._weights, self._asleep = await self._prepare(policy), False
             for slot in self._slots:
@@ -373,8 +381,10 @@ class Pool:
     def _merged(self, merge: int) -> Path:
         return self.merge_root / f"merged-{merge}"
 
-    async def _prepare(self, policy: Policy) -> Weights:
+    async def _prepare(self, policy: Policy | None) -> Weights:
         """The slow part of an activation, during which the servers keep generating."""
+        if policy is None:
+            return Weights(Policy(self._model, 0, False), None, None)
         folder = policy.folder.absolute()
         if policy.is_adapter and self._kind.serves_adapters(self._settings):
             return Weights(policy, None, folder)

@@ -11,7 +11,7 @@ from yeto.rl.engines.settings import Settings
 from yeto.rl.ports import Policy
 from yeto.rl.process import start_child
 
-_DTYPES = {"float32": "fp32", "bfloat16": "bf16", "float16": "fp16"}
+DTYPES = {"float32": "fp32", "bfloat16": "bf16", "float16": "fp16"}
 _MERGE_SECONDS = 3600
 
 
@@ -27,7 +27,7 @@ class Weights:
 async def merge_adapter(settings: Settings, adapter: Path, out: Path) -> None:
     """Writes the base model with the adapter merged into it, in the engine's precision."""
     command = [sys.executable, "-m", "yeto", "merge", f"--adapter={adapter}", f"--out={out}"]
-    command += [f"--base={settings.base}", f"--dtype={_DTYPES[settings.dtype]}"]
+    command += [f"--base={settings.base}", f"--dtype={DTYPES[settings.dtype]}"]
     command += ["--allow-unchanged"]  # Policy version 0 is the base model.
     log = out.parent / "merge.log"
     log.unlink(missing_ok=True)

@@ -498,6 +498,9 @@ std::string result_text(const RunStatus& run) {
     out += strf("  error: {}\n", run.error);
   }
   out += run.artifact.empty() ? "" : strf("  artifact: {}\n", run.artifact);
+  if (!run.artifact.empty() && !run.counts_images) {
+    out += strf("  try it: yeto chat {0}, or yeto eval {0} --data FILE\n", run.name);
+  }
   return out + best_version_text(run);
 }
 

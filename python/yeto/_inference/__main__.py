@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`python -m yeto._inference`, which the executable starts after it has checked the flags."""
+
+import logging
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from importlib import import_module
+from pathlib import Path
+
+from yeto import home
+from yeto._inference.request import Request, read_request, say
+from yeto.errors import YetoError, install_hint
+from yeto.learner.log import log
+
+
+class _Stderr(logging.Handler):
+    """Keeps the engines' messages out of the answer."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        say("warning: " * (record.levelno >= logging.WARNING) + record.getMessage())
+
+
+def run(request: Request) -> None:
+    os.makedirs(home(), exist_ok=True)
+    # A merged model may not fit into /tmp.
+    with tempfile.TemporaryDirectory(prefix=f"{request.command}-", dir=home()) as scratch:
+        try:
+            import_module(f"yeto._inference.{request.command}").run(request, Path(scratch))
+        except ModuleNotFoundError as error:
+            what = f"yeto {request.command} needs the package {error.name}"
+            hint = install_hint("lm-eval" if request.tasks else "rl")
+            raise YetoError("E_SETUP", what, hint=hint) from None
+        except YetoError as error:
+            if error.where.startswith(scratch):
+                is_log = error.where.endswith(".log")
+                error.where = str(shutil.copy(error.where, home())) if is_log else request.result
+            raise
+
+
+def main() -> int:
+    request = read_request(sys.argv[1:])
+    log.handlers = [_Stderr()]
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:  # As under nohup.
+            signal.signal(number, lambda number, _: sys.exit(128 + number))
+    try:
+        run(request)
+        return 0
+    except KeyboardInterrupt:
+        return 130
+    except BrokenPipeError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return 141
+    except OSError as error:
+        failure = YetoError("E_IO", str(error))
+    except YetoError as error:
+        failure = error
+    if request.o == "table":
+        say(failure.text().rstrip())
+    else:
+        why, hints = failure.where and f"at {failure.where}", [failure.hint] * bool(failure.hint)
+        one = dict(code=failure.code, what=failure.what, where={}, why=why or None, hint=hints)
+        request.print_json({"schema": "yeto.error/1", "errors": [one]})
+    return failure.exit_code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,63 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The command line, as apps/yeto/inference.cc passes it on."""
+
+import json
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from yeto._core.flags import flags_of
+from yeto.terminal import show_controls
+
+_READERS: dict[str, Callable[[str], Any]] = {"int": int, "float": float, "bool": "true".__eq__}
+
+
+@dataclass(frozen=True)
+class Request:
+    """The flags of src/yeto/config/flags/inference.def, which has their defaults."""
+
+    command: str
+    learner_flags: list[str]  # The given flags that training has too.
+    result: str
+    o: str
+    device: str
+    engine: str
+    seq_len: int
+    base: str = ""
+    compare: bool = False
+    against: str = ""
+    nf4_base: bool = False
+    system: str | None = None
+    max_new_tokens: int | None = None
+    temperature: float | None = None
+    top_p: float | None = None
+    top_k: int | None = None
+    seed: int | None = None
+    data: str = ""  # One source on each line.
+    data_kind: str = ""
+    loss_only: bool = False
+    samples: int = 1
+    examples: int = 0
+    out: str = ""
+    tasks: str = ""
+    num_fewshot: int | None = None
+    apply_chat_template: bool = False
+    help: bool = False
+
+    def print_json(self, value: object) -> None:
+        print(json.dumps(value, indent=2 if self.o == "json" else None), flush=True)
+
+
+def read_request(words: Sequence[str]) -> Request:
+    command, *rest = words
+    types = {name: flag["type"] for name, flag in flags_of(command).items()}
+    own = (word.split("=", 1) for word in rest if not word.startswith("--"))
+    values: dict[str, Any] = {
+        name.replace("-", "_"): _READERS.get(types.get(name, ""), str)(text) for name, text in own
+    }
+    return Request(command, [word for word in rest if word.startswith("--")], **values)
+
+
+def say(text: str) -> None:
+    print(show_controls(text), file=sys.stderr, flush=True)

@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds a result, its base model, and the tokenizer and flags that it was trained with."""
+
+import io
+import shlex
+from contextlib import redirect_stderr, suppress
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from yeto._api.run import Run
+from yeto._inference.request import Request
+from yeto.errors import YetoError
+from yeto.learner.base import BaseFolder, open_base
+from yeto.learner.options import Options, parse
+from yeto.text.tokenizer import FILES, TEMPLATE_FOLDER, optional_json
+
+_MANIFEST = "yeto_manifest.json"
+_MARKS = (_MANIFEST, "adapter_config.json", "config.json", "model_index.json")
+# None of these may name code or a file, because a manifest can come from anyone.
+_INHERITED = """template_arg reasoning train_on train_reasoning train_tool_calls val_seed
+    allow_special_tokens image_max_tokens rl_prompt_format rollout_stop""".split()
+
+
+@dataclass(frozen=True)
+class Result:
+    """A PEFT adapter or a Transformers model, with or without a manifest."""
+
+    folder: Path
+
+    @cached_property
+    def manifest(self) -> dict[str, Any]:
+        return optional_json(self.folder / _MANIFEST)
+
+    @cached_property
+    def adapter(self) -> dict[str, Any]:
+        """PEFT's config; empty for a model."""
+        return optional_json(self.folder / "adapter_config.json")
+
+    @property
+    def recipe(self) -> dict[str, Any]:
+        return self.manifest.get("recipe") or {}
+
+    def base(self, given: str, code: bool) -> BaseFolder | None:
+        """None for a model whose base is not known. It is downloaded if necessary."""
+        name, revision = (given, None) if given else self._recorded_base()
+        if not (name or self.adapter):
+            return None
+        try:
+            if not name:
+                raise YetoError("E_MODEL", "the adapter does not name one")
+            revision = None if Path(name).is_dir() else revision
+            return open_base(name, fetch_weights=True, code=code, revision=revision)
+        except YetoError as error:
+            hint = "name the unquantized base with --base, as a directory or a Hub ID"
+            where = str(self.folder) if error.where in ("", "--model") else error.where
+            raise YetoError(error.code, f"base model: {error.what}", where, hint) from None
+
+    def _recorded_base(self) -> tuple[str, str | None]:
+        base, run = self.manifest.get("base") or {}, self.manifest.get("run") or {}
+        if base.get("source") == "hub":
+            return base["id"], base.get("revision")
+        if self.adapter:
+            return self.adapter.get("base_model_name_or_path") or "", self.adapter.get("revision")
+        with suppress(YetoError, KeyError):  # A manifest has no paths, but the run's record does.
+            record = optional_json(Run(run["name"] or "").folder / "run.json")
+            path = record["flags"]["model"]["text"]
+            if record["run_id"] == run["id"] and Path(path).is_dir():
+                return path, None
+        return "", None
+
+    def text_folder(self, model: Path, folder: Path) -> Path:
+        """A model folder with the delivered tokenizer, templates and stop tokens. For an adapter
+        it is made in `folder`, of links."""
+        if not self.adapter:
+            return model
+        files = {path.name: path for path in model.iterdir()}
+        if optional_json(self.folder / "tokenizer_config.json").get("chat_template"):
+            files = {name: path for name, path in files.items() if "chat_template" not in name}
+        own = (self.folder / name for name in (*FILES, TEMPLATE_FOLDER, "generation_config.json"))
+        folder.mkdir()
+        for name, path in (files | {one.name: one for one in own if one.exists()}).items():
+            (folder / name).symlink_to(path.absolute())
+        return folder
+
+    def options(self, request: Request) -> Options:
+        """For the readers, rewards and engines: the given flags, and else those of training."""
+
+        def key(word: str) -> list[str]:
+            return word.split("=")[: 2 if word.startswith("--template-arg") else 1]
+
+        words = []
+        for name in filter(self.recipe.get, _INHERITED):
+            flag, value = "--" + name.replace("_", "-"), self.recipe[name]
+            values = value if isinstance(value, list) else [value]
+            words += [flag if one is True else f"{flag}={one}" for one in values]
+        words = [word for word in words if key(word) not in map(key, request.learner_flags)]
+        words += [f"--data={source}" for source in (request.data or "unused").split("\n")]
+        words += [f"--model={self.folder}", "--training-mode=rl", "--check", "--overlong=drop"]
+        words += [f"--device={request.device}", f"--rollout-engine={request.engine}"]
+        with redirect_stderr(io.StringIO()):  # The executable has warned about the given flags.
+            return parse([*words, *request.learner_flags])
+
+
+def find_result(name: str) -> Result:
+    """A folder with a result comes before a run of the same name."""
+    folder = Path(name).expanduser()
+    result = Result((folder if _is_result(folder) else _delivered_by(name)).absolute())
+    kind, path = result.manifest.get("kind") or "", shlex.quote(str(result.folder))
+    if kind.startswith("diffusion") or (result.folder / "model_index.json").exists():
+        hint = f"yeto diffusion sample --adapter {path if kind else 'DIR'} --prompt TEXT --out DIR"
+        raise YetoError("E_MODEL", f"{name} belongs to a diffusion model", hint=hint)
+    if kind == "mlx-lora":
+        hint = "use the PEFT adapter that it was converted from"
+        raise YetoError("E_MODEL", f"{name} is in the format of mlx-lm", hint=hint)
+    return result
+
+
+def _is_result(folder: Path) -> bool:
+    return any((folder / mark).is_file() for mark in _MARKS)
+
+
+def _delivered_by(name: str) -> Path:
+    try:
+        run = Run(name)
+    except YetoError as error:
+        if error.code != "E_NOT_FOUND":
+            raise
+        what = f"{name} is neither a run, nor a directory with an adapter or a model"
+        hint = "yeto status lists the runs; a directory needs adapter_config.json or config.json"
+        raise YetoError("E_NOT_FOUND", what, hint=hint) from None
+    status = run.status()
+    for folder in filter(None, [run.folder / "artifacts", status["artifact"]]):
+        if _is_result(Path(folder)):
+            return Path(folder)
+    hint = f"save its newest weights with yeto export {name} --out DIR, and use that directory"
+    hint = f"download it from {status['artifact']}" if status["artifact"] else hint
+    what = f"run {name} is {status['state']} and has no result on this machine"
+    raise YetoError("E_NOT_FOUND", what, hint=hint)

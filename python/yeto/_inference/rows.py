@@ -1,0 +1,224 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `yeto eval` scores and asks. The rows are read, rendered and masked as in training."""
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from itertools import groupby
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from yeto._core.data import DataError
+from yeto._inference.models import Models
+from yeto.errors import YetoError
+from yeto.learner.dataset import Dataset, open_dataset, plan
+from yeto.learner.options import Options
+from yeto.rl.images import PromptImages
+from yeto.rl.prompts import PromptRows, Prompts
+from yeto.rl.rewards import check_rewards
+from yeto.rl.rewards.conventions import answer_of
+from yeto.rl.rewards.reasoning import final_answer
+from yeto.rl.samples import Prompt
+from yeto.tasks.preference import MODES as PREFERENCE_MODES
+from yeto.text.images import RowImage
+from yeto.text.processor import ImageProcessor
+
+_MODES = {"sft": ("sft",), "preference": PREFERENCE_MODES, "prompts": ()}
+_LAST_ANSWER = {"train_on": "last", "train_reasoning": "yes", "train_tool_calls": "yes"}
+
+
+@dataclass(frozen=True)
+class Example:
+    """A row of a token cache. A row of the data gives several if it is a pair, or is expanded."""
+
+    data: Dataset
+    index: int
+    ids: NDArray[np.int32]
+    spans: list[tuple[int, int, float]]  # The trained tokens [begin, end), and their weight.
+
+    @property
+    def place(self) -> str:
+        return str(self.data.cache.place(self.index))
+
+    @property
+    def is_rejected(self) -> bool:
+        return bool(self.data.cache.is_rejected(self.index))
+
+    def images(self, start: int) -> PromptImages | None:
+        """For the hf engine, which scores or generates from the token `start` on."""
+        cache, reader = self.data.cache, self.data.images
+        files = [
+            RowImage(cache.image_file(self.index, number), size, "")
+            for number, (_, size) in enumerate(cache.row_images(self.index) if reader else ())
+        ]
+        return PromptImages(reader, files, start, ()) if reader and files else None
+
+
+@dataclass(frozen=True)
+class Question:
+    prompt: Prompt
+    reference: str | None
+    reference_tokens: int = 0
+
+
+@dataclass
+class Rows:
+    kind: str  # A value of --data-kind.
+    notes: list[str]
+    processor: ImageProcessor | None
+    scored: list[list[Example]] = field(default_factory=list)  # By row of the data.
+    questions: list[Question] = field(default_factory=list)
+
+    @property
+    def longest(self) -> int:
+        lengths = [len(one.ids) for row in self.scored for one in row]
+        return max(lengths + [len(one.prompt.ids) for one in self.questions])
+
+
+def read_rows(models: Models) -> Rows:
+    try:
+        return _Reader(models).read()
+    except DataError as error:
+        raise YetoError(error.code, error.what, error.where, error.hint, error.exit_code) from None
+
+
+class _Reader:
+    def __init__(self, models: Models) -> None:
+        self._models, self._request, self._chat = models, models.request, models.chat
+        self._options: Options = replace(
+            models.options,
+            seq_len=models.length_max,
+            rollout_max_prompt_len=models.length_max,
+            rollout_max_response_len=1,  # The context may cut an answer, but drops no prompt.
+            eval_rows=2**62,
+        )
+        recipe = self._options.recipe
+        self._held_out = any(float(recipe.get(name, 0)) for name in ("val_rows", "val_fraction"))
+
+    def read(self) -> Rows:
+        """If no reader takes the rows, the error is that of the first."""
+        kind, errors = self._request.data_kind, list[Exception]()
+        may_be_prompts = kind == "auto" and not self._request.loss_only
+        was_rl = self._models.result.recipe.get("training_mode") == "rl"
+        is_told = any(word.startswith("--rl-prompt-format") for word in self._request.learner_flags)
+        if kind == "prompts" or (may_be_prompts and (is_told or was_rl and self._are_problems())):
+            return self._prompts()
+        for name in _MODES if kind == "auto" else [kind]:
+            for mode in _MODES[name]:
+                try:  # Rows of the right kind with too many faults must not reach the next reader.
+                    self._dataset(mode, max_dropped="100")
+                except DataError as error:
+                    if error.code != "E_DATA":
+                        raise
+                    errors.append(error)
+                else:
+                    return self._examples(name, mode)
+        if may_be_prompts and self._are_problems(answer_needed=False):
+            return self._prompts()
+        raise errors[0]
+
+    def _raw_rows(self, options: Options) -> Iterator[tuple[str, str, dict[str, Any]]]:
+        """Each row's place, the name of its prompt column, and all its columns."""
+        rows = PromptRows(options)
+        for index in range(len(rows.table["offsets"]) - 1):
+            place, name, columns, *_ = json.loads(rows.read(index))
+            yield place, name, columns
+
+    def _are_problems(self, answer_needed: bool = True) -> bool:
+        """Whether the first row is a prompt of RL, and not an example with a response."""
+        with suppress(YetoError, StopIteration):
+            _, name, columns = next(self._raw_rows(self._options))
+            if not name or _before_answer(columns[name]) is not None:
+                return False
+            if self._options.reward_function or "data_columns" in self._options.recipe:
+                return True
+            has_response = columns.keys() & {"completion", "output", "response", "rejected"}
+            return not has_response and not (answer_needed and answer_of(columns) is None)
+        return False
+
+    def _prompts(self) -> Rows:
+        prompts = Prompts(self._options, self._models.text)
+        if self._options.reward_function:
+            check_rewards(self._options, prompts)
+        notes = [line.replace(" per epoch", "") for line in prompts.describe()]
+        rows = Rows("prompts", notes, prompts.processor)
+        for one in prompts.heldout if self._held_out else prompts.in_order():
+            answer = one.columns["answer"] if prompts.maps_answer else answer_of(one.columns)
+            is_text = answer is None or isinstance(answer, str)
+            text = answer if is_text else json.dumps(answer, ensure_ascii=False)
+            rows.questions.append(Question(one, text))
+        return rows
+
+    def _dataset(self, mode: str, **changes: str) -> Dataset:
+        recipe = self._options.recipe | {"training_mode": mode} | changes
+        if mode != "sft":  # A preference is about the last answer.
+            recipe.pop("train_on", None)
+        options = replace(self._options, training_mode=mode, recipe=recipe)
+        return open_dataset(options, self._models.text.path)
+
+    def _select(self, data: Dataset) -> tuple[list[list[Example]], int]:
+        """Each row once, whatever its source's weight; and how many are too long."""
+        indices: list[int] = list(range(data.cache.rows))
+        if self._held_out:
+            options = replace(self._options, seq_len=max(8, data.cache.longest))
+            bins = plan(options, data, False, validation=True).next(data.cache.rows)
+            indices = sorted(index for one in bins for index in one.rows)
+        examples = (Example(data, index, *data.cache.row(index)) for index in indices)
+        rows = [list(row) for _, row in groupby(examples, lambda one: one.place)]
+        kept = [row for row in rows if all(len(one.ids) <= self._options.seq_len for one in row)]
+        return kept, len(rows) - len(kept)
+
+    def _examples(self, kind: str, mode: str) -> Rows:
+        data = self._dataset(mode)
+        if data.images and self._request.engine != "hf":
+            what = f"{self._request.engine} cannot score the answers of rows with images"
+            raise YetoError("E_CONFLICT", what, hint="use --engine hf")
+        scored, too_long = self._select(data)
+        limit = f"longer than {self._options.seq_len:,} tokens (--seq-len, or the model's context)"
+        if not scored:
+            raise YetoError("E_DATA", f"all rows are {limit}")
+        notes = data.lines() + [f"rows left out as {limit}: {too_long:,}"] * bool(too_long)
+        rows = Rows(kind, notes, data.processor, scored)
+        if not self._request.loss_only:
+            last, _ = self._select(self._dataset(mode, **_LAST_ANSWER))
+            good = ([one for one in row if not one.is_rejected] for row in last)
+            rows.questions = list(filter(None, (self._question(row[-1]) for row in good if row)))
+        if self._options.reward_function:
+            rows.questions = list(self._with_columns(rows.questions))
+        return rows
+
+    def _question(self, example: Example) -> Question | None:
+        """The last answer is the reference, and all before it the prompt. Plain text has none."""
+        ids, spans, chat = example.ids.tolist(), example.spans, self._chat
+        # A message's own switch may train an earlier answer too.
+        ends = [i + 1 for i, (_, end, _) in enumerate(spans[:-1]) if ids[end - 1] in chat.stop_ids]
+        if (start := spans[max(ends, default=0)][0]) <= 1:
+            return None
+        before, answer = ids[:start], ids[start : spans[-1][1]]
+        text = chat.decode(before, special=True)
+        prompt = Prompt(before, text, {}, example.place, images=example.images(start))
+        return Question(prompt, chat.decode_response(before, answer), len(answer))
+
+    def _with_columns(self, questions: list[Question]) -> Iterator[Question]:
+        """Rewards get the row's columns and messages. `answer` defaults to the reference."""
+        recipe = {k: v for k, v in self._options.recipe.items() if k != "data_columns"}
+        raw = {row[0]: row for row in self._raw_rows(replace(self._options, recipe=recipe))}
+        for one in questions:
+            _, name, columns = raw[one.prompt.place]
+            value = columns.get(name)
+            messages = _before_answer(value) or (value if isinstance(value, list) else None)
+            columns = {key: cell for key, cell in columns.items() if key != "prompt"}
+            if answer_of(columns) is None:
+                columns["answer"] = (final_answer(one.reference or "") or "").strip()
+            content = messages or one.prompt.content
+            yield replace(one, prompt=replace(one.prompt, columns=columns, content=content))
+
+
+def _before_answer(value: Any) -> list[Any] | None:
+    """The other messages, if this is a conversation that ends with an answer."""
+    last = value[-1] if isinstance(value, list) and value else None
+    is_answer = isinstance(last, dict) and last.get("role") not in ("user", "tool", "system")
+    return list(value[:-1]) if is_answer else None
