@@ -3,8 +3,8 @@
 
     make demo
 
-Starts an ordinary run with `yeto launch`, follows it with `yeto status -o json`, and asks the model
-with and without the adapter where held-out messages belong. Fails if the run fails, or if the
+Starts an ordinary run with `yeto launch`, follows it with `yeto status -o json`, and compares the
+adapter with its base on held-out messages with `yeto eval`. Fails if the run fails, or if the
 accuracy does not rise clearly. The messages and their labels are model-written.
 Nothing here is known to the product: each step is a command that a user could type.
 """
@@ -20,18 +20,16 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
+from statistics import fmean
 from typing import Any
 
-import demo_answers
 import demo_model
-from demo_answers import Answer, is_right
 
 ROOT = Path(__file__).resolve().parent.parent
 ROWS = ROOT / "examples" / "data" / "routing.jsonl"
 HELD_OUT = ROWS.with_name("routing_heldout.jsonl")
 # There are four labels, so guessing one gets 25 %.
 ACCURACY_MIN, GAIN_MIN = 0.70, 0.30
-SHOWN, MISTAKES_SHOWN = 5, 2
 NAME_TAKEN = 73
 TERMINAL = ("SUCCEEDED", "STOPPED", "FAILED", "DOWN")
 POLL_SECONDS = 1.0
@@ -159,40 +157,24 @@ def follow(name: str, details: Details) -> dict[str, Any]:
         time.sleep(POLL_SECONDS)
 
 
-def accuracies(answers: list[Answer]) -> tuple[float, float]:
-    """The shares of right answers before and after training."""
-    before = sum(is_right(one.before, one.expected) for one in answers)
-    after = sum(is_right(one.after, one.expected) for one in answers)
-    return before / len(answers), after / len(answers)
+def evaluate(name: str, output: Path, metric: str, flags: list[str]) -> tuple[float, float]:
+    """Shows the report of `yeto eval`, and returns the metric before and after training."""
+    answers = output.with_name(f"{output.name}-answers.jsonl")
+    command = [yeto_program(), "eval", name, *flags, "--out", str(answers)]
+    print(f"\n$ {shlex.join(map(shown, command))}", flush=True)
+    if code := subprocess.run(command, check=False).returncode:
+        raise DemoError(f"yeto eval ended with {code}")
+    rows = [json.loads(line)["answers"] for line in answers.read_text().splitlines()]
+    before, after = ([one[metric] for row in rows for one in row[by]] for by in ("base", "result"))
+    return fmean(before), fmean(after)
 
 
 def megabytes(value: float | None) -> str:
     return "unknown" if value is None else f"{value / 1e6:.1f} MB"
 
 
-def answer_lines(answers: list[Answer]) -> list[str]:
-    """The first answers and the first mistakes of the adapter, then the accuracy of all."""
-
-    def judged(answer: str, expected: str) -> str:
-        return f"{'right' if is_right(answer, expected) else 'wrong'}  {' '.join(answer.split())}"
-
-    mistakes = [one for one in answers[SHOWN:] if not is_right(one.after, one.expected)]
-    lines = []
-    for one in answers[:SHOWN] + mistakes[:MISTAKES_SHOWN]:
-        lines += [
-            f'"{one.message}"  ({one.expected})',
-            f"  before       {judged(one.before, one.expected)}",
-            f"  after        {judged(one.after, one.expected)}",
-        ]
-    before, after = accuracies(answers)
-    exact = f"exact answers to {len(answers)} held-out messages"
-    return [*lines, "", f"Accuracy       {before:.0%} → {after:.0%}  ({exact})"]
-
-
 def run_lines(summary: dict[str, Any]) -> list[str]:
-    losses = (number(summary.get(f"heldout_loss_{when}"), "{:.3f}") for when in ("before", "after"))
     lines = [
-        f"Held-out loss  {' → '.join(losses)}",
         f"Training       {number(summary.get('train_seconds'))} s, "
         f"{number(summary.get('tokens'))} tokens, {number(summary.get('commits'))} commits",
     ]
@@ -246,16 +228,19 @@ def await_success(name: str, details: Details) -> None:
 def run_demo() -> None:
     model = demo_model.fetch()
     flags = ["--gpu", "local:1xcpu,local:1xcpu", "--model", str(model), "--data", str(ROWS)]
-    name, output = launch([*flags, "--val-data", str(HELD_OUT), "--eval-every", "0"], "demo")
+    name, output = launch(flags, "demo")
     await_success(name, loss_and_speed)
     try:
         summary = json.loads((output / "summary.json").read_text())
     except (OSError, ValueError) as error:
         raise DemoError(f"the run delivered no readable summary: {error}") from error
-    print("\nAsking the model with and without the adapter\n", flush=True)
-    answers = demo_answers.ask(model, output, HELD_OUT)
-    print("\n".join(answer_lines(answers) + run_lines(summary) + files(name, output)))
-    before, after = accuracies(answers)
+    flags = ["--data", str(HELD_OUT), "--max-new-tokens", "8"]
+    before, after = evaluate(name, output, "exact_match", flags)
+    print(f"\nAccuracy       {before:.0%} → {after:.0%}  (exact answers to held-out messages)")
+    print("\n".join(run_lines(summary) + files(name, output)))
+    system = json.loads(HELD_OUT.read_text().splitlines()[0])["messages"][0]["content"]
+    chat = [shown(yeto_program()), "chat", name, "--compare", "--system", system]
+    print(f"talk to it     {shlex.join(chat)}")
     if after < max(ACCURACY_MIN, before + GAIN_MIN):
         raise DemoError(
             f"the accuracy went from {before:.0%} to {after:.0%}; expected at least "

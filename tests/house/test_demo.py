@@ -42,6 +42,12 @@ if arguments[0] == "launch":
         (output / "summary.json").write_text(json.dumps(play["summary"]))
     (state / "polls").write_text("0")
     print("run", name, "started")
+elif arguments[0] == "eval":
+    print("the table of eval")
+    with open(value("--out"), "x") as file:
+        for before, after in play["answers"]:
+            answers = {"base": [{"exact_match": before}], "result": [{"exact_match": after}]}
+            print(json.dumps({"answers": answers}), file=file)
 elif arguments[0] == "status":
     polls = int((state / "polls").read_text())
     (state / "polls").write_text(str(polls + 1))
@@ -52,8 +58,6 @@ elif arguments[0] == "status":
 """
 
 SUMMARY = {
-    "heldout_loss_before": 3.0,
-    "heldout_loss_after": 2.1,
     "train_seconds": 230.5,
     "tokens": 40960,
     "commits": 36,
@@ -62,9 +66,8 @@ SUMMARY = {
         {"id": 1, "tokens": 20480, "pushes": 35, "bytes_pushed": 4e6, "bytes_received": None},
     ],
 }
-# Message, expected answer, and the answers before and after training.
-RIGHT = ["Where is my parcel?", "delivery", "I am\nsorry", "delivery"]
-WRONG = ["I forgot my password.", "account", "Account.", "billing"]
+# Whether the answer is right before and after training.
+RIGHT, WRONG = [False, True], [True, False]
 RUNNING = {"state": "RUNNING", "progress": 0.25, "eta_s": 75, "loss": None,
            "tokens_per_s": 170.2, "islands": [{"id": 0, "state": "RUNNING"}]}  # fmt: skip
 DONE = RUNNING | {"state": "SUCCEEDED", "exit": 0, "progress": 1.0, "eta_s": None}
@@ -91,8 +94,6 @@ class Demo:
         code = (
             "import sys, pathlib; sys.path.insert(0, sys.argv[1]); import demo\n"
             "demo.ROOT = pathlib.Path(sys.argv[2]); demo.POLL_SECONDS = 0.01\n"
-            f"answers = [demo.Answer(*one) for one in {self.play['answers']!r}]\n"
-            "demo.demo_answers.ask = lambda *_: answers\n"
             "demo.demo_model.fetch = lambda: pathlib.Path('model'); sys.exit(demo.main())\n"
         )
         command = [sys.executable, "-c", code, str(ROOT / "scripts"), str(self.folder)]
@@ -124,13 +125,12 @@ def test_shows_accuracy_answers_and_bytes_per_island(demo: Demo) -> None:
     code, text = demo.run()
     assert code == 0, text
     for part in (
-        "3.000 → 2.100",
-        "Accuracy       10% → 90%  (exact answers to 10 held-out messages)",
+        "Accuracy       10% → 90%  (exact answers to held-out messages)",
         "36 commits",
         "island 0     20,480 tokens, 36 pushes, 4.0 MB pushed, 5.0 MB received",
         "island 1     20,480 tokens, 35 pushes, 4.0 MB pushed, unknown received",
-        "before       wrong  I am sorry\n  after        right  delivery",
-        "before       right  Account.\n  after        wrong  billing",
+        "the table of eval",
+        "chat demo --compare --system 'Route",
         "summary.json",
         ", 1:15 left  loss unknown  170 tokens/s  islands 0:running",
     ):
@@ -160,22 +160,22 @@ def test_launches_the_run_it_names(demo: Demo) -> None:
     launch = demo.calls()[0]
     assert launch[launch.index("--gpu") + 1] == "local:1xcpu,local:1xcpu"
     assert launch[launch.index("--cluster-prefix") + 1] == "demo"
-    for flag in ("--data", "--val-data"):
-        assert Path(launch[launch.index(flag) + 1]).is_file()
+    trained, held_out = (Path(one[one.index("--data") + 1]) for one in (launch, demo.calls()[-1]))
+    assert trained.is_file() and held_out.is_file() and trained != held_out
 
 
 def test_takes_the_next_name_if_one_is_alive(demo: Demo) -> None:
     demo.play["taken"] = ["demo", "demo2"]
     code, text = demo.run()
     assert code == 0, text
-    assert demo.calls()[-1][:2] == ["status", "demo3"]
+    assert demo.calls()[-1][:2] == ["eval", "demo3"]
 
 
 @pytest.mark.parametrize(
     ("answers", "said"),
     [
-        ([RIGHT] * 6 + [["?", "account", "", ""]] * 4, "from 0% to 60%"),
-        ([RIGHT] * 2 + [["?", "account", "account", "account"]] * 8, "from 80% to 100%"),
+        ([RIGHT] * 6 + [[False, False]] * 4, "from 0% to 60%"),
+        ([RIGHT] * 2 + [[True, True]] * 8, "from 80% to 100%"),
     ],
 )
 def test_accuracy_that_does_not_rise_clearly_is_a_failure(demo: Demo, answers, said) -> None:
@@ -192,10 +192,10 @@ def test_no_held_out_message_is_trained() -> None:
     assert (len(trained), len(held_out), trained & held_out) == (160, 40, set())
 
 
-def test_unknown_loss_is_shown_as_unknown(demo: Demo) -> None:
-    demo.play["summary"] = SUMMARY | {"heldout_loss_after": None}
+def test_an_unknown_figure_is_shown_as_unknown(demo: Demo) -> None:
+    demo.play["summary"] = SUMMARY | {"commits": None}
     code, text = demo.run()
-    assert code == 0 and "3.000 → unknown" in text
+    assert code == 0 and "unknown commits" in text
 
 
 def test_failed_run_is_a_failure(demo: Demo) -> None:
