@@ -159,7 +159,7 @@ def test_rewards_get_the_columns_and_their_failures_are_said(adapter, tmp_path):
     (tmp_path / "mine.py").write_text("def f(sample): return 1 / sample.columns['n']\n")
     flags = "--data", data, "--max-new-tokens=2", f"--reward-function={tmp_path}/mine.py:f"
     text = " ".join(yeto("eval", adapter, *flags).stdout.split())
-    assert "reward 2 0.750 [" in text and "leaves out 2 failures" in text
+    assert "reward 2 0.750 [" in text and "leaves out 2 failures" in text and "exact" not in text
     assert "answers were cut at 2 tokens" in text and "␛[2J" in text and "\x1b" not in text
     write(data, {"messages": TALKS[0], "n": 0})
     assert "ZeroDivisionError" in yeto("eval", adapter, *flags, code=65).stderr

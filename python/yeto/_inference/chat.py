@@ -51,9 +51,11 @@ class Conversation:
             text.encode()
         except UnicodeError:
             raise YetoError("E_DATA", "the message is not UTF-8 text") from None
-        history, answers = {}, {}
+        question: Message = {"role": "user", "content": text}
+        history: dict[str, list[Message]] = {}
+        answers = {}
         for side in self.serving.sides:
-            messages = [*self._history[side.name], {"role": "user", "content": text}]
+            messages = [*self._history[side.name], question]
             reply, tokens, cut = await self._answer(side, self._prompt(messages))
             history[side.name] = [*messages, reply]
             answers[side.name] = {**reply, "tokens": tokens, "cut": cut}

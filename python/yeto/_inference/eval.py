@@ -155,10 +155,11 @@ class Evaluation:
             text = self._chat.decode_response(prompt.ids, ids)
             end = min((text.index(stop) for stop in stops if stop in text), default=None)
             match = None
-            if (reference := question.reference) is not None:
+            if (reference := question.reference) is not None and not self._rewards:
                 match = not cut and (is_match(text, reference) or is_match(text[:end], reference))
             answers.append(Answer(text, len(ids), cut, match, one.reward, one.error))
             self._errors += [one.error] * bool(one.error)
+            scores: dict[str, float | None]
             scores = {"exact_match": match, "reward": one.reward, "answer_tokens": len(ids)}
             if len(one.components) > 1:
                 scores |= {f"reward/{name}": value for name, value in one.components.items()}
@@ -213,7 +214,11 @@ def _check(request: Request) -> None:
         if is_wrong:
             raise YetoError("E_USAGE", what, hint="yeto eval --help shows examples")
     if request.out:  # It must not fail after hours of work.
-        Path(request.out).touch(exist_ok=False)
+        try:
+            Path(request.out).touch(exist_ok=False)
+        except OSError as error:
+            what, hint = f"--out: {error.strerror}", "name a new file in an existing directory"
+            raise YetoError("E_IO", what, request.out, hint) from None
         Path(request.out).unlink()
 
 

@@ -26,7 +26,7 @@ from yeto.tasks.preference import MODES as PREFERENCE_MODES
 from yeto.text.images import RowImage
 from yeto.text.processor import ImageProcessor
 
-_MODES = {"sft": ("sft",), "preference": PREFERENCE_MODES, "prompts": ()}
+_MODES = {"sft": ["sft"], "preference": list(PREFERENCE_MODES)}
 _LAST_ANSWER = {"train_on": "last", "train_reasoning": "yes", "train_tool_calls": "yes"}
 
 
