@@ -91,6 +91,9 @@ std::string details(const RunStatus& run) {
     const std::string tail = is_cause ? fleet::RunView(run.paths).log_tail(line, 50) : "";
     out += tail.empty() ? "" : strf("  last log lines of island {}:\n{}\n", line.id, tail);
   }
+  for (const IslandStatus& line : run.islands) {
+    out += line.queue.empty() ? "" : strf("  island {} waits for {}\n", line.id, line.queue);
+  }
   if (run.phase == "KEPT") {
     out += strf("  its machines are still running; to terminate them: yeto down {}\n", run.name);
   }

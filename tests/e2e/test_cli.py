@@ -34,6 +34,7 @@ STATUS_KEYS = [
 ISLAND_KEYS = [
     "id", "state", "name", "attempt", "offer",
     "pid", "version_lag", "participation", "tokens", "heartbeat_age_s", "restarts", "failure",
+    "queue",
     "tokens_per_s",
 ]  # fmt: skip
 

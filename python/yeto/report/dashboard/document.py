@@ -124,7 +124,7 @@ def remove_private_parts(document: Json) -> None:
     if status := document["status"]:
         status |= {"artifact": None, "error": None, "problems": [], "warnings": []}
         for island in status["islands"]:
-            island |= dict.fromkeys(("name", "offer", "pid", "failure"))
+            island |= dict.fromkeys(("name", "offer", "pid", "failure", "queue"))
         if "rl" in status:
             status["rl"] |= {"workers": [], "trainers": [], "waiting_for": None}
             document["waiting"]["headline"] = document["waiting"]["headline"].partition(":")[0]

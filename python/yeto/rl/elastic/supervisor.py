@@ -115,7 +115,7 @@ class Supervisor:
         again, self._ending = self._ending, True
         if self._trainer is not None and not again:
             with suppress(ProcessLookupError):
-                os.kill(self._trainer.process.pid, signal.SIGTERM)
+                os.kill(self._trainer.process.pid, signal.SIGUSR1)  # A Slurm job blocks TERM.
 
     async def _run_trainers(self) -> int:
         while True:

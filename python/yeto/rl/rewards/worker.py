@@ -103,6 +103,8 @@ def _die_with_parent(lifeline: int) -> None:
 
 def main(channel: int, lifeline: int) -> None:
     _die_with_parent(lifeline)
+    # A Slurm job blocks TERM, but a reward function may end its own children with it.
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
     pid, null = os.getpid(), os.open(os.devnull, os.O_RDWR)
     os.set_inheritable(channel, False)
     # A forked child must neither answer nor keep the channel open.

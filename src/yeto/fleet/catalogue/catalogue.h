@@ -34,7 +34,9 @@ struct Card {
   int per_node_max_at(std::string_view cloud) const;
 };
 
-constexpr bool is_rented(std::string_view cloud) { return cloud != "local" && cloud != "ssh"; }
+constexpr bool is_rented(std::string_view cloud) {
+  return cloud != "local" && cloud != "ssh" && cloud != "slurm";
+}
 
 struct Cloud {
   std::string name;

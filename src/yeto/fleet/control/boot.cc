@@ -24,6 +24,7 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr long kTicketS = 1800;
+constexpr long kQueuedTicketS = 365L * 86400;  // It is void as soon as its attempt has ended.
 
 // A machine that has this build keeps it. Else it gets an environment named after the wheels,
 // which later runs find again. If none of the wheels runs there, it builds one from the sources in
@@ -204,14 +205,17 @@ Status fill_for_island(const RunPaths& paths, const RunRecord& record, const Mac
   const MachineName name = MachineName::parse(machine.name).value();
   for (int rank = 0; rank < machine.slot.nodes; ++rank) {
     YETO_ASSIGN(const Ticket ticket,
-                issue_ticket(paths, record.run_id, {name.seat, name.attempt, rank}, kTicketS));
+                issue_ticket(paths, record.run_id, {name.seat, name.attempt, rank},
+                             machine.slot.is_slurm() ? kQueuedTicketS : kTicketS));
     YETO_TRY(put_file(folder / strf("ticket-{}", rank), encode(ticket), 0600));
   }
   YETO_TRY(add_files(paths.root, paths.relay_address(), folder));
   const bool on_npus = slot_device(machine.slot).name == "npu";
-  return add_program(paths, record, machine.slot,
-                     strf("{}{}exec yeto _node $install\n", kTakeTicket, on_npus ? kCann : ""),
-                     folder);
+  const std::string script =
+      strf("{}{}exec yeto _node $install\n", kTakeTicket, on_npus ? kCann : "");
+  // A cluster's nodes share one installation, and often cannot reach a package index.
+  return machine.slot.is_slurm() ? put_file(folder / "boot.sh", "set -e\ninstall=" + script)
+                                 : add_program(paths, record, machine.slot, script, folder);
 }
 
 Status fill_for_install(const RunPaths& paths, const RunRecord& record, int seat,

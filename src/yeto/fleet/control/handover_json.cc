@@ -42,7 +42,7 @@ nlohmann::json run_for_bridge(const RunRecord& record) {
   std::set<std::string> islands = clouds_of(record);
   for (const auto& [seat, offers] : record.offers) {
     for (const PricedSlot& offer : offers) {
-      if (offer.slot.cloud == "ssh") {
+      if (offer.slot.cloud == "ssh" || offer.slot.is_slurm()) {  // Both are the user's own.
         islands.insert("ssh");
       }
     }

@@ -26,6 +26,15 @@ constexpr Nanos kFarewell = 30 * kSecond;  // for those who have joined to hear 
 constexpr Nanos kTrafficTick = 60 * kSecond;
 constexpr Nanos kSigning = 900 * kSecond;  // a signature ends with the credentials that made it
 
+void remove_job_files(const SlurmProvider& slurm, const RunRecord& record) {
+  for (const Slot& slot : record.slurm_offers()) {
+    if (const Status removed = slurm.remove_files(slot, rent_config(record).run); !removed) {
+      log(LogLevel::kWarn, kWho, "the run's files stay on {}: {}", slot.text(),
+          removed.error().what);
+    }
+  }
+}
+
 }  // namespace
 
 RunMachines::RunMachines(RunPaths paths, RunRecord record, Provider* provider)
@@ -199,6 +208,7 @@ void RunMachines::describe(StoredState& state) const {
   for (StoredIsland& island : state.islands) {
     if (const Rental* rental = rentals.ledger().newest(island.id)) {
       island.offer = rental->offer;
+      island.queue = rentals.queue_text(island.id);
     }
   }
 }
@@ -215,6 +225,9 @@ bool RunMachines::close(bool down) {
                       (desk_.joined().empty() || monotonic_now() - *closing_since_ > kFarewell);
   if (closed) {
     checkpoint_is_safe();  // before the state says that the head may be terminated
+    if (renter_->rentals().left().empty() && !std::exchange(job_files_removed_, true)) {
+      remove_job_files(providers_.slurm, record_);
+    }
   }
   return closed;
 }
@@ -322,10 +335,14 @@ Result<std::vector<std::string>> give_back(const RunPaths& paths, const RunRecor
   YETO_ASSIGN(const std::vector<JournalEntry> entries, read_journal(journal_file));
   YETO_ASSIGN(Journal journal, Journal::open(journal_file));
   Providers providers(paths.known_hosts(), cloud_options(record));
+  providers.slurm.set_default_login(head_host(record));
   Renter renter(paths, Rentals(config, entries, steady_wall_now()), journal,
                 provider != nullptr ? *provider : providers);
   for (renter.rentals().close(); !renter.rentals().closed(); ::poll(nullptr, 0, 50)) {
     renter.step([](const Event&) {});
+  }
+  if (renter.rentals().left().empty() && !config.offers.contains(kHeadSeat)) {
+    remove_job_files(providers.slurm, record);
   }
   return renter.rentals().left();
 }

@@ -62,6 +62,7 @@ class RunMachines : public Machines {
   std::unique_ptr<Relay> relay_;
   std::optional<Renter> renter_;
   std::optional<Nanos> closing_since_;
+  bool job_files_removed_ = false;
   Nanos next_traffic_ = 0;
   std::map<int, std::pair<double, double>> counted_;  // by seat: bytes pushed and received
   std::set<NodePlace> measured_;

@@ -75,6 +75,10 @@ PricedSlot head_offer(const RunRecord& record) {
   return {slot, record.flags.number("head-cost")};
 }
 
+std::string head_host(const RunRecord& record) {
+  return record.has_head() ? joined(head_offer(record).slot.hosts) : "";
+}
+
 CloudOptions cloud_options(const RunRecord& record) {
   CloudOptions out{record.run_id};
   if (const auto hours = limit(record.flags, "max-hours")) {

@@ -14,6 +14,8 @@ RentConfig rent_config(const RunRecord& record);
 // For its head alone, which the submitter rents.
 RentConfig head_config(const RunRecord& record);
 PricedSlot head_offer(const RunRecord& record);
+// The SSH host of the head; empty if there is no head, or it is rented.
+std::string head_host(const RunRecord& record);
 CloudOptions cloud_options(const RunRecord& record);
 // Those that its islands may be rented from.
 std::set<std::string> clouds_of(const RunRecord& record);

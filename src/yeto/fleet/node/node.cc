@@ -3,6 +3,7 @@
 
 #include <poll.h>
 
+#include <csignal>
 #include <cstdio>
 #include <set>
 
@@ -39,6 +40,12 @@ constexpr Nanos kJoinPatience = 15 * kSecond;
 constexpr Nanos kLastCut = 60 * kSecond;  // besides the time for its bytes
 constexpr int kPreempted = 81;
 constexpr std::ptrdiff_t kMaskedMax = 1024;  // The oldest have long expired, or are added again.
+
+// Slurm sends TERM to every process of a job, at times twice, and a second signal would end the
+// learner without a snapshot. So the program runs with TERM blocked, and the node sends it one INT.
+constexpr const char* kBlockTerm =
+    "import os, signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]); "
+    "os.execvp(sys.argv[1], sys.argv[1:])";
 
 bool is_for_good(const Error& error) {
   return error.code == ErrorCode::kTicket || error.code == ErrorCode::kRefused ||
@@ -370,7 +377,10 @@ class Node {
       }
       return fail(ErrorCode::kClosed, "the download was interrupted");
     };
-    YETO_TRY(fetch_cut(patiently, spec_.seat, root, store::newest_snapshot_step(rescued_cuts())));
+    // A Slurm job has the folder of the job before it.
+    const auto here =
+        std::max(store::newest_snapshot_step(root), store::newest_snapshot_step(rescued_cuts()));
+    YETO_TRY(fetch_cut(patiently, spec_.seat, root, here));
     YETO_TRY(move_newest_cut(rescued_cuts(), root));
     std::error_code problem;
     fs::remove_all(rescued_cuts(), problem);
@@ -412,7 +422,7 @@ class Node {
     }
     const fs::path root = cuts_folder(paths_, spec_.seat);
     beat_.unsaved_bytes = uploader_->unsaved_bytes();
-    if (!uploader_->finished() && store::newest_snapshot_step(root) > 0) {
+    if (!uploader_->finished() && !slot_.is_slurm() && store::newest_snapshot_step(root) > 0) {
       const fs::path kept = move_newest_cut(root, rescued_cuts()) ? rescued_cuts() : root;
       say(strf(
           "the controller has not confirmed the newest snapshot; it stays on this machine in {}",
@@ -458,6 +468,9 @@ class Node {
       return kPreempted;
     }
     say("starting " + name);
+    if (slot_.is_slurm()) {
+      argv.insert(argv.begin(), {argv.front(), "-Sc", kBlockTerm});
+    }
     Intent intent{name, std::move(argv), spec_.env, log_};
     intent.env.insert(intent.env.end(), spec_.secrets.begin(), spec_.secrets.end());
     YETO_ASSIGN(const Handle handle, spawner_.create(std::move(intent)));
@@ -465,7 +478,11 @@ class Node {
     for (std::optional<Nanos> asked; report.state == SpawnState::kUp; nap()) {
       if (!pulse() && !asked) {
         asked = monotonic_now();
-        spawner_.signal(handle, Force::kAsk);
+        if (slot_.is_slurm()) {
+          ::kill(static_cast<pid_t>(handle.pid), SIGINT);
+        } else {
+          spawner_.signal(handle, Force::kAsk);
+        }
       } else if (asked && monotonic_now() > *asked + kDrain) {
         spawner_.signal(handle, Force::kKill);
       }

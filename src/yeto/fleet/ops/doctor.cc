@@ -201,6 +201,12 @@ class Doctor {
   }
 
   void look_at_hosts(const Slot& choice, const std::vector<KnownHost>& hosts) {
+    if (choice.is_slurm()) {
+      add(choice.text(),
+          providers_.check(choice).map([](Unit) { return std::string("Slurm accepts the job"); }),
+          true);
+      return;
+    }
     const std::vector<Slot> all =
         takes_any_host(choice) ? on_hosts(choice, hosts) : std::vector{choice};
     if (all.empty()) {

@@ -81,7 +81,8 @@ Result<std::vector<Slot>> spelled_out(Slot choice, bool is_needed, int npus_take
     choice.gpu = found.gpu;
     choice.count = found.count;
   } else if (const DeviceKind& device = slot_device(choice);
-             choice.cloud == "local" ? !device.family.empty() : choice.gpu == device.family) {
+             choice.cloud == "local" ? !device.family.empty()
+                                     : !choice.is_slurm() && choice.gpu == device.family) {
     const Status named = name_variant(choice, has_local_npus(choice) ? npus_taken : 0);
     YETO_TRY(is_needed ? named : Unit{});
   }
@@ -168,6 +169,10 @@ Status place_controller(RunRecord& record, Notes& notes) {
     return fail(ErrorCode::kConflict, "a rented head node cannot log in to ssh: islands", "",
                 "add them with yeto join, or make one of them the head: --syncer-region ssh:HOST");
   }
+  if (rented_head && !record.slurm_offers().empty()) {
+    return fail(ErrorCode::kConflict, "a rented head node cannot submit Slurm jobs", "",
+                "use --controller local, with a --syncer-public-addr that all islands reach");
+  }
   if (const std::string place_of_state = store_beside(flags.text("output"));
       rented_head && !flags.has("control-store") && !place_of_state.empty()) {
     set_by_rule(flags, "control-store", place_of_state);
@@ -222,10 +227,13 @@ Status fit_flags(RunRecord& record, Notes& notes) {
   }
   if (!record.offers.empty() && !flags.has("start-quorum") && !config::is_rl(flags)) {
     const bool all = flags.on("lockstep") || flags.text("roster") == "fixed";
+    const auto prompt = std::ranges::count_if(
+        parse_fleet(flags.text("gpu")).fleet.slots,
+        [](const Slot& slot) { return !slot.has("optional") && !slot.is_slurm(); });
     const std::int64_t enough =
         all ? awaited
             : std::min<std::int64_t>(
-                  awaited, std::max<std::int64_t>(flags.integer("min-islands"), 3 * awaited / 4));
+                  awaited, std::max<std::int64_t>(flags.integer("min-islands"), 3 * prompt / 4));
     set_by_rule(flags, "start-quorum", std::to_string(enough));
     notes.push_back(
         strf("--start-quorum {}: if islands are still missing after {} s, training starts with "
@@ -240,19 +248,23 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
   std::vector<Slot> places = all_choices(record);
   // Hosts are reached by the head.
   std::erase_if(places, [&](const Slot& slot) {
-    return slot.cloud == "local" || (slot.cloud == "ssh" && record.has_head());
+    return slot.cloud == "local" ||
+           ((slot.cloud == "ssh" || slot.has("login")) && record.has_head());
   });
   if (record.has_head()) {
     places.push_back(head_offer(record).slot);
   }
   Providers real;
+  real.slurm.set_default_login(head_host(record));
   Provider& providers = context.provider_or(real);
   std::set<std::pair<std::string, std::vector<std::string>>> seen;
   std::vector<FlagError> out;
   std::vector<FlagError> away;
   for (const Slot& slot : places) {
     if (const Status fit =
-            seen.emplace(slot.cloud, slot.hosts).second ? providers.check(slot) : Unit{};
+            seen.emplace(slot.is_slurm() ? slot.text() : slot.cloud, slot.hosts).second
+                ? providers.check(slot)
+                : Unit{};
         !fit) {
       if (slot.is_rented() && config::is_rl(record.flags) && record.flags.on("dry-run")) {
         notes.push_back(strf("a launch could not rent on {}: {}", slot.cloud, fit.error().what));
@@ -269,6 +281,11 @@ std::vector<FlagError> check_access(const RunRecord& record, Notes& notes, const
 void add_warnings(const RunRecord& record, Notes& notes) {
   if (!record.offers.empty()) {
     notes.push_back(work_at_risk(record.flags, record.trainer_seats()));
+  }
+  if (!record.slurm_offers().empty()) {
+    notes.emplace_back(
+        "what the cluster charges for Slurm jobs is unknown: prices, --budget and --max-cost leave "
+        "it out");
   }
   if (record.has_head() && !record.flags.has("control-store")) {
     notes.emplace_back(

@@ -123,18 +123,20 @@ std::vector<Machine> machines_of_run(const RunRecord& before, const RunRecord& n
   }
   for (const auto& [seat, offers] : now.offers) {
     for (const PricedSlot& offer : offers) {
-      if (offer.slot.is_rented()) {  // A host serves one island at a time anyway.
+      if (offer.slot.is_rented() ||
+          offer.slot.is_slurm()) {  // A host serves one island at a time anyway.
         places.push_back(offer.slot);
       }
     }
   }
   Providers real;
+  real.slurm.set_default_login(head_host(before));
   const std::string run = rent_config(now).run;
   std::set<std::pair<std::string, std::vector<std::string>>> searched;
   std::vector<Machine> out;
   for (const Slot& place : places) {
     // This machine may have no access to the previous head. Renting reports such errors.
-    if (searched.emplace(place.cloud, place.hosts).second) {
+    if (searched.emplace(place.cloud + place.option("login"), place.hosts).second) {
       std::ranges::move(
           context.provider_or(real).find(place, run + "-").value_or(std::vector<Machine>()),
           std::back_inserter(out));

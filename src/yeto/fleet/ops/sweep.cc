@@ -14,6 +14,7 @@ constexpr int kTerminateTries = 5;
 // What this machine knows from hosts.yaml and from the runs that were launched on it.
 struct KnownHere {
   std::set<std::string> hosts;
+  std::map<std::string, Slot> clusters;  // By login host.
   std::map<std::string, bool> run_is_over;
 };
 
@@ -32,6 +33,10 @@ Result<KnownHere> known_here(const Registry& registry) {
       RentConfig rent = rent_config(*run.record);
       out.run_is_over[rent.run] =
           run.is_over() || (run.state && run.state->state == RunState::kTeardownIncomplete);
+      for (Slot& slot : run.record->slurm_offers()) {
+        slot.options.insert({"login", {head_host(*run.record), {}}});
+        out.clusters[slot.option("login")] = slot;
+      }
       rent.offers[kHeadSeat] = {head_offer(*run.record)};
       for (const auto& [seat, offers] : rent.offers) {
         for (const PricedSlot& offer : offers) {
@@ -73,6 +78,10 @@ Result<Sweep> find_machines(const FlagValues& flags, const Context& context) {
       for (const std::string& host : known.hosts) {
         places.push_back({.cloud = "ssh", .hosts = {host}});
       }
+    } else if (cloud == "slurm") {
+      for (const auto& [login, slot] : known.clusters) {
+        places.push_back(slot);
+      }
     } else if (cloud != "local") {
       places.push_back({.cloud = cloud});
     }
@@ -81,8 +90,9 @@ Result<Sweep> find_machines(const FlagValues& flags, const Context& context) {
   Provider& provider = context.provider_or(real);
   Sweep out;
   for (const Slot& place : places) {
-    const auto listed = provider.check(place).and_then(
-        [&](Unit) { return provider.find(place, flags.text("run")); });
+    const auto listed = (place.is_slurm() ? Status() : provider.check(place)).and_then([&](Unit) {
+      return provider.find(place, flags.text("run"));
+    });
     for (const Machine& machine : listed.value_or(std::vector<Machine>())) {
       out.machines.push_back(judge(machine, known, flags));
     }

@@ -285,9 +285,13 @@ Status HostProvider::download(const std::string& host, const std::string& folder
 }
 
 Status HostProvider::copy(const Machine& machine, int rank, const fs::path& folder) const {
-  const std::string host = host_of(machine, rank);
   YETO_ASSIGN(const std::string dir,
               run(machine, rank, R"(mkdir -p -m 700 "$dir" && echo "$dir")"));
+  return upload(host_of(machine, rank), folder, dir);
+}
+
+Status HostProvider::upload(const std::string& host, const fs::path& folder,
+                            const std::string& dir) const {
   std::vector<std::string> argv = {"cp", "-R", (folder / ".").string(), dir};
   if (!host.empty()) {
     // The rsync of macOS has no --protect-args, so the path is quoted for the host's shell. The

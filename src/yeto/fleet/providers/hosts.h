@@ -35,6 +35,9 @@ class HostProvider : public Provider {
   // file is replaced atomically. Fails with kUnreachable.
   Status download(const std::string& host, const std::string& folder,
                   const std::vector<std::string>& rules, const std::filesystem::path& to) const;
+  // Copies a folder's files into `dir` on a host; on this machine if `host` is empty.
+  Status upload(const std::string& host, const std::filesystem::path& folder,
+                const std::string& dir) const;
 
  private:
   std::vector<std::string> rsync(const std::string& host) const;

@@ -4,6 +4,7 @@
 
 #include "yeto/fleet/providers/clouds.h"
 #include "yeto/fleet/providers/hosts.h"
+#include "yeto/fleet/providers/slurm.h"
 
 namespace yeto::fleet {
 
@@ -22,6 +23,7 @@ class Providers : public Provider {
     return of(m.slot).start(m, folder);
   }
   Result<Presence> observe(const Machine& m) override { return of(m.slot).observe(m); }
+  std::string queue_reason(const Machine& m) override { return of(m.slot).queue_reason(m); }
   Status terminate(const Machine& m) override { return of(m.slot).terminate(m); }
   Result<std::string> log(const Machine& m) override { return of(m.slot).log(m); }
   void cancel() override {
@@ -31,9 +33,13 @@ class Providers : public Provider {
 
   HostProvider hosts;
   CloudProvider clouds;
+  SlurmProvider slurm{hosts};
 
  private:
   Provider& of(const Slot& slot) {
+    if (slot.is_slurm()) {
+      return slurm;
+    }
     return slot.is_rented() ? static_cast<Provider&>(clouds) : hosts;
   }
 };

@@ -19,6 +19,7 @@ struct CloudFaults {
   double doubles = 0, never_boots = 0, unfit = 0, ignores_terminate = 0, lies = 0;
   double price_factor = 1;           // billed against quoted
   Nanos list_lag = 0;                // until a new machine is listed
+  std::map<int, Nanos> queue = {};   // by seat: how long each of its jobs waits
   std::set<std::string> empty = {};  // clouds without stock
   std::string rate_words = "slow down";
   bool locked_out = false;                   // the credentials have expired
@@ -118,6 +119,10 @@ class FakeCloud {
         continue;
       }
       there = true;
+      const Nanos runs_from = one.made + faults.queue[one.name.seat];
+      if (call.kind == Call::Kind::kObserve && now < runs_from) {
+        return {.presence = Presence::kQueued, .queue_reason = "PENDING (Priority)"};
+      }
       if (call.kind == Call::Kind::kObserve && !one.boots && faults.failed_boot) {
         one.ended = is_gone(*faults.failed_boot) ? std::optional(now) : std::nullopt;
         return {{}, {}, *faults.failed_boot, "pip: not found"};
@@ -126,7 +131,7 @@ class FakeCloud {
         return {{}, {}, Presence::kIdle, "Killed"};
       }
       if (call.kind == Call::Kind::kStart && one.boots && !one.booted) {
-        one.booted = now + static_cast<Nanos>(30 + rng_.below(90)) * kSecond;
+        one.booted = std::max(now, runs_from) + static_cast<Nanos>(30 + rng_.below(90)) * kSecond;
       } else if (call.kind == Call::Kind::kTerminate && !chance(faults.ignores_terminate)) {
         one.ended = now;
       }

@@ -42,6 +42,7 @@ enum class Presence {
   kGone,  // nothing of it is left
   kUnknown,
   kFailed,  // gone, because what was started on it has failed: a container ends with its program
+  kQueued,  // a batch job that waits for its nodes
 };
 
 constexpr bool is_gone(Presence presence) {
@@ -70,6 +71,8 @@ class Provider {
   // Copies the folder to each node and runs `sh boot.sh RANK` there, unless that was done before.
   virtual Status start(const Machine& machine, const std::filesystem::path& folder) = 0;
   virtual Result<Presence> observe(const Machine& machine) = 0;
+  // The scheduler's reason, after observe() has answered kQueued.
+  virtual std::string queue_reason(const Machine&) { return ""; }
   // Idempotent; by the name if there is no id. Only observe() can say that it has worked.
   virtual Status terminate(const Machine& machine) = 0;
   // The last lines of provisioning and of boot.sh.

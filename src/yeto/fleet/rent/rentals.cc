@@ -22,6 +22,7 @@ constexpr Nanos kHostPoll = 5 * kSecond;
 constexpr Nanos kHandOver = 1800 * kSecond;  // before a cloud ends the machine by itself
 constexpr int kStartTries = 5;
 constexpr int kFindTries = 2;
+constexpr int kUnfitJobsMax = 3;   // The next job may get other nodes.
 constexpr int kLeftOnNotice = 81;  // exit of a node
 
 // 1 to 60 s, and not the same for all who were refused together.
@@ -29,6 +30,9 @@ Nanos back_off(int tries, std::uint64_t who) {
   const Nanos half = std::min(kSecond << std::min(tries, 5), 30 * kSecond);
   return half + static_cast<Nanos>(mix64(who + 1) % static_cast<std::uint64_t>(half));
 }
+
+// A cloud or a scheduler: it may act on a request after we gave up on it, and limits our queries.
+bool is_service(const Slot& slot) { return slot.is_rented() || slot.is_slurm(); }
 
 Error fault(ErrorCode code, std::string what) { return {code, std::move(what), "", ""}; }
 
@@ -66,7 +70,7 @@ void Rentals::restore(std::size_t index) {
   if (offer == nullptr || !seats_.contains(one.seat)) {
     return;  // nobody here can ask for it; left() names it
   }
-  if (offer->slot.is_rented() && one.gone != one.asked) {
+  if (is_service(offer->slot) && one.gone != one.asked) {
     add_audit(offer->slot);
   }
   if (one.id && one.token == one.name()) {
@@ -86,7 +90,11 @@ void Rentals::restore(std::size_t index) {
                              : Phase::kFinding);
   if (!one.ending && !one.kept) {
     seats_[one.seat] = {true, one.attempt, now_, now_, 1, index, ""};
-    tell(one.seat, one.enrolled ? IslandState::kSetup : IslandState::kBooting);
+    if (one.enrolled) {
+      tell(one.seat, IslandState::kSetup);
+    } else {
+      await_boot(held);
+    }
   }
 }
 
@@ -173,6 +181,7 @@ void Rentals::hear(const Heartbeat& beat) {
       standing.failures = 0;
     }
     enter(held, Phase::kUp);
+    held.queued.clear();
     tell(beat.seat, IslandState::kSetup);
   } else if (held.phase == Phase::kUp && beat.noticed && !held.noticed) {
     notice(held, "notice", strf("node {} received a preemption notice", beat.rank));
@@ -273,6 +282,11 @@ const PricedSlot* Rentals::choose(int number) {
       return one.seat == number ? entry.second.slot.is_rented() || one.offer == text
                                 : offer.slot.cloud == "ssh" && one.offer == text;
     });
+    const bool job_is_ending =
+        offer.slot.is_slurm() && in_the_way && text != seats_.at(number).lost_on && !standing.error;
+    if (job_is_ending) {  // Its successor follows in a moment, so no later offer is paid for.
+      break;
+    }
     if (in_the_way || is_over_budget(offer) || standing.hopeless || now_ < standing.cool_until ||
         !may_ask(offer.slot) || is_out_of_retries(number, offer.slot.cloud)) {
       continue;
@@ -355,6 +369,8 @@ void Rentals::advance_held(Held& held) {
              (closing_since_ || limit_ || let_go_.contains(rental(held).seat) ||
               seats_.at(rental(held).seat).wanted)) {
     end(held, "it is no longer kept");
+  } else if (!held.queued.empty()) {  // No timeout runs in a queue.
+    held.since = last_machine_ = seats_.at(rental(held).seat).since = now_;
   } else if (held.phase == Phase::kBooting && now_ - held.since > config_.boot) {
     try_next(held, fault(ErrorCode::kNoCapacity,
                          strf("its nodes did not register within {} s", config_.boot / kSecond)));
@@ -420,6 +436,9 @@ void Rentals::answer(const Call& call, const Answer& answer) {
   Held& held = held_.at(call.index);
   held.busy.reset();
   held.trouble = answer.error ? answer.error->what : held.trouble;
+  if (answer.error && !held.queued.empty()) {
+    note_queue(held, "state unknown: " + answer.error->what);
+  }
   if (call.kind == Kind::kCreate) {
     created(held, answer);
   } else if (call.kind == Kind::kFind) {
@@ -444,7 +463,7 @@ void Rentals::answer(const Call& call, const Answer& answer) {
     }
   } else if (!answer.error) {
     enter(held, Phase::kBooting, kHostPoll);
-  } else if (++held.tries >= kStartTries) {
+  } else if (++held.tries >= kStartTries && held.queued.empty()) {       // A job keeps its place.
     try_next(held, fault(ErrorCode::kUnreachable, answer.error->what));  // the next may start
   } else {
     held.due = now_ + back_off(held.tries, held.index);
@@ -454,7 +473,7 @@ void Rentals::answer(const Call& call, const Answer& answer) {
 void Rentals::created(Held& held, const Answer& answer) {
   const bool nothing = answer.error && made_nothing(answer.error->code);
   // An SDK that finds no capacity may have got some of the nodes, and have failed to return them.
-  if (held.slot.is_rented() && (!nothing || answer.error->code == ErrorCode::kNoCapacity)) {
+  if (is_service(held.slot) && (!nothing || answer.error->code == ErrorCode::kNoCapacity)) {
     add_audit(held.slot);
   }
   if (!answer.error) {
@@ -493,8 +512,33 @@ void Rentals::adopt(Held& held, const Machine& machine) {
   }
   if (held.phase == Phase::kCreating || held.phase == Phase::kFinding) {
     enter(held, Phase::kStarting);
-    tell(rental(held).seat, IslandState::kBooting);
+    await_boot(held);
   }
+}
+
+void Rentals::await_boot(Held& held) {
+  held.queued = held.slot.is_slurm() ? "submitted" : "";
+  tell(rental(held).seat, held.slot.is_slurm() ? IslandState::kWaiting : IslandState::kBooting);
+}
+
+void Rentals::note_queue(Held& held, const std::string& reason) {
+  if (std::exchange(held.queued, reason) != reason) {
+    const int seat = rental(held).seat;
+    tell(seat, reason.empty() ? IslandState::kBooting : IslandState::kWaiting);
+    if (!reason.empty()) {
+      decide(seat, "queued", queue_text(seat));
+    }
+  }
+}
+
+std::string Rentals::queue_text(int number) const {
+  const auto seat = seats_.find(number);
+  const std::optional<std::size_t> index = seat == seats_.end() ? std::nullopt : seat->second.held;
+  if (!index || held_.at(*index).queued.empty()) {
+    return "";
+  }
+  const Held& held = held_.at(*index);
+  return strf("Slurm job {}: {}", rental(held).id.value_or(rental(held).name()), held.queued);
 }
 
 void Rentals::observed(Held& held, const Answer& answer) {
@@ -502,7 +546,11 @@ void Rentals::observed(Held& held, const Answer& answer) {
   if (held.phase == Phase::kEnding) {
     return;
   }
-  held.due = now_ + (held.slot.is_rented() ? config_.poll : std::min(config_.poll, kHostPoll));
+  held.due = now_ + (is_service(held.slot) ? config_.poll : std::min(config_.poll, kHostPoll));
+  if (held.phase == Phase::kBooting &&
+      (presence == Presence::kQueued || presence == Presence::kUp)) {
+    note_queue(held, answer.queue_reason);
+  }
   if (presence != Presence::kGone && !has_exited(presence)) {
     return;
   }
@@ -516,7 +564,9 @@ void Rentals::observed(Held& held, const Answer& answer) {
            presence == Presence::kGone ? "it was preempted" : "a node daemon has died");
     }
   } else if (presence == Presence::kGone) {
-    try_next(held, fault(ErrorCode::kNoCapacity, "it was preempted while booting"));
+    try_next(held,
+             fault(ErrorCode::kNoCapacity, held.queued.empty() ? "it was preempted while booting"
+                                                               : "its job has left the queue"));
   } else {
     lose(held, error_exit_code(ErrorCode::kSetup),
          "its boot script failed: " +
@@ -552,6 +602,10 @@ void Rentals::lose(Held& held, std::optional<int> exit, const std::string& why, 
   Seat& seat = seats_.at(rental(held).seat);
   seat.wanted = false;
   seat.lost_on = held.drain_until ? "" : rental(held).offer;
+  if (held.slot.is_slurm() && (held.noticed || exit == kLeftOnNotice)) {  // The usual end of a job.
+    seat.lost_on.clear();
+    standings_[rental(held).offer] = {};
+  }
   // Later plans count these: the machine went away, and neither we nor its learner wanted it.
   if (held.phase == Phase::kUp && (held.exit || !held.drain_until) &&
       held.exit.value_or(exit.value_or(kLeftOnNotice)) == kLeftOnNotice) {
@@ -576,6 +630,7 @@ void Rentals::exited(Held& held, int exit, int rank) {
   Seat& seat = seats_.at(rental(held).seat);
   seat = {.attempt = seat.attempt, .held = {}, .lost_on = rental(held).offer};
   record(held, {.kind = "kept", .what = rental(held).address, .reason = why});
+  held.queued.clear();
   enter(held, Phase::kKept, config_.poll);
   out_.emplace_back(event::Exited{rental(held).seat, seat.attempt, code});
 }
@@ -598,15 +653,19 @@ void Rentals::end(Held& held, const std::string& why) {
   if (held.busy == Kind::kStart) {  // a copy may take hours
     held.busy.reset();
   }
+  held.queued.clear();
   enter(held, Phase::kEnding);
 }
 
 void Rentals::cool(const Rental& one, const Error& why) {
   Standing& standing = standings_[one.offer];
   const bool paid = is_rented(one.offer.substr(0, one.offer.find(':')));
+  const bool has_others =
+      paid || (one.offer.starts_with("slurm:") && standing.failures + 1 < kUnfitJobsMax);
   standing.error = why;
   standing.hopeless = why.code == ErrorCode::kPermission || why.code == ErrorCode::kCloudRule ||
-                      why.code == ErrorCode::kSetup || (why.code == ErrorCode::kNodeUnfit && !paid);
+                      why.code == ErrorCode::kSetup ||
+                      (why.code == ErrorCode::kNodeUnfit && !has_others);
   if (standing.hopeless ||
       now_ < standing.cool_until) {  // seats that fail together are one failure
     return;
@@ -636,7 +695,9 @@ void Rentals::call(Held& held, Call::Kind kind) {
 }
 
 void Rentals::tell(int seat, IslandState state) {
-  out_.emplace_back(event::Renting{seat, seats_.at(seat).attempt, state});
+  const std::optional<std::size_t> held = seats_.at(seat).held;
+  out_.emplace_back(event::Renting{seat, seats_.at(seat).attempt, state,
+                                   held && held_.at(*held).slot.is_slurm()});
 }
 
 void Rentals::record(const Held& held, JournalEntry entry) {

@@ -66,6 +66,7 @@ struct Answer {
   std::vector<Machine> machines = {};  // made or found
   Presence presence = Presence::kUnknown;
   std::string last_lines = {};  // of a boot script that has exited
+  std::string queue_reason = {};
 };
 struct Heartbeat {
   int seat = 0;
@@ -109,6 +110,8 @@ class Rentals {
   const Ledger& ledger() const { return ledger_; }
   double usd_h() const { return ledger_.usd_h() + config_.head_usd_h; }
   double spent_usd() const;
+  // The job of a seat and why it waits; empty unless it is in a queue.
+  std::string queue_text(int seat) const;
   bool keeps_any() const;
   // After close(): all is verified gone, or the time for it is over.
   bool closed() const;
@@ -136,6 +139,7 @@ class Rentals {
     double traffic_usd_h = 0;                         // As planned for its offer.
     std::map<int, std::uint64_t> unsaved_bytes = {};  // By rank.
     std::uint64_t most_unsaved = 0;                   // Of their sum, since the drain began.
+    std::string queued = {};                          // Why its job waits; empty once that runs.
     std::uint64_t unsaved() const;
   };
   struct Seat {
@@ -178,6 +182,8 @@ class Rentals {
   void created(Held& held, const Answer& answer);
   void adopt(Held& held, const Machine& machine);
   void observed(Held& held, const Answer& answer);
+  void await_boot(Held& held);
+  void note_queue(Held& held, const std::string& reason);
   void verified(Held& held, Presence presence);
   void try_next(Held& held, const Error& why);
   void lose(Held& held, std::optional<int> exit, const std::string& why, bool in_boot = false);

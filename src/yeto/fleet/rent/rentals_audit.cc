@@ -132,9 +132,8 @@ void Rentals::reach_limit(StopMode mode, const std::string& which) {
 }
 
 void Rentals::add_audit(const Slot& slot) {
-  if (std::ranges::none_of(audits_, [&](const Audit& audit) {
-        return audit.slot.cloud == slot.cloud && audit.slot.hosts == slot.hosts;
-      })) {
+  if (std::ranges::none_of(audits_,
+                           [&](const Audit& audit) { return audit.slot.is_listed_with(slot); })) {
     audits_.push_back({slot, now_ + (config_.search ? 0 : config_.poll)});
   }
 }
@@ -183,10 +182,8 @@ void Rentals::audited(Audit& audit, const Answer& answer) {
          .usd = machine.usd_h.value_or(namesake == ledger_.rentals().end() ? 0 : namesake->usd_h)});
     held_[index] = Held{index, audit.slot, Phase::kEnding};
   }
-  const bool in_use = std::ranges::any_of(held_, [&](const auto& entry) {
-    return entry.second.slot.cloud == audit.slot.cloud &&
-           entry.second.slot.hosts == audit.slot.hosts;
-  });
+  const bool in_use = std::ranges::any_of(
+      held_, [&](const auto& entry) { return entry.second.slot.is_listed_with(audit.slot); });
   audit.clean = empty && closing_since_ && !in_use ? audit.clean + 1 : 0;
 }
 

@@ -47,6 +47,40 @@ TEST(Rentals, FB01FB02K1OneSilentNodeRecoversTheWholeIsland) {
   EXPECT_EQ(w.finish(), 0);
 }
 
+TEST(Rentals, AJobKeepsItsPlaceInAQueueThroughTimeoutsOutagesAndControllers) {
+  FleetWorld w(2);
+  w.config.offers[0] = w.config.offers[1] = {{{"slurm", 1, 8, "h100"}}};
+  w.core_config.start_quorum = 2;
+  w.cloud.faults.queue[1] = 30'000 * kSecond;
+  w.pass(15'000 * kSecond);
+  EXPECT_EQ(w.rentals->queue_text(1), "Slurm job i-1: PENDING (Priority)");
+  w.kill_controller();
+  w.cloud.faults.fails_before = 1;
+  w.pass(3600 * kSecond);
+  EXPECT_EQ(w.rentals->queue_text(1), "Slurm job i-1: state unknown: says the fake");
+  w.cloud.faults.fails_before = 0;
+  EXPECT_EQ(w.finish(), 0);
+  EXPECT_EQ(w.cloud.machines.size(), 2U) << "nor is the island that waited released";
+}
+
+TEST(Rentals, TimeLimitsUseUpNoBudgetAndDoNotMoveAnIslandToACloud) {
+  FleetWorld w(1);
+  w.config.offers[0].front().slot.cloud = "slurm";
+  w.core_config.max_recoveries = 1;
+  w.core_config.recover_timeout = 60 * kSecond;
+  w.steps_wanted = kEndless;
+  w.cloud.faults.queue[0] = 1000 * kSecond;
+  for (int job = 0; job < 20; ++job) {
+    ASSERT_TRUE(w.reach(0, kRunning)) << job;
+    EXPECT_EQ(w.machine(0).machine.slot.cloud, "slurm");
+    w.pass(60 * kSecond);
+    w.machine(0).exit = 81;
+    w.pass(60 * kSecond);
+  }
+  w.request = event::Down{};
+  EXPECT_EQ(w.finish(), -1);
+}
+
 // 5.4
 TEST(Rentals, OnlyAMachineThatWentAwayUnaskedIsReclaimed) {
   FleetWorld w(4);

@@ -107,7 +107,9 @@ Result<Answer> Renter::make(const Call& call) const {
     YETO_TRY(boot(call.machine));
   } else if (call.kind == Call::Kind::kObserve) {
     YETO_ASSIGN(out.presence, provider_.observe(call.machine));
-    if (has_exited(out.presence)) {
+    if (out.presence == Presence::kQueued) {
+      out.queue_reason = provider_.queue_reason(call.machine);
+    } else if (has_exited(out.presence)) {
       keep_log(call.machine);
       const MachineName name = MachineName::parse(call.machine.name).value();
       const fs::path log = paths_.provision_log(name.seat, name.attempt);

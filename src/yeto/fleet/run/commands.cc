@@ -111,7 +111,8 @@ std::vector<std::string> syncer_argv(const RunRecord& record, const RunPaths& pa
     const CoreConfig core = core_config(record);
     const bool loads = !record.offers.empty() && core.islands_min >= record.trainer_seats();
     const double wait_s = seconds(core.recover_timeout + (loads ? core.setup_timeout : 0));
-    out.push_back(strf("--recover-timeout={}", std::min(wait_s, 1e6)));
+    out.push_back(
+        strf("--recover-timeout={}", record.slurm_offers().empty() ? std::min(wait_s, 1e6) : 1e6));
   }
   if (leases_rows(record.flags)) {
     out.emplace_back("--data-leases");

@@ -680,6 +680,9 @@ void Controller::save_state() {
   digest += strf(" {} {}", state.syncer.handle.value_or(Handle{}).pid, state.syncer.restarts);
   machines_.describe(state);
   digest += strf(" {} {} {} {:.2f}", state.stall, state.phase, state.usd_h, state.spent_usd);
+  for (const StoredIsland& island : state.islands) {
+    digest += island.queue;
+  }
   if (digest == saved_) {
     return;
   }

@@ -183,6 +183,7 @@ void FleetCore::handle(const event::ProcessUp& e, Nanos now) {
 void FleetCore::handle(const event::Renting& e, Nanos now) {
   Island& island = islands_[static_cast<std::size_t>(e.who)];
   island.rented = true;
+  island.batch_job = e.batch_job;
   island.attempt = e.attempt;
   const bool had_machine = island.up && !island.ending && !island.waits_for_machine();
   if (!island.ending) {
@@ -329,13 +330,16 @@ void FleetCore::island_exited(int seat, const event::Exited& e, Nanos now) {
       failed || e.signal != 0 ||
       (e.exit == error_exit_code(ErrorCode::kUnreachable) && now - syncer_seen_ <= kReportGap);
   const Setback setback = hung ? Setback::kHang : crashed ? Setback::kCrash : Setback::kLostMachine;
-  if (is_looping(seat, setback, now, hung ? island.ending_why : ended_text(e))) {
+  const bool is_routine = island.batch_job && setback == Setback::kLostMachine;
+  const bool could_not_progress = is_routine && (island.at_limit || awaits_queue());
+  if (!could_not_progress &&
+      is_looping(seat, setback, now, hung ? island.ending_why : ended_text(e))) {
     return;
   }
   if (island.parked) {
     island.state = IslandState::kWaiting;
   } else {
-    recover(seat, now, ended_text(e));
+    recover(seat, now, ended_text(e), is_routine);
   }
 }
 
@@ -343,7 +347,8 @@ Nanos FleetCore::recovery_time(const Island& island, Nanos now) const {
   return island.recovery_spent + (island.recovering ? now - island.recovering_since : 0);
 }
 
-void FleetCore::recover(int seat, Nanos now, const std::string& why) {
+// A routine end, which is a job's time limit or preemption, uses up no budget.
+void FleetCore::recover(int seat, Nanos now, const std::string& why, bool is_routine) {
   Island& island = islands_[static_cast<std::size_t>(seat)];
   if (!config_.relaunch || config_.recover_timeout == 0) {
     give_up(seat, IslandState::kAbandoned,
@@ -353,7 +358,7 @@ void FleetCore::recover(int seat, Nanos now, const std::string& why) {
   while (!island.recoveries.empty() && now - island.recoveries.front() >= kHour) {
     island.recoveries.pop_front();
   }
-  if (static_cast<int>(island.recoveries.size()) >= config_.max_recoveries) {
+  if (!is_routine && static_cast<int>(island.recoveries.size()) >= config_.max_recoveries) {
     give_up(seat, IslandState::kAbandoned,
             strf("{}; reached the limit of {} restarts per hour (--max-recoveries)", why,
                  config_.max_recoveries));
@@ -363,7 +368,12 @@ void FleetCore::recover(int seat, Nanos now, const std::string& why) {
     island.recovering = true;
     island.recovering_since = now;
   }
-  island.recoveries.push_back(now);
+  if (is_routine) {
+    island.recovery_spent = 0;
+    island.failure.clear();
+  } else {
+    island.recoveries.push_back(now);
+  }
   island.failures = island.joined ? 0 : island.failures + 1;
   island.restarts += 1;
   island.waiting = true;
@@ -653,8 +663,8 @@ void FleetCore::advance_island(int seat, Nanos now) {
   if (island.recovering && island.rented) {
     // Set-up has a limit of its own, which is longer than the budget: weights may take an hour.
     const Nanos passed = now - std::exchange(island.recovering_since, now);
-    const bool is_free =
-        config_.waits_for_stock.contains(seat) || (island.up && !lacks_machine(island.state));
+    const bool is_free = island.batch_job || config_.waits_for_stock.contains(seat) ||
+                         (island.up && !lacks_machine(island.state));
     island.recovery_spent += is_free ? 0 : passed;
   }
   // A local island loads the model again, and then its snapshot.
@@ -672,6 +682,9 @@ void FleetCore::advance_island(int seat, Nanos now) {
   }
   if (!island.up || island.ending || lacks_machine(island.state)) {
     return;
+  }
+  if (island.state == IslandState::kJoining && awaits_queue()) {
+    island.last_progress = now;
   }
   const Nanos idle = now - std::max(island.up_since, island.last_progress);
   if (!island.joined && idle > config_.setup_timeout + weights_time_) {

@@ -85,6 +85,7 @@ struct Renting {
   int who = 0;
   int attempt = 0;
   IslandState state = IslandState::kWaiting;
+  bool batch_job = false;  // It may wait in a queue for days, and ends at a time limit.
 };
 // Its machine is about to be taken away, by its cloud or for its age.
 struct Noticed {
@@ -261,6 +262,7 @@ class FleetCore {
     bool left = false;
     bool adopted = false;  // an earlier controller started this attempt
     bool dropped = false;
+    bool batch_job = false;
     std::string incarnation = {};
     std::string dead_incarnation = {};
     std::string phase = {};
@@ -322,7 +324,7 @@ class FleetCore {
   Process& process(int who);
   void start(int who);
   void terminate(int who, Nanos now, std::string why);
-  void recover(int seat, Nanos now, const std::string& why);
+  void recover(int seat, Nanos now, const std::string& why, bool is_routine);
   void give_up(int seat, IslandState state, const std::string& why);
   void island_exited(int seat, const event::Exited& e, Nanos now);
   void syncer_exited(const event::Exited& e, Nanos now);
@@ -348,6 +350,7 @@ class FleetCore {
   bool is_looping(int seat, Setback setback, Nanos now, const std::string& why);
   void restart_hung(int seat, Nanos now, std::string why);
   bool is_awaited(const Island& island) const;
+  bool awaits_queue() const;
   void check_progress(Nanos now);
   void restart_stuck(Nanos now, bool syncer_is_silent, const std::string& why);
   void restart_silent_syncer(Nanos now);

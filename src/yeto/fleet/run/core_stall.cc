@@ -92,6 +92,12 @@ bool FleetCore::is_awaited(const Island& island) const {
          });
 }
 
+bool FleetCore::awaits_queue() const {
+  return std::ranges::any_of(islands_, [&](const Island& island) {
+    return island.batch_job && island.waits_for_machine() && is_awaited(island);
+  });
+}
+
 void FleetCore::check_progress(Nanos now) {
   bool starved = false, starting = false;
   for (const Island& island : islands_) {
@@ -185,7 +191,9 @@ void FleetCore::note_joined(Island& island, Nanos now) {
 // A set-up may hang for --setup-timeout, and the other islands are not paid that long. The limit
 // follows the longest set-up, so that slow islands cannot release each other in turn.
 void FleetCore::limit_setup_wait(bool starting, Nanos now) {
-  const auto is_paid = [](const Island& island) { return island.rented && island.works(); };
+  const auto is_paid = [](const Island& island) {
+    return island.rented && !island.batch_job && island.works();
+  };
   if (!starting || std::ranges::none_of(islands_, is_paid)) {
     setup_wait_since_ = now;
   } else if (now - setup_wait_since_ >=
@@ -195,12 +203,13 @@ void FleetCore::limit_setup_wait(bool starting, Nanos now) {
   }
 }
 
-// Releases the machines that can do nothing without another island.
+// Releases the machines that can do nothing without another island. Batch jobs stay: back in their
+// queues, two of them might never run at the same time.
 void FleetCore::park(Nanos now, const std::string& why) {
   last_work_ = now;
   for (int seat = 0; seat < config_.islands; ++seat) {
     Island& island = islands_[static_cast<std::size_t>(seat)];
-    if (island.rented && island.works()) {
+    if (island.rented && !island.batch_job && island.works()) {
       island.parked = true;
       island.state = IslandState::kRecovering;
       terminate(seat, now, why);

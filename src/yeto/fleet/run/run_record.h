@@ -79,6 +79,7 @@ struct RunRecord {
   }
   // Some islands are behind a node daemon: there is a relay, and all speak TLS.
   bool has_nodes() const { return !offers.empty() || flags.integer("external-learners") > 0; }
+  std::vector<Slot> slurm_offers() const;
   bool has_head() const { return flags.text("controller") == "head"; }
 };
 
@@ -111,6 +112,7 @@ struct StoredIsland {
   int restarts = 0;
   std::string offer = {};    // of its newest machines
   std::string failure = {};  // see IslandView
+  std::string queue = {};    // its batch job and why that waits
 };
 struct StoredState {
   std::string name = {};

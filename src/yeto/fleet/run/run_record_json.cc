@@ -267,6 +267,18 @@ std::vector<std::vector<int>> rollout_groups(const RunRecord& record) {
   return out;
 }
 
+std::vector<Slot> RunRecord::slurm_offers() const {
+  std::vector<Slot> out;
+  for (const auto& [seat, of_seat] : offers) {
+    for (const PricedSlot& offer : of_seat) {
+      if (offer.slot.is_slurm() && std::ranges::count(out, offer.slot) == 0) {
+        out.push_back(offer.slot);
+      }
+    }
+  }
+  return out;
+}
+
 CoreConfig core_config(const RunRecord& record) {
   CoreConfig out;
   const FlagValues& flags = record.flags;
@@ -288,8 +300,10 @@ CoreConfig core_config(const RunRecord& record) {
   };
   out.recover_timeout = timeout("recover-timeout", out.recover_timeout);
   for (const auto& [seat, offers] : record.offers) {
-    const auto is_paid = [](const PricedSlot& offer) { return offer.slot.is_rented(); };
-    if (!flags.given("recover-timeout") && std::ranges::any_of(offers, is_paid)) {
+    const auto has_stock = [](const PricedSlot& offer) {
+      return offer.slot.is_rented() || offer.slot.is_slurm();
+    };
+    if (!flags.given("recover-timeout") && std::ranges::any_of(offers, has_stock)) {
       out.waits_for_stock.insert(seat);
     }
   }
@@ -330,6 +344,9 @@ Status write_state(const RunPaths& paths, const StoredState& state) {
     one["restarts"] = island.restarts;
     one["offer"] = or_null(island.offer);
     one["failure"] = or_null(island.failure);
+    if (!island.queue.empty()) {
+      one["queue"] = island.queue;
+    }
     islands.push_back(std::move(one));
   }
   Json syncer = Json::object();
@@ -377,7 +394,7 @@ Result<StoredState> read_state(const RunPaths& paths) {
       out.islands.push_back({one.at("id").get<int>(), one.value("state", ""),
                              one.value("attempt", -1), handle_from(one), int_of(one, "exit"),
                              one.value("restarts", 0), text_of(one, "offer"),
-                             text_of(one, "failure")});
+                             text_of(one, "failure"), text_of(one, "queue")});
     }
     out.syncer.handle = handle_from(json.at("syncer"));
     out.syncer.restarts = json.at("syncer").value("restarts", 0);

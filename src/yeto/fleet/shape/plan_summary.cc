@@ -75,6 +75,13 @@ std::string price_line(const PlanRequest& request, const Figures& figures) {
       total_usd_h(request, figures), *figures.usd_h, request.head_usd_h, traffic);
 }
 
+std::string slurm_line(const Plan& plan) {
+  return std::ranges::any_of(plan.islands, &Slot::is_slurm, &Island::slot)
+             ? "slurm      the cluster's charges and the time in its queue are unknown, and not "
+               "included\n"
+             : "";
+}
+
 std::string total_line(const ShapeAnswer& answer) {
   const PlanRequest& request = answer.request;
   const std::optional<JobTotal> total = job_total(request, answer.plan, job_size(answer));
@@ -222,7 +229,7 @@ TableRow island_row(const ShapeAnswer& answer, std::size_t seat) {
   return {std::to_string(seat),
           gpus_text(island.slot),
           where_text(island),
-          island.usd_h ? strf("{:.2f}", *island.usd_h) : "-",
+          island.usd_h && !island.slot.is_slurm() ? strf("{:.2f}", *island.usd_h) : "-",
           role_text(answer.model, island, rl),
           island.memory_gb
               ? strf("{:.0f} of {:.0f} GB{}", std::ceil(need_gb), *island.memory_gb,
@@ -299,7 +306,8 @@ std::string alternatives_text(const ShapeAnswer& answer) {
 
 std::string plan_summary(const ShapeAnswer& answer) {
   const Figures& figures = answer.plan.figures;
-  std::string out = headline(answer) + price_line(answer.request, figures) + total_line(answer) +
+  std::string out = headline(answer) + price_line(answer.request, figures) +
+                    slurm_line(answer.plan) + total_line(answer) +
                     budget_line(answer.request, figures) + worth_line(answer.model, answer.plan) +
                     exchange_lines(answer) + alternatives_text(answer) + risk_line(answer.plan) +
                     price_age_line(answer.plan) + layout_lines(answer);

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 yeto_room(fleet/spec
   SOURCES backends.cc conflicts.cc gpu.cc hosts.cc hosts_yaml.cc island_rules.cc rl_rules.cc slot_rules.cc
+          slurm_options.cc
   DEPS config fleet/catalogue
   PRIVATE_LIBS yeto::dep::yaml
   TESTS conflicts_test.cc gpu_test.cc

@@ -232,10 +232,11 @@ class SlotReader {
     if (!take('@')) {
       return true;
     }
-    const bool good = slot.cloud == "ssh"
-                          ? read_hosts(slot)
-                          : take_word(is_word, "a region", slot.region) &&
-                                (!take('/') || take_word(is_word, "a zone", slot.zone));
+    const bool good =
+        slot.cloud == "ssh"
+            ? read_hosts(slot)
+            : take_word(is_word, slot.is_slurm() ? "a partition" : "a region", slot.region) &&
+                  (!take('/') || take_word(is_word, "a zone", slot.zone));
     if (!good) {
       return false;
     }

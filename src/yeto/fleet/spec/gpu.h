@@ -69,6 +69,11 @@ struct Slot {
   bool operator==(const Slot&) const = default;
   bool has(std::string_view option) const { return options.contains(std::string(option)); }
   bool is_rented() const { return fleet::is_rented(cloud); }
+  bool is_slurm() const { return cloud == "slurm"; }  // Its region is a partition.
+  // Whether one listing shows the machines of both.
+  bool is_listed_with(const Slot& other) const {
+    return cloud == other.cloud && hosts == other.hosts && option("login") == other.option("login");
+  }
   std::string option(const std::string& name, const std::string& fallback = "") const {
     return has(name) ? options.at(name).value : fallback;
   }

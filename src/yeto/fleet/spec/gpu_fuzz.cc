@@ -10,9 +10,11 @@ using namespace yeto;
 
 Bytes example(Rng& rng) {
   static constexpr std::string_view kExamples[] = {
-      "local:1xcpu,local:1xcpu", "64*local:1024xcpu, LOCAL:2xCPU",
+      "local:1xcpu,local:1xcpu",
+      "64*local:1024xcpu, LOCAL:2xCPU",
       "aws:2x8xH100@us-east-1/use1-az4[spot,max=12.5]|modal:8xh200[exact]",
       "2*ssh:8xrtx_4090@me@a.example:2222+[fe80::1][name=\"a, b\"]",
+      "slurm:2x8xh100@gpu[login=me@hpc:22,time=1-12:00,sbatch=\"--nice=5 --exclusive\"]",
       "ssh:pool/lab,runpod:1xA100,,"};
   return fuzz::bytes_of(kExamples[rng.below(std::size(kExamples))]);
 }

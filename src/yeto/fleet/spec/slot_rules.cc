@@ -8,11 +8,12 @@
 #include "yeto/config/nearest.h"
 #include "yeto/fleet/catalogue/catalogue.h"
 #include "yeto/fleet/spec/backends.h"
+#include "yeto/fleet/spec/slurm_options.h"
 
 namespace yeto::fleet {
 namespace {
 
-enum class Form { kFlag, kWhole, kMoney, kText, kBackend };
+enum class Form { kFlag, kWhole, kMoney, kText, kBackend, kHost, kPath, kTime, kSbatch };
 
 // Which clouds know an option.
 enum class For {
@@ -22,6 +23,8 @@ enum class For {
   kSpot,      // where there are spot machines and others
   kImages,
   kModal,
+  kSlurm,
+  kSized,  // where cores and memory can be asked for
   kCores,  // islands on cores
 };
 
@@ -39,8 +42,8 @@ constexpr OptionRule kOptions[] = {
     {"type", Form::kText, For::kMachines, "the instance type"},
     {"image", Form::kText, For::kImages, "the container image"},
     {"disk", Form::kWhole, For::kMachines, "disk size in GB"},
-    {"cpus", Form::kWhole, For::kRented, "minimum number of CPU cores"},
-    {"mem", Form::kWhole, For::kRented, "minimum host memory in GB"},
+    {"cpus", Form::kWhole, For::kSized, "minimum number of CPU cores"},
+    {"mem", Form::kWhole, For::kSized, "minimum host memory in GB"},
     {"backend", Form::kBackend, For::kAll, "torch, megatron or mlx"},
     {"ranks", Form::kWhole, For::kCores, "number of processes per node"},
     {"tp", Form::kWhole, For::kAll, "the island's --tensor-parallel"},
@@ -49,6 +52,15 @@ constexpr OptionRule kOptions[] = {
     {"micro-batch", Form::kWhole, For::kAll, "sequences per forward pass"},
     {"threads", Form::kWhole, For::kCores, "number of compute threads"},
     {"exact", Form::kFlag, For::kModal, "do not upgrade to a faster GPU"},
+    {"login", Form::kHost, For::kSlurm, "the login node, which is reached by SSH"},
+    {"account", Form::kText, For::kSlurm, "the account that is charged"},
+    {"qos", Form::kText, For::kSlurm, "the quality of service"},
+    {"time", Form::kTime, For::kSlurm, "the time limit of each job"},
+    {"gres", Form::kText, For::kSlurm, "the cluster's name of the GPUs, such as gpu:a100, or none"},
+    {"constraint", Form::kText, For::kSlurm, "the features that the nodes must have"},
+    {"sbatch", Form::kSbatch, For::kSlurm, "more options for sbatch"},
+    {"setup", Form::kPath, For::kSlurm, "a file on the cluster that bash reads before Yeto starts"},
+    {"dir", Form::kPath, For::kSlurm, "a folder that login and compute nodes share"},
     {"optional", Form::kFlag, For::kAll, "the run may start without this island"},
     {"name", Form::kText, For::kAll, "name of the island"},
 };
@@ -67,6 +79,10 @@ bool is_offered(For place, const Slot& slot, const Cloud& cloud) {
       return cloud.image;
     case For::kModal:
       return cloud.name == "modal";
+    case For::kSlurm:
+      return slot.is_slurm();
+    case For::kSized:
+      return cloud.is_rented() || slot.is_slurm();
     case For::kCores:
       return slot.gpu == "cpu";
   }
@@ -76,6 +92,11 @@ bool is_offered(For place, const Slot& slot, const Cloud& cloud) {
 bool is_whole(std::string_view text) {
   return !text.empty() && text.size() <= 9 && text[0] != '0' &&
          std::all_of(text.begin(), text.end(), [](char c) { return c >= '0' && c <= '9'; });
+}
+
+bool is_one_host(const std::string& text) {
+  const FleetParse parse = parse_fleet("ssh:1xcpu@" + text);
+  return parse.errors.empty() && parse.fleet.slots.front().hosts == std::vector{text};
 }
 
 const char* wrong_value(Form form, const std::string& value) {
@@ -89,6 +110,19 @@ const char* wrong_value(Form form, const std::string& value) {
                                               : "needs a price in dollars per hour, such as 12.5";
     case Form::kText:
       return value.empty() ? "needs a value" : nullptr;
+    case Form::kHost:
+      return value.find_first_of("=/") == value.npos && is_one_host(value)
+                 ? nullptr
+                 : "needs [USER@]HOST[:PORT]";
+    case Form::kPath:
+      return value.starts_with('/') ? nullptr : "needs an absolute path";
+    case Form::kTime:
+      return slurm_seconds(value) ? nullptr : "needs MINUTES, HOURS:MINUTES:SECONDS or DAYS-HOURS";
+    case Form::kSbatch:
+      return are_free_sbatch_options(value)
+                 ? nullptr
+                 : "needs --NAME or --NAME=VALUE, and cannot change how Yeto names, sizes, times, "
+                   "starts and restarts the job";
     case Form::kBackend:
       return value == "torch" || value == "megatron" || value == "mlx"
                  ? nullptr
@@ -223,6 +257,10 @@ std::optional<Complaint> broken_place(const Slot& slot, const Cloud& cloud) {
   if (cloud.name == "local" && slot.at_place.length > 0) {
     return Complaint{ErrorCode::kCloudRule, slot.at_place, "local has no regions",
                      "its islands run on this machine", "remove the \"@\" and what follows it"};
+  }
+  if (slot.is_slurm() && !slot.zone.empty()) {
+    return Complaint{ErrorCode::kCloudRule, slot.at_place, "slurm has no zones",
+                     "a partition follows the \"@\"", "name another cluster with [login=HOST]"};
   }
   const bool pool = !slot.hosts.empty() && slot.hosts.front().starts_with("pool/");
   if (!slot.hosts.empty() && !pool && static_cast<int>(slot.hosts.size()) != slot.nodes) {

@@ -49,6 +49,10 @@ void fill_from_state(const RunLook& look, RunStatus& out) {
       line.offer = island.offer;
       line.attempt = island.attempt >= 0 ? std::optional(island.attempt) : std::nullopt;
       line.failure = island.failure;
+      line.queue = out.over ? "" : island.queue;
+      if (island.offer.starts_with("slurm:") && out.spent_usd == 0) {
+        out.usd_h = out.spent_usd = std::nullopt;  // What a cluster charges is unknown.
+      }
       line.restarts = island.restarts;
       if (!out.over && has_exited(look, island.handle)) {
         line.state = "EXITED";
@@ -374,6 +378,7 @@ OrderedJson run_json(const RunStatus& run) {
                        {"heartbeat_age_s", or_null(island.heartbeat_age_s)},
                        {"restarts", island.restarts},
                        {"failure", or_null(island.failure)},
+                       {"queue", or_null(island.queue)},
                        {"tokens_per_s", or_null(island.tokens_per_s)}});
     if (run.rl) {
       islands.back()["role"] = island.role;
