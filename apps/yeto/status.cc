@@ -128,6 +128,10 @@ ops::Outcome<int> show_costs(const VerbLine& line) {
   YETO_ASSIGN(const fleet::Costs costs, fleet::RunView(paths).costs(from_seconds(wall_now())));
   Table rows = {{"MACHINE", "OFFER", "USD_PER_H", "USD", "WORKING_USD", "LOST_USD"}};
   for (const fleet::MachineCost& one : costs.machines) {
+    if (one.offer.starts_with("slurm:")) {  // What a cluster charges is unknown.
+      rows.push_back({one.machine, one.offer, "-", "-", "-", "-"});
+      continue;
+    }
     rows.push_back({one.machine, one.offer, shown(one.usd_h, 2), shown(one.usd, 2),
                     shown(one.working_usd, 2), shown(one.usd - one.working_usd, 2)});
   }

@@ -4,6 +4,7 @@
 import os
 import re
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,20 @@ assert lab and slurm and numpy_rl  # fixtures
 pytestmark = pytest.mark.slow(reason="each starts a Slurm cluster")
 
 NO_BUDGET = ("--max-recoveries=1", "--recover-timeout=15")
+
+
+SLOW_LEARNER = """
+import pathlib, signal, time
+seen, file = [], pathlib.Path(__file__)
+for number in signal.SIGINT, signal.SIGTERM, signal.SIGUSR1:
+    signal.signal(number, lambda number, _: seen.append(number))
+file.with_name("ready").touch()
+while not seen:
+    time.sleep(0.1)
+time.sleep(8)
+file.with_name(f"saved-after-{len(seen)}").touch()
+raise SystemExit(81)
+"""
 
 
 def await_queue(run, seat, text):
@@ -66,6 +81,7 @@ def test_a_waiting_job_outlasts_lost_answers_and_controllers_until_down(lab, slu
     (own,) = slurm.jobs("--account=lab")
     assert f"waits for Slurm job {own}: PENDING (PartitionDown)" in lab("status", "wait").stdout
     assert (run.status()["problems"], run.status()["usd_per_h"]) == ([], None)
+    assert "0.00" not in lab("status", "wait", "--costs").stdout
     stored = b"".join(file.read_bytes() for file in slurm.folder.glob("state/hash.*/job.*/*"))
     assert b"task.sh" in stored and secret.encode() not in stored
 
@@ -95,6 +111,35 @@ def test_preemptions_and_time_limits_lose_no_step(lab, slurm):
     assert lost_steps(lab, run) == ["0", "0"]
     assert len(slurm.jobs()) == 1 and not run.status()["problems"]
     assert lab("down", "night").returncode == 0 and not slurm.jobs()
+
+
+def test_a_preempted_learner_gets_one_signal_and_time_to_save(lab, slurm):
+    (lab.folder / "slow.py").write_text(SLOW_LEARNER)
+    python = write_program(
+        lab.folder / "python",
+        f'#!/bin/bash\n[ "$2" != yeto.learner ] || set -- {lab.folder}/slow.py\n'
+        f'exec {sys.executable} "$@"\n',
+    )
+    (lab.folder / "setup").write_text(f"export YETO_PYTHON={python}\n")
+    run = lab.launch("slow", f"slurm:1xcpu[setup={lab.folder}/setup]", *ENDLESS)
+    run.until((lab.folder / "ready").exists, "the learner")
+    preempt(slurm)
+    run.until(lambda: run.island(0)["attempt"] == 1, "the next job")
+    assert (lab.folder / "saved-after-1").exists()
+
+
+def test_a_job_that_fails_to_boot_shows_its_output(lab, slurm):
+    (lab.folder / "setup").write_text('[ -z "$SLURM_JOB_ID" ] || { echo no such module; false; }')
+    run = lab.launch("bad", f"slurm:1xcpu[setup={lab.folder}/setup]", *ENDLESS)
+    assert "no such module" in run.wait_for_end()["error"] and not slurm.jobs()
+
+
+def test_a_diffusion_model_trains(lab, slurm):
+    from test_diffusion_runs import launch, prepare
+
+    lab.use_torch()
+    flags = *prepare(lab, "sdxl"), "--gpu=slurm:1xcpu", "--local-steps=2"
+    launch(lab, "images", *flags).expect_end("SUCCEEDED")
 
 
 def test_two_nodes_under_torchrun_resume_after_a_preemption(lab, slurm):

@@ -43,13 +43,16 @@ command -v sbatch >/dev/null || { echo "sbatch is not installed" >&2; exit 1; }
 mkdir -p "$files" || exit 1
 )sh";
 // The shell outlives a TERM, because Slurm kills the nodes when it ends.
+// The path is absolute, because a node that lacks the folder starts in /tmp.
 constexpr const char* kBatchScript = R"sh(#!/bin/sh
 trap : TERM
-srun --cpus-per-task="$SLURM_CPUS_PER_TASK" --export=ALL --kill-on-bad-exit=0 --wait=0 --mpi=none sh task.sh
+srun --cpus-per-task="$SLURM_CPUS_PER_TASK" --export=ALL --kill-on-bad-exit=0 --wait=0 --mpi=none \
+  sh "$YETO_JOB_DIR/task.sh"
 )sh";
 // Snapshots and caches are outside the job's folder, where the island's next job finds them.
 constexpr const char* kSlurmTask = R"sh(
 set -e
+cd "$YETO_JOB_DIR"
 rank=$SLURM_PROCID; kept=${PWD%/*}/island-$seat-node-$rank
 mkdir -p "node-$rank/islands/$seat" "$kept/snapshots" "$kept/cache"
 cd "node-$rank"
@@ -172,7 +175,7 @@ Result<std::string> SlurmProvider::sbatch(const Machine& machine, std::string_vi
   std::vector<std::string> words = sbatch_options(machine.slot);
   std::ranges::transform(words, words.begin(), shell_word);
   const std::string script = strf(
-      R"(said=$(printf %s {} | clean sbatch {} --job-name="$job" --chdir="$dir" {} 2>&1); printf '%s %s' $? "$said")",
+      R"(said=$(printf %s {} | clean YETO_JOB_DIR="$dir" sbatch {} --job-name="$job" --chdir="$dir" {} 2>&1); printf '%s %s' $? "$said")",
       shell_word(kBatchScript), joined(words), options);
   YETO_ASSIGN(const std::string out, run(machine, script).map_error(as_unreachable));
   const std::string said = out.substr(out.find(' ') + 1);
