@@ -96,7 +96,7 @@ def test_the_island_ends_as_its_trainer_would_alone(script, code, tmp_path):
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
-        ("if report()['leave']: report()", "could not save a cut"),
+        ("if report()['leave']: report()", "could not save a snapshot"),
         ("late = hang() if ranks == 2 else report()", "did not start in time"),
         ("os.kill(os.getpid(), 9) if ranks == 2 else report()", "killed by signal 9"),
     ],
