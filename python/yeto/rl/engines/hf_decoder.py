@@ -34,6 +34,8 @@ class Request:
     def draw(self) -> float:
         """A number in [0, 1) that depends only on the seed and the position, so that neither the
         batch nor an interruption changes a response."""
+        if self.sampling.top_k == 1:  # In 16 bits, logits often tie. Greedy takes the first.
+            return 0.0
         seed = self.sampling.seed
         return (random if seed is None else random.Random(f"{seed}:{len(self.ids)}")).random()
 
